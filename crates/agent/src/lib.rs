@@ -13,6 +13,7 @@ mod host_shutdown;
 mod image_sharing;
 mod join;
 mod last_known_swarm_state;
+mod leave;
 mod manager_addresses;
 mod manager_announcements;
 mod manager_dialer;
@@ -43,6 +44,7 @@ pub use executor::{ContainerWaitCondition, ContainerWaitOutcome, EngineExecutor,
 pub use host_shutdown::HostShutdownHandle;
 pub use join::join_swarm;
 pub use last_known_swarm_state::LastKnownSwarmState;
+pub use leave::announce_leaving;
 pub use network_attachments::{NetworkAttachmentGuard, NetworkAttachments};
 pub use proxy_supervisor::ProxyCommand;
 pub use reverse_tunnel::TunnelApiServer;

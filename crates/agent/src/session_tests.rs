@@ -16,8 +16,8 @@ use skep_proto::dispatcher::content_request::Wanted;
 use skep_proto::dispatcher::dispatcher_server::{Dispatcher, DispatcherServer};
 use skep_proto::dispatcher::{
     AssignmentChange, AttachContainersResponse, AwaitNetworkResponse, ContentPiece, ContentRequest, HeartbeatResponse,
-    Manager, ReportNetworkResponse, ReportPeerProblemsRequest, ReportPeerProblemsResponse, TunnelPiece, TunnelRequest,
-    UpdateTaskStatusRequest, UpdateTaskStatusResponse,
+    LeaveRequest, LeaveResponse, Manager, ReportNetworkResponse, ReportPeerProblemsRequest, ReportPeerProblemsResponse,
+    TunnelPiece, TunnelRequest, UpdateTaskStatusRequest, UpdateTaskStatusResponse,
 };
 use std::net::SocketAddr;
 use std::sync::Mutex;
@@ -87,6 +87,10 @@ impl Dispatcher for FakeManager {
     async fn heartbeat(&self, _: Request<HeartbeatRequest>) -> Answer<HeartbeatResponse> {
         self.state.lock().unwrap().heartbeats += 1;
         Ok(Response::new(HeartbeatResponse { period_ms: 20 }))
+    }
+
+    async fn leave(&self, _: Request<LeaveRequest>) -> Result<Response<LeaveResponse>, Status> {
+        Err(Status::unimplemented("not needed"))
     }
 
     async fn update_task_status(&self, request: Request<UpdateTaskStatusRequest>) -> Answer<UpdateTaskStatusResponse> {
@@ -395,6 +399,10 @@ impl Dispatcher for Follower {
 
     async fn heartbeat(&self, _: Request<HeartbeatRequest>) -> Answer<HeartbeatResponse> {
         self.refuse()
+    }
+
+    async fn leave(&self, _: Request<LeaveRequest>) -> Result<Response<LeaveResponse>, Status> {
+        Err(Status::unimplemented("not needed"))
     }
 
     async fn update_task_status(&self, _: Request<UpdateTaskStatusRequest>) -> Answer<UpdateTaskStatusResponse> {

@@ -328,8 +328,10 @@ impl MembershipController {
             None => None,
         };
         if let Some(parts) = parts {
-            if let Err(error) = parts.agent.leave_swarm().await {
-                tracing::warn!(%error, "cannot remove all of the swarm's state; retrying once");
+            let leader = participant.as_ref().map(|participant| participant.view.borrow().leader.clone());
+            match parts.agent.leave_swarm().await {
+                Ok(()) => skep_agent::announce_leaving(&parts.identity, &leader.unwrap_or_default()).await,
+                Err(error) => tracing::warn!(%error, "cannot remove all of the swarm's state; retrying once"),
             }
             parts.supervisor.shutdown().await;
         }

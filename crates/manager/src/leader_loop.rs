@@ -146,7 +146,7 @@ impl LeaderLoop {
         while !writes.is_empty() {
             let rest = writes.split_off(writes.len().min(size));
             let chunk = std::mem::replace(&mut writes, rest);
-            match self.replicator.propose(chunk.clone(), true).await {
+            match self.replicator.propose_as_leader(chunk.clone(), true).await {
                 Ok(applied) if applied.dropped.is_empty() => {}
                 Ok(applied) => {
                     tracing::debug!(dropped = ?applied.dropped, "writes lost a version conflict and are planned again")
@@ -160,8 +160,9 @@ impl LeaderLoop {
                         tracing::error!(%error, "a planned write was refused");
                     }
                 }
-                Err(ProposeError::NoLeader | ProposeError::NotReceived) => {
-                    self.dirty = DirtyObjects::All;
+                Err(ProposeError::NoLeader | ProposeError::NotReceived | ProposeError::NotLeader) => {
+                    // If this manager is still the leader, or becomes it again, the next event plans all objects.
+                    self.set_leadership(false);
                     return Ok(());
                 }
                 Err(error @ ProposeError::Stopped(_)) => return Err(error.into()),

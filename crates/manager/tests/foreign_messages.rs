@@ -37,7 +37,7 @@ const METHODS: [&str; 11] = [
     "/skep.dispatcher.v1.Dispatcher/AttachContainers",
 ];
 /// Methods that only managers may call.
-const MANAGERS_METHODS: [&str; 11] = [
+const MANAGERS_METHODS: [&str; 12] = [
     "/skep.dispatcher.v1.Dispatcher/ReachNode",
     "/skep.raft.v1.Raft/AppendEntries",
     "/skep.raft.v1.Raft/Vote",
@@ -49,6 +49,7 @@ const MANAGERS_METHODS: [&str; 11] = [
     "/skep.raft.v1.Raft/BeginAnew",
     "/skep.raft.v1.Raft/Propose",
     "/skep.raft.v1.Raft/ReadIndex",
+    "/skep.raft.v1.Raft/CheckPeers",
 ];
 
 static PANICS: AtomicUsize = AtomicUsize::new(0);

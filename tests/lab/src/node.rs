@@ -354,6 +354,14 @@ impl Node {
         self.signal_daemon_and_netd(Signal::SIGSTOP)
     }
 
+    /// Sends SIGSTOP to netd only.
+    ///
+    /// # Errors
+    /// The machine is off.
+    pub fn suspend_netd(&self) -> Result<()> {
+        self.role_pids("netd")?.into_iter().try_for_each(|pid| signal(pid, Signal::SIGSTOP))
+    }
+
     /// Sends SIGCONT to the daemon and netd.
     ///
     /// # Errors

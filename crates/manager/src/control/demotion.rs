@@ -9,6 +9,8 @@ use skep_cluster::{Store, edit};
 use skep_model::id::NodeId;
 use skep_model::node::{Node, NodeSpec, NodeState, Role};
 use skep_model::{Error, Result};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a demotion waits for promoted nodes to receive the log and become voters.
@@ -58,13 +60,37 @@ impl ControlApi {
             }
             responding += 1;
             if edit::has_quorum(voters.len(), responding) {
-                return Ok(());
+                // If this manager remains, it has just shown that it can be elected.
+                let remains = leaving.id != *self.node_id();
+                return if remains { Ok(()) } else { self.require_electable_voter(&voters).await };
             }
         }
         Err(Error::unavailable(format!(
             "{}: there is no response from {}. Start or demote the unreachable managers first",
             edit::LOSS_OF_QUORUM,
             silent.join(", ")
+        )))
+    }
+
+    /// Fails unless one of `voters` can connect to a majority of them.
+    async fn require_electable_voter(&self, voters: &[&Arc<Node>]) -> Result<()> {
+        let statuses = voters.iter().filter_map(|node| node.manager_status.as_ref());
+        let ids: BTreeSet<u64> = statuses.filter(|status| status.reachable).map(|status| status.raft_id).collect();
+        let mut checks: FuturesUnordered<_> =
+            ids.iter().map(|asked| self.replicator.voters_reached_by(*asked, &ids)).collect();
+        while let Some(reached) = checks.next().await {
+            match reached {
+                Ok(reached) if edit::has_quorum(voters.len(), reached.len()) => return Ok(()),
+                Ok(_) => {}
+                Err(status) => tracing::debug!(%status, "a manager does not say which others it reaches"),
+            }
+        }
+        let store = self.store_snapshot();
+        let names: Vec<String> = voters.iter().map(|node| node_name_by_id(&store, &node.id)).collect();
+        Err(Error::unavailable(format!(
+            "{}: the remaining managers ({}) cannot reach each other. Open 2377/tcp between them first",
+            edit::LOSS_OF_QUORUM,
+            names.join(", ")
         )))
     }
 

@@ -1,7 +1,7 @@
 //! Tracks node liveness: expires missed heartbeats, and resets node states after a leader change.
 
 use super::session_registry::SessionRegistry;
-use crate::raft::{RaftNode, commit_with_conflict_retry};
+use crate::raft::{RaftNode, commit_as_leader};
 use skep_cluster::edit::set_node_state;
 use skep_cluster::store_command::WRITES_PER_COMMAND_MAX;
 use skep_model::Error;
@@ -20,12 +20,18 @@ const SILENT_MANAGER_PERIODS: f64 = 2.25;
 /// the new leader marks unresponsive managers as down early. After a longer outage it does not, because they could
 /// still be starting up.
 const FAILOVER_MAX: Duration = Duration::from_secs(10);
+/// How often the leader checks whether it was paused itself, for example by swapping or by a frozen virtual machine.
+const PAUSE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// A check that is late by less than this is no pause.
+const PAUSE_MIN: Duration = Duration::from_millis(500);
 const DOWN_MESSAGE: &str = "heartbeat failure";
+pub(super) const LEFT_MESSAGE: &str = "the node has left the swarm";
 
 enum HeartbeatLoopEvent {
     Leadership(bool),
     Expired,
     SilentManagersDue,
+    PauseCheckDue,
     Stop,
 }
 
@@ -42,13 +48,27 @@ pub(crate) async fn run_heartbeat_monitor(
 ) -> Result<(), Error> {
     let mut leads = false;
     let mut failover_at = None;
+    let mut check_due = Instant::now();
     loop {
         let event = tokio::select! {
             () = stop.cancelled() => HeartbeatLoopEvent::Stop,
             change = replicator.wait_for_leadership_change(leads) => HeartbeatLoopEvent::Leadership(change?),
             () = sessions.wait_for_next_expiry() => HeartbeatLoopEvent::Expired,
             () = wait_for_silent_manager_deadline(replicator, failover_at) => HeartbeatLoopEvent::SilentManagersDue,
+            () = tokio::time::sleep_until(check_due), if leads => HeartbeatLoopEvent::PauseCheckDue,
         };
+        let pause = check_due.elapsed();
+        check_due = Instant::now() + PAUSE_CHECK_INTERVAL;
+        if leads && pause >= PAUSE_MIN && !stop.is_cancelled() {
+            // A paused leader receives no heartbeats, so the pause is not the nodes' silence. They get as long again to
+            // reconnect, because they have given up their sessions meanwhile.
+            let delay = pause * 2;
+            tracing::info!(?pause, "this manager was paused; the nodes get more time for their heartbeats");
+            sessions.postpone_deadlines(delay, configured_heartbeat_period(replicator), Instant::now());
+            failover_at = failover_at.map(|at: Instant| (at + delay).min(Instant::now()));
+            // The event is raised again if it is still due.
+            continue;
+        }
         match event {
             HeartbeatLoopEvent::Stop => {
                 sessions.clear();
@@ -70,9 +90,10 @@ pub(crate) async fn run_heartbeat_monitor(
             HeartbeatLoopEvent::Expired => {
                 let expired = sessions.remove_expired(configured_heartbeat_period(replicator), Instant::now());
                 if leads {
-                    set_state_of_sessionless_nodes(replicator, sessions, &expired, NodeState::Down, DOWN_MESSAGE).await;
+                    mark_nodes_down(replicator, sessions, expired, DOWN_MESSAGE).await;
                 }
             }
+            HeartbeatLoopEvent::PauseCheckDue => {}
         }
     }
 }
@@ -102,7 +123,21 @@ async fn mark_silent_managers_down(replicator: &RaftNode, sessions: &SessionRegi
             silent.push(member.node_id);
         }
     }
-    set_state_of_sessionless_nodes(replicator, sessions, &silent, NodeState::Down, DOWN_MESSAGE).await;
+    mark_nodes_down(replicator, sessions, silent, DOWN_MESSAGE).await;
+}
+
+/// Marks nodes as down that have lost their heartbeat deadline. A node whose state could not be written gets a new
+/// deadline, because it would otherwise keep its state for as long as this manager is the leader.
+pub(super) async fn mark_nodes_down(
+    replicator: &RaftNode,
+    sessions: &SessionRegistry,
+    mut nodes: Vec<NodeId>,
+    message: &str,
+) {
+    set_state_of_sessionless_nodes(replicator, sessions, &nodes, NodeState::Down, message).await;
+    let store = replicator.store().snapshot();
+    nodes.retain(|node| store.node(node.as_str()).is_some_and(|node| node.status.state != NodeState::Down));
+    sessions.set_reconnect_deadline(nodes, configured_heartbeat_period(replicator), Instant::now());
 }
 
 /// After a leader change, marks all nodes that are not down as unknown until they open a session.
@@ -128,7 +163,9 @@ pub(super) async fn set_state_of_sessionless_nodes(
     state: NodeState,
     message: &str,
 ) {
-    write_node_states(replicator, sessions, nodes, state, message, |node, _| !sessions.has_open_session(node)).await;
+    // A node that is down has no deadline, so any other state would last forever.
+    let applies = |node: &NodeId, present| present != NodeState::Down && !sessions.has_open_session(node);
+    write_node_states(replicator, sessions, nodes, state, message, applies).await;
     mark_connected_nodes_ready(replicator, sessions, nodes).await;
 }
 
@@ -148,7 +185,7 @@ async fn write_node_states(
     applies: impl Fn(&NodeId, NodeState) -> bool,
 ) {
     for chunk in nodes.chunks(WRITES_PER_COMMAND_MAX) {
-        let recorded = commit_with_conflict_retry(replicator, |store, _, _| {
+        let recorded = commit_as_leader(replicator, |store, _, _| {
             let mut writes = Vec::new();
             for node in chunk {
                 // A node that was removed meanwhile has no state to record.
@@ -160,6 +197,8 @@ async fn write_node_states(
         });
         // A stopping manager waits for its sessions to close, but may never learn that this write was committed.
         if let Some(Err(error)) = replicator.stop_token().run_until_cancelled(recorded).await
+            // The next leader determines the states anew.
+            && replicator.is_leader()
             && sessions.troubles.record_failure(&error, std::time::Instant::now()).is_some()
         {
             tracing::warn!(%error, ?state, "cannot record the state of nodes");
@@ -220,6 +259,27 @@ mod tests {
         assert!(futures_util::poll!(&mut recording).is_pending());
         replicator.stop_token().cancel();
         assert!(futures_util::poll!(&mut recording).is_ready());
+        for manager in others.into_iter().chain([first]) {
+            manager.shutdown().await;
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_deposed_leader_marks_no_node_down() {
+        let dirs = [0; 3].map(|_| tempfile::tempdir().unwrap());
+        let (first, others) = three(&dirs).await;
+        admitted(&first, "healthy").await;
+        let deposed = first.replicator();
+        let sessions = SessionRegistry::default();
+        deposed.simulate_partition(true);
+        let heal = async {
+            eventually("another manager leads", || others.iter().any(|other| other.replicator().is_leader())).await;
+            deposed.simulate_partition(false);
+        };
+        tokio::join!(mark_nodes_down(deposed, &sessions, vec!["healthy".into()], DOWN_MESSAGE), heal);
+        others[0].control_api().verify_leader_can_commit().await.unwrap();
+        assert_ne!(others[0].control_api().node("healthy").unwrap().status.state, NodeState::Down);
+        assert!(sessions.stop_waiting_if_never_connected(&"healthy".into()), "the node has a new deadline");
         for manager in others.into_iter().chain([first]) {
             manager.shutdown().await;
         }

@@ -4,7 +4,7 @@ use super::authenticated_caller;
 use super::image_inventory::{ImageInventory, ImageSourceDecision, authorise_image_request};
 use super::node_tunnels::NodeTunnels;
 use crate::grpc_status::error_to_grpc_status;
-use crate::raft::{RaftNode, commit_with_conflict_retry};
+use crate::raft::{RaftNode, commit_as_leader};
 use skep_cluster::edit::record_node_volumes;
 use skep_cluster::version_compatibility;
 use skep_identity::Identity;
@@ -262,11 +262,9 @@ impl inventories_server::Inventories for ImageAndVolumeService {
         let differs = record_node_volumes(&store, &node, &report).is_ok_and(|writes| !writes.is_empty());
         drop(store);
         if is_stored && differs {
-            commit_with_conflict_retry(&self.replicator, |store, _, _| {
-                Ok(((), record_node_volumes(store, &node, &report)?))
-            })
-            .await
-            .map_err(error_to_grpc_status)?;
+            commit_as_leader(&self.replicator, |store, _, _| Ok(((), record_node_volumes(store, &node, &report)?)))
+                .await
+                .map_err(error_to_grpc_status)?;
         }
         Ok(Response::new(Encoded { value: encode(&(is_stored || !differs)) }))
     }
@@ -334,7 +332,7 @@ mod tests {
 
         let description = NodeDescription { engine_version: "28.2.2+skep-0.4.0".into(), ..NodeDescription::default() };
         for (node, is_awaited) in [("third", false), ("second", true)] {
-            let connected = commit_with_conflict_retry(replicator, |store, _, _| {
+            let connected = commit_as_leader(replicator, |store, _, _| {
                 Ok(((), skep_cluster::edit::mark_node_ready(store, &node.into(), description.clone(), "", "")?))
             });
             connected.await.unwrap();

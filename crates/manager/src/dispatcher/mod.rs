@@ -16,7 +16,7 @@ use crate::admission_control::RejectionLog;
 use crate::config::host_without_port;
 use crate::grpc_status::error_to_grpc_status;
 use crate::incoming_grpc_peer::IncomingGrpcPeer;
-use crate::raft::{RaftNode, commit_with_conflict_retry};
+use crate::raft::{RaftNode, commit_as_leader};
 use agent_change_notifier::AgentChangeNotifier;
 use session_registry::{AgentSession, SessionRegistry};
 use skep_cluster::edit::{mark_node_ready, record_peer_problems, replace_node_attachments};
@@ -28,9 +28,10 @@ use skep_proto::LEADER_METADATA;
 use skep_proto::codec::{decode, decode_dropping_unknown_fields, encode};
 use skep_proto::dispatcher::{
     AssignmentsMessage, AssignmentsRequest, AttachContainersRequest, AttachContainersResponse, AwaitNetworkRequest,
-    AwaitNetworkResponse, ContentRequest, HeartbeatRequest, HeartbeatResponse, ReportNetworkRequest,
-    ReportNetworkResponse, ReportPeerProblemsRequest, ReportPeerProblemsResponse, SessionMessage, SessionRequest,
-    TunnelPiece, TunnelRequest, TunnelRequestsRequest, UpdateTaskStatusRequest, UpdateTaskStatusResponse,
+    AwaitNetworkResponse, ContentRequest, HeartbeatRequest, HeartbeatResponse, LeaveRequest, LeaveResponse,
+    ReportNetworkRequest, ReportNetworkResponse, ReportPeerProblemsRequest, ReportPeerProblemsResponse, SessionMessage,
+    SessionRequest, TunnelPiece, TunnelRequest, TunnelRequestsRequest, UpdateTaskStatusRequest,
+    UpdateTaskStatusResponse,
 };
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -143,7 +144,7 @@ impl DispatcherInner {
         let address = effective_node_address(caller.address.ip(), &self.own_address);
         // If the node gives no data path address, use the address it connects from.
         let data_path = if data_path.is_empty() { &address } else { data_path };
-        commit_with_conflict_retry(&self.replicator, |store, _, _| {
+        commit_as_leader(&self.replicator, |store, _, _| {
             Ok(((), mark_node_ready(store, node, description.clone(), &address, data_path)?))
         })
         .await
@@ -286,6 +287,19 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
         Ok(Response::new(HeartbeatResponse { period_ms: u64::try_from(period.as_millis()).unwrap_or(u64::MAX) }))
     }
 
+    async fn leave(&self, request: Request<LeaveRequest>) -> Result<Response<LeaveResponse>, Status> {
+        let inner = self.inner.clone();
+        inner.require_leadership()?;
+        let (node, _) = authenticated_caller(&request)?;
+        // Spawned so that the node does not lose its heartbeat deadline if the agent cancels this call.
+        let marked = self.inner.streams.spawn(async move {
+            inner.sessions.remove(&node);
+            heartbeat::mark_nodes_down(&inner.replicator, &inner.sessions, vec![node], heartbeat::LEFT_MESSAGE).await;
+        });
+        marked.await.map_err(|_| shutting_down_status())?;
+        Ok(Response::new(LeaveResponse {}))
+    }
+
     async fn update_task_status(
         &self,
         request: Request<UpdateTaskStatusRequest>,
@@ -393,7 +407,7 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
         let request = request.into_inner();
         self.inner.find_caller_session(&node, &caller, &request.session_id)?;
         let problems: Vec<_> = decode(&request.problems)?;
-        let recorded = commit_with_conflict_retry(&self.inner.replicator, |store, _, _| {
+        let recorded = commit_as_leader(&self.inner.replicator, |store, _, _| {
             Ok(((), record_peer_problems(store, &node, &problems)?))
         });
         recorded.await.map_err(error_to_grpc_status)?;
@@ -425,9 +439,8 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
         let request = request.into_inner();
         inner.find_caller_session(&node, &caller, &request.session_id)?;
         let requested = decode(&request.requests)?;
-        let attached = commit_with_conflict_retry(&inner.replicator, |store, _, _| {
-            replace_node_attachments(store, &node, &requested)
-        });
+        let attached =
+            commit_as_leader(&inner.replicator, |store, _, _| replace_node_attachments(store, &node, &requested));
         let attached = encode(&attached.await.map_err(error_to_grpc_status)?);
         Ok(Response::new(AttachContainersResponse { attached }))
     }

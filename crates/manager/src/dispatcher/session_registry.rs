@@ -145,7 +145,7 @@ impl SessionRegistry {
     /// After a leader change, sets a deadline for opening a session for each of `nodes` that this leader has not heard
     /// from yet. Returns the nodes that got a deadline. `period` is the heartbeat period.
     pub(crate) fn set_reconnect_deadline(&self, nodes: Vec<NodeId>, period: Duration, now: Instant) -> Vec<NodeId> {
-        let deadline = now + (period * PERIODS_OF_GRACE).max(GRACE_MIN);
+        let deadline = now + reconnect_grace(period);
         let mut table = self.lock_table();
         let missing: Vec<NodeId> = nodes.into_iter().filter(|node| !table.nodes.contains_key(node)).collect();
         for node in &missing {
@@ -159,6 +159,14 @@ impl SessionRegistry {
             self.changed.notify_one();
         }
         missing
+    }
+
+    /// Postpones all deadlines by `delay`, but not beyond the time that nodes get after a leader change.
+    pub(crate) fn postpone_deadlines(&self, delay: Duration, period: Duration, now: Instant) {
+        let latest = now + reconnect_grace(period);
+        for entry in self.lock_table().nodes.values_mut() {
+            entry.deadline = (entry.deadline + delay).min(latest).max(entry.deadline);
+        }
     }
 
     /// Removes and returns the nodes whose deadline has passed, ending their streams.
@@ -185,6 +193,13 @@ impl SessionRegistry {
     pub(crate) fn stop_waiting_if_never_connected(&self, node: &NodeId) -> bool {
         let mut table = self.lock_table();
         table.nodes.get(node).is_some_and(|entry| entry.session.is_none()) && table.nodes.remove(node).is_some()
+    }
+
+    /// Ends a node's session and removes its deadline.
+    pub(crate) fn remove(&self, node: &NodeId) {
+        if let Some(SessionEntry { session: Some(session), .. }) = self.lock_table().nodes.remove(node) {
+            session.ended.cancel();
+        }
     }
 
     /// Ends all sessions: this manager is not the leader any more.
@@ -240,6 +255,10 @@ impl SessionEntry {
     }
 }
 
+fn reconnect_grace(period: Duration) -> Duration {
+    (period * PERIODS_OF_GRACE).max(GRACE_MIN)
+}
+
 fn unknown_session_status() -> Status {
     Status::not_found("the session is not known: open a new one")
 }
@@ -280,6 +299,18 @@ mod tests {
         assert!(sessions.remove_expired(PERIOD * 2, after(start, 29)).is_empty());
         assert_eq!(sessions.remove_expired(PERIOD * 2, after(start, 30)), [node("a")]);
         assert_eq!(sessions.remove_expired(PERIOD * 2, after(start, 60)), [node("b")]);
+    }
+
+    #[test]
+    fn deadlines_are_postponed_at_most_to_the_grace_period() {
+        let start = Instant::now();
+        for (delay, now, deadline) in [(4, 2, 19), (600, 300, 330)] {
+            let sessions = SessionRegistry::default();
+            sessions.open_or_resume(&node("a"), "", PERIOD, start);
+            sessions.postpone_deadlines(Duration::from_secs(delay), PERIOD, after(start, now));
+            assert!(sessions.remove_expired(PERIOD, after(start, deadline - 1)).is_empty());
+            assert_eq!(sessions.remove_expired(PERIOD, after(start, deadline)), [node("a")]);
+        }
     }
 
     #[test]

@@ -134,7 +134,7 @@ fn newly_failed_tasks(writes: &[Write]) -> Vec<Arc<Task>> {
 async fn propose_status_writes(replicator: &RaftNode, writes: Vec<Write>) -> Result<BTreeSet<String>, Error> {
     let mut dropped = BTreeSet::new();
     for chunk in writes.chunks(WRITES_PER_COMMAND_MAX) {
-        let applied = replicator.propose(chunk.to_vec(), true).await?;
+        let applied = replicator.propose_as_leader(chunk.to_vec(), true).await?;
         dropped.extend(
             applied.dropped.into_iter().filter_map(|ObjectKey { kind, id }| (kind == ObjectKind::Task).then_some(id)),
         );

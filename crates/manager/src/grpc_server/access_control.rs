@@ -37,6 +37,7 @@ pub(crate) const METHODS: &[(&str, AllowedCallers)] = &[
     ("/skep.ca.v1.NodeCa/IssueNodeCertificate", AllowedCallers::Anyone),
     ("/skep.dispatcher.v1.Dispatcher/Session", AllowedCallers::Node),
     ("/skep.dispatcher.v1.Dispatcher/Heartbeat", AllowedCallers::Node),
+    ("/skep.dispatcher.v1.Dispatcher/Leave", AllowedCallers::Node),
     ("/skep.dispatcher.v1.Dispatcher/UpdateTaskStatus", AllowedCallers::Node),
     ("/skep.dispatcher.v1.Dispatcher/Assignments", AllowedCallers::Node),
     ("/skep.dispatcher.v1.Dispatcher/Contents", AllowedCallers::Node),
@@ -62,6 +63,7 @@ pub(crate) const METHODS: &[(&str, AllowedCallers)] = &[
     ("/skep.raft.v1.Raft/BeginAnew", AllowedCallers::PresentManager),
     ("/skep.raft.v1.Raft/Propose", AllowedCallers::PresentManager),
     ("/skep.raft.v1.Raft/ReadIndex", AllowedCallers::PresentManager),
+    ("/skep.raft.v1.Raft/CheckPeers", AllowedCallers::PresentManager),
     ("/skep.raft.v1.Raft/Carry", AllowedCallers::Manager),
     ("/skep.raft.v1.Raft/CarryWrite", AllowedCallers::PresentManager),
 ];

@@ -1,6 +1,6 @@
 //! Copies Raft's view of its members into the `ManagerStatus` of their nodes in the store.
 
-use super::{RaftMember, RaftMembers, RaftNode, commit_with_conflict_retry};
+use super::{RaftMember, RaftMembers, RaftNode, commit_as_leader};
 use skep_cluster::Store;
 use skep_cluster::store_command::{Object, Write};
 use skep_model::node::{ManagerStatus, Node, Role};
@@ -45,7 +45,7 @@ fn are_voters_recorded_in_store(store: &Store, members: &RaftMembers) -> bool {
 
 /// Writes the members' status to their node objects. Runs on the leader.
 pub(crate) async fn record_manager_status(replicator: &RaftNode, troubles: &LogLimiter) {
-    let recorded = commit_with_conflict_retry(replicator, |store, _, _| {
+    let recorded = commit_as_leader(replicator, |store, _, _| {
         // A retry may run after the membership or the leader has changed.
         if !replicator.is_leader() {
             return Ok(((), Vec::new()));

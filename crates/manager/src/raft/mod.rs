@@ -19,6 +19,7 @@ mod member_connections;
 pub(crate) mod member_id;
 mod membership;
 mod optimistic_write;
+mod peer_check;
 mod read_index;
 mod record_encryption;
 mod rpc_client;
@@ -68,7 +69,7 @@ pub use dump::DumpSummary;
 pub(crate) use dump::dump_raft_dir;
 pub(crate) use leadership::LeadershipState;
 pub(crate) use membership::MembershipError;
-pub(crate) use optimistic_write::commit_with_conflict_retry;
+pub(crate) use optimistic_write::{commit_as_leader, commit_with_conflict_retry};
 pub use read_index::ReadFreshness;
 pub(crate) use rpc_client::{ANY_MEMBER, RAFT_MESSAGE_BYTES_MAX};
 pub(crate) use rpc_server::RaftService;
@@ -119,6 +120,8 @@ pub(crate) enum ProposeError {
          manager before you repeat it"
     )]
     NotReceived,
+    #[error("this manager is not the leader")]
+    NotLeader,
     #[error("the command of {0} bytes is too large")]
     TooLarge(usize),
     #[error("raft: {0}")]
@@ -131,11 +134,18 @@ impl From<ProposeError> for Error {
         match error {
             ProposeError::Rejected(CommandRejection::NotFound(_)) => Self::not_found(text),
             ProposeError::Rejected(_) => Self::invalid(format!("rpc error: code = Unknown desc = {text}")),
-            ProposeError::NoLeader | ProposeError::NotReceived => Self::unavailable(text),
+            ProposeError::NoLeader | ProposeError::NotReceived | ProposeError::NotLeader => Self::unavailable(text),
             ProposeError::TooLarge(_) => Self::invalid(text),
             ProposeError::Stopped(_) => Self::internal(text),
         }
     }
+}
+
+/// Through which leader a proposal may be committed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ProposalRoute {
+    AnyLeader,
+    OwnLeadershipOnly,
 }
 
 /// Handle to the replicated log and store; cheap to clone.
@@ -289,6 +299,26 @@ impl RaftNode {
         writes: Vec<Write>,
         independent: bool,
     ) -> BoxFuture<'_, Result<ApplyOutcome, ProposeError>> {
+        self.propose_through(ProposalRoute::AnyLeader, writes, independent)
+    }
+
+    /// Like [`Self::propose`], for writes that this manager decided in its role as the leader. They are never forwarded
+    /// to another leader: a manager that was paused or cut off learns late that it is deposed, and what it has decided
+    /// meanwhile about nodes and tasks is out of date.
+    pub(crate) fn propose_as_leader(
+        &self,
+        writes: Vec<Write>,
+        independent: bool,
+    ) -> BoxFuture<'_, Result<ApplyOutcome, ProposeError>> {
+        self.propose_through(ProposalRoute::OwnLeadershipOnly, writes, independent)
+    }
+
+    fn propose_through(
+        &self,
+        route: ProposalRoute,
+        writes: Vec<Write>,
+        independent: bool,
+    ) -> BoxFuture<'_, Result<ApplyOutcome, ProposeError>> {
         Box::pin(async move {
             let command = Command {
                 id: RandomIdSource.next_object_id(),
@@ -305,7 +335,7 @@ impl RaftNode {
             let deadline =
                 tokio::time::Instant::now() + PROPOSE_TIMEOUT + chunked_transfer::extra_timeout_for_size(bytes);
             let span = tracing::debug_span!("proposal", command = %command.id, writes = command.writes.len(), bytes);
-            let proposing = self.propose_with_retry(&command).instrument(span.clone());
+            let proposing = self.propose_with_retry(route, &command).instrument(span.clone());
             let proposed = tokio::time::timeout_at(deadline, proposing).await.unwrap_or(Err(ProposeError::NoLeader));
             let committed = proposed.inspect_err(|error| tracing::debug!(parent: &span, %error, "not committed"))?;
             tokio::select! {
@@ -324,7 +354,11 @@ impl RaftNode {
 
     /// Proposes a command, and retries with whichever manager is the leader until one responds. Retrying is safe,
     /// because a command with the same id is applied only once.
-    async fn propose_with_retry(&self, command: &Arc<Command>) -> Result<ProposalResponse, ProposeError> {
+    async fn propose_with_retry(
+        &self,
+        route: ProposalRoute,
+        command: &Arc<Command>,
+    ) -> Result<ProposalResponse, ProposeError> {
         let mut leadership = self.watch_leadership();
         let stopped = || ProposeError::Stopped("has stopped".into());
         loop {
@@ -332,6 +366,7 @@ impl RaftNode {
             let outcome = async {
                 match &leader {
                     LeadershipState::Us => self.propose_locally(command).await,
+                    _ if route == ProposalRoute::OwnLeadershipOnly => Err(ProposeError::NotLeader),
                     LeadershipState::Other(leader) => Ok(self.forward_to_leader(leader, command).await),
                     LeadershipState::NoLeader { since } => {
                         tokio::time::sleep_until(*since + self.network.timeouts().scale_timeout(NO_LEADER_TIMEOUT))

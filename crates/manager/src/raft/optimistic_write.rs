@@ -1,7 +1,7 @@
 //! Optimistic concurrency for writes: computes the writes from the current store, proposes them, and retries on a
 //! version conflict.
 
-use super::{ProposeError, RaftNode};
+use super::{ProposalRoute, ProposeError, RaftNode};
 use crate::random_ids::RandomIdSource;
 use skep_cluster::id_source::IdSource;
 use skep_cluster::store::{CommandRejection, Store};
@@ -19,6 +19,23 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(200);
 /// with the updated store. Returns once the writes are applied on this manager.
 pub(crate) async fn commit_with_conflict_retry<T>(
     replicator: &RaftNode,
+    decide: impl FnMut(&Store, Timestamp, &mut dyn IdSource) -> Result<(T, Vec<Write>)>,
+) -> Result<T> {
+    commit_through(replicator, ProposalRoute::AnyLeader, decide).await
+}
+
+/// Like [`commit_with_conflict_retry`], but fails once this manager is not the leader; see
+/// [`RaftNode::propose_as_leader`].
+pub(crate) async fn commit_as_leader<T>(
+    replicator: &RaftNode,
+    decide: impl FnMut(&Store, Timestamp, &mut dyn IdSource) -> Result<(T, Vec<Write>)>,
+) -> Result<T> {
+    commit_through(replicator, ProposalRoute::OwnLeadershipOnly, decide).await
+}
+
+async fn commit_through<T>(
+    replicator: &RaftNode,
+    route: ProposalRoute,
     mut decide: impl FnMut(&Store, Timestamp, &mut dyn IdSource) -> Result<(T, Vec<Write>)>,
 ) -> Result<T> {
     for _ in 0..TRIES_MAX {
@@ -29,7 +46,7 @@ pub(crate) async fn commit_with_conflict_retry<T>(
         if writes.is_empty() {
             return Ok(value);
         }
-        match replicator.propose(writes, false).await {
+        match replicator.propose_through(route, writes, false).await {
             Ok(_) => return Ok(value),
             // The leader already has the conflicting change; a follower may have to wait for it.
             Err(ProposeError::Rejected(CommandRejection::OutOfSequence(key))) => {

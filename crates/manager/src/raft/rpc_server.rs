@@ -226,6 +226,11 @@ impl Raft for RaftService {
         self.encode_response(Ok::<_, Status>(index))
     }
 
+    async fn check_peers(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
+        let voters = self.validate_and_decode(request, false)?;
+        self.encode_response(Ok::<_, Status>(self.replicator.connect_to_voters(&voters).await))
+    }
+
     async fn propose(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
         let command: Command = self.decode_large_message(request, false).await?;
         match self.replicator.raft.client_write(Proposal(Arc::new(command))).await {

@@ -69,6 +69,7 @@ const LONG: &[&str] = &[
     "dead_node_is_not_one_without_daemons",
     "dead_node_is_tried_if_no_other_backend_is_left",
     "dead_node_marked_down_keeps_its_only_https_task",
+    "dead_node_netd_is_reported_and_replaced_when_frozen",
     "dead_node_report_names_nat",
     "dead_node_report_names_the_mtu_of_a_node",
     "dead_node_report_names_the_mtu_of_a_path",

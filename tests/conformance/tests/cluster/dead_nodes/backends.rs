@@ -79,6 +79,14 @@ pub(super) fn only_task_on_a_down_node(lab: &Lab) -> Result<()> {
     keeps_holding(|| ensure_proxied_to(lab, ALL, &[3], request_timeout())).context("while h3 is marked down")
 }
 
+pub(super) fn node_leaves(lab: &Lab) -> Result<()> {
+    form_with_web(lab)?;
+    lab.node(3).ok(&["swarm", "leave"])?;
+    // The heartbeat deadline is minutes away.
+    nodes_become(lab.node(1), &["h1 Ready Active Leader", "h2 Ready Active", "h3 Down Active"])?;
+    WEB.wait_until_served_by(lab, &[1, 2], &[1, 2]).map(drop)
+}
+
 pub(super) fn all_look_dead(lab: &Lab) -> Result<()> {
     form_with_web(lab)?;
     let lone = WebService { name: "lone", port: 8081 };

@@ -4,6 +4,7 @@
 
 mod backends;
 mod connections;
+mod frozen;
 mod reports;
 
 use crate::Scenario;
@@ -21,6 +22,10 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     scenario("dead_node_marked_down_keeps_its_only_https_task", |lab| backends::only_task_on_a_down_node(lab)),
     scenario("dead_node_beside_0_3", |lab| backends::beside_version_0_3(lab)),
     scenario("dead_node_ipv6_clients_reach_ipv4_only_tasks", |lab| backends::ipv4_only_tasks(lab)),
+    scenario("dead_node_is_not_reported_by_a_thawed_leader", |lab| frozen::leader_outlives_its_deadlines(lab, 3)),
+    scenario("dead_node_is_not_reported_by_a_thawed_only_manager", |lab| frozen::leader_outlives_its_deadlines(lab, 1)),
+    scenario("dead_node_netd_is_reported_and_replaced_when_frozen", |lab| frozen::netd_is_replaced(lab)),
+    scenario("dead_node_that_left_is_down_at_once", |lab| backends::node_leaves(lab)),
     scenario("dead_node_report_names_a_closed_port", |lab| reports::closed_port(lab)),
     scenario("dead_node_report_names_nat", |lab| reports::masquerading_router(lab)),
     scenario("dead_node_report_names_the_mtu_of_a_path", |lab| reports::large_packets_dropped(lab)),
