@@ -21,6 +21,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "the_leader_is_demoted_only_if_a_successor_can_be_elected",
+        options: || Options::for_test(3),
+        run: the_leader_is_demoted_only_if_a_successor_can_be_elected,
+        every_client: false,
+    },
+    Scenario {
         name: "tasks_move_back_and_say_why_they_wait",
         options: || Options::for_test(3),
         run: tasks_move_back_and_say_why_they_wait,
@@ -238,4 +244,16 @@ fn role_changes_do_not_pile_up_memory(lab: &mut Lab) -> Result<()> {
     }
     ensure!(sizes_kib.iter().all(|size| *size < sizes_kib[0] + GROWTH_KIB_MAX), "{sizes_kib:?}");
     Ok(())
+}
+
+fn the_leader_is_demoted_only_if_a_successor_can_be_elected(lab: &mut Lab) -> Result<()> {
+    formed(lab, 3)?;
+    let leading = leader(lab, lab.node(1))?;
+    let followers: Vec<usize> = (1..=3).filter(|number| *number != leading.number()).collect();
+    lab.part(&followers[..1], &followers[1..])?;
+    let refusal = leading.refused(&["node", "demote", leading.name()])?;
+    ensure!(refusal.contains("cannot reach each other"), "{refusal}");
+    lab.heal()?;
+    leading.ok(&["node", "demote", leading.name()])?;
+    wait::until("a worker", || leading.refused(&["node", "ls"])).map(drop)
 }
