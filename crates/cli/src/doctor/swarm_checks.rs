@@ -102,17 +102,19 @@ fn check_quorum(facts: &SwarmFacts, managers: &[&Value]) -> Vec<Finding> {
     let all = managers.len();
     let reachable = managers.len() - away.len();
     let count = if all == 1 { "1 manager".to_owned() } else { format!("{all} managers") };
+    let missing = if away.is_empty() { String::new() } else { format!("; {} cannot be reached", away.join(", ")) };
     if facts.health["Leader"] == false && reachable > all / 2 {
         return vec![Finding::failed(
             Severity::Problem,
             "managers",
-            format!("this manager has no contact with a leader, although {reachable} of {all} managers respond"),
+            format!(
+                "this manager has no contact with a leader, although {reachable} of {all} managers respond{missing}"
+            ),
             "the swarm cannot be changed from here",
             "if this lasts, check that the other managers can reach this one at its advertised address on 2377/tcp",
         )];
     }
     if facts.health["Leader"] == false {
-        let missing = if away.is_empty() { String::new() } else { format!("; {} cannot be reached", away.join(", ")) };
         return vec![Finding::failed(
             Severity::Problem,
             "managers",
