@@ -8,7 +8,7 @@ use crate::ipsec::{self, DesiredIpsec};
 use crate::ipvs::table::IpvsServices;
 use crate::kernel_state::{
     ALIAS_PREFIX, BridgePort, DefaultRoute, DesiredKernelState, DesiredNamespace, FORWARDING_IPV4, FORWARDING_IPV6,
-    FlowDestinations, LinkConfig, LinkKind, NamespaceId, VethPeerConfig, host_veth_name,
+    FlowDestinations, HALF_CLOSED_TIMEOUT_KEY, LinkConfig, LinkKind, NamespaceId, VethPeerConfig, host_veth_name,
 };
 use crate::load_balancer::LoadBalancer;
 use crate::nft::expression::IpFamily;
@@ -37,10 +37,7 @@ const OVERLAY_MTU: u32 = 1450;
 /// The bridge's name in an overlay's namespace.
 pub const OVERLAY_BRIDGE: &str = "br0";
 const LOOPBACK: &str = "lo";
-/// The sysctl for how long conntrack keeps an idle TCP connection that one side has closed. With the kernel's default
-/// of one minute, a client that sends a request and then shuts down its sending side loses any response that takes
-/// longer.
-pub const HALF_CLOSED_TIMEOUT_KEY: &str = "net.netfilter.nf_conntrack_tcp_timeout_close_wait";
+/// The kernel's default of [`HALF_CLOSED_TIMEOUT_KEY`], and the value that netd sets.
 pub const HALF_CLOSED_TIMEOUT_DEFAULT_S: &str = "60";
 pub const HALF_CLOSED_TIMEOUT_S: &str = "3600";
 

@@ -294,6 +294,10 @@ pub const FORWARDING_IPV4: &str = "net.ipv4.ip_forward";
 /// The sysctl that enables IPv6 forwarding. Setting it normally makes interfaces ignore router advertisements, so netd
 /// also adjusts their `accept_ra` setting.
 pub const FORWARDING_IPV6: &str = "net.ipv6.conf.all.forwarding";
+/// The sysctl for how long conntrack keeps an idle TCP connection that one side has closed. With the kernel's default
+/// of one minute, a client that sends a request and then shuts down its sending side loses any response that takes
+/// longer.
+pub const HALF_CLOSED_TIMEOUT_KEY: &str = "net.netfilter.nf_conntrack_tcp_timeout_close_wait";
 
 /// Name of the routing mesh's VXLAN link in the host namespace.
 pub const MESH_TUNNEL: &str = "skep-ingress";
@@ -308,13 +312,20 @@ impl ObservedLink {
     }
 }
 
+impl DesiredNamespace {
+    /// Returns the value of [`HALF_CLOSED_TIMEOUT_KEY`] that netd sets here, or 0 if it sets none.
+    pub fn half_closed_timeout_s(&self) -> u32 {
+        self.optional_sysctls.get(HALF_CLOSED_TIMEOUT_KEY).and_then(|value| value.parse().ok()).unwrap_or(0)
+    }
+}
+
 impl ObservedNamespace {
     /// Returns the state that would be observed if the namespace exactly matched `want`.
     pub fn from_desired(want: &DesiredNamespace) -> Self {
         let DesiredNamespace { sysctls, optional_sysctls, .. } = want;
         let balanced = want.balanced.clone().map(|services| ObservedIpvs {
             services,
-            timeouts: ConnectionTimeouts::CONNTRACK,
+            timeouts: ConnectionTimeouts::CONNTRACK.with_tcp_end_at_least(want.half_closed_timeout_s()),
             ..ObservedIpvs::default()
         });
         Self {

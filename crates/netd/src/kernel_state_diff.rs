@@ -376,7 +376,7 @@ fn diff_ipvs(
     let nothing = ipvs::ObservedIpvs::default();
     let have = have.balanced.as_ref().unwrap_or(&nothing);
     let is_ours = |service: &ipvs::IpvsServiceId| *netns != NamespaceId::Host || is_routing_mesh_service(service);
-    let mut changes = ipvs::diff_ipvs_table(want.balanced.as_ref(), have, is_ours);
+    let mut changes = ipvs::diff_ipvs_table(want.balanced.as_ref(), have, want.half_closed_timeout_s(), is_ours);
     changes.retain(take);
     if !changes.is_empty() {
         ops.push(KernelOp::Balance { netns: netns.clone(), changes });

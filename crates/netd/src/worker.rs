@@ -3,7 +3,7 @@
 
 use crate::NetdConfig;
 use crate::desired_kernel_state::{
-    HALF_CLOSED_TIMEOUT_DEFAULT_S, HALF_CLOSED_TIMEOUT_KEY, HALF_CLOSED_TIMEOUT_S, HostNetworkProperties, UnderlayLink,
+    HALF_CLOSED_TIMEOUT_DEFAULT_S, HALF_CLOSED_TIMEOUT_S, HostNetworkProperties, UnderlayLink,
 };
 use crate::desired_state::DesiredState;
 use crate::desired_state::state_files::StateFiles;
@@ -11,7 +11,7 @@ use crate::dns::DnsResolvers;
 use crate::ipv6_relays::Ipv6Relays;
 use crate::kernel::apply_ops::KernelNetworkHandle;
 use crate::kernel::{sysctl, xfrm};
-use crate::kernel_state::{FlowDestinations, NamespaceId};
+use crate::kernel_state::{FlowDestinations, HALF_CLOSED_TIMEOUT_KEY, NamespaceId};
 use crate::load_balancer::LoadBalancer;
 use crate::nft::table::{Table, TableFamily};
 use crate::peer_probes::{PeerProber, ProberHandle};

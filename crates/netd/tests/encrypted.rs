@@ -55,14 +55,15 @@ fn encrypted(generation: u64, own: u8, keys: &[u8]) -> ClusterNetState {
     state
 }
 
-/// Counts packets of each kind that passed the switch since the last query.
+/// Counts the packets that pass the switch: ESP, and the overlay's in clear, by its VNI. The routing mesh's probes are
+/// not counted, because its tunnel is never encrypted.
 struct Wire<'a>(&'a Namespace);
 
 impl<'a> Wire<'a> {
     fn new(switch: &'a Namespace) -> Self {
         switch.run(
             "nft 'table bridge wire { chain seen { type filter hook forward priority 0; \
-             ip protocol esp counter comment \"esp\"; udp dport 4789 counter comment \"clear\"; }
+             ip protocol esp counter comment \"esp\"; udp dport 4789 @th,96,24 4097 counter comment \"clear\"; }
              }'",
         );
         Self(switch)
@@ -129,6 +130,7 @@ async fn only_encrypted_packets_travel() {
     hosts[1].kill_netd();
     hosts[1].host.run("nft delete chain inet skep encrypted_out");
     assert!(tasks[1].get("10.0.1.10", 80).is_err());
+    assert!(wire.passed("clear") > 0);
     hosts[0].client.clear_cluster_state().await.unwrap();
     assert_eq!(hosts[0].host.run("ip xfrm state; ip xfrm policy"), "");
 }

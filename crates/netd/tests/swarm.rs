@@ -344,7 +344,7 @@ async fn ipvs_holds_what_is_desired_and_nothing_else() {
         ["FWM 1558192016 wrr", "-> 172.30.9.10:80 Masq 1", "-> 172.30.9.11:80 Masq 1", "FWM 1558192016 IPv6 wrr"];
     assert_eq!(lines_of_ipvs(&lab.host.run("ipvsadm -L -n")), mesh);
     let timeouts = lab.run_in_overlay(&overlay_id(), "ipvsadm -L --timeout");
-    assert!(timeouts.contains("432000 120 300"), "{timeouts}");
+    assert!(timeouts.contains("432000 3600 300"), "{timeouts}");
 
     // Killing netd changes nothing, and the next netd repairs manual changes.
     lab.kill_netd();

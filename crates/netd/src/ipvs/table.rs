@@ -46,6 +46,11 @@ impl ConnectionTimeouts {
     /// The default timeouts of IPVS.
     pub const IPVS: Self = Self { tcp_s: 900, tcp_end_s: 120, udp_s: 300 };
 
+    /// Returns these timeouts with at least `seconds` for closing TCP connections.
+    pub fn with_tcp_end_at_least(self, seconds: u32) -> Self {
+        Self { tcp_end_s: self.tcp_end_s.max(seconds), ..self }
+    }
+
     fn fieldwise_max(self, other: Self) -> Self {
         Self {
             tcp_s: self.tcp_s.max(other.tcp_s),
@@ -106,15 +111,18 @@ impl fmt::Display for IpvsChange {
 
 /// Returns the changes that turn the kernel's table into the desired one. Only services for which `is_ours` holds are
 /// removed, since other software on the host may use IPVS too.
+///
+/// `half_closed_s` is the conntrack timeout for half-closed connections that is set together with these changes, or 0.
 pub fn diff_ipvs_table(
     want: Option<&IpvsServices>,
     have: &ObservedIpvs,
+    half_closed_s: u32,
     is_ours: impl Fn(&IpvsServiceId) -> bool,
 ) -> Vec<IpvsChange> {
     let mut changes = Vec::new();
     let nothing = IpvsServiceConfig::default();
     if want.is_some_and(|want| !want.is_empty()) {
-        let timeouts = have.timeouts.fieldwise_max(have.conntrack);
+        let timeouts = have.timeouts.fieldwise_max(have.conntrack).with_tcp_end_at_least(half_closed_s);
         changes.extend((timeouts != have.timeouts).then_some(IpvsChange::SetTimeouts(timeouts)));
     }
     for (service, wanted) in want.into_iter().flatten() {
@@ -164,7 +172,7 @@ mod tests {
     }
 
     fn check(want: Option<&IpvsServices>, have: &ObservedIpvs, expect: &[IpvsChange]) {
-        assert_eq!(diff_ipvs_table(want, have, |service| service.mark == SERVICE.mark), expect);
+        assert_eq!(diff_ipvs_table(want, have, 0, |service| service.mark == SERVICE.mark), expect);
     }
 
     #[test]
@@ -202,6 +210,8 @@ mod tests {
         let mut have = ObservedIpvs { services: base.clone(), ..ObservedIpvs::default() };
         let expect = ConnectionTimeouts { tcp_s: 432_000, tcp_end_s: 120, udp_s: 300 };
         check(Some(&base), &have, &[IpvsChange::SetTimeouts(expect)]);
+        let raised = IpvsChange::SetTimeouts(ConnectionTimeouts { tcp_end_s: 3600, ..expect });
+        assert_eq!(diff_ipvs_table(Some(&base), &have, 3600, |_| true), [raised]);
         have.timeouts = ConnectionTimeouts { tcp_s: 1_000_000, ..expect };
         check(Some(&base), &have, &[]);
         check(None, &ObservedIpvs::default(), &[]);
