@@ -29,6 +29,8 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Number of consecutive failed health checks after which the network daemon is replaced.
 const FAILED_CHECKS_MAX: u32 = 3;
+/// Number of consecutive failed pings without any use of the CPU after which the network daemon is replaced.
+const FROZEN_PINGS_MAX: u32 = 2;
 const READY_POLL: Duration = Duration::from_millis(3);
 /// Time between SIGTERM and SIGKILL when stopping netd.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -64,7 +66,17 @@ pub(crate) struct NetdProcess {
 /// A netd process, either spawned by this daemon or adopted from a previous one.
 enum NetdHandle {
     Child(Child),
-    Adopted(OwnedFd),
+    Adopted { pidfd: OwnedFd, pid: u32 },
+}
+
+impl NetdHandle {
+    /// Returns `None` for a child that has exited and been reaped.
+    fn pid(&self) -> Option<u32> {
+        match self {
+            Self::Child(child) => child.id(),
+            Self::Adopted { pid, .. } => Some(*pid),
+        }
+    }
 }
 
 impl NetdCommand {
@@ -229,7 +241,7 @@ async fn adopt_running_netd(client: &NetdClient, command: &NetdCommand) -> Optio
     let status = status.inspect_err(|error| tracing::debug!(%error, "cannot query the running network daemon")).ok()?;
     let pid = Pid::from_raw(i32::try_from(status.pid).ok()?)?;
     // If the process has exited in the meantime (ESRCH), there is nothing to adopt.
-    let mut adopted = NetdHandle::Adopted(pidfd_open(pid, PidfdFlags::empty()).ok()?);
+    let mut adopted = NetdHandle::Adopted { pidfd: pidfd_open(pid, PidfdFlags::empty()).ok()?, pid: status.pid };
     if runs_same_binary(status.pid) && command.balancer.is_satisfied_by(&status.balancer) {
         tracing::info!(pid = status.pid, "adopting the running network daemon");
         return Some(adopted);
@@ -284,10 +296,17 @@ async fn supervise_netd(
     let mut backoff = RESTART_BACKOFF;
     loop {
         let since = tokio::time::Instant::now();
+        let pid = running.pid();
+        let hung = async {
+            tokio::select! {
+                () = wait_until_unresponsive(&client) => {}
+                () = wait_until_frozen(&client, pid) => {}
+            }
+        };
         let how = tokio::select! {
             () = stop.cancelled() => return running,
             how = wait_for_exit(&mut running) => how,
-            () = wait_until_unresponsive(&client) => {
+            () = hung => {
                 tracing::error!("the network daemon does not respond");
                 let killed = terminate_netd(&mut running).await;
                 killed.map_or_else(|error| format!("cannot be killed: {error:#}"), |()| "ended by force".into())
@@ -314,37 +333,42 @@ async fn supervise_netd(
     }
 }
 
-/// Returns once netd has failed `FAILED_CHECKS_MAX` health checks in a row.
-///
-/// A status request waits behind netd's work on the kernel, so it has a long timeout. A ping finds a frozen process
-/// sooner, which matters because the containers have no DNS meanwhile.
+/// Returns once netd has failed `FAILED_CHECKS_MAX` health checks in a row. A check waits behind netd's work on the
+/// kernel, so it has a long timeout.
 async fn wait_until_unresponsive(client: &NetdClient) {
-    let check_worker = async {
-        let mut silences = 0;
-        while silences < FAILED_CHECKS_MAX {
-            tokio::time::sleep(HEALTH_CHECK_INTERVAL).await;
-            silences = if client.status().await.is_ok() { 0 } else { silences + 1 };
-        }
-    };
-    let check_process = async {
-        let mut silences = 0;
-        while silences < FAILED_CHECKS_MAX {
-            if silences == 0 {
-                tokio::time::sleep(HEALTH_CHECK_INTERVAL).await;
-            }
-            silences = if client.ping().await.is_ok() { 0 } else { silences + 1 };
-        }
-    };
-    tokio::select! {
-        () = check_worker => {}
-        () = check_process => {}
+    let mut silences = 0;
+    while silences < FAILED_CHECKS_MAX {
+        tokio::time::sleep(HEALTH_CHECK_INTERVAL).await;
+        silences = if client.status().await.is_ok() { 0 } else { silences + 1 };
     }
+}
+
+/// Returns once the netd process `pid` neither responds to pings nor uses any CPU time. This is noticed sooner than
+/// [`wait_until_unresponsive`], because the containers have no DNS meanwhile. A netd that is only slow is left alone:
+/// on an overloaded machine its replacement would take even longer.
+async fn wait_until_frozen(client: &NetdClient, pid: Option<u32>) {
+    let mut silences = 0;
+    while silences < FROZEN_PINGS_MAX {
+        if silences == 0 {
+            tokio::time::sleep(HEALTH_CHECK_INTERVAL).await;
+        }
+        let used_before = pid.and_then(used_cpu_ticks);
+        let is_silent = client.ping().await.is_err();
+        let is_frozen = is_silent && used_before.is_some() && used_before == pid.and_then(used_cpu_ticks);
+        silences = if is_frozen { silences + 1 } else { 0 };
+    }
+}
+
+/// Returns the CPU time of all threads of a process, or `None` if the process has exited.
+fn used_cpu_ticks(pid: u32) -> Option<u64> {
+    let stat = procfs::process::Process::new(i32::try_from(pid).ok()?).ok()?.stat().ok()?;
+    Some(stat.utime + stat.stime)
 }
 
 async fn wait_for_exit(running: &mut NetdHandle) -> String {
     match running {
         NetdHandle::Child(child) => describe_exit(child.wait().await),
-        NetdHandle::Adopted(pidfd) => {
+        NetdHandle::Adopted { pidfd, .. } => {
             while !has_exited(pidfd) {
                 tokio::time::sleep(EXIT_POLL_INTERVAL).await;
             }
@@ -363,7 +387,7 @@ fn has_exited(pidfd: &OwnedFd) -> bool {
 async fn terminate_netd(running: &mut NetdHandle) -> Result<()> {
     let opened;
     let pidfd = match &*running {
-        NetdHandle::Adopted(pidfd) => pidfd,
+        NetdHandle::Adopted { pidfd, .. } => pidfd,
         NetdHandle::Child(child) => {
             let pid = child.id().and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw);
             // A child without a PID has already exited and been reaped.

@@ -25,7 +25,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a call keeps retrying while netd is being restarted by its supervisor.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for a ping, which waits for no other work.
-const PING_TIMEOUT: Duration = Duration::from_secs(5);
+const PING_TIMEOUT: Duration = Duration::from_secs(10);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum size of a message to or from netd.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
