@@ -56,6 +56,7 @@ enum UpkeepJob {
 /// Runs the swarm's background jobs, such as backups, certificate renewals and volume moves, whenever this manager is
 /// the leader. Runs until the future is dropped.
 pub async fn run_leader_jobs(engine: Engine, control: ControlApi, acme: AcmeSettings) -> Infallible {
+    let control = control.writing_only_as_leader();
     let context = Arc::new(JobContext::new(engine, control.clone(), acme));
     let mut running = BTreeMap::<UpkeepJob, AbortOnDropHandle<()>>::new();
     let mut seen = None;

@@ -4,7 +4,7 @@
 use crate::ca::root_certificate::{
     RootCaCertificate, external_cas_for_root, key_without_certificate_error, new_join_token,
 };
-use crate::raft::{RaftNode, commit_with_conflict_retry};
+use crate::raft::{RaftNode, commit_as_leader};
 use crate::store_handle::StoreChangeEvent;
 use skep_cluster::Store;
 use skep_cluster::store_command::{Object, ObjectKind, Write};
@@ -134,7 +134,7 @@ async fn wait_for_cluster_change(changes: &mut tokio::sync::broadcast::Receiver<
 
 /// Performs one rotation step, and returns whether more steps are needed.
 async fn advance_rotation(replicator: &RaftNode, troubles: &LogLimiter) -> bool {
-    let decided = commit_with_conflict_retry(replicator, |store, _, _| {
+    let decided = commit_as_leader(replicator, |store, _, _| {
         let step = plan_rotation_step(store)?;
         Ok((step.busy, step.writes))
     });

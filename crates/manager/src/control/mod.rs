@@ -17,7 +17,7 @@ mod volume_records;
 use crate::autolock::AutolockStatus;
 use crate::ca::external_ca::ExternalCaClient;
 use crate::dispatcher::ImageAndVolumeService;
-use crate::raft::{RaftMember, RaftNode, commit_with_conflict_retry};
+use crate::raft::{RaftMember, RaftNode, commit_as_leader, commit_with_conflict_retry};
 use name_resolution::{resolve_exact_match, resolve_name_or_id};
 use skep_cluster::edit;
 use skep_cluster::id_source::IdSource;
@@ -53,6 +53,8 @@ pub struct ControlApi {
     locks: watch::Receiver<AutolockStatus>,
     inventories: ImageAndVolumeService,
     external: ExternalCaClient,
+    /// Whether writes fail once this manager is not the leader, instead of being forwarded.
+    writes_as_leader: bool,
 }
 
 impl ControlApi {
@@ -63,7 +65,15 @@ impl ControlApi {
         inventories: ImageAndVolumeService,
         external: ExternalCaClient,
     ) -> Self {
-        Self { replicator, node_id: own.node_id.clone(), own, locks, inventories, external }
+        Self { replicator, node_id: own.node_id.clone(), own, locks, inventories, external, writes_as_leader: false }
+    }
+
+    /// Returns a handle for the leader's background jobs, whose writes fail once this manager is not the leader. A
+    /// leader that was paused sees its jobs time out before it learns that it is deposed, and must not record those
+    /// failures against the work that its successor has resumed.
+    #[must_use]
+    pub fn writing_only_as_leader(&self) -> Self {
+        Self { writes_as_leader: true, ..self.clone() }
     }
 
     /// Subscribes to the store version, which changes with every applied command.
@@ -256,6 +266,9 @@ impl ControlApi {
         &self,
         mut decide: impl FnMut(&Store, Timestamp, &mut dyn IdSource) -> Result<(T, Vec<Write>)>,
     ) -> Result<T> {
+        if self.writes_as_leader {
+            return commit_as_leader(&self.replicator, decide).await;
+        }
         let mut is_current = false;
         loop {
             let mut refused = false;

@@ -6,6 +6,7 @@ use skep_manager::{ControlApi, Manager, ManagerConfig, SwarmInitOptions};
 use skep_model::ErrorKind;
 use skep_model::id::NodeId;
 use skep_model::node::{NodeSpec, NodeState, Role};
+use skep_model::secret::SecretSpec;
 use skep_proto::LEADER_METADATA;
 use skep_proto::dispatcher::SessionRequest;
 use skep_proto::dispatcher::dispatcher_client::DispatcherClient;
@@ -70,6 +71,16 @@ async fn set_role(control: &ControlApi, node: &NodeId, role: Role) -> skep_model
             result => return result,
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_background_job_cannot_write_through_another_leader() {
+    let dirs = dirs(3);
+    let [leader, follower, _third] = three(&dirs).await;
+    let secret = || SecretSpec { name: "made".into(), data: b"x".to_vec(), ..SecretSpec::default() };
+    let refused = follower.control_api().writing_only_as_leader().create_secret(secret()).await.unwrap_err();
+    assert_eq!(refused.kind, ErrorKind::Unavailable, "{refused}");
+    leader.control_api().writing_only_as_leader().create_secret(secret()).await.unwrap();
 }
 
 /// Asks for a certificate as a node's agent does, until it says `role`.
