@@ -165,7 +165,7 @@ pub(crate) fn attacks(tries: u32) -> Result<()> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Build {
     Debug,
-    /// The release build, for scenarios that measure the cost of a fault or run many rounds.
+    /// The release build, for scenarios that measure the cost of a fault, run many rounds or are emulated.
     Release,
 }
 
@@ -204,7 +204,8 @@ fn with_skep(build: Build) -> Result<Fixtures> {
 /// Runs the tests for Debian's own kernel, in a virtual machine.
 pub(crate) fn on_stock_kernel(filter: Option<&str>) -> Result<()> {
     vm::prepare()?;
-    let mut fixtures = with_skep(Build::Debug)?;
+    // Five unoptimised nodes need more than the two emulated processors, and then miss each other's heartbeats.
+    let mut fixtures = with_skep(Build::Release)?;
     fixtures.push(("SKEP_TEST_SCRATCH", vm::SCRATCH.into()));
     let mut script: Vec<String> = ["sh", "-c", STOCK_KERNEL_SCRIPT, "sh"].map(str::to_owned).into();
     for name in ["stock_kernel", "encrypted", "swarm", "hosts", "cluster"] {
