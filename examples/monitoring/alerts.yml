@@ -49,6 +49,24 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Service {{ $labels.service }} lacks tasks: see skep service why {{ $labels.service }}."
+      - alert: CrashLoop
+        expr: max by (service) (skep_service_recent_failures) >= 3
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Service {{ $labels.service }} is in a crash loop: see skep service why {{ $labels.service }}."
+      - alert: NotListening
+        expr: max by (service) (skep_service_tasks_not_listening) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Service {{ $labels.service }} does not listen on its port: see skep service why {{ $labels.service }}."
+      - alert: ServerErrors
+        expr: sum by (service) (rate(skep_https_requests_total{status="5xx"}[5m])) / sum by (service) (rate(skep_https_requests_total[5m])) > 0.05
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the HTTPS requests to {{ $labels.service }} fail with a 5xx status."
       - alert: UpdatePaused
         expr: skep_service_update_paused == 1
         for: 1m

@@ -1,12 +1,14 @@
 //! The executor, which carries out task actions on this node's containers and network.
 
+use crate::closed_ports::PortProblem;
 use crate::container_spec::{TASK_ID_LABEL, TASK_LABEL, build_container_spec, needs_gateway_bridge};
+use crate::failure_reasons::out_of_memory_reason;
 use crate::image_sharing::{ImageSharing, verify_volumes_match_assignment};
 use crate::last_known_swarm_state::LastKnownSwarmState;
 use crate::network_inspect::describe_overlay_network;
 use crate::proxy_supervisor::{ProxyCommand, ProxySupervisor};
 use crate::task_images::TaskImageFetcher;
-use crate::task_readiness;
+use crate::task_readiness::{self, ReadinessChange, StartedProcess};
 use crate::task_state_machine::StartedContainer;
 use crate::template::NodeTemplateFields;
 use async_trait::async_trait;
@@ -16,8 +18,10 @@ use skep_engine::events::Event;
 use skep_engine::image::ContentAllowedForPeer;
 use skep_engine::network::{GATEWAY_NETWORK, dns_names};
 use skep_identity::Identity;
-use skep_model::container::{ContainerInfo, ContainerStatus, EndpointInfo, HealthStatus, InjectedFile, MountKind};
-use skep_model::https_routing::{HttpsRoute, ProxyRoutingTable};
+use skep_model::container::{
+    ContainerInfo, ContainerStatus, EndpointInfo, HealthProbe, HealthStatus, InjectedFile, MountKind,
+};
+use skep_model::https_routing::ProxyRoutingTable;
 use skep_model::id::{AttachmentId, ContainerId, NetworkId, NodeId, TaskId};
 use skep_model::network::{NetworkInfo, NetworkScope};
 use skep_model::network_state::ClusterNetState;
@@ -36,19 +40,20 @@ use tokio::io::DuplexStream;
 use tokio::sync::{broadcast, watch};
 use tokio_util::sync::CancellationToken;
 
-/// The condition that [`Executor::watch`] waits for on a task's container.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ContainerWaitCondition {
-    Healthy,
-    Exit,
-}
-
 /// What happened to a task's container that made [`Executor::watch`] return.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub enum ContainerWaitOutcome {
     Healthy,
-    Unhealthy,
-    Exited { container: TaskContainerStatus, cause: String },
+    /// Holds the last health check.
+    Unhealthy(Option<HealthProbe>),
+    /// The task has a different problem with its ports than its status shows, or none any more.
+    PortProblemChanged(Option<PortProblem>),
+    /// The task must fail because it does not listen on its ports. Holds the reason.
+    NotListening(String),
+    Exited {
+        container: TaskContainerStatus,
+        cause: String,
+    },
 }
 
 /// Performs the actions chosen by the task state machine on a task's container. Every method must be idempotent,
@@ -61,8 +66,9 @@ pub trait Executor: Send + Sync + 'static {
     /// Starts the container unless it was started before.
     async fn start(&self, task: &Task, files: Vec<InjectedFile>) -> Result<StartedContainer>;
 
-    /// Waits for the condition `until`, or until the container becomes unhealthy or exits. Cancel-safe.
-    async fn watch(&self, task: &Task, until: ContainerWaitCondition) -> Result<ContainerWaitOutcome>;
+    /// Waits until a starting task is ready, the problem with its ports changes, or its container becomes unhealthy or
+    /// exits. Cancel-safe.
+    async fn watch(&self, task: &Task) -> Result<ContainerWaitOutcome>;
 
     /// Stops the container with the task's grace period. Returns `None` if there is no container.
     async fn stop(&self, task: &Task) -> Result<Option<TaskContainerStatus>>;
@@ -300,51 +306,45 @@ impl Executor for EngineExecutor {
             ignore_error_kinds(self.engine.start_container(info.id.as_str()).await, &[ErrorKind::NotModified])?;
         }
         let info = self.engine.inspect_container(info.id.as_str())?;
-        let healthy = match container_health(&info) {
-            HealthStatus::None => {
-                task_readiness::wait_briefly_until_ready(
-                    info.state.pid,
-                    &expected_listening_ports(task),
-                    info.state.started_at,
-                )
-                .await
-            }
-            health => health == HealthStatus::Healthy,
-        };
+        let may_serve = matches!(container_health(&info), HealthStatus::None | HealthStatus::Healthy);
+        let healthy = may_serve && task_readiness::wait_briefly_until_listening(task, info.state.pid).await;
         let awaits_ports = !healthy && container_health(&info) == HealthStatus::None;
         let container = TaskContainerStatus { awaits_ports, ..container_status(&info) };
         Ok(StartedContainer { container, ports: bound_host_ports(task, &info), healthy })
     }
 
-    async fn watch(&self, task: &Task, until: ContainerWaitCondition) -> Result<ContainerWaitOutcome> {
+    async fn watch(&self, task: &Task) -> Result<ContainerWaitOutcome> {
         let (_, mut events) = self.engine.events().subscribe(None);
         let id = self.require_container(task)?.id.clone();
         // Done here rather than at start, so that tasks started by an earlier version are recorded too.
         self.record_volume_use_by_task(task);
         let exited = self.engine.wait_for_container(id.as_str(), WaitCondition::NotRunning)?;
         tokio::pin!(exited);
-        let ports = expected_listening_ports(task);
         loop {
             let info = self.engine.inspect_container(id.as_str())?;
             let health = info.state.status.is_running().then(|| container_health(&info));
-            match health {
-                Some(HealthStatus::Unhealthy) => return Ok(ContainerWaitOutcome::Unhealthy),
-                Some(HealthStatus::Healthy) if until == ContainerWaitCondition::Healthy => {
-                    return Ok(ContainerWaitOutcome::Healthy);
-                }
-                _ => {}
+            if health == Some(HealthStatus::Unhealthy) {
+                let last_check = info.state.health.as_ref().and_then(|health| health.log.last());
+                return Ok(ContainerWaitOutcome::Unhealthy(last_check.cloned()));
             }
-            let is_awaited = until == ContainerWaitCondition::Healthy && health == Some(HealthStatus::None);
+            let may_serve = matches!(health, Some(HealthStatus::None | HealthStatus::Healthy));
+            let has_health_check = health != Some(HealthStatus::None);
+            let process = StartedProcess { pid: info.state.pid, started_at: info.state.started_at, has_health_check };
             tokio::select! {
                 result = &mut exited => {
                     let info = self.engine.inspect_container(id.as_str())?;
                     let mut container = container_status(&info);
                     container.exit_code = result.exit_code;
-                    return Ok(ContainerWaitOutcome::Exited { container, cause: result.error });
+                    let cause = if info.state.oom_killed { out_of_memory_reason(task) } else { result.error };
+                    return Ok(ContainerWaitOutcome::Exited { container, cause });
                 }
                 () = wait_for_health_change(&mut events, &id) => {}
-                () = task_readiness::wait_until_ready(info.state.pid, &ports, info.state.started_at), if is_awaited => {
-                    return Ok(ContainerWaitOutcome::Healthy);
+                change = task_readiness::wait_for_readiness_change(task, process), if may_serve => {
+                    return Ok(match change {
+                        ReadinessChange::Ready => ContainerWaitOutcome::Healthy,
+                        ReadinessChange::Report(problem) => ContainerWaitOutcome::PortProblemChanged(problem),
+                        ReadinessChange::Fail(reason) => ContainerWaitOutcome::NotListening(reason),
+                    });
                 }
             }
         }
@@ -462,14 +462,6 @@ fn endpoint_to_attachment_request(info: &ContainerInfo, endpoint: &EndpointInfo)
     // DNS names must not resolve to a stopped container.
     let names = if endpoint.endpoint_id.is_empty() { Vec::new() } else { dns_names(info, &endpoint.config) };
     AttachmentRequest { network: endpoint.network_id.0.clone(), addresses: addresses.collect(), names }
-}
-
-/// Lists the ports on which a task's process is expected to listen: the container ports behind its published ports and
-/// HTTPS routes.
-fn expected_listening_ports(task: &Task) -> Vec<PortConfig> {
-    let routes = HttpsRoute::from_labels(&task.service_labels).unwrap_or_default().into_iter();
-    let routed = routes.map(|route| PortConfig { target_port: route.port, ..PortConfig::default() });
-    task.endpoint.ports.iter().cloned().chain(routed).collect()
 }
 
 /// Waits for a health status event of the container `id`. Also returns if events were missed, since one of them could

@@ -7,8 +7,10 @@
 
 mod backoff;
 mod certificate_renewal;
+mod closed_ports;
 mod container_spec;
 mod executor;
+mod failure_reasons;
 mod host_shutdown;
 mod image_sharing;
 mod join;
@@ -39,8 +41,9 @@ mod template;
 #[cfg(test)]
 mod testing;
 
+pub use closed_ports::PortProblem;
 pub use container_spec::{TASK_ID_LABEL, TASK_LABEL};
-pub use executor::{ContainerWaitCondition, ContainerWaitOutcome, EngineExecutor, Executor};
+pub use executor::{ContainerWaitOutcome, EngineExecutor, Executor};
 pub use host_shutdown::HostShutdownHandle;
 pub use join::join_swarm;
 pub use last_known_swarm_state::LastKnownSwarmState;

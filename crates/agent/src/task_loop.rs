@@ -1,6 +1,7 @@
 //! The per-task loop: asks [`crate::task_state_machine`] for the next action, performs it and records the outcome.
 
-use crate::executor::{ContainerWaitCondition, ContainerWaitOutcome, Executor};
+use crate::executor::{ContainerWaitOutcome, Executor};
+use crate::failure_reasons::unhealthy_reason;
 use crate::host_shutdown::{DRAIN_TIMEOUT, HostShutdownHandle, ShutdownPhaseTokens};
 use crate::network_reconciler::{NetworkReconciler, is_load_balanced};
 use crate::secret_config_cache::SecretConfigFetcher;
@@ -13,6 +14,7 @@ use crate::task_state_machine::{
     ActionOutcome, TaskAction, TaskStateMachineInput, next_transition, task_status_to_report,
 };
 use futures_util::FutureExt;
+use skep_model::container::HealthProbe;
 use skep_model::task::{Task, TaskState, TaskStatus};
 use skep_model::{Error, ErrorKind, Result};
 use skep_os::now;
@@ -166,7 +168,7 @@ impl TaskLoop {
     }
 
     async fn drain_and_stop(&mut self, draining: TaskTrackerToken) -> ActionOutcome {
-        let seen = self.shared.executor.watch(&self.task, ContainerWaitCondition::Exit).now_or_never();
+        let seen = self.shared.executor.watch(&self.task).now_or_never();
         if let Some(Ok(ContainerWaitOutcome::Exited { container, cause })) = seen {
             // The container had already exited, and a completed job must not run again.
             return ActionOutcome::Exited { container, cause };
@@ -183,7 +185,8 @@ impl TaskLoop {
         if status == self.task.status {
             return;
         }
-        tracing::debug!(task = %self.task.id, state = status.state.as_str(), err = status.err, "task status changed");
+        let err = status.error_for_log();
+        tracing::debug!(task = %self.task.id, state = status.state.as_str(), err, "task status changed");
         if status.state != self.task.status.state {
             self.failures = 0;
         }
@@ -232,8 +235,7 @@ impl TaskLoop {
             }
             TaskAction::Prepare => self.prepare_container().await,
             TaskAction::Start => self.start_container().await,
-            TaskAction::AwaitHealthy => self.watch_container(ContainerWaitCondition::Healthy).await,
-            TaskAction::AwaitExit => self.watch_container(ContainerWaitCondition::Exit).await,
+            TaskAction::AwaitHealthy | TaskAction::AwaitExit => self.watch_container().await,
             TaskAction::Stop => {
                 // Remove the task from the swarm's load balancers before stopping it.
                 if self.task.status.state == TaskState::Running {
@@ -321,18 +323,29 @@ impl TaskLoop {
         Some(Some(started.await.map_or_else(named, ActionOutcome::Started)))
     }
 
-    async fn watch_container(&mut self, until: ContainerWaitCondition) -> Option<Option<ActionOutcome>> {
+    async fn watch_container(&mut self) -> Option<Option<ActionOutcome>> {
         let shared = self.shared.clone();
         let seen = tokio::select! {
-            seen = shared.executor.watch(&self.task, until) => seen,
+            seen = shared.executor.watch(&self.task) => seen,
             changed = self.wanted.changed() => return changed.ok().map(|()| None),
         };
         Some(Some(match seen {
             Ok(ContainerWaitOutcome::Healthy) => ActionOutcome::Healthy,
-            Ok(ContainerWaitOutcome::Unhealthy) => ActionOutcome::Unhealthy,
+            Ok(ContainerWaitOutcome::Unhealthy(check)) => ActionOutcome::Unhealthy(self.describe_check(check.as_ref())),
+            Ok(ContainerWaitOutcome::PortProblemChanged(problem)) => ActionOutcome::PortProblemChanged(problem),
+            Ok(ContainerWaitOutcome::NotListening(reason)) => ActionOutcome::Unhealthy(reason),
             Ok(ContainerWaitOutcome::Exited { container, cause }) => ActionOutcome::Exited { container, cause },
             Err(error) => error_to_action_outcome(error),
         }))
+    }
+
+    /// Describes a failed health check without the task's secrets. Its output is left out if they are not at hand, as
+    /// after a restart of the daemon without a manager.
+    fn describe_check(&self, check: Option<&HealthProbe>) -> String {
+        let files = build_secret_and_config_files(&self.shared, &self.task).ok();
+        let contents: Option<Vec<&[u8]>> =
+            files.as_ref().map(|files| files.iter().map(|file| file.data.as_slice()).collect());
+        unhealthy_reason(check, contents.as_deref())
     }
 
     /// Waits until the managers have seen that the task is draining and the load balancers no longer send it new

@@ -4,9 +4,10 @@
 //! SHUTDOWN, FAILED, REJECTED`. It never goes back. It waits in `READY` until the managers set a later desired state,
 //! and in `STARTING` until it is healthy.
 
+use crate::closed_ports::PortProblem;
 use skep_model::Timestamp;
 use skep_model::service::PortConfig;
-use skep_model::task::{TaskContainerStatus, TaskState, TaskStatus};
+use skep_model::task::{TaskContainerStatus, TaskState, TaskStatus, UNHEALTHY};
 use skep_recurring::Backoff;
 use std::fmt;
 use std::time::Duration;
@@ -14,8 +15,6 @@ use std::time::Duration;
 /// Maximum number of transient failures while preparing or starting.
 const TRANSIENT_FAILURES_MAX: u32 = 10;
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(8));
-/// Docker's error text for an unhealthy container.
-const UNHEALTHY: &str = "dockerexec: unhealthy container";
 
 /// The next step for a task: either an operation on its container, or a wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,7 +32,7 @@ pub(crate) enum TaskAction {
     /// Wait until the container exits or becomes unhealthy.
     AwaitExit,
     Stop,
-    /// Stop the container because its health check failed.
+    /// Stop the container because its health check failed, or it does not listen on its ports.
     StopUnhealthy,
     Remove,
 }
@@ -44,7 +43,9 @@ pub(crate) enum ActionOutcome {
     Prepared,
     Started(StartedContainer),
     Healthy,
-    Unhealthy,
+    /// The task fails its health check or does not listen on its ports. Holds the reason.
+    Unhealthy(String),
+    PortProblemChanged(Option<PortProblem>),
     Exited {
         container: TaskContainerStatus,
         /// The container runtime's explanation of the exit; empty for an ordinary exit.
@@ -67,7 +68,8 @@ impl fmt::Display for ActionOutcome {
             Self::Prepared => f.write_str("prepared"),
             Self::Started(started) => write!(f, "started container {}", started.container.container_id),
             Self::Healthy => f.write_str("healthy"),
-            Self::Unhealthy => f.write_str("unhealthy"),
+            Self::Unhealthy(_) => f.write_str("unhealthy"),
+            Self::PortProblemChanged(problem) => write!(f, "problem with its ports: {problem:?}"),
             Self::Exited { container, .. } => write!(f, "exited with code {}", container.exit_code),
             Self::Stopped(_) | Self::StoppedUnhealthy(_) => f.write_str("stopped"),
             Self::Removed => f.write_str("removed"),
@@ -153,8 +155,15 @@ fn status_after_outcome(
             next.ports.clone_from(&started.ports);
             Ok(next)
         }
-        ActionOutcome::Healthy => Ok(advance_to_state(status, TaskState::Running, "started", now)),
-        ActionOutcome::Unhealthy => Ok(TaskStatus { draining: true, ..status.clone() }),
+        ActionOutcome::Healthy => {
+            let mut running = advance_to_state(status, TaskState::Running, "started", now);
+            if let Some(problem) = PortProblem::from_status(status) {
+                problem.write_to(&mut running);
+            }
+            Ok(running)
+        }
+        ActionOutcome::Unhealthy(reason) => Ok(TaskStatus { draining: true, err: reason.clone(), ..status.clone() }),
+        ActionOutcome::PortProblemChanged(problem) => Ok(with_port_problem(status, problem.as_ref(), now)),
         ActionOutcome::Exited { container, .. } if container.exit_code == 0 => {
             Ok(with_container_status(advance_to_state(status, TaskState::Complete, "finished", now), Some(container)))
         }
@@ -171,8 +180,13 @@ fn status_after_outcome(
         )),
         ActionOutcome::StoppedUnhealthy(container) => {
             let code = container.as_ref().map_or(0, |container| container.exit_code);
-            let message =
-                if code == 0 { UNHEALTHY.to_owned() } else { format!("task: non-zero exit ({code}): {UNHEALTHY}") };
+            // A failed attempt to stop the container has replaced the reason with its own error.
+            let reason = if status.err.starts_with(UNHEALTHY) { &status.err } else { UNHEALTHY };
+            let message = match code {
+                _ if status.is_not_listening() => status.err.clone(),
+                0 => reason.to_owned(),
+                code => format!("task: non-zero exit ({code}): {reason}"),
+            };
             Ok(with_container_status(failed_status(status, &message, now), container.as_ref()))
         }
         ActionOutcome::Removed => Ok(status.clone()),
@@ -269,6 +283,24 @@ fn failed_status(status: &TaskStatus, err: &str, now: Timestamp) -> TaskStatus {
     }
     let state = if status.state < TaskState::Starting { TaskState::Rejected } else { TaskState::Failed };
     TaskStatus { state, err: err.to_owned(), timestamp: now, ..status.clone() }
+}
+
+/// Replaces the problem with its ports that a task's status shows. The timestamp of a starting task is set when it gets
+/// its first problem, because its time to listen is counted from then; that of a running task remains its start.
+fn with_port_problem(status: &TaskStatus, problem: Option<&PortProblem>, now: Timestamp) -> TaskStatus {
+    let is_starting = status.state < TaskState::Running;
+    let mut next = TaskStatus {
+        message: if is_starting { "starting" } else { "started" }.to_owned(),
+        err: String::new(),
+        ..status.clone()
+    };
+    if let Some(problem) = problem {
+        problem.write_to(&mut next);
+    }
+    if is_starting && !status.is_not_listening() {
+        next.timestamp = now;
+    }
+    next
 }
 
 fn with_container_status(mut status: TaskStatus, container: Option<&TaskContainerStatus>) -> TaskStatus {

@@ -37,6 +37,10 @@ fn failed(message: &str, passing: bool) -> Option<ActionOutcome> {
     Some(ActionOutcome::Failed { message: message.into(), passing })
 }
 
+fn unhealthy(reason: &str) -> Option<ActionOutcome> {
+    Some(ActionOutcome::Unhealthy(reason.into()))
+}
+
 fn started(healthy: bool) -> Option<ActionOutcome> {
     Some(ActionOutcome::Started(StartedContainer { container: container(0), ports: Vec::new(), healthy }))
 }
@@ -65,7 +69,7 @@ fn jobs_climb_the_same_way() {
 fn stays_starting_until_healthy() {
     check(Starting, Running, started(false), (Starting, "before", "", TaskAction::AwaitHealthy));
     check(Starting, Running, Some(ActionOutcome::Healthy), (Running, "started", "", TaskAction::Again));
-    check(Starting, Running, Some(ActionOutcome::Unhealthy), (Starting, "before", "", TaskAction::StopUnhealthy));
+    check(Starting, Running, unhealthy(UNHEALTHY), (Starting, "before", UNHEALTHY, TaskAction::StopUnhealthy));
     check(Starting, Running, Some(exited(1)), (Failed, "before", "task: non-zero exit (1)", TaskAction::Again));
 }
 
@@ -78,7 +82,7 @@ fn a_container_that_was_started_before_is_looked_at_again_not_trusted() {
 #[test]
 fn unhealthy_containers_are_stopped_and_fail() {
     let draining =
-        check(Running, Running, Some(ActionOutcome::Unhealthy), (Running, "before", "", TaskAction::StopUnhealthy));
+        check(Running, Running, unhealthy(UNHEALTHY), (Running, "before", UNHEALTHY, TaskAction::StopUnhealthy));
     assert!(draining.draining);
     // Also after a failure, and after a restart of the daemon.
     let stuck = next_transition(&input(&draining, Running, failed("stuck", false)));
@@ -97,6 +101,31 @@ fn unhealthy_containers_are_stopped_and_fail() {
         Some(ActionOutcome::StoppedUnhealthy(Some(container(0)))),
         (Failed, "before", "dockerexec: unhealthy container", TaskAction::Again),
     );
+}
+
+#[test]
+fn the_reason_for_stopping_a_task_becomes_its_error() {
+    let error_after_stop = |reason: &str| {
+        let draining = next_transition(&input(&status(Starting), Running, unhealthy(reason))).status;
+        let stopped = Some(ActionOutcome::StoppedUnhealthy(Some(container(143))));
+        next_transition(&input(&draining, Running, stopped)).status.err
+    };
+    let check = "dockerexec: unhealthy container: the health check exited with 1";
+    assert_eq!(error_after_stop(check), format!("task: non-zero exit (143): {check}"));
+    assert_eq!(error_after_stop("nothing listens on 80"), "nothing listens on 80");
+}
+
+#[test]
+fn a_problem_with_the_ports_stays_in_the_status_until_it_is_gone() {
+    let text = || "nothing listens on 80".to_owned();
+    for problem in [PortProblem::Error(text()), PortProblem::Warning(text())] {
+        let after = |status: &TaskStatus, outcome| next_transition(&input(status, Running, Some(outcome))).status;
+        let reported = after(&status(Starting), ActionOutcome::PortProblemChanged(Some(problem.clone())));
+        let running = after(&reported, ActionOutcome::Healthy);
+        assert_eq!((running.state, PortProblem::from_status(&running)), (Running, Some(problem)));
+        let listening = after(&running, ActionOutcome::PortProblemChanged(None));
+        assert_eq!((listening.message.as_str(), listening.err.as_str()), ("started", ""));
+    }
 }
 
 #[test]
@@ -188,7 +217,8 @@ fn never_goes_back() {
             started(true),
             started(false),
             Some(ActionOutcome::Healthy),
-            Some(ActionOutcome::Unhealthy),
+            unhealthy(UNHEALTHY),
+            Some(ActionOutcome::PortProblemChanged(None)),
             Some(exited(0)),
             Some(exited(1)),
             Some(ActionOutcome::Stopped(None)),

@@ -1,6 +1,6 @@
 //! Fakes of the host and the manager for this crate's tests.
 
-use crate::executor::{ContainerWaitCondition, ContainerWaitOutcome, Executor};
+use crate::executor::{ContainerWaitOutcome, Executor};
 use crate::network_reconciler::NetworkReconciler;
 use crate::status_queue::StatusQueue;
 use crate::task_db::TaskDb;
@@ -140,7 +140,7 @@ impl Executor for FakeExecutor {
         Ok(StartedContainer { container: container_status(&task.id, 0), ports: Vec::new(), healthy })
     }
 
-    async fn watch(&self, task: &Task, until: ContainerWaitCondition) -> Result<ContainerWaitOutcome> {
+    async fn watch(&self, task: &Task) -> Result<ContainerWaitOutcome> {
         let mut changed = self.changed.subscribe();
         loop {
             {
@@ -152,9 +152,9 @@ impl Executor for FakeExecutor {
                     return Ok(ContainerWaitOutcome::Exited { container, cause: String::new() });
                 }
                 if container.unhealthy {
-                    return Ok(ContainerWaitOutcome::Unhealthy);
+                    return Ok(ContainerWaitOutcome::Unhealthy(None));
                 }
-                if until == ContainerWaitCondition::Healthy && container.healthy {
+                if task.status.state < TaskState::Running && container.healthy {
                     return Ok(ContainerWaitOutcome::Healthy);
                 }
             }

@@ -113,6 +113,7 @@ wire! {
     pub ConfigDetails {
         tty: bool,
         open_stdin: bool,
+        healthcheck: Option<Healthcheck>,
     }
 }
 

@@ -7,7 +7,7 @@ use skep_model::host_privileges::HostPrivileges;
 use skep_model::https_routing::{ROUTES_LABEL, SECRET_LABEL};
 use skep_model::id::NodeId;
 use skep_model::job_schedule::{JobSchedule, RunOverlapPolicy};
-use skep_model::service::ServiceSpec;
+use skep_model::service::{AFFINITY_LABEL, ServiceSpec};
 use skep_model::stored::UnknownFields;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -56,6 +56,12 @@ const GROUPS: [(&str, &[&str]); 11] = [
     (SECURITY_OPT, &[]),
     (FOLLOW_TAG, &[FOLLOW_TAG_NODES]),
 ];
+
+/// The other labels that skep reads or sets on a service. The CLI sets the last ones.
+const UNGROUPED: [&str; 5] = [ZONE, VOLUMES, AFFINITY_LABEL, "skep.stopped-replicas", "skep.import"];
+const PREFIX: &str = "skep.";
+/// Maximum number of edits between an unknown label and the known one that is suggested for it.
+const TYPO_DISTANCE_MAX: usize = 3;
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
 const BACKUPS_KEPT_DEFAULT: usize = 7;
@@ -111,8 +117,38 @@ pub(crate) fn validate_labels(labels: &Labels) -> Result<(), String> {
     parse_volume_policy(labels).map(drop)
 }
 
-/// Returns a warning for each label that has no effect because another label is missing.
-pub fn ineffective_label_warnings(labels: &Labels) -> Vec<String> {
+/// Returns a warning for each `skep.*` label of a service that has no effect: it is unknown, it is set on the containers
+/// instead of the service, or another label is missing.
+pub fn ineffective_label_warnings(spec: &ServiceSpec) -> Vec<String> {
+    let unknown = spec.labels.keys().filter(|key| key.starts_with(PREFIX) && !is_known_label(key));
+    let container_labels = spec.task.container.labels.keys();
+    let misplaced = container_labels.filter(|key| is_known_label(key) && !spec.labels.contains_key(*key)).map(|key| {
+        format!("label {key} has no effect on a container: set it on the service, with --label or under deploy.labels")
+    });
+    unknown
+        .map(|key| unknown_label_warning(key))
+        .chain(misplaced)
+        .chain(incomplete_label_warnings(&spec.labels))
+        .collect()
+}
+
+fn known_labels() -> impl Iterator<Item = &'static str> {
+    GROUPS.into_iter().flat_map(|(key, options)| options.iter().copied().chain([key])).chain(UNGROUPED)
+}
+
+fn is_known_label(key: &str) -> bool {
+    known_labels().any(|known| known == key)
+}
+
+fn unknown_label_warning(key: &str) -> String {
+    let closest = known_labels().map(|known| (strsim::damerau_levenshtein(key, known), known)).min();
+    match closest.filter(|(distance, _)| *distance <= TYPO_DISTANCE_MAX) {
+        Some((_, known)) => format!("label {key} is unknown and has no effect: did you mean {known}?"),
+        None => format!("label {key} is unknown and has no effect"),
+    }
+}
+
+fn incomplete_label_warnings(labels: &Labels) -> Vec<String> {
     let unused = GROUPS.into_iter().filter(|(key, _)| non_empty_label(labels, key).is_none());
     let pairs = unused.flat_map(|(key, others)| others.iter().map(move |other| (key, *other)));
     let given = pairs.filter(|(_, other)| non_empty_label(labels, other).is_some());
@@ -344,4 +380,27 @@ pub fn find_referenced_secret<'a>(
     let scoped =
         non_empty_label(labels, STACK_LABEL).and_then(|stack| store.secret_by_name(&format!("{stack}_{name}")));
     scoped.or_else(|| store.secret_by_name(name)).map(|secret| &**secret)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn labels_without_effect_get_a_warning() {
+        let warnings = |service: &[&str], container: &[&str]| {
+            let labels = |keys: &[&str]| keys.iter().map(|key| ((*key).to_owned(), "x".to_owned())).collect();
+            let mut spec = ServiceSpec { labels: labels(service), ..ServiceSpec::default() };
+            spec.task.container.labels = labels(container);
+            ineffective_label_warnings(&spec)
+        };
+        assert_eq!(warnings(&["skep.https", "skep.volumes", "skeptic", "other.label"], &["skep.https"]), [""; 0]);
+        assert_eq!(
+            warnings(&["skep.htps"], &[]),
+            ["label skep.htps is unknown and has no effect: did you mean skep.https?"]
+        );
+        assert_eq!(warnings(&["skep.my-own-label"], &[]), ["label skep.my-own-label is unknown and has no effect"]);
+        assert!(warnings(&[], &["skep.backup"])[0].ends_with("with --label or under deploy.labels"));
+        assert_eq!(warnings(&["skep.backup-to"], &[]), ["label skep.backup-to has no effect without skep.backup"]);
+    }
 }

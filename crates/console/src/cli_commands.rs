@@ -10,8 +10,8 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// Timeout for a CLI command that the console runs. It is long because deploying a stack waits for each service's
-/// dependencies.
+/// Timeout for a CLI command that the console runs. It is long because deploying a stack waits until its tasks are
+/// running.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(900);
 static RUNNING: Semaphore = Semaphore::const_new(4);
 
@@ -33,7 +33,7 @@ fn cli_args_and_required_role(verb: &str, given: &Value) -> Option<(Vec<String>,
     let mut cli_args = match verb {
         "doctor" => return Some((vec!["doctor".into(), "--format=json".into()], UserRole::Look)),
         "diff" => vec!["stack", "deploy", "--compose-file=compose.yaml", "--diff"],
-        "deploy" => vec!["stack", "deploy", "--compose-file=compose.yaml", "--detach"],
+        "deploy" => vec!["stack", "deploy", "--compose-file=compose.yaml"],
         "remove-stack" => vec!["stack", "rm", "--detach"],
         "update" => vec!["service", "update", "--detach", &image],
         _ => return None,
@@ -73,7 +73,7 @@ impl CliRunner {
         let done = running
             .await
             .map_err(HttpError::bad_gateway)?
-            .map_err(HttpError::bad_gateway)?
+            .map_err(|_| HttpError::bad_gateway("the command did not end within 15 minutes: check the services"))?
             .map_err(HttpError::bad_gateway)?;
         let [output, errors] = [done.stdout, done.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
         Ok(json!({"ok": done.status.success(), "output": output, "errors": errors}))

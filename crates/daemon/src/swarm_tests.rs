@@ -2,9 +2,7 @@
 
 use crate::manager_supervisor::{ManagerStartParams, ManagerSupervisor};
 use async_trait::async_trait;
-use skep_agent::{
-    Agent, AgentConfig, ContainerWaitCondition, ContainerWaitOutcome, Executor, StartedContainer, TunnelApiServer,
-};
+use skep_agent::{Agent, AgentConfig, ContainerWaitOutcome, Executor, StartedContainer, TunnelApiServer};
 use skep_identity::{CertStore, Identity};
 use skep_manager::{ControlApi, Manager, ManagerConfig, SwarmInitOptions};
 use skep_model::container::InjectedFile;
@@ -70,7 +68,7 @@ impl Executor for Machine {
         Ok(StartedContainer { container: status(&task.id, 0), ports: Vec::new(), healthy: true })
     }
 
-    async fn watch(&self, task: &Task, _: ContainerWaitCondition) -> Result<ContainerWaitOutcome> {
+    async fn watch(&self, task: &Task) -> Result<ContainerWaitOutcome> {
         let mut changed = self.changed.subscribe();
         loop {
             let exit = self.containers.lock().unwrap().get(&task.id).copied();

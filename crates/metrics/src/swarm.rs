@@ -3,6 +3,7 @@
 use crate::prometheus_page::MetricsPage;
 use serde_json::json;
 use skep_identity::leaf_certificate_validity;
+use skep_manager::control::most_recent_failures_of_a_replica;
 use skep_manager::{ControlApi, service_https_routes, timing_metrics};
 use skep_model::Timestamp;
 use skep_model::https_routing::{SECRET_LABEL, certificate_secret_name};
@@ -101,6 +102,11 @@ fn add_service_metrics(page: &mut MetricsPage, control: &ControlApi, service: &S
         &[own],
         matches!(update, Some(UpdateState::Paused | UpdateState::RollbackPaused)),
     );
+    let tasks = control.tasks_of_service(&service.id);
+    let failures = most_recent_failures_of_a_replica(service, &tasks, skep_os::now());
+    page.add_integer_sample("skep_service_recent_failures", &[own], failures as u64);
+    let not_listening = tasks.iter().filter(|task| task.is_active() && task.status.is_not_listening());
+    page.add_integer_sample("skep_service_tasks_not_listening", &[own], not_listening.count() as u64);
     page.add_integer_sample("skep_service_troubles", &[own], service.troubles.len() as u64);
     for port in service.endpoint.ports.iter().filter(|port| port.publish_mode == PublishMode::Ingress) {
         let labels = [

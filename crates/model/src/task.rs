@@ -108,6 +108,18 @@ pub const SERVICE_ID_LABEL: &str = "com.docker.swarm.service.id";
 /// Label on a job task's container that holds the run number. Such containers are never pruned.
 pub const JOB_RUN_LABEL: &str = "skep.job-run";
 
+/// The start of a task's error while clients are sent to a port on which it does not listen.
+pub const NOT_LISTENING: &str = "nothing listens on ";
+/// The start of a running task's message while it has published ports and no listener at all. This is not an error,
+/// because such a task may only forward packets.
+pub const STARTED_WITHOUT_LISTENER: &str = "started, but ";
+/// Docker's error text for an unhealthy container.
+pub const UNHEALTHY: &str = "dockerexec: unhealthy container";
+/// Precedes the health check's output at the end of a task's error.
+pub const HEALTH_OUTPUT_SEPARATOR: &str = " and printed: ";
+/// Number of recent failures of one replica from which it is called a crash loop.
+pub const CRASH_LOOP_FAILURES: usize = 3;
+
 /// A task's connection to one network, with the addresses that the managers allocated for it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct TaskNetworkAttachment {
@@ -133,6 +145,9 @@ pub enum AssignedGenericResource {
 pub struct TaskFailure {
     pub node: NodeId,
     pub at: Timestamp,
+    /// The exit code of the task's process, or `None` if it never started.
+    #[stored(sparse)]
+    pub exit_code: Option<i32>,
     pub unknown: UnknownFields,
 }
 
@@ -180,6 +195,10 @@ pub struct Task {
     /// be pruned from the task history.
     #[stored(sparse)]
     pub earlier_failures: Vec<TaskFailure>,
+    /// Whether the task fails if it does not listen on the ports that clients are sent to. Set by an update that
+    /// replaces a serving task, so that a wrong port triggers the update's failure action.
+    #[stored(sparse)]
+    pub must_listen: bool,
     /// Raft index at which the task was created. It orders a replica's tasks without relying on the leaders' clocks.
     /// Set by the store.
     pub created_index: u64,
@@ -194,6 +213,17 @@ impl TaskStatus {
     /// Whether published ports can be forwarded to the task's container over IPv6.
     pub fn has_ipv6(&self) -> bool {
         self.container.as_ref().is_some_and(|container| container.ipv6)
+    }
+
+    /// Whether the task has started, but clients are sent to a port on which it does not listen.
+    pub fn is_not_listening(&self) -> bool {
+        !self.state.is_terminal() && self.err.starts_with(NOT_LISTENING)
+    }
+
+    /// Returns the error without the health check's output, which belongs to the user's program and not in a daemon's
+    /// log.
+    pub fn error_for_log(&self) -> &str {
+        self.err.split_once(HEALTH_OUTPUT_SEPARATOR).map_or(&self.err, |(error, _output)| error)
     }
 }
 
@@ -224,12 +254,30 @@ impl Task {
             return None;
         }
         Some(match &self.replaces {
-            _ if self.start_not_before > now => {
-                format!("is ready; its restart delay ends at {}", self.start_not_before.to_rfc3339())
-            }
+            _ if self.start_not_before > now => self.restart_delay_reason(now),
             Some(old) => format!("is ready and waits until {old} has stopped"),
             None => "is ready and waits to be let go".into(),
         })
+    }
+
+    /// Says how the replica's earlier tasks failed, and when this one starts.
+    fn restart_delay_reason(&self, now: Timestamp) -> String {
+        let next_try = format!("next try in {} s", self.start_not_before.duration_since(now).as_secs() + 1);
+        let (Some(first), Some(last)) = (self.earlier_failures.first(), self.earlier_failures.last()) else {
+            return format!("waits for its restart delay; {next_try}");
+        };
+        let count = self.earlier_failures.len();
+        let how_often = match count {
+            1 => "once".to_owned(),
+            _ => format!("{count} times in {} s", now.duration_since(first.at).as_secs()),
+        };
+        match last.exit_code {
+            None => format!("failed to start {how_often}; {next_try}"),
+            Some(code) if count >= CRASH_LOOP_FAILURES => {
+                format!("crash loop: failed {how_often}, exit code {code}; {next_try}")
+            }
+            Some(code) => format!("failed {how_often}, exit code {code}; {next_try}"),
+        }
     }
 
     /// Whether the task is active: it has not terminated, and its desired state is not to stop.
@@ -241,6 +289,33 @@ impl Task {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_task_that_waits_for_its_restart_says_how_its_predecessors_failed() {
+        let at = |seconds| Timestamp(1).saturating_add(std::time::Duration::from_secs(seconds));
+        let reason = |exit_codes: &[Option<i32>]| {
+            let failure =
+                |exit_code: &Option<i32>| TaskFailure { at: at(10), exit_code: *exit_code, ..Default::default() };
+            let task = Task {
+                status: TaskStatus { state: TaskState::Ready, ..TaskStatus::default() },
+                desired_state: TaskState::Ready,
+                start_not_before: at(34),
+                earlier_failures: exit_codes.iter().map(failure).collect(),
+                ..Task::default()
+            };
+            task.start_delay_reason(at(30)).unwrap()
+        };
+        assert_eq!(reason(&[]), "waits for its restart delay; next try in 5 s");
+        assert_eq!(reason(&[Some(2)]), "failed once, exit code 2; next try in 5 s");
+        assert_eq!(reason(&[Some(1); 4]), "crash loop: failed 4 times in 20 s, exit code 1; next try in 5 s");
+        assert_eq!(reason(&[None; 4]), "failed to start 4 times in 20 s; next try in 5 s");
+    }
+
+    #[test]
+    fn the_health_checks_output_is_kept_out_of_logs() {
+        let status = TaskStatus { err: format!("unhealthy{HEALTH_OUTPUT_SEPARATOR}text"), ..TaskStatus::default() };
+        assert_eq!(status.error_for_log(), "unhealthy");
+    }
 
     #[test]
     fn the_ladder_orders_states() {

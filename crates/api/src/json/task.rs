@@ -191,7 +191,7 @@ mod tests {
         held.replaces = Some("old".into());
         assert_eq!(error(&held), "is ready and waits until old has stopped");
         held.start_not_before = skep_model::Timestamp(i64::MAX);
-        assert!(error(&held).as_str().unwrap().starts_with("is ready; its restart delay ends at "));
+        assert!(error(&held).as_str().unwrap().starts_with("waits for its restart delay; next try in "));
         held.desired_state = TaskState::Running;
         assert_eq!(error(&held), Value::Null);
     }

@@ -196,7 +196,7 @@ fn ineffective_setting_warnings(spec: &ModelSpec, networks: &[Arc<ClusterNetwork
     if named.iter().any(|(name, _)| name == "host") && !spec.endpoint.ports.is_empty() {
         warnings.push("Published ports are discarded when using host network mode.".into());
     }
-    warnings.extend(skep_manager::labels_without_effect(&spec.labels));
+    warnings.extend(skep_manager::labels_without_effect(spec));
     warnings
 }
 

@@ -1,7 +1,7 @@
 //! Flags of the `service` subcommands.
 
 use super::choice_parser::one_of;
-use super::service_settings::{CommonServiceFlags, WaitForTasksFlags};
+use super::service_settings::{CommonServiceFlags, ProgressTimeoutFlag, WaitForTasksFlags};
 use super::service_update::ServiceUpdateFlags;
 use super::swarm::PrettyInspectFlags;
 use super::{ListFlags, ObjectNamesFlags};
@@ -237,6 +237,8 @@ pub(crate) struct ScaleFlags {
     /// Do not wait for the service to converge
     #[arg(short, long)]
     pub(crate) detach: bool,
+    #[command(flatten)]
+    pub(crate) timeout: ProgressTimeoutFlag,
     /// Services to scale, each with its number of replicas
     #[arg(required = true, value_name = "SERVICE=REPLICAS")]
     pub(crate) targets: Vec<String>,

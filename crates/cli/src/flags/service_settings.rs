@@ -3,6 +3,7 @@
 use super::choice_parser::one_of;
 use super::container::HealthFlags;
 use clap::Args;
+use std::time::Duration;
 
 /// Flags that control whether a command waits for tasks to converge.
 #[derive(Args, Debug, Default)]
@@ -13,6 +14,21 @@ pub(crate) struct WaitForTasksFlags {
     /// Suppress progress output
     #[arg(short, long)]
     pub(crate) quiet: bool,
+    #[command(flatten)]
+    pub(crate) timeout: ProgressTimeoutFlag,
+}
+
+/// The flag that limits a wait for tasks.
+#[derive(Args, Debug, Default, Clone, Copy)]
+pub(crate) struct ProgressTimeoutFlag {
+    /// Fail after this long without progress (0 for no limit). Pulls, running jobs, health check start periods and
+    /// configured delays count as progress
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = parse_timeout)]
+    pub(crate) progress_timeout: Duration,
+}
+
+fn parse_timeout(text: &str) -> Result<Duration, String> {
+    skep_units::duration::parse(text).ok_or_else(|| "expected a duration such as 90s or 5m".to_owned())
 }
 
 /// Flags with the same meaning in `create` and `update`.

@@ -1,5 +1,6 @@
 //! Flags of the `stack` subcommands.
 
+use super::service_settings::ProgressTimeoutFlag;
 use super::{ListFlags, ObjectNamesFlags};
 use clap::{Args, Subcommand};
 
@@ -59,6 +60,8 @@ pub(crate) struct DeployFlags {
     /// Suppress progress output
     #[arg(short, long)]
     pub(crate) quiet: bool,
+    #[command(flatten)]
+    pub(crate) timeout: ProgressTimeoutFlag,
     /// When to query the registry for image digests: always, changed or never
     #[arg(long, default_value = "always")]
     pub(crate) resolve_image: String,

@@ -8,8 +8,8 @@ use super::task_slots::{SlotKey, SlotTasks, has_exited_on_its_own, node_accepts_
 use crate::store::Store;
 use skep_model::Timestamp;
 use skep_model::node::Node;
-use skep_model::service::{Service, ServiceMode};
-use skep_model::task::{Task, TaskState};
+use skep_model::service::{Service, ServiceMode, UpdateState};
+use skep_model::task::{CRASH_LOOP_FAILURES, STARTED_WITHOUT_LISTENER, Task, TaskState, UNHEALTHY};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -32,12 +32,14 @@ pub(super) fn explain_service_failures(store: &Store, service: &Service, now: Ti
     let mut lines = explain_pending_tasks(store, service, &all);
     lines.extend(service.troubles.iter().map(|(topic, reason)| format!("{topic}: {reason}")));
     lines.extend(explain_missing_images(store, service, &attempts));
+    lines.extend(explain_rolled_back_update(store, service, &all, now));
+    lines.extend(explain_closed_ports(&all));
     let others: Vec<String> =
         attempts.iter().filter_map(|attempts| describe_task_exits(store, service, attempts, now)).collect();
     let more = others.len().saturating_sub(SLOTS_MAX);
     lines.extend(others.into_iter().take(SLOTS_MAX));
     if more > 0 {
-        lines.push(format!("{more} more slots had tasks that failed"));
+        lines.push(format!("{more} more replicas had tasks that failed"));
     }
     lines
 }
@@ -61,6 +63,47 @@ fn explain_pending_tasks(store: &Store, service: &Service, all: &BTreeMap<SlotKe
     }
     lines.dedup();
     lines
+}
+
+/// Explains why the last update was rolled back automatically, as long as its failed task is in the task history.
+fn explain_rolled_back_update(
+    store: &Store,
+    service: &Service,
+    all: &BTreeMap<SlotKey, SlotTasks>,
+    now: Timestamp,
+) -> Option<String> {
+    use UpdateState::{RollbackCompleted, RollbackPaused, RollbackStarted};
+    let status = service.update_status.as_ref()?;
+    // Only a rollback that a user requested leaves a previous spec.
+    if !matches!(status.state, RollbackStarted | RollbackPaused | RollbackCompleted) || service.previous_spec.is_some()
+    {
+        return None;
+    }
+    let is_cause = |task: &&Arc<Task>| {
+        has_exited_on_its_own(task) && task.spec_version != service.spec_version && task.ended_at <= status.started_at
+    };
+    let failed = all.values().flatten().filter(is_cause).max_by_key(|task| task.ended_at)?;
+    let node = store.node(failed.node_id.as_str()).map_or(failed.node_id.as_str(), |node| node_display_name(node));
+    Some(format!(
+        "the last update was rolled back: {} ended {} s ago on {node}, {}",
+        failed.slot_name(),
+        now.duration_since(failed.ended_at).as_secs(),
+        describe_exit(failed)
+    ))
+}
+
+/// Returns one line for each distinct way in which running tasks do not listen on their ports.
+fn explain_closed_ports(all: &BTreeMap<SlotKey, SlotTasks>) -> Vec<String> {
+    let mut first_task_by_problem: BTreeMap<&str, &Task> = BTreeMap::new();
+    for task in all.values().flatten().filter(|task| task.is_active() && task.status.state == TaskState::Running) {
+        let status = &task.status;
+        let error = status.is_not_listening().then_some(status.err.as_str());
+        if let Some(problem) = error.or_else(|| status.message.strip_prefix(STARTED_WITHOUT_LISTENER)) {
+            first_task_by_problem.entry(problem).or_insert(task);
+        }
+    }
+    let problems = first_task_by_problem.into_iter().take(SLOTS_MAX);
+    problems.map(|(problem, task)| format!("{} runs, but {problem}", task.slot_name())).collect()
 }
 
 /// Returns the tasks of one replica (`slot`) that have the service's current spec and terminated unexpectedly, oldest
@@ -116,15 +159,7 @@ fn describe_task_exits(store: &Store, service: &Service, attempts: &[&Arc<Task>]
     if last.status.err.starts_with(NO_IMAGE) {
         return None;
     }
-    let how = match (&last.status.container, last.status.err.as_str()) {
-        (Some(container), "") => format!("with exit code {}", container.exit_code),
-        (Some(container), err) if err.starts_with(EXIT_CODE) => {
-            let more = err.split_once("): ").map_or(String::new(), |(_, more)| format!(" ({more})"));
-            format!("with exit code {}{more}", container.exit_code)
-        }
-        (_, "") => "without a reason".to_owned(),
-        (_, err) => format!("with: {err}"),
-    };
+    let how = describe_exit(last);
     let node = store.node(last.node_id.as_str()).map_or(last.node_id.as_str(), |node| node_display_name(node));
     let started = attempts.iter().any(|task| task.status.container.is_some());
     let look = if started { format!(" (skep service logs {})", service.spec.name) } else { String::new() };
@@ -138,7 +173,26 @@ fn describe_task_exits(store: &Store, service: &Service, attempts: &[&Arc<Task>]
         1 => format!("{slot} ended {} s ago on {node}, {how}{look}", now.duration_since(last.ended_at).as_secs()),
         count => {
             let seconds = now.duration_since(since).as_secs();
-            format!("{slot} ended {count} times in the last {seconds} s, last on {node} {how}{look}")
+            let is_loop = count >= CRASH_LOOP_FAILURES && started && last.status.state == TaskState::Failed;
+            let title = if is_loop { "crash loop: " } else { "" };
+            format!("{title}{slot} ended {count} times in the last {seconds} s, last on {node} {how}{look}")
         }
     })
+}
+
+/// Describes how a task ended, such as `with exit code 1`.
+fn describe_exit(task: &Task) -> String {
+    // The exit code of an unhealthy task comes from the signal that stopped it.
+    if let Some((_, detail)) = task.status.err.split_once(UNHEALTHY) {
+        return format!("as unhealthy{detail}");
+    }
+    match (&task.status.container, task.status.err.as_str()) {
+        (Some(container), "") => format!("with exit code {}", container.exit_code),
+        (Some(container), err) if err.starts_with(EXIT_CODE) => {
+            let more = err.split_once("): ").map_or(String::new(), |(_, more)| format!(" ({more})"));
+            format!("with exit code {}{more}", container.exit_code)
+        }
+        (_, "") => "without a reason".to_owned(),
+        (_, err) => format!("with: {err}"),
+    }
 }

@@ -1,11 +1,11 @@
 //! Tests the causes that `why` adds to the planners' reports.
 
-use super::diagnose_service;
+use super::{diagnose_service, most_recent_failures_of_a_replica};
 use crate::edit;
 use crate::testing::{TestCluster, replicated_spec};
 use skep_model::id::ServiceId;
 use skep_model::node::{Availability, NodeState};
-use skep_model::service::{ServiceMode, ServiceSpec};
+use skep_model::service::{FailureAction, ServiceMode, ServiceSpec, UpdateConfig, UpdateOrder};
 use skep_model::task::{Task, TaskContainerStatus, TaskState, TaskStatus};
 
 fn causes(world: &TestCluster, id: &ServiceId) -> Vec<String> {
@@ -38,7 +38,10 @@ fn a_task_that_crashes_again_and_again_is_counted() {
         world.plan_until_idle();
         world.advance_clock(10);
     }
-    let expect = "crash.1 ended 3 times in the last 30 s, last on n1 with exit code 3 (skep service logs crash)";
+    let expect =
+        "crash loop: crash.1 ended 3 times in the last 30 s, last on n1 with exit code 3 (skep service logs crash)";
+    let service = world.store.service(id.as_str()).unwrap();
+    assert_eq!(most_recent_failures_of_a_replica(service, &world.service_tasks(&id), world.now), 3);
     assert_eq!(causes(&world, &id), [expect]);
     world.run_until_idle();
     assert_eq!(causes(&world, &id), [expect], "it runs, but has not for long");
@@ -47,6 +50,49 @@ fn a_task_that_crashes_again_and_again_is_counted() {
     world.update_service(&id, |spec| spec.task.force_update = 1);
     world.run_until_idle();
     assert_eq!(causes(&world, &id), [""; 0], "what another spec failed at says nothing of this one");
+}
+
+#[test]
+fn a_rollback_names_the_task_that_caused_it() {
+    let mut world = TestCluster::with_nodes(1);
+    let id = world.create_service(replicated_spec("web", 1));
+    world.run_until_idle();
+    let order = UpdateOrder::StartFirst;
+    world.update_service(&id, |spec| {
+        spec.task.container.image = "v2".into();
+        spec.update = Some(UpdateConfig { failure_action: FailureAction::Rollback, order, ..UpdateConfig::default() });
+    });
+    world.plan_until_idle();
+    let new = world.service_tasks(&id).into_iter().find(|task| task.spec.container.image == "v2").unwrap();
+    end(&mut world, &new, TaskState::Failed, "task: non-zero exit (137): out of memory", Some(137));
+    world.run_until_idle();
+    world.advance_clock(10);
+    world.run_until_idle();
+    let expect = "the last update was rolled back: web.1 ended 10 s ago on n1, with exit code 137 (out of memory)";
+    assert_eq!(causes(&world, &id), [expect]);
+}
+
+#[test]
+fn an_update_must_listen_only_if_the_previous_version_did() {
+    for order in [UpdateOrder::StartFirst, UpdateOrder::StopFirst] {
+        for (problem, must_listen) in [("", true), ("nothing listens on 3000; the task listens on 8000", false)] {
+            let mut world = TestCluster::with_nodes(1);
+            let id = world.create_service(replicated_spec("web", 1));
+            world.run_until_idle();
+            let old = world.running_tasks(&id)[0].clone();
+            assert!(!old.must_listen, "a new service replaces nothing");
+            end(&mut world, &old, TaskState::Running, problem, Some(0));
+            let expect = (!must_listen).then(|| format!("web.1 runs, but {problem}"));
+            assert_eq!(causes(&world, &id), Vec::from_iter(expect));
+            world.update_service(&id, |spec| {
+                spec.task.container.image = "v2".into();
+                spec.update = Some(UpdateConfig { order, ..UpdateConfig::default() });
+            });
+            world.plan_until_idle();
+            let new = world.service_tasks(&id).into_iter().find(|task| task.id != old.id).unwrap();
+            assert_eq!(new.must_listen, must_listen, "{order:?}, {problem:?}");
+        }
+    }
 }
 
 #[test]

@@ -200,7 +200,7 @@ fn a_crash_loop_is_diagnosed_and_its_record_is_bounded() {
         scenario.run(20);
         let store = &scenario.world.store;
         let why = super::diagnose_service(store, store.service(scenario.service.as_str()).unwrap(), scenario.world.now);
-        assert!(why.causes[0].starts_with(&format!("web.1 ended {} times", scenario.failures)), "{why:?}");
+        assert!(why.causes[0].contains(&format!("web.1 ended {} times", scenario.failures)), "{why:?}");
         scenario.run(200);
         let tasks = scenario.world.service_tasks(&scenario.service);
         assert_eq!(tasks.last().unwrap().earlier_failures.len(), 20);

@@ -39,6 +39,7 @@ pub use placement_constraint::is_constrained_to_one_node;
 pub(crate) use placement_constraint::{node_satisfies_placement as meets_constraints, parse_constraints};
 pub(crate) use predefined_networks::{PREDEFINED, build_predefined_network};
 pub use rebalance::{RebalancePlan, TaskMove, plan_rebalance};
+pub use recent_failures::most_recent_failures_of_a_replica;
 pub use service_diagnosis::{ServiceDiagnosis, TaskDiagnosis, diagnose_service};
 pub use task_slots::is_task_up_to_date;
 pub(crate) use volume_affinity::manual_move_rejection_reason as move_refusal;

@@ -172,7 +172,7 @@ fn why_reports_delays_jobs_and_abandoned_slots() {
     world.report_task_state(&task, TaskState::Failed);
     world.run_until_idle();
     let reported = diagnose_service(&world.store, world.store.service(web.as_str()).unwrap(), world.now);
-    assert!(reported.tasks[0].reason.starts_with("is ready; its restart delay ends at "), "{reported:?}");
+    assert!(reported.tasks[0].reason.starts_with("failed once, exit code 0; next try in "), "{reported:?}");
     let mut job = replicated_spec("job", 0);
     job.mode = ServiceMode::ReplicatedJob { max_concurrent: 1, total_completions: 3 };
     let job = world.create_service(job);

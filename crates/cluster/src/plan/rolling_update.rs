@@ -4,8 +4,8 @@
 use super::draft_plan::DraftPlan;
 use super::task_slots::{
     SlotKey, SlotRestartDecision, SlotTasks, active_tasks, apply_restart_delay_and_history, create_task_in_slot,
-    earliest_retry_time, evaluate_restart_policy, has_exited_on_its_own, is_task_up_to_date, new_task, record_restart,
-    tasks_by_slot,
+    earliest_retry_time, evaluate_restart_policy, has_exited_on_its_own, is_task_up_to_date, must_replacement_listen,
+    new_task, record_restart, tasks_by_slot,
 };
 use super::update_progress::{
     UpdateProgress, compute_update_progress, effective_update_config, monitoring_period, task_kept_during_replacement,
@@ -277,6 +277,7 @@ fn begin_start_first_replacement(
     }
     draft.require_task_unchanged(&running.id);
     let mut task = new_task(draft, service, key);
+    task.must_listen = must_replacement_listen(&draft.store, service, running);
     if let Some(failed) = last_failed_replacement(service, slot) {
         apply_restart_delay_and_history(draft, service, &mut task, failed);
     }

@@ -2,12 +2,12 @@
 
 use super::draft_plan::DraftPlan;
 use super::placement_constraint;
-use super::recent_failures::copy_failure_history_to_replacement;
+use super::recent_failures::{copy_failure_history_to_replacement, managers_support_task_failure_history};
 use crate::secret_config_history::task_has_rollback_secrets_and_configs;
 use crate::store::Store;
 use skep_model::Timestamp;
 use skep_model::node::{Availability, Node, NodeState};
-use skep_model::service::{RestartCondition, Service, TaskSpec};
+use skep_model::service::{RestartCondition, Service, TaskSpec, UpdateState};
 use skep_model::task::{Task, TaskState, TaskStatus};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -212,6 +212,7 @@ pub(crate) fn create_task_in_slot(
         Some(old) if is_assigned_and_not_terminated(old) => {
             task.replaces = Some(old.id.clone());
             task.desired_state = TaskState::Ready;
+            task.must_listen = must_replacement_listen(&draft.store, service, old);
         }
         _ => {}
     }
@@ -219,6 +220,17 @@ pub(crate) fn create_task_in_slot(
         format!("service {}: new task {} for slot {}", service.spec.name, task.id, key.restart_history_key())
     });
     draft.put_task(task);
+}
+
+/// Whether the task that replaces `old` fails if it does not listen on its ports; see [`Task::must_listen`]. A service
+/// that did not listen before its update loses nothing by it, and a rollback must restore whatever ran before.
+pub(super) fn must_replacement_listen(store: &Store, service: &Service, old: &Task) -> bool {
+    let was_serving = old.status.state == TaskState::Running && !old.status.is_not_listening();
+    let is_rollback = service.update_status.as_ref().is_some_and(|status| status.state == UpdateState::RollbackStarted);
+    was_serving
+        && !is_rollback
+        && !is_task_up_to_date(store, service, old)
+        && managers_support_task_failure_history(store)
 }
 
 /// Creates a task that replaces `old` in `start-first` order, so that `old` is stopped only once the new task runs. If

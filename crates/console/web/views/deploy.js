@@ -1,7 +1,11 @@
 // Deploys a stack from a compose file, after its differences were shown.
 
-import {notifyDone, run} from '../api.js';
-import {address, h, reason, show} from '../dom.js';
+import {get, notifyDone, path, run} from '../api.js';
+import {address, h, link, notify, reason, show, table} from '../dom.js';
+import {follow} from '../live.js';
+import {STACK_LABEL, replicas, updateState} from '../swarm.js';
+
+/** @import {Item} from '../api.js' */
 
 const FILE_BYTES_MAX = 4 << 20;
 
@@ -17,8 +21,18 @@ async function textOf(file) {
   }
 }
 
+/** Shows the services of a stack until `signal` ends. @param {HTMLElement} pane @param {AbortSignal} signal @param {string} stack */
+function followStack(pane, signal, stack) {
+  return follow(signal, async () => {
+    /** @type {Item[]} */
+    const all = await get(path`/services?status=true&filters=${JSON.stringify({label: [`${STACK_LABEL}=${stack}`]})}`);
+    const rows = all.map(one => ({key: one.ID, cells: [link(one.Spec.Name, 'service', one.ID), replicas(one), updateState(one)]}));
+    show(pane, table('Progress', ['Service', 'Running/wanted', 'Update'], rows));
+  });
+}
+
 /** @type {import('../main.js').View} */
-export async function deploy(root) {
+export async function deploy(root, signal) {
   const result = h('div', {role: 'status'});
   /** Counts the changes of the form: only the differences of the last are shown, and can be deployed. */
   let turn = 0;
@@ -26,7 +40,7 @@ export async function deploy(root) {
   const name = h('input', {required: true, autocapitalize: 'none', oninput: forget});
   const prune = h('input', {type: 'checkbox', onchange: forget});
   const chosen = h('input', {type: 'file', required: true, onchange: forget});
-  const fail = (/** @type {unknown} */ error) => show(result, h('pre', {class: 'bad'}, reason(error)));
+  const fail = (/** @type {unknown} */ error) => (signal.aborted ? notify(reason(error), true) : show(result, h('pre', {class: 'bad'}, reason(error))));
 
   const compare = async () => {
     const own = ++turn;
@@ -34,9 +48,14 @@ export async function deploy(root) {
     const given = {name: name.value.trim(), prune: prune.checked, file: await textOf((chosen.files ?? [])[0])};
     const differences = await run('diff', given);
     const apply = async () => {
-      show(result, h('p', {}, 'Deploying…'));
-      notifyDone(`${given.name} is deployed.`, await run('deploy', given));
-      location.hash = address('services');
+      const progress = h('div');
+      const ended = new AbortController();
+      show(result, h('p', {}, 'Deploying, until all tasks are running…'), progress);
+      // Without the table, the deployment still reports its result.
+      followStack(progress, AbortSignal.any([signal, ended.signal]), given.name).catch(() => show(progress));
+      const output = await run('deploy', given).finally(() => ended.abort());
+      notifyDone(`${given.name} is deployed.`, output);
+      if (!signal.aborted) location.hash = address('services');
     };
     if (own !== turn) return;
     show(result, h('h2', {}, 'Differences'), h('pre', {}, differences), h('button', {onclick: () => apply().catch(fail)}, 'Deploy'));

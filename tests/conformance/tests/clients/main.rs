@@ -25,6 +25,7 @@ mod limits;
 mod locked;
 mod logs;
 mod many;
+mod mistakes;
 mod network;
 mod orchestration;
 mod other;
@@ -66,6 +67,7 @@ const LONG: &[&str] = &[
     "course_7_health",
     "kills_at_random_moments_leave_no_half_state",
     "many_containers_leave_nothing",
+    "mistakes_of_the_port_leave_the_site_up",
     "nginx_and_redis_under_load",
     "postgresql_keeps_its_word",
     "sdk_for_node",
@@ -140,6 +142,7 @@ fn main() {
         orchestration::OWN,
         takeover::OWN,
         responses::OWN,
+        mistakes::OWN,
         builds::OWN,
         buildx::OWN,
         platforms::OWN,
@@ -147,7 +150,7 @@ fn main() {
         typed::OWN,
     ];
     for (name, run) in own.concat() {
-        trials.push(trial(&Client::skep(), name, run, false));
+        trials.push(trial(&Client::skep(), name, run, LONG.contains(&name)));
     }
     trials.push(docker_29::trial());
     trials::run(trials)

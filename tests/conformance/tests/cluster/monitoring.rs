@@ -145,6 +145,15 @@ fn prometheus(lab: &Lab) -> Result<()> {
     alert("JobFailed")?;
     create(&own(home), "nowhere", "--constraint node.labels.none==1 busybox")?;
     wait::until("an alert", || query("ALERTS{alertname=\"ServiceBelowReplicas\",service=\"nowhere\"}"))?;
+    create(&own(home), "crashes", "--restart-delay 100ms busybox false")?;
+    wait::until("a crash loop", || query("ALERTS{alertname=\"CrashLoop\",service=\"crashes\"}"))?;
+    run(&own(home), "service rm crashes")?;
+    create(&own(home), "deaf", "-p deaf.test:80/https busybox sleep 1000")?;
+    wait::until("a closed port", || query("ALERTS{alertname=\"NotListening\",service=\"deaf\"}"))?;
+    wait::until("failed requests", || {
+        get(lab, home, "deaf.test", "/", &["-k"])?;
+        query("ALERTS{alertname=\"ServerErrors\",service=\"deaf\"}")
+    })?;
     run(&own(home), "service update -d --backup-to /missing web")?;
     alert("UpkeepFails")?;
     fill_disk(lab.node(4), 2)?;

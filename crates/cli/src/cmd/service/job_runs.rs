@@ -1,7 +1,10 @@
 //! `service run` and `service runs`: start a job and list its runs.
 
 use super::api_requests::fetch_service;
-use super::progress::wait_until_converged;
+use super::failure_report::report_timeout;
+use super::progress::fetch_snapshot;
+use super::progress_timeout::ProgressTimeout;
+use super::wait_for_tasks::{timeout_headline, wait_until_converged};
 use crate::client::{build_query_string, encode_filters, encode_path_segment};
 use crate::flags::service::{JobRunsFlags, ServiceNameAndWaitFlags};
 use crate::format::PrintableList;
@@ -39,18 +42,22 @@ pub(super) async fn run_job(client: &Client, flags: &ServiceNameAndWaitFlags) ->
         return Ok(());
     }
     if before.schedule().is_none() {
-        return wait_until_converged(client, &before.id, flags.convergence.quiet).await;
+        return wait_until_converged(client, &before.id, &flags.convergence).await;
     }
     let last = job_runs(&before).iter().map(|run| run.number).max().unwrap_or(0);
+    let mut timeout = ProgressTimeout::awaiting_completion(flags.convergence.timeout.progress_timeout);
     loop {
-        let service = fetch_service(client, name).await?;
-        let own = job_runs(&service).iter().find(|run| run.number > last);
+        let snapshot = fetch_snapshot(client, name).await?;
+        let own = job_runs(&snapshot.service).iter().find(|run| run.number > last);
         if let Some(run) = own.filter(|run| run.result != "running") {
             if !flags.convergence.quiet {
                 println!("run {}: {}", run.number, format_run_result(run));
             }
             let code = run.exit_code.filter(|code| *code != 0);
             return if run.result == "complete" { Ok(()) } else { Err(CommandError::Code(code.unwrap_or(1))) };
+        }
+        if timeout.has_expired(client, std::slice::from_ref(&snapshot)).await {
+            return Err(report_timeout(client, &[(&snapshot, timeout_headline(&snapshot, &timeout))]).await);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -2,15 +2,19 @@
 
 pub(crate) mod api_requests;
 mod backup;
+pub(crate) mod failure_report;
 mod inspect_pretty;
 mod job_runs;
 mod logs;
 pub(crate) mod progress;
+mod progress_display;
+pub(crate) mod progress_timeout;
 mod rebalance_and_explain;
 mod scale;
 mod skep_label_flags;
 pub(crate) mod spec_from_flags;
 mod update;
+pub(crate) mod wait_for_tasks;
 
 use super::conflict_retry::retry_on_conflict;
 use super::inspect::{SERVICE, inspect_objects_of_kind};
@@ -26,10 +30,10 @@ use crate::table_cell::format_cell;
 use crate::{Client, CommandError, CommandResult, humanize, list_format_templates};
 use api_requests::{fetch_spec, post_service_spec, service_mode_name};
 use hyper::Method;
-use progress::wait_until_converged;
 use serde_json::{Value, json};
 use skep_api_types::image::{BuiltImage, DistributionInspect, ImagePlatform};
 use skep_api_types::service::{PortConfig, Service, ServiceStatus};
+use wait_for_tasks::wait_until_converged;
 
 pub(crate) async fn dispatch(client: &Client, verb: ServiceCommand) -> CommandResult {
     match verb {
@@ -156,7 +160,7 @@ fn image_platforms(distribution: &DistributionInspect) -> Vec<Value> {
 }
 
 async fn wait_for_convergence(client: &Client, id: &str, convergence: &WaitForTasksFlags) -> CommandResult {
-    if convergence.detach { Ok(()) } else { wait_until_converged(client, id, convergence.quiet).await }
+    if convergence.detach { Ok(()) } else { wait_until_converged(client, id, convergence).await }
 }
 
 async fn update(client: &Client, flags: &ServiceUpdateFlags) -> CommandResult {

@@ -1,29 +1,33 @@
-//! Shows a service's progress, with one bar per task, until all tasks are running and stable.
+//! Computes how far a service's tasks are from their desired state.
 
 use super::api_requests::fetch_service;
 use crate::client::{build_query_string, encode_filters};
-use crate::{Client, CommandResult, terminal};
-use anyhow::anyhow;
-use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
+use crate::{Client, CommandResult};
 use skep_api_types::service::{RestartPolicy, Service};
 use skep_api_types::task::Task;
-use std::cell::RefCell;
+use skep_model::task::{NOT_LISTENING, STARTED_WITHOUT_LISTENER};
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-/// Maximum number of task bars. Larger services only show the overall progress.
-const BARS_MAX: usize = 20;
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MONITOR_DEFAULT: Duration = Duration::from_secs(5);
 /// The task filter for tasks that match their service's current spec.
 pub(crate) const UP_TO_DATE: &str = "_up-to-date=true";
 
-/// A snapshot of how far a service's tasks are from their desired state.
+/// A service and its tasks at one moment.
+pub(crate) struct ServiceSnapshot {
+    pub(crate) service: Box<Service>,
+    /// The tasks that have the service's current spec and, for a job, belong to its current run.
+    pub(crate) tasks: Vec<Task>,
+    pub(crate) progress: ServiceProgress,
+}
+
+/// How far a service's tasks are from their desired state.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ServiceProgress {
     /// The number of tasks to wait for: the replica count, a job's total completions, or for a global service the
     /// number of nodes that have a task.
     pub(crate) wanted: usize,
+    /// The number of running tasks, except those that do not listen on their ports.
     pub(crate) running: usize,
     /// The number of task slots (replicas, or nodes for a global service) whose task completed successfully and will
     /// not be restarted.
@@ -33,10 +37,12 @@ pub(crate) struct ServiceProgress {
     pub(crate) completed: usize,
     /// The progress bar of each task slot (a replica, or a node for a global service): how far the bar is filled, and
     /// the text next to it, which is the task's error or state.
-    slots: BTreeMap<String, (u64, String)>,
+    pub(super) slots: BTreeMap<String, (u64, String)>,
     pub(crate) is_job: bool,
     /// Whether an update or rollback is in progress.
     pub(crate) updating: bool,
+    /// Whether the last update was paused or rolled back because its tasks failed.
+    pub(crate) has_failed_update: bool,
     /// Whether the number of tasks to wait for can still grow, because it is not yet known which nodes get a task.
     pub(crate) partial: bool,
     /// The newest error of any task.
@@ -47,86 +53,46 @@ pub(crate) struct ServiceProgress {
     pub(crate) ended: Option<String>,
 }
 
-/// Waits until the service's tasks have reached their desired state, showing their progress.
-///
-/// # Errors
-/// The update was paused or rolled back, a task failed permanently, or the daemon returns an error.
-pub(crate) async fn wait_until_converged(client: &Client, id: &str, quiet: bool) -> CommandResult {
-    let live = !quiet && terminal::output_is_terminal();
-    let display = live.then(ProgressDisplay::new);
-    let mut stable_since: Option<Instant> = None;
-    let mut last_printed = String::new();
-    let mut last_wait = None;
-    loop {
-        let (service, progress) = fetch_progress(client, id).await?;
-        if let Some(schedule) = service.schedule() {
-            if let Some(next) = schedule.next.as_ref().filter(|_| !quiet) {
-                println!("next run at {next}");
-            }
-            return Ok(());
-        }
-        if let Some(message) = &progress.ended {
-            return Err(anyhow!("service {}: {message}", service.spec.name).into());
-        }
-        let line = progress.format_summary();
-        // Print the reason explicitly, since there are no bars to show it without a terminal.
-        let wait = progress.wait.clone().filter(|_| !quiet && last_wait != progress.wait);
-        match (&display, wait) {
-            (Some(display), Some(wait)) => display.show_stability_countdown(&wait),
-            (None, Some(wait)) => eprintln!("{wait}"),
-            (_, None) => {}
-        }
-        last_wait.clone_from(&progress.wait);
-        match &display {
-            Some(display) => display.show(&line, &progress),
-            None if !quiet && line != last_printed => println!("{line}"),
-            None => {}
-        }
-        last_printed = line;
-        // A completed job needs no monitoring period.
-        if progress.is_job && progress.wanted > 0 && progress.has_converged() {
-            match &display {
-                Some(display) => display.show_stability_countdown("job complete"),
-                None if !quiet => println!("job complete"),
-                None => {}
-            }
-            return Ok(());
-        }
-        if progress.has_converged() {
-            let since = *stable_since.get_or_insert_with(Instant::now);
-            let monitor = update_monitor_period(&service);
-            if since.elapsed() >= monitor && !progress.updating {
-                if let Some(display) = &display {
-                    display.show_stability_countdown("verify: Service converged");
-                } else if !quiet {
-                    println!("verify: Service converged");
-                }
-                return Ok(());
-            }
-            if let Some(display) = &display {
-                let left = monitor.saturating_sub(since.elapsed()).as_secs() + 1;
-                display.show_stability_countdown(&format!(
-                    "verify: Waiting {left} seconds to verify that tasks are stable..."
-                ));
-            }
-        } else {
-            stable_since = None;
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
 /// Fetches a service by name or ID, together with its progress.
 ///
 /// # Errors
 /// The daemon returns an error.
-pub(crate) async fn fetch_progress(client: &Client, name: &str) -> CommandResult<(Box<Service>, ServiceProgress)> {
+pub(crate) async fn fetch_snapshot(client: &Client, name: &str) -> CommandResult<ServiceSnapshot> {
     let service = fetch_service(client, name).await?;
-    let filters = encode_filters(&[format!("service={}", service.id), UP_TO_DATE.to_owned()])?;
-    let tasks: Vec<Task> =
-        client.get_decoded(&format!("/tasks{}", build_query_string(&[("filters", &filters)]))).await?;
-    let progress = compute_progress(&service, tasks.iter());
-    Ok((service, progress))
+    let tasks = fetch_tasks(client, &service.id, &[UP_TO_DATE.to_owned()]).await?;
+    Ok(ServiceSnapshot::new(service, tasks))
+}
+
+/// Fetches the tasks of the service with the id `service` that match `filters`.
+pub(super) async fn fetch_tasks(client: &Client, service: &str, filters: &[String]) -> CommandResult<Vec<Task>> {
+    let filters = encode_filters(&[&[format!("service={service}")], filters].concat())?;
+    client.get_decoded(&format!("/tasks{}", build_query_string(&[("filters", &filters)]))).await
+}
+
+impl ServiceSnapshot {
+    /// `tasks` must contain only the tasks that match the service's current spec.
+    pub(crate) fn new(service: Box<Service>, mut tasks: Vec<Task>) -> Self {
+        tasks.retain(|task| is_in_current_run(&service, task));
+        let progress = compute_progress(&service, tasks.iter());
+        Self { service, tasks, progress }
+    }
+
+    pub(super) fn slot_of(&self, task: &Task) -> String {
+        slot_key(&self.service, task)
+    }
+
+    /// Whether the managers have rolled the last update back, so that its failed tasks do not have the current spec.
+    pub(super) fn was_rolled_back(&self) -> bool {
+        self.progress.has_failed_update
+            && matches!(self.service.update_state(), "rollback_started" | "rollback_completed")
+    }
+
+    /// Returns a warning if running tasks have published ports and no listener. They may start slowly.
+    pub(crate) fn listener_warning(&self) -> Option<String> {
+        let mut running = self.tasks.iter().filter(|task| task.status.state == "running");
+        let problem = running.find_map(|task| task.status.message.strip_prefix(STARTED_WITHOUT_LISTENER))?;
+        Some(format!("WARNING: service {} runs, but {problem} yet", self.service.spec.name))
+    }
 }
 
 /// Returns how long a service's tasks must stay up before they count as stable.
@@ -146,7 +112,7 @@ impl ServiceProgress {
         self.converged_slot_count() >= self.wanted
     }
 
-    fn format_summary(&self) -> String {
+    pub(super) fn format_summary(&self) -> String {
         match self.is_job {
             false => format!("overall progress: {} out of {} tasks", self.converged_slot_count(), self.wanted),
             true if self.wanted == 0 => "job progress: waiting for tasks".into(),
@@ -162,10 +128,8 @@ impl ServiceProgress {
 /// service's current spec.
 pub(crate) fn compute_progress<'a>(service: &Service, tasks: impl Iterator<Item = &'a Task>) -> ServiceProgress {
     let mode = &service.spec.mode;
-    let per_node = mode.global.is_some() || mode.global_job.is_some();
-    let current_run = service.job_status.as_ref().map(|status| status.job_iteration.index);
-    let run_of = |task: &Task| task.job_iteration.as_ref().map_or(0, |iteration| iteration.index);
-    let is_job = current_run.is_some();
+    let per_node = has_task_per_node(service);
+    let is_job = service.job_status.is_some();
     // Pick one task per slot: a job's completed task, else the one meant to run, else the newest.
     let weight = |task: &'a Task| {
         (is_job && task.status.state == "complete", is_desired_state_active(task), &task.meta.created_at)
@@ -173,8 +137,8 @@ pub(crate) fn compute_progress<'a>(service: &Service, tasks: impl Iterator<Item 
     let mut slots: BTreeMap<String, &Task> = BTreeMap::new();
     let mut completed = BTreeSet::new();
     let mut newest_error: Option<&Task> = None;
-    for task in tasks.filter(|task| current_run.is_none_or(|run| run_of(task) == run)) {
-        let slot = if per_node { task.node_id.clone() } else { format!("{:09}", task.slot) };
+    for task in tasks.filter(|task| is_in_current_run(service, task)) {
+        let slot = slot_key(service, task);
         if task.status.state == "complete" {
             completed.insert(slot.clone());
         }
@@ -207,17 +171,40 @@ pub(crate) fn compute_progress<'a>(service: &Service, tasks: impl Iterator<Item 
     };
     ServiceProgress {
         wanted: number.map_or(slots.len(), |number| usize::try_from(number).unwrap_or(usize::MAX)),
-        running: count(&|task| task.status.state == "running" && task.desired_state == "running"),
+        running: count(&|task| {
+            task.status.state == "running" && task.desired_state == "running" && !is_not_listening(task)
+        }),
         over: count(&is_over),
         completed: completed.len(),
         is_job,
         updating,
+        has_failed_update: paused_or_rolled_back_message(service).is_some(),
         partial: per_node && (updating || slots.is_empty()),
         ended: paused_or_rolled_back_message(service).or(given_up),
         wait: volume_wait_message(service, slots.values().copied()),
         error,
         slots: slots.into_iter().map(|(slot, task)| (slot, shown(task))).collect(),
     }
+}
+
+fn has_task_per_node(service: &Service) -> bool {
+    service.spec.mode.global.is_some() || service.spec.mode.global_job.is_some()
+}
+
+/// Returns a key that identifies a task's replica and sorts by its number.
+fn slot_key(service: &Service, task: &Task) -> String {
+    if has_task_per_node(service) { task.node_id.clone() } else { format!("{:09}", task.slot) }
+}
+
+/// Whether a task belongs to the current run of its job. Always true if the service is not a job.
+fn is_in_current_run(service: &Service, task: &Task) -> bool {
+    let run = task.job_iteration.as_ref().map_or(0, |iteration| iteration.index);
+    service.job_status.as_ref().is_none_or(|status| status.job_iteration.index == run)
+}
+
+/// Whether a task has started, but clients are sent to a port on which it does not listen.
+pub(super) fn is_not_listening(task: &Task) -> bool {
+    matches!(task.status.state.as_str(), "starting" | "running") && task.status.err.starts_with(NOT_LISTENING)
 }
 
 fn volume_wait_message<'a>(service: &Service, tasks: impl Iterator<Item = &'a Task>) -> Option<String> {
@@ -236,11 +223,14 @@ pub(crate) fn paused_or_rolled_back_message(service: &Service) -> Option<String>
         "rollback_started" | "rollback_completed" => service.previous_spec.is_none(),
         _ => false,
     };
-    stopped.then(|| service.update_message().to_owned())
+    stopped.then(|| match service.update_state() {
+        "rollback_completed" => format!("update failed and was rolled back: {}", service.update_message()),
+        _ => service.update_message().to_owned(),
+    })
 }
 
 /// Whether a task's desired state is still active, meaning that it has not been stopped or replaced.
-fn is_desired_state_active(task: &Task) -> bool {
+pub(super) fn is_desired_state_active(task: &Task) -> bool {
     matches!(task.desired_state.as_str(), "running" | "ready" | "accepted" | "complete")
 }
 
@@ -280,75 +270,6 @@ fn task_state_to_bar_position(state: &str) -> u64 {
     order.iter().position(|name| *name == state).map_or(0, |at| at as u64 + 1)
 }
 
-struct ProgressDisplay {
-    bars: MultiProgress,
-    overall: ProgressBar,
-    verify: ProgressBar,
-    slots: RefCell<BTreeMap<String, ProgressBar>>,
-}
-
-/// Sets a bar's message only if it changed, to avoid a redraw.
-fn set_message_if_changed(bar: &ProgressBar, text: &str) {
-    if bar.message() != text {
-        bar.set_message(text.to_owned());
-    }
-}
-
-impl ProgressDisplay {
-    fn new() -> Self {
-        let bars = MultiProgress::new();
-        let line = || {
-            let bar = ProgressBar::no_length();
-            bar.set_style(ProgressStyle::with_template("{msg}").unwrap_or_else(|_| ProgressStyle::default_spinner()));
-            bar
-        };
-        let overall = bars.add(line());
-        let verify = bars.add(line());
-        Self { bars, overall, verify, slots: Default::default() }
-    }
-
-    fn show(&self, line: &str, progress: &ServiceProgress) {
-        set_message_if_changed(&self.overall, line);
-        let mut slots = self.slots.borrow_mut();
-        let is_shown = |slot: &String| progress.wanted <= BARS_MAX && progress.slots.contains_key(slot);
-        slots.extract_if(.., |slot, _| !is_shown(slot)).for_each(|(_, bar)| self.bars.remove(&bar));
-        if progress.wanted > BARS_MAX {
-            return;
-        }
-        for (number, (slot, (position, state))) in progress.slots.iter().enumerate() {
-            let bar = slots.entry(slot.clone()).or_insert_with(|| {
-                let steps = if progress.is_job { 10 } else { 9 };
-                let bar = self.bars.insert_before(&self.verify, ProgressBar::new(steps));
-                let style = ProgressStyle::with_template("{prefix}: {msg:9} [{bar:50}]");
-                bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()).progress_chars("=> "));
-                bar
-            });
-            let prefix = format!("{}/{}", number + 1, progress.wanted);
-            if bar.prefix() != prefix {
-                bar.set_prefix(prefix);
-            }
-            if bar.position() != *position {
-                bar.set_position(*position);
-            }
-            set_message_if_changed(bar, state);
-        }
-    }
-
-    fn show_stability_countdown(&self, line: &str) {
-        set_message_if_changed(&self.verify, line);
-    }
-}
-
-impl Drop for ProgressDisplay {
-    fn drop(&mut self) {
-        self.overall.abandon();
-        self.verify.abandon();
-        for bar in self.slots.borrow().values() {
-            bar.abandon();
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -374,6 +295,13 @@ mod tests {
         assert_eq!((progress.wanted, progress.running, progress.has_converged()), (2, 1, false));
         assert_eq!(progress.slots["000000002"], (3, "no suitable node".into()));
         assert_eq!((progress.error.as_deref(), progress.ended), (Some("no suitable node"), None));
+    }
+
+    #[test]
+    fn a_task_that_does_not_listen_is_not_counted() {
+        let status = json!({"State": "running", "Err": "nothing listens on 3000; the task listens on 8000"});
+        let tasks = json!([{"Slot": 1, "DesiredState": "running", "Status": status}]);
+        assert!(!check(&replicated(1, Value::Null), tasks).has_converged());
     }
 
     #[test]
@@ -433,17 +361,6 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_that_is_gone_loses_its_bar() {
-        let running = |slot: u64| json!({"Slot": slot, "DesiredState": "running", "Status": {"State": "running"}});
-        let display = ProgressDisplay::new();
-        for (replicas, expect) in [(3, 3), (2, 2), (BARS_MAX as u64 + 1, 0)] {
-            let progress = check(&replicated(replicas, json!({})), (1..=replicas).map(running).collect());
-            display.show("", &progress);
-            assert_eq!(display.slots.borrow().len(), expect, "{replicas} replicas");
-        }
-    }
-
-    #[test]
     fn an_update_that_paused_or_was_taken_back_ends_the_wait() {
         let ended = |state: &str, previous: Value| {
             let update = json!({"State": state, "Message": "why"});
@@ -455,7 +372,7 @@ mod tests {
         };
         assert_eq!(ended("paused", json!({})).as_deref(), Some("why"));
         assert_eq!(ended("rollback_started", Value::Null).as_deref(), Some("why"));
-        assert_eq!(ended("rollback_completed", Value::Null).as_deref(), Some("why"));
+        assert_eq!(ended("rollback_completed", Value::Null).as_deref(), Some("update failed and was rolled back: why"));
         assert_eq!(ended("rollback_completed", json!({"Name": "a"})), None, "the user asked for it");
         assert_eq!(ended("updating", json!({})), None);
     }

@@ -1,8 +1,8 @@
 //! `service scale`, `stop`, `start` and `restart`: change the number of tasks or replace them.
 
 use super::api_requests::{fetch_spec, post_service_spec};
-use super::progress::wait_until_converged;
 use super::update::{increment_force_update, set_replicas};
+use super::wait_for_tasks::wait_until_converged;
 use crate::client::build_query_string;
 use crate::cmd::conflict_retry::retry_on_conflict;
 use crate::cmd::run_for_each_name;
@@ -20,7 +20,7 @@ pub(crate) async fn scale(client: &Client, flags: &ScaleFlags) -> CommandResult 
     if let Some(target) = flags.targets.iter().find(|target| !target.contains('=')) {
         return Err(anyhow!("invalid scale specifier '{target}'. See 'skep service scale --help'.").into());
     }
-    let convergence = WaitForTasksFlags { detach: flags.detach, quiet: false };
+    let convergence = WaitForTasksFlags { detach: flags.detach, quiet: false, timeout: flags.timeout };
     update_services(client, &flags.targets, &convergence, |target, spec| {
         let (name, replicas) = target.split_once('=').unwrap_or((target, ""));
         let count: u64 = replicas
@@ -93,10 +93,12 @@ async fn update_services(
         return all_changed;
     }
     let changed = changed.into_inner();
-    let all_converged = run_for_each_name(&changed, |id| async move {
-        wait_until_converged(client, id, convergence.quiet).await.map(|()| None)
-    })
-    .await;
+    let all_converged =
+        run_for_each_name(
+            &changed,
+            |id| async move { wait_until_converged(client, id, convergence).await.map(|()| None) },
+        )
+        .await;
     all_changed.and(all_converged)
 }
 

@@ -1,8 +1,10 @@
 //! Implements `depends_on` for stacks: a service is deployed only after its dependencies meet their conditions.
 
+use crate::cmd::service::failure_report::{report_failure, report_timeout};
 use crate::cmd::service::progress::{self, ServiceProgress};
+use crate::cmd::service::progress_timeout::ProgressTimeout;
+use crate::flags::service_settings::ProgressTimeoutFlag;
 use crate::{Client, CommandResult};
-use anyhow::anyhow;
 use skep_compose::{Dependency, DependsOnCondition, StackService};
 use std::time::Duration;
 
@@ -11,16 +13,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Waits for the dependencies of `service`, printing progress.
 ///
 /// # Errors
-/// A required dependency failed, or the daemon returns an error.
+/// A required dependency failed or makes no progress, or the daemon returns an error.
 pub(super) async fn wait_for_dependencies(
     client: &Client,
     service: &StackService,
     all: &[StackService],
     quiet: bool,
+    limit: ProgressTimeoutFlag,
 ) -> CommandResult {
     for dependency in &service.depends_on {
         let Some(needed) = all.iter().find(|other| other.key == dependency.service) else { continue };
-        match wait_for_dependency(client, service, needed, dependency, quiet).await {
+        match wait_for_dependency(client, service, needed, dependency, quiet, limit).await {
             Err(failure) if !dependency.required => eprintln!("WARNING: optional dependency: {failure}"),
             other => other?,
         }
@@ -34,6 +37,7 @@ async fn wait_for_dependency(
     needed: &StackService,
     dependency: &Dependency,
     quiet: bool,
+    limit: ProgressTimeoutFlag,
 ) -> CommandResult {
     let goal = match dependency.condition {
         DependsOnCondition::Completed => "to complete",
@@ -42,13 +46,17 @@ async fn wait_for_dependency(
         DependsOnCondition::Started => "to run",
     };
     let mut last_printed = String::new();
+    let mut timeout = match dependency.condition {
+        DependsOnCondition::Completed => ProgressTimeout::awaiting_completion(limit.progress_timeout),
+        DependsOnCondition::Healthy | DependsOnCondition::Started => ProgressTimeout::new(limit.progress_timeout),
+    };
+    let waits = format!("service {} waits for {} {goal}", service.name, needed.name);
     loop {
-        let (_, progress) = progress::fetch_progress(client, &needed.name).await?;
-        let line = match evaluate_depends_on(&progress, dependency.condition) {
+        let snapshot = progress::fetch_snapshot(client, &needed.name).await?;
+        let line = match evaluate_depends_on(&snapshot.progress, dependency.condition) {
             DependsOnConditionStatus::Reached => return Ok(()),
             DependsOnConditionStatus::Failed(reason) => {
-                let text = format!("service {} waits for {} {goal}, which failed", service.name, needed.name);
-                return Err(anyhow!("{text}: {reason}").into());
+                return Err(report_failure(client, &snapshot, &format!("{waits}, which failed: {reason}")).await);
             }
             DependsOnConditionStatus::Wait(detail) => format!("Waiting for service {} {goal} {detail}", needed.name),
         };
@@ -56,6 +64,10 @@ async fn wait_for_dependency(
             println!("{line}");
         }
         last_printed = line;
+        if timeout.has_expired(client, std::slice::from_ref(&snapshot)).await {
+            let headline = format!("{waits}, which has made {}", timeout.describe());
+            return Err(report_timeout(client, &[(&snapshot, headline)]).await);
+        }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

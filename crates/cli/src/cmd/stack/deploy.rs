@@ -52,7 +52,11 @@ pub(super) async fn deploy(client: &Client, flags: &DeployFlags) -> CommandResul
     deploy_secrets_or_configs(client, "secret", &stack.secrets).await?;
     deploy_secrets_or_configs(client, "config", &stack.configs).await?;
     deploy_services(client, flags, name, &stack).await?;
-    if flags.detach { Ok(()) } else { wait_for_tasks::wait_for_stack(client, name, &stack.services, flags.quiet).await }
+    if flags.detach {
+        Ok(())
+    } else {
+        wait_for_tasks::wait_for_stack(client, name, &stack.services, flags.quiet, flags.timeout).await
+    }
 }
 
 async fn prune_services(client: &Client, name: &str, stack: &Stack) -> CommandResult {
@@ -155,7 +159,7 @@ async fn deploy_services(client: &Client, flags: &DeployFlags, name: &str, stack
                 continue;
             }
         }
-        dependencies::wait_for_dependencies(client, wanted, &stack.services, flags.quiet).await?;
+        dependencies::wait_for_dependencies(client, wanted, &stack.services, flags.quiet, flags.timeout).await?;
         deploy_service(client, wanted, old, spec, auth).await?;
     }
     Ok(())

@@ -1,7 +1,11 @@
 //! Waits until the tasks of a deployed stack have reached their desired state, showing their progress.
 
 use super::list_objects;
-use crate::cmd::service::progress::{ServiceProgress, UP_TO_DATE, compute_progress, update_monitor_period};
+use crate::cmd::service::failure_report::{report_failure, report_timeout};
+use crate::cmd::service::progress::{ServiceProgress, ServiceSnapshot, UP_TO_DATE, update_monitor_period};
+use crate::cmd::service::progress_timeout::ProgressTimeout;
+use crate::cmd::service::wait_for_tasks::timeout_headline;
+use crate::flags::service_settings::ProgressTimeoutFlag;
 use crate::{Client, CommandResult};
 use anyhow::anyhow;
 use skep_api_types::service::Service as ApiService;
@@ -16,52 +20,74 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// period.
 ///
 /// # Errors
-/// An update was paused or rolled back, a task failed permanently, or the daemon returns an error.
+/// An update was paused or rolled back, a task failed permanently, the tasks make no progress, a service was
+/// removed, or the daemon returns an error.
 pub(super) async fn wait_for_stack(
     client: &Client,
     stack: &str,
     deployed: &[StackService],
     quiet: bool,
+    limit: ProgressTimeoutFlag,
 ) -> CommandResult {
     let mut last_printed: BTreeMap<String, String> = BTreeMap::new();
     let mut stable_since: Option<Instant> = None;
+    let mut timeout = ProgressTimeout::new(limit.progress_timeout);
     loop {
-        let services: Vec<ApiService> = list_objects::list_stack_objects(client, "services", stack, &[]).await?;
-        let tasks: Vec<Task> =
-            list_objects::list_stack_objects(client, "tasks", stack, &[UP_TO_DATE.to_owned()]).await?;
-        let mut reached = true;
-        let mut updating = false;
-        let mut monitor = Duration::ZERO;
-        for service in &services {
-            let name = service.spec.name.clone();
-            // Do not wait for scheduled jobs, which only run when they are due.
-            if !deployed.iter().any(|one| one.name == name) || service.schedule().is_some() {
-                continue;
+        let snapshots = fetch_snapshots(client, stack, deployed).await?;
+        for snapshot in &snapshots {
+            let name = &snapshot.service.spec.name;
+            if let Some(message) = &snapshot.progress.ended {
+                return Err(report_failure(client, snapshot, &format!("service {name}: {message}")).await);
             }
-            let progress = compute_progress(service, tasks.iter().filter(|task| task.service_id == service.id));
-            if let Some(message) = &progress.ended {
-                return Err(anyhow!("service {name}: {message}").into());
-            }
-            let line = format!("{name}: {}", format_progress_line(&progress));
-            if !quiet && last_printed.get(&name) != Some(&line) {
+            let line = format!("{name}: {}", format_progress_line(&snapshot.progress));
+            if !quiet && last_printed.get(name) != Some(&line) {
                 println!("{line}");
             }
-            last_printed.insert(name, line);
-            reached &= progress.has_converged();
-            updating |= progress.updating;
-            // A completed job needs no monitoring period.
-            monitor = monitor.max(if progress.is_job { Duration::ZERO } else { update_monitor_period(service) });
+            last_printed.insert(name.clone(), line);
         }
-        if !reached {
+        let unfinished: Vec<&ServiceSnapshot> =
+            snapshots.iter().filter(|one| !one.progress.has_converged() || one.progress.updating).collect();
+        // A completed job needs no monitoring period.
+        let monitored = snapshots.iter().filter(|snapshot| !snapshot.progress.is_job);
+        let monitor = monitored.map(|snapshot| update_monitor_period(&snapshot.service)).max().unwrap_or_default();
+        if !snapshots.iter().all(|snapshot| snapshot.progress.has_converged()) {
             stable_since = None;
-        } else if stable_since.get_or_insert_with(Instant::now).elapsed() >= monitor && !updating {
+        } else if stable_since.get_or_insert_with(Instant::now).elapsed() >= monitor && unfinished.is_empty() {
             if !quiet {
                 println!("verify: Stack {stack} converged");
             }
+            snapshots.iter().filter_map(ServiceSnapshot::listener_warning).for_each(|warning| eprintln!("{warning}"));
             return Ok(());
+        }
+        if timeout.has_expired(client, &snapshots).await && !unfinished.is_empty() {
+            let stalled: Vec<_> = unfinished.into_iter().map(|one| (one, timeout_headline(one, &timeout))).collect();
+            return Err(report_timeout(client, &stalled).await);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Fetches the `deployed` services, except scheduled jobs, which only run when they are due.
+async fn fetch_snapshots(
+    client: &Client,
+    stack: &str,
+    deployed: &[StackService],
+) -> CommandResult<Vec<ServiceSnapshot>> {
+    let mut services: Vec<Box<ApiService>> = list_objects::list_stack_objects(client, "services", stack, &[]).await?;
+    if let Some(gone) = deployed.iter().find(|one| !services.iter().any(|service| service.spec.name == one.name)) {
+        return Err(anyhow!("service {} was removed during the deployment", gone.name).into());
+    }
+    services.retain(|service| deployed.iter().any(|one| one.name == service.spec.name) && service.schedule().is_none());
+    let tasks: Vec<Task> = list_objects::list_stack_objects(client, "tasks", stack, &[UP_TO_DATE.to_owned()]).await?;
+    let mut tasks_by_service: BTreeMap<String, Vec<Task>> = BTreeMap::new();
+    for task in tasks {
+        tasks_by_service.entry(task.service_id.clone()).or_default().push(task);
+    }
+    let snapshot = |service: Box<ApiService>| {
+        let tasks = tasks_by_service.remove(&service.id).unwrap_or_default();
+        ServiceSnapshot::new(service, tasks)
+    };
+    Ok(services.into_iter().map(snapshot).collect())
 }
 
 fn format_progress_line(progress: &ServiceProgress) -> String {
@@ -80,6 +106,7 @@ fn format_progress_line(progress: &ServiceProgress) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cmd::service::progress::compute_progress;
     use crate::response::decode_test_json;
     use serde_json::json;
 

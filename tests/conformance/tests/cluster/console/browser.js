@@ -125,8 +125,19 @@ async function stacks() {
   await see('shop_report');
   assert.equal(skep('service ls -q'), '');
   await check('deploy');
+  await drop(Buffer.from(`services: {once: {image: busybox, command: sh -c 'echo no table; exit 3', deploy: {restart_policy: {condition: none}}}}`));
+  await see('shop_once');
   await press('Deploy');
+  await page.locator('pre.bad').filter({hasText: /exit code 3.*no table/s}).waitFor();
+  skep('service rm shop_once');
+  // No node suits the service `report`, so a deployment with it would not succeed.
+  await drop(Buffer.from(STACK.replace(/ {2}report:.*(?=\nvolumes)/s, '')));
+  await see('shop_web');
+  await press('Deploy');
+  await see('shop is deployed.');
+  skep('stack deploy --detach -c - shop', STACK);
   await row('shop_web').getByText('4/4').waitFor();
+  await row('shop_report').waitFor();
   await check('services');
 }
 

@@ -1,0 +1,188 @@
+//! The error with which a wait for a service ends: what happened, its causes, the failed task's last log lines, and the
+//! next step.
+
+use super::progress::{ServiceSnapshot, fetch_tasks, is_desired_state_active, is_not_listening};
+use crate::client::encode_path_segment;
+use crate::{Client, CommandError, CommandResult, humanize, stream};
+use anyhow::anyhow;
+use skep_api_types::rebalance_and_explain::WhyResponse;
+use skep_api_types::service::Service;
+use skep_api_types::task::Task;
+use skep_model::Timestamp;
+use std::time::Duration;
+use tokio::io::AsyncReadExt;
+
+const LOG_LINES: usize = 10;
+const LOG_LINE_CHARS_MAX: usize = 500;
+const LOG_BYTES_MAX: u64 = 1 << 20;
+/// Maximum number of causes in a report. `service why` lists all of them.
+const CAUSES_MAX: usize = 5;
+/// Timeout for each part of a report, because the failed task's node may not respond.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Returns the error for a service whose tasks will not reach their desired state. `headline` is its first line.
+pub(crate) async fn report_failure(client: &Client, snapshot: &ServiceSnapshot, headline: &str) -> CommandError {
+    let mut lines = vec![headline.to_owned()];
+    lines.extend(explain(client, snapshot).await);
+    lines.extend(next_step(&snapshot.service));
+    anyhow!("{}", lines.join("\n")).into()
+}
+
+/// Returns the error for a wait that timed out. `stalled` holds each service that is not ready, with its headline.
+pub(crate) async fn report_timeout(client: &Client, stalled: &[(&ServiceSnapshot, String)]) -> CommandError {
+    let mut lines = Vec::new();
+    for (snapshot, headline) in stalled {
+        lines.push(headline.clone());
+        lines.extend(explain(client, snapshot).await);
+    }
+    lines.push("The swarm keeps trying. To wait longer, use --progress-timeout.".to_owned());
+    anyhow!("{}", lines.join("\n")).into()
+}
+
+/// Returns the causes and the log lines. A part that cannot be fetched never hides the failure itself.
+async fn explain(client: &Client, snapshot: &ServiceSnapshot) -> Vec<String> {
+    let path = format!("/services/{}/why", snapshot.service.id);
+    let mut lines = match within_timeout(client.get_decoded::<WhyResponse>(&path)).await {
+        Ok(why) => select_causes(&why),
+        // Docker has no such endpoint.
+        Err(_) => snapshot.progress.error.iter().cloned().collect(),
+    };
+    let all_tasks;
+    let candidates = if snapshot.was_rolled_back() {
+        all_tasks = within_timeout(fetch_tasks(client, &snapshot.service.id, &[])).await.unwrap_or_default();
+        &all_tasks
+    } else {
+        &snapshot.tasks
+    };
+    if let Some(task) = find_failed_task(snapshot, candidates) {
+        lines.extend(describe_last_health_check(client, task).await);
+        let id = humanize::short_id(&task.id);
+        match within_timeout(fetch_last_log_lines(client, task)).await {
+            Ok(log) if log.is_empty() => lines.push(format!("task {id} has printed nothing")),
+            Ok(log) => {
+                lines.push(format!("last log lines of task {id}:"));
+                lines.extend(log.iter().map(|line| format!("  {line}")));
+            }
+            Err(error) => lines.push(format!("cannot read the log of task {id}: {error}")),
+        }
+    }
+    lines.iter().map(|line| format!("  {}", line.replace(char::is_control, " "))).collect()
+}
+
+async fn within_timeout<T>(request: impl Future<Output = CommandResult<T>>) -> CommandResult<T> {
+    tokio::time::timeout(REQUEST_TIMEOUT, request).await.map_err(|_| anyhow!("the request timed out"))?
+}
+
+/// Picks the lines of `service why` that explain a failure. What the tasks or the leader are waiting for matters only if
+/// no cause is known.
+fn select_causes(why: &WhyResponse) -> Vec<String> {
+    let waiting_tasks = why.tasks.iter().map(|task| format!("{} ({}): {}", task.name, task.state, task.reason));
+    let mut lines = match (why.causes.is_empty(), why.tasks.is_empty()) {
+        (false, _) => why.causes.clone(),
+        (true, false) => waiting_tasks.collect(),
+        (true, true) => why.waiting.clone(),
+    };
+    if lines.len() > CAUSES_MAX {
+        let more = lines.split_off(CAUSES_MAX).len();
+        lines.push(format!("{more} more: skep service why {}", why.service));
+    }
+    lines
+}
+
+/// Finds the task whose log is most likely to explain the failure: one that does not listen, else the last one that
+/// exited, else one that is still starting.
+fn find_failed_task<'a>(snapshot: &ServiceSnapshot, tasks: &'a [Task]) -> Option<&'a Task> {
+    let is_serving = |slot: &String| {
+        let runs = |task: &Task| task.status.state == "running" && is_desired_state_active(task);
+        !snapshot.progress.has_failed_update && tasks.iter().any(|task| runs(task) && snapshot.slot_of(task) == *slot)
+    };
+    let relevance = |task: &Task| match task.status.state.as_str() {
+        _ if is_not_listening(task) => Some(3),
+        // The replica has recovered, so that exit is history.
+        "failed" | "complete" if is_serving(&snapshot.slot_of(task)) => Some(0),
+        "failed" => Some(2),
+        "complete" if !snapshot.progress.is_job => Some(2),
+        "starting" => Some(1),
+        _ => None,
+    };
+    let started = tasks.iter().filter(|task| task.status.container_status.is_some());
+    let ranked = started.filter_map(|task| Some((relevance(task).filter(|rank| *rank > 0)?, task)));
+    ranked.max_by_key(|(rank, task)| (*rank, Timestamp::parse_rfc3339(&task.status.timestamp))).map(|(_, task)| task)
+}
+
+/// Describes the last health check of a task that is still starting. That of a failed task is part of its error.
+async fn describe_last_health_check(client: &Client, task: &Task) -> Option<String> {
+    let container = &task.status.container_status.as_ref().filter(|_| task.status.state == "starting")?.container_id;
+    let health = within_timeout(client.inspect_container(container)).await.ok()?.state.health?;
+    let check = health.log.last().filter(|check| check.exit_code != 0)?;
+    let output = humanize::truncate_with_ellipsis(check.output.trim(), LOG_LINE_CHARS_MAX);
+    Some(format!("the last health check exited with {}: {output}", check.exit_code))
+}
+
+async fn fetch_last_log_lines(client: &Client, task: &Task) -> CommandResult<Vec<String>> {
+    let path = format!("/tasks/{}/logs?stdout=1&stderr=1&tail={LOG_LINES}", encode_path_segment(&task.id));
+    let mut reader = stream::body_reader(stream::get_streaming_response(client, &path).await?).take(LOG_BYTES_MAX);
+    let mut bytes = Vec::new();
+    if task.spec.has_tty() {
+        reader.read_to_end(&mut bytes).await?;
+    } else {
+        let mut frames = stream::FrameReader::new(reader);
+        while let Some((_, data)) = frames.next_frame().await? {
+            bytes.extend(data);
+        }
+    }
+    let text = String::from_utf8_lossy(&bytes);
+    Ok(text.lines().map(|line| humanize::truncate_with_ellipsis(line, LOG_LINE_CHARS_MAX)).collect())
+}
+
+fn next_step(service: &Service) -> Option<String> {
+    let name = &service.spec.name;
+    match service.update_state() {
+        "paused" => Some(format!(
+            "The replicas that were already replaced keep failing. To restore the previous version: skep service \
+             rollback {name}"
+        )),
+        "rollback_paused" => Some(format!("The previous version fails too: see skep service ps {name}")),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fake_daemon::start_fake_daemon;
+    use crate::response::decode_test_json;
+    use serde_json::{Value, json};
+
+    fn task(id: &str, slot: u64, state: &str, second: u64) -> Value {
+        let desired = if state == "failed" { "shutdown" } else { "running" };
+        let status = json!({"State": state, "Err": if state == "failed" { "exit 1" } else { "" },
+            "Timestamp": format!("2026-01-01T00:00:{second:02}Z"), "ContainerStatus": {"ContainerID": id}});
+        json!({"ID": id, "Slot": slot, "DesiredState": desired, "Status": status})
+    }
+
+    fn snapshot(tasks: Value) -> ServiceSnapshot {
+        let service = json!({"ID": "s", "Spec": {"Name": "web", "Mode": {"Replicated": {"Replicas": 2}}}});
+        ServiceSnapshot::new(decode_test_json(service), decode_test_json(tasks))
+    }
+
+    #[test]
+    fn the_log_shown_is_that_of_the_last_failure_of_a_replica_that_is_down() {
+        let chosen = |tasks: Value| {
+            let snapshot = snapshot(tasks);
+            find_failed_task(&snapshot, &snapshot.tasks).map(|task| task.id.clone())
+        };
+        let looping = json!([task("a", 1, "failed", 1), task("b", 1, "failed", 2), task("c", 1, "starting", 3)]);
+        assert_eq!(chosen(looping).as_deref(), Some("b"));
+        let recovered = json!([task("a", 1, "failed", 5), task("b", 1, "running", 6), task("c", 2, "starting", 1)]);
+        assert_eq!(chosen(recovered).as_deref(), Some("c"));
+    }
+
+    #[tokio::test]
+    async fn a_daemon_that_explains_nothing_does_not_hide_the_failure() {
+        let (client, _) = start_fake_daemon(|_| (404, "", r#"{"message": "page not found"}"#.into()));
+        let report = report_failure(&client, &snapshot(json!([task("a", 1, "failed", 1)])), "it failed").await;
+        let expect = "it failed\n  exit 1\n  cannot read the log of task a: Error response from daemon: page not found";
+        assert_eq!(report.to_string(), expect);
+    }
+}

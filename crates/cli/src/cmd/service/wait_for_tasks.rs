@@ -1,0 +1,126 @@
+//! Waits until a service's tasks are running and stable, or says why they are not.
+
+use super::failure_report::{report_failure, report_timeout};
+use super::progress::{ServiceSnapshot, fetch_snapshot, update_monitor_period};
+use super::progress_display::ProgressDisplay;
+use super::progress_timeout::ProgressTimeout;
+use crate::flags::service_settings::WaitForTasksFlags;
+use crate::{Client, CommandResult, terminal};
+use std::time::{Duration, Instant};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Waits until the service's tasks have reached their desired state, showing their progress.
+///
+/// # Errors
+/// The update was paused or rolled back, a task failed permanently, the tasks make no progress, or the daemon returns an
+/// error.
+pub(super) async fn wait_until_converged(client: &Client, id: &str, flags: &WaitForTasksFlags) -> CommandResult {
+    let mut output = ProgressOutput::new(flags.quiet);
+    let mut timeout = ProgressTimeout::new(flags.timeout.progress_timeout);
+    let mut stable_since: Option<Instant> = None;
+    loop {
+        let snapshot = fetch_snapshot(client, id).await?;
+        let ServiceSnapshot { service, progress, .. } = &snapshot;
+        let name = &service.spec.name;
+        if let Some(schedule) = service.schedule() {
+            if let Some(next) = schedule.next.as_ref().filter(|_| !flags.quiet) {
+                println!("next run at {next}");
+            }
+            return Ok(());
+        }
+        if let Some(message) = &progress.ended {
+            return Err(report_failure(client, &snapshot, &format!("service {name}: {message}")).await);
+        }
+        output.show_progress(&snapshot);
+        // A completed job needs no monitoring period.
+        if progress.is_job && progress.wanted > 0 && progress.has_converged() {
+            output.show_result("job complete");
+            return Ok(());
+        }
+        if progress.has_converged() {
+            let since = *stable_since.get_or_insert_with(Instant::now);
+            let monitor = update_monitor_period(service);
+            if since.elapsed() >= monitor && !progress.updating {
+                output.show_result("verify: Service converged");
+                snapshot.listener_warning().into_iter().for_each(|warning| eprintln!("{warning}"));
+                return Ok(());
+            }
+            output.show_countdown(monitor.saturating_sub(since.elapsed()));
+        } else {
+            stable_since = None;
+        }
+        let is_verifying = progress.has_converged() && !progress.updating;
+        if timeout.has_expired(client, std::slice::from_ref(&snapshot)).await && !is_verifying {
+            return Err(report_timeout(client, &[(&snapshot, timeout_headline(&snapshot, &timeout))]).await);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns the first line of the error for a service that makes no progress.
+pub(crate) fn timeout_headline(snapshot: &ServiceSnapshot, timeout: &ProgressTimeout) -> String {
+    let ServiceSnapshot { service, progress, .. } = snapshot;
+    let state = if progress.is_job { "completed" } else { "ready" };
+    let count = progress.converged_slot_count();
+    format!("service {}: {}, with {count} of {} tasks {state}", service.spec.name, timeout.describe(), progress.wanted)
+}
+
+/// Shows progress as bars on a terminal, and otherwise as one line per change.
+struct ProgressOutput {
+    quiet: bool,
+    bars: Option<ProgressDisplay>,
+    last_summary: Option<String>,
+    last_wait: Option<String>,
+    last_error: Option<String>,
+}
+
+impl ProgressOutput {
+    fn new(quiet: bool) -> Self {
+        let bars = (!quiet && terminal::output_is_terminal()).then(ProgressDisplay::new);
+        Self { quiet, bars, last_summary: None, last_wait: None, last_error: None }
+    }
+
+    fn show_progress(&mut self, ServiceSnapshot { progress, .. }: &ServiceSnapshot) {
+        if self.quiet {
+            return;
+        }
+        let summary = progress.format_summary();
+        let new_wait = progress.wait.as_ref().filter(|_| self.last_wait != progress.wait);
+        // An error that is there at the first observation may be from an old task.
+        let new_error =
+            progress.error.as_ref().filter(|_| self.last_summary.is_some() && self.last_error != progress.error);
+        match &self.bars {
+            Some(bars) => {
+                new_wait.into_iter().for_each(|wait| bars.show_stability_countdown(wait));
+                bars.show(&summary, progress);
+            }
+            None => {
+                new_wait.or(new_error).into_iter().for_each(|reason| eprintln!("{reason}"));
+                if self.last_summary.as_ref() != Some(&summary) {
+                    println!("{summary}");
+                }
+            }
+        }
+        self.last_summary = Some(summary);
+        self.last_wait.clone_from(&progress.wait);
+        self.last_error.clone_from(&progress.error);
+    }
+
+    fn show_countdown(&self, left: Duration) {
+        if let Some(bars) = &self.bars {
+            let seconds = left.as_secs() + 1;
+            bars.show_stability_countdown(&format!(
+                "verify: Waiting {seconds} seconds to verify that tasks are stable..."
+            ));
+        }
+    }
+
+    fn show_result(&self, line: &str) {
+        match &self.bars {
+            Some(bars) => bars.show_stability_countdown(line),
+            None if !self.quiet => println!("{line}"),
+            None => {}
+        }
+    }
+}
