@@ -78,6 +78,9 @@ wire! {
         image_id: Option<String>,
         /// The swarm worker node that built the image. `None` if a manager built it or no such image was found.
         worker: Option<String>,
+        /// Whether the service in the request is pinned to no image, and has tasks that are older than this build.
+        #[serde(skip_serializing_if = "is_default")]
+        is_newer_than_tasks: bool,
     }
 }
 

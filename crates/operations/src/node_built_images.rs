@@ -17,6 +17,7 @@ use skep_model::node_images_and_volumes::{
     ImageOnNode, ImagesByNode, PinnedImageRef, find_most_recently_tagged, has_registry_host,
 };
 use skep_model::service::{PullCredentials, Service, ServiceSpec};
+use skep_model::task::Task;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -198,6 +199,15 @@ fn reason_to_reject_image_from_node(node: &Node, spec: &ServiceSpec, trigger: Im
     }
 }
 
+/// Whether the build `pin` got its tag after one of a service's `tasks` had started, so that the task runs an earlier
+/// build. This is the only evidence for a service that is pinned to no image. Without an active task, as in a finished
+/// job, the last task that ran counts.
+pub fn is_build_newer_than_tasks(pin: &PinnedImageRef, tasks: &[Arc<Task>]) -> bool {
+    let started = || tasks.iter().filter(|task| task.running_at.is_set());
+    let active = started().filter(|task| !task.status.state.is_terminal()).map(|task| task.running_at).min();
+    active.or_else(|| started().map(|task| task.running_at).max()).is_some_and(|at| at < pin.named_at)
+}
+
 impl NodeBuiltImageLookupResult {
     /// Converts this lookup result to the exact image to record in the service's spec, or `None` if none is needed.
     ///
@@ -278,6 +288,23 @@ mod tests {
         assert_eq!(requested("web", &["manager", "manager-down"]).as_deref(), Some("manager"));
         assert_eq!(requested("r.example/web", &["worker", "ci"]), None);
         assert_eq!(requested("r.example/web", &["manager", "ci"]).as_deref(), Some("manager"));
+    }
+
+    #[test]
+    fn a_build_is_newer_than_the_oldest_running_task_or_else_the_last_run() {
+        use skep_model::task::TaskState::{Complete, Failed, Running};
+        let is_newer = |tasks: &[(skep_model::task::TaskState, i64)]| {
+            let task = |&(state, at): &(_, i64)| {
+                let mut task = Task { running_at: Timestamp(at), ..Task::default() };
+                task.status.state = state;
+                Arc::new(task)
+            };
+            let pin = PinnedImageRef { named_at: Timestamp(5), ..PinnedImageRef::default() };
+            is_build_newer_than_tasks(&pin, &tasks.iter().map(task).collect::<Vec<_>>())
+        };
+        assert!(is_newer(&[(Running, 4), (Running, 6)]) && is_newer(&[(Complete, 4)]));
+        assert!(!is_newer(&[(Failed, 4), (Running, 6)]) && !is_newer(&[(Complete, 4), (Complete, 6)]));
+        assert!(!is_newer(&[]));
     }
 
     #[test]

@@ -24,7 +24,8 @@ use skep_model::stored::UnknownFields;
 use skep_model::task::Task as TaskModel;
 use skep_model::{Error, Result};
 use skep_operations::node_built_images::{
-    ImageLookupReason, NodeBuiltImageLookupResult, resolve_built_image_with_inventory, resolve_node_built_image,
+    ImageLookupReason, NodeBuiltImageLookupResult, is_build_newer_than_tasks, resolve_built_image_with_inventory,
+    resolve_node_built_image,
 };
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -139,9 +140,11 @@ async fn resolve_service_image_id(
         return (NodeBuiltImageLookupResult::Nowhere, None);
     }
     match resolve_built_image_with_inventory(&backend.engine, control, spec, same, ImageLookupReason::Request).await {
-        // Tasks without a pin find a manager's build by themselves, and a pin would only restart them.
-        (NodeBuiltImageLookupResult::To { worker: None, .. }, listed)
-            if unforced.is_some_and(|same| same.task.container.image_pin.is_none()) =>
+        // Tasks without a pin find a manager's build by themselves. If they already run it, a pin would only restart
+        // them.
+        (NodeBuiltImageLookupResult::To { worker: None, pin }, listed)
+            if unforced.is_some_and(|same| same.task.container.image_pin.is_none())
+                && same.is_some_and(|same| !is_build_newer_than_tasks(&pin, &control.tasks_of_service(&same.id))) =>
         {
             (NodeBuiltImageLookupResult::Nowhere, listed)
         }

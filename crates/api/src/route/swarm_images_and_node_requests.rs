@@ -7,12 +7,15 @@ use crate::extractors::{NameParam, QueryParams};
 use crate::node_forwarding::forward_request_to_node;
 use axum::extract::{Path, Request, State};
 use serde_json::json;
+use skep_api_types::image::BuiltImage;
 use skep_manager::ControlApi;
 use skep_model::Error;
 use skep_model::feature_level::FeatureLevel;
 use skep_model::id::NodeId;
 use skep_model::service::{ServiceSpec, TaskContainerSpec};
-use skep_operations::node_built_images::{ImageLookupReason, NodeBuiltImageLookupResult, resolve_node_built_image};
+use skep_operations::node_built_images::{
+    ImageLookupReason, NodeBuiltImageLookupResult, is_build_newer_than_tasks, resolve_node_built_image,
+};
 
 pub(super) fn node_hostname(control: &ControlApi, node: &NodeId) -> String {
     control.node(node.as_str()).map_or_else(|_| node.to_string(), |node| node.description.hostname.clone())
@@ -54,9 +57,21 @@ pub(crate) async fn preview_service_image_id(State(backend): State<ApiBackend>, 
     if let NodeBuiltImageLookupResult::Unknown { reason } = pinned {
         return Err(Error::unavailable(reason).into());
     }
+    let is_newer_than_tasks = match (&pinned, &before) {
+        (NodeBuiltImageLookupResult::To { pin, .. }, Some(service))
+            if service.spec.task.container.image_pin.is_none() =>
+        {
+            is_build_newer_than_tasks(pin, &control.tasks_of_service(&service.id))
+        }
+        _ => false,
+    };
     let before = before.as_ref().and_then(|service| service.spec.task.container.image_pin.as_ref());
     let worker = pinned.hostname_of_worker_that_built_image().map(str::to_owned);
-    ok_json(&json!({"ImageID": pinned.into_pinned_image_ref(before).map(|pin| pin.id), "Worker": worker}))
+    ok_json(&BuiltImage {
+        image_id: pinned.into_pinned_image_ref(before).map(|pin| pin.id),
+        worker,
+        is_newer_than_tasks,
+    })
 }
 
 pub(crate) async fn run_job_service_now(

@@ -130,6 +130,13 @@ pub(super) fn convert_restart_policy(service: &Node) -> Result<Option<Json>> {
     Ok(Some(wire))
 }
 
+/// Whether a service says `restart: "no"`, and no `deploy.restart_policy` overrides it.
+pub(super) fn has_restart_no(service: &Node) -> bool {
+    let word = service.get("restart").and_then(Node::as_text);
+    service.get("deploy").and_then(|plan| plan.get("restart_policy")).is_none()
+        && word.is_some_and(|word| matches!(word.as_str(), "no" | "false"))
+}
+
 /// Converts a service's `deploy.update_config` or `deploy.rollback_config`.
 ///
 /// # Errors

@@ -64,6 +64,9 @@ pub struct StackService {
     pub depends_on: Vec<Dependency>,
     /// Whether the file defines a health check for the service.
     pub has_health_check: bool,
+    /// Whether the file says `restart: "no"` and has no `deploy.restart_policy`. The spec then has no restart policy,
+    /// because the meaning depends on whether the service is already deployed.
+    pub has_restart_no: bool,
 }
 
 impl Project {

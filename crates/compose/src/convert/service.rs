@@ -62,6 +62,7 @@ pub(super) fn convert_service(project: &Project, key: &str, namespace: &StackNam
         spec,
         depends_on: project.dependencies(key)?,
         has_health_check,
+        has_restart_no: deploy::has_restart_no(node),
     })
 }
 

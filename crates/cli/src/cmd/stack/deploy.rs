@@ -3,8 +3,8 @@
 use super::list_objects::DeployedService;
 use super::resolve_ids_and_digests::{fetch_network_ids, resolve_spec};
 use super::{
-    compose_files, dependencies, diff, list_objects, remove, spec_comparison, validate_stack_name, volume_conflicts,
-    wait_for_tasks,
+    compose_files, dependencies, diff, list_objects, remove, run_once, spec_comparison, validate_stack_name,
+    volume_conflicts, wait_for_tasks,
 };
 use crate::client::{RequestPayload, build_query_string, encode_path_segment};
 use crate::cmd::conflict_retry::OUT_OF_SEQUENCE;
@@ -34,9 +34,11 @@ pub(super) async fn deploy(client: &Client, flags: &DeployFlags) -> CommandResul
     if !matches!(flags.resolve_image.as_str(), "always" | "changed" | "never") {
         return Err(anyhow!("Invalid option {} for flag --resolve-image", flags.resolve_image).into());
     }
-    let stack = compose_files::load_compose_files(&flags.files, true)?
+    let mut stack = compose_files::load_compose_files(&flags.files, true)?
         .to_stack(name, &compose_files::LocalFileReader)
         .map_err(anyhow::Error::from)?;
+    let deployed = list_objects::fetch_services_by_name(client, name).await?;
+    print_warnings(&run_once::apply_restart_no(&mut stack.services, &deployed));
     if flags.diff {
         check_external_networks(client, &stack).await?;
         return diff::print_diff(client, flags, name, &stack).await;
@@ -139,7 +141,7 @@ async fn deploy_services(client: &Client, flags: &DeployFlags, name: &str, stack
     let networks = fetch_network_ids(client).await?;
     for wanted in &stack.services {
         let old = present.get(&wanted.name);
-        let spec = resolve_spec(client, flags, wanted, old, &[]).await?;
+        let mut spec = resolve_spec(client, flags, wanted, old, &[]).await?;
         let auth = if flags.with_registry_auth { pull_push::encoded_registry_credentials(&wanted.image) } else { None };
         if flags.with_registry_auth && auth.is_none() {
             eprintln!("No credentials are stored for the registry of {}: nodes pull it without", wanted.image);
@@ -149,7 +151,9 @@ async fn deploy_services(client: &Client, flags: &DeployFlags, name: &str, stack
                 old.spec_json(),
                 &spec_comparison::replace_network_names_with_ids(&spec, &networks),
             );
-            if same
+            if run_once::has_last_run_failed(client, old).await? {
+                run_once::force_new_run(&mut spec, old);
+            } else if same
                 && !needs_forced_update(old, auth.is_some())
                 && super::resolve_ids_and_digests::find_newer_build_of_service_image(client, flags, old, &spec)
                     .await?
@@ -220,7 +224,8 @@ async fn update_service_with_retry(
             Err(CommandError::Api(error)) if error.message.contains(OUT_OF_SEQUENCE) => {
                 let present: ApiService = client.get_decoded(&format!("/services/{id}")).await?;
                 version = present.meta.version.index.to_string();
-                spec["TaskTemplate"]["ForceUpdate"] = present.spec.task_template.force_update.into();
+                let forced = spec["TaskTemplate"]["ForceUpdate"].as_u64().unwrap_or_default();
+                spec["TaskTemplate"]["ForceUpdate"] = present.spec.task_template.force_update.max(forced).into();
             }
             other => return other,
         }

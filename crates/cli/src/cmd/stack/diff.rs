@@ -1,7 +1,7 @@
 //! `stack deploy --diff`: shows what a deployment would create, update and remove.
 
 use super::json_diff::{self, DiffLine};
-use super::{list_objects, resolve_ids_and_digests, spec_comparison};
+use super::{list_objects, resolve_ids_and_digests, run_once, spec_comparison};
 use crate::client::encode_path_segment;
 use crate::cmd::service::progress::paused_or_rolled_back_message;
 use crate::flags::stack::DeployFlags;
@@ -62,6 +62,8 @@ pub(super) async fn print_diff(client: &Client, flags: &DeployFlags, name: &str,
             print(format!("Service {} would be updated", wanted.name), lines);
         } else if let Some(reason) = paused_or_rolled_back_message(old) {
             print(format!("Service {} would resume its update, which stopped: {reason}", wanted.name), Vec::new());
+        } else if run_once::has_last_run_failed(client, old).await? {
+            print(format!("Service {} would run again, because its last run failed", wanted.name), Vec::new());
         }
     }
     for old in present.keys().filter(|old| !stack.services.iter().any(|service| service.name == **old)) {

@@ -9,6 +9,7 @@ pub(crate) mod json_diff;
 mod list_objects;
 mod remove;
 mod resolve_ids_and_digests;
+mod run_once;
 pub(crate) mod spec_comparison;
 mod volume_conflicts;
 mod wait_for_tasks;

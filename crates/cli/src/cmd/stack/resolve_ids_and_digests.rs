@@ -62,21 +62,31 @@ async fn resolve_image(
 /// Checks whether a service's image tag has been rebuilt on a swarm node since the last deployment, and returns the new
 /// image's ID if so.
 ///
-/// If the deployed service `old` is not yet pinned to an image ID, the result is `None` unless the image was built on a
-/// worker node. Tasks can fetch a manager's image by name, but need the ID for a worker's image.
+/// If the deployed service `old` is not yet pinned to an image ID, a build is new if one of the service's tasks started
+/// before it, or if a worker node built it. Tasks can fetch a manager's image by name, but need the ID for a worker's.
 pub(super) async fn find_newer_build_of_service_image(
     client: &Client,
     flags: &DeployFlags,
     old: &DeployedService,
     spec: &Value,
 ) -> CommandResult<Option<String>> {
+    if flags.resolve_image == "always" { find_newer_build(client, old, spec).await } else { Ok(None) }
+}
+
+/// Like [`find_newer_build_of_service_image`], regardless of `--resolve-image`.
+pub(super) async fn find_newer_build(
+    client: &Client,
+    old: &DeployedService,
+    spec: &Value,
+) -> CommandResult<Option<String>> {
     let image = format_cell(&spec["TaskTemplate"]["ContainerSpec"]["Image"]);
-    if flags.resolve_image != "always" || image.contains('@') {
+    if image.contains('@') {
         return Ok(None);
     }
     let present = old.pinned_image_id();
     let built = service::find_swarm_built_image(client, &image, &old.id).await?;
-    let is_new = built.image_id.as_deref() != present && (present.is_some() || built.worker.is_some());
+    let is_new = built.image_id.as_deref() != present
+        && (present.is_some() || built.worker.is_some() || built.is_newer_than_tasks);
     Ok(built.image_id.filter(|_| is_new))
 }
 

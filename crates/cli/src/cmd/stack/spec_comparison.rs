@@ -40,7 +40,9 @@ pub(crate) fn without_empty_fields(value: &Value) -> Value {
                     }
                     Value::String(text) => text.is_empty() && !is_user_defined_key(name),
                     Value::Array(list) => list.is_empty(),
-                    Value::Object(fields) => fields.is_empty() && !matches!(name.as_str(), "Global" | "GlobalJob"),
+                    Value::Object(fields) => {
+                        fields.is_empty() && !matches!(name.as_str(), "Global" | "GlobalJob" | "ReplicatedJob")
+                    }
                 };
                 (!nothing).then(|| (name.clone(), value))
             };
@@ -86,6 +88,10 @@ pub(crate) fn normalize_spec(spec: &Value) -> Value {
     let mode = get_or_insert_object(&mut spec, "Mode");
     if mode.is_empty() || mode.contains_key("Replicated") {
         insert_default_if_missing(get_or_insert_object_in_map(mode, "Replicated"), "Replicas", json!(1));
+    }
+    if let Some(Value::Object(job)) = mode.get_mut("ReplicatedJob") {
+        let concurrent = job.entry("MaxConcurrent").or_insert_with(|| json!(1)).clone();
+        insert_default_if_missing(job, "TotalCompletions", concurrent);
     }
     let endpoint = get_or_insert_object(&mut spec, "EndpointSpec");
     insert_default_if_missing(endpoint, "Mode", json!("vip"));
@@ -156,6 +162,15 @@ mod tests {
         check(init(json!(false)), init(json!(false)), true);
         check(json!({"UpdateConfig": {"Parallelism": 0}}), json!({"UpdateConfig": {"Parallelism": 1}}), false);
         check(json!({"UpdateConfig": {"Parallelism": 1}}), json!({}), false);
+    }
+
+    #[test]
+    fn a_job_without_counts_is_a_job_that_runs_once() {
+        let job =
+            |count: Value| json!({"Mode": {"ReplicatedJob": {"MaxConcurrent": count, "TotalCompletions": count}}});
+        check(job(json!(1)), job(Value::Null), true);
+        check(job(json!(2)), job(Value::Null), false);
+        check(json!({}), job(Value::Null), false);
     }
 
     #[test]
