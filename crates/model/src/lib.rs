@@ -24,6 +24,7 @@ pub mod network_state;
 pub mod node;
 pub mod node_images_and_volumes;
 pub mod packet_path_trace;
+pub mod release;
 pub mod resolv_conf;
 pub mod secret;
 pub mod service;

@@ -11,6 +11,7 @@ use skep_model::node_images_and_volumes::{
     ChainIdPrefix, FindImageSourceRequest, FindImageSourceResponse, ImageOnNode, ImagesByNode, PinnedImageRef,
     find_most_recently_tagged, normalise_image_name,
 };
+use skep_model::release::release_images;
 use skep_model::service::TaskContainerSpec;
 use skep_model::{Error, Result};
 use std::cmp::Reverse;
@@ -259,8 +260,8 @@ impl ImageInventory {
     }
 
     /// Given the `ids` of the images that `node` wants to prune, returns those that it must keep: the images of its
-    /// tasks, and the swarm's last copy of an image used by a service or its previous spec. The other images are
-    /// treated as already pruned, so that two nodes cannot prune the last two copies at once.
+    /// tasks, and the swarm's last copy of an image used by a service, its previous spec or a release. The other
+    /// images are treated as already pruned, so that two nodes cannot prune the last two copies at once.
     pub(super) fn decide_images_node_must_keep(
         &mut self,
         store: &Store,
@@ -270,7 +271,8 @@ impl ImageInventory {
     ) -> BTreeSet<String> {
         let specs =
             store.services().flat_map(|service| [Some(&service.spec), service.previous_spec.as_deref()]).flatten();
-        let named: Vec<_> = specs.flat_map(|spec| task_images(&spec.task.container)).collect();
+        let of_releases = store.secrets().flat_map(|secret| release_images(&secret.spec)).map(|image| (image, None));
+        let named: Vec<_> = specs.flat_map(|spec| task_images(&spec.task.container)).chain(of_releases).collect();
         let tasks = store.tasks_of_node(node.as_str()).filter(|task| task.is_active());
         let used: Vec<_> = tasks.flat_map(|task| task_images(&task.spec.container)).collect();
         let is_last = |held: &ImageOnNode, image: &str, pin: Option<&PinnedImageRef>| {
