@@ -21,6 +21,15 @@ wire! {
 }
 
 wire! {
+    /// The fields of `GET /images/NAME/json` that identify an image and say where it runs.
+    pub ImageIdentity {
+        id: String,
+        architecture: String,
+        os: String,
+    }
+}
+
+wire! {
     /// An entry of `GET /images/NAME/history`.
     pub HistoryEntry {
         comment: String,
@@ -90,6 +99,8 @@ wire! {
         id: String,
         names: Vec<String>,
         size: f64,
+        #[serde(rename = "NodeID")]
+        node_id: String,
         /// The node's hostname.
         node: String,
         services: Vec<String>,

@@ -18,6 +18,7 @@ pub mod node;
 pub mod object_metadata;
 pub mod packet_trace;
 pub mod rebalance_and_explain;
+pub mod release;
 pub mod resource_usage;
 pub mod secret;
 pub mod service;

@@ -172,6 +172,7 @@ fn swarm_routes() -> Router<ApiBackend> {
         .route("/nodes/{name}", get(swarm::inspect_node).delete(swarm::remove_node))
         .route("/nodes/{name}/update", post(swarm::update_node))
         .merge(secrets::routes())
+        .merge(crate::route::stack_releases::routes())
 }
 
 fn service_routes() -> Router<ApiBackend> {

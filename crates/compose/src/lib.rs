@@ -37,6 +37,6 @@ pub use dotenv::parse_dotenv;
 pub use error::{Error, Result, SourcePosition};
 pub use file_reader::{ComposeFileInput, FileReader};
 pub use interpolate::VariableReference;
-pub use load::{LoadRequest, SingleHostLoadOptions, load};
+pub use load::{DeployLoadOptions, LoadRequest, SingleHostLoadOptions, load, load_for_deploy};
 pub use project::{Dependency, DependsOnCondition, Project};
 pub use yaml::FILE_BYTES_MAX;

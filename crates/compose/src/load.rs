@@ -6,7 +6,8 @@ use crate::error::{Error, Result};
 use crate::file_reader::{ComposeFileInput, FileReader, read_text};
 use crate::interpolate::{self, InterpolationMode, VariableUsage};
 use crate::long_syntax::{
-    LongSyntaxRewriter, resolve_path, rewrite_to_long_syntax, set_default_build_contexts, validate_service_values,
+    LongSyntaxRewriter, resolve_path, rewrite_to_long_syntax, set_default_build_contexts, set_default_image_names,
+    validate_service_values,
 };
 use crate::merge::{merge, remove_reset_entries};
 use crate::project::{Project, SingleHostSettings};
@@ -54,15 +55,38 @@ pub struct SingleHostLoadOptions {
     pub unchecked: bool,
 }
 
+/// Load options of `skep deploy`, which names a stack and builds its images as compose does for a project.
+#[derive(Debug, Clone, Default)]
+pub struct DeployLoadOptions {
+    /// The stack's name. Takes precedence over the environment, the files and the directory name.
+    pub name: Option<String>,
+    /// Env files to read instead of `.env`. Later files override earlier ones.
+    pub variables: Vec<PathBuf>,
+}
+
 /// Reads, validates and merges the requested compose files.
 ///
 /// # Errors
 /// The first problem found, with its file position if it has one.
 pub fn load(request: &LoadRequest, files: &dyn FileReader) -> Result<Project> {
+    load_project(request, None, files)
+}
+
+/// Like [`load`] for a stack, but the stack gets a [`Project::name`], and its `build` sections count; see
+/// [`Project::services_to_build`]. `request.local` must be `None`.
+///
+/// # Errors
+/// The first problem found, with its file position if it has one.
+pub fn load_for_deploy(request: &LoadRequest, options: &DeployLoadOptions, files: &dyn FileReader) -> Result<Project> {
+    load_project(request, Some(options), files)
+}
+
+fn load_project(request: &LoadRequest, deploy: Option<&DeployLoadOptions>, files: &dyn FileReader) -> Result<Project> {
     let purpose = if request.local.is_some() { DeploymentTarget::Local } else { DeploymentTarget::Stack };
     let mut loader = ProjectLoader {
         files,
         purpose,
+        reads_stack_builds: deploy.is_some(),
         interpolate: request.interpolate,
         keep_paths: request.local.as_ref().is_some_and(|local| local.keep_paths),
         home: request.environment.get("HOME").cloned(),
@@ -73,7 +97,9 @@ pub fn load(request: &LoadRequest, files: &dyn FileReader) -> Result<Project> {
         copied: 0,
         documents: BTreeMap::new(),
     };
-    let given = request.local.as_ref().map(|local| local.variables.as_slice()).unwrap_or_default();
+    let local = request.local.as_ref().map(|local| (&local.name, &local.variables));
+    let naming = local.or_else(|| deploy.map(|deploy| (&deploy.name, &deploy.variables)));
+    let given = naming.map(|(_, variables)| variables.as_slice()).unwrap_or_default();
     let beside = [request.directory.join(".env")];
     let variables = if given.is_empty() { &beside } else { given };
     let mut environment = loader.load_environment(&request.environment, variables, !given.is_empty())?;
@@ -85,9 +111,9 @@ pub fn load(request: &LoadRequest, files: &dyn FileReader) -> Result<Project> {
         });
     }
     let mut name = String::new();
-    if let Some(local) = &request.local {
+    if let Some((given, _)) = naming {
         name = project_name::choose_project_name(
-            local.name.as_deref(),
+            given.as_deref(),
             &request.inputs,
             &texts,
             &environment,
@@ -106,22 +132,21 @@ pub fn load(request: &LoadRequest, files: &dyn FileReader) -> Result<Project> {
     }
     let mut root = root.ok_or_else(|| Error::Whole("no compose file was given".into()))?;
     remove_reset_entries(&mut root);
+    if deploy.is_some() {
+        set_default_build_contexts(&mut root, &request.directory)?;
+        set_default_image_names(&mut root, &name)?;
+    }
     let mut project = Project::new(root, environment, loader.ignored, loader.findings);
-    resolve_and_validate_project(&mut project, name, request, files)?;
+    project.set_name(name);
+    resolve_and_validate_project(&mut project, request, files)?;
     Ok(project)
 }
 
 /// Selects services by profile, fills in their labels and environment from external files and variables, and validates
 /// the project.
-fn resolve_and_validate_project(
-    project: &mut Project,
-    name: String,
-    request: &LoadRequest,
-    files: &dyn FileReader,
-) -> Result<()> {
+fn resolve_and_validate_project(project: &mut Project, request: &LoadRequest, files: &dyn FileReader) -> Result<()> {
     if let Some(local) = &request.local {
         project.set_single_host_settings(SingleHostSettings {
-            name,
             directory: request.directory.clone(),
             unchecked: local.unchecked,
             interpolated: request.interpolate,
@@ -156,6 +181,8 @@ struct FileLoadContext<'a> {
 pub(crate) struct ProjectLoader<'a> {
     files: &'a dyn FileReader,
     purpose: DeploymentTarget,
+    /// Whether the `build` sections of a stack are used instead of ignored.
+    reads_stack_builds: bool,
     interpolate: bool,
     keep_paths: bool,
     home: Option<String>,
@@ -222,6 +249,9 @@ impl ProjectLoader<'_> {
             };
             interpolate::interpolate_tree(&mut node, scope.environment, &mut self.findings, mode)?;
             schema::validate_against_schema(&node, self.purpose, &mut self.ignored)?;
+            if self.reads_stack_builds {
+                schema::validate_build_sections(&node, &mut self.ignored)?;
+            }
             rewrite_to_long_syntax(&mut node, &around)?;
             whole = Some(match whole {
                 Some(base) => merge(base, node)?,

@@ -33,6 +33,7 @@ pub struct Dependency {
 /// A loaded compose project, ready to be converted to a swarm stack or to containers on a single host. Does not
 /// implement `Debug`, because its variables can hold secrets.
 pub struct Project {
+    name: String,
     root: Node,
     environment: BTreeMap<String, String>,
     ignored: BTreeSet<String>,
@@ -46,9 +47,8 @@ pub struct Project {
     refused: BTreeMap<String, String>,
 }
 
-/// The name, base directory and loading options of a project that `skep compose` runs on a single host.
+/// The base directory and loading options of a project that `skep compose` runs on a single host.
 pub(crate) struct SingleHostSettings {
-    pub(crate) name: String,
     pub(crate) directory: PathBuf,
     /// Whether to allow references to networks, volumes and other objects that the compose files do not define.
     pub(crate) unchecked: bool,
@@ -66,7 +66,11 @@ impl Project {
         let VariableUsage { unset, used, .. } = findings;
         let left_out = BTreeSet::new();
         let refused = BTreeMap::new();
-        Self { root, environment, ignored, unset, used, local: None, left_out, refused }
+        Self { name: String::new(), root, environment, ignored, unset, used, local: None, left_out, refused }
+    }
+
+    pub(crate) fn set_name(&mut self, name: String) {
+        self.name = name;
     }
 
     pub(crate) fn set_single_host_settings(&mut self, surroundings: SingleHostSettings) {
@@ -118,10 +122,10 @@ impl Project {
         self.refused.get(service).map_or(Ok(()), |reason| Err(Error::Whole(reason.clone())))
     }
 
-    /// Returns the project's name. It is empty for a stack, whose name is passed to [`Project::to_stack`] instead.
+    /// Returns the project's name. It is empty for a stack that was not loaded by [`crate::load_for_deploy`].
     #[must_use]
     pub fn name(&self) -> &str {
-        self.local.as_ref().map(|local| local.name.as_str()).unwrap_or_default()
+        &self.name
     }
 
     /// Returns the services that are disabled because none of their profiles is enabled.
@@ -243,7 +247,8 @@ impl Project {
     pub(crate) fn validate_stack_services(&self) -> Result<()> {
         for (name, service) in self.section_entries("services").filter(|_| !self.is_single_host()) {
             if service.get_string_or_empty("image").is_empty() {
-                let message = format!("invalid image reference for service {name}: no image specified");
+                let hint = if service.get("build").is_some() { "; skep deploy builds it" } else { "" };
+                let message = format!("invalid image reference for service {name}: no image specified{hint}");
                 return Err(Error::at_position(&service.at, message));
             }
             self.dependencies(name)?;

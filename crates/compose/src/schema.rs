@@ -2,7 +2,7 @@
 //! them. An unknown key is reported with its position and a spelling suggestion.
 
 use crate::error::{Error, Result};
-use crate::schema_keys::ROOT;
+use crate::schema_keys::{BUILD_SECTION, ROOT};
 use crate::schema_types::{ComposeKeyDefinition, ComposeKeySupport, DeploymentTarget, ValueShape};
 use crate::yaml_tree::{Node, Value};
 use std::collections::BTreeSet;
@@ -30,6 +30,23 @@ pub(crate) fn validate_against_schema(
         ));
     }
     validate_yaml_node(root, &ROOT, &mut Vec::new(), &mut IgnoredKeys { purpose, ignored })
+}
+
+/// Validates the `build` sections of a stack whose images are built, which [`validate_against_schema`] skips, and takes
+/// `build` off the ignored keys.
+///
+/// # Errors
+/// The first unknown key or value of the wrong type.
+pub(crate) fn validate_build_sections(root: &Node, ignored: &mut BTreeSet<String>) -> Result<()> {
+    ignored.remove("build");
+    let mut found = IgnoredKeys { purpose: DeploymentTarget::Local, ignored };
+    for (key, service) in root.get("services").into_iter().flat_map(Node::entries) {
+        if let Some(build) = service.get("build") {
+            let mut path = vec!["services".to_owned(), key.clone(), "build".to_owned()];
+            validate_yaml_node(build, &BUILD_SECTION, &mut path, &mut found)?;
+        }
+    }
+    Ok(())
 }
 
 /// Collects the compose file keys that are valid but have no effect, so that the user can be warned about them.

@@ -48,11 +48,7 @@ pub(crate) const SERVICE: &[ComposeKeyDefinition] = &[
     key_ignored_by_stacks("annotations", ValueShape::Pairs),
     key_ignored_by_stacks("attach", FLAG),
     key_ignored_by_stacks("blkio_config", ValueShape::Table(BLKIO)),
-    ComposeKeyDefinition {
-        name: "build",
-        shape: ValueShape::Either(&[ValueShape::Scalar, ValueShape::Table(BUILD)]),
-        used: ComposeKeySupport::Unread,
-    },
+    ComposeKeyDefinition { name: "build", shape: BUILD_SECTION, used: ComposeKeySupport::Unread },
     supported_key("cap_add", SCALARS),
     supported_key("cap_drop", SCALARS),
     key_ignored_by_stacks("cgroup", ValueShape::Scalar),
@@ -160,6 +156,8 @@ pub(crate) const SERVICE: &[ComposeKeyDefinition] = &[
     key_ignored_by_stacks("volumes_from", SCALARS),
     supported_key("working_dir", ValueShape::Scalar),
 ];
+
+pub(crate) const BUILD_SECTION: ValueShape = ValueShape::Either(&[ValueShape::Scalar, ValueShape::Table(BUILD)]);
 
 const BUILD: &[ComposeKeyDefinition] = &[
     key_ignored_by_stacks("additional_contexts", ValueShape::Pairs),

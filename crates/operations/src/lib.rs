@@ -1,6 +1,7 @@
 //! Swarm operations that are shared by the API handlers and the leader's background jobs: choosing which node-built
-//! image a service runs, sending requests to other nodes, and describing volume backups.
+//! image a service runs, sending requests to other nodes, describing volume backups, and storing releases.
 
 pub mod backup;
 pub mod node_built_images;
 pub mod node_client;
+pub mod releases;

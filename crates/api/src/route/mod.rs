@@ -23,6 +23,7 @@ pub(crate) mod secrets;
 pub(crate) mod service_backups;
 pub(crate) mod service_logs;
 pub(crate) mod services;
+pub(crate) mod stack_releases;
 pub(crate) mod swarm;
 pub(crate) mod swarm_backup;
 pub(crate) mod swarm_images_and_node_requests;

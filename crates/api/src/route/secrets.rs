@@ -42,6 +42,8 @@ async fn list(
         SecretOrConfigKind::Secret => control
             .secrets()
             .iter()
+            // Releases would crowd the list. `stack rm` finds them, because it filters by the stack's label.
+            .filter(|secret| filters.contains_key("label") || !skep_model::release::is_release(&secret.spec))
             .filter(|secret| matches_filters(secret.id.as_str(), &secret.spec.name, &secret.spec.labels, &filters))
             .map(|secret| SecretOrConfig::from_secret(secret))
             .collect(),

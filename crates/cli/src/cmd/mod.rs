@@ -7,6 +7,7 @@ pub(crate) mod conflict_retry;
 mod console;
 pub(crate) mod container;
 mod context;
+mod deploy;
 mod image;
 mod image_platform;
 mod import;
@@ -105,6 +106,7 @@ pub(crate) async fn dispatch(parsed: SkepCli) -> CommandResult {
         | TopLevelCommand::Raft(_) => Ok(()),
         TopLevelCommand::Build(flags) => build::build_image(client, *flags).await,
         TopLevelCommand::Builder(verb) => build::dispatch(client, verb).await,
+        TopLevelCommand::Deploy(flags) => Box::pin(deploy::deploy_project(client, &flags)).await,
         TopLevelCommand::Pull(flags) => pull_push::pull(client, &flags).await,
         TopLevelCommand::Push(flags) => pull_push::push(client, &flags).await,
         TopLevelCommand::Login(flags) => login::login(client, &flags).await,

@@ -140,6 +140,8 @@ pub(crate) enum TopLevelCommand {
     Ps(container::PsFlags),
     /// Build an image from a Dockerfile
     Build(Box<image::ImageBuildFlags>),
+    /// Build this directory's compose file and deploy it to the swarm as a new release
+    Deploy(Box<stack::ProjectDeployFlags>),
     /// Download an image from a registry
     Pull(image::PullFlags),
     /// Upload an image to a registry

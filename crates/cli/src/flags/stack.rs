@@ -1,6 +1,6 @@
 //! Flags of the `stack` subcommands.
 
-use super::service_settings::ProgressTimeoutFlag;
+use super::compose::ProjectFlags;
 use super::{ListFlags, ObjectNamesFlags};
 use clap::{Args, Subcommand};
 
@@ -11,6 +11,8 @@ pub(crate) enum StackCommand {
     /// Deploy a new stack or update one
     #[command(visible_alias = "up")]
     Deploy(DeployFlags),
+    /// List the releases that skep deploy made of a stack
+    History(HistoryFlags),
     /// List stacks
     #[command(visible_alias = "list")]
     Ls(LsFlags),
@@ -19,6 +21,8 @@ pub(crate) enum StackCommand {
     /// Remove stacks
     #[command(visible_aliases = ["down", "remove"])]
     Rm(RmFlags),
+    /// Deploy an earlier release of a stack again
+    Rollback(RollbackFlags),
     /// List the services of a stack
     Services(StackServicesFlags),
 }
@@ -70,6 +74,60 @@ pub(crate) struct DeployFlags {
     pub(crate) with_registry_auth: bool,
     /// Name of the stack; its services are called STACK_SERVICE
     pub(crate) stack: String,
+}
+
+/// Flags of `skep deploy`.
+#[derive(Args, Debug)]
+pub(crate) struct ProjectDeployFlags {
+    #[command(flatten)]
+    pub(crate) project: ProjectFlags,
+    /// Set a build argument (repeatable)
+    #[arg(long)]
+    pub(crate) build_arg: Vec<String>,
+    /// Build without the cache
+    #[arg(long)]
+    pub(crate) no_cache: bool,
+    /// Remove services that are no longer in the compose files
+    #[arg(long)]
+    pub(crate) prune: bool,
+    /// Ask the registries for newer images, also for the base images of builds
+    #[arg(long)]
+    pub(crate) pull: bool,
+    #[command(flatten)]
+    pub(crate) rollout: RolloutFlags,
+}
+
+/// Flags of the commands that roll out a release.
+#[derive(Args, Debug)]
+pub(crate) struct RolloutFlags {
+    /// Print what would change, and change no service
+    #[arg(long)]
+    pub(crate) diff: bool,
+    /// Do not show the progress of tasks
+    #[arg(short, long)]
+    pub(crate) quiet: bool,
+    /// Send registry credentials to the nodes
+    #[arg(long)]
+    pub(crate) with_registry_auth: bool,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct HistoryFlags {
+    /// Output format: "table", "table TEMPLATE", "json" or a Go template
+    #[arg(long, default_value = "")]
+    pub(crate) format: String,
+    /// Name of the stack
+    pub(crate) stack: String,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct RollbackFlags {
+    #[command(flatten)]
+    pub(crate) rollout: RolloutFlags,
+    /// Name of the stack
+    pub(crate) stack: String,
+    /// Number of the release (default: the one before the running one)
+    pub(crate) release: Option<u64>,
 }
 
 #[derive(Args, Debug)]

@@ -51,7 +51,7 @@ impl fmt::Debug for SecretOrConfigSpec {
 }
 
 /// A service to create or update.
-#[derive(Debug)]
+#[derive(Debug, Clone, Default)]
 pub struct StackService {
     /// The service's key in the compose file.
     pub key: String,

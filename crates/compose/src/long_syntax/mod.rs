@@ -286,6 +286,16 @@ pub(crate) fn set_default_build_contexts(root: &mut Node, directory: &Path) -> R
     })
 }
 
+/// Names the image of each service that has a `build` section and no `image`, as compose does.
+pub(crate) fn set_default_image_names(root: &mut Node, project: &str) -> Result<()> {
+    for_each_section_entry_mut(root, "services", |key, service| {
+        if service.get("build").is_some() && service.get_string_or_empty("image").is_empty() {
+            set_mapping_value(service, "image", Value::Text(format!("{project}-{key}").to_lowercase()));
+        }
+        Ok(())
+    })
+}
+
 /// Rewrites the value of `key`, if it is present.
 fn rewrite_value_at_key(node: &mut Node, key: &str, change: impl FnOnce(&Node) -> Result<Value>) -> Result<()> {
     let Some(entry) = node.as_map_mut().and_then(|map| map.get_mut(key)) else { return Ok(()) };

@@ -4,6 +4,7 @@
 
 mod any_text;
 mod common;
+mod deploy;
 mod local;
 mod objects;
 mod refused;

@@ -5,11 +5,12 @@ use super::progress::{self, print_message};
 use super::{ProjectContext, bake_file, dependency_order};
 use crate::flags::compose::ComposeBuildFlags;
 use crate::output::StdoutRedirectGuard;
-use crate::{CommandError, CommandResult};
+use crate::{Client, CommandError, CommandResult};
 use anyhow::{Context as _, anyhow};
 use skep_compose::{BuildSpec, LocalService};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
+use std::path::Path;
 
 pub(super) async fn build_service_images(context: &ProjectContext<'_>, flags: &ComposeBuildFlags) -> CommandResult {
     let files = context.compose_files()?;
@@ -60,7 +61,9 @@ impl<'a> ServiceImageBuilder<'a> {
         let services = self.context.services();
         for one in resolve_build_order(services, &service.key, &mut Vec::new())? {
             if self.built.insert(&one.key) {
-                build_service_image(self.context, one, self.flags).await?;
+                let variables = self.context.compose_files()?.project.environment();
+                let inputs = BuildInputs { client: self.context.client, services, variables, flags: self.flags };
+                build_service_image(&inputs, one, None).await?;
             }
         }
         Ok(())
@@ -69,7 +72,7 @@ impl<'a> ServiceImageBuilder<'a> {
 
 /// Returns the services to build for the service `key`, in build order: the services whose images its build uses, then
 /// `key` itself. `asking` holds the services on the current recursion path, to detect cycles.
-fn resolve_build_order<'a>(
+pub(crate) fn resolve_build_order<'a>(
     services: &'a [LocalService],
     key: &str,
     asking: &mut Vec<String>,
@@ -94,28 +97,40 @@ fn resolve_build_order<'a>(
     Ok(order)
 }
 
-async fn build_service_image(
-    context: &ProjectContext<'_>,
+/// What the builds of one project have in common.
+pub(crate) struct BuildInputs<'a> {
+    pub(crate) client: &'a Client,
+    /// The services whose images a build may use.
+    pub(crate) services: &'a [LocalService],
+    /// The project's environment, for build secrets.
+    pub(crate) variables: &'a BTreeMap<String, String>,
+    pub(crate) flags: &'a ComposeBuildFlags,
+}
+
+/// Builds the image of one service, and writes the image's ID to `id_file` if one is given.
+pub(crate) async fn build_service_image(
+    inputs: &BuildInputs<'_>,
     service: &LocalService,
-    flags: &ComposeBuildFlags,
+    id_file: Option<&Path>,
 ) -> CommandResult {
+    let BuildInputs { client, services, variables, flags } = *inputs;
     let Some(spec) = &service.build else { return Ok(()) };
     if spec.is_remote && spec.inline.is_some() {
         let text = "dockerfile_inline needs a directory as its context, not a URL";
         return Err(anyhow!("service {}: {text}", service.key).into());
     }
     let inline = spec.inline.as_deref().map(write_temp_file).transpose()?;
-    let variables = context.compose_files()?.project.environment();
     let (secrets, _files) = prepare_secret_args(&spec.secrets, variables)?;
     let mut words = build_command_args(spec, flags);
     words.extend(secrets.iter().map(|secret| format!("--secret={secret}")));
+    words.extend(id_file.map(|path| format!("--iidfile={}", path.display())));
     if let Some(file) = &inline {
         words.push(format!("--file={}", file.path().display()));
     } else if !spec.dockerfile.is_empty() {
         words.push(format!("--file={}", spec.dockerfile));
     }
     for (name, base) in &spec.from_services {
-        let image = context.service(base).map_or(base, |service| &service.image);
+        let image = services.iter().find(|service| service.key == *base).map_or(base, |service| &service.image);
         words.push(format!("--build-context={name}=docker-image://{image}"));
     }
     words.push(spec.context.clone());
@@ -138,7 +153,7 @@ async fn build_service_image(
         (false, true) => Some(StdoutRedirectGuard::discard_output()),
         (false, false) => Some(StdoutRedirectGuard::to_stderr()),
     };
-    let built = run_build_or_push(context.client, words).await;
+    let built = run_build_or_push(client, words).await;
     drop(diverted);
     built.map_err(|failure| match failure {
         CommandError::Code(code) => CommandError::Code(code),

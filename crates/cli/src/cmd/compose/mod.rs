@@ -6,7 +6,7 @@
 
 mod attached_mode;
 mod bake_file;
-mod build;
+pub(crate) mod build;
 mod build_and_push;
 mod config_command;
 mod config_hash;
@@ -24,7 +24,7 @@ mod network_volume_plan;
 mod networks_volumes;
 mod observed_containers;
 mod progress;
-mod project_loader;
+pub(crate) mod project_loader;
 mod ps;
 mod query_commands;
 mod reconcile;

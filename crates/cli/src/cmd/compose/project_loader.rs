@@ -4,7 +4,10 @@ use super::progress::print_message;
 use crate::cmd::stack::compose_files::{LocalFileReader, read_stdin};
 use crate::flags::compose::ProjectFlags;
 use anyhow::{Context, Result, anyhow};
-use skep_compose::{ComposeFileInput, FileReader as _, LoadRequest, Project, SingleHostLoadOptions, SingleHostProject};
+use skep_compose::{
+    ComposeFileInput, DeployLoadOptions, FileReader as _, LoadRequest, Project, SingleHostLoadOptions,
+    SingleHostProject,
+};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -133,6 +136,41 @@ pub(super) fn load_project(
         }),
         settings: settings.clone(),
     })
+}
+
+/// Finds and loads the project's files as a stack, for `skep deploy`. Returns the project and its directory.
+///
+/// An override file is read only if it is named, because it usually holds settings for development.
+///
+/// # Errors
+/// No compose file is found, or it is invalid.
+pub(crate) fn load_project_as_stack(flags: &ProjectFlags) -> Result<(Project, PathBuf)> {
+    let settings = load_env_settings(flags)?;
+    let working_dir = working_dir()?;
+    let (mut paths, found_in) = compose_file_paths(flags, &settings.0, &working_dir);
+    if paths.is_empty() {
+        return Err(anyhow!("no configuration file provided: not found (compose.yaml here or above, or -f FILE)"));
+    }
+    if flags.file.is_empty() && settings.0.get("COMPOSE_FILE").is_none_or(String::is_empty) {
+        for path in paths.split_off(1) {
+            eprintln!("{path} is not deployed: to include it, name both files with -f");
+        }
+    }
+    let directory = flags.project_directory.as_ref().map_or(found_in, |directory| working_dir.join(directory));
+    let directory = directory.canonicalize().with_context(|| directory.display().to_string())?;
+    let request = LoadRequest {
+        inputs: read_compose_files(&paths, &working_dir, &LoadOptions::default())?,
+        directory: directory.clone(),
+        profiles: enabled_profiles(flags, &settings.0),
+        environment: process_environment(),
+        interpolate: true,
+        local: None,
+    };
+    let variables = env_file_paths(flags, &settings.0).iter().map(|path| working_dir.join(path)).collect();
+    let options = DeployLoadOptions { name: flags.project_name.clone(), variables };
+    let project = skep_compose::load_for_deploy(&request, &options, &LocalFileReader)?;
+    print_warnings(&project);
+    Ok((project, directory))
 }
 
 fn read_compose_files(

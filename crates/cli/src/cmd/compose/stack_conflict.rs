@@ -79,7 +79,7 @@ pub(super) async fn check_no_stack_conflict(client: &Client, verb: &ComposeComma
     }
     Err(anyhow!(
         "project {name} has the name of the running stack {name}, and its containers would write to that stack's \
-         volumes. To run a command in the stack, use skep exec {name}_SERVICE.1 COMMAND on a manager. To start a \
+         volumes. To run a command in the stack, use skep stack run {name} SERVICE -- COMMAND on a manager. To start a \
          separate project, give it another name with -p. To replace the stack, run skep stack rm {name} and wait \
          until its tasks are gone"
     )

@@ -70,7 +70,7 @@ async fn prune_services(client: &Client, name: &str, stack: &Stack) -> CommandRe
     Ok(())
 }
 
-async fn check_external_networks(client: &Client, stack: &Stack) -> CommandResult {
+pub(super) async fn check_external_networks(client: &Client, stack: &Stack) -> CommandResult {
     for network in stack.external_networks.iter().filter(|name| !NODE_LOCAL.contains(&name.as_str())) {
         let scope = match client.get_decoded::<Network>(&format!("/networks/{}", encode_path_segment(network))).await {
             Ok(found) => found.scope,
@@ -90,7 +90,7 @@ async fn check_external_networks(client: &Client, stack: &Stack) -> CommandResul
     Ok(())
 }
 
-async fn create_networks(client: &Client, name: &str, stack: &Stack) -> CommandResult {
+pub(super) async fn create_networks(client: &Client, name: &str, stack: &Stack) -> CommandResult {
     let present = list_objects::fetch_ids_by_name(client, "networks", name).await?;
     for (network, body) in stack.networks.iter().filter(|(network, _)| !present.contains_key(network)) {
         println!("Creating network {network}");
@@ -142,10 +142,7 @@ async fn deploy_services(client: &Client, flags: &DeployFlags, name: &str, stack
     for wanted in &stack.services {
         let old = present.get(&wanted.name);
         let mut spec = resolve_spec(client, flags, wanted, old, &[]).await?;
-        let auth = if flags.with_registry_auth { pull_push::encoded_registry_credentials(&wanted.image) } else { None };
-        if flags.with_registry_auth && auth.is_none() {
-            eprintln!("No credentials are stored for the registry of {}: nodes pull it without", wanted.image);
-        }
+        let auth = if flags.with_registry_auth { registry_credentials(&wanted.image) } else { None };
         if let Some(old) = old {
             let same = spec_comparison::specs_are_equal(
                 old.spec_json(),
@@ -169,14 +166,23 @@ async fn deploy_services(client: &Client, flags: &DeployFlags, name: &str, stack
     Ok(())
 }
 
+/// Returns the stored credentials for the registry of `image`, encoded for a header. Warns if there are none.
+pub(super) fn registry_credentials(image: &str) -> Option<String> {
+    let auth = pull_push::encoded_registry_credentials(image);
+    if auth.is_none() {
+        eprintln!("No credentials are stored for the registry of {image}: nodes pull it without");
+    }
+    auth
+}
+
 /// Whether the service `stored` must be updated even though its spec is unchanged. That is the case if its last update
 /// was paused or rolled back, or if there are fresh registry credentials to send. New credentials alone do not count
 /// for a job, because updating a job runs it again.
-fn needs_forced_update(stored: &ApiService, has_credentials: bool) -> bool {
+pub(super) fn needs_forced_update(stored: &ApiService, has_credentials: bool) -> bool {
     paused_or_rolled_back_message(stored).is_some() || (has_credentials && stored.job_status.is_none())
 }
 
-async fn deploy_service(
+pub(super) async fn deploy_service(
     client: &Client,
     wanted: &StackService,
     old: Option<&DeployedService>,
@@ -235,7 +241,7 @@ async fn update_service_with_retry(
 }
 
 /// Prefixes a daemon error with the text that `doing` returns, which describes the failed operation.
-fn with_error_context<T>(result: CommandResult<T>, doing: impl FnOnce() -> String) -> CommandResult<T> {
+pub(super) fn with_error_context<T>(result: CommandResult<T>, doing: impl FnOnce() -> String) -> CommandResult<T> {
     result.map_err(|failure| match failure {
         CommandError::Api(error) => CommandError::Other(anyhow::Error::from(error).context(doing())),
         other => other,

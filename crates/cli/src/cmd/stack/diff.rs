@@ -17,12 +17,7 @@ pub(super) async fn print_diff(client: &Client, flags: &DeployFlags, name: &str,
     let mut print = |title: String, lines: Vec<DiffLine>| {
         changes += 1;
         println!("{title}");
-        for line in lines {
-            match line {
-                DiffLine::Removed(text) => println!("{}", style(format!("  - {text}")).red()),
-                DiffLine::Added(text) => println!("{}", style(format!("  + {text}")).green()),
-            }
-        }
+        print_diff_lines(&lines);
     };
     let present = list_objects::fetch_ids_by_name(client, "networks", name).await?;
     for (network, _) in stack.networks.iter().filter(|(network, _)| !present.contains_key(network)) {
@@ -78,6 +73,16 @@ pub(super) async fn print_diff(client: &Client, flags: &DeployFlags, name: &str,
         println!("The contents of secrets are compared when they are deployed");
     }
     Ok(())
+}
+
+/// Prints the lines of a diff, indented below its title.
+pub(super) fn print_diff_lines(lines: &[DiffLine]) {
+    for line in lines {
+        match line {
+            DiffLine::Removed(text) => println!("{}", style(format!("  - {text}")).red()),
+            DiffLine::Added(text) => println!("{}", style(format!("  + {text}")).green()),
+        }
+    }
 }
 
 /// Describes how a deployment would change a secret or config.

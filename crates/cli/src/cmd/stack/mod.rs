@@ -5,8 +5,10 @@ pub(crate) mod compose_files;
 mod dependencies;
 mod deploy;
 mod diff;
+pub(crate) mod image_tags;
 pub(crate) mod json_diff;
 mod list_objects;
+pub(crate) mod release;
 mod remove;
 mod resolve_ids_and_digests;
 mod run_once;
@@ -29,9 +31,11 @@ pub(crate) async fn dispatch(client: &Client, verb: StackCommand) -> CommandResu
     match verb {
         StackCommand::Config(flags) => print_merged_config(&flags),
         StackCommand::Deploy(flags) => deploy::deploy(client, &flags).await,
+        StackCommand::History(flags) => release::history::print_history(client, &flags).await,
         StackCommand::Ls(flags) => list(client, &flags).await,
         StackCommand::Ps(flags) => list_tasks(client, &flags).await,
         StackCommand::Rm(flags) => remove::remove(client, &flags).await,
+        StackCommand::Rollback(flags) => Box::pin(release::rollback::roll_back(client, &flags)).await,
         StackCommand::Services(flags) => list_services(client, &flags).await,
     }
 }

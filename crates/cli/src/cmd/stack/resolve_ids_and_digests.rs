@@ -22,10 +22,21 @@ pub(super) async fn resolve_spec(
     old: Option<&DeployedService>,
     to_come: &[&SecretOrConfigSpec],
 ) -> CommandResult<Value> {
+    let mut spec = resolve_references(client, wanted, old, to_come).await?;
+    resolve_image(client, flags, wanted, old, &mut spec).await?;
+    Ok(spec)
+}
+
+/// Like [`resolve_spec`], but leaves the image as it is.
+pub(super) async fn resolve_references(
+    client: &Client,
+    wanted: &StackService,
+    old: Option<&DeployedService>,
+    to_come: &[&SecretOrConfigSpec],
+) -> CommandResult<Value> {
     let mut spec = wanted.spec.clone();
     resolve_secret_or_config_ids(client, &mut spec, "Secrets", "Secret", to_come).await?;
     resolve_secret_or_config_ids(client, &mut spec, "Configs", "Config", to_come).await?;
-    resolve_image(client, flags, wanted, old, &mut spec).await?;
     if let Some(old) = old {
         spec["TaskTemplate"]["ForceUpdate"] = old.spec.task_template.force_update.into();
     }
@@ -44,11 +55,7 @@ async fn resolve_image(
     let unchanged = old.filter(|old| old.spec.labels.get(IMAGE_LABEL) == Some(&wanted.image));
     match (flags.resolve_image.as_str(), unchanged) {
         ("changed" | "never", Some(old)) => {
-            spec["TaskTemplate"]["ContainerSpec"]["Image"] = old.spec.task_template.image().into();
-            let platforms = &old.spec_json()["TaskTemplate"]["Placement"]["Platforms"];
-            if platforms.is_array() {
-                spec["TaskTemplate"]["Placement"]["Platforms"] = platforms.clone();
-            }
+            keep_deployed_image(old, spec);
             Ok(())
         }
         ("never", None) => {
@@ -56,6 +63,15 @@ async fn resolve_image(
             Ok(())
         }
         _ => service::pin_image_digest(client, spec).await,
+    }
+}
+
+/// Gives `spec` the image of the deployed service `old`, with its digest and platforms.
+pub(super) fn keep_deployed_image(old: &DeployedService, spec: &mut Value) {
+    spec["TaskTemplate"]["ContainerSpec"]["Image"] = old.spec.task_template.image().into();
+    let platforms = &old.spec_json()["TaskTemplate"]["Placement"]["Platforms"];
+    if platforms.is_array() {
+        spec["TaskTemplate"]["Placement"]["Platforms"] = platforms.clone();
     }
 }
 

@@ -121,11 +121,9 @@ mod tests {
         let service = |key: &str| StackService {
             key: key.into(),
             name: key.into(),
-            image: String::new(),
             spec: json!({"Mode": {"Replicated": {"Replicas": null}}}),
-            depends_on: Vec::new(),
-            has_health_check: false,
             has_restart_no: key == "a",
+            ..StackService::default()
         };
         let mut services = [service("a"), service("b")];
         let condition = if is_awaited { DependsOnCondition::Completed } else { DependsOnCondition::Started };

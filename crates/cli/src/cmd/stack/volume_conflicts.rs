@@ -1,5 +1,6 @@
 //! Rejects a stack deployment that would accidentally make two containers write to the same volume.
 
+use super::image_tags::image_id_in_tag;
 use super::list_objects;
 use crate::client::{build_query_string, encode_filters};
 use crate::response::decode;
@@ -8,7 +9,7 @@ use anyhow::anyhow;
 use skep_api_types::container::ContainerSummary;
 use skep_api_types::mount::Mount;
 use skep_api_types::service::{ContainerSpec, ServiceSpec};
-use skep_compose::{Stack, StackService};
+use skep_compose::{IMAGE_LABEL, Stack, StackService};
 
 /// Rejects a stack whose volumes are in use by a compose project of the same name on this node.
 pub(super) async fn check_compose_volume_conflict(client: &Client, name: &str, stack: &Stack) -> CommandResult {
@@ -67,9 +68,11 @@ fn decode_spec(service: &StackService) -> Option<ServiceSpec> {
 fn find_shared_writable_volume(old: &ServiceSpec, new: &ServiceSpec) -> Option<String> {
     let before = old.task_template.container_spec.as_ref()?;
     let after = new.task_template.container_spec.as_ref()?;
-    let is_same_program = strip_tag_and_digest(&before.image) == strip_tag_and_digest(&after.image)
-        && before.command == after.command
-        && before.args == after.args;
+    // A release names an image after its service, so a renamed service has another repository with the same tag.
+    let is_same_image = strip_tag_and_digest(&before.image) == strip_tag_and_digest(&after.image)
+        || written_repository(old).is_some_and(|repository| written_repository(new) == Some(repository))
+        || image_id_in_tag(&before.image).is_some_and(|id| image_id_in_tag(&after.image) == Some(id));
+    let is_same_program = is_same_image && before.command == after.command && before.args == after.args;
     let is_shared = |spec: &ServiceSpec| spec.labels.get("skep.volumes").is_some_and(|value| value.contains("shared"));
     let is_stopped = old.mode.replicated.as_ref().is_some_and(|replicated| replicated.replicas == Some(0));
     if !is_same_program || is_shared(old) || is_shared(new) || is_stopped {
@@ -81,6 +84,11 @@ fn find_shared_writable_volume(old: &ServiceSpec, new: &ServiceSpec) -> Option<S
             && writable_volume_mounts(before).any(|other| other.source == mount.source && other.target == mount.target)
     };
     writable_volume_mounts(after).find(is_common).map(|mount| mount.source.clone())
+}
+
+/// Returns the repository of a service's image as it is written in the compose file.
+fn written_repository(spec: &ServiceSpec) -> Option<&str> {
+    spec.labels.get(IMAGE_LABEL).map(|image| strip_tag_and_digest(image))
 }
 
 /// Lists a container's read-write volume mounts. Volumes with a `device` driver option, such as NFS exports, are
@@ -120,5 +128,7 @@ mod tests {
         assert_eq!(find_shared_writable_volume(&old, &spec("host:5000/postgres", &["pg_dump"], false)), None);
         assert_eq!(find_shared_writable_volume(&old, &spec("host:5000/postgres", &[], true)), None);
         assert_eq!(find_shared_writable_volume(&old, &spec("host:5000/exporter", &[], false)), None);
+        let [old, new] = ["shop_db:0123456789ab", "shop_data:0123456789ab"].map(|image| spec(image, &[], false));
+        assert!(find_shared_writable_volume(&old, &new).is_some());
     }
 }

@@ -137,6 +137,22 @@ impl Project {
         let volumes = volumes.into_values().collect();
         Ok(SingleHostProject { name: self.name().to_owned(), networks, volumes, services })
     }
+
+    /// Returns the services that have a `build` section, in a project from [`crate::load_for_deploy`]. Only their key,
+    /// image name and build are set.
+    ///
+    /// # Errors
+    /// A `build` section is invalid.
+    pub fn services_to_build(&self) -> Result<Vec<LocalService>> {
+        let mut services = Vec::new();
+        for (key, node) in self.section_entries("services") {
+            let image = node.get_string_or_empty("image");
+            if let Some(build) = build::convert_build_section(self, node, &image)? {
+                services.push(LocalService { key: key.clone(), image, build: Some(build), ..LocalService::default() });
+            }
+        }
+        Ok(services)
+    }
 }
 
 /// Converts a service for a single host. For an invalid service, the result holds only the error and the fields that

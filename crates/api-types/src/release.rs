@@ -1,0 +1,73 @@
+//! The releases of a stack, under `/skep/stacks/NAME/releases`.
+
+use crate::{is_default, wire};
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// Status of a release that is being deployed, or whose deploy was interrupted.
+pub const UNFINISHED: &str = "unfinished";
+/// Status of a release whose services all came up.
+pub const SUCCEEDED: &str = "succeeded";
+/// Status of a release that failed, after which the services got their previous specs back.
+pub const ROLLED_BACK: &str = "rolled back";
+/// Status of a release that failed and may still be deployed in part.
+pub const FAILED: &str = "failed";
+
+wire! {
+    /// Everything that is needed to deploy one state of a stack again. The daemon sets the number, status and time.
+    pub Release {
+        number: u64,
+        status: String,
+        /// RFC 3339.
+        created_at: String,
+        /// `user@host`, as the client reported it.
+        author: String,
+        /// The Git commit of the project's directory, or empty if it has none.
+        commit: String,
+        /// If a rollback made this release, the number of the release that first deployed its services.
+        #[serde(skip_serializing_if = "is_default")]
+        rollback_to: Option<u64>,
+        /// In dependency order.
+        services: Vec<ReleasedService>,
+        /// The bodies of `/networks/create`, by name.
+        networks: BTreeMap<String, Value>,
+        external_networks: Vec<String>,
+    }
+}
+
+wire! {
+    /// One service of a release.
+    pub ReleasedService {
+        /// The service's key in the compose file.
+        key: String,
+        /// The body of `/services/create`. It refers to secrets and configs by name, and never holds their content.
+        spec: Value,
+        has_health_check: bool,
+        depends_on: Vec<ReleasedDependency>,
+    }
+}
+
+impl ReleasedService {
+    /// Returns the image that the service runs in this release.
+    pub fn image(&self) -> &str {
+        self.spec["TaskTemplate"]["ContainerSpec"]["Image"].as_str().unwrap_or_default()
+    }
+}
+
+wire! {
+    /// One entry of `depends_on`.
+    pub ReleasedDependency {
+        service: String,
+        /// As in a compose file, such as `service_healthy`.
+        condition: String,
+        required: bool,
+    }
+}
+
+wire! {
+    /// Response of `POST /skep/secrets/NAME/compare`.
+    pub SecretComparison {
+        /// Whether the secret has the content and the template driver that the request has.
+        is_equal: bool,
+    }
+}

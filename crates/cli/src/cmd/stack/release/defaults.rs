@@ -1,0 +1,109 @@
+//! The settings that `skep deploy` chooses where the compose file says nothing. Does no I/O.
+
+use crate::CommandResult;
+use crate::cmd::stack::list_objects::DeployedService;
+use crate::cmd::stack::run_once;
+use crate::response::decode;
+use serde_json::{Value, json};
+use skep_api_types::mount::Mount;
+use skep_api_types::service::ServiceSpec;
+use skep_compose::StackService;
+use std::collections::BTreeMap;
+
+/// Makes each service that is awaited with `service_completed_successfully` run once, as it would under compose. A new
+/// one becomes a job, so that it does not count as a service that lacks replicas after it has ended.
+pub(super) fn make_migrations_run_once(services: &mut [StackService], deployed: &BTreeMap<String, DeployedService>) {
+    let awaited = run_once::awaited_service_keys(services);
+    for service in services.iter_mut().filter(|service| awaited.contains(&service.key)) {
+        service.has_restart_no |= service.spec["TaskTemplate"]["RestartPolicy"].is_null();
+        if !deployed.contains_key(&service.name) {
+            run_once::convert_to_job(&mut service.spec);
+        }
+    }
+}
+
+/// Makes an update of the service start each new task before it stops the old one, where both can run at once, and roll
+/// back if a task fails.
+pub(super) fn apply_update_defaults(spec: &mut Value) -> CommandResult {
+    if run_once::is_job_spec(spec) {
+        return Ok(());
+    }
+    let decoded: ServiceSpec = decode(spec)?;
+    let order = if can_run_beside_old_task(&decoded) { "start-first" } else { "stop-first" };
+    let set_default = |config: &mut Value, field: &str, value: &str| {
+        if config.is_null() {
+            *config = json!({"Parallelism": 1});
+        }
+        if config[field].as_str().is_none_or(str::is_empty) {
+            config[field] = value.into();
+        }
+    };
+    set_default(&mut spec["UpdateConfig"], "Order", order);
+    set_default(&mut spec["UpdateConfig"], "FailureAction", "rollback");
+    // A file that asks for stop-first has a reason that also holds for the way back.
+    let order = if spec["UpdateConfig"]["Order"] == "stop-first" { "stop-first" } else { order };
+    set_default(&mut spec["RollbackConfig"], "Order", order);
+    Ok(())
+}
+
+/// Whether a new task can run while the task that it replaces still does.
+fn can_run_beside_old_task(spec: &ServiceSpec) -> bool {
+    let task = &spec.task_template;
+    let is_shared = spec.labels.get("skep.volumes").is_some_and(|value| value.contains("shared"));
+    let is_written = |mount: &Mount| {
+        matches!(mount.kind.as_str(), "volume" | "bind") && !mount.source.is_empty() && !mount.read_only
+    };
+    let needs_single_writer = !is_shared && task.container_spec.iter().flat_map(|spec| &spec.mounts).any(is_written);
+    let mut ports = spec.endpoint_spec.iter().flat_map(|endpoint| &endpoint.ports);
+    let has_host_ports =
+        ports.any(|port| port.publish_mode == "host") || task.networks.iter().any(|network| network.target == "host");
+    let has_devices = ["skep.devices", "skep.gpus"].iter().any(|label| spec.labels.contains_key(*label));
+    // The new task would wait for ever if every node has its share.
+    let is_limited_per_node = task.placement.as_ref().is_some_and(|placement| placement.max_replicas > 0);
+    !(needs_single_writer || has_host_ports || has_devices || is_limited_per_node)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the order of updates, their failure action, and the order of rollbacks.
+    fn settings(mut spec: Value) -> String {
+        apply_update_defaults(&mut spec).unwrap();
+        let fields =
+            [&spec["UpdateConfig"]["Order"], &spec["UpdateConfig"]["FailureAction"], &spec["RollbackConfig"]["Order"]];
+        fields.map(|field| field.as_str().unwrap_or("-")).join(" ")
+    }
+
+    #[test]
+    fn updates_start_first_unless_two_tasks_would_conflict() {
+        let mounting = |mount: Value| json!({"TaskTemplate": {"ContainerSpec": {"Mounts": [mount]}}});
+        let mut shared = mounting(json!({"Type": "volume", "Source": "uploads"}));
+        shared["Labels"] = json!({"skep.volumes": "shared"});
+        for spec in [
+            json!({"EndpointSpec": {"Ports": [{"PublishedPort": 80}]}}),
+            mounting(json!({"Type": "volume", "Source": "data", "ReadOnly": true})),
+            mounting(json!({"Type": "volume"})),
+            shared,
+        ] {
+            assert_eq!(settings(spec), "start-first rollback start-first");
+        }
+        for spec in [
+            mounting(json!({"Type": "volume", "Source": "data"})),
+            mounting(json!({"Type": "bind", "Source": "/srv/data"})),
+            json!({"EndpointSpec": {"Ports": [{"PublishMode": "host"}]}}),
+            json!({"TaskTemplate": {"Networks": [{"Target": "host"}]}}),
+            json!({"TaskTemplate": {"Placement": {"MaxReplicas": 1}}}),
+        ] {
+            assert_eq!(settings(spec), "stop-first rollback stop-first");
+        }
+    }
+
+    #[test]
+    fn the_file_overrides_the_defaults_and_a_job_gets_none() {
+        let config = json!({"Order": "stop-first", "FailureAction": "pause"});
+        assert_eq!(settings(json!({"UpdateConfig": config})), "stop-first pause stop-first");
+        assert_eq!(settings(json!({"UpdateConfig": {"Order": ""}})), "start-first rollback start-first");
+        assert_eq!(settings(json!({"Mode": {"ReplicatedJob": {}}})), "- - -");
+    }
+}

@@ -1,0 +1,192 @@
+//! Versions of secrets and configs. A release never changes one in place, which would restart the running services
+//! before the migrations and take the old content from earlier releases. It creates `NAME.v2` instead.
+
+use crate::client::encode_path_segment;
+use crate::cmd::stack::list_objects;
+use crate::response::decode;
+use crate::{Client, CommandResult};
+use serde_json::Value;
+use skep_api_types::release::SecretComparison;
+use skep_api_types::secret::{self, SecretOrConfig};
+use skep_compose::{SecretOrConfigSpec, Stack};
+
+/// Label on the second and later versions, with the name that the compose file gives the secret or config.
+pub(super) const VERSION_OF_LABEL: &str = "skep.version-of";
+/// The service labels whose value is the name of a secret, with or without the stack's prefix.
+const SECRET_LABELS: [&str; 2] = ["skep.https-secret", "skep.backup-secret"];
+/// A name has 64 characters at most. This leaves room for `.v` and five digits.
+const VERSIONED_NAME_LENGTH_MAX: usize = 57;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum FileKind {
+    Secret,
+    Config,
+}
+
+/// A secret or config, or a version of one, that does not exist yet.
+pub(super) struct NewFile {
+    pub(super) kind: FileKind,
+    pub(super) spec: SecretOrConfigSpec,
+}
+
+impl FileKind {
+    /// The kind's name in messages. With an `s`, it is the path of the API.
+    pub(super) const fn word(self) -> &'static str {
+        match self {
+            Self::Secret => "secret",
+            Self::Config => "config",
+        }
+    }
+
+    /// The field of a container spec that lists references, and the field of a reference that holds the name.
+    const fn fields(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Secret => ("Secrets", "SecretName"),
+            Self::Config => ("Configs", "ConfigName"),
+        }
+    }
+
+    fn labels(self) -> &'static [&'static str] {
+        if self == Self::Secret { &SECRET_LABELS } else { &[] }
+    }
+
+    /// Whether the service `spec` of `stack` refers to the secret or config `name`.
+    pub(super) fn is_used_by(self, spec: &Value, stack: &str, name: &str) -> bool {
+        let (list, field) = self.fields();
+        let mut references = spec["TaskTemplate"]["ContainerSpec"][list].as_array().into_iter().flatten();
+        references.any(|reference| reference[field] == name)
+            || self.labels().iter().any(|label| is_named_by_label(&spec["Labels"][label], stack, name))
+    }
+
+    /// Makes the service `spec` of `stack` refer to `version` wherever it refers to `name`.
+    fn use_version(self, spec: &mut Value, stack: &str, name: &str, version: &str) {
+        let (list, field) = self.fields();
+        let references = spec["TaskTemplate"]["ContainerSpec"][list].as_array_mut().into_iter().flatten();
+        for reference in references.filter(|reference| reference[field] == name) {
+            reference[field] = version.into();
+        }
+        for label in self.labels() {
+            if is_named_by_label(&spec["Labels"][label], stack, name) {
+                spec["Labels"][label] = version.into();
+            }
+        }
+    }
+}
+
+fn is_named_by_label(value: &Value, stack: &str, name: &str) -> bool {
+    value.as_str().map(str::trim).is_some_and(|value| value == name || format!("{stack}_{value}") == name)
+}
+
+/// Takes the secrets and configs out of `stack`, and makes its services refer to the versions that have their content.
+/// Returns the versions that must be created. One that no service uses, such as a build secret, is left out.
+pub(super) async fn choose_versions(client: &Client, name: &str, stack: &mut Stack) -> CommandResult<Vec<NewFile>> {
+    let mut new_files = Vec::new();
+    for (kind, mut all) in
+        [(FileKind::Secret, std::mem::take(&mut stack.secrets)), (FileKind::Config, std::mem::take(&mut stack.configs))]
+    {
+        all.retain(|file| stack.services.iter().any(|service| kind.is_used_by(&service.spec, name, &file.name)));
+        let present = list_files(client, name, kind).await?;
+        for mut wanted in all {
+            let original = wanted.name.clone();
+            let is_version = |file: &&SecretOrConfig| {
+                file.spec.name == original || file.spec.labels.get(VERSION_OF_LABEL) == Some(&original)
+            };
+            let versions: Vec<&SecretOrConfig> = present.iter().filter(is_version).collect();
+            let equal = find_equal_version(client, kind, &wanted, &versions).await?;
+            let version = equal.clone().unwrap_or_else(|| next_version_name(&original, &versions));
+            if version != original {
+                stack
+                    .services
+                    .iter_mut()
+                    .for_each(|service| kind.use_version(&mut service.spec, name, &original, &version));
+                wanted.body["Labels"][VERSION_OF_LABEL] = original.into();
+                wanted.body["Name"] = version.clone().into();
+                wanted.name = version;
+            }
+            if equal.is_none() {
+                new_files.push(NewFile { kind, spec: wanted });
+            }
+        }
+    }
+    Ok(new_files)
+}
+
+/// Lists the secrets or the configs of a stack, newest first.
+pub(super) async fn list_files(client: &Client, stack: &str, kind: FileKind) -> CommandResult<Vec<SecretOrConfig>> {
+    let mut files: Vec<SecretOrConfig> =
+        list_objects::list_stack_objects(client, &format!("{}s", kind.word()), stack, &[]).await?;
+    files.sort_by_key(|file| std::cmp::Reverse(file.meta.version.index));
+    Ok(files)
+}
+
+/// Returns the name of the version that has the content and labels of `wanted`.
+async fn find_equal_version(
+    client: &Client,
+    kind: FileKind,
+    wanted: &SecretOrConfigSpec,
+    versions: &[&SecretOrConfig],
+) -> CommandResult<Option<String>> {
+    let spec: secret::SecretOrConfigSpec = decode(&wanted.body)?;
+    for version in versions {
+        let labels = version.spec.labels.iter().filter(|(key, _)| *key != VERSION_OF_LABEL);
+        if !labels.eq(&spec.labels) {
+            continue;
+        }
+        let is_equal = match kind {
+            FileKind::Config => version.spec.data == spec.data && version.spec.templating == spec.templating,
+            // The API never returns a secret's content, and a hash in a label would give away a weak password.
+            FileKind::Secret => {
+                let path = format!("/skep/secrets/{}/compare", encode_path_segment(&version.id));
+                client.post_decoded::<SecretComparison>(&path, wanted.body.clone()).await?.is_equal
+            }
+        };
+        if is_equal {
+            return Ok(Some(version.spec.name.clone()));
+        }
+    }
+    Ok(None)
+}
+
+/// Names the version that follows `versions`. The first one has the plain name, as it has with `stack deploy`.
+fn next_version_name(name: &str, versions: &[&SecretOrConfig]) -> String {
+    let number = |version: &&SecretOrConfig| {
+        let suffix = version.spec.name.rsplit_once(".v").filter(|_| version.spec.name != name);
+        suffix.and_then(|(_, number)| number.parse::<u64>().ok()).unwrap_or(1)
+    };
+    match versions.iter().map(number).max() {
+        None => name.to_owned(),
+        Some(last) => format!("{}.v{}", name.get(..VERSIONED_NAME_LENGTH_MAX).unwrap_or(name), last.saturating_add(1)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::response::decode_test_json;
+    use serde_json::json;
+
+    #[test]
+    fn the_first_version_has_the_plain_name_and_later_ones_count_up() {
+        let next = |name: &str, present: &[&str]| {
+            let versions: Vec<SecretOrConfig> =
+                present.iter().map(|name| decode_test_json(json!({"Spec": {"Name": name}}))).collect();
+            next_version_name(name, &versions.iter().collect::<Vec<_>>())
+        };
+        assert_eq!(next("key", &[]), "key");
+        assert_eq!(next("key.v7", &["key.v7"]), "key.v7.v2");
+        assert_eq!(next("key", &["key.v9", "key.v10"]), "key.v11");
+        let long = "k".repeat(64);
+        assert!(next(&long, &[&long]).len() <= 64);
+    }
+
+    #[test]
+    fn references_and_labels_move_to_the_version_and_the_file_keeps_its_name() {
+        let reference = |name: &str| json!([{"SecretName": name, "File": {"Name": "cert"}}]);
+        let spec = |name: &str, label: &str| json!({"Labels": {"skep.https-secret": label}, "TaskTemplate": {"ContainerSpec": {"Secrets": reference(name)}}});
+        let mut changed = spec("shop_cert", "cert");
+        assert!(!FileKind::Config.is_used_by(&changed, "shop", "shop_cert"));
+        FileKind::Secret.use_version(&mut changed, "shop", "shop_cert", "shop_cert.v2");
+        assert_eq!(changed, spec("shop_cert.v2", "shop_cert.v2"));
+        assert!(!FileKind::Secret.is_used_by(&changed, "shop", "shop_cert"));
+    }
+}

@@ -1,0 +1,75 @@
+//! Replaces the image names of a compose file with names that always mean the same image.
+
+use crate::cmd::stack::image_tags::{self, FixedImage};
+use crate::cmd::stack::list_objects::DeployedService;
+use crate::cmd::stack::resolve_ids_and_digests::keep_deployed_image;
+use crate::cmd::{pull_push, service};
+use crate::{Client, CommandResult};
+use anyhow::anyhow;
+use serde_json::{Value, json};
+use skep_compose::{IMAGE_LABEL, StackService};
+use std::collections::BTreeMap;
+
+/// Sets the image of each of the `services`. `built` has the IDs of the images that were just built, by service key.
+///
+/// An image from a registry keeps its deployed digest unless `should_pull` is set, so that a release of the app does not
+/// restart its database.
+pub(super) async fn fix_images(
+    client: &Client,
+    services: &mut [StackService],
+    built: &BTreeMap<String, String>,
+    deployed: &BTreeMap<String, DeployedService>,
+    should_pull: bool,
+) -> CommandResult {
+    // A service without a `build` section may name the image that another one builds.
+    let named = |service: &StackService| Some((pull_push::with_default_tag(&service.image), built.get(&service.key)?));
+    let built_by_name: BTreeMap<String, &String> = services.iter().filter_map(named).collect();
+    for service in services {
+        let image = pull_push::with_default_tag(&service.image);
+        if let Some(id) = built.get(&service.key).or_else(|| built_by_name.get(&image).copied()) {
+            let gone = || anyhow!("service {}: image {image} was removed after its build; deploy again", service.name);
+            let fixed = image_tags::tag_for_service(client, id, &service.name).await?.ok_or_else(gone)?;
+            set_fixed_image(&mut service.spec, fixed);
+            continue;
+        }
+        let is_unchanged = |old: &&DeployedService| {
+            old.spec.labels.get(IMAGE_LABEL) == Some(&service.image) && old.spec.task_template.image().contains('@')
+        };
+        match deployed.get(&service.name).filter(is_unchanged) {
+            Some(old) if !should_pull => keep_deployed_image(old, &mut service.spec),
+            _ => resolve_named_image(client, service, &image).await?,
+        }
+    }
+    Ok(())
+}
+
+/// Pins `image` to its digest in a registry, or else to the build of that name on the connected manager.
+async fn resolve_named_image(client: &Client, service: &mut StackService, image: &str) -> CommandResult {
+    service::pin_image_digest(client, &mut service.spec).await?;
+    let has_digest =
+        service.spec["TaskTemplate"]["ContainerSpec"]["Image"].as_str().is_some_and(|name| name.contains('@'));
+    if has_digest || !service.spec["Labels"]["skep.follow-tag"].is_null() {
+        return Ok(());
+    }
+    let found = service::find_swarm_built_image(client, image, "").await?;
+    let Some(id) = found.image_id else { return Ok(()) };
+    // A tag on a manager would make other services trust a worker's build.
+    let fixed =
+        if found.worker.is_none() { image_tags::tag_for_service(client, &id, &service.name).await? } else { None };
+    match fixed {
+        Some(fixed) => set_fixed_image(&mut service.spec, fixed),
+        None => eprintln!(
+            "WARNING: service {}: image {image} was built on another node, so a rollback gets its newest build and not \
+             this one. Give the service a build section, or push the image",
+            service.name
+        ),
+    }
+    Ok(())
+}
+
+/// Makes `spec` run `image`, and only on the nodes of its platform.
+fn set_fixed_image(spec: &mut Value, FixedImage { name, identity }: FixedImage) {
+    spec["TaskTemplate"]["ContainerSpec"]["Image"] = name.into();
+    spec["TaskTemplate"]["Placement"]["Platforms"] =
+        json!([{"Architecture": identity.architecture, "OS": identity.os}]);
+}

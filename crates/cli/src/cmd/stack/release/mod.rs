@@ -1,0 +1,102 @@
+//! Releases: the numbered states of a stack that `skep deploy` creates and `stack rollback` returns to.
+//!
+//! A release consists of service specs that refer only to things that never change: images by digest or ID, and
+//! versions of secrets and configs. Deploying one, new or old, is therefore the same work, which [`rollout`] does.
+
+mod cleanup;
+mod defaults;
+mod file_versions;
+pub(super) mod history;
+mod images;
+mod plan;
+pub(crate) mod records;
+mod revert;
+pub(super) mod rollback;
+mod rollout;
+mod summary;
+
+use super::list_objects::{self, DeployedService};
+use super::run_once;
+use crate::cmd::print_warnings;
+use crate::flags::stack::{ProjectDeployFlags, RolloutFlags};
+use crate::{Client, CommandResult};
+use file_versions::NewFile;
+use skep_api_types::release::Release;
+use skep_compose::{Stack, StackService};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A stack as `skep deploy` has read and built it.
+pub(crate) struct BuiltProject {
+    pub(crate) name: String,
+    pub(crate) stack: Stack,
+    /// The ID of each built image, by service key.
+    pub(crate) image_ids: BTreeMap<String, String>,
+    /// The Git commit of the project's directory, or empty if it has none.
+    pub(crate) commit: String,
+}
+
+/// A release that is ready to be rolled out, together with the state that it replaces.
+struct Candidate<'a> {
+    name: &'a str,
+    /// The networks and services. Its secrets and configs have been moved to `new_files`.
+    stack: Stack,
+    new_files: Vec<NewFile>,
+    commit: String,
+    /// For a rollback, the number of the release that first deployed these services.
+    rollback_to: Option<u64>,
+    /// The names of the deployed services that are to be removed.
+    to_remove: BTreeSet<String>,
+    /// The stack's services before the rollout, by name.
+    deployed: BTreeMap<String, DeployedService>,
+    /// The stack's releases before the rollout, oldest first.
+    history: Vec<Release>,
+    flags: &'a RolloutFlags,
+}
+
+/// Deploys `project` as the next release of its stack.
+///
+/// # Errors
+/// The release was refused or has failed. The error says what the stack runs now.
+pub(crate) async fn deploy_release(
+    client: &Client,
+    project: BuiltProject,
+    flags: &ProjectDeployFlags,
+) -> CommandResult {
+    let BuiltProject { name, mut stack, image_ids, commit } = project;
+    let history = records::fetch_releases(client, &name).await?;
+    let deployed = list_objects::fetch_services_by_name(client, &name).await?;
+    defaults::make_migrations_run_once(&mut stack.services, &deployed);
+    print_warnings(&run_once::apply_restart_no(&mut stack.services, &deployed));
+    for service in &mut stack.services {
+        defaults::apply_update_defaults(&mut service.spec)?;
+    }
+    images::fix_images(client, &mut stack.services, &image_ids, &deployed, flags.pull).await?;
+    let new_files = file_versions::choose_versions(client, &name, &mut stack).await?;
+    let is_left_out = |name: &&String| stack.services.iter().all(|service| service.name != **name);
+    let mut to_remove: BTreeSet<String> = deployed.keys().filter(is_left_out).cloned().collect();
+    if !flags.prune {
+        for service in std::mem::take(&mut to_remove) {
+            println!("Service {service} is not in the files; --prune would remove it");
+        }
+    }
+    let flags = &flags.rollout;
+    let candidate =
+        Candidate { name: &name, stack, new_files, commit, rollback_to: None, to_remove, deployed, history, flags };
+    rollout::roll_out(client, &candidate).await
+}
+
+/// Returns the names of the services that run as soon as they are deployed and then end: migrations, and other jobs
+/// without a schedule. Going back to an earlier state must not touch them, because any update runs them.
+fn names_of_one_shot_services(services: &[StackService]) -> BTreeSet<String> {
+    let awaited = run_once::awaited_service_keys(services);
+    let is_one_shot = |service: &&StackService| {
+        awaited.contains(&service.key)
+            || (run_once::is_job_spec(&service.spec) && service.spec["Labels"]["skep.schedule"].is_null())
+    };
+    services.iter().filter(is_one_shot).map(|service| service.name.clone()).collect()
+}
+
+/// Joins names for a message.
+fn join_names<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
+    names.into_iter().map(String::as_str).collect::<Vec<_>>().join(", ")
+}

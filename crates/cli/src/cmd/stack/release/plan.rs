@@ -1,0 +1,109 @@
+//! Finds out which services a release changes, and shows that.
+
+use super::{Candidate, join_names, names_of_one_shot_services};
+use crate::cmd::stack::json_diff::{self, DiffLine};
+use crate::cmd::stack::list_objects::DeployedService;
+use crate::cmd::stack::resolve_ids_and_digests::{fetch_network_ids, find_newer_build, resolve_references};
+use crate::cmd::stack::{deploy, diff, run_once, spec_comparison};
+use crate::{Client, CommandResult};
+use serde_json::Value;
+use skep_compose::{SecretOrConfigSpec, StackService};
+use std::collections::BTreeMap;
+
+/// The path in a diff of a service's environment variables.
+const ENV_PATH: &str = "TaskTemplate.ContainerSpec.Env: ";
+
+/// What a rollout does.
+pub(super) struct Plan<'a> {
+    /// The release's services, without those that a rollback leaves alone.
+    pub(super) services: Vec<StackService>,
+    /// The services to create or update, in dependency order.
+    pub(super) steps: Vec<Step<'a>>,
+}
+
+/// One service to create or update.
+pub(super) struct Step<'a> {
+    pub(super) service: &'a StackService,
+    pub(super) old: Option<&'a DeployedService>,
+    /// Whether the service runs once, and runs again because it failed.
+    pub(super) is_rerun: bool,
+    /// Encoded registry credentials.
+    pub(super) auth: Option<String>,
+}
+
+/// Compares `candidate` with the deployed services, and prints the differences.
+pub(super) async fn make_and_print_plan<'a>(client: &Client, candidate: &'a Candidate<'_>) -> CommandResult<Plan<'a>> {
+    let mut skipped = names_of_one_shot_services(&candidate.stack.services);
+    skipped.retain(|_| candidate.rollback_to.is_some());
+    let to_come: Vec<&SecretOrConfigSpec> = candidate.new_files.iter().map(|file| &file.spec).collect();
+    let network_names = fetch_network_ids(client).await?.into_iter().map(|(name, id)| (id, name)).collect();
+    for file in &candidate.new_files {
+        println!("Create {} {}", file.kind.word(), file.spec.name);
+    }
+    let mut plan = Plan { services: Vec::new(), steps: Vec::new() };
+    for service in candidate.stack.services.iter().filter(|service| !skipped.contains(&service.name)) {
+        plan.services.push(service.clone());
+        let old = candidate.deployed.get(&service.name);
+        let spec = resolve_references(client, service, old, &to_come).await?;
+        let is_pulled = spec["TaskTemplate"]["ContainerSpec"]["Image"].as_str().is_some_and(|name| name.contains('@'));
+        let sends_auth = candidate.flags.with_registry_auth && is_pulled;
+        let auth = if sends_auth { deploy::registry_credentials(&service.image) } else { None };
+        let Some(old) = old else {
+            println!("Create service {}", service.name);
+            plan.steps.push(Step { service, old, is_rerun: false, auth });
+            continue;
+        };
+        let mut lines = diff_specs(old.spec_json(), &spec, &network_names);
+        if lines.is_empty() {
+            lines.extend(
+                find_newer_build(client, old, &spec).await?.map(|id| DiffLine::Added(format!("ImageID: {id}"))),
+            );
+        }
+        let is_rerun = lines.is_empty() && run_once::has_last_run_failed(client, old).await?;
+        if is_rerun {
+            println!("Run service {} again, because its last run failed", service.name);
+        } else if !lines.is_empty() || deploy::needs_forced_update(old, auth.is_some()) {
+            println!("Update service {}", service.name);
+            diff::print_diff_lines(&lines);
+        } else {
+            continue;
+        }
+        plan.steps.push(Step { service, old: Some(old), is_rerun, auth });
+    }
+    for name in &candidate.to_remove {
+        println!("Remove service {name}");
+    }
+    if !skipped.is_empty() {
+        println!("A rollback neither runs nor undoes migrations and other jobs: {}", join_names(&skipped));
+    }
+    Ok(plan)
+}
+
+/// Lists the differences between two service specs. The values of environment variables are hidden, because every
+/// deploy prints this, also into the log of a CI job.
+fn diff_specs(old: &Value, new: &Value, network_names: &BTreeMap<String, String>) -> Vec<DiffLine> {
+    let comparable =
+        |spec| spec_comparison::normalize_spec(&spec_comparison::replace_network_names_with_ids(spec, network_names));
+    let mut lines = json_diff::diff_fields(&comparable(old), &comparable(new));
+    for DiffLine::Added(text) | DiffLine::Removed(text) in &mut lines {
+        if let Some((name, _)) = text.split_once('=').filter(|_| text.starts_with(ENV_PATH)) {
+            *text = format!("{name}=…");
+        }
+    }
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_changed_variable_is_named_without_its_value() {
+        let spec =
+            |value: &str| json!({"TaskTemplate": {"ContainerSpec": {"Env": [format!("PASSWORD={value}"), "A=1"]}}});
+        let line = format!("{ENV_PATH}PASSWORD=…");
+        let lines = diff_specs(&spec("old=secret"), &spec("new"), &BTreeMap::new());
+        assert_eq!(lines, [DiffLine::Removed(line.clone()), DiffLine::Added(line)]);
+    }
+}

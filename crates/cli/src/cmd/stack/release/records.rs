@@ -1,0 +1,127 @@
+//! Reads and writes the releases that the managers store.
+
+use super::Candidate;
+use crate::client::{build_query_string, encode_path_segment};
+use crate::table_cell::format_cell;
+use crate::{Client, CommandError, CommandResult};
+use anyhow::anyhow;
+use serde_json::Value;
+use skep_api_types::release::{Release, ReleasedDependency, ReleasedService};
+use skep_compose::{Dependency, DependsOnCondition, IMAGE_LABEL, Stack, StackService};
+
+const CONDITIONS: [(DependsOnCondition, &str); 3] = [
+    (DependsOnCondition::Started, "service_started"),
+    (DependsOnCondition::Healthy, "service_healthy"),
+    (DependsOnCondition::Completed, "service_completed_successfully"),
+];
+
+/// Fetches the releases of `stack`, oldest first.
+///
+/// # Errors
+/// The daemon is not a manager, or is too old.
+pub(crate) async fn fetch_releases(client: &Client, stack: &str) -> CommandResult<Vec<Release>> {
+    match client.get_decoded(&releases_path(stack)).await {
+        Err(CommandError::Api(error)) if error.status == 404 => Err(anyhow!(
+            "the daemon at {} keeps no releases: upgrade it to skep 0.4 or later, or use skep stack deploy",
+            client.host()
+        )
+        .into()),
+        other => other,
+    }
+}
+
+fn releases_path(stack: &str) -> String {
+    format!("/skep/stacks/{}/releases", encode_path_segment(stack))
+}
+
+/// Stores `candidate` as the next release, with the status "unfinished". Returns its number.
+pub(super) async fn create_release(client: &Client, candidate: &Candidate<'_>) -> CommandResult<u64> {
+    let release = Release {
+        author: author(),
+        commit: candidate.commit.clone(),
+        rollback_to: candidate.rollback_to,
+        ..stack_to_release(&candidate.stack)
+    };
+    let created: Release = client.post_decoded(&releases_path(candidate.name), serde_json::to_value(release)?).await?;
+    Ok(created.number)
+}
+
+/// Returns `user@host` for whoever runs this command.
+fn author() -> String {
+    let named = ["SUDO_USER", "USER", "LOGNAME"].into_iter().find_map(|name| std::env::var(name).ok());
+    let account = || nix::unistd::User::from_uid(nix::unistd::getuid()).ok().flatten().map(|user| user.name);
+    let user = named.or_else(account).unwrap_or_else(|| "unknown".to_owned());
+    format!("{user}@{}", rustix::system::uname().nodename().to_string_lossy())
+}
+
+/// Gives a release its final status. The daemon then removes the releases that are no longer kept.
+pub(super) async fn finish_release(client: &Client, stack: &str, number: u64, status: &str) -> CommandResult {
+    let query = build_query_string(&[("number", &number.to_string()), ("status", status)]);
+    client.post(&format!("{}/finish{query}", releases_path(stack)), Value::Null).await.map(drop)
+}
+
+/// Returns a release that has only the services and networks of `stack`.
+pub(super) fn stack_to_release(stack: &Stack) -> Release {
+    let dependency = |dependency: &Dependency| {
+        let word = CONDITIONS.iter().find(|(condition, _)| *condition == dependency.condition).map(|(_, word)| *word);
+        let condition = word.unwrap_or_default().to_owned();
+        ReleasedDependency { service: dependency.service.clone(), condition, required: dependency.required }
+    };
+    let service = |service: &StackService| ReleasedService {
+        key: service.key.clone(),
+        spec: service.spec.clone(),
+        has_health_check: service.has_health_check,
+        depends_on: service.depends_on.iter().map(dependency).collect(),
+    };
+    Release {
+        services: stack.services.iter().map(service).collect(),
+        networks: stack.networks.iter().cloned().collect(),
+        external_networks: stack.external_networks.clone(),
+        ..Release::default()
+    }
+}
+
+/// Returns the services and networks of `release`.
+pub(super) fn release_to_stack(release: &Release) -> Stack {
+    let dependency = |dependency: &ReleasedDependency| {
+        let known = CONDITIONS.iter().find(|(_, word)| *word == dependency.condition);
+        let condition = known.map_or(DependsOnCondition::Started, |(condition, _)| *condition);
+        Dependency { service: dependency.service.clone(), condition, restart: false, required: dependency.required }
+    };
+    let service = |service: &ReleasedService| StackService {
+        key: service.key.clone(),
+        name: format_cell(&service.spec["Name"]),
+        image: format_cell(&service.spec["Labels"][IMAGE_LABEL]),
+        spec: service.spec.clone(),
+        depends_on: service.depends_on.iter().map(dependency).collect(),
+        has_health_check: service.has_health_check,
+        // The spec already has the restart policy that this stood for.
+        has_restart_no: false,
+    };
+    Stack {
+        networks: release.networks.clone().into_iter().collect(),
+        external_networks: release.external_networks.clone(),
+        secrets: Vec::new(),
+        configs: Vec::new(),
+        services: release.services.iter().map(service).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::response::decode_test_json;
+    use serde_json::json;
+
+    #[test]
+    fn a_release_survives_the_conversion_to_a_stack() {
+        let dependencies = CONDITIONS.map(|(_, word)| json!({"Service": "db", "Condition": word, "Required": true}));
+        let service =
+            json!({"Key": "web", "Spec": {"Name": "shop_web"}, "HasHealthCheck": true, "DependsOn": dependencies});
+        let release: Release = decode_test_json(
+            json!({"Services": [service], "Networks": {"shop_default": {}}, "ExternalNetworks": ["x"]}),
+        );
+        let stack = release_to_stack(&release);
+        assert_eq!((stack.services[0].name.as_str(), stack_to_release(&stack)), ("shop_web", release));
+    }
+}

@@ -1,0 +1,135 @@
+//! `stack rollback`: deploys an earlier release again, as a new one.
+
+use super::{Candidate, history, names_of_one_shot_services, records, rollout};
+use crate::cmd::service;
+use crate::cmd::stack::image_tags::image_id_in_tag;
+use crate::cmd::stack::list_objects;
+use crate::flags::stack::RollbackFlags;
+use crate::{Client, CommandResult};
+use anyhow::anyhow;
+use skep_api_types::release::{Release, SUCCEEDED};
+use skep_compose::Stack;
+use std::collections::BTreeSet;
+
+pub(in crate::cmd::stack) async fn roll_back(client: &Client, flags: &RollbackFlags) -> CommandResult {
+    let name = flags.stack.as_str();
+    let history = history::fetch_nonempty_history(client, name).await?;
+    let target = choose_target(&history, flags.release)
+        .map_err(|reason| anyhow!("cannot roll back stack {name}: {reason}; see skep stack history {name}"))?;
+    println!("Rolling back stack {name} to release {}", target.number);
+    let stack = records::release_to_stack(target);
+    check_images_exist(client, &stack, target.number).await?;
+    let deployed = list_objects::fetch_services_by_name(client, name).await?;
+    let mut to_remove = services_added_since(&history, target);
+    to_remove.retain(|name| deployed.contains_key(name));
+    let candidate = Candidate {
+        name,
+        stack,
+        new_files: Vec::new(),
+        commit: target.commit.clone(),
+        rollback_to: Some(original_number(target)),
+        to_remove,
+        deployed,
+        history,
+        flags: &flags.rollout,
+    };
+    rollout::roll_out(client, &candidate).await
+}
+
+/// Finds the release `number`. The default is the last successful one that is older than what the stack runs, so that
+/// repeated rollbacks go further back instead of alternating between two releases.
+fn choose_target(history: &[Release], number: Option<u64>) -> Result<&Release, String> {
+    let Some(number) = number else {
+        let running = rollout::running_release(history).map_or(u64::MAX, original_number);
+        let earlier = history.iter().rfind(|release| release.status == SUCCEEDED && original_number(release) < running);
+        return earlier.ok_or_else(|| "it has no earlier release that succeeded".to_owned());
+    };
+    match history.iter().find(|release| release.number == number) {
+        Some(release) if release.status == SUCCEEDED => Ok(release),
+        Some(_) => Err(format!("release {number} did not succeed")),
+        None => Err(format!("it has no release {number}")),
+    }
+}
+
+/// Returns the number of the release that first deployed the services of `release`.
+fn original_number(release: &Release) -> u64 {
+    release.rollback_to.unwrap_or(release.number)
+}
+
+/// Fails if the swarm has lost an image that was built for the release, before any service is changed.
+async fn check_images_exist(client: &Client, stack: &Stack, number: u64) -> CommandResult {
+    let one_shot = names_of_one_shot_services(&stack.services);
+    for wanted in stack.services.iter().filter(|service| !one_shot.contains(&service.name)) {
+        let image = wanted.spec["TaskTemplate"]["ContainerSpec"]["Image"].as_str().unwrap_or_default();
+        let is_built = image_id_in_tag(image).is_some() && image != wanted.image;
+        if is_built && service::find_swarm_built_image(client, image, "").await?.image_id.is_none() {
+            return Err(anyhow!(
+                "cannot roll back to release {number}: image {image} of service {} was removed, or the manager that \
+                 built it is down. Start that manager, or check out the release's commit and run skep deploy",
+                wanted.name
+            )
+            .into());
+        }
+    }
+    Ok(())
+}
+
+/// Returns the names of the services that later releases have and `target` has not. Migrations are left out: they run no
+/// more, and would run again in the next deploy if they were removed.
+fn services_added_since(history: &[Release], target: &Release) -> BTreeSet<String> {
+    let mut added = BTreeSet::new();
+    for release in history.iter().filter(|release| release.number > target.number) {
+        let services = records::release_to_stack(release).services;
+        let one_shot = names_of_one_shot_services(&services);
+        let new = services.into_iter().filter(|service| target.services.iter().all(|old| old.key != service.key));
+        added.extend(new.map(|service| service.name).filter(|name| !one_shot.contains(name)));
+    }
+    added
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::response::decode_test_json;
+    use serde_json::json;
+    use skep_api_types::release::{FAILED, ROLLED_BACK, UNFINISHED};
+
+    /// Numbers the releases from 1. Each has a status, and the release that it rolled back to or 0.
+    fn target(releases: &[(&str, u64)], number: Option<u64>) -> Result<u64, String> {
+        let release = |(&(status, to), number): (&(&str, u64), u64)| Release {
+            number,
+            status: status.into(),
+            rollback_to: (to > 0).then_some(to),
+            ..Release::default()
+        };
+        choose_target(&releases.iter().zip(1..).map(release).collect::<Vec<_>>(), number).map(|release| release.number)
+    }
+
+    #[test]
+    fn repeated_rollbacks_go_further_back() {
+        let good = (SUCCEEDED, 0);
+        assert_eq!(target(&[good, good, good], None), Ok(2));
+        assert_eq!(target(&[good, good, good, (SUCCEEDED, 2)], None), Ok(1));
+        assert!(target(&[good, good, (SUCCEEDED, 1)], None).is_err());
+        assert_eq!(target(&[good, good, (SUCCEEDED, 1), good], None), Ok(3));
+    }
+
+    #[test]
+    fn a_release_that_did_not_succeed_is_no_target() {
+        let good = (SUCCEEDED, 0);
+        assert_eq!(target(&[good, good, (ROLLED_BACK, 0)], None), Ok(1));
+        assert_eq!(target(&[good, good, (UNFINISHED, 0)], None), Ok(2));
+        assert_eq!(target(&[good, (FAILED, 0)], Some(2)), Err("release 2 did not succeed".into()));
+        assert_eq!(target(&[good], Some(2)), Err("it has no release 2".into()));
+    }
+
+    #[test]
+    fn a_rollback_removes_later_services_but_no_migration() {
+        let service = |key: &str, mode: &str| json!({"Key": key, "Spec": {"Name": key, "Mode": {mode: {}}}});
+        let later = [service("web", "Replicated"), service("cache", "Replicated"), service("migrate", "ReplicatedJob")];
+        let history: Vec<Release> = decode_test_json(
+            json!([{"Number": 1, "Services": [service("web", "Replicated")]}, {"Number": 2, "Services": later}]),
+        );
+        assert_eq!(services_added_since(&history, &history[0]), ["cache".to_owned()].into());
+    }
+}

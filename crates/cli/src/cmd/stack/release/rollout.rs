@@ -1,0 +1,169 @@
+//! Rolls out a release: records it, changes the services in dependency order, and waits for them. If that fails, the
+//! services get their previous specs back.
+
+use super::plan::{self, Plan};
+use super::revert::{self, Changes};
+use super::{Candidate, cleanup, records, summary};
+use crate::cmd::stack::resolve_ids_and_digests::resolve_references;
+use crate::cmd::stack::{dependencies, deploy, remove, run_once, volume_conflicts, wait_for_tasks};
+use crate::{Client, CommandResult};
+use anyhow::anyhow;
+use skep_api_types::release::{FAILED, ROLLED_BACK, Release, SUCCEEDED};
+use skep_compose::StackService;
+use tokio::signal::unix::{SignalKind, signal};
+
+pub(super) async fn roll_out(client: &Client, candidate: &Candidate<'_>) -> CommandResult {
+    let Candidate { name, stack, flags, .. } = candidate;
+    deploy::check_external_networks(client, stack).await?;
+    volume_conflicts::check_compose_volume_conflict(client, name, stack).await?;
+    if candidate.to_remove.is_empty() {
+        volume_conflicts::reject_renamed_service_sharing_volume(client, name, stack).await?;
+    }
+    let plan = plan::make_and_print_plan(client, candidate).await?;
+    let has_changes = !(plan.steps.is_empty() && candidate.new_files.is_empty() && candidate.to_remove.is_empty());
+    if !has_changes {
+        println!("No service changes");
+    }
+    if flags.diff {
+        return Ok(());
+    }
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    tokio::select! {
+        outcome = Box::pin(carry_out_plan(client, candidate, &plan, has_changes)) => return outcome,
+        _ = interrupt.recv() => {}
+        _ = terminate.recv() => {}
+    }
+    Err(anyhow!(
+        "interrupted: stack {name} may run parts of two releases. Deploy again to finish, or go back with skep stack \
+         rollback {name}"
+    )
+    .into())
+}
+
+async fn carry_out_plan(
+    client: &Client,
+    candidate: &Candidate<'_>,
+    plan: &Plan<'_>,
+    has_changes: bool,
+) -> CommandResult {
+    let name = candidate.name;
+    let is_same =
+        |running: &&Release| !has_changes && running.services == records::stack_to_release(&candidate.stack).services;
+    let number = match running_release(&candidate.history).filter(is_same) {
+        Some(running) => running.number,
+        None => {
+            let number = records::create_release(client, candidate).await?;
+            println!("Deploying release {number} of stack {name}");
+            Box::pin(apply_or_revert(client, candidate, plan, number)).await?;
+            number
+        }
+    };
+    // A broken service that the release did not touch is no reason to withdraw the release, but must not be hidden.
+    let unsettled = summary::find_unsettled_services(client, name, &plan.services).await?;
+    let settled = wait_for_services(client, candidate, &unsettled).await;
+    settled
+        .map_err(|cause| anyhow!("release {number} of stack {name} is deployed, but not all of it runs: {cause}"))?;
+    summary::print_summary(client, name, number, &plan.services).await
+}
+
+/// Returns the release that the stack runs, unless a later one failed or was interrupted and may be deployed in part.
+pub(super) fn running_release(history: &[Release]) -> Option<&Release> {
+    history.iter().rfind(|release| release.status != ROLLED_BACK).filter(|release| release.status == SUCCEEDED)
+}
+
+async fn apply_or_revert(client: &Client, candidate: &Candidate<'_>, plan: &Plan<'_>, number: u64) -> CommandResult {
+    let name = candidate.name;
+    let mut changes = Changes::default();
+    let Err(cause) = apply(client, candidate, plan, &mut changes).await else {
+        let finished = records::finish_release(client, name, number, SUCCEEDED).await;
+        finished.map_err(|error| {
+            anyhow!("release {number} of stack {name} runs, but is recorded as unfinished: {error}")
+        })?;
+        cleanup::remove_what_only_expired_releases_used(client, name, &candidate.history).await;
+        // Only now, so that a failed release does not have to bring them back.
+        return remove_services(client, candidate, &mut changes).await;
+    };
+    eprintln!("{cause}");
+    let (status, state) = if !has_state_to_return_to(candidate) {
+        (FAILED, format!("There is no working release to return to. Its services stay for skep stack logs {name}"))
+    } else {
+        let previous = running_release(&candidate.history).map(|release| format!("release {}", release.number));
+        let previous = previous.unwrap_or_else(|| "what it ran before".to_owned());
+        let reverted = match revert::revert_services(client, candidate, &changes).await {
+            Ok(restored) => wait_for_services(client, candidate, &restored).await,
+            Err(error) => Err(error),
+        };
+        match reverted {
+            Ok(()) => (ROLLED_BACK, format!("The stack runs {previous}")),
+            Err(error) => (
+                FAILED,
+                format!(
+                    "Going back to {previous} failed too: {error}\nThe stack may run parts of both: see skep stack ps \
+                     {name}, then deploy again or use skep stack rollback {name}"
+                ),
+            ),
+        }
+    };
+    match records::finish_release(client, name, number, status).await {
+        Ok(()) => cleanup::remove_what_only_expired_releases_used(client, name, &candidate.history).await,
+        Err(error) => eprintln!("WARNING: release {number} stays recorded as unfinished: {error}"),
+    }
+    Err(anyhow!("release {number} of stack {name} failed. {state}{}", changes.describe_migrations(candidate)).into())
+}
+
+/// Whether the stack had services that are worth restoring. Those of a failed first release are not.
+fn has_state_to_return_to(Candidate { deployed, history, .. }: &Candidate<'_>) -> bool {
+    let has_succeeded = history.iter().any(|release| release.status == SUCCEEDED);
+    !deployed.is_empty() && (has_succeeded || history.last().is_none_or(|release| release.status != FAILED))
+}
+
+/// Makes the changes of `plan`, noting each in `changes`, and waits until they have taken effect.
+async fn apply(client: &Client, candidate: &Candidate<'_>, plan: &Plan<'_>, changes: &mut Changes) -> CommandResult {
+    deploy::create_networks(client, candidate.name, &candidate.stack).await?;
+    for file in &candidate.new_files {
+        let word = file.kind.word();
+        let created = client.post(&format!("/{word}s/create"), file.spec.body.clone()).await;
+        deploy::with_error_context(created, || format!("failed to create {word} {}", file.spec.name))?;
+    }
+    // A new service may be a renamed one, and need the ports, routes or volumes of its predecessor.
+    if plan.steps.iter().any(|step| step.old.is_none()) {
+        remove_services(client, candidate, changes).await?;
+    }
+    for step in &plan.steps {
+        dependencies::wait_for_dependencies(client, step.service, &plan.services, candidate.flags.quiet).await?;
+        let mut spec = resolve_references(client, step.service, step.old, &[]).await?;
+        if let Some(old) = step.old.filter(|_| step.is_rerun) {
+            run_once::force_new_run(&mut spec, old);
+        }
+        // Noted first, because a request whose response is lost may have taken effect.
+        changes.sent.push(step.service.name.clone());
+        deploy::deploy_service(client, step.service, step.old, spec, step.auth.clone()).await?;
+    }
+    // After an unfinished release, a service that needs no change may still be on its way.
+    let is_resumed = !candidate.history.is_empty() && running_release(&candidate.history).is_none();
+    let mut awaited = plan.services.clone();
+    awaited.retain(|service| is_resumed || changes.sent.contains(&service.name));
+    wait_for_services(client, candidate, &awaited).await
+}
+
+/// Removes the services that the release drops, unless that has been done.
+async fn remove_services(client: &Client, candidate: &Candidate<'_>, changes: &mut Changes) -> CommandResult {
+    let pending = candidate
+        .deployed
+        .iter()
+        .filter(|(name, _)| candidate.to_remove.contains(*name) && !changes.removed.contains(*name));
+    let ids = pending.map(|(name, service)| (name.clone(), service.id.clone())).collect();
+    changes.removed.clone_from(&candidate.to_remove);
+    if remove::remove_objects_of_kind(client, "service", &ids).await {
+        return Err(anyhow!("failed to remove the services that stack {} no longer has", candidate.name).into());
+    }
+    Ok(())
+}
+
+async fn wait_for_services(client: &Client, candidate: &Candidate<'_>, services: &[StackService]) -> CommandResult {
+    if services.is_empty() {
+        return Ok(());
+    }
+    wait_for_tasks::wait_for_stack(client, candidate.name, services, candidate.flags.quiet).await
+}

@@ -1,0 +1,141 @@
+//! The last lines of a deploy: where each service is reached, and the state of its certificate.
+
+use crate::client::encode_path_segment;
+use crate::cmd::stack::list_objects;
+use crate::{Client, CommandError, CommandResult};
+use chrono::{DateTime, Utc};
+use skep_api_types::secret::SecretOrConfig;
+use skep_api_types::service::Service;
+use skep_compose::StackService;
+use skep_model::https_routing::{HttpsRoute, SECRET_LABEL, certificate_secret_name};
+use std::time::{Duration, Instant};
+
+/// How long a deploy waits for certificates that are being ordered.
+const CERTIFICATE_WAIT_MAX: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The label on a certificate's secret that holds its expiry time.
+const EXPIRY_LABEL: &str = "skep.expires";
+
+/// Returns those of the `services` that lack tasks, or are still being updated or running as a job.
+pub(super) async fn find_unsettled_services(
+    client: &Client,
+    stack: &str,
+    services: &[StackService],
+) -> CommandResult<Vec<StackService>> {
+    let deployed = list_objects::fetch_services_by_name(client, stack).await?;
+    let is_unsettled = |service: &Service| {
+        let counts = service.status.clone().unwrap_or_default();
+        match service.job_status {
+            Some(_) => counts.running_tasks + counts.desired_tasks > 0,
+            None => {
+                counts.running_tasks < counts.desired_tasks
+                    || matches!(service.update_state(), "updating" | "rollback_started")
+            }
+        }
+    };
+    Ok(services
+        .iter()
+        .filter(|service| deployed.get(&service.name).is_some_and(|one| is_unsettled(one)))
+        .cloned()
+        .collect())
+}
+
+/// Prints one line for each HTTPS route and each published port of the `services`.
+pub(super) async fn print_summary(
+    client: &Client,
+    stack: &str,
+    number: u64,
+    services: &[StackService],
+) -> CommandResult {
+    let deadline = Instant::now() + CERTIFICATE_WAIT_MAX;
+    let deployed = list_objects::fetch_services_by_name(client, stack).await?;
+    let mut lines = Vec::new();
+    for wanted in services {
+        let Some(service) = deployed.get(&wanted.name) else { continue };
+        let counts = service.status.clone().unwrap_or_default();
+        // A replaced task may still be finishing its requests.
+        let running = counts.running_tasks.min(counts.desired_tasks);
+        let word = if wanted.has_health_check { "healthy" } else { "running" };
+        let state = format!("release {number}, {running} of {} {word}", counts.desired_tasks);
+        for port in &service.endpoint.ports {
+            lines.push(format!("{} on port {}/{}  {state}", wanted.name, port.published_port, port.protocol));
+        }
+        for route in HttpsRoute::from_labels(&service.spec.labels).map_err(anyhow::Error::from)? {
+            let certificate = wait_for_certificate(client, &service.id, &route.host, deadline).await?;
+            lines.push(format!("https://{}{}  {state}, {certificate}", route.host, route.path));
+        }
+    }
+    if lines.is_empty() {
+        println!("Stack {stack} runs release {number}");
+    }
+    lines.iter().for_each(|line| println!("{line}"));
+    Ok(())
+}
+
+/// Describes the certificate of `host`, waiting until `deadline` while it is being ordered.
+async fn wait_for_certificate(client: &Client, id: &str, host: &str, deadline: Instant) -> CommandResult<String> {
+    let path = format!("/secrets/{}", encode_path_segment(&certificate_secret_name(host)));
+    let mut is_announced = false;
+    loop {
+        let service: Box<Service> = client.get_decoded(&format!("/services/{id}")).await?;
+        let secret: SecretOrConfig = match client.get_decoded(&path).await {
+            Err(CommandError::Api(error)) if error.status == 404 => SecretOrConfig::default(),
+            found => found?,
+        };
+        let expiry = secret.spec.labels.get(EXPIRY_LABEL).and_then(|text| text.parse().ok());
+        if let Some(state) = describe_certificate(&service, host, expiry, Utc::now()) {
+            return Ok(state);
+        }
+        if Instant::now() >= deadline {
+            return Ok(format!("certificate not issued yet: see skep service why {}", service.spec.name));
+        }
+        if !std::mem::replace(&mut is_announced, true) {
+            println!("Waiting for the certificate of {host}");
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Describes the certificate of `host`, or returns `None` while its first order is in progress. `expiry` is that of the
+/// certificate that the managers ordered, if they have one.
+fn describe_certificate(
+    service: &Service,
+    host: &str,
+    expiry: Option<DateTime<Utc>>,
+    now: DateTime<Utc>,
+) -> Option<String> {
+    let trouble = |topic: &str| service.extensions.as_ref()?.troubles.get(topic);
+    if let Some(secret) = service.spec.labels.get(SECRET_LABEL).filter(|name| !name.trim().is_empty()) {
+        let problem = trouble("own certificate").map(|problem| format!(": {problem}")).unwrap_or_default();
+        return Some(format!("certificate from secret {secret}{problem}"));
+    }
+    match (expiry.filter(|expiry| *expiry > now), trouble(&format!("certificate of {host}"))) {
+        (Some(_), None) => Some("certificate valid".to_owned()),
+        (Some(expiry), Some(problem)) => {
+            Some(format!("certificate valid until {}, but its renewal failed: {problem}", expiry.date_naive()))
+        }
+        (None, Some(problem)) => Some(format!("no valid certificate: {problem}")),
+        (None, None) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::response::decode_test_json;
+    use serde_json::{Value, json};
+
+    #[test]
+    fn a_certificate_is_called_valid_only_if_it_exists_and_has_not_expired() {
+        let at = |seconds| DateTime::from_timestamp(seconds, 0).unwrap();
+        let describe = |service: Value, expiry: Option<i64>| {
+            describe_certificate(&decode_test_json(service), "a.test", expiry.map(at), at(5)).unwrap_or_default()
+        };
+        let failing = || json!({"Skep": {"Troubles": {"certificate of a.test": "no DNS record"}}});
+        assert_eq!(describe(json!({}), Some(9)), "certificate valid");
+        assert_eq!([describe(json!({}), None), describe(json!({}), Some(1))], ["", ""]);
+        assert_eq!(describe(failing(), Some(1)), "no valid certificate: no DNS record");
+        assert!(describe(failing(), Some(9)).ends_with("its renewal failed: no DNS record"));
+        assert_eq!(describe(json!({"Spec": {"Labels": {SECRET_LABEL: "own"}}}), None), "certificate from secret own");
+    }
+}

@@ -1,0 +1,35 @@
+//! Stacks that are loaded for `skep deploy`.
+
+use crate::common::Memory;
+use skep_compose::{ComposeFileInput, DeployLoadOptions, Error, LoadRequest, Project, load_for_deploy};
+
+fn project(text: &str) -> Result<Project, Error> {
+    let request = LoadRequest {
+        inputs: vec![ComposeFileInput { path: "/My Shop/compose.yaml".into(), text: Some(text.into()) }],
+        directory: "/My Shop".into(),
+        environment: Default::default(),
+        profiles: Vec::new(),
+        interpolate: true,
+        local: None,
+    };
+    load_for_deploy(&request, &DeployLoadOptions::default(), &Memory::new(&[("/My Shop/.env", "HOST=shop.test")]))
+}
+
+#[test]
+fn a_stack_is_named_and_built_like_a_project_and_may_have_routes() {
+    let text = "services:\n  Web: {build: {target: app}, ports: ['$HOST:80/https']}\n  db: {image: postgres}\n";
+    let project = project(text).unwrap();
+    assert_eq!((project.name(), project.ignored_keys().count()), ("myshop", 0));
+    let [web] = &project.services_to_build().unwrap()[..] else { panic!("one service has a build") };
+    let build = web.build.as_ref().unwrap();
+    assert_eq!([&web.image, &build.context, &build.target], ["myshop-web", "/My Shop", "app"]);
+    let stack = project.to_stack(project.name(), &Memory::new(&[])).unwrap();
+    let web = stack.services.iter().find(|service| service.key == "Web").unwrap();
+    assert_eq!(web.spec["Labels"]["skep.https"], "shop.test:80");
+}
+
+#[test]
+fn a_mistake_in_a_build_section_is_refused() {
+    let error = project("services:\n  web: {build: {dockerfil: x}}\n").err().unwrap().to_string();
+    assert!(error.contains("did you mean \"dockerfile\""), "{error}");
+}
