@@ -17,6 +17,7 @@ pub mod fuzzing;
 mod http_settings;
 mod json;
 mod log_details;
+mod log_merge;
 mod log_query;
 mod node_forwarding;
 mod read_freshness;

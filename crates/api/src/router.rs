@@ -186,6 +186,7 @@ fn service_routes() -> Router<ApiBackend> {
         .route("/services/{name}/rebalance", post(rebalance_and_diagnose_tasks::rebalance_service))
         .route("/services/{name}/run", post(swarm_images_and_node_requests::run_job_service_now))
         .route("/services/{name}/why", get(rebalance_and_diagnose_tasks::explain_why_service_not_running))
+        .route("/skep/stacks/{name}/logs", get(service_logs::stack_logs))
         .route("/tasks", get(services::list_tasks))
         .route("/tasks/{name}", get(services::inspect_task))
         .route("/tasks/{name}/logs", get(service_logs::task_logs))

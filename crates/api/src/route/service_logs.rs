@@ -1,10 +1,11 @@
-//! `GET /services/ID/logs` and `/tasks/ID/logs`: merges the logs of containers on many nodes into one stream. An
-//! unreachable node only affects its own lines.
+//! `GET /services/ID/logs`, `/tasks/ID/logs` and `/skep/stacks/NAME/logs`: merges the logs of containers on many nodes
+//! into one stream, in time order. An unreachable node delays the others only briefly.
 
 use crate::backend::ApiBackend;
 use crate::error::HandlerResult;
 use crate::extractors::{NameParam, QueryParams};
 use crate::log_details::container_log_details;
+use crate::log_merge::{LogMerge, LogMergeInput};
 use crate::log_query::parse_log_options;
 use crate::node_forwarding::{RemoteLogStream, open_remote_log};
 use crate::streaming_responses::{
@@ -18,8 +19,10 @@ use bytes::Bytes;
 use skep_engine::container::{LogLine, LogOptions, OutputStreamKind};
 use skep_manager::ControlApi;
 use skep_model::id::{ServiceId, TaskId};
+use skep_model::service::Service;
 use skep_model::task::Task;
 use skep_model::{Error, ErrorKind, Result, Timestamp};
+use skep_operations::releases::STACK_LABEL;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,9 +32,13 @@ use tokio_stream::wrappers::ReceiverStream;
 
 /// Maximum number of lines queued for a slow client, across all tasks.
 const LINES_MAX: usize = 256;
-/// Maximum number of task logs read concurrently without `--follow`. The number is limited because each log needs its
+/// Maximum number of task logs opened concurrently without `--follow`. The number is limited because each log needs its
 /// own connection to a node.
 const READERS_MAX: usize = 32;
+/// How long the other logs wait for one that is being opened or has stalled, before they go on without it.
+const STALL_MAX: Duration = Duration::from_secs(3);
+/// A followed log that has no further line for this long has reached the present.
+const CAUGHT_UP_AFTER: Duration = Duration::from_millis(500);
 /// Minimum interval between checks for new tasks when following.
 const TASK_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Delay before retrying an unreachable node.
@@ -46,8 +53,44 @@ pub(crate) async fn service_logs(
     let control = backend.swarm.manager_handle()?;
     let service = control.service(&name)?;
     let tty = service.spec.task.container.tty;
-    let subject = ServiceOrTask::Service(service.id.clone());
+    let subject = LogSubject::Service(service.id.clone());
     Ok(stream_logs(backend, control, subject, parse_log_options(&query)?, log_format_from_query(&query, tty), version))
+}
+
+/// Streams the logs of all services of a stack, or of those that `?service=` names by their keys in the compose file.
+pub(crate) async fn stack_logs(
+    State(backend): State<ApiBackend>,
+    NameParam(name): NameParam,
+    query: QueryParams,
+    Extension(version): Extension<ApiVersion>,
+) -> HandlerResult {
+    let control = backend.swarm.manager_handle()?;
+    let keys = query.get_all("service");
+    let all = services_of_stack(&control, &name, &[]);
+    if all.is_empty() {
+        return Err(Error::not_found(format!("nothing found in stack: {name}")).into());
+    }
+    if let Some(key) = keys.iter().find(|key| !all.iter().any(|service| has_key(service, &name, key))) {
+        return Err(
+            Error::not_found(format!("stack {name} has no service {key}: see skep stack services {name}")).into()
+        );
+    }
+    // Always in frames, because only some of the services may have a terminal.
+    let format = log_format_from_query(&query, false);
+    Ok(stream_logs(backend, control, LogSubject::Stack { name, keys }, parse_log_options(&query)?, format, version))
+}
+
+/// Lists the services of `stack` that have one of the `keys`, or all of them if there are no keys.
+fn services_of_stack(control: &ControlApi, stack: &str, keys: &[String]) -> Vec<Arc<Service>> {
+    let mut services = control.services();
+    services.retain(|service| service.spec.labels.get(STACK_LABEL).is_some_and(|label| label == stack));
+    services.retain(|service| keys.is_empty() || keys.iter().any(|key| has_key(service, stack, key)));
+    services
+}
+
+/// Whether `key` is the service's name, with or without the prefix of its `stack`.
+fn has_key(service: &Service, stack: &str, key: &str) -> bool {
+    service.spec.name == key || service.spec.name == format!("{stack}_{key}")
 }
 
 pub(crate) async fn task_logs(
@@ -66,7 +109,7 @@ pub(crate) async fn task_logs(
     Ok(stream_logs(
         backend,
         control,
-        ServiceOrTask::Task(task.id.clone()),
+        LogSubject::Task(task.id.clone()),
         options,
         log_format_from_query(&query, tty),
         version,
@@ -80,14 +123,14 @@ fn log_format_from_query(query: &QueryParams, tty: bool) -> LogFormat {
 fn stream_logs(
     backend: ApiBackend,
     control: ControlApi,
-    subject: ServiceOrTask,
+    subject: LogSubject,
     options: LogOptions,
     format: LogFormat,
     version: ApiVersion,
 ) -> Response {
     let (lines, body) = mpsc::channel(LINES_MAX);
     let slots = Arc::new(Semaphore::new(if options.follow { Semaphore::MAX_PERMITS } else { READERS_MAX }));
-    let skips_removed_containers = options.follow || matches!(subject, ServiceOrTask::Service(_));
+    let skips_removed_containers = options.follow || !matches!(subject, LogSubject::Task(_));
     tokio::spawn(collect_logs(
         subject,
         TaskLogReader { backend, control, options, format, lines, slots, skips_removed_containers },
@@ -95,17 +138,23 @@ fn stream_logs(
     streaming_response(stream_content_type(format.tty, version), ReceiverStream::new(body))
 }
 
-/// The service or task whose logs are asked for.
-enum ServiceOrTask {
+/// The stack, service or task whose logs are asked for.
+enum LogSubject {
+    Stack { name: String, keys: Vec<String> },
     Service(ServiceId),
     Task(TaskId),
 }
 
-impl ServiceOrTask {
-    /// Returns the requested task, or the requested service's tasks, but only those that have a container. Returns
+impl LogSubject {
+    /// Returns the requested task, or the tasks of the requested services, but only those that have a container. Returns
     /// `None` if there are no such tasks and none can appear later.
     fn tasks_with_containers(&self, control: &ControlApi) -> Option<Vec<Arc<Task>>> {
         let (all, more) = match self {
+            Self::Stack { name, keys } => {
+                let services = services_of_stack(control, name, keys);
+                let tasks = services.iter().flat_map(|service| control.tasks_of_service(&service.id));
+                (tasks.collect(), !services.is_empty())
+            }
             Self::Service(id) => {
                 let mut tasks = control.tasks();
                 tasks.retain(|task| task.service_id == *id);
@@ -123,23 +172,31 @@ impl ServiceOrTask {
 }
 
 /// Reads the tasks' logs concurrently. When following, new tasks are included as they start.
-async fn collect_logs(subject: ServiceOrTask, reader: TaskLogReader) {
+async fn collect_logs(subject: LogSubject, reader: TaskLogReader) {
     let mut version = reader.control.watch_store_version();
     let mut known = BTreeSet::new();
     let mut readers = JoinSet::new();
     let mut missing = Vec::new();
-    // `tail` only applies to existing tasks. Later tasks are read from the start.
-    let mut tail = reader.options.tail;
-    loop {
+    let mut merge = LogMerge::new(reader.lines.clone(), reader.options.follow.then(skep_os::now));
+    for task in subject.tasks_with_containers(&reader.control).into_iter().flatten() {
+        known.insert(task.id.clone());
+        readers.spawn(reader.clone().stream_task_log(task, reader.options.tail, merge.add_input()));
+    }
+    let later = merge.unmerged_input();
+    readers.spawn(async move {
+        merge.run().await;
+        Ok(())
+    });
+    while reader.options.follow {
         version.borrow_and_update();
         let tasks = subject.tasks_with_containers(&reader.control);
         for task in tasks.iter().flatten() {
             if known.insert(task.id.clone()) {
-                readers.spawn(reader.clone().stream_task_log(Arc::clone(task), tail));
+                // `tail` only applies to the tasks that existed at first. Later ones are read from the start.
+                readers.spawn(reader.clone().stream_task_log(Arc::clone(task), None, later.unmerged_input()));
             }
         }
-        tail = None;
-        if !reader.options.follow || (tasks.is_none() && readers.is_empty()) {
+        if tasks.is_none() && readers.is_empty() {
             break;
         }
         tokio::select! {
@@ -197,17 +254,20 @@ struct TaskLogReader {
 impl TaskLogReader {
     /// Sends a task's log lines to the client. With `--follow`, if the connection to the task's node is lost, this
     /// warns the client, reconnects and resumes after the last line received.
-    async fn stream_task_log(self, task: Arc<Task>, tail: Option<u64>) -> Result<()> {
-        let _slot = self.slots.acquire().await;
+    async fn stream_task_log(self, task: Arc<Task>, tail: Option<u64>, mut input: LogMergeInput) -> Result<()> {
         let mut options = LogOptions { tail, ..self.options };
         let details = task_log_details(&task, "");
         let mut away = false;
         loop {
-            let copied = match self.open_task_log(&task, options).await {
+            // The slot is not held while reading, because the merge needs the next line of every log.
+            let slot = self.slots.acquire().await;
+            let opened = input.wait_for(STALL_MAX, Box::pin(self.open_task_log(&task, options))).await;
+            drop(slot);
+            let copied = match opened {
                 Ok((container_details, source)) => {
                     away = false;
                     let details = task_log_details(&task, &container_details);
-                    self.copy_lines_to_client(source, &details, &mut options).await
+                    self.copy_lines_to_client(source, &details, &mut options, &mut input).await
                 }
                 Err(error) => Err(error),
             };
@@ -219,7 +279,8 @@ impl TaskLogReader {
                 }
                 Err(error) if !away => {
                     away = true;
-                    self.send_warning_line(&error, &details).await;
+                    input.leave_merge();
+                    self.send_warning_line(&error, &details, &mut input).await;
                 }
                 Err(_) => {}
             }
@@ -246,16 +307,23 @@ impl TaskLogReader {
     }
 
     /// Copies lines until the source ends. Advances `options` so that a retry resumes after the last line.
-    async fn copy_lines_to_client(&self, mut source: LogSource, details: &str, options: &mut LogOptions) -> Result<()> {
+    async fn copy_lines_to_client(
+        &self,
+        mut source: LogSource,
+        details: &str,
+        options: &mut LogOptions,
+        input: &mut LogMergeInput,
+    ) -> Result<()> {
+        let patience = if options.follow { CAUGHT_UP_AFTER } else { STALL_MAX };
         loop {
             let line = tokio::select! {
-                line = source.next() => line?,
+                line = input.wait_for(patience, source.next()) => line?,
                 () = self.lines.closed() => return Ok(()),
             };
             let Some(line) = line else { return Ok(()) };
             options.since = Some(Timestamp(line.at.0.saturating_add(1)));
             options.tail = None;
-            if self.lines.send(encode_log_line(&line, details, self.format)).await.is_err() {
+            if !input.send(line.at, encode_log_line(&line, details, self.format)).await {
                 return Ok(());
             }
         }
@@ -263,11 +331,11 @@ impl TaskLogReader {
 
     /// Sends `error` to the client as if it were a log line of the task. Errors are normally reported at the end of the
     /// stream, but with `--follow` there is no end.
-    async fn send_warning_line(&self, error: &Error, details: &str) {
+    async fn send_warning_line(&self, error: &Error, details: &str, input: &mut LogMergeInput) {
         let data = format!("warning: this task's logs are interrupted and will resume when possible: {error}\n").into();
         let line = LogLine { stream: OutputStreamKind::Stderr, at: skep_os::now(), data };
-        // A send error only means that the client has disconnected.
-        let _ = self.lines.send(encode_log_line(&line, details, self.format)).await;
+        // If the client has disconnected, the caller notices that next.
+        input.send(line.at, encode_log_line(&line, details, self.format)).await;
     }
 }
 

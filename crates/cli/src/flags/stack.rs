@@ -1,6 +1,7 @@
 //! Flags of the `stack` subcommands.
 
 use super::compose::ProjectFlags;
+use super::service::LogsFlags;
 use super::{ListFlags, ObjectNamesFlags};
 use clap::{Args, Subcommand};
 
@@ -13,6 +14,8 @@ pub(crate) enum StackCommand {
     Deploy(DeployFlags),
     /// List the releases that skep deploy made of a stack
     History(HistoryFlags),
+    /// Show the logs of a stack's services, merged in time order
+    Logs(StackLogsFlags),
     /// List stacks
     #[command(visible_alias = "list")]
     Ls(LsFlags),
@@ -128,6 +131,16 @@ pub(crate) struct RollbackFlags {
     pub(crate) stack: String,
     /// Number of the release (default: the one before the running one)
     pub(crate) release: Option<u64>,
+}
+
+#[derive(Args, Debug)]
+#[command(mut_arg("name", |arg| arg.index(1).value_name("STACK").help("Name of the stack")))]
+pub(crate) struct StackLogsFlags {
+    #[command(flatten)]
+    pub(crate) logs: LogsFlags,
+    /// Services by their names in the compose file (default: all)
+    #[arg(index = 2, value_name = "SERVICE")]
+    pub(crate) services: Vec<String>,
 }
 
 #[derive(Args, Debug)]

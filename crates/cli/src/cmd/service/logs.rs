@@ -1,7 +1,7 @@
-//! `service logs`: prints each line prefixed with the name of its task.
+//! `service logs` and `stack logs`: prints each line prefixed with the name of its task.
 
 use super::api_requests::fetch_service;
-use crate::client::{build_query_string, encode_path_segment};
+use crate::client::{append_query_parameter, build_query_string, encode_path_segment};
 use crate::flags::service::LogsFlags;
 use crate::{Client, CommandError, CommandResult, output, stream};
 use chrono::Utc;
@@ -21,17 +21,7 @@ const TASK: &str = "com.docker.swarm.task.id";
 const NODE: &str = "com.docker.swarm.node.id";
 
 pub(crate) async fn show_logs(client: &Client, flags: &LogsFlags) -> CommandResult {
-    let one = |on: bool| if on { "1" } else { "" };
-    let since = crate::cmd::system::parse_time_argument(&flags.since, Utc::now())?;
-    let options = build_query_string(&[
-        ("stdout", "1"),
-        ("stderr", "1"),
-        ("follow", one(flags.follow)),
-        ("timestamps", one(flags.timestamps)),
-        ("details", one(flags.details || !flags.raw)),
-        ("tail", &flags.tail),
-        ("since", &since),
-    ]);
+    let options = log_query(flags)?;
     let name = encode_path_segment(&flags.name);
     let (kind, tty) = match fetch_service(client, &flags.name).await {
         Err(CommandError::Api(error)) if error.status == 404 => {
@@ -39,7 +29,36 @@ pub(crate) async fn show_logs(client: &Client, flags: &LogsFlags) -> CommandResu
         }
         service => ("services", service?.spec.task_template.has_tty()),
     };
-    let response = stream::get_streaming_response(client, &format!("/{kind}/{name}/logs{options}")).await?;
+    print_log_stream(client, &format!("/{kind}/{name}/logs{options}"), flags, tty).await
+}
+
+/// Prints the logs of the stack `flags.name`: of the `services` with these keys, or of all if none is given.
+pub(crate) async fn show_stack_logs(client: &Client, flags: &LogsFlags, services: &[String]) -> CommandResult {
+    let mut options = log_query(flags)?;
+    for service in services {
+        append_query_parameter(&mut options, "service", service);
+    }
+    let path = format!("/skep/stacks/{}/logs{options}", encode_path_segment(&flags.name));
+    print_log_stream(client, &path, flags, false).await
+}
+
+fn log_query(flags: &LogsFlags) -> CommandResult<String> {
+    let one = |on: bool| if on { "1" } else { "" };
+    let since = crate::cmd::system::parse_time_argument(&flags.since, Utc::now())?;
+    Ok(build_query_string(&[
+        ("stdout", "1"),
+        ("stderr", "1"),
+        ("follow", one(flags.follow)),
+        ("timestamps", one(flags.timestamps)),
+        ("details", one(flags.details || !flags.raw)),
+        ("tail", &flags.tail),
+        ("since", &since),
+    ]))
+}
+
+/// Prints the log at `path`. With `tty`, the stream has no frames.
+async fn print_log_stream(client: &Client, path: &str, flags: &LogsFlags, tty: bool) -> CommandResult {
+    let response = stream::get_streaming_response(client, path).await?;
     let reader = stream::body_reader(response);
     if flags.raw || tty {
         return stream::copy_output(reader, !tty).await;

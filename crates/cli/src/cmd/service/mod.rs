@@ -5,7 +5,7 @@ mod backup;
 pub(crate) mod failure_report;
 mod inspect_pretty;
 mod job_runs;
-mod logs;
+pub(crate) mod logs;
 pub(crate) mod progress;
 mod progress_display;
 pub(crate) mod progress_timeout;

@@ -32,6 +32,7 @@ pub(crate) async fn dispatch(client: &Client, verb: StackCommand) -> CommandResu
         StackCommand::Config(flags) => print_merged_config(&flags),
         StackCommand::Deploy(flags) => deploy::deploy(client, &flags).await,
         StackCommand::History(flags) => release::history::print_history(client, &flags).await,
+        StackCommand::Logs(flags) => service::logs::show_stack_logs(client, &flags.logs, &flags.services).await,
         StackCommand::Ls(flags) => list(client, &flags).await,
         StackCommand::Ps(flags) => list_tasks(client, &flags).await,
         StackCommand::Rm(flags) => remove::remove(client, &flags).await,

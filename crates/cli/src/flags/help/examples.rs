@@ -128,6 +128,7 @@ pub(super) const EXAMPLES: &[(&[&str], &str)] = &[
     (&["deploy"], "--env-file production.env"),
     (&["stack history"], "shop"),
     (&["stack rollback"], "shop 7"),
+    (&["stack logs"], "-f --since 10m shop web worker"),
     (&["stack ls"], ""),
     (&["stack ps"], "--filter desired-state=running shop"),
     (&["stack rm"], "shop"),
