@@ -116,6 +116,7 @@ fn build_container_config(task: &Task, node: &NodeTemplateFields) -> Result<Cont
         user: container_spec.user.clone(),
         tty: container_spec.tty,
         open_stdin: container_spec.open_stdin,
+        stdin_once: container_spec.open_stdin && container_spec.labels.contains_key(skep_model::task::ONE_OFF_LABEL),
         env: env.chain(generic_resource_env_vars(task).map(Ok)).collect::<Result<_>>()?,
         entrypoint,
         cmd,

@@ -303,6 +303,9 @@ impl Executor for EngineExecutor {
             {
                 sharing.report_new_volumes().await?;
             }
+            if task.spec.container.labels.contains_key(skep_model::task::ONE_OFF_LABEL) {
+                self.engine.wait_for_attached_client(info.id.as_str()).await?;
+            }
             ignore_error_kinds(self.engine.start_container(info.id.as_str()).await, &[ErrorKind::NotModified])?;
         }
         let info = self.engine.inspect_container(info.id.as_str())?;

@@ -107,6 +107,9 @@ pub struct TaskContainerStatus {
 pub const SERVICE_ID_LABEL: &str = "com.docker.swarm.service.id";
 /// Label on a job task's container that holds the run number. Such containers are never pruned.
 pub const JOB_RUN_LABEL: &str = "skep.job-run";
+/// Container label of a task that `stack run` created. Its container starts only once a client has attached to it, and
+/// its standard input ends with that client's.
+pub const ONE_OFF_LABEL: &str = "skep.one-off";
 
 /// The start of a task's error while clients are sent to a port on which it does not listen.
 pub const NOT_LISTENING: &str = "nothing listens on ";

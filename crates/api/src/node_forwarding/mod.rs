@@ -21,7 +21,7 @@ use http_body_util::{BodyExt, Limited};
 use skep_manager::ControlApi;
 use skep_model::container::ContainerInfo;
 use skep_model::id::NodeId;
-use skep_model::task::Task;
+use skep_model::task::{ONE_OFF_LABEL, Task};
 use skep_model::{Error, ErrorKind, Result};
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -137,7 +137,10 @@ impl TaskRequestForwarder {
             Err(error) if error.kind == ErrorKind::NotFound => return Ok(RequestDestination::Here),
             Err(error) => return Err(error),
         };
-        let Some(container) = task.status.container.as_ref().map(|container| container.container_id.to_string()) else {
+        let reported = task.status.container.as_ref().map(|container| container.container_id.to_string());
+        // A node reports a container's ID only after its start, and a client attaches to a one-off before that.
+        let is_one_off = task.spec.container.labels.contains_key(ONE_OFF_LABEL) && !task.node_id.is_empty();
+        let Some(container) = reported.or_else(|| is_one_off.then(|| task.container_name())) else {
             return Err(task_has_no_container_error(name, &task));
         };
         let by_task_id = task.id.as_str().starts_with(name);

@@ -16,6 +16,7 @@ use skep_model::shim_protocol::{ShimReply, ShimRequest};
 use skep_model::{Error, Result};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
@@ -23,6 +24,9 @@ use tokio::sync::mpsc;
 
 /// Maximum number of attached clients waiting for one container to start.
 const PENDING_MAX: usize = 64;
+/// How long a container that must not start without an attached client waits for one.
+const CLIENT_WAIT_MAX: Duration = Duration::from_secs(30);
+const CLIENT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Maximum length of an output frame from a shim. Longer frames are invalid.
 const FRAME_LENGTH_MAX: usize = 1024 * 1024;
 
@@ -111,6 +115,19 @@ impl ContainerStdio {
             }
         });
         Ok(attached)
+    }
+
+    pub(crate) async fn wait_for_client(&self, name: &str) -> Result<()> {
+        let container = self.registry.find(name)?;
+        let deadline = Instant::now() + CLIENT_WAIT_MAX;
+        while lock_ignoring_poison(&container.pending).iter().all(|client| client.output.is_closed()) {
+            if Instant::now() >= deadline {
+                let seconds = CLIENT_WAIT_MAX.as_secs();
+                return Err(Error::invalid(format!("no client attached to the container within {seconds} s")));
+            }
+            tokio::time::sleep(CLIENT_POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 
     pub(crate) async fn resize_terminal(&self, name: &str, height: u16, width: u16) -> Result<()> {

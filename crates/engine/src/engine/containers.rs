@@ -143,6 +143,14 @@ impl Engine {
         self.stdio.attach(name, options).await
     }
 
+    /// Waits until a client has attached to a container that has not started yet.
+    ///
+    /// # Errors
+    /// There is no such container, or no client attaches in time.
+    pub async fn wait_for_attached_client(&self, name: &str) -> Result<()> {
+        self.stdio.wait_for_client(name).await
+    }
+
     pub async fn resize_container_tty(&self, name: &str, height: u16, width: u16) -> Result<()> {
         self.stdio.resize_terminal(name, height, width).await
     }
