@@ -26,6 +26,8 @@ pub(crate) enum StackCommand {
     Rm(RmFlags),
     /// Deploy an earlier release of a stack again
     Rollback(RollbackFlags),
+    /// Run a command once, with the image, environment, secrets and networks of a service
+    Run(StackRunFlags),
     /// List the services of a stack
     Services(StackServicesFlags),
 }
@@ -141,6 +143,35 @@ pub(crate) struct StackLogsFlags {
     /// Services by their names in the compose file (default: all)
     #[arg(index = 2, value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
+}
+
+#[derive(Args, Debug, Default)]
+pub(crate) struct StackRunFlags {
+    /// Replace the entrypoint of the service or its image
+    #[arg(long)]
+    pub(crate) entrypoint: Option<String>,
+    /// Set an environment variable (repeatable)
+    #[arg(short, long)]
+    pub(crate) env: Vec<String>,
+    /// Pass standard input to the command
+    #[arg(short, long)]
+    pub(crate) interactive: bool,
+    /// Allocate a terminal
+    #[arg(short, long)]
+    pub(crate) tty: bool,
+    /// User name or ID, optionally with a group
+    #[arg(short, long)]
+    pub(crate) user: Option<String>,
+    /// Working directory in the container
+    #[arg(short, long)]
+    pub(crate) workdir: Option<String>,
+    /// Name of the stack
+    pub(crate) stack: String,
+    /// The service's name in the compose file
+    pub(crate) service: String,
+    /// The command and its arguments (default: the service's own)
+    #[arg(trailing_var_arg = true)]
+    pub(crate) command: Vec<String>,
 }
 
 #[derive(Args, Debug)]

@@ -36,7 +36,7 @@ pub(super) async fn list_stack_objects<T: DeserializeOwned>(
 /// A stack's service as the daemon has stored it.
 pub(super) type DeployedService = DecodedWithRawJson<Service>;
 
-/// Fetches a stack's services, keyed by name.
+/// Fetches a stack's services, keyed by name. The jobs of `stack run` are left out.
 pub(super) async fn fetch_services_by_name(
     client: &Client,
     stack: &str,
@@ -44,7 +44,10 @@ pub(super) async fn fetch_services_by_name(
     let mut services = BTreeMap::new();
     for json in list_stack_objects::<Value>(client, "services", stack, &[]).await? {
         let service = DeployedService::decode(json)?;
-        services.insert(service.spec.name.clone(), service);
+        let container = service.spec.task_template.container_spec.as_ref();
+        if !container.is_some_and(|container| container.labels.contains_key(skep_model::task::ONE_OFF_LABEL)) {
+            services.insert(service.spec.name.clone(), service);
+        }
     }
     Ok(services)
 }

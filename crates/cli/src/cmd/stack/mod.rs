@@ -8,6 +8,7 @@ mod diff;
 pub(crate) mod image_tags;
 pub(crate) mod json_diff;
 mod list_objects;
+mod one_off;
 pub(crate) mod release;
 mod remove;
 mod resolve_ids_and_digests;
@@ -37,6 +38,7 @@ pub(crate) async fn dispatch(client: &Client, verb: StackCommand) -> CommandResu
         StackCommand::Ps(flags) => list_tasks(client, &flags).await,
         StackCommand::Rm(flags) => remove::remove(client, &flags).await,
         StackCommand::Rollback(flags) => Box::pin(release::rollback::roll_back(client, &flags)).await,
+        StackCommand::Run(flags) => Box::pin(one_off::run_one_off(client, &flags)).await,
         StackCommand::Services(flags) => list_services(client, &flags).await,
     }
 }

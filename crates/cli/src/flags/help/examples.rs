@@ -132,6 +132,7 @@ pub(super) const EXAMPLES: &[(&[&str], &str)] = &[
     (&["stack ls"], ""),
     (&["stack ps"], "--filter desired-state=running shop"),
     (&["stack rm"], "shop"),
+    (&["stack run"], "-it shop web -- python manage.py shell"),
     (&["stack services"], "shop"),
     (&["secret create"], "db_password password.txt"),
     (&["secret inspect"], "--pretty db_password"),
