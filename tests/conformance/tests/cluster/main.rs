@@ -11,6 +11,7 @@ mod console;
 mod course;
 mod database;
 mod dead_nodes;
+mod deploy;
 mod distant;
 mod dual_stack;
 mod everyday;
@@ -73,6 +74,8 @@ const LONG: &[&str] = &[
     "dead_node_report_names_nat",
     "dead_node_report_names_the_mtu_of_a_node",
     "dead_node_report_names_the_mtu_of_a_path",
+    "deploy_keeps_ten_releases",
+    "deploy_of_an_app_with_postgresql_fails_no_request",
     "dual_stack",
     "either_of_two_managers_may_move",
     "everyday_backups_beside_0_3",
@@ -123,6 +126,7 @@ fn main() {
         versions::SCENARIOS,
         upgrade::SCENARIOS,
         database::SCENARIOS,
+        deploy::SCENARIOS,
         everyday::SCENARIOS,
         dead_nodes::SCENARIOS,
         monitoring::SCENARIOS,

@@ -40,7 +40,7 @@ pub(crate) fn own_certificate(manager: &Node, host: &str) -> Result<String> {
 
 /// Starts an ACME CA (pebble) on the last machine, with `app.test` resolving to `seen`. Returns the path of its root
 /// certificate.
-fn pebble(lab: &Lab, seen: &Node, life_s: u32) -> Result<(KillOnDrop, String)> {
+pub(crate) fn pebble(lab: &Lab, seen: &Node, life_s: u32) -> Result<(KillOnDrop, String)> {
     let node = lab.nodes().last().context("no machine")?;
     let [certificate, key] = self_signed(node, &format!("IP:{}", node.address()))?;
     let [config, root] = ["pebble.json", "root.pem"].map(|name| node.scratch().join(name).display().to_string());

@@ -1,0 +1,94 @@
+//! `skep deploy`, releases, and what `stack deploy` does with builds and migrations.
+
+mod postgresql;
+mod releases;
+mod stack_commands;
+
+use crate::Scenario;
+use crate::everyday::common::own;
+use anyhow::{Result, ensure};
+use skep_conformance::{Node, Options};
+use std::fs;
+use std::path::PathBuf;
+
+pub(crate) const SCENARIOS: &[Scenario] = &[
+    Scenario {
+        name: "deploy_of_an_app_with_postgresql_fails_no_request",
+        options: || Options::for_test(3),
+        run: |lab| postgresql::releases_under_load(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "deploy_keeps_ten_releases",
+        options: || Options::for_test(2),
+        run: |lab| releases::ten_are_kept(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "deploy_fails_and_rolls_back_as_a_whole",
+        options: || Options::for_test(1),
+        run: |lab| releases::failures_and_rollbacks(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "deploy_of_a_stack_gets_builds_and_runs_jobs_once",
+        options: || Options::for_test(1),
+        run: |lab| stack_commands::builds_and_jobs(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "deploy_has_merged_logs_and_one_off_commands",
+        options: || Options::for_test(2),
+        run: |lab| stack_commands::logs_and_one_offs(lab),
+        every_client: false,
+    },
+];
+
+/// A directory `shop` with an app's files, from which commands are sent to a manager.
+struct Project<'a> {
+    manager: &'a Node,
+    directory: PathBuf,
+}
+
+impl<'a> Project<'a> {
+    fn new(manager: &'a Node, files: &[(&str, &str)]) -> Result<Self> {
+        let project = Self { manager, directory: manager.scratch().join("shop") };
+        fs::create_dir_all(&project.directory)?;
+        files.iter().try_for_each(|(name, text)| project.write(name, text))?;
+        Ok(project)
+    }
+
+    fn write(&self, name: &str, text: &str) -> Result<()> {
+        Ok(fs::write(self.directory.join(name), text)?)
+    }
+
+    /// Runs a command line of `skep` that must succeed and print each of the `expected` texts. Returns all its output.
+    fn succeeds(&self, line: &str, expected: &[&str]) -> Result<String> {
+        self.run(line, true, expected)
+    }
+
+    /// Like [`Self::succeeds`], for a command that must fail.
+    fn fails(&self, line: &str, expected: &[&str]) -> Result<String> {
+        self.run(line, false, expected)
+    }
+
+    fn run(&self, line: &str, should_succeed: bool, expected: &[&str]) -> Result<String> {
+        let skep = own(self.manager).command(&line.split_whitespace().collect::<Vec<_>>());
+        let mut command = std::process::Command::new("timeout");
+        command.arg("180").arg(skep.get_program()).args(skep.get_args()).current_dir(&self.directory);
+        command.envs(skep.get_envs().filter_map(|(key, value)| Some((key, value?))));
+        let output = command.output()?;
+        let printed = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
+        ensure!(output.status.success() == should_succeed, "skep {line}: {}\n{printed}", output.status);
+        let missing: Vec<_> = expected.iter().filter(|text| !printed.contains(**text)).collect();
+        ensure!(missing.is_empty(), "skep {line} did not print {missing:?}:\n{printed}");
+        Ok(printed)
+    }
+
+    /// Checks how many times the job or one-shot service `shop_migrate` has run. Each run prints `migrating`.
+    fn has_migrated(&self, times: usize) -> Result<()> {
+        let log = self.succeeds("service logs shop_migrate", &[])?;
+        ensure!(log.matches("migrating").count() == times, "not {times} runs:\n{log}");
+        Ok(())
+    }
+}

@@ -1,0 +1,115 @@
+//! An app with PostgreSQL and a migration, behind HTTPS, whose every request reads the database.
+
+use super::Project;
+use crate::everyday::common::form;
+use crate::everyday::https::{get, pebble};
+use crate::say;
+use anyhow::{Result, ensure};
+use skep_conformance::Lab;
+use skep_conformance::client::environment;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+const COMPOSE: &str = r#"
+services:
+  web:
+    build: .
+    init: true
+    command: sh -c 'sh /app/start && exec busybox httpd -f -p 8000 -h /app'
+    ports: ["${HOST}:8000/https"]
+    healthcheck: {test: busybox wget -qO- 127.0.0.1:8000/start, interval: 1s}
+    deploy: {replicas: 3}
+    depends_on: {migrate: {condition: service_completed_successfully}}
+  migrate:
+    build: .
+    command: sh -c 'echo migrating; psql -v ON_ERROR_STOP=1 -f /app/schema.sql'
+    depends_on: {db: {condition: service_healthy}}
+  db:
+    build: {dockerfile: db.Dockerfile}
+    volumes: ["data:/data"]
+    healthcheck: {test: psql -h 127.0.0.1 -c '', interval: 1s, start_period: 2m}
+volumes:
+  data:
+"#;
+const APP: &str = "FROM postgresql-base
+ENV PATH=/usr/lib/postgresql/15/bin:/usr/bin PGHOST=db PGUSER=postgres
+COPY start schema.sql /app/
+COPY --chmod=755 page /app/cgi-bin/
+";
+const DATABASE: &str = r#"FROM postgresql-base
+RUN echo postgres:x:999:999::/data:/bin/sh >>/etc/passwd && \
+    mkdir -p /data /var/run/postgresql && chown postgres /data /var/run/postgresql
+ENV PATH=/usr/lib/postgresql/15/bin:/usr/bin PGDATA=/data/database
+USER postgres
+CMD test -d $PGDATA || { initdb --locale=C --auth=trust --no-sync && echo host all all all trust >>$PGDATA/pg_hba.conf; }; \
+    exec postgres -c jit=off -c shared_buffers=8MB -c listen_addresses=*
+"#;
+const SCHEMA: &str = "create table if not exists items as select 'apple' as name;\n";
+const ADD_PRICE: &str = "alter table items add column if not exists price int default 3;\n";
+
+pub(super) fn releases_under_load(lab: &Lab) -> Result<()> {
+    let (_pebble, root) = pebble(lab, lab.node(2), 86_400)?;
+    form(lab, 3)?;
+    let files =
+        [("compose.yaml", COMPOSE), ("Dockerfile", APP), ("db.Dockerfile", DATABASE), (".env", "HOST=app.test")];
+    let project = Project::new(lab.node(1), &files)?;
+    project.succeeds(&format!("import {} postgresql-base", environment("SKEP_TEST_POSTGRESQL_TAR").display()), &[])?;
+    let write_app = |columns: &str, schema: &str, start: &str| {
+        let query = format!("rows=$(psql -qAt -c 'select {columns} from items') || echo 'Status: 500 Failed'");
+        project.write("page", &format!("#!/bin/sh\n{query}\nprintf 'Content-Type: text/plain\\n\\n%s' $rows\n"))?;
+        project.write("schema.sql", schema)?;
+        project.write("start", start)
+    };
+    let page = |number: usize| get(lab, lab.node(number), "app.test", "/cgi-bin/page", &["--fail", "--cacert", &root]);
+    let serves = |expected: &str| {
+        (1..=3).try_for_each(|number| {
+            let text = page(number)?;
+            ensure!(text == expected, "{text:?} instead of {expected:?}");
+            Ok(())
+        })
+    };
+    let ends_with = |number: u32| format!("https://app.test  release {number}, 3 of 3 healthy, certificate valid\n");
+    write_app("name", SCHEMA, "true")?;
+    project.succeeds("deploy", &[&ends_with(1)])?;
+    serves("apple")?;
+    let database = project.succeeds("service ps -q shop_db", &[])?;
+
+    let releases = || {
+        let schema = format!("{SCHEMA}{ADD_PRICE}");
+        // The new page works only after the migration.
+        write_app("name, price", &schema, "true")?;
+        project.succeeds("deploy", &[&ends_with(2)])?;
+        serves("apple|3")?;
+        write_app("nothing", &schema, "echo no configuration; exit 1")?;
+        project.fails("deploy", &["release 3 of stack shop failed. The stack runs release 2"])?;
+        serves("apple|3")?;
+        write_app("nothing", "not SQL;", "true")?;
+        project.fails("deploy", &["shop_migrate", "release 4 of stack shop failed. The stack runs release 2"])?;
+        serves("apple|3")?;
+        // Another manager has the releases too.
+        let elsewhere = Project::new(lab.node(2), &[])?;
+        elsewhere.succeeds("stack rollback shop", &["neither runs nor undoes", &ends_with(5)])?;
+        serves("apple")
+    };
+    let is_done = AtomicBool::new(false);
+    let send_requests = || {
+        let mut count = 0;
+        while !is_done.load(Ordering::Relaxed) {
+            let text = page(count % 3 + 1)?;
+            ensure!(text.starts_with("apple"), "request {count}: {text:?}");
+            count += 1;
+        }
+        Ok(count)
+    };
+    std::thread::scope(|scope| {
+        let requests = scope.spawn(send_requests);
+        let outcome: Result<()> = releases();
+        is_done.store(true, Ordering::Relaxed);
+        say(&format!("0 of {} requests failed", requests.join().unwrap()?));
+        outcome
+    })?;
+    project.has_migrated(4)?;
+    ensure!(project.succeeds("service ps -q shop_db", &[])? == database, "the database was restarted");
+    let script = project.succeeds("stack run shop web -- psql -At -c table/**/items", &[])?;
+    ensure!(script == "apple|3\n", "{script}");
+    Ok(())
+}
