@@ -127,6 +127,7 @@ fn image_routes() -> Router<ApiBackend> {
         .route("/build", post(build::build_image))
         .route("/build/prune", post(build::prune_build_cache))
         .route("/build/cancel", post(build::cancel_build))
+        .route("/skep/build/chunks", get(build::list_context_chunks))
         .route("/build/check", post(build::check_dockerfile))
 }
 

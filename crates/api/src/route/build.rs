@@ -32,6 +32,9 @@ const AGENTS_PARAMETER: &str = "ssh";
 /// Query parameter with the named build contexts: a JSON object that maps each name to `docker-image://IMAGE`,
 /// `folder:PATH` inside the main context, or a URL.
 const CONTEXTS_PARAMETER: &str = "contexts";
+/// Query parameter with the name under which the build context is cached. The body then has chunks instead of a tar
+/// stream; see [`skep_engine::build::ImageBuilder::assemble_context`].
+const CONTEXT_CACHE_PARAMETER: &str = "contextcache";
 
 pub(crate) async fn build_image(
     State(backend): State<ApiBackend>,
@@ -49,7 +52,11 @@ pub(crate) async fn build_image(
         secrets: parse_secrets_header(&headers)?,
         agents: parse_json_parameter(&query, AGENTS_PARAMETER)?,
     };
-    let mut input = BuildInput::from_tar(Box::new(body_reader(body)), Arc::new(client));
+    let tar = match query.get_nonempty(CONTEXT_CACHE_PARAMETER) {
+        Some(name) => backend.engine.image_builder().assemble_context(name, body_reader(body)).await?,
+        None => Box::new(body_reader(body)),
+    };
+    let mut input = BuildInput::from_tar(tar, Arc::new(client));
     if let Some(address) = query.get_nonempty("remote") {
         input.context = BuildContextSource::Address(address.to_owned());
     }
@@ -85,6 +92,13 @@ fn parse_named_context(value: &str) -> NamedBuildContext {
         (_, Some(path)) => NamedBuildContext::Directory(path.to_owned()),
         _ => NamedBuildContext::Files(BuildContextSource::Address(value.to_owned())),
     }
+}
+
+/// `GET /skep/build/chunks`: lists the chunks of a cached build context, which the next upload may leave out.
+pub(crate) async fn list_context_chunks(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerResult {
+    let name = query.get_nonempty(CONTEXT_CACHE_PARAMETER);
+    let name = name.ok_or_else(|| Error::invalid(format!("the parameter {CONTEXT_CACHE_PARAMETER} is required")))?;
+    crate::error::ok_json(&backend.engine.image_builder().list_context_chunks(name).await?)
 }
 
 /// `POST /build/check`: lints the Dockerfile in the request body.

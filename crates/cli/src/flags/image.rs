@@ -81,6 +81,9 @@ pub(crate) struct ImageBuildFlags {
     /// Write the image's id to this file
     #[arg(long)]
     pub(crate) iidfile: Option<String>,
+    /// Keep the context on the daemon under this name, and send only what has changed since the last build
+    #[arg(long, hide = true)]
+    pub(crate) context_cache: Option<String>,
     /// Target platform (os/arch), or a comma-separated list
     #[arg(long, default_value = "")]
     pub(crate) platform: String,

@@ -1,8 +1,9 @@
 //! Builds an image from a Dockerfile and a build context.
 //!
-//! [`execute`] runs the stages, and [`step_cache`] and [`cache_mounts`] hold the caches. [`context_sources`],
-//! [`context_tar`], [`url_download`], [`git`], [`copy`], [`layer_path_lookup`] and [`mount_namespace`] work on files,
-//! whereas [`parse`], [`variable_expansion`], [`build_args`] and [`stage_dependencies`] do no I/O.
+//! [`execute`] runs the stages, and [`step_cache`], [`cache_mounts`] and [`context_cache`] hold the caches.
+//! [`context_sources`], [`context_tar`], [`url_download`], [`git`], [`copy`], [`layer_path_lookup`] and
+//! [`mount_namespace`] work on files, whereas [`parse`], [`variable_expansion`], [`build_args`] and
+//! [`stage_dependencies`] do no I/O.
 //!
 //! A build keeps its temporary files in one directory of the image store, and removes it at the end. Each `RUN` step
 //! removes its own container.
@@ -10,6 +11,7 @@
 mod build_args;
 mod cache_mounts;
 mod client_secrets_and_auth;
+mod context_cache;
 mod context_sources;
 mod context_tar;
 mod copy;

@@ -1,5 +1,6 @@
 //! `build`: uploads the build context and shows the progress.
 
+mod chunked_upload;
 mod context;
 mod lint;
 mod output;
@@ -84,7 +85,13 @@ pub(crate) async fn build_image(client: &Client, flags: ImageBuildFlags) -> Comm
     if !context.address.is_empty() {
         append_query_parameter(&mut options, "remote", &context.address);
     }
-    let payload = RequestPayload::Stream { reader: context.reader, content_type: "application/x-tar" };
+    let payload = match flags.context_cache.as_deref().filter(|_| context.address.is_empty()) {
+        Some(name) => {
+            append_query_parameter(&mut options, chunked_upload::CACHE_PARAMETER, name);
+            chunked_upload::leave_out_cached_chunks(client, name, context.reader).await?
+        }
+        None => RequestPayload::Stream { reader: context.reader, content_type: "application/x-tar" },
+    };
     let sent = client.send(Method::POST, &format!("/build{options}"), &headers, payload).await;
     let response = context.packing.replace_error_if_packing_failed(sent)?;
     let mut image_id = String::new();

@@ -10,7 +10,6 @@ use anyhow::{Context as _, anyhow};
 use skep_compose::{BuildSpec, LocalService};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
-use std::path::Path;
 
 pub(super) async fn build_service_images(context: &ProjectContext<'_>, flags: &ComposeBuildFlags) -> CommandResult {
     let files = context.compose_files()?;
@@ -63,7 +62,7 @@ impl<'a> ServiceImageBuilder<'a> {
             if self.built.insert(&one.key) {
                 let variables = self.context.compose_files()?.project.environment();
                 let inputs = BuildInputs { client: self.context.client, services, variables, flags: self.flags };
-                build_service_image(&inputs, one, None).await?;
+                build_service_image(&inputs, one, &[]).await?;
             }
         }
         Ok(())
@@ -107,11 +106,11 @@ pub(crate) struct BuildInputs<'a> {
     pub(crate) flags: &'a ComposeBuildFlags,
 }
 
-/// Builds the image of one service, and writes the image's ID to `id_file` if one is given.
+/// Builds the image of one service. `more_flags` are passed to `skep build`.
 pub(crate) async fn build_service_image(
     inputs: &BuildInputs<'_>,
     service: &LocalService,
-    id_file: Option<&Path>,
+    more_flags: &[String],
 ) -> CommandResult {
     let BuildInputs { client, services, variables, flags } = *inputs;
     let Some(spec) = &service.build else { return Ok(()) };
@@ -123,7 +122,7 @@ pub(crate) async fn build_service_image(
     let (secrets, _files) = prepare_secret_args(&spec.secrets, variables)?;
     let mut words = build_command_args(spec, flags);
     words.extend(secrets.iter().map(|secret| format!("--secret={secret}")));
-    words.extend(id_file.map(|path| format!("--iidfile={}", path.display())));
+    words.extend_from_slice(more_flags);
     if let Some(file) = &inline {
         words.push(format!("--file={}", file.path().display()));
     } else if !spec.dockerfile.is_empty() {

@@ -72,7 +72,8 @@ async fn build_images(
             }
             // The tag would not do: another client's build may move it.
             let id_file = tempfile::NamedTempFile::new().context("a temporary file for the image ID")?;
-            build_service_image(&inputs, service, Some(id_file.path())).await?;
+            let cache = format!("--context-cache={}_{}", project.name(), service.key);
+            build_service_image(&inputs, service, &[cache, format!("--iidfile={}", id_file.path().display())]).await?;
             let id = crate::response::require_non_empty_id(std::fs::read_to_string(id_file.path())?, "image")?;
             ids.insert(service.key.clone(), id.clone());
             finished.push((untagged, id));
