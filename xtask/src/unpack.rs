@@ -75,13 +75,14 @@ fn from_conda_forge(package: &str, directory: &str, program: &str) -> Result<Opt
 
 /// Returns the root filesystem of a fresh Debian installation, used as a server in tests.
 pub(crate) fn fresh_debian() -> Result<PathBuf> {
-    let directory = target().join("tools/debian");
+    let directory = target().join("tools/debian-server");
     if !directory.exists() {
         say("making a fresh Debian to install the release on");
         let partial = tempfile::tempdir_in(target())?;
         let root = partial.path().join("root");
         // Use a mount namespace, so that `/proc` does not stay mounted there after an interruption.
-        let args = ["--mount", "debootstrap", "--variant=minbase", "--include=systemd,curl,man-db,procps", RELEASE];
+        let packages = "--include=systemd,curl,man-db,procps,openssh-server,sudo";
+        let args = ["--mount", "debootstrap", "--variant=minbase", packages, RELEASE];
         output(cmd("unshare", args).arg(&root).arg(mirror()?))?;
         fs::create_dir_all(target().join("tools"))?;
         fs::rename(root, &directory)?;

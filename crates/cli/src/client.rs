@@ -1,15 +1,19 @@
 //! The HTTP client for the daemon's API.
 
 mod daemon_address;
+mod endpoint;
 pub(crate) mod error_hints;
-mod ssh;
+mod failover;
+pub(crate) mod ssh;
 pub(crate) mod tls;
 
 use crate::long_query_string::{self, QueryRewritingConnection};
 use crate::response::{DecodedWithRawJson, decode};
 use anyhow::{Context, anyhow};
 use bytes::Bytes;
-use daemon_address::{DaemonAddress, Transport};
+use daemon_address::Transport;
+pub(crate) use endpoint::Endpoint;
+use failover::Failover;
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
@@ -44,11 +48,12 @@ pub struct ApiError {
     pub message: String,
 }
 
-/// An API client for one daemon. Each request opens its own connection.
+/// An API client for one daemon, or for whichever manager of a swarm responds. Each request opens its own connection.
 #[derive(Clone)]
 pub struct Client {
-    address: DaemonAddress,
-    host: String,
+    endpoints: Arc<Failover>,
+    /// Whether the endpoints are the servers that a context lists for its swarm.
+    is_for_swarm: bool,
     /// The name by which error messages refer to the daemon.
     daemon: &'static str,
     /// The API minor version used in requests (`/v1.N`).
@@ -76,14 +81,33 @@ impl Client {
             ["SKEP_HOST", "DOCKER_HOST"].into_iter().find_map(|name| std::env::var(name).ok().filter(|v| !v.is_empty()))
         };
         let host = host.map(str::to_owned).or_else(from_environment).unwrap_or_else(|| DEFAULT_HOST.to_owned());
-        Ok(Self {
-            address: DaemonAddress::parse(&host, tls)?,
-            host,
+        Ok(Self::for_endpoint(Endpoint::parse(&host, tls)?))
+    }
+
+    pub(crate) fn for_endpoint(endpoint: Endpoint) -> Self {
+        Self::with_endpoints(Failover::single(endpoint), false)
+    }
+
+    /// Creates a client that uses `preferred` while that is a working manager of the swarm `swarm_id`, and otherwise one
+    /// of `others`. An empty `swarm_id` accepts any swarm. `on_switch` receives the address of each new choice.
+    pub(crate) fn for_swarm(
+        preferred: Endpoint,
+        others: Vec<Endpoint>,
+        swarm_id: String,
+        on_switch: impl Fn(&str) + Send + Sync + 'static,
+    ) -> Self {
+        Self::with_endpoints(Failover::new(preferred, others, swarm_id, Box::new(on_switch)), true)
+    }
+
+    fn with_endpoints(endpoints: Failover, is_for_swarm: bool) -> Self {
+        Self {
+            endpoints: Arc::new(endpoints),
+            is_for_swarm,
             daemon: "the skep daemon",
             revision: API_VERSION,
             is_dry_run: false,
             has_warned: Arc::default(),
-        })
+        }
     }
 
     /// Returns a dry-run client, which skips mutating requests and returns an empty response for them.
@@ -102,22 +126,31 @@ impl Client {
 
     /// Returns the daemon's address as the user gave it, without parsing.
     pub(crate) fn host(&self) -> &str {
-        &self.host
+        self.endpoints.current().host()
+    }
+
+    /// Returns every daemon that this client may use.
+    pub(crate) fn endpoints(&self) -> &[Endpoint] {
+        self.endpoints.all()
     }
 
     pub(crate) async fn connect(&self) -> anyhow::Result<Box<dyn Transport>> {
-        self.address.connect().await.map_err(|error| match self.address.permission_hint(&error) {
-            Some(reason) => anyhow!("{FORBIDDEN} {}: {reason}", self.host),
+        let connected = self.endpoints.connect().await;
+        connected.map_err(|error| match self.endpoints.current().address.permission_hint(&error) {
+            Some(reason) => anyhow!("{FORBIDDEN} {}: {reason}", self.host()),
+            None if self.endpoints().len() > 1 => error,
             None => {
                 let daemon = self.daemon;
-                error.context(format!("Cannot connect to {daemon} at {}. Is {daemon} running?", self.host))
+                error.context(format!("Cannot connect to {daemon} at {}. Is {daemon} running?", self.host()))
             }
         })
     }
 
     /// Proxies stdin to the daemon's socket and its responses to stdout, until the daemon closes the connection.
     pub(crate) async fn dial_stdio(&self) -> crate::CommandResult {
-        let (mut from_daemon, mut to_daemon) = tokio::io::split(self.connect().await?);
+        // A swarm's context may lead back to this server, where each SSH login would then start another.
+        let daemon = if self.is_for_swarm { Self::new(None, None)? } else { self.clone() };
+        let (mut from_daemon, mut to_daemon) = tokio::io::split(daemon.connect().await?);
         let sending = tokio::spawn(async move {
             // A read error counts as the end of the input, and a closed connection also ends the copy to stdout.
             let _ = tokio::io::copy(&mut tokio::io::stdin(), &mut to_daemon).await;
@@ -166,7 +199,11 @@ impl Client {
             }
         };
         let request = request.body(body).map_err(anyhow::Error::from)?;
-        let response = sender.send_request(request).await.with_context(|| self.address.connection_closed_message())?;
+        let response = sender.send_request(request).await.with_context(|| {
+            // The daemon may have executed the request, so only later requests go to another manager.
+            self.endpoints.check_before_next_use();
+            self.endpoints.current().address.connection_closed_message()
+        })?;
         if let Some(text) = response.headers().get(WARNING).and_then(|value| parse_warning_header(value.as_bytes()))
             && !self.has_warned.swap(true, Ordering::Relaxed)
         {

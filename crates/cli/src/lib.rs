@@ -48,6 +48,16 @@ pub enum CommandError {
     Other(#[from] anyhow::Error),
 }
 
+impl CommandError {
+    /// Converts the error for a caller that adds context. `From` would repeat the message, once for each wrapper.
+    pub(crate) fn into_anyhow(self) -> anyhow::Error {
+        match self {
+            Self::Other(error) => error,
+            other => anyhow::anyhow!("{other}"),
+        }
+    }
+}
+
 impl From<std::io::Error> for CommandError {
     fn from(error: std::io::Error) -> Self {
         Self::Other(error.into())
@@ -68,15 +78,24 @@ const USAGE_ERROR: i32 = 125;
 
 /// Runs one command line (`args[0]` is the program) and returns the exit code.
 pub fn main(args: Vec<OsString>) -> i32 {
-    let parsed = match flags::SkepCli::parse_command_line(args) {
-        Ok(parsed) => parsed,
+    // Not a subcommand, so that the completion scripts do not offer it.
+    if let [_, verb, line] = &args[..]
+        && verb == cmd::name_completion::VERB
+    {
+        return run_to_exit_code(cmd::name_completion::print_names(&line.to_string_lossy()));
+    }
+    match flags::SkepCli::parse_command_line(args) {
+        Ok(parsed) => run_to_exit_code(cmd::dispatch(parsed)),
         Err(error) => {
             let code = if error.use_stderr() { USAGE_ERROR } else { 0 };
             // Ignore a closed pipe.
             let _ = error.print();
-            return code;
+            code
         }
-    };
+    }
+}
+
+fn run_to_exit_code(command: impl Future<Output = CommandResult>) -> i32 {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
@@ -84,7 +103,7 @@ pub fn main(args: Vec<OsString>) -> i32 {
             return 1;
         }
     };
-    let result = runtime.block_on(cmd::dispatch(parsed)).and_then(|()| output::flush_stdout());
+    let result = runtime.block_on(command).and_then(|()| output::flush_stdout());
     // A blocked read of standard input must not keep the process alive.
     runtime.shutdown_background();
     print_error_and_get_exit_code(result)

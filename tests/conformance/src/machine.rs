@@ -11,6 +11,7 @@ use std::process::{Command, Stdio};
 
 const FIRST_PROCESS: &str = include_str!("machine.sh");
 const NAMESPACES: [&str; 7] = ["unshare", "--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child"];
+const SSHD_LOG: &str = "/var/log/sshd.log";
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// A running Debian machine with the release files in root's home directory. It stops when dropped.
@@ -84,6 +85,30 @@ impl Machine {
     /// The file cannot be written.
     pub fn write(&self, path: &str, text: &str) -> Result<()> {
         self.run(&["sh", "-ec", r#"mkdir -p "$(dirname "$1")"; printf %s "$2" >"$1""#, "sh", path, text]).map(drop)
+    }
+
+    /// Starts sshd, and lets the owner of `public_key` log in as root and as `admin`, who may use sudo without a
+    /// password.
+    ///
+    /// # Errors
+    /// sshd does not start.
+    pub fn start_sshd(&self, public_key: &str) -> Result<()> {
+        self.write("/etc/ssh/authorized_keys", public_key)?;
+        // PAM's modules need a machine that has booted completely.
+        self.write("/etc/ssh/sshd_config.d/lab.conf", "UsePAM no\nAuthorizedKeysFile /etc/ssh/authorized_keys\n")?;
+        self.write("/etc/default/ssh", &format!("SSHD_OPTS=-E{SSHD_LOG}\n"))?;
+        self.write("/etc/sudoers.d/admin", "admin ALL=(ALL) NOPASSWD: ALL\n")?;
+        let start = r#"useradd --create-home --password '*' admin; echo "127.0.1.1 $(hostname)" >>/etc/hosts
+                       systemctl start ssh"#;
+        self.shell(start).map(drop)
+    }
+
+    /// Returns how many logins sshd has accepted.
+    ///
+    /// # Errors
+    /// sshd has not been started.
+    pub fn ssh_logins(&self) -> Result<usize> {
+        Ok(self.run(&["cat", SSHD_LOG])?.matches("Accepted publickey").count())
     }
 
     /// Copies a file to root's home.

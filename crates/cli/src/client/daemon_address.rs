@@ -90,7 +90,7 @@ impl DaemonAddress {
             Self::Tls(address, name, tls) => {
                 Box::new(tls.connect(name.clone(), TcpStream::connect(address).await?).await?)
             }
-            Self::Ssh(ssh) => Box::new(ssh.connect()?),
+            Self::Ssh(ssh) => Box::new(ssh.connect().await?),
         })
     }
 }

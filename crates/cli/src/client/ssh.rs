@@ -1,23 +1,34 @@
-//! Connects to a daemon over SSH. The local `ssh` runs `skep system dial-stdio` on the remote host, which proxies its
-//! stdin and stdout to the daemon's socket.
+//! Runs commands on another host with the user's own `ssh`. A connection to a daemon is such a command: `skep system
+//! dial-stdio`, which proxies its stdin and stdout to the daemon's socket.
+
+mod multiplexing;
 
 use anyhow::{Context, Result, ensure};
+use multiplexing::{Destination, SessionSlot};
 use std::io;
 use std::pin::Pin;
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 use std::task::{self, Poll};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::process::{Child, ChildStdin, ChildStdout, Command};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio::process::{Child, ChildStdin, ChildStdout};
 use url::Url;
+
+/// How long `ssh` may take to reach a server, unless the user's configuration sets `ConnectTimeout`.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The search path for commands that run as root. On some distributions, that of `sudo` lacks `/usr/local/bin`.
+pub(crate) const ROOT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// Limit on each captured output of a remote command.
+const OUTPUT_BYTES_MAX: u64 = 1 << 20;
 
 /// A parsed `ssh://[USER@]HOST[:PORT][/SOCKET]` address.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct SshAddress {
-    user: String,
-    host: String,
-    port: Option<u16>,
+pub(crate) struct SshAddress {
+    destination: Destination,
     /// The remote socket path, or empty for the default.
     socket: String,
+    /// Whether commands run through `sudo`, which must not ask for a password.
+    uses_sudo: bool,
 }
 
 impl SshAddress {
@@ -25,7 +36,7 @@ impl SshAddress {
     ///
     /// # Errors
     /// The address is malformed, or has a password, query or fragment.
-    pub(super) fn parse(address: &str) -> Result<Self> {
+    pub(crate) fn parse(address: &str) -> Result<Self> {
         let malformed = || format!("unable to parse docker host `{address}`: use ssh://USER@HOST[:PORT]");
         let url = Url::parse(address).with_context(malformed)?;
         ensure!(url.password().is_none(), "`{}`: SSH takes no password from an address; use a key", url.scheme());
@@ -34,55 +45,90 @@ impl SshAddress {
         // The host comes after `--`, but could still become an option of a command that the SSH config runs with it.
         ensure!(!host.is_empty() && !host.starts_with('-'), malformed());
         let socket = if url.path() == "/" { "" } else { url.path() };
-        Ok(Self { user: url.username().into(), host: host.into(), port: url.port(), socket: socket.into() })
+        let destination = Destination { user: url.username().into(), host: host.into(), port: url.port() };
+        Ok(Self { destination, socket: socket.into(), uses_sudo: false })
     }
 
-    /// Returns the arguments for `ssh`.
-    fn ssh_arguments(&self) -> Vec<String> {
-        let mut arguments: Vec<String> = ["-o", "ConnectTimeout=30", "-T"].map(str::to_owned).into();
-        if !self.user.is_empty() {
-            arguments.extend(["-l".to_owned(), self.user.clone()]);
-        }
-        if let Some(port) = self.port {
-            arguments.extend(["-p".to_owned(), port.to_string()]);
-        }
-        arguments.extend(["--".to_owned(), self.host.clone(), "skep".to_owned()]);
-        if !self.socket.is_empty() {
-            // Quoted, because the remote shell parses it.
-            let socket = format!("unix://{}", self.socket);
-            arguments.extend(["--host".to_owned(), shlex::try_quote(&socket).unwrap_or_default().into_owned()]);
-        }
-        arguments.extend(["system", "dial-stdio"].map(str::to_owned));
-        arguments
+    pub(crate) fn with_sudo(self, uses_sudo: bool) -> Self {
+        Self { uses_sudo, ..self }
     }
 
-    /// Starts `ssh` as the connection. Its messages and prompts go to the terminal.
+    /// Logs in, unless this process is logged in already. The messages and prompts of `ssh` go to the terminal.
     ///
     /// # Errors
-    /// `ssh` cannot be started.
-    pub(super) fn connect(&self) -> Result<ChildStdioConnection> {
-        let mut child = Command::new("ssh")
-            .args(self.ssh_arguments())
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .kill_on_drop(true)
-            .spawn()
-            .context("cannot start ssh, which ssh:// addresses need")?;
+    /// `ssh` cannot be started, does not reach the server within `connect_timeout`, or is refused.
+    pub(super) async fn log_in(&self, connect_timeout: Duration) -> Result<()> {
+        self.destination.prepare_session(connect_timeout).await.map(drop)
+    }
+
+    /// Opens a connection to the daemon.
+    ///
+    /// # Errors
+    /// The login fails.
+    pub(super) async fn connect(&self) -> Result<SshSession> {
+        let socket = format!("unix://{}", self.socket);
+        let host_flag = if self.socket.is_empty() { &[][..] } else { &["--host", socket.as_str()][..] };
+        self.spawn(&[&["skep"], host_flag, &["system", "dial-stdio"]].concat(), Stdio::inherit()).await
+    }
+
+    /// Runs a command with `input` as its stdin, and returns its exit status and outputs.
+    ///
+    /// # Errors
+    /// The login fails, or `input` cannot be read.
+    pub(crate) async fn run(&self, words: &[&str], mut input: impl AsyncRead + Unpin) -> Result<Output> {
+        let mut session = self.spawn(words, Stdio::piped()).await?;
+        let mut remote_input = session.input.take().context("ssh has no input")?;
+        let errors = session.child.stderr.take().context("ssh has no error output")?;
+        let sending = async move {
+            match tokio::io::copy(&mut input, &mut remote_input).await {
+                // The command has ended early, and its exit status says why.
+                Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+                copied => copied.map(drop),
+            }
+        };
+        let ((), stdout, stderr) = tokio::try_join!(sending, read_limited(&mut session.output), read_limited(errors))?;
+        Ok(Output { status: session.child.wait().await?, stdout, stderr })
+    }
+
+    /// Starts a command. Each of `words` reaches it as one argument, whatever characters it contains.
+    ///
+    /// # Errors
+    /// The login fails.
+    pub(crate) async fn spawn(&self, words: &[&str], stderr: Stdio) -> Result<SshSession> {
+        let line = self.remote_command_line(words)?;
+        let (mut command, slot) = self.destination.prepare_session(CONNECT_TIMEOUT).await?;
+        command.arg(line).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(stderr);
+        let mut child = command.spawn().context(multiplexing::CANNOT_START)?;
         let input = child.stdin.take();
         let output = child.stdout.take().context("ssh has no output")?;
-        Ok(ChildStdioConnection { _child: child, input, output })
+        Ok(SshSession { child, input, output, _slot: slot })
+    }
+
+    /// Quotes `words` for the remote shell, which parses whatever `ssh` sends.
+    fn remote_command_line(&self, words: &[&str]) -> Result<String> {
+        let sudo = if self.uses_sudo { &["sudo", "-n", "env", ROOT_PATH][..] } else { &[] };
+        shlex::try_join(sudo.iter().chain(words).copied()).context("an argument cannot be sent over SSH")
     }
 }
 
-/// A connection over a child process's stdin and stdout.
-pub(super) struct ChildStdioConnection {
-    _child: Child,
+/// Reads a stream to its end, and returns its first `OUTPUT_BYTES_MAX` bytes.
+async fn read_limited(mut stream: impl AsyncRead + Unpin) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    (&mut stream).take(OUTPUT_BYTES_MAX).read_to_end(&mut bytes).await?;
+    tokio::io::copy(&mut stream, &mut tokio::io::sink()).await?;
+    Ok(bytes)
+}
+
+/// The stdin and stdout of a remote command. Dropping the session closes both.
+pub(crate) struct SshSession {
+    child: Child,
     /// The child's stdin, or `None` after the write side has been shut down.
     input: Option<ChildStdin>,
     output: ChildStdout,
+    _slot: Option<SessionSlot>,
 }
 
-impl AsyncRead for ChildStdioConnection {
+impl AsyncRead for SshSession {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut task::Context<'_>,
@@ -92,7 +138,7 @@ impl AsyncRead for ChildStdioConnection {
     }
 }
 
-impl AsyncWrite for ChildStdioConnection {
+impl AsyncWrite for SshSession {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut task::Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match &mut self.input {
             Some(input) => Pin::new(input).poll_write(context, bytes),
@@ -118,15 +164,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_becomes_a_command_line() {
-        let line = |address: &str| SshAddress::parse(address).unwrap().ssh_arguments().join(" ");
-        assert_eq!(line("ssh://h1"), "-o ConnectTimeout=30 -T -- h1 skep system dial-stdio");
-        assert_eq!(line("ssh://me@h1:2222/"), "-o ConnectTimeout=30 -T -l me -p 2222 -- h1 skep system dial-stdio");
-        let other = "-o ConnectTimeout=30 -T -- fe80::1 skep --host 'unix:///a$b.sock' system dial-stdio";
-        assert_eq!(line("ssh://[fe80::1]/a$b.sock"), other);
+    fn an_address_becomes_a_destination() {
+        let line = |address: &str| SshAddress::parse(address).unwrap().destination.arguments().join(" ");
+        assert_eq!(line("ssh://h1"), "-- h1");
+        assert_eq!(line("ssh://me@h1:2222/"), "-l me -p 2222 -- h1");
+        assert_eq!(line("ssh://[fe80::1]/a.sock"), "-- fe80::1");
         for bad in ["ssh://", "ssh://me:secret@h1", "ssh://h1?x=y", "ssh://-oProxyCommand=x", "ssh://h1:x"] {
             assert!(SshAddress::parse(bad).is_err(), "{bad}");
         }
         assert!(!format!("{:#}", SshAddress::parse("ssh://me:secret@h1").unwrap_err()).contains("secret"));
+    }
+
+    #[test]
+    fn the_remote_shell_passes_each_word_on_unchanged() {
+        let address = SshAddress::parse("ssh://h1").unwrap();
+        let words = ["a b", "$HOME", "it's", "`id`;*", "", "x\ny"];
+        let line = address.remote_command_line(&[&["printf", "%s|"], &words[..]].concat()).unwrap();
+        let printed = std::process::Command::new("sh").args(["-c", &line]).output().unwrap().stdout;
+        assert_eq!(String::from_utf8(printed).unwrap(), words.join("|") + "|");
+        assert!(address.with_sudo(true).remote_command_line(&["skep"]).unwrap().starts_with("sudo -n env "));
     }
 }

@@ -2,8 +2,8 @@
 
 use super::run_for_each_name;
 use crate::context::{
-    ConnectionSettings, ContextStore, DEFAULT, DockerContext, TlsFile, read_context_tar, validate_context_name,
-    write_context_tar,
+    ConnectionSettings, ContextStore, DEFAULT, DockerContext, SwarmServers, TlsFile, read_context_tar,
+    validate_context_name, write_context_tar,
 };
 use crate::flags::context::{
     ContextCommand, ContextCreateFlags, ContextInspectFlags, ContextSettingsFlags, ExportFlags, ImportFlags, LsFlags,
@@ -145,8 +145,7 @@ fn update(flags: &UpdateFlags) -> Result<()> {
     Ok(())
 }
 
-/// Applies `--description` and `--docker` to a context. `--docker` replaces all of the context's endpoint settings
-/// instead of being merged with them.
+/// Applies `--description`, `--docker` and `--manager` to a context.
 fn apply_settings(
     said: &ConnectionSettings,
     store: &ContextStore,
@@ -156,12 +155,29 @@ fn apply_settings(
     if let Some(description) = &settings.description {
         context.metadata = json!({"Description": description});
     }
-    if settings.docker.is_empty() {
-        return Ok(context);
+    if !settings.docker.is_empty() {
+        replace_endpoint(said, store, &mut context, &settings.docker)?;
     }
+    if !settings.manager.is_empty() {
+        let host = context.host().context("--manager needs an endpoint: add --docker host=ADDRESS")?;
+        let others = settings.manager.iter().map(|host| validate_host(host)).collect::<Result<Vec<_>>>()?;
+        let mut swarm = SwarmServers::from_context(&context).unwrap_or_default();
+        swarm.set_managers(std::iter::once(host).chain(others));
+        swarm.write_to_context(&mut context);
+    }
+    Ok(context)
+}
+
+/// Applies `--docker`, which replaces all of the context's endpoint settings instead of being merged with them.
+fn replace_endpoint(
+    said: &ConnectionSettings,
+    store: &ContextStore,
+    context: &mut DockerContext,
+    docker_flags: &[String],
+) -> Result<()> {
     context.tls = Vec::new();
     let mut endpoint = json!({"SkipTLSVerify": false});
-    for text in &settings.docker {
+    for text in docker_flags {
         for (key, value) in parse::split_key_value_fields(text)? {
             let file = |name: &str| -> Result<TlsFile> {
                 let content =
@@ -186,7 +202,7 @@ fn apply_settings(
         }
     }
     context.endpoints["docker"] = endpoint;
-    Ok(context)
+    Ok(())
 }
 
 /// Checks that a context's daemon address has a scheme that Docker clients support. Such an address is accepted even if
@@ -286,7 +302,8 @@ mod tests {
         };
         let change = |description: Option<&str>, docker: &[&str]| {
             let docker = docker.iter().map(|&text| text.to_owned()).collect();
-            let settings = ContextSettingsFlags { description: description.map(str::to_owned), docker };
+            let settings =
+                ContextSettingsFlags { description: description.map(str::to_owned), docker, manager: Vec::new() };
             apply_settings(&ConnectionSettings::default(), &store, old.clone(), &settings)
         };
         let renamed = change(Some("new"), &[]).unwrap();

@@ -15,6 +15,7 @@ mod inspect;
 mod login;
 mod man_and_completion;
 mod manifest;
+pub(crate) mod name_completion;
 pub(crate) mod network;
 mod node;
 mod passphrase_file;
@@ -64,8 +65,7 @@ pub(crate) async fn dispatch(parsed: SkepCli) -> CommandResult {
         TopLevelCommand::Raft(passed) => return reexec_with_subcommand("raft", &passed.words),
         verb => verb,
     };
-    let (host, tls) = crate::context::resolve_daemon_endpoint(&said, &parsed.tls)?;
-    let client = Client::new(host.as_deref(), tls)?;
+    let client = crate::context::create_client(&said, &parsed.tls)?;
     let client = &client;
     match verb {
         TopLevelCommand::Run(flags) => container::run_and_attach::run_container(client, *flags).await,
@@ -124,7 +124,7 @@ pub(crate) async fn dispatch(parsed: SkepCli) -> CommandResult {
         TopLevelCommand::Volume(verb) => volume::dispatch(client, verb).await,
         TopLevelCommand::Plugin(verb) => plugin::dispatch(client, verb).await,
         TopLevelCommand::Swarm(verb) => swarm::dispatch(client, verb).await,
-        TopLevelCommand::Node(verb) => node::dispatch(client, verb).await,
+        TopLevelCommand::Node(verb) => node::dispatch(client, &said, verb).await,
         TopLevelCommand::Service(verb) => service::dispatch(client, verb).await,
         TopLevelCommand::Stack(verb) => stack::dispatch(client, verb).await,
         TopLevelCommand::Secret(verb) => secret::dispatch_secret(client, verb).await,

@@ -4,15 +4,17 @@
 
 mod archive;
 mod store;
+mod swarm_servers;
 mod tls_connector;
 
 pub(crate) use archive::{read_context_tar, write_context_tar};
 pub(crate) use store::{ContextStore, DEFAULT, DockerContext, TlsFile, validate_context_name};
+pub(crate) use swarm_servers::{SwarmServer, SwarmServers};
 
-use crate::client::tls;
+use crate::Client;
+use crate::client::{Endpoint, tls};
 use crate::flags::{SkepCli, TlsFlags};
 use anyhow::{Result, anyhow, bail};
-use tokio_rustls::TlsConnector;
 
 /// The settings that select the daemon, each empty if unset.
 #[derive(Debug, Default, Clone)]
@@ -54,35 +56,54 @@ impl ConnectionSettings {
     }
 }
 
-/// Resolves the daemon's address and TLS connector from the Docker context, flags and environment. The address is
-/// `None` if the client should use `SKEP_HOST`, `DOCKER_HOST` or the default socket.
+/// Creates the client for the daemon that the Docker context, flags and environment select.
 ///
 /// # Errors
 /// The context does not exist, or a TLS key cannot be used.
-pub(crate) fn resolve_daemon_endpoint(
-    said: &ConnectionSettings,
-    flags: &TlsFlags,
-) -> Result<(Option<String>, Option<TlsConnector>)> {
+pub(crate) fn create_client(said: &ConnectionSettings, flags: &TlsFlags) -> Result<Client> {
     if !said.host.is_empty() && !said.context.is_empty() {
         bail!("conflicting options: cannot specify both --host and --context");
     }
     let name = said.current_context_name();
     if name == DEFAULT {
-        return Ok((Some(said.host.clone()).filter(|host| !host.is_empty()), tls::connector_from_flags(flags)?));
+        return Client::new(
+            Some(said.host.as_str()).filter(|host| !host.is_empty()),
+            tls::connector_from_flags(flags)?,
+        );
     }
     let context = match ContextStore::open()?.get(name) {
         Ok(context) => context,
         // The stored context was not requested for this command, so fall back to the local daemon.
         Err(error) if name == said.used && said.context.is_empty() && said.context_variable.is_empty() => {
             eprintln!("WARNING: the default context is used: {error:#}");
-            return Ok((None, None));
+            return Client::new(None, None);
         }
         Err(error) => return Err(error.context("unable to resolve docker endpoint")),
     };
+    create_client_for_context(&context)
+}
+
+/// Creates the client for a stored context. It fails over between the managers that the context lists.
+///
+/// # Errors
+/// An address or a TLS key cannot be used.
+pub(crate) fn create_client_for_context(context: &DockerContext) -> Result<Client> {
+    let name = context.name.clone();
     let host = context
         .host()
         .ok_or_else(|| anyhow!("context \"{name}\" has no docker endpoint: update it with --docker host="))?;
-    Ok((Some(host), tls_connector::tls_connector(&context)?))
+    let tls = tls_connector::tls_connector(context)?;
+    let Some(swarm) = SwarmServers::from_context(context) else { return Client::new(Some(&host), tls) };
+    let endpoint = |host: &str| Ok(Endpoint::parse(host, tls.clone())?.with_sudo(swarm.uses_sudo(host)));
+    let others = swarm.servers.iter().filter(|server| server.manager && server.host != host);
+    let others = others.map(|server| endpoint(&server.host)).collect::<Result<_>>()?;
+    // Later commands, also those of Docker's CLI, then start with the manager that works.
+    let remember = move |host: &str| {
+        if let Err(error) = ContextStore::open().and_then(|store| store.set_host(&name, host)) {
+            eprintln!("WARNING: cannot save {host} as the endpoint of context \"{name}\": {error:#}");
+        }
+    };
+    Ok(Client::for_swarm(endpoint(&host)?, others, swarm.swarm_id.clone(), remember))
 }
 
 #[cfg(test)]
@@ -106,6 +127,6 @@ mod tests {
         }
         let both =
             ConnectionSettings { host: "unix:///x".into(), context: "typed".into(), ..ConnectionSettings::default() };
-        assert!(super::resolve_daemon_endpoint(&both, &TlsFlags::default()).is_err());
+        assert!(super::create_client(&both, &TlsFlags::default()).is_err());
     }
 }

@@ -169,6 +169,18 @@ impl ContextStore {
         write_private_file(&self.directory_for("meta", &context.name), "meta.json", context.to_meta_json().as_bytes())
     }
 
+    /// Changes the address of a context's endpoint. Unlike [`Self::save`], this leaves the TLS files in place for
+    /// commands that run at the same time.
+    ///
+    /// # Errors
+    /// The context cannot be read or written.
+    pub(crate) fn set_host(&self, name: &str, host: &str) -> Result<()> {
+        let mut context = self.get(name)?;
+        let endpoint = context.endpoints.get_mut("docker").and_then(Value::as_object_mut);
+        endpoint.ok_or_else(|| anyhow!("it has no docker endpoint"))?.insert("Host".to_owned(), host.into());
+        write_private_file(&self.directory_for("meta", name), "meta.json", context.to_meta_json().as_bytes())
+    }
+
     /// Removes a context with its TLS files.
     ///
     /// # Errors

@@ -33,7 +33,7 @@ pub(crate) struct UsersFileFlags {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum ConsoleUserCommand {
-    /// Add or update a console user on this host; prompts for the password, or reads it from standard input
+    /// Add or update a console user on the daemon's host; prompts for the password, or reads it from standard input
     Adduser {
         /// Role of the user: "look" can read everything except secrets and files; "change" is equivalent to root on
         /// every node

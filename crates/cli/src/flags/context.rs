@@ -35,6 +35,9 @@ pub(crate) struct ContextSettingsFlags {
     /// Daemon endpoint (host=ADDRESS; ca=FILE, cert=FILE, key=FILE, skip-tls-verify=BOOL; from=CONTEXT)
     #[arg(long)]
     pub(crate) docker: Vec<String>,
+    /// Address of another manager, used when the endpoint does not respond (repeatable; replaces the previous list)
+    #[arg(long, value_name = "ADDRESS")]
+    pub(crate) manager: Vec<String>,
 }
 
 #[derive(Args, Debug)]

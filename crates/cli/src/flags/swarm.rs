@@ -234,6 +234,8 @@ pub(crate) struct SwarmUpdateFlags {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum NodeCommand {
+    /// Install skep on servers over SSH, and create or extend a swarm with them
+    Add(NodeAddFlags),
     /// Demote managers to workers
     Demote(super::ObjectNamesFlags),
     /// Show detailed information about nodes
@@ -241,6 +243,9 @@ pub(crate) enum NodeCommand {
     /// List nodes
     #[command(visible_alias = "list")]
     Ls(ListFlags),
+    /// Test the swarm's ports between this host and others, for `node add`
+    #[command(hide = true)]
+    ProbePorts,
     /// Promote workers to managers
     Promote(super::ObjectNamesFlags),
     /// List the tasks of nodes
@@ -250,6 +255,48 @@ pub(crate) enum NodeCommand {
     Rm(RemoveFlags),
     /// Change a node
     Update(NodeUpdateFlags),
+    /// Upgrade skep on the swarm's servers over SSH, one at a time
+    Upgrade(NodeUpgradeFlags),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct NodeAddFlags {
+    /// Context of the swarm; a new name creates a new swarm (default: the current context, or else "swarm")
+    #[arg(long, value_name = "CONTEXT")]
+    pub(crate) name: Option<String>,
+    /// Promote servers until the swarm has this many managers, if it has enough nodes
+    #[arg(long, default_value = "3", value_parser = clap::value_parser!(u8).range(1..=7))]
+    pub(crate) managers: u8,
+    /// Interface over which the servers reach each other, such as eth1; an IP address if there is only one HOST
+    #[arg(long, value_name = "INTERFACE")]
+    pub(crate) advertise_addr: Option<String>,
+    /// Add a server even if the doctor finds problems on it
+    #[arg(long)]
+    pub(crate) ignore_doctor: bool,
+    #[command(flatten)]
+    pub(crate) release: ReleaseFlags,
+    /// Servers as [USER@]HOST[:PORT]; the user must be root or have sudo without a password
+    #[arg(required = true, value_name = "HOST")]
+    pub(crate) hosts: Vec<String>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct NodeUpgradeFlags {
+    /// Install even on servers that run the same or a newer version
+    #[arg(long)]
+    pub(crate) force: bool,
+    #[command(flatten)]
+    pub(crate) release: ReleaseFlags,
+    /// Servers as [USER@]HOST[:PORT] (default: all servers of the current context)
+    #[arg(value_name = "HOST")]
+    pub(crate) hosts: Vec<String>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct ReleaseFlags {
+    /// Directory or https:// URL with the release files and their SHA256SUMS (default: send this program)
+    #[arg(long = "release", env = "SKEP_RELEASE", value_name = "DIRECTORY|URL")]
+    pub(crate) location: Option<String>,
 }
 
 #[derive(Args, Debug)]

@@ -33,6 +33,7 @@ mod network_scale;
 mod network_store;
 mod network_traces;
 mod network_truth;
+mod node_add;
 mod power;
 mod quiet;
 mod reach;
@@ -91,6 +92,8 @@ const LONG: &[&str] = &[
     "managers_250_ms_apart_keep_and_replace_their_leader",
     "monitoring_by_prometheus",
     "nemesis",
+    "node_add_names_each_obstacle_and_continues",
+    "node_upgrade_stops_at_a_node_that_does_not_return",
     "power_cuts_lose_no_container_and_no_image",
     "power_cuts_of_any_manager_lose_no_write",
     "power_cuts_of_the_only_manager_lose_no_write",
@@ -120,6 +123,7 @@ fn main() {
     for scenario in [
         course::SCENARIOS,
         manual::SCENARIOS,
+        node_add::SCENARIOS,
         network_scale::SCENARIOS,
         storm::SCENARIOS,
         nemesis::SCENARIOS,

@@ -1,11 +1,22 @@
 //! The `node` subcommands.
 
+mod add;
+mod doctor;
 mod inspect_pretty;
+mod install;
+mod membership;
+mod port_check;
+mod port_probe;
+mod release;
+mod server;
+mod swarm_context;
+mod upgrade;
 
 use super::conflict_retry::retry_on_conflict;
 use super::inspect::{NODE, inspect_objects_of_kind};
 use super::{run_for_each_name, task_table};
 use crate::client::{build_query_string, encode_filters, encode_path_segment};
+use crate::context::ConnectionSettings;
 use crate::flags::ListFlags;
 use crate::flags::swarm::{NodeCommand, NodePsFlags, NodeUpdateFlags};
 use crate::format::{PrintableList, effective_format};
@@ -20,8 +31,11 @@ const TABLE: &str = "table {{.ID}} {{if .Self}}*{{else}} {{end}}\t{{.Hostname}}\
                      {{.ManagerStatus}}\t{{.EngineVersion}}";
 const TUNNEL_WARNINGS_MAX: usize = 10;
 
-pub(crate) async fn dispatch(client: &Client, verb: NodeCommand) -> CommandResult {
+pub(crate) async fn dispatch(client: &Client, said: &ConnectionSettings, verb: NodeCommand) -> CommandResult {
     match verb {
+        NodeCommand::Add(flags) => Ok(Box::pin(add::add_servers(client, said, &flags)).await?),
+        NodeCommand::Upgrade(flags) => Ok(Box::pin(upgrade::upgrade_swarm(client, said, &flags)).await?),
+        NodeCommand::ProbePorts => Ok(port_probe::serve_probe().await?),
         NodeCommand::Demote(names) => change_role(client, &names.names, "worker").await,
         NodeCommand::Promote(names) => change_role(client, &names.names, "manager").await,
         NodeCommand::Inspect(flags) if flags.pretty => {

@@ -98,6 +98,7 @@ pub(super) const EXAMPLES: &[(&[&str], &str)] = &[
     (&["swarm unlock"], ""),
     (&["swarm unlock-key"], "--rotate"),
     (&["swarm update"], "--task-history-limit 10"),
+    (&["node add"], "root@one root@two root@three"),
     (&["node demote"], "node3"),
     (&["node inspect"], "--pretty node2"),
     (&["node ls"], "--filter role=manager"),
@@ -105,6 +106,7 @@ pub(super) const EXAMPLES: &[(&[&str], &str)] = &[
     (&["node ps"], "node2 --filter desired-state=running"),
     (&["node rm"], "--force node3"),
     (&["node update"], "--label-add disk=ssd --availability active node2"),
+    (&["node upgrade"], "--release ./release-files"),
     // services and stacks
     (&["service backup"], "db"),
     (&["service create"], "--name web --replicas 3 -p 80:80 --constraint node.labels.disk==ssd nginx"),

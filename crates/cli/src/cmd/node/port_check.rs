@@ -1,0 +1,133 @@
+//! Checks that servers reach each other on the swarm's ports, by running [`port_probe`](super::port_probe) on all of
+//! them at once.
+
+use super::port_probe::{LISTENING, ProbeReport, ProbeRequest};
+use super::server::Server;
+use crate::client::ssh::SshSession;
+use anyhow::{Context, Result, bail, ensure};
+use futures_util::future::try_join_all;
+use skep_api_types::node::Node;
+use std::net::{IpAddr, SocketAddr};
+use std::process::Stdio;
+use std::time::Duration;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+
+const PROBE_COMMAND: [&str; 5] = ["skep", "--context", "default", "node", "probe-ports"];
+const DEFAULT_SWARM_PORT: u16 = 2377;
+const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Whether the server's version of skep can take part in the check.
+///
+/// # Errors
+/// The connection to the server is lost.
+pub(super) async fn can_probe(server: &Server) -> Result<bool> {
+    Ok(server.output(&[&PROBE_COMMAND[..], &["--help"]].concat()).await?.status.success())
+}
+
+/// Tests the swarm's TCP port and `vxlan_port` between all of `members`, in both directions.
+///
+/// # Errors
+/// A port is closed, or the test cannot be run. The error names each port to open.
+pub(super) async fn check_ports(members: &[(&Server, &Node)], vxlan_port: u16) -> Result<()> {
+    let addresses = try_join_all(members.iter().map(|(server, node)| swarm_address(server, node))).await?;
+    let servers: Vec<&Server> = members.iter().map(|(server, _)| *server).collect();
+    let probed = tokio::time::timeout(CHECK_TIMEOUT, run_probes(&servers, &addresses, vxlan_port)).await;
+    let reports = probed.ok().context("the servers did not finish the check of their ports")??;
+    let names: Vec<&str> = members.iter().map(|(_, node)| node.description.hostname.as_str()).collect();
+    let closed = describe_closed_ports(&names, &addresses, vxlan_port, &reports);
+    if !closed.is_empty() {
+        bail!(
+            "the servers have joined, but cannot all reach each other:\n  {}\nCheck their own firewalls and the \
+             provider's, then run this again.",
+            closed.join("\n  ")
+        );
+    }
+    Ok(())
+}
+
+/// Returns the address that a node advertises, with the port on which it listens as a manager.
+async fn swarm_address(server: &Server, node: &Node) -> Result<SocketAddr> {
+    if let Some(address) = node.manager_status.as_ref().and_then(|status| status.addr.parse().ok()) {
+        return Ok(address);
+    }
+    let advertised = server.info().await?.swarm.node_addr;
+    let address: IpAddr = advertised.parse().with_context(|| format!("{server}: advertises \"{advertised}\""))?;
+    Ok(SocketAddr::new(address, DEFAULT_SWARM_PORT))
+}
+
+async fn run_probes(servers: &[&Server], addresses: &[SocketAddr], vxlan_port: u16) -> Result<Vec<ProbeReport>> {
+    let nonce = chrono::Utc::now().timestamp_micros().to_string();
+    let listening = servers.iter().enumerate().map(|(own, server)| {
+        let request = ProbeRequest { nonce: nonce.clone(), servers: addresses.to_vec(), own, vxlan_port };
+        async move {
+            let mut session = BufReader::new(server.ssh.spawn(&PROBE_COMMAND, Stdio::inherit()).await?);
+            let response = exchange_line(&mut session, &serde_json::to_string(&request)?).await;
+            ensure!(response.is_ok_and(|line| line.trim() == LISTENING), "{server}: cannot check its ports");
+            Ok(session)
+        }
+    });
+    let mut sessions = try_join_all(listening).await?;
+    let reports = try_join_all(sessions.iter_mut().zip(servers).map(async |(session, server)| {
+        let line = exchange_line(session, "start").await?;
+        serde_json::from_str(&line).with_context(|| format!("{server}: the check of its ports ended early"))
+    }))
+    .await?;
+    // Each probe must have released the swarm's port before its node is promoted and listens there.
+    try_join_all(sessions.iter_mut().map(async |session| {
+        session.shutdown().await?;
+        tokio::io::copy(session, &mut tokio::io::sink()).await
+    }))
+    .await?;
+    Ok(reports)
+}
+
+async fn exchange_line(session: &mut BufReader<SshSession>, line: &str) -> Result<String> {
+    session.write_all(format!("{line}\n").as_bytes()).await?;
+    let mut response = String::new();
+    session.read_line(&mut response).await?;
+    Ok(response)
+}
+
+/// Returns one line for each closed port of each server. All slices have one entry per server.
+fn describe_closed_ports(
+    names: &[&str],
+    addresses: &[SocketAddr],
+    vxlan_port: u16,
+    reports: &[ProbeReport],
+) -> Vec<String> {
+    let describe = |index: usize| format!("{} ({})", names[index], addresses[index].ip());
+    let mut lines = Vec::new();
+    for target in 0..reports.len() {
+        let mut add_line = |port: String, is_blocked: &dyn Fn(usize) -> bool| {
+            let sources: Vec<_> = (0..reports.len()).filter(|source| is_blocked(*source)).map(describe).collect();
+            if !sources.is_empty() {
+                lines.push(format!("open {port} on {} for {}", describe(target), sources.join(", ")));
+            }
+        };
+        add_line(format!("{}/tcp", addresses[target].port()), &|source| reports[source].unreachable.contains(&target));
+        add_line(format!("{vxlan_port}/udp"), &|source| reports[target].unheard.contains(&source));
+    }
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_closed_port_is_named_with_the_server_that_must_open_it() {
+        let addresses = ["10.0.0.1:2377", "10.0.0.2:2377", "10.0.0.3:2400"].map(|text| text.parse().unwrap());
+        let reports = [
+            ProbeReport { unreachable: [2].into(), ..ProbeReport::default() },
+            ProbeReport { unheard: [0, 2].into(), ..ProbeReport::default() },
+            ProbeReport::default(),
+        ];
+        assert_eq!(
+            describe_closed_ports(&["one", "two", "three"], &addresses, 4789, &reports),
+            [
+                "open 4789/udp on two (10.0.0.2) for one (10.0.0.1), three (10.0.0.3)",
+                "open 2400/tcp on three (10.0.0.3) for one (10.0.0.1)",
+            ]
+        );
+    }
+}

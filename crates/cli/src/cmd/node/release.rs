@@ -1,0 +1,288 @@
+//! Provides the file that installs skep on a server: one of a release, checked against its `SHA256SUMS`, or an archive
+//! made from this program.
+
+use super::server::HostFacts;
+use anyhow::{Context, Result, bail, ensure};
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use sha2::{Digest, Sha256};
+use skep_tls::ServerTrustPolicy;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use url::{Host, Url};
+
+const CHECKSUMS_FILE: &str = "SHA256SUMS";
+const DOWNLOAD_BYTES_MAX: usize = 1 << 30;
+/// How long a download may take to connect, or stall.
+const DOWNLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+const OWN_VERSION: &str = env!("CARGO_PKG_VERSION");
+/// The installer and the files that it reads, for the archive made from this program.
+const INSTALLER_FILES: [(&str, &str); 3] = [
+    ("install.sh", include_str!("../../../../../deploy/install.sh")),
+    ("skep.service", include_str!("../../../../../deploy/skep.service")),
+    ("skep-shutdown.service", include_str!("../../../../../deploy/skep-shutdown.service")),
+];
+
+/// One version of skep, and where its files come from.
+pub(super) struct Release {
+    pub(super) version: String,
+    source: Source,
+    /// The files that have been loaded, by name.
+    loaded: tokio::sync::Mutex<BTreeMap<String, Arc<Artifact>>>,
+}
+
+enum Source {
+    ThisProgram,
+    /// `checksums` maps each file's name to its SHA-256 in hexadecimal.
+    Published {
+        location: Location,
+        checksums: BTreeMap<String, String>,
+    },
+}
+
+/// A release archive or Debian package.
+pub(super) struct Artifact {
+    pub(super) content: Vec<u8>,
+    pub(super) sha256: String,
+}
+
+impl Release {
+    /// Opens the newest release in a directory or at a URL. Without a `location`, the release is this program.
+    ///
+    /// # Errors
+    /// The checksums cannot be read, or list no archive.
+    pub(super) async fn open(location: Option<&str>) -> Result<Self> {
+        let Some(text) = location.filter(|text| !text.is_empty()) else {
+            return Ok(Self {
+                version: OWN_VERSION.to_owned(),
+                source: Source::ThisProgram,
+                loaded: Default::default(),
+            });
+        };
+        let location = Location::parse(text)?;
+        let listed = location.read(CHECKSUMS_FILE).await.context("--release needs a release's files and checksums")?;
+        let checksums = parse_checksums(&String::from_utf8_lossy(&listed));
+        let versions = checksums.keys().filter_map(|name| Some(name.strip_prefix("skep-")?.split_once("-linux-")?.0));
+        let newest = versions.max_by_key(|version| version_order(version));
+        let version =
+            newest.with_context(|| format!("--release: {CHECKSUMS_FILE} lists no skep-VERSION-linux-* archive"))?;
+        Ok(Self {
+            version: version.to_owned(),
+            source: Source::Published { location, checksums },
+            loaded: Default::default(),
+        })
+    }
+
+    /// Returns the file for a server: the Debian package if it has skep from one, and otherwise the archive.
+    ///
+    /// # Errors
+    /// The release has no file for the server, or the file differs from its checksum.
+    pub(super) async fn artifact_for(&self, facts: &HostFacts) -> Result<Arc<Artifact>> {
+        let architecture = facts.architecture.as_str();
+        let name = file_name(&self.version, architecture, facts.has_package);
+        let mut loaded = self.loaded.lock().await;
+        if let Some(artifact) = loaded.get(&name) {
+            return Ok(artifact.clone());
+        }
+        let artifact = match &self.source {
+            Source::ThisProgram => {
+                let remedy = format!("use --release with a directory or URL that has {name}");
+                ensure!(!facts.has_package, "skep is installed there as a Debian package: {remedy}");
+                let own = (std::env::consts::OS, std::env::consts::ARCH);
+                ensure!(own == ("linux", architecture), "this program is for {} on {}: {remedy}", own.0, own.1);
+                Artifact::new(
+                    tokio::task::spawn_blocking(pack_this_program).await?.context("cannot pack this program")?,
+                )
+            }
+            Source::Published { location, checksums } => {
+                let expected = checksums.get(&name);
+                let expected = expected.with_context(|| format!("the release's {CHECKSUMS_FILE} lists no {name}"))?;
+                let artifact = Artifact::new(location.read(&name).await?);
+                ensure!(artifact.sha256 == *expected, "{name} does not match its checksum: get the release again");
+                artifact
+            }
+        };
+        Ok(loaded.entry(name).or_insert_with(|| Arc::new(artifact)).clone())
+    }
+
+    /// Whether this release is newer than the daemon that reports `server_version`.
+    pub(super) fn is_newer_than(&self, server_version: &str) -> bool {
+        version_order(&self.version) > version_order(skep_version(server_version))
+    }
+}
+
+impl Artifact {
+    fn new(content: Vec<u8>) -> Self {
+        Self { sha256: hex::encode(Sha256::digest(&content)), content }
+    }
+}
+
+/// Extracts skep's version from the one that a daemon reports, such as `28.2.2+skep-0.4.0`.
+pub(super) fn skep_version(server_version: &str) -> &str {
+    server_version.rsplit_once("skep-").map_or(server_version, |(_, version)| version)
+}
+
+/// Returns a key that sorts versions by age. A pre-release comes before its release.
+fn version_order(version: &str) -> (Vec<u64>, bool, &str) {
+    let (numbers, pre_release) = version.split_once('-').unwrap_or((version, ""));
+    (numbers.split('.').map(|number| number.parse().unwrap_or(0)).collect(), pre_release.is_empty(), pre_release)
+}
+
+fn file_name(version: &str, architecture: &str, is_package: bool) -> String {
+    match (is_package, architecture) {
+        (false, _) => format!("skep-{version}-linux-{architecture}.tar.gz"),
+        (true, "x86_64") => format!("skep_{version}_amd64.deb"),
+        (true, "aarch64") => format!("skep_{version}_arm64.deb"),
+        (true, _) => format!("skep_{version}_{architecture}.deb"),
+    }
+}
+
+/// Parses the output of `sha256sum`, and skips names that are paths.
+fn parse_checksums(text: &str) -> BTreeMap<String, String> {
+    let entry = |line: &str| {
+        let (checksum, name) = line.split_once(' ')?;
+        let name = name.trim().trim_start_matches('*');
+        (!name.contains('/')).then(|| (name.to_owned(), checksum.to_ascii_lowercase()))
+    };
+    text.lines().filter_map(entry).collect()
+}
+
+/// Makes an archive with the layout of a release's, which holds this program and the installer.
+fn pack_this_program() -> Result<Vec<u8>> {
+    let mut archive = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::fast()));
+    let header = |size: u64| {
+        let mut header = tar::Header::new_ustar();
+        header.set_mode(0o755);
+        header.set_size(size);
+        header
+    };
+    for (name, text) in INSTALLER_FILES {
+        archive.append_data(&mut header(text.len() as u64), format!("skep/{name}"), text.as_bytes())?;
+    }
+    let program = File::open("/proc/self/exe")?;
+    archive.append_data(&mut header(program.metadata()?.len()), "skep/skep", program)?;
+    Ok(archive.into_inner()?.finish()?)
+}
+
+/// The directory or URL that holds a release's files.
+enum Location {
+    Directory(PathBuf),
+    Url(Url),
+}
+
+impl Location {
+    fn parse(text: &str) -> Result<Self> {
+        if !text.contains("://") {
+            return Ok(Self::Directory(text.into()));
+        }
+        let url = Url::parse(text).context("--release: invalid URL")?;
+        // The checksums come from the same place, so they do not protect against a changed download.
+        if url.scheme() != "https" && !(url.scheme() == "http" && is_loopback(&url)) {
+            bail!("--release: the program runs as root, so its URL must be https://; or name a directory");
+        }
+        Ok(Self::Url(url))
+    }
+
+    async fn read(&self, name: &str) -> Result<Vec<u8>> {
+        match self {
+            Self::Directory(directory) => {
+                let path = directory.join(name);
+                tokio::fs::read(&path).await.with_context(|| format!("cannot read {}", path.display()))
+            }
+            Self::Url(base) => {
+                let mut url = base.clone();
+                url.set_path(&format!("{}/{name}", base.path().trim_end_matches('/')));
+                download(url).await.with_context(|| format!("cannot download {name}"))
+            }
+        }
+    }
+}
+
+fn is_loopback(url: &Url) -> bool {
+    match url.host() {
+        Some(Host::Domain(name)) => name == "localhost",
+        Some(Host::Ipv4(address)) => address.is_loopback(),
+        Some(Host::Ipv6(address)) => address.is_loopback(),
+        None => false,
+    }
+}
+
+async fn download(url: Url) -> Result<Vec<u8>> {
+    let tls = skep_tls::build_client_config(ServerTrustPolicy::SystemAnd(Vec::new()), None)?;
+    let builder = reqwest::Client::builder().tls_backend_preconfigured(tls).https_only(url.scheme() == "https");
+    let builder = builder.connect_timeout(DOWNLOAD_IDLE_TIMEOUT).read_timeout(DOWNLOAD_IDLE_TIMEOUT);
+    let builder = if is_loopback(&url) { builder.no_proxy() } else { builder };
+    let mut response = builder.build()?.get(url).send().await?.error_for_status()?;
+    let mut content = Vec::new();
+    while let Some(chunk) = response.chunk().await? {
+        ensure!(content.len() + chunk.len() <= DOWNLOAD_BYTES_MAX, "it is too large to be part of a release");
+        content.extend_from_slice(&chunk);
+    }
+    Ok(content)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn facts(architecture: &str, has_package: bool) -> HostFacts {
+        HostFacts { architecture: architecture.into(), has_package, ..HostFacts::default() }
+    }
+
+    /// Lists `names` as files that each contain their own name.
+    fn checksums(names: &[&str]) -> String {
+        names.iter().map(|name| format!("{}  {name}\n", Artifact::new(name.as_bytes().into()).sha256)).collect()
+    }
+
+    async fn refusal(release: &Release, facts: &HostFacts) -> String {
+        format!("{:#}", release.artifact_for(facts).await.err().unwrap())
+    }
+
+    #[tokio::test]
+    async fn a_server_gets_the_newest_intact_file_for_its_architecture() {
+        let directory = tempfile::tempdir().unwrap();
+        let names = [
+            "skep-0.10.0-linux-aarch64.tar.gz",
+            "skep_0.10.0_arm64.deb",
+            "skep-0.10.0-linux-x86_64.tar.gz",
+            "skep-0.9.0-linux-riscv64.tar.gz",
+        ];
+        names.iter().for_each(|name| std::fs::write(directory.path().join(name), name).unwrap());
+        std::fs::write(directory.path().join(names[2]), "damaged").unwrap();
+        std::fs::write(directory.path().join(CHECKSUMS_FILE), checksums(&names)).unwrap();
+        let release = Release::open(directory.path().to_str()).await.unwrap();
+        assert_eq!(release.artifact_for(&facts("aarch64", false)).await.unwrap().content, names[0].as_bytes());
+        assert_eq!(release.artifact_for(&facts("aarch64", true)).await.unwrap().content, names[1].as_bytes());
+        assert!(refusal(&release, &facts("x86_64", false)).await.contains("does not match its checksum"));
+        assert!(refusal(&release, &facts("riscv64", false)).await.contains("lists no skep-0.10.0-linux-riscv64"));
+    }
+
+    #[tokio::test]
+    async fn a_release_is_downloaded_but_not_in_the_clear_from_another_host() {
+        const NAME: &str = "skep-1.0.0-linux-x86_64.tar.gz";
+        let (server, _) = crate::fake_daemon::start_fake_daemon(|request| match request {
+            "GET /sha256sums" => (200, "", checksums(&[NAME])),
+            _ => (200, "", NAME.to_owned()),
+        });
+        let release = Release::open(Some(&format!("{}/v1/", server.host().replace("tcp:", "http:")))).await.unwrap();
+        assert_eq!(release.artifact_for(&facts("x86_64", false)).await.unwrap().content, NAME.as_bytes());
+        assert!(Location::parse("http://releases.invalid/").is_err());
+    }
+
+    #[tokio::test]
+    async fn this_program_is_sent_only_where_it_fits() {
+        let release = Release::open(None).await.unwrap();
+        assert!(refusal(&release, &facts("s390x", false)).await.contains("linux-s390x.tar.gz"));
+        assert!(refusal(&release, &facts(std::env::consts::ARCH, true)).await.contains("Debian package"));
+    }
+
+    #[test]
+    fn versions_compare_by_their_numbers() {
+        let ascending = ["0.3.0", "0.4.0-rc1", "0.4.0", "0.10.0", "1.0.0"];
+        assert!(ascending.is_sorted_by_key(|version| version_order(version)));
+        assert_eq!(skep_version("28.2.2+skep-0.3.0"), "0.3.0");
+    }
+}

@@ -1,0 +1,210 @@
+//! `skep node add` and `skep node upgrade`, typed on a laptop that reaches fresh Debian servers only by SSH.
+
+use crate::Scenario;
+use crate::readme::on_servers;
+use anyhow::{Context, Result, ensure};
+use skep_conformance::client::failure;
+use skep_conformance::manual::{Step, shows, steps};
+use skep_conformance::{Client, Lab, Machine, Options, wait};
+use std::time::{Duration, Instant};
+
+pub(crate) const SCENARIOS: &[Scenario] = &[
+    Scenario {
+        name: "node_add_leads_from_a_laptop_to_three_managers",
+        options: || Options::for_test(5).hosts(&["one", "two", "three", "laptop", "mirror"]),
+        run: |lab| with_laptop(lab, |laptop, servers| three_managers(lab, laptop, servers)),
+        every_client: false,
+    },
+    Scenario {
+        name: "node_add_names_each_obstacle_and_continues",
+        options: || Options::for_test(6).hosts(&["one", "two", "three", "four", "laptop", "mirror"]),
+        run: |lab| with_laptop(lab, |laptop, servers| obstacles(lab, laptop, servers)),
+        every_client: false,
+    },
+    Scenario {
+        name: "node_upgrade_stops_at_a_node_that_does_not_return",
+        options: || Options::for_test(5).hosts(&["one", "two", "three", "laptop", "mirror"]),
+        run: |lab| with_laptop(lab, upgrade),
+        every_client: false,
+    },
+];
+
+const ADD_THREE: &str = "skep node add root@one root@two root@three";
+/// Well below the 30 s for which `ssh` waits for a host that is the only one.
+const FAILOVER_TIME_MAX: Duration = Duration::from_secs(15);
+
+/// Boots fresh Debians with sshd, and a laptop that has skep's program and reaches each server by its host name. The
+/// lab's last two machines are the laptop and the image mirror. The laptop has the release files in `/root`.
+pub(crate) fn with_laptop(lab: &Lab, work: impl FnOnce(&Machine, &[Machine]) -> Result<()>) -> Result<()> {
+    on_servers(lab, |machines| {
+        let (laptop, servers) = machines.split_last().context("no laptop")?;
+        laptop.shell("tar -xzf skep-*.tar.gz -C /usr/local/bin --strip-components=1 --wildcards --no-wildcards-match-slash '*/skep'")?;
+        let key = laptop.shell("ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519; cat ~/.ssh/id_ed25519.pub")?;
+        let mut config = "StrictHostKeyChecking accept-new\nLogLevel ERROR\n".to_owned();
+        for (server, node) in servers.iter().zip(lab.nodes()) {
+            server.start_sshd(&key)?;
+            node.inside_ok(&["nft", "insert rule inet own in tcp dport 22 accept"])?;
+            config.push_str(&format!("Host {}\n  HostName {}\n", node.name(), node.address()));
+        }
+        laptop.write("/root/.ssh/config", &config)?;
+        work(laptop, servers)
+    })
+}
+
+fn three_managers(lab: &Lab, laptop: &Machine, servers: &[Machine]) -> Result<()> {
+    let printed = laptop.shell(&format!("{ADD_THREE} 2>&1"))?;
+    ensure!(!printed.contains("SWMTKN") && printed.contains("4789/udp"), "{printed}");
+    ensure!(logins(servers)? == [1, 1, 1], "logins: {:?}", logins(servers)?);
+    ensure_managers(laptop, "Leader Reachable Reachable")?;
+    wait_until_nothing_is_left(laptop, servers)?;
+
+    // The manual's first command is the same, so it also shows that a second run changes nothing.
+    let daemons = daemon_pids(servers)?;
+    for step in steps("laptop")? {
+        let Step::Type { line, output, .. } = step else { continue };
+        let printed = laptop.shell(&line)?;
+        ensure!(output.iter().all(|pattern| shows(&printed, pattern)), "docs/laptop.md: {line}: {printed}");
+    }
+    ensure!(daemon_pids(servers)? == daemons, "a daemon was restarted");
+
+    laptop.shell("echo a-long-password | skep console adduser anna; test ! -e /etc/skep/console-users")?;
+    servers.iter().try_for_each(|server| server.shell("skep console users | grep anna").map(drop))?;
+    let press_tab = r#"source <(skep completion bash); COMP_LINE='skep node ps t'; COMP_POINT=${#COMP_LINE}
+                       _skep skep t ps; echo "${COMPREPLY[@]}""#;
+    let offered = laptop.shell(press_tab)?;
+    ensure!(offered == "three two", "{offered}");
+
+    lab.cut(&[1])?;
+    wait::until("a new leader", || servers[1].shell("skep network create --driver overlay elected"))?;
+    let started = Instant::now();
+    let printed = laptop.shell("echo x | skep secret create after-failover - 2>&1")?;
+    ensure!(started.elapsed() < FAILOVER_TIME_MAX && printed.contains("instead of ssh://root@one"), "{printed}");
+    // Docker's CLI reads the context, which now names the manager that works.
+    laptop.upload(&Client::newer_docker().program)?;
+    let listed = laptop.shell("chmod +x docker; ./docker --context swarm secret ls")?;
+    ensure!(listed.contains("after-failover"), "{listed}");
+    Ok(())
+}
+
+fn obstacles(lab: &Lab, laptop: &Machine, servers: &[Machine]) -> Result<()> {
+    let [one, _, three, four] = servers else { anyhow::bail!("four servers are needed") };
+    let add = "skep node add --release /root admin@one root@two admin@three";
+    laptop.shell("sed -i 's/^Host two$/&\\n  ProxyJump root@one/' ~/.ssh/config")?;
+    three.shell("mv /etc/sudoers.d/admin /root")?;
+    expect_failure(laptop, add, "admin@three: the user is not root")?;
+    three.shell("mv /root/admin /etc/sudoers.d")?;
+    laptop.shell("mkdir damaged; cp SHA256SUMS damaged; touch damaged/$(echo skep-*.tar.gz)")?;
+    expect_failure(laptop, "skep node add --release damaged root@one", "does not match its checksum")?;
+
+    // Control-C reaches the whole process group.
+    let interrupted = format!(
+        "set -m; mkfifo progress; {add} >progress & exec 3<progress; grep -q sending <&3
+         ssh root@one 'until ls /usr/local/lib/skep-install.*/received; do sleep 0.01; done' 2>/dev/null
+         kill -INT -- -$!; ! wait $!"
+    );
+    laptop.run(&["timeout", "60", "bash", "-ec", &interrupted])?;
+    wait_until_nothing_is_left(laptop, servers)?;
+
+    with_closed_port(lab, 1, "tcp dport 2377", || expect_failure(laptop, add, "Open 2377/tcp on one"))?;
+    with_closed_port(lab, 2, "udp dport 4789", || expect_failure(laptop, add, "open 4789/udp on two"))?;
+    with_closed_port(lab, 3, "tcp dport 2377", || expect_failure(laptop, add, "open 2377/tcp on three"))?;
+    ensure_managers(laptop, "Leader")?;
+    laptop.shell(add)?;
+    ensure_managers(laptop, "Leader Reachable Reachable")?;
+
+    // With a second interface, the daemon cannot choose its address by itself.
+    lab.node(4).inside_ok(&["sh", "-ec", "ip link add lan up type bridge; ip address add 192.168.5.4/24 dev lan"])?;
+    laptop.shell("skep node add --name staging root@four; skep context use swarm")?;
+    expect_failure(laptop, "skep node add root@four", "root@four: is in another swarm")?;
+    four.shell("skep swarm leave --force; systemctl stop skep")?;
+    let printed = laptop.shell("skep node add root@four")?;
+    ensure!(printed.contains("between four, one, three, two") && printed.contains("4 of 4"), "{printed}");
+    ensure_managers(laptop, "Leader Reachable Reachable")?;
+    logins_are_shared(laptop, one)
+}
+
+/// Checks the logins of a command with many requests, of one with more streams than a login allows, and with a control
+/// master of the user's.
+fn logins_are_shared(laptop: &Machine, server: &Machine) -> Result<()> {
+    let logins_of = |line: &str| -> Result<usize> {
+        let before = server.ssh_logins()?;
+        laptop.shell(line)?;
+        Ok(server.ssh_logins()? - before)
+    };
+    let skep = "skep -H ssh://root@one";
+    let many_requests = logins_of(&format!("{skep} service create --name web --replicas 2 traefik/whoami"))?;
+    ensure!(many_requests == 1, "{many_requests} logins");
+    let services: Vec<_> =
+        (0..12).map(|n| format!("s{n}: {{image: busybox, network_mode: none, command: sleep 8}}")).collect();
+    laptop.write("streams/compose.yaml", &format!("services: {{{}}}", services.join(", ")))?;
+    let many_streams = logins_of(&format!("cd streams; {skep} compose up >log 2>&1; ! grep -i 'mux_\\|refused' log"))?;
+    ensure!((2..=5).contains(&many_streams), "{many_streams} logins");
+    wait_until_nothing_is_left(laptop, &[])?;
+
+    laptop.shell("sed -i '1i ControlMaster auto\\nControlPath ~/.ssh/master-%C\\nControlPersist 60' ~/.ssh/config")?;
+    let with_users_master = logins_of(&format!("{skep} node ls; {skep} service ps web; ssh -O exit root@one"))?;
+    ensure!(with_users_master == 1, "{with_users_master} logins");
+    Ok(())
+}
+
+fn upgrade(laptop: &Machine, servers: &[Machine]) -> Result<()> {
+    servers[1].shell("dpkg -i skep_*.deb")?;
+    laptop.shell(&format!("{ADD_THREE}; skep service create --name web --mode global traefik/whoami"))?;
+    let tasks = || laptop.shell("skep service ps --quiet web | sort");
+    let tasks_before = tasks()?;
+    let before = daemon_pids(servers)?;
+    let command = "skep node upgrade --force --release /root";
+    let printed = laptop.shell(command)?;
+    let last = printed.lines().rfind(|line| line.ends_with("is ready"));
+    ensure!(last.is_some_and(|line| line.starts_with("root@one")), "the leader is not last: {printed}");
+    ensure!(daemon_pids(servers)?.iter().zip(&before).all(|(new, old)| new != old), "{printed}");
+    ensure!(tasks()? == tasks_before, "tasks were replaced");
+    servers[1].shell("test ! -e /usr/local/bin/skep")?;
+    ensure_managers(laptop, "Leader Reachable Reachable")?;
+
+    // As the only worker, the third server is upgraded first.
+    laptop.shell("skep node demote three")?;
+    wait::until("the demotion", || ensure_managers(laptop, "Leader Reachable"))?;
+    servers[2].write("/etc/skep/daemon.json", "{")?;
+    let before = daemon_pids(&servers[..2])?;
+    expect_failure(laptop, command, "The upgrade stopped at root@three. Not changed: ")?;
+    ensure!(daemon_pids(&servers[..2])? == before, "the upgrade went on");
+    wait_until_nothing_is_left(laptop, servers)
+}
+
+fn expect_failure(laptop: &Machine, line: &str, message: &str) -> Result<()> {
+    let printed = failure(&laptop.command(&["bash", "-ec", line]).output()?).with_context(|| line.to_owned())?;
+    ensure!(printed.contains(message) && !printed.contains("SWMTKN"), "{line}: no \"{message}\" in: {printed}");
+    Ok(())
+}
+
+fn with_closed_port(lab: &Lab, number: usize, rule: &str, work: impl FnOnce() -> Result<()>) -> Result<()> {
+    // On the switch, like a provider's firewall, which the server's doctor cannot see.
+    let table = format!(
+        "table bridge provider {{ chain filter {{ type filter hook forward priority 0; oifname p{number} {rule} drop; }}; }}"
+    );
+    lab.outside_ok(&["nft", &table])?;
+    work()?;
+    lab.outside_ok(&["nft", "delete table bridge provider"]).map(drop)
+}
+
+fn ensure_managers(laptop: &Machine, expected: &str) -> Result<()> {
+    let found = laptop.shell("skep node ls --format '{{.ManagerStatus}}' | sort | xargs")?;
+    ensure!(found == expected, "managers: {found}");
+    Ok(())
+}
+
+fn wait_until_nothing_is_left(laptop: &Machine, servers: &[Machine]) -> Result<()> {
+    wait::until("ssh and the temporary files to be gone", || {
+        laptop.shell("if pgrep -ax ssh || ls -d /tmp/skep-ssh-*; then exit 1; fi")?;
+        servers.iter().try_for_each(|server| server.shell("! ls -d /usr/local/lib/skep-install.*").map(drop))
+    })
+}
+
+fn logins(servers: &[Machine]) -> Result<Vec<usize>> {
+    servers.iter().map(Machine::ssh_logins).collect()
+}
+
+fn daemon_pids(servers: &[Machine]) -> Result<Vec<String>> {
+    servers.iter().map(|server| server.shell("systemctl show --value --property MainPID skep")).collect()
+}
