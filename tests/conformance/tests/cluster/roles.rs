@@ -254,6 +254,7 @@ fn the_leader_is_demoted_only_if_a_successor_can_be_elected(lab: &mut Lab) -> Re
     let refusal = leading.refused(&["node", "demote", leading.name()])?;
     ensure!(refusal.contains("cannot reach each other"), "{refusal}");
     lab.heal()?;
-    leading.ok(&["node", "demote", leading.name()])?;
+    // An ARP lookup that began during the partition can still fail, and the kernel then refuses connections.
+    wait::until("the demotion", || leading.ok(&["node", "demote", leading.name()]))?;
     wait::until("a worker", || leading.refused(&["node", "ls"])).map(drop)
 }
