@@ -66,6 +66,7 @@ impl ImageSharing {
             ..FindImageSourceRequest::default()
         };
         let mut failure = None;
+        let mut has_retried = false;
         let outcome = loop {
             if is_here() {
                 break ImageFetchOutcome::Here;
@@ -79,6 +80,12 @@ impl ImageSharing {
                 }
                 Err(status) if status.code() == Code::PermissionDenied => {
                     break ImageFetchOutcome::Failed(Error::forbidden(status.message()));
+                }
+                // A change of leader ends a transfer, so the only node with the image gets a second try.
+                Err(_) if failure.is_some() && !has_retried => {
+                    has_retried = true;
+                    image_request.failed.clear();
+                    continue;
                 }
                 Err(status) => {
                     break ImageFetchOutcome::Failed(
@@ -100,7 +107,7 @@ impl ImageSharing {
             }
             failure = Some(error);
         };
-        if !image_request.failed.is_empty()
+        if (has_retried || !image_request.failed.is_empty())
             && let Err(error) = self.engine.images().remove_unused_layers().await
         {
             tracing::warn!(%error, "cannot remove the temporary files of a transfer; they stay until the next start");
