@@ -74,7 +74,13 @@ fn decide_readiness(
     if is_starting && is_early && closed.is_some() {
         return None;
     }
-    let problem = closed.and_then(|closed| closed.problem.clone());
+    let problem = closed.and_then(|closed| closed.problem.clone()).map(|problem| match problem {
+        // Its predecessor listened, so this is not a task that only forwards packets.
+        PortProblem::Warning(text) if task.must_listen => {
+            PortProblem::Error(format!("{text}; the task listens on no port"))
+        }
+        problem => problem,
+    });
     if problem != PortProblem::from_status(&task.status) {
         return Some(ReadinessChange::Report(problem));
     }
@@ -154,6 +160,15 @@ mod tests {
         let slow = ClosedPorts { listens_elsewhere: false, ..wrong_port() };
         assert_eq!(decide(&reported, Some(slow.clone()), 309), None);
         assert_eq!(decide(&reported, Some(slow), 310), Some(Fail(WRONG_PORT.into())));
+    }
+
+    #[test]
+    fn having_no_listener_is_an_error_only_for_a_replacement() {
+        let warning = Some(PortProblem::Warning("nothing listens on 80".into()));
+        let silent = ClosedPorts { problem: warning.clone(), listens_elsewhere: false };
+        assert_eq!(decide(&task(TaskState::Starting, "", false), Some(silent.clone()), 10), Some(Report(warning)));
+        let error = "nothing listens on 80; the task listens on no port";
+        assert_eq!(decide(&task(TaskState::Starting, error, true), Some(silent), 310), Some(Fail(error.into())));
     }
 
     #[test]

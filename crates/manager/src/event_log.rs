@@ -287,7 +287,7 @@ pub(crate) struct TaskFailureLog(KeyedLogLimiter<ServiceId>);
 impl TaskFailureLog {
     pub(crate) fn log_failure(&mut self, store: &Store, task: &Task) {
         let reason = task.status.error_for_log();
-        let Some(left_out) = self.0.record_failure(&task.service_id, &reason, Instant::now()) else { return };
+        let Some(left_out) = self.0.record_failure(&task.service_id, reason, Instant::now()) else { return };
         let state = task.status.state.as_str();
         let node = node_name_by_id(store, &task.node_id);
         tracing::warn!(task = task.slot_name(), node, state, reason, not_logged = left_out, "a task has failed");

@@ -23,6 +23,8 @@ impl FeatureLevel {
     pub const VOLUME_COPIES: Self = Self(0, 4);
     /// The first skep version whose nodes always answer other nodes' reachability probes on the routing mesh.
     pub const PEER_PROBES: Self = Self(0, 4);
+    /// The first level whose nodes report a task that does not listen on its ports.
+    pub const PORT_CHECKS: Self = Self(0, 4);
     /// The oldest skep version whose nodes can be in the same swarm as this binary.
     pub const OLDEST_PEER: Self = Self::FIRST;
 

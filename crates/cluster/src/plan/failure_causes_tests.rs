@@ -76,8 +76,10 @@ fn a_rollback_names_the_task_that_caused_it() {
 fn an_update_must_listen_only_if_the_previous_version_did() {
     for order in [UpdateOrder::StartFirst, UpdateOrder::StopFirst] {
         for (problem, must_listen) in [("", true), ("nothing listens on 3000; the task listens on 8000", false)] {
-            let mut world = TestCluster::with_nodes(1);
-            let id = world.create_service(replicated_spec("web", 1));
+            let mut world = TestCluster::with_current_version_nodes(1);
+            let mut spec = replicated_spec("web", 1);
+            spec.labels.insert("skep.https".into(), "a.test:3000".into());
+            let id = world.create_service(spec);
             world.run_until_idle();
             let old = world.running_tasks(&id)[0].clone();
             assert!(!old.must_listen, "a new service replaces nothing");

@@ -6,9 +6,12 @@ use super::recent_failures::{copy_failure_history_to_replacement, managers_suppo
 use crate::secret_config_history::task_has_rollback_secrets_and_configs;
 use crate::store::Store;
 use skep_model::Timestamp;
+use skep_model::feature_level::FeatureLevel;
+use skep_model::https_routing::ROUTES_LABEL;
+use skep_model::network::Protocol;
 use skep_model::node::{Availability, Node, NodeState};
 use skep_model::service::{RestartCondition, Service, TaskSpec, UpdateState};
-use skep_model::task::{Task, TaskState, TaskStatus};
+use skep_model::task::{STARTED_WITHOUT_LISTENER, Task, TaskState, TaskStatus};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -225,12 +228,20 @@ pub(crate) fn create_task_in_slot(
 /// Whether the task that replaces `old` fails if it does not listen on its ports; see [`Task::must_listen`]. A service
 /// that did not listen before its update loses nothing by it, and a rollback must restore whatever ran before.
 pub(super) fn must_replacement_listen(store: &Store, service: &Service, old: &Task) -> bool {
-    let was_serving = old.status.state == TaskState::Running && !old.status.is_not_listening();
     let is_rollback = service.update_status.as_ref().is_some_and(|status| status.state == UpdateState::RollbackStarted);
-    was_serving
+    is_known_to_listen(store, old)
         && !is_rollback
         && !is_task_up_to_date(store, service, old)
         && managers_support_task_failure_history(store)
+}
+
+/// Whether a task has routes or published TCP ports, and its node has found a listener for them.
+fn is_known_to_listen(store: &Store, task: &Task) -> bool {
+    let has_ports = task.service_labels.contains_key(ROUTES_LABEL)
+        || task.endpoint.ports.iter().any(|port| port.protocol == Protocol::Tcp);
+    let level = store.node(task.node_id.as_str()).and_then(|node| node.feature_level());
+    let has_problem = task.status.is_not_listening() || task.status.message.starts_with(STARTED_WITHOUT_LISTENER);
+    task.status.state == TaskState::Running && has_ports && level >= Some(FeatureLevel::PORT_CHECKS) && !has_problem
 }
 
 /// Creates a task that replaces `old` in `start-first` order, so that `old` is stopped only once the new task runs. If

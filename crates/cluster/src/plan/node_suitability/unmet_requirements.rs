@@ -45,7 +45,7 @@ pub(crate) fn explain_unschedulable(store: &Store, task: &Task) -> Vec<String> {
         (FailedFilter::Plugin, format!("a plugin of these is missing: {}", plugins.join(", "))),
         (FailedFilter::Platform, format!("the image is for {}", platforms.join(", "))),
         (FailedFilter::HostPort, format!("another task has one of the ports {}", ports.join(", "))),
-        (FailedFilter::MaxReplicas, format!("it has its {} tasks of this service", filters.max_replicas)),
+        (FailedFilter::MaxReplicas, format!("it has reached the limit of {} replicas per node", filters.max_replicas)),
     ] {
         let nodes = with(kind);
         if !nodes.is_empty() {
