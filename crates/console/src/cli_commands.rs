@@ -32,7 +32,7 @@ fn cli_args_and_required_role(verb: &str, given: &Value) -> Option<(Vec<String>,
     let image = format!("--image={}", text("image"));
     let mut cli_args = match verb {
         "doctor" => return Some((vec!["doctor".into(), "--format=json".into()], UserRole::Look)),
-        "diff" => vec!["stack", "deploy", "--compose-file=compose.yaml", "--diff"],
+        "diff" => vec!["stack", "deploy", "--compose-file=compose.yaml", "--diff", "--hide-values"],
         "deploy" => vec!["stack", "deploy", "--compose-file=compose.yaml"],
         "remove-stack" => vec!["stack", "rm", "--detach"],
         "update" => vec!["service", "update", "--detach", &image],
@@ -43,8 +43,8 @@ fn cli_args_and_required_role(verb: &str, given: &Value) -> Option<(Vec<String>,
 }
 
 impl CliRunner {
-    /// Runs a command in a temporary directory that holds only the uploaded compose file. The command continues if the
-    /// browser disconnects.
+    /// Runs a command in a temporary directory that holds only the uploaded compose file and its variables. The
+    /// command continues if the browser disconnects.
     pub(crate) async fn run(&self, verb: &str, given: &Value, role: UserRole) -> HttpResult<Value> {
         let Some((cli_args, needed)) = cli_args_and_required_role(verb, given) else {
             return http_error(StatusCode::NOT_FOUND, "no such command");
@@ -58,12 +58,14 @@ impl CliRunner {
                 "four commands are running: try again when one has ended",
             );
         };
-        // Prefer a tmpfs, because the file may contain passwords.
+        // Prefer a tmpfs, because the files may contain passwords.
         let directory =
             tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).map_err(HttpError::bad_gateway)?;
-        let file = tempfile::NamedTempFile::new_in(&directory).map_err(HttpError::bad_gateway)?;
-        std::fs::write(&file, given["file"].as_str().unwrap_or_default()).map_err(HttpError::bad_gateway)?;
-        file.persist(directory.path().join("compose.yaml")).map_err(HttpError::bad_gateway)?;
+        for (parameter, name) in [("file", "compose.yaml"), ("variables", ".env")] {
+            let file = tempfile::NamedTempFile::new_in(&directory).map_err(HttpError::bad_gateway)?;
+            std::fs::write(&file, given[parameter].as_str().unwrap_or_default()).map_err(HttpError::bad_gateway)?;
+            file.persist(directory.path().join(name)).map_err(HttpError::bad_gateway)?;
+        }
         let mut command = tokio::process::Command::new(&self.path);
         command.args(&self.flags).args(cli_args).current_dir(&directory).stdin(Stdio::null()).kill_on_drop(true);
         let running = tokio::spawn(async move {

@@ -8,6 +8,7 @@ import {STACK_LABEL, replicas, updateState} from '../swarm.js';
 /** @import {Item} from '../api.js' */
 
 const FILE_BYTES_MAX = 4 << 20;
+const UNSET_WARNING = /^The "(.+)" variable is not set\./gm;
 
 /** Reads UTF-8, or UTF-16 with its mark, as Windows saves it. @param {File} file */
 async function textOf(file) {
@@ -40,12 +41,13 @@ export async function deploy(root, signal) {
   const name = h('input', {required: true, autocapitalize: 'none', oninput: forget});
   const prune = h('input', {type: 'checkbox', onchange: forget});
   const chosen = h('input', {type: 'file', required: true, onchange: forget});
+  const variables = h('textarea', {rows: 3, cols: 50, spellcheck: 'false', autocapitalize: 'none', autocomplete: 'off', placeholder: 'NAME=value', oninput: forget});
   const fail = (/** @type {unknown} */ error) => (signal.aborted ? notify(reason(error), true) : show(result, h('pre', {class: 'bad'}, reason(error))));
 
   const compare = async () => {
     const own = ++turn;
     show(result, h('p', {}, 'Comparing…'));
-    const given = {name: name.value.trim(), prune: prune.checked, file: await textOf((chosen.files ?? [])[0])};
+    const given = {name: name.value.trim(), prune: prune.checked, variables: variables.value, file: await textOf((chosen.files ?? [])[0])};
     const differences = await run('diff', given);
     const apply = async () => {
       const progress = h('div');
@@ -58,6 +60,9 @@ export async function deploy(root, signal) {
       if (!signal.aborted) location.hash = address('services');
     };
     if (own !== turn) return;
+    // A variable that is not set would become empty, which for a password breaks the app or opens it to everyone.
+    const unset = [...differences.matchAll(UNSET_WARNING)].map(match => match[1]);
+    if (unset.length) throw new Error(`Not set: ${unset.join(', ')}. Add a line NAME=value to the variables for each, or NAME= if it is meant to be empty.`);
     show(result, h('h2', {}, 'Differences'), h('pre', {}, differences), h('button', {onclick: () => apply().catch(fail)}, 'Deploy'));
   };
   const form = h(
@@ -75,6 +80,7 @@ export async function deploy(root, signal) {
     },
     h('p', {}, 'Drop a compose file here. It cannot refer to other files: declare secrets and configs as external.'),
     h('div', {class: 'bar'}, h('label', {}, 'Stack', name), h('label', {}, 'Compose file', chosen)),
+    h('div', {class: 'bar'}, h('label', {}, 'Variables, as in .env', variables)),
     h('div', {class: 'bar'}, h('label', {}, prune, 'Remove services that the file no longer names')),
     h('button', {}, 'Show differences'),
   );

@@ -12,7 +12,16 @@ import {plots} from './plots.js';
 /** @param {Item} service */
 function ports(service) {
   const published = (service.Endpoint?.Ports ?? []).map((/** @type {Item} */ port) => `${port.PublishedPort ?? '*'}:${port.TargetPort}/${port.Protocol}`);
-  return [...published, service.Spec.Labels?.['skep.https']].filter(Boolean).join(', ');
+  /** @type {string[]} */
+  const routes = (service.Spec.Labels?.['skep.https'] ?? '').split(',').filter((/** @type {string} */ route) => route.trim());
+  const all = [...published, ...routes.map(routeLink)];
+  return all.length > 0 && h('span', {}, all.flatMap((one, at) => (at ? [', ', one] : [one])));
+}
+
+/** Links to the address of a route. Its port is the task's, and no part of that address. @param {string} route `HOST[/PATH]:PORT` */
+function routeLink(route) {
+  const url = `https://${route.trim().replace(/:\d+$/, '')}`;
+  return h('a', {href: url, target: '_blank', rel: 'noreferrer'}, url);
 }
 
 /** @type {import('../main.js').View} */
@@ -90,7 +99,7 @@ function heading(one) {
   const next = one.Skep?.Schedule?.Next;
   return [
     h('div', {class: 'bar'}, h('h1', {}, name), one.Spec.Mode.Replicated && scale, update, one.PreviousSpec && rollBack, remove),
-    h('p', {}, replicas(one), ' · ', [imageOf(one.Spec.TaskTemplate), ports(one), next && `next run ${next}`].filter(Boolean).join(' · '), ' · ', link('Trace', 'network', one.ID)),
+    h('p', {}, replicas(one), ' · ', [imageOf(one.Spec.TaskTemplate), ports(one), next && `next run ${next}`].filter(Boolean).flatMap(part => [part, ' · ']), link('Trace', 'network', one.ID)),
     h('p', {role: 'status'}, one.UpdateStatus && [updateState(one), ` · ${one.UpdateStatus.Message}`]),
   ];
 }

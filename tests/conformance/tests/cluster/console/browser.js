@@ -113,6 +113,20 @@ volumes: {data: {}}
 configs: {settings: {external: true}}
 `;
 
+/** A file with a variable that is not set cannot be deployed, and the differences show no value. */
+async function variables() {
+  await go('Deploy a stack');
+  await page.getByLabel('Stack', {exact: true}).fill('shop');
+  await drop(Buffer.from(STACK.replace('s3cret', '$PASSWORD')));
+  await see('Not set: PASSWORD');
+  assert.equal(await page.getByRole('button', {name: 'Deploy', exact: true}).count(), 0);
+  await page.getByLabel('Variables').fill('PASSWORD=changed');
+  await press('Show differences');
+  await see('DATABASE_PASSWORD=…');
+  assert.doesNotMatch(await page.locator('pre').innerText(), /s3cret|=changed|WARNING/);
+  await go('Services');
+}
+
 async function stacks() {
   skep('config create settings -', 'a=1');
   await go('Services');
@@ -138,7 +152,9 @@ async function stacks() {
   skep('stack deploy --detach -c - shop', STACK);
   await row('shop_web').getByText('4/4').waitFor();
   await row('shop_report').waitFor();
+  assert.equal(await row('shop_web').getByRole('link', {name: 'https://shop.test'}).getAttribute('href'), 'https://shop.test');
   await check('services');
+  await variables();
 }
 
 async function nodes() {
