@@ -44,6 +44,18 @@ wire! {
         spec: Value,
         has_health_check: bool,
         depends_on: Vec<ReleasedDependency>,
+        #[serde(skip_serializing_if = "is_default")]
+        built: BuildOrigin,
+    }
+}
+
+wire! {
+    /// Where and from what the image of a service with a `build` section was built.
+    pub BuildOrigin {
+        #[serde(rename = "NodeID")]
+        node_id: String,
+        /// A hash of the build's files and settings, or empty if the build depends on more than those.
+        inputs_digest: String,
     }
 }
 

@@ -82,11 +82,11 @@ impl LogMergeInput {
         self.output.send(line).await.is_ok()
     }
 
-    /// Awaits `work`, and leaves the merge if that takes longer than `patience`, so that the other logs can go on.
-    pub(crate) async fn wait_for<T>(&mut self, patience: Duration, work: impl Future<Output = T>) -> T {
+    /// Awaits `work`, and leaves the merge if that takes longer than `timeout`, so that the other logs can go on.
+    pub(crate) async fn wait_for<T>(&mut self, timeout: Duration, work: impl Future<Output = T>) -> T {
         tokio::pin!(work);
         if self.merged.is_some() {
-            match tokio::time::timeout(patience, &mut work).await {
+            match tokio::time::timeout(timeout, &mut work).await {
                 Ok(result) => return result,
                 Err(_) => self.leave_merge(),
             }

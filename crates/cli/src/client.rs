@@ -129,13 +129,18 @@ impl Client {
         self.endpoints.current().host()
     }
 
+    /// Returns the daemon in use.
+    pub(crate) fn endpoint(&self) -> &Endpoint {
+        self.endpoints.current()
+    }
+
     /// Returns every daemon that this client may use.
     pub(crate) fn endpoints(&self) -> &[Endpoint] {
         self.endpoints.all()
     }
 
     pub(crate) async fn connect(&self) -> anyhow::Result<Box<dyn Transport>> {
-        let connected = self.endpoints.connect().await;
+        let connected = Box::pin(self.endpoints.connect()).await;
         connected.map_err(|error| match self.endpoints.current().address.permission_hint(&error) {
             Some(reason) => anyhow!("{FORBIDDEN} {}: {reason}", self.host()),
             None if self.endpoints().len() > 1 => error,
@@ -165,7 +170,25 @@ impl Client {
     }
 
     /// Sends a request. A status of 400 or above is returned as an [`ApiError`].
+    ///
+    /// If a manager dies without responding to a GET, which changes nothing, another manager gets the request.
     pub(crate) async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        headers: &[(&str, String)],
+        payload: RequestPayload,
+    ) -> crate::CommandResult<Response<Incoming>> {
+        let is_repeatable = method == Method::GET && matches!(payload, RequestPayload::Empty);
+        match Box::pin(self.send_once(method, path, headers, payload)).await {
+            Err(_) if is_repeatable && self.endpoints.has_lost_connection() => {
+                Box::pin(self.send_once(Method::GET, path, headers, RequestPayload::Empty)).await
+            }
+            outcome => outcome,
+        }
+    }
+
+    async fn send_once(
         &self,
         method: Method,
         path: &str,
@@ -200,8 +223,7 @@ impl Client {
         };
         let request = request.body(body).map_err(anyhow::Error::from)?;
         let response = sender.send_request(request).await.with_context(|| {
-            // The daemon may have executed the request, so only later requests go to another manager.
-            self.endpoints.check_before_next_use();
+            self.endpoints.note_lost_connection();
             self.endpoints.current().address.connection_closed_message()
         })?;
         if let Some(text) = response.headers().get(WARNING).and_then(|value| parse_warning_header(value.as_bytes()))

@@ -50,7 +50,8 @@ impl DockerConfig {
     /// # Errors
     /// The file cannot be read or is not a JSON object.
     pub(crate) fn read() -> anyhow::Result<Self> {
-        let path = config_path()?;
+        // A process without a home directory, such as the daemon's console, has no file.
+        let Ok(path) = config_path() else { return Ok(Self { content: json!({}) }) };
         let bytes = match std::fs::read(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             other => other.with_context(|| path.display().to_string())?,

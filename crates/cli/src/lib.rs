@@ -76,8 +76,16 @@ pub type CommandResult<T = ()> = Result<T, CommandError>;
 /// Docker's exit code for a usage error.
 const USAGE_ERROR: i32 = 125;
 
+/// What the running program contains besides the command line.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Edition {
+    /// The daemon too, so that the program can be installed on a server.
+    Complete,
+    ClientOnly,
+}
+
 /// Runs one command line (`args[0]` is the program) and returns the exit code.
-pub fn main(args: Vec<OsString>) -> i32 {
+pub fn main(args: Vec<OsString>, edition: Edition) -> i32 {
     // Not a subcommand, so that the completion scripts do not offer it.
     if let [_, verb, line] = &args[..]
         && verb == cmd::name_completion::VERB
@@ -85,7 +93,7 @@ pub fn main(args: Vec<OsString>) -> i32 {
         return run_to_exit_code(cmd::name_completion::print_names(&line.to_string_lossy()));
     }
     match flags::SkepCli::parse_command_line(args) {
-        Ok(parsed) => run_to_exit_code(cmd::dispatch(parsed)),
+        Ok(parsed) => run_to_exit_code(cmd::dispatch(parsed, edition)),
         Err(error) => {
             let code = if error.use_stderr() { USAGE_ERROR } else { 0 };
             // Ignore a closed pipe.

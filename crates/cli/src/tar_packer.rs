@@ -5,7 +5,7 @@
 
 use crate::{CommandError, CommandResult};
 use anyhow::anyhow;
-use rustix::fs::{FileType, lgetxattr, major, minor};
+use rustix::fs::{Dev, lgetxattr, major, minor};
 use skep_model::dockerignore::DockerignoreRules;
 use std::collections::HashMap;
 use std::fs::{File, Metadata};
@@ -252,8 +252,9 @@ fn metadata_to_tar_header(seen: &Metadata) -> io::Result<tar::Header> {
     header.set_size(0);
     // The tar header's mtime is unsigned.
     header.set_mtime(u64::try_from(seen.mtime()).unwrap_or(0));
-    if matches!(FileType::from_raw_mode(seen.mode()), FileType::CharacterDevice | FileType::BlockDevice) {
-        let device = seen.rdev();
+    if seen.file_type().is_char_device() || seen.file_type().is_block_device() {
+        // A device number is narrower on macOS.
+        let device = seen.rdev() as Dev;
         header.set_device_major(major(device))?;
         header.set_device_minor(minor(device))?;
     }

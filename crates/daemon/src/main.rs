@@ -179,7 +179,7 @@ fn reexec_with_proxy_env(proxies: &[(String, String)]) -> Result<()> {
 }
 
 fn run_cli(args: Vec<OsString>) -> ExitCode {
-    to_exit_code(skep_cli::main(args))
+    to_exit_code(skep_cli::main(args, skep_cli::Edition::Complete))
 }
 
 /// Reports an error and returns the exit code. clap prints its own messages, including help; other errors go to

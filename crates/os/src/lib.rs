@@ -2,11 +2,15 @@
 //! an untrusted directory. Crates that must be free of I/O may not depend on this one.
 
 mod atomic_file;
+#[cfg(target_os = "linux")]
 mod memfd;
+#[cfg(target_os = "linux")]
 mod safe_subpath;
 
 pub use atomic_file::{AtomicFile, Durability};
+#[cfg(target_os = "linux")]
 pub use memfd::{create_executable_memfd, create_sealed_memfd};
+#[cfg(target_os = "linux")]
 pub use safe_subpath::open_subpath;
 use skep_model::Timestamp;
 use std::time::SystemTime;

@@ -187,7 +187,10 @@ async fn collect_logs(subject: LogSubject, reader: TaskLogReader) {
         merge.run().await;
         Ok(())
     });
-    while reader.options.follow {
+    loop {
+        if !reader.options.follow {
+            break;
+        }
         version.borrow_and_update();
         let tasks = subject.tasks_with_containers(&reader.control);
         for task in tasks.iter().flatten() {
@@ -314,10 +317,10 @@ impl TaskLogReader {
         options: &mut LogOptions,
         input: &mut LogMergeInput,
     ) -> Result<()> {
-        let patience = if options.follow { CAUGHT_UP_AFTER } else { STALL_MAX };
+        let timeout = if options.follow { CAUGHT_UP_AFTER } else { STALL_MAX };
         loop {
             let line = tokio::select! {
-                line = input.wait_for(patience, source.next()) => line?,
+                line = input.wait_for(timeout, source.next()) => line?,
                 () = self.lines.closed() => return Ok(()),
             };
             let Some(line) = line else { return Ok(()) };

@@ -1,7 +1,7 @@
 //! Chooses which of a swarm's managers a client uses.
 //!
-//! A manager is checked with a read-only request before it gets any of the command's own. A request that was sent is
-//! never sent again, because the daemon may have executed it.
+//! A manager is checked with a read-only request before it gets any of the command's own. A request that changes
+//! something is never sent again, because the daemon may have executed it.
 
 use super::daemon_address::Transport;
 use super::endpoint::Endpoint;
@@ -29,6 +29,7 @@ pub(super) struct Failover {
     swarm_id: String,
     current: AtomicUsize,
     is_checked: AtomicBool,
+    has_lost_connection: AtomicBool,
     /// Held during a choice, so that concurrent requests share its result.
     choosing: tokio::sync::Mutex<()>,
     on_switch: SwitchCallback,
@@ -45,6 +46,7 @@ impl Failover {
             swarm_id,
             current: AtomicUsize::new(0),
             is_checked: AtomicBool::new(false),
+            has_lost_connection: AtomicBool::new(false),
             choosing: tokio::sync::Mutex::default(),
             on_switch,
         }
@@ -71,15 +73,21 @@ impl Failover {
         if let Ok(transport) = self.current().connect_within(short).await {
             return Ok(transport);
         }
-        self.check_before_next_use();
+        self.is_checked.store(false, Ordering::Relaxed);
         self.choose_unless_checked().await?;
         let endpoint = self.current();
         endpoint.connect_within(long).await.with_context(|| format!("Cannot connect to {}", endpoint.host()))
     }
 
-    /// Notes that the daemon in use may have failed.
-    pub(super) fn check_before_next_use(&self) {
+    /// Notes that the daemon in use did not respond, so that it is checked before the next request.
+    pub(super) fn note_lost_connection(&self) {
         self.is_checked.store(false, Ordering::Relaxed);
+        self.has_lost_connection.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether there is another daemon to try, and a connection was lost since the last check.
+    pub(super) fn has_lost_connection(&self) -> bool {
+        self.endpoints.len() > 1 && self.has_lost_connection.load(Ordering::Relaxed)
     }
 
     async fn choose_unless_checked(&self) -> Result<()> {
@@ -87,6 +95,7 @@ impl Failover {
         if self.is_checked.load(Ordering::Relaxed) {
             return Ok(());
         }
+        self.has_lost_connection.store(false, Ordering::Relaxed);
         let previous = self.current.load(Ordering::Relaxed);
         let mut reasons = vec![String::new(); self.endpoints.len()];
         let Some(chosen) = self.choose(previous, &mut reasons).await else {
@@ -229,11 +238,10 @@ mod tests {
         assert!(error.contains("/nonexistent/") && error.contains("another swarm"), "{error}");
     }
 
-    #[tokio::test]
-    async fn a_request_without_a_response_is_not_repeated() {
+    /// Returns a manager that passes the check, and dies after it has read the next request.
+    fn dying() -> Endpoint {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let dying = Endpoint::parse(&format!("tcp://{}", listener.local_addr().unwrap()), None).unwrap();
-        // Passes the check, and dies after it has read the next request.
         std::thread::spawn(move || {
             let info = manager("ours", "").to_string();
             for response in [format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{info}", info.len()), String::new()]
@@ -243,8 +251,21 @@ mod tests {
                 stream.write_all(response.as_bytes()).unwrap();
             }
         });
+        dying
+    }
+
+    #[tokio::test]
+    async fn a_read_without_a_response_goes_to_another_manager() {
+        let (other, _) = daemon(manager("ours", ""));
+        let (client, _) = client(&[&dying(), &other]);
+        client.get("/nodes").await.unwrap();
+        assert_eq!(client.host(), other.host());
+    }
+
+    #[tokio::test]
+    async fn a_write_without_a_response_is_not_repeated() {
         let (other, requests) = daemon(manager("ours", ""));
-        let (client, _) = client(&[&dying, &other]);
+        let (client, _) = client(&[&dying(), &other]);
         assert!(client.post("/services/create", Value::Null).await.is_err());
         client.get("/nodes").await.unwrap();
         assert_eq!((posts(&requests), client.host()), (0, other.host()));

@@ -71,6 +71,16 @@ impl SshAddress {
         self.spawn(&[&["skep"], host_flag, &["system", "dial-stdio"]].concat(), Stdio::inherit()).await
     }
 
+    /// Runs the server's `skep` with `arguments`, for the daemon that this address names.
+    ///
+    /// # Errors
+    /// The login fails.
+    pub(crate) async fn run_skep(&self, arguments: &[&str]) -> Result<Output> {
+        let socket = format!("unix://{}", self.socket);
+        let daemon = if self.socket.is_empty() { ["--context", "default"] } else { ["--host", socket.as_str()] };
+        self.run(&[&["skep"], &daemon[..], arguments].concat(), tokio::io::empty()).await
+    }
+
     /// Runs a command with `input` as its stdin, and returns its exit status and outputs.
     ///
     /// # Errors

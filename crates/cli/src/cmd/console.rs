@@ -12,8 +12,8 @@ use skep_console::{CliRunner, DaemonConnector, DaemonStream, LoginMode};
 use std::ffi::OsString;
 use std::path::Path;
 
-/// Returns the command with which the console runs this CLI, including the flags that select the daemon. It uses
-/// `/proc/self/exe`, so it keeps working after an upgrade replaces the binary.
+/// Returns the command with which the console runs this CLI, including the flags that select the daemon. On Linux it
+/// uses `/proc/self/exe`, so it keeps working after an upgrade replaces the binary.
 pub(super) fn current_exe_command(parsed: &SkepCli) -> CliRunner {
     let tls = &parsed.tls;
     let mut flags = Vec::<OsString>::new();
@@ -34,7 +34,8 @@ pub(super) fn current_exe_command(parsed: &SkepCli) -> CliRunner {
             .filter(|(_, is_on)| *is_on)
             .map(|(flag, _)| flag.into()),
     );
-    CliRunner { path: "/proc/self/exe".into(), flags }
+    let started_from = std::env::current_exe().ok().filter(|_| !cfg!(target_os = "linux"));
+    CliRunner { path: started_from.unwrap_or_else(|| "/proc/self/exe".into()), flags }
 }
 
 pub(super) async fn dispatch(client: &Client, program: CliRunner, flags: ConsoleFlags) -> CommandResult {

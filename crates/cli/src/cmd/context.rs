@@ -21,43 +21,43 @@ use std::os::unix::fs::OpenOptionsExt;
 const TABLE: &str = "table {{.Name}}{{if .Current}} *{{end}}\t{{.Description}}\t{{.DockerEndpoint}}\t{{.Error}}";
 const DEFAULT_DESCRIPTION: &str = "Current DOCKER_HOST based configuration";
 
-pub(crate) async fn dispatch(said: &ConnectionSettings, verb: ContextCommand) -> CommandResult {
+pub(crate) async fn dispatch(connection: &ConnectionSettings, verb: ContextCommand) -> CommandResult {
     match verb {
-        ContextCommand::Create(flags) => Ok(create(said, &flags)?),
-        ContextCommand::Export(flags) => Ok(export(said, &flags)?),
+        ContextCommand::Create(flags) => Ok(create(connection, &flags)?),
+        ContextCommand::Export(flags) => Ok(export(connection, &flags)?),
         ContextCommand::Import(flags) => Ok(import(&flags)?),
-        ContextCommand::Inspect(flags) => inspect(said, &flags),
-        ContextCommand::Ls(flags) => list(said, &flags),
-        ContextCommand::Rm(flags) => remove(said, &flags).await,
+        ContextCommand::Inspect(flags) => inspect(connection, &flags),
+        ContextCommand::Ls(flags) => list(connection, &flags),
+        ContextCommand::Rm(flags) => remove(connection, &flags).await,
         ContextCommand::Show => {
-            println!("{}", said.current_context_name());
+            println!("{}", connection.current_context_name());
             Ok(())
         }
         ContextCommand::Update(flags) => Ok(update(&flags)?),
-        ContextCommand::Use(flags) => Ok(use_context(said, &flags.name)?),
+        ContextCommand::Use(flags) => Ok(use_context(connection, &flags.name)?),
     }
 }
 
 /// Looks up a Docker context by name. The `default` context is not stored, but derived from `--host` and the
 /// environment.
-fn find_context(said: &ConnectionSettings, store: &ContextStore, name: &str) -> Result<DockerContext> {
+fn find_context(connection: &ConnectionSettings, store: &ContextStore, name: &str) -> Result<DockerContext> {
     if name != DEFAULT {
         return store.get(name);
     }
-    let host = Client::new(Some(said.host.as_str()).filter(|host| !host.is_empty()), None)?.host().to_owned();
+    let host = Client::new(Some(connection.host.as_str()).filter(|host| !host.is_empty()), None)?.host().to_owned();
     let endpoints = json!({"docker": {"Host": host, "SkipTLSVerify": false}});
     Ok(DockerContext { name: DEFAULT.into(), endpoints, ..DockerContext::default() })
 }
 
-fn list(said: &ConnectionSettings, flags: &LsFlags) -> CommandResult {
+fn list(connection: &ConnectionSettings, flags: &LsFlags) -> CommandResult {
     let store = ContextStore::open()?;
-    let default = find_context(said, &store, DEFAULT)?;
+    let default = find_context(connection, &store, DEFAULT)?;
     let mut contexts = store.list()?;
     contexts.push(DockerContext { metadata: json!({"Description": DEFAULT_DESCRIPTION}), ..default });
     contexts.sort_by(|a, b| a.name.cmp(&b.name));
     let row = |context: &DockerContext| {
         json!({
-            "Name": context.name, "Current": context.name == said.current_context_name(), "Description": context.description(),
+            "Name": context.name, "Current": context.name == connection.current_context_name(), "Description": context.description(),
             "DockerEndpoint": context.host().unwrap_or_default(), "Error": "",
         })
     };
@@ -76,7 +76,7 @@ fn list(said: &ConnectionSettings, flags: &LsFlags) -> CommandResult {
     let rows = contexts.iter().map(row).collect();
     PrintableList { columns: &columns, rows, id: "Name", formats: list_format_templates::NONE }
         .print(&format, flags.quiet)?;
-    if !said.host_variable.is_empty() && said.context.is_empty() {
+    if !connection.host_variable.is_empty() && connection.context.is_empty() {
         eprintln!(
             "Warning: DOCKER_HOST environment variable overrides the active context. To use a context, either set \
              the global --context flag, or unset DOCKER_HOST environment variable."
@@ -85,13 +85,14 @@ fn list(said: &ConnectionSettings, flags: &LsFlags) -> CommandResult {
     Ok(())
 }
 
-fn inspect(said: &ConnectionSettings, flags: &ContextInspectFlags) -> CommandResult {
+fn inspect(connection: &ConnectionSettings, flags: &ContextInspectFlags) -> CommandResult {
     let store = ContextStore::open()?;
-    let names = if flags.names.is_empty() { vec![said.current_context_name().to_owned()] } else { flags.names.clone() };
+    let names =
+        if flags.names.is_empty() { vec![connection.current_context_name().to_owned()] } else { flags.names.clone() };
     let mut found = Vec::new();
     let mut missing = Vec::new();
     for name in &names {
-        match find_context(said, &store, name) {
+        match find_context(connection, &store, name) {
             Ok(context) => found.push(("context", format_inspect_json(&store, &context).into())),
             Err(error) => missing.push(error),
         }
@@ -114,7 +115,7 @@ fn format_inspect_json(store: &ContextStore, context: &DockerContext) -> String 
     format!("{},\"TLSMaterial\":{keys},\"Storage\":{storage}}}", meta.strip_suffix('}').unwrap_or(&meta))
 }
 
-fn create(said: &ConnectionSettings, flags: &ContextCreateFlags) -> Result<()> {
+fn create(connection: &ConnectionSettings, flags: &ContextCreateFlags) -> Result<()> {
     let store = ContextStore::open()?;
     validate_context_name(&flags.name)?;
     check_name_unused(&store, &flags.name)?;
@@ -123,8 +124,9 @@ fn create(said: &ConnectionSettings, flags: &ContextCreateFlags) -> Result<()> {
         ("", false) => "",
         (from, _) => from,
     };
-    let begun = if from.is_empty() { DockerContext::default() } else { find_context(said, &store, from)? };
-    let context = apply_settings(said, &store, DockerContext { name: flags.name.clone(), ..begun }, &flags.settings)?;
+    let begun = if from.is_empty() { DockerContext::default() } else { find_context(connection, &store, from)? };
+    let context =
+        apply_settings(connection, &store, DockerContext { name: flags.name.clone(), ..begun }, &flags.settings)?;
     store.save(&context)?;
     println!("{}", flags.name);
     eprintln!("Successfully created context \"{}\"", flags.name);
@@ -147,7 +149,7 @@ fn update(flags: &UpdateFlags) -> Result<()> {
 
 /// Applies `--description`, `--docker` and `--manager` to a context.
 fn apply_settings(
-    said: &ConnectionSettings,
+    connection: &ConnectionSettings,
     store: &ContextStore,
     mut context: DockerContext,
     settings: &ContextSettingsFlags,
@@ -156,7 +158,7 @@ fn apply_settings(
         context.metadata = json!({"Description": description});
     }
     if !settings.docker.is_empty() {
-        replace_endpoint(said, store, &mut context, &settings.docker)?;
+        replace_endpoint(connection, store, &mut context, &settings.docker)?;
     }
     if !settings.manager.is_empty() {
         let host = context.host().context("--manager needs an endpoint: add --docker host=ADDRESS")?;
@@ -170,7 +172,7 @@ fn apply_settings(
 
 /// Applies `--docker`, which replaces all of the context's endpoint settings instead of being merged with them.
 fn replace_endpoint(
-    said: &ConnectionSettings,
+    connection: &ConnectionSettings,
     store: &ContextStore,
     context: &mut DockerContext,
     docker_flags: &[String],
@@ -193,7 +195,7 @@ fn replace_endpoint(
                 "skip-tls-verify" => endpoint["SkipTLSVerify"] = parse::parse_go_bool(&value)?.into(),
                 "ca" | "cert" | "key" => context.tls.push(file(&format!("{key}.pem"))?),
                 "from" => {
-                    let from = find_context(said, store, &value)?;
+                    let from = find_context(connection, store, &value)?;
                     endpoint = from.endpoints["docker"].clone();
                     context.tls = from.tls;
                 }
@@ -216,7 +218,7 @@ fn validate_host(host: &str) -> Result<String> {
     }
 }
 
-async fn remove(said: &ConnectionSettings, flags: &RmFlags) -> CommandResult {
+async fn remove(connection: &ConnectionSettings, flags: &RmFlags) -> CommandResult {
     let store = ContextStore::open()?;
     let store = &store;
     run_for_each_name(&flags.names, |name| async move {
@@ -226,7 +228,7 @@ async fn remove(said: &ConnectionSettings, flags: &RmFlags) -> CommandResult {
         if !store.contains(name) && !flags.force {
             return Err(anyhow!("context \"{name}\" does not exist").into());
         }
-        if name == said.used {
+        if name == connection.used {
             if !flags.force {
                 return Err(anyhow!("context \"{name}\" is in use, set -f flag to force remove").into());
             }
@@ -238,7 +240,7 @@ async fn remove(said: &ConnectionSettings, flags: &RmFlags) -> CommandResult {
     .await
 }
 
-fn use_context(said: &ConnectionSettings, name: &str) -> Result<()> {
+fn use_context(connection: &ConnectionSettings, name: &str) -> Result<()> {
     let store = ContextStore::open()?;
     if name != DEFAULT {
         store.get(name)?;
@@ -246,7 +248,7 @@ fn use_context(said: &ConnectionSettings, name: &str) -> Result<()> {
     store.set_current_context(Some(name).filter(|name| *name != DEFAULT))?;
     println!("{name}");
     eprintln!("Current context is now \"{name}\"");
-    if !said.host_variable.is_empty() && name != DEFAULT {
+    if !connection.host_variable.is_empty() && name != DEFAULT {
         eprintln!(
             "Warning: DOCKER_HOST environment variable overrides the active context. To use \"{name}\", either set \
              the global --context flag, or unset DOCKER_HOST environment variable."
@@ -255,8 +257,8 @@ fn use_context(said: &ConnectionSettings, name: &str) -> Result<()> {
     Ok(())
 }
 
-fn export(said: &ConnectionSettings, flags: &ExportFlags) -> Result<()> {
-    let context = find_context(said, &ContextStore::open()?, &flags.name)?;
+fn export(connection: &ConnectionSettings, flags: &ExportFlags) -> Result<()> {
+    let context = find_context(connection, &ContextStore::open()?, &flags.name)?;
     let own = format!("{}.dockercontext", flags.name);
     let path = flags.file.as_deref().unwrap_or(&own);
     if path == "-" {

@@ -35,20 +35,20 @@ use crate::context::ConnectionSettings;
 use crate::flags::container::TopFlags;
 use crate::flags::system::TopCommandFlags;
 use crate::flags::{RemoveFlags, SkepCli, TopLevelCommand};
-use crate::{Client, CommandError, CommandResult, docker_config};
+use crate::{Client, CommandError, CommandResult, Edition, docker_config};
 use anyhow::anyhow;
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
 
 /// Runs the subcommand of a parsed command line.
-pub(crate) async fn dispatch(parsed: SkepCli) -> CommandResult {
+pub(crate) async fn dispatch(parsed: SkepCli, edition: Edition) -> CommandResult {
     if let Some(directory) = parsed.config.clone() {
         docker_config::set_config_dir(directory);
     }
-    let said = ConnectionSettings::from_flags_and_env(&parsed);
+    let connection = ConnectionSettings::from_flags_and_env(&parsed);
     let program = console::current_exe_command(&parsed);
     let verb = match parsed.verb {
-        TopLevelCommand::Context(verb) => return context::dispatch(&said, verb).await,
+        TopLevelCommand::Context(verb) => return context::dispatch(&connection, verb).await,
         TopLevelCommand::Manifest(verb) => return manifest::dispatch(verb).await,
         TopLevelCommand::Trust(_) => {
             return Err(anyhow!(
@@ -61,11 +61,14 @@ pub(crate) async fn dispatch(parsed: SkepCli) -> CommandResult {
                 anyhow!("checkpoints are not supported: 'skep pause' stops a container and keeps its memory").into()
             );
         }
+        TopLevelCommand::Daemon(_) | TopLevelCommand::Raft(_) if edition == Edition::ClientOnly => {
+            return Err(anyhow!("this program is only the client: run the command with the skep of a server").into());
+        }
         TopLevelCommand::Daemon(passed) => return reexec_with_subcommand("daemon", &passed.words),
         TopLevelCommand::Raft(passed) => return reexec_with_subcommand("raft", &passed.words),
         verb => verb,
     };
-    let client = crate::context::create_client(&said, &parsed.tls)?;
+    let client = crate::context::create_client(&connection, &parsed.tls)?;
     let client = &client;
     match verb {
         TopLevelCommand::Run(flags) => container::run_and_attach::run_container(client, *flags).await,
@@ -124,7 +127,7 @@ pub(crate) async fn dispatch(parsed: SkepCli) -> CommandResult {
         TopLevelCommand::Volume(verb) => volume::dispatch(client, verb).await,
         TopLevelCommand::Plugin(verb) => plugin::dispatch(client, verb).await,
         TopLevelCommand::Swarm(verb) => swarm::dispatch(client, verb).await,
-        TopLevelCommand::Node(verb) => node::dispatch(client, &said, verb).await,
+        TopLevelCommand::Node(verb) => node::dispatch(client, &connection, verb, edition).await,
         TopLevelCommand::Service(verb) => service::dispatch(client, verb).await,
         TopLevelCommand::Stack(verb) => stack::dispatch(client, verb).await,
         TopLevelCommand::Secret(verb) => secret::dispatch_secret(client, verb).await,

@@ -60,21 +60,23 @@ impl ConnectionSettings {
 ///
 /// # Errors
 /// The context does not exist, or a TLS key cannot be used.
-pub(crate) fn create_client(said: &ConnectionSettings, flags: &TlsFlags) -> Result<Client> {
-    if !said.host.is_empty() && !said.context.is_empty() {
+pub(crate) fn create_client(connection: &ConnectionSettings, flags: &TlsFlags) -> Result<Client> {
+    if !connection.host.is_empty() && !connection.context.is_empty() {
         bail!("conflicting options: cannot specify both --host and --context");
     }
-    let name = said.current_context_name();
+    let name = connection.current_context_name();
     if name == DEFAULT {
         return Client::new(
-            Some(said.host.as_str()).filter(|host| !host.is_empty()),
+            Some(connection.host.as_str()).filter(|host| !host.is_empty()),
             tls::connector_from_flags(flags)?,
         );
     }
     let context = match ContextStore::open()?.get(name) {
         Ok(context) => context,
         // The stored context was not requested for this command, so fall back to the local daemon.
-        Err(error) if name == said.used && said.context.is_empty() && said.context_variable.is_empty() => {
+        Err(error)
+            if name == connection.used && connection.context.is_empty() && connection.context_variable.is_empty() =>
+        {
             eprintln!("WARNING: the default context is used: {error:#}");
             return Client::new(None, None);
         }
@@ -116,14 +118,14 @@ mod tests {
         let variable = ConnectionSettings { context_variable: "variable".into(), ..used.clone() };
         let host = ConnectionSettings { host_variable: "unix:///x".into(), ..variable.clone() };
         let typed = ConnectionSettings { context: "typed".into(), ..host.clone() };
-        for (said, expect) in [
+        for (connection, expect) in [
             (ConnectionSettings::default(), DEFAULT),
             (used, "used"),
             (variable, "variable"),
             (host, DEFAULT),
             (typed, "typed"),
         ] {
-            assert_eq!(said.current_context_name(), expect, "{said:?}");
+            assert_eq!(connection.current_context_name(), expect, "{connection:?}");
         }
         let both =
             ConnectionSettings { host: "unix:///x".into(), context: "typed".into(), ..ConnectionSettings::default() };

@@ -5,8 +5,8 @@ use super::swarm_checks::SwarmFacts;
 use anyhow::Context;
 use chrono::{DateTime, Utc};
 use flate2::read::GzDecoder;
-use procfs::process::MountInfo;
-use procfs::{FromRead, Meminfo};
+use procfs_core::process::MountInfo;
+use procfs_core::{FromRead, Meminfo};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -83,8 +83,8 @@ pub(super) fn collect_facts(
 ) -> anyhow::Result<HostFacts> {
     let read = |path: &str| read_or_empty(&root.join(path));
     let existing = data_root.ancestors().find(|directory| directory.exists()).unwrap_or_else(|| Path::new("/"));
-    let disk = nix::sys::statvfs::statvfs(existing).with_context(|| existing.display().to_string())?;
-    let fragment = disk.fragment_size();
+    let disk = rustix::fs::statvfs(existing).with_context(|| existing.display().to_string())?;
+    let fragment = disk.f_frsize;
     let mounts = read("proc/self/mountinfo");
     Ok(HostFacts {
         is_root: nix::unistd::geteuid().is_root(),
@@ -101,10 +101,10 @@ pub(super) fn collect_facts(
         clock_is_synchronised: root.join("run/systemd/timesync/synchronized").exists(),
         data_root: data_root.to_owned(),
         file_system: filesystem_type(&mounts, existing),
-        disk_bytes: disk.blocks() * fragment,
-        disk_free_bytes: disk.blocks_available() * fragment,
-        inodes: disk.files(),
-        inodes_free: disk.files_available(),
+        disk_bytes: disk.f_blocks * fragment,
+        disk_free_bytes: disk.f_bavail * fragment,
+        inodes: disk.f_files,
+        inodes_free: disk.f_favail,
         memory_bytes: Meminfo::from_read(read("proc/meminfo").as_bytes()).map_or(0, |memory| memory.mem_total),
         open_files_max: parse_soft_limit(&read("proc/self/limits"), "Max open files"),
         inotify_instances_max: read("proc/sys/fs/inotify/max_user_instances").trim().parse().unwrap_or(0),

@@ -12,6 +12,7 @@ mod swarm_checks;
 mod tunnel_checks;
 mod volume_checks;
 
+use crate::client::ssh::SshAddress;
 use crate::flags::system::DoctorFlags;
 use crate::table_cell::format_cell;
 use crate::{Client, CommandError, CommandResult};
@@ -30,6 +31,9 @@ pub(crate) async fn run_doctor(client: &Client, flags: &DoctorFlags) -> CommandR
     }
     // An unreachable daemon is reported as a finding, not as an error.
     let info = client.get("/info").await;
+    if let Some(ssh) = client.endpoint().ssh_address() {
+        return run_doctor_on_server(client.host(), ssh, flags).await;
+    }
     let data_root = match (&flags.data_root, &info) {
         (Some(given), _) => PathBuf::from(given),
         (None, Ok(info)) if info["DockerRootDir"].is_string() => PathBuf::from(format_cell(&info["DockerRootDir"])),
@@ -51,6 +55,22 @@ pub(crate) async fn run_doctor(client: &Client, flags: &DoctorFlags) -> CommandR
         print!("{}", format_findings(&found));
     }
     if found.iter().any(|finding| finding.level == Severity::Problem) { Err(CommandError::Code(1)) } else { Ok(()) }
+}
+
+/// Runs the doctor on the daemon's host, because most checks read that host's files.
+async fn run_doctor_on_server(host: &str, ssh: &SshAddress, flags: &DoctorFlags) -> CommandResult {
+    let mut arguments = vec!["system", "doctor", "--format", &flags.format];
+    arguments.extend(flags.data_root.iter().flat_map(|path| ["--data-root", path]));
+    let output = ssh.run_skep(&arguments).await?;
+    if output.stdout.is_empty() {
+        let messages = String::from_utf8_lossy(&output.stderr);
+        return Err(anyhow!("the doctor does not run on {host}: {}", messages.trim()).into());
+    }
+    if flags.format != "json" {
+        eprintln!("Checks of {host}:");
+    }
+    crate::output::write_stdout_or_stderr(1, &output.stdout)?;
+    if output.status.success() { Ok(()) } else { Err(CommandError::Code(1)) }
 }
 
 /// Fetches from a manager the API responses that the swarm checks need. A response is JSON `null` if the manager is too

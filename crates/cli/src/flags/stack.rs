@@ -2,6 +2,7 @@
 
 use super::compose::ProjectFlags;
 use super::service::LogsFlags;
+use super::service_settings::ProgressTimeoutFlag;
 use super::{ListFlags, ObjectNamesFlags};
 use clap::{Args, Subcommand};
 
@@ -71,6 +72,9 @@ pub(crate) struct DeployFlags {
     pub(crate) quiet: bool,
     #[command(flatten)]
     pub(crate) timeout: ProgressTimeoutFlag,
+    /// With --diff, do not print the values of environment variables
+    #[arg(long, requires = "diff")]
+    pub(crate) hide_values: bool,
     /// When to query the registry for image digests: always, changed or never
     #[arg(long, default_value = "always")]
     pub(crate) resolve_image: String,
@@ -111,6 +115,8 @@ pub(crate) struct RolloutFlags {
     /// Do not show the progress of tasks
     #[arg(short, long)]
     pub(crate) quiet: bool,
+    #[command(flatten)]
+    pub(crate) timeout: ProgressTimeoutFlag,
     /// Send registry credentials to the nodes
     #[arg(long)]
     pub(crate) with_registry_auth: bool,

@@ -304,7 +304,7 @@ fn dependencies_come_first() {
 #[test]
 fn a_service_needs_an_image() {
     let said = try_stack("services:\n  a:\n    build: .\n").unwrap_err().to_string();
-    assert_eq!(said, "/p/f.yml:3:5: invalid image reference for service a: no image specified");
+    assert_eq!(said, "/p/f.yml:3:5: invalid image reference for service a: no image specified; skep deploy builds it");
 }
 
 #[test]

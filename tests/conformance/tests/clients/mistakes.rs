@@ -83,7 +83,7 @@ fn mistakes() -> Vec<Mistake> {
         (SLEEP.into(), "  other: {image: 'nosuch:1'}", &["no node can get the image nosuch:1"]),
         (
             awaits("service_healthy"),
-            "  other: {image: busybox, command: sh -c 'echo set a password; exit 1'}",
+            "  other: {image: busybox, command: sh -c 'echo set a password; exit 1', healthcheck: {test: 'false'}}",
             &["to be healthy", "set a password"],
         ),
         (
@@ -171,6 +171,12 @@ fn update_mistakes(host: &mut Host) -> Result<()> {
     let continued = update(&["--update-failure-action=continue", "--args=sh -c 'echo worse release; exit 5'"])?;
     expect_texts(&continued, &["no progress for", "crash loop", "worse release", "--progress-timeout"])?;
 
+    let site = ["-p", "site.test:80/https", "busybox", "httpd", "-f", "-p", "80"];
+    create(host, "site", &site)?;
+    let rerouted =
+        host.refused(&["service", "update", &short_timeout(), "--label-add=skep.https=site.test:81", "site"])?;
+    expect_texts(&rerouted, &["nothing listens on 81; the task listens on 80"])?;
+
     let warned = host.command(&["service", "update", "-d", "--label-add=skep.htps=a.test:80", "app"]).output()?;
     expect_texts(&String::from_utf8_lossy(&warned.stderr), &["skep.htps is unknown", "did you mean skep.https?"])
 }
@@ -186,7 +192,8 @@ fn slow_tasks(host: &mut Host) -> Result<()> {
     let health = ["--health-cmd=test -e /ready", "--health-interval=1s", "--health-start-interval=1s", &start_period];
     std::thread::scope(|scope| {
         let job = scope.spawn(|| {
-            create(client, "job", &[&timeout, "--mode=replicated-job", "busybox", "sleep", &seconds.to_string()])
+            let args = ["service", "create", "--no-resolve-image", "--name=job", "--mode=replicated-job", &timeout];
+            client.ok(&[&args[..], &["busybox", "sleep", &seconds.to_string()]].concat())
         });
         let forwarder = scope.spawn(|| {
             let args = ["service", "create", "--no-resolve-image", "--name=quiet", "-p", "8103:80", &timeout];

@@ -69,6 +69,8 @@ fn three_managers(lab: &Lab, laptop: &Machine, servers: &[Machine]) -> Result<()
 
     laptop.shell("echo a-long-password | skep console adduser anna; test ! -e /etc/skep/console-users")?;
     servers.iter().try_for_each(|server| server.shell("skep console users | grep anna").map(drop))?;
+    let report = laptop.shell("skep doctor 2>&1 || true")?;
+    ensure!(report.contains("Checks of ssh://root@one") && report.contains(" problems, "), "{report}");
     let press_tab = r#"source <(skep completion bash); COMP_LINE='skep node ps t'; COMP_POINT=${#COMP_LINE}
                        _skep skep t ps; echo "${COMPREPLY[@]}""#;
     let offered = laptop.shell(press_tab)?;
@@ -93,6 +95,7 @@ fn obstacles(lab: &Lab, laptop: &Machine, servers: &[Machine]) -> Result<()> {
     three.shell("mv /etc/sudoers.d/admin /root")?;
     expect_failure(laptop, add, "admin@three: the user is not root")?;
     three.shell("mv /root/admin /etc/sudoers.d")?;
+    expect_failure(laptop, "skep node add root@one admin@one", "are the same server")?;
     laptop.shell("mkdir damaged; cp SHA256SUMS damaged; touch damaged/$(echo skep-*.tar.gz)")?;
     expect_failure(laptop, "skep node add --release damaged root@one", "does not match its checksum")?;
 

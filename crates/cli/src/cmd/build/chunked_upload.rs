@@ -1,11 +1,12 @@
 //! Uploads only the parts of a build context that the daemon does not have from the last build.
 //!
-//! The tar stream is cut where a rolling hash of its content says so, and not at fixed offsets. A file that grows then
+//! The tar stream is cut by content-defined chunking (FastCDC), and not at fixed offsets. A file that grows then
 //! changes only the chunks around it. The frames are described in the engine's `build::context_cache`.
 
 use crate::client::{RequestPayload, build_query_string};
 use crate::{Client, CommandResult};
 use bytes::Bytes;
+use fastcdc::v2020::FastCDC;
 use sha2::{Digest, Sha256};
 use std::collections::HashSet;
 use std::io;
@@ -14,10 +15,9 @@ use tokio_util::io::StreamReader;
 
 /// The query parameter that names a cached context.
 pub(super) const CACHE_PARAMETER: &str = "contextcache";
-const CHUNK_BYTES_MIN: usize = 32 << 10;
+const CHUNK_BYTES_MIN: usize = 16 << 10;
+const CHUNK_BYTES_AVERAGE: usize = 64 << 10;
 const CHUNK_BYTES_MAX: usize = 256 << 10;
-/// A chunk ends where this many top bits of the hash are zero, which is every 32 KiB on average.
-const BOUNDARY_BITS: u32 = 15;
 /// A digest and a length of zeros.
 const END_FRAME: [u8; 36] = [0; 36];
 
@@ -44,7 +44,9 @@ fn encode_frames(
         if buffer.is_empty() {
             return Ok(Some((Bytes::from_static(&END_FRAME), None)));
         }
-        let rest = buffer.split_off(first_chunk_length(&buffer));
+        let (_, length) =
+            FastCDC::new(&buffer, CHUNK_BYTES_MIN, CHUNK_BYTES_AVERAGE, CHUNK_BYTES_MAX).cut(0, buffer.len());
+        let rest = buffer.split_off(length);
         let digest = Sha256::digest(&buffer);
         let sent = if cached.contains(&hex::encode(digest)) { &[][..] } else { &buffer };
         let frame = [&digest[..], &(sent.len() as u32).to_be_bytes(), sent].concat();
@@ -53,25 +55,11 @@ fn encode_frames(
     StreamReader::new(Box::pin(futures_util::stream::try_unfold(Some((tar, Vec::new(), cached)), next_frame)))
 }
 
-/// Finds the end of the first chunk with a gear hash, in which each byte is shifted out after 64 more.
-fn first_chunk_length(bytes: &[u8]) -> usize {
-    let mut hash: u64 = 0;
-    for (index, byte) in bytes.iter().enumerate().skip(CHUNK_BYTES_MIN) {
-        // Any function will do that spreads a byte over all bits.
-        let spread = (u64::from(*byte) + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        hash = (hash << 1).wrapping_add((spread ^ (spread >> 29)).wrapping_mul(0xbf58_476d_1ce4_e5b9));
-        if hash.leading_zeros() >= BOUNDARY_BITS {
-            return index + 1;
-        }
-    }
-    bytes.len()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Returns the digests of the frames of an upload, and the bytes that it carries.
+    /// Returns the digests of the frames of an upload, and the bytes that it sends.
     async fn upload(tar: &[u8], cached: HashSet<String>) -> (HashSet<String>, Vec<u8>) {
         let mut frames = Vec::new();
         encode_frames(tar, cached).read_to_end(&mut frames).await.unwrap();

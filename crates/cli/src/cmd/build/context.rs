@@ -4,11 +4,13 @@ use crate::flags::image::ImageBuildFlags;
 use crate::tar_packer::{TarProgress, TarSource};
 use anyhow::{Context, anyhow};
 use serde_json::{Map, Value};
+use sha2::{Digest, Sha256};
 use skep_model::dockerignore::DockerignoreRules;
 use std::hash::{BuildHasher, Hasher};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio_util::io::SyncIoBridge;
 
 const DOCKERFILE: &str = "Dockerfile";
 const IGNORE_FILE: &str = ".dockerignore";
@@ -66,6 +68,32 @@ pub(super) async fn prepare_context(flags: &ImageBuildFlags) -> anyhow::Result<B
     let (mut pack, dockerfile) = pack_directory(directory, flags.file.as_deref(), std::io::stdin())?;
     pack.also = directories;
     Ok(BuildContext { named, ..context_from_archive((pack, dockerfile))? })
+}
+
+/// Hashes the names, modes and contents of the files in a build context, but not their times or owners. An empty
+/// `dockerfile` means the default.
+///
+/// # Errors
+/// A file cannot be read.
+pub(crate) async fn hash_directory_context(directory: &str, dockerfile: &str) -> anyhow::Result<String> {
+    let file = Some(dockerfile).filter(|file| !file.is_empty());
+    let (pack, dockerfile) = pack_directory(Path::new(directory).canonicalize()?, file, std::io::empty())?;
+    let mut archive = tar::Archive::new(SyncIoBridge::new(pack.start_packing().0));
+    let hash = move || {
+        let mut hasher = Sha256::new_with_prefix(dockerfile);
+        let mut buffer = vec![0; 64 << 10];
+        for entry in archive.entries()? {
+            let mut entry = entry?;
+            let header = entry.header();
+            let kind = (header.entry_type().as_byte(), header.mode()?, entry.size());
+            hasher.update(serde_json::to_vec(&(entry.path_bytes(), entry.link_name_bytes(), kind))?);
+            while let length @ 1.. = entry.read(&mut buffer)? {
+                hasher.update(&buffer[..length]);
+            }
+        }
+        Ok(hex::encode(hasher.finalize()))
+    };
+    tokio::task::spawn_blocking(hash).await?
 }
 
 /// Reads only the Dockerfile, and returns its name and content.

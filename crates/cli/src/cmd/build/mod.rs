@@ -6,6 +6,8 @@ mod lint;
 mod output;
 mod progress;
 
+pub(crate) use context::hash_directory_context;
+
 use crate::client::{RequestPayload, append_query_parameter, build_query_string};
 use crate::flags::build_limits::BuildLimitFlags;
 use crate::flags::builder::{BuilderCommand, BuilderPruneFlags};
@@ -143,7 +145,10 @@ pub(crate) async fn build_image(client: &Client, flags: ImageBuildFlags) -> Comm
 fn print_classic_progress(line: &Value) {
     if let Some(text) = line["stream"].as_str() {
         print!("{text}");
-    } else if let Some(status) = line["status"].as_str() {
+    } else if let Some(status) = line["status"].as_str()
+        // A pull sends such a line for each step of each layer's progress bar.
+        && line["progressDetail"]["current"].is_null()
+    {
         println!("{status}");
     }
 }

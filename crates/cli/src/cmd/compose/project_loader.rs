@@ -169,7 +169,9 @@ pub(crate) fn load_project_as_stack(flags: &ProjectFlags) -> Result<(Project, Pa
     let variables = env_file_paths(flags, &settings.0).iter().map(|path| working_dir.join(path)).collect();
     let options = DeployLoadOptions { name: flags.project_name.clone(), variables };
     let project = skep_compose::load_for_deploy(&request, &options, &LocalFileReader)?;
-    print_warnings(&project);
+    for key in project.ignored_keys() {
+        eprintln!("WARNING: {key} is not supported and will be ignored");
+    }
     Ok((project, directory))
 }
 

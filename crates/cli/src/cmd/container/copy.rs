@@ -9,7 +9,8 @@ use anyhow::{Context, anyhow};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hyper::Method;
-use nix::sys::stat::{Mode, SFlag, makedev, mknod};
+use nix::sys::stat::{Mode, SFlag, mknod};
+use rustix::fs::makedev;
 use serde_json::Value;
 use skep_units::size;
 use std::io::{BufReader, BufWriter, Read};
@@ -231,7 +232,7 @@ fn create_special_file(entry: &tar::Entry<'_, impl Read>, directory: &Path, kind
     let header = entry.header();
     let made = std::fs::metadata(&place)?;
     // A FIFO has no device numbers, and some tar writers leave those fields blank.
-    let number = |field: std::io::Result<Option<u32>>| field.ok().flatten().unwrap_or_default().into();
+    let number = |field: std::io::Result<Option<u32>>| field.ok().flatten().unwrap_or_default();
     let device = makedev(number(header.device_major()), number(header.device_minor()));
     std::fs::remove_file(&place)?;
     mknod(&place, kind, Mode::empty(), device).with_context(|| format!("cannot create {}", place.display()))?;

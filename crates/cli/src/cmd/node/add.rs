@@ -11,7 +11,7 @@ use super::{doctor, port_check, upgrade};
 use crate::Client;
 use crate::context::{ConnectionSettings, SwarmServer};
 use crate::flags::swarm::NodeAddFlags;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::{join_all, try_join_all};
 use skep_api_types::node::Node;
 use skep_api_types::system::Info;
@@ -24,19 +24,28 @@ struct Candidate {
     info: Option<Box<Info>>,
 }
 
-pub(super) async fn add_servers(client: &Client, said: &ConnectionSettings, flags: &NodeAddFlags) -> Result<()> {
+pub(super) async fn add_servers(
+    client: &Client,
+    connection: &ConnectionSettings,
+    flags: &NodeAddFlags,
+    edition: crate::Edition,
+) -> Result<()> {
     let hosts = parse_hosts(&flags.hosts)?;
     let advertise_address = flags.advertise_addr.as_deref().unwrap_or_default();
     ensure!(
         hosts.len() == 1 || advertise_address.parse::<IpAddr>().is_err(),
         "--advertise-addr: several servers cannot share {advertise_address}; name an interface, such as eth1"
     );
-    let release = Release::open(flags.release.location.as_deref()).await?;
-    let mut context = SwarmContext::select(client, said, flags.name.as_deref(), &hosts).await?;
-    let mut candidates = Vec::new();
+    let release = Release::open(flags.release.location.as_deref(), edition).await?;
+    let mut context = SwarmContext::select(client, connection, flags.name.as_deref(), &hosts).await?;
+    let mut candidates: Vec<Candidate> = Vec::new();
     // One login at a time, because each may prompt.
     for host in &hosts {
-        candidates.push(inspect_server(host).await?);
+        let new = inspect_server(host).await?;
+        if let Some(same) = candidates.iter().find(|other| other.server.facts.identity == new.server.facts.identity) {
+            bail!("{} and {} are the same server: name it only once", same.server, new.server);
+        }
+        candidates.push(new);
     }
     let manager = context.manager.clone().or_else(|| find_manager(&candidates, &context.known.swarm_id));
     if let Some(manager) = &manager {
@@ -70,7 +79,10 @@ pub(super) async fn add_servers(client: &Client, said: &ConnectionSettings, flag
     let nodes = fetch_nodes(&manager).await?;
     context.save(&cluster.id, &entries, &nodes)?;
     promoted?;
-    print_summary(&nodes, context.name(), said);
+    print_summary(&nodes, context.name(), connection);
+    let is_listed = |node: &&Node| entries.iter().any(|entry| entry.node_id == node.id);
+    let lost = host_names(nodes.iter().filter(is_listed).filter(|node| node.status.state != "ready"));
+    ensure!(lost.is_empty(), "not ready any more: {lost}. Run 'skep doctor' there, then run this again");
     Ok(())
 }
 
@@ -220,7 +232,7 @@ async fn promote_workers(manager: &Client, checked: &[(&Server, &Node)], nodes: 
     Ok(())
 }
 
-fn print_summary(nodes: &[Node], context_name: Option<&str>, said: &ConnectionSettings) {
+fn print_summary(nodes: &[Node], context_name: Option<&str>, connection: &ConnectionSettings) {
     let managers = || nodes.iter().filter(|node| node.spec.role == "manager");
     let lost = host_names(managers().filter(|node| !membership::is_reachable_manager(node)));
     if !lost.is_empty() {
@@ -234,7 +246,7 @@ fn print_summary(nodes: &[Node], context_name: Option<&str>, said: &ConnectionSe
     println!("Nodes ready: {ready} of {}. Managers: {}.", nodes.len(), host_names(managers()));
     let Some(name) = context_name else { return };
     println!("Current context is now \"{name}\"");
-    if !said.host_variable.is_empty() || ![name, ""].contains(&said.context_variable.as_str()) {
+    if !connection.host_variable.is_empty() || ![name, ""].contains(&connection.context_variable.as_str()) {
         eprintln!("WARNING: SKEP_HOST, DOCKER_HOST or SKEP_CONTEXT overrides the context; unset it to use \"{name}\"");
     }
 }

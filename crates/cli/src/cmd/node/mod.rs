@@ -31,10 +31,15 @@ const TABLE: &str = "table {{.ID}} {{if .Self}}*{{else}} {{end}}\t{{.Hostname}}\
                      {{.ManagerStatus}}\t{{.EngineVersion}}";
 const TUNNEL_WARNINGS_MAX: usize = 10;
 
-pub(crate) async fn dispatch(client: &Client, said: &ConnectionSettings, verb: NodeCommand) -> CommandResult {
+pub(crate) async fn dispatch(
+    client: &Client,
+    connection: &ConnectionSettings,
+    verb: NodeCommand,
+    edition: crate::Edition,
+) -> CommandResult {
     match verb {
-        NodeCommand::Add(flags) => Ok(Box::pin(add::add_servers(client, said, &flags)).await?),
-        NodeCommand::Upgrade(flags) => Ok(Box::pin(upgrade::upgrade_swarm(client, said, &flags)).await?),
+        NodeCommand::Add(flags) => Ok(Box::pin(add::add_servers(client, connection, &flags, edition)).await?),
+        NodeCommand::Upgrade(flags) => Ok(Box::pin(upgrade::upgrade_swarm(client, connection, &flags, edition)).await?),
         NodeCommand::ProbePorts => Ok(port_probe::serve_probe().await?),
         NodeCommand::Demote(names) => change_role(client, &names.names, "worker").await,
         NodeCommand::Promote(names) => change_role(client, &names.names, "manager").await,

@@ -2,6 +2,7 @@
 //! made from this program.
 
 use super::server::HostFacts;
+use crate::Edition;
 use anyhow::{Context, Result, bail, ensure};
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -35,7 +36,7 @@ pub(super) struct Release {
 }
 
 enum Source {
-    ThisProgram,
+    ThisProgram(Edition),
     /// `checksums` maps each file's name to its SHA-256 in hexadecimal.
     Published {
         location: Location,
@@ -54,11 +55,11 @@ impl Release {
     ///
     /// # Errors
     /// The checksums cannot be read, or list no archive.
-    pub(super) async fn open(location: Option<&str>) -> Result<Self> {
+    pub(super) async fn open(location: Option<&str>, edition: Edition) -> Result<Self> {
         let Some(text) = location.filter(|text| !text.is_empty()) else {
             return Ok(Self {
                 version: OWN_VERSION.to_owned(),
-                source: Source::ThisProgram,
+                source: Source::ThisProgram(edition),
                 loaded: Default::default(),
             });
         };
@@ -88,8 +89,9 @@ impl Release {
             return Ok(artifact.clone());
         }
         let artifact = match &self.source {
-            Source::ThisProgram => {
+            Source::ThisProgram(edition) => {
                 let remedy = format!("use --release with a directory or URL that has {name}");
+                ensure!(*edition == Edition::Complete, "this program is only the client: {remedy}");
                 ensure!(!facts.has_package, "skep is installed there as a Debian package: {remedy}");
                 let own = (std::env::consts::OS, std::env::consts::ARCH);
                 ensure!(own == ("linux", architecture), "this program is for {} on {}: {remedy}", own.0, own.1);
@@ -253,7 +255,7 @@ mod tests {
         names.iter().for_each(|name| std::fs::write(directory.path().join(name), name).unwrap());
         std::fs::write(directory.path().join(names[2]), "damaged").unwrap();
         std::fs::write(directory.path().join(CHECKSUMS_FILE), checksums(&names)).unwrap();
-        let release = Release::open(directory.path().to_str()).await.unwrap();
+        let release = Release::open(directory.path().to_str(), Edition::ClientOnly).await.unwrap();
         assert_eq!(release.artifact_for(&facts("aarch64", false)).await.unwrap().content, names[0].as_bytes());
         assert_eq!(release.artifact_for(&facts("aarch64", true)).await.unwrap().content, names[1].as_bytes());
         assert!(refusal(&release, &facts("x86_64", false)).await.contains("does not match its checksum"));
@@ -267,14 +269,19 @@ mod tests {
             "GET /sha256sums" => (200, "", checksums(&[NAME])),
             _ => (200, "", NAME.to_owned()),
         });
-        let release = Release::open(Some(&format!("{}/v1/", server.host().replace("tcp:", "http:")))).await.unwrap();
+        let release =
+            Release::open(Some(&format!("{}/v1/", server.host().replace("tcp:", "http:"))), Edition::ClientOnly)
+                .await
+                .unwrap();
         assert_eq!(release.artifact_for(&facts("x86_64", false)).await.unwrap().content, NAME.as_bytes());
         assert!(Location::parse("http://releases.invalid/").is_err());
     }
 
     #[tokio::test]
     async fn this_program_is_sent_only_where_it_fits() {
-        let release = Release::open(None).await.unwrap();
+        let client = Release::open(None, Edition::ClientOnly).await.unwrap();
+        assert!(refusal(&client, &facts(std::env::consts::ARCH, false)).await.contains("only the client"));
+        let release = Release::open(None, Edition::Complete).await.unwrap();
         assert!(refusal(&release, &facts("s390x", false)).await.contains("linux-s390x.tar.gz"));
         assert!(refusal(&release, &facts(std::env::consts::ARCH, true)).await.contains("Debian package"));
     }

@@ -15,6 +15,7 @@ use tokio::io::AsyncRead;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 /// Prints what [`HostFacts`] holds. It needs no privileges.
 const FACTS_SCRIPT: &str = r#"echo "uid=$(id -u)"; echo "system=$(uname -s)"; echo "architecture=$(uname -m)"
+echo "identity=$(uname -n) $(cat /proc/sys/kernel/random/boot_id 2>/dev/null)"
 echo "connection=$SSH_CONNECTION"; test -d /run/systemd/system && echo systemd=yes
 echo "package=$(dpkg-query --show --showformat='${db:Status-Status}' skep 2>/dev/null)""#;
 /// Succeeds if the daemon responds.
@@ -33,6 +34,8 @@ pub(super) struct Server {
 #[derive(Debug, Default)]
 pub(super) struct HostFacts {
     pub(super) is_root: bool,
+    /// The host name and the boot ID, which are the same under every address of a server.
+    pub(super) identity: String,
     /// As `uname -m` prints it, which is also how release archives are named.
     pub(super) architecture: String,
     /// The server's own address on which the SSH connection arrived.
@@ -162,6 +165,7 @@ impl HostFacts {
         ensure!(value("system") == "Linux", "a node needs Linux, and this server runs {}", value("system"));
         Ok(Self {
             is_root: value("uid") == "0",
+            identity: value("identity").to_owned(),
             architecture: value("architecture").to_owned(),
             ssh_address: value("connection").split(' ').nth(2).and_then(|address| address.parse().ok()),
             has_systemd: value("systemd") == "yes",

@@ -31,14 +31,14 @@ impl SwarmContext {
     /// A context names a swarm that cannot be reached, so creating another in its place would be a mistake.
     pub(super) async fn select(
         client: &Client,
-        said: &ConnectionSettings,
+        connection: &ConnectionSettings,
         name: Option<&str>,
         hosts: &[String],
     ) -> Result<Self> {
         let store = ContextStore::open()?;
         let new = |context| Self { context, known: SwarmServers::default(), manager: None, is_saved: true };
         name.map(validate_context_name).transpose()?;
-        let context = match name.unwrap_or_else(|| said.current_context_name()) {
+        let context = match name.unwrap_or_else(|| connection.current_context_name()) {
             stored if stored != DEFAULT && store.contains(stored) => Some(store.get(stored)?),
             unused if name.is_some() => return Ok(new(Some(new_context(unused)))),
             _ => None,

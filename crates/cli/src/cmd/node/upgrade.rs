@@ -26,11 +26,16 @@ wire! {
     }
 }
 
-pub(super) async fn upgrade_swarm(client: &Client, said: &ConnectionSettings, flags: &NodeUpgradeFlags) -> Result<()> {
+pub(super) async fn upgrade_swarm(
+    client: &Client,
+    connection: &ConnectionSettings,
+    flags: &NodeUpgradeFlags,
+    edition: crate::Edition,
+) -> Result<()> {
     let typed = parse_hosts(&flags.hosts)?;
-    let release = Release::open(flags.release.location.as_deref()).await?;
+    let release = Release::open(flags.release.location.as_deref(), edition).await?;
     let nodes = fetch_nodes(client).await?;
-    let hosts = if typed.is_empty() { hosts_of_context(client, said, &nodes)? } else { typed };
+    let hosts = if typed.is_empty() { hosts_of_context(client, connection, &nodes)? } else { typed };
     let mut members: Vec<(Server, &Node)> = Vec::new();
     // Every login is tried before the first restart.
     for host in &hosts {
@@ -66,8 +71,8 @@ pub(super) async fn upgrade_swarm(client: &Client, said: &ConnectionSettings, fl
 }
 
 /// Returns the SSH addresses that the current context has for `nodes`, or else the client's own.
-fn hosts_of_context(client: &Client, said: &ConnectionSettings, nodes: &[Node]) -> Result<Vec<String>> {
-    let listed = match said.current_context_name() {
+fn hosts_of_context(client: &Client, connection: &ConnectionSettings, nodes: &[Node]) -> Result<Vec<String>> {
+    let listed = match connection.current_context_name() {
         DEFAULT => None,
         name => SwarmServers::from_context(&ContextStore::open()?.get(name)?),
     };
@@ -191,7 +196,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_that_was_left_behind_is_a_failure() {
-        let release = Release::open(None).await.unwrap();
+        let release = Release::open(None, crate::Edition::Complete).await.unwrap();
         let old = json!({"Description": {"Hostname": "four", "Engine": {"EngineVersion": "28.2.2+skep-0.3.0"}}});
         assert!(require_all_upgraded(&[decode_test_json(old)], &release).unwrap_err().to_string().contains("four"));
     }

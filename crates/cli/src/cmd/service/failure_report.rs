@@ -20,12 +20,28 @@ const CAUSES_MAX: usize = 5;
 /// Timeout for each part of a report, because the failed task's node may not respond.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Why a wait for tasks has failed.
+#[derive(Debug, thiserror::Error)]
+#[error("{report}{}", .next_step.as_ref().map(|step| format!("\n{step}")).unwrap_or_default())]
+struct WaitFailure {
+    report: String,
+    next_step: Option<String>,
+}
+
+/// Describes `error` for a caller that takes the next step itself, by rolling back.
+pub(crate) fn without_next_step(error: &CommandError) -> String {
+    match error {
+        CommandError::Other(other) => other.downcast_ref::<WaitFailure>().map(|failure| failure.report.clone()),
+        _ => None,
+    }
+    .unwrap_or_else(|| error.to_string())
+}
+
 /// Returns the error for a service whose tasks will not reach their desired state. `headline` is its first line.
 pub(crate) async fn report_failure(client: &Client, snapshot: &ServiceSnapshot, headline: &str) -> CommandError {
     let mut lines = vec![headline.to_owned()];
     lines.extend(explain(client, snapshot).await);
-    lines.extend(next_step(&snapshot.service));
-    anyhow!("{}", lines.join("\n")).into()
+    anyhow!(WaitFailure { report: lines.join("\n"), next_step: next_step(&snapshot.service) }).into()
 }
 
 /// Returns the error for a wait that timed out. `stalled` holds each service that is not ready, with its headline.
@@ -35,8 +51,8 @@ pub(crate) async fn report_timeout(client: &Client, stalled: &[(&ServiceSnapshot
         lines.push(headline.clone());
         lines.extend(explain(client, snapshot).await);
     }
-    lines.push("The swarm keeps trying. To wait longer, use --progress-timeout.".to_owned());
-    anyhow!("{}", lines.join("\n")).into()
+    let next_step = Some("The swarm keeps trying. To wait longer, use --progress-timeout.".to_owned());
+    anyhow!(WaitFailure { report: lines.join("\n"), next_step }).into()
 }
 
 /// Returns the causes and the log lines. A part that cannot be fetched never hides the failure itself.

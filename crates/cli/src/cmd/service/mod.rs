@@ -10,6 +10,7 @@ pub(crate) mod progress;
 mod progress_display;
 pub(crate) mod progress_timeout;
 mod rebalance_and_explain;
+pub(crate) mod route_ports;
 mod scale;
 mod skep_label_flags;
 pub(crate) mod spec_from_flags;
@@ -166,7 +167,9 @@ async fn wait_for_convergence(client: &Client, id: &str, convergence: &WaitForTa
 async fn update(client: &Client, flags: &ServiceUpdateFlags) -> CommandResult {
     let id = retry_on_conflict(|| async {
         let (id, version, mut spec) = fetch_spec(client, &flags.service).await?;
+        let old = spec.clone();
         update::apply_update_flags(client, &mut spec, flags).await?;
+        route_ports::force_update_for_changed_port(&old, &mut spec);
         if flags.image.is_some() && !flags.no_resolve_image {
             pin_image_digest(client, &mut spec).await?;
         }

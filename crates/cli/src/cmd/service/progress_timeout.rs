@@ -1,7 +1,7 @@
 //! Decides when a command stops waiting for tasks that make no progress.
 //!
-//! A replica makes progress whenever one of its tasks reaches a state that none of them had before, so a crash loop
-//! soon makes none. Once the timeout has passed, the wait continues only for tasks that already existed then and are
+//! A replica makes progress whenever one of its tasks reaches a state that none of them had before, until the first one
+//! ends. Once the timeout has passed, the wait continues only for tasks that already existed then and are
 //! busy: they pull an image, run a job, or are within a configured delay or start period.
 
 use super::progress::{ServiceSnapshot, is_desired_state_active, is_not_listening, update_monitor_period};
@@ -11,6 +11,7 @@ use skep_api_types::task::Task;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+const ENDED_STATES: [&str; 3] = ["failed", "rejected", "complete"];
 /// Time for a state change to travel from a node to the manager.
 const REPORT_MARGIN: Duration = Duration::from_secs(2);
 /// How long a node waits for a task without a health check to listen, before it reports it as running.
@@ -95,7 +96,7 @@ impl ProgressTimeout {
         let mut previous = std::mem::take(&mut self.tasks);
         for snapshot in services {
             for task in &snapshot.tasks {
-                let milestone = Milestone {
+                let milestone = |state: &str| Milestone {
                     service_id: snapshot.service.id.clone(),
                     update_started_at: snapshot
                         .service
@@ -103,10 +104,13 @@ impl ProgressTimeout {
                         .as_ref()
                         .and_then(|status| status.started_at.clone()),
                     slot: snapshot.slot_of(task),
-                    state: task.status.state.clone(),
+                    state: state.to_owned(),
                     is_listening: !is_not_listening(task),
                 };
-                if self.milestones.insert(milestone) {
+                // Polling sees a different part of each attempt, which must not look like progress.
+                let has_ended_before = ENDED_STATES.iter().any(|state| self.milestones.contains(&milestone(state)));
+                let is_retry = has_ended_before && task.status.state != "complete";
+                if self.milestones.insert(milestone(&task.status.state)) && !is_retry {
                     self.last_progress = now;
                 }
                 if is_desired_state_active(task) {
@@ -243,6 +247,15 @@ mod tests {
         assert_eq!(expiry_of(&web(), attempts), Some(126));
         let job = json!({"Spec": {"Mode": {"ReplicatedJob": {"TotalCompletions": 1}}}, "JobStatus": {}});
         assert_eq!(expiry_of(&job, |second| json!([task(second / 100, "running", "")])), Some(200));
+    }
+
+    #[test]
+    fn a_state_that_is_first_seen_after_a_failure_is_no_progress() {
+        let attempts = |second: u64| match second {
+            100 => json!([task(1, "failed", ""), task(2, "running", "")]),
+            _ => json!([task(1, "failed", "")]),
+        };
+        assert_eq!(expiry_of(&web(), attempts), Some(120));
     }
 
     #[test]

@@ -160,7 +160,7 @@ mod tests {
             _ => (200, "", "{}".to_owned()),
         });
         let targets = ["a=5", "nosuch=1", "b=x", "c=3"].map(str::to_owned).to_vec();
-        let result = scale(&client, &ScaleFlags { detach: true, targets }).await;
+        let result = scale(&client, &ScaleFlags { detach: true, timeout: Default::default(), targets }).await;
         assert!(matches!(result, Err(CommandError::Code(1))), "{result:?}");
         let seen = seen.lock().unwrap();
         let changed: Vec<&str> = seen.iter().filter_map(|request| request.strip_prefix("POST ")).collect();

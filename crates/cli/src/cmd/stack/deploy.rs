@@ -9,6 +9,7 @@ use super::{
 use crate::client::{RequestPayload, build_query_string, encode_path_segment};
 use crate::cmd::conflict_retry::OUT_OF_SEQUENCE;
 use crate::cmd::service::progress::paused_or_rolled_back_message;
+use crate::cmd::service::route_ports;
 use crate::cmd::{print_warnings, pull_push};
 use crate::flags::stack::DeployFlags;
 use crate::table_cell::format_cell;
@@ -55,10 +56,13 @@ pub(super) async fn deploy(client: &Client, flags: &DeployFlags) -> CommandResul
     deploy_secrets_or_configs(client, "config", &stack.configs).await?;
     deploy_services(client, flags, name, &stack).await?;
     if flags.detach {
-        Ok(())
-    } else {
-        wait_for_tasks::wait_for_stack(client, name, &stack.services, flags.quiet, flags.timeout).await
+        return Ok(());
     }
+    wait_for_tasks::wait_for_stack(client, name, &stack.services, flags.quiet, flags.timeout).await?;
+    if !flags.quiet {
+        println!("verify: Stack {name} converged");
+    }
+    Ok(())
 }
 
 async fn prune_services(client: &Client, name: &str, stack: &Stack) -> CommandResult {
@@ -159,6 +163,7 @@ async fn deploy_services(client: &Client, flags: &DeployFlags, name: &str, stack
                 println!("Service {} (id: {}) is up to date", wanted.name, old.id);
                 continue;
             }
+            route_ports::force_update_for_changed_port(old.spec_json(), &mut spec);
         }
         dependencies::wait_for_dependencies(client, wanted, &stack.services, flags.quiet, flags.timeout).await?;
         deploy_service(client, wanted, old, spec, auth).await?;

@@ -45,6 +45,9 @@ pub(super) async fn print_diff(client: &Client, flags: &DeployFlags, name: &str,
             spec_comparison::normalize_spec(&spec_comparison::replace_network_names_with_ids(spec, &names))
         };
         let mut lines = json_diff::diff_fields(&comparable(old.spec_json()), &comparable(&spec));
+        if flags.hide_values {
+            hide_variable_values(&mut lines);
+        }
         if let Some(built) =
             resolve_ids_and_digests::find_newer_build_of_service_image(client, flags, old, &spec).await?
         {
@@ -73,6 +76,15 @@ pub(super) async fn print_diff(client: &Client, flags: &DeployFlags, name: &str,
         println!("The contents of secrets are compared when they are deployed");
     }
     Ok(())
+}
+
+/// Replaces the values of environment variables in the diff of a service spec, because they may be passwords.
+pub(super) fn hide_variable_values(lines: &mut [DiffLine]) {
+    for DiffLine::Added(text) | DiffLine::Removed(text) in lines {
+        if let Some((name, _)) = text.split_once('=').filter(|_| text.starts_with("TaskTemplate.ContainerSpec.Env: ")) {
+            *text = format!("{name}=…");
+        }
+    }
 }
 
 /// Prints the lines of a diff, indented below its title.

@@ -53,9 +53,6 @@ pub(super) async fn wait_for_stack(
         if !snapshots.iter().all(|snapshot| snapshot.progress.has_converged()) {
             stable_since = None;
         } else if stable_since.get_or_insert_with(Instant::now).elapsed() >= monitor && unfinished.is_empty() {
-            if !quiet {
-                println!("verify: Stack {stack} converged");
-            }
             snapshots.iter().filter_map(ServiceSnapshot::listener_warning).for_each(|warning| eprintln!("{warning}"));
             return Ok(());
         }

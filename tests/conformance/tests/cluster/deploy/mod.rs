@@ -10,12 +10,13 @@ use anyhow::{Result, ensure};
 use skep_conformance::{Node, Options};
 use std::fs;
 use std::path::PathBuf;
+use std::process::Output;
 
 pub(crate) const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "deploy_of_an_app_with_postgresql_fails_no_request",
-        options: || Options::for_test(3),
-        run: |lab| postgresql::releases_under_load(lab),
+        options: || Options::for_test(5).hosts(&["one", "two", "three", "laptop", "mirror"]),
+        run: |lab| postgresql::two_commands(lab),
         every_client: false,
     },
     Scenario {
@@ -77,12 +78,7 @@ impl<'a> Project<'a> {
         let mut command = std::process::Command::new("timeout");
         command.arg("180").arg(skep.get_program()).args(skep.get_args()).current_dir(&self.directory);
         command.envs(skep.get_envs().filter_map(|(key, value)| Some((key, value?))));
-        let output = command.output()?;
-        let printed = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
-        ensure!(output.status.success() == should_succeed, "skep {line}: {}\n{printed}", output.status);
-        let missing: Vec<_> = expected.iter().filter(|text| !printed.contains(**text)).collect();
-        ensure!(missing.is_empty(), "skep {line} did not print {missing:?}:\n{printed}");
-        Ok(printed)
+        check_output(line, &command.output()?, should_succeed, expected)
     }
 
     /// Checks how many times the job or one-shot service `shop_migrate` has run. Each run prints `migrating`.
@@ -91,4 +87,13 @@ impl<'a> Project<'a> {
         ensure!(log.matches("migrating").count() == times, "not {times} runs:\n{log}");
         Ok(())
     }
+}
+
+/// Checks the exit status of `skep LINE`, and that it printed each of the `expected` texts. Returns all its output.
+fn check_output(line: &str, output: &Output, should_succeed: bool, expected: &[&str]) -> Result<String> {
+    let printed = String::from_utf8_lossy(&[&output.stderr[..], &output.stdout].concat()).into_owned();
+    ensure!(output.status.success() == should_succeed, "skep {line}: {}\n{printed}", output.status);
+    let missing: Vec<_> = expected.iter().filter(|text| !printed.contains(**text)).collect();
+    ensure!(missing.is_empty(), "skep {line} did not print {missing:?}:\n{printed}");
+    Ok(printed)
 }

@@ -40,7 +40,26 @@ pub(crate) fn own_certificate(manager: &Node, host: &str) -> Result<String> {
 
 /// Starts an ACME CA (pebble) on the last machine, with `app.test` resolving to `seen`. Returns the path of its root
 /// certificate.
-pub(crate) fn pebble(lab: &Lab, seen: &Node, life_s: u32) -> Result<(KillOnDrop, String)> {
+fn pebble(lab: &Lab, seen: &Node, life_s: u32) -> Result<(KillOnDrop, String)> {
+    let AcmeServer { process, directory, certificate, root } = start_acme_server(lab, seen, life_s)?;
+    let options = json!({"acme-directory": directory, "acme-ca": certificate});
+    on_all(lab, |node| configure(node, &options.to_string()))?;
+    Ok((process, root))
+}
+
+/// A running ACME CA.
+pub(crate) struct AcmeServer {
+    pub(crate) process: KillOnDrop,
+    /// The URL of its directory.
+    pub(crate) directory: String,
+    /// The path of the certificate that it serves.
+    pub(crate) certificate: String,
+    /// The path of the root of the certificates that it issues.
+    pub(crate) root: String,
+}
+
+/// Like [`pebble`], without configuring the daemons.
+pub(crate) fn start_acme_server(lab: &Lab, seen: &Node, life_s: u32) -> Result<AcmeServer> {
     let node = lab.nodes().last().context("no machine")?;
     let [certificate, key] = self_signed(node, &format!("IP:{}", node.address()))?;
     let [config, root] = ["pebble.json", "root.pem"].map(|name| node.scratch().join(name).display().to_string());
@@ -55,9 +74,7 @@ pub(crate) fn pebble(lab: &Lab, seen: &Node, life_s: u32) -> Result<(KillOnDrop,
     wait::until("the authority", || {
         shell(node, &format!("curl -fsk --noproxy '*' -o {root} https://127.0.0.1:15000/roots/0"))
     })?;
-    let options = json!({"acme-directory": format!("https://{}:14000/dir", node.address()), "acme-ca": certificate});
-    on_all(lab, |node| configure(node, &options.to_string()))?;
-    Ok((server, root))
+    Ok(AcmeServer { process: server, directory: format!("https://{}:14000/dir", node.address()), certificate, root })
 }
 
 /// Runs `work` while sending requests for `app.test` to a node on both persistent and new connections. No request may

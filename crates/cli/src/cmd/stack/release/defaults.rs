@@ -47,7 +47,7 @@ pub(super) fn apply_update_defaults(spec: &mut Value) -> CommandResult {
 }
 
 /// Whether a new task can run while the task that it replaces still does.
-fn can_run_beside_old_task(spec: &ServiceSpec) -> bool {
+pub(super) fn can_run_beside_old_task(spec: &ServiceSpec) -> bool {
     let task = &spec.task_template;
     let is_shared = spec.labels.get("skep.volumes").is_some_and(|value| value.contains("shared"));
     let is_written = |mount: &Mount| {

@@ -1,5 +1,6 @@
 //! Replaces the image names of a compose file with names that always mean the same image.
 
+use super::ServiceImage;
 use crate::cmd::stack::image_tags::{self, FixedImage};
 use crate::cmd::stack::list_objects::DeployedService;
 use crate::cmd::stack::resolve_ids_and_digests::keep_deployed_image;
@@ -10,26 +11,24 @@ use serde_json::{Value, json};
 use skep_compose::{IMAGE_LABEL, StackService};
 use std::collections::BTreeMap;
 
-/// Sets the image of each of the `services`. `built` has the IDs of the images that were just built, by service key.
+/// Sets the image of each of the `services`. `built` has the images of those with a `build` section, by service key.
 ///
 /// An image from a registry keeps its deployed digest unless `should_pull` is set, so that a release of the app does not
 /// restart its database.
 pub(super) async fn fix_images(
     client: &Client,
     services: &mut [StackService],
-    built: &BTreeMap<String, String>,
+    built: &BTreeMap<String, ServiceImage>,
     deployed: &BTreeMap<String, DeployedService>,
     should_pull: bool,
 ) -> CommandResult {
     // A service without a `build` section may name the image that another one builds.
     let named = |service: &StackService| Some((pull_push::with_default_tag(&service.image), built.get(&service.key)?));
-    let built_by_name: BTreeMap<String, &String> = services.iter().filter_map(named).collect();
+    let built_by_name: BTreeMap<String, &ServiceImage> = services.iter().filter_map(named).collect();
     for service in services {
         let image = pull_push::with_default_tag(&service.image);
-        if let Some(id) = built.get(&service.key).or_else(|| built_by_name.get(&image).copied()) {
-            let gone = || anyhow!("service {}: image {image} was removed after its build; deploy again", service.name);
-            let fixed = image_tags::tag_for_service(client, id, &service.name).await?.ok_or_else(gone)?;
-            set_fixed_image(&mut service.spec, fixed);
+        if let Some(built) = built.get(&service.key).or_else(|| built_by_name.get(&image).copied()) {
+            set_built_image(client, service, built).await?;
             continue;
         }
         let is_unchanged = |old: &&DeployedService| {
@@ -38,6 +37,22 @@ pub(super) async fn fix_images(
         match deployed.get(&service.name).filter(is_unchanged) {
             Some(old) if !should_pull => keep_deployed_image(old, &mut service.spec),
             _ => resolve_named_image(client, service, &image).await?,
+        }
+    }
+    Ok(())
+}
+
+async fn set_built_image(client: &Client, service: &mut StackService, built: &ServiceImage) -> CommandResult {
+    match built {
+        ServiceImage::Built { id, .. } => {
+            let gone = || anyhow!("service {}: its image was removed after the build; deploy again", service.name);
+            let fixed = image_tags::tag_for_service(client, id, &service.name).await?.ok_or_else(gone)?;
+            set_fixed_image(&mut service.spec, fixed);
+        }
+        ServiceImage::Released(released) => {
+            let task = &mut service.spec["TaskTemplate"];
+            task["ContainerSpec"]["Image"] = released.image().into();
+            task["Placement"]["Platforms"] = released.spec["TaskTemplate"]["Placement"]["Platforms"].clone();
         }
     }
     Ok(())

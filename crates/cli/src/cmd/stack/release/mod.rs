@@ -10,6 +10,7 @@ pub(super) mod history;
 mod images;
 mod plan;
 pub(crate) mod records;
+mod renames;
 mod revert;
 pub(super) mod rollback;
 mod rollout;
@@ -21,7 +22,7 @@ use crate::cmd::print_warnings;
 use crate::flags::stack::{ProjectDeployFlags, RolloutFlags};
 use crate::{Client, CommandResult};
 use file_versions::NewFile;
-use skep_api_types::release::Release;
+use skep_api_types::release::{BuildOrigin, Release, ReleasedService};
 use skep_compose::{Stack, StackService};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,10 +30,27 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) struct BuiltProject {
     pub(crate) name: String,
     pub(crate) stack: Stack,
-    /// The ID of each built image, by service key.
-    pub(crate) image_ids: BTreeMap<String, String>,
+    /// The image of each service with a `build` section, by service key.
+    pub(crate) images: BTreeMap<String, ServiceImage>,
     /// The Git commit of the project's directory, or empty if it has none.
     pub(crate) commit: String,
+}
+
+/// The image of a service with a `build` section.
+pub(crate) enum ServiceImage {
+    /// The connected manager has just built it.
+    Built { id: String, origin: BuildOrigin },
+    /// It is that of the service in an earlier release.
+    Released(ReleasedService),
+}
+
+impl ServiceImage {
+    fn into_origin(self) -> BuildOrigin {
+        match self {
+            Self::Built { origin, .. } => origin,
+            Self::Released(service) => service.built,
+        }
+    }
 }
 
 /// A release that is ready to be rolled out, together with the state that it replaces.
@@ -41,6 +59,8 @@ struct Candidate<'a> {
     /// The networks and services. Its secrets and configs have been moved to `new_files`.
     stack: Stack,
     new_files: Vec<NewFile>,
+    /// By service key.
+    build_origins: BTreeMap<String, BuildOrigin>,
     commit: String,
     /// For a rollback, the number of the release that first deployed these services.
     rollback_to: Option<u64>,
@@ -62,7 +82,7 @@ pub(crate) async fn deploy_release(
     project: BuiltProject,
     flags: &ProjectDeployFlags,
 ) -> CommandResult {
-    let BuiltProject { name, mut stack, image_ids, commit } = project;
+    let BuiltProject { name, mut stack, images, commit } = project;
     let history = records::fetch_releases(client, &name).await?;
     let deployed = list_objects::fetch_services_by_name(client, &name).await?;
     defaults::make_migrations_run_once(&mut stack.services, &deployed);
@@ -70,7 +90,7 @@ pub(crate) async fn deploy_release(
     for service in &mut stack.services {
         defaults::apply_update_defaults(&mut service.spec)?;
     }
-    images::fix_images(client, &mut stack.services, &image_ids, &deployed, flags.pull).await?;
+    images::fix_images(client, &mut stack.services, &images, &deployed, flags.pull).await?;
     let new_files = file_versions::choose_versions(client, &name, &mut stack).await?;
     let is_left_out = |name: &&String| stack.services.iter().all(|service| service.name != **name);
     let mut to_remove: BTreeSet<String> = deployed.keys().filter(is_left_out).cloned().collect();
@@ -80,8 +100,19 @@ pub(crate) async fn deploy_release(
         }
     }
     let flags = &flags.rollout;
-    let candidate =
-        Candidate { name: &name, stack, new_files, commit, rollback_to: None, to_remove, deployed, history, flags };
+    let build_origins = images.into_iter().map(|(key, image)| (key, image.into_origin())).collect();
+    let candidate = Candidate {
+        name: &name,
+        stack,
+        new_files,
+        build_origins,
+        commit,
+        rollback_to: None,
+        to_remove,
+        deployed,
+        history,
+        flags,
+    };
     rollout::roll_out(client, &candidate).await
 }
 

@@ -5,13 +5,12 @@ use crate::cmd::stack::json_diff::{self, DiffLine};
 use crate::cmd::stack::list_objects::DeployedService;
 use crate::cmd::stack::resolve_ids_and_digests::{fetch_network_ids, find_newer_build, resolve_references};
 use crate::cmd::stack::{deploy, diff, run_once, spec_comparison};
+use crate::response::decode;
 use crate::{Client, CommandResult};
 use serde_json::Value;
+use skep_api_types::service::ServiceSpec;
 use skep_compose::{SecretOrConfigSpec, StackService};
 use std::collections::BTreeMap;
-
-/// The path in a diff of a service's environment variables.
-const ENV_PATH: &str = "TaskTemplate.ContainerSpec.Env: ";
 
 /// What a rollout does.
 pub(super) struct Plan<'a> {
@@ -65,6 +64,7 @@ pub(super) async fn make_and_print_plan<'a>(client: &Client, candidate: &'a Cand
         } else if !lines.is_empty() || deploy::needs_forced_update(old, auth.is_some()) {
             println!("Update service {}", service.name);
             diff::print_diff_lines(&lines);
+            crate::cmd::print_warnings(&replaced_volume_warnings(&old.spec, &decode(&spec)?));
         } else {
             continue;
         }
@@ -85,12 +85,26 @@ fn diff_specs(old: &Value, new: &Value, network_names: &BTreeMap<String, String>
     let comparable =
         |spec| spec_comparison::normalize_spec(&spec_comparison::replace_network_names_with_ids(spec, network_names));
     let mut lines = json_diff::diff_fields(&comparable(old), &comparable(new));
-    for DiffLine::Added(text) | DiffLine::Removed(text) in &mut lines {
-        if let Some((name, _)) = text.split_once('=').filter(|_| text.starts_with(ENV_PATH)) {
-            *text = format!("{name}=…");
-        }
-    }
+    diff::hide_variable_values(&mut lines);
     lines
+}
+
+/// Warns of each path at which a service gets another volume, as it does when the volume's key is renamed.
+fn replaced_volume_warnings(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
+    let volumes = |spec: &ServiceSpec| -> BTreeMap<String, String> {
+        let mounts = spec.task_template.container_spec.iter().flat_map(|container| &container.mounts);
+        let named = mounts.filter(|mount| mount.kind == "volume" && !mount.source.is_empty());
+        named.map(|mount| (mount.target.clone(), mount.source.clone())).collect()
+    };
+    let after = volumes(new);
+    let warn = |(path, before): (String, String)| {
+        let other = after.get(&path).filter(|other| **other != before)?;
+        let name = &new.name;
+        Some(format!(
+            "WARNING: service {name} gets volume {other} at {path}. Its data is not moved, and stays in {before}"
+        ))
+    };
+    volumes(old).into_iter().filter_map(warn).collect()
 }
 
 #[cfg(test)]
@@ -99,10 +113,20 @@ mod tests {
     use serde_json::json;
 
     #[test]
+    fn a_renamed_volume_gets_a_warning() {
+        let spec = |volume: &str| {
+            let mount = json!({"Type": "volume", "Source": volume, "Target": "/data"});
+            decode(&json!({"TaskTemplate": {"ContainerSpec": {"Mounts": [mount]}}})).unwrap()
+        };
+        assert!(replaced_volume_warnings(&spec("a"), &spec("a")).is_empty());
+        assert!(replaced_volume_warnings(&spec("a"), &spec("b"))[0].ends_with("stays in a"));
+    }
+
+    #[test]
     fn a_changed_variable_is_named_without_its_value() {
         let spec =
             |value: &str| json!({"TaskTemplate": {"ContainerSpec": {"Env": [format!("PASSWORD={value}"), "A=1"]}}});
-        let line = format!("{ENV_PATH}PASSWORD=…");
+        let line = "TaskTemplate.ContainerSpec.Env: PASSWORD=…".to_owned();
         let lines = diff_specs(&spec("old=secret"), &spec("new"), &BTreeMap::new());
         assert_eq!(lines, [DiffLine::Removed(line.clone()), DiffLine::Added(line)]);
     }

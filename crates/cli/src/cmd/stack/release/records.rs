@@ -6,7 +6,7 @@ use crate::table_cell::format_cell;
 use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
 use serde_json::Value;
-use skep_api_types::release::{Release, ReleasedDependency, ReleasedService};
+use skep_api_types::release::{BuildOrigin, Release, ReleasedDependency, ReleasedService};
 use skep_compose::{Dependency, DependsOnCondition, IMAGE_LABEL, Stack, StackService};
 
 const CONDITIONS: [(DependsOnCondition, &str); 3] = [
@@ -36,12 +36,15 @@ fn releases_path(stack: &str) -> String {
 
 /// Stores `candidate` as the next release, with the status "unfinished". Returns its number.
 pub(super) async fn create_release(client: &Client, candidate: &Candidate<'_>) -> CommandResult<u64> {
-    let release = Release {
+    let mut release = Release {
         author: author(),
         commit: candidate.commit.clone(),
         rollback_to: candidate.rollback_to,
         ..stack_to_release(&candidate.stack)
     };
+    for service in &mut release.services {
+        service.built = candidate.build_origins.get(&service.key).cloned().unwrap_or_default();
+    }
     let created: Release = client.post_decoded(&releases_path(candidate.name), serde_json::to_value(release)?).await?;
     Ok(created.number)
 }
@@ -72,6 +75,7 @@ pub(super) fn stack_to_release(stack: &Stack) -> Release {
         spec: service.spec.clone(),
         has_health_check: service.has_health_check,
         depends_on: service.depends_on.iter().map(dependency).collect(),
+        built: BuildOrigin::default(),
     };
     Release {
         services: stack.services.iter().map(service).collect(),

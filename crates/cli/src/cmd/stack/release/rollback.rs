@@ -26,6 +26,7 @@ pub(in crate::cmd::stack) async fn roll_back(client: &Client, flags: &RollbackFl
         name,
         stack,
         new_files: Vec::new(),
+        build_origins: target.services.iter().map(|service| (service.key.clone(), service.built.clone())).collect(),
         commit: target.commit.clone(),
         rollback_to: Some(original_number(target)),
         to_remove,

@@ -1,15 +1,20 @@
 //! Rolls out a release: records it, changes the services in dependency order, and waits for them. If that fails, the
 //! services get their previous specs back.
 
-use super::plan::{self, Plan};
+use super::plan::{self, Plan, Step};
 use super::revert::{self, Changes};
-use super::{Candidate, cleanup, records, summary};
+use super::{Candidate, cleanup, defaults, records, renames, summary};
+use crate::cmd::service::failure_report::without_next_step;
+use crate::cmd::service::route_ports;
 use crate::cmd::stack::resolve_ids_and_digests::resolve_references;
 use crate::cmd::stack::{dependencies, deploy, remove, run_once, volume_conflicts, wait_for_tasks};
+use crate::response::decode;
 use crate::{Client, CommandResult};
 use anyhow::anyhow;
 use skep_api_types::release::{FAILED, ROLLED_BACK, Release, SUCCEEDED};
-use skep_compose::StackService;
+use skep_api_types::service::{Service, ServiceSpec};
+use skep_compose::{Stack, StackService};
+use std::collections::BTreeSet;
 use tokio::signal::unix::{SignalKind, signal};
 
 pub(super) async fn roll_out(client: &Client, candidate: &Candidate<'_>) -> CommandResult {
@@ -30,7 +35,7 @@ pub(super) async fn roll_out(client: &Client, candidate: &Candidate<'_>) -> Comm
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {
-        outcome = Box::pin(carry_out_plan(client, candidate, &plan, has_changes)) => return outcome,
+        outcome = Box::pin(execute_plan(client, candidate, &plan, has_changes)) => return outcome,
         _ = interrupt.recv() => {}
         _ = terminate.recv() => {}
     }
@@ -41,15 +46,12 @@ pub(super) async fn roll_out(client: &Client, candidate: &Candidate<'_>) -> Comm
     .into())
 }
 
-async fn carry_out_plan(
-    client: &Client,
-    candidate: &Candidate<'_>,
-    plan: &Plan<'_>,
-    has_changes: bool,
-) -> CommandResult {
+async fn execute_plan(client: &Client, candidate: &Candidate<'_>, plan: &Plan<'_>, has_changes: bool) -> CommandResult {
     let name = candidate.name;
-    let is_same =
-        |running: &&Release| !has_changes && running.services == records::stack_to_release(&candidate.stack).services;
+    let recorded = |stack: &Stack| records::stack_to_release(stack).services;
+    let is_same = |running: &&Release| {
+        !has_changes && recorded(&records::release_to_stack(running)) == recorded(&candidate.stack)
+    };
     let number = match running_release(&candidate.history).filter(is_same) {
         Some(running) => running.number,
         None => {
@@ -82,12 +84,13 @@ async fn apply_or_revert(client: &Client, candidate: &Candidate<'_>, plan: &Plan
         })?;
         cleanup::remove_what_only_expired_releases_used(client, name, &candidate.history).await;
         // Only now, so that a failed release does not have to bring them back.
-        return remove_services(client, candidate, &mut changes).await;
+        return remove_services(client, candidate, &candidate.to_remove, &mut changes).await;
     };
-    eprintln!("{cause}");
     let (status, state) = if !has_state_to_return_to(candidate) {
+        eprintln!("{cause}");
         (FAILED, format!("There is no working release to return to. Its services stay for skep stack logs {name}"))
     } else {
+        eprintln!("{}", without_next_step(&cause));
         let previous = running_release(&candidate.history).map(|release| format!("release {}", release.number));
         let previous = previous.unwrap_or_else(|| "what it ran before".to_owned());
         let reverted = match revert::revert_services(client, candidate, &changes).await {
@@ -126,19 +129,16 @@ async fn apply(client: &Client, candidate: &Candidate<'_>, plan: &Plan<'_>, chan
         let created = client.post(&format!("/{word}s/create"), file.spec.body.clone()).await;
         deploy::with_error_context(created, || format!("failed to create {word} {}", file.spec.name))?;
     }
-    // A new service may be a renamed one, and need the ports, routes or volumes of its predecessor.
-    if plan.steps.iter().any(|step| step.old.is_none()) {
-        remove_services(client, candidate, changes).await?;
-    }
     for step in &plan.steps {
-        dependencies::wait_for_dependencies(client, step.service, &plan.services, candidate.flags.quiet).await?;
-        let mut spec = resolve_references(client, step.service, step.old, &[]).await?;
-        if let Some(old) = step.old.filter(|_| step.is_rerun) {
-            run_once::force_new_run(&mut spec, old);
-        }
-        // Noted first, because a request whose response is lost may have taken effect.
-        changes.sent.push(step.service.name.clone());
-        deploy::deploy_service(client, step.service, step.old, spec, step.auth.clone()).await?;
+        dependencies::wait_for_dependencies(
+            client,
+            step.service,
+            &plan.services,
+            candidate.flags.quiet,
+            candidate.flags.timeout,
+        )
+        .await?;
+        Box::pin(apply_step(client, candidate, step, changes)).await?;
     }
     // After an unfinished release, a service that needs no change may still be on its way.
     let is_resumed = !candidate.history.is_empty() && running_release(&candidate.history).is_none();
@@ -147,14 +147,51 @@ async fn apply(client: &Client, candidate: &Candidate<'_>, plan: &Plan<'_>, chan
     wait_for_services(client, candidate, &awaited).await
 }
 
-/// Removes the services that the release drops, unless that has been done.
-async fn remove_services(client: &Client, candidate: &Candidate<'_>, changes: &mut Changes) -> CommandResult {
-    let pending = candidate
-        .deployed
-        .iter()
-        .filter(|(name, _)| candidate.to_remove.contains(*name) && !changes.removed.contains(*name));
+/// Creates or updates one service, after removing the dropped services that have its routes, ports or volumes.
+async fn apply_step(
+    client: &Client,
+    candidate: &Candidate<'_>,
+    step: &Step<'_>,
+    changes: &mut Changes,
+) -> CommandResult {
+    let Step { service, auth, .. } = step;
+    let mut spec = resolve_references(client, service, step.old, &[]).await?;
+    if let Some(old) = step.old.filter(|_| step.is_rerun) {
+        run_once::force_new_run(&mut spec, old);
+    }
+    let decoded: ServiceSpec = decode(&spec)?;
+    let mut predecessors = &candidate.to_remove - &changes.removed;
+    predecessors.retain(|name| {
+        candidate.deployed.get(name).is_some_and(|old| renames::is_predecessor(&old.spec, &decoded, step.old.is_none()))
+    });
+    // Noted first, because a request whose response is lost may have taken effect.
+    changes.sent.push(service.name.clone());
+    let mut started = None;
+    if !predecessors.is_empty() && step.old.is_none() && defaults::can_run_beside_old_task(&decoded) {
+        // If the renamed service does not come up, its predecessor has never stopped serving.
+        deploy::deploy_service(client, service, None, renames::without_addresses(&spec), auth.clone()).await?;
+        wait_for_services(client, candidate, std::slice::from_ref(service)).await?;
+        started = Some(client.get_decoded_with_raw_json::<Service>(&format!("/services/{}", service.name)).await?);
+    }
+    remove_services(client, candidate, &predecessors, changes).await?;
+    let old = started.as_ref().or(step.old);
+    if let Some(old) = old {
+        route_ports::force_update_for_new_port(old.spec_json(), &mut spec);
+    }
+    deploy::deploy_service(client, service, old, spec, auth.clone()).await
+}
+
+/// Removes those of the services `names` that have not been removed yet.
+async fn remove_services(
+    client: &Client,
+    candidate: &Candidate<'_>,
+    names: &BTreeSet<String>,
+    changes: &mut Changes,
+) -> CommandResult {
+    let pending =
+        candidate.deployed.iter().filter(|(name, _)| names.contains(*name) && !changes.removed.contains(*name));
     let ids = pending.map(|(name, service)| (name.clone(), service.id.clone())).collect();
-    changes.removed.clone_from(&candidate.to_remove);
+    changes.removed.extend(names.iter().cloned());
     if remove::remove_objects_of_kind(client, "service", &ids).await {
         return Err(anyhow!("failed to remove the services that stack {} no longer has", candidate.name).into());
     }
@@ -165,5 +202,6 @@ async fn wait_for_services(client: &Client, candidate: &Candidate<'_>, services:
     if services.is_empty() {
         return Ok(());
     }
-    wait_for_tasks::wait_for_stack(client, candidate.name, services, candidate.flags.quiet).await
+    wait_for_tasks::wait_for_stack(client, candidate.name, services, candidate.flags.quiet, candidate.flags.timeout)
+        .await
 }

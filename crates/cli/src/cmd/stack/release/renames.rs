@@ -1,0 +1,58 @@
+//! Finds the services that a release must remove before another one can take their place. Does no I/O.
+
+use super::defaults::can_run_beside_old_task;
+use serde_json::Value;
+use skep_api_types::service::ServiceSpec;
+use skep_model::https_routing::{HttpsRoute, ROUTES_LABEL};
+
+/// Whether `removed` has to be gone before a service with `spec` is deployed. `is_new` says that it is being created.
+pub(super) fn is_predecessor(removed: &ServiceSpec, spec: &ServiceSpec, is_new: bool) -> bool {
+    let taken = addresses(removed);
+    addresses(spec).iter().any(|address| taken.contains(address))
+        || (is_new && !can_run_beside_old_task(spec) && !can_run_beside_old_task(removed))
+}
+
+/// Lists the routes and published ports of a service, which only one service can have.
+fn addresses(spec: &ServiceSpec) -> Vec<String> {
+    // The daemon refuses a malformed route.
+    let routes = HttpsRoute::from_labels(&spec.labels).unwrap_or_default();
+    let ports = spec.endpoint_spec.iter().flat_map(|endpoint| &endpoint.ports).filter(|port| port.published_port > 0);
+    let routes = routes.into_iter().map(|route| route.host + &route.path);
+    routes.chain(ports.map(|port| port.published_port.to_string())).collect()
+}
+
+/// Returns `spec` without its routes and ports, so that it can start while its predecessor still serves them.
+pub(super) fn without_addresses(spec: &Value) -> Value {
+    let mut spec = spec.clone();
+    spec["EndpointSpec"]["Ports"] = Value::Null;
+    if let Some(labels) = spec["Labels"].as_object_mut() {
+        labels.retain(|key, _| !key.starts_with(ROUTES_LABEL));
+    }
+    spec
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::response::decode_test_json;
+    use serde_json::json;
+
+    #[test]
+    fn only_a_service_that_is_in_the_way_is_a_predecessor() {
+        let route = |route: &str| json!({"Labels": {ROUTES_LABEL: route}});
+        let port = |port: u16| json!({"EndpointSpec": {"Ports": [{"PublishedPort": port}]}});
+        let writer = json!({"TaskTemplate": {"ContainerSpec": {"Mounts": [{"Type": "volume", "Source": "data"}]}}});
+        for (removed, new, expected) in [
+            (route("a.test:80"), route("A.test:8000"), true),
+            (route("a.test:80"), route("a.test/api:80"), false),
+            (port(80), port(80), true),
+            (port(80), port(81), false),
+            (writer.clone(), writer.clone(), true),
+            (route("a.test:80"), writer, false),
+            (route("a.test:80"), without_addresses(&route("a.test:80")), false),
+        ] {
+            let found = is_predecessor(&decode_test_json(removed.clone()), &decode_test_json(new.clone()), true);
+            assert_eq!(found, expected, "{removed} {new}");
+        }
+    }
+}
