@@ -1,7 +1,7 @@
 //! Static checks that do not run the product.
 
 use crate::sh::{self, cmd, say};
-use crate::{setup, tidy, unpack};
+use crate::{macos, setup, tidy, unpack};
 use anyhow::Result;
 use std::path::PathBuf;
 
@@ -15,7 +15,8 @@ pub(crate) fn run() -> Result<()> {
     check_dependencies()?;
     say("clippy");
     let args = ["clippy", "--workspace", "--all-targets", "--locked", "--quiet", "--", "-D", "warnings"];
-    sh::run(&mut cmd("cargo", args))
+    sh::run(&mut cmd("cargo", args))?;
+    macos::check_client()
 }
 
 /// Runs `cargo deny` with the rules in deny.toml.

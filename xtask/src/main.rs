@@ -13,6 +13,7 @@ mod guest;
 mod images;
 mod lab;
 mod lint;
+mod macos;
 mod nightly;
 mod notices;
 mod programs;

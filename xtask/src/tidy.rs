@@ -76,6 +76,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "skep-model",
         ],
     ),
+    ("skep-client", &["skep-cli"]),
     ("skep-sim", &["skep-cluster", "skep-model"]),
     ("skep-turmoil", &["skep-cluster", "skep-identity", "skep-manager", "skep-model", "skep-proto", "skep-sim"]),
     ("skep-lab", &[]),

@@ -43,21 +43,26 @@ pub(crate) fn newer_docker_cli() -> Result<PathBuf> {
 
 /// The client of Docker 29, from conda-forge. `None` without micromamba: its scenario is then reported as skipped.
 pub(crate) fn docker_29_cli() -> Result<Option<PathBuf>> {
-    from_conda_forge("docker-cli=29", "docker-29", "docker")
+    from_conda_forge(&["docker-cli=29"], "docker-29", "docker")
 }
 
 /// An S3 server, from conda-forge. `None` without micromamba: its scenario is then reported as skipped.
 pub(crate) fn minio() -> Result<Option<PathBuf>> {
-    from_conda_forge("minio-server", "minio", "minio")
+    from_conda_forge(&["minio-server"], "minio", "minio")
 }
 
 /// The dependency checker, from conda-forge, because building it takes longer than building skep. `None` without
 /// micromamba.
 pub(crate) fn cargo_deny() -> Result<Option<PathBuf>> {
-    from_conda_forge("cargo-deny", "cargo-deny", "cargo-deny")
+    from_conda_forge(&["cargo-deny"], "cargo-deny", "cargo-deny")
 }
 
-fn from_conda_forge(package: &str, directory: &str, program: &str) -> Result<Option<PathBuf>> {
+/// A `rustc` with the standard library of another target, from conda-forge. `None` without micromamba.
+pub(crate) fn rust_with_target(target: &str) -> Result<Option<PathBuf>> {
+    from_conda_forge(&["rust=1.96", &format!("rust-std-{target}=1.96")], &format!("rust-{target}"), "rustc")
+}
+
+fn from_conda_forge(packages: &[&str], directory: &str, program: &str) -> Result<Option<PathBuf>> {
     let directory = target().join("tools").join(directory);
     let program = directory.join("bin").join(program);
     if program.exists() {
@@ -67,9 +72,9 @@ fn from_conda_forge(package: &str, directory: &str, program: &str) -> Result<Opt
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         found => found.context("cannot run micromamba")?,
     };
-    say(&format!("installing {package} from conda-forge"));
+    say(&format!("installing {} from conda-forge", packages.join(" and ")));
     let create = ["create", "--yes", "--quiet", "--override-channels", "--channel", "conda-forge", "--prefix"];
-    output(cmd("micromamba", create).arg(&directory).arg(package))?;
+    output(cmd("micromamba", create).arg(&directory).args(packages))?;
     Ok(Some(program))
 }
 
