@@ -100,7 +100,8 @@ impl ExpectedPorts {
         if !is_route_closed && !self.routed.union(&self.published).all(is_closed) {
             return Some(ClosedPorts { problem: None, listens_elsewhere: false });
         }
-        // Other loopback listeners are internal, such as the DNS server. A listener on one IPv6 address is netd's relay.
+        // Other loopback listeners are internal, such as the DNS server. A listener on one IPv6 address is netd's
+        // relay.
         let local_only = loopback.iter().find(|listener| closed.contains(&listener.port()));
         let is_own = |listener: &&&SocketAddr| listener.is_ipv4() || listener.ip().is_unspecified();
         let others: BTreeSet<u16> = reachable.iter().filter(is_own).map(|listener| listener.port()).collect();

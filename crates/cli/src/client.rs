@@ -88,8 +88,8 @@ impl Client {
         Self::with_endpoints(Failover::single(endpoint), false)
     }
 
-    /// Creates a client that uses `preferred` while that is a working manager of the swarm `swarm_id`, and otherwise one
-    /// of `others`. An empty `swarm_id` accepts any swarm. `on_switch` receives the address of each new choice.
+    /// Creates a client that uses `preferred` while that is a working manager of the swarm `swarm_id`, and otherwise
+    /// one of `others`. An empty `swarm_id` accepts any swarm. `on_switch` receives the address of each new choice.
     pub(crate) fn for_swarm(
         preferred: Endpoint,
         others: Vec<Endpoint>,

@@ -117,8 +117,8 @@ pub(crate) fn validate_labels(labels: &Labels) -> Result<(), String> {
     parse_volume_policy(labels).map(drop)
 }
 
-/// Returns a warning for each `skep.*` label of a service that has no effect: it is unknown, it is set on the containers
-/// instead of the service, or another label is missing.
+/// Returns a warning for each `skep.*` label of a service that has no effect: it is unknown, it is set on the
+/// containers instead of the service, or another label is missing.
 pub fn ineffective_label_warnings(spec: &ServiceSpec) -> Vec<String> {
     let unknown = spec.labels.keys().filter(|key| key.starts_with(PREFIX) && !is_known_label(key));
     let container_labels = spec.task.container.labels.keys();

@@ -146,8 +146,8 @@ enum LogSubject {
 }
 
 impl LogSubject {
-    /// Returns the requested task, or the tasks of the requested services, but only those that have a container. Returns
-    /// `None` if there are no such tasks and none can appear later.
+    /// Returns the requested task, or the tasks of the requested services, but only those that have a container.
+    /// Returns `None` if there are no such tasks and none can appear later.
     fn tasks_with_containers(&self, control: &ControlApi) -> Option<Vec<Arc<Task>>> {
         let (all, more) = match self {
             Self::Stack { name, keys } => {

@@ -115,8 +115,8 @@ impl Failover {
 
     /// Returns the first working manager, starting at `previous`, and notes in `reasons` why others were passed over.
     ///
-    /// If there is none, returns a daemon that at least responds, for the commands that repair a swarm: a manager without
-    /// a leader, or else `previous` in whatever state it is.
+    /// If there is none, returns a daemon that at least responds, for the commands that repair a swarm: a manager
+    /// without a leader, or else `previous` in whatever state it is.
     async fn choose(&self, previous: usize, reasons: &mut [String]) -> Option<usize> {
         let count = self.endpoints.len();
         let mut candidates: Vec<usize> = (0..count).map(|offset| (previous + offset) % count).collect();

@@ -31,8 +31,8 @@ wire! {
 }
 
 impl SwarmServers {
-    /// Reads a context's servers. Returns `None` if it lists none, or if its endpoint has since been changed to a daemon
-    /// that is not among them.
+    /// Reads a context's servers. Returns `None` if it lists none, or if its endpoint has since been changed to a
+    /// daemon that is not among them.
     pub(crate) fn from_context(context: &DockerContext) -> Option<Self> {
         let host = context.host()?;
         let swarm = Self::deserialize(&context.endpoints[ENDPOINT]).ok()?;

@@ -20,8 +20,8 @@ const AT_ONCE: usize = 10;
 const SLEEP: &str = "command: sleep 1000";
 const HTTPD: &str = "command: httpd -f -p 8000 -h /etc";
 
-/// The settings of a service `app` in YAML's flow style, further lines of its compose file, and the texts that the error
-/// must contain.
+/// The settings of a service `app` in YAML's flow style, further lines of its compose file, and the texts that the
+/// error must contain.
 type Mistake = (String, &'static str, &'static [&'static str]);
 
 fn mistakes() -> Vec<Mistake> {

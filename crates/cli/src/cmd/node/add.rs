@@ -105,8 +105,8 @@ fn find_manager(candidates: &[Candidate], swarm_id: &str) -> Option<Client> {
     Some(known.or(first)?.server.client.clone())
 }
 
-/// Installs or upgrades skep wherever it is missing or older than `release`. Nothing is installed unless all servers are
-/// free to join, can run the release, and pass the doctor.
+/// Installs or upgrades skep wherever it is missing or older than `release`. Nothing is installed unless all servers
+/// are free to join, can run the release, and pass the doctor.
 async fn install_on_servers(
     candidates: &[Candidate],
     manager: Option<&Client>,
@@ -191,7 +191,8 @@ async fn log_in_to_other_servers(known: &[SwarmServer], listed: &[SwarmServer]) 
     servers
 }
 
-/// Checks the ports between those of `servers` that can take part, and returns these. Names the nodes that are left out.
+/// Checks the ports between those of `servers` that can take part, and returns these. Names the nodes that are left
+/// out.
 async fn check_ports<'a>(
     servers: &[(&'a Server, &str)],
     nodes: &'a [Node],

@@ -85,8 +85,8 @@ pub(super) fn check_membership(server: &impl std::fmt::Display, swarm: &SwarmInf
     }
 }
 
-/// Returns how many of `candidates` workers to promote, so that a swarm with `managers` gets at most `wanted`. The result
-/// is never an even number of managers, which tolerates no more failures than one fewer.
+/// Returns how many of `candidates` workers to promote, so that a swarm with `managers` gets at most `wanted`. The
+/// result is never an even number of managers, which tolerates no more failures than one fewer.
 pub(super) fn promotion_count(managers: usize, candidates: usize, wanted: usize) -> usize {
     let possible = wanted.min(managers + candidates);
     let odd = if possible.is_multiple_of(2) { possible.saturating_sub(1) } else { possible };

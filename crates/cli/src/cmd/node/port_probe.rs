@@ -75,8 +75,8 @@ fn unspecified_address(family_of: IpAddr) -> IpAddr {
     if family_of.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() }
 }
 
-/// Opens a socket that gets a copy of each UDP packet that the host's firewall has accepted. An ordinary socket cannot be
-/// used, because the kernel's VXLAN socket holds the port.
+/// Opens a socket that gets a copy of each UDP packet that the host's firewall has accepted. An ordinary socket cannot
+/// be used, because the kernel's VXLAN socket holds the port.
 fn open_raw_udp_socket(family_of: IpAddr) -> Result<UdpSocket> {
     let family = if family_of.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
     let socket = std::net::UdpSocket::from(socket(family, SockType::Raw, SockFlag::empty(), SockProtocol::Udp)?);

@@ -117,8 +117,8 @@ fn find_or_name_context(stored: &[DockerContext], swarm_id: &str) -> DockerConte
     new_context(&names.find(|name| stored.iter().all(|context| context.name != *name)).unwrap_or_default())
 }
 
-/// Combines the known servers with `entries`, which replace those with the same address or node, and takes the roles from
-/// `nodes`. A server that was listed by hand has no node to compare, and is kept.
+/// Combines the known servers with `entries`, which replace those with the same address or node, and takes the roles
+/// from `nodes`. A server that was listed by hand has no node to compare, and is kept.
 fn merge_servers(known: &SwarmServers, swarm_id: &str, entries: &[SwarmServer], nodes: &[Node]) -> SwarmServers {
     let mut servers: Vec<SwarmServer> = Vec::new();
     for server in entries.iter().chain(&known.servers) {

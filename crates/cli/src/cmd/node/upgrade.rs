@@ -119,8 +119,8 @@ pub(super) async fn upgrade_node(server: &Server, node_id: &str, manager: &Clien
     Ok(())
 }
 
-/// Refuses to restart a manager whose vote the quorum needs only because other managers are down. A swarm with one or two
-/// managers cannot avoid the pause.
+/// Refuses to restart a manager whose vote the quorum needs only because other managers are down. A swarm with one or
+/// two managers cannot avoid the pause.
 fn require_quorum_without(node_id: &str, nodes: &[Node]) -> Result<()> {
     let managers: Vec<&Node> = nodes.iter().filter(|node| node.manager_status.is_some()).collect();
     let others = || managers.iter().filter(|node| node.id != node_id);

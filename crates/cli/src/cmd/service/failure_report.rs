@@ -89,8 +89,8 @@ async fn within_timeout<T>(request: impl Future<Output = CommandResult<T>>) -> C
     tokio::time::timeout(REQUEST_TIMEOUT, request).await.map_err(|_| anyhow!("the request timed out"))?
 }
 
-/// Picks the lines of `service why` that explain a failure. What the tasks or the leader are waiting for matters only if
-/// no cause is known.
+/// Picks the lines of `service why` that explain a failure. What the tasks or the leader are waiting for matters only
+/// if no cause is known.
 fn select_causes(why: &WhyResponse) -> Vec<String> {
     let waiting_tasks = why.tasks.iter().map(|task| format!("{} ({}): {}", task.name, task.state, task.reason));
     let mut lines = match (why.causes.is_empty(), why.tasks.is_empty()) {

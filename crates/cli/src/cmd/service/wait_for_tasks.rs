@@ -13,8 +13,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Waits until the service's tasks have reached their desired state, showing their progress.
 ///
 /// # Errors
-/// The update was paused or rolled back, a task failed permanently, the tasks make no progress, or the daemon returns an
-/// error.
+/// The update was paused or rolled back, a task failed permanently, the tasks make no progress, or the daemon returns
+/// an error.
 pub(super) async fn wait_until_converged(client: &Client, id: &str, flags: &WaitForTasksFlags) -> CommandResult {
     let mut output = ProgressOutput::new(flags.quiet);
     let mut timeout = ProgressTimeout::new(flags.timeout.progress_timeout);

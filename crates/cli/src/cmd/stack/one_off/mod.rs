@@ -1,5 +1,5 @@
-//! `stack run`: runs a command once with the settings of a service. Only a task gets secrets and the stack's networks, so
-//! the command runs as a job, which is removed afterwards. Its node starts it only when this client has attached.
+//! `stack run`: runs a command once with the settings of a service. Only a task gets secrets and the stack's networks,
+//! so the command runs as a job, which is removed afterwards. Its node starts it only when this client has attached.
 
 mod spec;
 

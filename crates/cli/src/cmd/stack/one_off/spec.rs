@@ -18,8 +18,8 @@ const INHERITED_LABELS: [&str; 8] = [
     "skep.shm-size",
 ];
 
-/// Returns the spec of a job `name` that runs once with the settings of `service`, and the targets of the mounts that it
-/// does not get. `env` has additional variables as `KEY=value`.
+/// Returns the spec of a job `name` that runs once with the settings of `service`, and the targets of the mounts that
+/// it does not get. `env` has additional variables as `KEY=value`.
 pub(super) fn one_off_spec(service: &Value, name: &str, flags: &StackRunFlags, env: &[String]) -> (Value, Vec<String>) {
     let mut task = service["TaskTemplate"].clone();
     task["RestartPolicy"] = json!({"Condition": "none"});

@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 
 /// Sets the image of each of the `services`. `built` has the images of those with a `build` section, by service key.
 ///
-/// An image from a registry keeps its deployed digest unless `should_pull` is set, so that a release of the app does not
-/// restart its database.
+/// An image from a registry keeps its deployed digest unless `should_pull` is set, so that a release of the app does
+/// not restart its database.
 pub(super) async fn fix_images(
     client: &Client,
     services: &mut [StackService],

@@ -1,5 +1,5 @@
-//! Undoes the changes of a failed release. The managers roll back only the service whose tasks failed, which would leave
-//! the others on the new release.
+//! Undoes the changes of a failed release. The managers roll back only the service whose tasks failed, which would
+//! leave the others on the new release.
 
 use super::{Candidate, join_names, names_of_one_shot_services};
 use crate::client::{build_query_string, encode_path_segment};

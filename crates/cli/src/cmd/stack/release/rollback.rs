@@ -75,8 +75,8 @@ async fn check_images_exist(client: &Client, stack: &Stack, number: u64) -> Comm
     Ok(())
 }
 
-/// Returns the names of the services that later releases have and `target` has not. Migrations are left out: they run no
-/// more, and would run again in the next deploy if they were removed.
+/// Returns the names of the services that later releases have and `target` has not. Migrations are left out: they run
+/// no more, and would run again in the next deploy if they were removed.
 fn services_added_since(history: &[Release], target: &Release) -> BTreeSet<String> {
     let mut added = BTreeSet::new();
     for release in history.iter().filter(|release| release.number > target.number) {
