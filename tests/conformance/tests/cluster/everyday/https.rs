@@ -84,21 +84,11 @@ fn under_load(lab: &Lab, node: &Node, work: impl FnOnce() -> Result<()>) -> Resu
     let ask = |version: &str| {
         let mut count = 0;
         while count == 0 || !stop.load(Ordering::Relaxed) {
-            let options = [
-                "--insecure",
-                version,
-                "--rate",
-                "100/s",
-                "--data",
-                "x",
-                "-X",
-                "GET",
-                "-o",
-                "/dev/null",
-                "-w",
-                "%{http_code}\n",
-            ];
-            let codes = get(lab, node, "app.test", "/health?[1-20]", &options)?;
+            // The proxy may repeat neither a POST nor a request with a body. Over HTTP/2, curl 7.88 can hang if the
+            // response arrives before it has sent the body, and whoami responds that early.
+            let request: &[&str] = if version == "--http2" { &["-X", "POST"] } else { &["--data", "x", "-X", "GET"] };
+            let options = ["--insecure", version, "--rate", "100/s", "-o", "/dev/null", "-w", "%{http_code}\n"];
+            let codes = get(lab, node, "app.test", "/health?[1-20]", &[&options, request].concat())?;
             ensure!(codes.lines().all(|code| code == "200"), "{codes}");
             count += codes.lines().count();
         }
