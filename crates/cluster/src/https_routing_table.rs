@@ -1,5 +1,6 @@
 //! Derives the routing table of a node's HTTPS proxy from the services that have HTTPS routes.
 
+use crate::plan::is_task_up_to_date;
 use crate::service_label_parsing;
 use crate::store::Store;
 use crate::volumes::{is_volume_copy_stale, task_volumes_on_node};
@@ -54,8 +55,6 @@ pub(crate) fn build_proxy_table(
         if tasks.is_empty() {
             tasks = unreplaced_tasks_on_down_nodes(store, service);
         }
-        let tasks: Vec<RouteBackend> =
-            tasks.into_iter().filter_map(|task| task_to_proxy_backend(store, node, task)).collect();
         let own = service_label_parsing::non_empty_label(given, SECRET_LABEL)
             .and_then(|name| service_label_parsing::find_referenced_secret(store, given, name));
         for route in service_https_routes(service) {
@@ -64,13 +63,15 @@ pub(crate) fn build_proxy_table(
                 table.certificates.insert(route.host.clone(), SecretBytes(secret.spec.data.clone()));
             }
             let by_source = service.spec.has_session_affinity();
+            let backends = tasks.iter().filter_map(|task| task_to_proxy_backend(store, node, service, &route, task));
+            let backends = backends.collect();
             table.sites.push(RouteWithBackends {
                 service: service.spec.name.clone(),
                 route,
                 by_source,
                 body_bytes_max,
                 timeout,
-                tasks: tasks.clone(),
+                tasks: backends,
             });
         }
     }
@@ -138,20 +139,63 @@ pub(crate) fn may_task_still_serve_requests(task: &Task) -> bool {
     task.status.state == TaskState::Running && !task.status.draining && task.desired_state <= TaskState::Shutdown
 }
 
-fn task_to_proxy_backend(store: &Store, own: &Node, task: &Task) -> Option<RouteBackend> {
+fn task_to_proxy_backend(
+    store: &Store,
+    own: &Node,
+    service: &Service,
+    route: &HttpsRoute,
+    task: &Task,
+) -> Option<RouteBackend> {
     let mut entry = RouteBackend { task: task.id.clone(), ..RouteBackend::default() };
     if task.node_id == own.id {
         entry.container = Some(task.status.container.as_ref()?.container_id.clone());
+        entry.port = port_of_outdated_task(store, service, route, task).filter(|port| *port != route.port);
     } else {
         entry.address = Some(store.node(task.node_id.as_str())?.data_path_address.parse().ok()?);
     }
     Some(entry)
 }
 
+/// Returns the port that `route` had for a task that an update or a rollback has yet to replace. The route's present
+/// port is that of the new tasks.
+fn port_of_outdated_task(store: &Store, service: &Service, route: &HttpsRoute, task: &Task) -> Option<u16> {
+    if is_task_up_to_date(store, service, task) {
+        return None;
+    }
+    // A task has the labels from its creation, and the port may have been corrected since then.
+    let previous = service.previous_spec.as_deref().filter(|previous| previous.task == *task.spec);
+    let labels = previous.map_or(&*task.service_labels, |previous| &previous.labels);
+    // Version 0.1 did not validate the label.
+    let routes = HttpsRoute::from_labels(labels).ok()?;
+    routes.into_iter().find(|old| old.host == route.host && old.path == route.path).map(|old| old.port)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::testing::{TestCluster, replicated_spec};
+
+    #[test]
+    fn a_changed_port_applies_only_to_the_tasks_that_stay_or_are_new() {
+        let mut world = TestCluster::with_current_version_nodes(1);
+        let mut spec = replicated_spec("web", 1);
+        spec.labels.insert(ROUTES_LABEL.into(), "a.test:3000".into());
+        let id = world.create_service(spec);
+        world.run_until_idle();
+        let first = world.running_tasks(&id).remove(0);
+        let port_after = |world: &mut TestCluster, routes: &str, replaces_tasks: bool| {
+            world.update_service(&id, |spec| {
+                spec.labels.insert(ROUTES_LABEL.into(), routes.into());
+                spec.task.force_update += u64::from(replaces_tasks);
+            });
+            let service = world.store.service(id.as_str()).unwrap();
+            let route = service_https_routes(service).pop().unwrap();
+            port_of_outdated_task(&world.store, service, &route, &first).unwrap_or(route.port)
+        };
+        assert_eq!(port_after(&mut world, "a.test:8000", false), 8000);
+        assert_eq!(port_after(&mut world, "a.test:9000", true), 8000);
+        assert_eq!(port_after(&mut world, "a.test:9000,a.test/api:7000", false), 7000);
+    }
 
     #[test]
     fn a_task_on_a_down_node_is_a_last_resort_until_it_is_replaced() {

@@ -165,6 +165,9 @@ pub struct RouteBackend {
     /// PID of the local container's main process, filled in by the agent. `address` is valid only while this process
     /// lives.
     pub pid: u32,
+    /// The port of a task on this node, if it is not the route's: the task is from before a change of that port.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub port: Option<u16>,
 }
 
 /// The status that the HTTPS proxy reports to its node's agent.

@@ -109,7 +109,8 @@ impl RoutingTable {
             let counts = counts.entry(site.service.clone()).or_insert_with(counted).clone();
             let places = std::mem::take(&mut site.tasks).into_iter().filter_map(|task| match task.container {
                 Some(_) => {
-                    Some((BackendAddress::Task(task.task, SocketAddr::new(task.address?, site.route.port)), task.pid))
+                    let address = SocketAddr::new(task.address?, task.port.unwrap_or(site.route.port));
+                    Some((BackendAddress::Task(task.task, address), task.pid))
                 }
                 None => Some((BackendAddress::Node(SocketAddr::new(task.address?, HTTPS_PORT)), 0)),
             });

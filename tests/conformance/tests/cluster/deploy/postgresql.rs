@@ -134,6 +134,9 @@ fn releases_under_load(lab: &Lab, project: &LaptopProject<'_>, root: &str) -> Re
         write_app("name", SCHEMA, "true")?;
         project
             .succeeds("-H ssh://root@three deploy --diff", &["Service db keeps its image", "Service web keeps its"])?;
+        // The old tasks keep their port while the new ones fail on a wrong one.
+        project.write("compose.yaml", &COMPOSE.replace(":8000/https", ":3000/https"))?;
+        project.fails("deploy --progress-timeout 10s", &["nothing listens on 3000", "The stack runs release 5"])?;
         // The route stays with the old service while a renamed one fails.
         write_app("name", &schema, "exit 1")?;
         project.write("compose.yaml", &COMPOSE.replace("  web:", "  site:"))?;
@@ -166,6 +169,6 @@ fn releases_under_load(lab: &Lab, project: &LaptopProject<'_>, root: &str) -> Re
     ensure!(script == "apple|3\n", "{script}");
     project.write(".env", "HOST=app.test")?;
     write_app("name", SCHEMA, "true")?;
-    project.succeeds("deploy --prune", &["Removing service shop_web", &ends_with(7)])?;
+    project.succeeds("deploy --prune", &["Removing service shop_web", &ends_with(8)])?;
     serves("apple")
 }
