@@ -160,7 +160,7 @@ fn diagnose_task(store: &Store, service: &Service, task: &Task, now: Timestamp) 
         (false, _) if !task.status.err.is_empty() => task.status.err.clone(),
         (false, TaskState::New) => format!("waits for its addresses and ports since {since} s"),
         (false, TaskState::Pending) => format!("waits for a node since {since} s"),
-        (false, TaskState::Starting) if service.spec.task.container.healthcheck.is_some() => {
+        (false, TaskState::Starting) if has_own_health_check(service) => {
             format!("waits for its first successful health check since {since} s")
         }
         (false, TaskState::Starting) if !task.endpoint.ports.is_empty() => {
@@ -177,4 +177,10 @@ fn diagnose_task(store: &Store, service: &Service, task: &Task, now: Timestamp) 
         node: host.unwrap_or_else(|| task.node_id.0.clone()),
         reason,
     })
+}
+
+/// Whether the service's spec has a health check command. One in the image is not known here.
+fn has_own_health_check(service: &Service) -> bool {
+    let kind = service.spec.task.container.healthcheck.as_ref().and_then(|check| check.test.first());
+    kind.is_some_and(|kind| kind != "NONE")
 }

@@ -85,6 +85,14 @@ async fn explain(client: &Client, snapshot: &ServiceSnapshot) -> Vec<String> {
     lines.iter().map(|line| format!("  {}", line.replace(char::is_control, " "))).collect()
 }
 
+/// Returns the last log line of one of the service's active tasks, if there is one and it can be read.
+pub(crate) async fn fetch_latest_log_line(client: &Client, snapshot: &ServiceSnapshot) -> Option<String> {
+    let mut started = snapshot.tasks.iter().filter(|task| task.status.container_status.is_some());
+    let task = started.find(|task| matches!(task.status.state.as_str(), "starting" | "running"))?;
+    let line = within_timeout(fetch_last_log_lines(client, task)).await.ok()?.pop()?;
+    Some(line.replace(char::is_control, " "))
+}
+
 async fn within_timeout<T>(request: impl Future<Output = CommandResult<T>>) -> CommandResult<T> {
     tokio::time::timeout(REQUEST_TIMEOUT, request).await.map_err(|_| anyhow!("the request timed out"))?
 }

@@ -1,14 +1,16 @@
 //! Implements `depends_on` for stacks: a service is deployed only after its dependencies meet their conditions.
 
-use crate::cmd::service::failure_report::{report_failure, report_timeout};
+use crate::cmd::service::failure_report::{fetch_latest_log_line, report_failure, report_timeout};
 use crate::cmd::service::progress::{self, ServiceProgress};
 use crate::cmd::service::progress_timeout::ProgressTimeout;
 use crate::flags::service_settings::ProgressTimeoutFlag;
 use crate::{Client, CommandResult};
 use skep_compose::{Dependency, DependsOnCondition, StackService};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How often a wait in which nothing changes says so. A migration may run for hours, or hang on a lock.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(20);
 
 /// Waits for the dependencies of `service`, printing progress.
 ///
@@ -46,6 +48,8 @@ async fn wait_for_dependency(
         DependsOnCondition::Started => "to run",
     };
     let mut last_printed = String::new();
+    let begin = Instant::now();
+    let mut printed_at = begin;
     let mut timeout = match dependency.condition {
         DependsOnCondition::Completed => ProgressTimeout::awaiting_completion(limit.progress_timeout),
         DependsOnCondition::Healthy | DependsOnCondition::Started => ProgressTimeout::new(limit.progress_timeout),
@@ -62,6 +66,12 @@ async fn wait_for_dependency(
         };
         if !quiet && line != last_printed {
             println!("{line}");
+            printed_at = Instant::now();
+        } else if !quiet && printed_at.elapsed() >= REMINDER_INTERVAL {
+            let log = fetch_latest_log_line(client, &snapshot).await;
+            let log = log.map(|line| format!("; its last log line: {line}")).unwrap_or_default();
+            println!("Still waiting for service {} after {} s{log}", needed.name, begin.elapsed().as_secs());
+            printed_at = Instant::now();
         }
         last_printed = line;
         if timeout.has_expired(client, std::slice::from_ref(&snapshot)).await {

@@ -5,6 +5,7 @@ use crate::container::index::Container;
 use crate::mutex::lock_ignoring_poison;
 use skep_model::container::{ContainerConfig, HealthProbe, HealthStatus};
 use skep_model::stored::UnknownFields;
+use skep_model::task::SERVICE_ID_LABEL;
 use skep_os::now;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -45,11 +46,14 @@ pub(crate) fn health_probe_from_config(config: &ContainerConfig) -> Option<Healt
         _ => return None,
     };
     let or = |value: Duration, default| if value.is_zero() { default } else { value };
+    let interval = or(health.interval, INTERVAL_DEFAULT);
+    // A rolling update waits for each task's first check. The extra checks before the first regular one cannot fail it.
+    let checks_early = !health.start_interval.is_zero() && config.labels.contains_key(SERVICE_ID_LABEL);
     (!command.is_empty()).then(|| HealthProbeSettings {
         command,
-        interval: or(health.interval, INTERVAL_DEFAULT),
+        interval,
         timeout: or(health.timeout, TIMEOUT_DEFAULT),
-        start_period: health.start_period,
+        start_period: if checks_early { or(health.start_period, interval) } else { health.start_period },
         start_interval: or(health.start_interval, START_INTERVAL_DEFAULT),
         retries: if health.retries == 0 { RETRIES_DEFAULT } else { health.retries },
     })
@@ -162,6 +166,25 @@ mod tests {
         }
     }
     use skep_model::container::HealthConfig;
+
+    #[test]
+    fn a_start_interval_needs_no_start_period_in_a_task() {
+        let start_period = |is_task: bool, start_interval: u64, start_period: u64| {
+            let healthcheck = Some(HealthConfig {
+                test: vec!["CMD".into(), "true".into()],
+                start_interval: Duration::from_secs(start_interval),
+                start_period: Duration::from_secs(start_period),
+                ..Default::default()
+            });
+            let labels = is_task.then(|| (SERVICE_ID_LABEL.to_owned(), "t".to_owned())).into_iter().collect();
+            let config = ContainerConfig { healthcheck, labels, ..Default::default() };
+            health_probe_from_config(&config).unwrap().start_period.as_secs()
+        };
+        assert_eq!(start_period(true, 1, 0), 30);
+        assert_eq!(start_period(true, 1, 120), 120);
+        assert_eq!(start_period(true, 0, 0), 0);
+        assert_eq!(start_period(false, 1, 0), 0);
+    }
 
     #[test]
     fn probes_are_commands_or_shell_lines() {

@@ -10,6 +10,9 @@ use skep_api_types::service::ServiceSpec;
 use skep_compose::StackService;
 use std::collections::BTreeMap;
 
+/// How often a starting task of the app is checked, in nanoseconds.
+const START_INTERVAL_NANOS: u64 = 500_000_000;
+
 /// Makes each service that is awaited with `service_completed_successfully` run once, as it would under compose. A new
 /// one becomes a job, so that it does not count as a service that lacks replicas after it has ended.
 pub(super) fn make_migrations_run_once(services: &mut [StackService], deployed: &BTreeMap<String, DeployedService>) {
@@ -44,6 +47,19 @@ pub(super) fn apply_update_defaults(spec: &mut Value) -> CommandResult {
     let order = if spec["UpdateConfig"]["Order"] == "stop-first" { "stop-first" } else { order };
     set_default(&mut spec["RollbackConfig"], "Order", order);
     Ok(())
+}
+
+/// Makes the tasks of a start-first service run their health check, if they have one, soon after they start. By default
+/// each replica would delay the update by a whole interval.
+///
+/// This is not for databases: many pass their check for a moment while they initialise.
+pub(super) fn check_health_early(spec: &mut Value) {
+    if spec["UpdateConfig"]["Order"] == "start-first" {
+        let interval = &mut spec["TaskTemplate"]["ContainerSpec"]["Healthcheck"]["StartInterval"];
+        if interval.is_null() {
+            *interval = START_INTERVAL_NANOS.into();
+        }
+    }
 }
 
 /// Whether a new task can run while the task that it replaces still does.
@@ -97,6 +113,19 @@ mod tests {
         ] {
             assert_eq!(settings(spec), "stop-first rollback stop-first");
         }
+    }
+
+    #[test]
+    fn only_start_first_services_are_checked_early_and_the_file_decides_how_often() {
+        let interval = |order: &str, check: Value| {
+            let mut spec =
+                json!({"UpdateConfig": {"Order": order}, "TaskTemplate": {"ContainerSpec": {"Healthcheck": check}}});
+            check_health_early(&mut spec);
+            spec["TaskTemplate"]["ContainerSpec"]["Healthcheck"]["StartInterval"].as_u64()
+        };
+        assert_eq!(interval("start-first", Value::Null), Some(START_INTERVAL_NANOS));
+        assert_eq!(interval("start-first", json!({"StartInterval": 7})), Some(7));
+        assert_eq!(interval("stop-first", Value::Null), None);
     }
 
     #[test]

@@ -89,6 +89,9 @@ pub(crate) async fn deploy_release(
     print_warnings(&run_once::apply_restart_no(&mut stack.services, &deployed));
     for service in &mut stack.services {
         defaults::apply_update_defaults(&mut service.spec)?;
+        if images.contains_key(&service.key) {
+            defaults::check_health_early(&mut service.spec);
+        }
     }
     images::fix_images(client, &mut stack.services, &images, &deployed, flags.pull).await?;
     let new_files = file_versions::choose_versions(client, &name, &mut stack).await?;

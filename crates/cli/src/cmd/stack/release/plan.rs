@@ -82,11 +82,35 @@ pub(super) async fn make_and_print_plan<'a>(client: &Client, candidate: &'a Cand
 /// Lists the differences between two service specs. The values of environment variables are hidden, because every
 /// deploy prints this, also into the log of a CI job.
 fn diff_specs(old: &Value, new: &Value, network_names: &BTreeMap<String, String>) -> Vec<DiffLine> {
-    let comparable =
-        |spec| spec_comparison::normalize_spec(&spec_comparison::replace_network_names_with_ids(spec, network_names));
+    let comparable = |spec| {
+        let mut spec =
+            spec_comparison::normalize_spec(&spec_comparison::replace_network_names_with_ids(spec, network_names));
+        format_durations(&mut spec);
+        spec
+    };
     let mut lines = json_diff::diff_fields(&comparable(old), &comparable(new));
     diff::hide_variable_values(&mut lines);
     lines
+}
+
+/// Replaces the nanoseconds in a service spec with texts such as `1m30s`.
+fn format_durations(spec: &mut Value) {
+    let fields: [(&str, &[&str]); 5] = [
+        ("/TaskTemplate/ContainerSpec", &["StopGracePeriod"]),
+        ("/TaskTemplate/ContainerSpec/Healthcheck", &["Interval", "Timeout", "StartPeriod", "StartInterval"]),
+        ("/TaskTemplate/RestartPolicy", &["Delay", "Window"]),
+        ("/UpdateConfig", &["Delay", "Monitor"]),
+        ("/RollbackConfig", &["Delay", "Monitor"]),
+    ];
+    for (object, names) in fields {
+        for name in names {
+            if let Some(value) = spec.pointer_mut(&format!("{object}/{name}"))
+                && let Some(nanos) = value.as_i64()
+            {
+                *value = skep_units::duration::format_go_duration(nanos).into();
+            }
+        }
+    }
 }
 
 /// Warns of each path at which a service gets another volume, as it does when the volume's key is renamed.
@@ -120,6 +144,14 @@ mod tests {
         };
         assert!(replaced_volume_warnings(&spec("a"), &spec("a")).is_empty());
         assert!(replaced_volume_warnings(&spec("a"), &spec("b"))[0].ends_with("stays in a"));
+    }
+
+    #[test]
+    fn durations_have_units() {
+        let spec = |nanos: u64| json!({"UpdateConfig": {"Delay": nanos}});
+        let lines = diff_specs(&spec(500_000_000), &spec(90_000_000_000), &BTreeMap::new());
+        let line = |duration: &str| format!("UpdateConfig.Delay: {duration}");
+        assert_eq!(lines, [DiffLine::Removed(line("500ms")), DiffLine::Added(line("1m30s"))]);
     }
 
     #[test]
