@@ -4,6 +4,7 @@
 mod agents;
 mod api;
 mod cluster;
+mod deploy;
 mod endpoints;
 pub(crate) mod engine;
 mod everyday;
@@ -43,6 +44,8 @@ pub(crate) enum Group {
     Network,
     /// The HTTPS proxy compared with nginx, and image transfer between nodes compared with a registry
     Everyday,
+    /// From a one-line change to three replicas that serve it
+    Deploy,
     /// Requests, connections and tasks after a node vanishes, and the CPU time of peer probes
     Faults,
     /// Healthy peers that are dropped in ten minutes, with busy CPUs or over a lossy link
@@ -50,7 +53,7 @@ pub(crate) enum Group {
 }
 
 impl Group {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
         Self::Engine,
         Self::Images,
         Self::Cluster,
@@ -58,6 +61,7 @@ impl Group {
         Self::Agents,
         Self::Network,
         Self::Everyday,
+        Self::Deploy,
         Self::Faults,
         Self::Probes,
     ];
@@ -72,6 +76,7 @@ impl Group {
             Self::Agents => "agents",
             Self::Network => "network",
             Self::Everyday => "everyday",
+            Self::Deploy => "deploy",
             Self::Faults => "faults",
             Self::Probes => "probes",
         }
@@ -172,6 +177,7 @@ impl<'a> Run<'a> {
                 Ok(format!("{}\n{endpoints}", network::measure(program)?))
             }
             Group::Everyday => everyday::measure(&self.skep.program),
+            Group::Deploy => deploy::measure(&self.skep.program),
             Group::Faults => faults::measure(&self.skep.program),
             Group::Probes => probes::measure(&self.skep.program),
             Group::Agents => agents::measure(&self.skep.program, &self.cli, !self.options.no_build),

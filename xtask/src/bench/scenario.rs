@@ -34,6 +34,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     Scenario::new("container", "PSS per running container", container_memory),
     Scenario::new("service3", "3 replicas: create to all running", replicas_3),
     Scenario::new("service100", "100 replicas: create to all running", replicas_100),
+    Scenario::new("change", "3 replicas: build a one-line change and update, start-first", one_line_change),
 ];
 
 /// Inputs for the test images, which are built without a registry.
@@ -271,6 +272,32 @@ fn replicas_3(bed: &mut TestBed<'_>) -> Result<Measured> {
 fn replicas_100(bed: &mut TestBed<'_>) -> Result<Measured> {
     bed.docker(&["swarm", "init", "--advertise-addr", "10.98.0.1"])?;
     Ok(Measured::once(until_running(bed, "big", 100)?, "s"))
+}
+
+/// Measures the time from the start of a build until three containers of its image run.
+fn one_line_change(bed: &mut TestBed<'_>) -> Result<Measured> {
+    bed.docker(&["swarm", "init", "--advertise-addr", "10.98.0.1"])?;
+    let context = bed.scratch().join("change");
+    fs::create_dir_all(&context)?;
+    fs::write(context.join("Dockerfile"), "FROM whoami\nCOPY line /\n")?;
+    let mut values = Vec::new();
+    let create = ["service", "create", "-q", "--no-resolve-image", "--name", "app", "--update-order", "start-first"];
+    bed.docker(&[&create[..], &["--replicas", "3", "whoami"]].concat())?;
+    for number in 0..5 {
+        let image = format!("app:{number}");
+        fs::write(context.join("line"), &image)?;
+        let begin = Instant::now();
+        bed.docker(&["build", "-q", "-t", &image, &context.to_string_lossy()])?;
+        bed.docker(&["service", "update", "-d", "--no-resolve-image", "--image", &image, "app"])?;
+        while bed.docker(&["ps", "-q", "--filter", &format!("ancestor={image}")])?.lines().count() < 3 {
+            ensure!(begin.elapsed() < START_DEADLINE, "{image} does not run three times");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        values.push(begin.elapsed().as_secs_f64());
+        // Waits for the end of the update.
+        bed.docker(&["service", "scale", "app=3"])?;
+    }
+    Measured::median(values, "s")
 }
 
 /// Creates a service and waits until the engine reports all replicas as running.
