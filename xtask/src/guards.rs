@@ -1,6 +1,7 @@
 //! `cargo xtask guards`: the fixed set of long tests that CI runs after `cargo xtask test`. Each covers something that
 //! the short tests cannot reach, or a serious past bug.
 
+use crate::architecture::Architecture;
 use crate::sh::{cmd, output, say, target};
 use crate::times::Times;
 use crate::{fuzz, guest, programs, test};
@@ -42,7 +43,8 @@ pub(crate) fn run(filter: Option<&str>) -> Result<()> {
     crate::setup::packages()?;
     std::thread::scope(|scope| {
         // Building the image waits for downloads and uses one CPU. If it fails, its guard retries once.
-        let image = || guest::image().inspect_err(|error| println!("the image of Debian 13: {error:#}"));
+        let image =
+            || guest::image(Architecture::Amd64).inspect_err(|error| println!("the image of Debian 13: {error:#}"));
         let _joined_by_the_scope = is_chosen(DEBIAN_13).then(|| scope.spawn(image));
         run_chosen(&SPECIAL_BUILDS)
     })?;

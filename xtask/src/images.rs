@@ -1,14 +1,23 @@
 //! Test images built from Debian packages, so that nothing is fetched from a registry.
 
 use crate::sh::{cmd, is_newer, root, run, target};
+use crate::{cross, unpack};
 use anyhow::{Context, Result};
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 /// A tar of a root filesystem with busybox and its applets, for `docker import`.
 pub(crate) fn busybox_tar() -> Result<PathBuf> {
-    let tar = target().join("tools/busybox.tar");
+    pack_busybox(Path::new("/bin/busybox"), target().join("tools/busybox.tar"))
+}
+
+pub(crate) fn arm64_busybox_tar() -> Result<PathBuf> {
+    pack_busybox(&unpack::arm64_programs()?.join("bin/busybox"), target().join("tools/busybox-arm64.tar"))
+}
+
+fn pack_busybox(busybox: &Path, tar: PathBuf) -> Result<PathBuf> {
     if tar.exists() {
         return Ok(tar);
     }
@@ -17,7 +26,7 @@ pub(crate) fn busybox_tar() -> Result<PathBuf> {
     for path in ["bin", "etc", "tmp", "root", "proc", "sys", "dev", "usr/bin", "var"] {
         fs::create_dir_all(at(path))?;
     }
-    fs::copy("/bin/busybox", at("bin/busybox")).context("package busybox-static is missing")?;
+    fs::copy(busybox, at("bin/busybox")).context("package busybox-static is missing")?;
     let applets = crate::sh::output(&mut cmd("/bin/busybox", ["--list"]))?;
     for applet in applets.lines().filter(|name| *name != "busybox") {
         symlink("busybox", at("bin").join(applet))?;
@@ -41,25 +50,32 @@ pub(crate) fn volume_plugin() -> Result<PathBuf> {
     let directory = target().join("tools/volume-plugin");
     fs::create_dir_all(directory.join("rootfs"))?;
     fs::copy(source.join("config.json"), directory.join("config.json"))?;
-    compile(&source.join("shelf.rs"), &directory.join("rootfs/shelf"))?;
+    compile(Command::new("rustc"), &source.join("shelf.rs"), &directory.join("rootfs/shelf"))?;
     Ok(directory)
 }
 
 /// Returns the build context of the example service, with its statically linked binary.
 pub(crate) fn whoami_context() -> Result<PathBuf> {
+    write_whoami_context(Command::new("rustc"), target().join("tools/whoami"))
+}
+
+pub(crate) fn arm64_whoami_context(toolchain: &cross::Toolchain) -> Result<PathBuf> {
+    write_whoami_context(toolchain.rustc(), target().join("tools/whoami-arm64"))
+}
+
+fn write_whoami_context(rustc: Command, context: PathBuf) -> Result<PathBuf> {
     let source = root().join("examples/whoami");
-    let context = target().join("tools/whoami");
     fs::create_dir_all(&context)?;
     fs::copy(source.join("Dockerfile"), context.join("Dockerfile"))?;
-    compile(&source.join("whoami.rs"), &context.join("whoami"))?;
+    compile(rustc, &source.join("whoami.rs"), &context.join("whoami"))?;
     Ok(context)
 }
 
 /// Compiles a single source file into a self-contained binary.
-fn compile(source: &Path, program: &Path) -> Result<()> {
+fn compile(mut rustc: Command, source: &Path, program: &Path) -> Result<()> {
     if is_newer(program, &[source])? {
         return Ok(());
     }
     let flags = ["--edition=2024", "-O", "-Ctarget-feature=+crt-static", "-Cpanic=abort", "-Cstrip=symbols", "-o"];
-    run(cmd("rustc", flags).arg(program).arg(source))
+    run(rustc.args(flags).arg(program).arg(source))
 }

@@ -1,5 +1,6 @@
 //! `cargo xtask lab`: simulated hosts for trying out a cluster manually.
 
+use crate::architecture::Architecture;
 use crate::sh::{cmd, run as run_command, say, target};
 use crate::{guest, images, release, setup};
 use anyhow::{Context, Result, ensure};
@@ -114,9 +115,9 @@ fn up(nodes: usize, managers: Option<usize>, images: bool, program: &Path, with_
 }
 
 fn boot_guest(lab: &Lab, options: &Options, joins: bool) -> Result<Guest> {
-    let image = guest::image()?;
+    let image = guest::image(Architecture::Amd64)?;
     let packed = tempfile::tempdir_in(target())?;
-    release::pack(&options.program, packed.path(), 1)?;
+    release::pack(&release::Binaries { native: &options.program, arm64: None }, packed.path(), 1)?;
     say("booting Debian 13 and installing the package");
     let guest = Guest::boot(lab, &image, options.client.clone())?;
     guest.install(packed.path())?;

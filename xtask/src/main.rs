@@ -3,8 +3,10 @@
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool talks to its user")]
 
+mod architecture;
 mod bench;
 mod course;
+mod cross;
 mod demo;
 mod fixtures;
 mod fuzz;
@@ -80,6 +82,11 @@ enum Command {
         /// Only tests whose name contains this
         filter: Option<String>,
     },
+    /// Build the release for arm64, and test it on an emulated Debian 13 that joins an x86-64 manager
+    Arm64 {
+        /// Only checks whose name contains this
+        filter: Option<String>,
+    },
     /// Run only the multi-host cluster tests
     Clusters {
         /// Only tests whose name contains this
@@ -93,7 +100,7 @@ enum Command {
     Verify,
     /// Fix formatting and simple lints automatically
     Fix,
-    /// Build the release files: an archive, a Debian package and their checksums
+    /// Build the release files: archives and Debian packages for x86-64 and arm64, and their checksums
     Release(release::Options),
     /// Run the seeded simulation of the control plane
     Sim {
@@ -173,6 +180,7 @@ fn run(command: Command) -> Result<ExitCode> {
         Command::Clients { filter } => test::clients(filter.as_deref(), true),
         Command::Clusters { filter } => test::clusters(filter.as_deref(), true),
         Command::StockKernel { filter } => test::on_stock_kernel(filter.as_deref()),
+        Command::Arm64 { filter } => test::on_arm64(filter.as_deref()),
         Command::Tidy => tidy::run(),
         Command::Lint => lint::run(),
         Command::Release(options) => release::run_with(&options),

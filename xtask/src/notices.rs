@@ -1,5 +1,6 @@
 //! Generates the third-party notices of a release: the licence texts of everything that the binary contains.
 
+use crate::architecture::Architecture;
 use crate::sh::{cmd, output, root};
 use anyhow::{Context, Result};
 use serde::Deserialize;
@@ -32,11 +33,11 @@ struct Package {
 }
 
 /// Returns the text of the notices file.
-pub(crate) fn generate() -> Result<String> {
+pub(crate) fn generate(architecture: Architecture) -> Result<String> {
     let mut notices = introduction()?;
     // Many crates ship the same text, which is printed once.
     let mut users_by_text: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for package in linked_packages()? {
+    for package in linked_packages(architecture)? {
         let name = format!("{} {}", package.name, package.version);
         write!(notices, "  {name}: {}", package.license.as_deref().unwrap_or("see its text below"))?;
         let texts = licence_texts(package.manifest_path.parent().context("a manifest has a directory")?)?;
@@ -80,9 +81,9 @@ The source code of each of these Rust crates is in the public crate registry, un
 }
 
 /// Returns the third-party crates in the binary. Procedural macros and build scripts run only in the compiler.
-fn linked_packages() -> Result<Vec<Package>> {
+fn linked_packages(architecture: Architecture) -> Result<Vec<Package>> {
     let arguments = ["tree", "--locked", "--package=skep", "--edges=normal,no-proc-macro", "--prefix=none"];
-    let tree = output(&mut cmd("cargo", arguments))?;
+    let tree = output(cmd("cargo", arguments).args(["--target", &architecture.rust_target()]))?;
     let linked: BTreeSet<Vec<&str>> = tree.lines().map(|line| line.split(' ').take(2).collect()).collect();
     let json = output(&mut cmd("cargo", ["metadata", "--format-version=1", "--locked"]))?;
     let mut metadata: Metadata = serde_json::from_str(&json).context("cargo metadata")?;
@@ -124,7 +125,7 @@ mod tests {
 
     #[test]
     fn notices_cover_what_is_linked_and_leave_out_what_only_tests_use() {
-        let notices = generate().unwrap();
+        let notices = generate(Architecture::native().unwrap()).unwrap();
         for expected in ["\n  sled 0.34.7: MIT", "\n  pathrs ", "Mozilla Public License", "For Zstandard software"] {
             assert!(notices.contains(expected), "{expected}");
         }

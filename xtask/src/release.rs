@@ -1,7 +1,8 @@
-//! `cargo xtask release`: builds the release files, an archive for any Linux and a Debian package.
+//! `cargo xtask release`: builds the release files, an archive and a Debian package for each architecture.
 
+use crate::architecture::Architecture;
 use crate::sh::{cmd, is_newer, output, root, run, say, target};
-use crate::{notices, setup};
+use crate::{cross, notices, setup};
 use anyhow::{Context, Result};
 use clap::Args;
 use std::fs;
@@ -14,22 +15,27 @@ const NOTICES: &str = "THIRD-PARTY-NOTICES";
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Package this binary instead of building one
+    /// Package only this binary, which is for this host, instead of building
     #[arg(long)]
     binary: Option<PathBuf>,
+    /// Build only for this host's architecture, and not also for arm64
+    #[arg(long)]
+    native: bool,
     /// Output directory [default: target/release-files]
     #[arg(long)]
     output: Option<PathBuf>,
 }
 
-/// Builds the binary and packages it.
+/// Builds the binaries and packages them.
 pub(crate) fn run_with(options: &Options) -> Result<()> {
     let binary = match &options.binary {
         Some(binary) => binary.clone(),
         None => build()?,
     };
+    let crosses = options.binary.is_none() && !options.native && Architecture::native()? == Architecture::Amd64;
+    let arm64 = if crosses { Some(cross::Toolchain::prepare()?.build_skep()?) } else { None };
     let directory = options.output.clone().unwrap_or_else(|| target().join("release-files"));
-    for file in pack(&binary, &directory, 9)? {
+    for file in pack(&Binaries { native: &binary, arm64: arm64.as_deref() }, &directory, 9)? {
         println!("{}", file.display());
     }
     Ok(())
@@ -39,7 +45,7 @@ pub(crate) fn run_with(options: &Options) -> Result<()> {
 pub(crate) fn for_tests(binary: &Path) -> Result<PathBuf> {
     let directory = binary.with_file_name("release-files");
     if !is_newer(&directory.join(SUMS), &[binary, &root().join("deploy")])? {
-        pack(binary, &directory, 1)?;
+        pack(&Binaries { native: binary, arm64: None }, &directory, 1)?;
     }
     Ok(directory)
 }
@@ -56,16 +62,45 @@ pub(crate) fn build() -> Result<PathBuf> {
     Ok(target().join("dist/skep"))
 }
 
-/// Writes the archive, the Debian package and their checksums for `binary` to `directory`. `level` is the gzip
-/// compression level.
-pub(crate) fn pack(binary: &Path, directory: &Path, level: u32) -> Result<Vec<PathBuf>> {
-    let version = env!("CARGO_PKG_VERSION");
+/// The binaries of a release.
+pub(crate) struct Binaries<'a> {
+    /// The binary for this host. It also generates the completions and man pages of the other.
+    pub(crate) native: &'a Path,
+    /// The cross-compiled binary.
+    pub(crate) arm64: Option<&'a Path>,
+}
+
+/// Writes the archives, the Debian packages and their checksums to `directory`. `level` is the gzip compression level.
+pub(crate) fn pack(binaries: &Binaries<'_>, directory: &Path, level: u32) -> Result<Vec<PathBuf>> {
     if directory.exists() {
         fs::remove_dir_all(directory).with_context(|| directory.display().to_string())?;
     }
-    let name = format!("skep-{version}-linux-{}", std::env::consts::ARCH);
+    let native = (Architecture::native()?, binaries.native);
+    let arm64 = binaries.arm64.map(|binary| (Architecture::Arm64, binary));
+    let mut files = Vec::new();
+    for (architecture, binary) in [native].into_iter().chain(arm64) {
+        files.extend(pack_binary(binary, architecture, binaries.native, directory, level)?);
+    }
+    let names = files.iter().filter_map(|file| file.file_name());
+    let sums = output(cmd("sha256sum", names).current_dir(directory))?;
+    let sums_file = directory.join(SUMS);
+    fs::write(&sums_file, format!("{sums}\n"))?;
+    files.push(sums_file);
+    Ok(files)
+}
+
+/// Writes the archive and the Debian package of one binary.
+fn pack_binary(
+    binary: &Path,
+    architecture: Architecture,
+    native_binary: &Path,
+    directory: &Path,
+    level: u32,
+) -> Result<[PathBuf; 2]> {
+    let version = env!("CARGO_PKG_VERSION");
+    let name = format!("skep-{version}-linux-{}", architecture.kernel_name());
     let stage = directory.join("stage");
-    archive_tree(binary, &stage.join(&name))?;
+    archive_tree(binary, architecture, native_binary, &stage.join(&name))?;
     let archive = directory.join(format!("{name}.tar.gz"));
     say(&format!("packing {}", archive.display()));
     // Make the archive reproducible: no timestamps, no owners, sorted entries.
@@ -73,11 +108,10 @@ pub(crate) fn pack(binary: &Path, directory: &Path, level: u32) -> Result<Vec<Pa
     let args = ["--sort=name", "--owner=0", "--group=0", "--numeric-owner", "--mtime=@0", "--use-compress-program"];
     run(cmd("tar", args).arg(compress).arg("-cf").arg(&archive).arg("-C").arg(&stage).arg(&name))?;
 
-    let architecture = output(&mut cmd("dpkg", ["--print-architecture"]))?;
-    let package = directory.join(format!("skep_{version}_{architecture}.deb"));
+    let package = directory.join(format!("skep_{version}_{}.deb", architecture.debian_name()));
     say(&format!("packing {}", package.display()));
     let tree = stage.join("deb");
-    package_tree(&stage.join(&name), &tree, version, &architecture)?;
+    package_tree(&stage.join(&name), &tree, version, architecture)?;
     let level = format!("-z{level}");
     let args = ["--build", "--root-owner-group", "-Zgzip", &level];
     run(cmd("dpkg-deb", args)
@@ -86,39 +120,32 @@ pub(crate) fn pack(binary: &Path, directory: &Path, level: u32) -> Result<Vec<Pa
         .arg(&package)
         .stdout(std::process::Stdio::null()))?;
     fs::remove_dir_all(&stage)?;
-
-    let files = [archive, package];
-    let names = files.iter().filter_map(|file| file.file_name());
-    let sums = output(cmd("sha256sum", names).current_dir(directory))?;
-    let sums_file = directory.join(SUMS);
-    fs::write(&sums_file, format!("{sums}\n"))?;
-    Ok(files.into_iter().chain([sums_file]).collect())
+    Ok([archive, package])
 }
 
 /// Lays out the archive's contents: everything that `install.sh` and packagers need.
-fn archive_tree(binary: &Path, tree: &Path) -> Result<()> {
+fn archive_tree(binary: &Path, architecture: Architecture, native_binary: &Path, tree: &Path) -> Result<()> {
     fs::create_dir_all(tree.join("completions"))?;
-    let skep = tree.join("skep");
-    run(Command::new("strip").arg("-o").arg(&skep).arg(binary))?;
+    run(Command::new(architecture.gnu_tool("strip")).arg("-o").arg(tree.join("skep")).arg(binary))?;
     for file in ["install.sh", "skep.service", "skep-shutdown.service", "docker-socket.conf", "daemon.json"] {
         copy(&root().join("deploy").join(file), &tree.join(file))?;
     }
     for file in ["README.md", "LICENSE"] {
         copy(&root().join(file), &tree.join(file))?;
     }
-    fs::write(tree.join(NOTICES), notices::generate()?)?;
+    fs::write(tree.join(NOTICES), notices::generate(architecture)?)?;
     for (shell, file) in [("bash", "skep"), ("zsh", "_skep"), ("fish", "skep.fish")] {
         fs::write(
             tree.join("completions").join(file),
-            output(Command::new(&skep).args(["completion", shell]))? + "\n",
+            output(Command::new(native_binary).args(["completion", shell]))? + "\n",
         )?;
     }
-    output(Command::new(&skep).arg("man").arg(tree.join("man")))?;
+    output(Command::new(native_binary).arg("man").arg(tree.join("man")))?;
     Ok(())
 }
 
 /// Lays out the Debian package from the archive's contents.
-fn package_tree(archive: &Path, tree: &Path, version: &str, architecture: &str) -> Result<()> {
+fn package_tree(archive: &Path, tree: &Path, version: &str, architecture: Architecture) -> Result<()> {
     let places = [
         ("skep", "usr/bin/skep"),
         ("skep.service", "lib/systemd/system/skep.service"),
@@ -145,7 +172,8 @@ fn package_tree(archive: &Path, tree: &Path, version: &str, architecture: &str) 
     run(cmd("gzip", ["--no-name", "--best", "--recursive"]).arg(tree.join("usr/share/man/man1")))?;
     let control = tree.join("DEBIAN");
     fs::create_dir_all(&control)?;
-    let depends = package_dependencies(&archive.join("skep"))?;
+    let depends = package_dependencies(&archive.join("skep"), &architecture.gnu_tool("objdump"))?;
+    let architecture = architecture.debian_name();
     fs::write(
         control.join("control"),
         format!(
@@ -164,17 +192,17 @@ fn package_tree(archive: &Path, tree: &Path, version: &str, architecture: &str) 
 }
 
 /// Returns the package's `Depends` field. A binary from a plain `cargo build` also needs libseccomp.
-fn package_dependencies(program: &Path) -> Result<String> {
-    let mut depends = format!("libc6 (>= {}), libgcc-s1", newest_libc(program)?);
-    if output(Command::new("objdump").arg("-p").arg(program))?.contains("libseccomp.so") {
+fn package_dependencies(program: &Path, objdump: &str) -> Result<String> {
+    let mut depends = format!("libc6 (>= {}), libgcc-s1", newest_libc(program, objdump)?);
+    if output(Command::new(objdump).arg("-p").arg(program))?.contains("libseccomp.so") {
         depends.push_str(", libseccomp2");
     }
     Ok(depends)
 }
 
 /// Returns the newest glibc symbol version that the binary requires.
-fn newest_libc(program: &Path) -> Result<String> {
-    let symbols = output(Command::new("objdump").arg("-T").arg(program))?;
+fn newest_libc(program: &Path, objdump: &str) -> Result<String> {
+    let symbols = output(Command::new(objdump).arg("-T").arg(program))?;
     let versions = symbols.split("GLIBC_").skip(1).filter_map(|rest| {
         let version = rest.split(|c: char| !c.is_ascii_digit() && c != '.').next()?;
         let (major, minor) = version.split_once('.')?;

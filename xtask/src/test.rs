@@ -1,10 +1,11 @@
 //! `cargo xtask test`: unit and integration tests, the simulation, stock clients against a running daemon, multi-host
 //! clusters, and with `--all` the virtual machines.
 
+use crate::architecture::Architecture;
 use crate::fixtures::{self, Fixtures};
 use crate::sh::{cmd, output, say, target};
 use crate::times::Times;
-use crate::{guest, programs, release, released, sdk, setup, unpack, vm};
+use crate::{cross, guest, images, programs, release, released, sdk, setup, unpack, vm};
 use anyhow::{Context, Result, bail};
 use std::time::Duration;
 
@@ -79,6 +80,7 @@ pub(crate) fn run(filter: Option<&str>, all: bool) -> Result<()> {
         if all {
             times.measure("stock kernel", || on_stock_kernel(filter))?;
             times.measure("Debian 13", || debian_13(filter))?;
+            times.measure("arm64", || on_arm64(filter))?;
         }
     }
     say(&times.finish()?);
@@ -232,15 +234,30 @@ pub(crate) fn on_stock_kernel(filter: Option<&str>) -> Result<()> {
 
 /// Boots Debian 13 in the emulator and runs the checks, or those whose name contains `filter`.
 pub(crate) fn debian_13(filter: Option<&str>) -> Result<()> {
-    let image = guest::image()?;
-    let fixtures = debug_fixtures()?;
+    let mut fixtures = vec![("SKEP_TEST_GUEST", guest::image(Architecture::Amd64)?)];
+    fixtures.extend(debug_fixtures()?);
+    fixtures.push(("SKEP_TEST_GUEST_BUSYBOX_TAR", images::busybox_tar()?));
+    fixtures.push(("SKEP_TEST_GUEST_WHOAMI_CONTEXT", images::whoami_context()?));
+    run_guest_checks(filter, fixtures)
+}
+
+/// Like [`debian_13`], but the emulated machine is an arm64 one with the release build.
+pub(crate) fn on_arm64(filter: Option<&str>) -> Result<()> {
+    let mut fixtures = vec![("SKEP_TEST_GUEST", guest::image(Architecture::Arm64)?)];
+    fixtures.extend(debug_fixtures()?.into_iter().filter(|(name, _)| *name != "SKEP_TEST_RELEASE"));
+    let toolchain = cross::Toolchain::prepare()?;
+    let arm64 = toolchain.build_skep()?;
+    let files = arm64.with_file_name("release-files");
+    release::pack(&release::Binaries { native: &target().join("debug/skep"), arm64: Some(&arm64) }, &files, 1)?;
+    fixtures.push(("SKEP_TEST_RELEASE", files));
+    fixtures.push(("SKEP_TEST_GUEST_BUSYBOX_TAR", images::arm64_busybox_tar()?));
+    fixtures.push(("SKEP_TEST_GUEST_WHOAMI_CONTEXT", images::arm64_whoami_context(&toolchain)?));
+    run_guest_checks(filter, fixtures)
+}
+
+fn run_guest_checks(filter: Option<&str>, fixtures: Fixtures) -> Result<()> {
     let mut command = programs::build_test("debian_13")?.command();
-    command
-        .args(filter)
-        .envs(fixtures)
-        .env("SKEP_TEST_GUEST", image)
-        .env("SKEP_TEST_TIMEOUT_FACTOR", EMULATOR_TIMEOUT_FACTOR);
-    crate::sh::run(&mut command)
+    crate::sh::run(command.args(filter).envs(fixtures).env("SKEP_TEST_TIMEOUT_FACTOR", EMULATOR_TIMEOUT_FACTOR))
 }
 
 /// Builds skep and all tests once, for all test stages; see [`ordinary_tests`].

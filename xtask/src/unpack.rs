@@ -78,6 +78,16 @@ fn from_conda_forge(packages: &[&str], directory: &str, program: &str) -> Result
     Ok(Some(program))
 }
 
+/// Returns the directory with Debian's static busybox for arm64, and the emulator that runs arm64 programs.
+pub(crate) fn arm64_programs() -> Result<PathBuf> {
+    let directory = target().join("tools/arm64-programs");
+    if !directory.exists() {
+        say("unpacking busybox for arm64, and its emulator");
+        AptWithArm64::update()?.unpack(&["busybox-static:arm64", "qemu-user-static"], &directory)?;
+    }
+    Ok(directory)
+}
+
 /// Returns the root filesystem of a fresh Debian installation, used as a server in tests.
 pub(crate) fn fresh_debian() -> Result<PathBuf> {
     let directory = target().join("tools/debian-server");
@@ -109,19 +119,53 @@ fn other_release(release: &str, directory: &Path) -> Result<Vec<String>> {
     let mirror = mirror()?;
     let sources = directory.join("sources.list");
     fs::write(&sources, format!("deb [signed-by={KEYRING}] {mirror} {release} main\n"))?;
+    let selection = [&*format!("Dir::Etc::sourcelist={}", sources.display()), "Dir::Etc::sourceparts=/dev/null"];
+    with_own_lists(&selection, directory)
+}
+
+/// apt with this host's sources, and with package lists of its own that include arm64.
+pub(crate) struct AptWithArm64 {
+    options: Vec<String>,
+    _lists: tempfile::TempDir,
+}
+
+impl AptWithArm64 {
+    /// Downloads the package lists.
+    pub(crate) fn update() -> Result<Self> {
+        let lists = tempfile::tempdir()?;
+        let options = with_own_lists(&["APT::Architectures::=amd64", "APT::Architectures::=arm64"], lists.path())?;
+        run(cmd("apt-get", &options).args(["update", "-qq"]))?;
+        Ok(Self { options, _lists: lists })
+    }
+
+    /// Returns the dependency of `package` whose name starts with `prefix`.
+    pub(crate) fn find_dependency(&self, package: &str, prefix: &str) -> Result<String> {
+        let listed = output(cmd("apt-cache", &self.options).env("LC_ALL", "C").args(["depends", package]))?;
+        let mut names = listed.lines().filter_map(|line| line.trim().strip_prefix("Depends: "));
+        let name = names.find(|name| name.starts_with(prefix));
+        name.map(str::to_owned).with_context(|| format!("Debian's {package} depends on no package named {prefix}*"))
+    }
+
+    /// Unpacks packages into `directory`, which is created atomically.
+    pub(crate) fn unpack(&self, packages: &[&str], directory: &Path) -> Result<()> {
+        unpack(packages, &self.options, directory)
+    }
+}
+
+/// Returns apt options for the settings in `selection`, which keep the package lists in `directory`.
+fn with_own_lists(selection: &[&str], directory: &Path) -> Result<Vec<String>> {
     fs::create_dir_all(directory.join("lists/partial"))?;
     fs::create_dir_all(directory.join("cache/archives/partial"))?;
     let path = |name: &str| directory.join(name).display().to_string();
     let options = [
-        format!("Dir::Etc::sourcelist={}", sources.display()),
-        "Dir::Etc::sourceparts=/dev/null".to_owned(),
         format!("Dir::State::lists={}", path("lists")),
         format!("Dir::Cache={}", path("cache")),
         "Acquire::Languages=none".to_owned(),
         "Acquire::IndexTargets::deb::DEP-11::DefaultEnabled=false".to_owned(),
         "APT::Sandbox::User=root".to_owned(),
     ];
-    Ok(options.into_iter().flat_map(|option| ["-o".to_owned(), option]).collect())
+    let options = selection.iter().map(ToString::to_string).chain(options);
+    Ok(options.flat_map(|option| ["-o".to_owned(), option]).collect())
 }
 
 /// Downloads packages and unpacks them into `directory`, which is created atomically.

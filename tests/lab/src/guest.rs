@@ -24,10 +24,11 @@ const CONSOLE_LOG: &str = "guest-console.log";
 /// Sockets on this machine, and the guest's ports that they lead to.
 const RELAYS: [(&str, u16); 2] = [(SHELL_SOCKET, 2300), (API_SOCKET, 2301)];
 /// Without `tsc=reliable` the kernel reads the time from an emulated device, which makes every program several times
-/// slower. `no_timer_check` avoids a panic at boot when the emulator is short of processor time, and systemd's
-/// timeouts for starting allow for that too. The rest shortens the boot.
-const KERNEL_OPTIONS: &str = "root=/dev/nvme0n1 rootwait rw console=ttyS0 quiet net.ifnames=0 tsc=reliable \
-                              no_timer_check nowatchdog mitigations=off init_on_alloc=0 cryptomgr.notests lsm=yama,apparmor \
+/// slower. `no_timer_check` avoids a panic at boot when the emulator is short of processor time.
+const AMD64_KERNEL_OPTIONS: &str = "console=ttyS0 tsc=reliable no_timer_check";
+/// systemd's timeouts allow for an emulator that is short of processor time. The rest shortens the boot.
+const KERNEL_OPTIONS: &str = "root=/dev/nvme0n1 rootwait rw quiet net.ifnames=0 \
+                              nowatchdog mitigations=off init_on_alloc=0 cryptomgr.notests lsm=yama,apparmor \
                               systemd.default_device_timeout_sec=300 systemd.default_timeout_start_sec=300";
 /// The kernel's last line before a reboot.
 const RESTART_LINE: &str = "reboot: Restarting system";
@@ -41,6 +42,7 @@ const LOG_LINES: usize = 40;
 pub struct Guest {
     lab: String,
     cli: Cli,
+    is_arm64: bool,
     /// The emulator and the relays.
     processes: Vec<KillOnDrop>,
 }
@@ -67,9 +69,10 @@ impl Guest {
         lab.outside_ok(&["ip", "tuntap", "add", TAP, "mode", "tap"])?;
         lab.outside_ok(&["ip", "link", "set", TAP, "master", "br0", "up"])?;
         let mut guest = Self::of_lab(lab.name(), client);
+        guest.is_arm64 = Self::is_arm64_image(image)?;
         let log = File::options().create(true).append(true).open(guest.path(CONSOLE_LOG))?;
         let relays = RELAYS.map(|(socket, port)| guest.relay(socket, port));
-        let mut emulator = guest.emulator(image, tsc_khz()?);
+        let mut emulator = guest.emulator(image)?;
         // The disk's changes go to a deleted file there.
         emulator.env("TMPDIR", lab.node(1).scratch());
         for (mut command, errors) in relays.into_iter().map(|relay| (relay, None)).chain([(emulator, Some(log))]) {
@@ -87,7 +90,22 @@ impl Guest {
     #[must_use]
     pub fn of_lab(lab: &str, client: Client) -> Self {
         let socket = sweep::run_root(lab).join(API_SOCKET).to_string_lossy().into_owned();
-        Self { lab: lab.to_owned(), cli: Cli::new(client, socket), processes: Vec::new() }
+        Self { lab: lab.to_owned(), cli: Cli::new(client, socket), is_arm64: false, processes: Vec::new() }
+    }
+
+    /// Whether the image in the directory `image` is for arm64, and not for x86-64.
+    ///
+    /// # Errors
+    /// The directory holds no image.
+    pub fn is_arm64_image(image: &Path) -> Result<bool> {
+        let path = image.join("architecture");
+        Ok(fs::read_to_string(&path).with_context(|| path.display().to_string())?.trim() == "arm64")
+    }
+
+    /// Whether this process booted the guest as an arm64 machine.
+    #[must_use]
+    pub fn is_arm64(&self) -> bool {
+        self.is_arm64
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -106,25 +124,32 @@ impl Guest {
     /// Full emulation: a machine that is virtual itself often has a `/dev/kvm` on which a stock kernel never
     /// finishes booting. One processor: with two, the emulator now and then runs stale code while the kernel patches
     /// itself, and the kernel panics.
-    fn emulator(&self, image: &Path, tsc_khz: u64) -> Command {
+    fn emulator(&self, image: &Path) -> Result<Command> {
         let disk = format!("id=disk,if=none,format=raw,snapshot=on,file={}", image.join("disk.img").display());
         let socket = self.console_socket();
         let log = self.path(CONSOLE_LOG);
         let socket = socket.display();
         let log = log.display();
         let console = format!("socket,id=console,path={socket},server=on,wait=off,logfile={log},logappend=on");
-        let mut command = Command::new("qemu-system-x86_64");
+        let (program, machine, cpu, options) = if self.is_arm64 {
+            // The processor of many rented servers. `max` has pointer authentication, which is slow to emulate.
+            ("qemu-system-aarch64", "virt", "neoverse-n1", "console=ttyAMA0".to_owned())
+        } else {
+            let options = format!("{AMD64_KERNEL_OPTIONS} tsc_early_khz={}", tsc_khz()?);
+            ("qemu-system-x86_64", "q35,sata=off,smbus=off", "max,la57=off", options)
+        };
+        let mut command = Command::new(program);
         command
-            .args(["-accel", "tcg", "-machine", "q35,sata=off,smbus=off", "-cpu", "max,la57=off"])
+            .args(["-accel", "tcg", "-machine", machine, "-cpu", cpu])
             .args(["-smp", "1", "-m", "3072M"])
             .args(["-nodefaults", "-no-user-config", "-display", "none", "-device", "virtio-rng-pci"])
             .args(["-chardev", &console, "-serial", "chardev:console"])
             .args(["-drive", &disk, "-device", "nvme,drive=disk,serial=root"])
             .args(["-netdev", &format!("tap,id=lab,ifname={TAP},script=no,downscript=no")])
             .args(["-device", "virtio-net-pci,netdev=lab,romfile="])
-            .args(["-append", &format!("{KERNEL_OPTIONS} tsc_early_khz={tsc_khz}"), "-kernel"])
+            .args(["-append", &format!("{KERNEL_OPTIONS} {options}"), "-kernel"])
             .arg(image.join("vmlinuz"));
-        command
+        Ok(command)
     }
 
     fn wait_for_shell(&mut self) -> Result<()> {
@@ -151,8 +176,9 @@ impl Guest {
     /// When there is no package, dpkg fails, or the daemon does not respond.
     pub fn install(&self, release: &Path) -> Result<()> {
         let mut files = fs::read_dir(release).with_context(|| release.display().to_string())?.flatten();
-        let package = files.find(|file| file.path().extension().is_some_and(|extension| extension == "deb"));
-        let package = package.with_context(|| format!("no Debian package in {}", release.display()))?;
+        let suffix = if self.is_arm64 { "_arm64.deb" } else { "_amd64.deb" };
+        let package = files.find(|file| file.file_name().to_string_lossy().ends_with(suffix));
+        let package = package.with_context(|| format!("no package *{suffix} in {}", release.display()))?;
         let script = "cat >/tmp/skep.deb; dpkg --install /tmp/skep.deb; rm /tmp/skep.deb";
         self.run_with_input(script, File::open(package.path())?)?;
         self.wait_for_daemon()

@@ -1,14 +1,15 @@
-# Makes a Debian 13 server in the empty directory $1, from the mirror $2: `vmlinuz` and the root file system `disk.img`.
+# Makes a Debian 13 server in the empty directory $1, from the mirror $2, for the architecture $3: `vmlinuz`, the root
+# file system `disk.img`, and the file `architecture`.
 # The address, the ports and the console are those that tests/lab/src/guest.rs expects.
 set -eu
 root=$1/root
 
 # The kernel has the drivers for its disk built in. Its package demands an initramfs generator: this one is the fastest.
-packages=linux-image-cloud-amd64,tiny-initramfs,systemd,systemd-sysv,udev,dbus,kmod,login,apparmor,ifupdown
+packages=linux-image-cloud-$3,tiny-initramfs,systemd,systemd-sysv,udev,dbus,kmod,login,apparmor,ifupdown
 packages=$packages,iproute2,nftables,ipvsadm,procps,curl,socat
 mmdebstrap --mode=root --variant=apt --include=$packages --aptopt='Acquire::Retries "3"' --dpkgopt=force-unsafe-io \
     --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-exclude=/usr/share/locale/*' \
-    trixie "$root" "deb $2 trixie main"
+    --architectures="$3" --skip=check/qemu trixie "$root" "deb $2 trixie main"
 
 echo debian13 >"$root/etc/hostname"
 printf '127.0.0.1 localhost\n10.99.0.100 debian13\n' >"$root/etc/hosts"
@@ -48,8 +49,8 @@ END
 relay lab-shell 2300 EXEC:/usr/local/sbin/lab-shell,nofork
 relay lab-api 2301 UNIX-CONNECT:/run/skep/skep.sock
 
-mkdir "$root/etc/systemd/system/serial-getty@ttyS0.service.d"
-cat >"$root/etc/systemd/system/serial-getty@ttyS0.service.d/autologin.conf" <<'END'
+mkdir "$root/etc/systemd/system/serial-getty@.service.d"
+cat >"$root/etc/systemd/system/serial-getty@.service.d/autologin.conf" <<'END'
 [Service]
 ExecStart=
 ExecStart=-/sbin/agetty --autologin root --noclear %I vt220
@@ -68,6 +69,7 @@ echo virtio_net >"$root/etc/modules-load.d/lab.conf"
 find "$root/etc/apparmor.d" -maxdepth 1 -type f ! -name busybox ! -name 'unix-chkpwd' -delete
 tr -d - </proc/sys/kernel/random/uuid >"$root/etc/machine-id"
 
+echo "$3" >"$1/architecture"
 mv "$root"/boot/vmlinuz-* "$1/vmlinuz"
 mke2fs -q -t ext4 -E lazy_itable_init=0 -d "$root" "$1/disk.img" 8G
 rm -rf --one-file-system "$root"

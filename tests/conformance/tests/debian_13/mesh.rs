@@ -3,6 +3,7 @@
 use crate::requests::hostname_in;
 use crate::{World, docker, docker_sh};
 use anyhow::{Result, ensure};
+use skep_conformance::client::environment;
 use skep_conformance::{Guest, wait};
 use std::collections::BTreeSet;
 
@@ -33,7 +34,8 @@ pub(crate) fn deploy_web(world: &World) -> Result<()> {
     let World { guest, lab } = world;
     let manager = lab.node(1);
     if docker(manager, "service ls -q --filter name=web")?.is_empty() {
-        lab.nodes().iter().map(|node| &**node).chain([&**guest]).try_for_each(|cli| cli.build_whoami().map(drop))?;
+        lab.nodes().iter().try_for_each(|node| node.build_whoami().map(drop))?;
+        guest.ok(&["build", "-t", "whoami", &environment("SKEP_TEST_GUEST_WHOAMI_CONTEXT").to_string_lossy()])?;
         docker(manager, "network create -d overlay --attachable app")?;
         let placement = "--replicas 3 --replicas-max-per-node 1 --hostname {{.Node.Hostname}}";
         let service = format!("--name web {placement} --network app -p {PORT}:80 whoami");
