@@ -68,10 +68,14 @@ impl ProxySupervisor {
     }
 
     pub(crate) fn set_desired_table(&self, table: &Arc<ProxyRoutingTable>) {
+        // The peer certificate is being issued, and a complete table follows.
+        if !table.sites.is_empty() && table.peer.0.is_empty() {
+            return;
+        }
         self.wanted.send_if_modified(|wanted| wanted.replace(table.clone()).as_ref() != Some(table));
     }
 
-    /// Waits up to `limit` until the proxy has no requests in flight for `task` and sends it no new ones.
+    /// Waits up to `limit` until the proxy sends `task` no new requests, and has none in flight except streams.
     pub(crate) async fn wait_until_task_drained(&self, task: &TaskId, limit: Duration) {
         let mut status = self.status.subscribe();
         let is_unused = status.wait_for(|status| status.as_ref().is_some_and(|status| !status.in_use.contains(task)));

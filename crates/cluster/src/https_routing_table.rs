@@ -45,8 +45,6 @@ pub(crate) fn build_proxy_table(
     takes_requests: impl Fn(&Task) -> bool,
 ) -> ProxyRoutingTable {
     let mut table = ProxyRoutingTable::default();
-    // The managers create this secret as soon as any service has routes.
-    let Some(peer) = store.secret_by_name(PEER_SECRET) else { return table };
     for service in store.services().filter(|service| has_https_routes(service)) {
         let given = &service.spec.labels;
         let Ok((body_bytes_max, timeout)) = service_label_parsing::parse_https_limits(given) else { continue };
@@ -76,7 +74,10 @@ pub(crate) fn build_proxy_table(
         }
     }
     if !table.sites.is_empty() {
-        table.peer = SecretBytes(peer.spec.data.clone());
+        // The managers create this secret within moments. Until then, the agents keep their previous table. A table
+        // without routes would make them close the ports.
+        table.peer =
+            SecretBytes(store.secret_by_name(PEER_SECRET).map(|peer| peer.spec.data.clone()).unwrap_or_default());
         let thumbprint =
             store.secret_by_name(ACCOUNT_SECRET).and_then(|account| account.spec.labels.get(THUMBPRINT_LABEL));
         table.thumbprint = thumbprint.cloned().unwrap_or_default();

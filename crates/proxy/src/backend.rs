@@ -1,27 +1,28 @@
 //! A proxy backend and its connection pool. A backend is a task on this node or the proxy of another node.
 
 use crate::body::RequestBody;
+use crate::headers::{HEADERS_MAX, PEER_HEADERS_MAX};
 use crate::peer_monitor::{PeerMonitor, RequestInFlight};
 use crate::peer_stream::PeerStream;
 use crate::task_exit_watcher::TaskProcessExitWatcher;
+use crate::task_use::{StopDelay, TaskUse};
 use crate::worker_threads;
 use http::{Request, Response};
 use hyper::body::Incoming;
-use hyper::client::conn::{http1, http2};
+use hyper::client::conn::{TrySendError, http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use skep_model::https_routing::PEER_NAME;
 use skep_model::id::TaskId;
-use std::collections::BTreeMap;
-use std::io;
+use std::error::Error;
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio::sync::watch;
 use tokio_rustls::TlsConnector;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -35,12 +36,8 @@ const POOL_IDLE_TIMEOUT: Duration = Duration::from_millis(1900);
 /// Idle time and interval of the TCP keepalive probes that detect a node that has lost power.
 const PROBE_AFTER: Duration = Duration::from_secs(2);
 const PROBES: u32 = 3;
-/// `TCP_USER_TIMEOUT`: a connection to a node is closed if data stays unacknowledged for this long.
-const UNACKNOWLEDGED_MAX_MS: u32 = 20_000;
-
-/// Counts the live [`Backend`] values of each swarm task. Routing tables and in-flight requests keep those values
-/// alive, so once a task's count is zero, the proxy no longer uses that task.
-pub(crate) type BackendRefCountsByTask = Arc<watch::Sender<BTreeMap<TaskId, usize>>>;
+/// The bytes of a gRPC response that the proxy accepts before its client has read them.
+const STREAM_WINDOW_BYTES: u32 = 512 * 1024;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum BackendAddress {
@@ -48,12 +45,28 @@ pub(crate) enum BackendAddress {
     Node(SocketAddr),
 }
 
+impl BackendAddress {
+    pub(crate) fn is_node(&self) -> bool {
+        matches!(self, Self::Node(_))
+    }
+}
+
+impl fmt::Display for BackendAddress {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Task(task, address) => write!(formatter, "task {task} on port {}", address.port()),
+            Self::Node(address) => write!(formatter, "the proxy at {address}"),
+        }
+    }
+}
+
 pub(crate) struct Backend {
     pub(crate) place: BackendAddress,
     pub(crate) process: TaskProcessExitWatcher,
     /// TLS client configurations for HTTP/1.1 and HTTP/2 connections to a node.
     tls: [Arc<ClientConfig>; 2],
-    in_use: BackendRefCountsByTask,
+    /// Empty for another node, and once no table lists the task and no request delays its stop.
+    pub(crate) task_use: Weak<TaskUse>,
     /// One connection pool per worker thread.
     pools: Vec<Mutex<ConnectionPool>>,
     failed_at: RwLock<Option<Instant>>,
@@ -61,46 +74,92 @@ pub(crate) struct Backend {
     monitor: Option<Arc<PeerMonitor>>,
 }
 
-#[derive(Default)]
-struct ConnectionPool {
-    /// Idle connections with the time at which their last response ended, newest last.
-    idle: Vec<(http1::SendRequest<RequestBody>, Instant)>,
-    shared: Option<http2::SendRequest<RequestBody>>,
+/// The idle connections for HTTP/1.1 and for HTTP/2, each with the time at which its last response ended, newest last.
+type ConnectionPool = [Vec<(Connection, Instant)>; 2];
+
+/// A connection serves one request at a time, even with HTTP/2. Streams of one connection share its flow control window
+/// and its limit of streams, so a client that does not read would stall the calls of all others.
+enum Connection {
+    Http1(http1::SendRequest<RequestBody>),
+    Http2(http2::SendRequest<RequestBody>),
+}
+
+impl Connection {
+    /// Whether the connection is open and has finished its last response.
+    fn is_ready(&self) -> bool {
+        match self {
+            Self::Http1(sender) => sender.is_ready(),
+            Self::Http2(sender) => sender.is_ready(),
+        }
+    }
+
+    fn is_closed(&self) -> bool {
+        match self {
+            Self::Http1(sender) => sender.is_closed(),
+            Self::Http2(sender) => sender.is_closed(),
+        }
+    }
+
+    async fn send(
+        &mut self,
+        request: Request<RequestBody>,
+    ) -> Result<Response<Incoming>, TrySendError<Request<RequestBody>>> {
+        match self {
+            Self::Http1(sender) => sender.try_send_request(request).await,
+            Self::Http2(sender) => sender.try_send_request(request).await,
+        }
+    }
 }
 
 /// Describes a request that got no response.
 pub(crate) struct SendFailure {
     /// The original request, handed back for a retry if no part of it was sent.
     pub(crate) unsent: Option<Request<RequestBody>>,
-    /// Whether the connection was reused, in which case the backend may just have closed it as idle.
-    pub(crate) was_reused: bool,
+    pub(crate) kind: FailureKind,
     pub(crate) reason: String,
 }
 
-/// Keeps a backend marked as in use, and returns its connection to the pool once the response has been forwarded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FailureKind {
+    /// The connection came from the pool, so the backend may just have closed it as idle.
+    ReusedConnection,
+    /// The other node's proxy has another peer certificate than this one.
+    PeerCertificate,
+    Other,
+}
+
+/// Delays the stop of a backend's task, and returns its connection to the pool once the response has been forwarded.
 pub(crate) struct BackendLease {
     backend: Arc<Backend>,
-    connection: Option<http1::SendRequest<RequestBody>>,
+    connection: Option<Connection>,
+    stop_delay: StopDelay,
     _in_flight: Option<RequestInFlight>,
 }
 
-/// Options for sending a request to a backend: the HTTP version, and whether to fail over if the backend's node stops
-/// responding.
 pub(crate) struct SendOptions<F> {
     /// Whether to use HTTP/2 instead of HTTP/1.1.
     pub(crate) is_grpc: bool,
     /// Whether the request is safe to retry on another backend, even if this one may have received it.
     pub(crate) is_repeatable: bool,
+    pub(crate) needs_new_connection: bool,
+    pub(crate) stop_delay: StopDelay,
     /// Returns whether another backend could take the request.
     pub(crate) has_alternative: F,
+}
+
+impl BackendLease {
+    /// Lets the task be stopped while the response goes on.
+    pub(crate) fn let_task_stop(&mut self) {
+        self.stop_delay = StopDelay::None;
+    }
 }
 
 impl Drop for BackendLease {
     fn drop(&mut self) {
         let Some(connection) = self.connection.take().filter(|connection| !connection.is_closed()) else { return };
-        let mut pool = self.backend.lock_connection_pool();
-        if pool.idle.len() < IDLE_MAX {
-            pool.idle.push((connection, Instant::now()));
+        let idle = &mut self.backend.lock_connection_pool()[usize::from(matches!(connection, Connection::Http2(_)))];
+        if idle.len() < IDLE_MAX {
+            idle.push((connection, Instant::now()));
         }
     }
 }
@@ -114,11 +173,8 @@ impl Backend {
         place: BackendAddress,
         process: TaskProcessExitWatcher,
         tls: [Arc<ClientConfig>; 2],
-        in_use: BackendRefCountsByTask,
+        task_use: Weak<TaskUse>,
     ) -> Self {
-        if let BackendAddress::Task(task, _) = &place {
-            in_use.send_modify(|in_use| *in_use.entry(task.clone()).or_default() += 1);
-        }
         let monitor = match place {
             BackendAddress::Node(address) => Some(PeerMonitor::start(address)),
             BackendAddress::Task(..) => None,
@@ -128,7 +184,7 @@ impl Backend {
             place,
             process,
             tls,
-            in_use,
+            task_use,
             pools: (0..*worker_threads::COUNT).map(|_| Mutex::default()).collect(),
             failed_at: RwLock::default(),
         }
@@ -154,56 +210,44 @@ impl Backend {
         request: Request<RequestBody>,
         options: SendOptions<impl Fn() -> bool>,
     ) -> Result<(Response<Incoming>, BackendLease), Box<SendFailure>> {
-        let SendOptions { is_grpc, is_repeatable, has_alternative } = options;
+        let SendOptions { is_grpc, is_repeatable, needs_new_connection, stop_delay, has_alternative } = options;
         let in_flight = self.monitor.as_ref().map(|monitor| monitor.begin_request());
-        let may_repeat = || is_repeatable && has_alternative();
-        let unreached = |request, error: io::Error| {
-            *self.failed_at.write().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
-            Box::new(SendFailure { unsent: Some(request), was_reused: false, reason: error.to_string() })
-        };
-        let (outcome, connection, was_reused) = if is_grpc {
-            let known = self.lock_connection_pool().shared.clone().filter(|shared| !shared.is_closed());
-            let was_reused = known.is_some();
-            let mut shared = match known {
-                Some(shared) => shared,
-                None => match self
-                    .await_unless_node_unresponsive(Box::pin(self.connect_http2()), &has_alternative)
-                    .await
-                    .flatten()
-                {
-                    Ok(shared) => shared,
-                    Err(error) => return Err(unreached(request, error)),
-                },
-            };
-            let response = pin!(shared.try_send_request(request));
-            (self.await_unless_node_unresponsive(response, may_repeat).await, None, was_reused)
-        } else {
-            let known = self.take_idle_connection();
-            let was_reused = known.is_some();
-            let mut connection = match known {
-                Some(connection) => connection,
-                None => match self
-                    .await_unless_node_unresponsive(Box::pin(self.connect_http1()), &has_alternative)
-                    .await
-                    .flatten()
-                {
+        let idle = if needs_new_connection { None } else { self.take_idle_connection(is_grpc) };
+        let kind = if idle.is_some() { FailureKind::ReusedConnection } else { FailureKind::Other };
+        let mut connection = match idle {
+            Some(connection) => connection,
+            None => {
+                let connecting = Box::pin(self.open_connection(is_grpc));
+                match self.await_unless_node_unresponsive(connecting, &has_alternative).await.flatten() {
                     Ok(connection) => connection,
-                    Err(error) => return Err(unreached(request, error)),
-                },
-            };
-            let outcome =
-                self.await_unless_node_unresponsive(pin!(connection.try_send_request(request)), may_repeat).await;
-            (outcome, Some(connection), was_reused)
+                    Err(error) => return Err(self.record_failed_connection(request, &error)),
+                }
+            }
         };
+        let may_repeat = || is_repeatable && has_alternative();
+        let outcome = self.await_unless_node_unresponsive(pin!(connection.send(request)), may_repeat).await;
         match outcome {
-            Ok(Ok(response)) => Ok((response, BackendLease { backend: self, connection, _in_flight: in_flight })),
-            Err(silence) => Err(Box::new(SendFailure { unsent: None, was_reused: false, reason: silence.to_string() })),
-            Ok(Err(mut error)) => Err(Box::new(SendFailure {
-                unsent: error.take_message(),
-                was_reused,
-                reason: error.into_error().to_string(),
-            })),
+            Ok(Ok(response)) => {
+                let connection = Some(connection);
+                Ok((response, BackendLease { backend: self, connection, stop_delay, _in_flight: in_flight }))
+            }
+            Ok(Err(mut error)) => {
+                let unsent = error.take_message();
+                Err(Box::new(SendFailure { unsent, kind, reason: describe_error(&error.into_error()) }))
+            }
+            Err(silence) => {
+                Err(Box::new(SendFailure { unsent: None, kind: FailureKind::Other, reason: silence.to_string() }))
+            }
         }
+    }
+
+    fn record_failed_connection(&self, request: Request<RequestBody>, error: &io::Error) -> Box<SendFailure> {
+        *self.failed_at.write().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        let kind = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+            Some(rustls::Error::InvalidCertificate(_)) => FailureKind::PeerCertificate,
+            _ => FailureKind::Other,
+        };
+        Box::new(SendFailure { unsent: Some(request), kind, reason: format!("cannot connect: {error}") })
     }
 
     /// Awaits `work`, but fails if the backend is on another node that stops responding, provided that the closure
@@ -226,28 +270,32 @@ impl Backend {
         Ok(work.await)
     }
 
-    fn take_idle_connection(&self) -> Option<http1::SendRequest<RequestBody>> {
-        let idle = &mut self.lock_connection_pool().idle;
+    fn take_idle_connection(&self, is_http2: bool) -> Option<Connection> {
+        let idle = &mut self.lock_connection_pool()[usize::from(is_http2)];
         let stale = idle.partition_point(|(_, since)| since.elapsed() >= POOL_IDLE_TIMEOUT);
         idle.drain(..stale);
-        // A connection that is not ready is either closed or has not yet finished its last response.
         let at = idle.iter().rposition(|(connection, _)| connection.is_ready())?;
         Some(idle.remove(at).0)
     }
 
-    async fn connect_http1(&self) -> io::Result<http1::SendRequest<RequestBody>> {
-        let (sender, connection) = http1::handshake(self.connect(false).await?).await.map_err(io::Error::other)?;
-        // A connection error is reported through the request that it affects.
-        tokio::spawn(connection.with_upgrades());
-        Ok(sender)
-    }
-
-    async fn connect_http2(&self) -> io::Result<http2::SendRequest<RequestBody>> {
+    /// The Tokio task that drives the connection reports its errors through the request that they affect.
+    async fn open_connection(&self, is_http2: bool) -> io::Result<Connection> {
+        let stream = self.connect(is_http2).await?;
+        if is_http2 {
+            let mut builder = http2::Builder::new(TokioExecutor::new());
+            builder.initial_stream_window_size(STREAM_WINDOW_BYTES);
+            let (sender, connection) = builder.handshake(stream).await.map_err(io::Error::other)?;
+            tokio::spawn(connection);
+            return Ok(Connection::Http2(sender));
+        }
+        let mut builder = http1::Builder::new();
+        builder.max_headers(if self.place.is_node() { PEER_HEADERS_MAX } else { HEADERS_MAX });
+        // RFC 9112, 5.1 and 5.2: a proxy repairs both.
+        builder.allow_spaces_after_header_name_in_responses(true).allow_obsolete_multiline_headers_in_responses(true);
         let (sender, connection) =
-            http2::handshake(TokioExecutor::new(), self.connect(true).await?).await.map_err(io::Error::other)?;
-        tokio::spawn(connection);
-        self.lock_connection_pool().shared = Some(sender.clone());
-        Ok(sender)
+            builder.preserve_header_case(true).handshake(stream).await.map_err(io::Error::other)?;
+        tokio::spawn(connection.with_upgrades());
+        Ok(Connection::Http1(sender))
     }
 
     async fn connect(&self, is_http2: bool) -> io::Result<TokioIo<Box<dyn BackendStream>>> {
@@ -274,24 +322,21 @@ impl Backend {
     }
 }
 
-/// Enables TCP keepalive and a user timeout, so that the kernel closes the connection within seconds if the other node
-/// disappears.
+/// Enables TCP keepalive, so that the kernel closes an idle connection within seconds if the other node disappears.
+///
+/// There is no `TCP_USER_TIMEOUT`, because it would also end an upload that the task does not read for a while.
+/// [`PeerStream`] ends a busy connection to a lost node.
 fn enable_keepalive(stream: &TcpStream) -> rustix::io::Result<()> {
     use rustix::net::sockopt;
     sockopt::set_socket_keepalive(stream, true)?;
     sockopt::set_tcp_keepidle(stream, PROBE_AFTER)?;
     sockopt::set_tcp_keepintvl(stream, PROBE_AFTER)?;
-    sockopt::set_tcp_keepcnt(stream, PROBES)?;
-    sockopt::set_tcp_user_timeout(stream, UNACKNOWLEDGED_MAX_MS)
+    sockopt::set_tcp_keepcnt(stream, PROBES)
 }
 
-impl Drop for Backend {
-    fn drop(&mut self) {
-        if let BackendAddress::Task(task, _) = &self.place {
-            self.in_use.send_modify(|in_use| {
-                in_use.get_mut(task).into_iter().for_each(|count| *count -= 1);
-                in_use.retain(|_, count| *count > 0);
-            });
-        }
-    }
+/// Describes an error with its sources, which hyper leaves out.
+fn describe_error(error: &hyper::Error) -> String {
+    let chain = std::iter::successors(Some(error as &dyn Error), |&error| error.source());
+    let text = chain.map(ToString::to_string).collect::<Vec<_>>().join(": ");
+    if error.is_parse() { format!("{text}; the task must speak plain HTTP, and not HTTPS") } else { text }
 }

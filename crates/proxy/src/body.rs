@@ -5,9 +5,10 @@ use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// How long the proxy keeps reading and discarding a request body after responding early. This gives a client that is
 /// still uploading time to notice the response.
@@ -17,36 +18,60 @@ type FramePoll<E> = Poll<Option<Result<Frame<Bytes>, E>>>;
 
 /// A request body. The default is an empty body.
 #[derive(Default)]
-pub(crate) struct RequestBody(Option<(Incoming, Arc<ByteCounter>)>);
+pub(crate) struct RequestBody(Option<(Incoming, Arc<UploadProgress>)>);
 
-/// Counts the forwarded bytes of a request body against a limit.
-#[derive(Default)]
-pub(crate) struct ByteCounter {
-    passed: AtomicU64,
+/// How far a request body has been forwarded.
+pub(crate) struct UploadProgress {
+    bytes: AtomicU64,
     /// The size limit. 0 means unlimited.
     bytes_max: u64,
+    began: Instant,
+    /// The time from `began` until the last frame was forwarded.
+    last_frame_ms: AtomicU64,
+    is_broken: AtomicBool,
 }
 
-impl ByteCounter {
-    pub(crate) fn bytes_forwarded(&self) -> u64 {
-        self.passed.load(Ordering::Relaxed)
+impl UploadProgress {
+    fn new(bytes_max: u64) -> Arc<Self> {
+        Arc::new(Self {
+            bytes: AtomicU64::new(0),
+            bytes_max,
+            began: Instant::now(),
+            last_frame_ms: AtomicU64::new(0),
+            is_broken: AtomicBool::new(false),
+        })
+    }
+
+    fn record_frame(&self, bytes: usize) {
+        self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        let elapsed_ms = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
+        self.last_frame_ms.store(elapsed_ms, Ordering::Relaxed);
+    }
+
+    pub(crate) fn last_progress(&self) -> Instant {
+        self.began + Duration::from_millis(self.last_frame_ms.load(Ordering::Relaxed))
     }
 
     pub(crate) fn exceeds_limit(&self) -> bool {
-        self.bytes_max > 0 && self.bytes_forwarded() > self.bytes_max
+        self.bytes_max > 0 && self.bytes.load(Ordering::Relaxed) > self.bytes_max
+    }
+
+    /// Whether the client sent a malformed body, or disconnected before its end.
+    pub(crate) fn is_broken(&self) -> bool {
+        self.is_broken.load(Ordering::Relaxed)
     }
 }
 
 impl RequestBody {
     pub(crate) fn new(body: Incoming) -> Self {
-        Self((!body.is_end_stream()).then(|| (body, Arc::default())))
+        Self((!body.is_end_stream()).then(|| (body, UploadProgress::new(0))))
     }
 
-    /// Sets the size limit and returns the byte counter, or `None` if there is no body.
-    pub(crate) fn set_size_limit(&mut self, bytes_max: u64) -> Option<Arc<ByteCounter>> {
-        let (_, meter) = self.0.as_mut()?;
-        *meter = Arc::new(ByteCounter { passed: AtomicU64::new(0), bytes_max });
-        Some(meter.clone())
+    /// Sets the size limit and returns the body's progress, or `None` if there is no body.
+    pub(crate) fn set_size_limit(&mut self, bytes_max: u64) -> Option<Arc<UploadProgress>> {
+        let (_, progress) = self.0.as_mut()?;
+        *progress = UploadProgress::new(bytes_max);
+        Some(progress.clone())
     }
 }
 
@@ -66,11 +91,11 @@ impl Body for RequestBody {
     type Error = Box<dyn std::error::Error + Send + Sync>;
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> FramePoll<Self::Error> {
-        let Some((body, meter)) = &mut self.0 else { return Poll::Ready(None) };
-        let frame = ready!(Pin::new(body).poll_frame(context)).transpose()?;
-        let bytes = frame.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len);
-        meter.passed.fetch_add(bytes as u64, Ordering::Relaxed);
-        Poll::Ready(if meter.exceeds_limit() { Some(Err("the body is too large".into())) } else { frame.map(Ok) })
+        let Some((body, progress)) = &mut self.0 else { return Poll::Ready(None) };
+        let frame = ready!(Pin::new(body).poll_frame(context)).transpose();
+        let frame = frame.inspect_err(|_| progress.is_broken.store(true, Ordering::Relaxed))?;
+        progress.record_frame(frame.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len));
+        Poll::Ready(if progress.exceeds_limit() { Some(Err("the body is too large".into())) } else { frame.map(Ok) })
     }
 
     fn is_end_stream(&self) -> bool {

@@ -33,7 +33,7 @@ pub fn fuzz_request_head(is_http2: bool, text: &str) {
             "x-forwarded-for" | "x-real-ip" => assert_eq!(value, "192.0.2.7"),
             "x-forwarded-proto" => assert_eq!(value, "https"),
             "forwarded" | "skep-hops" => panic!("{name} has passed"),
-            _ if name == "upgrade" => assert!(value.as_bytes().eq_ignore_ascii_case(b"websocket")),
+            _ if name == "upgrade" => assert!(!value.as_bytes().to_ascii_lowercase().starts_with(b"h2c")),
             _ => assert_ne!(name, "transfer-encoding"),
         }
     }

@@ -11,9 +11,17 @@ const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 /// The header that counts the proxies a request has passed through. Sent only between proxies.
-pub(crate) const HOPS: HeaderName = HeaderName::from_static("skep-hops");
+const HOPS: HeaderName = HeaderName::from_static("skep-hops");
 /// The response header with which a proxy tells another that it has no task for the request's route.
 pub(crate) const NO_LOCAL_TASK: HeaderName = HeaderName::from_static("skep-no-local-task");
+
+/// Maximum number of headers in a client's request or a task's response.
+pub(crate) const HEADERS_MAX: usize = 512;
+/// The same limit between two proxies, which add headers of their own.
+pub(crate) const PEER_HEADERS_MAX: usize = HEADERS_MAX + 16;
+/// Media types of responses that a server keeps open for as long as the client stays.
+const STREAM_TYPES: [&str; 4] =
+    ["text/event-stream", "multipart/x-mixed-replace", "application/stream+json", "application/json;stream=watch"];
 
 /// The remote end of an incoming connection.
 #[derive(Debug, Clone, Copy)]
@@ -58,9 +66,7 @@ pub(crate) fn rewrite_request_head(
     let is_grpc = head.version == Version::HTTP_2
         && kind.starts_with("application/grpc")
         && !kind.starts_with("application/grpc-web");
-    // Any other upgrade, especially h2c, would let requests bypass the routes.
-    let is_upgrade = head.version == Version::HTTP_11
-        && text(header::UPGRADE).is_some_and(|to| to.eq_ignore_ascii_case("websocket"));
+    let is_upgrade = head.version == Version::HTTP_11 && text(header::UPGRADE).is_some_and(is_allowed_upgrade);
     let (client, hops) = match caller.is_peer {
         true => (text(REAL_IP)?.parse().ok()?, text(HOPS)?.parse().ok()?),
         false => (caller.address, 0),
@@ -76,6 +82,10 @@ pub(crate) fn rewrite_request_head(
     headers.insert(REAL_IP, address);
     headers.insert(FORWARDED_HOST, host.clone());
     headers.insert(FORWARDED_PROTO, HeaderValue::from_static("https"));
+    if !caller.is_peer {
+        let via = if head.version == Version::HTTP_2 { "2.0 skep" } else { "1.1 skep" };
+        headers.append(header::VIA, HeaderValue::from_static(via));
+    }
     let path = head.uri.path_and_query()?.clone();
     if is_grpc {
         headers.remove(header::HOST);
@@ -88,6 +98,46 @@ pub(crate) fn rewrite_request_head(
         head.version = Version::HTTP_11;
     }
     Some(RequestRoutingInfo { client, hops, is_grpc, is_upgrade })
+}
+
+/// Whether a client may switch to one of the `protocols`. After a switch to another version of HTTP, such as `h2c`, its
+/// requests would bypass the routes.
+fn is_allowed_upgrade(protocols: &str) -> bool {
+    protocols.split(',').all(|protocol| {
+        let protocol = protocol.trim().to_ascii_lowercase();
+        let name = protocol.split('/').next().unwrap_or_default();
+        !name.starts_with("h2") && !matches!(name, "" | "http" | "tls")
+    })
+}
+
+/// Sets the headers that depend on whether the next hop is another node's proxy or a task.
+pub(crate) fn address_to_backend(headers: &mut HeaderMap, facts: &RequestRoutingInfo, is_node: bool) {
+    if is_node {
+        headers.insert(HOPS, u16::from(facts.hops.saturating_add(1)).into());
+        // Otherwise the other proxy would drop the response's trailers.
+        headers.insert(header::TE, HeaderValue::from_static("trailers"));
+    } else {
+        headers.remove(HOPS);
+        if !facts.is_grpc {
+            headers.remove(header::TE);
+        }
+    }
+}
+
+/// Whether the body has a transfer coding that the proxy cannot remove (RFC 9112, 6.1).
+pub(crate) fn has_unknown_transfer_coding(headers: &HeaderMap) -> bool {
+    let values = headers.get_all(header::TRANSFER_ENCODING).iter();
+    let mut codings = values.flat_map(|value| value.as_bytes().split(|byte| *byte == b',')).map(<[u8]>::trim_ascii);
+    // `identity` is obsolete, and changes nothing.
+    codings.any(|coding| ![&b"chunked"[..], b"identity", b""].iter().any(|known| coding.eq_ignore_ascii_case(known)))
+}
+
+/// Whether a response has no end of its own, like server-sent events.
+pub(crate) fn is_stream(headers: &HeaderMap) -> bool {
+    let Some(kind) = headers.get(header::CONTENT_TYPE).map(HeaderValue::as_bytes) else { return false };
+    STREAM_TYPES
+        .iter()
+        .any(|stream| kind.get(..stream.len()).is_some_and(|start| start.eq_ignore_ascii_case(stream.as_bytes())))
 }
 
 /// Returns `uri` with a new path and the same query.
@@ -129,7 +179,8 @@ pub(crate) fn remove_hop_by_hop_headers(headers: &mut HeaderMap, is_upgrade: boo
     if headers.remove(header::TRANSFER_ENCODING).is_some() {
         headers.remove(header::CONTENT_LENGTH);
     }
-    let others = ["keep-alive", "proxy-connection"].map(HeaderName::from_static);
+    let others =
+        ["keep-alive", "proxy-connection", "proxy-authorization", "proxy-authenticate"].map(HeaderName::from_static);
     for name in listed.into_iter().chain([header::CONNECTION, header::TE]).chain(others) {
         headers.remove(name);
     }
@@ -167,6 +218,7 @@ mod tests {
             ("skep-hops", "1"),
             ("connection", "x-forwarded-for, private, upgrade"),
             ("private", "1"),
+            ("proxy-authorization", "Basic eDp5"),
             ("upgrade", "h2c"),
             ("cookie", "a=1"),
             ("cookie", "b=2"),
@@ -179,6 +231,7 @@ mod tests {
         let expected = [
             "cookie: a=1; b=2",
             "host: app.example",
+            "via: 1.1 skep",
             "x-forwarded-for: 192.0.2.7",
             "x-forwarded-host: app.example",
             "x-forwarded-proto: https",
@@ -187,6 +240,16 @@ mod tests {
         assert_eq!(lines, expected);
         let (facts, _) = rewritten(Version::HTTP_11, &given, true).unwrap();
         assert_eq!((facts.client.to_string().as_str(), facts.hops), ("10.0.0.1", 1));
+    }
+
+    #[test]
+    fn any_upgrade_passes_except_to_http() {
+        for protocols in ["websocket", "WebSocket", "tcp", "tailscale-control-protocol", "SPDY/3.1", "a, b"] {
+            assert!(is_allowed_upgrade(protocols), "{protocols}");
+        }
+        for protocols in ["", "h2c", "H2C-14", "websocket, h2c", "HTTP/2.0", "TLS/1.2, HTTP/1.1"] {
+            assert!(!is_allowed_upgrade(protocols), "{protocols}");
+        }
     }
 
     #[test]

@@ -7,6 +7,7 @@
 mod backend;
 mod body;
 pub mod control_protocol;
+mod error_response;
 mod forward;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
@@ -17,8 +18,11 @@ mod peer_monitor;
 mod peer_stream;
 mod proxy_state;
 mod request_counters;
+mod retries;
 mod routing_table;
 mod task_exit_watcher;
+mod task_use;
+mod upgrade;
 mod worker_threads;
 
 use nix::unistd::{Gid, Uid};
@@ -33,8 +37,8 @@ use tokio::net::{UnixListener, UnixStream};
 /// The line that the proxy prints on standard output once its ports are bound. Any other line is an error message.
 pub const READY: &str = "ready";
 const NOBODY: u32 = 65_534;
-/// Time that in-flight requests get to finish when the proxy shuts down.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a proxy that shuts down keeps its routes and keys, for requests that are still on their way.
+const RETIRED_TABLE_MAX: Duration = Duration::from_secs(60);
 /// How long a new proxy waits for its first routing table before it exits. If none arrives, the daemon that started the
 /// proxy has died.
 const FIRST_TABLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -61,7 +65,15 @@ pub fn main(socket: &Path, replaces: bool) -> io::Result<()> {
             listener::accept_connections(&state, &workers, https, true)
         )?;
         state.connections.close();
-        let _late = tokio::time::timeout(DRAIN_TIMEOUT, state.connections.wait()).await;
+        // WebSockets, streams and downloads go on for as long as their tasks run, so that an upgrade cuts none.
+        if tokio::time::timeout(RETIRED_TABLE_MAX, state.connections.wait()).await.is_err() {
+            state.table.send_replace(None);
+            tracing::info!(
+                connections = state.connections.len(),
+                "a replaced HTTPS proxy exits after its last connection"
+            );
+            state.connections.wait().await;
+        }
         Ok(())
     })
 }

@@ -1,7 +1,8 @@
 //! Accepts connections and serves TLS and HTTP on them.
 
-use crate::forward::{self, ProxyResponse};
-use crate::headers::{RemotePeer, normalize_host_name};
+use crate::error_response::ProxyResponse;
+use crate::forward;
+use crate::headers::{HEADERS_MAX, PEER_HEADERS_MAX, RemotePeer, normalize_host_name};
 use crate::proxy_state::ProxyState;
 use crate::routing_table::ALPN_H2;
 use crate::worker_threads::WorkerThreads;
@@ -32,6 +33,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// A client that reads nothing for this long is disconnected, which frees the backend connection that it holds.
 const STALLED_MAX_MS: u32 = 120_000;
 const HEAD_BYTES_MAX: usize = 64 * 1024;
+/// The same limit between two proxies, which add headers of their own.
+const PEER_HEAD_BYTES_MAX: usize = HEAD_BYTES_MAX + 8 * 1024;
 const STREAMS_MAX: u32 = 256;
 
 /// Binds a port on all addresses. Fails if the port already has a listener, unless `replaces` is set because this
@@ -49,8 +52,10 @@ pub(crate) fn bind_port(port: u16, replaces: bool) -> io::Result<std::net::TcpLi
         };
         sockopt::set_socket_reuseaddr(&socket, true)?;
         sockopt::set_socket_reuseport(&socket, is_shared)?;
-        // Accepted sockets inherit both options.
+        // Accepted sockets inherit these options. Keepalive ends the idle WebSocket of a client that has vanished.
         sockopt::set_tcp_nodelay(&socket, true)?;
+        sockopt::set_socket_keepalive(&socket, true)?;
+        sockopt::set_tcp_keepidle(&socket, IDLE_TIMEOUT)?;
         sockopt::set_tcp_user_timeout(&socket, STALLED_MAX_MS)?;
         rustix::net::bind(&socket, &SocketAddr::new(address, port)).map(|()| socket)
     };
@@ -102,17 +107,22 @@ pub(crate) async fn accept_connections(
     }
 }
 
-fn http1_server_builder() -> http1::Builder {
+fn http1_server_builder(is_peer: bool) -> http1::Builder {
     let mut builder = http1::Builder::new();
-    builder.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
+    builder.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).preserve_header_case(true);
+    builder.max_buf_size(head_bytes_max(is_peer)).max_headers(if is_peer { PEER_HEADERS_MAX } else { HEADERS_MAX });
     builder
+}
+
+fn head_bytes_max(is_peer: bool) -> usize {
+    if is_peer { PEER_HEAD_BYTES_MAX } else { HEAD_BYTES_MAX }
 }
 
 async fn handle_http(state: Arc<ProxyState>, stream: TcpStream) -> io::Result<()> {
     let service = service_fn(|request| {
         std::future::ready(Ok::<ProxyResponse, Infallible>(forward::handle_http(&state, request)))
     });
-    http1_server_builder()
+    http1_server_builder(false)
         .keep_alive(false)
         .serve_connection(TokioIo::new(stream), service)
         .await
@@ -129,6 +139,10 @@ async fn handle_https(state: Arc<ProxyState>, stream: TcpStream, address: IpAddr
         io::Result::Ok((stream, RemotePeer { address, is_peer: name == PEER_NAME }))
     };
     let (stream, caller) = tokio::time::timeout(HANDSHAKE_TIMEOUT, Box::pin(handshake)).await??;
+    if caller.is_peer {
+        // The first proxy decides whether its client has stalled. Behind its buffers, a slow client looks like one.
+        sockopt::set_tcp_user_timeout(stream.get_ref().0, 0)?;
+    }
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(ALPN_H2);
     let asked = Arc::new(AtomicBool::new(false));
     let shared = state.clone();
@@ -141,11 +155,12 @@ async fn handle_https(state: Arc<ProxyState>, stream: TcpStream, address: IpAddr
     if is_http2 {
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder.timer(TokioTimer::new()).keep_alive_interval(IDLE_TIMEOUT).max_concurrent_streams(STREAMS_MAX);
-        builder.max_header_list_size(HEAD_BYTES_MAX as u32);
+        builder.max_header_list_size(head_bytes_max(caller.is_peer) as u32);
         let connection = builder.serve_connection(TokioIo::new(stream), service);
         Box::pin(drive_connection(&state, &was_asked, connection, |connection| connection.graceful_shutdown())).await
     } else {
-        let connection = http1_server_builder().serve_connection(TokioIo::new(stream), service).with_upgrades();
+        let connection =
+            http1_server_builder(caller.is_peer).serve_connection(TokioIo::new(stream), service).with_upgrades();
         Box::pin(drive_connection(&state, &was_asked, connection, |connection| connection.graceful_shutdown())).await
     }
 }

@@ -1,7 +1,7 @@
 //! State shared by all connections of the proxy.
 
-use crate::backend::BackendRefCountsByTask;
 use crate::routing_table::RoutingTable;
+use crate::task_use::TasksInUse;
 use skep_model::https_routing::{ProxyRoutingTable, RequestCounts};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ pub(crate) struct ProxyState {
     /// The current routing table. Do not keep a clone of it across an `await`, because the proxy reports a swarm task
     /// as in use for as long as any table that lists it exists.
     pub(crate) table: watch::Sender<Option<Arc<RoutingTable>>>,
-    pub(crate) in_use: BackendRefCountsByTask,
+    pub(crate) in_use: TasksInUse,
     pub(crate) retired: CancellationToken,
     pub(crate) connections: TaskTracker,
 }

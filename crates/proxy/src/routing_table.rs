@@ -1,9 +1,10 @@
 //! The proxy's routing table: routes and certificates, indexed for lookup by requests.
 
-use crate::backend::{Backend, BackendAddress, BackendRefCountsByTask};
+use crate::backend::{Backend, BackendAddress};
 use crate::path_routing::{self, RouteError};
 use crate::request_counters::RequestCounters;
 use crate::task_exit_watcher::TaskProcessExitWatcher;
+use crate::task_use::{TaskUse, TasksInUse};
 use rustls::{ClientConfig, ServerConfig};
 use siphasher::sip::SipHasher13;
 use skep_model::Result;
@@ -17,7 +18,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::hash::{Hash, Hasher};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock, Weak};
 use std::time::{Duration, Instant};
 
 pub(crate) const ALPN_H2: &[u8] = b"h2";
@@ -33,6 +34,8 @@ pub(crate) struct RoutingTable {
     /// its PEM is unchanged, because it holds the cache for TLS session resumption.
     servers: HashMap<String, (SecretBytes, Arc<ServerConfig>)>,
     backends: BTreeMap<BackendAddress, Arc<Backend>>,
+    /// Marks the tasks of `backends` as in use.
+    _task_uses: Vec<Arc<TaskUse>>,
     peers: Arc<PeerTlsConfigs>,
     pub(crate) thumbprint: String,
     /// Request counters by service name.
@@ -89,11 +92,7 @@ impl PeerTlsConfigs {
 
 impl RoutingTable {
     /// Builds a table, reusing the connections and TLS sessions of the previous table `before`.
-    pub(crate) fn new(
-        given: ProxyRoutingTable,
-        before: Option<&Self>,
-        in_use: &BackendRefCountsByTask,
-    ) -> Result<Self> {
+    pub(crate) fn new(given: ProxyRoutingTable, before: Option<&Self>, in_use: &TasksInUse) -> Result<Self> {
         let same_peers = before.filter(|before| before.peers.pem == given.peer);
         let peers = match same_peers {
             Some(before) => before.peers.clone(),
@@ -101,11 +100,15 @@ impl RoutingTable {
         };
         let mut routes = HashMap::<String, Vec<RouteEntry>>::new();
         let mut backends = BTreeMap::new();
+        let mut task_uses = Vec::new();
         let mut counts = BTreeMap::<String, Arc<RequestCounters>>::new();
         for mut site in given.sites {
             // A version 0.3 manager sends the path without normalizing it.
             site.route.path = normalise_percent_encoding(&site.route.path).into_owned();
-            let counted = || before.and_then(|before| before.counts.get(&site.service).cloned()).unwrap_or_default();
+            let counted = || {
+                let known = before.and_then(|before| before.counts.get(&site.service).cloned());
+                known.unwrap_or_else(|| Arc::new(RequestCounters::new(site.service.clone())))
+            };
             let counts = counts.entry(site.service.clone()).or_insert_with(counted).clone();
             let places = std::mem::take(&mut site.tasks).into_iter().filter_map(|task| match task.container {
                 Some(_) => {
@@ -116,15 +119,24 @@ impl RoutingTable {
             });
             let backend = |(place, pid): (BackendAddress, u32)| {
                 let known = same_peers.and_then(|before| before.backends.get(&place)).cloned();
-                let new = || {
+                let mut new = || {
+                    let task_use = match &place {
+                        BackendAddress::Task(task, _) => Some(TaskUse::new(task.clone(), in_use.clone())),
+                        BackendAddress::Node(_) => None,
+                    };
+                    let weak = task_use.as_ref().map_or_else(Weak::new, Arc::downgrade);
+                    task_uses.extend(task_use);
                     Arc::new(Backend::new(
                         place.clone(),
                         TaskProcessExitWatcher::for_pid(pid),
                         peers.clients.clone(),
-                        in_use.clone(),
+                        weak,
                     ))
                 };
-                Arc::clone(backends.entry(place.clone()).or_insert_with(|| known.unwrap_or_else(new)))
+                let backend =
+                    Arc::clone(backends.entry(place.clone()).or_insert_with(|| known.unwrap_or_else(&mut new)));
+                task_uses.extend(backend.task_use.upgrade());
+                backend
             };
             let routed = RouteEntry {
                 backends: places.map(backend).collect(),
@@ -148,7 +160,13 @@ impl RoutingTable {
             };
             servers.insert(host, (pem, config));
         }
-        Ok(Self { routes, servers, backends, peers, counts, thumbprint: given.thumbprint })
+        // A certificate that was removed, so that it is issued again, is better than the self-signed one until then.
+        for (host, server) in before.iter().flat_map(|before| &before.servers) {
+            if routes.contains_key(host) && !servers.contains_key(host) {
+                servers.insert(host.clone(), server.clone());
+            }
+        }
+        Ok(Self { routes, servers, backends, _task_uses: task_uses, peers, counts, thumbprint: given.thumbprint })
     }
 
     /// Returns the TLS configuration for an SNI server name, or `None` if no service uses that name.
@@ -181,6 +199,13 @@ impl RouteEntry {
     pub(crate) fn choose_backend(&self, client: IpAddr, hops: u8, tried: &[BackendAddress]) -> Option<Arc<Backend>> {
         let is_open = |backend: &&Arc<Backend>| !tried.contains(&backend.place) && !backend.process.has_exited();
         let is_own = |backend: &&Arc<Backend>| matches!(backend.place, BackendAddress::Task(..));
+        // The first proxy has chosen one of this node's tasks for the client, and this one must choose the same.
+        if self.site.by_source
+            && hops > 0
+            && let Some(backend) = self.choose_backend(client, 0, tried).filter(|backend| !backend.place.is_node())
+        {
+            return Some(backend);
+        }
         let only_own = hops > 1 || (hops == 1 && self.backends.iter().filter(is_open).any(|backend| is_own(&backend)));
         let open = self.backends.iter().filter(is_open).filter(|backend| !only_own || is_own(backend));
         let nodes_without_task = self.nodes_without_task.read().unwrap_or_else(PoisonError::into_inner);

@@ -83,6 +83,8 @@ const LONG: &[&str] = &[
     "everyday_backups_in_a_bucket",
     "everyday_https_through_faults",
     "everyday_images_through_faults",
+    "everyday_proxy_long_connections",
+    "everyday_proxy_routine_steps",
     "everyday_upkeep_through_faults",
     "everyday_volumes_through_faults",
     "hundreds_of_replicas_are_updated_and_removed",

@@ -79,7 +79,7 @@ pub(crate) fn start_acme_server(lab: &Lab, seen: &Node, life_s: u32) -> Result<A
 
 /// Runs `work` while sending requests for `app.test` to a node on both persistent and new connections. No request may
 /// fail.
-fn under_load(lab: &Lab, node: &Node, work: impl FnOnce() -> Result<()>) -> Result<()> {
+pub(super) fn under_load(lab: &Lab, node: &Node, work: impl FnOnce() -> Result<()>) -> Result<()> {
     let stop = AtomicBool::new(false);
     let ask = |version: &str| {
         let mut count = 0;

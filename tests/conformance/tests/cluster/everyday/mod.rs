@@ -6,6 +6,7 @@ pub(crate) mod common;
 pub(crate) mod https;
 mod images;
 mod jobs;
+mod proxy;
 mod upkeep;
 mod volumes;
 
@@ -23,6 +24,10 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     scenario("everyday_https_by_acme", || Options::for_test(3), |lab| https::by_acme(lab)),
     scenario("everyday_https_through_faults", || Options::for_test(4).images(256), |lab| https::through_faults(lab)),
     scenario("everyday_https_protocols", || Options::for_test(2), |lab| https::protocols(lab)),
+    scenario("everyday_proxy_http_and_grpc", || Options::for_test(2), |lab| proxy::http_and_grpc(lab)),
+    scenario("everyday_proxy_routine_steps", || Options::for_test(2), |lab| proxy::routine_steps(lab)),
+    scenario("everyday_proxy_affinity_and_crashes", || Options::for_test(2), |lab| proxy::affinity_and_crashes(lab)),
+    scenario("everyday_proxy_long_connections", || Options::for_test(2), |lab| proxy::long_connections(lab)),
     Scenario {
         every_client: true,
         ..scenario("everyday_built_images", || Options::for_test(3), |lab| images::built(lab))

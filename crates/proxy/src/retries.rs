@@ -1,0 +1,161 @@
+//! Chooses a backend for a request, and another if that is safe after a failure.
+
+use crate::backend::{Backend, BackendAddress, BackendLease, FailureKind, SendOptions};
+use crate::body::RequestBody;
+use crate::error_response::{AMBIGUOUS, NO_RESPONSE, NO_ROUTE, NO_TASK, ProxyError};
+use crate::headers::{self, NO_LOCAL_TASK, RequestRoutingInfo};
+use crate::proxy_state::ProxyState;
+use crate::routing_table::RouteEntry;
+use crate::task_use::{StopDelay, TaskUse};
+use http::{HeaderValue, Request, Response};
+use hyper::body::Incoming;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout_at};
+
+/// How long a request is held while its service has no running task, for example while the only replica is being
+/// updated.
+const TASK_WAIT_MAX: Duration = Duration::from_secs(5);
+/// Maximum number of backends to try for one request.
+const ATTEMPTS_MAX: usize = 4;
+/// The nodes receive a new peer certificate at slightly different times. A request waits for that with this pause, up
+/// to this many times.
+const CERTIFICATE_PAUSE: Duration = Duration::from_millis(100);
+const CERTIFICATE_PAUSES_MAX: usize = 20;
+
+/// A request's way to its service.
+pub(crate) struct Forwarding<'a> {
+    pub(crate) state: &'a ProxyState,
+    pub(crate) host: &'a str,
+    /// The normalised path.
+    pub(crate) path: &'a str,
+    pub(crate) facts: &'a RequestRoutingInfo,
+    /// Whether the request is idempotent and has no body.
+    pub(crate) is_repeatable: bool,
+}
+
+/// A backend, and the mark that keeps its task from being stopped.
+type Choice = (Arc<Backend>, Option<Arc<TaskUse>>);
+
+impl Forwarding<'_> {
+    /// Tries a request on one backend after another, as long as that is safe.
+    ///
+    /// A request that a task may have read goes to no other task, because it may be the reason why that task crashed.
+    pub(crate) async fn send(
+        &self,
+        mut request: Request<RequestBody>,
+    ) -> Result<(Response<Incoming>, BackendLease), ProxyError> {
+        let mut tried = Vec::new();
+        let mut causes = Vec::new();
+        let mut pauses = 0;
+        // The task whose idle connection was closed under the request. It gets the request again, on a new connection.
+        let mut same_task: Option<Choice> = None;
+        while causes.len() < ATTEMPTS_MAX {
+            let is_last_attempt = same_task.is_some();
+            let Some((backend, task)) = self.choose_backend(same_task.take(), &tried).await? else { break };
+            headers::address_to_backend(request.headers_mut(), self.facts, backend.place.is_node());
+            let copy = self.is_repeatable.then(|| copy_without_body(&request));
+            let has_alternative = || self.with_route(|route| route.has_working_backend(&tried)) == Ok(true);
+            let options = SendOptions {
+                is_grpc: self.facts.is_grpc,
+                is_repeatable: self.is_repeatable,
+                needs_new_connection: is_last_attempt,
+                stop_delay: StopDelay::for_request(task.clone(), self.facts.is_grpc),
+                has_alternative,
+            };
+            // Only a repeatable request can need the task again, and it must not outlast a gRPC call's limited delay.
+            let task = task.filter(|_| self.is_repeatable && !self.facts.is_grpc);
+            let failure = match backend.clone().send_request(request, options).await {
+                Ok((mut response, lease)) => {
+                    self.note_missing_task(&backend.place, &mut response);
+                    return Ok((response, lease));
+                }
+                Err(failure) => *failure,
+            };
+            let may_have_been_read = failure.unsent.is_none() && !backend.place.is_node();
+            let is_final = is_last_attempt || (may_have_been_read && failure.kind != FailureKind::ReusedConnection);
+            let Some(again) = failure.unsent.or(copy).filter(|_| !is_final) else {
+                causes.push(format!("{}: {}", backend.place, failure.reason));
+                break;
+            };
+            request = again;
+            let awaits_certificate = failure.kind == FailureKind::PeerCertificate && pauses < CERTIFICATE_PAUSES_MAX;
+            if awaits_certificate && !has_alternative() {
+                pauses += 1;
+                sleep(CERTIFICATE_PAUSE).await;
+                continue;
+            }
+            causes.push(format!("{}: {}", backend.place, failure.reason));
+            if may_have_been_read {
+                same_task = Some((backend, task));
+            } else if failure.kind != FailureKind::ReusedConnection && !backend.process.check_exited() {
+                // A task that has exited is never chosen again, and the request may wait for its replacement.
+                tried.push(backend.place.clone());
+            }
+        }
+        Err(NO_RESPONSE.because(causes.join("; ")))
+    }
+
+    /// Returns `required` if there is one, and otherwise the next backend. Returns `None` if all have been tried.
+    async fn choose_backend(
+        &self,
+        required: Option<Choice>,
+        tried: &[BackendAddress],
+    ) -> Result<Option<Choice>, ProxyError> {
+        if required.is_some() {
+            return Ok(required);
+        }
+        let choose = |route: &RouteEntry| {
+            let backend = route.choose_backend(self.facts.client, self.facts.hops, tried)?;
+            // The table still exists here, so the task is still marked as in use.
+            let task = backend.task_use.upgrade();
+            Some((backend, task))
+        };
+        let choice = self.with_route(choose)?;
+        if choice.is_some() || !tried.is_empty() {
+            return Ok(choice);
+        }
+        let mut changes = self.state.table.subscribe();
+        let until = Instant::now() + TASK_WAIT_MAX;
+        loop {
+            if let Some(choice) = self.with_route(choose)? {
+                return Ok(Some(choice));
+            }
+            timeout_at(until, changes.changed()).await.map_err(|_| NO_TASK)?.map_err(|_| NO_TASK)?;
+        }
+    }
+
+    /// Records whether another node's proxy said that it has no task for the route, and tells the previous proxy that
+    /// this node has none.
+    fn note_missing_task(&self, place: &BackendAddress, response: &mut Response<Incoming>) {
+        let lacks_task = response.headers_mut().remove(NO_LOCAL_TASK).is_some();
+        if let BackendAddress::Node(node) = *place {
+            // The response is valid even if its route has been removed meanwhile.
+            let _no_route = self.with_route(|route| route.record_whether_node_lacks_task(node, lacks_task));
+            if self.facts.hops > 0 {
+                response.headers_mut().insert(NO_LOCAL_TASK, HeaderValue::from_static("1"));
+            }
+        }
+    }
+
+    /// Looks up the request's route in the current routing table, and returns the result of calling `read` on it.
+    fn with_route<T>(&self, read: impl FnOnce(&RouteEntry) -> T) -> Result<T, ProxyError> {
+        let table = self.state.routing_table().ok_or(NO_ROUTE)?;
+        match table.find_route(self.host, self.path)? {
+            (route, sent) if sent == self.path => Ok(read(route)),
+            // The host's routes have changed since the path was normalised for them.
+            _ => Err(AMBIGUOUS),
+        }
+    }
+}
+
+fn copy_without_body(request: &Request<RequestBody>) -> Request<RequestBody> {
+    let mut copy = Request::new(RequestBody::default());
+    *copy.method_mut() = request.method().clone();
+    *copy.uri_mut() = request.uri().clone();
+    *copy.version_mut() = request.version();
+    *copy.headers_mut() = request.headers().clone();
+    // The extensions hold the spelling of the header names.
+    *copy.extensions_mut() = request.extensions().clone();
+    copy
+}
