@@ -1,5 +1,5 @@
-//! Compiles for arm64 on an x86-64 host, with Debian's Rust compiler and cross linker. Debian's compiler is unpacked and
-//! not installed, because its package conflicts with rustup.
+//! Compiles for arm64 on an x86-64 host, with Debian's Rust compiler and cross linker. Debian's compiler is unpacked
+//! and not installed, because its package conflicts with rustup.
 
 use crate::architecture::Architecture;
 use crate::sh::{cmd, run, say, target};

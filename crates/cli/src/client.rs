@@ -155,7 +155,9 @@ impl Client {
     pub(crate) async fn dial_stdio(&self) -> crate::CommandResult {
         // A swarm's context may lead back to this server, where each SSH login would then start another.
         let daemon = if self.is_for_swarm { Self::new(None, None)? } else { self.clone() };
-        let (mut from_daemon, mut to_daemon) = tokio::io::split(daemon.connect().await?);
+        // The error is printed on the client's machine.
+        let on_this_host = || format!("server {}", rustix::system::uname().nodename().to_string_lossy());
+        let (mut from_daemon, mut to_daemon) = tokio::io::split(daemon.connect().await.with_context(on_this_host)?);
         let sending = tokio::spawn(async move {
             // A read error counts as the end of the input, and a closed connection also ends the copy to stdout.
             let _ = tokio::io::copy(&mut tokio::io::stdin(), &mut to_daemon).await;

@@ -175,7 +175,11 @@ fn describe_task_exits(store: &Store, service: &Service, attempts: &[&Arc<Task>]
             let seconds = now.duration_since(since).as_secs();
             let is_loop = count >= CRASH_LOOP_FAILURES && started && last.status.state == TaskState::Failed;
             let title = if is_loop { "crash loop: " } else { "" };
-            format!("{title}{slot} ended {count} times in the last {seconds} s, last on {node} {how}{look}")
+            let advice = match last.status.state {
+                TaskState::Complete => "; for a command that should run once, set restart: \"no\" or use a job",
+                _ => "",
+            };
+            format!("{title}{slot} ended {count} times in the last {seconds} s, last on {node} {how}{look}{advice}")
         }
     })
 }

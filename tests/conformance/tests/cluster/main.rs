@@ -76,6 +76,7 @@ const LONG: &[&str] = &[
     "dead_node_report_names_the_mtu_of_a_node",
     "dead_node_report_names_the_mtu_of_a_path",
     "deploy_keeps_ten_releases",
+    "deploy_notices_side_effects",
     "deploy_of_an_app_with_postgresql_fails_no_request",
     "dual_stack",
     "either_of_two_managers_may_move",

@@ -7,18 +7,34 @@ use crate::cmd::stack::image_tags;
 use crate::cmd::stack::release::ServiceImage;
 use crate::flags::compose::ComposeBuildFlags;
 use crate::flags::stack::ProjectDeployFlags;
-use crate::{Client, CommandResult};
+use crate::{Client, CommandError, CommandResult};
 use anyhow::Context;
+use serde_json::Value;
 use sha2::{Digest, Sha256};
 use skep_api_types::release::{BuildOrigin, Release, ReleasedService, SUCCEEDED};
 use skep_compose::{BuildSpec, LocalService, Project};
 use std::collections::BTreeMap;
 
+/// What the stack has been built as so far.
+pub(super) struct EarlierBuilds<'a> {
+    pub(super) history: &'a [Release],
+    /// The images that the services with a single-writer volume run, by service key.
+    pub(super) single_writers: BTreeMap<String, String>,
+}
+
+impl<'a> EarlierBuilds<'a> {
+    /// Returns the service as the last successful release has it.
+    fn last_release_of(&self, key: &str) -> Option<&'a ReleasedService> {
+        let last = self.history.iter().rfind(|release| release.status == SUCCEEDED)?;
+        last.services.iter().find(|released| released.key == key)
+    }
+}
+
 /// Builds the services that have a `build` section, and returns their images by service key.
 pub(super) async fn build_images(
     client: &Client,
     project: &Project,
-    history: &[Release],
+    earlier: &EarlierBuilds<'_>,
     flags: &ProjectDeployFlags,
 ) -> CommandResult<BTreeMap<String, ServiceImage>> {
     let services = project.services_to_build().map_err(anyhow::Error::from)?;
@@ -36,7 +52,7 @@ pub(super) async fn build_images(
         for service in resolve_build_order(&services, &requested.key, &mut Vec::new())? {
             let Some(spec) = service.build.as_ref().filter(|_| !images.contains_key(&service.key)) else { continue };
             let origin = BuildOrigin { node_id: node_id.clone(), inputs_digest: hash_inputs(spec, &flags).await? };
-            let image = match find_build_of_other_manager(&inputs, history, service, &origin).await? {
+            let image = match find_build_of_other_manager(&inputs, earlier, service, &origin).await? {
                 Some(released) => {
                     let key = &service.key;
                     println!(
@@ -45,7 +61,9 @@ pub(super) async fn build_images(
                     ServiceImage::Released(released.clone())
                 }
                 None => {
-                    ServiceImage::Built { id: build(&inputs, project, service, spec, &mut finished).await?, origin }
+                    let previous = earlier.last_release_of(&service.key).map(ReleasedService::image);
+                    let id = build(&inputs, project, service, spec, previous, &mut finished).await?;
+                    ServiceImage::Built { id, origin }
                 }
             };
             images.insert(service.key.clone(), image);
@@ -55,11 +73,15 @@ pub(super) async fn build_images(
 }
 
 /// Builds one service, and returns its image ID. `finished` has the builds so far, with their image IDs.
+///
+/// The `previous` image serves as a cache, and stays if the build has the same content. A build after a prune would
+/// otherwise give every image a new ID, and so restart every service.
 async fn build(
     inputs: &BuildInputs<'_>,
     project: &Project,
     service: &LocalService,
     spec: &BuildSpec,
+    previous: Option<&str>,
     finished: &mut Vec<(BuildSpec, String)>,
 ) -> CommandResult<String> {
     // An app and its migration usually have the same build, and must then get the same image.
@@ -73,10 +95,39 @@ async fn build(
     // The tag would not do: another client's build may move it.
     let id_file = tempfile::NamedTempFile::new().context("a temporary file for the image ID")?;
     let cache = format!("--context-cache={}_{}", project.name(), service.key);
-    build_service_image(inputs, service, &[cache, format!("--iidfile={}", id_file.path().display())]).await?;
-    let id = crate::response::require_non_empty_id(std::fs::read_to_string(id_file.path())?, "image")?;
+    let mut options = vec![cache, format!("--iidfile={}", id_file.path().display())];
+    let previous = match previous.filter(|_| !inputs.flags.no_cache) {
+        Some(name) => fetch_image(inputs.client, name).await?,
+        None => None,
+    };
+    options.extend(previous.iter().map(|image| format!("--cache-from={}", image.id)));
+    build_service_image(inputs, service, &options).await?;
+    let mut id = crate::response::require_non_empty_id(std::fs::read_to_string(id_file.path())?, "image")?;
+    if let Some(previous) = previous
+        && fetch_image(inputs.client, &id).await?.is_some_and(|built| built.content == previous.content)
+    {
+        id = previous.id;
+    }
     finished.push((untagged, id.clone()));
     Ok(id)
+}
+
+struct LocalImage {
+    id: String,
+    /// All that affects its containers: the platform, the layers and the configuration.
+    content: [Value; 5],
+}
+
+/// Returns `None` if the connected manager does not have the image.
+async fn fetch_image(client: &Client, name: &str) -> CommandResult<Option<LocalImage>> {
+    let mut image: Value = match client.get_decoded(&format!("/images/{name}/json")).await {
+        Err(CommandError::Api(error)) if error.status == 404 => return Ok(None),
+        other => other?,
+    };
+    // This is the ID of the build's previous step.
+    image["Config"]["Image"] = Value::Null;
+    let content = ["Os", "Architecture", "Variant", "RootFS", "Config"].map(|field| image[field].take());
+    Ok(Some(LocalImage { id: image["Id"].as_str().unwrap_or_default().to_owned(), content }))
 }
 
 /// Finds the service in the last successful release, if another manager built its image from the same inputs.
@@ -85,7 +136,7 @@ async fn build(
 /// that has not changed.
 async fn find_build_of_other_manager<'a>(
     inputs: &BuildInputs<'_>,
-    history: &'a [Release],
+    earlier: &EarlierBuilds<'a>,
     service: &LocalService,
     origin: &BuildOrigin,
 ) -> CommandResult<Option<&'a ReleasedService>> {
@@ -95,11 +146,13 @@ async fn find_build_of_other_manager<'a>(
         return Ok(None);
     }
     let is_same = |released: &&ReleasedService| {
-        let before = &released.built;
-        released.key == service.key && before.inputs_digest == origin.inputs_digest && before.node_id != origin.node_id
+        released.built.inputs_digest == origin.inputs_digest && released.built.node_id != origin.node_id
     };
-    let last = history.iter().rfind(|release| release.status == SUCCEEDED);
-    let Some(released) = last.and_then(|release| release.services.iter().find(is_same)) else { return Ok(None) };
+    let Some(released) = earlier.last_release_of(&service.key).filter(is_same) else { return Ok(None) };
+    // Its node has the image, even if the manager that built it is down.
+    if earlier.single_writers.get(&service.key).is_some_and(|image| image == released.image()) {
+        return Ok(Some(released));
+    }
     let found = find_swarm_built_image(inputs.client, released.image(), "").await?;
     Ok(found.image_id.is_some().then_some(released))
 }

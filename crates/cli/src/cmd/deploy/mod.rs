@@ -3,11 +3,13 @@
 mod builds;
 
 use super::compose::project_loader::load_project_as_stack;
+use super::print_warnings;
 use super::stack::compose_files::LocalFileReader;
 use super::stack::release::{self, BuiltProject};
 use crate::flags::stack::ProjectDeployFlags;
 use crate::{Client, CommandResult};
 use anyhow::anyhow;
+use skep_compose::Stack;
 use std::path::Path;
 use std::process::Command;
 
@@ -30,11 +32,33 @@ pub(crate) async fn deploy_project(client: &Client, flags: &ProjectDeployFlags) 
             anyhow!("stack {name} has no service to deploy: add one, or enable its profile with --profile").into()
         );
     }
+    if !client.endpoint().is_local() {
+        print_warnings(&local_bind_mount_warnings(&stack, &directory));
+    }
     // Find out before the builds whether this daemon can deploy at all.
     let history = release::records::fetch_releases(client, &name).await?;
     let commit = describe_commit(&directory).unwrap_or_default();
-    let images = Box::pin(builds::build_images(client, &project, &history, flags)).await?;
+    let single_writers = release::fetch_images_of_single_writers(client, &name, &stack).await?;
+    let earlier = builds::EarlierBuilds { history: &history, single_writers };
+    let images = Box::pin(builds::build_images(client, &project, &earlier, flags)).await?;
     Box::pin(release::deploy_release(client, BuiltProject { name, stack, images, commit }, flags)).await
+}
+
+/// Warns of each bind mount from the project's `directory`, which is usually left over from development.
+fn local_bind_mount_warnings(stack: &Stack, directory: &Path) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for service in &stack.services {
+        let mounts = service.spec["TaskTemplate"]["ContainerSpec"]["Mounts"].as_array().into_iter().flatten();
+        let sources = mounts.filter(|mount| mount["Type"] == "bind").filter_map(|mount| mount["Source"].as_str());
+        for source in sources.filter(|source| Path::new(source).starts_with(directory)) {
+            warnings.push(format!(
+                "WARNING: service {} mounts {source} of the server, and not of this machine. Copy those files into the \
+                 image, or use a config",
+                service.name
+            ));
+        }
+    }
+    warnings
 }
 
 /// Returns the short Git commit of `directory`, with `-dirty` if files below it differ from the commit. Returns `None`

@@ -65,7 +65,7 @@ async fn explain(client: &Client, snapshot: &ServiceSnapshot) -> Vec<String> {
     };
     let all_tasks;
     let candidates = if snapshot.was_rolled_back() {
-        all_tasks = within_timeout(fetch_tasks(client, &snapshot.service.id, &[])).await.unwrap_or_default();
+        all_tasks = within_timeout(fetch_tasks_of_last_update(client, &snapshot.service)).await.unwrap_or_default();
         &all_tasks
     } else {
         &snapshot.tasks
@@ -85,10 +85,22 @@ async fn explain(client: &Client, snapshot: &ServiceSnapshot) -> Vec<String> {
     lines.iter().map(|line| format!("  {}", line.replace(char::is_control, " "))).collect()
 }
 
+/// Fetches the tasks of a service that was rolled back, without those that have the image of an earlier update.
+async fn fetch_tasks_of_last_update(client: &Client, service: &Service) -> CommandResult<Vec<Task>> {
+    let mut tasks = fetch_tasks(client, &service.id, &[]).await?;
+    let image = service.spec.task_template.image();
+    let other = tasks.iter().filter(|task| task.spec.image() != image);
+    let newest = other.max_by_key(|task| Timestamp::parse_rfc3339(&task.meta.created_at));
+    let failed_image = newest.map(|task| task.spec.image().to_owned());
+    tasks.retain(|task| task.spec.image() == image || Some(task.spec.image()) == failed_image.as_deref());
+    Ok(tasks)
+}
+
 /// Returns the last log line of one of the service's active tasks, if there is one and it can be read.
 pub(crate) async fn fetch_latest_log_line(client: &Client, snapshot: &ServiceSnapshot) -> Option<String> {
     let mut started = snapshot.tasks.iter().filter(|task| task.status.container_status.is_some());
-    let task = started.find(|task| matches!(task.status.state.as_str(), "starting" | "running"))?;
+    let task = started.clone().find(|task| task.status.state == "starting");
+    let task = task.or_else(|| started.find(|task| task.status.state == "running"))?;
     let line = within_timeout(fetch_last_log_lines(client, task)).await.ok()?.pop()?;
     Some(line.replace(char::is_control, " "))
 }

@@ -58,7 +58,7 @@ pub(super) async fn deploy(client: &Client, flags: &DeployFlags) -> CommandResul
     if flags.detach {
         return Ok(());
     }
-    wait_for_tasks::wait_for_stack(client, name, &stack.services, flags.quiet, flags.timeout).await?;
+    wait_for_tasks::wait_for_stack(client, name, &stack.services, &[], flags.quiet, flags.timeout).await?;
     if !flags.quiet {
         println!("verify: Stack {name} converged");
     }

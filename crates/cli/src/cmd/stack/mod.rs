@@ -2,6 +2,7 @@
 //! object.
 
 pub(crate) mod compose_files;
+mod crash_watch;
 mod dependencies;
 mod deploy;
 mod diff;

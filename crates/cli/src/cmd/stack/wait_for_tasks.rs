@@ -1,5 +1,6 @@
 //! Waits until the tasks of a deployed stack have reached their desired state, showing their progress.
 
+use super::crash_watch::CrashWatch;
 use super::list_objects;
 use crate::cmd::service::failure_report::{report_failure, report_timeout};
 use crate::cmd::service::progress::{ServiceProgress, ServiceSnapshot, UP_TO_DATE, update_monitor_period};
@@ -17,7 +18,7 @@ use std::time::{Duration, Instant};
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Waits until all tasks of the `deployed` services are running, and have stayed up for each service's update monitor
-/// period.
+/// period. The `bystanders` are services that were not changed, and must still run at the end.
 ///
 /// # Errors
 /// An update was paused or rolled back, a task failed permanently, the tasks make no progress, a service was
@@ -26,20 +27,27 @@ pub(super) async fn wait_for_stack(
     client: &Client,
     stack: &str,
     deployed: &[StackService],
+    bystanders: &[StackService],
     quiet: bool,
     limit: ProgressTimeoutFlag,
 ) -> CommandResult {
     let mut last_printed: BTreeMap<String, String> = BTreeMap::new();
     let mut stable_since: Option<Instant> = None;
     let mut timeout = ProgressTimeout::new(limit.progress_timeout);
+    let mut crashes = CrashWatch::default();
+    let all = [deployed, bystanders].concat();
+    let is_changed = |snapshot: &ServiceSnapshot| deployed.iter().any(|one| one.name == snapshot.service.spec.name);
     loop {
-        let snapshots = fetch_snapshots(client, stack, deployed).await?;
+        let snapshots = fetch_snapshots(client, stack, &all).await?;
         for snapshot in &snapshots {
             let name = &snapshot.service.spec.name;
             if let Some(message) = &snapshot.progress.ended {
                 return Err(report_failure(client, snapshot, &format!("service {name}: {message}")).await);
             }
             let line = format!("{name}: {}", format_progress_line(&snapshot.progress));
+            if !is_changed(snapshot) && snapshot.progress.has_converged() && !last_printed.contains_key(name) {
+                continue;
+            }
             if !quiet && last_printed.get(name) != Some(&line) {
                 println!("{line}");
             }
@@ -49,7 +57,9 @@ pub(super) async fn wait_for_stack(
             snapshots.iter().filter(|one| !one.progress.has_converged() || one.progress.updating).collect();
         // A completed job needs no monitoring period.
         let monitored = snapshots.iter().filter(|snapshot| !snapshot.progress.is_job);
-        let monitor = monitored.map(|snapshot| update_monitor_period(&snapshot.service)).max().unwrap_or_default();
+        crashes.observe(monitored.clone().flat_map(|one| one.tasks.iter().map(|task| (task, is_changed(one)))));
+        let periods = monitored.filter(|one| is_changed(one)).map(|one| update_monitor_period(&one.service));
+        let monitor = periods.fold(crashes.stable_after(), Duration::max);
         if !snapshots.iter().all(|snapshot| snapshot.progress.has_converged()) {
             stable_since = None;
         } else if stable_since.get_or_insert_with(Instant::now).elapsed() >= monitor && unfinished.is_empty() {

@@ -2,6 +2,7 @@
 
 mod postgresql;
 mod releases;
+mod side_effects;
 mod stack_commands;
 
 use crate::Scenario;
@@ -29,6 +30,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         name: "deploy_fails_and_rolls_back_as_a_whole",
         options: || Options::for_test(1),
         run: |lab| releases::failures_and_rollbacks(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "deploy_notices_side_effects",
+        options: || Options::for_test(1),
+        run: |lab| side_effects::of_releases(lab),
         every_client: false,
     },
     Scenario {

@@ -140,6 +140,7 @@ fn releases_under_load(lab: &Lab, project: &LaptopProject<'_>, root: &str) -> Re
         // The route stays with the old service while a renamed one fails.
         write_app("name", &schema, "exit 1")?;
         project.write("compose.yaml", &COMPOSE.replace("  web:", "  site:"))?;
+        project.fails("deploy", &["is not deployed", "needs the route app.test", "Deploy with --prune"])?;
         project.fails("deploy --prune --progress-timeout 10s", &["shop_site", "The stack runs release 5"])?;
         project.write(".env", "")?;
         project.fails("deploy", &["variables are not set: HOST"])?;
@@ -162,12 +163,16 @@ fn releases_under_load(lab: &Lab, project: &LaptopProject<'_>, root: &str) -> Re
         say(&format!("0 of {} requests failed", requests.join().unwrap()?));
         outcome
     })?;
+    // The database keeps its image, even when the build cache is gone.
+    project.write(".env", "HOST=app.test")?;
+    project.succeeds("builder prune --all --force", &[])?;
+    let changes = project.succeeds("deploy --prune --diff", &["Update service shop_migrate"])?;
+    ensure!(!changes.contains("Update service shop_db"), "{changes}");
     let log = project.succeeds("stack logs shop migrate", &[])?;
     ensure!(log.matches("migrating").count() == 5, "{log}");
     ensure!(project.succeeds("service ps -q shop_db", &[])? == database, "the database was restarted");
     let script = project.succeeds("stack run shop web -- psql -At -c 'table items'", &[])?;
     ensure!(script == "apple|3\n", "{script}");
-    project.write(".env", "HOST=app.test")?;
     write_app("name", SCHEMA, "true")?;
     project.succeeds("deploy --prune", &["Removing service shop_web", &ends_with(8)])?;
     serves("apple")

@@ -3,7 +3,7 @@
 use super::Project;
 use crate::everyday::common::{form, own};
 use anyhow::{Result, ensure};
-use skep_conformance::Lab;
+use skep_conformance::{Lab, wait};
 
 const DOCKERFILE: &str = "FROM busybox\nCOPY version /www/\n";
 /// The web server comes last, so that the worker has been updated by the time that it fails.
@@ -115,5 +115,11 @@ pub(super) fn ten_are_kept(lab: &Lab) -> Result<()> {
     // A rollback that cannot work changes nothing.
     project.succeeds(&format!("rmi --force {}", images[4]), &[])?;
     project.fails("stack rollback shop 5", &["was removed"])?;
-    project.runs_version("3")
+    project.runs_version("3")?;
+
+    // A node without its daemon keeps serving the release that it has.
+    project.succeeds("service update --constraint-add node.hostname==h2 shop_worker", &[])?;
+    lab.node(2).kill_daemon()?;
+    wait::until("the node to be down", || project.succeeds("node ls", &["Down"]))?;
+    project.succeeds("stack rollback shop 6", &["WARNING: node h2 is down"]).map(drop)
 }

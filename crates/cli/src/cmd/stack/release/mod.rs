@@ -8,6 +8,7 @@ mod defaults;
 mod file_versions;
 pub(super) mod history;
 mod images;
+mod mistakes;
 mod plan;
 pub(crate) mod records;
 mod renames;
@@ -20,9 +21,12 @@ use super::list_objects::{self, DeployedService};
 use super::run_once;
 use crate::cmd::print_warnings;
 use crate::flags::stack::{ProjectDeployFlags, RolloutFlags};
+use crate::response::decode;
 use crate::{Client, CommandResult};
+use anyhow::anyhow;
 use file_versions::NewFile;
 use skep_api_types::release::{BuildOrigin, Release, ReleasedService};
+use skep_api_types::service::ServiceSpec;
 use skep_compose::{Stack, StackService};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -102,6 +106,7 @@ pub(crate) async fn deploy_release(
             println!("Service {service} is not in the files; --prune would remove it");
         }
     }
+    refuse_mistakes(&name, &stack.services, &deployed, flags.prune)?;
     let flags = &flags.rollout;
     let build_origins = images.into_iter().map(|(key, image)| (key, image.into_origin())).collect();
     let candidate = Candidate {
@@ -117,6 +122,44 @@ pub(crate) async fn deploy_release(
         flags,
     };
     rollout::roll_out(client, &candidate).await
+}
+
+/// Returns the images that the deployed services with a single-writer volume run, such as databases, by service key.
+pub(crate) async fn fetch_images_of_single_writers(
+    client: &Client,
+    name: &str,
+    stack: &Stack,
+) -> CommandResult<BTreeMap<String, String>> {
+    let deployed = list_objects::fetch_services_by_name(client, name).await?;
+    let image = |service: &StackService| {
+        let old = &deployed.get(&service.name)?.spec;
+        defaults::single_writer_volumes(old).next()?;
+        Some((service.key.clone(), old.task_template.image().to_owned()))
+    };
+    Ok(stack.services.iter().filter_map(image).collect())
+}
+
+fn refuse_mistakes(
+    stack: &str,
+    services: &[StackService],
+    deployed: &BTreeMap<String, DeployedService>,
+    prunes: bool,
+) -> CommandResult {
+    for service in services {
+        let new: ServiceSpec = decode(&service.spec)?;
+        let is_kept = |name: &str| !prunes && services.iter().all(|service| service.name != name);
+        let find_mistake = |(name, old): (&String, &DeployedService)| {
+            if *name == service.name {
+                mistakes::find_mistake_in_update(&old.spec, &new)
+            } else {
+                mistakes::find_conflict_with_left_out(&old.spec, &new).filter(|_| is_kept(name))
+            }
+        };
+        if let Some(mistake) = deployed.iter().find_map(find_mistake) {
+            return Err(anyhow!("stack {stack} is not deployed: {mistake}").into());
+        }
+    }
+    Ok(())
 }
 
 /// Returns the names of the services that run as soon as they are deployed and then end: migrations, and other jobs

@@ -7,9 +7,14 @@ use skep_model::https_routing::{HttpsRoute, ROUTES_LABEL};
 
 /// Whether `removed` has to be gone before a service with `spec` is deployed. `is_new` says that it is being created.
 pub(super) fn is_predecessor(removed: &ServiceSpec, spec: &ServiceSpec, is_new: bool) -> bool {
-    let taken = addresses(removed);
-    addresses(spec).iter().any(|address| taken.contains(address))
+    find_shared_address(removed, spec).is_some()
         || (is_new && !can_run_beside_old_task(spec) && !can_run_beside_old_task(removed))
+}
+
+/// Describes a route or published port that both services want.
+pub(super) fn find_shared_address(one: &ServiceSpec, other: &ServiceSpec) -> Option<String> {
+    let taken = addresses(one);
+    addresses(other).into_iter().find(|address| taken.contains(address))
 }
 
 /// Lists the routes and published ports of a service, which only one service can have.
@@ -17,8 +22,12 @@ fn addresses(spec: &ServiceSpec) -> Vec<String> {
     // The daemon refuses a malformed route.
     let routes = HttpsRoute::from_labels(&spec.labels).unwrap_or_default();
     let ports = spec.endpoint_spec.iter().flat_map(|endpoint| &endpoint.ports).filter(|port| port.published_port > 0);
-    let routes = routes.into_iter().map(|route| route.host + &route.path);
-    routes.chain(ports.map(|port| port.published_port.to_string())).collect()
+    let routes = routes.into_iter().map(|route| format!("the route {}{}", route.host, route.path));
+    let ports = ports.map(|port| {
+        let protocol = if port.protocol.is_empty() { "tcp" } else { &port.protocol };
+        format!("port {}/{protocol}", port.published_port)
+    });
+    routes.chain(ports).collect()
 }
 
 /// Returns `spec` without its routes and ports, so that it can start while its predecessor still serves them.

@@ -5,7 +5,7 @@ use super::{Candidate, join_names, names_of_one_shot_services};
 use crate::client::{build_query_string, encode_path_segment};
 use crate::cmd::conflict_retry::retry_on_conflict;
 use crate::cmd::stack::list_objects::{self, DeployedService};
-use crate::cmd::stack::{deploy, remove, spec_comparison};
+use crate::cmd::stack::{deploy, remove, spec_comparison, wait_for_tasks};
 use crate::{Client, CommandResult};
 use anyhow::anyhow;
 use skep_api_types::service::Service;
@@ -32,7 +32,8 @@ impl Changes {
     }
 }
 
-/// Brings the services back to their state before `changes`, dependents first. Returns those to wait for.
+/// Brings the services back to their state before `changes`: first those that were removed, because the others may need
+/// them, and then the changed ones, dependents first. Returns those to wait for.
 ///
 /// # Errors
 /// Some services could not be restored. The others have been.
@@ -51,7 +52,7 @@ pub(super) async fn revert_services(
         failures.push("a service that the release added could not be removed".to_owned());
     }
     let mut restored = Vec::new();
-    for name in changed().chain(&changes.removed) {
+    for name in changes.removed.iter().chain(changed()) {
         // Creating a job again would run it.
         let is_restorable = |old: &&DeployedService| old.job_status.is_none() || old.schedule().is_some();
         let Some(old) = candidate.deployed.get(name).filter(is_restorable) else { continue };
@@ -60,7 +61,7 @@ pub(super) async fn revert_services(
             println!("Rolling back service {name}");
             retry_on_conflict(|| restore_spec(client, old)).await
         } else {
-            deploy::deploy_service(client, &service, None, old.spec_json().clone(), None).await
+            recreate_service(client, candidate, &service, old).await
         };
         match outcome {
             Ok(()) => restored.push(service),
@@ -68,6 +69,25 @@ pub(super) async fn revert_services(
         }
     }
     if failures.is_empty() { Ok(restored) } else { Err(anyhow!("{}", failures.join("; ")).into()) }
+}
+
+/// Creates a removed service again, and waits until it runs.
+async fn recreate_service(
+    client: &Client,
+    candidate: &Candidate<'_>,
+    service: &StackService,
+    old: &DeployedService,
+) -> CommandResult {
+    deploy::deploy_service(client, service, None, old.spec_json().clone(), None).await?;
+    let services = std::slice::from_ref(service);
+    let flags = candidate.flags;
+    let waited =
+        wait_for_tasks::wait_for_stack(client, candidate.name, services, &[], flags.quiet, flags.timeout).await;
+    if waited.is_err() {
+        // It may need one of the others. The caller waits for all of them, and reports the cause.
+        println!("Service {} does not run yet", service.name);
+    }
+    Ok(())
 }
 
 /// Gives a service the spec that it had in `old`.

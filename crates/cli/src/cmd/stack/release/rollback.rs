@@ -3,13 +3,14 @@
 use super::{Candidate, history, names_of_one_shot_services, records, rollout};
 use crate::cmd::service;
 use crate::cmd::stack::image_tags::image_id_in_tag;
-use crate::cmd::stack::list_objects;
+use crate::cmd::stack::list_objects::{self, DeployedService};
 use crate::flags::stack::RollbackFlags;
 use crate::{Client, CommandResult};
 use anyhow::anyhow;
+use skep_api_types::node::Node;
 use skep_api_types::release::{Release, SUCCEEDED};
 use skep_compose::Stack;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(in crate::cmd::stack) async fn roll_back(client: &Client, flags: &RollbackFlags) -> CommandResult {
     let name = flags.stack.as_str();
@@ -18,8 +19,8 @@ pub(in crate::cmd::stack) async fn roll_back(client: &Client, flags: &RollbackFl
         .map_err(|reason| anyhow!("cannot roll back stack {name}: {reason}; see skep stack history {name}"))?;
     println!("Rolling back stack {name} to release {}", target.number);
     let stack = records::release_to_stack(target);
-    check_images_exist(client, &stack, target.number).await?;
     let deployed = list_objects::fetch_services_by_name(client, name).await?;
+    check_images_exist(client, &stack, target, &deployed).await?;
     let mut to_remove = services_added_since(&history, target);
     to_remove.retain(|name| deployed.contains_key(name));
     let candidate = Candidate {
@@ -58,15 +59,29 @@ fn original_number(release: &Release) -> u64 {
 }
 
 /// Fails if the swarm has lost an image that was built for the release, before any service is changed.
-async fn check_images_exist(client: &Client, stack: &Stack, number: u64) -> CommandResult {
+async fn check_images_exist(
+    client: &Client,
+    stack: &Stack,
+    release: &Release,
+    deployed: &BTreeMap<String, DeployedService>,
+) -> CommandResult {
     let one_shot = names_of_one_shot_services(&stack.services);
     for wanted in stack.services.iter().filter(|service| !one_shot.contains(&service.name)) {
         let image = wanted.spec["TaskTemplate"]["ContainerSpec"]["Image"].as_str().unwrap_or_default();
         let is_built = image_id_in_tag(image).is_some() && image != wanted.image;
-        if is_built && service::find_swarm_built_image(client, image, "").await?.image_id.is_none() {
+        let is_in_use = deployed.get(&wanted.name).is_some_and(|old| old.spec.task_template.image() == image);
+        if is_built && !is_in_use && service::find_swarm_built_image(client, image, "").await?.image_id.is_none() {
+            let nodes: Vec<Node> = client.get_decoded("/nodes").await?;
+            let released = release.services.iter().find(|service| service.key == wanted.key);
+            let builder = nodes.iter().find(|node| released.is_some_and(|service| service.built.node_id == node.id));
+            let reason = match builder.filter(|node| node.status.state != "ready") {
+                Some(node) => format!("is on manager {}, which is down. Start it, or check", node.description.hostname),
+                None => "was removed. Check".to_owned(),
+            };
             return Err(anyhow!(
-                "cannot roll back to release {number}: image {image} of service {} was removed, or the manager that \
-                 built it is down. Start that manager, or check out the release's commit and run skep deploy",
+                "cannot roll back to release {}: image {image} of service {} {reason} out the release's commit and run \
+                 skep deploy",
+                release.number,
                 wanted.name
             )
             .into());

@@ -9,13 +9,25 @@ use crate::cmd::service::route_ports;
 use crate::cmd::stack::resolve_ids_and_digests::resolve_references;
 use crate::cmd::stack::{dependencies, deploy, remove, run_once, volume_conflicts, wait_for_tasks};
 use crate::response::decode;
-use crate::{Client, CommandResult};
+use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
 use skep_api_types::release::{FAILED, ROLLED_BACK, Release, SUCCEEDED};
 use skep_api_types::service::{Service, ServiceSpec};
 use skep_compose::{Stack, StackService};
 use std::collections::BTreeSet;
 use tokio::signal::unix::{SignalKind, signal};
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "release {number} of stack {stack} stays unfinished, because {author} has begun release {latest} meanwhile; see skep \
+     stack history {stack}"
+)]
+struct Superseded {
+    stack: String,
+    number: u64,
+    latest: u64,
+    author: String,
+}
 
 pub(super) async fn roll_out(client: &Client, candidate: &Candidate<'_>) -> CommandResult {
     let Candidate { name, stack, flags, .. } = candidate;
@@ -66,6 +78,8 @@ async fn execute_plan(client: &Client, candidate: &Candidate<'_>, plan: &Plan<'_
     let settled = wait_for_services(client, candidate, &unsettled).await;
     settled
         .map_err(|cause| anyhow!("release {number} of stack {name} is deployed, but not all of it runs: {cause}"))?;
+    summary::warn_of_running_jobs(client, candidate).await?;
+    summary::warn_of_down_nodes(client, name).await?;
     summary::print_summary(client, name, number, &plan.services).await
 }
 
@@ -77,7 +91,14 @@ pub(super) fn running_release(history: &[Release]) -> Option<&Release> {
 async fn apply_or_revert(client: &Client, candidate: &Candidate<'_>, plan: &Plan<'_>, number: u64) -> CommandResult {
     let name = candidate.name;
     let mut changes = Changes::default();
-    let Err(cause) = apply(client, candidate, plan, &mut changes).await else {
+    let applied = apply(client, candidate, plan, number, &mut changes).await;
+    // What runs now is the later release's, so this one has not succeeded, and must not be undone either.
+    let applied = match check_is_latest(client, name, number).await {
+        Err(CommandError::Other(error)) if error.is::<Superseded>() => return Err(error.into()),
+        // Recording the release's end reports a manager that cannot be reached.
+        Ok(()) | Err(_) => applied,
+    };
+    let Err(cause) = applied else {
         let finished = records::finish_release(client, name, number, SUCCEEDED).await;
         finished.map_err(|error| {
             anyhow!("release {number} of stack {name} runs, but is recorded as unfinished: {error}")
@@ -122,7 +143,13 @@ fn has_state_to_return_to(Candidate { deployed, history, .. }: &Candidate<'_>) -
 }
 
 /// Makes the changes of `plan`, noting each in `changes`, and waits until they have taken effect.
-async fn apply(client: &Client, candidate: &Candidate<'_>, plan: &Plan<'_>, changes: &mut Changes) -> CommandResult {
+async fn apply(
+    client: &Client,
+    candidate: &Candidate<'_>,
+    plan: &Plan<'_>,
+    number: u64,
+    changes: &mut Changes,
+) -> CommandResult {
     deploy::create_networks(client, candidate.name, &candidate.stack).await?;
     for file in &candidate.new_files {
         let word = file.kind.word();
@@ -138,13 +165,32 @@ async fn apply(client: &Client, candidate: &Candidate<'_>, plan: &Plan<'_>, chan
             candidate.flags.timeout,
         )
         .await?;
+        check_is_latest(client, candidate.name, number).await?;
         Box::pin(apply_step(client, candidate, step, changes)).await?;
     }
     // After an unfinished release, a service that needs no change may still be on its way.
     let is_resumed = !candidate.history.is_empty() && running_release(&candidate.history).is_none();
-    let mut awaited = plan.services.clone();
-    awaited.retain(|service| is_resumed || changes.sent.contains(&service.name));
-    wait_for_services(client, candidate, &awaited).await
+    let services = plan.services.iter().cloned();
+    let (awaited, mut bystanders): (Vec<_>, Vec<_>) =
+        services.partition(|service| is_resumed || changes.sent.contains(&service.name));
+    // The release is at fault if a service that ran before it stops running, for example because its database changed.
+    bystanders.retain(|service| candidate.deployed.get(&service.name).is_some_and(|old| summary::runs_steadily(old)));
+    let flags = candidate.flags;
+    wait_for_tasks::wait_for_stack(client, candidate.name, &awaited, &bystanders, flags.quiet, flags.timeout).await
+}
+
+/// Fails if another client has begun a later release than `number`.
+async fn check_is_latest(client: &Client, stack: &str, number: u64) -> CommandResult {
+    match records::fetch_releases(client, stack).await?.last().filter(|latest| latest.number > number) {
+        Some(latest) => Err(anyhow!(Superseded {
+            stack: stack.to_owned(),
+            number,
+            latest: latest.number,
+            author: latest.author.clone()
+        })
+        .into()),
+        None => Ok(()),
+    }
 }
 
 /// Creates or updates one service, after removing the dropped services that have its routes, ports or volumes.
@@ -202,6 +248,6 @@ async fn wait_for_services(client: &Client, candidate: &Candidate<'_>, services:
     if services.is_empty() {
         return Ok(());
     }
-    wait_for_tasks::wait_for_stack(client, candidate.name, services, candidate.flags.quiet, candidate.flags.timeout)
-        .await
+    let flags = candidate.flags;
+    wait_for_tasks::wait_for_stack(client, candidate.name, services, &[], flags.quiet, flags.timeout).await
 }

@@ -1,13 +1,17 @@
 //! The last lines of a deploy: where each service is reached, and the state of its certificate.
 
+use super::{Candidate, names_of_one_shot_services};
 use crate::client::encode_path_segment;
 use crate::cmd::stack::list_objects;
 use crate::{Client, CommandError, CommandResult};
 use chrono::{DateTime, Utc};
+use skep_api_types::node::Node;
 use skep_api_types::secret::SecretOrConfig;
 use skep_api_types::service::Service;
+use skep_api_types::task::Task;
 use skep_compose::StackService;
 use skep_model::https_routing::{HttpsRoute, SECRET_LABEL, certificate_secret_name};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 /// How long a deploy waits for certificates that are being ordered.
@@ -38,6 +42,49 @@ pub(super) async fn find_unsettled_services(
         .filter(|service| deployed.get(&service.name).is_some_and(|one| is_unsettled(one)))
         .cloned()
         .collect())
+}
+
+/// Whether a service that is no job has all its tasks, and no update that is under way or has failed.
+pub(super) fn runs_steadily(service: &Service) -> bool {
+    let counts = service.status.clone().unwrap_or_default();
+    service.job_status.is_none()
+        && (1..=counts.running_tasks).contains(&counts.desired_tasks)
+        && matches!(service.update_state(), "" | "completed")
+}
+
+/// After a rollback, warns of each migration that an interrupted deploy has left running.
+pub(super) async fn warn_of_running_jobs(client: &Client, candidate: &Candidate<'_>) -> CommandResult {
+    if candidate.rollback_to.is_none() {
+        return Ok(());
+    }
+    let releases = candidate.history.iter().map(super::records::release_to_stack);
+    let one_shot: BTreeSet<String> = releases.flat_map(|stack| names_of_one_shot_services(&stack.services)).collect();
+    for (name, service) in list_objects::fetch_services_by_name(client, candidate.name).await? {
+        if one_shot.contains(&name) && service.status.as_ref().is_some_and(|counts| counts.running_tasks > 0) {
+            eprintln!("WARNING: {name} of an earlier deploy still runs. To stop it: skep service rm {name}");
+        }
+    }
+    Ok(())
+}
+
+/// Warns of each node that is down and had tasks of the stack. If only its daemon has stopped, they still run.
+pub(super) async fn warn_of_down_nodes(client: &Client, stack: &str) -> CommandResult {
+    let nodes: Vec<Node> = client.get_decoded("/nodes").await?;
+    let down: Vec<&Node> = nodes.iter().filter(|node| node.status.state != "ready").collect();
+    if down.is_empty() {
+        return Ok(());
+    }
+    let tasks: Vec<Task> = list_objects::list_stack_objects(client, "tasks", stack, &[]).await?;
+    for node in down {
+        if tasks.iter().any(|task| task.node_id == node.id && task.status.state == "running") {
+            eprintln!(
+                "WARNING: node {} is down. If its machine is up, it still runs its earlier tasks of stack {stack}, and \
+                 serves requests with them. Start skep there, or shut the machine down",
+                node.description.hostname
+            );
+        }
+    }
+    Ok(())
 }
 
 /// Prints one line for each HTTPS route and each published port of the `services`.

@@ -1,0 +1,74 @@
+//! Refuses a release before it changes anything, if it would fail halfway or split a database. Does no I/O.
+
+use super::{defaults, renames};
+use skep_api_types::service::ServiceSpec;
+
+/// Explains why the service with the spec `old` must not be updated to `new`.
+pub(super) fn find_mistake_in_update(old: &ServiceSpec, new: &ServiceSpec) -> Option<String> {
+    let name = &old.name;
+    let replicas = |spec: &ServiceSpec| spec.mode.replicated.as_ref().map(|mode| mode.replicas.unwrap_or(1));
+    let is_global = |spec: &ServiceSpec| spec.mode.global.is_some();
+    if (is_global(old) && replicas(new).is_some()) || (replicas(old).is_some() && is_global(new)) {
+        return Some(format!(
+            "service {name} cannot change its mode. Give it a new name and deploy with --prune, or remove it first with \
+             skep service rm {name}"
+        ));
+    }
+    if replicas(old) != Some(1) || replicas(new) <= Some(1) {
+        return None;
+    }
+    let had_volume = |volume: &&str| defaults::single_writer_volumes(old).any(|other| other == *volume);
+    let mut volumes = defaults::single_writer_volumes(new).filter(had_volume);
+    let volume = volumes.find(|volume| !volume.contains("{{"))?;
+    Some(format!(
+        "service {name} cannot get more replicas, because it writes to volume {volume}: those on other nodes would start \
+         with an empty one. If the service works that way, give it the label skep.volumes=shared, or scale it with skep \
+         service scale first"
+    ))
+}
+
+/// Explains why `new` cannot be deployed while `left_out`, which is no longer in the files, stays.
+pub(super) fn find_conflict_with_left_out(left_out: &ServiceSpec, new: &ServiceSpec) -> Option<String> {
+    // Several services can have one port in host mode, on different nodes.
+    let mut ports = new.endpoint_spec.iter().flat_map(|endpoint| &endpoint.ports);
+    let has_host_port = ports.any(|port| port.publish_mode == "host");
+    let address = renames::find_shared_address(left_out, new).filter(|_| !has_host_port)?;
+    Some(format!(
+        "service {} needs {address}, which service {} still has. Deploy with --prune to remove that service",
+        new.name, left_out.name
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::response::decode_test_json;
+    use serde_json::{Value, json};
+
+    fn spec(mode: Value, volume: &str, label: &str) -> ServiceSpec {
+        let mounts = json!([{"Type": "volume", "Source": volume, "Target": "/data"}]);
+        let task = json!({"ContainerSpec": {"Mounts": mounts}});
+        decode_test_json(json!({"Name": "db", "Mode": mode, "Labels": {"skep.volumes": label}, "TaskTemplate": task}))
+    }
+
+    #[test]
+    fn a_single_writer_gets_no_second_replica() {
+        let is_refused = |before: u64, after: u64, volume: &str, label: &str| {
+            let with = |replicas: u64| spec(json!({"Replicated": {"Replicas": replicas}}), volume, label);
+            find_mistake_in_update(&with(before), &with(after)).is_some()
+        };
+        assert!(is_refused(1, 2, "data", ""));
+        assert!(!is_refused(1, 1, "data", "") && !is_refused(2, 3, "data", "") && !is_refused(1, 0, "data", ""));
+        assert!(!is_refused(1, 2, "data", "shared") && !is_refused(1, 2, "data{{.Task.Slot}}", ""));
+        assert!(!is_refused(1, 2, "", ""));
+    }
+
+    #[test]
+    fn a_changed_mode_is_refused() {
+        let global = spec(json!({"Global": {}}), "", "");
+        let replicated = spec(json!({"Replicated": {}}), "", "");
+        assert!(find_mistake_in_update(&replicated, &global).unwrap().contains("cannot change its mode"));
+        assert!(find_mistake_in_update(&global, &replicated).is_some());
+        assert_eq!(find_mistake_in_update(&global, &global), None);
+    }
+}
