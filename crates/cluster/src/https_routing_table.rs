@@ -1,6 +1,5 @@
 //! Derives the routing table of a node's HTTPS proxy from the services that have HTTPS routes.
 
-use crate::plan::is_task_up_to_date;
 use crate::service_label_parsing;
 use crate::store::Store;
 use crate::volumes::{is_volume_copy_stale, task_volumes_on_node};
@@ -150,7 +149,7 @@ fn task_to_proxy_backend(
     let mut entry = RouteBackend { task: task.id.clone(), ..RouteBackend::default() };
     if task.node_id == own.id {
         entry.container = Some(task.status.container.as_ref()?.container_id.clone());
-        entry.port = port_of_outdated_task(store, service, route, task).filter(|port| *port != route.port);
+        entry.port = port_of_outdated_task(service, route, task).filter(|port| *port != route.port);
     } else {
         entry.address = Some(store.node(task.node_id.as_str())?.data_path_address.parse().ok()?);
     }
@@ -159,8 +158,9 @@ fn task_to_proxy_backend(
 
 /// Returns the port that `route` had for a task that an update or a rollback has yet to replace. The route's present
 /// port is that of the new tasks.
-fn port_of_outdated_task(store: &Store, service: &Service, route: &HttpsRoute, task: &Task) -> Option<u16> {
-    if is_task_up_to_date(store, service, task) {
+fn port_of_outdated_task(service: &Service, route: &HttpsRoute, task: &Task) -> Option<u16> {
+    let wanted = &service.spec.task;
+    if task.spec.container == wanted.container && task.spec.force_update == wanted.force_update {
         return None;
     }
     // A task has the labels from its creation, and the port may have been corrected since then.
@@ -191,7 +191,7 @@ mod tests {
             });
             let service = world.store.service(id.as_str()).unwrap();
             let route = service_https_routes(service).pop().unwrap();
-            port_of_outdated_task(&world.store, service, &route, &first).unwrap_or(route.port)
+            port_of_outdated_task(service, &route, &first).unwrap_or(route.port)
         };
         assert_eq!(port_after(&mut world, "a.test:8000", false), 8000);
         assert_eq!(port_after(&mut world, "a.test:9000", true), 8000);
