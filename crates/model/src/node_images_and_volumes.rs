@@ -48,6 +48,10 @@ pub struct ImageOnNode {
     /// The paths of the image's `VOLUME` instructions. Nodes older than version 0.4 send `None`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub volumes: Option<BTreeSet<String>>,
+    /// The image's architecture, if that is the node's own. Empty for an image that the node may run in an emulator,
+    /// and from nodes older than version 0.4.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub native_architecture: String,
 }
 
 /// The image inventory of each node.
@@ -64,6 +68,10 @@ pub struct PinnedImageRef {
     /// When the image got the service's tag. Unset if a skep version before 0.4 chose this image for the service.
     #[stored(sparse)]
     pub named_at: Timestamp,
+    /// The architecture that a node must have to get the service's tasks. Empty allows any; see
+    /// [`ImageOnNode::native_architecture`].
+    #[stored(sparse)]
+    pub architecture: String,
     pub unknown: UnknownFields,
 }
 
@@ -91,7 +99,12 @@ impl ImageOnNode {
     }
 
     pub fn to_pinned_image_ref(&self) -> PinnedImageRef {
-        PinnedImageRef { id: self.id.clone(), content: self.content.clone(), ..PinnedImageRef::default() }
+        PinnedImageRef {
+            id: self.id.clone(),
+            content: self.content.clone(),
+            architecture: self.native_architecture.clone(),
+            ..PinnedImageRef::default()
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Placement constraints: `node.labels.disk == ssd`.
 
 use skep_model::node::{Node, Platform};
-use skep_model::service::Placement;
+use skep_model::service::{Placement, TaskSpec};
 use std::fmt;
 
 const NODE_LABELS: &str = "node.labels.";
@@ -37,6 +37,17 @@ pub fn is_constrained_to_one_node(store: &crate::Store, placement: &Placement) -
 
 pub(crate) fn node_satisfies_constraints(constraints: &[Constraint], node: &Node) -> bool {
     constraints.iter().all(|constraint| constraint.matches_node(node))
+}
+
+/// Returns the platforms on which a task can run: those of its placement, or else that of the build to which it is
+/// pinned.
+pub(crate) fn required_platforms(spec: &TaskSpec) -> Vec<Platform> {
+    match spec.container.image_pin.as_ref().filter(|pin| !pin.architecture.is_empty()) {
+        Some(pin) if spec.placement.platforms.is_empty() => {
+            vec![Platform { architecture: pin.architecture.clone(), os: "linux".into(), ..Platform::default() }]
+        }
+        _ => spec.placement.platforms.clone(),
+    }
 }
 
 /// Whether a node matches one of the platforms. An empty list matches any node.

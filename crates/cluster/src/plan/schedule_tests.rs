@@ -319,3 +319,18 @@ fn a_node_that_shuts_down_gets_no_task_until_it_is_back() {
     settle(&mut world);
     assert_eq!(world.running_tasks(&agent).len(), 2);
 }
+
+#[test]
+fn a_pinned_build_runs_only_on_its_architecture() {
+    for mode in [replicated_spec("web", 2).mode, skep_model::service::ServiceMode::Global] {
+        let mut world = TestCluster::with_current_version_nodes(2);
+        world.change_node_description("n1", |description| description.platform.architecture = "aarch64".into());
+        let mut spec = replicated_spec("web", 2);
+        spec.mode = mode;
+        spec.task.container.image_pin.get_or_insert_default().architecture = "amd64".into();
+        let id = world.create_service(spec);
+        world.run_until_idle();
+        let tasks = world.service_tasks(&id);
+        assert!(!tasks.is_empty() && tasks.iter().all(|task| task.node_id.as_str() == "n2"), "{tasks:?}");
+    }
+}

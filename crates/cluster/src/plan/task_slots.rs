@@ -341,7 +341,7 @@ pub(crate) fn is_eligible_for_global_task(service: &Service, node: &Node) -> boo
     can_node_keep_tasks(node)
         && service.spec.task.container.host_access.required_node_permissions().is_subset(&node.description.grants)
         && placement_constraint::node_satisfies_placement(placement, node)
-        && placement_constraint::platform_matches(&placement.platforms, node)
+        && placement_constraint::platform_matches(&placement_constraint::required_platforms(&service.spec.task), node)
 }
 
 /// Whether a task matches its service's current spec. If only the placement changed, tasks on nodes that still match

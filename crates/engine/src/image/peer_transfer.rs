@@ -17,7 +17,7 @@ use super::store::ContentStore;
 use super::{ImageStore, PLUGIN_COMMENT, decompress, length_prefixed_frames, run_on_dedicated_thread, save};
 use crate::timeout_stream::BlockingTimeoutStream;
 use async_trait::async_trait;
-use skep_model::image::ImageReference;
+use skep_model::image::{ImageReference, host_architecture};
 use skep_model::node_images_and_volumes::{ChainIdPrefix, ImageOnNode};
 use skep_model::{Result, Timestamp};
 use skep_registry::{Digest, JSON_BYTES_MAX, chain_ids};
@@ -176,6 +176,7 @@ fn describe_images_for_leader<'a>(
     let describe_images_for_leader = images.filter(|image| index.image_if_complete(&image.id).is_some()).map(|image| {
         let config = &image.config;
         let content = serde_json::to_vec(&(&config.architecture, &config.rootfs.diff_ids, &config.config));
+        let is_native = config.architecture == host_architecture();
         ImageOnNode {
             id: image.id.to_string(),
             content: content.map_or_else(|_| image.id.clone(), |content| Digest::compute(&content)).to_string(),
@@ -183,6 +184,7 @@ fn describe_images_for_leader<'a>(
             named_at: image.record.last_tag_time,
             tagged_at: image.record.tagged_at.clone(),
             volumes: Some(config.config.to_container_config().volumes),
+            native_architecture: if is_native { config.architecture.clone() } else { String::new() },
             size: image.chain.iter().filter_map(|id| index.layer(id)).map(|layer| layer.size).sum(),
         }
     });

@@ -66,6 +66,10 @@ pub(crate) fn mixed_swarm(world: &mut World) -> Result<()> {
 
     deploy(manager, "first")?;
     is_served_by(world, &["h1", "h2"], "x86_64")?;
+    // Docker's client names no platform for an image that no registry has.
+    docker(manager, "service create --quiet --name everywhere --mode global --init mixed-web sleep 9999")?;
+    let placed = docker(manager, "service ps --format {{.Node}} everywhere")?;
+    ensure!(placed.lines().collect::<BTreeSet<_>>() == ["h1", "h2"].into(), "tasks on {placed}");
     docker(manager, &format!("node promote h2 {}", Guest::NAME))?;
     wait::until("the guest to vote", || {
         let status = docker(guest, "node inspect self --format {{.ManagerStatus.Reachability}}")?;

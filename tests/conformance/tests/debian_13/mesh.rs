@@ -34,12 +34,14 @@ pub(crate) fn deploy_web(world: &World) -> Result<()> {
     let World { guest, lab } = world;
     let manager = lab.node(1);
     if docker(manager, "service ls -q --filter name=web")?.is_empty() {
-        lab.nodes().iter().try_for_each(|node| node.build_whoami().map(drop))?;
-        guest.ok(&["build", "-t", "whoami", &environment("SKEP_TEST_GUEST_WHOAMI_CONTEXT").to_string_lossy()])?;
         docker(manager, "network create -d overlay --attachable app")?;
-        let placement = "--replicas 3 --replicas-max-per-node 1 --hostname {{.Node.Hostname}}";
+        let placement = "--replicas 0 --replicas-max-per-node 1 --hostname {{.Node.Hostname}}";
         let service = format!("--name web {placement} --network app -p {PORT}:80 whoami");
         docker(manager, &format!("service create --detach --no-resolve-image {service}"))?;
+        // A service that is older than its image is pinned to no build, so each node uses the one for its architecture.
+        lab.nodes().iter().try_for_each(|node| node.build_whoami().map(drop))?;
+        guest.ok(&["build", "-t", "whoami", &environment("SKEP_TEST_GUEST_WHOAMI_CONTEXT").to_string_lossy()])?;
+        docker(manager, "service scale --detach web=3")?;
     }
     wait_for_all_replicas(world)
 }

@@ -47,7 +47,7 @@ impl SchedulerFilters {
             grants: spec.container.host_access.required_node_permissions(),
             plugins: required_plugins(store, task),
             constraints: placement_constraint::parse_constraints(&spec.placement.constraints).ok(),
-            platforms: spec.placement.platforms.clone(),
+            platforms: placement_constraint::required_platforms(spec),
             max_replicas: u32::try_from(max_replicas).unwrap_or(u32::MAX),
         }
     }
