@@ -42,7 +42,7 @@ impl Toolchain {
 
     /// Builds the release binary for arm64.
     pub(crate) fn build_skep(&self) -> Result<PathBuf> {
-        say("building skep for arm64: 25 minutes on two processors");
+        say("building skep for arm64: 30 minutes on two processors");
         let triple = Architecture::Arm64.rust_target();
         // A separate directory, because another compiler would invalidate the build scripts of the usual one.
         let directory = target().join("arm64");

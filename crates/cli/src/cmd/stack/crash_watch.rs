@@ -13,25 +13,28 @@ const MARGIN: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(super) struct CrashWatch {
-    /// The IDs of the tasks that say nothing about this deploy. `None` until the first observation.
+    /// The IDs of the tasks that have been counted, or say nothing about this deploy. `None` before the first call.
     ignored: Option<BTreeSet<String>>,
     stable_after: Duration,
 }
 
 impl CrashWatch {
-    /// Records the present `tasks`, each with whether the deploy has changed its service.
+    /// Records the present `tasks`, each with whether the deploy has changed its service. Returns whether one has
+    /// crashed since the last call.
     ///
     /// The old task of an unchanged service may well exit once, when it loses its connection to a changed one.
-    pub(super) fn observe<'a>(&mut self, tasks: impl Iterator<Item = (&'a Task, bool)> + Clone) {
+    pub(super) fn observe<'a>(&mut self, tasks: impl Iterator<Item = (&'a Task, bool)> + Clone) -> bool {
         let has_failed = |task: &Task| task.status.state == "failed";
         let ignored = self.ignored.get_or_insert_with(|| {
             let old = tasks.clone().filter(|(task, is_changed)| has_failed(task) || !is_changed);
             old.map(|(task, _)| task.id.clone()).collect()
         });
-        let crashed = tasks.map(|(task, _)| task).filter(|task| has_failed(task) && !ignored.contains(&task.id));
-        for lifetime in crashed.filter_map(lifetime).filter(|lifetime| *lifetime <= LIFETIME_MAX) {
-            self.stable_after = self.stable_after.max(lifetime + MARGIN);
-        }
+        let crashed = tasks.map(|(task, _)| task).filter(|task| has_failed(task) && ignored.insert(task.id.clone()));
+        let Some(longest) = crashed.filter_map(lifetime).filter(|lifetime| *lifetime <= LIFETIME_MAX).max() else {
+            return false;
+        };
+        self.stable_after = self.stable_after.max(longest + MARGIN);
+        true
     }
 
     /// Returns how long tasks must stay up to have outlived those that crashed.

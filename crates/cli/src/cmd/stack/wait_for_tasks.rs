@@ -57,10 +57,11 @@ pub(super) async fn wait_for_stack(
             snapshots.iter().filter(|one| !one.progress.has_converged() || one.progress.updating).collect();
         // A completed job needs no monitoring period.
         let monitored = snapshots.iter().filter(|snapshot| !snapshot.progress.is_job);
-        crashes.observe(monitored.clone().flat_map(|one| one.tasks.iter().map(|task| (task, is_changed(one)))));
+        let tasks = monitored.clone().flat_map(|one| one.tasks.iter().map(|task| (task, is_changed(one))));
+        let has_crashed = crashes.observe(tasks);
         let periods = monitored.filter(|one| is_changed(one)).map(|one| update_monitor_period(&one.service));
         let monitor = periods.fold(crashes.stable_after(), Duration::max);
-        if !snapshots.iter().all(|snapshot| snapshot.progress.has_converged()) {
+        if has_crashed || !snapshots.iter().all(|snapshot| snapshot.progress.has_converged()) {
             stable_since = None;
         } else if stable_since.get_or_insert_with(Instant::now).elapsed() >= monitor && unfinished.is_empty() {
             snapshots.iter().filter_map(ServiceSnapshot::listener_warning).for_each(|warning| eprintln!("{warning}"));

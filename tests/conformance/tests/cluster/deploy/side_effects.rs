@@ -62,5 +62,22 @@ pub(super) fn of_releases(lab: &Lab) -> Result<()> {
         project.succeeds(deploy, &["release 6"])?;
         earlier.join().unwrap()
     })?;
-    project.succeeds("service inspect shop_slow", &["8888"]).map(drop)
+    project.succeeds("service inspect shop_slow", &["8888"])?;
+    a_hung_migration_is_reported(&project)
+}
+
+fn a_hung_migration_is_reported(project: &Project<'_>) -> Result<()> {
+    let count = "sh -c 'for second in $$(seq 9999); do echo locked for $$second s; sleep 1; done'";
+    let migration = format!("  migrate:\n    image: busybox\n    init: true\n    command: {count}\nvolumes:\n  data:");
+    let compose = COMPOSE.replace("[db]", "{migrate: {condition: service_completed_successfully}}");
+    project.write("compose.yaml", &compose.replace("volumes:\n  data:", &migration))?;
+    project.write(".env", "LIFE=7777")?;
+    std::thread::scope(|scope| {
+        let reminder = ["Still waiting for service shop_migrate", "its last log line: locked for"];
+        let deploy = scope.spawn(move || project.fails("deploy", &reminder));
+        wait::until("the migration", || project.succeeds("service logs shop_migrate", &["locked for 25 s"]))?;
+        project.succeeds("stack rollback shop", &["WARNING: shop_migrate of an earlier deploy still runs"])?;
+        project.succeeds("service rm shop_migrate", &[])?;
+        deploy.join().unwrap().map(drop)
+    })
 }

@@ -128,6 +128,8 @@ pub(super) fn by_acme(lab: &Lab) -> Result<()> {
                     .concat(),
             )
         })?;
+        let challenge = get(lab, node, "app.test", "/.well-known/acme-challenge/token", &trust)?;
+        ensure!(challenge.starts_with("token."), "a challenge that was redirected to HTTPS: {challenge}");
         let client =
             response.lines().last().and_then(|own| own.strip_suffix(" 2")).with_context(|| response.clone())?;
         ensure!(

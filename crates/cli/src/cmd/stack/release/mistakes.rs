@@ -10,8 +10,8 @@ pub(super) fn find_mistake_in_update(old: &ServiceSpec, new: &ServiceSpec) -> Op
     let is_global = |spec: &ServiceSpec| spec.mode.global.is_some();
     if (is_global(old) && replicas(new).is_some()) || (replicas(old).is_some() && is_global(new)) {
         return Some(format!(
-            "service {name} cannot change its mode. Give it a new name and deploy with --prune, or remove it first with \
-             skep service rm {name}"
+            "service {name} cannot change its mode. Give it a new name and deploy with --prune, or remove it first \
+             with skep service rm {name}"
         ));
     }
     if replicas(old) != Some(1) || replicas(new) <= Some(1) {
@@ -21,9 +21,9 @@ pub(super) fn find_mistake_in_update(old: &ServiceSpec, new: &ServiceSpec) -> Op
     let mut volumes = defaults::single_writer_volumes(new).filter(had_volume);
     let volume = volumes.find(|volume| !volume.contains("{{"))?;
     Some(format!(
-        "service {name} cannot get more replicas, because it writes to volume {volume}: those on other nodes would start \
-         with an empty one. If the service works that way, give it the label skep.volumes=shared, or scale it with skep \
-         service scale first"
+        "service {name} cannot get more replicas, because it writes to volume {volume}: those on other nodes would \
+         start with an empty one. If the service works that way, give it the label skep.volumes=shared, or scale it \
+         with skep service scale first"
     ))
 }
 

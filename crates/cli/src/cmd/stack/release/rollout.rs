@@ -19,8 +19,8 @@ use tokio::signal::unix::{SignalKind, signal};
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "release {number} of stack {stack} stays unfinished, because {author} has begun release {latest} meanwhile; see skep \
-     stack history {stack}"
+    "release {number} of stack {stack} stays unfinished, because {author} has begun release {latest} meanwhile; see \
+     skep stack history {stack}"
 )]
 struct Superseded {
     stack: String,
