@@ -69,6 +69,8 @@ pub(crate) fn build_proxy_table(
                 body_bytes_max,
                 timeout,
                 tasks: backends,
+                service_id: service.id.clone(),
+                settings: Default::default(),
             });
         }
     }

@@ -25,6 +25,8 @@ impl FeatureLevel {
     pub const PEER_PROBES: Self = Self(0, 4);
     /// The first level whose nodes report a task that does not listen on its ports.
     pub const PORT_CHECKS: Self = Self(0, 4);
+    /// The first level whose proxies apply the settings of routes, and serve wildcard names.
+    pub const ROUTE_SETTINGS: Self = Self(0, 4);
     /// The oldest skep version whose nodes can be in the same swarm as this binary.
     pub const OLDEST_PEER: Self = Self::FIRST;
 

@@ -2,7 +2,10 @@
 
 use crate::cluster::SecretBytes;
 use crate::error::{Error, Result};
-use crate::id::{ContainerId, TaskId};
+use crate::id::{ContainerId, ServiceId, TaskId};
+use crate::route_settings::RouteSettings;
+use crate::time::Timestamp;
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,15 +35,26 @@ pub const HTTPS_PORT: u16 = 443;
 const HOST_LENGTH_MAX: usize = 253;
 const HOST_LABEL_LENGTH_MAX: usize = 63;
 
-/// Returns the name of the secret that holds a host's ACME certificate.
+/// Returns the name of the secret that holds a host's ACME certificate. A wildcard's `*` becomes `_`, which no host
+/// name has.
 pub fn certificate_secret_name(host: &str) -> String {
-    format!("{SECRETS_PREFIX}.{host}")
+    format!("{SECRETS_PREFIX}.{}", host.replace('*', "_"))
+}
+
+/// Returns the name of the secret with the certificate and key that answer a TLS-ALPN-01 challenge for `host`.
+pub fn challenge_secret_name(host: &str) -> String {
+    format!("{SECRETS_PREFIX}-challenge.{host}")
+}
+
+/// Returns the wildcard name that covers `host`. As in certificates, the `*` stands for exactly one label.
+pub fn covering_wildcard(host: &str) -> Option<String> {
+    host.split_once('.').filter(|(first, _)| !first.is_empty()).map(|(_, parent)| format!("*.{parent}"))
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HttpsRoute {
-    /// Host name in lower case.
+    /// Host name in lower case. It may begin with `*.`.
     pub host: String,
     /// Path prefix such as `/api`, matching that path and everything below it. Empty matches all paths.
     pub path: String,
@@ -69,22 +83,35 @@ impl HttpsRoute {
         }
         let (place, port) = text.rsplit_once(':').ok_or_else(|| bad("add the port of the container"))?;
         let port = port.parse().ok().filter(|port| *port > 0).ok_or_else(|| bad("end with a port from 1 to 65535"))?;
+        Ok(Self { port, ..Self::parse_place(place).map_err(bad)? })
+    }
+
+    /// Parses `HOST[/PATH]` into a route without a port.
+    ///
+    /// # Errors
+    /// The text is malformed. The error says what to write instead.
+    pub fn parse_place(place: &str) -> Result<Self, &'static str> {
         let (host, path) = place.split_at(place.find('/').unwrap_or(place.len()));
         let host = host.trim_end_matches('.').to_ascii_lowercase();
         let is_label = |label: &str| {
             (1..=HOST_LABEL_LENGTH_MAX).contains(&label.len())
                 && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
         };
-        let is_name = host.len() <= HOST_LENGTH_MAX && host.split('.').all(is_label);
+        let is_name =
+            host.len() <= HOST_LENGTH_MAX && host.strip_prefix("*.").unwrap_or(&host).split('.').all(is_label);
         if !is_name || host.parse::<IpAddr>().is_ok() || host == PEER_NAME {
-            return Err(bad("begin with one host name of ASCII letters, digits and dashes"));
+            return Err("begin with one host name of ASCII letters, digits and dashes");
         }
         let path = normalise_percent_encoding(path);
         let is_plain = path.bytes().all(|byte| byte.is_ascii_graphic() && !b"?#*".contains(&byte));
         if !is_plain || path.split('/').any(is_dot_segment) {
-            return Err(bad("give the path as the plain beginning of a URL's path"));
+            return Err("give the path as the plain beginning of a URL's path");
         }
-        Ok(Self { host, path: path.trim_end_matches('/').to_owned(), port })
+        Ok(Self { host, path: path.trim_end_matches('/').to_owned(), port: 0 })
+    }
+
+    pub fn is_wildcard(&self) -> bool {
+        self.host.starts_with('*')
     }
 
     /// Whether a normalised request path equals this route's path or lies below it.
@@ -134,6 +161,14 @@ pub struct ProxyRoutingTable {
     pub peer: SecretBytes,
     /// The thumbprint of the ACME account key, for answering HTTP-01 challenges; see [`THUMBPRINT_LABEL`].
     pub thumbprint: String,
+    /// The certificates that answer TLS-ALPN-01 challenges, with their keys in PEM, by host.
+    pub challenge_certificates: BTreeMap<String, SecretBytes>,
+    /// The chain and key for clients that name no host, and for hosts that have no certificate. May be empty.
+    pub default_certificate: SecretBytes,
+    /// The addresses of the CDNs and load balancers that are believed about a client's address and protocol.
+    pub fronts: Vec<IpNet>,
+    /// Whether this is not an ingress node, so that its proxy only passes other proxies' requests to its tasks.
+    pub is_relay: bool,
 }
 
 /// A route and the tasks that serve its requests.
@@ -151,6 +186,9 @@ pub struct RouteWithBackends {
     /// request.
     pub timeout: Duration,
     pub tasks: Vec<RouteBackend>,
+    /// Names the service's access log. Empty in a table from skep 0.3.
+    pub service_id: ServiceId,
+    pub settings: RouteSettings,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -182,6 +220,19 @@ pub struct ProxyStatus {
     /// Whether the proxy checks that a task's process ([`RouteBackend::pid`]) is still alive before forwarding to its
     /// address. The proxy of skep 0.3 does not.
     pub watches_tasks: bool,
+    /// The latest 502, 503 or 504 of each kind that this proxy has generated, by service.
+    pub errors: BTreeMap<String, Vec<GatewayError>>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct GatewayError {
+    pub status: u16,
+    /// What happened the last time.
+    pub cause: String,
+    pub last_at: Timestamp,
+    /// How often it has happened since the last quiet period.
+    pub count: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -217,7 +268,8 @@ mod tests {
             ("https://app.example.com:80", "leave out the scheme"),
             ("app.example.com", "add the port"),
             ("app.example.com:0", "from 1 to 65535"),
-            ("*.example.com:80", "one host name"),
+            ("a.*.example.com:80", "one host name"),
+            ("*:80", "one host name"),
             ("10.0.0.1:80", "one host name"),
             ("a\r\nb:80", "one host name"),
             (":80", "one host name"),

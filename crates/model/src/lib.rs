@@ -26,6 +26,8 @@ pub mod node_images_and_volumes;
 pub mod packet_path_trace;
 pub mod release;
 pub mod resolv_conf;
+pub mod route_labels;
+pub mod route_settings;
 pub mod secret;
 pub mod service;
 pub mod shim_protocol;

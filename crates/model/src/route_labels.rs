@@ -1,0 +1,174 @@
+//! The labels that configure a service's HTTPS routes.
+//!
+//! `skep.https-NAME` applies to all routes of the service. `skep.https-NAME@HOST[/PATH]` applies to the routes at or
+//! below that place, and the longest place wins.
+
+use crate::https_routing::HttpsRoute;
+use std::collections::BTreeMap;
+
+pub const SETTING_PREFIX: &str = "skep.https-";
+
+/// The value that turns a setting off for the routes of a longer place. An empty label is the same as none.
+pub const OFF: &str = "off";
+
+/// The settings that skep 0.3 knows, and only without a place.
+pub const SETTINGS_OF_V0_3: [&str; 3] = [SECRET, MAX_BODY, TIMEOUT];
+
+pub const ACCESS_LOG: &str = "access-log";
+pub const ALLOW: &str = "allow";
+pub const BASIC_AUTH: &str = "basic-auth";
+pub const CHALLENGE: &str = "challenge";
+pub const COMPRESS: &str = "compress";
+pub const DNS: &str = "dns";
+pub const ERROR_PAGE: &str = "error-page";
+pub const FORWARD_AUTH: &str = "forward-auth";
+pub const FORWARD_AUTH_HEADERS: &str = "forward-auth-headers";
+pub const HSTS: &str = "hsts";
+pub const MAINTENANCE: &str = "maintenance";
+pub const MAX_BODY: &str = "max-body";
+pub const PLAIN: &str = "plain";
+pub const REDIRECT: &str = "redirect";
+pub const REQUEST_HEADERS: &str = "request-headers";
+pub const RESPONSE_HEADERS: &str = "response-headers";
+pub const SECRET: &str = "secret";
+pub const STICKY_COOKIE: &str = "sticky-cookie";
+pub const STRIP_PREFIX: &str = "strip-prefix";
+pub const TASK_PROTOCOL: &str = "task-protocol";
+pub const TIMEOUT: &str = "timeout";
+
+pub const SETTINGS: [&str; 21] = [
+    ACCESS_LOG,
+    ALLOW,
+    BASIC_AUTH,
+    CHALLENGE,
+    COMPRESS,
+    DNS,
+    ERROR_PAGE,
+    FORWARD_AUTH,
+    FORWARD_AUTH_HEADERS,
+    HSTS,
+    MAINTENANCE,
+    MAX_BODY,
+    PLAIN,
+    REDIRECT,
+    REQUEST_HEADERS,
+    RESPONSE_HEADERS,
+    SECRET,
+    STICKY_COOKIE,
+    STRIP_PREFIX,
+    TASK_PROTOCOL,
+    TIMEOUT,
+];
+
+/// The settings whose value is the name of a secret.
+pub const SECRET_SETTINGS: [&str; 3] = [BASIC_AUTH, DNS, SECRET];
+
+/// One label of the form `skep.https-NAME[@PLACE]`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SettingLabel<'a> {
+    pub key: &'a str,
+    pub name: &'a str,
+    pub place: Option<&'a str>,
+    /// Trimmed, and not empty.
+    pub value: &'a str,
+}
+
+/// Splits a label's key into the setting's name and its place. The name may be unknown.
+pub fn split_setting_key(key: &str) -> Option<(&str, Option<&str>)> {
+    let rest = key.strip_prefix(SETTING_PREFIX)?;
+    Some(rest.split_once('@').map_or((rest, None), |(name, place)| (name, Some(place))))
+}
+
+/// Lists the route settings among a service's labels, including those with unknown names.
+pub fn setting_labels(labels: &BTreeMap<String, String>) -> impl Iterator<Item = SettingLabel<'_>> {
+    labels.iter().filter_map(|(key, value)| {
+        let (name, place) = split_setting_key(key)?;
+        let value = value.trim();
+        (!value.is_empty()).then_some(SettingLabel { key, name, place, value })
+    })
+}
+
+impl SettingLabel<'_> {
+    /// Returns how specific the label is for `route`, or `None` if it does not apply to it.
+    pub fn specificity(&self, route: &HttpsRoute) -> Option<usize> {
+        let Some(place) = self.place else { return Some(0) };
+        let place = HttpsRoute::parse_place(place).ok()?;
+        (place.host == route.host && place.matches_path(&route.path)).then_some(1 + place.path.len())
+    }
+
+    /// Whether the label turns its setting off. Without a place, `off` can be the name of a secret from skep 0.3.
+    pub fn is_off(&self) -> bool {
+        self.value == OFF && (self.place.is_some() || self.name != SECRET)
+    }
+}
+
+/// Returns the label that decides the setting `name` for `route`, unless the setting is unset or off.
+pub fn find_setting<'a>(
+    labels: &'a BTreeMap<String, String>,
+    route: &HttpsRoute,
+    name: &str,
+) -> Option<SettingLabel<'a>> {
+    let named = setting_labels(labels).filter(|label| label.name == name);
+    let (_, label) =
+        named.filter_map(|label| Some((label.specificity(route)?, label))).max_by_key(|(rank, _)| *rank)?;
+    (!label.is_off()).then_some(label)
+}
+
+/// Where the certificate for a route's host comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CertificateSource<'a> {
+    /// The user's own secret, by the name in the label.
+    Secret(&'a str),
+    Acme(AcmeChallenge<'a>),
+    /// None is ordered: the route is plain HTTP, or a front proxy has the certificate.
+    None,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AcmeChallenge<'a> {
+    Http,
+    TlsAlpn,
+    /// Holds the name, as in the label, of the secret that describes the DNS provider.
+    Dns(&'a str),
+}
+
+impl<'a> CertificateSource<'a> {
+    /// Reads the source from labels that the managers have validated.
+    pub fn of_route(labels: &'a BTreeMap<String, String>, route: &HttpsRoute) -> Self {
+        let value = |name| find_setting(labels, route, name).map(|label| label.value);
+        match (value(SECRET), value(DNS), value(CHALLENGE)) {
+            _ if value(PLAIN) == Some("only") => Self::None,
+            (Some(secret), ..) => Self::Secret(secret),
+            (_, _, Some("none")) => Self::None,
+            (_, _, Some("http")) => Self::Acme(AcmeChallenge::Http),
+            (_, _, Some("tls-alpn")) => Self::Acme(AcmeChallenge::TlsAlpn),
+            (_, Some(provider), _) => Self::Acme(AcmeChallenge::Dns(provider)),
+            _ => Self::Acme(AcmeChallenge::Http),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_longest_place_decides() {
+        let labels = [
+            ("skep.https-basic-auth", "all"),
+            ("skep.https-basic-auth@A.test", "host"),
+            ("skep.https-basic-auth@a.test/admin", "admins"),
+            ("skep.https-basic-auth@a.test/admin/open", "off"),
+            ("skep.https-basic-auth@a.test/empty", " "),
+        ];
+        let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+        let users = |place: &str| {
+            find_setting(&labels, &HttpsRoute::parse_place(place).unwrap(), BASIC_AUTH).map(|label| label.value)
+        };
+        assert_eq!(users("b.test"), Some("all"));
+        assert_eq!(users("a.test/administration"), Some("host"));
+        assert_eq!(users("a.test/empty"), Some("host"));
+        assert_eq!(users("a.test/admin/users"), Some("admins"));
+        assert_eq!(users("a.test/admin/open"), None);
+    }
+}
