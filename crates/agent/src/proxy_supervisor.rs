@@ -35,7 +35,7 @@ const CONTROL_TIMEOUT: Duration = Duration::from_secs(10);
 const FIRST_TABLE_MAX: Duration = Duration::from_secs(5);
 const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
-/// How to start the proxy.
+/// How to start the proxy, and why that fails.
 #[derive(Debug, Clone)]
 pub struct ProxyCommand {
     pub program: PathBuf,
@@ -43,6 +43,10 @@ pub struct ProxyCommand {
     pub directory: PathBuf,
     /// Command-line options that configure the proxy's logging.
     pub options: Vec<String>,
+    /// Directory for the access logs.
+    pub log_directory: PathBuf,
+    /// Why the last start failed, until one succeeds or the node needs no proxy. All clones share it.
+    pub failure: watch::Sender<Option<String>>,
 }
 
 impl ProxyCommand {
@@ -72,6 +76,9 @@ impl ProxySupervisor {
         if !table.sites.is_empty() && table.peer.0.is_empty() {
             return;
         }
+        if table.sites.is_empty() {
+            self.command.failure.send_replace(None);
+        }
         self.wanted.send_if_modified(|wanted| wanted.replace(table.clone()).as_ref() != Some(table));
     }
 
@@ -86,6 +93,7 @@ impl ProxySupervisor {
 
     /// Stops the proxy, if one is running.
     pub(crate) async fn stop_proxy(&self) {
+        self.command.failure.send_replace(None);
         if let Ok(proxy) = self.connect_to_proxy().await {
             request_proxy_shutdown(proxy).await;
         }
@@ -135,7 +143,11 @@ impl ProxySupervisor {
                         request_proxy_shutdown(previous).await;
                         return Ok(());
                     }
-                    previous => (self.start_proxy(previous.is_ok()).await?, previous.ok()),
+                    previous => {
+                        let started = self.start_proxy(previous.is_ok()).await;
+                        self.command.failure.send_replace(started.as_ref().err().map(ToString::to_string));
+                        (started?, previous.ok())
+                    }
                 }
             }
         };
@@ -216,6 +228,8 @@ impl ProxySupervisor {
         command
             .arg("proxy")
             .args(&self.command.options)
+            .arg("--access-logs")
+            .arg(&self.command.log_directory)
             .arg("--socket")
             .arg(self.command.socket())
             .args(replaces.then_some("--replace"));

@@ -4,8 +4,9 @@ use async_trait::async_trait;
 use ipnet::IpNet;
 use skep_engine::Engine;
 use skep_manager::ControlApi;
+use skep_model::access_log::{AccessLogPage, AccessLogQuery};
 use skep_model::cluster::ClusterSpec;
-use skep_model::https_routing::RequestCounts;
+use skep_model::https_routing::ProxyStatus;
 use skep_model::id::{AttachmentId, NetworkId, NodeId};
 use skep_model::network_state::NetdStatus;
 use skep_model::node::{AttachmentRequest, Availability};
@@ -89,7 +90,7 @@ pub trait SwarmLifecycle: Send + Sync + 'static {
     }
 }
 
-/// Read-only access to this node's network daemon (netd).
+/// Read-only access to this node's network daemon (netd) and HTTPS proxy.
 #[async_trait]
 pub trait NetworkDiagnostics: Send + Sync + 'static {
     /// Returns netd's status.
@@ -99,9 +100,17 @@ pub trait NetworkDiagnostics: Send + Sync + 'static {
     async fn verify_kernel_state(&self) -> Result<Vec<String>>;
     /// Traces the path of a service's packets on this node. `service` is an ID or a name.
     async fn trace_service(&self, service: &str) -> Result<ServicePathTrace>;
-    /// Returns the request counts of this node's HTTPS proxy by service. Empty if the proxy is not running.
-    async fn proxy_request_counts(&self) -> BTreeMap<String, RequestCounts> {
-        BTreeMap::new()
+    /// Returns the status of this node's HTTPS proxy. Empty if the proxy is not running.
+    async fn proxy_status(&self) -> ProxyStatus {
+        ProxyStatus::default()
+    }
+    /// Returns why the HTTPS proxy is not running although this node has routes.
+    fn proxy_failure(&self) -> Option<String> {
+        None
+    }
+    /// Reads a page of a service's access log on this node.
+    async fn read_access_log(&self, _query: AccessLogQuery) -> Result<AccessLogPage> {
+        Ok(AccessLogPage::default())
     }
 }
 

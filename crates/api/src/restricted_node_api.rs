@@ -1,6 +1,6 @@
 //! The restricted API that a node serves to managers through tunnels. It covers only task containers, network
-//! verification and tracing, resource usage, volume copies and the removal of unused objects. No call can access or
-//! stop other containers on the node.
+//! verification and tracing, resource usage, the HTTPS proxy's logs, volume copies and the removal of unused objects.
+//! No call can access or stop other containers on the node.
 
 use crate::backend::{
     ApiBackend, NetworkDiagnostics, SwarmInitRequest, SwarmJoinRequest, SwarmLifecycle, SwarmStatus, SystemInfo,
@@ -12,9 +12,9 @@ use crate::node_forwarding::forwardable_call::ForwardableApiCall;
 use crate::node_forwarding::is_task_container;
 use crate::request_log::log_request;
 use crate::route::{
-    build, container_files_and_stats, container_streams, containers, events, exec, images, local_volume_backups,
-    networks, packet_trace, resource_usage_and_change_feed, verify_kernel_network_state, volume_backup_and_move,
-    volumes,
+    access_log, build, container_files_and_stats, container_streams, containers, events, exec, images,
+    local_volume_backups, networks, packet_trace, proxy_problems, resource_usage_and_change_feed,
+    verify_kernel_network_state, volume_backup_and_move, volumes,
 };
 use crate::version::{VersionMiddleware, page_not_found_response};
 use async_trait::async_trait;
@@ -46,6 +46,8 @@ impl RestrictedNodeApi {
         let backend = ApiBackend { engine, swarm: Arc::new(DisabledSwarmLifecycle), network, system };
         let inner = Router::new()
             .route(resource_usage_and_change_feed::LOAD_PATH, get(resource_usage_and_change_feed::local_resource_usage))
+            .route(access_log::NODE_PATH, get(access_log::read_local_page))
+            .route(proxy_problems::NODE_PATH, get(proxy_problems::list_local_problems))
             .route(packet_trace::PATH, get(packet_trace::trace_service_on_this_node))
             .route(verify_kernel_network_state::PATH, get(verify_kernel_network_state::verify_local_network_state))
             .route("/containers/{name}/json", get(containers::inspect))
@@ -121,6 +123,7 @@ fn check_request_allowed(engine: &Engine, method: &Method, path: &str) -> Result
         || is_removal
         || path.starts_with(volume_backup_and_move::PREFIX)
         || path.starts_with(local_volume_backups::PREFIX)
+        || [access_log::NODE_PATH, proxy_problems::NODE_PATH].contains(&path)
         || [resource_usage_and_change_feed::LOAD_PATH, packet_trace::PATH, verify_kernel_network_state::PATH]
             .contains(&path)
     {

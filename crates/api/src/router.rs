@@ -6,8 +6,8 @@ use crate::node_forwarding::TaskRequestForwarder;
 use crate::read_freshness::sync_with_leader_before_read;
 use crate::request_log::log_request;
 use crate::route::{
-    build, buildkit, container_files_and_stats, container_streams, containers, disk_usage, events, exec, images,
-    networks, node_clocks_and_certificates, packet_trace, plugins, rebalance_and_diagnose_tasks,
+    access_log, build, buildkit, container_files_and_stats, container_streams, containers, disk_usage, events, exec,
+    images, networks, node_clocks_and_certificates, packet_trace, plugins, rebalance_and_diagnose_tasks,
     resource_usage_and_change_feed, secrets, service_backups, service_logs, services, swarm, swarm_backup,
     swarm_images_and_node_requests, system, verify_kernel_network_state, volume_backup_and_move, volumes,
 };
@@ -184,6 +184,7 @@ fn service_routes() -> Router<ApiBackend> {
         .route("/services/{name}/update", post(services::update))
         .route("/services/{name}/backup", post(service_backups::run_backup_now))
         .route("/services/{name}/logs", get(service_logs::service_logs))
+        .route("/services/{name}/access-log", get(access_log::stream_access_log))
         .route("/services/{name}/rebalance", post(rebalance_and_diagnose_tasks::rebalance_service))
         .route("/services/{name}/run", post(swarm_images_and_node_requests::run_job_service_now))
         .route("/services/{name}/why", get(rebalance_and_diagnose_tasks::explain_why_service_not_running))

@@ -5,6 +5,7 @@ use crate::https_routing_table::{can_volume_changes_affect_routes, has_https_rou
 use crate::node_assignments::{
     accepts_new_connections, container_aliases, has_ingress_port, is_started_but_not_listening, may_task_hold_addresses,
 };
+use crate::route_references::is_auth_service;
 use crate::store::Store;
 use crate::store_command::{Command, ObjectKey, ObjectKind};
 use skep_model::https_routing::SECRETS_PREFIX;
@@ -147,8 +148,10 @@ impl AffectedNodes {
     fn add_nodes_routing_to_task(&mut self, after: &Store, task: &Task) {
         self.networks.extend(task.attachments.iter().map(|attachment| attachment.network.clone()));
         let service = after.service(task.service_id.as_str());
-        self.everyone |= !task.endpoint.ports.is_empty()
-            || service.is_some_and(|service| has_ingress_port(service) || has_https_routes(service));
+        let is_public = |service: &Arc<Service>| {
+            has_ingress_port(service) || has_https_routes(service) || is_auth_service(after, service)
+        };
+        self.everyone = self.everyone || !task.endpoint.ports.is_empty() || service.is_some_and(is_public);
     }
 
     fn mark_affected_by_service_change(&mut self, old: Option<&Service>, new: Option<&Service>) {

@@ -1,5 +1,8 @@
 //! Derives the routing table of a node's HTTPS proxy from the services that have HTTPS routes.
 
+use crate::label_lookup::{find_referenced_config, find_referenced_service};
+use crate::proxy_settings::{default_certificate, is_ingress_node, trusted_fronts};
+use crate::route_label_parsing::{AuthEndpoint, parse_route};
 use crate::service_label_parsing;
 use crate::store::Store;
 use crate::volumes::{is_volume_copy_stale, task_volumes_on_node};
@@ -7,12 +10,15 @@ use skep_model::cluster::SecretBytes;
 use skep_model::feature_level::FeatureLevel;
 use skep_model::https_routing::{
     ACCOUNT_SECRET, HttpsRoute, PEER_SECRET, ProxyRoutingTable, ROUTES_LABEL, RouteBackend, RouteWithBackends,
-    SECRET_LABEL, THUMBPRINT_LABEL, certificate_secret_name,
+    THUMBPRINT_LABEL, certificate_secret_name, challenge_secret_name,
 };
 use skep_model::node::{Node, NodeState};
+use skep_model::route_labels::CertificateSource;
+use skep_model::route_settings::{ForwardAuth, HeaderRule, RouteSettings};
+use skep_model::secret::Secret;
 use skep_model::service::Service;
 use skep_model::task::{Task, TaskState};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,47 +49,165 @@ pub(crate) fn build_proxy_table(
     node: &Node,
     takes_requests: impl Fn(&Task) -> bool,
 ) -> ProxyRoutingTable {
-    let mut table = ProxyRoutingTable::default();
+    let builder = SiteBuilder { store, node, takes_requests };
+    let mut table = ProxyRoutingTable { is_relay: !is_ingress_node(store, node), ..ProxyRoutingTable::default() };
+    let mut auth_sites = BTreeMap::new();
     for service in store.services().filter(|service| has_https_routes(service)) {
-        let given = &service.spec.labels;
-        let Ok((body_bytes_max, timeout)) = service_label_parsing::parse_https_limits(given) else { continue };
+        let labels = &service.spec.labels;
+        for route in service_https_routes(service) {
+            // Only an older manager stores malformed labels. Serving the route could leave it unprotected.
+            let Ok(mut parsed) = parse_route(labels, &route) else { continue };
+            if let Some(endpoint) = parsed.auth_endpoint {
+                let site = builder.auth_site(service, endpoint, parsed.timeout);
+                let headers = std::mem::take(&mut parsed.auth_headers);
+                let host = site.route.host.clone();
+                let target = endpoint.target.to_owned();
+                parsed.settings.forward_auth = Some(ForwardAuth { host: host.clone(), target, headers });
+                auth_sites.entry(host).or_insert(site);
+            }
+            if !table.is_relay {
+                add_certificates(store, labels, &route, &mut table);
+                parsed.settings.basic_auth = parsed
+                    .basic_auth_secret
+                    .map(|name| secret_content(service_label_parsing::find_referenced_secret(store, labels, name)));
+            }
+            if let Some(page) = parsed.error_page_config.and_then(|name| find_referenced_config(store, labels, name)) {
+                parsed.settings.error_page = String::from_utf8_lossy(&page.spec.data).into_owned();
+            }
+            table.sites.push(RouteWithBackends {
+                service: service.spec.name.clone(),
+                service_id: service.id.clone(),
+                tasks: builder.backends(service, &route),
+                route,
+                by_source: service.spec.has_session_affinity(),
+                body_bytes_max: parsed.body_bytes_max,
+                timeout: parsed.timeout,
+                settings: parsed.settings,
+            });
+        }
+    }
+    table.sites.extend(auth_sites.into_values());
+    if table.is_relay {
+        // A task counts from its assignment, so that the proxy is listening before the first request comes.
+        let own = store.tasks_of_node(node.id.as_str()).filter(|task| is_assigned_and_not_ended(task));
+        let services: BTreeSet<_> = own.map(|task| &task.service_id).collect();
+        if !table.sites.iter().any(|site| services.contains(&site.service_id)) {
+            return ProxyRoutingTable::default();
+        }
+        // The other routes stay, so that a path is matched as on the ingress node. Their headers may hold tokens.
+        let others = table.sites.iter_mut().filter(|site| !services.contains(&site.service_id));
+        others.for_each(|site| site.settings.request_headers.clear());
+    }
+    if table.sites.is_empty() {
+        return ProxyRoutingTable::default();
+    }
+    // The managers create this secret within moments. Until then, the agents keep their previous table. A table
+    // without routes would make them close the ports.
+    table.peer = secret_content(store.secret_by_name(PEER_SECRET).map(|peer| &**peer));
+    if !table.is_relay {
+        let thumbprint =
+            store.secret_by_name(ACCOUNT_SECRET).and_then(|account| account.spec.labels.get(THUMBPRINT_LABEL));
+        table.thumbprint = thumbprint.cloned().unwrap_or_default();
+        table.default_certificate = secret_content(default_certificate(store));
+        table.fronts = trusted_fronts(store);
+    }
+    table
+}
+
+fn secret_content(secret: Option<&Secret>) -> SecretBytes {
+    SecretBytes(secret.map(|secret| secret.spec.data.clone()).unwrap_or_default())
+}
+
+/// Adds the certificate of the route's host. A user's own one wins over one from ACME, whichever route names it.
+fn add_certificates(
+    store: &Store,
+    labels: &BTreeMap<String, String>,
+    route: &HttpsRoute,
+    table: &mut ProxyRoutingTable,
+) {
+    let host = &route.host;
+    let internal = |name: String| store.secret_by_name(&name).map(|secret| SecretBytes(secret.spec.data.clone()));
+    match CertificateSource::of_route(labels, route) {
+        CertificateSource::Secret(name) => {
+            if let Some(own) = service_label_parsing::find_referenced_secret(store, labels, name) {
+                table.certificates.insert(host.clone(), secret_content(Some(own)));
+            }
+        }
+        CertificateSource::Acme(_) => {
+            if let Some(issued) = internal(certificate_secret_name(host)) {
+                table.certificates.entry(host.clone()).or_insert(issued);
+            }
+            table.challenge_certificates.extend(internal(challenge_secret_name(host)).map(|pem| (host.clone(), pem)));
+        }
+        CertificateSource::None => {}
+    }
+}
+
+/// Finds the backends of routes, as one node sees them.
+struct SiteBuilder<'a, F> {
+    store: &'a Store,
+    node: &'a Node,
+    takes_requests: F,
+}
+
+impl<F: Fn(&Task) -> bool> SiteBuilder<'_, F> {
+    fn backends(&self, service: &Service, route: &HttpsRoute) -> Vec<RouteBackend> {
+        let Self { store, node, takes_requests } = self;
         let mut tasks: Vec<_> =
             store.tasks_of_service(service.id.as_str()).filter(|task| takes_requests(task)).collect();
         if tasks.is_empty() {
             tasks = unreplaced_tasks_on_down_nodes(store, service);
         }
-        let own = service_label_parsing::non_empty_label(given, SECRET_LABEL)
-            .and_then(|name| service_label_parsing::find_referenced_secret(store, given, name));
-        for route in service_https_routes(service) {
-            let by_acme = store.secret_by_name(&certificate_secret_name(&route.host)).map(|secret| &**secret);
-            if let Some(secret) = own.or_else(|| by_acme.filter(|_| !table.certificates.contains_key(&route.host))) {
-                table.certificates.insert(route.host.clone(), SecretBytes(secret.spec.data.clone()));
-            }
-            let by_source = service.spec.has_session_affinity();
-            let backends = tasks.iter().filter_map(|task| task_to_proxy_backend(store, node, service, &route, task));
-            let backends = backends.collect();
-            table.sites.push(RouteWithBackends {
-                service: service.spec.name.clone(),
-                route,
-                by_source,
-                body_bytes_max,
-                timeout,
-                tasks: backends,
-                service_id: service.id.clone(),
-                settings: Default::default(),
-            });
+        tasks.iter().filter_map(|task| task_to_proxy_backend(store, node, service, route, task)).collect()
+    }
+
+    /// Builds the internal route to the authentication service that `user` names. It has no backends if that service is
+    /// missing, so that no request passes.
+    fn auth_site(&self, user: &Service, endpoint: AuthEndpoint<'_>, timeout: Duration) -> RouteWithBackends {
+        let AuthEndpoint { service: name, port, .. } = endpoint;
+        // No user's route has an underscore in its host.
+        let host = format!("_auth.{port}.{name}.{}", user.id).to_ascii_lowercase();
+        let route = HttpsRoute { host, path: String::new(), port };
+        let service = find_referenced_service(self.store, &user.spec.labels, name);
+        let request_headers = vec![HeaderRule { name: "Host".into(), value: format!("{name}:{port}") }];
+        RouteWithBackends {
+            service: service.map_or(name, |service| &service.spec.name).to_owned(),
+            service_id: service.map(|service| service.id.clone()).unwrap_or_default(),
+            tasks: service.map(|service| self.backends(service, &route)).unwrap_or_default(),
+            route,
+            timeout,
+            settings: RouteSettings { is_internal: true, request_headers, ..RouteSettings::default() },
+            ..RouteWithBackends::default()
         }
     }
-    if !table.sites.is_empty() {
-        // The managers create this secret within moments. Until then, the agents keep their previous table. A table
-        // without routes would make them close the ports.
-        table.peer =
-            SecretBytes(store.secret_by_name(PEER_SECRET).map(|peer| peer.spec.data.clone()).unwrap_or_default());
-        let thumbprint =
-            store.secret_by_name(ACCOUNT_SECRET).and_then(|account| account.spec.labels.get(THUMBPRINT_LABEL));
-        table.thumbprint = thumbprint.cloned().unwrap_or_default();
+}
+
+/// Explains what keeps the routes of a service from being served, apart from its own tasks.
+pub fn route_problems(store: &Store, service: &Service) -> Vec<String> {
+    let labels = &service.spec.labels;
+    let mut problems = BTreeSet::new();
+    for route in service_https_routes(service) {
+        let place = format!("{}{}", route.host, route.path);
+        let parsed = match parse_route(labels, &route) {
+            Ok(parsed) => parsed,
+            Err(reason) => {
+                problems.insert(format!("{place} is not served: {reason}"));
+                continue;
+            }
+        };
+        if parsed.settings.maintenance {
+            problems.insert(format!("{place} responds with 503, because https-maintenance is set"));
+        }
+        if let Some(AuthEndpoint { service: name, .. }) = parsed.auth_endpoint
+            && find_referenced_service(store, labels, name).is_none()
+        {
+            problems.insert(format!("{place} responds with 503: https-forward-auth names {name}, which is no service"));
+        }
+        if !store.nodes().any(|node| node.status.state == NodeState::Ready && is_ingress_node(store, node)) {
+            problems.insert("no route is served: no ready node satisfies the swarm's https-ingress".to_owned());
+        }
     }
-    table
+    problems.into_iter().collect()
 }
 
 /// Returns the service's tasks on down nodes, to which the HTTPS proxy can send requests as a last resort. These tasks

@@ -2,18 +2,20 @@
 //! but do preserve labels in `service update`. An empty value is the same as no label.
 
 use crate::cron_schedule::CronSchedule;
+pub use crate::label_lookup::find_referenced_secret;
+use crate::label_lookup::setting_values;
+pub(crate) use crate::label_lookup::{STACK_LABEL, non_empty_label};
+use crate::route_label_parsing::validate_route_labels;
 use skep_model::container::DeviceMapping;
 use skep_model::host_privileges::HostPrivileges;
-use skep_model::https_routing::{ROUTES_LABEL, SECRET_LABEL};
+use skep_model::https_routing::ROUTES_LABEL;
 use skep_model::id::NodeId;
 use skep_model::job_schedule::{JobSchedule, RunOverlapPolicy};
+use skep_model::route_labels::{self, SETTING_PREFIX, setting_labels, split_setting_key};
 use skep_model::service::{AFFINITY_LABEL, ServiceSpec};
 use skep_model::stored::UnknownFields;
 use std::collections::BTreeMap;
 use std::time::Duration;
-
-/// The label that names the stack of a service.
-pub(crate) const STACK_LABEL: &str = "com.docker.stack.namespace";
 
 type Labels = BTreeMap<String, String>;
 
@@ -21,8 +23,6 @@ pub(crate) const SCHEDULE: &str = "skep.schedule";
 pub(crate) const ZONE: &str = "skep.schedule-zone";
 const MISSED: &str = "skep.schedule-missed";
 const OVERLAP: &str = "skep.schedule-overlap";
-const BODY_MAX: &str = "skep.https-max-body";
-const TIMEOUT: &str = "skep.https-timeout";
 const PRIVILEGED: &str = "skep.privileged";
 const DEVICES: &str = "skep.devices";
 const GPUS: &str = "skep.gpus";
@@ -45,7 +45,7 @@ pub(crate) const CRONJOB: &str = "swarm.cronjob.";
 /// its options and have no effect without it.
 const GROUPS: [(&str, &[&str]); 11] = [
     (SCHEDULE, &[MISSED, OVERLAP]),
-    (ROUTES_LABEL, &[SECRET_LABEL, BODY_MAX, TIMEOUT]),
+    (ROUTES_LABEL, &[]),
     (BACKUP, &[BACKUP_TO, BACKUP_KEEP, BACKUP_COMMAND, BACKUP_SECRET]),
     (PRIVILEGED, &[]),
     (DEVICES, &[]),
@@ -63,13 +63,8 @@ const PREFIX: &str = "skep.";
 /// Maximum number of edits between an unknown label and the known one that is suggested for it.
 const TYPO_DISTANCE_MAX: usize = 3;
 
-const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
 const BACKUPS_KEPT_DEFAULT: usize = 7;
 const FOLLOW_PERIOD_MIN: Duration = Duration::from_secs(1);
-
-pub(crate) fn non_empty_label<'a>(labels: &'a Labels, key: &str) -> Option<&'a str> {
-    labels.get(key).map(|value| value.trim()).filter(|value| !value.is_empty())
-}
 
 /// Reads a label with `parse`; `expected` describes the values that it takes.
 fn parse_label<T>(
@@ -106,12 +101,22 @@ pub(crate) fn first_label_requiring_v0_3(labels: &Labels) -> Option<&'static str
     GROUPS.into_iter().map(|(key, _)| key).find(|key| non_empty_label(labels, key).is_some())
 }
 
+/// Names the first route or route setting that needs skep 0.4 or later on all nodes.
+pub(crate) fn first_route_setting_requiring_v0_4(labels: &Labels) -> Option<String> {
+    if non_empty_label(labels, ROUTES_LABEL)?.contains('*') {
+        return Some("a wildcard host name".into());
+    }
+    let mut known = setting_labels(labels).filter(|label| route_labels::SETTINGS.contains(&label.name));
+    let label = known.find(|label| label.place.is_some() || !route_labels::SETTINGS_OF_V0_3.contains(&label.name))?;
+    Some(format!("the label {}", label.key))
+}
+
 /// Validates those `skep.*` service labels that are not converted into fields of the service spec.
 ///
 /// # Errors
 /// A label is malformed.
 pub(crate) fn validate_labels(labels: &Labels) -> Result<(), String> {
-    parse_https_limits(labels)?;
+    validate_route_labels(labels)?;
     parse_tag_poll_interval(labels)?;
     parse_backup_plan(labels)?;
     parse_volume_policy(labels).map(drop)
@@ -132,17 +137,22 @@ pub fn ineffective_label_warnings(spec: &ServiceSpec) -> Vec<String> {
         .collect()
 }
 
-fn known_labels() -> impl Iterator<Item = &'static str> {
-    GROUPS.into_iter().flat_map(|(key, options)| options.iter().copied().chain([key])).chain(UNGROUPED)
+fn known_labels() -> impl Iterator<Item = String> {
+    let plain = GROUPS.into_iter().flat_map(|(key, options)| options.iter().copied().chain([key])).chain(UNGROUPED);
+    plain.map(str::to_owned).chain(route_labels::SETTINGS.map(|name| format!("{SETTING_PREFIX}{name}")))
 }
 
 fn is_known_label(key: &str) -> bool {
-    known_labels().any(|known| known == key)
+    match split_setting_key(key) {
+        Some((name, _)) => route_labels::SETTINGS.contains(&name),
+        None => key.starts_with(PREFIX) && known_labels().any(|known| known == key),
+    }
 }
 
 fn unknown_label_warning(key: &str) -> String {
-    let closest = known_labels().map(|known| (strsim::damerau_levenshtein(key, known), known)).min();
-    match closest.filter(|(distance, _)| *distance <= TYPO_DISTANCE_MAX) {
+    let without_place = key.split('@').next().unwrap_or(key);
+    let closest = known_labels().map(|known| (strsim::damerau_levenshtein(without_place, &known), known)).min();
+    match closest.filter(|(distance, _)| (1..=TYPO_DISTANCE_MAX).contains(distance)) {
         Some((_, known)) => format!("label {key} is unknown and has no effect: did you mean {known}?"),
         None => format!("label {key} is unknown and has no effect"),
     }
@@ -152,7 +162,10 @@ fn incomplete_label_warnings(labels: &Labels) -> Vec<String> {
     let unused = GROUPS.into_iter().filter(|(key, _)| non_empty_label(labels, key).is_none());
     let pairs = unused.flat_map(|(key, others)| others.iter().map(move |other| (key, *other)));
     let given = pairs.filter(|(_, other)| non_empty_label(labels, other).is_some());
-    given.map(|(key, other)| format!("label {other} has no effect without {key}")).collect()
+    let without_routes = setting_labels(labels)
+        .filter(|label| is_known_label(label.key) && non_empty_label(labels, ROUTES_LABEL).is_none())
+        .map(|label| (ROUTES_LABEL, label.key));
+    given.chain(without_routes).map(|(key, other)| format!("label {other} has no effect without {key}")).collect()
 }
 
 pub(crate) fn parse_host_privileges(labels: &Labels) -> Result<HostPrivileges, String> {
@@ -238,15 +251,6 @@ pub(crate) fn parse_cronjob_labels(labels: &Labels) -> (JobSchedule, u64) {
         ..JobSchedule::default()
     };
     (schedule, value("replicas").and_then(|count| count.parse().ok()).filter(|count| *count > 0).unwrap_or(1))
-}
-
-/// Returns the maximum request body size (0 for unlimited) and the timeout for a response to begin.
-pub(crate) fn parse_https_limits(labels: &Labels) -> Result<(u64, Duration), String> {
-    let span = |value: &str| skep_units::duration::parse(value).filter(|span| !span.is_zero());
-    Ok((
-        parse_size_label(labels, BODY_MAX)?,
-        parse_label(labels, TIMEOUT, "a time such as 90s", span)?.unwrap_or(TIMEOUT_DEFAULT),
-    ))
 }
 
 /// Returns how often the managers check whether the service's image tag points to a new image.
@@ -366,20 +370,8 @@ pub fn parse_backup_plan(labels: &Labels) -> Result<Option<VolumeBackupPlan>, St
 
 /// Lists the names of the secrets that a service's labels refer to, as written there and without looking them up.
 pub(crate) fn referenced_secret_names(labels: &Labels) -> impl Iterator<Item = &str> {
-    let used = [(ROUTES_LABEL, SECRET_LABEL), (BACKUP, BACKUP_SECRET)].into_iter();
-    used.filter_map(|(feature, key)| non_empty_label(labels, feature).and_then(|_| non_empty_label(labels, key)))
-}
-
-/// Finds the secret `name` that one of a service's labels refers to. If the service is in a stack, `name` may be the
-/// name in the compose file, without the stack's prefix.
-pub fn find_referenced_secret<'a>(
-    store: &'a crate::Store,
-    labels: &Labels,
-    name: &str,
-) -> Option<&'a skep_model::secret::Secret> {
-    let scoped =
-        non_empty_label(labels, STACK_LABEL).and_then(|stack| store.secret_by_name(&format!("{stack}_{name}")));
-    scoped.or_else(|| store.secret_by_name(name)).map(|secret| &**secret)
+    let of_routes = route_labels::SECRET_SETTINGS.into_iter().flat_map(|name| setting_values(labels, name));
+    of_routes.chain(non_empty_label(labels, BACKUP).and_then(|_| non_empty_label(labels, BACKUP_SECRET)))
 }
 
 #[cfg(test)]

@@ -19,6 +19,9 @@ const NODES_NAMED_MAX: usize = 10;
 /// Among a service's settings that older skep versions cannot read or would ignore, finds the one that needs the newest
 /// version. Returns the setting's name and that `major.minor` version (its feature level).
 fn setting_requiring_highest_feature_level(service: &Service) -> Option<(String, FeatureLevel)> {
+    if let Some(name) = service_label_parsing::first_route_setting_requiring_v0_4(&service.spec.labels) {
+        return Some((name, FeatureLevel::ROUTE_SETTINGS));
+    }
     let schedule = service.schedule.as_ref().map(|schedule| schedule.pattern.as_str());
     let mut patterns = schedule
         .into_iter()
@@ -68,6 +71,21 @@ pub(crate) fn set_required_feature_level(store: &Store, service: &mut Service) -
         ));
     }
     Ok(Some(Write::put(Object::Cluster(Arc::new(Cluster { level_in_use: since, ..Cluster::clone(cluster) })))))
+}
+
+/// Records in `cluster` the feature level that its own settings need.
+///
+/// # Errors
+/// Some nodes run an older version.
+pub(crate) fn set_level_required_by_swarm_settings(store: &Store, cluster: &mut Cluster) -> Result<(), String> {
+    let since = FeatureLevel::ROUTE_SETTINGS;
+    let setting = crate::proxy_settings::first_proxy_setting(&cluster.spec.labels);
+    let Some(label) = setting.filter(|_| cluster.level_in_use < since) else { return Ok(()) };
+    if let Some(old) = format_nodes_older_than(store, since) {
+        return Err(format!("the label {label} needs skep {since} on every node: upgrade or remove {old}"));
+    }
+    cluster.level_in_use = since;
+    Ok(())
 }
 
 fn format_nodes_older_than(store: &Store, level: FeatureLevel) -> Option<String> {

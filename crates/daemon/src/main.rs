@@ -109,6 +109,7 @@ fn run_proxy(args: Vec<OsString>) -> Result<()> {
         .no_binary_name(true)
         .about("Runs the HTTPS proxy; started by skep daemon")
         .arg(option("socket").required(true))
+        .arg(option("access-logs").required(true))
         .arg(Arg::new("replace").long("replace").action(clap::ArgAction::SetTrue))
         .arg(option("log-level").default_value("info"))
         .arg(option("log-format").default_value("text"))
@@ -118,7 +119,7 @@ fn run_proxy(args: Vec<OsString>) -> Result<()> {
         config::parse_log_level(text("log-level"))?,
         config::parse_log_format(text("log-format"))?,
     );
-    Ok(skep_proxy::main(Path::new(text("socket")), matches.get_flag("replace"))?)
+    Ok(skep_proxy::main(Path::new(text("socket")), Path::new(text("access-logs")), matches.get_flag("replace"))?)
 }
 
 fn run_host_shutdown(args: Vec<OsString>) -> Result<()> {

@@ -4,15 +4,15 @@ use async_trait::async_trait;
 use skep_agent::ProxyCommand;
 use skep_api::backend::NetworkDiagnostics;
 use skep_engine::Netd;
-use skep_model::Result;
-use skep_model::https_routing::{ProxyStatus, RequestCounts};
+use skep_model::access_log::{AccessLogPage, AccessLogQuery};
+use skep_model::https_routing::ProxyStatus;
 use skep_model::id::{ContainerId, EndpointId, NetworkId};
 use skep_model::network_state::{
     ConnectContainerRequest, DesiredNetwork, DnsNamesByEndpoint, LocalNetState, NetdStatus,
 };
 use skep_model::packet_path_trace::ServicePathTrace;
+use skep_model::{Error, Result};
 use skep_netd::client::NetdClient;
-use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::net::UnixStream;
 
@@ -72,11 +72,22 @@ impl NetworkDiagnostics for NetdAdapter {
         self.0.trace_service(service).await
     }
 
-    async fn proxy_request_counts(&self) -> BTreeMap<String, RequestCounts> {
+    async fn proxy_status(&self) -> ProxyStatus {
         let read = async {
             skep_proxy::control_protocol::read_message::<ProxyStatus>(&mut UnixStream::connect(self.1.socket()).await?)
                 .await
         };
-        tokio::time::timeout(PROXY_STATUS_TIMEOUT, read).await.ok().and_then(Result::ok).unwrap_or_default().requests
+        tokio::time::timeout(PROXY_STATUS_TIMEOUT, read).await.ok().and_then(Result::ok).unwrap_or_default()
+    }
+
+    fn proxy_failure(&self) -> Option<String> {
+        self.1.failure.borrow().clone()
+    }
+
+    async fn read_access_log(&self, query: AccessLogQuery) -> Result<AccessLogPage> {
+        let directory = self.1.log_directory.clone();
+        let read = tokio::task::spawn_blocking(move || skep_proxy::access_log::read_page(&directory, &query)).await;
+        let page = read.map_err(std::io::Error::other).flatten();
+        page.map_err(|error| Error::internal(format!("{}: {error}", self.1.log_directory.display())))
     }
 }

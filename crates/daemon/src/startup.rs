@@ -227,7 +227,13 @@ async fn shut_down(
 fn https_proxy_command(config: &Config, program: PathBuf) -> skep_agent::ProxyCommand {
     let format = if config.log_format == crate::config::LogFormat::Json { "json" } else { "text" };
     let options = ["--log-level", &config.log_level.to_string(), "--log-format", format].map(str::to_owned).into();
-    skep_agent::ProxyCommand { program, directory: config.exec_root.join("proxy"), options }
+    skep_agent::ProxyCommand {
+        program,
+        directory: config.exec_root.join("proxy"),
+        log_directory: config.data_root.join("access-logs"),
+        options,
+        failure: Default::default(),
+    }
 }
 
 /// Raises the soft limit on open files to the hard limit, because a leader keeps a connection to every node.

@@ -155,7 +155,7 @@ async fn add_network_metrics(page: &mut MetricsPage, backend: &ApiBackend) {
 }
 
 async fn add_https_metrics(page: &mut MetricsPage, backend: &ApiBackend) {
-    for (service, counts) in &backend.network.proxy_request_counts().await {
+    for (service, counts) in &backend.network.proxy_status().await.requests {
         for (class, count) in (1..).zip(counts.answers) {
             page.add_integer_sample(
                 "skep_https_requests_total",

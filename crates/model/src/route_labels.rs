@@ -1,7 +1,7 @@
 //! The labels that configure a service's HTTPS routes.
 //!
-//! `skep.https-NAME` applies to all routes of the service. `skep.https-NAME@HOST[/PATH]` applies to the routes at or
-//! below that place, and the longest place wins.
+//! `skep.https-NAME` applies to all routes of the service. `skep.https-NAME@PLACE` applies to the routes at or below a
+//! place, which is `HOST`, `HOST/PATH` or `/PATH`. The longest path wins, and then a place with a host.
 
 use crate::https_routing::HttpsRoute;
 use std::collections::BTreeMap;
@@ -88,12 +88,25 @@ pub fn setting_labels(labels: &BTreeMap<String, String>) -> impl Iterator<Item =
     })
 }
 
+/// Parses a label's place. The host of the result is empty if the place is only a path.
+///
+/// # Errors
+/// The place is malformed. The error says what to write instead.
+pub fn parse_place(place: &str) -> Result<HttpsRoute, &'static str> {
+    if !place.starts_with('/') {
+        return HttpsRoute::parse_place(place);
+    }
+    HttpsRoute::parse_place(&format!("any{place}")).map(|route| HttpsRoute { host: String::new(), ..route })
+}
+
 impl SettingLabel<'_> {
     /// Returns how specific the label is for `route`, or `None` if it does not apply to it.
     pub fn specificity(&self, route: &HttpsRoute) -> Option<usize> {
         let Some(place) = self.place else { return Some(0) };
-        let place = HttpsRoute::parse_place(place).ok()?;
-        (place.host == route.host && place.matches_path(&route.path)).then_some(1 + place.path.len())
+        let place = parse_place(place).ok()?;
+        let has_host = !place.host.is_empty();
+        let applies = (!has_host || place.host == route.host) && place.matches_path(&route.path);
+        applies.then_some(1 + 2 * place.path.len() + usize::from(has_host))
     }
 
     /// Whether the label turns its setting off. Without a place, `off` can be the name of a secret from skep 0.3.
@@ -158,6 +171,7 @@ mod tests {
             ("skep.https-basic-auth", "all"),
             ("skep.https-basic-auth@A.test", "host"),
             ("skep.https-basic-auth@a.test/admin", "admins"),
+            ("skep.https-basic-auth@/admin", "any host"),
             ("skep.https-basic-auth@a.test/admin/open", "off"),
             ("skep.https-basic-auth@a.test/empty", " "),
         ];
@@ -167,6 +181,7 @@ mod tests {
         };
         assert_eq!(users("b.test"), Some("all"));
         assert_eq!(users("a.test/administration"), Some("host"));
+        assert_eq!(users("b.test/admin"), Some("any host"));
         assert_eq!(users("a.test/empty"), Some("host"));
         assert_eq!(users("a.test/admin/users"), Some("admins"));
         assert_eq!(users("a.test/admin/open"), None);

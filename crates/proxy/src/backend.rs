@@ -1,9 +1,10 @@
 //! A proxy backend and its connection pool. A backend is a task on this node or the proxy of another node.
 
-use crate::body::RequestBody;
+use crate::certificates::ClientConfigs;
 use crate::headers::{HEADERS_MAX, PEER_HEADERS_MAX};
 use crate::peer_monitor::{PeerMonitor, RequestInFlight};
 use crate::peer_stream::PeerStream;
+use crate::request_body::RequestBody;
 use crate::task_exit_watcher::TaskProcessExitWatcher;
 use crate::task_use::{StopDelay, TaskUse};
 use crate::worker_threads;
@@ -11,9 +12,7 @@ use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::client::conn::{TrySendError, http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use skep_model::https_routing::PEER_NAME;
 use skep_model::id::TaskId;
 use std::error::Error;
 use std::net::SocketAddr;
@@ -63,8 +62,8 @@ impl fmt::Display for BackendAddress {
 pub(crate) struct Backend {
     pub(crate) place: BackendAddress,
     pub(crate) process: TaskProcessExitWatcher,
-    /// TLS client configurations for HTTP/1.1 and HTTP/2 connections to a node.
-    tls: [Arc<ClientConfig>; 2],
+    /// Set for another node, and for a task that speaks HTTPS.
+    tls: Option<BackendTls>,
     /// Empty for another node, and once no table lists the task and no request delays its stop.
     pub(crate) task_use: Weak<TaskUse>,
     /// One connection pool per worker thread.
@@ -72,6 +71,11 @@ pub(crate) struct Backend {
     failed_at: RwLock<Option<Instant>>,
     /// If the backend is another node's proxy, the monitor that tracks whether that node responds.
     monitor: Option<Arc<PeerMonitor>>,
+}
+
+pub(crate) struct BackendTls {
+    pub(crate) configs: ClientConfigs,
+    pub(crate) server_name: String,
 }
 
 /// The idle connections for HTTP/1.1 and for HTTP/2, each with the time at which its last response ended, newest last.
@@ -138,7 +142,7 @@ pub(crate) struct BackendLease {
 
 pub(crate) struct SendOptions<F> {
     /// Whether to use HTTP/2 instead of HTTP/1.1.
-    pub(crate) is_grpc: bool,
+    pub(crate) is_http2: bool,
     /// Whether the request is safe to retry on another backend, even if this one may have received it.
     pub(crate) is_repeatable: bool,
     pub(crate) needs_new_connection: bool,
@@ -172,7 +176,7 @@ impl Backend {
     pub(crate) fn new(
         place: BackendAddress,
         process: TaskProcessExitWatcher,
-        tls: [Arc<ClientConfig>; 2],
+        tls: Option<BackendTls>,
         task_use: Weak<TaskUse>,
     ) -> Self {
         let monitor = match place {
@@ -210,14 +214,14 @@ impl Backend {
         request: Request<RequestBody>,
         options: SendOptions<impl Fn() -> bool>,
     ) -> Result<(Response<Incoming>, BackendLease), Box<SendFailure>> {
-        let SendOptions { is_grpc, is_repeatable, needs_new_connection, stop_delay, has_alternative } = options;
+        let SendOptions { is_http2, is_repeatable, needs_new_connection, stop_delay, has_alternative } = options;
         let in_flight = self.monitor.as_ref().map(|monitor| monitor.begin_request());
-        let idle = if needs_new_connection { None } else { self.take_idle_connection(is_grpc) };
+        let idle = if needs_new_connection { None } else { self.take_idle_connection(is_http2) };
         let kind = if idle.is_some() { FailureKind::ReusedConnection } else { FailureKind::Other };
         let mut connection = match idle {
             Some(connection) => connection,
             None => {
-                let connecting = Box::pin(self.open_connection(is_grpc));
+                let connecting = Box::pin(self.open_connection(is_http2));
                 match self.await_unless_node_unresponsive(connecting, &has_alternative).await.flatten() {
                     Ok(connection) => connection,
                     Err(error) => return Err(self.record_failed_connection(request, &error)),
@@ -233,7 +237,11 @@ impl Backend {
             }
             Ok(Err(mut error)) => {
                 let unsent = error.take_message();
-                Err(Box::new(SendFailure { unsent, kind, reason: describe_error(&error.into_error()) }))
+                Err(Box::new(SendFailure {
+                    unsent,
+                    kind,
+                    reason: describe_error(&error.into_error(), kind == FailureKind::ReusedConnection),
+                }))
             }
             Err(silence) => {
                 Err(Box::new(SendFailure { unsent: None, kind: FailureKind::Other, reason: silence.to_string() }))
@@ -307,12 +315,16 @@ impl Backend {
             // goes to the right task.
             self.check_process_alive()?;
             stream.set_nodelay(true)?;
-            let Some(monitor) = &self.monitor else { return Ok(Box::new(stream) as Box<dyn BackendStream>) };
+            let Some(tls) = &self.tls else { return Ok(Box::new(stream) as Box<dyn BackendStream>) };
+            let name = ServerName::try_from(tls.server_name.clone()).map_err(io::Error::other)?;
+            let connector = TlsConnector::from(tls.configs[usize::from(is_http2)].clone());
+            let Some(monitor) = &self.monitor else {
+                let advice =
+                    |error| io::Error::other(format!("{error}; https-task-protocol says that it speaks HTTPS"));
+                return Ok(Box::new(connector.connect(name, stream).await.map_err(advice)?));
+            };
             enable_keepalive(&stream)?;
-            let stream = PeerStream::new(stream, monitor);
-            let name = ServerName::try_from(PEER_NAME).map_err(io::Error::other)?;
-            let connector = TlsConnector::from(self.tls[usize::from(is_http2)].clone());
-            io::Result::Ok(Box::new(connector.connect(name, stream).await?))
+            io::Result::Ok(Box::new(connector.connect(name, PeerStream::new(stream, monitor)).await?))
         };
         Ok(TokioIo::new(tokio::time::timeout(CONNECT_TIMEOUT, connected).await??))
     }
@@ -335,8 +347,14 @@ fn enable_keepalive(stream: &TcpStream) -> rustix::io::Result<()> {
 }
 
 /// Describes an error with its sources, which hyper leaves out.
-fn describe_error(error: &hyper::Error) -> String {
+fn describe_error(error: &hyper::Error, is_reused: bool) -> String {
     let chain = std::iter::successors(Some(error as &dyn Error), |&error| error.source());
     let text = chain.map(ToString::to_string).collect::<Vec<_>>().join(": ");
-    if error.is_parse() { format!("{text}; the task must speak plain HTTP, and not HTTPS") } else { text }
+    // A server that expects TLS may send an alert, or just close the connection.
+    let may_be_other_protocol = error.is_parse() || (error.is_incomplete_message() && !is_reused);
+    if may_be_other_protocol {
+        format!("{text}; if the task speaks HTTPS or HTTP/2, set https-task-protocol")
+    } else {
+        text
+    }
 }

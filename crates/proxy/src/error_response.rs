@@ -1,14 +1,12 @@
 //! The responses that the proxy generates itself when it cannot forward a request.
 
-use crate::backend::BackendLease;
-use crate::body::ResponseBody;
 use crate::path_routing::RouteError;
+use crate::response_body::ResponseBody;
 use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, header};
-use http_body_util::{Either, Full};
 
 /// A backend's response, or one of the proxy's own.
-pub(crate) type ProxyResponse = Response<Either<ResponseBody<BackendLease>, Full<Bytes>>>;
+pub(crate) type ProxyResponse = Response<ResponseBody>;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ProxyError {
@@ -24,6 +22,14 @@ pub(crate) const BROKEN_BODY: ProxyError =
     error(StatusCode::BAD_REQUEST, "the request body is malformed or incomplete");
 pub(crate) const AMBIGUOUS: ProxyError =
     error(StatusCode::BAD_REQUEST, "the path has an encoded dot segment or separator that could leave its route");
+pub(crate) const UNAUTHORIZED: ProxyError = error(StatusCode::UNAUTHORIZED, "a user name and password are required");
+pub(crate) const FORBIDDEN: ProxyError = error(StatusCode::FORBIDDEN, "the client's address is not allowed");
+pub(crate) const TOO_MANY_LOGINS: ProxyError =
+    error(StatusCode::TOO_MANY_REQUESTS, "too many passwords are waiting to be checked");
+pub(crate) const MAINTENANCE: ProxyError =
+    error(StatusCode::SERVICE_UNAVAILABLE, "the service is down for maintenance");
+pub(crate) const NO_AUTH_SERVICE: ProxyError =
+    error(StatusCode::SERVICE_UNAVAILABLE, "the authentication service cannot be reached");
 pub(crate) const NO_ROUTE: ProxyError = error(StatusCode::NOT_FOUND, "no service has this host name and path");
 pub(crate) const TOO_LARGE: ProxyError =
     error(StatusCode::PAYLOAD_TOO_LARGE, "the request body is larger than this service accepts");
@@ -51,8 +57,27 @@ impl ProxyError {
         matches!(self.status.as_u16(), 502..=504)
     }
 
+    /// Describes the error for the operator.
+    pub(crate) fn explanation(&self) -> String {
+        if self.cause.is_empty() { self.text.to_owned() } else { format!("{}: {}", self.text, self.cause) }
+    }
+
     pub(crate) fn into_response(self) -> ProxyResponse {
-        text_response(self.status, format!("{}: {}\n", self.status, self.text))
+        let mut response = text_response(self.status, format!("{}: {}\n", self.status, self.text));
+        if self.status == StatusCode::UNAUTHORIZED {
+            let challenge = HeaderValue::from_static(r#"Basic realm="restricted", charset="UTF-8""#);
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
+        }
+        response
+    }
+
+    /// Returns the user's error page, unchanged, with the error's status.
+    pub(crate) fn into_page(self, html: Bytes) -> ProxyResponse {
+        let mut response = Response::new(html.into());
+        *response.status_mut() = self.status;
+        response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
+        response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        response
     }
 }
 
@@ -66,7 +91,7 @@ impl From<RouteError> for ProxyError {
 }
 
 pub(crate) fn text_response(status: StatusCode, text: String) -> ProxyResponse {
-    let mut response = Response::new(Either::Right(Full::from(text)));
+    let mut response = Response::new(Bytes::from(text).into());
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
     response

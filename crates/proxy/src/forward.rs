@@ -1,133 +1,222 @@
-//! Handles the proxy's incoming requests. The proxy answers plain HTTP requests itself, and forwards HTTPS requests to
-//! a backend.
+//! Takes a request from its arrival to its response.
+//!
+//! The first proxy, to which the client is connected, admits the request and logs it. The last proxy, on the task's
+//! node, adapts it to the task. They are the same if the task is local.
 
+use crate::access_log::entry::AccessEntry;
 use crate::backend::BackendLease;
-use crate::body::{RequestBody, ResponseBody, UploadProgress};
 use crate::error_response::{
     BAD_RESPONSE, BROKEN_BODY, MALFORMED, NO_ROUTE, ProxyError, ProxyResponse, TOO_LARGE, TOO_MANY_HEADERS, TOO_SLOW,
-    UNKNOWN_CODING, text_response,
+    UNKNOWN_CODING,
 };
-use crate::headers::{self, HEADERS_MAX, RemotePeer};
+use crate::forward_auth::{self, Verdict};
+use crate::fronts::{self, RemotePeer};
+use crate::headers::{self, HEADERS_MAX, Origin, RequestRoutingInfo};
+use crate::own_responses;
+use crate::path_routing::RouteError;
 use crate::proxy_state::ProxyState;
+use crate::request_body::{RequestBody, UploadProgress};
 use crate::request_counters::RequestCounters;
+use crate::response_body::ResponseBody;
 use crate::retries::Forwarding;
-use crate::routing_table::RoutingTable;
-use crate::upgrade;
+use crate::route_policy::RoutePolicy;
+use crate::{compression, upgrade};
+use http::request::Parts;
+use http::uri::Authority;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
-use http_body_util::{Either, Full};
 use hyper::body::{Body, Incoming};
 use hyper::upgrade::OnUpgrade;
-use skep_model::https_routing::CHALLENGE_PATH;
 use std::borrow::Cow;
+use std::ops::ControlFlow;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-const TOKEN_LENGTH_MAX: usize = 256;
-
-/// Handles plain HTTP: answers ACME challenges and redirects everything else to HTTPS.
-pub(crate) fn handle_http(state: &ProxyState, request: Request<Incoming>) -> ProxyResponse {
-    let (head, _) = request.into_parts();
-    let Some(host) = headers::request_authority(&head).map(|authority| headers::normalize_host_name(authority.host()))
-    else {
-        return MALFORMED.into_response();
-    };
-    let Some(table) = state.routing_table().filter(|table| table.has_host(&host)) else {
-        return NO_ROUTE.into_response();
-    };
-    if let Some(response) = answer_acme_challenge(&table, &host, head.uri.path()) {
-        return response;
-    }
-    let path = head.uri.path_and_query().map(|path| path.as_str()).filter(|path| path.starts_with('/')).unwrap_or("/");
-    let Ok(location) = HeaderValue::from_str(&format!("https://{host}{path}")) else {
-        return MALFORMED.into_response();
-    };
-    let mut response = text_response(StatusCode::PERMANENT_REDIRECT, String::new());
-    response.headers_mut().insert(header::LOCATION, location);
-    response
+/// A request whose route has been found.
+struct RoutedRequest<'a> {
+    state: &'a ProxyState,
+    is_from_peer: bool,
+    origin: Origin,
+    authority: Authority,
+    host: String,
+    policy: Arc<RoutePolicy>,
+    counters: Arc<RequestCounters>,
+    /// The task that the request's sticky cookie names.
+    sticky_task: Option<u64>,
 }
 
-/// Returns the response to an HTTP-01 challenge, if `path` is one. It only authorises the swarm's ACME account for the
-/// host, so any node can send it for any token.
-fn answer_acme_challenge(table: &RoutingTable, host: &str, path: &str) -> Option<ProxyResponse> {
-    let token = path.strip_prefix(CHALLENGE_PATH)?;
-    let is_token = (1..=TOKEN_LENGTH_MAX).contains(&token.len())
-        && token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
-    (is_token && table.has_host(host) && !table.thumbprint.is_empty())
-        .then(|| text_response(StatusCode::OK, format!("{token}.{}", table.thumbprint)))
-}
-
-pub(crate) async fn handle_https(state: &ProxyState, caller: RemotePeer, request: Request<Incoming>) -> ProxyResponse {
-    let began = Instant::now();
-    let mut counters = None;
-    let outcome = forward_request(state, caller, request, &mut counters).await;
-    let Some(counters) = counters else { return outcome.unwrap_or_else(ProxyError::into_response) };
-    let response = outcome.inspect_err(|error| counters.log_error(error)).unwrap_or_else(ProxyError::into_response);
-    // A request from a peer was already counted by the first proxy.
-    if !caller.is_peer {
-        counters.record_response(response.status(), began.elapsed());
-    }
-    response
-}
-
-/// Forwards an HTTPS request to a backend of the service that matches its host and path, and returns the response.
-///
-/// `counters` is an output parameter that receives the matched service's request counters, so that the caller can
-/// record the result even if forwarding fails.
-async fn forward_request(
+pub(crate) async fn handle_request(
     state: &ProxyState,
     caller: RemotePeer,
     request: Request<Incoming>,
-    counters: &mut Option<Arc<RequestCounters>>,
-) -> Result<ProxyResponse, ProxyError> {
+) -> ProxyResponse {
+    let began = Instant::now();
     let (mut head, body) = request.into_parts();
-    let mut body = RequestBody::new(body);
+    let body = RequestBody::new(body);
+    let routed = match find_route(state, caller, &mut head) {
+        Ok(ControlFlow::Continue(routed)) => routed,
+        Ok(ControlFlow::Break(response)) => return response,
+        Err(error) => return error.into_response(),
+    };
+    let policy = &routed.policy;
+    let is_first = !caller.is_peer;
+    let log = policy.access_log.as_ref().filter(|_| is_first);
+    let mut entry = log.map(|log| AccessEntry::begin(log, &head, routed.origin, &routed.host));
+    let accepted_encodings = (is_first && policy.compresses).then(|| compression::accepted_encodings(&head));
+    let wants_page = !policy.error_page.is_empty() && !headers::is_grpc(&head);
+    let mut response = match routed.respond(head, body, entry.as_deref_mut()).await {
+        Ok(response) => response,
+        Err(error) => routed.error_response(error, wants_page),
+    };
+    if is_first {
+        routed.counters.record_response(response.status(), began.elapsed());
+        let report = headers::take_report(response.headers_mut());
+        policy.rewrite_response(response.headers_mut(), routed.origin);
+        if let Some(accepted) = accepted_encodings {
+            response = Box::pin(compression::compress(accepted, response)).await;
+        }
+        if let Some(mut entry) = entry {
+            entry.record_response(response.status(), report);
+            response.body_mut().log_when_dropped(entry);
+        }
+    }
+    response
+}
+
+/// Finds the request's route and normalises its path, or breaks with a response that needs no route.
+fn find_route<'a>(
+    state: &'a ProxyState,
+    caller: RemotePeer,
+    head: &mut Parts,
+) -> Result<ControlFlow<ProxyResponse, RoutedRequest<'a>>, ProxyError> {
+    let table = state.routing_table().filter(|table| caller.is_peer || !table.is_relay).ok_or(NO_ROUTE)?;
+    // A load balancer's health check may name no host.
+    if let Some(response) = own_responses::answer_health_check(head) {
+        return Ok(ControlFlow::Break(response));
+    }
     if !caller.is_peer && head.headers.len() > HEADERS_MAX {
         return Err(TOO_MANY_HEADERS);
     }
     if headers::has_unknown_transfer_coding(&head.headers) {
         return Err(UNKNOWN_CODING);
     }
-    let authority = headers::request_authority(&head).filter(|_| head.method != Method::CONNECT).ok_or(MALFORMED)?;
+    let authority = headers::request_authority(head).filter(|_| head.method != Method::CONNECT).ok_or(MALFORMED)?;
     let host = headers::normalize_host_name(authority.host());
-    let facts = headers::rewrite_request_head(&mut head, authority, caller).ok_or(MALFORMED)?;
-    let upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| facts.is_upgrade);
-    let (bytes_max, silence_max) = {
-        let table = state.routing_table().ok_or(NO_ROUTE)?;
-        // A CDN in front may redirect the certificate authority to HTTPS (RFC 8555, 8.3).
-        if let Some(response) = answer_acme_challenge(&table, &host, head.uri.path()) {
+    let origin = fronts::find_origin(caller, &head.headers, &table.fronts).ok_or(MALFORMED)?;
+    // A CDN in front may redirect the certificate authority to HTTPS (RFC 8555, 8.3), so both ports answer.
+    if let Some(response) = own_responses::answer_acme_challenge(&table.thumbprint, head.uri.path())
+        && table.has_host(&host)
+    {
+        return Ok(ControlFlow::Break(response));
+    }
+    let (route, path) = match table.find_route(&host, head.uri.path()) {
+        Ok((route, _)) if route.policy.is_internal && !caller.is_peer => return Err(NO_ROUTE),
+        Err(RouteError::NoRoute) if !origin.is_https && table.redirects_to_https(&host) => {
+            return own_responses::redirect_to_https(&host, &head.uri).map(ControlFlow::Break);
+        }
+        found => found?,
+    };
+    if let Cow::Owned(path) = path {
+        head.uri = headers::replace_uri_path(&head.uri, path).ok_or(MALFORMED)?;
+    }
+    Ok(ControlFlow::Continue(RoutedRequest {
+        state,
+        is_from_peer: caller.is_peer,
+        origin,
+        authority,
+        host,
+        policy: route.policy.clone(),
+        counters: route.counts.clone(),
+        sticky_task: route.find_sticky_task(&head.headers),
+    }))
+}
+
+impl RoutedRequest<'_> {
+    async fn respond(
+        &self,
+        mut head: Parts,
+        body: RequestBody,
+        entry: Option<&mut AccessEntry>,
+    ) -> Result<ProxyResponse, ProxyError> {
+        let policy = &*self.policy;
+        let is_first = !self.is_from_peer;
+        if is_first && let Some(response) = policy.admit(&head, self.origin, &self.host)? {
             return Ok(response);
         }
-        let (route, path) = table.find_route(&host, head.uri.path())?;
-        if let Cow::Owned(path) = path {
-            head.uri = headers::replace_uri_path(&head.uri, path).ok_or(MALFORMED)?;
+        let user = match policy.basic_auth.as_ref().filter(|_| is_first) {
+            Some(users) => Some(Box::pin(users.authenticate(&head.headers)).await?),
+            None => None,
+        };
+        let hop = headers::Hop { origin: self.origin, is_from_peer: self.is_from_peer, wants_http2: policy.is_h2c() };
+        let facts = headers::rewrite_request_head(&mut head, self.authority.clone(), hop).ok_or(MALFORMED)?;
+        let mut cookies = Vec::new();
+        if let Some(auth) = policy.forward_auth.as_ref().filter(|_| is_first) {
+            let mut asked = Box::pin(forward_auth::ask(self.state, auth, &mut head, facts.origin));
+            match with_idle_timeout(policy.timeout, None, asked.as_mut()).await.map_err(forward_auth::blame)? {
+                Verdict::Pass { set_cookies } => cookies = set_cookies,
+                Verdict::Deny(response, lease) => return forward_response(self.state, *response, lease, None),
+            }
         }
-        *counters = Some(route.counts.clone());
-        (route.site.body_bytes_max, route.site.timeout)
-    };
-    if bytes_max > 0 && body.size_hint().lower() > bytes_max {
-        return Err(TOO_LARGE);
+        if let Some(user) = user {
+            head.headers.insert(headers::FORWARDED_USER, user);
+        }
+        if let Some(entry) = entry.filter(|_| policy.basic_auth.is_some() || policy.forward_auth.is_some()) {
+            entry.record_user(policy.authenticated_user(&head.headers));
+        }
+        let mut response = self.send_to_backend(head, body, &facts).await?;
+        for cookie in cookies {
+            response.headers_mut().append(header::SET_COOKIE, cookie);
+        }
+        Ok(response)
     }
-    let upload = body.set_size_limit(bytes_max);
-    if upload.is_some() && !facts.is_grpc && body.size_hint().exact().is_none() {
-        // Without this header, hyper would drop the body of a GET.
-        head.headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+
+    async fn send_to_backend(
+        &self,
+        mut head: Parts,
+        mut body: RequestBody,
+        facts: &RequestRoutingInfo,
+    ) -> Result<ProxyResponse, ProxyError> {
+        let Self { state, host, policy, sticky_task, .. } = self;
+        let upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| facts.is_upgrade);
+        let bytes_max = policy.body_bytes_max;
+        if bytes_max > 0 && body.size_hint().lower() > bytes_max {
+            return Err(TOO_LARGE);
+        }
+        let upload = body.set_size_limit(bytes_max);
+        if upload.is_some() && !facts.is_http2 && body.size_hint().exact().is_none() {
+            // Without this header, hyper would drop the body of a GET.
+            head.headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+        }
+        let uri = head.uri.clone();
+        let is_repeatable = upload.is_none() && head.method.is_idempotent();
+        let forwarding =
+            Forwarding { state, host, path: uri.path(), facts, policy, sticky_task: *sticky_task, is_repeatable };
+        // Pin the future here. Otherwise each function that takes it would store and copy its several kilobytes again.
+        let sent = pin!(forwarding.send(Request::from_parts(head, body)));
+        // A gRPC stream may be idle for hours, and its client sets its own deadlines.
+        let outcome =
+            if facts.is_grpc { sent.await } else { with_idle_timeout(policy.timeout, upload.as_deref(), sent).await };
+        let (response, lease) = outcome.map_err(|error| match upload {
+            Some(upload) if upload.exceeds_limit() => TOO_LARGE,
+            Some(upload) if upload.is_broken() => BROKEN_BODY,
+            _ => error,
+        })?;
+        forward_response(state, response, lease, upgrade)
     }
-    let uri = head.uri.clone();
-    let is_repeatable = upload.is_none() && head.method.is_idempotent();
-    let forwarding = Forwarding { state, host: &host, path: uri.path(), facts: &facts, is_repeatable };
-    // Pin the future here. Otherwise each function that takes it would store and copy its several kilobytes again.
-    let sent = pin!(forwarding.send(Request::from_parts(head, body)));
-    // A gRPC stream may be idle for hours, and its client sets its own deadlines.
-    let outcome =
-        if facts.is_grpc { sent.await } else { with_idle_timeout(silence_max, upload.as_deref(), sent).await };
-    let (response, lease) = outcome.map_err(|error| match upload {
-        Some(upload) if upload.exceeds_limit() => TOO_LARGE,
-        Some(upload) if upload.is_broken() => BROKEN_BODY,
-        _ => error,
-    })?;
-    forward_response(state, response, lease, upgrade)
+
+    fn error_response(&self, error: ProxyError, wants_page: bool) -> ProxyResponse {
+        self.counters.record_error(&error);
+        let explanation = self.policy.access_log.is_some().then(|| error.explanation());
+        let mut response = match wants_page && error.is_gateway_error() {
+            true => error.into_page(self.policy.error_page.clone()),
+            false => error.into_response(),
+        };
+        if let Some(explanation) = explanation {
+            headers::report_error(response.headers_mut(), &explanation);
+        }
+        response
+    }
 }
 
 /// Waits for `response` until `silence_max` has passed since the start, and since the last progress of `upload`.
@@ -166,7 +255,7 @@ fn forward_response(
         lease.let_task_stop();
     }
     if !is_switch {
-        return Ok(response.map(|body| Either::Left(ResponseBody { body, _held: lease })));
+        return Ok(response.map(|body| ResponseBody::from_backend(body, lease)));
     }
     let client = upgrade.ok_or_else(|| BAD_RESPONSE.because("it switches protocols without having been asked to"))?;
     let backend = hyper::upgrade::on(&mut response);
@@ -176,5 +265,5 @@ fn forward_response(
             tracing::debug!(%error, "an upgraded connection ended early");
         }
     });
-    Ok(response.map(|_| Either::Right(Full::default())))
+    Ok(response.map(|_| ResponseBody::default()))
 }

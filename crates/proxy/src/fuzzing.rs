@@ -1,6 +1,7 @@
 //! Fuzzing entry point for the head of a client request.
 
-use crate::headers::{RemotePeer, request_authority, rewrite_request_head};
+use crate::fronts::{RemotePeer, find_origin, parse_proxy_header};
+use crate::headers::{Hop, request_authority, rewrite_request_head};
 use http::{HeaderName, HeaderValue, Request, Version};
 use std::net::Ipv4Addr;
 
@@ -11,6 +12,7 @@ use std::net::Ipv4Addr;
 /// Panics if the rewritten request still has a forwarding header that the client set, or declares two conflicting body
 /// lengths.
 pub fn fuzz_request_head(is_http2: bool, text: &str) {
+    let _malformed = parse_proxy_header(text.as_bytes());
     let mut lines = text.lines();
     let request = Request::get(lines.next().unwrap_or("/"));
     let Ok(request) = request.version(if is_http2 { Version::HTTP_2 } else { Version::HTTP_11 }).body(()) else {
@@ -22,12 +24,15 @@ pub fn fuzz_request_head(is_http2: bool, text: &str) {
             head.headers.append(name, value);
         }
     }
-    let caller = RemotePeer { address: Ipv4Addr::new(192, 0, 2, 7).into(), is_peer: false };
-    let Some(facts) = request_authority(&head).and_then(|authority| rewrite_request_head(&mut head, authority, caller))
+    let caller = RemotePeer { address: Ipv4Addr::new(192, 0, 2, 7).into(), is_tls: true, is_peer: false };
+    let fronts = [ipnet::IpNet::from(std::net::IpAddr::from(Ipv4Addr::new(10, 0, 0, 1)))];
+    let origin = find_origin(caller, &head.headers, &fronts).expect("only a peer's request can lack its origin");
+    let hop = Hop { origin, is_from_peer: false, wants_http2: false };
+    let Some(facts) = request_authority(&head).and_then(|authority| rewrite_request_head(&mut head, authority, hop))
     else {
         return;
     };
-    assert_eq!((facts.client, facts.hops), (caller.address, 0));
+    assert_eq!((facts.origin.client, facts.hops), (caller.address, 0));
     for (name, value) in &head.headers {
         match name.as_str().replace('_', "-").as_str() {
             "x-forwarded-for" | "x-real-ip" => assert_eq!(value, "192.0.2.7"),

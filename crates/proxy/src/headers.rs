@@ -6,14 +6,18 @@ use http::uri::{Authority, Scheme};
 use http::{HeaderMap, HeaderValue, Uri, Version};
 use std::net::IpAddr;
 
-const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
-const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
-const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
-const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
+pub(crate) const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+pub(crate) const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+pub(crate) const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+pub(crate) const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
+pub(crate) const FORWARDED_USER: HeaderName = HeaderName::from_static("x-forwarded-user");
 /// The header that counts the proxies a request has passed through. Sent only between proxies.
 const HOPS: HeaderName = HeaderName::from_static("skep-hops");
 /// The response header with which a proxy tells another that it has no task for the request's route.
 pub(crate) const NO_LOCAL_TASK: HeaderName = HeaderName::from_static("skep-no-local-task");
+/// The response headers with which the last proxy tells the first what to write into the access log.
+const REPORTED_TASK: HeaderName = HeaderName::from_static("skep-task");
+const REPORTED_ERROR: HeaderName = HeaderName::from_static("skep-error");
 
 /// Maximum number of headers in a client's request or a task's response.
 pub(crate) const HEADERS_MAX: usize = 512;
@@ -23,20 +27,43 @@ pub(crate) const PEER_HEADERS_MAX: usize = HEADERS_MAX + 16;
 const STREAM_TYPES: [&str; 4] =
     ["text/event-stream", "multipart/x-mixed-replace", "application/stream+json", "application/json;stream=watch"];
 
-/// The remote end of an incoming connection.
+/// Where a request began, before all fronts and proxies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Origin {
+    pub(crate) client: IpAddr,
+    pub(crate) is_https: bool,
+}
+
+impl Origin {
+    pub(crate) fn scheme(self) -> &'static str {
+        if self.is_https { "https" } else { "http" }
+    }
+}
+
+/// What the rewriting of a request's head depends on.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct RemotePeer {
-    pub(crate) address: IpAddr,
-    /// Whether the client is another node's proxy, as proven by the certificate that the swarm's proxies share.
-    pub(crate) is_peer: bool,
+pub(crate) struct Hop {
+    pub(crate) origin: Origin,
+    pub(crate) is_from_peer: bool,
+    /// Whether the route's tasks speak HTTP/2.
+    pub(crate) wants_http2: bool,
+}
+
+/// What the last proxy knows about a request, for the access log.
+#[derive(Debug, Default)]
+pub(crate) struct Report {
+    pub(crate) task: Option<HeaderValue>,
+    pub(crate) error: Option<HeaderValue>,
 }
 
 /// The properties of a request that determine its routing.
 #[derive(Debug, PartialEq)]
 pub(crate) struct RequestRoutingInfo {
-    pub(crate) client: IpAddr,
+    pub(crate) origin: Origin,
     pub(crate) hops: u8,
     pub(crate) is_grpc: bool,
+    /// Whether the request is sent on as HTTP/2.
+    pub(crate) is_http2: bool,
     pub(crate) is_upgrade: bool,
 }
 
@@ -55,49 +82,80 @@ pub(crate) fn normalize_host_name(host: &str) -> String {
 
 /// Rewrites a request head for the backend. Forwarding headers set by the client are replaced, so it cannot spoof its
 /// address.
-pub(crate) fn rewrite_request_head(
-    head: &mut Parts,
-    authority: Authority,
-    caller: RemotePeer,
-) -> Option<RequestRoutingInfo> {
+pub(crate) fn rewrite_request_head(head: &mut Parts, authority: Authority, hop: Hop) -> Option<RequestRoutingInfo> {
+    let is_grpc = is_grpc(head);
     let headers = &mut head.headers;
     let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
-    let kind = text(header::CONTENT_TYPE).unwrap_or_default();
-    let is_grpc = head.version == Version::HTTP_2
-        && kind.starts_with("application/grpc")
-        && !kind.starts_with("application/grpc-web");
     let is_upgrade = head.version == Version::HTTP_11 && text(header::UPGRADE).is_some_and(is_allowed_upgrade);
-    let (client, hops) = match caller.is_peer {
-        true => (text(REAL_IP)?.parse().ok()?, text(HOPS)?.parse().ok()?),
-        false => (caller.address, 0),
-    };
+    let is_http2 = is_grpc || (hop.wants_http2 && !is_upgrade);
+    let hops = if hop.is_from_peer { text(HOPS)?.parse().ok()? } else { 0 };
     remove_hop_by_hop_headers(headers, is_upgrade);
     let host = HeaderValue::from_str(authority.as_str()).ok()?;
-    let claims: Vec<HeaderName> = headers.keys().filter(|name| is_forwarding_header(name.as_str())).cloned().collect();
-    for name in claims {
-        headers.remove(name);
-    }
-    let address = HeaderValue::from_str(&client.to_string()).ok()?;
-    headers.insert(FORWARDED_FOR, address.clone());
-    headers.insert(REAL_IP, address);
-    headers.insert(FORWARDED_HOST, host.clone());
-    headers.insert(FORWARDED_PROTO, HeaderValue::from_static("https"));
-    if !caller.is_peer {
+    if !hop.is_from_peer {
+        remove_headers_where(headers, is_forwarding_header);
+        let address = HeaderValue::try_from(hop.origin.client.to_string()).ok()?;
+        headers.insert(FORWARDED_FOR, address.clone());
+        headers.insert(REAL_IP, address);
+        headers.insert(FORWARDED_HOST, host.clone());
+        headers.insert(FORWARDED_PROTO, HeaderValue::from_static(hop.origin.scheme()));
         let via = if head.version == Version::HTTP_2 { "2.0 skep" } else { "1.1 skep" };
         headers.append(header::VIA, HeaderValue::from_static(via));
     }
     let path = head.uri.path_and_query()?.clone();
-    if is_grpc {
+    join_cookies(headers)?;
+    if is_http2 {
         headers.remove(header::HOST);
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
         head.uri = Uri::builder().scheme(Scheme::HTTP).authority(authority).path_and_query(path).build().ok()?;
+        head.version = Version::HTTP_2;
     } else {
         headers.insert(header::HOST, host);
-        join_cookies(headers)?;
         head.uri = path.into();
         head.version = Version::HTTP_11;
     }
-    Some(RequestRoutingInfo { client, hops, is_grpc, is_upgrade })
+    Some(RequestRoutingInfo { origin: hop.origin, hops, is_grpc, is_http2, is_upgrade })
+}
+
+pub(crate) fn is_grpc(head: &Parts) -> bool {
+    let kind = head.headers.get(header::CONTENT_TYPE).map_or(&b""[..], HeaderValue::as_bytes);
+    head.version == Version::HTTP_2
+        && kind.starts_with(b"application/grpc")
+        && !kind.starts_with(b"application/grpc-web")
+}
+
+/// Removes the header `name`, which is in lower case, also where it is spelt with underscores.
+pub(crate) fn remove_every_spelling(headers: &mut HeaderMap, name: &str) {
+    remove_headers_where(headers, |own| own.len() == name.len() && begins_in_any_spelling(own, name));
+}
+
+fn remove_headers_where(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool) {
+    let unwanted: Vec<HeaderName> = headers.keys().filter(|name| is_unwanted(name.as_str())).cloned().collect();
+    for name in unwanted {
+        headers.remove(name);
+    }
+}
+
+/// Underscores are treated as hyphens, because CGI-style servers do not distinguish them.
+fn begins_in_any_spelling(name: &str, start: &str) -> bool {
+    let plain = |byte| if byte == b'_' { b'-' } else { byte };
+    name.len() >= start.len() && name.bytes().zip(start.bytes()).all(|(own, wanted)| plain(own) == plain(wanted))
+}
+
+/// Replaces whatever report a task has put into its response with the task's id.
+pub(crate) fn report_task(headers: &mut HeaderMap, task: &HeaderValue) {
+    headers.remove(REPORTED_ERROR);
+    headers.insert(REPORTED_TASK, task.clone());
+}
+
+pub(crate) fn report_error(headers: &mut HeaderMap, explanation: &str) {
+    if let Ok(value) = HeaderValue::try_from(explanation.replace(char::is_control, " ")) {
+        headers.insert(REPORTED_ERROR, value);
+    }
+}
+
+/// Removes the report, which is not for the client.
+pub(crate) fn take_report(headers: &mut HeaderMap) -> Report {
+    Report { task: headers.remove(REPORTED_TASK), error: headers.remove(REPORTED_ERROR) }
 }
 
 /// Whether a client may switch to one of the `protocols`. After a switch to another version of HTTP, such as `h2c`, its
@@ -118,7 +176,7 @@ pub(crate) fn address_to_backend(headers: &mut HeaderMap, facts: &RequestRouting
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
     } else {
         headers.remove(HOPS);
-        if !facts.is_grpc {
+        if !facts.is_http2 {
             headers.remove(header::TE);
         }
     }
@@ -148,14 +206,10 @@ pub(crate) fn replace_uri_path(uri: &Uri, mut path: String) -> Option<Uri> {
     Uri::from_parts(parts).ok()
 }
 
-/// Returns whether `name` is a header that only a proxy may set, such as `X-Forwarded-For`. Underscores are treated as
-/// hyphens, because CGI-style servers do not distinguish them.
+/// Returns whether `name` is a header that only a proxy may set, such as `X-Forwarded-For`.
 fn is_forwarding_header(name: &str) -> bool {
-    let begins = |start: &str| {
-        name.len() >= start.len()
-            && name.bytes().zip(start.bytes()).all(|(own, wanted)| own == wanted || (own, wanted) == (b'_', b'-'))
-    };
-    name == "forwarded" || ["x-forwarded-", "x-real-ip", "skep-hops"].into_iter().any(begins)
+    name == "forwarded"
+        || ["x-forwarded-", "x-real-ip", "skep-hops"].into_iter().any(|start| begins_in_any_spelling(name, start))
 }
 
 /// Joins `Cookie` headers into one. HTTP/2 may send each cookie separately, but HTTP/1.1 allows only one header (RFC
@@ -200,8 +254,9 @@ mod tests {
             .fold(http::Request::get("/a?b").version(version), |request, (name, value)| request.header(*name, *value));
         let (mut head, ()) = request.body(()).unwrap().into_parts();
         let authority = request_authority(&head)?;
+        let origin = Origin { client: "192.0.2.7".parse().unwrap(), is_https: true };
         let facts =
-            rewrite_request_head(&mut head, authority, RemotePeer { address: "192.0.2.7".parse().unwrap(), is_peer })?;
+            rewrite_request_head(&mut head, authority, Hop { origin, is_from_peer: is_peer, wants_http2: false })?;
         let mut lines: Vec<String> =
             head.headers.iter().map(|(name, value)| format!("{name}: {}", value.to_str().unwrap())).collect();
         lines.sort();
@@ -224,10 +279,7 @@ mod tests {
             ("cookie", "b=2"),
         ];
         let (facts, lines) = rewritten(Version::HTTP_11, &given, false).unwrap();
-        assert_eq!(
-            facts,
-            RequestRoutingInfo { client: "192.0.2.7".parse().unwrap(), hops: 0, is_grpc: false, is_upgrade: false }
-        );
+        assert_eq!((facts.hops, facts.is_http2, facts.is_upgrade), (0, false, false));
         let expected = [
             "cookie: a=1; b=2",
             "host: app.example",
@@ -238,8 +290,8 @@ mod tests {
             "x-real-ip: 192.0.2.7",
         ];
         assert_eq!(lines, expected);
-        let (facts, _) = rewritten(Version::HTTP_11, &given, true).unwrap();
-        assert_eq!((facts.client.to_string().as_str(), facts.hops), ("10.0.0.1", 1));
+        let (facts, lines) = rewritten(Version::HTTP_11, &given, true).unwrap();
+        assert!(facts.hops == 1 && lines.contains(&"x-real-ip: 10.0.0.1".to_owned()));
     }
 
     #[test]

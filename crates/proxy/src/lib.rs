@@ -4,31 +4,44 @@
 //! Its only state is the routing table that the agent sends over [`control_protocol`]. It connects to local tasks
 //! directly, and to remote tasks through their node's proxy over mutual TLS.
 
+pub mod access_log;
 mod backend;
-mod body;
+mod basic_auth;
+mod certificates;
+mod compression;
 pub mod control_protocol;
 mod error_response;
 mod forward;
+mod forward_auth;
+mod fronts;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod headers;
 mod listener;
+mod own_responses;
 mod path_routing;
 mod peer_monitor;
 mod peer_stream;
 mod proxy_state;
+mod request_body;
 mod request_counters;
+mod response_body;
 mod retries;
+mod route_entry;
+mod route_policy;
 mod routing_table;
+mod sticky_cookie;
 mod task_exit_watcher;
 mod task_use;
 mod upgrade;
 mod worker_threads;
 
+use access_log::writer::AccessLogs;
 use nix::unistd::{Gid, Uid};
 use proxy_state::ProxyState;
 use skep_model::https_routing::{HTTP_PORT, HTTPS_PORT, ProxyRoutingTable, ProxyStatus};
 use std::io::{self, Write};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,18 +57,28 @@ const RETIRED_TABLE_MAX: Duration = Duration::from_secs(60);
 const FIRST_TABLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs the HTTPS proxy until the agent shuts it down. If `replaces` is set, an old proxy process is still running, and
-/// this one binds the same ports alongside it.
+/// this one binds the same ports alongside it. The access logs are written to `log_directory`.
 ///
 /// # Errors
 /// A port or the control socket cannot be bound.
-pub fn main(socket: &Path, replaces: bool) -> io::Result<()> {
+pub fn main(socket: &Path, log_directory: &Path, replaces: bool) -> io::Result<()> {
+    let socket = &std::path::absolute(socket)?;
+    // A full or read-only disk must not keep the routes down.
+    let log_directory = enter_log_directory(log_directory).map_or_else(
+        |error| {
+            tracing::warn!(%error, directory = %log_directory.display(), "no access log can be written");
+            log_directory
+        },
+        |()| Path::new("."),
+    );
     let prepared = bind_and_drop_privileges(socket, replaces);
     let said = prepared.as_ref().map_or_else(ToString::to_string, |_| READY.to_owned());
     writeln!(io::stdout(), "{said}")?;
     let (http, https, control) = prepared?;
     let workers = worker_threads::WorkerThreads::start()?;
+    let access_logs = AccessLogs::start(log_directory.to_owned())?;
     worker_threads::build_runtime()?.block_on(async {
-        let state = Arc::new(ProxyState::default());
+        let state = Arc::new(ProxyState::new(access_logs));
         tokio::spawn(serve_control_socket(state.clone(), UnixListener::from_std(control)?));
         // Until the first table arrives, clients wait in the kernel's listen backlog.
         let mut table = state.table.subscribe();
@@ -74,8 +97,16 @@ pub fn main(socket: &Path, replaces: bool) -> io::Result<()> {
             );
             state.connections.wait().await;
         }
+        state.access_logs.flush();
         Ok(())
     })
+}
+
+/// Makes `directory` the working directory, because `nobody` cannot reach it through the data root.
+fn enter_log_directory(directory: &Path) -> io::Result<()> {
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    std::os::unix::fs::chown(directory, Some(NOBODY), Some(NOBODY))?;
+    std::env::set_current_dir(directory)
 }
 
 /// Binds the ports and the control socket, then drops root privileges. Runs before any other thread exists.
@@ -126,7 +157,7 @@ async fn handle_control_connection(state: Arc<ProxyState>, agent: UnixStream) ->
         let mut in_use = state.in_use.subscribe();
         loop {
             let tasks = in_use.borrow_and_update().keys().cloned().collect();
-            let status = ProxyStatus { in_use: tasks, requests: state.request_counts(), watches_tasks: true };
+            let status = ProxyStatus { in_use: tasks, watches_tasks: true, ..state.request_statistics() };
             control_protocol::write_message(&mut reports, &status).await?;
             in_use.changed().await.map_err(io::Error::other)?;
         }

@@ -1,10 +1,11 @@
 //! Accepts connections and serves TLS and HTTP on them.
 
+use crate::certificates::{ALPN_ACME, ALPN_H2};
 use crate::error_response::ProxyResponse;
 use crate::forward;
-use crate::headers::{HEADERS_MAX, PEER_HEADERS_MAX, RemotePeer, normalize_host_name};
+use crate::fronts::{self, RemotePeer};
+use crate::headers::{HEADERS_MAX, PEER_HEADERS_MAX, normalize_host_name};
 use crate::proxy_state::ProxyState;
-use crate::routing_table::ALPN_H2;
 use crate::worker_threads::WorkerThreads;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
@@ -18,6 +19,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_rustls::LazyConfigAcceptor;
@@ -36,6 +38,10 @@ const HEAD_BYTES_MAX: usize = 64 * 1024;
 /// The same limit between two proxies, which add headers of their own.
 const PEER_HEAD_BYTES_MAX: usize = HEAD_BYTES_MAX + 8 * 1024;
 const STREAMS_MAX: u32 = 256;
+/// The bytes of an HTTP/2 upload that the proxy accepts before the task has read them.
+const STREAM_WINDOW_BYTES: u32 = 1 << 20;
+/// The same for all uploads on a trusted front's connection.
+const SHARED_WINDOW_BYTES: u32 = STREAM_WINDOW_BYTES * STREAMS_MAX;
 
 /// Binds a port on all addresses. Fails if the port already has a listener, unless `replaces` is set because this
 /// process is taking over from an old proxy process.
@@ -95,8 +101,7 @@ pub(crate) async fn accept_connections(
         let connection = async move {
             let _place = place;
             let served = match stream.and_then(TcpStream::from_std) {
-                Ok(stream) if is_tls => Box::pin(handle_https(shared, stream, from.ip().to_canonical())).await,
-                Ok(stream) => Box::pin(handle_http(shared, stream)).await,
+                Ok(stream) => Box::pin(handle_connection(shared, stream, from.ip().to_canonical(), is_tls)).await,
                 Err(error) => Err(error),
             };
             if let Err(error) = served {
@@ -118,43 +123,74 @@ fn head_bytes_max(is_peer: bool) -> usize {
     if is_peer { PEER_HEAD_BYTES_MAX } else { HEAD_BYTES_MAX }
 }
 
-async fn handle_http(state: Arc<ProxyState>, stream: TcpStream) -> io::Result<()> {
-    let service = service_fn(|request| {
-        std::future::ready(Ok::<ProxyResponse, Infallible>(forward::handle_http(&state, request)))
-    });
-    http1_server_builder(false)
-        .keep_alive(false)
-        .serve_connection(TokioIo::new(stream), service)
-        .await
-        .map_err(io::Error::other)
+async fn handle_connection(
+    state: Arc<ProxyState>,
+    mut stream: TcpStream,
+    mut address: IpAddr,
+    is_tls: bool,
+) -> io::Result<()> {
+    let (is_front, is_relay) = state
+        .routing_table()
+        .map(|table| (fronts::is_in_ranges(address, &table.fronts), table.is_relay))
+        .unwrap_or_default();
+    if is_front {
+        // A front may open connections in advance.
+        address = tokio::time::timeout(IDLE_TIMEOUT, fronts::read_proxy_header(&mut stream)).await??.unwrap_or(address);
+    }
+    if is_tls {
+        return Box::pin(handle_tls(state, stream, address)).await;
+    }
+    if is_relay {
+        return Ok(());
+    }
+    Box::pin(serve_http(state, stream, RemotePeer { address, is_tls, is_peer: false }, false)).await
 }
 
-async fn handle_https(state: Arc<ProxyState>, stream: TcpStream, address: IpAddr) -> io::Result<()> {
+async fn handle_tls(state: Arc<ProxyState>, stream: TcpStream, address: IpAddr) -> io::Result<()> {
     let handshake = async {
-        let hello = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await?;
-        let name = normalize_host_name(hello.client_hello().server_name().unwrap_or_default());
-        let config = state.routing_table().and_then(|table| table.tls_config_for_host(&name));
-        let stream =
-            hello.into_stream(config.ok_or_else(|| io::Error::other("no service has that server name"))?).await?;
-        io::Result::Ok((stream, RemotePeer { address, is_peer: name == PEER_NAME }))
+        let start = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await?;
+        let hello = start.client_hello();
+        let name = normalize_host_name(hello.server_name().unwrap_or_default());
+        let is_challenge = hello.alpn().is_some_and(|protocols| protocols.eq([ALPN_ACME]));
+        let config = state.routing_table().and_then(|table| table.tls_config_for_host(&name, is_challenge));
+        let stream = start.into_stream(config.ok_or_else(|| io::Error::other("this node serves no clients"))?).await?;
+        io::Result::Ok((stream, RemotePeer { address, is_tls: true, is_peer: name == PEER_NAME }))
     };
-    let (stream, caller) = tokio::time::timeout(HANDSHAKE_TIMEOUT, Box::pin(handshake)).await??;
+    let (mut stream, caller) = tokio::time::timeout(HANDSHAKE_TIMEOUT, Box::pin(handshake)).await??;
     if caller.is_peer {
         // The first proxy decides whether its client has stalled. Behind its buffers, a slow client looks like one.
         sockopt::set_tcp_user_timeout(stream.get_ref().0, 0)?;
     }
-    let is_http2 = stream.get_ref().1.alpn_protocol() == Some(ALPN_H2);
+    let is_http2 = match stream.get_ref().1.alpn_protocol() {
+        // The handshake is the whole challenge.
+        Some(ALPN_ACME) => return stream.shutdown().await,
+        protocol => protocol == Some(ALPN_H2),
+    };
+    serve_http(state, stream, caller, is_http2).await
+}
+
+async fn serve_http(
+    state: Arc<ProxyState>,
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    caller: RemotePeer,
+    is_http2: bool,
+) -> io::Result<()> {
     let asked = Arc::new(AtomicBool::new(false));
     let shared = state.clone();
     let was_asked = asked.clone();
     let service = service_fn(move |request| {
         asked.store(true, Ordering::Relaxed);
         let state = shared.clone();
-        Box::pin(async move { Ok::<ProxyResponse, Infallible>(forward::handle_https(&state, caller, request).await) })
+        Box::pin(async move { Ok::<ProxyResponse, Infallible>(forward::handle_request(&state, caller, request).await) })
     });
     if is_http2 {
+        let is_multiplexer =
+            state.routing_table().is_some_and(|table| fronts::is_in_ranges(caller.address, &table.fronts));
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder.timer(TokioTimer::new()).keep_alive_interval(IDLE_TIMEOUT).max_concurrent_streams(STREAMS_MAX);
+        // A front sends many clients' uploads over one connection. One that a task does not read must not stall the rest.
+        builder.initial_stream_window_size(STREAM_WINDOW_BYTES);
+        builder.initial_connection_window_size(if is_multiplexer { SHARED_WINDOW_BYTES } else { STREAM_WINDOW_BYTES });
         builder.max_header_list_size(head_bytes_max(caller.is_peer) as u32);
         let connection = builder.serve_connection(TokioIo::new(stream), service);
         Box::pin(drive_connection(&state, &was_asked, connection, |connection| connection.graceful_shutdown())).await

@@ -49,6 +49,18 @@ pub(crate) fn resolve_route<'a, 'p>(
     Ok((chosen, if has_dots || position(path) != Some(chosen) { normal } else { path.into() }))
 }
 
+/// Whether some server would take `path` for one of `route`. Many merge slashes or ignore case, so `//Admin` must not
+/// reach the tasks through an open route beside a protected `/admin`.
+pub(crate) fn may_mean(path: &str, route: &HttpsRoute) -> bool {
+    let lenient = |path: &str| {
+        let decoded = fully_decode_and_normalize_path(path)?.to_lowercase();
+        let segments: Vec<&str> = decoded.split('/').filter(|segment| !segment.is_empty()).collect();
+        Some(remove_dot_segments(&format!("/{}", segments.join("/"))))
+    };
+    let (Some(path), Some(prefix)) = (lenient(path), lenient(&route.path)) else { return true };
+    HttpsRoute { path: prefix, ..HttpsRoute::default() }.matches_path(&path)
+}
+
 /// Resolves `.` and `..` segments (RFC 3986, 5.2.4). Empty segments are kept.
 fn remove_dot_segments(path: &str) -> String {
     let mut kept = Vec::new();
@@ -136,6 +148,15 @@ mod tests {
             assert_eq!(routed(&routes, path), Err(RouteError::Ambiguous), "{path}");
         }
         assert_eq!(routed(&routes, "/admin/.."), Ok((String::new(), "/".into())));
+    }
+
+    #[test]
+    fn other_spellings_may_mean_a_route() {
+        let route = HttpsRoute::parse("a.test/shop/admin:80").unwrap();
+        for path in ["//shop/admin", "/shop//admin/x", "/Shop/ADMIN", "/shop/x//../admin", "/shop/%41dmin"] {
+            assert!(may_mean(path, &route), "{path}");
+        }
+        assert!(!may_mean("/shop/administration", &route) && !may_mean("/x/shop/admin", &route));
     }
 
     #[test]

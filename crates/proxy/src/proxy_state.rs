@@ -1,15 +1,14 @@
 //! State shared by all connections of the proxy.
 
+use crate::access_log::writer::AccessLogs;
 use crate::routing_table::RoutingTable;
 use crate::task_use::TasksInUse;
-use skep_model::https_routing::{ProxyRoutingTable, RequestCounts};
-use std::collections::BTreeMap;
+use skep_model::https_routing::{ProxyRoutingTable, ProxyStatus};
 use std::sync::Arc;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-#[derive(Default)]
 pub(crate) struct ProxyState {
     /// The current routing table. Do not keep a clone of it across an `await`, because the proxy reports a swarm task
     /// as in use for as long as any table that lists it exists.
@@ -17,22 +16,37 @@ pub(crate) struct ProxyState {
     pub(crate) in_use: TasksInUse,
     pub(crate) retired: CancellationToken,
     pub(crate) connections: TaskTracker,
+    pub(crate) access_logs: Arc<AccessLogs>,
 }
 
 impl ProxyState {
+    pub(crate) fn new(access_logs: Arc<AccessLogs>) -> Self {
+        Self {
+            table: watch::Sender::default(),
+            in_use: TasksInUse::default(),
+            retired: CancellationToken::new(),
+            connections: TaskTracker::new(),
+            access_logs,
+        }
+    }
+
     pub(crate) fn routing_table(&self) -> Option<Arc<RoutingTable>> {
         self.table.borrow().clone()
     }
 
-    pub(crate) fn request_counts(&self) -> BTreeMap<String, RequestCounts> {
-        let read = |table: Arc<RoutingTable>| {
-            table.counts.iter().map(|(name, counts)| (name.clone(), counts.current_counts())).collect()
-        };
-        self.routing_table().map(read).unwrap_or_default()
+    /// Returns a status with the request counts and the errors of each service.
+    pub(crate) fn request_statistics(&self) -> ProxyStatus {
+        let mut status = ProxyStatus::default();
+        for (service, counters) in self.routing_table().iter().flat_map(|table| &table.counts) {
+            status.requests.insert(service.clone(), counters.current_counts());
+            let errors = counters.recent_errors();
+            status.errors.extend((!errors.is_empty()).then(|| (service.clone(), errors)));
+        }
+        status
     }
 
     pub(crate) fn replace_routing_table(&self, given: ProxyRoutingTable) {
-        match RoutingTable::new(given, self.routing_table().as_deref(), &self.in_use) {
+        match RoutingTable::new(given, self.routing_table().as_deref(), &self.in_use, &self.access_logs) {
             Ok(table) => {
                 self.table.send_replace(Some(Arc::new(table)));
             }

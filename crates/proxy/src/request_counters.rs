@@ -1,11 +1,16 @@
-//! Counts a service's requests, and logs why they fail.
+//! Counts a service's requests, and records why they fail.
 
-use crate::error_response::ProxyError;
+use crate::error_response::{MAINTENANCE, ProxyError};
 use http::StatusCode;
-use skep_model::https_routing::RequestCounts;
+use skep_model::https_routing::{GatewayError, RequestCounts};
 use skep_recurring::KeyedLogLimiter;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+/// How long an error is reported after it last happened.
+const ERROR_AGE_MAX: Duration = Duration::from_secs(15 * 60);
 
 pub(crate) struct RequestCounters {
     service: String,
@@ -13,21 +18,39 @@ pub(crate) struct RequestCounters {
     waited_us: AtomicU64,
     /// Limits the log lines for each kind of error.
     errors: KeyedLogLimiter<&'static str>,
+    /// The latest error of each kind.
+    latest: Mutex<BTreeMap<&'static str, GatewayError>>,
 }
 
 impl RequestCounters {
     pub(crate) fn new(service: String) -> Self {
-        Self { service, answers: Default::default(), waited_us: AtomicU64::new(0), errors: KeyedLogLimiter::default() }
+        Self {
+            service,
+            answers: Default::default(),
+            waited_us: AtomicU64::new(0),
+            errors: KeyedLogLimiter::default(),
+            latest: Mutex::default(),
+        }
     }
 
-    /// Logs an error that is not the client's fault. The path is left out, because it may hold a token.
-    pub(crate) fn log_error(&self, error: &ProxyError) {
-        if error.is_gateway_error()
-            && let Some(unlogged) = self.errors.record_failure(&error.text, &error.cause, Instant::now())
-        {
-            let ProxyError { status, text, cause } = error;
+    /// Logs and remembers an error that is not the client's fault. The path is left out, because it may hold a token.
+    pub(crate) fn record_error(&self, error: &ProxyError) {
+        if !error.is_gateway_error() || *error == MAINTENANCE {
+            return;
+        }
+        let ProxyError { status, text, cause } = error;
+        if let Some(unlogged) = self.errors.record_failure(text, cause, Instant::now()) {
             tracing::warn!(service = self.service, status = status.as_u16(), cause, unlogged, "{text}");
         }
+        let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        let count = latest.get(text).filter(|before| is_recent(before)).map_or(0, |before| before.count) + 1;
+        let cause = error.explanation();
+        latest.insert(text, GatewayError { status: status.as_u16(), cause, last_at: skep_os::now(), count });
+    }
+
+    pub(crate) fn recent_errors(&self) -> Vec<GatewayError> {
+        let latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        latest.values().filter(|error| is_recent(error)).cloned().collect()
     }
 
     /// Records one response. A non-standard status above 599 counts as a server error.
@@ -40,4 +63,8 @@ impl RequestCounters {
         let answers = self.answers.each_ref().map(|count| count.load(Relaxed));
         RequestCounts { answers, waited_us: self.waited_us.load(Relaxed) }
     }
+}
+
+fn is_recent(error: &GatewayError) -> bool {
+    skep_os::now().duration_since(error.last_at) < ERROR_AGE_MAX
 }

@@ -1,13 +1,15 @@
 //! Chooses a backend for a request, and another if that is safe after a failure.
 
 use crate::backend::{Backend, BackendAddress, BackendLease, FailureKind, SendOptions};
-use crate::body::RequestBody;
 use crate::error_response::{AMBIGUOUS, NO_RESPONSE, NO_ROUTE, NO_TASK, ProxyError};
 use crate::headers::{self, NO_LOCAL_TASK, RequestRoutingInfo};
 use crate::proxy_state::ProxyState;
-use crate::routing_table::RouteEntry;
+use crate::request_body::RequestBody;
+use crate::route_entry::RouteEntry;
+use crate::route_policy::RoutePolicy;
+use crate::sticky_cookie;
 use crate::task_use::{StopDelay, TaskUse};
-use http::{HeaderValue, Request, Response};
+use http::{HeaderMap, HeaderValue, Request, Response};
 use hyper::body::Incoming;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +32,9 @@ pub(crate) struct Forwarding<'a> {
     /// The normalised path.
     pub(crate) path: &'a str,
     pub(crate) facts: &'a RequestRoutingInfo,
+    pub(crate) policy: &'a RoutePolicy,
+    /// The key of the task that the request's sticky cookie names.
+    pub(crate) sticky_task: Option<u64>,
     /// Whether the request is idempotent and has no body.
     pub(crate) is_repeatable: bool,
 }
@@ -55,9 +60,14 @@ impl Forwarding<'_> {
             let Some((backend, task)) = self.choose_backend(same_task.take(), &tried).await? else { break };
             headers::address_to_backend(request.headers_mut(), self.facts, backend.place.is_node());
             let copy = self.is_repeatable.then(|| copy_without_body(&request));
+            let original = (self.policy.rewrites_for_task() && !backend.place.is_node())
+                .then(|| (request.uri().clone(), request.headers().clone()));
+            if original.is_some() {
+                self.policy.rewrite_for_task(&mut request)?;
+            }
             let has_alternative = || self.with_route(|route| route.has_working_backend(&tried)) == Ok(true);
             let options = SendOptions {
-                is_grpc: self.facts.is_grpc,
+                is_http2: self.facts.is_http2,
                 is_repeatable: self.is_repeatable,
                 needs_new_connection: is_last_attempt,
                 stop_delay: StopDelay::for_request(task.clone(), self.facts.is_grpc),
@@ -68,6 +78,7 @@ impl Forwarding<'_> {
             let failure = match backend.clone().send_request(request, options).await {
                 Ok((mut response, lease)) => {
                     self.note_missing_task(&backend.place, &mut response);
+                    self.name_task_in_response(&backend.place, response.headers_mut());
                     return Ok((response, lease));
                 }
                 Err(failure) => *failure,
@@ -79,6 +90,10 @@ impl Forwarding<'_> {
                 break;
             };
             request = again;
+            if let Some((uri, headers)) = original {
+                *request.uri_mut() = uri;
+                *request.headers_mut() = headers;
+            }
             let awaits_certificate = failure.kind == FailureKind::PeerCertificate && pauses < CERTIFICATE_PAUSES_MAX;
             if awaits_certificate && !has_alternative() {
                 pauses += 1;
@@ -106,7 +121,9 @@ impl Forwarding<'_> {
             return Ok(required);
         }
         let choose = |route: &RouteEntry| {
-            let backend = route.choose_backend(self.facts.client, self.facts.hops, tried)?;
+            let RequestRoutingInfo { origin, hops, .. } = *self.facts;
+            let sticky = self.sticky_task.and_then(|key| route.sticky_backend(key, hops, tried));
+            let backend = sticky.or_else(|| route.choose_backend(origin.client, hops, tried))?;
             // The table still exists here, so the task is still marked as in use.
             let task = backend.task_use.upgrade();
             Some((backend, task))
@@ -138,11 +155,29 @@ impl Forwarding<'_> {
         }
     }
 
+    /// Tells the client's cookie and the access log which task of this node has responded.
+    fn name_task_in_response(&self, place: &BackendAddress, headers: &mut HeaderMap) {
+        let BackendAddress::Task(task, _) = place else { return };
+        let RoutePolicy { sticky_cookie: name, path, access_log, .. } = self.policy;
+        let key = (!name.is_empty()).then(|| sticky_cookie::task_key(task));
+        if let Some(key) = key.filter(|key| self.sticky_task != Some(*key)) {
+            sticky_cookie::set_in_response(headers, name, key, path, self.facts.origin.is_https);
+        }
+        if access_log.is_some()
+            && let Ok(id) = HeaderValue::from_str(task.as_str())
+        {
+            headers::report_task(headers, &id);
+        }
+    }
+
     /// Looks up the request's route in the current routing table, and returns the result of calling `read` on it.
     fn with_route<T>(&self, read: impl FnOnce(&RouteEntry) -> T) -> Result<T, ProxyError> {
         let table = self.state.routing_table().ok_or(NO_ROUTE)?;
         match table.find_route(self.host, self.path)? {
-            (route, sent) if sent == self.path => Ok(read(route)),
+            (route, sent) if sent == self.path && route.policy.path == self.policy.path => Ok(read(route)),
+            // The host's routes have changed. The request was admitted to one route, and goes to no protected other.
+            (route, sent) if sent == self.path && !route.policy.is_protected() => Ok(read(route)),
+            (_, sent) if sent == self.path => Err(NO_TASK),
             // The host's routes have changed since the path was normalised for them.
             _ => Err(AMBIGUOUS),
         }

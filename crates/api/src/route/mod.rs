@@ -1,5 +1,6 @@
 //! The request handlers. Each one only parses the request, calls the backend and converts the result.
 
+pub(crate) mod access_log;
 pub(crate) mod build;
 mod build_options;
 pub(crate) mod buildkit;
@@ -14,8 +15,10 @@ pub(crate) mod images;
 pub(crate) mod local_volume_backups;
 pub(crate) mod networks;
 pub(crate) mod node_clocks_and_certificates;
+mod node_queries;
 pub(crate) mod packet_trace;
 pub(crate) mod plugins;
+pub(crate) mod proxy_problems;
 pub(crate) mod rebalance_and_diagnose_tasks;
 mod removed_labels_warning;
 pub(crate) mod resource_usage_and_change_feed;

@@ -1,6 +1,6 @@
 //! skep extension that traces the path of a service's packets on this node or on all nodes.
 
-use super::verify_kernel_network_state::get_json_from_all_nodes;
+use super::node_queries::get_json_from_all_nodes;
 use crate::backend::ApiBackend;
 use crate::error::{HandlerResult, ok_json};
 use crate::extractors::QueryParams;

@@ -1,6 +1,7 @@
 //! skep extensions to `/services` and `/tasks`: rebalancing, and explaining why tasks are not running.
 
 use super::data_loss_warnings::image_volume_warnings;
+use super::proxy_problems::explain_failed_requests;
 use crate::backend::ApiBackend;
 use crate::error::{HandlerResult, ok_json};
 use crate::extractors::{NameParam, QueryParams};
@@ -33,10 +34,16 @@ pub(crate) async fn rebalance_service(
 pub(crate) async fn explain_why_service_not_running(
     State(backend): State<ApiBackend>,
     NameParam(name): NameParam,
+    query: QueryParams,
 ) -> HandlerResult {
     let control = backend.swarm.manager_handle()?;
     let mut why = Why::from_model(&add_no_leader_explanation(&control, control.diagnose_service(&name)?));
     let service = control.service(&name)?;
+    why.causes.extend(control.route_problems(&service));
+    // Asking every node is too costly for a client that polls.
+    if query.get_bool("proxies") {
+        why.causes.extend(explain_failed_requests(&control, &service).await);
+    }
     why.warnings = Box::pin(image_volume_warnings(&backend, &control, &service.spec, false)).await;
     why.warnings.extend(tunnel_warnings(&control.tasks_of_service(&service.id), &control.nodes()));
     ok_json(&why)

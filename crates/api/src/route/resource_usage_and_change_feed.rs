@@ -1,6 +1,6 @@
 //! skep extensions for live monitoring: the resource usage of nodes and tasks, and change notifications.
 
-use super::verify_kernel_network_state::get_json_from_all_nodes;
+use super::node_queries::get_json_from_all_nodes;
 use crate::backend::ApiBackend;
 use crate::error::{HandlerResult, ok_json};
 use crate::node_forwarding::is_task_container;
@@ -62,7 +62,7 @@ async fn measure_resource_usage(backend: &ApiBackend, is_shown: fn(&ContainerInf
         node
     };
     let mut node = tokio::task::spawn_blocking(read).await.map_err(|error| Error::internal(error.to_string()))?;
-    let requests = backend.network.proxy_request_counts().await.into_iter();
+    let requests = backend.network.proxy_status().await.requests.into_iter();
     let counts = |answers: [u64; 5]| json!({"All": answers.iter().sum::<u64>(), "Failed": answers[4]});
     node["Requests"] = requests.map(|(service, counted)| (service, counts(counted.answers))).collect();
     Ok(node)

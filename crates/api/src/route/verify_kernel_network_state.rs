@@ -1,32 +1,19 @@
 //! skep extension that compares the desired network state with the kernel's, on this node or on all nodes.
 
+use super::node_queries::get_json_from_all_nodes;
 use crate::backend::ApiBackend;
 use crate::error::{HandlerResult, ok_json};
 use crate::extractors::QueryParams;
 use crate::json::node::tunnel_problem_json;
-use crate::node_forwarding;
-use crate::version::API_VERSION;
 use axum::extract::State;
-use futures_util::StreamExt;
-use http::StatusCode;
-use http_body_util::{BodyExt, Limited};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use skep_manager::ControlApi;
 use skep_model::network_state::peer_health::PeerProblem;
 use skep_model::node::Node;
 use skep_model::tunnel_problem::{TunnelEndpointNode, explain_peer_problem};
-use skep_model::{Error, Result};
 use std::sync::Arc;
-use std::time::Duration;
 
 pub(crate) const PATH: &str = "/skep/networks/verify";
-
-/// Timeout for each node's response.
-const NODE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum number of nodes queried concurrently.
-const CONCURRENT_NODES_MAX: usize = 16;
-const RESPONSE_BYTES_MAX: usize = 8 << 20;
 
 /// Reports where the kernel's network configuration differs from the desired state, on this node or, with `?all=1`, on
 /// every node.
@@ -47,24 +34,6 @@ pub(crate) async fn verify_network_state(state: State<ApiBackend>, query: QueryP
     ok_json(&json!({ "Nodes": responses }))
 }
 
-/// Sends a GET request for `path` to every node. Returns the responses, each with its node's ID and hostname, in the
-/// order in which the manager lists the nodes.
-pub(super) async fn get_json_from_all_nodes(control: &ControlApi, path: &str) -> Vec<Value> {
-    let asked = control.nodes().into_iter().map(|node| {
-        let control = control.clone();
-        async move {
-            let queried = tokio::time::timeout(NODE_TIMEOUT, get_json_from_node(&control, &node, path)).await;
-            let late = || Err(Error::unavailable("it did not respond in time"));
-            let mut facts =
-                queried.unwrap_or_else(|_| late()).unwrap_or_else(|error| json!({ "Error": error.message }));
-            facts["ID"] = json!(node.id);
-            facts["Hostname"] = json!(node.description.hostname);
-            facts
-        }
-    });
-    futures_util::stream::iter(asked).buffered(CONCURRENT_NODES_MAX).collect().await
-}
-
 /// Reports where this node's kernel network configuration differs from the desired state.
 pub(crate) async fn verify_local_network_state(State(backend): State<ApiBackend>) -> HandlerResult {
     let lines = backend.network.verify_kernel_state().await?;
@@ -75,7 +44,14 @@ pub(crate) async fn verify_local_network_state(State(backend): State<ApiBackend>
             "Cost": finding.cost, "Remedy": finding.remedy,
         })
     });
-    let findings: Vec<Value> = findings.collect();
+    let proxy = backend.network.proxy_failure().map(|reason| {
+        json!({
+            "Subject": "HTTPS proxy", "Level": "problem", "Found": format!("it is not running: {reason}"),
+            "Cost": "this node serves no HTTPS route, and other nodes cannot reach its tasks by one",
+            "Remedy": "stop the program that listens on port 80 or 443, which ss -ltnp shows",
+        })
+    });
+    let findings: Vec<Value> = findings.chain(proxy).collect();
     let problems = &status.peers.problems;
     let nodes = backend.swarm.manager_handle().map_or_else(|_not_a_manager| Vec::new(), |control| control.nodes());
     let own_id = backend.swarm.status().node_id;
@@ -108,17 +84,4 @@ fn explain_peer_problems(problems: &[PeerProblem], own: &TunnelEndpointNode<'_>,
         json!(tunnel_problem_json(&explain_peer_problem(problem, own, &peer)))
     };
     problems.iter().map(explain).collect()
-}
-
-async fn get_json_from_node(control: &ControlApi, node: &Node, path: &str) -> Result<Value> {
-    let response = node_forwarding::http_get_from_node(control, &node.id, &format!("/v{API_VERSION}{path}")).await?;
-    let status = response.status();
-    let malformed = || Error::internal("its response is malformed");
-    let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await.map_err(|_| malformed())?;
-    let parsed: Value = serde_json::from_slice(&body.to_bytes()).map_err(|_| malformed())?;
-    match (status, &parsed) {
-        (StatusCode::OK, Value::Object(_)) => Ok(parsed),
-        (StatusCode::OK, _) => Err(malformed()),
-        _ => Err(Error::internal(parsed["message"].as_str().unwrap_or("it rejected the request").to_owned())),
-    }
 }

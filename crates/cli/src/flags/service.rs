@@ -9,6 +9,8 @@ use clap::{Args, Subcommand};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum ServiceCommand {
+    /// Show the requests to a service's HTTPS routes, as JSON lines
+    AccessLog(AccessLogFlags),
     /// Back up a service's volumes now, using its --backup settings
     Backup(BackupFlags),
     /// Create a service
@@ -58,6 +60,21 @@ pub(crate) struct RebalanceFlags {
     /// Services by name or id
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct AccessLogFlags {
+    /// Follow the log output
+    #[arg(short, long)]
+    pub(crate) follow: bool,
+    /// Show requests since a timestamp, or a duration such as 10m
+    #[arg(long, default_value = "")]
+    pub(crate) since: String,
+    /// Number of lines to show from the end of the log, or "all"
+    #[arg(short = 'n', long, default_value = "all")]
+    pub(crate) tail: String,
+    /// A service's name or id
+    pub(crate) service: String,
 }
 
 #[derive(Args, Debug)]

@@ -1,5 +1,6 @@
 //! skep-specific service flags. Each sets the label `skep.FLAG`, and an empty value removes the label.
 
+use super::service_route_settings::RouteSettingFlags;
 use clap::Args;
 
 #[derive(Args, Debug, Default)]
@@ -16,15 +17,8 @@ pub(crate) struct SkepLabelFlags {
     /// What to do if a run is due while another is active: skip (default), queue or replace
     #[arg(long)]
     schedule_overlap: Option<String>,
-    /// Secret with the certificate and key for the service's host names, instead of ACME
-    #[arg(long)]
-    https_secret: Option<String>,
-    /// Maximum body size of an HTTPS request
-    #[arg(long)]
-    https_max_body: Option<String>,
-    /// Timeout for an HTTPS response to begin (default 60s)
-    #[arg(long)]
-    https_timeout: Option<String>,
+    #[command(flatten)]
+    routes: RouteSettingFlags,
     /// GPUs for each task, or "all"
     #[arg(long)]
     gpus: Option<String>,
@@ -82,9 +76,6 @@ impl SkepLabelFlags {
             ("schedule-zone", self.schedule_zone.clone()),
             ("schedule-missed", self.schedule_missed.clone()),
             ("schedule-overlap", self.schedule_overlap.clone()),
-            ("https-secret", self.https_secret.clone()),
-            ("https-max-body", self.https_max_body.clone()),
-            ("https-timeout", self.https_timeout.clone()),
             ("gpus", self.gpus.clone()),
             ("shm-size", self.shm_size.clone()),
             ("ipc", self.ipc.clone()),
@@ -101,6 +92,8 @@ impl SkepLabelFlags {
             ("devices", list(&self.device)),
             ("security-opt", list(&self.security_opt)),
         ];
-        all.into_iter().filter_map(|(name, value)| Some((format!("skep.{name}"), value?)))
+        all.into_iter()
+            .filter_map(|(name, value)| Some((format!("skep.{name}"), value?)))
+            .chain(self.routes.to_labels())
     }
 }

@@ -228,6 +228,15 @@ pub(crate) struct SwarmUpdateFlags {
     /// Whether managers are locked after a restart
     #[arg(long)]
     pub(crate) autolock: Option<bool>,
+    /// Secret with the certificate for clients that name no host, and for hosts without one
+    #[arg(long)]
+    pub(crate) https_default_secret: Option<String>,
+    /// Addresses and ranges of the trusted CDNs and load balancers (repeatable; replaces the list)
+    #[arg(long)]
+    pub(crate) https_fronts: Vec<String>,
+    /// Constraint that selects the nodes which serve HTTPS routes and hold their keys (default: all nodes)
+    #[arg(long)]
+    pub(crate) https_ingress: Option<String>,
     #[command(flatten)]
     pub(crate) settings: SwarmSettingsFlags,
 }

@@ -3,8 +3,10 @@
 use super::{not_found_error, require_current_version};
 use crate::id_source::IdSource;
 use crate::plan::{PREDEFINED, VNI_MIN, build_predefined_network};
+use crate::proxy_settings::validate_proxy_settings;
 use crate::store::Store;
 use crate::store_command::{Object, Write};
+use crate::version_compatibility::set_level_required_by_swarm_settings;
 use ipnet::{IpNet, Ipv4Net};
 use skep_model::cluster::{Cluster, ClusterSpec, ObjectMeta};
 use skep_model::network::{IpamConfig, NetworkSpec};
@@ -91,8 +93,10 @@ pub fn update_cluster(store: &Store, version: u64, spec: ClusterSpec) -> Result<
         return Err(super::invalid_argument_error("modification of cluster name is not allowed"));
     }
     validate_cluster_spec(&spec)?;
+    validate_proxy_settings(store, &spec.labels).map_err(super::invalid_argument_error)?;
     let mut cluster = (**present).clone();
     cluster.spec = ClusterSpec { unknown: cluster.spec.unknown, ..spec };
+    set_level_required_by_swarm_settings(store, &mut cluster).map_err(super::invalid_argument_error)?;
     Ok(vec![Write::put(Object::Cluster(cluster.into()))])
 }
 

@@ -55,6 +55,12 @@ pub fn remove_secret(store: &Store, id: &SecretId) -> Result<Vec<Write>> {
             "secret '{name}' is in use by the following service: {user}"
         )));
     }
+    if crate::proxy_settings::default_certificate(store).is_some_and(|default| default.id == *id) {
+        return Err(invalid_argument_error(format!(
+            "secret '{}' is the swarm's default certificate: first run swarm update --https-default-secret ''",
+            secret.spec.name
+        )));
+    }
     if is_needed_for_rollback(store, SecretOrConfigKind::Secret, id.as_str()) {
         return Ok(vec![Write::put(Object::Secret(archive_removed_secret(secret).into()))]);
     }
@@ -86,6 +92,12 @@ pub fn remove_config(store: &Store, id: &ConfigId) -> Result<Vec<Write>> {
     let uses =
         |spec: &TaskSpec| SecretOrConfigKind::Config.is_referenced_by_container(store, &spec.container, id.as_str());
     require_unused_by_services(store, "config", &config.spec.name, uses)?;
+    if let Some(service) = crate::route_references::service_with_error_page(store, config) {
+        return Err(invalid_argument_error(format!(
+            "config '{}' is in use by the following service: {}",
+            config.spec.name, service.spec.name
+        )));
+    }
     if is_needed_for_rollback(store, SecretOrConfigKind::Config, id.as_str()) {
         return Ok(vec![Write::put(Object::Config(archive_removed_config(config).into()))]);
     }

@@ -3,6 +3,7 @@
 
 use super::secret::{CONFIG_BYTES_LIMIT, SECRET_BYTES_LIMIT, validate_data_size};
 use super::{invalid_argument_error, not_found_error, require_current_version};
+use crate::route_references::{require_error_page, service_with_error_page, validate_new_secret_content};
 use crate::secret_config_history::{
     SecretOrConfigKind, archive_config_version, archive_secret_version, force_update_referencing_services,
 };
@@ -26,6 +27,7 @@ pub fn update_secret(store: &Store, id: &SecretId, version: u64, spec: SecretSpe
     let renewed = !spec.data.is_empty() && given != (&present.spec.data, &present.spec.template_driver);
     if renewed {
         validate_data_size("secret", spec.data.len(), SECRET_BYTES_LIMIT)?;
+        validate_new_secret_content(store, present, &spec.data).map_err(invalid_argument_error)?;
         secret.spec.data = spec.data;
         secret.spec.template_driver = spec.template_driver;
     }
@@ -60,6 +62,9 @@ pub fn update_config(store: &Store, id: &ConfigId, version: u64, spec: ConfigSpe
     let renewed = !spec.data.is_empty() && given != (&present.spec.data, &present.spec.template_driver);
     if renewed {
         validate_data_size("config", spec.data.len(), CONFIG_BYTES_LIMIT)?;
+        if service_with_error_page(store, present).is_some() {
+            require_error_page(&present.spec.name, &spec.data).map_err(invalid_argument_error)?;
+        }
         config.spec.data = spec.data;
         config.spec.template_driver = spec.template_driver;
     }

@@ -3,10 +3,11 @@
 use super::invalid_argument_error;
 use super::service_schedules::{should_honour_cronjob_labels, validate_cron_patterns};
 use crate::cron_schedule::CronSchedule;
+use crate::route_references::validate_route_references;
 use crate::store::Store;
 use crate::{https_routing_table, service_label_parsing};
 use skep_model::host_privileges::GPU_RESOURCE;
-use skep_model::https_routing::{HTTP_PORT, HTTPS_PORT, HttpsRoute, SECRET_LABEL};
+use skep_model::https_routing::{HTTP_PORT, HTTPS_PORT, HttpsRoute};
 use skep_model::job_schedule::{JobSchedule, SENT_AS_SERVICE};
 use skep_model::network::Protocol;
 use skep_model::service::{RestartCondition, Service, ServiceMode, ServiceSpec};
@@ -87,16 +88,7 @@ pub(super) fn validate_secrets_and_routes(store: &Store, service: &Service) -> R
         return Err(invalid_argument_error(format!("secret not found: {name}")));
     }
     let routes = HttpsRoute::from_labels(given).map_err(invalid_argument_error)?;
-    let own = service_label_parsing::non_empty_label(given, SECRET_LABEL).filter(|_| !routes.is_empty());
-    if let Some(secret) = own.and_then(|name| service_label_parsing::find_referenced_secret(store, given, name)) {
-        let pem = String::from_utf8_lossy(&secret.spec.data);
-        if !(pem.contains("BEGIN CERTIFICATE") && pem.contains("PRIVATE KEY")) {
-            let name = &secret.spec.name;
-            return Err(invalid_argument_error(format!(
-                "secret {name} must hold the certificate chain and its key, both in PEM form"
-            )));
-        }
-    }
+    validate_route_references(store, given).map_err(invalid_argument_error)?;
     let mut places = BTreeSet::new();
     if let Some(HttpsRoute { host, path, .. }) = routes.iter().find(|route| !places.insert((&route.host, &route.path)))
     {

@@ -4,9 +4,11 @@ use super::list_to_strings;
 use crate::error::Result;
 use crate::yaml_tree::Node;
 use serde_json::{Map, Value as Json};
+use std::collections::BTreeMap;
 
-/// The keys of `x-skep`. Each becomes the label `skep.KEY`, whose value the managers validate.
-const KEYS: [&str; 24] = [
+/// The keys of `x-skep`. Each becomes the label `skep.KEY`, whose value the managers validate. A key that
+/// begins with `https-` may be followed by `@PLACE`.
+const KEYS: [&str; 42] = [
     "backup",
     "backup-command",
     "backup-keep",
@@ -17,8 +19,26 @@ const KEYS: [&str; 24] = [
     "follow-tag-nodes",
     "gpus",
     "https",
+    "https-access-log",
+    "https-allow",
+    "https-basic-auth",
+    "https-challenge",
+    "https-compress",
+    "https-dns",
+    "https-error-page",
+    "https-forward-auth",
+    "https-forward-auth-headers",
+    "https-hsts",
+    "https-maintenance",
     "https-max-body",
+    "https-plain",
+    "https-redirect",
+    "https-request-headers",
+    "https-response-headers",
     "https-secret",
+    "https-sticky-cookie",
+    "https-strip-prefix",
+    "https-task-protocol",
     "https-timeout",
     "ipc",
     "pid",
@@ -49,18 +69,34 @@ pub(super) fn convert_x_skep_to_labels(service: &Node) -> Result<Map<String, Jso
         return Err(own.error_at_node("x-skep must be a mapping"));
     }
     for (key, value) in given.into_iter().flat_map(Node::entries) {
+        let (name, place) = key.split_at(key.find('@').filter(|_| key.starts_with("https")).unwrap_or(key.len()));
         // Accept underscores too, as in Compose's own keys.
-        let name = key.replace('_', "-");
-        if !KEYS.contains(&name.as_str()) {
+        let name = name.replace('_', "-");
+        if !KEYS.contains(&name.as_str()) || (name == "https" && !place.is_empty()) {
             return Err(value.error_at_node(&format!("x-skep has no key \"{key}\": it has {}", KEYS.join(", "))));
         }
-        if value.as_map().is_some() || !value.list_items().iter().all(Node::is_scalar) {
-            return Err(value.error_at_node(&format!("x-skep: {key} must be a value, or a list of values")));
+        let is_headers = matches!(name.as_str(), "https-request-headers" | "https-response-headers");
+        let values = match value.as_text() {
+            Some(text) => Some(vec![text]),
+            None if is_headers => header_lines(value),
+            None if value.as_map().is_some() || !value.list_items().iter().all(Node::is_scalar) => None,
+            None => Some(list_to_strings(Some(value))),
+        };
+        let values = values
+            .ok_or_else(|| value.error_at_node(&format!("x-skep: {key} must be a value, or a list of values")))?;
+        let mut lists = BTreeMap::<&str, Vec<&str>>::new();
+        for text in &values {
+            // As in a flag, a value may begin with its place. Variables are interpolated there, and not in a key.
+            let has_place = name.starts_with("https-") && text.starts_with('@');
+            let (place, text) = text.split_once('=').filter(|_| has_place).unwrap_or((place, text));
+            lists.entry(place).or_default().push(text);
         }
-        labels.insert(
-            format!("skep.{name}"),
-            value.as_text().unwrap_or_else(|| list_to_strings(Some(value)).join(",")).into(),
-        );
+        if lists.is_empty() {
+            lists.insert(place, Vec::new());
+        }
+        for (place, list) in lists {
+            labels.insert(format!("skep.{name}{place}"), list.join(if is_headers { "\n" } else { "," }).into());
+        }
     }
     let ports = service.get("ports").map_or(&[][..], Node::list_items).iter().filter(|port| is_https_route(port));
     let mut routes: Vec<String> = ports
@@ -71,4 +107,17 @@ pub(super) fn convert_x_skep_to_labels(service: &Node) -> Result<Map<String, Jso
         labels.insert(ROUTES_LABEL.into(), routes.join(",").into());
     }
     Ok(labels)
+}
+
+/// Lists headers as `Name: value`. YAML reads such a line as a mapping unless it is quoted, so both are accepted.
+fn header_lines(node: &Node) -> Option<Vec<String>> {
+    let header = |(name, value): (&String, &Node)| match value.is_null() {
+        true => Some(format!("{name}:")),
+        false => Some(format!("{name}: {}", value.as_text()?)),
+    };
+    match node.as_text() {
+        Some(text) => Some(vec![text]),
+        None if node.as_map().is_some() => node.entries().map(header).collect(),
+        None => Some(node.list_items().iter().map(header_lines).collect::<Option<Vec<_>>>()?.concat()),
+    }
 }

@@ -33,3 +33,21 @@ fn a_mistake_in_a_build_section_is_refused() {
     let error = project("services:\n  web: {build: {dockerfil: x}}\n").err().unwrap().to_string();
     assert!(error.contains("did you mean \"dockerfile\""), "{error}");
 }
+
+#[test]
+fn a_route_setting_has_its_place_in_the_key_or_in_the_value() {
+    let text = r#"
+services:
+  web:
+    image: web
+    x-skep:
+      https_basic_auth@/my_admin: staff
+      https-allow: [10.0.0.1, "@${HOST}=10.0.0.2", 10.0.0.3]
+      https-response-headers: ["A: b, c", D: e, F: ]
+"#;
+    let stack = project(text).unwrap().to_stack("shop", &Memory::new(&[])).unwrap();
+    let label = |key: &str| &stack.services[0].spec["Labels"][format!("skep.https-{key}")];
+    assert_eq!(label("basic-auth@/my_admin"), "staff");
+    assert_eq!([label("allow"), label("allow@shop.test")], ["10.0.0.1,10.0.0.3", "10.0.0.2"]);
+    assert_eq!(label("response-headers"), "A: b, c\nD: e\nF:");
+}

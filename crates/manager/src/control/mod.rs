@@ -5,6 +5,7 @@
 //! found`, `rpc error: code = ... desc = ...`).
 
 mod demotion;
+mod https_routes;
 mod images_and_jobs;
 mod name_resolution;
 mod object_changes;

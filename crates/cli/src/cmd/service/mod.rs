@@ -1,5 +1,6 @@
 //! The `service` subcommands.
 
+mod access_log;
 pub(crate) mod api_requests;
 mod backup;
 pub(crate) mod failure_report;
@@ -12,7 +13,7 @@ pub(crate) mod progress_timeout;
 mod rebalance_and_explain;
 pub(crate) mod route_ports;
 mod scale;
-mod skep_label_flags;
+pub(crate) mod skep_label_flags;
 pub(crate) mod spec_from_flags;
 mod update;
 pub(crate) mod wait_for_tasks;
@@ -38,6 +39,7 @@ use wait_for_tasks::wait_until_converged;
 
 pub(crate) async fn dispatch(client: &Client, verb: ServiceCommand) -> CommandResult {
     match verb {
+        ServiceCommand::AccessLog(flags) => access_log::show_access_log(client, &flags).await,
         ServiceCommand::Backup(flags) => backup::back_up_service(client, &flags).await,
         ServiceCommand::Create(flags) => create(client, &flags).await,
         ServiceCommand::Inspect(flags) if flags.pretty => {

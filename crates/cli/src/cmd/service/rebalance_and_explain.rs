@@ -43,7 +43,7 @@ fn format_task_moves(response: &RebalanceResponse) -> Vec<String> {
 
 pub(crate) async fn explain_service_state(client: &Client, flags: &ExplainServiceFlags) -> CommandResult {
     let name = encode_path_segment(&flags.name);
-    let why = match client.get_decoded_with_raw_json::<WhyResponse>(&format!("/services/{name}/why")).await {
+    let why = match client.get_decoded_with_raw_json::<WhyResponse>(&format!("/services/{name}/why?proxies=1")).await {
         Err(CommandError::Api(error)) if error.status == 404 => {
             match client.get_decoded_with_raw_json::<WhyResponse>(&format!("/tasks/{name}/why")).await {
                 Err(CommandError::Api(error)) if error.status == 404 => {

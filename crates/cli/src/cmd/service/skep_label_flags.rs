@@ -18,7 +18,8 @@ pub(super) fn apply_skep_label_flags(spec: &mut Value, flags: &SkepLabelFlags) {
     flags.to_labels().for_each(|(label, value)| set_label(spec, &label, value));
 }
 
-fn set_label(spec: &mut Value, label: &str, value: String) {
+/// Sets a label in the spec of a service or swarm. An empty value removes it.
+pub(crate) fn set_label(spec: &mut Value, label: &str, value: String) {
     match spec["Labels"].as_object_mut() {
         Some(labels) if value.is_empty() => {
             labels.remove(label);

@@ -4,6 +4,7 @@ mod backup;
 mod ca;
 pub(crate) mod unlock;
 
+use super::service::skep_label_flags::set_label;
 use crate::client::build_query_string;
 use crate::flags::swarm::{
     ChangeAddressFlags, InitFlags, JoinFlags, JoinTokenFlags, LeaveFlags, SwarmCommand, SwarmSettingsFlags,
@@ -162,6 +163,16 @@ async fn update(client: &Client, flags: &SwarmUpdateFlags) -> CommandResult {
     apply_settings(&mut spec, &flags.settings)?;
     if let Some(autolock) = flags.autolock {
         spec["EncryptionConfig"]["AutoLockManagers"] = autolock.into();
+    }
+    let fronts = (!flags.https_fronts.is_empty()).then(|| flags.https_fronts.join(","));
+    for (label, value) in [
+        ("skep.https-default-secret", flags.https_default_secret.clone()),
+        ("skep.https-fronts", fronts),
+        ("skep.https-ingress", flags.https_ingress.clone()),
+    ] {
+        if let Some(value) = value {
+            set_label(&mut spec, label, value);
+        }
     }
     let version = swarm.meta.version.index.to_string();
     client.post(&format!("/swarm/update{}", build_query_string(&[("version", &version)])), spec).await?;

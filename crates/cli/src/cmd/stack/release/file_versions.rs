@@ -9,11 +9,11 @@ use serde_json::Value;
 use skep_api_types::release::SecretComparison;
 use skep_api_types::secret::{self, SecretOrConfig};
 use skep_compose::{SecretOrConfigSpec, Stack};
+use skep_model::route_labels::{ERROR_PAGE, SECRET_SETTINGS, split_setting_key};
 
 /// Label on the second and later versions, with the name that the compose file gives the secret or config.
 pub(super) const VERSION_OF_LABEL: &str = "skep.version-of";
-/// The service labels whose value is the name of a secret, with or without the stack's prefix.
-const SECRET_LABELS: [&str; 2] = ["skep.https-secret", "skep.backup-secret"];
+const BACKUP_SECRET_LABEL: &str = "skep.backup-secret";
 /// A name has 64 characters at most. This leaves room for `.v` and five digits.
 const VERSIONED_NAME_LENGTH_MAX: usize = 57;
 
@@ -46,16 +46,22 @@ impl FileKind {
         }
     }
 
-    fn labels(self) -> &'static [&'static str] {
-        if self == Self::Secret { &SECRET_LABELS } else { &[] }
+    /// Whether the value of the service label `key` is the name of a file of this kind.
+    fn is_named_in_label(self, key: &str) -> bool {
+        let setting = split_setting_key(key).map(|(name, _)| name);
+        match self {
+            Self::Secret => key == BACKUP_SECRET_LABEL || setting.is_some_and(|name| SECRET_SETTINGS.contains(&name)),
+            Self::Config => setting == Some(ERROR_PAGE),
+        }
     }
 
     /// Whether the service `spec` of `stack` refers to the secret or config `name`.
     pub(super) fn is_used_by(self, spec: &Value, stack: &str, name: &str) -> bool {
         let (list, field) = self.fields();
         let mut references = spec["TaskTemplate"]["ContainerSpec"][list].as_array().into_iter().flatten();
+        let mut labels = spec["Labels"].as_object().into_iter().flatten();
         references.any(|reference| reference[field] == name)
-            || self.labels().iter().any(|label| is_named_by_label(&spec["Labels"][label], stack, name))
+            || labels.any(|(key, value)| self.is_named_in_label(key) && is_named_by_label(value, stack, name))
     }
 
     /// Makes the service `spec` of `stack` refer to `version` wherever it refers to `name`.
@@ -65,9 +71,9 @@ impl FileKind {
         for reference in references.filter(|reference| reference[field] == name) {
             reference[field] = version.into();
         }
-        for label in self.labels() {
-            if is_named_by_label(&spec["Labels"][label], stack, name) {
-                spec["Labels"][label] = version.into();
+        for (key, value) in spec.get_mut("Labels").and_then(Value::as_object_mut).into_iter().flatten() {
+            if self.is_named_in_label(key) && is_named_by_label(value, stack, name) {
+                *value = version.into();
             }
         }
     }

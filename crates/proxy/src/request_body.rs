@@ -1,4 +1,4 @@
-//! Body wrappers. A request body counts its bytes, and a response body keeps its backend connection alive.
+//! The body of a request, which counts its bytes.
 
 use bytes::Bytes;
 use http_body_util::BodyExt;
@@ -14,7 +14,7 @@ use tokio::time::Instant;
 /// still uploading time to notice the response.
 const LINGER_MAX: Duration = Duration::from_secs(5);
 
-type FramePoll<E> = Poll<Option<Result<Frame<Bytes>, E>>>;
+pub(crate) type FramePoll<E> = Poll<Option<Result<Frame<Bytes>, E>>>;
 
 /// A request body. The default is an empty body.
 #[derive(Default)]
@@ -104,29 +104,5 @@ impl Body for RequestBody {
 
     fn size_hint(&self) -> SizeHint {
         self.0.as_ref().map_or_else(|| SizeHint::with_exact(0), |(body, _)| body.size_hint())
-    }
-}
-
-/// A response body that keeps a guard of type `T`, such as the lease on the backend connection, alive until the body is
-/// dropped.
-pub(crate) struct ResponseBody<T> {
-    pub(crate) body: Incoming,
-    pub(crate) _held: T,
-}
-
-impl<T: Unpin> Body for ResponseBody<T> {
-    type Data = Bytes;
-    type Error = hyper::Error;
-
-    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> FramePoll<hyper::Error> {
-        Pin::new(&mut self.body).poll_frame(context)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
     }
 }

@@ -1,0 +1,45 @@
+//! Reads labels, and finds the objects that they name.
+
+use crate::store::Store;
+use skep_model::https_routing::ROUTES_LABEL;
+use skep_model::route_labels::setting_labels;
+use skep_model::secret::{Config, Secret};
+use skep_model::service::Service;
+use std::collections::BTreeMap;
+
+type Labels = BTreeMap<String, String>;
+
+/// The label that names the stack of a service.
+pub(crate) const STACK_LABEL: &str = "com.docker.stack.namespace";
+
+pub(crate) fn non_empty_label<'a>(labels: &'a Labels, key: &str) -> Option<&'a str> {
+    labels.get(key).map(|value| value.trim()).filter(|value| !value.is_empty())
+}
+
+/// Lists the values of one route setting for all places, unless the service has no routes.
+pub(crate) fn setting_values<'a>(labels: &'a Labels, name: &'a str) -> impl Iterator<Item = &'a str> {
+    let given = non_empty_label(labels, ROUTES_LABEL).into_iter().flat_map(|_| setting_labels(labels));
+    given.filter(move |label| label.name == name && !label.is_off()).map(|label| label.value)
+}
+
+/// Finds the config that a label names. In a stack, the name may lack the stack's prefix.
+pub(crate) fn find_referenced_config<'a>(store: &'a Store, labels: &Labels, name: &str) -> Option<&'a Config> {
+    let scoped =
+        non_empty_label(labels, STACK_LABEL).and_then(|stack| store.config_by_name(&format!("{stack}_{name}")));
+    scoped.or_else(|| store.config_by_name(name)).map(|config| &**config)
+}
+
+/// Finds the service that a label names. In a stack, the name may lack the stack's prefix.
+pub(crate) fn find_referenced_service<'a>(store: &'a Store, labels: &Labels, name: &str) -> Option<&'a Service> {
+    let scoped =
+        non_empty_label(labels, STACK_LABEL).and_then(|stack| store.service_by_name(&format!("{stack}_{name}")));
+    scoped.or_else(|| store.service_by_name(name)).map(|service| &**service)
+}
+
+/// Finds the secret `name` that one of a service's labels refers to. If the service is in a stack, `name` may be the
+/// name in the compose file, without the stack's prefix.
+pub fn find_referenced_secret<'a>(store: &'a Store, labels: &Labels, name: &str) -> Option<&'a Secret> {
+    let scoped =
+        non_empty_label(labels, STACK_LABEL).and_then(|stack| store.secret_by_name(&format!("{stack}_{name}")));
+    scoped.or_else(|| store.secret_by_name(name)).map(|secret| &**secret)
+}
