@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 const BUILD: [(&str, &str); 3] =
     [("gcc", "/usr/bin/gcc"), ("pkg-config", "/usr/bin/pkg-config"), ("libseccomp-dev", "/usr/include/seccomp.h")];
 /// Additional packages needed for testing.
-const TESTS: [(&str, &str); 24] = [
+const TESTS: [(&str, &str); 26] = [
     ("busybox-static", "/bin/busybox"),
     ("curl", "/usr/bin/curl"),
     ("iproute2", "/sbin/ip"),
@@ -31,6 +31,9 @@ const TESTS: [(&str, &str); 24] = [
     // An ACME certificate authority, and the tool that reads volume backups.
     ("pebble", "/usr/bin/pebble"),
     ("zstd", "/usr/bin/zstd"),
+    // A load balancer in front of the proxy, and the tool that writes password files.
+    ("haproxy", "/usr/sbin/haproxy"),
+    ("apache2-utils", "/usr/bin/htpasswd"),
     // For simulating clock skew.
     ("libfaketime", "/usr/lib/x86_64-linux-gnu/faketime"),
     // Servers that receive container logs.

@@ -37,8 +37,9 @@ const BESIDE_0_3: [&str; 3] = [
 ];
 const BUCKET_SCENARIO: &str = "docker_20_10::everyday_backups_in_a_bucket";
 /// Long scenarios, each with the packages that only it needs.
-const OWN_PACKAGES: [(&str, &[(&str, &str)]); 2] = [
+const OWN_PACKAGES: [(&str, &[(&str, &str)]); 3] = [
     (BROWSER_SCENARIO, &[("chromium", "/usr/bin/chromium"), ("fonts-dejavu-core", "/usr/share/fonts/truetype/dejavu")]),
+    ("docker_20_10::everyday_routes_in_a_browser", &[("chromium", "/usr/bin/chromium")]),
     ("docker_20_10::monitoring_by_prometheus", &[("prometheus", "/usr/bin/promtool")]),
 ];
 /// The script for the stock kernel. Tests containers on cgroup v2 and encryption, then with IPVS: netd on one and on

@@ -7,6 +7,7 @@ pub(crate) mod https;
 mod images;
 mod jobs;
 mod proxy;
+mod routes;
 mod upkeep;
 mod volumes;
 
@@ -28,6 +29,13 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     scenario("everyday_proxy_routine_steps", || Options::for_test(2), |lab| proxy::routine_steps(lab)),
     scenario("everyday_proxy_affinity_and_crashes", || Options::for_test(2), |lab| proxy::affinity_and_crashes(lab)),
     scenario("everyday_proxy_long_connections", || Options::for_test(2), |lab| proxy::long_connections(lab)),
+    scenario("everyday_routes_access", || Options::for_test(2), |lab| routes::access::run_scenario(lab)),
+    scenario("everyday_routes_rewriting", || Options::for_test(2), |lab| routes::rewriting::run_scenario(lab)),
+    scenario("everyday_routes_diagnosis", || Options::for_test(2), |lab| routes::diagnosis::run_scenario(lab)),
+    scenario("everyday_routes_behind_haproxy", || Options::for_test(2), |lab| routes::fronts::behind_haproxy(lab)),
+    scenario("everyday_routes_ingress_nodes", || Options::for_test(3), |lab| routes::fronts::ingress_nodes(lab)),
+    scenario("everyday_routes_in_a_browser", || Options::for_test(2), |lab| routes::fronts::in_a_browser(lab)),
+    scenario("everyday_routes_from_traefik", || Options::for_test(2), |lab| routes::traefik::run_scenario(lab)),
     Scenario {
         every_client: true,
         ..scenario("everyday_built_images", || Options::for_test(3), |lab| images::built(lab))
