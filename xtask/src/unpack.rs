@@ -51,6 +51,11 @@ pub(crate) fn minio() -> Result<Option<PathBuf>> {
     from_conda_forge(&["minio-server"], "minio", "minio")
 }
 
+/// The proxy that skep's is benchmarked against, from conda-forge. `None` without micromamba.
+pub(crate) fn traefik() -> Result<Option<PathBuf>> {
+    from_conda_forge(&["traefik=3"], "traefik", "traefik")
+}
+
 /// The dependency checker, from conda-forge, because building it takes longer than building skep. `None` without
 /// micromamba.
 pub(crate) fn cargo_deny() -> Result<Option<PathBuf>> {

@@ -1,39 +1,27 @@
-//! Benchmarks the HTTPS proxy against nginx, node-to-node image transfer against a registry pull, and the cost of
-//! metrics.
+//! Benchmarks node-to-node image transfer against a registry pull, and the cost of metrics.
 
-use super::network::{lab, measure_alternately};
+use super::network::lab;
 use super::table::{Measured, number, plain};
+use crate::images;
 use crate::sh::say;
-use crate::{images, setup};
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use serde_json::json;
 use skep_lab::{KillOnDrop, Lab, Node, wait};
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-const TOOLS: [(&str, &str); 2] = [("nginx-light", "/usr/sbin/nginx"), ("nghttp2-client", "/usr/bin/h2load")];
 const RECEIVERS: usize = 10;
 /// Number of 100 MB layers in the test image.
 const LAYERS: usize = 5;
 /// The scrape interval of the example Prometheus configuration.
 const SCRAPE_PERIOD: Duration = Duration::from_secs(15);
 const SPREAD_MAX: Duration = Duration::from_secs(600);
-/// An nginx configuration equivalent to the proxy: no access log, keep-alive connections to the task, the same headers.
-const NGINX: &str = "daemon off; worker_processes auto; pid /run/nginx.pid; error_log stderr; events {}
-http { access_log off; keepalive_requests 1000000;
-  upstream task { server TASK:80; keepalive 256; keepalive_requests 1000000; }
-  server { listen 8443 ssl http2; ssl_protocols TLSv1.3; ssl_certificate /run/app.pem; ssl_certificate_key /run/app.pem;
-    location / { proxy_pass http://task; proxy_http_version 1.1; proxy_set_header Connection \"\";
-      proxy_set_header Host $host; proxy_set_header X-Forwarded-Host $host; proxy_set_header X-Forwarded-Proto https;
-      proxy_set_header X-Forwarded-For $remote_addr; proxy_set_header X-Real-IP $remote_addr; } } }";
 
 type Rows = Vec<Vec<String>>;
 
 pub(super) fn measure(skep: &Path) -> Result<String> {
-    setup::install(&TOOLS)?;
-    let mut rows = proxy(&lab(skep, 1)?)?;
-    rows.extend(spread(&lab(skep, 1 + RECEIVERS)?)?);
+    let mut rows = spread(&lab(skep, 1 + RECEIVERS)?)?;
     rows.push(metrics(&lab(skep, 1)?)?);
     Ok(plain(&["scenario", "skep", "beside it", "ratio"].map(str::to_owned), &rows))
 }
@@ -44,56 +32,6 @@ fn row(title: &str, ours: Measured, other: Measured) -> Vec<String> {
 
 fn shell(node: &Node, script: &str) -> Result<String> {
     node.inside_ok(&["sh", "-ec", script])
-}
-
-fn proxy(lab: &Lab) -> Result<Rows> {
-    say("requests by HTTPS");
-    let node = lab.node(1);
-    lab.form_swarm(1, &[])?;
-    node.ok(&["build", "-q", "-t", "whoami", &images::whoami_context()?.to_string_lossy()])?;
-    let kind = "-x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=app.test";
-    let pem =
-        shell(node, &format!("openssl req {kind} -addext subjectAltName=DNS:app.test -keyout - | tee /run/app.pem"))?;
-    node.ok_with_input(&["secret", "create", "app", "-"], &pem)?;
-    node.ok(&["service", "create", "--name", "app", "-p", "app.test:80/https", "--https-secret", "app", "whoami"])?;
-    let format = "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}";
-    let task = node.ok(&["inspect", "--format", format, &node.ok(&["ps", "-q"])?])?;
-    let config = node.scratch().join("nginx.conf");
-    fs::write(&config, NGINX.replace("TASK", &task))?;
-    shell(node, "mkdir -p /var/lib/nginx")?;
-    let _nginx = KillOnDrop(node.spawn_beside_daemon(&["nginx", "-c", &config.to_string_lossy()])?);
-
-    let mut rows = Vec::new();
-    for (title, options) in
-        [("HTTP/1.1, 32 connections", "--h1 -c 32"), ("HTTP/2, 8 connections of 8 streams", "-c 8 -m 8")]
-    {
-        let ask = |port: u16| requests(lab, &format!("{options} --connect-to {}:{port}", node.address()));
-        wait::until("both proxies", || ask(443).and_then(|_| ask(8443)))?;
-        let (ours, nginx) = measure_alternately(|| ask(443), || ask(8443))?;
-        rows.push(row(
-            &format!("{title}: proxy, nginx"),
-            Measured::median(ours, "/s")?,
-            Measured::median(nginx, "/s")?,
-        ));
-    }
-    let memory = |pattern: &str| {
-        let sum = "awk '/^Pss:/ {sum += $2} END {print sum / 1024}'";
-        let script = format!("for pid in $(pgrep -f '{pattern}'); do cat /proc/$pid/smaps_rollup; done | {sum}");
-        Ok::<_, anyhow::Error>(Measured::once(shell(node, &script)?.parse()?, "MiB"))
-    };
-    rows.push(row("PSS after that: proxy, nginx", memory("[s]kep proxy")?, memory("^nginx:")?));
-    Ok(rows)
-}
-
-/// Measures requests per second from the external host.
-fn requests(lab: &Lab, options: &str) -> Result<f64> {
-    let report = lab.outside_ok(&["sh", "-c", &format!("h2load --duration 3 {options} https://app.test/bench")])?;
-    ensure!(
-        report.contains(" 0 failed") && report.contains(" 0 4xx, 0 5xx") && !report.contains(": 0 2xx"),
-        "{options}: {report}"
-    );
-    let rate = report.split_once(" req/s").and_then(|(before, _)| before.rsplit(' ').next());
-    Ok(rate.with_context(|| report.clone())?.parse()?)
 }
 
 fn spread(lab: &Lab) -> Result<Rows> {

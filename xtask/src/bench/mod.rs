@@ -14,6 +14,7 @@ mod machines;
 pub(crate) mod network;
 mod plan;
 mod probes;
+mod proxy;
 mod scenario;
 mod table;
 mod writer;
@@ -42,7 +43,9 @@ pub(crate) enum Group {
     Agents,
     /// Swarm networking compared with a manual setup
     Network,
-    /// The HTTPS proxy compared with nginx, and image transfer between nodes compared with a registry
+    /// The HTTPS proxy compared with nginx and Traefik
+    Proxy,
+    /// Image transfer between nodes compared with a registry
     Everyday,
     /// From a one-line change to three replicas that serve it
     Deploy,
@@ -53,13 +56,14 @@ pub(crate) enum Group {
 }
 
 impl Group {
-    const ALL: [Self; 10] = [
+    const ALL: [Self; 11] = [
         Self::Engine,
         Self::Images,
         Self::Cluster,
         Self::Plan,
         Self::Agents,
         Self::Network,
+        Self::Proxy,
         Self::Everyday,
         Self::Deploy,
         Self::Faults,
@@ -75,6 +79,7 @@ impl Group {
             Self::Plan => "plan",
             Self::Agents => "agents",
             Self::Network => "network",
+            Self::Proxy => "proxy",
             Self::Everyday => "everyday",
             Self::Deploy => "deploy",
             Self::Faults => "faults",
@@ -176,6 +181,7 @@ impl<'a> Run<'a> {
                 let endpoints = endpoints::measure(program, !self.options.no_build)?;
                 Ok(format!("{}\n{endpoints}", network::measure(program)?))
             }
+            Group::Proxy => proxy::measure(&self.skep.program),
             Group::Everyday => everyday::measure(&self.skep.program),
             Group::Deploy => deploy::measure(&self.skep.program),
             Group::Faults => faults::measure(&self.skep.program),
