@@ -42,9 +42,12 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("skep-shim", &["skep-cgroup", "skep-monitor", "skep-model"]),
     ("skep-netd", &["skep-proto", "skep-model"]),
     ("skep-proxy", &["skep-tls", "skep-model"]),
-    ("skep-operations", &["skep-engine", "skep-manager", "skep-model"]),
+    ("skep-operations", &["skep-engine", "skep-manager", "skep-tls", "skep-model"]),
     ("skep-upkeep", &["skep-operations", "skep-engine", "skep-identity", "skep-manager", "skep-tls", "skep-model"]),
-    ("skep-metrics", &["skep-api", "skep-engine", "skep-identity", "skep-manager", "skep-netd", "skep-model"]),
+    (
+        "skep-metrics",
+        &["skep-api", "skep-operations", "skep-engine", "skep-identity", "skep-manager", "skep-netd", "skep-model"],
+    ),
     ("skep-manager", &["skep-cluster", "skep-identity", "skep-proto", "skep-records", "skep-model"]),
     (
         "skep-agent",
