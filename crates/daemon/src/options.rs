@@ -151,6 +151,13 @@ pub(crate) const OPTIONS: &[OptionSpec] = &[
         OptionValueType::Text,
         "Additional CA certificates to trust for the ACME directory, as a PEM file",
     ),
+    supported_option("acme-eab-key-id", OptionValueType::Text, "Key ID for the ACME external account binding"),
+    supported_option(
+        "acme-eab-key-file",
+        OptionValueType::Text,
+        "File with the HMAC key for the ACME external account binding, in Base64",
+    ),
+    supported_option("acme-order-limit", OptionValueType::Text, "Most ACME orders in three hours (default: 300)"),
     supported_option("label", OptionValueType::List, "key=value label of this engine").with_config_file_key("labels"),
     supported_option(
         "swarm-default-advertise-addr",

@@ -4,12 +4,12 @@ use crate::prometheus_page::MetricsPage;
 use serde_json::json;
 use skep_identity::leaf_certificate_validity;
 use skep_manager::control::most_recent_failures_of_a_replica;
-use skep_manager::{ControlApi, service_https_routes, timing_metrics};
+use skep_manager::{ControlApi, timing_metrics};
 use skep_model::Timestamp;
-use skep_model::https_routing::{SECRET_LABEL, certificate_secret_name};
 use skep_model::job_schedule::ScheduledRunResult;
 use skep_model::node::{Node, NodeState};
 use skep_model::service::{PublishMode, Service, UpdateState};
+use skep_operations::certificates::hosts::{certificate_secret, list_hosts};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -136,16 +136,10 @@ fn add_ca_and_https_expiry_metrics(page: &mut MetricsPage, control: &ControlApi)
     if let Some(end) = control.redacted_cluster().ok().and_then(|cluster| end(cluster.root_ca.cert_pem.as_bytes())) {
         add_certificate_expiry_metric(page, "root", "", end);
     }
-    let mut hosts = BTreeMap::new();
-    for service in control.services() {
-        let own = service.spec.labels.get(SECRET_LABEL).map(|name| name.trim()).filter(|name| !name.is_empty());
-        for route in service_https_routes(&service) {
-            let secret = match own {
-                Some(name) => control.unredacted_secret(name, Some(&service)),
-                None => control.unredacted_secret(&certificate_secret_name(&route.host), None),
-            };
-            hosts.extend(secret.and_then(|secret| end(&secret.spec.data)).map(|end| (route.host, end)));
+    let hosts = list_hosts(&control.services());
+    for host in hosts.keys() {
+        if let Some(end) = certificate_secret(control, &hosts, host).and_then(|secret| end(&secret.spec.data)) {
+            add_certificate_expiry_metric(page, "https", host, end);
         }
     }
-    hosts.into_iter().for_each(|(host, end)| add_certificate_expiry_metric(page, "https", &host, end));
 }

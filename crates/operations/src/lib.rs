@@ -1,7 +1,9 @@
 //! Swarm operations that are shared by the API handlers and the leader's background jobs: choosing which node-built
-//! image a service runs, sending requests to other nodes, describing volume backups, and storing releases.
+//! image a service runs, sending requests to other nodes, describing volume backups, storing releases, and the state of
+//! HTTPS certificates.
 
 pub mod backup;
+pub mod certificates;
 pub mod node_built_images;
 pub mod node_client;
 pub mod releases;

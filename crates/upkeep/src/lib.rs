@@ -5,7 +5,6 @@
 //! each volume move. A job keeps its essential state in the Raft store, so the next leader resumes it. Any node may
 //! also run [`auto_prune_images`].
 
-mod acme;
 mod backups;
 mod bucket;
 mod certificates;
@@ -20,15 +19,14 @@ pub use backups::BackupRequestHandler;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 pub use image_pruning::auto_prune_images;
-pub use job_context::AcmeSettings;
 use job_context::JobContext;
+pub use job_context::{AcmeSettings, ExternalAccount};
 use skep_engine::Engine;
 use skep_manager::volumes::MarkVolumeStaleRequest;
 use skep_manager::{ControlApi, backup_plan, parse_tag_poll_interval, service_https_routes};
-use skep_model::feature_level::FeatureLevel;
-use skep_model::https_routing::SECRET_LABEL;
 use skep_model::id::{NodeId, ServiceId};
 use skep_model::service::Service;
+use skep_operations::certificates::hosts::Challenge;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -43,8 +41,10 @@ enum UpkeepJob {
     PeerCertificate,
     Certificate {
         host: String,
+        challenge: Challenge,
     },
-    UserCertificate(ServiceId),
+    CertificateReports,
+    CertificateCleanup,
     Tag(ServiceId),
     Backups(ServiceId),
     /// The job that runs one phase of moving volumes to another node. Holds the source node, the move's ID and the
@@ -81,16 +81,16 @@ pub async fn run_leader_jobs(engine: Engine, control: ControlApi, acme: AcmeSett
 
 /// Lists the jobs that should be running, and clears the recorded failures of jobs that no longer exist.
 async fn desired_jobs(control: &ControlApi) -> BTreeSet<UpkeepJob> {
-    let mut desired_jobs = BTreeSet::new();
-    for service in control
-        .services()
-        .iter()
-        .filter(|service| (FeatureLevel::INVENTORIES..=FeatureLevel::OWN).contains(&service.level))
-    {
+    let mut desired_jobs = BTreeSet::from([UpkeepJob::CertificateReports, UpkeepJob::CertificateCleanup]);
+    let services = job_context::supported_services(control);
+    let hosts = certificates::hosts_to_order(control, &services);
+    desired_jobs.extend(hosts.into_iter().map(|(host, challenge)| UpkeepJob::Certificate { host, challenge }));
+    for service in &services {
         let jobs = jobs_for_service(service);
         let topics: Vec<String> = jobs.iter().flat_map(status_keys_for_job_errors).collect();
-        if !service.troubles.keys().all(|topic| topics.contains(topic)) {
-            let clear = |service: &mut Service| service.troubles.retain(|topic, _| topics.contains(topic));
+        let is_kept = |topic: &String| topics.contains(topic) || certificates::is_certificate_topic(topic);
+        if !service.troubles.keys().all(is_kept) {
+            let clear = |service: &mut Service| service.troubles.retain(|topic, _| is_kept(topic));
             if let Err(error) = control.update_service_status(&service.id, &clear).await {
                 // The next change in the store triggers a retry.
                 tracing::debug!(service = service.spec.name, %error, "cannot clear the failures of removed jobs");
@@ -114,10 +114,6 @@ fn jobs_for_service(service: &Service) -> Vec<UpkeepJob> {
     let mut jobs = Vec::new();
     if !routes.is_empty() {
         jobs.push(UpkeepJob::PeerCertificate);
-        match labels.get(SECRET_LABEL).is_some_and(|name| !name.trim().is_empty()) {
-            true => jobs.push(UpkeepJob::UserCertificate(id())),
-            false => jobs.extend(routes.into_iter().map(|route| UpkeepJob::Certificate { host: route.host })),
-        }
     }
     jobs.extend(parse_tag_poll_interval(labels).ok().flatten().map(|_| UpkeepJob::Tag(id())));
     jobs.extend(backup_plan(labels).ok().flatten().map(|_| UpkeepJob::Backups(id())));
@@ -127,11 +123,14 @@ fn jobs_for_service(service: &Service) -> Vec<UpkeepJob> {
 /// Returns the keys under which a job's failures are recorded on its service.
 fn status_keys_for_job_errors(job: &UpkeepJob) -> Vec<String> {
     match job {
-        UpkeepJob::Certificate { host } => vec![certificates::status_key_for_certificate_error(host)],
-        UpkeepJob::UserCertificate(_) => vec![certificates::USER_CERTIFICATE_TOPIC.into()],
         UpkeepJob::Tag(_) => vec![follow_image_tags::TOPIC.into()],
         UpkeepJob::Backups(_) => backups::TOPICS.map(str::to_owned).into(),
-        UpkeepJob::PeerCertificate | UpkeepJob::Move(..) | UpkeepJob::Mark(_) => Vec::new(),
+        UpkeepJob::PeerCertificate
+        | UpkeepJob::Certificate { .. }
+        | UpkeepJob::CertificateReports
+        | UpkeepJob::CertificateCleanup
+        | UpkeepJob::Move(..)
+        | UpkeepJob::Mark(_) => Vec::new(),
     }
 }
 
@@ -150,12 +149,13 @@ fn run_job(context: Arc<JobContext>, job: UpkeepJob) -> BoxFuture<'static, ()> {
         UpkeepJob::PeerCertificate => {
             async move { certificates::ensure_proxy_peer_certificate(&context).await }.boxed()
         }
-        UpkeepJob::Certificate { host } => {
-            async move { certificates::keep_certificate_renewed(&context, &host).await }.boxed()
+        UpkeepJob::Certificate { host, challenge } => {
+            async move { certificates::keep_certificate_renewed(&context, &host, &challenge).await }.boxed()
         }
-        UpkeepJob::UserCertificate(service) => {
-            async move { certificates::report_user_certificate_problems(&context, &service).await }.boxed()
+        UpkeepJob::CertificateReports => {
+            async move { certificates::report_certificate_problems(&context).await }.boxed()
         }
+        UpkeepJob::CertificateCleanup => async move { certificates::clean_up_certificates(&context).await }.boxed(),
         UpkeepJob::Tag(service) => async move { follow_image_tags::follow_image_tag(&context, &service).await }.boxed(),
         UpkeepJob::Backups(service) => async move { backups::run_backup_schedule(&context, &service).await }.boxed(),
         UpkeepJob::Move(from, id, _) => async move { volume_moves::run_move_phase(&context, &from, &id).await }.boxed(),

@@ -3,6 +3,7 @@
 pub(crate) mod build;
 mod build_options;
 pub(crate) mod buildkit;
+pub(crate) mod certificates;
 pub(crate) mod container_files_and_stats;
 pub(crate) mod container_streams;
 pub(crate) mod containers;

@@ -9,6 +9,7 @@ use axum::response::IntoResponse;
 use axum::routing::{get, post};
 use axum::{Extension, Router};
 use http::StatusCode;
+use skep_operations::certificates::{records, validation};
 
 /// Whether a request is about secrets or configs.
 #[derive(Debug, Clone, Copy)]
@@ -44,6 +45,7 @@ async fn list(
             .iter()
             // Releases would crowd the list. `stack rm` finds them, because it filters by the stack's label.
             .filter(|secret| filters.contains_key("label") || !skep_model::release::is_release(&secret.spec))
+            .filter(|secret| !records::is_order_state(&secret.spec.name))
             .filter(|secret| matches_filters(secret.id.as_str(), &secret.spec.name, &secret.spec.labels, &filters))
             .map(|secret| SecretOrConfig::from_secret(secret))
             .collect(),
@@ -107,7 +109,11 @@ async fn update(
     let control = backend.swarm.manager_handle()?;
     let version = query.swarm_object_version()?;
     match kind {
-        SecretOrConfigKind::Secret => control.update_secret(&name, version, body.into_secret()?).await?,
+        SecretOrConfigKind::Secret => {
+            let spec = body.into_secret()?;
+            Box::pin(validation::check_secret_update(&control, &name, &spec)).await?;
+            control.update_secret(&name, version, spec).await?;
+        }
         SecretOrConfigKind::Config => control.update_config(&name, version, body.into_config()?).await?,
     }
     Ok(StatusCode::OK.into_response())

@@ -23,6 +23,7 @@ use skep_model::service::{ClusterNetwork, PullCredentials, Service as Model, Ser
 use skep_model::stored::UnknownFields;
 use skep_model::task::Task as TaskModel;
 use skep_model::{Error, Result};
+use skep_operations::certificates::validation;
 use skep_operations::node_built_images::{
     ImageLookupReason, NodeBuiltImageLookupResult, is_build_newer_than_tasks, resolve_built_image_with_inventory,
     resolve_node_built_image,
@@ -104,6 +105,7 @@ async fn resolve_image_and_collect_warnings(
     should_resolve: bool,
 ) -> Result<Vec<String>> {
     let before = present.map(|present| &present.spec);
+    let certificate_warnings = Box::pin(validation::check_service(control, spec, before)).await?;
     spec.followed_nodes = control.resolve_follow_tag_node_ids(spec, before)?;
     let container = &spec.task.container;
     let same = present.filter(|present| {
@@ -113,6 +115,7 @@ async fn resolve_image_and_collect_warnings(
     let mut all = ineffective_setting_warnings(spec, &control.networks());
     all.extend(pinned.warning_for_user(&container.image));
     all.extend(image_mount_warnings(backend, control, spec, before).await);
+    all.extend(certificate_warnings);
     all.extend(control.volume_warnings(spec));
     all.extend(before.and_then(|before| removed_skep_labels_warning(spec, before)));
     all.extend(control.cronjob_warnings(spec, present));

@@ -2,6 +2,7 @@
 //! contains no business logic.
 
 mod build;
+mod certificate;
 mod compose;
 pub(crate) mod conflict_retry;
 mod console;
@@ -131,6 +132,7 @@ pub(crate) async fn dispatch(parsed: SkepCli, edition: Edition) -> CommandResult
         TopLevelCommand::Service(verb) => service::dispatch(client, verb).await,
         TopLevelCommand::Stack(verb) => stack::dispatch(client, verb).await,
         TopLevelCommand::Secret(verb) => secret::dispatch_secret(client, verb).await,
+        TopLevelCommand::Certificate(verb) => certificate::dispatch(client, verb).await,
         TopLevelCommand::Config(verb) => secret::dispatch_config(client, verb).await,
         TopLevelCommand::System(verb) => system::dispatch(client, verb).await,
         TopLevelCommand::ImportDocker(flags) => import::import_machine(client, &flags).await,

@@ -2,6 +2,7 @@
 
 pub(crate) mod build_limits;
 pub(crate) mod builder;
+pub(crate) mod certificate;
 mod choice_parser;
 pub(crate) mod compose;
 pub(crate) mod console;
@@ -201,6 +202,9 @@ pub(crate) enum TopLevelCommand {
     /// Manage secrets
     #[command(subcommand)]
     Secret(swarm::SecretCommand),
+    /// Manage the certificates of HTTPS routes
+    #[command(subcommand)]
+    Certificate(certificate::CertificateCommand),
     /// Manage configs
     #[command(subcommand)]
     Config(swarm::ConfigCommand),

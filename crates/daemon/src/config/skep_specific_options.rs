@@ -1,9 +1,10 @@
 //! Parses the skep-specific daemon options: the host privileges that services may use, automatic image pruning, and
 //! ACME certificates.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use skep_model::host_privileges::GRANT_KEYWORDS;
-use skep_upkeep::AcmeSettings;
+use skep_operations::certificates::pacing::{ORDER_LIMIT_DEFAULT, ORDER_LIMIT_MIN};
+use skep_upkeep::{AcmeSettings, ExternalAccount};
 use std::collections::BTreeSet;
 
 const ACME_DIRECTORY: &str = "https://acme-v02.api.letsencrypt.org/directory";
@@ -34,5 +35,19 @@ pub(super) fn parse_acme_settings<'a>(text: impl Fn(&str) -> Option<&'a str>) ->
         "invalid acme-directory {directory:?}: want a URL that begins with https://"
     );
     let ca = text("acme-ca").map(std::path::absolute).transpose().context("invalid acme-ca")?;
-    Ok(AcmeSettings { directory, email: text("acme-email").unwrap_or_default().to_owned(), ca })
+    let external_account = match (text("acme-eab-key-id"), text("acme-eab-key-file")) {
+        (Some(key_id), Some(file)) => {
+            let key_file = std::path::absolute(file).context("invalid acme-eab-key-file")?;
+            Some(ExternalAccount { key_id: key_id.to_owned(), key_file })
+        }
+        (None, None) => None,
+        _ => bail!("set both acme-eab-key-id and acme-eab-key-file, or neither"),
+    };
+    let order_limit = match text("acme-order-limit") {
+        Some(given) => (given.parse().ok().filter(|limit| *limit >= ORDER_LIMIT_MIN))
+            .with_context(|| format!("invalid acme-order-limit {given:?}: want a number from {ORDER_LIMIT_MIN} up"))?,
+        None => ORDER_LIMIT_DEFAULT,
+    };
+    let email = text("acme-email").unwrap_or_default().to_owned();
+    Ok(AcmeSettings { directory, email, ca, external_account, order_limit })
 }

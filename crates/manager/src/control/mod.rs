@@ -6,6 +6,7 @@
 
 mod demotion;
 mod images_and_jobs;
+mod internal_secrets;
 mod name_resolution;
 mod object_changes;
 mod raft_status;
@@ -33,6 +34,7 @@ use skep_model::{Result, Timestamp};
 use std::sync::Arc;
 use tokio::sync::watch;
 
+pub use internal_secrets::{InternalSecretChange, SecretLookup};
 pub use object_changes::{ChangedObjects, ObjectChangeReceiver};
 pub use service_operations::{RebalanceReport, ServiceDiagnosis, TaskDiagnosis, TaskMove};
 pub use skep_cluster::plan::most_recent_failures_of_a_replica;

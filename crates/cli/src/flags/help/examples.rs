@@ -141,6 +141,8 @@ pub(super) const EXAMPLES: &[(&[&str], &str)] = &[
     (&["secret ls"], "--filter name=db"),
     (&["secret rm"], "db_password"),
     (&["secret update"], "db_password new-password.txt"),
+    (&["certificate ls"], "--filter state=failed"),
+    (&["certificate renew"], "app.example.com"),
     (&["config create"], "nginx.conf ./nginx.conf"),
     (&["config inspect"], "--pretty nginx.conf"),
     (&["config ls"], "--filter name=nginx"),

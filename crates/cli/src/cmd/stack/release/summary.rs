@@ -5,12 +5,14 @@ use crate::client::encode_path_segment;
 use crate::cmd::stack::list_objects;
 use crate::{Client, CommandError, CommandResult};
 use chrono::{DateTime, Utc};
+use skep_api_types::certificate::Certificate;
 use skep_api_types::node::Node;
 use skep_api_types::secret::SecretOrConfig;
 use skep_api_types::service::Service;
 use skep_api_types::task::Task;
 use skep_compose::StackService;
-use skep_model::https_routing::{HttpsRoute, SECRET_LABEL, certificate_secret_name};
+use skep_model::https_routing::{HttpsRoute, certificate_secret_name};
+use skep_model::route_labels::{CertificateSource, PLAIN, find_setting};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
@@ -108,8 +110,13 @@ pub(super) async fn print_summary(
             lines.push(format!("{} on port {}/{}  {state}", wanted.name, port.published_port, port.protocol));
         }
         for route in HttpsRoute::from_labels(&service.spec.labels).map_err(anyhow::Error::from)? {
-            let certificate = wait_for_certificate(client, &service.id, &route.host, deadline).await?;
-            lines.push(format!("https://{}{}  {state}, {certificate}", route.host, route.path));
+            let place = format!("{}{}  {state}", route.host, route.path);
+            if find_setting(&service.spec.labels, &route, PLAIN).is_some_and(|label| label.value == "only") {
+                lines.push(format!("http://{place}"));
+                continue;
+            }
+            let certificate = wait_for_certificate(client, &service.id, &route, deadline).await?;
+            lines.push(format!("https://{place}, {certificate}"));
         }
     }
     if lines.is_empty() {
@@ -119,18 +126,19 @@ pub(super) async fn print_summary(
     Ok(())
 }
 
-/// Describes the certificate of `host`, waiting until `deadline` while it is being ordered.
-async fn wait_for_certificate(client: &Client, id: &str, host: &str, deadline: Instant) -> CommandResult<String> {
-    let path = format!("/secrets/{}", encode_path_segment(&certificate_secret_name(host)));
+/// Describes the certificate of `route`, waiting until `deadline` while it is being ordered.
+async fn wait_for_certificate(
+    client: &Client,
+    id: &str,
+    route: &HttpsRoute,
+    deadline: Instant,
+) -> CommandResult<String> {
+    let host = &route.host;
     let mut is_announced = false;
     loop {
         let service: Box<Service> = client.get_decoded(&format!("/services/{id}")).await?;
-        let secret: SecretOrConfig = match client.get_decoded(&path).await {
-            Err(CommandError::Api(error)) if error.status == 404 => SecretOrConfig::default(),
-            found => found?,
-        };
-        let expiry = secret.spec.labels.get(EXPIRY_LABEL).and_then(|text| text.parse().ok());
-        if let Some(state) = describe_certificate(&service, host, expiry, Utc::now()) {
+        let certificate = fetch_certificate(client, &service, host).await?;
+        if let Some(state) = describe_certificate(&service, route, &certificate, Utc::now()) {
             return Ok(state);
         }
         if Instant::now() >= deadline {
@@ -143,20 +151,43 @@ async fn wait_for_certificate(client: &Client, id: &str, host: &str, deadline: I
     }
 }
 
-/// Describes the certificate of `host`, or returns `None` while its first order is in progress. `expiry` is that of the
-/// certificate that the managers ordered, if they have one.
+/// Returns the state of the certificate of `host`. With a manager of skep 0.3, it has only the expiry and the error.
+async fn fetch_certificate(client: &Client, service: &Service, host: &str) -> CommandResult<Certificate> {
+    match client.get_decoded::<Vec<Certificate>>("/skep/certificates").await {
+        Err(CommandError::Api(error)) if error.status == 404 => {}
+        listed => return Ok(listed?.into_iter().find(|one| one.host == host).unwrap_or_default()),
+    }
+    let path = format!("/secrets/{}", encode_path_segment(&certificate_secret_name(host)));
+    let secret: SecretOrConfig = match client.get_decoded(&path).await {
+        Err(CommandError::Api(error)) if error.status == 404 => SecretOrConfig::default(),
+        found => found?,
+    };
+    let trouble = |topic: &str| service.extensions.as_ref()?.troubles.get(topic).cloned();
+    Ok(Certificate {
+        expires_at: secret.spec.labels.get(EXPIRY_LABEL).cloned().unwrap_or_default(),
+        error: trouble(&format!("certificate of {host}")).or_else(|| trouble("own certificate")).unwrap_or_default(),
+        ..Certificate::default()
+    })
+}
+
+/// Describes the `certificate` of `route`, or returns `None` while its first order is in progress.
 fn describe_certificate(
     service: &Service,
-    host: &str,
-    expiry: Option<DateTime<Utc>>,
+    route: &HttpsRoute,
+    certificate: &Certificate,
     now: DateTime<Utc>,
 ) -> Option<String> {
-    let trouble = |topic: &str| service.extensions.as_ref()?.troubles.get(topic);
-    if let Some(secret) = service.spec.labels.get(SECRET_LABEL).filter(|name| !name.trim().is_empty()) {
-        let problem = trouble("own certificate").map(|problem| format!(": {problem}")).unwrap_or_default();
-        return Some(format!("certificate from secret {secret}{problem}"));
+    let problem = Some(&certificate.error).filter(|error| !error.is_empty());
+    match CertificateSource::of_route(&service.spec.labels, route) {
+        CertificateSource::Secret(secret) => {
+            let problem = problem.map(|problem| format!(": {problem}")).unwrap_or_default();
+            return Some(format!("certificate from secret {secret}{problem}"));
+        }
+        CertificateSource::None => return Some("no certificate is ordered".to_owned()),
+        CertificateSource::Acme(_) => {}
     }
-    match (expiry.filter(|expiry| *expiry > now), trouble(&format!("certificate of {host}"))) {
+    let expiry = certificate.expires_at.parse::<DateTime<Utc>>().ok();
+    match (expiry.filter(|expiry| *expiry > now && certificate.state != "invalid"), problem) {
         (Some(_), None) => Some("certificate valid".to_owned()),
         (Some(expiry), Some(problem)) => {
             Some(format!("certificate valid until {}, but its renewal failed: {problem}", expiry.date_naive()))
@@ -175,14 +206,18 @@ mod tests {
     #[test]
     fn a_certificate_is_called_valid_only_if_it_exists_and_has_not_expired() {
         let at = |seconds| DateTime::from_timestamp(seconds, 0).unwrap();
-        let describe = |service: Value, expiry: Option<i64>| {
-            describe_certificate(&decode_test_json(service), "a.test", expiry.map(at), at(5)).unwrap_or_default()
+        let route = HttpsRoute::parse("a.test:80").unwrap();
+        let describe = |labels: Value, expiry: Option<i64>, error: &str| {
+            let expires_at = expiry.map(|seconds| at(seconds).to_rfc3339()).unwrap_or_default();
+            let certificate = Certificate { expires_at, error: error.into(), ..Certificate::default() };
+            let service = decode_test_json(json!({"Spec": {"Labels": labels}}));
+            describe_certificate(&service, &route, &certificate, at(5)).unwrap_or_default()
         };
-        let failing = || json!({"Skep": {"Troubles": {"certificate of a.test": "no DNS record"}}});
-        assert_eq!(describe(json!({}), Some(9)), "certificate valid");
-        assert_eq!([describe(json!({}), None), describe(json!({}), Some(1))], ["", ""]);
-        assert_eq!(describe(failing(), Some(1)), "no valid certificate: no DNS record");
-        assert!(describe(failing(), Some(9)).ends_with("its renewal failed: no DNS record"));
-        assert_eq!(describe(json!({"Spec": {"Labels": {SECRET_LABEL: "own"}}}), None), "certificate from secret own");
+        assert_eq!(describe(json!({}), Some(9), ""), "certificate valid");
+        assert_eq!([describe(json!({}), None, ""), describe(json!({}), Some(1), "")], ["", ""]);
+        assert_eq!(describe(json!({}), Some(1), "no DNS record"), "no valid certificate: no DNS record");
+        assert!(describe(json!({}), Some(9), "no DNS record").ends_with("its renewal failed: no DNS record"));
+        assert_eq!(describe(json!({"skep.https-secret": "own"}), None, ""), "certificate from secret own");
+        assert_eq!(describe(json!({"skep.https-challenge": "none"}), None, ""), "no certificate is ordered");
     }
 }

@@ -1,0 +1,53 @@
+//! Atomic changes to several of the secrets that the managers keep for their own use.
+
+use super::ControlApi;
+use skep_cluster::{edit, service_label_parsing};
+use skep_model::Result;
+use skep_model::secret::{Secret, SecretSpec};
+use std::collections::BTreeMap;
+
+#[derive(Debug)]
+pub enum InternalSecretChange {
+    Put(SecretSpec),
+    /// Removes the secret of this name. It stays if a service uses it.
+    Remove(String),
+}
+
+/// Finds a secret, with its content, by its exact name.
+pub type SecretLookup<'a> = &'a dyn Fn(&str) -> Option<&'a Secret>;
+
+impl ControlApi {
+    /// Commits the changes that `decide` returns in one command. If another write to one of the changed secrets comes
+    /// first, `decide` is called again.
+    pub async fn change_internal_secrets<T>(
+        &self,
+        decide: impl Fn(SecretLookup<'_>) -> Result<(T, Vec<InternalSecretChange>)>,
+    ) -> Result<T> {
+        self.commit_user_request(|store, _, ids| {
+            let find = |name: &str| store.secret_by_name(name).map(|secret| &**secret);
+            let (value, changes) = decide(&find)?;
+            let mut writes = Vec::new();
+            for change in changes {
+                match change {
+                    InternalSecretChange::Put(spec) if find(&spec.name).is_some_and(|old| old.spec == spec) => {}
+                    InternalSecretChange::Put(spec) => writes.extend(edit::put_internal_secret(store, spec, ids)),
+                    InternalSecretChange::Remove(name) => {
+                        match find(&name).map(|secret| edit::remove_secret(store, &secret.id)) {
+                            Some(Ok(removal)) => writes.extend(removal),
+                            Some(Err(error)) => tracing::debug!(%error, "an internal secret is kept"),
+                            None => {}
+                        }
+                    }
+                }
+            }
+            Ok((value, writes))
+        })
+        .await
+    }
+
+    /// Returns the secret that one of a service's `labels` calls `name`, with its content, which must never reach a
+    /// client.
+    pub fn unredacted_secret_of_labels(&self, labels: &BTreeMap<String, String>, name: &str) -> Option<Secret> {
+        service_label_parsing::find_referenced_secret(&self.store_snapshot(), labels, name).cloned()
+    }
+}
