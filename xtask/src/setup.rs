@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 const BUILD: [(&str, &str); 3] =
     [("gcc", "/usr/bin/gcc"), ("pkg-config", "/usr/bin/pkg-config"), ("libseccomp-dev", "/usr/include/seccomp.h")];
 /// Additional packages needed for testing.
-const TESTS: [(&str, &str); 24] = [
+const TESTS: [(&str, &str); 25] = [
     ("busybox-static", "/bin/busybox"),
     ("curl", "/usr/bin/curl"),
     ("iproute2", "/sbin/ip"),
@@ -31,6 +31,8 @@ const TESTS: [(&str, &str); 24] = [
     // An ACME certificate authority, and the tool that reads volume backups.
     ("pebble", "/usr/bin/pebble"),
     ("zstd", "/usr/bin/zstd"),
+    // An authoritative DNS server, for the DNS-01 challenge.
+    ("knot", "/usr/sbin/knotd"),
     // For simulating clock skew.
     ("libfaketime", "/usr/lib/x86_64-linux-gnu/faketime"),
     // Servers that receive container logs.

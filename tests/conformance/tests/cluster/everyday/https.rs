@@ -20,7 +20,7 @@ pub(crate) fn get(lab: &Lab, node: &Node, host: &str, path: &str, options: &[&st
 }
 
 /// Makes a certificate for one subject, such as `DNS:site.test`; returns its path and its key's.
-fn self_signed(node: &Node, subject: &str) -> Result<[String; 2]> {
+pub(super) fn self_signed(node: &Node, subject: &str) -> Result<[String; 2]> {
     let [certificate, key] =
         ["crt", "key"].map(|ending| format!("{}/{}.{ending}", node.scratch().display(), subject.replace(':', "-")));
     let kind = "-x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 30 -subj /CN=test";

@@ -2,6 +2,7 @@
 //! maintenance.
 
 mod backups;
+mod certificates;
 pub(crate) mod common;
 pub(crate) mod https;
 mod images;
@@ -21,6 +22,13 @@ const fn scenario(name: &'static str, options: fn() -> Options, run: fn(&mut Lab
 }
 
 pub(crate) const SCENARIOS: &[Scenario] = &[
+    scenario("everyday_certificates_within_limits", || Options::for_test(3), |lab| certificates::orders::limits(lab)),
+    scenario("everyday_certificates_paced", || Options::for_test(1), |lab| certificates::orders::pacing(lab)),
+    scenario("everyday_certificates_account", || Options::for_test(1), |lab| certificates::orders::account(lab)),
+    scenario("everyday_certificates_removed", || Options::for_test(1), |lab| certificates::orders::removal(lab)),
+    scenario("everyday_certificates_of_users", || Options::for_test(1), |lab| certificates::own::validation(lab)),
+    scenario("everyday_certificates_by_dns", || Options::for_test(1), |lab| certificates::challenges::dns(lab)),
+    scenario("everyday_certificates_by_alpn", || Options::for_test(2), |lab| certificates::challenges::tls_alpn(lab)),
     scenario("everyday_https_by_acme", || Options::for_test(3), |lab| https::by_acme(lab)),
     scenario("everyday_https_through_faults", || Options::for_test(4).images(256), |lab| https::through_faults(lab)),
     scenario("everyday_https_protocols", || Options::for_test(2), |lab| https::protocols(lab)),
