@@ -5,6 +5,7 @@
 //! found`, `rpc error: code = ... desc = ...`).
 
 mod demotion;
+mod https_routes;
 mod images_and_jobs;
 mod internal_secrets;
 mod name_resolution;
