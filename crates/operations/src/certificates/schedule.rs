@@ -46,6 +46,8 @@ pub struct OrderRecord {
     pub backoff_until: Timestamp,
     /// The end of a `Retry-After` for this name.
     pub retry_after: Timestamp,
+    /// What the CA said with that `Retry-After`.
+    pub retry_reason: String,
     /// Why an order that is due is not placed.
     pub hold: Option<Hold>,
     pub suggested_renewal: Option<SuggestedRenewal>,
@@ -151,9 +153,9 @@ impl OrderRecord {
         let reason = if until == limits.retry_after {
             format!("the CA asked to wait: {}", limits.retry_reason)
         } else if until == self.retry_after {
-            format!("the CA asked to wait: {}", self.error)
+            format!("the CA asked to wait: {}", self.retry_reason)
         } else {
-            format!("{FAILED_VALIDATIONS_PER_HOUR_MAX} validations failed within an hour: {}", self.error)
+            format!("{FAILED_VALIDATIONS_PER_HOUR_MAX} validations failed within an hour, and the CA allows few more")
         };
         (until, reason)
     }
@@ -216,6 +218,7 @@ impl OrderRecord {
         self.backoff_until = now.saturating_add(delay);
         if let Some(RetryAfter::Host(until)) = failure.retry_after {
             self.retry_after = until;
+            self.retry_reason.clone_from(&failure.message);
         }
     }
 

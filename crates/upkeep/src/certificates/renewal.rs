@@ -66,7 +66,10 @@ impl Renewal<'_> {
         let certificate = self.present_certificate();
         match certificate.as_ref().filter(|present| !record.is_requested && now() < record.renewal_time(present)) {
             // A requested order has failed, or a manager of an older version has renewed the certificate.
-            Some(_) if record.hold.is_some() || (!record.error.is_empty() && now() > record.backoff_until) => {
+            Some(_)
+                if record.hold.is_some()
+                    || (!record.error.is_empty() && now() > record.backoff_until.max(record.retry_after)) =>
+            {
                 self.update(None, |record, _| record.forget_failures()).await
             }
             Some(present) if now() >= self.next_renewal_info_at.max(record.embargo(&limits).0) => {

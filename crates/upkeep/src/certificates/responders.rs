@@ -26,7 +26,7 @@ const ACME_TLS_PROTOCOL: &[u8] = b"acme-tls/1";
 /// Lists the addresses of the ready nodes that serve ports 80 and 443.
 pub(super) fn ingress_addresses(context: &JobContext) -> Vec<IpAddr> {
     let mut nodes = context.control.nodes();
-    nodes.retain(|node| node.status.state == NodeState::Ready);
+    nodes.retain(|node| node.status.state == NodeState::Ready && context.control.is_ingress_node(node));
     nodes.iter().filter_map(|node| node.status.address.parse().ok()).collect()
 }
 
