@@ -11,7 +11,7 @@ use super::{dns, responders};
 use crate::job_context::{JobContext, TROUBLE_LENGTH_MAX};
 use instant_acme::{
     Account, AuthorizationStatus, CertificateIdentifier, ChallengeType, Identifier, KeyAuthorization, NewOrder, Order,
-    OrderStatus, RetryPolicy,
+    OrderStatus, Problem, RetryPolicy,
 };
 use rcgen::{CertificateParams, CustomExtension, DistinguishedName, KeyPair};
 use skep_identity::root_cause_message;
@@ -66,7 +66,9 @@ pub(super) async fn order_certificate(
     }
     outcome.unwrap_or_else(|_| Err(Error::unavailable("no response in time"))).map_err(|error| {
         let retry_after = attempt.transport.throttle().map(|throttle| throttle.scope(host));
-        failure(error.context(&context.acme.directory), attempt.stage, retry_after)
+        // Later errors are about the name, and the URL would crowd them out of a table's column.
+        let error = if attempt.stage == OrderStage::NoOrder { error.context(&context.acme.directory) } else { error };
+        failure(error, attempt.stage, retry_after)
     })
 }
 
@@ -133,7 +135,11 @@ impl Attempt<'_> {
                 let mut offered = authorization.challenge(kind.clone()).ok_or_else(not_offered)?;
                 self.publish_response(account, &offered.key_authorization()).await?;
                 self.stage = OrderStage::Validating;
-                offered.set_ready().await.map_err(acme_error)?;
+                // A fast CA reports a failed validation already in this response.
+                offered.set_ready().await.map_err(|error| match error {
+                    instant_acme::Error::Api(_) => self.validation_error(&acme_error(error).message),
+                    error => acme_error(error),
+                })?;
             }
         }
         Ok(())
@@ -176,12 +182,16 @@ impl Attempt<'_> {
         {
             detail = state.challenges.iter().find_map(|challenge| challenge.error.as_ref()?.detail.clone());
         }
+        Err(self.validation_error(&detail.unwrap_or(reason)))
+    }
+
+    fn validation_error(&self, reason: &str) -> Error {
         let advice = match self.challenge {
             Challenge::Http => "the name must lead to port 80 of a node",
             Challenge::TlsAlpn => "the name must lead to port 443 of a node, with nothing in front that ends TLS",
             Challenge::Dns(_) => "the DNS provider must serve the zone that the CA sees",
         };
-        Err(Error::unavailable(format!("{}; {advice}", detail.unwrap_or(reason))))
+        Error::unavailable(format!("{reason}; {advice}"))
     }
 
     async fn finalize(&self, order: &mut Order) -> Result<IssuedCertificate> {
@@ -199,7 +209,12 @@ impl Attempt<'_> {
 }
 
 fn acme_error(error: instant_acme::Error) -> Error {
-    Error::unavailable(root_cause_message(&error))
+    match error {
+        instant_acme::Error::Api(Problem { detail: Some(detail), subproblems, .. }) if subproblems.is_empty() => {
+            Error::unavailable(detail)
+        }
+        error => Error::unavailable(root_cause_message(&error)),
+    }
 }
 
 fn rcgen_error(error: rcgen::Error) -> Error {
