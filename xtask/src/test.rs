@@ -30,9 +30,10 @@ const SCENARIOS: &str = "skep-conformance";
 const UPGRADE_ORDERS: [&str; 2] = ["leader_first", "leader_last"];
 const BROWSER_SCENARIO: &str = "docker_20_10::console_in_chromium";
 /// Further scenarios that need version 0.3.
-const BESIDE_0_3: [&str; 3] = [
+const BESIDE_0_3: [&str; 4] = [
     "docker_20_10::dead_node_beside_0_3",
     "docker_20_10::everyday_backups_beside_0_3",
+    "docker_20_10::everyday_certificates_from_0_3",
     "docker_20_10::upgraded_from_0_3_with_volumes",
 ];
 const BUCKET_SCENARIO: &str = "docker_20_10::everyday_backups_in_a_bucket";

@@ -70,9 +70,12 @@ async fn clean_up(context: &JobContext, used: &BTreeSet<String>) -> Result<Times
         next_at = Box::pin(retired).await?;
     }
     for host in known.iter().filter(|host| read_record(control, host).txt_record.is_some()) {
-        // An order that holds the lock removes its record by itself.
-        if let Ok(_alone) = context.certificate_locks.txt_record(host).await.try_lock() {
-            Box::pin(dns::remove_txt_record(context, host)).await;
+        match context.certificate_locks.txt_record(host).await.try_lock() {
+            Ok(_alone) => Box::pin(dns::remove_txt_record(context, host)).await,
+            // The order that holds the lock removes its record by itself.
+            Err(_) if used.contains(host) => {}
+            // The host's job has yet to be stopped.
+            Err(_) => next_at = now(),
         }
     }
     Ok(next_at)

@@ -82,6 +82,7 @@ const LONG: &[&str] = &[
     "either_of_two_managers_may_move",
     "everyday_backups_beside_0_3",
     "everyday_backups_in_a_bucket",
+    "everyday_certificates_from_0_3",
     "everyday_certificates_paced",
     "everyday_certificates_removed",
     "everyday_certificates_within_limits",

@@ -25,6 +25,11 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     scenario("everyday_certificates_within_limits", || Options::for_test(3), |lab| certificates::orders::limits(lab)),
     scenario("everyday_certificates_paced", || Options::for_test(1), |lab| certificates::orders::pacing(lab)),
     scenario("everyday_certificates_account", || Options::for_test(1), |lab| certificates::orders::account(lab)),
+    scenario(
+        "everyday_certificates_from_0_3",
+        || Options::for_test(1),
+        |lab| certificates::orders::from_version_0_3(lab),
+    ),
     scenario("everyday_certificates_removed", || Options::for_test(1), |lab| certificates::orders::removal(lab)),
     scenario("everyday_certificates_of_users", || Options::for_test(1), |lab| certificates::own::validation(lab)),
     scenario("everyday_certificates_by_dns", || Options::for_test(1), |lab| certificates::challenges::dns(lab)),

@@ -1,10 +1,10 @@
 //! The DNS-01 and TLS-ALPN-01 challenges.
 
 use super::authority::{Authority, TSIG_SECRET, listed, publish, publish_command};
-use crate::everyday::common::{form, holds, own, refused, run};
+use crate::everyday::common::{becomes, form, holds, own, refused, run};
 use anyhow::{Result, ensure};
 use serde_json::json;
-use skep_conformance::Lab;
+use skep_conformance::{Lab, wait};
 
 pub(crate) fn dns(lab: &Lab) -> Result<()> {
     let ca = Authority::start(lab, &json!({}))?;
@@ -45,8 +45,15 @@ pub(crate) fn dns(lab: &Lab) -> Result<()> {
         ca.trusted(manager, host)?;
     }
     ensure!(ca.orders("hook.test") == 2, "the CA was asked before a record had arrived");
-    let zone = ca.knotc("zone-read test")?;
-    ensure!(!zone.contains("TXT"), "{zone}");
+    let zone = || ca.knotc("zone-read test");
+    ensure!(!zone()?.contains("TXT"), "{}", zone()?);
+
+    // The record of an order that never ends is removed too.
+    ca.write("stall", "yes")?;
+    publish(manager, "stalled", &["stalled.test"], &flag("hook"))?;
+    becomes("TXT", zone)?;
+    run(&skep, "service rm stalled")?;
+    wait::until("the record's removal", || holds(!zone()?.contains("TXT")))?;
     let log = manager.log();
     holds(![TSIG_SECRET, "cloudflare-token", "revoked-token", "hook-password"].iter().any(|word| log.contains(word)))
 }

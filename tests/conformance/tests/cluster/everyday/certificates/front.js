@@ -58,7 +58,7 @@ require('http').createServer(async (request, response) => {
   if (pathname.startsWith('/hook/')) {
     if (request.headers.authorization !== `Basic ${btoa('user:hook-password')}`) return response.writeHead(401).end();
     ({'POST /hook/present': addTxt, 'POST /hook/cleanup': removeTxt})[call](body.fqdn, body.value);
-    return response.end();
+    return call === 'POST /hook/present' && read('stall') ? undefined : response.end();
   }
   const reply = result => response.end(JSON.stringify({success: true, errors: [], result}));
   if (request.headers.authorization !== 'Bearer cloudflare-token') {

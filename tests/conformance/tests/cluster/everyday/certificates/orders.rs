@@ -1,7 +1,7 @@
 //! How the leader behaves towards the CA.
 
 use super::authority::{Authority, listed, publish};
-use crate::everyday::common::{becomes, form, holds, own, refused, run};
+use crate::everyday::common::{becomes, form, holds, own, refused, restart_with, run};
 use crate::swarm::leader;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
@@ -120,6 +120,32 @@ pub(crate) fn account(lab: &Lab) -> Result<()> {
     ca.trusted(manager, "b.good.test")?;
     ensure!(ca.orders("b.good.test") == before, "a service that was created again did not find its certificate");
     holds(!manager.log().contains(KEY))
+}
+
+pub(crate) fn from_version_0_3(lab: &Lab) -> Result<()> {
+    let ca = Authority::start(lab, &json!({}))?;
+    ca.configure_daemons(&json!({}))?;
+    let manager = lab.node(1);
+    let restart = |variable| {
+        restart_with(manager, variable)?;
+        wait::until("a manager", || run(manager, "service ls"))
+    };
+    let account = || run(manager, "secret inspect --format {{.Spec.Labels}} skep.https-account");
+    restart_with(manager, "SKEP_TEST_RELEASED_0_3")?;
+    form(lab, 1)?;
+    publish(manager, "app", &["a.good.test"], "")?;
+    let serial = ca.trusted(manager, "a.good.test")?;
+    let old_account = account()?;
+
+    restart("SKEP_TEST_SKEP")?;
+    publish(manager, "new", &["b.good.test"], "")?;
+    ca.trusted(manager, "b.good.test")?;
+    ensure!(ca.trusted(manager, "a.good.test")? == serial && account()? == old_account);
+
+    restart("SKEP_TEST_RELEASED_0_3")?;
+    publish(manager, "old", &["c.good.test"], "")?;
+    ca.trusted(manager, "c.good.test")?;
+    holds(ca.orders(".good.test") == 3)
 }
 
 pub(crate) fn removal(lab: &Lab) -> Result<()> {
