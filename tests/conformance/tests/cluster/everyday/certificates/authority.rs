@@ -117,10 +117,9 @@ impl<'a> Authority<'a> {
     pub(super) fn trusted(&self, node: &Node, host: &str) -> Result<String> {
         let root = self.directory.join("root.pem").display().to_string();
         wait::until(&format!("a trusted certificate for {host}"), || {
-            let options = ["--cacert", &root, "-o", "/dev/null", "-w", "%{certs}"];
-            // The proxy answers this path by itself. For any other it would wait for a task.
-            let chain = get(self.lab, node, host, "/.well-known/acme-challenge/any", &options)
-                .with_context(|| format!("{:?}", list(node)))?;
+            let options = ["--cacert", &root, "-o", "/dev/null", "-w", "%{certs}", "-H", "Host: unrouted.test"];
+            // The proxy refuses a host without a route at once. For the real one it would wait for a task.
+            let chain = get(self.lab, node, host, "/", &options).with_context(|| format!("{:?}", list(node)))?;
             chain.lines().find(|line| line.starts_with("Serial Number")).map(str::to_owned).context("no serial")
         })
     }
