@@ -10,6 +10,7 @@ use axum::response::IntoResponse;
 use http::StatusCode;
 use serde_json::json;
 use skep_manager::control::CredentialsToRotate;
+use skep_operations::certificates::validation::check_default_certificate;
 
 pub(crate) async fn init(State(backend): State<ApiBackend>, JsonBody(body): JsonBody<InitBody>) -> HandlerResult {
     ok_json(&backend.swarm.init(body.into_model()?).await?)
@@ -47,6 +48,7 @@ pub(crate) async fn update(
     let control = backend.swarm.manager_handle()?;
     let version = query.swarm_object_version()?;
     let spec = body.merge_into_cluster_spec(&control.redacted_cluster()?.spec)?;
+    Box::pin(check_default_certificate(&control, &spec.labels)).await?;
     let rotate = CredentialsToRotate {
         worker_token: query.get_bool("rotateWorkerToken"),
         manager_token: query.get_bool("rotateManagerToken"),

@@ -16,6 +16,8 @@ use skep_model::{Error, Result, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+/// The swarm's label that names the secret with the default certificate.
+const DEFAULT_SECRET_LABEL: &str = "skep.https-default-secret";
 /// How far the clock of a certificate's issuer may be ahead.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(300);
 /// The most names that a message lists.
@@ -80,7 +82,7 @@ pub async fn check_service(
     Ok(warnings)
 }
 
-/// Checks the content that is to replace that of the secret `name`, if a route uses that secret.
+/// Checks the content that is to replace that of the secret `name`, if a proxy uses that secret.
 ///
 /// # Errors
 /// The content is no DNS provider, or a certificate that is worse than the present one.
@@ -88,6 +90,9 @@ pub async fn check_secret_update(control: &ControlApi, name: &str, new: &SecretS
     control.catch_up_for_read().await;
     // The update itself reports a missing secret.
     let Some(target) = control.secret(name).ok().filter(|_| !new.data.is_empty()) else { return Ok(()) };
+    if default_certificate_name(&control.redacted_cluster()?.spec.labels) == Some(&target.spec.name) {
+        require_usable_default(new)?;
+    }
     for service in control.services() {
         let find_target = |name: &str| {
             let found = control.unredacted_secret(name, Some(&service));
@@ -104,6 +109,29 @@ pub async fn check_secret_update(control: &ControlApi, name: &str, new: &SecretS
         }
     }
     Ok(())
+}
+
+/// Checks the default certificate that the swarm's new `labels` name, unless it is the present one.
+///
+/// # Errors
+/// The certificate does not match its key, or is not valid now.
+pub async fn check_default_certificate(control: &ControlApi, labels: &BTreeMap<String, String>) -> Result<()> {
+    let present = control.redacted_cluster()?;
+    let name =
+        default_certificate_name(labels).filter(|name| Some(*name) != default_certificate_name(&present.spec.labels));
+    let Some(name) = name else { return Ok(()) };
+    control.catch_up_for_read().await;
+    // The update itself reports a missing secret.
+    control.unredacted_secret(name, None).map_or(Ok(()), |secret| require_usable_default(&secret.spec))
+}
+
+fn default_certificate_name(labels: &BTreeMap<String, String>) -> Option<&str> {
+    labels.get(DEFAULT_SECRET_LABEL).map(|name| name.trim())
+}
+
+fn require_usable_default(secret: &SecretSpec) -> Result<()> {
+    find_problem(secret, &BTreeSet::new(), skep_os::now())
+        .map_or(Ok(()), |problem| Err(Error::invalid(problem.message)))
 }
 
 /// A replacement has to cover only those `hosts` that the present certificate covers.

@@ -26,6 +26,9 @@ pub(crate) fn validation(lab: &Lab) -> Result<()> {
     let create = |secret: &str| publish_command("app", &["a.test"], &format!("--https-secret {secret}"));
     refused(&skep, &create("mismatched"), "its key does not belong")?;
     refused(&skep, &create("other"), "is for other.test, not for a.test")?;
+    refused(&skep, "swarm update --https-default-secret mismatched", "its key does not belong")?;
+    run(&skep, "swarm update --https-default-secret other")?;
+    refused(&skep, &format!("secret update other {mismatched}"), "its key does not belong")?;
     publish(manager, "app", &["a.test"], "--https-secret right")?;
     listed(manager, "a.test", "valid|secret right||")?;
     refused(&skep, "certificate renew a.test", "replace it with skep secret update")?;
