@@ -2,7 +2,7 @@
 
 use crate::label_lookup::{find_referenced_config, find_referenced_service};
 use crate::proxy_settings::{default_certificate, is_ingress_node, trusted_fronts};
-use crate::route_label_parsing::{AuthEndpoint, parse_route};
+use crate::route_label_parsing::{AuthEndpoint, parse_route, parse_routes};
 use crate::service_label_parsing;
 use crate::store::Store;
 use crate::volumes::{is_volume_copy_stale, task_volumes_on_node};
@@ -54,9 +54,7 @@ pub(crate) fn build_proxy_table(
     let mut auth_sites = BTreeMap::new();
     for service in store.services().filter(|service| has_https_routes(service)) {
         let labels = &service.spec.labels;
-        for route in service_https_routes(service) {
-            // Only an older manager stores malformed labels. Serving the route could leave it unprotected.
-            let Ok(mut parsed) = parse_route(labels, &route) else { continue };
+        for (route, mut parsed) in parse_routes(labels, service_https_routes(service)) {
             if let Some(endpoint) = parsed.auth_endpoint {
                 let site = builder.auth_site(service, endpoint, parsed.timeout);
                 let headers = std::mem::take(&mut parsed.auth_headers);

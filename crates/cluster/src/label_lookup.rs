@@ -22,24 +22,22 @@ pub(crate) fn setting_values<'a>(labels: &'a Labels, name: &'a str) -> impl Iter
     given.filter(move |label| label.name == name && !label.is_off()).map(|label| label.value)
 }
 
-/// Finds the config that a label names. In a stack, the name may lack the stack's prefix.
-pub(crate) fn find_referenced_config<'a>(store: &'a Store, labels: &Labels, name: &str) -> Option<&'a Config> {
-    let scoped =
-        non_empty_label(labels, STACK_LABEL).and_then(|stack| store.config_by_name(&format!("{stack}_{name}")));
-    scoped.or_else(|| store.config_by_name(name)).map(|config| &**config)
-}
-
-/// Finds the service that a label names. In a stack, the name may lack the stack's prefix.
-pub(crate) fn find_referenced_service<'a>(store: &'a Store, labels: &Labels, name: &str) -> Option<&'a Service> {
-    let scoped =
-        non_empty_label(labels, STACK_LABEL).and_then(|stack| store.service_by_name(&format!("{stack}_{name}")));
-    scoped.or_else(|| store.service_by_name(name)).map(|service| &**service)
-}
-
-/// Finds the secret `name` that one of a service's labels refers to. If the service is in a stack, `name` may be the
-/// name in the compose file, without the stack's prefix.
+/// Finds the secret that one of a service's `labels` calls `name`.
 pub fn find_referenced_secret<'a>(store: &'a Store, labels: &Labels, name: &str) -> Option<&'a Secret> {
-    let scoped =
-        non_empty_label(labels, STACK_LABEL).and_then(|stack| store.secret_by_name(&format!("{stack}_{name}")));
-    scoped.or_else(|| store.secret_by_name(name)).map(|secret| &**secret)
+    full_names(labels, name).find_map(|name| store.secret_by_name(&name)).map(|secret| &**secret)
+}
+
+pub(crate) fn find_referenced_config<'a>(store: &'a Store, labels: &Labels, name: &str) -> Option<&'a Config> {
+    full_names(labels, name).find_map(|name| store.config_by_name(&name)).map(|config| &**config)
+}
+
+pub(crate) fn find_referenced_service<'a>(store: &'a Store, labels: &Labels, name: &str) -> Option<&'a Service> {
+    full_names(labels, name).find_map(|name| store.service_by_name(&name)).map(|service| &**service)
+}
+
+/// Lists what `name` in a label can stand for, in order. In a stack, it may be the name in the compose file, without
+/// the stack's prefix. A leading slash rules that out.
+fn full_names(labels: &Labels, name: &str) -> impl Iterator<Item = String> {
+    let stack = non_empty_label(labels, STACK_LABEL).filter(|_| !name.starts_with('/'));
+    stack.map(|stack| format!("{stack}_{name}")).into_iter().chain([name.trim_start_matches('/').to_owned()])
 }

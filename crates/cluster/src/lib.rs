@@ -12,6 +12,7 @@ mod job_runs;
 mod label_lookup;
 pub mod node_assignments;
 mod overlay_network;
+mod placement_constraint;
 pub mod plan;
 pub mod proxy_settings;
 mod route_label_parsing;

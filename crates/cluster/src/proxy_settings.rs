@@ -1,7 +1,7 @@
 //! The settings that all proxies of a swarm share. They are labels of the swarm, set by `swarm update`.
 
 use crate::label_lookup::non_empty_label;
-use crate::plan::meets_constraints;
+use crate::placement_constraint::{node_satisfies_placement, parse_constraints};
 use crate::route_label_parsing::parse_address_ranges;
 use crate::store::Store;
 use ipnet::IpNet;
@@ -38,7 +38,7 @@ pub(crate) fn validate_proxy_settings(store: &Store, labels: &Labels) -> Result<
         require_certificate_and_key(name, &secret.spec.data)?;
     }
     if let Some(constraint) = changed(INGRESS) {
-        crate::plan::parse_constraints(&[constraint.to_owned()]).map_err(|reason| {
+        parse_constraints(&[constraint.to_owned()]).map_err(|reason| {
             format!("https-ingress: {reason}: give a constraint such as node.labels.ingress==true")
         })?;
         if !store.nodes().any(|node| satisfies(constraint, node)) {
@@ -78,5 +78,5 @@ pub fn is_ingress_node(store: &Store, node: &Node) -> bool {
 }
 
 fn satisfies(constraint: &str, node: &Node) -> bool {
-    meets_constraints(&Placement { constraints: vec![constraint.to_owned()], ..Placement::default() }, node)
+    node_satisfies_placement(&Placement { constraints: vec![constraint.to_owned()], ..Placement::default() }, node)
 }

@@ -6,7 +6,7 @@ use skep_model::route_labels::{self as names, SettingLabel, find_setting, settin
 use skep_model::route_settings::{
     AccessLogging, HeaderRule, PlainHttp, Redirect, RouteSettings, TaskProtocol, is_http_token,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -80,7 +80,7 @@ fn validate_place(label: &SettingLabel<'_>, routes: &[HttpsRoute]) -> Result<(),
     let SettingLabel { key, name, place: Some(text), .. } = label else { return Ok(()) };
     let place = names::parse_place(text)
         .map_err(|advice| format!("label {key}: after the @, {advice}, as in @app.example.com/admin"))?;
-    if !place.path.is_empty() && [names::SECRET, names::DNS, names::CHALLENGE].contains(name) {
+    if !place.path.is_empty() && names::CERTIFICATE_SETTINGS.contains(name) {
         return Err(format!("label {key}: a certificate is for a whole host name: leave out the path"));
     }
     if routes.iter().any(|route| label.specificity(route).is_some()) {
@@ -118,6 +118,47 @@ fn validate_combination(labels: &Labels, route: &HttpsRoute, routes: &[HttpsRout
         ));
     }
     Ok(())
+}
+
+/// Warns of each open route that, with its prefix removed, reaches the paths of a protected one.
+pub(crate) fn open_way_warnings(labels: &Labels) -> Vec<String> {
+    // Malformed labels are refused, and need no warning.
+    let routes = HttpsRoute::from_labels(labels).unwrap_or_default();
+    let is_protected = |route: &HttpsRoute| {
+        let guards = [names::ALLOW, names::BASIC_AUTH, names::FORWARD_AUTH];
+        guards.into_iter().any(|name| find_setting(labels, route, name).is_some())
+    };
+    let strips = |route: &&HttpsRoute| {
+        !route.path.is_empty() && parse_route(labels, route).is_ok_and(|parsed| parsed.settings.strip_prefix)
+    };
+    let warning = |open: &HttpsRoute| {
+        let HttpsRoute { host, path, .. } = routes.iter().find(|it| it.port == open.port && is_protected(it))?;
+        Some(format!(
+            "{host}{path} is protected, but {0}{1}{path} reaches the same page, because https-strip-prefix removes {1}",
+            open.host, open.path
+        ))
+    };
+    routes.iter().filter(|route| !is_protected(route)).filter(strips).filter_map(warning).collect()
+}
+
+/// Parses the settings of all `routes` of a service. One with a malformed label, which only an older manager stores, is
+/// left out, because it might be unprotected.
+pub(crate) fn parse_routes(labels: &Labels, routes: Vec<HttpsRoute>) -> Vec<(HttpsRoute, ParsedRoute<'_>)> {
+    let parse = |route: HttpsRoute| parse_route(labels, &route).ok().map(|parsed| (route, parsed));
+    let mut all: Vec<_> = routes.into_iter().filter_map(parse).collect();
+    // The tasks trust these headers, and cannot tell by which route a request has come. The proxy drops a client's
+    // `X-Forwarded-*` in any case.
+    let copied = |parsed: &ParsedRoute<'_>| -> BTreeSet<String> {
+        let names = parsed.auth_headers.iter().filter(|_| parsed.auth_endpoint.is_some());
+        names.map(|name| name.to_ascii_lowercase()).filter(|name| !name.starts_with("x-forwarded-")).collect()
+    };
+    let trusted: BTreeSet<String> = all.iter().flat_map(|(_, parsed)| copied(parsed)).collect();
+    for (_, parsed) in &mut all {
+        let own = copied(parsed);
+        let removals = trusted.difference(&own).map(|name| HeaderRule { name: name.clone(), value: String::new() });
+        parsed.settings.request_headers.extend(removals);
+    }
+    all
 }
 
 /// Parses the settings that apply to `route`.
@@ -386,6 +427,14 @@ mod tests {
         }
         let error = validate_route_labels(&labels("*.a.test:80", &[])).unwrap_err();
         assert!(error.contains("needs the DNS challenge"), "{error}");
+    }
+
+    #[test]
+    fn a_stripped_prefix_beside_a_protected_path_gets_a_warning() {
+        let settings = [("basic-auth@/admin", "staff"), ("strip-prefix@/api", "true")];
+        let warnings = open_way_warnings(&labels("a.test/admin:80,a.test/api:80", &settings));
+        assert!(warnings[0].starts_with("a.test/admin is protected, but a.test/api/admin reaches"), "{warnings:?}");
+        assert!(open_way_warnings(&labels("a.test/admin:80,a.test/api:81", &settings)).is_empty());
     }
 
     proptest::proptest! {

@@ -5,7 +5,7 @@ use crate::cron_schedule::CronSchedule;
 pub use crate::label_lookup::find_referenced_secret;
 use crate::label_lookup::setting_values;
 pub(crate) use crate::label_lookup::{STACK_LABEL, non_empty_label};
-use crate::route_label_parsing::validate_route_labels;
+use crate::route_label_parsing::{open_way_warnings, validate_route_labels};
 use skep_model::container::DeviceMapping;
 use skep_model::host_privileges::HostPrivileges;
 use skep_model::https_routing::ROUTES_LABEL;
@@ -103,6 +103,9 @@ pub(crate) fn first_label_requiring_v0_3(labels: &Labels) -> Option<&'static str
 
 /// Names the first route or route setting that needs skep 0.4 or later on all nodes.
 pub(crate) fn first_route_setting_requiring_v0_4(labels: &Labels) -> Option<String> {
+    if let Some(name) = referenced_secret_names(labels).find(|name| name.starts_with('/')) {
+        return Some(format!("the slash in the secret's name {name}"));
+    }
     if non_empty_label(labels, ROUTES_LABEL)?.contains('*') {
         return Some("a wildcard host name".into());
     }
@@ -123,7 +126,7 @@ pub(crate) fn validate_labels(labels: &Labels) -> Result<(), String> {
 }
 
 /// Returns a warning for each `skep.*` label of a service that has no effect: it is unknown, it is set on the
-/// containers instead of the service, or another label is missing.
+/// containers instead of the service, or another label is missing or undoes it.
 pub fn ineffective_label_warnings(spec: &ServiceSpec) -> Vec<String> {
     let unknown = spec.labels.keys().filter(|key| key.starts_with(PREFIX) && !is_known_label(key));
     let container_labels = spec.task.container.labels.keys();
@@ -134,6 +137,7 @@ pub fn ineffective_label_warnings(spec: &ServiceSpec) -> Vec<String> {
         .map(|key| unknown_label_warning(key))
         .chain(misplaced)
         .chain(incomplete_label_warnings(&spec.labels))
+        .chain(open_way_warnings(&spec.labels))
         .collect()
 }
 

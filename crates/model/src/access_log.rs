@@ -14,6 +14,7 @@ pub struct AccessLogQuery {
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct AccessLogPosition {
     /// The number of the file.
     pub generation: u64,
@@ -21,6 +22,7 @@ pub struct AccessLogPosition {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct AccessLogPage {
     /// JSON objects in the order of their field `time`, without line ends.
     pub lines: Vec<String>,

@@ -1,9 +1,9 @@
 //! The labels that configure a service's HTTPS routes.
 //!
 //! `skep.https-NAME` applies to all routes of the service. `skep.https-NAME@PLACE` applies to the routes at or below a
-//! place, which is `HOST`, `HOST/PATH` or `/PATH`. The longest path wins, and then a place with a host.
+//! place, which is `HOST`, `HOST/PATH` or `/PATH`. The longest path wins, and then the most exact host.
 
-use crate::https_routing::HttpsRoute;
+use crate::https_routing::{HttpsRoute, covering_wildcard};
 use std::collections::BTreeMap;
 
 pub const SETTING_PREFIX: &str = "skep.https-";
@@ -63,6 +63,9 @@ pub const SETTINGS: [&str; 21] = [
 /// The settings whose value is the name of a secret.
 pub const SECRET_SETTINGS: [&str; 3] = [BASIC_AUTH, DNS, SECRET];
 
+/// The settings that say where a host's certificate comes from.
+pub const CERTIFICATE_SETTINGS: [&str; 3] = [CHALLENGE, DNS, SECRET];
+
 /// One label of the form `skep.https-NAME[@PLACE]`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SettingLabel<'a> {
@@ -104,9 +107,15 @@ impl SettingLabel<'_> {
     pub fn specificity(&self, route: &HttpsRoute) -> Option<usize> {
         let Some(place) = self.place else { return Some(0) };
         let place = parse_place(place).ok()?;
-        let has_host = !place.host.is_empty();
-        let applies = (!has_host || place.host == route.host) && place.matches_path(&route.path);
-        applies.then_some(1 + 2 * place.path.len() + usize::from(has_host))
+        let host_rank = match place.host.as_str() {
+            "" => 0,
+            host if host == route.host => 2,
+            // A name with its own route can have its own certificate, but must not escape the wildcard's protection.
+            _ if CERTIFICATE_SETTINGS.contains(&self.name) => return None,
+            host if covering_wildcard(&route.host).is_some_and(|wildcard| wildcard == host) => 1,
+            _ => return None,
+        };
+        place.matches_path(&route.path).then_some(1 + 3 * place.path.len() + host_rank)
     }
 
     /// Whether the label turns its setting off. Without a place, `off` can be the name of a secret from skep 0.3.
@@ -171,6 +180,7 @@ mod tests {
             ("skep.https-basic-auth", "all"),
             ("skep.https-basic-auth@A.test", "host"),
             ("skep.https-basic-auth@a.test/admin", "admins"),
+            ("skep.https-basic-auth@*.a.test", "below"),
             ("skep.https-basic-auth@/admin", "any host"),
             ("skep.https-basic-auth@a.test/admin/open", "off"),
             ("skep.https-basic-auth@a.test/empty", " "),
@@ -182,6 +192,7 @@ mod tests {
         assert_eq!(users("b.test"), Some("all"));
         assert_eq!(users("a.test/administration"), Some("host"));
         assert_eq!(users("b.test/admin"), Some("any host"));
+        assert_eq!([users("*.a.test"), users("x.a.test")], [Some("below"); 2]);
         assert_eq!(users("a.test/empty"), Some("host"));
         assert_eq!(users("a.test/admin/users"), Some("admins"));
         assert_eq!(users("a.test/admin/open"), None);

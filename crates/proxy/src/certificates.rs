@@ -64,9 +64,10 @@ impl Certificates {
             hosts.insert(host.to_owned(), (pem.clone(), config));
         }
         let mut certificates = Self { hosts, challenges: HashMap::new(), shared };
-        // A certificate that was removed, so that it is issued again, is better than the self-signed one until then.
+        // A certificate that was removed, or whose wildcard route was, is better than the self-signed one until another
+        // is issued.
         for host in given.sites.iter().map(|site| &site.route.host).filter(|_| !given.is_relay) {
-            if let Some(previous) = before.and_then(|before| before.hosts.get(host))
+            if let Some(previous) = before.and_then(|before| before.find_own_or_wildcard(host))
                 && certificates.find_for_host(host).is_none()
             {
                 certificates.hosts.insert(host.clone(), previous.clone());
@@ -93,8 +94,11 @@ impl Certificates {
     }
 
     fn find_for_host(&self, host: &str) -> Option<&Arc<ServerConfig>> {
-        let wildcard = || self.hosts.get(&covering_wildcard(host)?);
-        self.hosts.get(host).or_else(wildcard).or_else(|| self.hosts.get(DEFAULT_HOST)).map(|(_, config)| config)
+        self.find_own_or_wildcard(host).or_else(|| self.hosts.get(DEFAULT_HOST)).map(|(_, config)| config)
+    }
+
+    fn find_own_or_wildcard(&self, host: &str) -> Option<&(SecretBytes, Arc<ServerConfig>)> {
+        self.hosts.get(host).or_else(|| self.hosts.get(&covering_wildcard(host)?))
     }
 }
 

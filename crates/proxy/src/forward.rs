@@ -54,10 +54,11 @@ pub(crate) async fn handle_request(
     let began = Instant::now();
     let (mut head, body) = request.into_parts();
     let body = RequestBody::new(body);
+    let is_head = head.method == Method::HEAD;
     let routed = match find_route(state, caller, &mut head) {
         Ok(ControlFlow::Continue(routed)) => routed,
-        Ok(ControlFlow::Break(response)) => return response,
-        Err(error) => return error.into_response(),
+        Ok(ControlFlow::Break(response)) => return without_body_if(is_head, response),
+        Err(error) => return without_body_if(is_head, error.into_response()),
     };
     let policy = &routed.policy;
     let is_first = !caller.is_peer;
@@ -65,10 +66,11 @@ pub(crate) async fn handle_request(
     let mut entry = log.map(|log| AccessEntry::begin(log, &head, routed.origin, &routed.host));
     let accepted_encodings = (is_first && policy.compresses).then(|| compression::accepted_encodings(&head));
     let wants_page = !policy.error_page.is_empty() && !headers::is_grpc(&head);
-    let mut response = match routed.respond(head, body, entry.as_deref_mut()).await {
+    let response = match routed.respond(head, body, entry.as_deref_mut()).await {
         Ok(response) => response,
         Err(error) => routed.error_response(error, wants_page),
     };
+    let mut response = without_body_if(is_head, response);
     if is_first {
         routed.counters.record_response(response.status(), began.elapsed());
         let report = headers::take_report(response.headers_mut());
@@ -80,6 +82,17 @@ pub(crate) async fn handle_request(
             entry.record_response(response.status(), report);
             response.body_mut().log_when_dropped(entry);
         }
+    }
+    response
+}
+
+/// hyper sends a body in response to `HEAD` over HTTP/2, and clients then reset the stream.
+fn without_body_if(is_head: bool, mut response: ProxyResponse) -> ProxyResponse {
+    if is_head && !response.body().is_end_stream() {
+        if let Some(bytes) = response.body().size_hint().exact() {
+            response.headers_mut().insert(header::CONTENT_LENGTH, bytes.into());
+        }
+        *response.body_mut() = ResponseBody::default();
     }
     response
 }
@@ -104,6 +117,10 @@ fn find_route<'a>(
     let authority = headers::request_authority(head).filter(|_| head.method != Method::CONNECT).ok_or(MALFORMED)?;
     let host = headers::normalize_host_name(authority.host());
     let origin = fronts::find_origin(caller, &head.headers, &table.fronts).ok_or(MALFORMED)?;
+    if !origin.is_https && !caller.is_peer && fronts::is_untrusted_claim_of_https(caller, &head.headers, &table.fronts)
+    {
+        state.warn_of_untrusted_front(caller.address, "X-Forwarded-Proto: https");
+    }
     // A CDN in front may redirect the certificate authority to HTTPS (RFC 8555, 8.3), so both ports answer.
     if let Some(response) = own_responses::answer_acme_challenge(&table.thumbprint, head.uri.path())
         && table.has_host(&host)
@@ -190,8 +207,16 @@ impl RoutedRequest<'_> {
         }
         let uri = head.uri.clone();
         let is_repeatable = upload.is_none() && head.method.is_idempotent();
-        let forwarding =
-            Forwarding { state, host, path: uri.path(), facts, policy, sticky_task: *sticky_task, is_repeatable };
+        let forwarding = Forwarding {
+            state,
+            host,
+            path: uri.path(),
+            facts,
+            policy,
+            sticky_task: *sticky_task,
+            is_repeatable,
+            last_backend: Default::default(),
+        };
         // Pin the future here. Otherwise each function that takes it would store and copy its several kilobytes again.
         let sent = pin!(forwarding.send(Request::from_parts(head, body)));
         // A gRPC stream may be idle for hours, and its client sets its own deadlines.
@@ -200,6 +225,7 @@ impl RoutedRequest<'_> {
         let (response, lease) = outcome.map_err(|error| match upload {
             Some(upload) if upload.exceeds_limit() => TOO_LARGE,
             Some(upload) if upload.is_broken() => BROKEN_BODY,
+            _ if error.status == TOO_SLOW.status => forwarding.blame_last_backend(error),
             _ => error,
         })?;
         forward_response(state, response, lease, upgrade)

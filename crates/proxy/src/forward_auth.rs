@@ -59,6 +59,7 @@ pub(crate) async fn ask(
         policy: &policy,
         sticky_task: None,
         is_repeatable: true,
+        last_backend: Default::default(),
     };
     let (response, lease) = Box::pin(forwarding.send(request)).await?;
     if !response.status().is_success() {

@@ -37,6 +37,13 @@ pub(crate) async fn read_proxy_header(stream: &mut TcpStream) -> io::Result<Opti
     Ok(client)
 }
 
+/// Whether a connection begins with a PROXY protocol header. Consumes nothing.
+pub(crate) async fn has_proxy_header(stream: &TcpStream) -> io::Result<bool> {
+    let mut start = [0; 16];
+    let length = stream.peek(&mut start).await?;
+    Ok(PROXY_SIGNATURES.iter().any(|signature| start[..length].starts_with(signature)))
+}
+
 /// Returns the client's address, which a front's own health check lacks, and the header's length.
 pub(crate) fn parse_proxy_header(bytes: &[u8]) -> io::Result<Option<(Option<IpAddr>, usize)>> {
     if !PROXY_SIGNATURES.iter().any(|signature| bytes.starts_with(signature)) {
@@ -60,7 +67,8 @@ pub(crate) fn find_origin(caller: RemotePeer, headers: &HeaderMap, fronts: &[IpN
     if !is_in_ranges(caller.address, fronts) {
         return Some(Origin { client: caller.address, is_https: caller.is_tls });
     }
-    // Each front appends the address that it sees. Whatever stands before the first untrusted one is the client's claim.
+    // Each front appends the address that it sees. Whatever stands before the first untrusted one is the client's
+    // claim.
     let mut client = caller.address;
     for address in entries(FORWARDED_FOR).rev().map_while(parse_address) {
         client = address;
@@ -69,6 +77,12 @@ pub(crate) fn find_origin(caller: RemotePeer, headers: &HeaderMap, fronts: &[IpN
         }
     }
     Some(Origin { client, is_https: claims_https().unwrap_or(caller.is_tls) })
+}
+
+/// Whether the caller acts like a front that has ended TLS, without being trusted. Its clients get a redirect loop.
+pub(crate) fn is_untrusted_claim_of_https(caller: RemotePeer, headers: &HeaderMap, fronts: &[IpNet]) -> bool {
+    headers.get(FORWARDED_PROTO).is_some_and(|scheme| is_secure_scheme(scheme.as_bytes()))
+        && !is_in_ranges(caller.address, fronts)
 }
 
 fn is_secure_scheme(scheme: &[u8]) -> bool {

@@ -133,9 +133,13 @@ async fn handle_connection(
         .routing_table()
         .map(|table| (fronts::is_in_ranges(address, &table.fronts), table.is_relay))
         .unwrap_or_default();
+    let first_byte_timeout = if is_tls { HANDSHAKE_TIMEOUT } else { IDLE_TIMEOUT };
     if is_front {
         // A front may open connections in advance.
         address = tokio::time::timeout(IDLE_TIMEOUT, fronts::read_proxy_header(&mut stream)).await??.unwrap_or(address);
+    } else if tokio::time::timeout(first_byte_timeout, fronts::has_proxy_header(&stream)).await?? {
+        state.warn_of_untrusted_front(address, "a PROXY protocol header");
+        return Ok(());
     }
     if is_tls {
         return Box::pin(handle_tls(state, stream, address)).await;
@@ -188,7 +192,8 @@ async fn serve_http(
             state.routing_table().is_some_and(|table| fronts::is_in_ranges(caller.address, &table.fronts));
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder.timer(TokioTimer::new()).keep_alive_interval(IDLE_TIMEOUT).max_concurrent_streams(STREAMS_MAX);
-        // A front sends many clients' uploads over one connection. One that a task does not read must not stall the rest.
+        // A front sends many clients' uploads over one connection. One that a task does not read must not stall the
+        // rest.
         builder.initial_stream_window_size(STREAM_WINDOW_BYTES);
         builder.initial_connection_window_size(if is_multiplexer { SHARED_WINDOW_BYTES } else { STREAM_WINDOW_BYTES });
         builder.max_header_list_size(head_bytes_max(caller.is_peer) as u32);

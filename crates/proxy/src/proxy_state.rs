@@ -4,7 +4,10 @@ use crate::access_log::writer::AccessLogs;
 use crate::routing_table::RoutingTable;
 use crate::task_use::TasksInUse;
 use skep_model::https_routing::{ProxyRoutingTable, ProxyStatus};
+use skep_recurring::KeyedLogLimiter;
+use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Instant;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -17,6 +20,7 @@ pub(crate) struct ProxyState {
     pub(crate) retired: CancellationToken,
     pub(crate) connections: TaskTracker,
     pub(crate) access_logs: Arc<AccessLogs>,
+    untrusted_fronts: KeyedLogLimiter<&'static str>,
 }
 
 impl ProxyState {
@@ -27,6 +31,7 @@ impl ProxyState {
             retired: CancellationToken::new(),
             connections: TaskTracker::new(),
             access_logs,
+            untrusted_fronts: KeyedLogLimiter::default(),
         }
     }
 
@@ -43,6 +48,13 @@ impl ProxyState {
             status.errors.extend((!errors.is_empty()).then(|| (service.clone(), errors)));
         }
         status
+    }
+
+    /// Logs that `address` has sent what only a trusted front may.
+    pub(crate) fn warn_of_untrusted_front(&self, address: IpAddr, sent: &'static str) {
+        if self.untrusted_fronts.record_failure(&sent, sent, Instant::now()).is_some() {
+            tracing::warn!(%address, "a client has sent {sent}: if it is your front, add it to swarm update --https-fronts");
+        }
     }
 
     pub(crate) fn replace_routing_table(&self, given: ProxyRoutingTable) {

@@ -11,7 +11,7 @@ use crate::sticky_cookie;
 use crate::task_use::{StopDelay, TaskUse};
 use http::{HeaderMap, HeaderValue, Request, Response};
 use hyper::body::Incoming;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -37,6 +37,7 @@ pub(crate) struct Forwarding<'a> {
     pub(crate) sticky_task: Option<u64>,
     /// Whether the request is idempotent and has no body.
     pub(crate) is_repeatable: bool,
+    pub(crate) last_backend: Mutex<Option<Arc<Backend>>>,
 }
 
 /// A backend, and the mark that keeps its task from being stopped.
@@ -58,6 +59,7 @@ impl Forwarding<'_> {
         while causes.len() < ATTEMPTS_MAX {
             let is_last_attempt = same_task.is_some();
             let Some((backend, task)) = self.choose_backend(same_task.take(), &tried).await? else { break };
+            *self.last_backend.lock().unwrap_or_else(PoisonError::into_inner) = Some(backend.clone());
             headers::address_to_backend(request.headers_mut(), self.facts, backend.place.is_node());
             let copy = self.is_repeatable.then(|| copy_without_body(&request));
             let original = (self.policy.rewrites_for_task() && !backend.place.is_node())
@@ -109,6 +111,15 @@ impl Forwarding<'_> {
             }
         }
         Err(NO_RESPONSE.because(causes.join("; ")))
+    }
+
+    /// Adds the backend that had the request to the cause of `error`.
+    pub(crate) fn blame_last_backend(&self, error: ProxyError) -> ProxyError {
+        let Some(backend) = self.last_backend.lock().unwrap_or_else(PoisonError::into_inner).take() else {
+            return error;
+        };
+        let cause = format!("{}: {}", backend.place, error.cause);
+        error.because(cause)
     }
 
     /// Returns `required` if there is one, and otherwise the next backend. Returns `None` if all have been tried.

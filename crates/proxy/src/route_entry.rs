@@ -57,8 +57,8 @@ impl RouteEntry {
         sticky_cookie::keys_in_request(headers, name).find(|key| self.tasks.iter().any(|task| task.sticky_key == *key))
     }
 
-    /// Returns the backend of the task with the sticky `key`, unless it has failed. Only the first proxy passes a request
-    /// on for its cookie, so that two nodes with different tables do not pass it back and forth.
+    /// Returns the backend of the task with the sticky `key`, unless it has failed. Only the first proxy passes a
+    /// request on for its cookie, so that two nodes with different tables do not pass it back and forth.
     pub(crate) fn sticky_backend(&self, key: u64, hops: u8, tried: &[BackendAddress]) -> Option<Arc<Backend>> {
         let backend = &self.tasks.iter().find(|task| task.sticky_key == key)?.backend;
         let works = !tried.contains(&backend.place) && !backend.is_failing() && !backend.process.has_exited();

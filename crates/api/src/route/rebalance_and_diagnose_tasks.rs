@@ -45,6 +45,8 @@ pub(crate) async fn explain_why_service_not_running(
         why.causes.extend(explain_failed_requests(&control, &service).await);
     }
     why.warnings = Box::pin(image_volume_warnings(&backend, &control, &service.spec, false)).await;
+    // `docker stack deploy` does not print these.
+    why.warnings.extend(skep_manager::labels_without_effect(&service.spec));
     why.warnings.extend(tunnel_warnings(&control.tasks_of_service(&service.id), &control.nodes()));
     ok_json(&why)
 }

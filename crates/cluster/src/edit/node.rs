@@ -33,6 +33,14 @@ pub fn update_node(store: &Store, id: &NodeId, version: u64, spec: NodeSpec) -> 
     }
     let mut node = (**present).clone();
     node.spec = NodeSpec { unknown: node.spec.unknown, ..spec };
+    let is_ingress = |node: &Node| crate::proxy_settings::is_ingress_node(store, node);
+    if is_ingress(present) && !is_ingress(&node) && !store.nodes().any(|other| other.id != *id && is_ingress(other)) {
+        return Err(precondition_error(format!(
+            "node {} is the last ingress node, so no HTTPS route would be served: first make another node one, or \
+             change swarm update --https-ingress",
+            node.description.hostname
+        )));
+    }
     let mut writes = vec![Write::put(Object::Node(Arc::new(node)))];
     if demoted {
         writes.extend(writes_asserting_voters_unchanged(store, present));

@@ -2,9 +2,9 @@
 //! requirements the nodes do not meet.
 
 use super::node_suitability::{explain_unschedulable, format_node_names, node_display_name};
-use super::placement_constraint;
 use super::recent_failures::FAILURES_WINDOW;
 use super::task_slots::{SlotKey, SlotTasks, has_exited_on_its_own, node_accepts_new_tasks, tasks_by_slot};
+use crate::placement_constraint;
 use crate::store::Store;
 use skep_model::Timestamp;
 use skep_model::node::Node;

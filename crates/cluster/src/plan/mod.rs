@@ -11,7 +11,6 @@ mod job;
 mod node_roles;
 mod node_suitability;
 mod overlay_key_rotation;
-mod placement_constraint;
 mod plan_scope;
 mod predefined_networks;
 mod reaper;
@@ -29,14 +28,14 @@ mod update_progress;
 mod volume_affinity;
 mod waiting_tasks;
 
+pub use crate::placement_constraint::is_constrained_to_one_node;
+pub(crate) use crate::placement_constraint::{node_satisfies_placement as meets_constraints, parse_constraints};
 pub(crate) use allocate::{
     VNI_MIN, VNI_OPTION, find_free_subnet, find_free_subnet_ipv6, find_overlapping_subnet, first_host_address,
     has_subnet_of_family, is_network_allocated, next_free_address, parse_requested_vni, record_last_allocated_address,
     validate_static_address,
 };
 pub(crate) use overlay_key_rotation::supports_encryption;
-pub use placement_constraint::is_constrained_to_one_node;
-pub(crate) use placement_constraint::{node_satisfies_placement as meets_constraints, parse_constraints};
 pub(crate) use predefined_networks::{PREDEFINED, build_predefined_network};
 pub use rebalance::{RebalancePlan, TaskMove, plan_rebalance};
 pub use recent_failures::most_recent_failures_of_a_replica;

@@ -1,8 +1,8 @@
 //! Groups a service's tasks by slot, and creates a slot's next task.
 
 use super::draft_plan::DraftPlan;
-use super::placement_constraint;
 use super::recent_failures::{copy_failure_history_to_replacement, managers_support_task_failure_history};
+use crate::placement_constraint;
 use crate::secret_config_history::task_has_rollback_secrets_and_configs;
 use crate::store::Store;
 use skep_model::Timestamp;

@@ -9,7 +9,7 @@ use crate::yaml_tree::Node;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value as Json;
-use serde_json::json;
+use serde_json::{Map, json};
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -38,6 +38,36 @@ impl SecretOrConfigKind {
             Self::Config => "config",
         }
     }
+}
+
+/// Makes the `skep.*` labels that name a secret or config of the file name the object that it stands for.
+///
+/// # Errors
+/// A value of `external` is malformed.
+pub(super) fn resolve_names_in_labels(
+    project: &Project,
+    namespace: &StackNamespace<'_>,
+    labels: &mut Map<String, Json>,
+) -> Result<()> {
+    for (label, value) in labels {
+        // Version 0.3 knows the labels of the first kind, but not a leading slash.
+        let (kind, allows_slash) = match label.split_once('@').map_or(label.as_str(), |(name, _)| name) {
+            "skep.backup-secret" | "skep.https-secret" => (SecretOrConfigKind::Secret, label.contains('@')),
+            "skep.https-basic-auth" | "skep.https-dns" => (SecretOrConfigKind::Secret, true),
+            "skep.https-error-page" => (SecretOrConfigKind::Config, true),
+            _ => continue,
+        };
+        let key = value.as_str().unwrap_or_default().trim();
+        let Some(node) = project.find_definition(kind.section_name(), key) else { continue };
+        let name = secret_or_config_name(node, key, namespace);
+        if node.get_bool_or_false("external")? {
+            // Without the slash, an object of that key from an earlier deploy of the stack would be preferred.
+            *value = if allows_slash { format!("/{name}") } else { name }.into();
+        } else if !node.get_string_or_empty("name").is_empty() {
+            *value = name.into();
+        }
+    }
+    Ok(())
 }
 
 /// Returns the secrets or configs to create, which excludes external ones.

@@ -23,6 +23,7 @@ pub(super) fn convert_service(project: &Project, key: &str, namespace: &StackNam
 
     let mut labels = namespace.labels_with_namespace(plan.and_then(|plan| plan.get("labels")));
     labels.extend(super::skep_extensions::convert_x_skep_to_labels(node)?);
+    secrets_and_configs::resolve_names_in_labels(project, namespace, &mut labels)?;
     labels.insert(IMAGE_LABEL.into(), image.clone().into());
 
     let health = node.get("healthcheck").map(convert_health_check).transpose()?;

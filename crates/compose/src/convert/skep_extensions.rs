@@ -52,6 +52,8 @@ const KEYS: [&str; 42] = [
     "shm-size",
     "volumes",
 ];
+/// Maximum number of edits between an unknown key and the one that is suggested for it.
+const TYPO_DISTANCE_MAX: usize = 3;
 const ROUTES_LABEL: &str = "skep.https";
 
 pub(super) fn is_https_route(port: &Node) -> bool {
@@ -73,7 +75,7 @@ pub(super) fn convert_x_skep_to_labels(service: &Node) -> Result<Map<String, Jso
         // Accept underscores too, as in Compose's own keys.
         let name = name.replace('_', "-");
         if !KEYS.contains(&name.as_str()) || (name == "https" && !place.is_empty()) {
-            return Err(value.error_at_node(&format!("x-skep has no key \"{key}\": it has {}", KEYS.join(", "))));
+            return Err(value.error_at_node(&unknown_key_message(key, &name)));
         }
         let is_headers = matches!(name.as_str(), "https-request-headers" | "https-response-headers");
         let values = match value.as_text() {
@@ -107,6 +109,14 @@ pub(super) fn convert_x_skep_to_labels(service: &Node) -> Result<Map<String, Jso
         labels.insert(ROUTES_LABEL.into(), routes.join(",").into());
     }
     Ok(labels)
+}
+
+fn unknown_key_message(key: &str, name: &str) -> String {
+    let closest = KEYS.into_iter().map(|known| (strsim::damerau_levenshtein(name, known), known)).min();
+    match closest.filter(|(distance, _)| *distance <= TYPO_DISTANCE_MAX) {
+        Some((_, known)) => format!("x-skep has no key \"{key}\": did you mean \"{known}\"?"),
+        None => format!("x-skep has no key \"{key}\": it has {}", KEYS.join(", ")),
+    }
 }
 
 /// Lists headers as `Name: value`. YAML reads such a line as a mapping unless it is quoted, so both are accepted.

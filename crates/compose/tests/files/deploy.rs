@@ -51,3 +51,15 @@ services:
     assert_eq!([label("allow"), label("allow@shop.test")], ["10.0.0.1,10.0.0.3", "10.0.0.2"]);
     assert_eq!(label("response-headers"), "A: b, c\nD: e\nF:");
 }
+
+#[test]
+fn a_label_names_the_secret_that_the_file_means() {
+    let text = "services:
+  web: {image: web, x-skep: {https-basic-auth: team, https-secret: tls, https-dns: other, https-error-page: sorry}}
+secrets: {team: {external: true}, tls: {external: true, name: tls-2}}
+configs: {sorry: {content: hello, name: page}}
+";
+    let stack = project(text).unwrap().to_stack("shop", &Memory::new(&[])).unwrap();
+    let label = |key: &str| &stack.services[0].spec["Labels"][format!("skep.https-{key}")];
+    assert_eq!(["basic-auth", "secret", "dns", "error-page"].map(label), ["/team", "tls-2", "other", "page"]);
+}

@@ -11,11 +11,15 @@ use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::time::ASN1Time;
 use x509_parser::x509::AttributeTypeAndValue;
 
+const JOINED_BLOCKS: &[u8] = b"----------BEGIN";
+
 /// The public contents of the first certificate of a chain.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CertificateDetails {
     /// In lower case. The common name counts only if there is no DNS name, as in curl.
     pub names: Vec<String>,
+    /// Whether `names` holds only the common name, which browsers ignore.
+    pub lacks_dns_names: bool,
     pub issuer: String,
     pub not_before: Timestamp,
     pub not_after: Timestamp,
@@ -31,11 +35,14 @@ impl CertificateDetails {
     /// # Errors
     /// A TLS server could not use them. The message never quotes `pem`.
     pub fn from_chain_and_key(pem: &[u8]) -> Result<Self> {
+        if pem.windows(JOINED_BLOCKS.len()).any(|bytes| bytes == JOINED_BLOCKS) {
+            return Err(Error::invalid("two of its PEM blocks share a line, because a file had no final line break"));
+        }
         let details = Self::from_chain(pem)?;
         let identity = TlsIdentity::from_pem(pem, pem, "")
             .map_err(|_| Error::invalid("it has no unencrypted private key in PEM form"))?;
         skep_tls::build_server_config(identity, None).map_err(|_| {
-            Error::invalid("its key does not belong to its first certificate, or is of a type that TLS cannot use")
+            Error::invalid("its key does not belong to its first certificate, or is not RSA of 2048 to 4096 bits, P-256, P-384 or Ed25519")
         })?;
         Ok(details)
     }
@@ -50,8 +57,14 @@ impl CertificateDetails {
         let first = chain.first().ok_or_else(unreadable)?;
         let (_, leaf) = x509_parser::parse_x509_certificate(first).map_err(|_| unreadable())?;
         let issuer = leaf.issuer();
+        let mut names = dns_names(&leaf);
+        let lacks_dns_names = names.is_empty();
+        if lacks_dns_names {
+            names.extend(first_text(leaf.subject().iter_common_name()));
+        }
         Ok(Self {
-            names: dns_names(&leaf),
+            names: names.iter().map(|name| name.to_ascii_lowercase().replace(char::is_control, "")).collect(),
+            lacks_dns_names,
             issuer: first_text(issuer.iter_organization().chain(issuer.iter_common_name())).unwrap_or_default(),
             not_before: to_timestamp(leaf.validity().not_before),
             not_after: to_timestamp(leaf.validity().not_after),
@@ -86,10 +99,7 @@ fn dns_names(leaf: &X509Certificate<'_>) -> Vec<String> {
             }));
         }
     }
-    if names.is_empty() {
-        names.extend(first_text(leaf.subject().iter_common_name()));
-    }
-    names.iter().map(|name| name.to_ascii_lowercase().replace(char::is_control, "")).collect()
+    names
 }
 
 fn first_text<'a>(mut attributes: impl Iterator<Item = &'a AttributeTypeAndValue<'a>>) -> Option<String> {

@@ -221,4 +221,16 @@ mod tests {
             assert!(message.contains(reason) && !message.contains("hunter2"), "{message}");
         }
     }
+
+    proptest::proptest! {
+        #[test]
+        fn no_error_quotes_a_value(
+            text in "((export )?(CF_DNS_API_TOKEN|RFC2136_(NAMESERVER|TSIG_KEY|TSIG_SECRET)|HTTPREQ_ENDPOINT|DNS_RESOLVERS|)\
+                [= ]{0,2}['\"é:]{0,2}(hunter2)?['\":]?\r?\n){0,5}"
+        ) {
+            if let Err(error) = parse(&text) {
+                proptest::prop_assert!(!error.message.contains("hunter2"), "{}", error.message);
+            }
+        }
+    }
 }

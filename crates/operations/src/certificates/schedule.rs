@@ -257,8 +257,8 @@ mod tests {
         OrderFailure { message: "no".into(), stage, retry_after }
     }
 
-    /// Attempts as early as allowed for ten years or 5,000 times, and returns the times. If `is_interrupted`, no attempt
-    /// records its end.
+    /// Attempts as early as allowed for ten years or 5,000 times, and returns the times. If `is_interrupted`, no
+    /// attempt records its end.
     fn attempts(conditions: impl Fn(usize) -> String, is_interrupted: bool) -> Vec<Timestamp> {
         let mut record = OrderRecord::default();
         let mut times = Vec::new();

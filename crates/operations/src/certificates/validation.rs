@@ -64,6 +64,12 @@ pub async fn check_service(
     let mut warnings = Vec::new();
     for (name, hosts) in &certificates {
         let Some(secret) = find(spec, name) else { continue };
+        if CertificateDetails::from_chain(&secret.data).is_ok_and(|details| details.lacks_dns_names) {
+            warnings.push(format!(
+                "the certificate in secret {} has no subject alternative name, so browsers reject it",
+                secret.name
+            ));
+        }
         let Some(problem) = find_problem(&secret, hosts, skep_os::now()) else { continue };
         let is_in_use = before.is_some_and(|before| {
             own_certificates(before).keys().filter_map(|name| find(before, name)).any(|old| old.data == secret.data)

@@ -23,7 +23,8 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The intervals at which a name is checked while its order waits.
 const CHECK_INTERVALS: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
-/// How often the outcome of an order is offered to the store. A certificate that is lost counts against the CA's limits.
+/// How often the outcome of an order is offered to the store. A certificate that is lost counts against the CA's
+/// limits.
 const STORE_TRIES_MAX: u32 = 30;
 
 /// Orders a certificate for `host` whenever it has none from the configured CA, its renewal is due, or a user asks.

@@ -144,7 +144,13 @@ pub(crate) fn parse_network(text: &str) -> Result<Value> {
 pub(crate) fn parse_published_ports(given: &[String]) -> Result<Vec<Value>> {
     let mut all = Vec::new();
     for text in given.iter().filter(|text| !super::skep_label_flags::is_https_route(text)) {
-        all.extend(parse::parse_service_ports(text)?);
+        let has_host_name = text
+            .split([':', '/', '='])
+            .any(|part| part.contains('.') && part.ends_with(|last: char| last.is_ascii_alphabetic()));
+        all.extend(parse::parse_service_ports(text).map_err(|error| match has_host_name {
+            true => anyhow!("{error}: to publish a host name, write HOST[/PATH]:PORT/https"),
+            false => error,
+        })?);
     }
     Ok(all)
 }

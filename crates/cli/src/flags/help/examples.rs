@@ -108,6 +108,7 @@ pub(super) const EXAMPLES: &[(&[&str], &str)] = &[
     (&["node update"], "--label-add disk=ssd --availability active node2"),
     (&["node upgrade"], "--release ./release-files"),
     // services and stacks
+    (&["service access-log"], "--tail 100 --follow web"),
     (&["service backup"], "db"),
     (&["service create"], "--name web --replicas 3 -p 80:80 --constraint node.labels.disk==ssd nginx"),
     (&["service inspect"], "--pretty web"),

@@ -2,7 +2,7 @@
 
 use super::node_load::{NodeLoad, TaskReservation};
 use crate::node_assignments::is_network_encrypted;
-use crate::plan::placement_constraint::{self, Constraint};
+use crate::placement_constraint::{self, Constraint};
 use crate::plan::task_slots::node_accepts_new_tasks;
 use crate::store::Store;
 use skep_model::feature_level::FeatureLevel;

@@ -3,7 +3,7 @@
 
 use super::node_load::{NodeLoad, NodeLoads};
 use super::scheduler_filters::{FailedFilter, SchedulerFilters};
-use crate::plan::placement_constraint::Constraint;
+use crate::placement_constraint::Constraint;
 use crate::store::Store;
 use skep_model::node::{Availability, Node, NodeState};
 use skep_model::task::Task;

@@ -1,9 +1,9 @@
 //! Schedules tasks that must run on the node that has their volumes.
 
 use super::{assign_task_to_node, mark_unschedulable, reason_to_wait_for_volume_writer, spread_tasks_over_nodes};
+use crate::placement_constraint;
 use crate::plan::draft_plan::DraftPlan;
 use crate::plan::node_suitability::{self, NodeLoads, SchedulerFilters, node_display_name};
-use crate::plan::placement_constraint;
 use crate::plan::task_slots::is_task_stopping;
 use crate::plan::volume_affinity::{self, VolumeMoveRequestOutcome, VolumePlacement};
 use crate::store::Store;

@@ -1,7 +1,7 @@
 //! Decides which volumes belong to a slot, and thus on which node its task may run.
 
+use crate::placement_constraint;
 use crate::plan::node_suitability::{format_node_names, node_display_name};
-use crate::plan::placement_constraint;
 use crate::service_label_parsing::STACK_LABEL;
 use crate::store::Store;
 use crate::volumes::{

@@ -1,8 +1,8 @@
 //! Warnings about what a new or updated service will do with existing volumes.
 
 use super::placement::{VolumePlacement, decide_volume_placement, volume_records_of_slot};
+use crate::placement_constraint;
 use crate::plan::node_suitability::node_display_name;
-use crate::plan::placement_constraint;
 use crate::store::Store;
 use crate::volumes::{
     VolumeAvailability, allows_concurrent_writers, is_volume_used_by_slot, slots_mounting_volume,

@@ -2,9 +2,9 @@
 //! The tasks keep running there until most of the data has been copied.
 
 use super::placement::{volume_records_of_slot, volumes_out_of_sync_reason};
+use crate::placement_constraint;
 use crate::plan::draft_plan::DraftPlan;
 use crate::plan::node_suitability::{NodeLoads, SchedulerFilters, node_display_name};
-use crate::plan::placement_constraint;
 use crate::store::Store;
 use crate::volumes::{
     find_volume_move, has_incoming_volume_move, has_volume_affinity, node_has_current_copy, slots_mounting_volume,

@@ -27,6 +27,9 @@ pub(crate) fn run_scenario(lab: &Lab) -> Result<()> {
     for node in lab.nodes() {
         passwords(lab, node)?;
         forward_auth(lab, node)?;
+        for (status, place) in [(401, "app.test/admin"), (302, "sso.test"), (200, "app.test/.well-known/skep/health")] {
+            expect(lab, node, status, &format!("https://{place}"), &["--head", "--http2"])?;
+        }
         expect(lab, node, 403, "https://office.test/", &["-H", "X-Forwarded-For: 10.99.0.200"])?;
         expect(lab, node, 200, "https://office.test/", &["--interface", "10.99.0.200"])?;
     }
@@ -37,6 +40,13 @@ pub(crate) fn run_scenario(lab: &Lab) -> Result<()> {
     skep.ok_with_input(&["secret", "update", "staff", "-"], &htpasswd(lab, "-m", "bob")?)?;
     await_status(lab, 401, "https://app.test/admin", &ANN)?;
     await_status(lab, 200, "https://app.test/admin", &["-u", "bob:pw"])?;
+    // In a stack, a slash selects the secret without the stack's prefix.
+    skep.ok_with_input(&["secret", "create", "shop_staff", "-"], &htpasswd(lab, "-s", "eve")?)?;
+    run(&skep, "service update -d --label-add com.docker.stack.namespace=shop app")?;
+    await_status(lab, 200, "https://app.test/admin", &["-u", "eve:pw"])?;
+    run(&skep, "service update -d --https-basic-auth @/admin=/staff --label-add skep.https-basicauth=staff app")?;
+    await_status(lab, 200, "https://app.test/admin", &["-u", "bob:pw"])?;
+    becomes("did you mean skep.https-basic-auth?", || run(&skep, "service why app"))?;
     run(&skep, "service update -d --https-basic-auth @/admin= app")?;
     await_status(lab, 200, "https://app.test/admin", &[])
 }
@@ -69,6 +79,9 @@ fn forward_auth(lab: &Lab, node: &Node) -> Result<()> {
     let claims = ["-H", "Remote-User: root", "-H", "Remote_User: root"];
     let seen = expect(lab, node, 200, "https://sso.test/public", &claims)?;
     ensure!(!seen.body.contains("root"), "{seen:?}");
+    // The same tasks are behind this open route.
+    let seen = expect(lab, node, 200, "https://app.test/", &claims)?;
+    ensure!(!seen.body.contains("root"), "{seen:?}");
     Ok(())
 }
 
@@ -81,6 +94,7 @@ fn mistakes(lab: &Lab) -> Result<()> {
         "service update -d --https-allow @/private=10.0.0.1 app",
         "publish app.test/private:8000/https too",
     )?;
+    refused(&skep, "service update -d --publish-add b.test:8000 app", "write HOST[/PATH]:PORT/https")?;
     refused(&skep, "secret rm staff", "in use by the following service: app")?;
     let outcome = skep.ok_with_input(&["secret", "update", "staff", "-"], "ann:hunter2");
     let said = format!("{:#}", outcome.err().unwrap_or_else(|| anyhow::anyhow!("it was accepted")));

@@ -1,6 +1,6 @@
 //! The proxy behind HAProxy, on ingress nodes only, and in front of a browser.
 
-use super::super::common::{becomes, holds, own, refused, run};
+use super::super::common::{becomes, holds, own, refused, run, shell};
 use super::super::https::own_certificate;
 use super::common::{ON_H2, await_log_line, await_status, expect, form_with_secrets, request, request_to, start_app};
 use anyhow::{Context, Result, ensure};
@@ -55,6 +55,9 @@ pub(crate) fn behind_haproxy(lab: &Lab) -> Result<()> {
     let through = |port: u16| request_to(lab, &format!("{FRONT}:{port}"), "https://app.test/", &claims);
     let untrusted = wait::until("HAProxy", || through(2)?.echo())?;
     ensure!(untrusted["headers"]["x-forwarded-for"] == FRONT && through(1)?.status == 308, "{untrusted}");
+    for sent in ["a PROXY protocol header", "X-Forwarded-Proto: https"] {
+        becomes(sent, || through(1).and_then(|_| shell(manager, "cat /run/skep/proxy/proxy.log")))?;
+    }
 
     refused(&skep, "swarm update --https-fronts cloud", "is not an address or a range")?;
     run(&skep, &format!("swarm update --https-fronts {FRONT}"))?;
@@ -123,8 +126,7 @@ pub(crate) fn ingress_nodes(lab: &Lab) -> Result<()> {
         update.join().unwrap()
     })?;
     has_no_proxy(lab.node(2))?;
-    run(&skep, "node update --label-rm ingress h1")?;
-    becomes("no ready node satisfies the swarm's https-ingress", || run(&skep, "service why app"))?;
+    refused(&skep, "node update --label-rm ingress h1", "is the last ingress node")?;
     skep.ok(&["swarm", "update", "--https-ingress", ""])?;
     await_status(lab, 200, url, &ann)
 }

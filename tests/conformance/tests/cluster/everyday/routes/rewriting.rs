@@ -30,6 +30,8 @@ pub(crate) fn run_scenario(lab: &Lab) -> Result<()> {
     for node in lab.nodes() {
         requests(lab, node).and_then(|()| responses(lab, node)).with_context(|| node.name().to_owned())?;
     }
+    let why = run(&skep, "service why app")?;
+    ensure!(why.contains("on port 8000: no response within the https-timeout"), "{why}");
     refused(&skep, "config rm sorry", "in use by the following service: app")?;
     run(&skep, "service update -d --https-maintenance true app")?;
     await_status(lab, 503, "https://app.test/", &[])?;

@@ -1,6 +1,6 @@
 //! Deploys the examples of `docs/from-traefik.md` as one stack, and checks that each does what its labels did.
 
-use super::super::common::own;
+use super::super::common::{own, run};
 use super::common::{MOUNTS, SERVER, await_log_line, await_status, expect, form_with_secrets};
 use crate::swarm::settled;
 use anyhow::{Result, ensure};
@@ -34,7 +34,14 @@ pub(crate) fn run_scenario(lab: &Lab) -> Result<()> {
         expect(lab, node, 200, "https://red.teams.example.com/", &trust)?;
         expect(lab, node, 404, "https://red.teams.example.com/", &["-H", "Host: a.b.teams.example.com"])?;
     }
-    await_log_line(lab, "site_example10", |line| line["path"] == "/large").map(drop)
+    await_log_line(lab, "site_example10", |line| line["path"] == "/large")?;
+
+    // A name that has used the wildcard's certificate keeps it until it has its own.
+    run(&own(manager), "service update -d --publish-add red.teams.example.com/own:8000/https site_example1")?;
+    run(&own(manager), "service rm site_example8")?;
+    await_status(lab, 404, "https://red.teams.example.com/", &[])?;
+    let trust = ["--no-insecure", "--cacert", &certificate.to_string_lossy()];
+    expect(lab, manager, 200, "https://red.teams.example.com/own", &trust).map(drop)
 }
 
 fn compose_file() -> Result<String> {
