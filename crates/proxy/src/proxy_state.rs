@@ -53,7 +53,8 @@ impl ProxyState {
     /// Logs that `address` has sent what only a trusted front may.
     pub(crate) fn warn_of_untrusted_front(&self, address: IpAddr, sent: &'static str) {
         if self.untrusted_fronts.record_failure(&sent, sent, Instant::now()).is_some() {
-            tracing::warn!(%address, "a client has sent {sent}: if it is your front, add it to swarm update --https-fronts");
+            let advice = "if it is your front, add it to swarm update --https-fronts";
+            tracing::warn!(%address, "a client has sent {sent}: {advice}");
         }
     }
 

@@ -66,10 +66,7 @@ impl RoutingTable {
             let mut previous = before.and_then(|before| before.routes.get(&site.route.host)).into_iter().flatten();
             let policy = match previous.find(|previous| previous.site == site) {
                 Some(unchanged) => unchanged.policy.clone(),
-                None => Arc::new(RoutePolicy::new(&site, || logs.open(site.service_id.as_str())).unwrap_or_else(|error| {
-                    tracing::error!(service = site.service, %error, "a route is closed, because a setting is malformed");
-                    RoutePolicy::closed(&site)
-                })),
+                None => Arc::new(build_policy(&site, logs)),
             };
             let counted = || {
                 let known = before.and_then(|before| before.counts.get(&site.service).cloned());
@@ -130,6 +127,13 @@ impl RoutingTable {
         }
         Err(RouteError::NoRoute)
     }
+}
+
+fn build_policy(site: &RouteWithBackends, logs: &AccessLogs) -> RoutePolicy {
+    RoutePolicy::new(site, || logs.open(site.service_id.as_str())).unwrap_or_else(|error| {
+        tracing::error!(service = site.service, %error, "a route is closed, because a setting is malformed");
+        RoutePolicy::closed(site)
+    })
 }
 
 impl Backends {

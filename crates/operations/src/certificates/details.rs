@@ -42,7 +42,8 @@ impl CertificateDetails {
         let identity = TlsIdentity::from_pem(pem, pem, "")
             .map_err(|_| Error::invalid("it has no unencrypted private key in PEM form"))?;
         skep_tls::build_server_config(identity, None).map_err(|_| {
-            Error::invalid("its key does not belong to its first certificate, or is not RSA of 2048 to 4096 bits, P-256, P-384 or Ed25519")
+            let types = "RSA of 2048 to 4096 bits, P-256, P-384 or Ed25519";
+            Error::invalid(format!("its key does not belong to its first certificate, or is not {types}"))
         })?;
         Ok(details)
     }
