@@ -39,6 +39,9 @@ wire! {
         /// Potential problems that do not prevent tasks from running.
         #[serde(skip_serializing_if = "is_default")]
         warnings: Vec<String>,
+        /// Those of the causes that keep an HTTPS route from being served although the tasks run.
+        #[serde(skip_serializing_if = "is_default")]
+        route_failures: Vec<String>,
     }
 }
 

@@ -180,32 +180,43 @@ impl<F: Fn(&Task) -> bool> SiteBuilder<'_, F> {
     }
 }
 
-/// Explains what keeps the routes of a service from being served, apart from its own tasks.
-pub fn route_problems(store: &Store, service: &Service) -> Vec<String> {
+/// What keeps the routes of a service from being served, apart from its own tasks.
+#[derive(Debug, Default)]
+pub struct RouteProblems {
+    pub failures: BTreeSet<String>,
+    /// The routes that the user has closed on purpose.
+    pub in_maintenance: BTreeSet<String>,
+}
+
+pub fn route_problems(store: &Store, service: &Service) -> RouteProblems {
     let labels = &service.spec.labels;
-    let mut problems = BTreeSet::new();
+    let mut problems = RouteProblems::default();
     for route in service_https_routes(service) {
         let place = format!("{}{}", route.host, route.path);
         let parsed = match parse_route(labels, &route) {
             Ok(parsed) => parsed,
             Err(reason) => {
-                problems.insert(format!("{place} is not served: {reason}"));
+                problems.failures.insert(format!("{place} is not served: {reason}"));
                 continue;
             }
         };
         if parsed.settings.maintenance {
-            problems.insert(format!("{place} responds with 503, because https-maintenance is set"));
+            problems.in_maintenance.insert(format!("{place} responds with 503, because https-maintenance is set"));
         }
         if let Some(AuthEndpoint { service: name, .. }) = parsed.auth_endpoint
             && find_referenced_service(store, labels, name).is_none()
         {
-            problems.insert(format!("{place} responds with 503: https-forward-auth names {name}, which is no service"));
+            problems
+                .failures
+                .insert(format!("{place} responds with 503: https-forward-auth names {name}, which is no service"));
         }
         if !store.nodes().any(|node| node.status.state == NodeState::Ready && is_ingress_node(store, node)) {
-            problems.insert("no route is served: no ready node satisfies the swarm's https-ingress".to_owned());
+            problems
+                .failures
+                .insert("no route is served: no ready node satisfies the swarm's https-ingress".to_owned());
         }
     }
-    problems.into_iter().collect()
+    problems
 }
 
 /// Returns the service's tasks on down nodes, to which the HTTPS proxy can send requests as a last resort. These tasks

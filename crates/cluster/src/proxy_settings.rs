@@ -5,6 +5,7 @@ use crate::placement_constraint::{node_satisfies_placement, parse_constraints};
 use crate::route_label_parsing::parse_address_ranges;
 use crate::store::Store;
 use ipnet::IpNet;
+use skep_model::https_routing::{DEFAULT_SECRET_LABEL, FRONTS_LABEL, INGRESS_LABEL};
 use skep_model::node::Node;
 use skep_model::secret::Secret;
 use skep_model::service::Placement;
@@ -12,16 +13,9 @@ use std::collections::BTreeMap;
 
 type Labels = BTreeMap<String, String>;
 
-/// The addresses of trusted CDNs and load balancers.
-const FRONTS: &str = "skep.https-fronts";
-/// The secret with the certificate for clients that name no host.
-const DEFAULT_SECRET: &str = "skep.https-default-secret";
-/// The constraint that selects the nodes which serve clients.
-const INGRESS: &str = "skep.https-ingress";
-
 /// Returns the first of the proxy settings that `labels` has.
 pub(crate) fn first_proxy_setting(labels: &Labels) -> Option<&'static str> {
-    [FRONTS, DEFAULT_SECRET, INGRESS].into_iter().find(|key| non_empty_label(labels, key).is_some())
+    [FRONTS_LABEL, DEFAULT_SECRET_LABEL, INGRESS_LABEL].into_iter().find(|key| non_empty_label(labels, key).is_some())
 }
 
 /// Validates those settings in the swarm's new `labels` that differ from the present ones.
@@ -30,14 +24,14 @@ pub(crate) fn first_proxy_setting(labels: &Labels) -> Option<&'static str> {
 /// A setting is malformed, or would take all routes down.
 pub(crate) fn validate_proxy_settings(store: &Store, labels: &Labels) -> Result<(), String> {
     let changed = |key| non_empty_label(labels, key).filter(|value| setting(store, key) != Some(value));
-    if let Some(fronts) = changed(FRONTS) {
+    if let Some(fronts) = changed(FRONTS_LABEL) {
         parse_address_ranges(fronts).map_err(|reason| format!("https-fronts: {reason}"))?;
     }
-    if let Some(name) = changed(DEFAULT_SECRET) {
+    if let Some(name) = changed(DEFAULT_SECRET_LABEL) {
         let secret = store.secret_by_name(name).ok_or_else(|| format!("secret not found: {name}"))?;
         require_certificate_and_key(name, &secret.spec.data)?;
     }
-    if let Some(constraint) = changed(INGRESS) {
+    if let Some(constraint) = changed(INGRESS_LABEL) {
         parse_constraints(&[constraint.to_owned()]).map_err(|reason| {
             format!("https-ingress: {reason}: give a constraint such as node.labels.ingress==true")
         })?;
@@ -65,16 +59,16 @@ fn setting<'a>(store: &'a Store, key: &str) -> Option<&'a str> {
 
 pub(crate) fn trusted_fronts(store: &Store) -> Vec<IpNet> {
     // An older manager may have stored the label without validating it.
-    setting(store, FRONTS).and_then(|fronts| parse_address_ranges(fronts).ok()).unwrap_or_default()
+    setting(store, FRONTS_LABEL).and_then(|fronts| parse_address_ranges(fronts).ok()).unwrap_or_default()
 }
 
 pub(crate) fn default_certificate(store: &Store) -> Option<&Secret> {
-    store.secret_by_name(setting(store, DEFAULT_SECRET)?).map(|secret| &**secret)
+    store.secret_by_name(setting(store, DEFAULT_SECRET_LABEL)?).map(|secret| &**secret)
 }
 
 /// Whether the node's proxy serves clients, and therefore has the certificates.
 pub fn is_ingress_node(store: &Store, node: &Node) -> bool {
-    setting(store, INGRESS).is_none_or(|constraint| satisfies(constraint, node))
+    setting(store, INGRESS_LABEL).is_none_or(|constraint| satisfies(constraint, node))
 }
 
 fn satisfies(constraint: &str, node: &Node) -> bool {

@@ -14,8 +14,13 @@ use std::time::Duration;
 
 /// Service label that lists comma-separated routes of the form `HOST[/PATH]:PORT`.
 pub const ROUTES_LABEL: &str = "skep.https";
-/// Service label naming the secret that holds the certificate chain and key for the service's hosts.
-pub const SECRET_LABEL: &str = "skep.https-secret";
+
+/// Swarm label with the addresses of trusted CDNs and load balancers.
+pub const FRONTS_LABEL: &str = "skep.https-fronts";
+/// Swarm label that names the secret with the certificate for clients that name no host.
+pub const DEFAULT_SECRET_LABEL: &str = "skep.https-default-secret";
+/// Swarm label with the constraint that selects the nodes which serve clients.
+pub const INGRESS_LABEL: &str = "skep.https-ingress";
 
 /// Name prefix of all secrets that the managers maintain for HTTPS.
 pub const SECRETS_PREFIX: &str = "skep.https";

@@ -54,6 +54,7 @@ impl Why {
             waiting: why.waiting.clone(),
             tasks: why.tasks.iter().map(write).collect(),
             warnings: Vec::new(),
+            route_failures: Vec::new(),
         })
     }
 }

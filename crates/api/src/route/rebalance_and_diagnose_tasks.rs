@@ -39,7 +39,9 @@ pub(crate) async fn explain_why_service_not_running(
     let control = backend.swarm.manager_handle()?;
     let mut why = Why::from_model(&add_no_leader_explanation(&control, control.diagnose_service(&name)?));
     let service = control.service(&name)?;
-    why.causes.extend(control.route_problems(&service));
+    let routes = control.route_problems(&service);
+    why.causes.extend(routes.failures.iter().cloned().chain(routes.in_maintenance));
+    why.route_failures.extend(routes.failures);
     // Asking every node is too costly for a client that polls.
     if query.get_bool("proxies") {
         why.causes.extend(explain_failed_requests(&control, &service).await);

@@ -127,6 +127,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn every_setting_is_a_flag_and_a_key_of_x_skep() {
+        use clap::{Args, Command, FromArgMatches};
+        for name in names::SETTINGS {
+            let command = RouteSettingFlags::augment_args(Command::new("create"));
+            let matches = command.try_get_matches_from(["create", &format!("--https-{name}=x")]).unwrap();
+            let labels = RouteSettingFlags::from_arg_matches(&matches).unwrap().to_labels();
+            assert_eq!(labels, BTreeMap::from([(format!("skep.https-{name}"), "x".to_owned())]));
+            assert!(skep_compose::X_SKEP_KEYS.contains(&format!("https-{name}").as_str()), "{name}");
+        }
+    }
+
+    #[test]
     fn a_place_goes_into_the_key_and_repeated_flags_make_a_list() {
         let texts = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect();
         let flags = RouteSettingFlags {

@@ -8,6 +8,8 @@ mod secrets_and_configs;
 mod service;
 mod skep_extensions;
 
+pub use skep_extensions::KEYS as X_SKEP_KEYS;
+
 use crate::dependency_order;
 use crate::error::Result;
 use crate::file_reader::FileReader;

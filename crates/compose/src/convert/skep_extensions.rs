@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 /// The keys of `x-skep`. Each becomes the label `skep.KEY`, whose value the managers validate. A key that
 /// begins with `https-` may be followed by `@PLACE`.
-const KEYS: [&str; 42] = [
+pub const KEYS: [&str; 42] = [
     "backup",
     "backup-command",
     "backup-keep",

@@ -12,7 +12,7 @@ impl ControlApi {
     }
 
     /// Explains what in the swarm's state keeps the service's routes from being served.
-    pub fn route_problems(&self, service: &Service) -> Vec<String> {
+    pub fn route_problems(&self, service: &Service) -> https_routing_table::RouteProblems {
         https_routing_table::route_problems(&self.store_snapshot(), service)
     }
 }

@@ -8,6 +8,7 @@ use super::dns_provider::DnsProvider;
 use super::format_time;
 use crate::releases::STACK_LABEL;
 use skep_manager::ControlApi;
+use skep_model::https_routing::DEFAULT_SECRET_LABEL;
 use skep_model::https_routing::HttpsRoute;
 use skep_model::route_labels::{AcmeChallenge, CertificateSource};
 use skep_model::secret::SecretSpec;
@@ -16,8 +17,6 @@ use skep_model::{Error, Result, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The swarm's label that names the secret with the default certificate.
-const DEFAULT_SECRET_LABEL: &str = "skep.https-default-secret";
 /// How far the clock of a certificate's issuer may be ahead.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(300);
 /// The most names that a message lists.

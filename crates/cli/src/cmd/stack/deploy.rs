@@ -59,6 +59,7 @@ pub(super) async fn deploy(client: &Client, flags: &DeployFlags) -> CommandResul
         return Ok(());
     }
     wait_for_tasks::wait_for_stack(client, name, &stack.services, &[], flags.quiet, flags.timeout).await?;
+    super::route_check::require_routes_served(client, &stack.services).await?;
     if !flags.quiet {
         println!("verify: Stack {name} converged");
     }

@@ -13,6 +13,7 @@ mod one_off;
 pub(crate) mod release;
 mod remove;
 mod resolve_ids_and_digests;
+mod route_check;
 mod run_once;
 pub(crate) mod spec_comparison;
 mod volume_conflicts;

@@ -13,6 +13,7 @@ use crate::flags::swarm::{
 use crate::{Client, CommandResult, parse};
 use serde_json::{Value, json};
 use skep_api_types::swarm::ClusterInfo;
+use skep_model::https_routing::{DEFAULT_SECRET_LABEL, FRONTS_LABEL, INGRESS_LABEL};
 
 pub(crate) async fn dispatch(client: &Client, verb: SwarmCommand) -> CommandResult {
     match verb {
@@ -166,9 +167,9 @@ async fn update(client: &Client, flags: &SwarmUpdateFlags) -> CommandResult {
     }
     let fronts = (!flags.https_fronts.is_empty()).then(|| flags.https_fronts.join(","));
     for (label, value) in [
-        ("skep.https-default-secret", flags.https_default_secret.clone()),
-        ("skep.https-fronts", fronts),
-        ("skep.https-ingress", flags.https_ingress.clone()),
+        (DEFAULT_SECRET_LABEL, flags.https_default_secret.clone()),
+        (FRONTS_LABEL, fronts),
+        (INGRESS_LABEL, flags.https_ingress.clone()),
     ] {
         if let Some(value) = value {
             set_label(&mut spec, label, value);

@@ -7,6 +7,7 @@ use super::{Candidate, cleanup, defaults, records, renames, summary};
 use crate::cmd::service::failure_report::without_next_step;
 use crate::cmd::service::route_ports;
 use crate::cmd::stack::resolve_ids_and_digests::resolve_references;
+use crate::cmd::stack::route_check::require_routes_served;
 use crate::cmd::stack::{dependencies, deploy, remove, run_once, volume_conflicts, wait_for_tasks};
 use crate::response::decode;
 use crate::{Client, CommandError, CommandResult};
@@ -176,7 +177,8 @@ async fn apply(
     // The release is at fault if a service that ran before it stops running, for example because its database changed.
     bystanders.retain(|service| candidate.deployed.get(&service.name).is_some_and(|old| summary::runs_steadily(old)));
     let flags = candidate.flags;
-    wait_for_tasks::wait_for_stack(client, candidate.name, &awaited, &bystanders, flags.quiet, flags.timeout).await
+    wait_for_tasks::wait_for_stack(client, candidate.name, &awaited, &bystanders, flags.quiet, flags.timeout).await?;
+    require_routes_served(client, &plan.services).await
 }
 
 /// Fails if another client has begun a later release than `number`.

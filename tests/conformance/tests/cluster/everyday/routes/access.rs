@@ -36,6 +36,7 @@ pub(crate) fn run_scenario(lab: &Lab) -> Result<()> {
     await_log_line(lab, "app", |line| line["user"] == "ann" && line["host"] == "sso.test")?;
     await_log_line(lab, "app", |line| line["user"] == "ann" && line["path"] == "/admin/x")?;
     mistakes(lab)?;
+    deploy_without_the_authentication_service(lab)?;
 
     skep.ok_with_input(&["secret", "update", "staff", "-"], &htpasswd(lab, "-m", "bob")?)?;
     await_status(lab, 401, "https://app.test/admin", &ANN)?;
@@ -100,4 +101,15 @@ fn mistakes(lab: &Lab) -> Result<()> {
     let said = format!("{:#}", outcome.err().unwrap_or_else(|| anyhow::anyhow!("it was accepted")));
     ensure!(said.contains("line 1 has no complete") && !said.contains("hunter2"), "{said}");
     Ok(())
+}
+
+fn deploy_without_the_authentication_service(lab: &Lab) -> Result<()> {
+    let file = lab.node(1).scratch().join("wiki.yaml");
+    let text = "services:\n  web:\n    image: busybox\n    deploy: {replicas: 0}\n    \
+        x-skep: {https: 'wiki.test:80', https-forward-auth: 'http://typo:9091/'}\n";
+    std::fs::write(&file, text)?;
+    let skep = own(lab.node(1));
+    let refusal = skep.refused(&["stack", "deploy", "--detach=false", "-c", &file.to_string_lossy(), "wiki"])?;
+    ensure!(refusal.contains("https-forward-auth names typo, which is no service"), "{refusal}");
+    run(&skep, "stack rm wiki").map(drop)
 }
