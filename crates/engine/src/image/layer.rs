@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::thread::ScopedJoinHandle;
 
 const PIPE_BUFFER_BYTES: usize = 64 * 1024;
+const COPY_BUFFER_BYTES: usize = 256 * 1024;
 
 /// How a layer's original tar is preserved alongside its unpacked content.
 pub(crate) enum OriginalTarStorageMode {
@@ -223,7 +224,11 @@ impl ContentStore {
 
     /// Writes a layer's uncompressed tar (`tar_size` bytes) and verifies its digest. Blocking.
     pub(crate) fn write_layer_tar(&self, layer: &LayerRecord, out: impl Write) -> ImageResult<()> {
-        let (_, diff_id, _) = self.write_layer_tar_unverified(layer, HashingStream::new(out))?.finish();
+        // With a buffer as its target, `io::copy` reads files in blocks of that size instead of 8 KiB.
+        let buffered = BufWriter::with_capacity(COPY_BUFFER_BYTES, HashingStream::new(out));
+        let flushed = self.write_layer_tar_unverified(layer, buffered)?.into_inner();
+        let flushed = flushed.map_err(|error| ImageError::wrap_io_error("writing the layer")(error.into_error()))?;
+        let (_, diff_id, _) = flushed.finish();
         verify_layer_diff_id(layer, diff_id)
     }
 

@@ -18,10 +18,13 @@ use skep_registry::{
 };
 use std::io::{self, Read};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinSet;
 
 const EXTRACT_REPORTS: u64 = 50;
+/// The precision of an image's pull time. Pruning counts in hours, and recording the time takes two disk syncs.
+const PULL_TIME_PRECISION: Duration = Duration::from_secs(60);
 
 /// The parameters of one image pull.
 pub(crate) struct ImagePull<'a> {
@@ -97,6 +100,10 @@ impl ImagePull<'_> {
     /// Refreshes an existing image's pull time, which protects it from automatic pruning. A failure, such as a full
     /// disk, is only logged.
     async fn update_last_pulled_time(&self, id: &Digest) {
+        let recorded = self.store.index().image(id).map(|image| image.record.added_at);
+        if recorded.is_some_and(|at| self.now.duration_since(at) < PULL_TIME_PRECISION) {
+            return;
+        }
         let store = Arc::clone(self.store);
         let id = id.clone();
         let now = self.now;

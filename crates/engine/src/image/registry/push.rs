@@ -73,21 +73,34 @@ pub(crate) fn push_tag<'a>(
         };
         let PushedManifest { digest, size, .. } = pushed.map_err(RegistryError::into_error_without_image_name)?;
         let name = ImageReference { tag: None, digest: Some(digest.to_string()), ..reference.clone() };
-        let changed = Arc::clone(store);
-        run_on_blocking_pool(move || {
-            changed.update_index(|index| {
-                // If the image was removed meanwhile, there is no need to record its digest.
-                if index.image(&image.id).is_some() {
-                    index.set_reference(name, &image.id, now);
-                }
-                Ok::<(), ImageError>(())
-            })
-        })
-        .await?;
+        record_digest(store, name, image.id.clone(), now).await?;
         report_progress(progress, None, &format!("{tag}: digest: {digest} size: {size}"), 0, 0).await?;
         let pushed = Progress::Pushed { tag, digest: digest.to_string(), size };
         progress.send(pushed).await.map_err(|_| RegistryError::Cancelled.into_error_without_image_name())
     })
+}
+
+/// Gives an image the reference by digest under which it was pushed.
+async fn record_digest(
+    store: &Arc<ContentStore>,
+    name: ImageReference,
+    id: Digest,
+    now: Timestamp,
+) -> RegistryResult<()> {
+    if store.index().image_id_for_reference(&name) == Some(&id) {
+        return Ok(());
+    }
+    let store = Arc::clone(store);
+    run_on_blocking_pool(move || {
+        store.update_index(|index| {
+            // If the image was removed meanwhile, there is no need to record its digest.
+            if index.image(&id).is_some() {
+                index.set_reference(name, &id, now);
+            }
+            Ok::<(), ImageError>(())
+        })
+    })
+    .await
 }
 
 /// Pushes a managed plugin: the layers of the image that it runs from, and its own config.
