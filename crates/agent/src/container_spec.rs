@@ -277,6 +277,12 @@ fn resource_limits(resources: &TaskResources) -> Resources {
         memory_reservation_bytes: resources.reserve_memory_bytes,
         nano_cpus: resources.limit_nano_cpus,
         pids_limit: resources.limit_pids,
+        memory_swap_bytes: match resources.swap_bytes {
+            None => 0,
+            Some(..0) => -1,
+            Some(swap_bytes) => resources.limit_memory_bytes.saturating_add(swap_bytes),
+        },
+        memory_swappiness: resources.memory_swappiness,
         ..Resources::default()
     }
 }

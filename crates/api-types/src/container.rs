@@ -24,6 +24,9 @@ wire! {
         state: String,
         status: String,
         host_config: SummaryHostConfig,
+        /// Present since API 1.52.
+        #[serde(skip_serializing_if = "is_default")]
+        health: Option<HealthSummary>,
         network_settings: SummaryNetworks,
         mounts: Vec<MountPoint>,
     }
@@ -33,6 +36,13 @@ impl ContainerSummary {
     /// Returns the container's first name, without the leading slash.
     pub fn name(&self) -> &str {
         self.names.first().map_or("", |name| name.trim_start_matches('/'))
+    }
+}
+
+wire! {
+    pub HealthSummary {
+        status: String,
+        failing_streak: u32,
     }
 }
 

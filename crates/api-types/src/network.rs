@@ -31,6 +31,9 @@ wire! {
         peers: Option<Vec<Value>>,
         #[serde(skip_serializing_if = "is_default")]
         services: Option<BTreeMap<String, Value>>,
+        /// The usage of each subnet's addresses. Present in an inspect since API 1.52.
+        #[serde(skip_serializing_if = "is_default")]
+        status: Option<Value>,
     }
 }
 

@@ -106,6 +106,7 @@ wire! {
         runc_commit: Value,
         init_commit: Value,
         security_options: Vec<String>,
+        firewall_backend: Value,
         #[serde(rename = "CDISpecDirs")]
         cdi_spec_dirs: Vec<String>,
         warnings: Option<Vec<String>>,

@@ -46,6 +46,8 @@ pub struct SystemInfo {
     pub cdi_directories: Vec<PathBuf>,
     pub insecure_registries: Vec<String>,
     pub registry_mirrors: Vec<String>,
+    /// The log driver of containers that name none.
+    pub log_driver: String,
     pub debug: bool,
     /// Whether containers run in user namespaces.
     pub maps_users: bool,

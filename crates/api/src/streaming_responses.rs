@@ -150,12 +150,8 @@ pub(crate) async fn serve_attach_stream(
 
 /// Whether the request asks to hijack the connection (`Upgrade: tcp`).
 pub(crate) fn is_hijack_request(headers: &HeaderMap) -> bool {
-    let upgrade = headers.get(header::UPGRADE).is_some_and(|v| v.as_bytes().eq_ignore_ascii_case(b"tcp"));
-    let connection = headers
-        .get_all(header::CONNECTION)
-        .iter()
-        .any(|v| v.to_str().unwrap_or_default().split(',').any(|word| word.trim().eq_ignore_ascii_case("upgrade")));
-    upgrade && connection
+    // Go's own HTTP client sends no `Connection: Upgrade`.
+    headers.get(header::UPGRADE).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"tcp"))
 }
 
 fn attach_without_upgrade(request: Request, attached: AttachedStreams, content_type: &'static str) -> Response {

@@ -44,7 +44,7 @@ fn progress_lines() {
 }
 
 #[test]
-fn upgrades_need_both_headers() {
+fn the_upgrade_header_alone_asks_for_a_raw_stream() {
     let check = |connection: &str, upgrade: &str, expect: bool| {
         let mut headers = HeaderMap::new();
         headers.insert("connection", connection.parse().unwrap());
@@ -53,7 +53,7 @@ fn upgrades_need_both_headers() {
     };
     check("Upgrade", "tcp", true);
     check("keep-alive, upgrade", "TCP", true);
-    check("close", "tcp", false);
+    check("close", "tcp", true);
     check("Upgrade", "h2c", false);
 }
 

@@ -22,7 +22,7 @@ pub struct ApiVersion {
 }
 
 /// The newest supported API version, also used for requests without a version prefix.
-pub const API_VERSION: ApiVersion = ApiVersion { major: 1, minor: 50 };
+pub const API_VERSION: ApiVersion = ApiVersion { major: 1, minor: 52 };
 /// The oldest supported API version.
 pub const API_VERSION_MIN: ApiVersion = ApiVersion { major: 1, minor: 24 };
 /// The engine version reported to clients. They use it to detect features, so it names the Docker release whose
@@ -130,7 +130,7 @@ fn split_version_prefix(uri: &Uri) -> Result<(ApiVersion, Uri), Error> {
 
 fn add_common_response_headers(response: &mut Response<Body>) {
     let headers = response.headers_mut();
-    headers.insert("Api-Version", HeaderValue::from_static("1.50"));
+    headers.insert("Api-Version", HeaderValue::from_static("1.52"));
     headers.insert("Docker-Experimental", HeaderValue::from_static("false"));
     headers.insert("Ostype", HeaderValue::from_static("linux"));
     headers.insert("Server", HeaderValue::from_static(SERVER_HEADER));
@@ -162,7 +162,7 @@ mod tests {
     #[tokio::test]
     async fn the_prefix_is_optional_and_its_version_reaches_the_handler() {
         assert_eq!(ask("/v1.41/x/a").await.2, "1.41");
-        assert_eq!(ask("/x/a").await.2, "1.50");
+        assert_eq!(ask("/x/a").await.2, "1.52");
         assert_eq!(ask("/v1.24/x//a").await.2, "1.24");
     }
 
@@ -170,7 +170,7 @@ mod tests {
     async fn versions_outside_the_range_are_refused_with_dockers_text() {
         let (status, _, body) = ask("/v1.60/x/a").await;
         assert_eq!(status, 400);
-        assert_eq!(body, "{\"message\":\"client version 1.60 is too new. Maximum supported API version is 1.50\"}\n");
+        assert_eq!(body, "{\"message\":\"client version 1.60 is too new. Maximum supported API version is 1.52\"}\n");
         let (status, _, body) = ask("/v1.10/x/a").await;
         assert_eq!(status, 400);
         assert!(body.contains("client version 1.10 is too old. Minimum supported API version is 1.24"), "{body}");

@@ -130,7 +130,7 @@ async fn ping_reports_versions_and_role() {
         let response = daemon.send(request).await;
         assert_eq!(response.status(), 200);
         for (header, value) in [
-            ("api-version", "1.50"),
+            ("api-version", "1.52"),
             ("swarm", "inactive"),
             ("builder-version", "1"),
             ("ostype", "linux"),
@@ -149,7 +149,7 @@ async fn info_and_version_name_the_balancer_and_the_engine() {
     let (status, info) = daemon.get("/v1.41/info").await;
     assert_eq!((status, &info["Name"], &info["Containers"]), (StatusCode::OK, &json!("host1"), &json!(0)));
     assert!(info["DriverStatus"].as_array().unwrap().contains(&json!(["Load Balancer", "nftables"])));
-    assert_eq!(daemon.get("/version").await.1["ApiVersion"], "1.50");
+    assert_eq!(daemon.get("/version").await.1["ApiVersion"], "1.52");
     assert_eq!(daemon.get("/plugins").await.1, json!([]));
 }
 

@@ -288,39 +288,38 @@ impl FileContentReceiver {
             if id == number && packet.data.is_empty() {
                 is_complete = true;
             } else if id == number {
-                received += packet.data.len() as u64;
-                // Fails only if the reader has stopped, and the rest of the file must still be consumed.
-                let _ = pieces.send(packet.data.into()).await;
+                let piece = cut_to(packet.data, size - received);
+                received += piece.len() as u64;
+                if !piece.is_empty() {
+                    // Fails only if the reader has stopped, and the rest of the file must still be consumed.
+                    let _ = pieces.send(piece).await;
+                }
             } else {
-                self.buffer_chunk(id, packet.data)?;
-            }
-            if received > size {
-                break;
+                self.buffer_chunk(id, packet.data);
             }
         }
         if received != size {
-            return Err(Error::invalid(format!("{} changed while it was sent", stat.path)));
+            return Err(Error::invalid(format!("{} became shorter while it was sent", stat.path)));
         }
         self.asked.retain(|(asked, _)| *asked != number);
         self.ahead -= size;
         Ok(())
     }
 
-    /// Buffers a chunk of the file with the index `id`, which the tar writer has not reached yet. Fails if the file
-    /// exceeds the size that the client announced.
-    fn buffer_chunk(&mut self, id: usize, data: Vec<u8>) -> Result<()> {
+    /// Buffers a chunk of the file with the index `id`, which the tar writer has not reached yet.
+    fn buffer_chunk(&mut self, id: usize, data: Vec<u8>) {
         let (kept, is_complete) = self.waiting.entry(id).or_default();
-        if data.is_empty() {
-            *is_complete = true;
-            return Ok(());
-        }
-        kept.push(data.into());
-        let bytes: u64 = kept.iter().map(|piece| piece.len() as u64).sum();
-        match self.asked.iter().find(|(asked, _)| *asked == id) {
-            Some((_, size)) if bytes <= *size => Ok(()),
-            _ => Err(Error::invalid("a file changed while it was sent")),
-        }
+        *is_complete = data.is_empty();
+        let size = self.asked.iter().find(|(asked, _)| *asked == id).map_or(0, |(_, size)| *size);
+        let piece = cut_to(data, size - kept.iter().map(|piece| piece.len() as u64).sum::<u64>());
+        kept.extend(Some(piece).filter(|piece| !piece.is_empty()));
     }
+}
+
+/// Drops what was appended to a file after the client listed it, as happens to the build's own log.
+fn cut_to(mut data: Vec<u8>, bytes_left: u64) -> Bytes {
+    data.truncate(usize::try_from(bytes_left).unwrap_or(usize::MAX));
+    data.into()
 }
 
 /// Whether a listed file is a regular file whose content must be requested from the client. A hard link does not count,

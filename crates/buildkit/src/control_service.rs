@@ -40,7 +40,7 @@ impl Control for ControlService {
 
     async fn solve(&self, request: Request<SolveRequest>) -> Result<Response<SolveResponse>, Status> {
         let request = request.into_inner();
-        let exporter = require_single_exporter(&request).map_err(error_to_grpc_status)?;
+        let exporter = merge_exporters(&request).map_err(error_to_grpc_status)?;
         let status_log = self
             .0
             .0
@@ -148,16 +148,17 @@ impl Control for ControlService {
 
     async fn prune(&self, request: Request<PruneRequest>) -> Result<Response<Self::PruneStream>, Status> {
         let request = request.into_inner();
-        if let Some(filter) = request.filter.iter().find(|filter| !filter.is_empty()) {
-            return Err(Status::unimplemented(format!("the filter {filter} is not supported yet")));
-        }
         let now = skep_os::now().0;
-        let options = PruneOptions {
+        let mut options = PruneOptions {
             all: request.all,
-            keep_bytes: u64::try_from(request.keep_bytes).unwrap_or_default(),
+            keep_bytes: u64::try_from(request.keep_bytes.max(request.max_used_space)).unwrap_or_default(),
             unused_since: (request.keep_duration > 0).then(|| Timestamp(now.saturating_sub(request.keep_duration))),
-            id: None,
+            ..PruneOptions::default()
         };
+        for filter in request.filter.iter().flat_map(|filters| filters.split_terminator(',')) {
+            let (name, value) = filter.split_once("==").or_else(|| filter.split_once("~=")).unwrap_or((filter, ""));
+            options.add_filter(name, value).map_err(error_to_grpc_status)?;
+        }
         let engine = &self.0.0.engine;
         let before = engine.image_builder().list_cache_mounts().await.map_err(error_to_grpc_status)?;
         let pruned = engine.prune_build_cache(options).await.map_err(error_to_grpc_status)?;
@@ -207,6 +208,12 @@ impl SolveRequest {
     pub(crate) fn build_ref(&self) -> String {
         self.r#ref.clone()
     }
+
+    pub(crate) fn cache_export_warnings(&self) -> Vec<String> {
+        // Inline caching needs no export: every image from this builder is usable as a cache.
+        let exports = self.cache.iter().flat_map(|cache| &cache.exports).filter(|export| export.r#type != "inline");
+        exports.map(|export| format!("no cache of type {} is written", export.r#type)).collect()
+    }
 }
 
 /// Guard that marks a build's status log as finished when dropped.
@@ -221,26 +228,30 @@ impl Drop for FinishStatusLogOnDrop {
     }
 }
 
-/// Returns the exporter (the `--output`) of a build request, which must not have more than one. Both BuildKit's current
-/// field and its deprecated field are read.
-fn require_single_exporter(request: &SolveRequest) -> skep_model::Result<Exporter> {
-    match request.exporters.as_slice() {
-        [] => Ok(Exporter { r#type: request.exporter.clone(), attrs: request.exporter_attrs.clone() }),
-        [only] => Ok(only.clone()),
-        _ => Err(Error::not_implemented("several outputs of one build are not supported yet")),
+/// Returns the exporter (the `--output`) of a build request. Both BuildKit's current field and its deprecated field are
+/// read. Several exporters must store the image under the same names, as those of `--load --push` do.
+fn merge_exporters(request: &SolveRequest) -> skep_model::Result<Exporter> {
+    let Some((first, others)) = request.exporters.split_first() else {
+        return Ok(Exporter { r#type: request.exporter.clone(), attrs: request.exporter_attrs.clone() });
+    };
+    let stores_image = |exporter: &Exporter| matches!(exporter.r#type.as_str(), "moby" | "image");
+    let mut merged = first.clone();
+    for other in others {
+        if !stores_image(first) || !stores_image(other) || other.attrs.get("name") != first.attrs.get("name") {
+            return Err(Error::not_implemented("a build can have only one output, or --load and --push"));
+        }
+        if other.attrs.get("push").is_some_and(|push| push == "true") {
+            merged = other.clone();
+        }
     }
+    Ok(merged)
 }
 
 fn add_cache_imports(build: &mut BuildKitRequest, request: &SolveRequest) {
     for import in request.cache.iter().flat_map(|cache| &cache.imports) {
         build.add_cache_import(&import.r#type, import.attrs.get("ref"));
     }
-    for export in request.cache.iter().flat_map(|cache| &cache.exports) {
-        // Inline caching needs no export: every image from this builder is usable as a cache.
-        if export.r#type != "inline" {
-            build.warnings.push(format!("no cache of type {} is written", export.r#type));
-        }
-    }
+    build.warnings.extend(request.cache_export_warnings());
 }
 
 fn to_buildkit_usage_record(record: &CacheMountInfo) -> UsageRecord {

@@ -2,6 +2,8 @@
 
 use serde::Deserialize;
 use skep_engine::build::{BuildOptions, DockerfileDialect, OutputStyle};
+use skep_model::container::Ulimit;
+use skep_model::stored::UnknownFields;
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 
@@ -155,11 +157,12 @@ impl BuildKitRequest {
                 value.clone_into(&mut self.dockerfile_directory);
                 self.has_own_dockerfile = true;
             }
-            "ulimit" | "cgroup-parent" | "hostname" if !value.is_empty() => {
+            "ulimit" => options.ulimits = value.split_terminator(',').map(parse_ulimit).collect::<Result<_>>()?,
+            "cgroup-parent" | "hostname" if !value.is_empty() => {
                 self.warnings.push(format!("{name} is ignored: build steps do not support it"));
             }
             "context" => value.clone_into(&mut self.address),
-            "ulimit" | "cgroup-parent" | "hostname" => {}
+            "cgroup-parent" | "hostname" => {}
             _ if IGNORED_ATTRIBUTES.contains(&name) || name.starts_with("vcs:") => {}
             _ if name.starts_with("attest:") => {
                 self.warnings.push(format!("{name} is ignored: images get no attestations"));
@@ -244,6 +247,21 @@ impl FrontendSubrequest {
             _ => Err(Error::not_implemented(format!("unsupported request {text}"))),
         }
     }
+}
+
+/// Parses `name=soft:hard` or `name=limit`.
+fn parse_ulimit(text: &str) -> Result<Ulimit> {
+    let parse = || {
+        let (name, limits) = text.split_once('=')?;
+        let (soft, hard) = limits.split_once(':').unwrap_or((limits, limits));
+        Some(Ulimit {
+            name: name.into(),
+            soft: soft.parse().ok()?,
+            hard: hard.parse().ok()?,
+            unknown: UnknownFields::NONE,
+        })
+    };
+    parse().ok_or_else(|| Error::invalid(format!("invalid ulimit {text:?}: use NAME=SOFT[:HARD]")))
 }
 
 #[cfg(test)]

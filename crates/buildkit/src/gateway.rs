@@ -5,12 +5,13 @@
 use crate::error::error_to_grpc_status;
 use crate::frontend_attributes::{BuildKitRequest, DOCKERFILE_FRONTEND};
 use crate::gateway_builds::GatewayBuild;
+use crate::image_definitions::{context_of_definition, definition_of_image};
 use crate::proto::control::SolveRequest;
 use crate::proto::gateway::llb_bridge_server::LlbBridge;
 use crate::proto::gateway::result::Result as Reference;
 use crate::proto::gateway::{
-    Capability, PingRequest, PongResponse, Ref, Result as BuildResult, ReturnRequest, ReturnResponse,
-    SolveRequest as BridgeRequest, SolveResponse as BridgeResponse,
+    Capability, EvaluateRequest, EvaluateResponse, PingRequest, PongResponse, Ref, Result as BuildResult,
+    ReturnRequest, ReturnResponse, SolveRequest as BridgeRequest, SolveResponse as BridgeResponse,
 };
 use crate::shared_server_state::BuildKitServer;
 use crate::status_log::BuildStatusLog;
@@ -31,8 +32,19 @@ const SOLVE_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of results that a client can create within one build through BuildKit's gateway API.
 const RESULTS_MAX: usize = 64;
 /// The supported capabilities, by BuildKit's names.
-const CAPABILITIES: [&str; 6] =
-    ["solve.base", "solve.inlinereturn", "return", "returnmap", "proto.refarray", "importcaches"];
+const CAPABILITIES: [&str; 9] = [
+    "solve.base",
+    "solve.inlinereturn",
+    "return",
+    "returnmap",
+    "proto.refarray",
+    "importcaches",
+    "reference.output",
+    "frontend.inputs",
+    "gateway.evaluate",
+];
+/// buildx looks among the capabilities of LLB for `build --load --push` and `prune --max-used-space`.
+const LLB_CAPABILITIES: [&str; 2] = ["exporter.multiple", "gc.freespacefilter"];
 
 /// Guard that unregisters a gateway build when dropped.
 struct UnregisterGatewayBuildOnDrop<'a>(&'a BuildKitServer, String);
@@ -55,6 +67,7 @@ impl BuildKitServer {
         let gateway = GatewayBuild {
             session: request.session.clone(),
             status_log: Arc::clone(status_log),
+            warnings: request.cache_export_warnings(),
             results: Mutex::default(),
             returned: Mutex::new(Some(sender)),
         };
@@ -101,7 +114,15 @@ impl LlbBridge for GatewayService {
         self.0.find_gateway_build(request.metadata()).await?;
         let capability = |id: &&str| Capability { id: (*id).to_owned(), enabled: true };
         let frontend_api_caps = CAPABILITIES.iter().map(capability).collect();
-        Ok(Response::new(PongResponse { frontend_api_caps, llb_caps: Vec::new() }))
+        Ok(Response::new(PongResponse {
+            frontend_api_caps,
+            llb_caps: LLB_CAPABILITIES.iter().map(capability).collect(),
+        }))
+    }
+
+    /// A result is complete when `solve` returns it.
+    async fn evaluate(&self, _: Request<EvaluateRequest>) -> std::result::Result<Response<EvaluateResponse>, Status> {
+        Ok(Response::new(EvaluateResponse {}))
     }
 
     async fn solve(&self, request: Request<BridgeRequest>) -> std::result::Result<Response<BridgeResponse>, Status> {
@@ -109,7 +130,7 @@ impl LlbBridge for GatewayService {
         let request = request.into_inner();
         match (request.frontend.as_str(), request.definition.as_ref().is_none_or(Vec::is_empty)) {
             (DOCKERFILE_FRONTEND, _) => {}
-            ("", true) => return Ok(Response::new(response_with_result_id(String::new()))),
+            ("", true) => return Ok(Response::new(response_with_result(Ref::default()))),
             ("", false) => return Err(Status::unimplemented("only Dockerfiles can be built: LLB is not supported")),
             (other, _) => return Err(Status::unimplemented(format!("the frontend {other} is not supported"))),
         }
@@ -123,6 +144,12 @@ impl LlbBridge for GatewayService {
         for import in &request.cache_imports {
             build.add_cache_import(&import.r#type, import.attrs.get("ref"));
         }
+        build.warnings.extend_from_slice(&gateway.warnings);
+        for context in build.named.values_mut() {
+            if let Some(input) = context.strip_prefix("input:").and_then(|name| request.frontend_inputs.get(name)) {
+                *context = context_of_definition(input).map_err(error_to_grpc_status)?;
+            }
+        }
         let built =
             self.0.build_and_log_status(build, &name, &gateway.status_log).await.map_err(error_to_grpc_status)?;
         let id = hex::encode(rand::random::<[u8; 12]>());
@@ -130,8 +157,9 @@ impl LlbBridge for GatewayService {
         if results.len() >= RESULTS_MAX {
             return Err(Status::resource_exhausted("too many results of one build"));
         }
+        let def = Some(definition_of_image(&built.image));
         results.insert(id.clone(), built);
-        Ok(Response::new(response_with_result_id(id)))
+        Ok(Response::new(response_with_result(Ref { id, def })))
     }
 
     async fn r#return(&self, request: Request<ReturnRequest>) -> std::result::Result<Response<ReturnResponse>, Status> {
@@ -149,7 +177,7 @@ impl LlbBridge for GatewayService {
     }
 }
 
-fn response_with_result_id(id: String) -> BridgeResponse {
-    let result = BuildResult { result: Some(Reference::Ref(Ref { id })), metadata: HashMap::new() };
+fn response_with_result(reference: Ref) -> BridgeResponse {
+    let result = BuildResult { result: Some(Reference::Ref(reference)), metadata: HashMap::new() };
     BridgeResponse { r#ref: String::new(), result: Some(result) }
 }

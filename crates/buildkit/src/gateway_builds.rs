@@ -19,6 +19,8 @@ pub(crate) struct GatewayBuilds {
 pub(crate) struct GatewayBuild {
     pub(crate) session: String,
     pub(crate) status_log: Arc<BuildStatusLog>,
+    /// Warnings about the options of the `Solve` call, which the builds of the gateway print.
+    pub(crate) warnings: Vec<String>,
     /// The results that the client has built so far, keyed by the ID with which the client refers to each in later
     /// gateway calls.
     pub(crate) results: Mutex<HashMap<String, BuiltImages>>,

@@ -16,6 +16,7 @@ mod export;
 mod frontend_attributes;
 mod gateway;
 mod gateway_builds;
+mod image_definitions;
 mod push;
 mod server;
 pub mod session;

@@ -6,14 +6,15 @@ use crate::session::Session;
 use crate::session_client::{self, SessionClient};
 use crate::shared_server_state::BuildKitServer;
 use skep_engine::build::{
-    BuildContextSource, BuildEvent, BuildInput, BuiltImages, NamedBuildContext, StaticCredentialsBuildClient,
-    build_image, parse_dockerignore,
+    BuildClient, BuildContextSource, BuildEvent, BuildInput, BuiltImages, NamedBuildContext,
+    StaticCredentialsBuildClient, build_image, parse_dockerignore,
 };
 use skep_engine::progress::{Progress, ProgressSender};
 use skep_model::{Error, Result};
 use skep_os::now;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use tokio::io::AsyncRead;
 
 /// Size limit for a Dockerfile together with its ignore file.
 const DOCKERFILE_BYTES_MAX: u64 = 4 << 20;
@@ -52,11 +53,27 @@ impl BuildKitServer {
         progress: ProgressSender,
     ) -> Result<BuiltImages> {
         let context = self.0.uploads.wait_for_context(name).await?;
-        let client: Arc<dyn skep_engine::build::BuildClient> =
-            match self.0.sessions.wait_for_session(&request.session).await {
-                Ok(session) => Arc::new(SessionClient(session)),
-                Err(_) => Arc::new(StaticCredentialsBuildClient::default()),
-            };
+        self.build_from_tar(context, request, progress).await
+    }
+
+    /// Builds from a tar archive. The client's session, if it has one, provides logins and secrets.
+    ///
+    /// # Errors
+    /// The engine's `build` fails.
+    pub async fn build_from_tar(
+        &self,
+        context: Box<dyn AsyncRead + Send + Unpin>,
+        request: BuildKitRequest,
+        progress: ProgressSender,
+    ) -> Result<BuiltImages> {
+        let session = match request.session.as_str() {
+            "" => None,
+            id => self.0.sessions.wait_for_session(id).await.ok(),
+        };
+        let client: Arc<dyn BuildClient> = match session {
+            Some(session) => Arc::new(SessionClient(session)),
+            None => Arc::new(StaticCredentialsBuildClient::default()),
+        };
         let input = BuildInput::from_tar(context, client);
         build_image(&self.0.engine, input, request.options, progress).await
     }

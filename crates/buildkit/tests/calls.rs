@@ -268,6 +268,6 @@ async fn clients_learn_what_is_here() {
     assert!(control.disk_usage(DiskUsageRequest::default()).await.unwrap().into_inner().record.is_empty());
     let mut pruned = control.prune(PruneRequest::default()).await.unwrap().into_inner();
     assert!(pruned.message().await.unwrap().is_none());
-    let filtered = PruneRequest { filter: vec!["type==x".into()], ..PruneRequest::default() };
+    let filtered = PruneRequest { filter: vec!["colour==x".into()], ..PruneRequest::default() };
     assert!(control.prune(filtered).await.is_err());
 }

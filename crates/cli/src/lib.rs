@@ -10,6 +10,7 @@ mod cmd;
 mod context;
 mod detach_keys;
 mod docker_config;
+mod docker_link;
 mod doctor;
 #[cfg(test)]
 mod fake_daemon;
@@ -92,7 +93,13 @@ pub fn main(args: Vec<OsString>, edition: Edition) -> i32 {
     {
         return run_to_exit_code(cmd::name_completion::print_names(&line.to_string_lossy()));
     }
-    match flags::SkepCli::parse_command_line(args) {
+    if let Some(line) = docker_link::version_line(&args) {
+        return run_to_exit_code(async {
+            println!("{line}");
+            Ok(())
+        });
+    }
+    match flags::SkepCli::parse_command_line(expand_help_command(args)) {
         Ok(parsed) => run_to_exit_code(cmd::dispatch(parsed, edition)),
         Err(error) => {
             let code = if error.use_stderr() { USAGE_ERROR } else { 0 };
@@ -101,6 +108,23 @@ pub fn main(args: Vec<OsString>, edition: Edition) -> i32 {
             code
         }
     }
+}
+
+/// Turns `help run` into `run --help`. Words that name no subcommand are dropped, because `run` would run them.
+fn expand_help_command(mut args: Vec<OsString>) -> Vec<OsString> {
+    if args.get(1).is_none_or(|word| word != "help") {
+        return args;
+    }
+    let words = args.split_off(1);
+    let root = clap_command();
+    let mut command = &root;
+    for word in words.into_iter().skip(1) {
+        let Some(subcommand) = command.find_subcommand(&word) else { break };
+        command = subcommand;
+        args.push(word);
+    }
+    args.push("--help".into());
+    args
 }
 
 fn run_to_exit_code(command: impl Future<Output = CommandResult>) -> i32 {
@@ -139,6 +163,14 @@ mod tests {
     #[test]
     fn the_grammar_holds_together() {
         super::clap_command().debug_assert();
+    }
+
+    #[test]
+    fn help_never_runs_a_command() {
+        let expand = |line: &str| super::expand_help_command(line.split(' ').map(Into::into).collect());
+        assert_eq!(expand("skep help run busybox"), ["skep", "run", "--help"]);
+        assert_eq!(expand("skep help service rm web"), ["skep", "service", "rm", "--help"]);
+        assert_eq!(expand("skep run help"), ["skep", "run", "help"]);
     }
 
     #[test]

@@ -22,6 +22,10 @@ fn setting_requiring_highest_feature_level(service: &Service) -> Option<(String,
     if let Some(name) = service_label_parsing::first_route_setting_requiring_v0_4(&service.spec.labels) {
         return Some((name, FeatureLevel::ROUTE_SETTINGS));
     }
+    let resources = &service.spec.task.resources;
+    if resources.swap_bytes.is_some() || resources.memory_swappiness.is_some() {
+        return Some(("a setting for swap".into(), FeatureLevel(0, 4)));
+    }
     let schedule = service.schedule.as_ref().map(|schedule| schedule.pattern.as_str());
     let mut patterns = schedule
         .into_iter()
@@ -173,6 +177,21 @@ mod tests {
         assert!(edit::update_node(&world.store, &back.id, back.meta.version, promoted).is_err());
         world.plan_until_idle();
         assert_eq!(world.service_tasks(&id).iter().map(|task| task.node_id.as_str()).collect::<Vec<_>>(), ["n1", "n1"]);
+    }
+
+    #[test]
+    fn settings_of_routes_wait_for_the_last_node_of_0_3() {
+        let mut world = TestCluster::with_nodes(2);
+        runs(&mut world, "n1", "0.4.0");
+        runs(&mut world, "n2", "0.3.0");
+        let mut spec = replicated_spec("web", 1);
+        for (key, value) in [("skep.https", "a.test:80"), ("skep.https-allow", "10.0.0.0/8")] {
+            spec.labels.insert(key.into(), value.into());
+        }
+        let refusal = world.try_create_service(spec.clone()).unwrap_err().message;
+        assert!(refusal.ends_with("needs skep 0.4 on every node: upgrade or remove n2 (0.3)"), "{refusal}");
+        runs(&mut world, "n2", "0.4.0");
+        world.try_create_service(spec).unwrap();
     }
 
     #[test]

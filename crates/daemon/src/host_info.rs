@@ -47,6 +47,7 @@ pub(crate) fn collect_system_info(config: &Config) -> Result<SystemInfo> {
         allowed: config.allowed.clone(),
         insecure_registries: config.insecure_registries.clone(),
         registry_mirrors: config.registry_mirrors.clone(),
+        log_driver: config.defaults.log.driver.clone(),
         debug: config.debug,
         cdi_directories: skep_engine::container::cdi_directories(&config.defaults.cdi_spec_directories),
         maps_users: config.users.is_some(),

@@ -341,6 +341,8 @@ pub(crate) type OptionValues = BTreeMap<&'static str, Vec<String>>;
 /// Builds the clap command for `skep daemon`.
 pub(crate) fn build_clap_command() -> Command {
     let command = Command::new("skep daemon")
+        // The drop-ins of a unit file repeat options.
+        .args_override_self(true)
         .bin_name("skep daemon")
         .no_binary_name(true)
         .about("Runs the container engine and this node's part of the swarm");

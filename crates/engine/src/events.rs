@@ -91,8 +91,9 @@ impl EventBus {
     }
 
     /// Emits an image event. Depending on the action, `id` is the image's ID or the name that the client gave.
-    pub(crate) fn emit_image_event(&self, action: &str, id: &str, name: &str) {
-        self.emit_object_event("image", action, id, &[("name", name)]);
+    pub(crate) fn emit_image_event(&self, action: &str, id: &str, name: &str, labels: &BTreeMap<String, String>) {
+        let labels = labels.iter().map(|(key, value)| (key.as_str(), value.as_str()));
+        self.emit_object_event("image", action, id, &labels.chain([("name", name)]).collect::<Vec<_>>());
     }
 
     /// Returns the stored events since `since`, and a receiver for future events.

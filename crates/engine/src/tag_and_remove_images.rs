@@ -6,7 +6,7 @@ use crate::image::{ContainersUsingImageFn, ImageStore, UntaggedOrDeletedImage};
 use crate::shared_engine_context::SharedEngineContext;
 use skep_model::Result;
 use skep_model::container::ContainerInfo;
-use skep_model::image::ImageInfo;
+use skep_model::image::{ImageInfo, ImageReference};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -29,8 +29,15 @@ impl ImageManager {
     /// Tags an image and emits an event. Blocks briefly.
     pub(crate) fn tag(&self, name: &str, target: &str) -> Result<()> {
         self.store.tag(name, target)?;
-        self.events.emit_image_event("tag", &self.store.resolve(target)?.id, target);
+        let name = ImageReference::parse(target)?.with_default_tag().to_familiar_string();
+        self.emit_event("tag", &self.store.resolve(target)?.id, &name);
         Ok(())
+    }
+
+    /// Emits an event with the labels of the image that `id` refers to, if there is one.
+    pub(crate) fn emit_event(&self, action: &str, id: &str, name: &str) {
+        let labels = self.store.resolve(id).map(|image| image.config.labels).unwrap_or_default();
+        self.events.emit_image_event(action, id, name, &labels);
     }
 
     pub(crate) fn remove(&self, name: &str, force: bool) -> Result<Vec<UntaggedOrDeletedImage>> {
@@ -62,12 +69,12 @@ impl ImageManager {
                     let has_it =
                         |image: &&ImageInfo| image.repo_tags.iter().chain(&image.repo_digests).any(|own| own == name);
                     if let Some(image) = before.iter().find(has_it) {
-                        self.events.emit_image_event("untag", &image.id, &image.id);
+                        self.events.emit_image_event("untag", &image.id, &image.id, &image.config.labels);
                     }
                 }
                 // Deleted layers are reported the same way but get no event.
                 UntaggedOrDeletedImage::Deleted(id) if before.iter().any(|image| image.id == *id) => {
-                    self.events.emit_image_event("delete", id, id)
+                    self.emit_event("delete", id, id);
                 }
                 UntaggedOrDeletedImage::Deleted(_) => {}
             }

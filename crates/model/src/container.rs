@@ -235,6 +235,9 @@ pub struct ContainerSpec {
     /// container's writable layer like any others.
     #[serde(skip)]
     pub without_image_volumes: bool,
+    /// If set, the mounts below a read-only bind mount stay writable, as clients before API 1.44 expect.
+    #[serde(skip)]
+    pub keeps_submounts_writable: bool,
     /// Id of the image to use, regardless of which local image has the name in `config`.
     #[serde(skip)]
     pub image_id: Option<String>,
@@ -412,6 +415,6 @@ pub struct ExecInfo {
     pub running: bool,
     /// Exit code, or `None` until the process has exited.
     pub exit_code: Option<i32>,
+    /// The process ID, which is kept after the exit. It is 0 until the process has started.
     pub pid: u32,
-    pub can_remove: bool,
 }

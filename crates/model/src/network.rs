@@ -159,6 +159,10 @@ pub struct NetworkInfo {
     pub balancer: Option<NetworkContainer>,
     /// For a swarm network, the data path addresses of the nodes that have endpoints on it.
     pub peers: Vec<IpAddr>,
+    /// The subnets that the user gave without a gateway. The API returns them so, because tools that manage networks
+    /// compare the response with their request.
+    #[stored(sparse)]
+    pub subnets_without_requested_gateway: Vec<IpNet>,
     pub unknown: UnknownFields,
 }
 

@@ -392,6 +392,12 @@ pub struct TaskResources {
     pub limit_nano_cpus: i64,
     pub limit_memory_bytes: i64,
     pub limit_pids: i64,
+    /// The swap that a task may use in addition to its memory limit; -1 is unlimited. `None` is as much as the limit.
+    #[stored(sparse)]
+    pub swap_bytes: Option<i64>,
+    /// Memory swappiness, 0 to 100. Only cgroup v1 has it.
+    #[stored(sparse)]
+    pub memory_swappiness: Option<u8>,
     pub reserve_nano_cpus: i64,
     pub reserve_memory_bytes: i64,
     pub reserve_generic: BTreeMap<String, i64>,

@@ -24,7 +24,7 @@ pub(crate) fn parse_as_every_request_type(value: &Value) {
             serde_json::to_string(&shown).expect("what was accepted is shown");
         }
     });
-    parse_and_convert_to_model(value, |wire: container::ContainerUpdateBody| wire.into_model());
+    parse_and_convert_to_model(value, |wire: container::ContainerUpdateBody| wire.into_model(crate::API_VERSION));
     parse_and_convert_to_model(value, |wire: exec::ExecCreate| wire.into_model());
     parse_and_convert_to_model(value, |wire: network::CreateBody| wire.into_model());
     parse_and_convert_to_model(value, |wire: network::ConnectBody| wire.endpoint_config.into_model());

@@ -4,6 +4,7 @@ pub(crate) use skep_api_types::container::ContainerCreated as Created;
 
 use super::container_config::Config;
 use super::host_config::{HostConfig, published_port_host_ips};
+use super::network::PREDEFINED;
 use super::wire;
 use super::{FromModel, IntoModel};
 use crate::version::ApiVersion;
@@ -12,11 +13,12 @@ use skep_api_types::container::PortBinding;
 use skep_api_types::container::{ContainerState, Health, HealthProbe};
 use skep_api_types::mount::MountPoint;
 use skep_api_types::network_endpoint::EndpointSettings;
-use skep_engine::network::link_parts;
+use skep_engine::network::{ENDPOINT_OPTIONS, GATEWAY_NETWORK, link_parts};
 use skep_model::container::{
-    ContainerInfo, ContainerSpec, ContainerStatus, EndpointConfig, HealthStatus, RestartPolicy,
+    ContainerInfo, ContainerSpec, ContainerStatus, EndpointConfig, HealthStatus, MountKind, Resources, RestartPolicy,
 };
 use skep_model::network::{PortAndProtocol, PortBinding as ModelBinding};
+use skep_model::task::SERVICE_ID_LABEL;
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 
@@ -59,7 +61,8 @@ pub(crate) fn ignored_option_warnings<'a>(
         warnings.push(format!("Rotated log files are not compressed: the log option {option} has no effect."));
     }
     for (network, options) in networks {
-        let options: Vec<&str> = options.keys().map(String::as_str).collect();
+        let options: Vec<&str> =
+            options.keys().map(String::as_str).filter(|key| !ENDPOINT_OPTIONS.contains(key)).collect();
         if !options.is_empty() {
             warnings.push(format!("Driver options of network {network} have no effect: {}.", options.join(", ")));
         }
@@ -80,6 +83,7 @@ impl ContainerCreateBody {
         }
         let links = self.host_config.links.clone().unwrap_or_default();
         let config = self.config.into_model()?;
+        super::endpoint_settings::validate_mac_address(&config.mac_address)?;
         if config.image.is_empty() {
             return Err(Error::invalid("config cannot be empty in order to create a container: no image was given"));
         }
@@ -122,6 +126,14 @@ fn add_links_to_primary_network(
     Ok(())
 }
 
+/// Applies the defaults that clients of older API versions rely on.
+pub(crate) fn apply_defaults_of_version(spec: &mut ContainerSpec, version: ApiVersion) {
+    if !version.is_at_least(40) && spec.host.ipc_mode.is_empty() {
+        spec.host.ipc_mode = "shareable".into();
+    }
+    spec.keeps_submounts_writable = !version.is_at_least(44);
+}
+
 /// The body of `POST /containers/ID/update`: resource limits and a restart policy.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -133,12 +145,15 @@ pub(crate) struct ContainerUpdateBody {
 }
 
 impl ContainerUpdateBody {
-    pub(crate) fn into_model(mut self) -> Result<(skep_model::container::Resources, Option<RestartPolicy>)> {
+    pub(crate) fn into_model(mut self, version: ApiVersion) -> Result<(Resources, Option<RestartPolicy>)> {
+        // 0 lifts this limit, whereas it leaves the others unchanged. Clients before API 1.40 always send 0.
+        if self.limits.pids_limit == Some(0) && version.is_at_least(40) {
+            self.limits.pids_limit = Some(-1);
+        }
         // An absent or unnamed policy leaves the container's policy unchanged.
         let restart = self.restart.take().filter(|policy| !policy.name.is_empty());
-        let mut warnings = vec![];
-        let host = self.limits.into_model(&mut warnings)?;
-        Ok((host.resources, restart.map(super::host_config::RestartPolicy::into_model).transpose()?))
+        let resources = self.limits.into_model(&mut Vec::new())?.resources;
+        Ok((resources, restart.map(super::host_config::RestartPolicy::into_model).transpose()?))
     }
 }
 
@@ -244,20 +259,42 @@ impl ContainerInspect {
             graph_driver: graph_driver_json(info),
             size_rw: size.map(|(writable, _)| writable),
             size_root_fs: size.map(|(_, root)| root),
-            mounts: info.mounts.iter().map(MountPoint::from_model).collect(),
+            mounts: list_mounts(info),
             config: Config::from_container_config(&info.config),
             network_settings: NetworkSettings::from_model(info, version),
         }
     }
 }
 
-/// Returns the links on the container's primary network, formatted as `/other:/name/alias`.
-fn format_links(info: &ContainerInfo) -> Option<Vec<String>> {
-    let endpoint = info.endpoints.get(if info.host.network_mode == "default" {
-        DEFAULT_NETWORK
-    } else {
-        &info.host.network_mode
-    })?;
+/// Lists a container's mounts, including those of `--mount type=tmpfs`.
+pub(super) fn list_mounts(info: &ContainerInfo) -> Vec<MountPoint> {
+    let tmpfs = info.host.mounts.iter().filter(|mount| mount.kind == MountKind::Tmpfs).map(|mount| MountPoint {
+        kind: "tmpfs".into(),
+        destination: mount.target.clone(),
+        rw: !mount.readonly,
+        ..MountPoint::default()
+    });
+    info.mounts.iter().map(MountPoint::from_model).chain(tmpfs).collect()
+}
+
+/// Returns a container's endpoints by network. `docker_gwbridge` is left out beside other networks, because programs
+/// that pick one of a container's addresses cannot reach that one.
+pub(super) fn list_endpoints(info: &ContainerInfo) -> BTreeMap<String, EndpointSettings> {
+    let is_task = info.config.labels.contains_key(SERVICE_ID_LABEL);
+    let is_requested = info.endpoints.len() == 1 || (info.host.network_mode == GATEWAY_NETWORK && !is_task);
+    let shown = info.endpoints.iter().filter(|(name, _)| *name != GATEWAY_NETWORK || is_requested);
+    let mut endpoints: BTreeMap<_, _> =
+        shown.map(|(name, endpoint)| (name.clone(), EndpointSettings::from_model(endpoint))).collect();
+    if let Some(endpoint) = endpoints.get_mut(DEFAULT_NETWORK) {
+        // These are in `HostConfig.Links`.
+        endpoint.links = None;
+    }
+    endpoints
+}
+
+/// Returns the links on the default bridge, formatted as `/other:/name/alias`.
+pub(super) fn format_links(info: &ContainerInfo) -> Option<Vec<String>> {
+    let endpoint = info.endpoints.get(DEFAULT_NETWORK)?;
     let whole = |link: &String| {
         let (name, alias) = link_parts(link);
         format!("/{}:/{}/{alias}", name.trim_start_matches('/'), info.name)
@@ -322,17 +359,18 @@ fn graph_driver_json(info: &ContainerInfo) -> GraphDriver {
 
 impl NetworkSettings {
     fn from_model(info: &ContainerInfo, version: ApiVersion) -> Self {
-        let networks: BTreeMap<String, EndpointSettings> = info
-            .endpoints
-            .iter()
-            .map(|(name, endpoint)| {
-                let mut settings = EndpointSettings::from_model(endpoint);
-                if !version.is_at_least(44) {
-                    settings.dns_names = None;
+        let mut networks = list_endpoints(info);
+        for (_, endpoint) in networks.iter_mut().filter(|(name, _)| !PREDEFINED.contains(&name.as_str())) {
+            // Before API 1.45, clients find the short ID and the host name among the aliases.
+            if !version.is_at_least(45) {
+                let aliases = endpoint.aliases.get_or_insert_default();
+                for name in [info.id.short_id(), &info.config.hostname] {
+                    if !aliases.iter().any(|alias| alias == name) {
+                        aliases.push(name.to_owned());
+                    }
                 }
-                (name.clone(), settings)
-            })
-            .collect();
+            }
+        }
         // The top-level fields repeat those of the endpoint on the default bridge.
         let first = networks.get(DEFAULT_NETWORK).cloned().unwrap_or_default();
         Self {

@@ -11,7 +11,7 @@ use skep_model::network::PortAndProtocol;
 use skep_model::stored::UnknownFields;
 use skep_model::{Error, Result};
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 /// Minimum for non-zero health check durations.
@@ -83,8 +83,7 @@ impl Config {
             entrypoint: self.entrypoint.map(|words| words.0),
             image: self.image,
             volumes: self.volumes.unwrap_or_default().into_keys().collect(),
-            // Normalize redundant slashes.
-            working_dir: Path::new(&self.working_dir).components().collect::<PathBuf>().to_string_lossy().into_owned(),
+            working_dir: clean_path(&self.working_dir),
             labels: self.labels.unwrap_or_default(),
             stop_signal: self.stop_signal,
             stop_timeout_s: self.stop_timeout,
@@ -180,6 +179,18 @@ impl FromModel for Healthcheck {
             retries: health.retries.into(),
         }
     }
+}
+
+/// Removes redundant slashes and dots without looking at any file.
+fn clean_path(path: &str) -> String {
+    let mut cleaned = PathBuf::new();
+    for component in Path::new(path).components() {
+        match component {
+            Component::ParentDir if cleaned.has_root() => drop(cleaned.pop()),
+            other => cleaned.push(other),
+        }
+    }
+    cleaned.to_string_lossy().into_owned()
 }
 
 /// Parses a single non-zero container port, such as `80/tcp`.

@@ -1,17 +1,16 @@
 //! Filtering and response types for `GET /containers/json`.
 
-use super::container::health_status_name;
+use super::container::{format_links, health_status_name, list_endpoints, list_mounts};
 use super::host_config::published_port_host_ips;
-use super::{FromModel, wrapper};
+use super::wrapper;
 use crate::filters::Filters;
-use skep_api_types::container::{ContainerSummary, PortSummary, SummaryHostConfig, SummaryNetworks};
-use skep_api_types::mount::MountPoint;
-use skep_api_types::network_endpoint::EndpointSettings;
+use skep_api_types::container::{ContainerSummary, HealthSummary, PortSummary, SummaryHostConfig, SummaryNetworks};
 use skep_model::container::{ContainerInfo, ContainerStatus, HealthStatus};
 use skep_model::image::ImageInfo;
 use skep_model::network::{PortAndProtocol, PortBinding};
 use skep_model::{Error, Result, Timestamp};
 use skep_units::duration;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The filter keys that the container list supports.
@@ -60,16 +59,30 @@ impl Summary {
                 network_mode: if mode.is_empty() { "default".into() } else { mode.clone() },
                 annotations: info.host.annotations.clone(),
             },
-            network_settings: SummaryNetworks {
-                networks: info
-                    .endpoints
-                    .iter()
-                    .map(|(name, endpoint)| (name.clone(), EndpointSettings::from_model(endpoint)))
-                    .collect(),
-            },
-            mounts: info.mounts.iter().map(MountPoint::from_model).collect(),
+            health: None,
+            network_settings: SummaryNetworks { networks: list_endpoints(info) },
+            mounts: list_mounts(info),
         })
     }
+}
+
+pub(crate) fn summarise_health(info: &ContainerInfo) -> HealthSummary {
+    let health = info.state.health.as_ref();
+    HealthSummary {
+        status: health_status_name(health.map_or(HealthStatus::None, |health| health.status)).into(),
+        failing_streak: health.map_or(0, |health| health.failing_streak),
+    }
+}
+
+/// Returns the names of the form `/app/db` that links give a container, by the container's own name.
+pub(crate) fn list_link_names(containers: &[Arc<ContainerInfo>]) -> BTreeMap<String, Vec<String>> {
+    let mut names: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for link in containers.iter().filter_map(|info| format_links(info)).flatten() {
+        if let Some((linked, name)) = link.trim_start_matches('/').split_once(':') {
+            names.entry(linked.to_owned()).or_default().push(name.to_owned());
+        }
+    }
+    names
 }
 
 /// Formats the container's command line, quoting arguments that contain spaces.
@@ -152,14 +165,18 @@ pub(crate) fn filter_containers(
     let ancestors: Vec<String> =
         filters.values("ancestor").filter_map(|name| image_of(name).map(|image| image.id)).collect();
     let is_task = filters.parse_bool("is-task")?;
-    let all = request.all
-        || request.limit.is_some()
-        || ["status", "exited", "before", "since"].iter().any(|key| filters.contains_key(key));
+    let all =
+        request.all || request.limit.is_some() || ["status", "exited"].iter().any(|key| filters.contains_key(key));
+    let has_ancestor = |info: &ContainerInfo| {
+        let parent = |image: &ImageInfo| image_of(&image.parent).filter(|_| !image.parent.is_empty());
+        ancestors.contains(&info.image_id)
+            || std::iter::successors(image_of(&info.image_id), parent).any(|image| ancestors.contains(&image.id))
+    };
     let chosen = containers.iter().filter(|info| {
         (all || info.state.status.is_running())
             && before.as_ref().is_none_or(|other| info.created < other.created)
             && since.as_ref().is_none_or(|other| info.created > other.created)
-            && (!filters.contains_key("ancestor") || ancestors.contains(&info.image_id))
+            && (!filters.contains_key("ancestor") || has_ancestor(info))
             && is_task.is_none_or(|wanted| info.config.labels.contains_key(TASK_LABEL) == wanted)
             && matches_filters(info, filters)
     });
@@ -170,7 +187,7 @@ fn check_filter_values(filters: &Filters) -> Result<()> {
     for status in filters.values("status") {
         if !STATUSES.contains(&status) {
             return Err(Error::invalid(format!(
-                "invalid value for status filter ({status}): must be one of {}",
+                "invalid filter 'status={status}': must be one of {}",
                 STATUSES.join(", ")
             )));
         }
@@ -178,7 +195,7 @@ fn check_filter_values(filters: &Filters) -> Result<()> {
     for health in filters.values("health") {
         if !matches!(health, "none" | "starting" | "healthy" | "unhealthy") {
             return Err(Error::invalid(format!(
-                "invalid value for health filter ({health}): must be one of none, starting, unhealthy, healthy"
+                "invalid filter 'health={health}': must be one of none, starting, unhealthy, healthy"
             )));
         }
     }
@@ -207,28 +224,31 @@ fn matches_filters(info: &ContainerInfo, filters: &Filters) -> bool {
     filters.matches_any("name", |wanted| {
         let one = Filters::from_key_value("name", wanted);
         one.matches_regex("name", &format!("/{}", info.name)) || one.matches_regex("name", &info.name)
-    }) && filters.matches_prefix("id", info.id.as_str())
+    }) && filters.matches_any("id", |prefix| !prefix.is_empty() && info.id.as_str().starts_with(prefix))
         && filters.matches_all_labels("label", &info.config.labels)
         && filters.matches_exactly("status", info.state.status.as_str())
         && filters.matches_exactly("health", health_status_name(health))
         && filters.matches_any("exited", |code| exited && code.parse() == Ok(info.state.exit_code))
         && filters.matches_any("network", |wanted| {
-            info.endpoints.iter().any(|(name, endpoint)| name == wanted || endpoint.network_id.as_str() == wanted)
+            info.endpoints
+                .iter()
+                .any(|(name, endpoint)| name == wanted || endpoint.network_id.as_str().starts_with(wanted))
         })
         && filters.matches_any("volume", |wanted| {
-            info.mounts
-                .iter()
-                .any(|mount| mount.name == wanted || mount.destination == wanted || mount.source == wanted)
+            let mut names = info.mounts.iter().flat_map(|mount| [&mount.name, &mount.destination, &mount.source]);
+            !wanted.is_empty() && names.any(|name| name == wanted)
         })
-        && filters.matches_any("publish", |wanted| {
-            info.ports.iter().any(|(key, list)| {
-                list.iter().any(|binding| is_port_in_range(wanted, binding.host_port, key.protocol.as_str()))
-            })
-        })
-        && filters.matches_any("expose", |wanted| {
-            info.config.exposed_ports.iter().any(|key| is_port_in_range(wanted, key.port, key.protocol.as_str()))
-        })
-        && filters.matches_any("isolation", |wanted| matches!(wanted, "" | "default"))
+        && matches_port_filters(info, filters)
+}
+
+/// `publish` and `expose` count as one filter, and look at the ports that the list shows.
+fn matches_port_filters(info: &ContainerInfo, filters: &Filters) -> bool {
+    let has =
+        |key: &str, number: u16, kind: &str| filters.values(key).any(|range| is_port_in_range(range, number, kind));
+    let matches = |port: &PortSummary| {
+        has("publish", port.public_port, &port.kind) || has("expose", port.private_port, &port.kind)
+    };
+    !(filters.contains_key("publish") || filters.contains_key("expose")) || list_ports(info).iter().any(matches)
 }
 
 /// Parses `80`, `80-90` or `80/udp` into first port, last port and protocol.

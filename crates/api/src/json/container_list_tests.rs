@@ -65,8 +65,10 @@ fn filters_choose() {
     check(r#"{"exited":["0"]}"#, false, &[]);
     check(r#"{"ancestor":["busybox"]}"#, true, &["web"]);
     check(r#"{"ancestor":["nosuch"]}"#, true, &[]);
-    check(r#"{"before":["web"]}"#, false, &["job", "new"]);
-    check(r#"{"since":["cc3"]}"#, false, &["web", "job"]);
+    check(r#"{"before":["web"]}"#, true, &["job", "new"]);
+    check(r#"{"before":["web"]}"#, false, &[]);
+    check(r#"{"since":["cc3"]}"#, true, &["web", "job"]);
+    check(r#"{"since":["cc3"]}"#, false, &["web"]);
     check(r#"{"network":["n1"]}"#, true, &["web"]);
     check(r#"{"volume":["/data"]}"#, true, &["web"]);
     check(r#"{"publish":["8000-8090"]}"#, true, &["web"]);

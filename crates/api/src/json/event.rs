@@ -61,7 +61,7 @@ impl<'a> EventJson<'a> {
         let from = (event.kind == "container").then(|| event.attributes.get("image").map(String::as_str)).flatten();
         Self {
             status: legacy.then_some(&event.action),
-            id: legacy.then_some(&event.id),
+            id: (legacy && !event.id.is_empty()).then_some(&event.id),
             from,
             kind: event.kind,
             action: &event.action,
@@ -85,24 +85,19 @@ pub(crate) fn matches_filters(event: &Event, filters: &Filters) -> bool {
     let name = event.attributes.get("name").map(String::as_str);
     let is_object =
         |kind: &str, wanted: &str| event.kind == kind && (event.id.starts_with(wanted) || name == Some(wanted));
-    // The `image` and `container` filters also match other objects' events that refer to them.
+    // The `image` filter also matches the events of that image's containers. Without a tag it means all tags.
     let image = |wanted: &str| {
-        is_object("image", wanted)
-            || (event.kind == "container"
-                && event.attributes.get("image").is_some_and(|i| i == wanted || i.split(':').next() == Some(wanted)))
+        let image = if event.kind == "image" { name } else { event.attributes.get("image").map(String::as_str) };
+        let repository = image.and_then(|image| image.rsplit_once(':')).map(|(repository, _)| repository);
+        is_object("image", wanted) || image == Some(wanted) || repository == Some(wanted)
     };
-    let container = |wanted: &str| {
-        is_object("container", wanted)
-            || event.attributes.get("container").is_some_and(|id| event.kind != "container" && id.starts_with(wanted))
-    };
-    let plain = ["config", "daemon", "network", "node", "plugin", "secret", "service", "volume"];
+    let plain = ["config", "container", "daemon", "network", "node", "plugin", "secret", "service", "volume"];
     filters.matches_exactly("type", event.kind)
         && filters.matches_exactly("scope", scope_name(event.scope))
         && filters
             .matches_any("event", |wanted| event.action == wanted || event.action.split(':').next() == Some(wanted))
         && filters.matches_all_labels("label", &event.attributes)
         && filters.matches_any("image", image)
-        && filters.matches_any("container", container)
         && plain.iter().all(|kind| filters.matches_any(kind, |wanted| is_object(kind, wanted)))
 }
 
@@ -221,7 +216,9 @@ mod tests {
         assert!(check(&die, r#"{"image":["redis"]}"#) && check(&die, r#"{"label":["tier=db"]}"#));
         assert!(!check(&die, r#"{"network":["net1"]}"#) && !check(&die, r#"{"scope":["swarm"]}"#));
         assert!(check(&exec, r#"{"event":["exec_create"]}"#));
-        assert!(check(&connect, r#"{"network":["net1"]}"#) && check(&connect, r#"{"container":["c0ffee"]}"#));
+        assert!(check(&connect, r#"{"network":["net1"]}"#) && !check(&connect, r#"{"container":["c0ffee"]}"#));
+        let tag = event("image", "tag", "sha256:1", &[("name", "host:5000/app:2")]);
+        assert!(check(&tag, r#"{"image":["host:5000/app"]}"#) && !check(&tag, r#"{"image":["host"]}"#));
     }
 
     #[test]

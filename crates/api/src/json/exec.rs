@@ -1,7 +1,7 @@
 //! API types for exec, which runs an additional process in a running container.
 
 use super::container_config::validate_env;
-use super::{unsupported_field_error, wire};
+use super::wire;
 use serde::Serialize;
 use skep_model::container::{ExecConfig, ExecInfo};
 use skep_model::{Error, Result};
@@ -43,9 +43,6 @@ impl ExecCreate {
         }
         validate_env(&self.env)?;
         crate::detach_keys::DetachKeyDetector::parse(&self.detach_keys)?;
-        if self.console_size.is_some() && !self.tty {
-            return Err(unsupported_field_error("ConsoleSize without Tty"));
-        }
         Ok(ExecConfig {
             cmd: self.cmd,
             env: self.env,
@@ -117,7 +114,7 @@ impl ExecInspect {
             open_stdin: config.attach_stdin,
             open_stderr: config.attach_stderr,
             open_stdout: config.attach_stdout,
-            can_remove: info.can_remove,
+            can_remove: false,
             container_id: info.container_id.to_string(),
             detach_keys: config.detach_keys.clone(),
             pid: info.pid,

@@ -7,6 +7,7 @@ use super::container_config::parse_port;
 use super::mount::{mount_to_bind_string, should_create_bind_source};
 use super::{FromModel, IntoModel};
 use super::{is_default, reject_unsupported_fields, wire};
+pub(crate) use limits::parse_swappiness;
 use limits::{DeviceJson, DeviceRequest, ThrottleDevice, ThrottleDevices};
 use serde_json::Value;
 use skep_api_types::container::PortBinding;
@@ -23,6 +24,7 @@ use skep_model::stored::UnknownFields;
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+pub(crate) use validate::validate_extra_host;
 
 /// The default size of /dev/shm in bytes, as shown by `inspect`.
 const SHM_SIZE_DEFAULT: i64 = 64 << 20;
@@ -287,9 +289,12 @@ impl HostConfig {
             device_requests: (!host.device_requests.is_empty())
                 .then(|| host.device_requests.iter().map(DeviceRequest::from_model).collect()),
             memory_reservation: resources.memory_reservation_bytes,
-            memory_swap: resources.memory_swap_bytes,
+            memory_swap: match resources.memory_swap_bytes {
+                0 => resources.memory_bytes.saturating_mul(2),
+                given => given,
+            },
             oom_kill_disable: Some(resources.oom_kill_disable),
-            pids_limit: (resources.pids_limit != 0).then_some(resources.pids_limit),
+            pids_limit: (resources.pids_limit > 0).then_some(resources.pids_limit),
             ulimits: host.ulimits.iter().map(Ulimit::from_model).collect(),
             mounts: host.mounts.iter().map(Mount::from_model).collect(),
             masked_paths: masked_or_readonly_paths(host.masked_paths.as_ref(), &MASKED_PATHS, host.privileged),

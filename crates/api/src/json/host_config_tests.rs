@@ -71,8 +71,6 @@ fn what_cannot_be_honoured_is_refused() {
         json!({"Isolation": "hyperv"}),
         json!({"Runtime": "kata"}),
         json!({"Memory": 1}),
-        json!({"Memory": 10_000_000, "MemorySwap": 9_000_000}),
-        json!({"MemorySwap": 9_000_000}),
         json!({"NanoCpus": 1, "CpuQuota": 5000}),
         json!({"CpuPeriod": 1}),
         json!({"BlkioWeight": 5}),

@@ -80,6 +80,9 @@ impl IntoModel for Mount {
         };
         validate_propagation_mode(&bind.propagation)?;
         let volume = self.volume_options.unwrap_or_default();
+        if leaves_its_root(&volume.subpath) {
+            return invalid("subpath must be a relative path within the volume");
+        }
         let driver = volume.driver_config.unwrap_or_default();
         let tmpfs = self.tmpfs_options.unwrap_or_default();
         let image = self.image_options.unwrap_or_default();
@@ -146,6 +149,16 @@ impl FromModel for Mount {
     }
 }
 
+/// Whether a relative path climbs above the directory that it starts in.
+fn leaves_its_root(path: &str) -> bool {
+    let step = |depth: usize, name: &str| match name {
+        "" | "." => Some(depth),
+        ".." => depth.checked_sub(1),
+        _ => Some(depth + 1),
+    };
+    path.split('/').try_fold(0, step).is_none()
+}
+
 fn none_if_default<T: Default + PartialEq>(value: T) -> Option<T> {
     (value != T::default()).then_some(value)
 }
@@ -172,7 +185,7 @@ impl FromModel for MountPoint {
     fn from_model(point: &ModelMountPoint) -> Self {
         Self {
             kind: mount_type_name(point.kind).into(),
-            name: point.name.clone(),
+            name: if point.kind == MountKind::Image { point.source.clone() } else { point.name.clone() },
             source: point.source.clone(),
             destination: point.destination.clone(),
             driver: point.driver.clone(),

@@ -215,6 +215,11 @@ impl NetworkResponse {
         let swarm = info.scope == NetworkScope::Swarm;
         let mut network = Self::from_spec(&info.spec, info.id.to_string(), info.created, info.vni);
         network.shared.scope = if swarm { "swarm" } else { "local" }.into();
+        for (shown, config) in network.shared.ipam.config.iter_mut().zip(&info.spec.ipam) {
+            if config.subnet.is_some_and(|subnet| info.subnets_without_requested_gateway.contains(&subnet)) {
+                shown.gateway.clear();
+            }
+        }
         let member = |(id, endpoint): (&skep_model::id::ContainerId, &skep_model::network::NetworkContainer)| {
             (id.to_string(), NetworkContainer::from_model(endpoint))
         };
@@ -273,8 +278,14 @@ impl NetworkResponse {
             labels: Some(spec.labels.clone()),
             peers: None,
             services: None,
+            status: None,
         };
         Self { shared, created_at: created }
+    }
+
+    pub(crate) fn with_status(mut self, status: Option<Value>) -> Self {
+        self.shared.status = status;
+        self
     }
 
     /// Removes the connected containers and peers, which the network list never shows.

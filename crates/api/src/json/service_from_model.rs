@@ -295,8 +295,8 @@ impl FromModel for Resources {
                 memory_bytes: resources.reserve_memory_bytes,
                 generic_resources: generic.collect(),
             }),
-            swap_bytes: None,
-            memory_swappiness: None,
+            swap_bytes: resources.swap_bytes,
+            memory_swappiness: resources.memory_swappiness.map(i64::from),
         }
     }
 }

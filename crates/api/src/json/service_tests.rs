@@ -160,7 +160,7 @@ fn what_cannot_be_honoured_is_refused_by_name() {
     check(with("/EndpointSpec/Ports/0/PublishedPort", json!(65536)), ErrorKind::InvalidArgument);
     check(with("/EndpointSpec/Ports/0/Protocol", json!("icmp")), ErrorKind::InvalidArgument);
     check(with("/TaskTemplate/RestartPolicy/Condition", json!("maybe")), ErrorKind::InvalidArgument);
-    check(with("/TaskTemplate/Resources", json!({"SwapBytes": 5})), ErrorKind::NotImplemented);
+    check(with("/TaskTemplate/Resources", json!({"SwapBytes": 5})), ErrorKind::InvalidArgument);
     let named = json!({"Reservations": {"GenericResources": [{"NamedResourceSpec": {"Kind": "gpu", "Value": "u1"}}]}});
     check(with("/TaskTemplate/Resources", named), ErrorKind::InvalidArgument);
     let text = |pointer: &str, value: Value| read(with(pointer, value)).unwrap_err().message;

@@ -1,7 +1,7 @@
 //! Converts a service from the API type to the model. Unsupported fields are rejected by name.
 
 use super::container_config::validate_env;
-use super::host_config::ulimit_to_model;
+use super::host_config::{parse_swappiness, ulimit_to_model};
 use super::privileges::to_security_options;
 use super::service_omitted_fields::omitted_field_names;
 use super::{IntoModel, duration_from_nanos, reject_unsupported_fields, unsupported_field_error};
@@ -175,12 +175,17 @@ impl IntoModel for Resources {
     type Model = model::TaskResources;
 
     fn into_model(self) -> Result<model::TaskResources> {
-        reject_unsupported_fields(&[
-            ("Resources.SwapBytes", self.swap_bytes.is_some_and(|bytes| bytes != 0)),
-            ("Resources.MemorySwappiness", self.memory_swappiness.is_some_and(|value| value != -1)),
-        ])?;
         let limits = self.limits.unwrap_or_default();
         let reservations = self.reservations.unwrap_or_default();
+        let swap_bytes = match self.swap_bytes {
+            Some(..=-2) => return Err(invalid_argument_error("SwapBytes must be -1 for no limit, or a size")),
+            // Some clients send 0 for a field that is not set.
+            Some(0) if limits.memory_bytes == 0 => None,
+            Some(_) if limits.memory_bytes == 0 => {
+                return Err(invalid_argument_error("SwapBytes needs a memory limit"));
+            }
+            swap_bytes => swap_bytes,
+        };
         let mut reserve_generic = BTreeMap::new();
         for resource in reservations.generic_resources {
             if resource.named_resource_spec.is_some() {
@@ -198,6 +203,8 @@ impl IntoModel for Resources {
             limit_nano_cpus: limits.nano_cpus,
             limit_memory_bytes: limits.memory_bytes,
             limit_pids: limits.pids,
+            swap_bytes,
+            memory_swappiness: parse_swappiness(self.memory_swappiness)?,
             reserve_nano_cpus: reservations.nano_cpus,
             reserve_memory_bytes: reservations.memory_bytes,
             reserve_generic,

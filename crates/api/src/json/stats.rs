@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 pub(crate) struct StatsResponse {
     name: String,
     id: String,
+    os_type: &'static str,
     read: String,
     preread: String,
     pids_stats: Value,
@@ -50,6 +51,7 @@ impl StatsResponse {
         Self {
             name: format!("/{}", info.name),
             id: info.id.to_string(),
+            os_type: "linux",
             read: now.at.to_rfc3339(),
             preread: before.map(|before| before.at).unwrap_or_default().to_rfc3339(),
             pids_stats: pids.into(),
@@ -66,10 +68,14 @@ impl StatsResponse {
 
 impl CpuStats {
     fn from_counters(cpu: &CpuCounters) -> Self {
+        let mut cpu_usage = json!({
+            "total_usage": cpu.total_ns, "usage_in_kernelmode": cpu.system_ns, "usage_in_usermode": cpu.user_ns
+        });
+        if !cpu.per_cpu_ns.is_empty() {
+            cpu_usage["percpu_usage"] = json!(cpu.per_cpu_ns);
+        }
         Self {
-            cpu_usage: json!({
-                "total_usage": cpu.total_ns, "usage_in_kernelmode": cpu.system_ns, "usage_in_usermode": cpu.user_ns
-            }),
+            cpu_usage,
             system_cpu_usage: cpu.machine_ns,
             online_cpus: cpu.online,
             throttling_data: json!({

@@ -232,7 +232,9 @@ impl JoinBody {
             return Err(Error::invalid("at least 1 RemoteAddr is required to join"));
         }
         if self.join_token.0.is_empty() {
-            return Err(Error::invalid("a join token is required to join"));
+            return Err(Error::invalid(
+                "a join token is necessary to join a swarm: 'skep swarm join-token worker' on a manager prints one",
+            ));
         }
         Ok(SwarmJoinRequest {
             listen_addr: self.listen_addr,

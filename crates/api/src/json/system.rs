@@ -1,6 +1,7 @@
 //! API types for `/version`, `/info` and `/auth`.
 
 use super::container::STORAGE_DRIVER;
+use super::host_config::default_if_empty;
 use super::swarm::ClusterInfo;
 use super::wrapper;
 use crate::backend::{LocalNodeState, SwarmStatus, SystemInfo};
@@ -26,6 +27,8 @@ pub(crate) struct HostInfo {
     pub(crate) cgroup_version: u8,
     pub(crate) ipv4_forwarding: bool,
     pub(crate) swap_accounting: bool,
+    /// The number of file descriptors that the daemon has open.
+    pub(crate) open_files: usize,
     /// `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY` from the daemon's environment.
     pub(crate) proxies: [String; 3],
 }
@@ -46,6 +49,7 @@ impl HostInfo {
             ipv4_forwarding: text("/proc/sys/net/ipv4/ip_forward").trim() == "1",
             swap_accounting: cgroup_version == 2
                 || Path::new("/sys/fs/cgroup/memory/memory.memsw.limit_in_bytes").exists(),
+            open_files: std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count),
             proxies: ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"]
                 .map(|name| redact_url_credentials(&std::env::var(name).unwrap_or_default())),
         }
@@ -187,11 +191,11 @@ impl Info {
             bridge_nf_iptables: true,
             bridge_nf_ip6tables: true,
             debug: system.debug,
-            n_fd: 0,
+            n_fd: machine.open_files.try_into().unwrap_or(i64::MAX),
             oom_kill_disable: v1,
             n_goroutines: 0,
             system_time: now.to_rfc3339(),
-            logging_driver: "json-file".into(),
+            logging_driver: default_if_empty(&system.log_driver, "json-file"),
             cgroup_driver: "cgroupfs".into(),
             cgroup_version: machine.cgroup_version.to_string(),
             n_events_listener: 0,
@@ -229,6 +233,7 @@ impl Info {
                 .filter(|(_, is_on)| *is_on)
                 .map(|(name, _)| name.to_owned())
                 .collect(),
+            firewall_backend: json!({ "Driver": "nftables" }),
             cdi_spec_dirs: system.cdi_directories.iter().map(|path| path.display().to_string()).collect(),
             warnings: super::none_if_empty_list(warnings),
         })
@@ -362,7 +367,7 @@ mod tests {
     #[test]
     fn version_names_the_engine_component() {
         let wire = serde_json::to_value(Version::from_host_info(&HostInfo::default())).unwrap();
-        assert_eq!((&wire["ApiVersion"], &wire["MinAPIVersion"]), (&json!("1.50"), &json!("1.24")));
+        assert_eq!((&wire["ApiVersion"], &wire["MinAPIVersion"]), (&json!("1.52"), &json!("1.24")));
         assert_eq!(wire["Components"][0]["Name"], "Engine");
     }
 }

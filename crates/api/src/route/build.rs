@@ -44,7 +44,7 @@ pub(crate) async fn build_image(
     body: Body,
 ) -> HandlerResult {
     if query.get("version") == "2" {
-        return super::buildkit::run_buildkit_build(&buildkit, &backend, &query, body).await;
+        return super::buildkit::run_buildkit_build(&buildkit, &query, body).await;
     }
     let (options, warnings) = parse_build_options(&query)?;
     let client = StaticCredentialsBuildClient {
@@ -133,22 +133,23 @@ pub(crate) async fn prune_build_cache(State(backend): State<ApiBackend>, query: 
 }
 
 fn parse_prune_options(query: &QueryParams, now: DateTime<Utc>) -> Result<PruneOptions> {
-    let filters = query.parse_filters(&["until", "unused-for", "id"])?;
+    let filters = query.parse_filters(&[&["until", "unused-for"][..], &PruneOptions::FILTERS].concat())?;
     let first = |name: &str| filters.values(name).next().map(str::to_owned);
     let unused_since = match first("until").or_else(|| first("unused-for")) {
         Some(text) => Some(parse_time_or_age(&text, now)?),
         None => None,
     };
-    let keep = match query.get_integer("keep-storage")? {
-        Some(keep) => keep,
-        None => query.get_integer("reserved-space")?.unwrap_or_default(),
-    };
-    Ok(PruneOptions {
-        all: query.get_bool("all"),
-        keep_bytes: u64::try_from(keep).map_err(|_| Error::invalid("keep-storage cannot be negative"))?,
-        unused_since,
-        id: first("id"),
-    })
+    let mut options = PruneOptions { all: query.get_bool("all"), unused_since, ..PruneOptions::default() };
+    // The cache is pruned down to the largest of these sizes.
+    for key in ["keep-storage", "reserved-space", "max-used-space"] {
+        let bytes = u64::try_from(query.get_integer(key)?.unwrap_or_default());
+        let bytes = bytes.map_err(|_| Error::invalid(format!("{key} cannot be negative")))?;
+        options.keep_bytes = options.keep_bytes.max(bytes);
+    }
+    for name in PruneOptions::FILTERS {
+        filters.values(name).try_for_each(|value| options.add_filter(name, value))?;
+    }
+    Ok(options)
 }
 
 /// Parses a timestamp, or a duration that is subtracted from `now`.
@@ -192,7 +193,7 @@ mod tests {
     #[test]
     fn ignored_options_warn_and_invalid_ones_are_refused() {
         let (options, warnings) =
-            parse_build_options(&QueryParams::parse("cpuquota=5&cachefrom=%5B%22a%22%5D")).unwrap();
+            parse_build_options(&QueryParams::parse("cgroupparent=x&cachefrom=%5B%22a%22%5D")).unwrap();
         assert_eq!((warnings.len(), options.cache_from), (1, vec!["a".to_owned()]));
         for bad in ["version=3", "squash=1", "outputs=x", "t=UP", "platform=windows", "labels=x", "memory=x"] {
             assert!(parse_build_options(&QueryParams::parse(bad)).is_err(), "{bad}");

@@ -1,8 +1,10 @@
 //! Query parameters of `POST /build`, for the classic builder and for BuildKit.
 
 use crate::extractors::QueryParams;
+use crate::json::host_config::validate_extra_host;
 use serde::de::DeserializeOwned;
 use skep_engine::build::{BuildOptions, DockerfileDialect, OutputStyle, validate_platforms};
+use skep_model::container::Resources;
 use skep_model::{Error, Result};
 
 /// The query parameter with which a classic build request can ask, with the value `buildkit`, for the Dockerfile to be
@@ -19,9 +21,8 @@ pub(super) fn parse_build_options(query: &QueryParams) -> Result<(BuildOptions, 
             warnings.push(format!("[Warning] {parameter} is ignored: {why}\n"));
         }
     };
-    for limit in ["cpusetcpus", "cpusetmems", "cpuperiod", "cpuquota", "memswap", "ulimits", "cgroupparent"] {
-        dropped(limit, "build steps are not limited by it");
-    }
+    dropped("cgroupparent", "build steps are not limited by it");
+    let ulimits: Vec<skep_api_types::container::Ulimit> = parse_json_parameter(query, "ulimits")?;
     let platform = query.get("platform");
     validate_platforms(platform)?;
     let tags = query.get_all("t").into_iter().filter(|tag| !tag.is_empty());
@@ -39,6 +40,7 @@ pub(super) fn parse_build_options(query: &QueryParams) -> Result<(BuildOptions, 
         build_args: parse_json_parameter(query, "buildargs")?,
         labels: parse_json_parameter(query, "labels")?,
         target: query.get("target").to_owned(),
+        ulimits: ulimits.into_iter().map(crate::json::host_config::ulimit_to_model).collect(),
         no_cache: query.get_bool("nocache"),
         pull: query.get_bool("pull"),
         cache_from: parse_json_parameter(query, "cachefrom")?,
@@ -50,11 +52,26 @@ pub(super) fn parse_build_options(query: &QueryParams) -> Result<(BuildOptions, 
         network_mode: query.get("networkmode").to_owned(),
         extra_hosts: parse_extra_hosts(query),
         platform: platform.to_owned(),
-        memory_bytes: query.get_integer("memory")?.unwrap_or_default(),
-        cpu_shares: query.get_integer("cpushares")?.unwrap_or_default(),
+        resources: parse_resources(query)?,
         shm_size: u64::try_from(shm_size).map_err(|_| Error::invalid("SHM size can not be less than 0"))?,
     };
+    options.extra_hosts.iter().try_for_each(|entry| validate_extra_host(entry))?;
     Ok((options, warnings))
+}
+
+fn parse_resources(query: &QueryParams) -> Result<Resources> {
+    let number = |key: &str| query.get_integer(key).map(Option::unwrap_or_default);
+    let memory_bytes = number("memory")?;
+    Ok(Resources {
+        memory_bytes,
+        memory_swap_bytes: if memory_bytes == 0 { 0 } else { number("memswap")? },
+        cpu_shares: number("cpushares")?,
+        cpu_period_us: number("cpuperiod")?,
+        cpu_quota_us: number("cpuquota")?,
+        cpuset_cpus: query.get("cpusetcpus").to_owned(),
+        cpuset_mems: query.get("cpusetmems").to_owned(),
+        ..Resources::default()
+    })
 }
 
 fn reject_unsupported_params(query: &QueryParams) -> Result<()> {

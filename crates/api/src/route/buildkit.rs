@@ -1,7 +1,6 @@
 //! BuildKit endpoints: `POST /session`, `POST /grpc`, and `POST /build` for clients with a session.
 
 use super::build_options::parse_build_options;
-use crate::backend::ApiBackend;
 use crate::drain_request_body::body_reader;
 use crate::error::{ApiError, HandlerResult};
 use crate::extractors::QueryParams;
@@ -18,14 +17,10 @@ use serde_json::json;
 use skep_buildkit::session::ClientSessionInfo;
 use skep_buildkit::status_encoder::StatusEncoder;
 use skep_buildkit::{BuildKitRequest, BuildKitServer, CancellableBuildGuard};
-use skep_engine::build::{
-    BuildInput, BuildOptions, BuiltImages, DockerfileDialect, OutputStyle, StaticCredentialsBuildClient,
-    build_image as run_build,
-};
+use skep_engine::build::{BuiltImages, OutputStyle};
 use skep_engine::progress::{Progress, ProgressSender};
 use skep_model::{Error, Result};
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::sync::{mpsc, oneshot};
@@ -88,12 +83,7 @@ fn is_h2c_upgrade_request(headers: &HeaderMap) -> bool {
 /// Handles `POST /build?version=2`. Runs a build that reads the client's files through its BuildKit session, and
 /// reports progress as BuildKit status messages. A client that uploads its context instead does so in a separate
 /// request to this same endpoint.
-pub(crate) async fn run_buildkit_build(
-    buildkit: &BuildKitServer,
-    backend: &ApiBackend,
-    query: &QueryParams,
-    body: Body,
-) -> HandlerResult {
+pub(crate) async fn run_buildkit_build(buildkit: &BuildKitServer, query: &QueryParams, body: Body) -> HandlerResult {
     let name = query.get("buildid").to_owned();
     if let Some(name) = name.strip_prefix(UPLOAD_PREFIX) {
         let (noted, taken) = DropNotifyingReader::new(body_reader(body));
@@ -104,27 +94,14 @@ pub(crate) async fn run_buildkit_build(
     }
     let (options, _) = parse_build_options(query)?;
     let quiet = options.style == OutputStyle::Quiet;
-    let request = BuildKitRequest::new(query.get("session"), options.clone());
+    let request = BuildKitRequest::new(query.get("session"), options);
     let running = buildkit.register_build(&name);
     let buildkit = buildkit.clone();
-    let engine = backend.engine.clone();
     let remote = query.get("remote").to_owned();
     let work = move |progress: ProgressSender| async move {
         match remote.as_str() {
             UPLOAD_REMOTE => buildkit.build_from_uploaded_context(&name, request, progress).await,
-            "" => {
-                let input = BuildInput::from_tar(
-                    Box::new(body_reader(body)),
-                    Arc::new(StaticCredentialsBuildClient::default()),
-                );
-                run_build(
-                    &engine,
-                    input,
-                    BuildOptions { style: OutputStyle::Events, rules: DockerfileDialect::BuildKit, ..options },
-                    progress,
-                )
-                .await
-            }
+            "" => buildkit.build_from_tar(Box::new(body_reader(body)), request, progress).await,
             SESSION_REMOTE => buildkit.run_build(request, progress).await,
             address => buildkit.run_build(request.with_context_url(address), progress).await,
         }

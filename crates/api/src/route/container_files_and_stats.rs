@@ -71,8 +71,10 @@ fn tar_response(archive: ArchiveStream) -> Response {
 }
 
 fn path_stat_header(stat: &PathStat) -> Result<HeaderValue> {
+    // Reproducible images have files from 1970, which is not the same as no time.
+    let modified = if stat.modified.is_set() { stat.modified.to_rfc3339() } else { "1970-01-01T00:00:00Z".into() };
     let text = json!({
-        "name": stat.name, "size": stat.size, "mode": to_go_file_mode(stat.mode), "mtime": stat.modified.to_rfc3339(),
+        "name": stat.name, "size": stat.size, "mode": to_go_file_mode(stat.mode), "mtime": modified,
         "linkTarget": stat.link_target
     });
     HeaderValue::from_str(&encode_base64(text.to_string().as_bytes()))

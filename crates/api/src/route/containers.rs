@@ -4,8 +4,13 @@ use crate::backend::ApiBackend;
 use crate::error::{ApiError, HandlerResult, json_reply, no_content_response, ok_json};
 use crate::extractors::{JsonBody, NameParam, QueryParams};
 use crate::filters::Filters;
-use crate::json::container::{ContainerCreateBody, ContainerInspect, ContainerUpdateBody, Created};
-use crate::json::container_list::{ContainerListRequest, FILTERS, Summary, filter_containers};
+use crate::json::container::{
+    ContainerCreateBody, ContainerInspect, ContainerUpdateBody, Created, apply_defaults_of_version,
+};
+use crate::json::container_list::{
+    ContainerListRequest, FILTERS, Summary, filter_containers, list_link_names, summarise_health,
+};
+use crate::node_forwarding::is_task_container;
 use crate::version::ApiVersion;
 use axum::Extension;
 use axum::extract::{Path, State};
@@ -18,14 +23,23 @@ use skep_model::container::{ContainerInfo, ContainerStatus};
 use skep_model::{Error, Result, Timestamp};
 use skep_os::now;
 use skep_units::duration;
+use std::collections::HashMap;
 
 const PRUNE_FILTERS: [&str; 3] = ["until", "label", "label!"];
 
-pub(crate) async fn list(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerResult {
+pub(crate) async fn list(
+    State(backend): State<ApiBackend>,
+    query: QueryParams,
+    Extension(version): Extension<ApiVersion>,
+) -> HandlerResult {
     let limit = query.get_integer("limit")?.and_then(|limit| usize::try_from(limit).ok()).filter(|limit| *limit > 0);
     let request = ContainerListRequest { all: query.get_bool("all"), limit, filters: query.parse_filters(&FILTERS)? };
     let images = backend.engine.images();
-    let chosen = filter_containers(&backend.engine.list_containers(), &request, |name| images.resolve(name).ok())?;
+    let containers = backend.engine.list_containers();
+    let chosen = filter_containers(&containers, &request, |name| images.resolve(name).ok())?;
+    let link_names = list_link_names(&containers);
+    // Many containers have the same image.
+    let mut image_ids = HashMap::new();
     let mut summaries = Vec::with_capacity(chosen.len());
     for info in &chosen {
         // A container that was removed in the meantime is listed without a size.
@@ -34,7 +48,16 @@ pub(crate) async fn list(State(backend): State<ApiBackend>, query: QueryParams) 
         } else {
             None
         };
-        summaries.push(Summary::from_model(info, size, now()));
+        let mut summary = Summary::from_model(info, size, now());
+        summary.names.extend(link_names.get(&info.name).into_iter().flatten().cloned());
+        let name = &info.config.image;
+        let named = image_ids.entry(name).or_insert_with(|| images.resolve(name).map(|image| image.id).ok());
+        // A task may run an exact image that has no such name on this node.
+        if named.as_ref() != Some(&info.image_id) && !info.image_id.is_empty() && !is_task_container(info) {
+            summary.image.clone_from(&info.image_id);
+        }
+        summary.health = version.is_at_least(52).then(|| summarise_health(info));
+        summaries.push(summary);
     }
     ok_json(&summaries)
 }
@@ -42,9 +65,11 @@ pub(crate) async fn list(State(backend): State<ApiBackend>, query: QueryParams) 
 pub(crate) async fn create(
     State(backend): State<ApiBackend>,
     query: QueryParams,
+    Extension(version): Extension<ApiVersion>,
     JsonBody(body): JsonBody<ContainerCreateBody>,
 ) -> HandlerResult {
     let (mut spec, mut warnings) = body.into_spec(query.get("name"))?;
+    apply_defaults_of_version(&mut spec, version);
     if let Some(platform) = query.get_nonempty("platform") {
         let name = &spec.config.image;
         if backend.engine.images().resolve(name).is_ok_and(|image| !matches_platform(&image, platform)) {
@@ -173,9 +198,10 @@ pub(crate) async fn list_processes(
 pub(crate) async fn update(
     State(backend): State<ApiBackend>,
     NameParam(name): NameParam,
+    Extension(version): Extension<ApiVersion>,
     JsonBody(body): JsonBody<ContainerUpdateBody>,
 ) -> HandlerResult {
-    let (resources, restart) = body.into_model()?;
+    let (resources, restart) = body.into_model(version)?;
     let warnings = backend.engine.update_container(&name, resources, restart).await?;
     ok_json(&json!({ "Warnings": crate::json::none_if_empty_list(warnings) }))
 }
@@ -222,14 +248,14 @@ pub(crate) async fn prune(State(backend): State<ApiBackend>, query: QueryParams)
             reclaimed += bytes;
         }
     }
+    backend.engine.emit_prune_event("container", reclaimed);
     ok_json(&json!({ "ContainersDeleted": crate::json::none_if_empty_list(deleted), "SpaceReclaimed": reclaimed }))
 }
 
 fn is_prunable(info: &ContainerInfo, until: Option<Timestamp>, filters: &Filters) -> bool {
     let ended = matches!(info.state.status, ContainerStatus::Created | ContainerStatus::Exited | ContainerStatus::Dead);
     // A job's container holds the run's output. The agent removes it together with its task.
-    let is_job_run = crate::node_forwarding::is_task_container(info)
-        && info.config.labels.contains_key(skep_model::task::JOB_RUN_LABEL);
+    let is_job_run = is_task_container(info) && info.config.labels.contains_key(skep_model::task::JOB_RUN_LABEL);
     ended
         && !is_job_run
         && until.is_none_or(|until| info.created < until)

@@ -4,6 +4,7 @@ use crate::backend::ApiBackend;
 use crate::error::HandlerResult;
 use crate::extractors::QueryParams;
 use crate::json::container_list::Summary as ContainerSummary;
+use crate::json::disk_usage_summary::add_summaries;
 use crate::json::image::{Summary as ImageSummary, compute_layer_disk_usage};
 use crate::json::volume::{Volume, VolumeUsageData};
 use crate::route::images::images_with_layer_sizes;
@@ -47,6 +48,14 @@ pub(crate) async fn get_disk_usage(
         let caches = backend.engine.image_builder().list_cache_mounts().await?;
         report.insert("BuilderSize".into(), json!(caches.iter().map(|cache| cache.size).sum::<u64>()));
         report.insert("BuildCache".into(), caches.iter().map(build_cache_json).collect());
+    }
+    if version.is_at_least(52) {
+        add_summaries(&mut report, query.get_bool("verbose"));
+    }
+    // Clients read these fields even if they have not asked for them.
+    report.entry("LayersSize").or_insert_with(|| 0.into());
+    for list in ["Images", "Containers", "Volumes", "BuildCache"] {
+        report.entry(list).or_insert(Value::Null);
     }
     crate::error::ok_json(&report)
 }

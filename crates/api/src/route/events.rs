@@ -6,8 +6,11 @@ use crate::extractors::{NameParam, QueryParams};
 use crate::filters::Filters;
 use crate::json::event::{EventJson, FILTERS, matches_filters};
 use crate::streaming_responses::streaming_response;
+use crate::version::ApiVersion;
+use axum::Extension;
 use axum::extract::State;
 use bytes::Bytes;
+use http::{HeaderMap, header};
 use skep_engine::events::Event;
 use skep_model::Timestamp;
 use skep_os::now;
@@ -17,21 +20,41 @@ use tokio_stream::wrappers::ReceiverStream;
 
 /// Maximum number of lines queued for a slow client. Beyond that, the event bus drops the oldest events.
 const LINES_MAX: usize = 64;
+const JSON_LINES: &str = "application/x-ndjson";
+/// The format of RFC 7464, in which each event begins with [`RECORD_SEPARATOR`].
+const JSON_SEQUENCE: &str = "application/json-seq";
+const RECORD_SEPARATOR: u8 = 0x1e;
 
-pub(crate) async fn stream_events(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerResult {
+pub(crate) async fn stream_events(
+    State(backend): State<ApiBackend>,
+    query: QueryParams,
+    Extension(version): Extension<ApiVersion>,
+    headers: HeaderMap,
+) -> HandlerResult {
     let filters = query.parse_filters(&FILTERS)?;
     let since = query.get_timestamp("since")?;
     let until = query.get_timestamp("until")?;
     // `until=0` is in the past, not "never".
     let until = until.or_else(|| query.get_nonempty("until").map(|_| Timestamp(1)));
-    let (history, live) = backend.engine.events().subscribe(since);
+    // `since=0`, and `until` without `since`, ask for all events that are kept.
+    let wants_history = until.is_some() || query.get_nonempty("since").is_some();
+    let (history, live) = backend.engine.events().subscribe(since.or_else(|| wants_history.then_some(Timestamp(1))));
+    let media_type = choose_media_type(&headers, version);
     let (lines, body) = mpsc::channel(LINES_MAX);
     tokio::spawn(async move {
-        let feed = EventStream { lines, filters, until };
+        let feed = EventStream { lines, filters, until, version, media_type };
         // Fails when the client has gone, which ends the task.
         let _ = feed.stream_to_client(history, live).await;
     });
-    Ok(streaming_response("application/json", ReceiverStream::new(body)))
+    Ok(streaming_response(media_type, ReceiverStream::new(body)))
+}
+
+/// Returns the first format in `Accept` that the API version has.
+fn choose_media_type(headers: &HeaderMap, version: ApiVersion) -> &'static str {
+    let values = headers.get_all(header::ACCEPT).into_iter().filter_map(|value| value.to_str().ok());
+    let mut accepted = values.flat_map(|value| value.split([',', ';'])).map(str::trim);
+    let chosen = accepted.find_map(|name| [JSON_LINES, JSON_SEQUENCE].into_iter().find(|known| *known == name));
+    chosen.filter(|_| version.is_at_least(52)).unwrap_or("application/json")
 }
 
 /// Lists the past events of one container. This skep extension lets a manager fetch them from a task's node.
@@ -54,6 +77,8 @@ struct EventStream {
     lines: mpsc::Sender<Bytes>,
     filters: Filters,
     until: Option<Timestamp>,
+    version: ApiVersion,
+    media_type: &'static str,
 }
 
 type ClientDisconnected = mpsc::error::SendError<Bytes>;
@@ -85,10 +110,12 @@ impl EventStream {
     }
 
     async fn send_if_matching(&self, event: &Event) -> Result<(), ClientDisconnected> {
-        if !matches_filters(event, &self.filters) {
+        let is_too_new = event.kind == "image" && event.action == "create" && !self.version.is_at_least(46);
+        if is_too_new || !matches_filters(event, &self.filters) {
             return Ok(());
         }
-        let mut line = serde_json::to_vec(&EventJson::from_event(event)).expect("an event is strings and numbers");
+        let mut line = if self.media_type == JSON_SEQUENCE { vec![RECORD_SEPARATOR] } else { Vec::new() };
+        serde_json::to_writer(&mut line, &EventJson::from_event(event)).expect("an event is strings and numbers");
         line.push(b'\n');
         self.lines.send(line.into()).await
     }

@@ -11,6 +11,7 @@ use crate::json::image::{
     image_delete_response_json, layer_sizes,
 };
 use crate::route::containers::parse_until_filter;
+use crate::route::image_platforms::WantedPlatforms;
 use crate::streaming_responses::{encode_error_line, encode_json_line, run_and_stream_progress, streaming_response};
 use crate::version::ApiVersion;
 use axum::Extension;
@@ -20,12 +21,14 @@ use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, StatusCode, header};
 use serde_json::json;
 use skep_engine::build::apply_config_changes;
+use skep_engine::container::merge_with_image_config;
 use skep_engine::image::NewImage;
 use skep_engine::progress::ProgressSender;
 use skep_model::container::ContainerConfig;
 use skep_model::image::{ImageInfo, ImageReference};
 use skep_model::{Error, Result};
 use skep_os::now;
+use std::collections::HashMap;
 use tokio::io::AsyncRead;
 use tokio_util::io::ReaderStream;
 
@@ -39,7 +42,7 @@ const IMAGES_PARAMETER: &str = "images";
 /// Query parameter that sets the image's name in the archive, regardless of its local name.
 const AS_PARAMETER: &str = "as";
 /// Bytes read from an archive at a time.
-const ARCHIVE_CHUNK: usize = 64 << 10;
+const ARCHIVE_CHUNK: usize = 256 << 10;
 
 pub(crate) async fn list(
     State(backend): State<ApiBackend>,
@@ -52,7 +55,23 @@ pub(crate) async fn list(
         filter_images(images.list(), query.get_bool("all"), &filters, parse_until_filter(&filters)?, |name| {
             images.resolve(name)
         })?;
-    ok_json(&chosen.iter().map(|image| Summary::from_model(image, version)).collect::<Vec<_>>())
+    let containers = backend.engine.list_containers();
+    let mut shared_bytes = HashMap::new();
+    if query.get_bool("shared-size") {
+        let sized = images_with_layer_sizes(&backend);
+        let shared = compute_layer_disk_usage(&sized).shared;
+        shared_bytes.extend(sized.into_iter().map(|(image, _)| image.id).zip(shared));
+    }
+    let summarise = |image: &ImageInfo| {
+        let mut summary = Summary::from_model(image, version);
+        let users = containers.iter().filter(|info| info.image_id == image.id).count();
+        summary.containers = i64::try_from(users).unwrap_or(i64::MAX);
+        if let Some(bytes) = shared_bytes.get(&image.id) {
+            summary.shared_size = i64::try_from(*bytes).unwrap_or(i64::MAX);
+        }
+        summary
+    };
+    ok_json(&chosen.iter().map(summarise).collect::<Vec<_>>())
 }
 
 /// `GET /images/NAME/{json,history,get}`.
@@ -64,10 +83,10 @@ pub(crate) async fn dispatch_get_request(
 ) -> HandlerResult {
     let (name, what) = split_name_and_action(&path)?;
     let images = backend.engine.images();
+    WantedPlatforms::parse(&query, "platform")?.require_for_name(images, name)?;
     match what {
         "json" => {
             let image = images.resolve(name)?;
-            check_image_platform(&image, query.get("platform"))?;
             let layers = images.layer_dirs(&image.id)?;
             ok_json(&ImageInspect::from_model(&image, &layers, version))
         }
@@ -75,29 +94,6 @@ pub(crate) async fn dispatch_get_request(
         "get" => save(&backend, &[name.to_owned()]).await,
         _ => Ok(crate::version::page_not_found_response().await),
     }
-}
-
-/// Checks that the image matches `platform`, which is a JSON object or empty.
-fn check_image_platform(image: &ImageInfo, platform: &str) -> Result<()> {
-    #[derive(serde::Deserialize, Default)]
-    #[serde(default)]
-    struct Platform {
-        os: String,
-        architecture: String,
-    }
-    if platform.is_empty() {
-        return Ok(());
-    }
-    let wanted: Platform =
-        serde_json::from_str(platform).map_err(|error| Error::invalid(format!("invalid platform: {error}")))?;
-    let fits = |wanted: &str, own: &str| wanted.is_empty() || wanted == own;
-    if fits(&wanted.os, &image.os) && fits(&wanted.architecture, &image.architecture) {
-        return Ok(());
-    }
-    let Platform { os, architecture } = wanted;
-    let name = image.repo_tags.first().unwrap_or(&image.id);
-    let why = "was found but does not provide the specified platform";
-    Err(Error::not_found(format!("image with reference {name} {why} ({os}/{architecture})")))
 }
 
 /// `POST /images/NAME/{push,tag}`.
@@ -136,6 +132,10 @@ fn join_repository_and_tag(repository: &str, tag: &str) -> Result<String> {
     let text = reference.to_familiar_string();
     ImageReference::parse(&text)?;
     Ok(text)
+}
+
+fn with_default_tag(name: &str) -> Result<String> {
+    Ok(ImageReference::parse(name)?.with_default_tag().to_familiar_string())
 }
 
 /// `POST /images/create`: pulls an image, or imports one from the request body.
@@ -189,6 +189,9 @@ async fn import(backend: ApiBackend, query: &QueryParams, body: Body) -> Handler
         .images()
         .import(body_reader(body), target.as_deref(), &message, config, now(), platform.as_deref())
         .await?;
+    if let Some(target) = target {
+        backend.engine.emit_image_event("tag", &id, &with_default_tag(&target)?);
+    }
     backend.engine.emit_image_event("import", &id, &id);
     let line = encode_json_line(&json!({ "status": id }));
     Ok(([(header::CONTENT_TYPE, "application/json")], line).into_response())
@@ -196,6 +199,8 @@ async fn import(backend: ApiBackend, query: &QueryParams, body: Body) -> Handler
 
 async fn push(backend: ApiBackend, name: &str, query: &QueryParams, headers: &HeaderMap) -> HandlerResult {
     let references = references_to_push(&backend, name, query.get("tag"))?;
+    let platforms = WantedPlatforms::parse(query, "platform")?;
+    references.iter().try_for_each(|name| platforms.require_for_name(backend.engine.images(), name))?;
     let images: Vec<String> =
         query.get_nonempty(IMAGES_PARAMETER).into_iter().flat_map(|ids| ids.split(',')).map(str::to_owned).collect();
     let auth = parse_registry_auth_header(headers);
@@ -232,6 +237,7 @@ pub(crate) async fn remove(
     NameParam(name): NameParam,
     query: QueryParams,
 ) -> HandlerResult {
+    WantedPlatforms::parse(&query, "platforms")?.require_for_name(backend.engine.images(), &name)?;
     let force = query.get_bool("force");
     ok_json(&image_delete_response_json(&match query.get_bool("noprune") {
         true => backend.engine.image_remove_keep_parents(&name, force).await?,
@@ -271,6 +277,7 @@ pub(crate) async fn prune(State(backend): State<ApiBackend>, query: QueryParams)
     }
     let done = backend.engine.image_prune(names).await?;
     let reclaimed = before.saturating_sub(total_layer_bytes(&backend));
+    backend.engine.emit_prune_event("image", reclaimed);
     ok_json(
         &json!({ "ImagesDeleted": crate::json::none_if_empty_list(image_delete_response_json(&done)), "SpaceReclaimed": reclaimed }),
     )
@@ -294,6 +301,8 @@ pub(crate) async fn save_multiple_images(State(backend): State<ApiBackend>, quer
         return Err(Error::invalid("no image names were given").into());
     }
     let images = backend.engine.images();
+    let platforms = WantedPlatforms::parse(&query, "platform")?;
+    names.iter().try_for_each(|name| platforms.require_for_name(images, name))?;
     let other_names = query.get_all(AS_PARAMETER);
     match (query.get(FORM_PARAMETER), names.as_slice()) {
         ("files", _) => {
@@ -324,11 +333,14 @@ fn tar_response(archive: Box<dyn AsyncRead + Send + Unpin>) -> Response {
 
 pub(crate) async fn load(State(backend): State<ApiBackend>, query: QueryParams, body: Body) -> HandlerResult {
     let quiet = query.get_bool("quiet");
+    let platforms = WantedPlatforms::parse(&query, "platform")?;
     let work = move |progress| async move {
         let names = backend.engine.images().load(body_reader(body), progress).await?;
         for image in names.iter().filter_map(|name| backend.engine.images().resolve(name).ok()) {
             backend.engine.emit_image_event("load", &image.id, &image.id);
         }
+        // The images stay loaded, and the client learns that they are not what it asked for.
+        names.iter().try_for_each(|name| platforms.require_for_name(backend.engine.images(), name))?;
         Ok(names)
     };
     // The engine itself reports each name it loaded.
@@ -352,7 +364,7 @@ pub(crate) async fn inspect_distribution(
     if what != "json" {
         return Ok(crate::version::page_not_found_response().await);
     }
-    let reference = ImageReference::parse(name)?.with_default_tag().to_familiar_string();
+    let reference = with_default_tag(name)?;
     ok_json(&distribution_inspect_json(
         &backend.engine.images().fetch_remote_descriptor(&reference, parse_registry_auth_header(&headers)).await?,
     ))
@@ -368,10 +380,13 @@ pub(crate) async fn commit_container(
     let info = backend.engine.inspect_container(container)?;
     let mut config = info.config.clone();
     if let Some(wanted) = body {
-        apply_container_config_overrides(&mut config, wanted.into_model()?);
+        config = merge_committed_config(wanted.into_model()?, config);
     }
     apply_config_changes(&mut config, &query.get_all("changes"))?;
-    let target = query.get_nonempty("repo").map(|repo| join_repository_and_tag(repo, query.get("tag"))).transpose()?;
+    let target = query
+        .get_nonempty("repo")
+        .map(|repo| with_default_tag(&join_repository_and_tag(repo, query.get("tag"))?))
+        .transpose()?;
     let image = NewImage {
         platform: String::new(),
         parent: Some(info.image_id.clone()),
@@ -388,23 +403,11 @@ pub(crate) async fn commit_container(
     Ok(json_reply(StatusCode::CREATED, &json!({ "Id": id })))
 }
 
-fn apply_container_config_overrides(config: &mut ContainerConfig, wanted: ContainerConfig) {
-    fn override_if_set<T: Default + PartialEq>(present: &mut T, wanted: T) {
-        if wanted != T::default() {
-            *present = wanted;
-        }
-    }
-    override_if_set(&mut config.user, wanted.user);
-    override_if_set(&mut config.exposed_ports, wanted.exposed_ports);
-    override_if_set(&mut config.env, wanted.env);
-    override_if_set(&mut config.cmd, wanted.cmd);
-    override_if_set(&mut config.entrypoint, wanted.entrypoint);
-    override_if_set(&mut config.volumes, wanted.volumes);
-    override_if_set(&mut config.working_dir, wanted.working_dir);
-    override_if_set(&mut config.stop_signal, wanted.stop_signal);
-    override_if_set(&mut config.healthcheck, wanted.healthcheck);
-    override_if_set(&mut config.on_build, wanted.on_build);
-    config.labels.extend(wanted.labels);
+/// Merges the body of a commit with the container's config, by the rules that merge a container's with its image's.
+fn merge_committed_config(wanted: ContainerConfig, of_container: ContainerConfig) -> ContainerConfig {
+    let merged = merge_with_image_config(wanted, &of_container);
+    let on_build = if merged.on_build.is_empty() { of_container.on_build } else { merged.on_build };
+    ContainerConfig { on_build, ..merged }
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ mod data_loss_warnings;
 pub(crate) mod disk_usage;
 pub(crate) mod events;
 pub(crate) mod exec;
+mod image_platforms;
 pub(crate) mod images;
 pub(crate) mod local_volume_backups;
 pub(crate) mod networks;

@@ -6,14 +6,21 @@ use crate::extractors::{JsonBody, NameParam, QueryParams};
 use crate::json::network::{
     ConnectBody, CreateBody, DisconnectBody, FILTERS, NetworkResponse, PREDEFINED, PRUNE_FILTERS,
 };
+use crate::json::network_status::network_status;
 use crate::route::containers::parse_until_filter;
+use crate::version::ApiVersion;
+use axum::Extension;
 use axum::extract::State;
 use axum::response::IntoResponse;
 use http::StatusCode;
 use serde_json::json;
+use skep_manager::ControlApi;
+use skep_model::id::NetworkId;
 use skep_model::network::{NetworkInfo, NetworkScope};
 use skep_model::service::ClusterNetwork;
+use skep_model::task::TaskState;
 use skep_model::{Error, Result};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 pub(crate) async fn list(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerResult {
@@ -69,21 +76,27 @@ pub(crate) async fn inspect(
     State(backend): State<ApiBackend>,
     NameParam(name): NameParam,
     query: QueryParams,
+    Extension(version): Extension<ApiVersion>,
 ) -> HandlerResult {
+    let has_status = version.is_at_least(52);
     let scope = query.get("scope");
     let known = backend.engine.network_inspect(&name);
     if let Some(info) =
         known.as_ref().ok().filter(|info| info.scope == NetworkScope::Local && matches!(scope, "" | "local"))
     {
-        return ok_json(&NetworkResponse::from_local_network(info));
+        let assigned = info.containers.values().flat_map(|endpoint| [endpoint.ipv4, endpoint.ipv6]).flatten();
+        let assigned: Vec<IpAddr> = assigned.map(|address| address.addr()).collect();
+        let status = has_status.then(|| network_status(&info.spec.ipam, &assigned));
+        return ok_json(&NetworkResponse::from_local_network(info).with_status(status));
     }
     let stored = find_swarm_network(&backend, &name).filter(|_| matches!(scope, "" | "swarm"));
     let network = match (stored, known) {
         (Some(stored), _) => {
             let adopted = backend.engine.network_inspect(stored.id.as_str()).ok();
-            let mut network = swarm_network_json(&stored, adopted.as_ref());
+            let control = backend.swarm.manager_handle()?;
+            let status = has_status.then(|| network_status(&stored.spec.ipam, &swarm_addresses(&control, &stored.id)));
+            let mut network = swarm_network_json(&stored, adopted.as_ref()).with_status(status);
             if query.get_bool("verbose") {
-                let control = backend.swarm.manager_handle()?;
                 network.add_verbose_service_info(&control.services(), &control.tasks(), &control.nodes());
             }
             network
@@ -100,8 +113,27 @@ pub(crate) async fn inspect(
     ok_json(&network)
 }
 
+/// Lists the addresses of the services, tasks and nodes on a swarm network.
+fn swarm_addresses(control: &ControlApi, network: &NetworkId) -> Vec<IpAddr> {
+    let mut addresses: Vec<ipnet::IpNet> = Vec::new();
+    for service in control.services() {
+        addresses
+            .extend(service.endpoint.virtual_ips.iter().filter(|vip| vip.network == *network).map(|vip| vip.address));
+    }
+    for task in control.tasks().iter().filter(|task| task.status.state <= TaskState::Running) {
+        let attachments = task.attachments.iter().filter(|attachment| attachment.network == *network);
+        addresses.extend(attachments.flat_map(|attachment| &attachment.addresses));
+    }
+    addresses.extend(control.nodes().iter().filter_map(|node| node.attachments.get(network)));
+    addresses.iter().map(ipnet::IpNet::addr).collect()
+}
+
 pub(crate) async fn create(State(backend): State<ApiBackend>, JsonBody(body): JsonBody<CreateBody>) -> HandlerResult {
-    let (spec, scope) = body.into_model()?;
+    let says_ipv6 = body.enable_ipv6.is_some();
+    let (mut spec, scope) = body.into_model()?;
+    if !says_ipv6 && scope == NetworkScope::Local && spec.config_from.is_empty() {
+        spec.enable_ipv6 = backend.engine.has_network_ipv6_by_default(&spec);
+    }
     // Swarm and local networks have separate namespaces. On a node that can create both, reject a name that would
     // become ambiguous.
     let taken = match scope {
@@ -188,5 +220,6 @@ pub(crate) async fn prune(State(backend): State<ApiBackend>, query: QueryParams)
             deleted.push(network.name.clone());
         }
     }
+    backend.engine.emit_prune_event("network", 0);
     ok_json(&json!({ "NetworksDeleted": crate::json::none_if_empty_list(deleted) }))
 }

@@ -86,6 +86,8 @@ pub(crate) async fn prune(
     for volume in backend.engine.volume_list() {
         let spared = in_use.contains(&volume.name)
             || !(volume.anonymous || named_too)
+            // The options of a local volume name a disk or a share, which a prune must not forget.
+            || (matches!(volume.driver.as_str(), "" | "local") && !volume.options.is_empty())
             || !filters.matches_label_filters(&volume.labels);
         if spared {
             continue;
@@ -101,5 +103,6 @@ pub(crate) async fn prune(
             reclaimed += size.unwrap_or_default();
         }
     }
-    ok_json(&json!({ "VolumesDeleted": crate::json::none_if_empty_list(deleted), "SpaceReclaimed": reclaimed }))
+    backend.engine.emit_prune_event("volume", reclaimed);
+    ok_json(&json!({ "VolumesDeleted": deleted, "SpaceReclaimed": reclaimed }))
 }

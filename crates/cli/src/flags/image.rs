@@ -119,6 +119,8 @@ pub(crate) struct ImageBuildFlags {
     pub(crate) build_context: Vec<String>,
     #[command(flatten)]
     pub(crate) limits: BuildLimitFlags,
+    #[command(flatten)]
+    pub(crate) buildx: super::buildx::BuildxFlags,
     /// Build context: a directory, the URL of a Git repository or an archive, or - for standard input
     pub(crate) context: String,
 }

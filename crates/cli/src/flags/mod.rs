@@ -2,6 +2,7 @@
 
 pub(crate) mod build_limits;
 pub(crate) mod builder;
+mod buildx;
 pub(crate) mod certificate;
 mod choice_parser;
 pub(crate) mod compose;
@@ -177,7 +178,7 @@ pub(crate) enum TopLevelCommand {
     #[command(disable_help_flag = true)]
     Checkpoint(UnsupportedArgs),
     /// Manage builds
-    #[command(subcommand)]
+    #[command(subcommand, visible_alias = "buildx")]
     Builder(builder::BuilderCommand),
     /// Manage networks
     #[command(subcommand)]

@@ -73,7 +73,8 @@ fn read_tls_options(values: &OptionValues) -> Result<Option<ApiTlsSettings>> {
 /// Parses a `--host` value. API access is equivalent to root on this host, so a non-loopback TCP address requires
 /// client certificates.
 fn parse_host_flag(text: &str, exec_root: &Path, tls: Option<&ApiTlsSettings>) -> Result<ApiListenAddress> {
-    let Some((scheme, rest)) = text.split_once("://") else {
+    // As with dockerd, an address with a port needs no scheme.
+    let Some((scheme, rest)) = text.split_once("://").or_else(|| text.contains(':').then_some(("tcp", text))) else {
         bail!("unable to parse host {text}: want unix://PATH, tcp://ADDRESS:PORT or fd://")
     };
     match scheme {

@@ -35,6 +35,46 @@ pub struct PruneOptions {
     pub unused_since: Option<Timestamp>,
     /// Prunes only caches whose ID has this prefix.
     pub id: Option<String>,
+    /// Prunes only caches whose description contains this text.
+    pub description: Option<String>,
+    /// Set by a filter that no cache mount matches.
+    pub keeps_cache_mounts: bool,
+    /// Set by a filter that no cached step matches.
+    pub keeps_steps: bool,
+}
+
+impl PruneOptions {
+    /// The filters of BuildKit that select by a record's fields.
+    pub const FILTERS: [&str; 9] =
+        ["description", "id", "inuse", "label", "label!", "parent", "private", "shared", "type"];
+
+    /// Narrows the prune by one of [`Self::FILTERS`].
+    ///
+    /// # Errors
+    /// There is no such filter.
+    pub fn add_filter(&mut self, name: &str, value: &str) -> Result<()> {
+        let (matches_mounts, matches_steps) = match name {
+            "id" => {
+                self.id = Some(value.to_owned());
+                (true, false)
+            }
+            "description" => {
+                self.description = Some(value.to_owned());
+                (true, false)
+            }
+            "type" => (value == "exec.cachemount", value == "regular"),
+            // What can be pruned is private, is not in use, and has no parent.
+            "private" => (true, true),
+            "inuse" | "parent" | "shared" => (false, false),
+            // `system prune` passes its filters on. The cache has no labels.
+            "label" => (false, false),
+            "label!" => (true, true),
+            _ => return Err(Error::invalid(format!("invalid filter '{name}'"))),
+        };
+        self.keeps_cache_mounts |= !matches_mounts;
+        self.keeps_steps |= !matches_steps;
+        Ok(())
+    }
 }
 
 /// The IDs that a build cache prune removed, and the bytes that it freed.
@@ -61,6 +101,10 @@ impl ImageBuilder {
 
     pub(super) fn images(&self) -> &ImageStore {
         self.images.store()
+    }
+
+    pub(super) fn emit_create_event(&self, image: &str) {
+        self.images.emit_event("create", image, image);
     }
 
     pub(super) fn tag_image(&self, image: &str, name: &str) -> Result<()> {
@@ -98,7 +142,7 @@ pub(crate) async fn prune_build_cache(
 ) -> Result<PruneReport> {
     tokio::task::spawn_blocking(move || {
         let mut pruned = prune_cache_mounts(&builds.caches, &options)?;
-        if options.all && options.id.is_none() && options.unused_since.is_none() {
+        if options.all && !options.keeps_steps && options.unused_since.is_none() {
             let steps = prune_step_cache(&builds, &needed)?;
             pruned.ids.extend(steps.ids);
             pruned.bytes += steps.bytes;
@@ -129,6 +173,8 @@ fn select_caches_to_prune<'a>(records: &'a [CacheMountInfo], options: &PruneOpti
     let mut select_for_pruning = Vec::new();
     for record in records {
         let spared = record.in_use
+            || options.keeps_cache_mounts
+            || options.description.as_ref().is_some_and(|text| !record.description.contains(text))
             || left <= options.keep_bytes && options.keep_bytes > 0
             || options.unused_since.is_some_and(|since| record.last_used >= since)
             || options.id.as_ref().is_some_and(|id| !record.id.starts_with(id.as_str()));

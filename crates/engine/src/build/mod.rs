@@ -107,9 +107,10 @@ pub struct BuildOptions {
     pub extra_hosts: Vec<String>,
     /// A comma-separated list of `os/architecture[/variant]`; empty for the host's platform.
     pub platform: String,
-    pub memory_bytes: i64,
-    pub cpu_shares: i64,
+    /// The limits of each `RUN` step.
+    pub resources: skep_model::container::Resources,
     pub shm_size: u64,
+    pub ulimits: Vec<skep_model::container::Ulimit>,
 }
 
 /// Parses a `.dockerignore` file into normalized patterns, in order. Exceptions start with `!`.
@@ -172,6 +173,7 @@ async fn build_in_temp_dir(
     let temporary = builds.images().new_temp_path();
     let result = async {
         let built = receive_context_and_build(&builds, input, options, &temporary, printer).await?;
+        builds.emit_create_event(&built.image);
         for tag in tags {
             let name = tag.to_familiar_string();
             builds.tag_image(&built.image, &name)?;

@@ -5,7 +5,7 @@ use skep_model::{Error, Result};
 
 /// Merges an image's config into the user's by Docker's rules. The user's values take precedence, collections such as
 /// the environment are merged by key, and setting an entrypoint discards the image's command.
-pub(crate) fn merge_with_image_config(mut user: ContainerConfig, image: &ContainerConfig) -> ContainerConfig {
+pub fn merge_with_image_config(mut user: ContainerConfig, image: &ContainerConfig) -> ContainerConfig {
     let or = |own: &mut String, theirs: &String| {
         if own.is_empty() {
             own.clone_from(theirs);

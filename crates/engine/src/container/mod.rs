@@ -46,6 +46,7 @@ pub(crate) use attach::ContainerStdio;
 #[cfg(fuzzing)]
 pub(crate) use cdi::fuzz_cdi_spec;
 pub use cdi::{cdi_spec_directories as cdi_directories, list_cdi_devices as cdi_devices};
+pub use config_merge::merge_with_image_config;
 pub(crate) use exec::ExecRunner;
 pub(crate) use index::ContainerIndex;
 pub(crate) use lifecycle::{BackupPauseHandle, ContainerLifecycle, LifecycleDependencies};

@@ -27,6 +27,8 @@ pub struct ContainerResourceUsage {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CpuCounters {
     pub total_ns: u64,
+    /// The share of each CPU in `total_ns`. Only cgroup v1 has it.
+    pub per_cpu_ns: Vec<u64>,
     pub user_ns: u64,
     pub system_ns: u64,
     /// CPU time of the whole host, summed over all CPUs.
@@ -125,6 +127,8 @@ fn counter_value(table: &BTreeMap<String, u64>, name: &str) -> u64 {
 fn read_cgroup_v1_stats(dir: &dyn Fn(&str) -> std::path::PathBuf, stats: &mut ContainerResourceUsage) {
     let accounting = dir("cpuacct");
     stats.cpu.total_ns = read_number_file(&accounting.join("cpuacct.usage"));
+    let per_cpu = read_file_or_empty(&accounting.join("cpuacct.usage_percpu"));
+    stats.cpu.per_cpu_ns = per_cpu.split_ascii_whitespace().filter_map(|number| number.parse().ok()).collect();
     let split = read_counters(&accounting.join("cpuacct.stat"));
     stats.cpu.user_ns = counter_value(&split, "user") * NANOSECONDS_PER_TICK;
     stats.cpu.system_ns = counter_value(&split, "system") * NANOSECONDS_PER_TICK;

@@ -27,6 +27,7 @@ struct ProcessRow {
     command: String,
     name: String,
     resident_kb: u64,
+    memory_percent: f64,
     virtual_kb: u64,
     state: char,
 }
@@ -41,13 +42,16 @@ pub(crate) fn list_container_processes(
     if !info.state.status.is_running() || info.state.pid == 0 {
         return Err(Error::conflict(format!("Container {} is not running", info.id)));
     }
-    let columns = parse_ps_columns(ps_args)?;
+    let (ps_args, sort_key) = split_off_long_options(ps_args);
+    let columns = parse_ps_columns(&ps_args)?;
     events.emit_container_event(info, "top", &[]);
     let users = host_user_names();
     let boot_s = boot_time_secs();
-    let rows =
-        pids_in_cgroup(kernel, &paths.cgroup_path(info)).into_iter().filter_map(|pid| read_process_row(pid, boot_s));
-    let rows = rows.map(|row| columns.iter().map(|column| format_cell(&row, column, &users)).collect()).collect();
+    let pids = pids_in_cgroup(kernel, &paths.cgroup_path(info));
+    let mut rows: Vec<ProcessRow> =
+        pids.into_iter().filter_map(|pid| read_process_row(pid, boot_s, kernel.memory_bytes)).collect();
+    sort_rows(&mut rows, sort_key.unwrap_or("pid"))?;
+    let rows = rows.iter().map(|row| columns.iter().map(|column| format_cell(row, column, &users)).collect()).collect();
     Ok((columns.iter().map(|column| column_title(column)).collect(), rows))
 }
 
@@ -66,13 +70,47 @@ fn pids_in_cgroup(kernel: &KernelFeatures, cgroup_path: &str) -> Vec<u32> {
     pids
 }
 
+/// Returns `ps_args` without `--sort` and `--forest`, and the key of `--sort`. No tree is drawn for `--forest`.
+fn split_off_long_options(ps_args: &str) -> (String, Option<&str>) {
+    let mut kept = Vec::new();
+    let mut sort_key = None;
+    let mut words = ps_args.split_whitespace();
+    while let Some(word) = words.next() {
+        match word {
+            "--forest" => {}
+            "--sort" => sort_key = words.next(),
+            _ if word.starts_with("--sort=") => sort_key = word.strip_prefix("--sort="),
+            _ => kept.push(word),
+        }
+    }
+    (kept.join(" "), sort_key)
+}
+
+/// Sorts by a column. A minus before its name reverses the order.
+fn sort_rows(rows: &mut [ProcessRow], key: &str) -> Result<()> {
+    match key.trim_start_matches(['+', '-']) {
+        "pid" => rows.sort_by_key(|row| row.pid),
+        "ppid" => rows.sort_by_key(|row| row.parent),
+        "%cpu" | "pcpu" | "c" => rows.sort_by_key(cpu_percent),
+        "%mem" | "pmem" | "rss" => rows.sort_by_key(|row| row.resident_kb),
+        "vsz" => rows.sort_by_key(|row| row.virtual_kb),
+        "time" | "cputime" => rows.sort_by_key(|row| row.cpu_s),
+        "start" | "stime" | "start_time" => rows.sort_by_key(|row| row.start_s),
+        _ => return Err(Error::invalid(format!("ps: cannot sort by {key}: use pid, ppid, %cpu, %mem, vsz or time"))),
+    }
+    if key.starts_with('-') {
+        rows.reverse();
+    }
+    Ok(())
+}
+
 /// Returns the columns for common `ps` arguments: `-ef` (the default), `aux` and `-o a,b`.
 fn parse_ps_columns(ps_args: &str) -> Result<Vec<String>> {
     let words: Vec<&str> = ps_args.split_whitespace().collect();
     let own = |list: &[&str]| list.iter().map(|&name| name.to_owned()).collect();
     match words.as_slice() {
         [] | ["-ef" | "-f" | "ef"] => Ok(own(&["uid", "pid", "ppid", "c", "stime", "tty", "time", "cmd"])),
-        ["aux" | "-aux" | "au"] => {
+        ["aux" | "-aux" | "au" | "auxw" | "auxww"] => {
             Ok(own(&["user", "pid", "%cpu", "%mem", "vsz", "rss", "tty", "stat", "start", "time", "command"]))
         }
         words => {
@@ -114,7 +152,7 @@ fn format_cell(row: &ProcessRow, column: &str, users: &BTreeMap<u32, String>) ->
         "ppid" => row.parent.to_string(),
         "c" => cpu_percent(row).to_string(),
         "%cpu" | "pcpu" => format!("{}.0", cpu_percent(row)),
-        "%mem" | "pmem" => "0.0".into(),
+        "%mem" | "pmem" => format!("{:.1}", row.memory_percent),
         "stime" | "start" => format_start_time(row.start_s),
         "tty" => row.terminal.clone(),
         "time" => format_hms(row.cpu_s),
@@ -146,13 +184,14 @@ fn format_start_time(start_s: i64) -> String {
 
 /// Reads one process's row of the `top` output from `/proc`. Returns `None` if the process has exited since the
 /// container's PIDs were listed.
-fn read_process_row(pid: u32, boot_s: i64) -> Option<ProcessRow> {
+fn read_process_row(pid: u32, boot_s: i64, host_memory_bytes: u64) -> Option<ProcessRow> {
     let stat = Stat::from_file(format!("/proc/{pid}/stat")).ok()?;
     let status = Status::from_file(format!("/proc/{pid}/status")).ok()?;
     // The `procfs` crate drops empty arguments and rejects those that are not UTF-8.
     let command = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let command = String::from_utf8_lossy(&command).trim_end_matches('\0').replace('\0', " ");
     let start_s = boot_s + i64::try_from(stat.starttime / TICKS_PER_SECOND).ok()?;
+    let resident_kb = status.vmrss.unwrap_or(0);
     Some(ProcessRow {
         uid: status.ruid,
         pid,
@@ -163,7 +202,8 @@ fn read_process_row(pid: u32, boot_s: i64) -> Option<ProcessRow> {
         run_s: (chrono::Utc::now().timestamp() - start_s).max(0),
         command: if command.is_empty() { format!("[{}]", stat.comm) } else { command },
         name: stat.comm,
-        resident_kb: status.vmrss.unwrap_or(0),
+        resident_kb,
+        memory_percent: (resident_kb * 1024) as f64 * 100.0 / host_memory_bytes.max(1) as f64,
         virtual_kb: status.vmsize.unwrap_or(0),
         state: stat.state,
     })
@@ -212,7 +252,7 @@ mod tests {
 
     #[test]
     fn our_own_process_can_be_read() {
-        let row = read_process_row(std::process::id(), boot_time_secs()).unwrap();
+        let row = read_process_row(std::process::id(), boot_time_secs(), 1 << 30).unwrap();
         assert_eq!(row.pid, std::process::id());
         assert_eq!(format_hms(3725), "01:02:05");
     }

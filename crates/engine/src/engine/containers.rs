@@ -84,7 +84,7 @@ impl Engine {
         self.shared.tasks.run_to_completion(async move { containers.rename(&name, &new_name).await }).await
     }
 
-    /// Removes a `--link` alias. A running container keeps it until its next start.
+    /// Removes a `--link` alias. A running container keeps the link's environment variables.
     ///
     /// # Errors
     /// The container or the link does not exist.

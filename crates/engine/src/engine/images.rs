@@ -51,8 +51,10 @@ impl Engine {
     pub async fn prune_build_cache(&self, options: PruneOptions) -> Result<PruneReport> {
         let mut unnamed = self.images().list();
         unnamed.retain(|image| options.all && image.repo_tags.is_empty());
-        build::prune_build_cache(self.image_builder().clone(), options, self.images_to_keep_in_prune(&unnamed).await)
-            .await
+        let needed = self.images_to_keep_in_prune(&unnamed).await;
+        let pruned = build::prune_build_cache(self.image_builder().clone(), options, needed).await?;
+        self.emit_prune_event("builder", pruned.bytes);
+        Ok(pruned)
     }
 
     /// Asks the registered [`ImageRetentionPolicy`] which of `images` a prune must keep, and returns their IDs. The
@@ -106,7 +108,12 @@ impl Engine {
 
     /// Emits an image event: `pull`, `push`, `load`, `save` or `import`.
     pub fn emit_image_event(&self, action: &str, id: &str, name: &str) {
-        self.shared.events.emit_image_event(action, id, name);
+        self.images.emit_event(action, id, name);
+    }
+
+    /// Emits the event that ends a prune of the objects of one `kind`.
+    pub fn emit_prune_event(&self, kind: &'static str, reclaimed_bytes: impl ToString) {
+        self.shared.events.emit_object_event(kind, "prune", "", &[("reclaimed", &reclaimed_bytes.to_string())]);
     }
 
     /// Creates an image from a container (`docker commit`) and returns its ID.

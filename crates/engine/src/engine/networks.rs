@@ -13,6 +13,11 @@ impl Engine {
         self.shared.tasks.run_to_completion(async move { networks.create(spec).await }).await
     }
 
+    /// Whether a network gets IPv6 if its request does not say.
+    pub fn has_network_ipv6_by_default(&self, spec: &NetworkSpec) -> bool {
+        self.networks.has_ipv6_by_option(spec)
+    }
+
     pub async fn network_remove(&self, name: &str) -> Result<()> {
         let networks = self.networks.clone();
         let name = name.to_owned();

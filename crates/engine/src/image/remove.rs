@@ -161,6 +161,9 @@ impl ImageRemovalTransaction<'_> {
             let is_dangling = current.names.is_empty() && !self.index.has_children(&current.id);
             return if quiet && (!is_dangling || conflict.used) { Ok(()) } else { Err(conflict.into()) };
         }
+        if !(self.in_use)(&current.id.to_string()).is_empty() {
+            return self.untag_image_of_stopped_container(&current);
+        }
         self.remove_from_index(&current);
         // A build's intermediate images are removed with the last image based on them.
         let mut parent = current.record.parent.clone().filter(|_| self.with_parents);
@@ -170,6 +173,20 @@ impl ImageRemovalTransaction<'_> {
             }
             self.remove_from_index(&image);
             parent = image.record.parent.clone();
+        }
+        Ok(())
+    }
+
+    /// Keeps the image without names, because the container's files would be lost with its layers.
+    fn untag_image_of_stopped_container(&mut self, image: &StoredImage) -> Result<()> {
+        for reference in &image.names {
+            self.untag(reference);
+        }
+        if self.done.is_empty() {
+            return Err(Error::conflict(format!(
+                "conflict: unable to delete {} (cannot be forced) - a stopped container needs it: remove that first",
+                image.id.short_hex()
+            )));
         }
         Ok(())
     }

@@ -155,7 +155,9 @@ fn a_running_container_cannot_be_overruled() {
         scratch.short()
     );
     assert_eq!(scratch.remove_used(&scratch.one, false, &[(RUNNING, false)]), Err(refusal));
-    assert_eq!(scratch.remove_used(&scratch.one, true, &[(RUNNING, false)]).unwrap().len(), 3);
+    // The stopped container keeps the image, and only the name goes.
+    assert_eq!(scratch.remove_used(&scratch.one, true, &[(RUNNING, false)]).unwrap().len(), 1);
+    assert!(scratch.remove_used(&scratch.one, true, &[(RUNNING, false)]).unwrap_err().contains("needs it"));
 }
 
 #[test]

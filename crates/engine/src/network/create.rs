@@ -3,9 +3,9 @@
 use crate::config::{AddressPool, EngineDefaults};
 use crate::id::generate_id;
 use crate::network::{
-    GATEWAY_NETWORK, INTERFACE_NAME_LENGTH_MAX, NetworkManager, NetworkTable, OPTION_BRIDGE_NAME, OPTION_GATEWAY_MODE,
-    OPTION_GATEWAY_MODE_IPV6, OPTION_INTER_CONTAINER, OPTION_MASQUERADE, OPTION_MTU, OPTION_PARENT, PREDEFINED,
-    desired_network, ipam, macvlan_or_ipvlan_mode,
+    GATEWAY_NETWORK, INTERFACE_NAME_LENGTH_MAX, NetworkManager, NetworkTable, OPTION_BRIDGE_NAME, OPTION_ENABLE_IPV6,
+    OPTION_GATEWAY_MODE, OPTION_GATEWAY_MODE_IPV6, OPTION_INHIBIT_IPV4, OPTION_INTER_CONTAINER, OPTION_MASQUERADE,
+    OPTION_MTU, OPTION_PARENT, PREDEFINED, desired_network, ipam, macvlan_or_ipvlan_mode,
 };
 use ipnet::IpNet;
 use skep_model::id::NetworkId;
@@ -49,6 +49,11 @@ impl NetworkManager {
             &[("name", &info.spec.name), ("type", &info.spec.driver)],
         );
         Ok(id)
+    }
+
+    /// Whether a network's options, or the daemon's default ones, enable IPv6.
+    pub(crate) fn has_ipv6_by_option(&self, spec: &NetworkSpec) -> bool {
+        is_option_on(&with_default_bridge_options(spec.clone(), &self.config.defaults), OPTION_ENABLE_IPV6)
     }
 
     /// Completes a specification from the network that `--config-from` names.
@@ -208,6 +213,10 @@ fn is_gateway_mode_isolated(spec: &NetworkSpec, option: &str) -> bool {
     spec.driver == "bridge" && spec.options.get(option).is_some_and(|mode| mode == "isolated")
 }
 
+fn is_option_on(spec: &NetworkSpec, option: &str) -> bool {
+    spec.options.get(option).is_some_and(|value| matches!(value.as_str(), "true" | "1"))
+}
+
 /// Validates the options of macvlan and ipvlan networks.
 fn check_macvlan_options(spec: &NetworkSpec) -> Result<()> {
     let driver = &spec.driver;
@@ -265,6 +274,8 @@ fn assign_subnet_and_bridge(
         return Ok(NetworkInfo { id, created: now(), spec, ..NetworkInfo::default() });
     }
     let taken = state.subnets_in_use();
+    let subnets_without_requested_gateway =
+        spec.ipam.iter().filter(|config| config.gateway.is_none()).filter_map(|config| config.subnet).collect();
     for config in &mut spec.ipam {
         let Some(subnet) = config.subnet else { continue };
         if let Some(other) = taken.iter().find(|other| ipam::subnets_overlap(subnet, **other)) {
@@ -288,7 +299,8 @@ fn assign_subnet_and_bridge(
         ));
     }
     let without_gateway = [
-        is_gateway_mode_isolated(&spec, OPTION_GATEWAY_MODE),
+        is_gateway_mode_isolated(&spec, OPTION_GATEWAY_MODE)
+            || (spec.internal && is_option_on(&spec, OPTION_INHIBIT_IPV4)),
         is_gateway_mode_isolated(&spec, OPTION_GATEWAY_MODE_IPV6),
     ];
     for config in &mut spec.ipam {
@@ -314,7 +326,7 @@ fn assign_subnet_and_bridge(
         spec,
         bridge,
         vni: 0,
-        containers: BTreeMap::new(),
+        subnets_without_requested_gateway,
         ..NetworkInfo::default()
     })
 }

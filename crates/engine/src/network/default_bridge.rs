@@ -83,11 +83,8 @@ fn ipam_matches_daemon_config(present: &IpamConfig, config: &EngineConfig) -> bo
     if present.ip_range != config.defaults.bridge.range {
         return false;
     }
-    let mut pools = config.defaults.address_pools.iter().filter(|pool| pool.base.addr().is_ipv4()).peekable();
-    match config.bridge_address {
-        Some(address) => subnet == address.trunc() && present.gateway == Some(address.addr()),
-        None => pools.peek().is_none() || pools.any(|pool| pool.base.contains(&subnet)),
-    }
+    // New address pools apply only to new networks.
+    config.bridge_address.is_none_or(|address| subnet == address.trunc() && present.gateway == Some(address.addr()))
 }
 
 fn choose_ipam_config(state: &NetworkTable, config: &EngineConfig) -> Result<IpamConfig> {
@@ -189,7 +186,7 @@ mod tests {
         config.defaults.address_pools = vec![AddressPool { base: "10.200.0.0/16".parse().unwrap(), size: 24 }];
         let second = settled(&mut state, &config).unwrap();
         assert_eq!((&second.id, second.spec.options[OPTION_INTER_CONTAINER].as_str()), (&first.id, "false"));
-        assert_eq!(subnet(&second), "10.200.0.0/24");
+        assert_eq!(subnet(&second), "172.17.0.0/16", "a new pool moves no network");
         config.bridge_address = "10.5.0.9/24".parse().ok();
         let third = settled(&mut state, &config).unwrap();
         assert_eq!((subnet(&third), third.spec.ipam[0].gateway), ("10.5.0.0/24".into(), "10.5.0.9".parse().ok()));

@@ -5,19 +5,22 @@ use crate::network::{GATEWAY_NETWORK, INTERFACE_NAME_LENGTH_MAX, NetworkManager,
 use ipnet::IpNet;
 use skep_model::container::{ContainerInfo, EndpointConfig, EndpointInfo};
 use skep_model::id::EndpointId;
-use skep_model::network::{NetworkContainer, NetworkInfo, NetworkScope, format_mac, mac_from_ip};
+use skep_model::network::{NetworkContainer, NetworkInfo, NetworkScope, NetworkSpec, format_mac, mac_from_ip};
 use skep_model::stored::UnknownFields;
-use skep_model::{Error, Result};
+use skep_model::{Error, ErrorKind, Result};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 const OPTION_INTERFACE: &str = "com.docker.network.endpoint.ifname";
+const OPTION_SYSCTLS: &str = "com.docker.network.endpoint.sysctls";
+/// The driver options of an endpoint that have an effect.
+pub const ENDPOINT_OPTIONS: [&str; 2] = [OPTION_INTERFACE, OPTION_SYSCTLS];
 
 /// Returns the network endpoints that a new container requests, by network name. `mac_address` is applied to the first
 /// endpoint, because older clients set it for the whole container rather than per network.
 ///
 /// # Errors
-/// A network does not exist, an address is invalid for its network, or two networks have the same name.
+/// An address is invalid for its network, or two networks have the same name.
 pub(crate) fn requested_endpoints(
     networks: &NetworkManager,
     mode: &str,
@@ -28,22 +31,32 @@ pub(crate) fn requested_endpoints(
     if mode.starts_with("container:") {
         return Ok(out);
     }
-    let find = |name: &str| networks.find(if name == "default" { "bridge" } else { name });
-    let mut endpoints: Vec<(NetworkInfo, EndpointConfig)> =
-        wanted.into_iter().map(|(name, config)| Ok((find(&name)?, config))).collect::<Result<_>>()?;
-    // The network mode names the first endpoint, unless the list already has that network under another name.
-    let main = networks.find(mode).map_err(|error| match mode {
-        "bridge" => Error::invalid(
+    let find = |name: &str| match networks.find(if name == "default" { "bridge" } else { name }) {
+        Err(_) if matches!(name, "default" | "bridge") => Err(Error::invalid(
             "network bridge not found: this daemon has no default bridge (\"bridge\": \"none\"). Name a network, or \
              \"host\" or \"none\"",
-        ),
-        _ => error,
-    })?;
-    if endpoints.iter().all(|(network, _)| network.id != main.id) {
+        )),
+        // The network is needed only at the start. Until then the endpoint has its name, and no ID.
+        Err(error) if error.kind == ErrorKind::NotFound => Ok(NetworkInfo {
+            spec: NetworkSpec { name: name.to_owned(), ..NetworkSpec::default() },
+            ..NetworkInfo::default()
+        }),
+        found => found,
+    };
+    // Clients send settings for the default bridge even to a daemon that has none.
+    let wanted =
+        wanted.into_iter().filter(|(name, _)| mode != "none" || !matches!(name.as_str(), "default" | "bridge"));
+    let mut endpoints: Vec<(NetworkInfo, EndpointConfig)> =
+        wanted.map(|(name, config)| Ok((find(&name)?, config))).collect::<Result<_>>()?;
+    // The network mode names the first endpoint, unless the list already has that network under another name.
+    let main = find(mode)?;
+    if endpoints.iter().all(|(network, _)| (&network.id, &network.spec.name) != (&main.id, &main.spec.name)) {
         endpoints.push((main.clone(), EndpointConfig::default()));
     }
     for (network, config) in endpoints {
-        validate_endpoint_config(&network, &config)?;
+        if !network.id.is_empty() {
+            validate_endpoint_config(&network, &config)?;
+        }
         let name = &network.spec.name;
         let before = out.insert(name.clone(), new_endpoint(&network, config));
         // A swarm network and a local one may share a name, but a container's endpoints are keyed by name.
@@ -66,6 +79,27 @@ pub(crate) fn requested_interface_name(config: &EndpointConfig) -> Option<&str> 
     config.driver_opts.get(OPTION_INTERFACE).map(String::as_str).filter(|name| !name.is_empty())
 }
 
+/// Returns the sysctls that the user requested for an endpoint whose interface is named `interface`.
+///
+/// # Errors
+/// An entry does not have the form `net.PROTOCOL.GROUP.IFNAME.KEY=VALUE`.
+pub(crate) fn requested_sysctls(config: &EndpointConfig, interface: &str) -> Result<BTreeMap<String, String>> {
+    let parse = |entry: &str| {
+        let (key, value) = entry.split_once('=').filter(|(key, _)| !key.contains('/'))?;
+        match key.split('.').collect::<Vec<_>>()[..] {
+            ["net", protocol @ ("ipv4" | "ipv6" | "mpls"), group @ ("conf" | "neigh"), "IFNAME" | "ifname", name] => {
+                Some((format!("net.{protocol}.{group}.{interface}.{name}"), value.to_owned()))
+            }
+            _ => None,
+        }
+    };
+    let explain = |entry: &str| {
+        Error::invalid(format!("invalid {OPTION_SYSCTLS} {entry:?}: use the form net.ipv4.conf.IFNAME.log_martians=1"))
+    };
+    let entries = config.driver_opts.get(OPTION_SYSCTLS).into_iter().flat_map(|list| list.split_terminator(','));
+    entries.map(|entry| parse(entry).ok_or_else(|| explain(entry))).collect()
+}
+
 /// Validates an endpoint's configuration. A static address requires a user-defined network whose subnet contains it.
 pub(crate) fn validate_endpoint_config(network: &NetworkInfo, config: &EndpointConfig) -> Result<()> {
     if network.spec.config_only {
@@ -77,6 +111,7 @@ pub(crate) fn validate_endpoint_config(network: &NetworkInfo, config: &EndpointC
     {
         return Err(Error::invalid(format!("invalid interface name \"{name}\": at most 15 letters, without a slash")));
     }
+    requested_sysctls(config, "")?;
     // An IPv6 address is ignored, like an IPv6 subnet, if the network has no IPv6.
     let ipv6 = config.ipv6_address.filter(|_| network.spec.enable_ipv6 || network.scope == NetworkScope::Swarm);
     let Some(address) = config.ipv4_address.or(ipv6) else { return Ok(()) };
@@ -117,6 +152,10 @@ impl NetworkTable {
         requested: &EndpointInfo,
     ) -> Result<EndpointInfo> {
         let network = self.find(&requested.network_id.0).or_else(|_| self.find(name))?;
+        if network.id != requested.network_id {
+            // The network was created after the container, or has been replaced since.
+            validate_endpoint_config(&network, &requested.config)?;
+        }
         let mut endpoint = EndpointInfo {
             network_id: network.id.clone(),
             endpoint_id: EndpointId(generate_id()),

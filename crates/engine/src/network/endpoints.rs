@@ -4,7 +4,7 @@
 use crate::network::default_route_endpoint::{
     can_publish_ports, endpoints_in_interface_order, select_default_route_endpoint,
 };
-use crate::network::endpoint_config::{network_mode_has_endpoints, requested_interface_name};
+use crate::network::endpoint_config::{network_mode_has_endpoints, requested_interface_name, requested_sysctls};
 use crate::network::etc_files::{self, DnsForwardingNamespace, DnsSettings};
 use crate::network::host_port_allocator::PortBindings;
 use crate::network::{
@@ -43,6 +43,7 @@ impl NetworkManager {
         find: FindContainerFn<'_>,
     ) -> Result<ContainerNetworkSetup> {
         let mode = info.host.network_mode.as_str();
+        let linked = legacy_links::hosts_entries(find, info)?;
         let mut plan = ContainerNetworkSetup {
             new_namespace: mode != "host" && !mode.starts_with("container:"),
             ..ContainerNetworkSetup::default()
@@ -68,7 +69,7 @@ impl NetworkManager {
             }
             etc_files::resolv_conf_for_host_dns(&host_file, &settings, from)
         };
-        plan.hosts = self.container_hosts_file(info, &plan, find);
+        plan.hosts = self.container_hosts_file(info, &plan, linked);
         if let Some(other) = mode.strip_prefix("container:") {
             // Containers that share a network namespace also share these files.
             let other = find(other)?;
@@ -140,20 +141,10 @@ impl NetworkManager {
         &self,
         info: &ContainerInfo,
         plan: &ContainerNetworkSetup,
-        find: FindContainerFn<'_>,
+        linked: Vec<(String, String)>,
     ) -> String {
         let mut extra = etc_files::extra_hosts(&info.host, &self.host_gateway_addresses());
-        for attachment in info.endpoints.values() {
-            for link in &attachment.config.links {
-                let (name, alias) = legacy_links::split_name_and_alias(link);
-                let Ok(other) = find(name) else { continue };
-                let address =
-                    other.endpoints.values().find(|l| l.network_id == attachment.network_id).and_then(|l| l.ip_address);
-                if let Some(address) = address {
-                    extra.push((format!("{} {} {}", alias, other.config.hostname, other.name), address.to_string()));
-                }
-            }
-        }
+        extra.extend(linked);
         let own: Vec<IpAddr> = plan
             .endpoints
             .values()
@@ -357,6 +348,7 @@ fn build_desired_endpoint(
         network: attachment.network_id.clone(),
         container: info.id.clone(),
         netns: netns.to_owned(),
+        sysctls: requested_sysctls(&attachment.config, &interface).unwrap_or_default(),
         interface,
         addresses: addresses.collect(),
         mac: parse_mac(&attachment.mac_address)
@@ -365,7 +357,6 @@ fn build_desired_endpoint(
         dns_names: attachment.dns_names.clone(),
         ports: if is_main { ports.collect() } else { Vec::new() },
         service: info.config.labels.get(SERVICE_ID_LABEL).map(|id| id.as_str().into()),
-        sysctls: BTreeMap::new(),
     }
 }
 

@@ -12,19 +12,20 @@ const PUBLIC_RESOLVERS: [&str; 2] = ["8.8.8.8", "8.8.4.4"];
 /// Generates `/etc/hosts`: the fixed entries, the extra hosts, then the container's own addresses and hostname.
 pub(crate) fn render_etc_hosts(extra: &[(String, String)], own: &[IpAddr], hostname: &str, domainname: &str) -> String {
     let mut text = String::from(
-        "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\nfe00::0\tip6-localnet\n\
-         ff00::0\tip6-mcastprefix\nff02::1\tip6-allnodes\nff02::2\tip6-allrouters\n",
+        "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\nfe00::\tip6-localnet\n\
+         ff00::\tip6-mcastprefix\nff02::1\tip6-allnodes\nff02::2\tip6-allrouters\n",
     );
     for (name, address) in extra {
         text.push_str(&format!("{address}\t{name}\n"));
     }
+    text + &own_hosts_lines(own, hostname, domainname)
+}
+
+pub(crate) fn own_hosts_lines(own: &[IpAddr], hostname: &str, domainname: &str) -> String {
     let whole = if domainname.is_empty() { hostname.to_owned() } else { format!("{hostname}.{domainname}") };
     let short = hostname.split('.').next().unwrap_or(hostname);
     let names = if short == whole { whole } else { format!("{whole} {short}") };
-    for address in own {
-        text.push_str(&format!("{address}\t{names}\n"));
-    }
-    text
+    own.iter().map(|address| format!("{address}\t{names}\n")).collect()
 }
 
 /// Returns the `--add-host` entries as (name, address), expanding `host-gateway` to each of `gateways`.

@@ -6,8 +6,9 @@ use skep_model::network::PortAndProtocol;
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 
-/// The only network on which a link sets environment variables.
+/// The only network on which a link sets environment variables and entries of `/etc/hosts`.
 const DEFAULT_BRIDGE: &str = "bridge";
 /// Variables that every container has, which a link does not copy.
 const STANDARD_VARIABLES: [&str; 3] = ["PATH", "HOME", "HOSTNAME"];
@@ -16,6 +17,51 @@ const STANDARD_VARIABLES: [&str; 3] = ["PATH", "HOME", "HOSTNAME"];
 pub fn split_name_and_alias(link: &str) -> (&str, &str) {
     let (name, alias) = link.split_once(':').unwrap_or((link, link));
     (name, alias.rsplit('/').next().unwrap_or(alias))
+}
+
+pub(crate) fn has_legacy_links(endpoints: &BTreeMap<String, EndpointInfo>) -> bool {
+    endpoints.get(DEFAULT_BRIDGE).is_some_and(|endpoint| !endpoint.config.links.is_empty())
+}
+
+/// Returns the names and the address of each container that `info` links to on the default bridge. On other networks,
+/// DNS serves the links, and follows a container whose address changes.
+///
+/// # Errors
+/// A linked container is not running.
+pub(super) fn hosts_entries(find: FindContainerFn<'_>, info: &ContainerInfo) -> Result<Vec<(String, String)>> {
+    let mut entries = Vec::new();
+    for link in info.endpoints.get(DEFAULT_BRIDGE).into_iter().flat_map(|endpoint| &endpoint.config.links) {
+        let (name, alias) = split_name_and_alias(link);
+        // Docker removes a link together with the linked container.
+        let Some(other) = find_link_target(find, info, name) else { continue };
+        if !other.state.status.is_running() {
+            return Err(Error::internal(format!(
+                "Cannot link to a non running container: /{} AS /{}/{alias}. Start {0} first",
+                other.name, info.name
+            )));
+        }
+        let mut names = vec![alias, &other.config.hostname];
+        names.extend(Some(other.name.as_str()).filter(|name| *name != alias));
+        let address = other.endpoints.get(DEFAULT_BRIDGE).and_then(|endpoint| endpoint.ip_address);
+        entries.extend(address.map(|address| (names.join(" "), address.to_string())));
+    }
+    Ok(entries)
+}
+
+/// A name such as `db` is also a prefix of ids. It cannot mean a container that is newer than the link.
+fn find_link_target(find: FindContainerFn<'_>, info: &ContainerInfo, name: &str) -> Option<Arc<ContainerInfo>> {
+    find(name).ok().filter(|other| other.name == name.trim_start_matches('/') || other.created <= info.created)
+}
+
+/// Returns a container with its links to `old_name` pointing to `new_name`, or `None` if it has no such link.
+pub(crate) fn with_renamed_link_target(info: &ContainerInfo, old_name: &str, new_name: &str) -> Option<ContainerInfo> {
+    let is_affected = |link: &str| split_name_and_alias(link).0.trim_start_matches('/') == old_name;
+    info.endpoints.get(DEFAULT_BRIDGE)?.config.links.iter().find(|link| is_affected(link))?;
+    let mut after = info.clone();
+    for link in after.endpoints.get_mut(DEFAULT_BRIDGE)?.config.links.iter_mut().filter(|link| is_affected(link)) {
+        *link = format!("{new_name}:{}", split_name_and_alias(link).1);
+    }
+    Some(after)
 }
 
 /// Checks the links on the default bridge.
@@ -39,7 +85,7 @@ pub(crate) fn env_for_all_links(find: FindContainerFn<'_>, info: &ContainerInfo)
     let links = info.endpoints.get(DEFAULT_BRIDGE).into_iter().flat_map(|endpoint| &endpoint.config.links);
     let of_link = |link: &String| {
         let (name, alias) = split_name_and_alias(link);
-        let other = find(name).ok()?;
+        let other = find_link_target(find, info, name)?;
         let address = other.endpoints.get(DEFAULT_BRIDGE)?.ip_address?;
         Some(env_for_link(&info.name, alias, &other, address))
     };

@@ -6,7 +6,7 @@ mod default_bridge;
 mod default_route_endpoint;
 pub(crate) mod endpoint_config;
 pub(crate) mod endpoints;
-mod etc_files;
+pub(crate) mod etc_files;
 mod host_port_allocator;
 mod ipam;
 mod legacy_links;
@@ -14,9 +14,11 @@ mod networks_file_repair;
 mod running_container_endpoints;
 
 pub use create::host_has_ipv6;
-pub use endpoint_config::dns_names;
+pub use endpoint_config::{ENDPOINT_OPTIONS, dns_names};
 pub use legacy_links::split_name_and_alias as link_parts;
-pub(crate) use legacy_links::{check_linked_containers_exist, env_for_all_links};
+pub(crate) use legacy_links::{
+    check_linked_containers_exist, env_for_all_links, has_legacy_links, with_renamed_link_target,
+};
 pub(crate) use networks_file_repair::repair_networks_file;
 pub use skep_model::network_state::GATEWAY_NETWORK;
 
@@ -51,6 +53,8 @@ pub(crate) const PREDEFINED: [&str; 3] = ["bridge", "host", "none"];
 
 const OPTION_GATEWAY_MODE: &str = "com.docker.network.bridge.gateway_mode_ipv4";
 const OPTION_GATEWAY_MODE_IPV6: &str = "com.docker.network.bridge.gateway_mode_ipv6";
+const OPTION_ENABLE_IPV6: &str = "com.docker.network.enable_ipv6";
+const OPTION_INHIBIT_IPV4: &str = "com.docker.network.bridge.inhibit_ipv4";
 const OPTION_BRIDGE_NAME: &str = "com.docker.network.bridge.name";
 const OPTION_INTER_CONTAINER: &str = "com.docker.network.bridge.enable_icc";
 const OPTION_MASQUERADE: &str = "com.docker.network.bridge.enable_ip_masquerade";

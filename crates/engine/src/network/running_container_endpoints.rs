@@ -2,12 +2,12 @@
 
 use crate::network::NetworkManager;
 use crate::network::default_route_endpoint::{can_publish_ports, has_external_connectivity};
-use crate::network::endpoint_config::requested_interface_name;
+use crate::network::endpoint_config::{requested_interface_name, requested_sysctls};
 use crate::network::endpoints::reserve_ports;
 use crate::network::host_port_allocator::PortBindings;
-use skep_model::Result;
 use skep_model::container::{ContainerInfo, EndpointInfo};
 use skep_model::network_state::DnsNamesByEndpoint;
+use skep_model::{Error, Result};
 use std::path::Path;
 
 impl NetworkManager {
@@ -20,21 +20,35 @@ impl NetworkManager {
         name: &str,
         requested: &EndpointInfo,
     ) -> Result<(EndpointInfo, PortBindings)> {
+        let interfaces = list_interfaces(info);
+        let interface = match requested_interface_name(&requested.config) {
+            Some(interface) if interfaces.iter().any(|present| present == interface) => {
+                return Err(Error::conflict(format!(
+                    "container {} already has an interface {interface}: choose another name for network {name}",
+                    info.name
+                )));
+            }
+            Some(interface) => interface.to_owned(),
+            None => format!("eth{}", next_interface_number(info, &interfaces)),
+        };
+        let sysctls = requested_sysctls(&requested.config, &interface)?;
         let attachment = self.lock_state().reserve_endpoint_addresses(info, name, requested)?;
         let mut with_endpoint = info.clone();
         with_endpoint.endpoints.insert(name.to_owned(), attachment.clone());
         let mut request = self.build_netd_connect_request(&with_endpoint, Path::new(&info.sandbox_key));
         let present: Vec<String> = info.endpoints.values().map(|attachment| attachment.endpoint_id.0.clone()).collect();
         request.endpoints.retain(|endpoint| !present.contains(&endpoint.id.0));
+        // An existing endpoint keeps the default route, unless the new one has a higher priority.
+        let mut routers = info.endpoints.values().filter(|other| other.gateway.is_some());
+        let takes_default_route = request.endpoints.iter().any(|endpoint| endpoint.default_route)
+            && routers.all(|other| other.config.gateway_priority < attachment.config.gateway_priority);
         for endpoint in &mut request.endpoints {
-            // Existing endpoints keep their interface names and the default route.
-            if requested_interface_name(&attachment.config).is_none() {
-                endpoint.interface = format!("eth{}", next_interface_number(info));
-            }
-            endpoint.default_route &= info.endpoints.values().all(|attachment| attachment.gateway.is_none());
+            // Existing endpoints keep their interface names. The route and the ports move in a second step.
+            endpoint.interface.clone_from(&interface);
+            endpoint.sysctls.clone_from(&sysctls);
+            endpoint.default_route = false;
             endpoint.ports.clear();
         }
-        let takes_default_route = request.endpoints.iter().any(|endpoint| endpoint.default_route);
         if let Err(error) = self.netd.connect_container(request).await {
             self.lock_state().release_endpoint(info, &attachment);
             return Err(error);
@@ -129,11 +143,16 @@ impl NetworkManager {
 
 /// Returns the number for the next `ethN` interface: one above the highest in use, so that gaps left by disconnected
 /// endpoints are not refilled.
-fn next_interface_number(info: &ContainerInfo) -> usize {
+fn next_interface_number(info: &ContainerInfo, interfaces: &[String]) -> usize {
     let connected = info.endpoints.values().filter(|attachment| !attachment.endpoint_id.is_empty()).count();
+    let numbers = interfaces.iter().filter_map(|name| name.strip_prefix("eth")?.parse().ok());
+    numbers.map(|number: usize| number + 1).max().unwrap_or(connected)
+}
+
+/// Lists the names of a running container's network interfaces.
+fn list_interfaces(info: &ContainerInfo) -> Vec<String> {
     let inside = Path::new("/proc").join(info.state.pid.to_string()).join("net/dev");
     // The file is missing if the container has just exited.
     let text = std::fs::read_to_string(inside).unwrap_or_default();
-    let numbers = text.lines().filter_map(|line| line.trim().strip_prefix("eth")?.split(':').next()?.parse().ok());
-    numbers.map(|number: usize| number + 1).max().unwrap_or(connected)
+    text.lines().filter_map(|line| Some(line.trim().split_once(':')?.0.to_owned())).collect()
 }

@@ -111,7 +111,9 @@ impl PluginClient {
             }
             body.extend_from_slice(&chunk);
         }
-        let reply = serde_json::from_slice::<Value>(&body).ok().filter(Value::is_object);
+        // Some plugins write a second value after an error. Docker reads only the first.
+        let first = serde_json::Deserializer::from_slice(&body).into_iter::<Value>().next();
+        let reply = first.and_then(|value| value.ok()).filter(Value::is_object);
         match reply {
             // An error may come with any status.
             Some(reply) if status.is_success() || reply.get("Err").is_some() => Ok(reply),

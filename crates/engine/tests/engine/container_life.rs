@@ -99,7 +99,8 @@ async fn a_running_container_is_removed_only_by_force() {
     assert_eq!(
         error.message,
         format!(
-            "You cannot remove a running container {id}. Stop the container before attempting removal or force remove"
+            "You cannot remove a running container {id}. Stop the container before attempting removal or force remove \
+             (container is running)"
         )
     );
     machine.engine.remove_container(&id.0, RemoveOptions { force: true, volumes: false }).await.unwrap();

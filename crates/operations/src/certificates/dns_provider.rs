@@ -92,6 +92,13 @@ impl DnsProvider {
     }
 }
 
+/// Removes the quotes around a value, and a comment after it.
+fn unquote(value: &str) -> &str {
+    let quoted = ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.rsplit_once(quote));
+    let comment = value.find(" #").or_else(|| value.find("\t#"));
+    quoted.map_or_else(|| value[..comment.unwrap_or(value.len())].trim_end(), |(inside, _)| inside)
+}
+
 fn parse_variables(text: &str) -> Result<Variables<'_>, String> {
     let mut variables = Variables::new();
     for (line, number) in text.trim_start_matches('\u{feff}').lines().map(str::trim).zip(1..) {
@@ -103,7 +110,7 @@ fn parse_variables(text: &str) -> Result<Variables<'_>, String> {
         let name = name.trim().replace("CLOUDFLARE_", "CF_");
         let name = VARIABLES.into_iter().find(|known| *known == name);
         let name = name.ok_or_else(|| format!("line {number} sets none of {}", VARIABLES.join(", ")))?;
-        let value = value.trim().trim_matches(['"', '\'']);
+        let value = unquote(value.trim());
         if value.is_empty() || value.contains(char::is_control) {
             return Err(format!("{name} is empty or has a control character"));
         }
@@ -201,7 +208,7 @@ mod tests {
         let provider = parse(text).unwrap();
         assert_eq!(provider.resolvers, ["127.0.0.1:53", "127.0.0.2:54"].map(|text| text.parse().unwrap()));
         assert!(matches!(provider.api, ProviderApi::Rfc2136(api) if api.server == "[::1]:53" && api.key == b"a"));
-        let api = parse("CLOUDFLARE_DNS_API_TOKEN=t").unwrap().api;
+        let api = parse("CLOUDFLARE_DNS_API_TOKEN=t  # until May").unwrap().api;
         assert!(matches!(api, ProviderApi::Cloudflare(api) if api.zone_token == "t" && api.url == CLOUDFLARE_URL));
     }
 

@@ -13,6 +13,7 @@ use std::process::{Command, Output, Stdio};
 pub(crate) const SCENARIOS: &[Scenario] = &[
     ("buildx_builds_and_pushes", builds_and_pushes),
     ("buildx_bake", bake),
+    ("buildx_targets_build_on_each_other", targets_build_on_each_other),
     ("buildx_contexts_and_outputs", |host| contexts_and_outputs(host, command)),
 ];
 
@@ -111,6 +112,42 @@ fn builds_and_pushes(host: &mut Host) -> Result<()> {
     let said = failure(&buildx(host, &strict)?)?;
     ensure!(said.contains("lint violation found for rules: ") && said.contains("StageNameCasing"), "{said}");
     Ok(())
+}
+
+fn targets_build_on_each_other(host: &mut Host) -> Result<()> {
+    let _registry = start_registry(host, REGISTRY_PORT, "")?;
+    host.import_busybox()?;
+    let targets = json!({"target": {
+        "base": {"context": "base"},
+        "child": {"context": "child", "contexts": {"base": "target:base"}, "tags": [NAME]},
+    }});
+    let files = [
+        ("docker-bake.json", &*targets.to_string()),
+        ("base/Dockerfile", "FROM busybox\nENV WORD=inherited\nRUN echo base > /base\n"),
+        ("child/Dockerfile", "FROM base\nCOPY --from=base /base /copy\nCMD echo $WORD $(cat /base /copy)\n"),
+    ];
+    let project = directory(host, "project", &files)?;
+    success(&command(host, &["bake", "child"])?.current_dir(&project).output()?)?;
+    ensure!(host.ok(&["run", "--rm", NAME])? == "inherited base base");
+
+    // Only the registry's images are pulled, and the build's log may grow inside its context.
+    host.ok(&["tag", "busybox", "127.0.0.1:5000/busybox"])?;
+    host.ok(&["push", "127.0.0.1:5000/busybox"])?;
+    fs::write(project.join("base/Dockerfile"), "FROM 127.0.0.1:5000/busybox\nRUN echo base > /base\n")?;
+    fs::write(project.join("base/large"), vec![0; 30 << 20])?;
+    let mut bake = through_shell(&mut command(host, &["bake", "--pull", "child"])?, r#""$@" > base/z.log 2>&1"#);
+    let status = bake.current_dir(&project).status()?;
+    ensure!(status.success(), "{}", fs::read_to_string(project.join("base/z.log"))?);
+
+    let limited = directory(host, "limited", &[("Dockerfile", "FROM busybox\nRUN test $(ulimit -n) = 512\n")])?;
+    ok(host, &["build", "--ulimit", "nofile=512:512", &limited.to_string_lossy()])?;
+    host.ok(&["system", "prune", "--force", "--filter", "label=nosuch"])?;
+
+    host.ok(&["rmi", NAME])?;
+    ok(host, &["build", "--load", "--push", "--tag", NAME, &project.join("base").to_string_lossy()])?;
+    host.ok(&["rmi", NAME])?;
+    ensure!(host.ok(&["run", "--rm", NAME, "cat", "/base"])? == "base");
+    ok(host, &["prune", "--force", "--max-used-space", "10gb", "--filter", "type=exec.cachemount"]).map(drop)
 }
 
 /// Tests build contexts other than a directory, and outputs other than a local image.

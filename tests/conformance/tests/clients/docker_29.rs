@@ -21,6 +21,7 @@ pub(crate) fn trial() -> Trial {
 
 fn everyday_commands(host: &mut Host) -> Result<()> {
     prints(host, "version --format {{.Client.Version}}", "29.")?;
+    prints(host, "version --format {{.Client.APIVersion}}", "1.52")?;
     host.import_busybox()?;
     host.build_whoami()?;
     containers(host)?;
@@ -49,7 +50,9 @@ fn containers(host: &Host) -> Result<()> {
     prints(host, "exec idle ls -d /data", "/data")?;
     run(host, "update --pids-limit 50 idle")?;
     prints(host, "inspect --format {{.HostConfig.PidsLimit}} idle", "50")?;
-    prints(host, "system df", "Local Volumes")?;
+    prints(host, "system df --format {{.Type}}={{.TotalCount}}/{{.Active}}", "Containers=2/2\nLocal Volumes=1/1")?;
+    prints(host, "system df --verbose", "idle")?;
+    prints(host, "network inspect back", "\"IPsInUse\": 4")?;
     run(host, "stop web")?;
     prints(host, "wait web", "0")?;
     run(host, "rm -f web idle")?;
@@ -79,6 +82,17 @@ fn services(host: &Host) -> Result<()> {
     prints(host, "service ps web", "web.2")?;
     prints(host, "service logs web", "Starting up")?;
     run(host, "service rm web")?;
+
+    let limits = "--limit-memory 64m --memory-swap 32m --memory-swappiness 10";
+    run(host, &format!("service create --detach --no-resolve-image --name swapper {limits} busybox sleep 9999"))?;
+    let container = wait::until("the task with swap", || {
+        let container = run(host, "ps --quiet --filter name=swapper")?;
+        ensure!(!container.is_empty(), "no container");
+        Ok(container)
+    })?;
+    // A container's figure includes its memory.
+    prints(host, &format!("inspect --format {{{{.HostConfig.MemorySwap}}}} {container}"), &(96 << 20).to_string())?;
+    run(host, "service rm swapper")?;
 
     host.ok_with_input(&["stack", "deploy", "--detach", "--resolve-image", "never", "-c", "-", "shop"], STACK)?;
     wait::until("the stack's task", || prints(host, "stack services shop", "1/1"))?;

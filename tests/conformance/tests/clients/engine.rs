@@ -24,7 +24,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
 fn version_and_info(host: &mut Host) -> Result<()> {
     let version =
         host.ok(&["version", "--format", "{{.Server.APIVersion}} {{.Server.MinAPIVersion}} {{.Server.Os}}"])?;
-    ensure!(version == "1.50 1.24 linux", "{version}");
+    ensure!(version == "1.52 1.24 linux", "{version}");
     let info = host.ok(&["info"])?;
     ensure!(info.contains("nftables") || info.contains("ipvs"), "info does not name the balancer: {info}");
     ensure!(info.contains("Swarm: inactive"), "{info}");

@@ -42,6 +42,7 @@ mod surroundings;
 mod swarm;
 mod takeover;
 mod tasks;
+mod tools;
 mod typed;
 mod users;
 mod verbs;
@@ -71,6 +72,7 @@ const LONG: &[&str] = &[
     "nginx_and_redis_under_load",
     "postgresql_keeps_its_word",
     "sdk_for_node",
+    "tools_real_traefik",
     "twenty_projects_are_replaced_where_they_changed",
 ];
 
@@ -148,6 +150,7 @@ fn main() {
         platforms::OWN,
         archives::OWN,
         typed::OWN,
+        tools::OWN,
     ];
     for (name, run) in own.concat() {
         trials.push(trial(&Client::skep(), name, run, LONG.contains(&name)));

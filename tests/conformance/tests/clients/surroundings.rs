@@ -234,7 +234,7 @@ fn guarding_options(host: &mut Host) -> Result<()> {
     wait::until("an answer on the loopback", || host.inside_ok(&["sh", "-c", &words(&ask("127.0.0.1"))]))?;
     ensure!(host.outside_ok(&["sh", "-c", &words(&ask(HOST_ADDRESS))]).is_err(), "open to others");
     let address = host.ok(&["inspect", "--format", "{{.NetworkSettings.IPAddress}}", "web"])?;
-    ensure!(address.starts_with("10.201.0."), "{address}");
+    ensure!(address.starts_with("172.17.0."), "a new pool has moved the default bridge: {address}");
     let near = format!("! nc -w 2 {address} 80 </dev/null");
     host.ok(&["run", "--rm", "busybox", "sh", "-c", &near]).context("containers reach each other")?;
     let inside = "grep NoNewPrivs /proc/self/status; ulimit -n; df -k /dev/shm | tail -1; cat /sys/class/net/eth0/mtu; \
@@ -245,7 +245,7 @@ fn guarding_options(host: &mut Host) -> Result<()> {
     ensure!(!shown.ends_with("sh"), "no init: {shown}");
     host.ok(&["network", "create", "own"])?;
     let subnet = host.ok(&["network", "inspect", "--format", "{{(index .IPAM.Config 0).Subnet}}", "own"])?;
-    ensure!(subnet == "10.201.1.0/24", "{subnet}");
+    ensure!(subnet == "10.201.0.0/24", "{subnet}");
     let driver = host.ok(&["inspect", "--format", "{{.HostConfig.LogConfig.Type}}", "web"])?;
     ensure!(driver == "local", "{driver}");
     host.ok(&["rm", "-f", "web"])?;
@@ -319,7 +319,8 @@ fn without_bridge(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
     let other = Other::start(host, "exec", "--bridge none")?;
     let host = &*other.host;
-    let refused = host.refused(&["run", "--rm", "busybox", "true"])?;
+    ensure!(host.ok(&["run", "--rm", "busybox", "ls", "/sys/class/net"])? == "lo");
+    let refused = host.refused(&["run", "--rm", "--network", "bridge", "busybox", "true"])?;
     ensure!(refused.contains("no default bridge"), "{refused}");
     host.ok(&["run", "--rm", "--network", "none", "busybox", "true"])?;
     ensure!(host.inside_ok(&["ip", "link", "show", "docker0"]).is_err(), "docker0 is there");

@@ -29,20 +29,12 @@ impl HostConfig {
     /// Extracts the resource limits, which `update` can change.
     ///
     /// # Errors
-    /// The limits conflict. The messages match Docker's.
+    /// A limit is out of range. The messages match Docker's. The engine checks the memory limits against each other,
+    /// because an update may give only some of them.
     pub(crate) fn to_resource_limits(&self) -> Result<Resources> {
         let invalid = |why: &str| Err(Error::invalid(why));
         if self.memory != 0 && self.memory < MEMORY_MIN {
             return invalid("Minimum memory limit allowed is 6MB");
-        }
-        if self.memory > 0 && self.memory_swap > 0 && self.memory_swap < self.memory {
-            return invalid("Minimum memoryswap limit should be larger than memory limit, see usage");
-        }
-        if self.memory == 0 && self.memory_swap > 0 {
-            return invalid("You should always set the Memory limit when using Memoryswap limit, see usage");
-        }
-        if self.memory > 0 && self.memory_reservation > self.memory {
-            return invalid("Minimum memory limit can not be less than memory reservation limit, see usage");
         }
         if self.nano_cpus < 0 {
             return invalid("invalid CPUs: NanoCPUs cannot be negative");
@@ -62,16 +54,9 @@ impl HostConfig {
         if self.memory_reservation < 0 || self.cpu_shares < 0 {
             return invalid("invalid value: MemoryReservation and CpuShares cannot be negative");
         }
-        let memory_swappiness = match self.memory_swappiness {
-            None | Some(-1) => None,
-            Some(value) => match u8::try_from(value).ok().filter(|value| *value <= 100) {
-                Some(value) => Some(value),
-                None => return invalid(&format!("Invalid value: {value}, valid memory swappiness range is 0-100")),
-            },
-        };
         Ok(Resources {
             device_rates: self.device_rate_limits(),
-            memory_swappiness,
+            memory_swappiness: parse_swappiness(self.memory_swappiness)?,
             memory_bytes: self.memory,
             memory_swap_bytes: self.memory_swap,
             memory_reservation_bytes: self.memory_reservation,
@@ -105,6 +90,15 @@ impl HostConfig {
             })
         };
         rates.into_iter().flat_map(of).collect()
+    }
+}
+
+/// Returns `None` for the default, which is -1 or no value.
+pub(crate) fn parse_swappiness(value: Option<i64>) -> Result<Option<u8>> {
+    let Some(value) = value.filter(|value| *value != -1) else { return Ok(None) };
+    match u8::try_from(value) {
+        Ok(percent @ 0..=100) => Ok(Some(percent)),
+        _ => Err(Error::invalid(format!("Invalid value: {value}, valid memory swappiness range is 0-100"))),
     }
 }
 

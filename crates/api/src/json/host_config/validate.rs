@@ -40,7 +40,7 @@ pub(crate) fn validate_host_config(host: &HostConfig) -> Result<()> {
 }
 
 /// Checks that an extra host has the form `name:address` or `name=address`.
-fn validate_extra_host(entry: &str) -> Result<()> {
+pub(crate) fn validate_extra_host(entry: &str) -> Result<()> {
     let parts = entry.split_once(['=', ':']).filter(|(name, address)| !name.is_empty() && !address.is_empty());
     let (_, address) = parts.ok_or_else(|| Error::invalid(format!("bad format for add-host: {entry:?}")))?;
     if address != HOST_GATEWAY && address.trim_matches(['[', ']']).parse::<IpAddr>().is_err() {

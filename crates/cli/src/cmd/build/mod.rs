@@ -20,7 +20,7 @@ use hyper::Method;
 use output::BuildOutput;
 use progress::{PlainProgress, TtyProgress, failure_summary};
 use serde_json::{Map, Value, json};
-use skep_api_types::system::PruneReport;
+use skep_api_types::system::{PruneReport, VersionInfo};
 use skep_units::size;
 use std::collections::BTreeMap;
 use std::slice;
@@ -32,7 +32,36 @@ pub(crate) async fn dispatch(client: &Client, verb: BuilderCommand) -> CommandRe
     match verb {
         BuilderCommand::Build(flags) => build_image(client, *flags).await,
         BuilderCommand::Prune(flags) => prune_build_cache(client, &flags).await,
+        BuilderCommand::Inspect(_) => {
+            let platform = daemon_platform(client).await?;
+            println!("Name:   default\nDriver: docker\n\nNodes:\nName:      default\nEndpoint:  default");
+            println!("Status:    running\nPlatforms: {platform}");
+            Ok(())
+        }
+        BuilderCommand::Ls => {
+            let platform = daemon_platform(client).await?;
+            println!("NAME/NODE     DRIVER/ENDPOINT   STATUS    PLATFORMS\ndefault*      docker");
+            println!(" \\_ default    \\_ default       running   {platform}");
+            Ok(())
+        }
+        BuilderCommand::Use { .. } => Ok(()),
+        BuilderCommand::Bake(_) => {
+            Err(anyhow!("bake needs Docker's client with its plugin buildx; for a compose file, use 'compose build'")
+                .into())
+        }
+        BuilderCommand::Create(_) => {
+            Err(anyhow!("skep has one builder, which is always ready: leave this command out").into())
+        }
+        BuilderCommand::Version => {
+            println!("{}", crate::docker_link::buildx_version_line());
+            Ok(())
+        }
     }
+}
+
+async fn daemon_platform(client: &Client) -> CommandResult<String> {
+    let server: VersionInfo = crate::response::decode(&client.get("/version").await?)?;
+    Ok(format!("{}/{}", server.os, server.arch))
 }
 
 /// The style of progress output.
@@ -51,10 +80,11 @@ impl ProgressDisplay {
             _ if flags.quiet => Self::Classic,
             "auto" if is_terminal => Self::Live(Box::default()),
             "auto" | "classic" => Self::Classic,
+            "none" | "quiet" => Self::Nothing,
             "plain" => Self::Plain(PlainProgress::default()),
             "tty" if is_terminal => Self::Live(Box::default()),
             "tty" => return Err(anyhow!("the output is not a terminal: use --progress plain")),
-            other => return Err(anyhow!("invalid progress mode {other}: use auto, plain, tty or classic")),
+            other => return Err(anyhow!("invalid progress mode {other}: use auto, plain, tty, none or classic")),
         })
     }
 }
@@ -66,6 +96,7 @@ pub(crate) async fn build_image(client: &Client, flags: ImageBuildFlags) -> Comm
     if flags.push && flags.tag.is_empty() {
         return Err(anyhow!("tag is needed when pushing to registry: give --tag REGISTRY/NAME").into());
     }
+    flags.buildx.ignored().for_each(|flag| eprintln!("WARNING: {flag} is not supported, and is ignored"));
     let output = flags.output.as_deref().map(BuildOutput::parse).transpose()?.flatten();
     let mut shown = match &output {
         // Progress output would corrupt the archive on stdout.
@@ -176,7 +207,7 @@ fn build_request_query(
         ("buildargs", &Value::Object(arguments).to_string()),
         ("labels", &parse::key_values_to_json(&flags.label).to_string()),
         ("target", &flags.target),
-        ("nocache", one(flags.no_cache)),
+        ("nocache", one(flags.no_cache || !flags.buildx.no_cache_filter.is_empty())),
         ("cachefrom", &json!(parse_cache_sources(&flags.cache_from)?).to_string()),
         ("pull", one(flags.pull)),
         ("q", one(flags.quiet)),

@@ -130,6 +130,9 @@ pub(crate) async fn build_service_image(
     }
     for (name, base) in &spec.from_services {
         let image = services.iter().find(|service| service.key == *base).map_or(base, |service| &service.image);
+        // By its id, so that `--pull` does not look for it in a registry.
+        let built = client.get(&format!("/images/{image}/json")).await.ok().filter(|_| spec.pull || flags.pull);
+        let image = built.as_ref().and_then(|built| built["Id"].as_str()).unwrap_or(image);
         words.push(format!("--build-context={name}=docker-image://{image}"));
     }
     words.push(spec.context.clone());

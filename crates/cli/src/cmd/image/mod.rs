@@ -94,7 +94,8 @@ fn image_rows(image: &ImageSummary, flags: &ImageListFlags) -> Vec<Value> {
             "CreatedAt": humanize::unix_seconds_to_go_time(image.created),
             "Size": size::format_decimal(image.size as f64),
             "VirtualSize": size::format_decimal_four_digits(image.size as f64),
-            "Containers": "N/A", "SharedSize": "N/A", "UniqueSize": "N/A",
+            "Containers": if image.containers < 0 { "N/A".into() } else { image.containers.to_string() },
+            "SharedSize": "N/A", "UniqueSize": "N/A",
         })
     };
     let named: Vec<Value> = tags

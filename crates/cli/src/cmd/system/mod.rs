@@ -4,6 +4,7 @@ mod disk_usage;
 
 use super::ask_confirmation;
 use crate::client::{build_query_string, encode_filters};
+use crate::docker_link::client_version;
 use crate::flags::PruneFlags;
 use crate::flags::system::{EventsFlags, SystemCommand, SystemPruneFlags};
 use crate::format::report_template_error;
@@ -50,14 +51,15 @@ fn print_with_format_template(kind: &str, value: &Value, format: &str) -> Comman
 
 pub(crate) async fn show_version(client: &Client, format: &str) -> CommandResult {
     let own = json!({
-        "Version": env!("CARGO_PKG_VERSION"), "ApiVersion": "1.50", "DefaultAPIVersion": "1.50",
+        "Version": client_version(), "ApiVersion": "1.50", "DefaultAPIVersion": "1.50",
+        "GitCommit": concat!("skep-", env!("CARGO_PKG_VERSION")),
         "Os": std::env::consts::OS, "Arch": host_architecture(), "Context": "default",
     });
     let server = client.get("/version").await;
     if !format.is_empty() {
         return print_with_format_template("system.versionInfo", &json!({"Client": own, "Server": server?}), format);
     }
-    println!("Client: skep\n Version:           {}\n API version:       1.50", env!("CARGO_PKG_VERSION"));
+    println!("Client: skep\n Version:           {}\n API version:       1.50", client_version());
     println!(
         " OS/Arch:           {}/{}\n Host:              {}",
         std::env::consts::OS,
@@ -129,7 +131,7 @@ fn print_info(info: &Info) {
 /// Adds the `ClientInfo` field to an `/info` response, for format templates.
 fn add_client_info(mut info: Value) -> Value {
     info["ClientInfo"] = json!({
-        "Debug": false, "Context": "default", "Version": env!("CARGO_PKG_VERSION"), "Os": std::env::consts::OS,
+        "Debug": false, "Context": "default", "Version": client_version(), "Os": std::env::consts::OS,
         "Arch": host_architecture(), "Plugins": [], "Warnings": null,
     });
     info

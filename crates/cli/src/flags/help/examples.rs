@@ -34,6 +34,8 @@ pub(super) const EXAMPLES: &[(&[&str], &str)] = &[
     (&["wait", "container wait"], "backup"),
     // images
     (&["build", "image build", "builder build"], "-t shop/web:1.4 ."),
+    (&["builder inspect", "builder use"], "default"),
+    (&["builder ls", "builder version"], ""),
     (&["builder prune"], "--filter until=72h"),
     (&["pull", "image pull"], "postgres:16"),
     (&["push", "image push"], "registry.example.com/shop/web:1.4"),

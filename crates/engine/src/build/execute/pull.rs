@@ -22,7 +22,8 @@ impl StageBuilder<'_> {
         always_pull: bool,
     ) -> BuildResult<ImageInfo> {
         let images = self.build.builds.images().clone();
-        if !always_pull {
+        // No registry knows an image by its id, which is how the result of another build is named.
+        if !always_pull || name.starts_with("sha256:") {
             match images.resolve(name) {
                 Ok(found) if matches_platform(&found, platform) => return Ok(found),
                 Ok(_) => {}

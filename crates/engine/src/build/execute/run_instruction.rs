@@ -11,7 +11,7 @@ use crate::build::{DockerfileDialect, ImageBuilder};
 use crate::container::{AttachOptions, OutputStreamKind, RemoveOptions, WaitCondition};
 use crate::image::NewLayer;
 use crate::rootfs::mount_points;
-use skep_model::container::{ContainerConfig, ContainerSpec, HealthConfig, HostConfig, Resources};
+use skep_model::container::{ContainerConfig, ContainerSpec, HealthConfig, HostConfig};
 use skep_model::id::ContainerId;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -168,12 +168,9 @@ impl StageBuilder<'_> {
             network_mode: if chosen.is_empty() { "default".to_owned() } else { chosen.to_owned() },
             extra_hosts: options.extra_hosts.clone(),
             shm_size: options.shm_size,
+            ulimits: options.ulimits.clone(),
             annotations: [(STEP_ANNOTATION.to_owned(), String::new())].into(),
-            resources: Resources {
-                memory_bytes: options.memory_bytes,
-                cpu_shares: options.cpu_shares,
-                ..Resources::default()
-            },
+            resources: options.resources.clone(),
             ..HostConfig::default()
         }
     }

@@ -123,10 +123,17 @@ impl ContainerFileOperations {
     ) -> Result<()> {
         let container = self.registry.find(name)?;
         let info = container.info();
-        self.events.emit_container_event(&info, "extract-to-dir", &[("path", path)]);
         let owner = if options.as_user { self.overlays.owner_for_copied_files(&info)? } else { None };
         let view = self.open_filesystem(&container, true).await?;
         let place = normalize_absolute_path(path);
+        // The working directory is otherwise made at the first start.
+        if !info.state.started_at.is_set() && Path::new(&info.config.working_dir).starts_with(&place) {
+            let root = view.tree.open_in_root("/", OFlags::RDONLY | OFlags::DIRECTORY)?;
+            let missing = Path::new(place.trim_start_matches('/'));
+            if view.tree.open_in_root(&place, OFlags::PATH).is_err() {
+                RootfsHandle::subdirectory(&view.tree, &root)?.open_or_create_dirs(missing)?;
+            }
+        }
         let directory =
             view.tree.open_in_root(&place, OFlags::RDONLY | OFlags::DIRECTORY).map_err(|error| {
                 match error.raw_os_error() {
@@ -144,6 +151,7 @@ impl ContainerFileOperations {
         let _ = sender.shutdown().await;
         drop(sender);
         work.await.map_err(|e| Error::internal(e.to_string()))??;
+        self.events.emit_container_event(&info, "extract-to-dir", &[("path", path)]);
         copied
             .map(drop)
             .or_else(|error| if error.kind() == std::io::ErrorKind::BrokenPipe { Ok(()) } else { Err(error.into()) })

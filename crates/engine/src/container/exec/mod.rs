@@ -12,6 +12,7 @@ use crate::dir_cleanup::remove_dir_best_effort;
 use crate::events::EventBus;
 use crate::id::generate_id;
 use crate::mutex::lock_ignoring_poison;
+use crate::network::env_for_all_links;
 use crate::paths::EnginePaths;
 use crate::shared_engine_context::SharedEngineContext;
 use crate::sys::kernel_features::KernelFeatures;
@@ -113,17 +114,13 @@ impl ExecRunner {
         if config.cmd.is_empty() {
             return Err(Error::invalid("No exec command specified"));
         }
+        if !config.user.is_empty() {
+            self.resolve_user(&info, &config.user)?;
+        }
         let id = generate_id();
-        let line = config.cmd.join(" ");
-        let exec = ExecInfo {
-            id: id.clone(),
-            container_id: info.id.clone(),
-            config,
-            running: false,
-            exit_code: None,
-            pid: 0,
-            can_remove: false,
-        };
+        let line = format_command(&config.cmd);
+        let exec =
+            ExecInfo { id: id.clone(), container_id: info.id.clone(), config, running: false, exit_code: None, pid: 0 };
         lock_ignoring_poison(&self.table.by_id).insert(id.clone(), exec);
         let info = container.update_info(|info| info.exec_ids.push(id.clone()));
         self.events.emit_container_event(&info, &format!("exec_create: {line}"), &[("execID", &id)]);
@@ -131,7 +128,17 @@ impl ExecRunner {
     }
 
     pub(crate) fn inspect(&self, id: &str) -> Result<ExecInfo> {
-        self.table.find(id)
+        let exec = self.table.find(id)?;
+        let gone = |_| Error::not_found(format!("No such exec instance: {id}"));
+        self.registry.find(exec.container_id.as_str()).map_err(gone)?;
+        Ok(exec)
+    }
+
+    fn resolve_user(&self, info: &ContainerInfo, name: &str) -> Result<user::ProcessUser> {
+        let tree = shim_client::open_container_root_dir(&self.paths.container_run_dir(&info.id), info)?;
+        let passwd = tree.read_passwd_or_group_file(&info.id.0, "etc/passwd");
+        let group = tree.read_passwd_or_group_file(&info.id.0, "etc/group");
+        user::resolve_user(name, &info.host.group_add, &passwd, &group)
     }
 
     pub(crate) async fn start(
@@ -157,7 +164,7 @@ impl ExecRunner {
         let (attached, pending) = create_attach_channels(tty, options);
         self.events.emit_container_event(
             &info,
-            &format!("exec_start: {}", exec.config.cmd.join(" ")),
+            &format!("exec_start: {}", format_command(&exec.config.cmd)),
             &[("execID", id)],
         );
         self.table.update(id, |exec| exec.running = true);
@@ -223,12 +230,12 @@ impl ExecRunner {
         run_dir: &Path,
     ) -> Result<StartOutcome> {
         std::fs::create_dir_all(run_dir)?;
-        let tree = shim_client::open_container_root_dir(&self.paths.container_run_dir(&info.id), info)?;
-        let passwd = tree.read_passwd_or_group_file(&info.id.0, "etc/passwd");
-        let group = tree.read_passwd_or_group_file(&info.id.0, "etc/group");
         let wanted = if exec.config.user.is_empty() { &info.config.user } else { &exec.config.user };
-        let user = user::resolve_user(wanted, &info.host.group_add, &passwd, &group)?;
-        let process = spec::oci_process_for_exec(info, &exec.config, &user, &info.config.hostname, &self.kernel)?;
+        let user = self.resolve_user(info, wanted)?;
+        let mut linked = info.clone();
+        let variables = env_for_all_links(&|name| self.registry.find_container_info(name), info);
+        linked.config.env.splice(..0, variables);
+        let process = spec::oci_process_for_exec(&linked, &exec.config, &user, &info.config.hostname, &self.kernel)?;
         shim_client::write_json_atomically(&run_dir.join("process.json"), &process)?;
         let confinement = confinement::exec_caps_and_seccomp(&info.host, exec.config.privileged, &self.kernel)?;
         let config = ShimConfig {
@@ -266,8 +273,6 @@ impl ExecRunner {
         self.table.update(id, |exec| {
             exec.running = false;
             exec.exit_code = Some(exit_code);
-            exec.pid = 0;
-            exec.can_remove = true;
         });
         self.table.mark_finished(id);
         let info = container.update_info(|info| info.exec_ids.retain(|known| known != id));
@@ -338,6 +343,11 @@ impl Drop for KillProbeOnDrop {
             crate::sys::process::kill_unless_pid_reused(started.pid, started.pid_start_ticks);
         }
     }
+}
+
+/// Formats a command as Docker's events do, with a space after the program even if no argument follows.
+fn format_command(words: &[String]) -> String {
+    words.split_first().map(|(program, arguments)| format!("{program} {}", arguments.join(" "))).unwrap_or_default()
 }
 
 fn require_running_container(container: &Container) -> Result<Arc<ContainerInfo>> {

@@ -4,6 +4,7 @@
 use super::ContainerLifecycle;
 use crate::container::shim_client;
 use crate::dedicated_thread;
+use crate::mutex::lock_ignoring_poison;
 use crate::sys::socket_remount::{ContainerMountNamespace, replace_socket_mount};
 use futures_util::future::join_all;
 use skep_model::Result;
@@ -21,6 +22,7 @@ impl ContainerLifecycle {
     /// Remounts the daemon's API `sockets` in each running container that bind-mounts one of them, even if the mount
     /// names the socket by a different path.
     pub(crate) async fn remount_api_sockets(&self, sockets: &[PathBuf]) {
+        *lock_ignoring_poison(&self.api_socket) = sockets.first().cloned();
         let has_binds = |info: &ContainerInfo| info.mounts.iter().any(|point| point.kind == MountKind::Bind);
         let running =
             self.registry.list_container_infos().into_iter().filter(|info| info.state.pid != 0 && has_binds(info));

@@ -13,12 +13,13 @@ use crate::container::{
 };
 use crate::dir_cleanup::remove_dir_best_effort;
 use crate::id::generate_id;
-use crate::network::check_linked_containers_exist;
 use crate::network::endpoint_config::requested_endpoints;
+use crate::network::{check_linked_containers_exist, has_legacy_links};
 use crate::sys::detached_mounts::{RootfsHandle, proc_fd_path};
 use crate::volume::driver::FindOrCreateVolumeRequest;
 use skep_model::container::{
-    ContainerConfig, ContainerInfo, ContainerSpec, ContainerState, HostConfig, MountKind, MountPoint, RestartMode,
+    BindRecursion, ContainerConfig, ContainerInfo, ContainerSpec, ContainerState, HostConfig, MountKind, MountPoint,
+    RestartMode,
 };
 use skep_model::id::ContainerId;
 use skep_model::image::{ImageInfo, ImageReference};
@@ -64,8 +65,17 @@ impl ContainerLifecycle {
         image: ImageInfo,
         spec: ContainerSpec,
     ) -> Result<(ContainerId, Vec<String>)> {
-        let ContainerSpec { name, config, mut host, networks, plugin, without_image_volumes, files, image_id: _ } =
-            spec;
+        let ContainerSpec {
+            name,
+            config,
+            mut host,
+            networks,
+            plugin,
+            without_image_volumes,
+            keeps_submounts_writable,
+            files,
+            image_id: _,
+        } = spec;
         // Most containers are started right after creation.
         shim_client::warm_up_cgroup_migration_lock();
         let own_volumes = without_image_volumes.then(|| config.volumes.clone());
@@ -77,12 +87,24 @@ impl ContainerLifecycle {
         }
         let host = self.apply_host_config_defaults(host)?;
         let config = self.assign_hostname(config, &host, &id)?;
-        let warnings = self.validate_config(&config, &host)?;
+        let mut warnings = self.validate_config(&config, &host)?;
         let apparmor_profile =
             if plugin.is_empty() { apparmor::choose_profile(&host, &self.kernel)? } else { String::new() };
-        let mount_requests = mounts::collect_mount_requests(&config, &host)?;
+        let mut mount_requests = mounts::collect_mount_requests(&config, &host)?;
+        for bind in mount_requests.iter_mut().filter(|request| request.kind == MountKind::Bind) {
+            if let Some(source) = self.substitute_docker_path(&bind.source) {
+                bind.source = source;
+            }
+            if keeps_submounts_writable && !bind.rw && bind.reach == BindRecursion::Whole {
+                bind.reach = BindRecursion::WritableBelow;
+            }
+        }
         let endpoints = requested_endpoints(&self.networks, &host.network_mode, networks, &config.mac_address)?;
         check_linked_containers_exist(&|name| self.registry.find_container_info(name), &endpoints)?;
+        if has_legacy_links(&endpoints) && !self.config.defaults.bridge.inter_container {
+            warnings
+                .push("With --icc=false, a link opens no port. Put both containers on a network of their own.".into());
+        }
         self.validate_volumes_from(&host)?;
         let reservation = self.reserve_name(&name, &id)?;
         // Do this last, so that a rejected request creates no directories on the host.
@@ -166,7 +188,7 @@ impl ContainerLifecycle {
 
     fn apply_host_config_defaults(&self, mut host: HostConfig) -> Result<HostConfig> {
         if matches!(host.network_mode.as_str(), "" | "default") {
-            host.network_mode = "bridge".into();
+            host.network_mode = if self.config.defaults.bridge.is_wanted { "bridge" } else { "none" }.into();
         }
         if host.log_config.driver.is_empty() {
             host.log_config.driver = "json-file".into();
@@ -274,15 +296,16 @@ impl ContainerLifecycle {
         Ok(())
     }
 
-    /// Returns the mounts inherited through `--volumes-from`, except those whose target is already used.
+    /// Returns the mounts inherited through `--volumes-from`, except those whose target the container mounts itself.
+    /// Of two with the same target, the later one applies.
     fn inherited_volume_mounts(&self, info: &ContainerInfo) -> Result<Vec<MountPoint>> {
         let mut out: Vec<MountPoint> = Vec::new();
         for other in &info.host.volumes_from {
             let (name, mode) = other.split_once(':').unwrap_or((other, ""));
             for point in &self.registry.find_container_info(name)?.mounts {
-                let taken = info.mounts.iter().chain(&out).any(|own| own.destination == point.destination);
-                if !taken {
-                    out.push(MountPoint { rw: point.rw && mode != "ro", ..point.clone() });
+                if info.mounts.iter().all(|own| own.destination != point.destination) {
+                    out.retain(|earlier| earlier.destination != point.destination);
+                    out.push(MountPoint { rw: point.rw && mode != "ro", mode: String::new(), ..point.clone() });
                 }
             }
         }
@@ -309,6 +332,7 @@ impl ContainerLifecycle {
         if request.kind == MountKind::Image {
             return resolve_image_mount(&self.images, request);
         }
+        let mode = if request.mode.is_empty() && !request.source.is_empty() { "z".into() } else { request.mode };
         let wanted = FindOrCreateVolumeRequest {
             name: request.source,
             driver: request.driver,
@@ -329,7 +353,7 @@ impl ContainerLifecycle {
             source,
             destination: request.target,
             driver: volume.driver,
-            mode: if request.mode.is_empty() { "z".into() } else { request.mode },
+            mode,
             rw: request.rw,
             ..MountPoint::default()
         })

@@ -116,18 +116,7 @@ impl ContainerLifecycle {
             restart,
             "container exited"
         );
-        if exit.oom_killed && !container.mark_oom_reported() {
-            self.events.emit_container_event(&info, "oom", &[]);
-        }
-        self.events.emit_container_event(&info, "die", &[("exitCode", &exit.exit_code.to_string())]);
-        for point in info.mounts.iter().filter(|point| !point.name.is_empty()) {
-            self.events.emit_object_event(
-                "volume",
-                "unmount",
-                &point.name,
-                &[("container", &info.id.0), ("driver", &point.driver)],
-            );
-        }
+        let reports_oom = exit.oom_killed && !container.mark_oom_reported();
         let edit = |info: &mut ContainerInfo| {
             let state = &mut info.state;
             state.status = if restart { ContainerStatus::Restarting } else { ContainerStatus::Exited };
@@ -149,7 +138,24 @@ impl ContainerLifecycle {
         if let Err(error) = state_file::save_container_record(&self.paths.container_dir(&info.id), &after, false) {
             tracing::error!(id = %info.id, %error, "cannot record an exit");
         }
-        container.update_info_and_count_exit(edit);
+        // Readers wait for this closure, so whoever sees the events sees the new state, and the reverse.
+        container.update_info_and_count_exit(|info| {
+            edit(info);
+            self.emit_exit_events(info, reports_oom);
+        });
+    }
+
+    fn emit_exit_events(&self, info: &ContainerInfo, reports_oom: bool) {
+        if reports_oom {
+            self.events.emit_container_event(info, "oom", &[]);
+        }
+        let ran_s = info.state.finished_at.duration_since(info.state.started_at).as_secs().to_string();
+        let code = info.state.exit_code.to_string();
+        self.events.emit_container_event(info, "die", &[("exitCode", &code), ("execDuration", &ran_s)]);
+        for point in info.mounts.iter().filter(|point| !point.name.is_empty()) {
+            let attributes = [("container", info.id.0.as_str()), ("driver", &point.driver)];
+            self.events.emit_object_event("volume", "unmount", &point.name, &attributes);
+        }
     }
 
     fn are_restarts_allowed(&self) -> bool {

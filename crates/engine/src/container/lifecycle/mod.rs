@@ -5,6 +5,7 @@ mod api_socket_remount;
 mod backup_pause;
 mod create;
 mod data_root_paths;
+mod docker_paths;
 mod exit_handling;
 mod host_shutdown;
 mod network_endpoints;
@@ -29,8 +30,9 @@ use crate::task_spawner::AsyncTaskSpawner;
 use crate::volume::VolumeManager;
 pub(crate) use backup_pause::BackupPauseHandle;
 use backup_pause::BackupPauses;
-use std::sync::Arc;
+use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex};
 
 /// The engine components that the container lifecycle uses to launch shims, run execs and send logs to log services.
 pub(crate) struct LifecycleDependencies {
@@ -55,6 +57,8 @@ pub(crate) struct ContainerLifecycle {
     tasks: Arc<AsyncTaskSpawner>,
     host_shutdown: AtomicBool,
     backup_pauses: BackupPauses,
+    /// The first Unix socket that the API listens on.
+    api_socket: Mutex<Option<PathBuf>>,
 }
 
 impl ContainerLifecycle {
@@ -81,6 +85,7 @@ impl ContainerLifecycle {
             tasks: shared.tasks.clone(),
             host_shutdown: AtomicBool::new(false),
             backup_pauses: BackupPauses::default(),
+            api_socket: Mutex::default(),
         }
     }
 }

@@ -22,16 +22,7 @@ impl ContainerLifecycle {
             return self.remove_unreadable_container(&container, options).await;
         }
         if info.state.status.is_running() && !options.force {
-            let hint = match info.state.status {
-                ContainerStatus::Paused => {
-                    "a paused container {id}. Unpause and then stop the container before attempting removal or force remove"
-                }
-                ContainerStatus::Restarting => {
-                    "a restarting container {id}. Stop the container before attempting removal or force remove"
-                }
-                _ => "a running container {id}. Stop the container before attempting removal or force remove",
-            };
-            return Err(Error::conflict(format!("You cannot remove {}", hint.replace("{id}", &info.id.0))));
+            return Err(not_stopped_error(&info));
         }
         let mut tries = 0;
         loop {
@@ -73,12 +64,7 @@ impl ContainerLifecycle {
             }
             // The container was restarted while we waited for its lock.
             _ if force => return Err(Error::conflict(format!("container {} was started again", info.id))),
-            _ => {
-                return Err(Error::conflict(format!(
-                    "You cannot remove a running container {}. Stop the container before attempting removal or force remove",
-                    info.id
-                )));
-            }
+            _ => return Err(not_stopped_error(&info)),
         }
         let before = info.state.status;
         container.update_info(|info| info.state.status = ContainerStatus::Removing);
@@ -128,4 +114,15 @@ impl ContainerLifecycle {
         };
         tokio::task::spawn_blocking(work).await.map_err(|e| Error::internal(e.to_string()))?
     }
+}
+
+/// Programs match on the words of Docker 20 and on those of Docker 28, so the message has both.
+fn not_stopped_error(info: &ContainerInfo) -> Error {
+    let status = info.state.status.as_str();
+    let step = if info.state.status == ContainerStatus::Paused { "Unpause and then stop" } else { "Stop" };
+    Error::conflict(format!(
+        "You cannot remove a {status} container {}. {step} the container before attempting removal or force remove \
+         (container is {status})",
+        info.id
+    ))
 }

@@ -19,7 +19,7 @@ impl ContainerLifecycle {
         }
         name_validation::validate_object_name("container", new_name)?;
         let container = self.registry.find(name)?;
-        let _owned = container.lock().await;
+        let owned = container.lock().await;
         let before = container.info();
         if before.name == new_name {
             return Err(Error::invalid("Renaming a container with the same name as its current name"));
@@ -33,7 +33,8 @@ impl ContainerLifecycle {
         let info = container.update_info(|info| info.name = new_name.to_owned());
         let info = self.rename_endpoints(&container, &info).await;
         self.events.emit_container_event(&info, "rename", &[("oldName", &format!("/{}", before.name))]);
-        Ok(())
+        drop(owned);
+        self.rename_link_target(&before.name, new_name).await
     }
 
     pub(crate) async fn update(
@@ -57,7 +58,7 @@ impl ContainerLifecycle {
             && info.host.auto_remove
             && policy.mode != RestartMode::No
         {
-            return Err(Error::invalid(
+            return Err(Error::conflict(
                 "Restart policy cannot be updated because AutoRemove is enabled for the container",
             ));
         }
@@ -169,15 +170,16 @@ impl ContainerLifecycle {
             freezer::set_frozen(&self.kernel, &path, false).await?;
         }
         stored?;
+        let comment = image.comment.clone();
         let id = self.images.commit_image(image).await?;
+        let labels = self.images.resolve(&id)?.config.labels;
+        self.events.emit_image_event("create", &id, &id, &labels);
         if let Some(reference) = reference {
             self.images.tag(&id, reference)?;
+            self.events.emit_image_event("tag", &id, reference, &labels);
         }
-        self.events.emit_container_event(
-            &info,
-            "commit",
-            &[("imageID", &id), ("imageRef", reference.unwrap_or_default())],
-        );
+        let attributes = [("comment", &*comment), ("imageID", &id), ("imageRef", reference.unwrap_or_default())];
+        self.events.emit_container_event(&info, "commit", &attributes);
         Ok(id)
     }
 

@@ -75,6 +75,7 @@ impl ContainerLifecycle {
         owned.running = Some(started.clone());
         owned.run_ended = tokio_util::sync::CancellationToken::new();
         let info = mark_running(container, &started);
+        self.apply_oom_kill_disable(&info);
         if let Err(error) = state_file::save_container_record(&self.paths.container_dir(&info.id), &info, false) {
             // The container is running anyway, and the shim's record shows that too.
             tracing::error!(id = %info.id, %error, "cannot record a start");
@@ -85,6 +86,7 @@ impl ContainerLifecycle {
                 ("container", info.id.0.as_str()),
                 ("destination", point.destination.as_str()),
                 ("driver", point.driver.as_str()),
+                ("propagation", point.propagation.as_str()),
                 ("read/write", access),
             ];
             self.events.emit_object_event("volume", "mount", &point.name, &attributes);
@@ -94,6 +96,20 @@ impl ContainerLifecycle {
         self.execs.spawn_health_checks(container, &owned.run_ended);
         self.watch_for_oom_kills(container, &owned.run_ended);
         Ok(())
+    }
+
+    /// libcontainer does not pass this setting of the OCI spec on to the cgroup. Only cgroup v1 has it.
+    fn apply_oom_kill_disable(&self, info: &ContainerInfo) {
+        if !info.host.resources.oom_kill_disable || self.kernel.cgroup_v2 {
+            return;
+        }
+        let file = self.kernel.cgroup_dir("memory", &self.paths.cgroup_path(info)).join("memory.oom_control");
+        match std::fs::write(file, "1") {
+            // The container has exited already.
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+            Err(error) => tracing::warn!(id = %info.id, %error, "cannot disable the OOM killer"),
+            Ok(()) => {}
+        }
     }
 
     /// Marks a container as started, using `started`, the record that its shim process wrote. This is needed when the

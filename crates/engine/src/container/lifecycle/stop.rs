@@ -3,7 +3,7 @@
 use super::ContainerLifecycle;
 use crate::container::index::Container;
 use crate::container::{freezer, shim_client, state_file};
-use skep_model::container::{ContainerConfig, ContainerInfo, ContainerStatus};
+use skep_model::container::{ContainerConfig, ContainerInfo, ContainerStatus, RestartMode};
 use skep_model::shim_protocol::{ShimReply, ShimRequest};
 use skep_model::{Error, Result};
 use std::sync::Arc;
@@ -14,6 +14,8 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 const STOP_TIMEOUT_DEFAULT_S: i64 = 10;
 const SIGNAL_MAX: i32 = 64;
 const SIGKILL: i32 = libc::SIGKILL;
+/// The signals that count as a user's stop for `unless-stopped`. Others, such as SIGHUP, ask a program to reload.
+const TERMINATION_SIGNALS: [i32; 3] = [libc::SIGINT, libc::SIGQUIT, libc::SIGTERM];
 
 /// Parses a signal such as `SIGTERM`, `term`, `15` or `RTMIN+3`.
 ///
@@ -93,7 +95,10 @@ impl ContainerLifecycle {
             let _ = ended.wait_for(|snapshot| !snapshot.info.state.status.is_running()).await;
         };
         tokio::pin!(ended);
-        self.send_signal_and_emit_kill_event(&info, signal.unwrap_or_else(|| stop_signal(&info))).await?;
+        let signal = signal.unwrap_or_else(|| stop_signal(&info));
+        // Even SIGKILL takes a moment, and must not be sent twice at once.
+        let timeout_s = if signal == SIGKILL && timeout_s == 0 { 1 } else { timeout_s };
+        self.send_signal_and_emit_kill_event(&info, signal).await?;
         if info.state.status == ContainerStatus::Paused {
             self.thaw(container).await?;
         }
@@ -162,6 +167,9 @@ impl ContainerLifecycle {
         if info.state.status == ContainerStatus::Restarting {
             return Err(not_running());
         }
+        if info.host.restart_policy.mode == RestartMode::UnlessStopped && TERMINATION_SIGNALS.contains(&number) {
+            self.mark_manually_stopped(&container);
+        }
         let mut ended = container.subscribe();
         self.send_signal(&info, number)
             .await
@@ -191,7 +199,8 @@ impl ContainerLifecycle {
         let auto_remove = container.info().host.auto_remove;
         container.update_info(|info| info.host.auto_remove = false);
         let stopped = if container.info().state.status.is_running() {
-            self.stop_without_event(&container, timeout_s, signal).await
+            let stopped = self.stop_without_event(&container, timeout_s, signal).await;
+            stopped.map(|()| self.events.emit_container_event(&container.info(), "stop", &[]))
         } else {
             Ok(())
         };

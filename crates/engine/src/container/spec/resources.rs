@@ -52,6 +52,9 @@ pub(crate) fn validate_resource_limits(resources: &Resources, kernel: &KernelFea
     for limit in &resources.device_rates {
         block_device_numbers(&limit.path)?;
     }
+    if ProcessorSet::parse(&resources.cpuset_mems).is_none() {
+        return Err(Error::invalid(format!("Invalid value {} for cpuset mems", resources.cpuset_mems)));
+    }
     validate_cpu_set(&resources.cpuset_cpus, &kernel.processors)
 }
 

@@ -95,11 +95,8 @@ pub(crate) async fn list_remote_tags(
     reference: &ImageReference,
     auth: Option<&RegistryAuth>,
 ) -> Result<Vec<String>> {
-    let asked = async {
-        let endpoint = registries.endpoint_for_image(reference).await;
-        RegistryClient::open(&endpoint, reference, auth, RequestedRepositoryScope::Pull).await?.list_tags().await
-    };
-    asked.await.map_err(|failure: RegistryError| failure.into_pull_error(reference))
+    let ask = |client: RegistryClient, _| Box::pin(async move { client.list_tags().await }) as BoxFuture<'static, _>;
+    Box::pin(query_mirrors_then_registry(registries, reference, auth, ask)).await
 }
 
 async fn query_manifest_digest(client: RegistryClient, wanted: String) -> RegistryResult<String> {

@@ -52,7 +52,8 @@ fn ended_tasks_get_nothing(lab: &Lab, worker: &Node) -> Result<()> {
     let containers = run(worker, "ps -q")?;
     let containers: Vec<&str> = containers.lines().collect();
     let address = |container: &str| {
-        run(worker, &format!("inspect -f {{{{.NetworkSettings.Networks.docker_gwbridge.IPAddress}}}} {container}"))
+        // The default route leads through docker_gwbridge.
+        worker.ok(&["exec", container, "sh", "-c", "ip route get 192.0.2.1 | sed -n 's/.* src \\([0-9.]*\\).*/\\1/p'"])
     };
     let mut freed = vec![address(containers[0])?, address(containers[1])?];
 

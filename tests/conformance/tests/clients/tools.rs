@@ -1,0 +1,148 @@
+//! What the tools around Docker expect of a host: its socket and data root, its client, and its handling of images.
+
+use crate::Scenario;
+use anyhow::{Context, Result, ensure};
+use skep_conformance::client::{environment, success};
+use skep_conformance::host::HOST_ADDRESS;
+use skep_conformance::trials::Skipped;
+use skep_conformance::{Host, KillOnDrop, wait};
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+pub(crate) const OWN: &[Scenario] = &[
+    ("tools_get_dockers_paths", dockers_paths),
+    ("tools_real_traefik", real_traefik),
+    ("tools_link_named_docker", link_named_docker),
+    ("tools_forced_image_removal_keeps_containers_whole", forced_image_removal),
+    ("tools_see_the_state_that_an_event_reports", state_after_event),
+    ("tools_names_follow_renames_and_networks", names_follow_changes),
+];
+
+const SOCKET_MOUNT: &str = "/var/run/docker.sock:/var/run/docker.sock";
+/// Traefik's binary needs no library, but names this program to load it.
+const LOADER: &str = "/lib64/ld-linux-x86-64.so.2";
+
+fn run(host: &Host, line: &str) -> Result<String> {
+    host.ok(&line.split_whitespace().collect::<Vec<_>>())
+}
+
+/// On a machine with Docker the mounts would give the test's containers that machine's daemon.
+fn require_machine_without_docker() -> Result<()> {
+    let has_docker = ["/var/run/docker.sock", "/var/lib/docker/volumes", "/var/lib/docker/containers"]
+        .iter()
+        .any(|path| Path::new(path).exists());
+    if has_docker { Err(Skipped("needs a machine without Docker").into()) } else { Ok(()) }
+}
+
+fn dockers_paths(host: &mut Host) -> Result<()> {
+    require_machine_without_docker()?;
+    host.import_busybox()?;
+    run(host, &format!("run --rm -v {SOCKET_MOUNT} busybox test -S /var/run/docker.sock"))?;
+    run(host, "run --rm -v data:/data busybox touch /data/row")?;
+
+    // The mounts of Portainer's agent.
+    run(host, &format!("swarm init --advertise-addr {HOST_ADDRESS}"))?;
+    let socket = "--mount type=bind,src=//var/run/docker.sock,dst=/var/run/docker.sock";
+    let volumes = "--mount type=bind,src=//var/lib/docker/volumes,dst=/var/lib/docker/volumes";
+    run(host, &format!("service create --detach --name agent --mode global {socket} {volumes} busybox sleep 1000"))?;
+    let container = wait::until("the agent's container", || {
+        let container = run(host, "ps --quiet")?;
+        ensure!(!container.is_empty(), "{}", run(host, "service ps --no-trunc agent")?);
+        Ok(container)
+    })?;
+    run(host, &format!("exec {container} test -S /var/run/docker.sock -a -f /var/lib/docker/volumes/data/_data/row"))?;
+    ensure!(require_machine_without_docker().is_ok(), "a mount has created a directory on the host");
+    Ok(())
+}
+
+/// Traefik finds containers through the socket, also after a restart of the daemon.
+fn real_traefik(host: &mut Host) -> Result<()> {
+    require_machine_without_docker()?;
+    let Ok(traefik) = std::env::var("SKEP_TEST_TRAEFIK") else {
+        return Err(Skipped("needs Traefik: install micromamba, with which `cargo xtask clients` gets it").into());
+    };
+    host.import_busybox()?;
+    host.build_whoami()?;
+    let flags = "--providers.docker --entrypoints.web.address=:80 --global.checknewversion=false";
+    let program = format!("-v {traefik}:/traefik:ro -v {LOADER}:{LOADER}:ro");
+    run(host, &format!("run -d -p 80:80 -v {SOCKET_MOUNT} {program} busybox /traefik {flags}"))?;
+    for name in ["first", "second"] {
+        let rule = format!("traefik.http.routers.{name}.rule=Host(`{name}.test`)");
+        run(host, &format!("run -d --expose 80 --label {rule} --env WHOAMI_NAME={name} whoami"))?;
+        wait::until(name, || {
+            let header = format!("Host: {name}.test");
+            let response = host.outside_ok(&["curl", "-sS", "-m", "5", "-H", &header, HOST_ADDRESS])?;
+            ensure!(response.starts_with(&format!("Name: {name}\n")), "{response}");
+            Ok(())
+        })?;
+        host.stop_daemon()?;
+        host.start_daemon()?;
+    }
+    Ok(())
+}
+
+fn link_named_docker(host: &mut Host) -> Result<()> {
+    host.import_busybox()?;
+    let link = host.scratch().join("docker");
+    std::os::unix::fs::symlink(environment("SKEP_TEST_SKEP"), &link)?;
+    let docker = |args: &[&str]| {
+        success(&Command::new(&link).args(["--host", &format!("unix://{}", host.socket())]).args(args).output()?)
+    };
+    let version = docker(&["version", "--format", "{{.Client.Version}} {{.Server.Version}}"])?;
+    let (client, server) = version.split_once(' ').unwrap();
+    ensure!(server.starts_with(&format!("{client}+skep-")), "{version}");
+    let line = success(&Command::new(&link).arg("-v").output()?)?;
+    ensure!(line.starts_with(&format!("Docker version {client}, build ")), "{line}");
+    ensure!(docker(&["buildx", "version"])?.contains(" v0."));
+    ensure!(docker(&["buildx", "inspect", "--bootstrap"])?.contains("Driver: docker"));
+    let context = crate::builds::directory(host, "context", &[("Dockerfile", "FROM busybox\nCMD echo built\n")])?;
+    docker(&["buildx", "build", "--load", "--provenance=false", "--tag", "built", &context.to_string_lossy()])?;
+    ensure!(docker(&["run", "--rm", "built"])? == "built");
+    Ok(())
+}
+
+fn forced_image_removal(host: &mut Host) -> Result<()> {
+    host.import_busybox()?;
+    let context = crate::builds::directory(host, "data", &[("Dockerfile", "FROM scratch\nCOPY f /\n"), ("f", "text")])?;
+    run(host, &format!("build --tag data {}", context.display()))?;
+    run(host, "create --name reader --mount type=image,src=data,dst=/data busybox cat /data/f")?;
+    run(host, "rmi --force data busybox")?;
+    host.refused(&["image", "inspect", "busybox"])?;
+    ensure!(run(host, "start --attach reader")? == "text");
+    Ok(())
+}
+
+/// compose inspects a container when it dies, and waits for ever if that still seems to run.
+fn state_after_event(host: &mut Host) -> Result<()> {
+    host.import_busybox()?;
+    run(host, "create --name short busybox true")?;
+    let mut events =
+        host.command(&["events", "--since", "0", "--filter", "event=die"]).stdout(Stdio::piped()).spawn()?;
+    let mut lines = BufReader::new(events.stdout.take().unwrap()).lines();
+    let _events = KillOnDrop(events);
+    for round in 0..20 {
+        run(host, "start short")?;
+        lines.next().context("the events have ended")??;
+        let state = &host.get("/containers/short/json")?["State"];
+        ensure!(state["Status"] == "exited", "round {round}: {state}");
+    }
+    Ok(())
+}
+
+fn names_follow_changes(host: &mut Host) -> Result<()> {
+    host.import_busybox()?;
+    run(host, "run -d --name old --expose 80 busybox sleep 1000")?;
+    run(host, "run -d --name app --link old:store busybox sleep 1000")?;
+    run(host, "rename old new")?;
+    run(host, "restart --time 0 app")?;
+    run(host, "exec app ping -c1 store")?;
+    ensure!(run(host, "exec app env")?.contains("STORE_PORT=tcp://"));
+
+    run(host, "network create --subnet 10.77.0.0/24 own")?;
+    run(host, "network connect --ip 10.77.0.9 own app")?;
+    run(host, "network disconnect bridge app")?;
+    let addresses = run(host, "exec app hostname -i")?;
+    ensure!(addresses == "10.77.0.9", "{addresses}");
+    Ok(())
+}
