@@ -1,6 +1,5 @@
 //! Test fixtures: binaries, images and files that scenarios find through environment variables.
 
-use crate::bench::engine::Docker;
 use crate::sh::root;
 use crate::{course, images, sdk, setup, unpack};
 use anyhow::Result;
@@ -16,7 +15,7 @@ pub(crate) fn prepare() -> Result<Fixtures> {
     let mut fixtures = vec![
         ("SKEP_TEST_DOCKER", unpack::docker_cli()?),
         ("SKEP_TEST_DOCKER_NEWER", unpack::newer_docker_cli()?),
-        ("SKEP_TEST_DOCKERD", Docker::unpack()?.directory().into()),
+        ("SKEP_TEST_DOCKERD", unpack::dockerd_20()?),
         ("SKEP_TEST_DEBIAN", unpack::fresh_debian()?),
         ("SKEP_TEST_BUSYBOX_TAR", images::busybox_tar()?),
         ("SKEP_TEST_WHOAMI_CONTEXT", images::whoami_context()?),

@@ -4,7 +4,7 @@
 use crate::architecture::Architecture;
 use crate::sh::{cmd, output, say, target};
 use crate::times::Times;
-use crate::{fuzz, guest, programs, test};
+use crate::{compare, fuzz, guest, programs, test};
 use anyhow::{Context, Result, ensure};
 
 /// A guard's name and the function that runs it.
@@ -13,12 +13,13 @@ type Guard = (&'static str, fn() -> Result<()>);
 const SPECIAL_BUILDS: [Guard; 2] =
     [("check_fuzzers", check_fuzzers), ("check_simulated_network", check_simulated_network)];
 /// The guards that are tests. They run one at a time, because they have deadlines.
-const TESTS: [Guard; 6] = [
+const TESTS: [Guard; 7] = [
     (DEBIAN_13, || test::debian_13(None)),
     ("sixty_replicas", || cluster("sixty_replicas_come_and_go")),
     ("second_vote", || cluster("another_managers_address_is_no_second_vote")),
     ("power_cut", || cluster("power_cuts_of_the_only_manager_lose_no_write")),
     ("nemesis", || cluster("nemesis")),
+    ("compare", || compare::run(&["^seed", "--seeds", "24", "--fresh"])),
     ("regression_seeds", || programs::run_exactly(&programs::build_test("seeds")?, "old_failures_stay_fixed", &[])),
 ];
 const DEBIAN_13: &str = "debian_13";

@@ -5,6 +5,7 @@
 
 mod architecture;
 mod bench;
+mod compare;
 mod course;
 mod cross;
 mod demo;
@@ -116,6 +117,12 @@ enum Command {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         words: Vec<String>,
     },
+    /// Send the same requests to skep and to Docker 28, and report the differences; `-- --help` lists the options
+    Compare {
+        /// Arguments for skep-compare
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        words: Vec<String>,
+    },
     /// Benchmark skep, and Docker for comparison if dockerd is present
     Bench(bench::Options),
     /// Run the fuzzers for all parsers of untrusted input
@@ -189,6 +196,7 @@ fn run(command: Command) -> Result<ExitCode> {
         Command::Sim { seeds } => test::simulation(1, seeds),
         Command::Nightly => nightly::run(),
         Command::Turmoil { words } => test::turmoil(&words.iter().map(String::as_str).collect::<Vec<_>>()),
+        Command::Compare { words } => compare::run(&words.iter().map(String::as_str).collect::<Vec<_>>()),
         Command::Bench(options) => bench::run(&options),
         Command::Fuzz { target, seconds } => fuzz::run_all(target.as_deref(), seconds),
         Command::Setup { images: false } => setup::packages(),

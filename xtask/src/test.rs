@@ -36,6 +36,7 @@ const BESIDE_0_3: [&str; 4] = [
     "docker_20_10::everyday_certificates_from_0_3",
     "docker_20_10::upgraded_from_0_3_with_volumes",
 ];
+const TRAEFIK_SCENARIO: &str = "skep::tools_real_traefik";
 const BUCKET_SCENARIO: &str = "docker_20_10::everyday_backups_in_a_bucket";
 /// Long scenarios, each with the packages that only it needs.
 const OWN_PACKAGES: [(&str, &[(&str, &str)]); 3] = [
@@ -125,7 +126,11 @@ fn ordinary_tests() -> Result<Vec<String>> {
 
 /// Runs the tests of stock clients against a running daemon.
 pub(crate) fn clients(filter: Option<&str>, all: bool) -> Result<()> {
-    conformance("clients", "stock clients against a running daemon", (filter, all), Build::Debug, &[])
+    let mut more = Vec::new();
+    if filter.map_or(all, |filter| TRAEFIK_SCENARIO.contains(filter)) {
+        more.extend(unpack::traefik()?.map(|program| ("SKEP_TEST_TRAEFIK".to_owned(), program.display().to_string())));
+    }
+    conformance("clients", "stock clients against a running daemon", (filter, all), Build::Debug, &more)
 }
 
 /// Runs the multi-host cluster tests.

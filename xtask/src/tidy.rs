@@ -84,6 +84,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("skep-turmoil", &["skep-cluster", "skep-identity", "skep-manager", "skep-model", "skep-proto", "skep-sim"]),
     ("skep-lab", &[]),
     ("skep-conformance", &["skep-lab"]),
+    ("skep-compare", &["skep-lab"]),
     ("xtask", &["skep-lab"]),
 ];
 

@@ -1,6 +1,7 @@
 //! Unpacks clients from Debian packages into the target directory without installing them, so no second daemon starts
 //! and the host is unchanged.
 
+use crate::setup;
 use crate::sh::{cmd, output, run, say, target};
 use anyhow::{Context, Result};
 use std::fs;
@@ -14,6 +15,9 @@ const NEWER_RELEASE: &str = "forky";
 const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
 /// The packages of the newest Docker CLI and its plugins.
 const NEWER_CLIENTS: [&str; 3] = ["docker-cli", "docker-buildx", "docker-compose"];
+/// The packages of the newest Docker daemon.
+const NEWER_DAEMON: [&str; 3] = ["docker.io", "containerd", "golang-github-docker-docker-dev"];
+const IPTABLES: (&str, &str) = ("iptables", "/usr/sbin/iptables");
 
 /// Returns the stock Docker CLI of the Debian release that this host runs.
 pub(crate) fn docker_cli() -> Result<PathBuf> {
@@ -41,6 +45,36 @@ pub(crate) fn newer_docker_cli() -> Result<PathBuf> {
     Ok(program)
 }
 
+/// Returns the directory with Debian 12's Docker daemon, version 20.10.
+pub(crate) fn dockerd_20() -> Result<PathBuf> {
+    let directory = target().join("tools/dockerd");
+    if !directory.join("usr/sbin/dockerd").exists() {
+        say("unpacking Debian's docker.io, containerd and runc");
+        setup::install(&[IPTABLES])?;
+        run(&mut cmd("apt-get", ["update", "-qq"]))?;
+        unpack(&["docker.io", "containerd", "runc"], &[], &directory)?;
+    }
+    Ok(directory)
+}
+
+/// Returns the directory with the Docker daemon of a newer Debian release, and the description of its API.
+pub(crate) fn dockerd_28() -> Result<PathBuf> {
+    let directory = target().join("tools/dockerd-28");
+    setup::install(&[IPTABLES])?;
+    if !directory.exists() {
+        say(&format!("unpacking {} of Debian's {NEWER_RELEASE}", NEWER_DAEMON.join(", ")));
+        let lists = tempfile::tempdir()?;
+        let options = other_release(NEWER_RELEASE, lists.path())?;
+        run(cmd("apt-get", &options).args(["update", "-qq"]))?;
+        let packages = tempfile::tempdir()?;
+        download(&NEWER_DAEMON, &options, packages.path())?;
+        // The newer release's runc needs a newer C library.
+        download(&["runc", "tini"], &[], packages.path())?;
+        extract(packages.path(), &directory)?;
+    }
+    Ok(directory)
+}
+
 /// The client of Docker 29, from conda-forge. `None` without micromamba: its scenario is then reported as skipped.
 pub(crate) fn docker_29_cli() -> Result<Option<PathBuf>> {
     from_conda_forge(&["docker-cli=29"], "docker-29", "docker")
@@ -51,7 +85,7 @@ pub(crate) fn minio() -> Result<Option<PathBuf>> {
     from_conda_forge(&["minio-server"], "minio", "minio")
 }
 
-/// The proxy that skep's is benchmarked against, from conda-forge. `None` without micromamba.
+/// A client of the API in tests, and a peer of skep's proxy in benchmarks, from conda-forge. `None` without micromamba.
 pub(crate) fn traefik() -> Result<Option<PathBuf>> {
     from_conda_forge(&["traefik=3"], "traefik", "traefik")
 }
@@ -175,15 +209,23 @@ fn with_own_lists(selection: &[&str], directory: &Path) -> Result<Vec<String>> {
 
 /// Downloads packages and unpacks them into `directory`, which is created atomically.
 fn unpack(packages: &[&str], options: &[String], directory: &Path) -> Result<()> {
-    let download = tempfile::tempdir()?;
+    let downloads = tempfile::tempdir()?;
+    download(packages, options, downloads.path())?;
+    extract(downloads.path(), directory)
+}
+
+fn download(packages: &[&str], options: &[String], downloads: &Path) -> Result<()> {
     let apt = ["-o", "APT::Sandbox::User=root", "download", "-qq"];
-    run(cmd("apt-get", options).args(apt).args(packages).current_dir(download.path()))?;
+    run(cmd("apt-get", options).args(apt).args(packages).current_dir(downloads))
+}
+
+fn extract(downloads: &Path, directory: &Path) -> Result<()> {
     let partial = directory.with_extension("partial");
     if partial.exists() {
         fs::remove_dir_all(&partial)?;
     }
     fs::create_dir_all(&partial)?;
-    for entry in fs::read_dir(download.path())? {
+    for entry in fs::read_dir(downloads)? {
         run(cmd("dpkg-deb", ["-x"]).arg(entry?.path()).arg(&partial))?;
     }
     if directory.exists() {

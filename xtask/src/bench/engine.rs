@@ -1,6 +1,7 @@
 //! The engines under test, each started in its own network namespace.
 
-use crate::sh::{cmd, output, run, say, target};
+use crate::sh::output;
+use crate::unpack;
 use anyhow::{Context, Result};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -53,36 +54,16 @@ impl Engine for Skep {
     }
 }
 
-/// Debian's Docker, unpacked but not installed.
+/// Docker 28 from Debian, unpacked but not installed.
 pub(crate) struct Docker {
     tools: PathBuf,
 }
 
-const DOCKER_PACKAGES: [&str; 3] = ["docker.io", "containerd", "runc"];
-
 impl Docker {
     pub(crate) fn unpack() -> Result<Self> {
-        let tools = target().join("tools/dockerd");
-        if !tools.join("usr/sbin/dockerd").exists() {
-            say("unpacking Debian's docker.io, containerd and runc to compare with");
-            let download = tempfile::tempdir()?;
-            run(&mut cmd("apt-get", ["update", "-qq"]))?;
-            run(&mut cmd("apt-get", ["install", "-y", "-qq", "--no-install-recommends", "iptables"]))?;
-            run(cmd("apt-get", ["-o", "APT::Sandbox::User=root", "download", "-qq"])
-                .args(DOCKER_PACKAGES)
-                .current_dir(download.path()))?;
-            fs::create_dir_all(&tools)?;
-            for entry in fs::read_dir(download.path())? {
-                run(cmd("dpkg-deb", ["-x"]).arg(entry?.path()).arg(&tools))?;
-            }
-        }
+        let tools = unpack::dockerd_28()?;
         output(Command::new(tools.join("usr/sbin/dockerd")).arg("--version")).context("dockerd does not run here")?;
         Ok(Self { tools })
-    }
-
-    /// Returns the directory that contains Docker's binaries.
-    pub(crate) fn directory(&self) -> &Path {
-        &self.tools
     }
 
     fn path(&self) -> String {
@@ -93,7 +74,7 @@ impl Docker {
 
 impl Engine for Docker {
     fn label(&self) -> &'static str {
-        "Docker 20.10"
+        "Docker 28"
     }
 
     fn command(&self, state: &Path, run_directory: &Path, socket: &str) -> Result<Command> {

@@ -6,7 +6,7 @@ mod api;
 mod cluster;
 mod deploy;
 mod endpoints;
-pub(crate) mod engine;
+mod engine;
 mod everyday;
 mod faults;
 mod images;

@@ -1,0 +1,102 @@
+//! The differences that are intended, from `data/intended.yaml`.
+
+use crate::data;
+use crate::difference::Difference;
+use anyhow::{Result, ensure};
+use regex::Regex;
+use serde::Deserialize;
+
+pub(crate) struct IntendedDifferences {
+    rules: Vec<Rule>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Entry {
+    /// Words of `docs/api.md`, which give the reason.
+    reason: String,
+    differences: Vec<Patterns>,
+}
+
+/// Regular expressions for the whole text of a [`Difference`]'s fields. A missing one matches anything.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Patterns {
+    at: Option<String>,
+    topic: Option<String>,
+    docker: Option<String>,
+    skep: Option<String>,
+    /// The engines are in different states afterwards, so the rest of the case is not compared.
+    #[serde(default)]
+    ends_case: bool,
+}
+
+struct Rule {
+    reason: String,
+    patterns: [Option<Regex>; 4],
+    ends_case: bool,
+    was_seen: bool,
+}
+
+impl Rule {
+    fn matches(&self, difference: &Difference) -> bool {
+        let texts = [&difference.place, &difference.topic, &difference.docker, &difference.skep];
+        let mut pairs = self.patterns.iter().zip(texts);
+        pairs.all(|(pattern, text)| pattern.as_ref().is_none_or(|pattern| pattern.is_match(text)))
+    }
+}
+
+impl IntendedDifferences {
+    pub(crate) fn read() -> Result<Self> {
+        let compile =
+            |pattern: Option<String>| pattern.map(|pattern| Regex::new(&format!("^(?s:{pattern})$"))).transpose();
+        let mut rules = Vec::new();
+        for entry in data::read_yaml::<Vec<Entry>>(&data::path("intended.yaml"))? {
+            for Patterns { at, topic, docker, skep, ends_case } in entry.differences {
+                ensure!(at.is_some() || topic.is_some(), "{}: name a place or a topic", entry.reason);
+                let patterns = [compile(at)?, compile(topic)?, compile(docker)?, compile(skep)?];
+                rules.push(Rule { reason: entry.reason.clone(), patterns, ends_case, was_seen: false });
+            }
+        }
+        Ok(Self { rules })
+    }
+
+    /// Returns those of a case's differences that are not intended. They are in the order of the steps.
+    pub(crate) fn remove_from(&mut self, differences: Vec<Difference>) -> Vec<Difference> {
+        let mut unlisted = Vec::new();
+        for difference in differences {
+            let Some(rule) = self.rules.iter_mut().find(|rule| rule.matches(&difference)) else {
+                unlisted.push(difference);
+                continue;
+            };
+            rule.was_seen = true;
+            if rule.ends_case {
+                break;
+            }
+        }
+        unlisted
+    }
+
+    /// Fails if a reason no longer explains any difference. Single patterns may be unused, since some depend on timing.
+    pub(crate) fn require_all_seen(&self) -> Result<()> {
+        let reasons = self.rules.chunk_by(|one, other| one.reason == other.reason);
+        let unseen = reasons.filter(|rules| rules.iter().all(|rule| !rule.was_seen));
+        let unseen: Vec<&str> = unseen.map(|rules| rules[0].reason.as_str()).collect();
+        ensure!(unseen.is_empty(), "these differences are listed, but did not occur: {unseen:#?}");
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_manual_gives_the_reason_of_every_intended_difference() {
+        let one_line = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
+        let manual = one_line(&data::read_text(&data::path("../../../docs/api.md")).unwrap());
+        for rule in IntendedDifferences::read().unwrap().rules {
+            assert!(manual.contains(&one_line(&rule.reason)), "docs/api.md does not say: {}", rule.reason);
+        }
+    }
+}

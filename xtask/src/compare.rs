@@ -1,0 +1,24 @@
+//! `cargo xtask compare`: prepares Docker 28, and runs the program of `tests/compare`.
+
+use crate::sh::{run as run_command, target};
+use crate::{images, setup, test, unpack};
+use anyhow::Result;
+
+/// The API's description, in the unpacked packages of Docker 28.
+const API_DESCRIPTION: &str = "usr/share/gocode/src/github.com/docker/docker/api/swagger.yaml";
+
+pub(crate) fn run(words: &[&str]) -> Result<()> {
+    setup::packages()?;
+    let docker = unpack::dockerd_28()?;
+    let busybox = images::busybox_tar()?;
+    test::build_all()?;
+    let mut command = std::process::Command::new(target().join("debug/skep-compare"));
+    command.args(words).envs([
+        ("SKEP_TEST_SKEP", target().join("debug/skep")),
+        ("SKEP_TEST_API_DESCRIPTION", docker.join(API_DESCRIPTION)),
+        ("SKEP_TEST_DOCKERD_28", docker),
+        ("SKEP_TEST_BUSYBOX_TAR", busybox),
+        ("SKEP_TEST_COMPARE_HOME", target().join("compare")),
+    ]);
+    run_command(&mut command)
+}
