@@ -11,7 +11,10 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-pub(crate) const LINES: [Line; 5] = [
+pub(crate) const LINES: [Line; 8] = [
+    line("create", "one create after another, 1 manager"),
+    line("list", "`GET /services` with 600 services"),
+    line("remove", "one removal after another, 1 manager"),
     line("leader", "write through the leader, 3 managers"),
     line("follower", "write through a follower, 3 managers"),
     line("one", "16 clients create, 1 manager"),
@@ -26,6 +29,8 @@ const fn line(name: &'static str, title: &'static str) -> Line {
 const MANAGERS: usize = 3;
 const CLIENTS: usize = 16;
 const WRITES: usize = 300;
+const LISTED_SERVICES: usize = 600;
+const LISTS: usize = 30;
 const WRITES_TO_WARM_UP: usize = 20;
 const RATE_WINDOW: Duration = Duration::from_secs(4);
 const RATES: usize = 3;
@@ -51,6 +56,12 @@ pub(crate) fn measure(engine: &dyn Engine, cli: &Path) -> Result<Column> {
         Err(reason) => println!("    {name}: failed: {reason:#}"),
     };
     say(&format!("{}: one manager", engine.label()));
+    take("create", latency(&machines, 0));
+    let names: Vec<String> = (0..LISTED_SERVICES).map(|_| fresh_name()).collect();
+    let mut api = machines.api(0)?;
+    names.iter().try_for_each(|name| api.create_idle_service(name))?;
+    take("list", time_requests(&mut api, "GET", (0..LISTS).map(|_| "/services".to_owned())));
+    take("remove", time_requests(&mut api, "DELETE", names.iter().map(|name| format!("/services/{name}"))));
     take("one", rate(&machines, 0));
     machines.join_all()?;
     say(&format!("{}: three managers", engine.label()));
@@ -81,6 +92,17 @@ fn latency(machines: &Machines<'_>, number: usize) -> Result<Measured> {
         }
     }
     clear(machines, number)?;
+    Measured::median(values, "ms")
+}
+
+fn time_requests(api: &mut Api, method: &str, paths: impl Iterator<Item = String>) -> Result<Measured> {
+    let mut values = Vec::new();
+    for path in paths {
+        let begin = Instant::now();
+        let (status, _) = api.call(method, &path, None)?;
+        values.push(begin.elapsed().as_secs_f64() * 1000.0);
+        ensure!(status == 200, "{method} {path}: {status}");
+    }
     Measured::median(values, "ms")
 }
 

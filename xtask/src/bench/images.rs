@@ -20,8 +20,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     Scenario::new("kitcached", "the same by BuildKit, all cached", buildkit_cached),
     Scenario::new("copy", "build with `COPY` of 100 MiB", build_copy),
     Scenario::new("load", "`load` of a 149 MB image, base present", load),
+    Scenario::new("save", "`save` of a 149 MB image", save),
+    Scenario::new("rmi", "`rmi` of a 149 MB image", remove_image),
     Scenario::new("push", "first `push` of a 149 MB image", first_push),
     Scenario::new("pull", "`pull` of a 149 MB image", pull),
+    Scenario::new("repush", "`push` of an image that the registry has", |bed| repeat_transfer(bed, "push")),
+    Scenario::new("repull", "`pull` of an image that is up to date", |bed| repeat_transfer(bed, "pull")),
     Scenario::new("port", "PSS per published port", port_memory),
 ];
 
@@ -139,6 +143,45 @@ fn load(bed: &mut TestBed<'_>) -> Result<Measured> {
     fs::remove_file(&tar)?;
     forget_image(bed, 1)?;
     Measured::median(values, "s")
+}
+
+fn save(bed: &mut TestBed<'_>) -> Result<Measured> {
+    let image = make_image(bed, 6)?;
+    let tar = bed.scratch().join("saved.tar").to_string_lossy().into_owned();
+    let mut values = Vec::new();
+    for _ in 0..5 {
+        values.push(bed.timed(&["save", "-o", &tar, &image])? / 1000.0);
+        fs::remove_file(&tar)?;
+    }
+    forget_image(bed, 6)?;
+    Measured::median(values, "s")
+}
+
+fn remove_image(bed: &mut TestBed<'_>) -> Result<Measured> {
+    let image = make_image(bed, 7)?;
+    let tar = bed.scratch().join("saved.tar").to_string_lossy().into_owned();
+    bed.docker(&["save", "-o", &tar, &image])?;
+    forget_image(bed, 7)?;
+    let mut values = Vec::new();
+    for _ in 0..5 {
+        bed.docker(&["load", "-q", "-i", &tar])?;
+        // Files that are not on disk yet are removed faster than those of an image that has been there for a while.
+        ensure!(Command::new("sync").arg("--file-system").arg(&tar).status()?.success(), "sync failed");
+        values.push(bed.timed(&["rmi", &image])?);
+    }
+    fs::remove_file(&tar)?;
+    Measured::median(values, "ms")
+}
+
+/// Measures a `push` or `pull` that has nothing to transfer.
+fn repeat_transfer(bed: &mut TestBed<'_>, verb: &str) -> Result<Measured> {
+    let _registry = Registry::start(bed)?;
+    let name = format!("{REGISTRY}/busybox");
+    bed.docker(&["tag", "busybox", &name])?;
+    bed.docker(&["push", "-q", &name])?;
+    let values = (0..20).map(|_| bed.timed(&[verb, "-q", &name])).collect::<Result<_>>()?;
+    bed.docker(&["rmi", &name])?;
+    Measured::median(values, "ms")
 }
 
 fn first_push(bed: &mut TestBed<'_>) -> Result<Measured> {

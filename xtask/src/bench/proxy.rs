@@ -119,7 +119,9 @@ fn check_and_empty_logs(node: &Node) -> Result<()> {
 fn memory(node: &Node, pattern: &str) -> Result<Measured> {
     let sum = "awk '/^Pss:/ {sum += $2} END {print sum / 1024}'";
     let script = format!("for pid in $(pgrep -f '{pattern}'); do cat /proc/$pid/smaps_rollup; done | {sum}");
-    Ok(Measured::once(shell(node, &script)?.parse()?, "MiB"))
+    let mib: f64 = shell(node, &script)?.parse()?;
+    anyhow::ensure!(mib > 0.0, "no process matches {pattern}: the binary of --skep must be named skep");
+    Ok(Measured::once(mib, "MiB"))
 }
 
 /// Measures requests per second from the external host.
