@@ -1,8 +1,10 @@
 //! `cargo xtask compare`: prepares Docker 28, and runs the program of `tests/compare`.
 
-use crate::sh::{run as run_command, target};
+use crate::sh::{output, run as run_command, target};
+use crate::times::Skipped;
 use crate::{images, setup, test, unpack};
 use anyhow::Result;
+use std::process::Command;
 
 /// The API's description, in the unpacked packages of Docker 28.
 const API_DESCRIPTION: &str = "usr/share/gocode/src/github.com/docker/docker/api/swagger.yaml";
@@ -10,9 +12,12 @@ const API_DESCRIPTION: &str = "usr/share/gocode/src/github.com/docker/docker/api
 pub(crate) fn run(words: &[&str]) -> Result<()> {
     setup::packages()?;
     let docker = unpack::dockerd_28()?;
+    if !output(Command::new(docker.join("usr/sbin/dockerd")).arg("--version"))?.contains("version 28.") {
+        return Err(Skipped("Debian no longer has Docker 28, for which the intended differences are listed").into());
+    }
     let busybox = images::busybox_tar()?;
     test::build_all()?;
-    let mut command = std::process::Command::new(target().join("debug/skep-compare"));
+    let mut command = Command::new(target().join("debug/skep-compare"));
     command.args(words).envs([
         ("SKEP_TEST_SKEP", target().join("debug/skep")),
         ("SKEP_TEST_API_DESCRIPTION", docker.join(API_DESCRIPTION)),

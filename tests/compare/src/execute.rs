@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// What has not happened after this time is recorded as not happening.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
+const UPDATE_TRIES_MAX: usize = 5;
 /// The last line that `probe.sh` prints.
 const PROBE_END: &str = "end=\n";
 
@@ -69,7 +70,19 @@ impl Executor {
         Ok(())
     }
 
+    /// The swarm may change an object between the lookup of its version and the update, which is then repeated.
     fn request(&mut self, version: u32, request: &Request) -> Result<Value> {
+        for _ in 1..UPDATE_TRIES_MAX {
+            let result = self.request_once(version, request)?;
+            let is_outdated = result["body"]["message"].as_str().is_some_and(|text| text.contains("out of sequence"));
+            if !is_outdated || !request.target.contains("/Version/Index}") {
+                return Ok(result);
+            }
+        }
+        self.request_once(version, request)
+    }
+
+    fn request_once(&mut self, version: u32, request: &Request) -> Result<Value> {
         let target = format!("/v1.{}{}", version.min(self.version_max), self.substitute(&request.target));
         let body = self.encode_body(&self.substitute(&request.body))?;
         let response = self.client.send(&request.method, &target, body, request.mode)?;
