@@ -2,6 +2,7 @@
 
 use crate::network::FindContainerFn;
 use skep_model::container::{ContainerInfo, EndpointInfo};
+use skep_model::id::ContainerId;
 use skep_model::network::PortAndProtocol;
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
@@ -46,6 +47,13 @@ pub(super) fn hosts_entries(find: FindContainerFn<'_>, info: &ContainerInfo) -> 
         entries.extend(address.map(|address| (names.join(" "), address.to_string())));
     }
     Ok(entries)
+}
+
+/// Returns the containers that `info` links to on the default bridge, and that were created before it.
+pub(crate) fn older_link_targets(find: FindContainerFn<'_>, info: &ContainerInfo) -> Vec<ContainerId> {
+    let links = info.endpoints.get(DEFAULT_BRIDGE).into_iter().flat_map(|endpoint| &endpoint.config.links);
+    let targets = links.filter_map(|link| find_link_target(find, info, split_name_and_alias(link).0));
+    targets.filter(|target| target.created < info.created).map(|target| target.id.clone()).collect()
 }
 
 /// A name such as `db` is also a prefix of ids. It cannot mean a container that is newer than the link.

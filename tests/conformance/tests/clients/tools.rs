@@ -17,6 +17,7 @@ pub(crate) const OWN: &[Scenario] = &[
     ("tools_forced_image_removal_keeps_containers_whole", forced_image_removal),
     ("tools_see_the_state_that_an_event_reports", state_after_event),
     ("tools_names_follow_renames_and_networks", names_follow_changes),
+    ("tools_linked_containers_start_in_order_with_the_daemon", links_at_daemon_start),
 ];
 
 const SOCKET_MOUNT: &str = "/var/run/docker.sock:/var/run/docker.sock";
@@ -145,4 +146,15 @@ fn names_follow_changes(host: &mut Host) -> Result<()> {
     let addresses = run(host, "exec app hostname -i")?;
     ensure!(addresses == "10.77.0.9", "{addresses}");
     Ok(())
+}
+
+/// A container cannot start before the one that it links to, and is not tried again.
+fn links_at_daemon_start(host: &mut Host) -> Result<()> {
+    host.import_busybox()?;
+    run(host, "run -d --restart always --name store busybox sleep 1000")?;
+    run(host, "run -d --restart always --name app --link store busybox sleep 1000")?;
+    run(host, "stop --time 0 app store")?;
+    host.stop_daemon()?;
+    host.start_daemon()?;
+    wait::until("the linked container", || run(host, "exec app ping -c1 store").map(drop))
 }

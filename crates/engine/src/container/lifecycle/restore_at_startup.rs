@@ -8,6 +8,7 @@ use crate::container::shim_launcher::namespace_owner_container_ids;
 use crate::container::{shim_client, state_file};
 use crate::dir_cleanup::list_subdirectories;
 use crate::id::is_full_hex_id;
+use crate::network::older_link_targets;
 use crate::state_file::UnreadableFileError;
 use crate::sys::process;
 use futures_util::future::join_all;
@@ -153,14 +154,16 @@ impl ContainerLifecycle {
         let _ = tokio::time::timeout(REMOVALS_TIMEOUT, join_all(removals)).await;
     }
 
-    /// Starts containers concurrently, except that each waits for the containers whose namespaces it joins. This cannot
-    /// deadlock, because a container can only join the namespaces of one that was created before it.
+    /// Starts containers concurrently, except that each waits for the containers whose namespaces it joins and those
+    /// that it links to. This cannot deadlock, because a container waits only for ones that were created before it.
     fn start_in_dependency_order(self: &Arc<Self>, starts: Vec<Arc<ContainerInfo>>, plugins_ready: &CancellationToken) {
         let attempted: BTreeMap<&str, CancellationToken> =
             starts.iter().map(|info| (info.id.as_str(), CancellationToken::new())).collect();
         for info in &starts {
             let joined = namespace_owner_container_ids(info).filter_map(|id| attempted.get(id));
-            let awaited: Vec<CancellationToken> = joined.chain([plugins_ready]).cloned().collect();
+            let linked = older_link_targets(&|name| self.registry.find_container_info(name), info);
+            let linked = linked.iter().filter_map(|id| attempted.get(id.as_str()));
+            let awaited: Vec<CancellationToken> = joined.chain(linked).chain([plugins_ready]).cloned().collect();
             let this = self.clone();
             let done = attempted[info.id.as_str()].clone().drop_guard();
             let info = info.clone();
