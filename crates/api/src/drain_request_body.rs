@@ -2,13 +2,11 @@
 
 use axum::body::{Body, BodyDataStream, Bytes, HttpBody};
 use axum::extract::Request;
-use futures_util::{Stream, StreamExt, TryStreamExt};
+use futures_util::{Stream, StreamExt};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::io::AsyncBufRead;
 use tokio::runtime::Handle;
-use tokio_util::io::StreamReader;
 
 /// How long to keep draining a request body after its handler has dropped it.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -26,11 +24,6 @@ pub(crate) async fn drain_body_on_drop(request: Request) -> Request {
         true => body,
         false => Body::from_stream(DrainOnDropBody { stream: Some(body.into_data_stream()) }),
     })
-}
-
-/// Adapts a request body to an async reader.
-pub(crate) fn body_reader(body: Body) -> impl AsyncBufRead + Send + Unpin + 'static {
-    StreamReader::new(body.into_data_stream().map_err(std::io::Error::other))
 }
 
 impl Stream for DrainOnDropBody {
@@ -60,6 +53,7 @@ impl Drop for DrainOnDropBody {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::upload_reader::body_reader;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
     use tokio::io::AsyncReadExt;

@@ -30,6 +30,7 @@ mod server;
 mod streaming_responses;
 mod swarm_events;
 mod swarm_network_attachment;
+mod upload_reader;
 mod version;
 
 pub use backend::ApiBackend;

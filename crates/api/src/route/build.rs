@@ -2,10 +2,10 @@
 
 use super::build_options::{parse_build_options, parse_json_parameter};
 use crate::backend::ApiBackend;
-use crate::drain_request_body::body_reader;
 use crate::error::HandlerResult;
 use crate::extractors::{QueryParams, parse_registry_config_header, parse_time};
 use crate::streaming_responses::run_and_stream_progress;
+use crate::upload_reader::body_reader;
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::State;

@@ -1,10 +1,10 @@
 //! BuildKit endpoints: `POST /session`, `POST /grpc`, and `POST /build` for clients with a session.
 
 use super::build_options::parse_build_options;
-use crate::drain_request_body::body_reader;
 use crate::error::{ApiError, HandlerResult};
 use crate::extractors::QueryParams;
 use crate::streaming_responses::{PROGRESS_QUEUE, encode_error_line, encode_json_line, streaming_response};
+use crate::upload_reader::body_reader;
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::Request;

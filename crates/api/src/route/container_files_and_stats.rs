@@ -1,12 +1,12 @@
 //! Handlers for container files (`archive`, `changes`, `export`) and resource usage (`stats`).
 
 use crate::backend::ApiBackend;
-use crate::drain_request_body::body_reader;
 use crate::error::{ApiError, HandlerResult, ok_json};
 use crate::extractors::{NameParam, QueryParams};
 use crate::json::stats::StatsResponse;
 use crate::json::swarm::encode_base64;
 use crate::streaming_responses::streaming_response;
+use crate::upload_reader::body_reader;
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};

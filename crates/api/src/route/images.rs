@@ -2,7 +2,6 @@
 //! end of the path.
 
 use crate::backend::ApiBackend;
-use crate::drain_request_body::body_reader;
 use crate::error::{ApiError, HandlerResult, json_reply, ok_json};
 use crate::extractors::{NameParam, OptionalJsonBody, QueryParams, parse_registry_auth_header};
 use crate::json::container_config::Config;
@@ -13,6 +12,7 @@ use crate::json::image::{
 use crate::route::containers::parse_until_filter;
 use crate::route::image_platforms::WantedPlatforms;
 use crate::streaming_responses::{encode_error_line, encode_json_line, run_and_stream_progress, streaming_response};
+use crate::upload_reader::body_reader;
 use crate::version::ApiVersion;
 use axum::Extension;
 use axum::body::Body;

@@ -1,11 +1,11 @@
 //! Handlers for `/plugins`. Plugin names contain slashes, so the action is parsed from the end of the path.
 
 use crate::backend::ApiBackend;
-use crate::drain_request_body::body_reader;
 use crate::error::{ApiError, HandlerResult, no_content_response, ok_json};
 use crate::extractors::{JsonArrayBody, NameParam, QueryParams, parse_registry_auth_header};
 use crate::json::plugin::{FILTERS, matches_filters, plugin_json};
 use crate::streaming_responses::run_and_stream_progress;
+use crate::upload_reader::body_reader;
 use axum::body::Body;
 use axum::extract::{FromRequest, Request, State};
 use axum::response::IntoResponse;

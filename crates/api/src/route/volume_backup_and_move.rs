@@ -2,10 +2,10 @@
 //! another node. They are served by the node that holds the volume.
 
 use crate::backend::ApiBackend;
-use crate::drain_request_body::body_reader;
 use crate::error::{HandlerResult, no_content_response, ok_json};
 use crate::extractors::{NameParam, QueryParams};
 use crate::node_forwarding::is_task_container;
+use crate::upload_reader::body_reader;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::State;
