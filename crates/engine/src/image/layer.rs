@@ -274,7 +274,7 @@ fn pipe_between_threads<T>(
     let (reader, writer) = io::pipe().map_err(ImageError::wrap_io_error("making a pipe"))?;
     std::thread::scope(|scope| {
         let packer = scope.spawn(move || {
-            let mut out = BufWriter::new(writer);
+            let mut out = BufWriter::with_capacity(PIPE_BUFFER_BYTES, writer);
             write(&mut out)?;
             out.flush().map_err(ImageError::wrap_io_error("writing the layer"))
         });

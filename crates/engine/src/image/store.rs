@@ -23,6 +23,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 
 pub(super) const LAYER_FILE: &str = "layer.json";
+const REMOVAL_THREADS_MAX: usize = 4;
 
 /// The image store's directories, index and locks.
 #[derive(Debug)]
@@ -368,8 +369,7 @@ impl ContentStore {
             }
             self.replace_index(next);
         }
-        // Dropping removes the content, outside the locks.
-        drop(waste);
+        remove_in_parallel(waste);
         Ok(removed)
     }
 
@@ -393,6 +393,22 @@ impl ContentStore {
         }
         Ok(())
     }
+}
+
+/// Removes the files of several layers at once, because a removal mostly waits for the disk.
+fn remove_in_parallel(paths: Vec<TemporaryPath>) {
+    let helpers = paths.len().min(REMOVAL_THREADS_MAX).saturating_sub(1);
+    let queue = Mutex::new(paths);
+    let next = || lock_ignoring_poison(&queue).pop();
+    let remove_all = || std::iter::from_fn(next).for_each(drop);
+    std::thread::scope(|scope| {
+        for _ in 0..helpers {
+            if let Err(error) = std::thread::Builder::new().spawn_scoped(scope, remove_all) {
+                tracing::debug!(%error, "removing layers with fewer threads");
+            }
+        }
+        remove_all();
+    });
 }
 
 /// Checks that an image's layers are still in the index, because removing another image may have deleted them since the

@@ -1,6 +1,7 @@
 //! Pulls images into the store and pushes them from it, with the client of [`skep_registry`].
 
 mod download;
+mod layers;
 pub(crate) mod plugin;
 mod pull;
 mod push;

@@ -4,7 +4,7 @@ use super::super::config::{ImageConfig, RootFs};
 use super::super::error::ImageError;
 use super::super::manifest::{self, Manifest, ManifestOrList};
 use super::super::store::ContentStore;
-use super::pull::ImagePull;
+use super::layers::fetch_layers;
 use super::{report_progress, run_on_blocking_pool};
 use crate::progress::ProgressSender;
 use serde::Deserialize;
@@ -56,7 +56,6 @@ pub(crate) async fn pull_plugin(
     progress: &ProgressSender,
     now: Timestamp,
 ) -> Result<PulledPlugin> {
-    let pull = ImagePull { store, reference, platform: None, is_named: false, nearer: None, progress, now };
     let bring = async {
         let client = Arc::new(
             RegistryClient::open(
@@ -77,7 +76,7 @@ pub(crate) async fn pull_plugin(
         if diff_ids.len() != manifest.layers.len() {
             return Err(ImageError::Config("a plugin's config and manifest disagree about its layers".into()).into());
         }
-        let _pins = pull.download_layers(&client, &manifest.layers, &diff_ids).await?;
+        let _pins = fetch_layers(store, &client, &manifest.layers, &diff_ids, progress).await?;
         let store = Arc::clone(store);
         let blob = build_plugin_image_config(diff_ids)?;
         let image = run_on_blocking_pool(move || store.add_image(&blob, None, Vec::new(), now)).await?;

@@ -3,11 +3,11 @@
 use super::super::config::ImageConfig;
 use super::super::error::ImageError;
 use super::super::index;
-use super::super::manifest::{self, Descriptor, Manifest, ManifestOrList, Platform};
+use super::super::manifest::{self, Manifest, ManifestOrList, Platform};
 use super::super::peer_transfer::{ImageConfigAndManifests, PeerLayerSource};
 use super::super::store::{ContentStore, GcProtectionGuard};
-use super::download::download_blob;
-use super::{remove_transfer_leftovers, report_progress, run_on_blocking_pool, try_report_progress};
+use super::layers::fetch_layers;
+use super::{remove_transfer_leftovers, report_progress, run_on_blocking_pool};
 use crate::progress::ProgressSender;
 use futures_util::future::BoxFuture;
 use skep_model::image::ImageReference;
@@ -16,13 +16,9 @@ use skep_registry::{
     Digest, FetchedManifest, RegistryAuth, RegistryClient, RegistryEndpoint, RegistryError, RegistryResult,
     RegistrySettings, RequestedRepositoryScope, chain_ids, tag_or_digest,
 };
-use std::io::{self, Read};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Semaphore, oneshot};
-use tokio::task::JoinSet;
 
-const EXTRACT_REPORTS: u64 = 50;
 /// The precision of an image's pull time. Pruning counts in hours, and recording the time takes two disk syncs.
 const PULL_TIME_PRECISION: Duration = Duration::from_secs(60);
 
@@ -85,6 +81,10 @@ impl ImagePull<'_> {
             self.download_image(&client, &manifest, &bodies).await?;
         } else {
             self.update_last_pulled_time(&id).await;
+            let config = self.store.index().image(&id).map(|image| Arc::clone(&image.config));
+            if let Some(Err(mismatch)) = config.map(|config| self.check_platform(&config)) {
+                report_progress(self.progress, None, &format!("WARNING: {mismatch}"), 0, 0).await?;
+            }
         }
         let is_changed = !self.is_named || self.set_tag_and_digest_refs(&id, &top, bodies).await?;
         let name = self.reference.to_familiar_string();
@@ -177,7 +177,7 @@ impl ImagePull<'_> {
                 })
                 .await;
         }
-        let _pins = self.download_layers(client, &manifest.layers, diff_ids).await?;
+        let _pins = fetch_layers(self.store, client, &manifest.layers, diff_ids, self.progress).await?;
         let store = Arc::clone(self.store);
         let now = self.now;
         run_on_blocking_pool(move || store.add_image(&blob, None, Vec::new(), now)).await?;
@@ -199,71 +199,6 @@ impl ImagePull<'_> {
             config.os,
             config.architecture
         ))))
-    }
-
-    /// Downloads several layers at a time and unpacks them in order.
-    pub(super) async fn download_layers(
-        &self,
-        client: &Arc<RegistryClient>,
-        layers: &[Descriptor],
-        diff_ids: &[Digest],
-    ) -> RegistryResult<Vec<GcProtectionGuard>> {
-        let chain = chain_ids(diff_ids);
-        let mut pins: Vec<GcProtectionGuard> =
-            chain.iter().map(|chain_id| self.store.protect_from_gc(chain_id)).collect();
-        let slots = Arc::new(Semaphore::new(client.transfers.downloads_max));
-        // Dropping the set aborts the downloads, also when this pull is cancelled.
-        let mut downloads = JoinSet::new();
-        let mut arrivals = Vec::new();
-        for (layer, chain_id) in layers.iter().zip(&chain) {
-            let id = layer.digest.short_hex();
-            if self.store.index().layer(chain_id).is_some() {
-                report_progress(self.progress, Some(id), "Already exists", 0, 0).await?;
-                arrivals.push(None);
-                continue;
-            }
-            report_progress(self.progress, Some(id), "Pulling fs layer", 0, 0).await?;
-            let (sender, arrival) = oneshot::channel();
-            let work = download_blob(Arc::clone(self.store), Arc::clone(client), layer.clone(), self.progress.clone());
-            let slots = Arc::clone(&slots);
-            downloads.spawn(async move {
-                let _slot = slots.acquire_owned().await;
-                // Sending fails only if the pull is no longer waiting.
-                let _ = sender.send(work.await);
-            });
-            arrivals.push(Some(arrival));
-        }
-        for (number, arrival) in arrivals.into_iter().enumerate() {
-            let Some(arrival) = arrival else { continue };
-            let pin = arrival.await.map_err(|_| RegistryError::Cancelled)??;
-            let below = number.checked_sub(1).map(|below| &chain[below]);
-            self.unpack_layer(&layers[number], below, &diff_ids[number]).await?;
-            pins.push(pin);
-        }
-        Ok(pins)
-    }
-
-    async fn unpack_layer(&self, layer: &Descriptor, below: Option<&Digest>, diff_id: &Digest) -> RegistryResult<()> {
-        let chain_id = Digest::chain_id(below, diff_id);
-        let work_lock = self.store.per_digest_mutex(&chain_id);
-        let turn = work_lock.lock().await;
-        // Another pull may have unpacked the layer meanwhile.
-        if self.store.index().layer(&chain_id).is_none() {
-            let store = Arc::clone(self.store);
-            let progress = self.progress.clone();
-            let layer = layer.clone();
-            let below = below.cloned();
-            let diff_id = diff_id.clone();
-            run_on_blocking_pool(move || {
-                let path = store.blob_path(&layer.digest);
-                let file = std::fs::File::open(&path).map_err(ImageError::wrap_file_error("opening", &path))?;
-                let watched = ProgressReader::new(file, &layer, progress);
-                store.add_layer_from_blob(watched, &layer.digest, layer.size, below.as_ref(), &diff_id)
-            })
-            .await?;
-        }
-        drop(turn);
-        report_progress(self.progress, Some(layer.digest.short_hex()), "Pull complete", 0, 0).await
     }
 
     /// Points the tag and digest references at the image. Returns whether anything changed.
@@ -311,35 +246,4 @@ fn require_image_manifest(manifest: Manifest) -> RegistryResult<Manifest> {
         return Err(RegistryError::Other(Error::invalid(why)));
     }
     Ok(manifest)
-}
-
-/// A blob reader that reports extraction progress.
-struct ProgressReader<R> {
-    inner: R,
-    id: String,
-    read: u64,
-    total: u64,
-    reported: u64,
-    progress: ProgressSender,
-}
-
-impl<R: Read> ProgressReader<R> {
-    fn new(inner: R, layer: &Descriptor, progress: ProgressSender) -> Self {
-        let id = layer.digest.short_hex().to_owned();
-        Self { inner, id, read: 0, total: layer.size, reported: 0, progress }
-    }
-}
-
-impl<R: Read> Read for ProgressReader<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.inner.read(buffer)?;
-        self.read += count as u64;
-        let is_end = count == 0 && self.reported < self.read;
-        if is_end || self.read > self.reported + self.total / EXTRACT_REPORTS {
-            self.reported = self.read;
-            try_report_progress(&self.progress, &self.id, "Extracting", self.read, self.total)
-                .map_err(|failure| io::Error::other(failure.to_string()))?;
-        }
-        Ok(count)
-    }
 }

@@ -204,11 +204,11 @@ impl ImagePush<'_> {
         }
         // Collect the futures first: a closure over references is not `Send` for every lifetime.
         let work: Vec<_> = layers.iter().map(|layer| self.push_layer(layer)).collect();
-        let sent: Vec<(PushedLayer, GcProtectionGuard)> =
-            stream::iter(work).buffered(self.client.transfers.uploads_max).try_collect().await?;
+        let uploads = stream::iter(work).buffered(self.client.transfers.uploads_max).try_collect::<Vec<_>>();
         let id = Digest::compute(&config.blob);
         let size = config.blob.len() as u64;
-        if !self.client.has_blob(&id).await? {
+        let (sent, has_config) = tokio::try_join!(uploads, self.client.has_blob(&id))?;
+        if !has_config {
             let config = BlobToPush { digest: &id, size, content: BlobContent::Here(&config.blob), mount_source: None };
             self.upload_blob_with_retries(id.short_hex(), &config).await?;
         }
