@@ -50,7 +50,11 @@ pub(crate) fn error_kind_to_http_status(kind: ErrorKind) -> StatusCode {
 
 /// Builds a JSON response with a trailing newline, like Go's encoder.
 pub(crate) fn json_reply(status: StatusCode, value: &impl serde::Serialize) -> Response {
-    match serde_json::to_vec(value) {
+    encoded_json_reply(status, serde_json::to_vec(value))
+}
+
+fn encoded_json_reply(status: StatusCode, encoded: serde_json::Result<Vec<u8>>) -> Response {
+    match encoded {
         Ok(mut body) => {
             body.push(b'\n');
             (status, [(header::CONTENT_TYPE, "application/json")], body).into_response()
@@ -65,6 +69,14 @@ pub(crate) fn json_reply(status: StatusCode, value: &impl serde::Serialize) -> R
 /// Returns a 200 response with a JSON body.
 pub(crate) fn ok_json(value: &impl serde::Serialize) -> HandlerResult {
     Ok(json_reply(StatusCode::OK, value))
+}
+
+/// Returns a 200 response with a JSON array. Each item is dropped once it is encoded, so a long list of large objects
+/// is never in memory at once.
+pub(crate) fn ok_json_list(items: impl Iterator<Item = impl serde::Serialize>) -> HandlerResult {
+    let mut encoder = serde_json::Serializer::new(Vec::new());
+    let encoded = serde::Serializer::collect_seq(&mut encoder, items);
+    Ok(encoded_json_reply(StatusCode::OK, encoded.map(|()| encoder.into_inner())))
 }
 
 /// Returns a 204 No Content response.

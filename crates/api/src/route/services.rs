@@ -4,7 +4,7 @@ use super::data_loss_warnings::collect_data_loss_warnings;
 use super::removed_labels_warning::removed_skep_labels_warning;
 use super::service_backups;
 use crate::backend::ApiBackend;
-use crate::error::{HandlerResult, json_reply, ok_json};
+use crate::error::{HandlerResult, json_reply, ok_json, ok_json_list};
 use crate::extractors::{JsonBody, NameParam, QueryParams, parse_registry_auth_header};
 use crate::filters::Filters;
 use crate::json::container::ignored_option_warnings;
@@ -41,7 +41,7 @@ pub(crate) async fn list(State(backend): State<ApiBackend>, query: QueryParams) 
     let services = control.services();
     let chosen = services.iter().filter(|service| matches_filters(service, &filters));
     let defaults = query.get_bool("insertDefaults");
-    ok_json(&chosen.map(|service| Service::from_model(service, defaults, status(service))).collect::<Vec<_>>())
+    ok_json_list(chosen.map(|service| Service::from_model(service, defaults, status(service))))
 }
 
 fn validate_mode_filter(filters: &Filters) -> Result<()> {
@@ -285,7 +285,7 @@ pub(crate) async fn list_tasks(State(backend): State<ApiBackend>, query: QueryPa
     let shown = |task: &Arc<TaskModel>| {
         Task::from_model(task, by_id.get(&task.service_id).copied(), nodes.get(&task.node_id).copied(), &networks)
     };
-    ok_json(&chosen.map(shown).collect::<Vec<_>>())
+    ok_json_list(chosen.map(shown))
 }
 
 /// Builds the task filters, resolving service and node names to IDs.
