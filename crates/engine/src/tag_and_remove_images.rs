@@ -1,11 +1,10 @@
 //! Tags and removes images, taking into account the containers that use them, and emits the events for these changes.
 
-use crate::container::ContainerIndex;
+use crate::container::{ContainerIndex, containers_using_image};
 use crate::events::EventBus;
 use crate::image::{ContainersUsingImageFn, ImageStore, UntaggedOrDeletedImage};
 use crate::shared_engine_context::SharedEngineContext;
 use skep_model::Result;
-use skep_model::container::ContainerInfo;
 use skep_model::image::{ImageInfo, ImageReference};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -51,16 +50,7 @@ impl ImageManager {
         remove: impl FnOnce(&ImageStore, ContainersUsingImageFn<'_>) -> Result<Vec<UntaggedOrDeletedImage>>,
     ) -> Result<Vec<UntaggedOrDeletedImage>> {
         let all = self.registry.list_container_infos();
-        let mounts = |info: &ContainerInfo, image_id: &str| {
-            info.mounts.iter().filter_map(|point| point.image.as_ref()).any(|image| image.id == image_id)
-        };
-        let in_use = |image_id: &str| {
-            all.iter()
-                // A container whose record is lost may be using any image.
-                .filter(|info| info.image_id == image_id || info.image_id.is_empty() || mounts(info, image_id))
-                .map(|info| (info.id.0.clone(), info.state.status.is_running()))
-                .collect()
-        };
+        let in_use = |image_id: &str| containers_using_image(&all, image_id);
         let before = self.store.list();
         let removed = remove(&self.store, &in_use)?;
         for one in &removed {

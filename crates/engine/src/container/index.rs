@@ -327,6 +327,19 @@ pub(crate) fn unreadable_state_file_error(info: &ContainerInfo) -> Option<Error>
     )))
 }
 
+/// Returns the containers that were created from an image or that mount it, each as (container ID, is running).
+pub(crate) fn containers_using_image(containers: &[Arc<ContainerInfo>], image_id: &str) -> Vec<(String, bool)> {
+    let mounts = |info: &ContainerInfo| {
+        info.mounts.iter().filter_map(|point| point.image.as_ref()).any(|image| image.id == image_id)
+    };
+    containers
+        .iter()
+        // A container whose record is lost may be using any image.
+        .filter(|info| info.image_id == image_id || info.image_id.is_empty() || mounts(info))
+        .map(|info| (info.id.0.clone(), info.state.status.is_running()))
+        .collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

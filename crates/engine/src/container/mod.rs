@@ -48,7 +48,7 @@ pub(crate) use cdi::fuzz_cdi_spec;
 pub use cdi::{cdi_spec_directories as cdi_directories, list_cdi_devices as cdi_devices};
 pub use config_merge::merge_with_image_config;
 pub(crate) use exec::ExecRunner;
-pub(crate) use index::ContainerIndex;
+pub(crate) use index::{ContainerIndex, containers_using_image};
 pub(crate) use lifecycle::{BackupPauseHandle, ContainerLifecycle, LifecycleDependencies};
 pub use log_driver::{LOG_DRIVERS, log_line_attributes};
 pub(crate) use log_shipping::LogShipper;

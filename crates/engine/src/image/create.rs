@@ -63,7 +63,7 @@ pub(crate) fn import_rootfs_tar(
 /// image's ID.
 pub(crate) fn commit_image(store: &Arc<ContentStore>, change: &NewImage) -> ImageResult<String> {
     let index = store.index();
-    let parent = change.parent.as_deref().map(|id| index.find(id)).transpose()?;
+    let parent = change.parent.as_deref().map(|id| index.find_including_retained(id)).transpose()?;
     let mut image = parent_or_empty_config(parent, &change.platform)?;
     apply_config_and_history(&mut image, change);
     let held = change
@@ -71,7 +71,7 @@ pub(crate) fn commit_image(store: &Arc<ContentStore>, change: &NewImage) -> Imag
         .as_ref()
         .map(|layer| append_layer_to_config(&mut image, parent.and_then(|p| p.chain.last()), layer));
     let held = held.transpose()?;
-    let parent_id = parent.map(|parent| parent.id.clone());
+    let parent_id = parent.filter(|parent| !parent.record.is_retained).map(|parent| parent.id.clone());
     let id = store.add_image(&image.to_json_blob()?, parent_id, Vec::new(), change.created)?;
     if let Some(chain_id) = held {
         store.unpin(&chain_id);

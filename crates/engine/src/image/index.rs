@@ -56,6 +56,10 @@ pub(crate) struct ImageRecord {
     /// copies the image from this one can verify the copy against the registry digest.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) manifests: BTreeSet<Digest>,
+    /// Whether the image was removed by force, and is kept only for stopped containers. Versions that do not know this
+    /// field list it as a dangling image.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_retained: bool,
 }
 
 /// An image in the index, with its parsed config and its names.
@@ -119,6 +123,8 @@ impl IndexFile {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ImageIndex {
     images: BTreeMap<Digest, Arc<StoredImage>>,
+    /// Removed images that stopped containers still need. Users can neither see nor use them.
+    retained: BTreeMap<Digest, Arc<StoredImage>>,
     references: BTreeMap<ImageReference, Digest>,
     /// Layers by chain ID.
     layers: HashMap<Digest, Arc<LayerRecord>>,
@@ -141,7 +147,7 @@ impl ImageIndex {
     pub(crate) fn to_index_file(&self) -> IndexFile {
         IndexFile {
             version: FILE_VERSION,
-            images: self.images.iter().map(|(id, image)| (id.clone(), image.record.clone())).collect(),
+            images: self.with_retained().map(|image| (image.id.clone(), image.record.clone())).collect(),
             references: self
                 .references
                 .iter()
@@ -175,7 +181,7 @@ impl ImageIndex {
         if self.has_unreadable_image() {
             return Vec::new();
         }
-        let used: BTreeSet<&Digest> = self.images.values().flat_map(|image| image.chain.iter()).collect();
+        let used: BTreeSet<&Digest> = self.with_retained().flat_map(|image| image.chain.iter()).collect();
         let unused: Vec<Digest> = self.layers.keys().filter(|id| !used.contains(id) && !keep(id)).cloned().collect();
         unused.iter().filter_map(|id| self.layers.remove(id)).collect()
     }
@@ -184,7 +190,7 @@ impl ImageIndex {
     pub(crate) fn used_blobs(&self) -> BTreeSet<Digest> {
         let layers = self.layers.values().filter_map(|layer| layer.blob.as_ref()).map(|blob| blob.digest.clone());
         let manifests = self.images.values().flat_map(|image| &image.record.manifests);
-        self.images.keys().chain(manifests).cloned().chain(layers).collect()
+        self.images.keys().chain(self.retained.keys()).chain(manifests).cloned().chain(layers).collect()
     }
 
     // --- images ---
@@ -216,7 +222,7 @@ impl ImageIndex {
     /// Returns the diff ID of the layer with this chain ID, by looking it up in the config of an image that uses the
     /// layer.
     pub(crate) fn chain_id_to_diff_id(&self, chain_id: &Digest) -> Option<Digest> {
-        self.images.values().find_map(|image| {
+        self.with_retained().find_map(|image| {
             let at = image.chain.iter().position(|layer| layer == chain_id)?;
             image.config.rootfs.diff_ids.get(at).cloned()
         })
@@ -225,7 +231,7 @@ impl ImageIndex {
     /// Adds a placeholder for an image with an unreadable config, preserving its names until it is pulled again or
     /// removed.
     pub(crate) fn add_unreadable_image(&mut self, id: &Digest, record: ImageRecord) {
-        self.add_image(id, Arc::default(), record);
+        self.add_image(id, Arc::default(), ImageRecord { is_retained: false, ..record });
         if let Some(image) = self.images.get_mut(id) {
             Arc::make_mut(image).is_unreadable = true;
         }
@@ -247,7 +253,9 @@ impl ImageIndex {
             return;
         }
         let image = StoredImage { id: id.clone(), record, config, chain, names: Vec::new(), is_unreadable: false };
-        self.images.insert(id.clone(), Arc::new(image));
+        self.retained.remove(id);
+        let images = if image.record.is_retained { &mut self.retained } else { &mut self.images };
+        images.insert(id.clone(), Arc::new(image));
     }
 
     /// Records that an image was pulled, loaded, imported or committed.
@@ -267,6 +275,33 @@ impl ImageIndex {
     pub(crate) fn remove_image(&mut self, id: &Digest) {
         self.images.remove(id);
         self.references.retain(|_, target| target != id);
+    }
+
+    /// Keeps the config and layers of a removed image until [`ImageIndex::release_retained_images`] drops them.
+    pub(crate) fn retain_removed_image(&mut self, image: &StoredImage) {
+        self.add_image(
+            &image.id,
+            Arc::clone(&image.config),
+            ImageRecord { is_retained: true, ..ImageRecord::default() },
+        );
+    }
+
+    pub(crate) fn release_retained_images(&mut self, is_needed: impl Fn(&Digest) -> bool) {
+        self.retained.retain(|id, _| is_needed(id));
+    }
+
+    pub(crate) fn retained_image_ids(&self) -> impl Iterator<Item = &Digest> {
+        self.retained.keys()
+    }
+
+    fn with_retained(&self) -> impl Iterator<Item = &Arc<StoredImage>> {
+        self.images.values().chain(self.retained.values())
+    }
+
+    /// Finds the image of an existing container like [`ImageIndex::find`], also if it was removed by force.
+    pub(crate) fn find_including_retained(&self, name: &str) -> Result<&Arc<StoredImage>> {
+        let retained = Digest::parse(name).ok().and_then(|id| self.retained.get(&id));
+        retained.filter(|image| self.is_image_complete(image)).map_or_else(|| self.find(name), Ok)
     }
 
     pub(crate) fn has_children(&self, id: &Digest) -> bool {

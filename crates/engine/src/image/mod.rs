@@ -189,7 +189,7 @@ impl ImageStore {
     /// Returns an image's unpacked layer directories, topmost first, as overlayfs expects for `lowerdir`.
     pub fn layer_dirs(&self, image_id: &str) -> Result<Vec<PathBuf>> {
         let index = self.store.index();
-        let image = index.find(image_id)?;
+        let image = index.find_including_retained(image_id)?;
         if image.chain.is_empty() {
             return Ok(vec![self.store.empty_layer_dir()]);
         }
@@ -406,6 +406,16 @@ impl ImageStore {
         remove::remove_image_keeping_parents(&self.store, name, force, in_use)
     }
 
+    /// Whether an image was removed by force and is still kept for a stopped container.
+    pub(crate) fn has_retained_images(&self) -> bool {
+        self.store.index().retained_image_ids().next().is_some()
+    }
+
+    /// Deletes the images that were kept for containers that no longer exist. Blocks while files are deleted.
+    pub(crate) fn release_retained_images(&self, in_use: ContainersUsingImageFn<'_>) -> Result<()> {
+        remove::release_retained_images(&self.store, in_use)
+    }
+
     /// Removes the named images, skipping those that cannot be removed.
     pub(crate) fn prune(
         &self,
@@ -430,7 +440,7 @@ impl ImageStore {
     ) -> Result<NewLayer> {
         let store = Arc::clone(&self.store);
         let parent = match parent_image {
-            Some(name) => store.index().find(name)?.chain.last().cloned(),
+            Some(name) => store.index().find_including_retained(name)?.chain.last().cloned(),
             None => None,
         };
         let upper = upper.to_owned();

@@ -75,6 +75,14 @@ pub(crate) fn prune_images(
     })
 }
 
+/// Deletes the images that were removed by force and that no container needs any more. Blocking.
+pub(crate) fn release_retained_images(store: &ContentStore, in_use: ContainersUsingImageFn<'_>) -> Result<()> {
+    if store.index().retained_image_ids().all(|id| !in_use(&id.to_string()).is_empty()) {
+        return Ok(());
+    }
+    run_removal_transaction(store, true, in_use, |_| Ok(())).map(drop)
+}
+
 fn run_removal_transaction(
     store: &ContentStore,
     with_parents: bool,
@@ -82,6 +90,7 @@ fn run_removal_transaction(
     work: impl Fn(&mut ImageRemovalTransaction<'_>) -> Result<()>,
 ) -> Result<Vec<UntaggedOrDeletedImage>> {
     let (mut done, gone) = store.update_index(|index| {
+        index.release_retained_images(|id| !in_use(&id.to_string()).is_empty());
         let mut removal = ImageRemovalTransaction { index, in_use, done: Vec::new(), gone: Vec::new(), with_parents };
         work(&mut removal)?;
         Ok::<_, Error>((removal.done, removal.gone))
@@ -161,10 +170,10 @@ impl ImageRemovalTransaction<'_> {
             let is_dangling = current.names.is_empty() && !self.index.has_children(&current.id);
             return if quiet && (!is_dangling || conflict.used) { Ok(()) } else { Err(conflict.into()) };
         }
-        if !(self.in_use)(&current.id.to_string()).is_empty() {
-            return self.untag_image_of_stopped_container(&current);
-        }
         self.remove_from_index(&current);
+        if !current.is_unreadable && !(self.in_use)(&current.id.to_string()).is_empty() {
+            self.index.retain_removed_image(&current);
+        }
         // A build's intermediate images are removed with the last image based on them.
         let mut parent = current.record.parent.clone().filter(|_| self.with_parents);
         while let Some(image) = parent.and_then(|id| self.index.image(&id).cloned()) {
@@ -173,20 +182,6 @@ impl ImageRemovalTransaction<'_> {
             }
             self.remove_from_index(&image);
             parent = image.record.parent.clone();
-        }
-        Ok(())
-    }
-
-    /// Keeps the image without names, because the container's files would be lost with its layers.
-    fn untag_image_of_stopped_container(&mut self, image: &StoredImage) -> Result<()> {
-        for reference in &image.names {
-            self.untag(reference);
-        }
-        if self.done.is_empty() {
-            return Err(Error::conflict(format!(
-                "conflict: unable to delete {} (cannot be forced) - a stopped container needs it: remove that first",
-                image.id.short_hex()
-            )));
         }
         Ok(())
     }

@@ -155,9 +155,35 @@ fn a_running_container_cannot_be_overruled() {
         scratch.short()
     );
     assert_eq!(scratch.remove_used(&scratch.one, false, &[(RUNNING, false)]), Err(refusal));
-    // The stopped container keeps the image, and only the name goes.
-    assert_eq!(scratch.remove_used(&scratch.one, true, &[(RUNNING, false)]).unwrap().len(), 1);
-    assert!(scratch.remove_used(&scratch.one, true, &[(RUNNING, false)]).unwrap_err().contains("needs it"));
+}
+
+#[test]
+fn an_image_removed_by_force_keeps_its_layers_while_a_stopped_container_needs_them() {
+    let scratch = Scratch::new();
+    let lines = scratch.remove_used(&scratch.one, true, &[(RUNNING, false)]).unwrap();
+    assert_eq!(lines, ["Untagged: one:latest".to_owned(), format!("Deleted: {}", scratch.one)]);
+
+    let store = ContentStore::open(scratch.store.root_dir().to_owned()).unwrap();
+    assert!(store.index().find(&scratch.one).is_err());
+    assert_eq!(store.index().images().count(), 0);
+    let layer = store.layer_diff_dir(&store.index().find_including_retained(&scratch.one).unwrap().chain[0]);
+    release_retained_images(&store, &|_| vec![(RUNNING.to_owned(), false)]).unwrap();
+    assert!(layer.join("file").exists());
+
+    release_retained_images(&store, &|_| Vec::new()).unwrap();
+    assert!(!layer.exists());
+    assert!(!store.has_blob(&Digest::parse(&scratch.one).unwrap()));
+}
+
+#[test]
+fn an_image_removed_by_force_can_be_added_again() {
+    let scratch = Scratch::new();
+    let config = scratch.store.read_json_blob(&Digest::parse(&scratch.one).unwrap()).unwrap();
+    scratch.remove_used(&scratch.one, true, &[(RUNNING, false)]).unwrap();
+    scratch.store.add_image(&config, None, Vec::new(), Timestamp(3)).unwrap();
+    release_retained_images(&scratch.store, &|_| Vec::new()).unwrap();
+    let reopened = ContentStore::open(scratch.store.root_dir().to_owned()).unwrap();
+    assert!(reopened.index().find(&scratch.one).is_ok());
 }
 
 #[test]

@@ -108,9 +108,17 @@ fn forced_image_removal(host: &mut Host) -> Result<()> {
     let context = crate::builds::directory(host, "data", &[("Dockerfile", "FROM scratch\nCOPY f /\n"), ("f", "text")])?;
     run(host, &format!("build --tag data {}", context.display()))?;
     run(host, "create --name reader --mount type=image,src=data,dst=/data busybox cat /data/f")?;
-    run(host, "rmi --force data busybox")?;
-    host.refused(&["image", "inspect", "busybox"])?;
+    let ids = run(host, "images --quiet")?.replace('\n', " ");
+    run(host, &format!("rmi --force {ids}"))?;
+    ensure!(run(host, "images --all --quiet")?.is_empty());
+    host.kill_daemon()?;
+    host.start_daemon()?;
     ensure!(run(host, "start --attach reader")? == "text");
+    run(host, "commit reader copy")?;
+    run(host, "rm reader")?;
+    run(host, "run --rm copy true")?;
+    run(host, "rmi copy")?;
+    ensure!(host.files_in_data_root("image/layers")?.is_empty(), "layers were left behind");
     Ok(())
 }
 

@@ -1,9 +1,10 @@
 //! Removes a container and all its files (`rm`).
 
 use super::ContainerLifecycle;
-use crate::container::RemoveOptions;
 use crate::container::index::Container;
 use crate::container::shim_launcher::remove_run_dir;
+use crate::container::{RemoveOptions, containers_using_image};
+use crate::dedicated_thread;
 use crate::dir_cleanup::remove_dir_tree;
 use skep_model::container::{ContainerInfo, ContainerStatus, MountKind};
 use skep_model::{Error, Result};
@@ -88,9 +89,25 @@ impl ContainerLifecycle {
                 self.volumes.remove_if_anonymous(&point.name, &*self.registry).await;
             }
         }
+        self.release_retained_images().await;
         self.events.emit_container_event(&info, "destroy", &[]);
         container.mark_removed();
         Ok(())
+    }
+
+    /// Deletes the images that were removed by force and were kept only for containers that are now gone. After a
+    /// failure or a crash, the next removal of a container or an image does so.
+    pub(super) async fn release_retained_images(&self) {
+        if !self.images.has_retained_images() {
+            return;
+        }
+        let images = self.images.clone();
+        let registry = Arc::clone(&self.registry);
+        let release =
+            move || images.release_retained_images(&|id| containers_using_image(&registry.list_container_infos(), id));
+        if let Err(error) = dedicated_thread::spawn_and_wait("image", release).await {
+            tracing::warn!(%error, "cannot delete the layers of a removed image");
+        }
     }
 
     /// Marks the anonymous volumes of a container that is being removed as volumes to keep, so that crash recovery does

@@ -178,6 +178,7 @@ impl ContainerLifecycle {
         for name in volumes.iter().filter(|_| options.volumes) {
             self.volumes.remove_if_anonymous(name, &*self.registry).await;
         }
+        self.release_retained_images().await;
         self.events.emit_container_event(&info, "destroy", &[]);
         container.mark_removed();
         Ok(())
