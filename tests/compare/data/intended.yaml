@@ -71,7 +71,6 @@
 - reason: These are accepted and have no effect
   differences:
     - {at: '\w+Inspect body\.(Host)?Config\.(KernelMemoryTCP|ArgsEscaped|ContainerIDFile|Mounts\[\]\.Consistency)'}
-    - {at: 'probe (addresses|links|routes)\[\]', topic: '.*container_iface_prefix.*'}
 
 - reason: An empty value may be `null`, `[]`, `{}` or left out.
   differences:

@@ -32,7 +32,7 @@ const MTU_MIN_IPV6: u32 = 1280;
 /// Maximum MTU: the largest IP packet minus the VXLAN overhead.
 const MTU_MAX: u32 = 65_535 - 50;
 /// Options of the overlay driver.
-const OPTIONS: [&str; 3] = [ENCRYPTED_OPTION, MTU_OPTION, VNI_OPTION];
+const OPTIONS: [&str; 4] = [ENCRYPTED_OPTION, MTU_OPTION, VNI_OPTION, "com.docker.network.container_iface_prefix"];
 /// Ranges that cannot hold host addresses: 0.0.0.0/8, loopback and multicast.
 const NOT_FOR_HOSTS: [Ipv4Net; 3] = [
     Ipv4Net::new_assert(Ipv4Addr::new(0, 0, 0, 0), 8),

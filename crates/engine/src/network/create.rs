@@ -2,6 +2,7 @@
 
 use crate::config::{AddressPool, EngineDefaults};
 use crate::id::generate_id;
+use crate::network::interface_names::validate_interface_prefix;
 use crate::network::{
     GATEWAY_NETWORK, INTERFACE_NAME_LENGTH_MAX, NetworkManager, NetworkTable, OPTION_BRIDGE_NAME, OPTION_ENABLE_IPV6,
     OPTION_GATEWAY_MODE, OPTION_GATEWAY_MODE_IPV6, OPTION_INHIBIT_IPV4, OPTION_INTER_CONTAINER, OPTION_MASQUERADE,
@@ -201,6 +202,7 @@ fn validate_network_spec(mut spec: NetworkSpec) -> Result<NetworkSpec> {
     let low = if spec.enable_ipv6 { MTU_MIN_IPV6 } else { *MTU_RANGE.start() };
     let high = *MTU_RANGE.end();
     let is_mtu = |text: &String| text.parse::<u32>().is_ok_and(|mtu| mtu == 0 || (low..=high).contains(&mtu));
+    validate_interface_prefix(&spec)?;
     if let Some(text) = spec.options.get(OPTION_MTU).filter(|text| !is_mtu(text)) {
         return Err(Error::invalid(format!("invalid MTU \"{text}\": it must be between {low} and {high}")));
     }

@@ -7,12 +7,14 @@ use crate::network::default_route_endpoint::{
 use crate::network::endpoint_config::{network_mode_has_endpoints, requested_interface_name, requested_sysctls};
 use crate::network::etc_files::{self, DnsForwardingNamespace, DnsSettings};
 use crate::network::host_port_allocator::PortBindings;
+use crate::network::interface_names::{DEFAULT_PREFIX, free_interface_name, interface_prefix};
 use crate::network::{
     FindContainerFn, NetworkManager, NetworkTable, OPTION_PUBLISH_ADDRESS, host_resolv_conf, legacy_links,
 };
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use skep_model::container::{ContainerInfo, EndpointInfo};
+use skep_model::id::NetworkId;
 use skep_model::network::{PortAndProtocol, PortBinding, Protocol, mac_from_ip};
 use skep_model::network_state::{ConnectContainerRequest, DesiredEndpoint, DesiredPortForward, ResolverConfig};
 use skep_model::task::SERVICE_ID_LABEL;
@@ -188,22 +190,32 @@ impl NetworkManager {
         self.events.emit_object_event("network", action, &attachment.network_id.0, &attributes);
     }
 
+    pub(super) fn interface_prefix(&self, network: &NetworkId) -> String {
+        let state = self.lock_state();
+        state.records.get(network).map_or(DEFAULT_PREFIX, |record| interface_prefix(&record.spec)).to_owned()
+    }
+
     /// Builds the request that asks the network daemon to create a container's endpoints in the namespace `netns`. They
     /// are listed in the order of their interfaces, `eth0` first.
     pub(crate) fn build_netd_connect_request(&self, info: &ContainerInfo, netns: &Path) -> ConnectContainerRequest {
         let order = endpoints_in_interface_order(info, &info.endpoints);
         let main =
             select_default_route_endpoint(&self.lock_state(), info, &info.endpoints).map(|(name, _)| name.to_owned());
+        let requested: Vec<&str> =
+            info.endpoints.values().filter_map(|attachment| requested_interface_name(&attachment.config)).collect();
+        let mut counts: BTreeMap<String, usize> = BTreeMap::new();
         let endpoints: Vec<DesiredEndpoint> = order
             .iter()
             // The "none" network appears as an endpoint only in `inspect`.
             .filter(|name| info.endpoints.get(**name).is_some_and(|attachment| !attachment.endpoint_id.is_empty()))
-            .enumerate()
-            .filter_map(|(number, name)| {
+            .filter_map(|name| {
                 let attachment = info.endpoints.get(*name)?;
                 let is_main = main.as_deref() == Some(*name);
-                let interface =
-                    requested_interface_name(&attachment.config).map_or_else(|| format!("eth{number}"), str::to_owned);
+                let prefix = self.interface_prefix(&attachment.network_id);
+                let number = counts.entry(prefix.clone()).or_default();
+                let interface = requested_interface_name(&attachment.config)
+                    .map_or_else(|| free_interface_name(&prefix, number, &requested), str::to_owned);
+                *number += 1;
                 let mut endpoint = build_desired_endpoint(info, attachment, netns, interface, is_main);
                 endpoint.ports.iter_mut().for_each(|port| port.relayed = self.config.defaults.relays_ports);
                 Some(endpoint)

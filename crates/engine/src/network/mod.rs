@@ -8,6 +8,7 @@ pub(crate) mod endpoint_config;
 pub(crate) mod endpoints;
 pub(crate) mod etc_files;
 mod host_port_allocator;
+mod interface_names;
 mod ipam;
 mod legacy_links;
 mod networks_file_repair;

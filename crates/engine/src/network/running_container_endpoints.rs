@@ -5,6 +5,7 @@ use crate::network::default_route_endpoint::{can_publish_ports, has_external_con
 use crate::network::endpoint_config::{requested_interface_name, requested_sysctls};
 use crate::network::endpoints::reserve_ports;
 use crate::network::host_port_allocator::PortBindings;
+use crate::network::interface_names::next_interface_number;
 use skep_model::container::{ContainerInfo, EndpointInfo};
 use skep_model::network_state::DnsNamesByEndpoint;
 use skep_model::{Error, Result};
@@ -29,7 +30,7 @@ impl NetworkManager {
                 )));
             }
             Some(interface) => interface.to_owned(),
-            None => format!("eth{}", next_interface_number(info, &interfaces)),
+            None => next_interface_name(&self.interface_prefix(&requested.network_id), info, &interfaces),
         };
         let sysctls = requested_sysctls(&requested.config, &interface)?;
         let attachment = self.lock_state().reserve_endpoint_addresses(info, name, requested)?;
@@ -141,12 +142,11 @@ impl NetworkManager {
     }
 }
 
-/// Returns the number for the next `ethN` interface: one above the highest in use, so that gaps left by disconnected
-/// endpoints are not refilled.
-fn next_interface_number(info: &ContainerInfo, interfaces: &[String]) -> usize {
+fn next_interface_name(prefix: &str, info: &ContainerInfo, interfaces: &[String]) -> String {
     let connected = info.endpoints.values().filter(|attachment| !attachment.endpoint_id.is_empty()).count();
-    let numbers = interfaces.iter().filter_map(|name| name.strip_prefix("eth")?.parse().ok());
-    numbers.map(|number: usize| number + 1).max().unwrap_or(connected)
+    // Without a list of interfaces, no endpoint can have a number as high as their count.
+    let first = if interfaces.is_empty() { connected } else { 0 };
+    format!("{prefix}{}", next_interface_number(prefix, interfaces).unwrap_or(first))
 }
 
 /// Lists the names of a running container's network interfaces.
