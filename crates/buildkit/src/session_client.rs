@@ -24,7 +24,6 @@ use tonic::{Code, Request, Status};
 
 const SECRET_METHOD: &str = "/moby.buildkit.secrets.v1.Secrets/GetSecret";
 const AGENT_METHOD: &str = "/moby.sshforward.v1.SSH/CheckAgent";
-const CREDENTIALS_METHOD: &str = "/moby.filesync.v1.Auth/Credentials";
 /// The gRPC metadata key whose value is the ID of the client's SSH agent to forward.
 const AGENT_KEY: &str = "buildkit.ssh.id";
 /// The registry name by which the engine asks for Docker Hub credentials. A BuildKit client expects `DOCKER_HUB_HOST`
@@ -129,9 +128,7 @@ impl BuildClient for SessionClient {
             "docker.io" => return Ok(None),
             other => other,
         };
-        if !self.0.supports_method(CREDENTIALS_METHOD) {
-            return Ok(None);
-        }
+        // The call is made even if the client has not announced it, because dockerode announces no methods.
         let request = CredentialsRequest { host: host.to_owned() };
         let response = match AuthClient::new(self.0.channel.clone()).credentials(request).await {
             Ok(response) => response.into_inner(),

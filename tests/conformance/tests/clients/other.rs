@@ -73,6 +73,7 @@ fn sdk_testcontainers(host: &mut Host) -> Result<()> {
 }
 
 fn sdk_for_node(host: &mut Host) -> Result<()> {
+    let _registry = crate::tasks::start_private_registry(host)?;
     let modules = environment("SKEP_TEST_NODE_MODULES");
     says_all_is_well(host, &["node", "-e", include_str!("sdk/dockerode.js")], &[("NODE_PATH", &modules)])
 }

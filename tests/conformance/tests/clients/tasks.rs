@@ -276,7 +276,7 @@ fn settings_of_a_service_reach_its_containers(host: &mut Host) -> Result<()> {
 const REGISTRY_USERS: &str = "ann:$2b$04$AcbVOOsfo4wgQD/Jv2e0k.EqxZWBcPvn.FALGWwkyoWqnIte51zlS\n";
 
 /// A registry that wants a password.
-fn start_private_registry(host: &Host) -> Result<KillOnDrop> {
+pub(crate) fn start_private_registry(host: &Host) -> Result<KillOnDrop> {
     let users = host.scratch().join("users");
     fs::write(&users, REGISTRY_USERS)?;
     let auth = format!("auth: {{htpasswd: {{realm: private, path: {}}}}}\n", users.display());

@@ -38,6 +38,21 @@ async function build(folder) {
   assert.match(failed.at(-1).error, /non-zero code: 3/);
 }
 
+/** With BuildKit the SDK offers its login over a session, not in a header. */
+async function buildFromPrivateImage(folder) {
+  const authconfig = { username: "ann", password: "hush-hush", serveraddress: "127.0.0.1:5001" };
+  const base = docker.getImage("127.0.0.1:5001/base");
+  await docker.getImage("busybox").tag({ repo: base.name });
+  await built(await base.push({ authconfig }));
+  await base.remove();
+  fs.writeFileSync(path.join(folder, "Dockerfile"), `FROM ${base.name}\nRUN touch /private\n`);
+  const context = { context: folder, src: ["Dockerfile"] };
+  const refused = await built(await docker.buildImage(context, { t: "private", version: "2" }));
+  assert.match(refused.at(-1).error, /no basic auth credentials/);
+  await built(await docker.buildImage(context, { t: "private", version: "2", authconfig }));
+  await docker.getImage("private").inspect();
+}
+
 async function run(folder) {
   const seen = new PassThrough();
   const [result, gone] = await docker.run("made:1", ["cat", "/note"], seen, { HostConfig: { AutoRemove: true } });
@@ -118,6 +133,7 @@ async function main() {
   );
   try {
     await build(folder);
+    await buildFromPrivateImage(folder);
     await run(folder);
   } finally {
     fs.rmSync(folder, { recursive: true });
