@@ -30,6 +30,7 @@ mod network;
 mod orchestration;
 mod other;
 mod platforms;
+mod privileged;
 mod programs;
 mod projects;
 mod pulls;
@@ -117,6 +118,7 @@ fn main() {
         programs::SCENARIOS,
         projects::SCENARIOS,
         confinement::SCENARIOS,
+        privileged::SCENARIOS,
         records::ONCE,
         formats::SCENARIOS,
         surroundings::SCENARIOS,
