@@ -50,6 +50,10 @@ pub enum CommandError {
 }
 
 impl CommandError {
+    pub(crate) fn is_not_found(&self) -> bool {
+        matches!(self, Self::Api(error) if error.status == 404)
+    }
+
     /// Converts the error for a caller that adds context. `From` would repeat the message, once for each wrapper.
     pub(crate) fn into_anyhow(self) -> anyhow::Error {
         match self {

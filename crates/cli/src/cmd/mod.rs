@@ -181,8 +181,10 @@ async fn remove_named_objects(client: &Client, flags: &RemoveFlags, kind: &str) 
     let options = build_query_string(&[("force", if flags.force { "1" } else { "" })]);
     let options = &options;
     run_for_each_name(&flags.names, |name| async move {
-        client.delete(&format!("/{kind}/{}{options}", encode_path_segment(name))).await?;
-        Ok(Some(name.to_owned()))
+        match client.delete(&format!("/{kind}/{}{options}", encode_path_segment(name))).await {
+            Err(error) if flags.force && error.is_not_found() => Ok(None),
+            outcome => outcome.map(|_| Some(name.to_owned())),
+        }
     })
     .await
 }

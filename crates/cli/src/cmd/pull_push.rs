@@ -63,8 +63,13 @@ pub(crate) async fn push(client: &Client, flags: &PushFlags) -> CommandResult {
 }
 
 /// Pushes the reference `image`, or all tags of its repository if it has no tag. If `images` lists per-platform images,
-/// they are pushed together as one multi-platform image under that tag.
-pub(super) async fn push_images(client: &Client, image: &str, images: &[String], quiet: bool) -> CommandResult {
+/// they are pushed together as one multi-platform image under that tag. Returns the digest of the last manifest.
+pub(super) async fn push_images(
+    client: &Client,
+    image: &str,
+    images: &[String],
+    quiet: bool,
+) -> CommandResult<Option<String>> {
     let (name, tag) = split_tag(image);
     let name = name.split('/').map(encode_path_segment).collect::<Vec<_>>().join("/");
     let path = format!("/images/{name}/push{}", build_query_string(&[("tag", tag), ("images", &images.join(","))]));
@@ -72,7 +77,15 @@ pub(super) async fn push_images(client: &Client, image: &str, images: &[String],
     let auth = encoded_registry_credentials(image).unwrap_or_else(|| URL_SAFE.encode("{}"));
     let response = client.send(Method::POST, &path, &[("X-Registry-Auth", auth)], RequestPayload::Empty).await?;
     let mut progress = TransferProgress::new(quiet, false);
-    stream::for_each_json_line(response, |line| progress.show_message(&line)).await
+    let mut digest = None;
+    stream::for_each_json_line(response, |line| {
+        if let Some(pushed) = line["aux"]["Digest"].as_str() {
+            digest = Some(pushed.to_owned());
+        }
+        progress.show_message(&line)
+    })
+    .await?;
+    Ok(digest)
 }
 
 /// `skep search`: asks the daemon to search a registry for images. A skep daemon rejects the request, because

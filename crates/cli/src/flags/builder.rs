@@ -52,6 +52,6 @@ pub(crate) struct BuilderPruneFlags {
     #[arg(long)]
     pub(crate) filter: Vec<String>,
     /// Amount of the most recently used cache to keep
-    #[arg(long)]
+    #[arg(long, visible_alias = "reserved-space", alias = "max-used-space")]
     pub(crate) keep_storage: Option<String>,
 }

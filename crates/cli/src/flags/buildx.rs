@@ -1,4 +1,4 @@
-//! Flags of `buildx build` that scripts pass, and that change little or nothing in skep's one builder.
+//! Flags that `buildx build` has beyond those of `build`. Most change little or nothing in skep's one builder.
 
 use clap::Args;
 
@@ -13,6 +13,12 @@ pub(crate) struct BuildxFlags {
     /// Export the build cache (ignored with a warning)
     #[arg(long)]
     pub(crate) cache_to: Vec<String>,
+    /// Write the image's digest and names to this file, as JSON
+    #[arg(long, value_name = "FILE")]
+    pub(crate) metadata_file: Option<String>,
+    /// Annotate the image's manifest (ignored with a warning)
+    #[arg(long)]
+    pub(crate) annotation: Vec<String>,
     /// Attach a record of the build to the image (ignored with a warning, unless false)
     #[arg(long)]
     pub(crate) provenance: Option<String>,
@@ -27,6 +33,7 @@ impl BuildxFlags {
         let is_wanted = |value: &Option<String>| value.as_deref().is_some_and(|value| !matches!(value, "false" | "0"));
         let flags = [
             ("--cache-to", !self.cache_to.is_empty()),
+            ("--annotation", !self.annotation.is_empty()),
             ("--provenance", is_wanted(&self.provenance)),
             ("--sbom", is_wanted(&self.sbom)),
         ];

@@ -105,14 +105,14 @@ pub(crate) struct ImageBuildFlags {
     /// Lint the Dockerfile instead of building
     #[arg(long)]
     pub(crate) check: bool,
-    /// Write the result to a directory, or as type=TYPE,dest=PATH (local, tar, docker, oci; - is standard output)
+    /// Write the result to a directory, or as type=TYPE,dest=PATH (local, tar, docker, oci; - is standard output; repeatable)
     #[arg(short, long)]
-    pub(crate) output: Option<String>,
+    pub(crate) output: Vec<String>,
     /// Push the image's tags after building
-    #[arg(long, conflicts_with = "output")]
+    #[arg(long)]
     pub(crate) push: bool,
     /// Store the image in the daemon (the default without --output)
-    #[arg(long, conflicts_with = "output")]
+    #[arg(long)]
     pub(crate) load: bool,
     /// Named context for FROM and --from (NAME=DIR, NAME=docker-image://IMAGE or NAME=ADDRESS; repeatable)
     #[arg(long)]

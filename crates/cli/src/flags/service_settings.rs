@@ -70,6 +70,12 @@ pub(crate) struct CommonServiceFlags {
     /// Limit the memory per task
     #[arg(long)]
     pub(crate) limit_memory: Option<String>,
+    /// Limit the swap per task, on top of its memory; -1 for no limit
+    #[arg(long, allow_hyphen_values = true)]
+    pub(crate) memory_swap: Option<String>,
+    /// How readily a task's memory is swapped out, from 0 to 100; -1 for the host's setting
+    #[arg(long, allow_hyphen_values = true)]
+    pub(crate) memory_swappiness: Option<i64>,
     /// Limit the number of processes per task
     #[arg(long)]
     pub(crate) limit_pids: Option<i64>,

@@ -100,6 +100,24 @@ fn link_named_docker(host: &mut Host) -> Result<()> {
     let context = crate::builds::directory(host, "context", &[("Dockerfile", "FROM busybox\nCMD echo built\n")])?;
     docker(&["buildx", "build", "--load", "--provenance=false", "--tag", "built", &context.to_string_lossy()])?;
     ensure!(docker(&["run", "--rm", "built"])? == "built");
+
+    let at = |name: &str| host.scratch().join(name).to_string_lossy().into_owned();
+    let outputs = format!("-o {} -o type=tar,dest={} --load", at("tree"), at("tree.tar"));
+    let line = format!("build --quiet --iidfile {} {outputs} {}", at("id"), context.display());
+    let id = docker(&line.split(' ').collect::<Vec<_>>())?;
+    ensure!(id.starts_with("sha256:") && std::fs::read_to_string(at("id"))? == id, "{id}");
+    ensure!(Path::new(&at("tree/bin")).exists() && Path::new(&at("tree.tar")).exists());
+    docker(&["rmi", "--force", "absent"])?;
+    docker(&["network", "rm", "--force", "absent"])?;
+
+    let _registry = crate::images::start_registry(host, 5000, "")?;
+    let file = host.scratch().join("metadata.json");
+    let output = "--output=type=registry,name=127.0.0.1:5000/built";
+    docker(&["buildx", "build", output, "--metadata-file", &file.to_string_lossy(), &context.to_string_lossy()])?;
+    let metadata: serde_json::Value = serde_json::from_slice(&std::fs::read(file)?)?;
+    let digest = metadata["containerimage.digest"].as_str().context("no digest")?;
+    docker(&["rmi", "--force", "built", "127.0.0.1:5000/built"])?;
+    ensure!(docker(&["run", "--rm", &format!("127.0.0.1:5000/built@{digest}")])? == "built");
     Ok(())
 }
 

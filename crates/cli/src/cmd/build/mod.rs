@@ -8,6 +8,7 @@ mod progress;
 
 pub(crate) use context::hash_directory_context;
 
+use super::pull_push::{push_images, with_default_tag};
 use crate::client::{RequestPayload, append_query_parameter, build_query_string};
 use crate::flags::build_limits::BuildLimitFlags;
 use crate::flags::builder::{BuilderCommand, BuilderPruneFlags};
@@ -17,16 +18,18 @@ use anyhow::{Context, anyhow};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
 use hyper::Method;
-use output::BuildOutput;
+use output::{BuildOutput, OutputRequest};
 use progress::{PlainProgress, TtyProgress, failure_summary};
 use serde_json::{Map, Value, json};
 use skep_api_types::system::{PruneReport, VersionInfo};
 use skep_units::size;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::slice;
 
 /// Maximum total size of the encoded build secrets, which are sent in a header.
 const SECRETS_BYTES_MAX: usize = 160 << 10;
+/// How many of the last messages a quiet build keeps, to show them after a failure.
+const HELD_MESSAGES_MAX: usize = 1000;
 
 pub(crate) async fn dispatch(client: &Client, verb: BuilderCommand) -> CommandResult {
     match verb {
@@ -69,6 +72,9 @@ enum ProgressDisplay {
     Nothing,
     /// Prints the classic builder's output lines as they arrive.
     Classic,
+    /// Holds those lines, and prints them only if the build fails. The daemon's own quiet mode is not used, because it
+    /// also leaves out the IDs of the built images.
+    Quiet(VecDeque<String>),
     Plain(PlainProgress),
     Live(Box<TtyProgress>),
 }
@@ -77,10 +83,10 @@ impl ProgressDisplay {
     fn from_flags(flags: &ImageBuildFlags) -> anyhow::Result<Self> {
         let is_terminal = crate::terminal::output_is_terminal();
         Ok(match flags.progress.as_str() {
-            _ if flags.quiet => Self::Classic,
+            _ if flags.quiet => Self::Quiet(VecDeque::new()),
             "auto" if is_terminal => Self::Live(Box::default()),
             "auto" | "classic" => Self::Classic,
-            "none" | "quiet" => Self::Nothing,
+            "none" => Self::Nothing,
             "plain" => Self::Plain(PlainProgress::default()),
             "tty" if is_terminal => Self::Live(Box::default()),
             "tty" => return Err(anyhow!("the output is not a terminal: use --progress plain")),
@@ -89,25 +95,28 @@ impl ProgressDisplay {
     }
 }
 
-pub(crate) async fn build_image(client: &Client, flags: ImageBuildFlags) -> CommandResult {
+pub(crate) async fn build_image(client: &Client, mut flags: ImageBuildFlags) -> CommandResult {
     if flags.check {
         return lint::lint_dockerfile(client, &flags).await;
     }
+    flags.quiet |= flags.progress == "quiet";
+    let requests = flags.output.iter().map(|text| OutputRequest::parse(text)).collect::<anyhow::Result<Vec<_>>>()?;
+    flags.tag.extend(requests.iter().flat_map(|request| request.names.clone()));
+    flags.push |= requests.iter().any(|request| request.push);
+    let is_tagged = flags.load || flags.push || requests.is_empty() || requests.iter().any(|request| request.is_stored);
+    let outputs: Vec<BuildOutput> = requests.into_iter().filter_map(|request| request.files).collect();
     if flags.push && flags.tag.is_empty() {
         return Err(anyhow!("tag is needed when pushing to registry: give --tag REGISTRY/NAME").into());
     }
     flags.buildx.ignored().for_each(|flag| eprintln!("WARNING: {flag} is not supported, and is ignored"));
-    let output = flags.output.as_deref().map(BuildOutput::parse).transpose()?.flatten();
-    let mut shown = match &output {
-        // Progress output would corrupt the archive on stdout.
-        Some(output) if output.is_stdout() => ProgressDisplay::Nothing,
-        _ => ProgressDisplay::from_flags(&flags)?,
-    };
+    // Progress output would corrupt an archive on stdout.
+    let is_stdout_taken = outputs.iter().any(BuildOutput::is_stdout);
+    let mut shown = if is_stdout_taken { ProgressDisplay::Nothing } else { ProgressDisplay::from_flags(&flags)? };
+    let is_classic = matches!(shown, ProgressDisplay::Classic | ProgressDisplay::Quiet(_));
     let headers = build_request_headers(&flags)?;
     let context = context::prepare_context(&flags).await?;
-    let mut options =
-        build_request_query(client, &flags, &context.dockerfile, !matches!(shown, ProgressDisplay::Classic))?;
-    if output.is_none() {
+    let mut options = build_request_query(client, &flags, &context.dockerfile, !is_classic)?;
+    if is_tagged {
         for tag in &flags.tag {
             append_query_parameter(&mut options, "t", tag);
         }
@@ -141,6 +150,10 @@ pub(crate) async fn build_image(client: &Client, flags: ImageBuildFlags) -> Comm
         match &mut shown {
             ProgressDisplay::Nothing => {}
             ProgressDisplay::Classic => print_classic_progress(&line),
+            ProgressDisplay::Quiet(held) => {
+                held.extend(line["stream"].as_str().map(str::to_owned));
+                held.drain(..held.len().saturating_sub(HELD_MESSAGES_MAX));
+            }
             ProgressDisplay::Plain(plain) => print!("{}", plain.format_event(&line["aux"])),
             ProgressDisplay::Live(live) => live.show_event(&line["aux"]),
         }
@@ -149,6 +162,7 @@ pub(crate) async fn build_image(client: &Client, flags: ImageBuildFlags) -> Comm
     .await;
     let failed = match &shown {
         ProgressDisplay::Nothing | ProgressDisplay::Classic => None,
+        ProgressDisplay::Quiet(held) => Some(held.iter().map(String::as_str).collect()),
         ProgressDisplay::Plain(plain) => failure_summary(plain),
         ProgressDisplay::Live(live) => live.finish(),
     };
@@ -156,16 +170,31 @@ pub(crate) async fn build_image(client: &Client, flags: ImageBuildFlags) -> Comm
         eprint!("{text}");
     }
     context.packing.replace_error_if_packing_failed(streamed)?;
-    if let Some(output) = output {
+    for output in &outputs {
         output
             .download(client, if images.is_empty() { slice::from_ref(&image_id) } else { &images }, &flags.tag)
             .await?;
-    } else if !matches!(shown, ProgressDisplay::Classic) {
+    }
+    let is_reported = is_tagged && !is_stdout_taken;
+    if is_reported && flags.quiet {
+        println!("{image_id}");
+    } else if is_reported && !is_classic {
         println!("Successfully built {}", humanize::short_id(&image_id));
         flags.tag.iter().for_each(|tag| println!("Successfully tagged {tag}"));
     }
-    for tag in flags.tag.iter().filter(|_| flags.push) {
-        super::pull_push::push_images(client, &super::pull_push::with_default_tag(tag), &images, flags.quiet).await?;
+    let names: Vec<String> = flags.tag.iter().map(|tag| with_default_tag(tag)).collect();
+    let mut digest = None;
+    for name in names.iter().filter(|_| flags.push) {
+        digest = push_images(client, name, &images, flags.quiet || is_stdout_taken).await?;
+    }
+    if let Some(path) = &flags.buildx.metadata_file {
+        // As with buildx and Docker's own builder, an image that was not pushed has its ID as the digest.
+        let metadata = json!({
+            "containerimage.config.digest": image_id,
+            "containerimage.digest": digest.as_ref().unwrap_or(&image_id),
+            "image.name": names.join(","),
+        });
+        std::fs::write(path, format!("{metadata:#}\n")).with_context(|| path.clone())?;
     }
     if let Some(path) = &flags.iidfile {
         std::fs::write(path, image_id).with_context(|| path.clone())?;
@@ -210,7 +239,6 @@ fn build_request_query(
         ("nocache", one(flags.no_cache || !flags.buildx.no_cache_filter.is_empty())),
         ("cachefrom", &json!(parse_cache_sources(&flags.cache_from)?).to_string()),
         ("pull", one(flags.pull)),
-        ("q", one(flags.quiet)),
         ("steps", one(steps)),
         ("rules", "buildkit"),
         ("ssh", &agents),

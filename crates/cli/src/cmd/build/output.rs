@@ -2,7 +2,7 @@
 
 use crate::client::{RequestPayload, append_query_parameter, build_query_string};
 use crate::cmd::container::copy;
-use crate::{Client, CommandResult, stream};
+use crate::{Client, CommandResult, parse, stream};
 use anyhow::{Context, anyhow};
 use hyper::Method;
 use std::path::PathBuf;
@@ -23,37 +23,57 @@ pub(super) struct BuildOutput {
     to: String,
 }
 
-impl BuildOutput {
-    /// Parses `DIR`, `-` or `type=TYPE,dest=PATH`. Returns `None` if the result is to be stored as an image in the
-    /// daemon, which is the default.
-    pub(super) fn parse(text: &str) -> anyhow::Result<Option<Self>> {
-        let output = |form, to: &str| Ok(Some(Self { form, to: to.to_owned() }));
-        if text == "-" {
-            return output(OutputFormat::Tar, text);
-        }
+/// The meaning of an `--output` value.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct OutputRequest {
+    pub(super) files: Option<BuildOutput>,
+    /// Whether the image gets its tags in the daemon, as it does without `--output`.
+    pub(super) is_stored: bool,
+    pub(super) names: Vec<String>,
+    pub(super) push: bool,
+}
+
+impl OutputRequest {
+    /// Parses `DIR`, `-`, or `type=TYPE` with `dest=PATH`, `name=NAME` and `push=true`.
+    pub(super) fn parse(text: &str) -> anyhow::Result<Self> {
+        let files = |form, to: &str| Some(BuildOutput { form, to: to.to_owned() });
         if !text.contains('=') {
-            return output(OutputFormat::Directory, text);
+            let form = if text == "-" { OutputFormat::Tar } else { OutputFormat::Directory };
+            return Ok(Self { files: files(form, text), ..Self::default() });
         }
+        let mut request = Self::default();
         let mut kind = "";
         let mut to = None;
-        for pair in text.split(',') {
-            match pair.split_once('=') {
-                Some(("type", value)) => kind = value,
-                Some(("dest", value)) => to = Some(value),
-                _ => return Err(anyhow!("--output {text}: {pair} is not understood: give type=TYPE,dest=PATH")),
+        let fields = parse::split_key_value_fields(text)?;
+        for (key, value) in &fields {
+            match key.as_str() {
+                "type" => kind = value,
+                "dest" => to = Some(value.as_str()),
+                "name" => request.names.extend(value.split(',').map(str::to_owned)),
+                "push" => request.push = parse::parse_go_bool(value)?,
+                _ => return Err(anyhow!("--output {text}: {key} is not understood: give type, dest, name or push")),
             }
         }
-        match (kind, to) {
-            ("local", Some(to)) => output(OutputFormat::Directory, to),
-            ("tar", to) => output(OutputFormat::Tar, to.unwrap_or("-")),
-            ("docker" | "oci", Some(to)) => output(OutputFormat::Image, to),
-            ("oci", None) => output(OutputFormat::Image, "-"),
-            ("docker" | "image", None) => Ok(None),
-            ("local", None) => Err(anyhow!("--output {text}: dest=DIR is needed")),
-            _ => Err(anyhow!("--output {text}: the types are local, tar, docker and oci")),
+        request.push |= kind == "registry";
+        request.files = match (kind, to) {
+            ("local", Some(to)) => files(OutputFormat::Directory, to),
+            ("tar", to) => files(OutputFormat::Tar, to.unwrap_or("-")),
+            ("docker" | "oci", Some(to)) => files(OutputFormat::Image, to),
+            ("oci", None) => files(OutputFormat::Image, "-"),
+            ("docker" | "image" | "registry" | "cacheonly", None) => None,
+            ("local", None) => return Err(anyhow!("--output {text}: dest=DIR is needed")),
+            ("image" | "registry" | "cacheonly", Some(_)) => return Err(anyhow!("--output {text}: leave out dest")),
+            _ => return Err(anyhow!("--output {text}: the types are local, tar, docker, oci, image and registry")),
+        };
+        request.is_stored = request.files.is_none() && kind != "cacheonly";
+        if request.push && request.files.is_some() {
+            return Err(anyhow!("--output {text}: push=true needs type=image"));
         }
+        Ok(request)
     }
+}
 
+impl BuildOutput {
     pub(super) fn is_stdout(&self) -> bool {
         self.to == "-" && self.form != OutputFormat::Directory
     }
@@ -97,18 +117,24 @@ mod tests {
     #[test]
     fn outputs_are_directories_files_or_images_here() {
         let check = |text: &str, form, to: &str| {
-            assert_eq!(BuildOutput::parse(text).unwrap(), Some(BuildOutput { form, to: to.into() }), "{text}");
+            assert_eq!(OutputRequest::parse(text).unwrap().files, Some(BuildOutput { form, to: to.into() }), "{text}");
         };
         check("out", OutputFormat::Directory, "out");
         check("-", OutputFormat::Tar, "-");
         check("type=local,dest=x", OutputFormat::Directory, "x");
         check("type=tar", OutputFormat::Tar, "-");
         check("type=oci,dest=x.tar", OutputFormat::Image, "x.tar");
-        assert_eq!(BuildOutput::parse("type=docker").unwrap(), None);
+        assert!(OutputRequest::parse("type=docker").unwrap().is_stored);
+        assert_eq!(OutputRequest::parse("type=cacheonly").unwrap(), OutputRequest::default());
+        assert_eq!(OutputRequest::parse("type=image,\"name=a,b\"").unwrap().names, ["a", "b"]);
+        for text in ["type=registry,name=r/app", "type=image,name=r/app,push=true"] {
+            let pushed = OutputRequest { files: None, is_stored: true, names: vec!["r/app".into()], push: true };
+            assert_eq!(OutputRequest::parse(text).unwrap(), pushed);
+        }
         for (text, expect) in
-            [("type=local", "dest=DIR"), ("type=registry", "the types are"), ("type=tar,push=true", "push=true")]
+            [("type=local", "dest=DIR"), ("type=zip", "the types are"), ("type=tar,push=true", "push=true")]
         {
-            assert!(BuildOutput::parse(text).unwrap_err().to_string().contains(expect), "{text}");
+            assert!(OutputRequest::parse(text).unwrap_err().to_string().contains(expect), "{text}");
         }
     }
 }

@@ -221,7 +221,13 @@ pub(crate) async fn remove(client: &Client, flags: &RmiFlags) -> CommandResult {
     super::run_for_each_name(&flags.images, |name| async move {
         let options = build_query_string(&[("force", one(flags.force)), ("noprune", one(flags.no_prune))]);
         let removals: Vec<ImageDeleteEntry> =
-            decode(&client.delete(&format!("/images/{}{options}", encode_path_segment(name))).await?)?;
+            match client.delete(&format!("/images/{}{options}", encode_path_segment(name))).await {
+                Err(error) if flags.force && error.is_not_found() => {
+                    eprintln!("{error}");
+                    Vec::new()
+                }
+                response => decode(&response?)?,
+            };
         let mut lines = Vec::new();
         for removal in removals {
             lines.extend(removal.untagged.map(|name| format!("Untagged: {name}")));

@@ -177,6 +177,12 @@ pub(crate) fn apply_shared_create_update_flags(spec: &mut Value, flags: &CommonS
             task["Resources"][section][field] = value.into();
         }
     }
+    if let Some(swap) = &flags.memory_swap {
+        task["Resources"]["SwapBytes"] = parse::parse_swap_limit(swap)?.into();
+    }
+    if let Some(swappiness) = flags.memory_swappiness {
+        task["Resources"]["MemorySwappiness"] = swappiness.into();
+    }
     if let Some(condition) = &flags.restart_condition {
         task["RestartPolicy"]["Condition"] = condition.clone().into();
     }

@@ -12,7 +12,7 @@ use crate::response::decode;
 use crate::template::FormatTemplate;
 use crate::{Client, CommandResult, parse, stream};
 use anyhow::anyhow;
-use chrono::{DateTime, Local, SecondsFormat, Utc};
+use chrono::{DateTime, Local, NaiveDateTime, SecondsFormat, Utc};
 use serde_json::{Value, json};
 use skep_api_types::image::ImageDeleteEntry;
 use skep_api_types::node::Node;
@@ -157,8 +157,8 @@ fn print_swarm_section(swarm: &SwarmInfo) {
     }
 }
 
-/// Converts a time argument to the API's Unix timestamp format. Accepts a duration before `now`, RFC 3339 or Unix
-/// seconds.
+/// Converts a time argument to the API's Unix timestamp format. Accepts a duration before `now`, Unix seconds, or a
+/// date with an optional time and zone.
 ///
 /// # Errors
 /// The argument is neither a duration nor a time.
@@ -170,9 +170,22 @@ pub(crate) fn parse_time_argument(given: &str, now: DateTime<Utc>) -> anyhow::Re
         let at = now - chrono::Duration::nanoseconds(span);
         return Ok(format!("{}.{:09}", at.timestamp(), at.timestamp_subsec_nanos()));
     }
-    let at = DateTime::parse_from_rfc3339(given)
-        .map_err(|_| anyhow!("invalid time \"{given}\": use a span such as 10m, RFC 3339 or unix seconds"))?;
+    let at = parse_date_and_time(given)
+        .ok_or_else(|| anyhow!("invalid time \"{given}\": use a span such as 10m, RFC 3339 or unix seconds"))?;
     Ok(format!("{}.{:09}", at.timestamp(), at.timestamp_subsec_nanos()))
+}
+
+/// Parses RFC 3339, in which the zone and trailing parts of the time may be missing. The default zone is the local one.
+fn parse_date_and_time(given: &str) -> Option<DateTime<Utc>> {
+    const DATE_CHARS: usize = "2006-01-02".len();
+    const MIDNIGHT: &str = "T00:00:00";
+    let (date, rest) = given.split_at_checked(DATE_CHARS)?;
+    let (time, zone) = rest.split_at(rest.find(['Z', 'z', '+', '-']).unwrap_or(rest.len()));
+    let complete = format!("{date}{time}{}{zone}", MIDNIGHT.get(time.len()..).unwrap_or_default());
+    if zone.is_empty() {
+        return Some(complete.parse::<NaiveDateTime>().ok()?.and_local_timezone(Local).earliest()?.to_utc());
+    }
+    Some(DateTime::parse_from_rfc3339(&complete).ok()?.to_utc())
 }
 
 pub(crate) async fn stream_events(client: &Client, flags: &EventsFlags) -> CommandResult {
@@ -337,5 +350,17 @@ mod tests {
         assert_eq!(parse_time_argument("1234.5", now).unwrap(), "1234.5");
         assert_eq!(parse_time_argument("1970-01-01T00:00:01Z", now).unwrap(), "1.000000000");
         assert!(parse_time_argument("yesterday", now).is_err());
+    }
+
+    #[test]
+    fn trailing_parts_of_a_time_may_be_missing() {
+        let parse = |text| parse_date_and_time(text).map(|at| at.timestamp());
+        assert_eq!(parse("1970-01-02Z"), Some(86_400));
+        assert_eq!(parse("1970-01-01T03-01:00"), Some(4 * 3600));
+        for text in ["2020-06-01", "2020-06-01T00", "2020-06-01T00:00", "2020-06-01T00:00:00.0"] {
+            let local = parse_date_and_time(text).unwrap().with_timezone(&Local).naive_local();
+            assert_eq!(local.to_string(), "2020-06-01 00:00:00");
+        }
+        assert_eq!(parse("2020-13-01"), None);
     }
 }
