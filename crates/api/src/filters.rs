@@ -40,6 +40,10 @@ impl Filters {
         Self(BTreeMap::from([(key.to_owned(), BTreeSet::from([value.to_owned()]))]))
     }
 
+    pub(crate) fn add(&mut self, key: &str, value: &str) {
+        self.0.entry(key.to_owned()).or_default().insert(value.to_owned());
+    }
+
     /// Rejects filter keys that are not in `known`.
     pub(crate) fn reject_unknown_keys(&self, known: &[&str]) -> Result<()> {
         match self.0.keys().find(|key| !known.contains(&key.as_str())) {

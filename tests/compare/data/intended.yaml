@@ -27,6 +27,7 @@
     - {at: '.* status', docker: '20[014]', skep: '40[04]', topic: '.* (invalid|zero)\b.*'}
     - {at: '(ContainerAttach|ContainerCreate|ImageGetAll|ImageTag|ServiceCreate|SwarmUpdate) status', docker: '20[01]', skep: '400', topic: '.* absent\b.*'}
     - {at: 'ServiceCreate status', docker: '201', skep: '400', topic: '.*(NamedResourceSpec|Seccomp\.Mode usual "custom").*'}
+    - {at: 'ContainerCreate status', docker: '201', skep: '400', topic: '.*(DeviceRequests\[\].*|PathOnHost usual "/var/lib/scratch/nosuch") at 1\.(24|41|44)'}
     - {at: 'ContainerUpdate status', docker: '200', skep: '400', topic: '.* Memory(Reservation|Swap) .*'}
     - {at: 'ContainerResize status', docker: '200', skep: '400', topic: '.* h .*70000.*'}
     - {at: 'NetworkConnect status', docker: '200', skep: '404'}
@@ -47,6 +48,19 @@
   differences:
     - {at: '\w+Inspect body\..*(Annotations|CapabilityAdd|CapabilityDrop|Configs|GwPriority|Init|Isolation|MaxReplicas|NoNewPrivileges|OomScoreAdj|Order|Pids|Platforms|Privileges.*|StartInterval|Sysctls|Ulimits)', docker: 'absent|0', topic: '.* at 1\.(24|41|44)'}
     - {at: 'Image(History|Get|GetAll|Push|Load) status', docker: '200', skep: '40[04]', topic: '.* platform .* at 1\.(24|41|44)'}
+    - {at: 'ContainerCreate status', docker: '201', skep: '404', topic: '.* platform usual .* at 1\.24'}
+    - {at: 'ContainerCreate status', docker: '400', skep: '201', topic: '.*(ReadOnlyForceRecursive|Subpath) usual .* at 1\.(24|41|44)'}
+    - {at: 'ContainerInspect body\.HostConfig\.(AutoRemove|PidsLimit)', topic: '.* (HostConfig\.AutoRemove|PidsLimit) .* at 1\.24'}
+    - {at: 'ContainerInspect body\.HostConfig\.ConsoleSize\[\]|ExecStart body\.lines\[\]', topic: '.*ConsoleSize usual .* at 1\.(24|41)'}
+    - {at: 'ContainerInspect body.*Networks\.n1\.MacAddress', docker: '""', topic: '.*MacAddress usual .* at 1\.(24|41)'}
+    - {at: 'ContainerStats body\.pre.*', topic: '.* at 1\.24'}
+    - {at: 'ContainerWait (body|open|type)', topic: '.* condition usual .* at 1\.24'}
+    - {at: 'events kinds\.container kill\.Actor\.Attributes\.signal', topic: '.* signal usual .* at 1\.(24|41)'}
+    - {at: 'ImageBuild status', docker: '200', skep: '501', topic: '.* outputs .* at 1\.24'}
+    - {at: 'ImageDelete status', docker: '200', skep: '404', topic: '.* platforms .* at 1\.(24|41|44)'}
+    - {at: 'ImageList body\[\]\.SharedSize', docker: '-1', topic: '.* shared-size .* at 1\.(24|41)'}
+    - {at: 'NetworkInspect body\.(EnableIPv4|IPAM\.Config\[\])', topic: '.* EnableIPv4 zero at 1\.(24|41|44)'}
+    - {at: 'VolumePrune status', docker: '400', skep: '200', topic: '.* filters\.all .* at 1\.(24|41)'}
     - {at: 'ImageBuild body\.aux', docker: absent, topic: '.* at 1\.24'}
 - reason: A container starts with some settings for which Docker's runtime or log driver fails, and the reverse holds for a device outside `/dev`.
   differences:
@@ -83,9 +97,10 @@
     - {at: '\w+Inspect body.*Mounts\[\]\.(BindOptions.*|VolumeOptions|Type)', topic: '.*(Recursive|DriverConfig\.\w+ zero|Type (absent|zero)).*'}
     - {at: 'ContainerInspect body\.Config\.(MacAddress|Image)', docker: '"<chosen mac>"|"base:latest"'}
     - {at: 'ExecInspect body\.DetachKeys'}
+    - {at: 'ContainerInspect body.*Networks\.bridge\.DriverOpts', skep: 'null', topic: '.*Sysctls usual .*eth0.* at 1\.(24|41|44)'}
     - {at: 'ContainerInspect body\.HostConfig\.Mounts\[\]\.BindOptions.*', docker: 'true|\{"ReadOnlyNonRecursive":true\}', topic: '.* at 1\.(24|41)'}
     - {at: 'NetworkInspect body\.IPAM\.Config\[\]', docker: '.*fd77.*', topic: '.*Subnet usual.*'}
-    - {at: 'events kinds\.network create template\.Actor\.Attributes\.type'}
+    - {at: 'events kinds\.network create (template|n1)\.Actor\.Attributes\.type', docker: '"null"'}
     - {at: 'ServiceInspect body\.Spec\.TaskTemplate\.ContainerSpec\.Privileges.*', skep: 'absent|""'}
     - {at: 'ServiceInspect body\..*(Config\.Monitor|EndpointSpec|Window|DiscreteResourceSpec\.Value|JobIteration\.Index)', docker: absent}
     - {at: 'SwarmInspect body\.(Spec\..*|SubnetSize|DefaultAddrPool)', docker: 'absent|0|null'}
@@ -99,6 +114,8 @@
     - {at: 'SystemDataUsage body\.BuilderSize'}
     - {at: 'ImageList body\[\]\.Containers', docker: '-1'}
     - {at: 'SystemInfo body\.BridgeNf.*'}
+    - {at: 'ContainerList body\.lines\[\]\.HostConfig\.Annotations', docker: absent, topic: '.* at 1\.(24|41|44)'}
+    - {at: 'ContainerStats type', docker: '""', topic: '.* at 1\.24'}
     - {at: 'Service\w+ body(\[\])?\.Skep'}
 - reason: Fields that describe the engine itself, its storage and its paths have skep's values.
   differences:
@@ -128,9 +145,14 @@
     - {at: 'ContainerList body.*Networks\.\w+\.(Aliases|DNSNames|DriverOpts|Links)', docker: 'null'}
     - {at: 'ContainerList body.*Networks\.\w+\.(EndpointID|Gateway|IPAddress|IPPrefixLen|MacAddress)', skep: '""|0', topic: 'scenario port_in_use|seed .*'}
     - {at: 'ContainerList body\.lines\[\]\.Ports\[\]', docker: absent, topic: 'scenario published_port_on_an_internal_network|seed .*'}
-- reason: A list shows a container as stopped as soon as `kill` or `stop` has returned.
+- reason: A list shows a container as stopped as soon as `kill` or `stop` has returned. Docker may also send `die` later.
   differences:
+    - {at: 'events kinds\.container die', docker: absent, topic: 'Container(Attach|Wait) .*'}
+    - {at: 'events lifecycles\.c1', docker: '"create start "', skep: '"create start die "', topic: 'Container(Attach|Wait) .*'}
     - {at: 'ContainerList body\.lines\[\]\.State', docker: '"running"', skep: '"exited"', topic: 'seed .*', ends_case: true}
+- reason: The response that starts an `exec` ends with the command, even if no output is attached.
+  differences:
+    - {at: 'ExecInspect body\.(ExitCode|Running)|events kinds\.container exec_die', topic: 'ContainerExec AttachStdout (absent|zero) .*'}
 - reason: A network counts as in use while a stopped container is connected to it, so `prune` keeps it.
   differences:
     - {at: 'NetworkPrune body\.NetworksDeleted.*', skep: 'absent|null', ends_case: true}
@@ -160,9 +182,9 @@
   differences:
     - {at: 'ContainerTop body\.Processes\[\]', topic: '.*--forest.*'}
 
-- reason: An archive of `save` has no `repositories` file and no entries for directories. One of `export` has only the files that the container has.
+- reason: An archive of `save` has no entries for directories. One of `export` has only the files that the container has.
   differences:
-    - {at: 'ImageGet(All)? body\.files\.(repositories|oci-layout|blobs/.*)'}
+    - {at: 'ImageGet(All)? body\.files\.(oci-layout|blobs/.*)'}
     - {at: 'ContainerExport (type|body\.files\.(dev/.*|etc/(hostname|hosts|resolv\.conf)|proc/|sys/))'}
 - reason: A step or a commit that changes no file still adds a layer.
   differences:
@@ -178,10 +200,6 @@
   differences:
     - {at: 'ImagePrune body\.ImagesDeleted\[\]\.Untagged', ends_case: true}
     - {at: 'events kinds\.image (untag|delete)\.Actor\.Attributes\..*', topic: 'seed \d+'}
-- reason: '`rmi --force` keeps an image that a stopped container needs, without its names.'
-  differences:
-    - {at: 'ImageDelete body\[\]', docker: '\{"Deleted".*', topic: '.*(force=1|image_mount_outlives_its_tag)', ends_case: true}
-    - {at: 'ImageDelete status', docker: '200', skep: '409', topic: '.*force=1'}
 
 - reason: The swarm acts shortly after its response, as in Docker, so a service's `Endpoint` and the swarm's events may come later. Internal steps have no events.
   differences:

@@ -356,7 +356,7 @@ impl NetworkResponse {
                 return Err(Error::invalid(format!("invalid filter: 'type'='{kind}'")));
             }
         }
-        let builtin = self.is_predefined() || self.ingress;
+        let builtin = self.is_predefined();
         let empty = BTreeMap::new();
         let dangling = filters.parse_bool("dangling")?;
         Ok(filters.matches_exactly("driver", &self.driver)
@@ -365,7 +365,7 @@ impl NetworkResponse {
             && filters.matches_regex("name", &self.name)
             && filters.matches_all_labels("label", self.labels.as_ref().unwrap_or(&empty))
             && filters.matches_any("type", |kind| (kind == "builtin") == builtin)
-            && dangling.is_none_or(|wanted| wanted == (!in_use && !builtin)))
+            && dangling.is_none_or(|wanted| wanted == (!in_use && !builtin && !self.ingress)))
     }
 
     /// Whether the network matches the prune filters and is not built in. Does not check whether it is in use.

@@ -18,6 +18,11 @@ use futures_util::stream;
 use serde_json::json;
 use skep_engine::container::{AttachOptions, WaitCondition, WaitResult};
 use skep_model::{Error, Result};
+use std::time::Duration;
+
+/// How long stored output is held back after the response headers of `attach`. Docker's SDK for Python discards what it
+/// receives in one read with the headers, and the protocol has no signal that a client has read them.
+const HEADER_LEAD: Duration = Duration::from_millis(20);
 
 pub(crate) async fn attach_to_container(
     State(backend): State<ApiBackend>,
@@ -34,9 +39,16 @@ pub(crate) async fn attach_to_container(
         logs: query.get_bool("logs"),
         stream: query.get_bool("stream"),
     };
+    let has_logs = options.logs;
     let attached = backend.engine.attach_to_container(&name, options).await?;
     let conversation = AttachStreamOptions { tty: attached.tty, keys, version };
-    Ok(serve_attach_stream(request, conversation, std::future::ready(attached)).await)
+    let streams = async move {
+        if has_logs {
+            tokio::time::sleep(HEADER_LEAD).await;
+        }
+        attached
+    };
+    Ok(serve_attach_stream(request, conversation, streams).await)
 }
 
 pub(crate) async fn stream_container_logs(

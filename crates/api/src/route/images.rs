@@ -49,7 +49,10 @@ pub(crate) async fn list(
     query: QueryParams,
     Extension(version): Extension<ApiVersion>,
 ) -> HandlerResult {
-    let filters = query.parse_filters(&FILTERS)?;
+    let mut filters = query.parse_filters(&FILTERS)?;
+    if let Some(name) = query.get_nonempty("filter").filter(|_| !version.is_at_least(41)) {
+        filters.add("reference", name);
+    }
     let images = backend.engine.images();
     let chosen =
         filter_images(images.list(), query.get_bool("all"), &filters, parse_until_filter(&filters)?, |name| {

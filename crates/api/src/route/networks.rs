@@ -23,13 +23,17 @@ use skep_model::{Error, Result};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-pub(crate) async fn list(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerResult {
+pub(crate) async fn list(
+    State(backend): State<ApiBackend>,
+    query: QueryParams,
+    Extension(version): Extension<ApiVersion>,
+) -> HandlerResult {
     let filters = query.parse_filters(&FILTERS)?;
     let in_use = networks_in_use(&backend);
     let mut chosen = Vec::new();
     for network in all_networks(&backend) {
         if network.matches_filters(&filters, in_use.contains(&network.id))? {
-            chosen.push(network.without_containers());
+            chosen.push(if version.is_at_least(28) { network.without_containers() } else { network });
         }
     }
     ok_json(&chosen)

@@ -136,7 +136,9 @@ impl ContainerStdio {
         if !info.state.status.is_running() {
             return Err(Error::conflict(format!("Container {} is not running", info.id)));
         }
-        request_terminal_resize(&self.paths.container_run_dir(&info.id), height, width).await?;
+        if info.config.tty {
+            request_terminal_resize(&self.paths.container_run_dir(&info.id), height, width).await?;
+        }
         self.events.emit_container_event(
             &info,
             "resize",

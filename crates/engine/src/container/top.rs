@@ -104,34 +104,34 @@ fn sort_rows(rows: &mut [ProcessRow], key: &str) -> Result<()> {
     Ok(())
 }
 
-/// Returns the columns for common `ps` arguments: `-ef` (the default), `aux` and `-o a,b`.
+/// Returns the columns for common `ps` arguments: `-ef` (the default), `aux` and `-o a,b`, in any grouping.
 fn parse_ps_columns(ps_args: &str) -> Result<Vec<String>> {
-    let words: Vec<&str> = ps_args.split_whitespace().collect();
-    let own = |list: &[&str]| list.iter().map(|&name| name.to_owned()).collect();
-    match words.as_slice() {
-        [] | ["-ef" | "-f" | "ef"] => Ok(own(&["uid", "pid", "ppid", "c", "stime", "tty", "time", "cmd"])),
-        ["aux" | "-aux" | "au" | "auxw" | "auxww"] => {
-            Ok(own(&["user", "pid", "%cpu", "%mem", "vsz", "rss", "tty", "stat", "start", "time", "command"]))
-        }
-        words => {
-            let mut columns: Vec<String> = Vec::new();
-            let mut rest = words.iter();
-            while let Some(word) = rest.next() {
-                let list = match *word {
-                    "-o" | "o" | "-eo" | "-axo" | "axo" => rest.next().copied().unwrap_or_default(),
-                    "-e" | "-a" | "-x" | "ax" | "-ax" => continue,
-                    word => word
-                        .strip_prefix("-o")
-                        .ok_or_else(|| Error::invalid(format!("ps: unsupported arguments: {ps_args}")))?,
-                };
-                columns.extend(list.split(',').filter(|name| !name.is_empty()).map(str::to_lowercase));
+    const FULL: &str = "uid,pid,ppid,c,stime,tty,time,cmd";
+    const USER: &str = "user,pid,%cpu,%mem,vsz,rss,tty,stat,start,time,command";
+    let mut preset = if ps_args.trim().is_empty() { FULL } else { "pid,tty,time,cmd" };
+    let mut chosen = Vec::new();
+    let mut words = ps_args.split_whitespace();
+    while let Some(word) = words.next() {
+        let word = word.strip_prefix('-').unwrap_or(word);
+        let (letters, list) = word.split_once('o').map_or((word, None), |(letters, list)| (letters, Some(list)));
+        for letter in letters.chars() {
+            match letter {
+                'u' => preset = USER,
+                'f' if preset != USER => preset = FULL,
+                // These select processes or widen the output, and every process is always shown in full.
+                'e' | 'A' | 'a' | 'x' | 'w' | 'f' => {}
+                _ => return Err(Error::invalid(format!("ps: unsupported arguments: {ps_args}"))),
             }
-            if !columns.iter().any(|name| name == "pid") {
-                return Err(Error::internal("Couldn't find PID field in ps output"));
-            }
-            Ok(columns)
         }
+        chosen.extend(list.map(|list| if list.is_empty() { words.next().unwrap_or_default() } else { list }));
     }
+    let lists = if chosen.is_empty() { vec![preset] } else { chosen };
+    let names = lists.iter().flat_map(|list| list.split(',')).filter(|name| !name.is_empty());
+    let columns: Vec<String> = names.map(str::to_lowercase).collect();
+    if !columns.iter().any(|name| name == "pid") {
+        return Err(Error::internal("Couldn't find PID field in ps output"));
+    }
+    Ok(columns)
 }
 
 fn column_title(column: &str) -> String {
@@ -246,6 +246,10 @@ mod tests {
     fn known_ps_arguments_choose_columns() {
         assert_eq!(parse_ps_columns("").unwrap().iter().map(|name| column_title(name)).collect::<Vec<_>>(), TITLES);
         assert_eq!(parse_ps_columns("-o pid,comm").unwrap(), ["pid", "comm"]);
+        for spelling in ["-eopid,user", "-eo pid -o user", "axo pid,user"] {
+            assert_eq!(parse_ps_columns(spelling).unwrap(), ["pid", "user"]);
+        }
+        assert_eq!(parse_ps_columns("waux").unwrap(), parse_ps_columns("-aux").unwrap());
         assert!(parse_ps_columns("-o comm").is_err());
         assert!(parse_ps_columns("--nonsense").is_err());
     }

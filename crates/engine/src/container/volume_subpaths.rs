@@ -71,13 +71,22 @@ impl VolumeMountSource {
     /// # Errors
     /// The source is missing or resolves to a path outside the volume.
     pub(crate) async fn open(&self, volume: &str) -> Result<OwnedFd> {
+        self.open_if_present(volume).await?.ok_or_else(|| self.access_error(volume, "no such file or directory"))
+    }
+
+    /// Opens the source like [`VolumeMountSource::open`], but returns `None` if it does not exist.
+    pub(crate) async fn open_if_present(&self, volume: &str) -> Result<Option<OwnedFd>> {
         let Self { root, subpath } = self.clone();
-        let opened =
-            dedicated_thread::run_with_timeout(OPEN_TIMEOUT, "mount", move || skep_os::open_subpath(&root, &subpath))
-                .await?;
-        opened.map_err(|error| {
-            Error::invalid(format!("cannot access path {} of volume {volume}: {error}", self.subpath.display()))
-        })
+        let open = move || skep_os::open_subpath(&root, &subpath);
+        match dedicated_thread::run_with_timeout(OPEN_TIMEOUT, "mount", open).await? {
+            Ok(opened) => Ok(Some(opened)),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(self.access_error(volume, error)),
+        }
+    }
+
+    fn access_error(&self, volume: &str, reason: impl std::fmt::Display) -> Error {
+        Error::invalid(format!("cannot access path {} of volume {volume}: {reason}", self.subpath.display()))
     }
 }
 

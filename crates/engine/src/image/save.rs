@@ -140,6 +140,10 @@ impl Write for ChannelWriter {
     }
 }
 
+/// The file `repositories` of Docker's first archive format, which scripts read to learn an archive's names. It maps
+/// repositories to tags, and those to the top layer's digest.
+type TopLayersByTag = BTreeMap<String, BTreeMap<String, String>>;
+
 fn write_archive(store: &ContentStore, plan: &ImagesToSave, out: impl Write) -> ImageResult<()> {
     let mut archive = ImageArchiveWriter { tar: tar::Builder::new(out) };
     for (diff_id, layer) in &plan.layers {
@@ -147,6 +151,7 @@ fn write_archive(store: &ContentStore, plan: &ImagesToSave, out: impl Write) -> 
     }
     let mut list = ManifestList { schema_version: 2, media_type: OCI_INDEX.into(), manifests: Vec::new() };
     let mut images = Vec::new();
+    let mut repositories = TopLayersByTag::new();
     for (image, tags) in &plan.images {
         let config = store.read_json_blob(&image.id)?;
         archive.write_file(&blob_path_in_archive(&image.id), &config)?;
@@ -163,9 +168,15 @@ fn write_archive(store: &ContentStore, plan: &ImagesToSave, out: impl Write) -> 
         if plan.list.is_some() && !images.is_empty() {
             continue;
         }
+        let names = plan.list.as_ref().unwrap_or(tags);
+        for name in names {
+            if let Some((tag, top)) = name.tag.clone().zip(image.config.rootfs.diff_ids.last()) {
+                repositories.entry(name.familiar_name()).or_default().insert(tag, top.hex().to_owned());
+            }
+        }
         images.push(DockerArchiveManifestEntry {
             config: blob_path_in_archive(&image.id),
-            repo_tags: plan.list.as_ref().unwrap_or(tags).iter().map(ImageReference::to_familiar_string).collect(),
+            repo_tags: names.iter().map(ImageReference::to_familiar_string).collect(),
             layers: image.config.rootfs.diff_ids.iter().map(blob_path_in_archive).collect(),
             parent: None,
         });
@@ -179,6 +190,9 @@ fn write_archive(store: &ContentStore, plan: &ImagesToSave, out: impl Write) -> 
     archive.write_file("index.json", &to_json(&list)?)?;
     archive.write_file("manifest.json", &to_json(&images)?)?;
     archive.write_file("oci-layout", LAYOUT)?;
+    if !repositories.is_empty() {
+        archive.write_file("repositories", &to_json(&repositories)?)?;
+    }
     let failed = ImageError::wrap_io_error("writing the archive");
     let mut out = archive.tar.into_inner().map_err(failed)?;
     out.flush().map_err(ImageError::wrap_io_error("writing the archive"))

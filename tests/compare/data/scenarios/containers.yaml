@@ -89,3 +89,12 @@ events_since_zero:
     - create c1
     - 'GET /events?since=0&until=${now}&filters={"container":["${/containers/c1/json#/Id}"]}'
     - 'GET /events?until=${now}&filters={"container":["${/containers/c1/json#/Id}"]}'
+subpath_made_after_the_creation:
+  steps:
+    - 'POST /containers/create?name=app {"Image":"base","Cmd":["sleep","1000"],"HostConfig":{"Mounts":[{"Type":"volume","Source":"v1","Target":"/etc/app","VolumeOptions":{"Subpath":"sub"}}]}}'
+    - 'run init {"HostConfig":{"Binds":["v1:/v"]}}'
+    - exec init mkdir -p /v/sub/made
+    - POST /containers/app/start
+    - exec app ls /etc/app
+resize_without_a_terminal:
+  steps: [run c1, 'POST /containers/c1/resize?h=10&w=10']

@@ -27,3 +27,12 @@ endpoint_of_a_service:
     - 'POST /services/create {"Name":"web","TaskTemplate":{"ContainerSpec":{"Image":"base","Args":["sleep","1000"],"HealthCheck":{"Test":["CMD","true"],"Interval":200000000}},"Networks":[{"Target":"n1"}]},"EndpointSpec":{"Ports":[{"TargetPort":80,"PublishedPort":8090},{"TargetPort":81}]}}'
     - tasks web
     - GET /services/web
+interface_prefix_of_an_overlay:
+  swarm: shared
+  steps:
+    - 'POST /networks/create {"Name":"n1","Driver":"overlay","Attachable":true,"Options":{"com.docker.network.container_iface_prefix":"ov"}}'
+    - 'run c1 {"HostConfig":{"NetworkMode":"n1"}}'
+    - exec c1 ls /sys/class/net
+ingress_is_no_builtin_network:
+  swarm: shared
+  steps: ['GET /networks?filters={"type":["builtin"]}']

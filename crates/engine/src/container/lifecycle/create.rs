@@ -153,9 +153,8 @@ impl ContainerLifecycle {
             info.mounts.push(point.clone());
             if copies {
                 self.volumes.mount_for_container(&point.name, &info.id).await?;
-                let volume =
-                    VolumeMountSource::from_mount_point(&self.volumes, info, &point)?.open(&point.name).await?;
-                fresh.push((volume, point.destination));
+                let source = VolumeMountSource::from_mount_point(&self.volumes, info, &point)?;
+                fresh.extend(source.open_if_present(&point.name).await?.map(|volume| (volume, point.destination)));
             }
         }
         let inherited = self.inherited_volume_mounts(info)?;
@@ -379,10 +378,15 @@ impl ContainerLifecycle {
     }
 }
 
-/// Resolves a volume subpath to its current host path, for `inspect` and `--volumes-from`.
+/// Resolves a volume subpath to its current host path, for `inspect` and `--volumes-from`. It need not exist
+/// before the start, since another container may create it meanwhile.
 async fn resolve_volume_subpath(volume: &str, root: &str, wanted: &str) -> Result<String> {
-    let opened = VolumeMountSource { root: root.into(), subpath: wanted.into() }.open(volume).await?;
-    Ok(std::fs::read_link(proc_fd_path(&opened))?.to_string_lossy().into_owned())
+    let source = VolumeMountSource { root: root.into(), subpath: wanted.into() };
+    let path = match source.open_if_present(volume).await? {
+        Some(opened) => std::fs::read_link(proc_fd_path(&opened))?,
+        None => source.root.join(wanted.trim_start_matches('/')),
+    };
+    Ok(path.to_string_lossy().into_owned())
 }
 
 /// Creates a container's overlayfs directories. The upper directory gets mode 0755, which becomes the mode of the
