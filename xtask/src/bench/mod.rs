@@ -9,6 +9,7 @@ mod endpoints;
 mod engine;
 mod everyday;
 mod faults;
+mod floors;
 mod images;
 mod machines;
 pub(crate) mod network;
@@ -37,6 +38,8 @@ pub(crate) enum Group {
     Images,
     /// Writes and failover in a cluster of managers
     Cluster,
+    /// What the disk, the hash and the client take without any engine
+    Floors,
     /// The planner alone
     Plan,
     /// A leader with thousands of agents
@@ -56,10 +59,11 @@ pub(crate) enum Group {
 }
 
 impl Group {
-    const ALL: [Self; 11] = [
+    const ALL: [Self; 12] = [
         Self::Engine,
         Self::Images,
         Self::Cluster,
+        Self::Floors,
         Self::Plan,
         Self::Agents,
         Self::Network,
@@ -76,6 +80,7 @@ impl Group {
             Self::Engine => "engine",
             Self::Images => "images",
             Self::Cluster => "cluster",
+            Self::Floors => "floors",
             Self::Plan => "plan",
             Self::Agents => "agents",
             Self::Network => "network",
@@ -149,7 +154,10 @@ impl<'a> Run<'a> {
         } else {
             Docker::unpack().map_err(|reason| say(&format!("Docker is left out: {reason:#}"))).ok()
         };
-        if !options.no_build && options.skep.is_none() && groups.iter().any(|group| *group != Group::Plan) {
+        if !options.no_build
+            && options.skep.is_none()
+            && groups.iter().any(|group| !matches!(group, Group::Plan | Group::Floors))
+        {
             say("building skep (profile dist)");
             run_command(&mut cmd("cargo", ["build", "--profile=dist", "--locked", "--package", "skep"]))?;
         }
@@ -175,6 +183,7 @@ impl<'a> Run<'a> {
                     self.engines().map(|engine| cluster::measure(engine, &self.cli)).collect::<Result<_>>()?;
                 Ok(table::comparison(&cluster::LINES, &columns))
             }
+            Group::Floors => floors::measure(&self.cli),
             Group::Plan => plan::measure(!self.options.no_build),
             Group::Network => {
                 let program = &self.skep.program;
