@@ -33,6 +33,7 @@ mod watchdog;
 
 use anyhow::{Context, Result};
 use clap::{Arg, Command};
+use skep_engine::container::THAW_WATCHDOG_ROLE;
 use skep_netd::{LoadBalancerSetting, NetdConfig};
 use startup::DaemonRunMode;
 use std::ffi::OsString;
@@ -49,6 +50,7 @@ fn main() -> ExitCode {
     match args.get(1).and_then(|role| role.to_str()) {
         // The shim forks, so it must run before any thread is started.
         Some("shim") => run_shim(&args[2..]),
+        Some(THAW_WATCHDOG_ROLE) => print_error_and_get_exit_code(run_thaw_watchdog(&args[2..])),
         Some("netd") => print_error_and_get_exit_code(run_netd(args[2..].to_vec())),
         Some("proxy") => print_error_and_get_exit_code(run_proxy(args[2..].to_vec())),
         Some("daemon") => print_error_and_get_exit_code(run_daemon(args[2..].to_vec(), DaemonRunMode::Serve)),
@@ -77,6 +79,11 @@ fn run_shim(args: &[OsString]) -> ExitCode {
         return ExitCode::from(2);
     };
     skep_shim::main(Path::new(run_dir)).into()
+}
+
+fn run_thaw_watchdog(args: &[OsString]) -> Result<()> {
+    let [freezer_dir] = args else { anyhow::bail!("usage: skep {THAW_WATCHDOG_ROLE} CGROUP_DIRECTORY") };
+    skep_engine::container::run_thaw_watchdog(Path::new(freezer_dir)).context("cannot resume a paused container")
 }
 
 fn run_netd(args: Vec<OsString>) -> Result<()> {

@@ -59,6 +59,11 @@ impl ShimLauncher {
         }
     }
 
+    /// Returns a path to the binary that this daemon runs, also after the file has been replaced by an upgrade.
+    pub(super) fn program_path(&self) -> PathBuf {
+        self.program.executable_path()
+    }
+
     pub(crate) fn apparmor(&self) -> &Arc<AppArmorProfiles> {
         &self.apparmor
     }

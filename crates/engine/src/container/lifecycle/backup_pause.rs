@@ -3,6 +3,7 @@
 
 use super::ContainerLifecycle;
 use crate::container::index::Container;
+use crate::container::thaw_watchdog::ThawWatchdog;
 use crate::mutex::lock_ignoring_poison;
 use crate::volume::locks::{VolumeLock, VolumeLockPurpose};
 use skep_model::Result;
@@ -14,13 +15,16 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use tokio_util::sync::CancellationToken;
 
-/// Directory in the exec root with a marker file for each container paused by a backup. If this daemon is killed, the
-/// next one uses the markers to resume them.
+/// Directory in the exec root with a marker file for each container paused by a backup. If this daemon is killed, a
+/// watchdog resumes each container, and the next daemon uses the markers to correct their state.
 const MARKER_DIR: &str = "paused-for-backup";
 
 /// The containers that are paused for volume backups, each with the number of backups that need the pause. A
 /// container's entry must be changed only while holding that container's lock.
 pub(super) type BackupPauses = Mutex<BTreeMap<ContainerId, BackupPauseState>>;
+
+/// The watchdog of each container that has a marker, by container ID.
+pub(super) type ThawWatchdogs = Mutex<BTreeMap<String, ThawWatchdog>>;
 
 pub(super) struct BackupPauseState {
     backups: usize,
@@ -72,12 +76,28 @@ impl ContainerLifecycle {
         let id = container.info().id.clone();
         std::fs::create_dir_all(self.backup_pause_marker_dir())?;
         std::fs::write(self.backup_pause_marker_dir().join(id.as_str()), "")?;
+        self.start_thaw_watchdog(&container.info());
         let frozen = self.freeze_with_lock_held(container).await;
         if !matches!(frozen, Ok(true)) {
             // Pausing can fail after the processes have been frozen.
             self.unpause_and_remove_backup_marker(container).await;
         }
         frozen
+    }
+
+    fn start_thaw_watchdog(&self, info: &ContainerInfo) {
+        self.dismiss_thaw_watchdog(info.id.as_str());
+        let freezer_dir = self.kernel.cgroup_dir("freezer", &self.paths.cgroup_path(info));
+        match ThawWatchdog::spawn(&self.launcher.program_path(), &freezer_dir) {
+            Ok(watchdog) => drop(lock_ignoring_poison(&self.thaw_watchdogs).insert(info.id.0.clone(), watchdog)),
+            Err(error) => tracing::warn!(container = %info.id, %error, "only a daemon can end this pause"),
+        }
+    }
+
+    fn dismiss_thaw_watchdog(&self, id: &str) {
+        if let Some(watchdog) = lock_ignoring_poison(&self.thaw_watchdogs).remove(id) {
+            watchdog.dismiss();
+        }
     }
 
     /// Resumes the container if this was the last backup that needed it paused, and the user has not paused it.
@@ -151,6 +171,7 @@ impl ContainerLifecycle {
     }
 
     fn remove_backup_pause_marker(&self, id: &str) {
+        self.dismiss_thaw_watchdog(id);
         if let Err(error) = std::fs::remove_file(self.backup_pause_marker_dir().join(id))
             && error.kind() != io::ErrorKind::NotFound
         {

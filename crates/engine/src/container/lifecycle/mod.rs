@@ -29,7 +29,7 @@ use crate::sys::kernel_features::KernelFeatures;
 use crate::task_spawner::AsyncTaskSpawner;
 use crate::volume::VolumeManager;
 pub(crate) use backup_pause::BackupPauseHandle;
-use backup_pause::BackupPauses;
+use backup_pause::{BackupPauses, ThawWatchdogs};
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
@@ -57,6 +57,7 @@ pub(crate) struct ContainerLifecycle {
     tasks: Arc<AsyncTaskSpawner>,
     host_shutdown: AtomicBool,
     backup_pauses: BackupPauses,
+    thaw_watchdogs: ThawWatchdogs,
     /// The first Unix socket that the API listens on.
     api_socket: Mutex<Option<PathBuf>>,
 }
@@ -85,6 +86,7 @@ impl ContainerLifecycle {
             tasks: shared.tasks.clone(),
             host_shutdown: AtomicBool::new(false),
             backup_pauses: BackupPauses::default(),
+            thaw_watchdogs: ThawWatchdogs::default(),
             api_socket: Mutex::default(),
         }
     }
