@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 const BUILD: [(&str, &str); 3] =
     [("gcc", "/usr/bin/gcc"), ("pkg-config", "/usr/bin/pkg-config"), ("libseccomp-dev", "/usr/include/seccomp.h")];
 /// Additional packages needed for testing.
-const TESTS: [(&str, &str); 27] = [
+const TESTS: [(&str, &str); 28] = [
     ("busybox-static", "/bin/busybox"),
     ("curl", "/usr/bin/curl"),
     ("iproute2", "/sbin/ip"),
@@ -20,6 +20,8 @@ const TESTS: [(&str, &str); 27] = [
     // Also installs the Python SDK.
     ("docker-compose", "/usr/bin/docker-compose"),
     ("e2fsprogs", "/sbin/mkfs.ext4"),
+    // A file system with reflinks, for snapshots of volumes.
+    ("xfsprogs", "/sbin/mkfs.xfs"),
     ("perl-base", "/usr/bin/perl"),
     // For remote volumes; a test acts as the remote host.
     ("sshfs", "/usr/bin/sshfs"),

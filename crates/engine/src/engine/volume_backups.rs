@@ -1,4 +1,5 @@
-//! The engine's volume backup operations. All volumes of one backup are captured at the same point in time.
+//! The engine's volume backup operations. All volumes of one backup are captured at the same point in time: by a
+//! snapshot if possible, and otherwise by keeping their containers paused until the backup is written.
 
 use super::Engine;
 use crate::container::BackupPauseHandle;
@@ -10,6 +11,7 @@ use crate::timeout_stream::IDLE_TIMEOUT;
 use crate::volume::archive;
 use crate::volume::backup_stream_framing::FrameWriter;
 use crate::volume::locks::{VolumeLock, VolumeLockPurpose};
+use crate::volume::snapshot::{Snapshot, SnapshotBuilder};
 use skep_model::container::{ContainerInfo, ContainerStatus};
 use skep_model::volume::VolumeInfo;
 use skep_model::{Error, Result};
@@ -27,8 +29,8 @@ use tokio_util::sync::CancellationToken;
 /// backups.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 const COMMAND_OUTPUT_MAX: usize = 1024;
-/// A backup is buffered in a temporary file before it is sent only if the free disk space is at least this multiple of
-/// the size of its volumes. With less space, it is streamed directly.
+/// A backup without a snapshot is buffered in a temporary file before it is sent, if the free disk space is at least
+/// this multiple of the size of its volumes. With less space, it is streamed directly.
 const SPOOL_ROOM_FACTOR: u64 = 2;
 
 /// Specifies which volumes to back up, and how to keep their data consistent while they are read.
@@ -53,6 +55,8 @@ struct RunningBackup {
     /// Cancellation tokens for the events that could change the volumes during the backup and so make it inconsistent.
     /// Each is paired with the error message to report if it is cancelled.
     hazards: Vec<(CancellationToken, String)>,
+    /// If this is set, `sources` lie in it, and the volumes themselves are neither locked nor read.
+    snapshot: Option<Snapshot>,
 }
 
 struct VolumeToBackUp {
@@ -62,10 +66,17 @@ struct VolumeToBackUp {
     inode: u64,
 }
 
+impl VolumeToBackUp {
+    fn new(name: String, directory: PathBuf) -> Result<Self> {
+        let metadata = directory.metadata().map_err(ImageError::wrap_file_error("reading", &directory))?;
+        Ok(Self { name, directory, device: metadata.dev(), inode: metadata.ino() })
+    }
+}
+
 impl Engine {
     /// Streams a backup of a volume as a zstd-compressed tar. `command` is an optional pre-backup command; see
-    /// [`BackupRequest::command`]. Containers paused for the backup resume when the stream ends, or when it is not read
-    /// for a minute.
+    /// [`BackupRequest::command`]. Without a snapshot, the containers resume when the stream ends, or when it is not
+    /// read for a minute.
     pub async fn volume_backup(&self, name: &str, command: &str) -> Result<ArchiveStream> {
         let request =
             BackupRequest { volumes: vec![name.to_owned()], command: command.to_owned(), ..BackupRequest::default() };
@@ -90,6 +101,9 @@ impl Engine {
         if has_command {
             bytes = self.total_volume_size(&names).await?;
         }
+        if backup.snapshot.is_some() {
+            return Ok((bytes, archive_stream::stream_archive_from_thread(move |out| backup.stream_archives(out))?));
+        }
         let spool = tempfile::tempfile_in(&self.shared.config.data_root)
             .and_then(|file| Ok(DiskSpace::measure(&file)?.has_room_for(bytes * SPOOL_ROOM_FACTOR).then_some(file)))
             .inspect_err(|error| tracing::warn!(%error, "a backup is sent without a temporary file"));
@@ -112,27 +126,66 @@ impl Engine {
     }
 
     async fn begin_backup(&self, request: BackupRequest) -> Result<RunningBackup> {
+        let abandoned = CancellationToken::new();
+        let _abandon_on_drop = abandoned.clone().drop_guard();
         let engine = self.clone();
-        self.shared.tasks.run_to_completion(async move { engine.prepare_backup(&request).await }).await
+        self.shared.tasks.run_to_completion(async move { engine.prepare_backup(&request, abandoned).await }).await
     }
 
-    async fn prepare_backup(&self, request: &BackupRequest) -> Result<RunningBackup> {
+    /// `abandoned` is cancelled if the caller stops waiting.
+    async fn prepare_backup(&self, request: &BackupRequest, abandoned: CancellationToken) -> Result<RunningBackup> {
         let names: BTreeSet<String> = request.volumes.iter().cloned().collect();
-        let (lock, is_dumped) = match self.lock_and_run_pre_backup_command(request, &names).await? {
-            Some(lock) => (lock, true),
-            None => (self.volumes.locks.acquire(VolumeLockPurpose::Snapshot, names.clone()).await, false),
+        if let Some(lock) = self.lock_and_run_pre_backup_command(request, &names).await? {
+            return self.hold_volumes(&request.volumes, lock, BTreeSet::new()).await;
+        }
+        match self.back_up_from_snapshot(&request.volumes, abandoned.clone()).await? {
+            Ok(backup) => return Ok(backup),
+            Err(reason) if abandoned.is_cancelled() => return Err(reason),
+            Err(reason) => {
+                tracing::warn!(volumes = ?names, %reason, "no snapshot: containers stay paused until the backup is written");
+            }
+        }
+        self.pause_for_backup(&request.volumes).await
+    }
+
+    /// The inner error is a failure of the snapshot, after which the backup can still be made without one.
+    async fn back_up_from_snapshot(
+        &self,
+        volumes: &[String],
+        abandoned: CancellationToken,
+    ) -> Result<Result<RunningBackup>> {
+        let directories = directories_of(&self.resolve_volumes_to_back_up(volumes).await?);
+        let parent = self.volumes.copies.staging_dir().to_owned();
+        let copy = move || Ok(SnapshotBuilder::copy_while_running(&parent, &directories, abandoned)?);
+        let builder = match dedicated_thread::spawn_and_wait("snapshot", copy).await {
+            Ok(builder) => builder,
+            Err(reason) => return Ok(Err(reason)),
         };
+        let paused = self.pause_for_backup(volumes).await?;
+        dedicated_thread::spawn_and_wait("snapshot", move || paused.switch_to_snapshot(builder)).await
+    }
+
+    async fn pause_for_backup(&self, volumes: &[String]) -> Result<RunningBackup> {
+        let names: BTreeSet<String> = volumes.iter().cloned().collect();
+        let lock = self.volumes.locks.acquire(VolumeLockPurpose::Snapshot, names.clone()).await;
+        self.hold_volumes(volumes, lock, names).await
+    }
+
+    /// Returns a backup that reads `volumes` themselves. Until it is dropped, it holds `lock`, and the containers that
+    /// use the volumes `to_pause` are paused.
+    async fn hold_volumes(
+        &self,
+        volumes: &[String],
+        lock: VolumeLock,
+        to_pause: BTreeSet<String>,
+    ) -> Result<RunningBackup> {
         let stalled = CancellationToken::new();
         let hazards = vec![(stalled.clone(), "the backup was not read for a minute".to_owned())];
         let (progress, written) = watch::channel(());
-        let mut backup =
-            RunningBackup { sources: self.resolve_volumes_to_back_up(&request.volumes).await?, progress, hazards };
+        let sources = self.resolve_volumes_to_back_up(volumes).await?;
+        let mut backup = RunningBackup { sources, progress, hazards, snapshot: None };
         let mut pauses = Vec::new();
-        let paused = if is_dumped {
-            Ok(())
-        } else {
-            self.pause_containers_using_volumes(&names, &mut backup, &mut pauses).await
-        };
+        let paused = self.pause_containers_using_volumes(&to_pause, &mut backup, &mut pauses).await;
         tokio::spawn(self.clone().unpause_and_unlock_after_backup(lock, pauses, written, stalled));
         paused.map(|()| backup)
     }
@@ -202,13 +255,7 @@ impl Engine {
         let mut sources = Vec::new();
         for name in names {
             let directory = PathBuf::from(self.require_local_volume(name).await?.mountpoint);
-            let metadata = directory.metadata().map_err(ImageError::wrap_file_error("reading", &directory))?;
-            sources.push(VolumeToBackUp {
-                name: name.clone(),
-                directory,
-                device: metadata.dev(),
-                inode: metadata.ino(),
-            });
+            sources.push(VolumeToBackUp::new(name.clone(), directory)?);
         }
         Ok(sources)
     }
@@ -281,7 +328,41 @@ impl Engine {
     }
 }
 
+fn directories_of(sources: &[VolumeToBackUp]) -> Vec<PathBuf> {
+    sources.iter().map(|source| source.directory.clone()).collect()
+}
+
 impl RunningBackup {
+    /// Completes a snapshot of the paused volumes, resumes their containers, and returns a backup that reads the
+    /// snapshot. The inner error is a failure of the snapshot itself. Blocking.
+    fn switch_to_snapshot(self, mut builder: SnapshotBuilder) -> Result<Result<Self>> {
+        let captured = builder.capture(&directories_of(&self.sources), self.progress.clone());
+        for source in &self.sources {
+            let changed = |error: io::Error| Error::conflict(format!("volume {}: {error}", source.name));
+            self.ensure_volume_unchanged(source).map_err(changed)?;
+        }
+        let names: Vec<String> = self.sources.iter().map(|source| source.name.clone()).collect();
+        drop(self);
+        let snapshot = match captured.and_then(|()| builder.finish()) {
+            Ok(snapshot) => snapshot,
+            Err(reason) => return Ok(Err(reason.into())),
+        };
+        let source = |(number, name)| VolumeToBackUp::new(name, snapshot.volume_dir(number));
+        let sources = names.into_iter().enumerate().map(source).collect::<Result<_>>()?;
+        Ok(Ok(Self { sources, progress: watch::Sender::default(), hazards: Vec::new(), snapshot: Some(snapshot) }))
+    }
+
+    fn ensure_volume_unchanged(&self, source: &VolumeToBackUp) -> io::Result<()> {
+        if let Some((_, description)) = self.hazards.iter().find(|(event, _)| event.is_cancelled()) {
+            return Err(io::Error::other(format!("{description}: run the backup again")));
+        }
+        // A removal renames the directory before it deletes any file.
+        match source.directory.metadata() {
+            Ok(metadata) if metadata.ino() == source.inode => Ok(()),
+            _ => Err(io::Error::other("it was removed during the backup")),
+        }
+    }
+
     fn write_volume_archive<W: Write>(&self, source: &VolumeToBackUp, out: W) -> ImageResult<W> {
         let mut watched = FailOnVolumeChangeWriter { out, backup: self, source, failure: None };
         let written =
@@ -344,23 +425,10 @@ struct FailOnVolumeChangeWriter<'a, W> {
     failure: Option<String>,
 }
 
-impl<W> FailOnVolumeChangeWriter<'_, W> {
-    fn ensure_volumes_unchanged(&self) -> io::Result<()> {
-        if let Some((_, description)) = self.backup.hazards.iter().find(|(event, _)| event.is_cancelled()) {
-            return Err(io::Error::other(format!("{description}: run the backup again")));
-        }
-        // A removal renames the directory before it deletes any file.
-        match self.source.directory.metadata() {
-            Ok(metadata) if metadata.ino() == self.source.inode => Ok(()),
-            _ => Err(io::Error::other("it was removed during the backup")),
-        }
-    }
-}
-
 impl<W: Write> Write for FailOnVolumeChangeWriter<'_, W> {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
         self.backup.progress.send_replace(());
-        let written = self.ensure_volumes_unchanged().and_then(|()| self.out.write_all(data));
+        let written = self.backup.ensure_volume_unchanged(self.source).and_then(|()| self.out.write_all(data));
         if let Err(error) = &written {
             self.failure.get_or_insert_with(|| error.to_string());
         }

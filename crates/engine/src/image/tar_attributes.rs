@@ -8,7 +8,7 @@ use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::unix::ffi::OsStringExt;
 
-pub(super) const DEFAULT_ACL_XATTR: &str = "system.posix_acl_default";
+pub(crate) const DEFAULT_ACL_XATTR: &str = "system.posix_acl_default";
 const PAX_XATTR_PREFIX: &[u8] = b"SCHILY.xattr.";
 
 /// Validated metadata from an entry's header and extensions.

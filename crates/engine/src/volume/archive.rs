@@ -90,6 +90,11 @@ impl VolumeTransfers {
         Self { incoming: volumes.join(INCOMING), sent: Mutex::default(), receiving: Mutex::default() }
     }
 
+    /// Returns the directory for temporary copies of volumes. It is on their disk, and is emptied at startup.
+    pub(crate) fn staging_dir(&self) -> &Path {
+        &self.incoming
+    }
+
     /// Writes the stream for one copy pass of a volume that is moving to another node.
     pub(crate) fn send_volume_copy_pass<W: Write>(
         &self,

@@ -12,6 +12,7 @@ mod mount_dirs;
 mod mount_lifecycle;
 mod password_options;
 mod records;
+pub(crate) mod snapshot;
 mod sshfs;
 
 use crate::events::EventBus;

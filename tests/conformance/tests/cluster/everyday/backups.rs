@@ -52,8 +52,59 @@ fn finish(mut backup: KillOnDrop) -> Result<bool> {
     Ok(backup.0.wait()?.success())
 }
 
+/// Restarts the daemon with its volumes on the file system that the command `mount` mounts.
+fn put_volumes_on(node: &Node, mount: &str) -> Result<()> {
+    node.stop_daemon()?;
+    shell(node, &format!("{mount} {VOLUMES}"))?;
+    node.start_daemon()
+}
+
+pub(super) fn from_snapshots(lab: &Lab) -> Result<()> {
+    let node = lab.node(1);
+    node.import_busybox()?;
+    check_snapshot(node, 1)?;
+    let disk = node.scratch().join("xfs").display().to_string();
+    put_volumes_on(node, &format!("truncate -s 400M {disk} && mkfs.xfs -q {disk} && mount -o loop {disk}"))?;
+    // This disk has no room for a copy of the volume, but reflinks need none.
+    check_snapshot(node, 150)
+}
+
+/// Checks that a backup has the state of its first moment, and that nothing waits for its reader.
+fn check_snapshot(node: &Node, filler_mib: u32) -> Result<()> {
+    let data = format!("{VOLUMES}/data/_data");
+    let writer = "while :; do echo >>/data/a; echo >>/data/z; done";
+    node.ok(&["run", "-d", "--name", "user", "-v", "data:/data", "busybox", "sh", "-c", writer])?;
+    shell(node, &format!("head -c 24000000 /dev/urandom >{data}/large && fallocate -l {filler_mib}M {data}/filler"))?;
+    let lines = || anyhow::Ok(shell(node, &format!("wc -l <{data}/z"))?.parse::<u64>()?);
+    wait::until("its files", || holds(lines()? > 0))?;
+
+    let mut command = own(node).command(&["volume", "backup", "data", "-"]);
+    let mut backup = KillOnDrop(command.stdout(Stdio::piped()).spawn()?);
+    let mut output = backup.0.stdout.take().context("no output")?;
+    let mut archive = vec![0];
+    output.read_exact(&mut archive)?;
+    let before = lines()?;
+    wait::until("the container to write", || holds(lines()? > before))?;
+    run(node, "run --rm -v data:/data busybox touch /data/zz-late")?;
+    run(node, "rm --force user")?;
+    run(node, "volume rm data")?;
+
+    output.read_to_end(&mut archive)?;
+    ensure!(backup.0.wait()?.success());
+    let file = node.scratch().join("data.tar.zst");
+    std::fs::write(&file, archive)?;
+    let file = file.display();
+    ensure!(!shell(node, &format!("tar -tf {file}"))?.contains("zz-late"));
+    let saved = |name| anyhow::Ok(shell(node, &format!("tar -xOf {file} {name} | wc -l"))?.parse::<u64>()?);
+    let (first, last) = (saved("a")?, saved("z")?);
+    ensure!(last > 0 && last <= before && (last..=last + 1).contains(&first), "{first}, {last}, {before}");
+    wait::until("the snapshot's removal", || holds(shell(node, &format!("ls -A {VOLUMES}/.incoming"))?.is_empty()))
+}
+
 pub(super) fn beside_containers(lab: &Lab) -> Result<()> {
     let node = lab.node(1);
+    // Without room for a snapshot, containers stay paused for as long as a backup takes.
+    put_volumes_on(node, "mount -t tmpfs -o size=40m tmpfs")?;
     node.import_busybox()?;
     run(node, "run -d --name user -v data:/data busybox sleep 1000")?;
     run(node, "create --name late -v data:/data busybox touch /data/zz-late")?;
@@ -81,8 +132,11 @@ pub(super) fn beside_containers(lab: &Lab) -> Result<()> {
     run(node, "unpause user")?;
 
     // The daemon dies while a backup has the container paused.
+    node.ok(&["exec", "--detach", "user", "sh", "-c", "while :; do touch /data/alive; usleep 50000; done"])?;
     let _backup = stalled_backup(node)?;
+    shell(node, &format!("rm -f {VOLUMES}/data/_data/alive"))?;
     node.kill_daemon()?;
+    wait::until("the container to run without a daemon", || shell(node, &format!("ls {VOLUMES}/data/_data/alive")))?;
     node.start_daemon()?;
     ensure!(status("user")? == "running");
     let file = node.scratch().join("data.tar.zst").display().to_string();

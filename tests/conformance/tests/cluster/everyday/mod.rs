@@ -62,6 +62,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |lab| volumes::through_faults(lab),
     ),
     scenario("everyday_backups_beside_containers", || Options::for_test(1), |lab| backups::beside_containers(lab)),
+    scenario("everyday_backups_from_snapshots", || Options::for_test(1), |lab| backups::from_snapshots(lab)),
     scenario("everyday_backups_restored", || Options::for_test(1), |lab| backups::restores(lab)),
     scenario("everyday_backups_in_a_directory", || Options::for_test(3), |lab| backups::in_a_directory(lab)),
     scenario("everyday_backups_in_a_bucket", || Options::for_test(2), |lab| backups::in_a_bucket(lab)),
