@@ -92,8 +92,7 @@ impl LoopDevice {
 
 impl Drop for LoopDevice {
     fn drop(&mut self) {
-        if !Command::new("losetup").args(["--detach", &self.0]).status().is_ok_and(|status| status.success()) {
-            eprintln!("cannot detach {}", self.0);
-        }
+        let detached = Command::new("losetup").args(["--detach", &self.0]).status();
+        assert!(std::thread::panicking() || detached.is_ok_and(|status| status.success()), "cannot detach {}", self.0);
     }
 }

@@ -3,18 +3,19 @@
 //! Copies are found by the original's inode, so a renamed file keeps its copy, and hard links share one.
 
 use super::file_content::ContentCopier;
-use super::listing::{Xattrs, read_xattrs};
 use crate::image::dir_walk::WalkEntry;
 use crate::sys::detached_mounts::reopen_if_regular_file;
 use rustix::fd::OwnedFd;
 use rustix::fs::{Mode, OFlags, Stat};
 use rustix::io::Errno;
 use std::collections::HashMap;
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use xattr::FileExt;
 
 /// The file systems that set a file's change time when a clean page is written through `mmap`: ext4, XFS, btrfs and
 /// F2FS. Others, such as tmpfs, do not, so all their files are compared during the pause.
@@ -24,6 +25,9 @@ const CLOCK_TICK_S: i64 = 1;
 
 /// A device and an inode number.
 pub(super) type FileId = (u64, u64);
+
+/// Extended attributes, as names and values.
+pub(super) type Xattrs = Vec<(OsString, Vec<u8>)>;
 
 pub(super) struct FileCopies {
     directory: PathBuf,
@@ -129,6 +133,15 @@ impl FileCopies {
 
 pub(super) fn file_id(stat: &Stat) -> FileId {
     (stat.st_dev, stat.st_ino)
+}
+
+pub(super) fn read_xattrs(file: &File) -> io::Result<Xattrs> {
+    let names = match file.list_xattr() {
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => return Ok(Vec::new()),
+        names => names?,
+    };
+    let with_value = |name: OsString| Ok(file.get_xattr(&name)?.map(|value| (name, value)));
+    names.map(with_value).filter_map(io::Result::transpose).collect()
 }
 
 fn change_time(stat: &Stat) -> (i64, u64) {

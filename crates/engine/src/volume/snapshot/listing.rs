@@ -1,12 +1,12 @@
 //! The names and attributes of a volume's files at one instant, from which a snapshot's directory tree is built.
 
-use super::file_copies::{FileCopies, FileId, file_id};
+use super::file_copies::{FileCopies, FileId, Xattrs, file_id, read_xattrs};
 use crate::image::dir_walk::{self, WalkEntry, open_dir_no_symlinks};
 use crate::image::{ImageError, ImageResult};
 use rustix::fd::{AsFd, BorrowedFd};
 use rustix::fs::{AtFlags, CWD, FileType, Gid, Mode, OFlags, Stat, Timespec, Timestamps, Uid};
 use rustix::io::Errno;
-use std::ffi::{CString, OsStr, OsString};
+use std::ffi::{CString, OsStr};
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,9 +14,6 @@ use xattr::FileExt;
 
 /// The listing is kept in memory, at about 300 bytes for each entry.
 const ENTRIES_MAX: usize = 1_000_000;
-
-/// Extended attributes, as names and values.
-pub(super) type Xattrs = Vec<(OsString, Vec<u8>)>;
 
 /// The entries of a volume, each directory before its content. The first is the volume's own directory.
 pub(super) struct Listing(Vec<Entry>);
@@ -96,20 +93,11 @@ fn read_entry(entry: &WalkEntry<'_>, copies: &mut FileCopies) -> io::Result<Opti
     Ok(Some(new(kind, &entry.stat)))
 }
 
-pub(super) fn read_xattrs(file: &File) -> io::Result<Xattrs> {
-    let names = match file.list_xattr() {
-        Err(error) if error.kind() == io::ErrorKind::Unsupported => return Ok(Vec::new()),
-        names => names?,
-    };
-    let with_value = |name: OsString| Ok(file.get_xattr(&name)?.map(|value| (name, value)));
-    names.map(with_value).filter_map(io::Result::transpose).collect()
-}
-
 impl Entry {
     /// Calls `work` with the entry's directory below `root`, and its name there.
     fn with_parent(&self, root: &File, work: impl FnOnce(BorrowedFd<'_>, &OsStr) -> io::Result<()>) -> io::Result<()> {
-        let parent = open_dir_no_symlinks(root.as_fd(), self.path.parent().unwrap_or(Path::new("")))?;
-        work(parent.as_fd(), self.path.file_name().unwrap_or(OsStr::new(".")))
+        let parent = open_dir_no_symlinks(root.as_fd(), self.path.parent().unwrap_or_else(|| Path::new("")))?;
+        work(parent.as_fd(), self.path.file_name().unwrap_or_else(|| OsStr::new(".")))
             .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", self.path.display())))
     }
 
