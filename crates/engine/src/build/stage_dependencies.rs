@@ -1,7 +1,7 @@
 //! Computes the stages that a build target depends on. Pure.
 
 use super::error::{BuildError, BuildResult};
-use super::parse::{Instruction, Stage};
+use super::parse::{BuildStep, Instruction, Stage, parse_onbuild_trigger};
 
 /// Returns the indexes of the `--target` stage (`target`) and of the stages that it depends on, in Dockerfile order.
 /// `images` holds the base name from each stage's `FROM`, with variables expanded.
@@ -19,10 +19,12 @@ pub(crate) fn required_stages(stages: &[Stage], images: &[String], target: &str)
         if !wanted[index] {
             continue;
         }
+        let mut triggers = Vec::new();
         if let Some(base) = find_stage_by_name(stages, index, &images[index]) {
             wanted[base] = true;
+            triggers = onbuild_triggers(&stages[base])?;
         }
-        for step in &stages[index].steps {
+        for step in triggers.iter().chain(&stages[index].steps) {
             let froms: Vec<&str> = match &step.instruction {
                 Instruction::Transfer(transfer) => transfer.from.as_deref().into_iter().collect(),
                 Instruction::Run(run) => run.mounts.iter().filter_map(|mount| mount.from.as_deref()).collect(),
@@ -34,6 +36,15 @@ pub(crate) fn required_stages(stages: &[Stage], images: &[String], target: &str)
         }
     }
     Ok((0..stages.len()).filter(|index| wanted[*index]).collect())
+}
+
+/// Returns the steps that a stage makes the stages on top of it run.
+fn onbuild_triggers(stage: &Stage) -> BuildResult<Vec<BuildStep>> {
+    let texts = stage.steps.iter().filter_map(|step| match &step.instruction {
+        Instruction::Onbuild(text) => Some(text),
+        _ => None,
+    });
+    texts.map(|text| Ok(parse_onbuild_trigger(text)?)).collect()
 }
 
 /// Finds a stage by name among the first `end` stages, as `FROM` does.
@@ -66,6 +77,8 @@ mod tests {
         check(text, "2", &[0, 1, 2]);
         check("FROM a AS x\nFROM b\nCOPY --from=busybox /a /b", "", &[1]);
         check("FROM a AS x\nFROM b\nRUN --mount=from=x,target=/a true", "", &[0, 1]);
+        check("FROM a AS x\nFROM b AS y\nONBUILD COPY --from=x /a /b\nFROM y", "", &[0, 1, 2]);
+        check("FROM a AS x\nFROM b AS y\nONBUILD COPY --from=x /a /b", "", &[1]);
     }
 
     #[test]

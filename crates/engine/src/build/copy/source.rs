@@ -257,7 +257,9 @@ pub(crate) fn resolve_sources(tree: &SourceTree, request: &CopyRequest) -> Build
             }
             ExpandedCopySource::Path(text) if request.parents => items.extend(resolve_copy_parents_source(tree, text)?),
             ExpandedCopySource::Path(text) => {
-                for path in expand_glob(tree, text)? {
+                let clamped =
+                    if request.rules == DockerfileDialect::BuildKit { clamp_to_root(tree, text)? } else { None };
+                for path in expand_glob(tree, clamped.as_ref().unwrap_or(text))? {
                     let real =
                         tree.resolve_symlinks(&path)?.ok_or_else(|| tree.not_found_error(&path.to_string_lossy()))?;
                     let name = path.file_name().map(OsString::from).unwrap_or_default();
@@ -298,6 +300,16 @@ pub(crate) fn resolve_literal_path(tree: &SourceTree, path: &str) -> BuildResult
     let path = if below == "." { PathBuf::new() } else { PathBuf::from(below) };
     let real = tree.resolve_symlinks(&path)?.ok_or_else(|| tree.not_found_error(&cleaned))?;
     resolve_source_path(tree, real, OsString::new(), false)
+}
+
+/// Returns a source without the leading `../` parts that BuildKit ignores. Returns `None` if that names no file, because
+/// the user then meant a file outside the context, and is better served by that error.
+fn clamp_to_root(tree: &SourceTree, text: &str) -> BuildResult<Option<String>> {
+    let cleaned = clean_path_lexically(text);
+    let inside = cleaned.trim_start_matches("../");
+    let is_found =
+        inside != cleaned && (has_glob_characters(inside) || tree.resolve_symlinks(Path::new(inside))?.is_some());
+    Ok(is_found.then(|| inside.to_owned()))
 }
 
 /// Expands a path or glob to paths relative to the root, without resolving symlinks.
