@@ -20,6 +20,7 @@ mod log_file;
 mod log_options;
 mod log_shipping;
 mod logs;
+mod mount_diagnosis;
 mod mount_sources;
 mod mount_targets;
 pub(crate) mod mounts;

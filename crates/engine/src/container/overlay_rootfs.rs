@@ -60,10 +60,7 @@ impl ContainerRootfsProvider {
     }
 
     pub(super) fn resolve_container_user(&self, info: &ContainerInfo) -> Result<ProcessUser> {
-        let overlay = self.overlay_dirs(info)?;
-        let mut layers = vec![overlay.upper];
-        layers.extend(overlay.lower);
-        let tree = RootfsHandle::mount_layers(&layers)?;
+        let tree = self.open_readonly(info)?;
         let passwd = tree.read_passwd_or_group_file(&info.id.0, "etc/passwd");
         let group = tree.read_passwd_or_group_file(&info.id.0, "etc/group");
         user::resolve_user(&info.config.user, &info.host.group_add, &passwd, &group)
@@ -75,13 +72,18 @@ impl ContainerRootfsProvider {
         if wanted.peek().is_none() {
             return Ok(BTreeMap::new());
         }
-        let overlay = self.overlay_dirs(info)?;
-        let tree = RootfsHandle::mount_layers(&[vec![overlay.upper], overlay.lower].concat())?;
+        let tree = self.open_readonly(info)?;
         let mode = |target: &str| {
             let directory = tree.open_in_root(target, rustix::fs::OFlags::PATH | rustix::fs::OFlags::DIRECTORY).ok()?;
             Some((target.to_owned(), rustix::fs::fstat(directory).ok()?.st_mode & 0o7777))
         };
         Ok(wanted.filter_map(mode).collect())
+    }
+
+    /// Opens a container's own layers for reading, without its mounts.
+    pub(super) fn open_readonly(&self, info: &ContainerInfo) -> Result<RootfsHandle> {
+        let overlay = self.overlay_dirs(info)?;
+        Ok(RootfsHandle::mount_layers(&[vec![overlay.upper], overlay.lower].concat())?)
     }
 
     /// Prepares the container's image mounts (`type=image`).

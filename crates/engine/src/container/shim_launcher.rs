@@ -2,19 +2,20 @@
 
 use crate::config::EngineConfig;
 use crate::container::index::Container;
+use crate::container::mount_diagnosis::{MOUNT_FAILURE, explain_mount_failure};
 use crate::container::spec::{self, ContainerNamespaces, HostBindMount, NamespaceSource, confinement};
 use crate::container::volume_subpaths::VolumeSubpathMounts;
 use crate::container::{
     AppArmorProfiles, ContainerIndex, ContainerRootfsProvider, image_mounts, injected_files, log_driver, shim_client,
     sysctls,
 };
-use crate::data_dir_permissions;
 use crate::network::endpoints::ContainerNetworkSetup;
 use crate::network::env_for_all_links;
 use crate::paths::EnginePaths;
 use crate::shared_engine_context::SharedEngineContext;
 use crate::sys::kernel_features::KernelFeatures;
 use crate::sys::process::ShimBinary;
+use crate::{data_dir_permissions, dedicated_thread};
 use skep_model::container::ContainerInfo;
 use skep_model::shim_protocol::{
     ProcessStartRecord, SeccompProfile, ShimConfig, ShimLogConfig, ShimProcessKind, UserNamespaceConfig,
@@ -23,6 +24,7 @@ use skep_model::{Error, Result};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The name of the file in a container's run directory that stores the addresses and ports reserved for it until it
 /// exits.
@@ -30,6 +32,8 @@ const PLAN: &str = "network.json";
 /// With `userns-remap`, a container's shim process mounts the container's files in this subdirectory of the exec root,
 /// so that the remapped UIDs can reach them. The mounts are visible only in that shim's mount namespace.
 const USERS_DIR: &str = "users";
+/// How long to look for the cause of a failed mount, whose source may be on an unresponsive server.
+const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Launches shims: the helper processes that each start and supervise one container or exec.
 pub(crate) struct ShimLauncher {
@@ -78,6 +82,24 @@ impl ShimLauncher {
 
     pub(super) async fn spawn(&self, run_dir: &Path, config: &ShimConfig) -> Result<shim_client::ShimAwaitingStart> {
         shim_client::spawn_shim(&self.program, run_dir, config).await
+    }
+
+    /// Returns a shim's `error`, with the cause filled in if it is about a mount.
+    pub(super) async fn explain_start_failure(&self, info: &ContainerInfo, error: String) -> String {
+        if !error.contains(MOUNT_FAILURE) {
+            return error;
+        }
+        let overlays = self.overlays.clone();
+        let info = info.clone();
+        let explain = move || overlays.open_readonly(&info).map(|rootfs| explain_mount_failure(&info, &rootfs));
+        match dedicated_thread::run_with_timeout(DIAGNOSIS_TIMEOUT, "mount", explain).await.and_then(|cause| cause) {
+            Ok(Some(cause)) => error.replace(MOUNT_FAILURE, &cause),
+            Ok(None) => error,
+            Err(reason) => {
+                tracing::debug!(%reason, "cannot find the cause of a failed mount");
+                error
+            }
+        }
     }
 
     /// Writes the files needed to start a container, such as its OCI bundle, to the container's run directory. Returns

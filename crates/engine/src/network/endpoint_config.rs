@@ -139,7 +139,7 @@ pub(crate) fn clear_endpoint_runtime_fields(endpoint: &mut EndpointInfo) {
 }
 
 /// Whether containers in this network mode have endpoints of their own.
-pub(super) fn network_mode_has_endpoints(mode: &str) -> bool {
+pub(crate) fn network_mode_has_endpoints(mode: &str) -> bool {
     mode != "host" && mode != "none" && !mode.starts_with("container:")
 }
 

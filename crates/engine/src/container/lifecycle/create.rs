@@ -13,7 +13,7 @@ use crate::container::{
 };
 use crate::dir_cleanup::remove_dir_best_effort;
 use crate::id::generate_id;
-use crate::network::endpoint_config::requested_endpoints;
+use crate::network::endpoint_config::{network_mode_has_endpoints, requested_endpoints};
 use crate::network::{check_linked_containers_exist, has_legacy_links};
 use crate::sys::detached_mounts::{RootfsHandle, proc_fd_path};
 use crate::volume::driver::FindOrCreateVolumeRequest;
@@ -104,6 +104,12 @@ impl ContainerLifecycle {
         if has_legacy_links(&endpoints) && !self.config.defaults.bridge.inter_container {
             warnings
                 .push("With --icc=false, a link opens no port. Put both containers on a network of their own.".into());
+        }
+        let mode = &host.network_mode;
+        if !network_mode_has_endpoints(mode) {
+            let others = endpoints.keys().filter(|name| *name != mode && *name != "bridge");
+            warnings
+                .extend(others.map(|name| format!("Network {name} is ignored, because the network mode is {mode}.")));
         }
         self.validate_volumes_from(&host)?;
         let reservation = self.reserve_name(&name, &id)?;

@@ -204,7 +204,8 @@ impl ContainerLifecycle {
         match starting.start_process(run_dir).await.map_err(start_error_to_exit_record)? {
             StartOutcome::Started(started) => Ok(started),
             StartOutcome::Failed(mut record) => {
-                record.error = format!("failed to create shim task: {}", record.error);
+                let cause = self.launcher.explain_start_failure(info, record.error).await;
+                record.error = format!("failed to create shim task: {cause}");
                 Err(record)
             }
         }
