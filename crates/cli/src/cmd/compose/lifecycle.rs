@@ -68,7 +68,8 @@ pub(super) async fn kill_services(context: &ProjectContext<'_>, flags: &KillFlag
     }
     containers.retain(ProjectContainer::is_running);
     if containers.is_empty() {
-        return Err(anyhow!("no container to kill").into());
+        println!("No container to kill");
+        return Ok(());
     }
     try_join_all(containers.iter().map(|one| async move {
         report_status("Container", &one.name, "Killing");

@@ -138,6 +138,9 @@ pub(super) async fn start_containers(context: &ProjectContext<'_>, flags: &Start
     if let Some(name) = without {
         return Err(anyhow!("service \"{name}\" has no container to start").into());
     }
+    if containers.is_empty() {
+        return Err(anyhow!("the project has no container to start: run 'compose up' first").into());
+    }
     let keys: BTreeSet<String> = containers.iter().map(|one| one.service.clone()).collect();
     start_services(context, &keys, true).await?;
     if flags.wait && !context.is_dry_run() {

@@ -26,7 +26,7 @@ pub(crate) fn build_create_body(flags: &ContainerConfigFlags, attach: bool, auto
         "OpenStdin": flags.interactive,
         "StdinOnce": stdin,
         "Tty": flags.tty,
-        "Env": parse::collect_env_vars(&flags.env, &flags.env_file)?,
+        "Env": collect_container_env(flags)?,
         "WorkingDir": flags.workdir,
         "Labels": parse::parse_labels(&parse::merge_file_and_flag_values(&flags.label, &flags.label_file)?)?,
         "ExposedPorts": exposed,
@@ -215,6 +215,15 @@ fn parse_ports(flags: &ContainerConfigFlags) -> Result<(Value, Value)> {
     Ok((exposed.into(), bindings.into()))
 }
 
+/// A bare name that is not set here is sent as it is, which removes the image's value.
+fn collect_container_env(flags: &ContainerConfigFlags) -> Result<Vec<String>> {
+    let mut env = parse::collect_env_vars(&[], &flags.env_file)?;
+    for text in &flags.env {
+        env.push(parse::collect_env_vars(std::slice::from_ref(text), &[])?.pop().unwrap_or_else(|| text.clone()));
+    }
+    Ok(env)
+}
+
 fn parse_networks(flags: &ContainerConfigFlags) -> Result<(String, Value)> {
     let mut endpoints = Map::new();
     let mut mode = String::new();
@@ -235,8 +244,12 @@ fn parse_networks(flags: &ContainerConfigFlags) -> Result<(String, Value)> {
                 endpoint["IPAMConfig"]["LinkLocalIPs"] = flags.rare.link_local_ip.clone().into();
             }
         }
-        let special = matches!(name.as_str(), "host" | "none" | "bridge" | "default") || name.starts_with("container:");
-        if !special {
+        let is_exclusive = matches!(name.as_str(), "host" | "none") || name.starts_with("container:");
+        let has_others = flags.network.iter().any(|other| other != text);
+        if is_exclusive && has_others {
+            bail!("conflicting options: --network {name} cannot be combined with another network");
+        }
+        if !is_exclusive && (has_others || !matches!(name.as_str(), "bridge" | "default")) {
             endpoints.insert(name, endpoint);
         }
     }
@@ -368,6 +381,21 @@ mod tests {
         assert_eq!(body["ExposedPorts"]["80/tcp"], json!({}));
         assert_eq!(body["NetworkingConfig"]["EndpointsConfig"]["net1"]["Aliases"], json!(["www"]));
         assert_eq!(body["HostConfig"]["NetworkMode"], "net1");
+    }
+
+    #[test]
+    fn no_network_is_dropped_silently() {
+        let body = |names: [&str; 2]| {
+            build_create_body(&ContainerConfigFlags { network: names.map(Into::into).into(), ..flags() }, false, false)
+        };
+        assert!(body(["net1", "bridge"]).unwrap()["NetworkingConfig"]["EndpointsConfig"]["bridge"].is_object());
+        assert!(body(["host", "net1"]).unwrap_err().to_string().contains("--network host cannot be combined"));
+    }
+
+    #[test]
+    fn a_bare_name_that_is_not_set_is_sent() {
+        let flags = ContainerConfigFlags { env: vec!["A=1".into(), "SKEP_NOT_SET".into()], ..flags() };
+        assert_eq!(collect_container_env(&flags).unwrap(), ["A=1", "SKEP_NOT_SET"]);
     }
 
     #[test]

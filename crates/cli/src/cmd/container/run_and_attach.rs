@@ -24,7 +24,7 @@ const CANNOT_INVOKE: i32 = 126;
 const NOT_FOUND: i32 = 127;
 
 pub(crate) async fn create_and_print_id(client: &Client, flags: ContainerCreateFlags) -> CommandResult {
-    let body = create_request::build_create_body(&flags.create, false, flags.rm)?;
+    let body = create_request::build_create_body(&flags.create, true, flags.rm)?;
     println!("{}", create_container(client, &flags.create, body).await?);
     Ok(())
 }
