@@ -96,6 +96,10 @@ impl EventBus {
         self.emit_object_event("image", action, id, &labels.chain([("name", name)]).collect::<Vec<_>>());
     }
 
+    pub fn subscriber_count(&self) -> usize {
+        self.sender.receiver_count()
+    }
+
     /// Returns the stored events since `since`, and a receiver for future events.
     pub fn subscribe(&self, since: Option<Timestamp>) -> (Vec<Event>, broadcast::Receiver<Event>) {
         let history = self.history.lock().unwrap_or_else(|poisoned| poisoned.into_inner());

@@ -124,7 +124,7 @@
     - {at: 'Container(Inspect|List) body.*Mounts\[\]\.Source', docker: '""|"<data root>.*'}
     - {at: 'Volume\w+ body.*Mountpoint', skep: '"/run/skep/.*'}
     - {at: 'SystemVersion body\..*'}
-    - {at: 'SystemInfo body\.(Containerd.*|Driver.*|FirewallBackend.*|ID|Init.*|KernelMemoryTCP|LiveRestoreEnabled|NFd|NGoroutines|Plugins.*|Run[ct].*|ServerVersion)'}
+    - {at: 'SystemInfo body\.(Containerd.*|Driver.*|FirewallBackend.*|ID|Init.*|KernelMemoryTCP|LiveRestoreEnabled|NEventsListener|NFd|NGoroutines|Plugins.*|Run[ct].*|ServerVersion)'}
     - {at: 'Node\w+ body(\[\])?\.Description\.Engine\.(EngineVersion|Plugins\[\])'}
     - {at: '.*vxlanid_list'}
 - reason: Warnings are skep's own.

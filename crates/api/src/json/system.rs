@@ -116,13 +116,14 @@ impl Version {
     }
 }
 
-/// The number of containers in each state, and the number of images.
+/// The number of containers in each state, of images, and of subscribers to events.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct ObjectCounts {
     pub(crate) running: usize,
     pub(crate) paused: usize,
     pub(crate) stopped: usize,
     pub(crate) images: usize,
+    pub(crate) event_listeners: usize,
 }
 
 /// The data for the `Swarm` section of `/info`, including fields that only managers can fill.
@@ -198,7 +199,7 @@ impl Info {
             logging_driver: default_if_empty(&system.log_driver, "json-file"),
             cgroup_driver: "cgroupfs".into(),
             cgroup_version: machine.cgroup_version.to_string(),
-            n_events_listener: 0,
+            n_events_listener: counts.event_listeners,
             kernel_version: machine.kernel.clone(),
             operating_system: machine.os_name.clone(),
             os_version: machine.os_version.clone(),
@@ -319,7 +320,7 @@ mod tests {
     }
 
     fn facts<'a>(system: &'a SystemInfo, machine: &'a HostInfo, swarm: SwarmInfoInputs) -> InfoResponseInputs<'a> {
-        let counts = ObjectCounts { running: 2, paused: 0, stopped: 1, images: 3 };
+        let counts = ObjectCounts { running: 2, paused: 0, stopped: 1, images: 3, event_listeners: 0 };
         let balancer = "nftables".to_owned();
         InfoResponseInputs {
             system,

@@ -68,7 +68,7 @@ pub(crate) async fn get_system_info(State(backend): State<ApiBackend>) -> Handle
     let facts = InfoResponseInputs {
         system: &backend.system.borrow(),
         machine: &machine,
-        counts: count_containers_and_images(&backend),
+        counts: count_objects(&backend),
         swarm,
         balancer,
         apparmor: apparmor == AppArmorStatus::Ready,
@@ -78,8 +78,12 @@ pub(crate) async fn get_system_info(State(backend): State<ApiBackend>) -> Handle
     ok_json(&Info::from_inputs(facts))
 }
 
-fn count_containers_and_images(backend: &ApiBackend) -> ObjectCounts {
-    let mut counts = ObjectCounts { images: backend.engine.images().list().len(), ..ObjectCounts::default() };
+fn count_objects(backend: &ApiBackend) -> ObjectCounts {
+    let mut counts = ObjectCounts {
+        images: backend.engine.images().list().len(),
+        event_listeners: backend.engine.events().subscriber_count(),
+        ..ObjectCounts::default()
+    };
     for container in backend.engine.list_containers() {
         match container.state.status {
             ContainerStatus::Paused => counts.paused += 1,

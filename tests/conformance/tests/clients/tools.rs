@@ -15,6 +15,9 @@ pub(crate) const OWN: &[Scenario] = &[
     ("tools_real_traefik", real_traefik),
     ("tools_link_named_docker", link_named_docker),
     ("tools_forced_image_removal_keeps_containers_whole", forced_image_removal),
+    ("tools_failed_mounts_name_their_cause", failed_mounts),
+    ("tools_created_containers_get_the_end_of_their_input", input_of_a_created_container),
+    ("tools_buildkit_paths_and_triggers", buildkit_paths_and_triggers),
     ("tools_see_the_state_that_an_event_reports", state_after_event),
     ("tools_names_follow_renames_and_networks", names_follow_changes),
     ("tools_linked_containers_start_in_order_with_the_daemon", links_at_daemon_start),
@@ -69,6 +72,11 @@ fn real_traefik(host: &mut Host) -> Result<()> {
     let program = format!("-v {traefik}:/traefik:ro -v {LOADER}:{LOADER}:ro");
     run(host, &format!("run -d -p 80:80 -v {SOCKET_MOUNT} {program} busybox /traefik {flags}"))?;
     for name in ["first", "second"] {
+        // Traefik misses a container that starts between its first list and its subscription.
+        wait::until("Traefik to listen to events", || {
+            ensure!(run(host, "info --format {{.NEventsListener}}")? == "1");
+            Ok(())
+        })?;
         let rule = format!("traefik.http.routers.{name}.rule=Host(`{name}.test`)");
         run(host, &format!("run -d --expose 80 --label {rule} --env WHOAMI_NAME={name} whoami"))?;
         wait::until(name, || {
@@ -137,6 +145,39 @@ fn forced_image_removal(host: &mut Host) -> Result<()> {
     run(host, "run --rm copy true")?;
     run(host, "rmi copy")?;
     ensure!(host.files_in_data_root("image/layers")?.is_empty(), "layers were left behind");
+    Ok(())
+}
+
+fn failed_mounts(host: &mut Host) -> Result<()> {
+    host.import_busybox()?;
+    let directory = crate::builds::directory(host, "sources", &[("file", "")])?;
+    let sources = directory.display();
+    for (flags, cause) in [
+        (format!("-v {sources}/absent:/etc/passwd"), "the source is a directory and the target is a file"),
+        (format!("-v {sources}/file:/etc"), "\"/etc\": not a directory: the source is a file"),
+        (format!("-v {sources}:/a:ro -v {sources}:/a/b"), "create the mount point in the source of /a"),
+        ("--tmpfs /a:size=abc".to_owned(), "check the tmpfs options /a:size=abc"),
+    ] {
+        let refusal = host.refused(&format!("run --rm {flags} busybox true").split(' ').collect::<Vec<_>>())?;
+        ensure!(refusal.contains(cause), "{flags}: {refusal}");
+    }
+    Ok(())
+}
+
+fn input_of_a_created_container(host: &mut Host) -> Result<()> {
+    host.import_busybox()?;
+    run(host, "create --interactive --name reader busybox timeout 60 cat")?;
+    ensure!(host.ok_with_input(&["start", "--attach", "--interactive", "reader"], "text\n")? == "text");
+    Ok(())
+}
+
+fn buildkit_paths_and_triggers(host: &mut Host) -> Result<()> {
+    host.import_busybox()?;
+    let dockerfile =
+        "FROM scratch AS files\nCOPY ../a /a\nFROM busybox AS base\nONBUILD COPY --from=files /a /a\nFROM base\n";
+    let context = crate::builds::directory(host, "context", &[("Dockerfile", dockerfile), ("a", "text")])?;
+    run(host, &format!("build --tag built {}", context.display()))?;
+    ensure!(run(host, "run --rm built cat /a")? == "text");
     Ok(())
 }
 
