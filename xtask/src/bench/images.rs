@@ -230,7 +230,7 @@ fn port_memory(bed: &mut TestBed<'_>) -> Result<Measured> {
     let plain = bed.memory_mib()?;
     (0..PORTS).try_for_each(|number| container(Some(FIRST_PORT + number)))?;
     let published = bed.memory_mib()?;
-    Ok(Measured::once(((published - plain) - (plain - before)) / PORTS as f64, "MiB"))
+    Ok(Measured::once(((published - plain) - (plain - before)).max(0.0) / PORTS as f64, "MiB"))
 }
 
 /// Builds an image of four layers, about half compressible, and returns its name.
