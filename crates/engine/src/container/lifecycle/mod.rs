@@ -56,6 +56,8 @@ pub(crate) struct ContainerLifecycle {
     events: Arc<EventBus>,
     tasks: Arc<AsyncTaskSpawner>,
     host_shutdown: AtomicBool,
+    /// Whether `registry` has every container that is on disk. It lacks some while the daemon starts.
+    are_all_loaded: AtomicBool,
     backup_pauses: BackupPauses,
     thaw_watchdogs: ThawWatchdogs,
     /// The first Unix socket that the API listens on.
@@ -85,6 +87,7 @@ impl ContainerLifecycle {
             events: shared.events.clone(),
             tasks: shared.tasks.clone(),
             host_shutdown: AtomicBool::new(false),
+            are_all_loaded: AtomicBool::new(false),
             backup_pauses: BackupPauses::default(),
             thaw_watchdogs: ThawWatchdogs::default(),
             api_socket: Mutex::default(),

@@ -10,6 +10,7 @@ use skep_model::container::{ContainerInfo, ContainerStatus, MountKind};
 use skep_model::{Error, Result};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Maximum attempts of `rm --force`. More than one may be needed, because the container can restart between being
 /// killed and being removed.
@@ -98,7 +99,8 @@ impl ContainerLifecycle {
     /// Deletes the images that were removed by force and were kept only for containers that are now gone. After a
     /// failure or a crash, the next removal of a container or an image does so.
     pub(super) async fn release_retained_images(&self) {
-        if !self.images.has_retained_images() {
+        // A container that is not loaded yet may need such an image.
+        if !self.images.has_retained_images() || !self.are_all_loaded.load(Ordering::Acquire) {
             return;
         }
         let images = self.images.clone();

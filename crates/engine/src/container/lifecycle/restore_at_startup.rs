@@ -17,6 +17,7 @@ use skep_model::id::ContainerId;
 use skep_model::shim_protocol::ProcessStartRecord;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
@@ -33,6 +34,7 @@ impl ContainerLifecycle {
         for id in names.into_iter().filter(|name| is_full_hex_id(name)) {
             self.load_container(ContainerId(id)).await;
         }
+        self.are_all_loaded.store(complete.is_ok(), Ordering::Release);
         complete
     }
 
