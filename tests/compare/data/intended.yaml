@@ -28,6 +28,7 @@
     - {at: '(ContainerAttach|ContainerCreate|ImageGetAll|ImageTag|ServiceCreate|SwarmUpdate) status', docker: '20[01]', skep: '400', topic: '.* absent\b.*'}
     - {at: 'ServiceCreate status', docker: '201', skep: '400', topic: '.*(NamedResourceSpec|Seccomp\.Mode usual "custom").*'}
     - {at: 'ContainerCreate status', docker: '201', skep: '400', topic: '.*(DeviceRequests\[\].*|PathOnHost usual "/var/lib/scratch/nosuch") at 1\.(24|41|44)'}
+    - {at: 'ServiceCreate status', docker: '201', skep: '400', topic: '.*(Isolation usual "(hyperv|process)"|Type usual "tmpfs") at 1\.(24|41|44)'}
     - {at: 'ContainerUpdate status', docker: '200', skep: '400', topic: '.* Memory(Reservation|Swap) .*'}
     - {at: 'ContainerResize status', docker: '200', skep: '400', topic: '.* h .*70000.*'}
     - {at: 'NetworkConnect status', docker: '200', skep: '404'}
@@ -61,6 +62,13 @@
     - {at: 'ImageList body\[\]\.SharedSize', docker: '-1', topic: '.* shared-size .* at 1\.(24|41)'}
     - {at: 'NetworkInspect body\.(EnableIPv4|IPAM\.Config\[\])', topic: '.* EnableIPv4 zero at 1\.(24|41|44)'}
     - {at: 'VolumePrune status', docker: '400', skep: '200', topic: '.* filters\.all .* at 1\.(24|41)'}
+    - {at: '(Config|Secret)Create status', docker: '400', skep: '201', topic: '.* Templating\..* at 1\.24'}
+    - {at: 'ServiceCreate status', docker: '201', skep: '501', topic: '.*Configs\[\]\.Runtime .* at 1\.24'}
+    - {at: 'ServiceInspect body\.(JobStatus|Spec\.Mode\..*)', topic: '.* Mode\.(Global|Replicated)Job.* at 1\.24'}
+    - {at: 'ServiceInspect body\..*(TmpfsOptions\.Options|NoNewPrivileges)', docker: 'absent|false', topic: '.* at 1\.(24|41|44)'}
+    - {at: 'ServiceList body\[\]\.ServiceStatus', docker: absent, topic: '.* status .* at 1\.24'}
+    - {at: 'SwarmInspect body\.(DataPathPort|DefaultAddrPool\[\]|SubnetSize)', topic: 'SwarmInit (DataPathPort|DefaultAddrPool|SubnetSize) .* at 1\.24'}
+    - {at: 'SystemDataUsage body\.\w+', skep: 'null|0', topic: '.* type usual .* at 1\.(24|41)'}
     - {at: 'ImageBuild body\.aux', docker: absent, topic: '.* at 1\.24'}
 - reason: A container starts with some settings for which Docker's runtime or log driver fails, and the reverse holds for a device outside `/dev`.
   differences:
@@ -68,6 +76,7 @@
     - {at: 'ContainerStart status', docker: '204', skep: '500', topic: '.*(PathInContainer|MemorySwap invalid).*'}
     - {at: 'probe status', docker: '"the container has no log"', topic: '.*LogConfig\.Type.*'}
     - {at: 'tasks tasks', docker: '"fail"', topic: '.*(sctp|r?slave"|Hosts invalid|Type (absent|zero)|OomScoreAdj invalid|Hard invalid).*', ends_case: true}
+    - {at: 'tasks status', docker: '"the tasks: not within.*', topic: '.*Groups invalid .*', ends_case: true}
     - {at: 'tasks tasks', docker: '"pending"', topic: '.*DiscreteResourceSpec\.Value.*', ends_case: true}
 - reason: Errors of `attach` are JSON.
   differences:
@@ -125,6 +134,7 @@
     - {at: 'Volume\w+ body.*Mountpoint', skep: '"/run/skep/.*'}
     - {at: 'SystemVersion body\..*'}
     - {at: 'SystemInfo body\.(Containerd.*|Driver.*|FirewallBackend.*|ID|Init.*|KernelMemoryTCP|LiveRestoreEnabled|NEventsListener|NFd|NGoroutines|Plugins.*|Run[ct].*|ServerVersion)'}
+    - {at: 'SystemInfo body\.(KernelMemory|SecurityOptions\[\])', topic: '.* at 1\.(24|41)'}
     - {at: 'Node\w+ body(\[\])?\.Description\.Engine\.(EngineVersion|Plugins\[\])'}
     - {at: '.*vxlanid_list'}
 - reason: Warnings are skep's own.
@@ -196,16 +206,22 @@
 - reason: '`load` with a `platform` loads the whole archive, and fails if no image has that platform.'
   differences:
     - {at: 'ImageLoad body\.failed', topic: '.*s390x.*', ends_case: true}
-- reason: '`prune` removes names in another order'
+- reason: '`prune` removes volumes and names of images in another order'
   differences:
+    - {at: 'events kinds\.volume destroy\.Actor\.ID', topic: 'seed \d+'}
     - {at: 'ImagePrune body\.ImagesDeleted\[\]\.Untagged', ends_case: true}
     - {at: 'events kinds\.image (untag|delete)\.Actor\.Attributes\..*', topic: 'seed \d+'}
+- reason: A container can be committed after its image was removed by force.
+  differences:
+    - {at: 'ImageCommit status', docker: '404', skep: '201', topic: 'seed .*', ends_case: true}
 
 - reason: The swarm acts shortly after its response, as in Docker, so a service's `Endpoint` and the swarm's events may come later. Internal steps have no events.
   differences:
     - {at: 'Service(Inspect|List) body(\[\])?\.Endpoint\..*', topic: '(seed|ServiceCreate|ServiceUpdate) .*'}
     - {at: 'events kinds\.(node|service|secret|config) .*'}
     - {at: 'events kinds\.network (update|remove) .*'}
+    # Local events are compared only if there is no event of a service.
+    - {at: 'events (kinds\.(container|volume) .*|lifecycles\.other)', docker: absent, topic: 'ServiceCreate .*VolumeOptions\.Subpath .*'}
     - {at: 'events kinds\.network (create|destroy) (bridge|host|ingress|docker_gwbridge|o[12])'}
 - reason: A task reaches its host and the outside through `docker_gwbridge`, which also has IPv6. It has no interface on the ingress network
   differences:
