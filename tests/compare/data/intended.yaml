@@ -223,6 +223,7 @@
     # Local events are compared only if there is no event of a service.
     - {at: 'events (kinds\.(container|volume) .*|lifecycles\.other)', docker: absent, topic: 'ServiceCreate .*VolumeOptions\.Subpath .*'}
     - {at: 'events kinds\.network (create|destroy) (bridge|host|ingress|docker_gwbridge|o[12])'}
+    - {at: 'events kinds\.network destroy n1', topic: 'ServiceCreate .*'}
 - reason: A task reaches its host and the outside through `docker_gwbridge`, which also has IPv6. It has no interface on the ingress network
   differences:
     - {at: 'probe (addresses|hosts|links|resolv|routes)\[\]', topic: 'ServiceCreate EndpointSpec\.Ports.*'}
@@ -231,9 +232,6 @@
 - reason: A task's `NetworkMode` names one of its networks.
   differences:
     - {at: 'ContainerInspect body\.HostConfig\.NetworkMode', topic: 'scenario container_of_a_task'}
-- reason: The logs of a task honour `tail`.
-  differences:
-    - {at: 'TaskLogs (body|type)', docker: absent, topic: '.* tail usual.*'}
 - reason: The data of a secret or a config can be updated.
   differences:
     - {at: '(Config|Secret)Update status', docker: '400', skep: '200', topic: '.* Data usual.*'}
@@ -244,7 +242,7 @@
 
 - reason: Failed requests, the steps of a build and the mounts for a copy have no events.
   differences:
-    - {at: 'events kinds\.(network disconnect \w+|volume (un)?mount)', skep: absent, topic: 'scenario port_in_use|seed \d+'}
+    - {at: 'events kinds\.(network disconnect \w+|volume (un)?mount)', skep: absent, topic: 'scenario port_in_use|seed \d+|.*Subpath invalid .*'}
     - {at: 'events kinds\.container exec_die', topic: 'ExecStart Detach .*'}
     - {at: 'events (kinds\.(volume create|network (dis)?connect \w+))', topic: 'ContainerCreate .*(invalid|LogConfig\.Type|shared"|StorageOpt|"image"|Soft (absent|zero)).*'}
     - {at: 'events kinds\.(image pull|volume destroy)', skep: absent, topic: 'Image.*'}

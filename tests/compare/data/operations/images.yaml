@@ -49,7 +49,7 @@ ImageBuild:
     target: [first]
     outputs: ["[]"]
   context:
-    extrahosts: {body: '@files {"Dockerfile":"FROM base\nRUN echo output $(grep db /etc/hosts)"}'}
+    extrahosts: {body: '@files {"Dockerfile":"FROM base\nRUN echo output $(grep -w db /etc/hosts)"}'}
     networkmode: {body: '@files {"Dockerfile":"FROM base\nRUN echo output $(ip route | wc -l)"}'}
     shmsize: {body: '@files {"Dockerfile":"FROM base\nRUN echo output $(df /dev/shm)"}'}
     mem: &limits {body: '@files {"Dockerfile":"FROM base\nRUN cd /sys/fs/cgroup; echo output $(cat memory/memory.limit_in_bytes memory.max cpu/cpu.shares cpu/cpu.cfs_*d_us cpu/cpu.cfs_quota_us cpu.max cpuset/cpuset.cpus 2>/dev/null)"}'}

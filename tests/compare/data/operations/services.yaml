@@ -1,7 +1,8 @@
 ServiceList:
   swarm: shared
   setup: &services
-    - 'POST /services/create {"Name":"web","Labels":{"team":"blue"},"TaskTemplate":{"ContainerSpec":{"Image":"base","Args":["sh","-c","echo out; echo error >&2; echo end=; exec sleep 1000"],"Env":["COLOUR=red"]},"LogDriver":{"Name":"json-file","Options":{"env":"COLOUR"}}}}'
+    # The two streams are read independently, so only a pause makes the last line certain.
+    - 'POST /services/create {"Name":"web","Labels":{"team":"blue"},"TaskTemplate":{"ContainerSpec":{"Image":"base","Args":["sh","-c","echo out; echo error >&2; sleep 0.2; echo end=; exec sleep 1000"],"Env":["COLOUR=red"]},"LogDriver":{"Name":"json-file","Options":{"env":"COLOUR"}}}}'
     - tasks web
     - probe ${/containers/json#/0/Id}
     - 'POST /services/create {"Name":"webs","TaskTemplate":{"ContainerSpec":{"Image":"base","Args":["sleep","1000"]}},"Mode":{"Global":{}}}'
