@@ -4,6 +4,7 @@
 //! unchanged since the previous pass, then a tar of everything else. The receiver unpacks the content next to the
 //! volume and swaps it in with one rename.
 
+use super::change_times;
 use super::disk_usage::size_on_disk;
 pub(crate) use crate::image::tar_packer::VolumePackOptions;
 use crate::image::tar_packer::pack_volume;
@@ -31,9 +32,6 @@ const BUFFER_BYTES: usize = 128 * 1024;
 /// Maximum size in bytes of one metadata frame in the stream that moves a volume to another node. These frames precede
 /// the tar archive, and each holds either the stream's header or one file path.
 const FRAME_BYTES_MAX: u64 = 1 << 20;
-/// The margin in seconds when using ctime to detect changed files. It is needed because some file systems store only
-/// whole seconds.
-const CLOCK_TICK_S: i64 = 1;
 /// The largest total size of sparse files that skep 0.3 accepts in an archive.
 const OLD_RECEIVER_SPARSE_BYTES_MAX: u64 = 64 << 30;
 
@@ -136,9 +134,7 @@ impl VolumeTransfers {
             let skip = Box::new(move |path: &Path, _: &Stat| kept.contains(path));
             return write_volume_archive(data, VolumePackOptions { skip, sparse_bytes_max }, out);
         }
-        // A write through `mmap` updates ctime only if the page was clean, so sync to make all pages clean.
-        let settled_s = skep_os::now().as_secs() - CLOCK_TICK_S;
-        rustix::fs::syncfs(&root).map_err(|errno| archive_error(errno.into()))?;
+        let settled_s = change_times::flush_and_get_trusted_time(&root).map_err(archive_error)?.unwrap_or(i64::MIN);
         let stamps = Arc::new(Mutex::new(InodeAndCtimeByPath::new()));
         let noted = Arc::clone(&stamps);
         let note = move |path: &Path, stat: &Stat| {

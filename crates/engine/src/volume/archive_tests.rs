@@ -1,4 +1,5 @@
 use super::*;
+use change_times::CLOCK_TICK_S;
 use std::fs;
 use std::process::Command;
 
@@ -12,9 +13,31 @@ fn listing(directory: &Path) -> String {
     shell(directory, "find . -printf '%p %y %m %U %n %T@ %l\\n' | sort; find . -type f | sort | xargs sha256sum")
 }
 
+/// Waits until the change times in a directory that was just filled are old enough to be trusted.
+fn let_files_age(directory: &Path) {
+    let changed_s = rustix::fs::stat(directory).unwrap().st_ctime;
+    while skep_os::now().as_secs() - CLOCK_TICK_S <= changed_s + 1 {
+        std::thread::sleep(std::time::Duration::from_millis(50));
+    }
+}
+
+#[test]
+fn the_second_pass_sends_every_file_where_change_times_miss_mapped_writes() {
+    let from = tempfile::tempdir_in("/dev/shm").unwrap();
+    shell(from.path(), "head -c 100000 /dev/urandom >large");
+    let_files_age(from.path());
+    let copies = VolumeTransfers::new(from.path().to_owned());
+    for is_last in [false, true] {
+        let pass = VolumeTransferOptions { move_id: "move".into(), is_last, has_no_sparse_limit: true };
+        let sent = copies.send_volume_copy_pass(("v", from.path()), &VolumeMoveHeader::default(), &pass, Vec::new());
+        assert!(sent.unwrap().len() > 100_000);
+    }
+}
+
 #[test]
 fn the_second_pass_sends_only_changes_and_the_copy_is_exact() {
-    let directory = tempfile::tempdir().unwrap();
+    // `/tmp` may be a tmpfs.
+    let directory = tempfile::tempdir_in("/var/tmp").unwrap();
     let [from, to] = ["from", "to"].map(|name| directory.path().join(name));
     [&from, &to].into_iter().for_each(|path| fs::create_dir(path).unwrap());
     shell(
@@ -23,11 +46,7 @@ fn the_second_pass_sends_only_changes_and_the_copy_is_exact() {
              echo w >.wh.name; ln -s /etc link; echo h >one; ln one two; mkfifo pipe; ln pipe pipe2; ln -P link link2; chown 70:70 . a/b/large; chmod 700 .",
         );
     xattr::set(from.join("a"), "trusted.overlay.opaque", b"y").unwrap();
-    // Stamps of files changed within the last clock tick are not trusted.
-    let changed_s = rustix::fs::stat(&from).unwrap().st_ctime;
-    while skep_os::now().as_secs() - CLOCK_TICK_S <= changed_s + 1 {
-        std::thread::sleep(std::time::Duration::from_millis(50));
-    }
+    let_files_age(&from);
     let copies = VolumeTransfers::new(directory.path().to_owned());
     let pass = |is_last| {
         let pass = VolumeTransferOptions { move_id: "move".into(), is_last, has_no_sparse_limit: true };

@@ -5,6 +5,7 @@
 use super::file_content::ContentCopier;
 use crate::image::dir_walk::WalkEntry;
 use crate::sys::detached_mounts::reopen_if_regular_file;
+use crate::volume::change_times;
 use rustix::fd::OwnedFd;
 use rustix::fs::{Mode, OFlags, Stat};
 use rustix::io::Errno;
@@ -16,12 +17,6 @@ use std::path::{Path, PathBuf};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use xattr::FileExt;
-
-/// The file systems that set a file's change time when a clean page is written through `mmap`: ext4, XFS, btrfs and
-/// F2FS. Others, such as tmpfs, do not, so all their files are compared during the pause.
-const TRACKS_MAPPED_WRITES: [u32; 4] = [0xEF53, 0x5846_5342, 0x9123_683E, 0xF2F5_2010];
-/// The coarsest precision of change times, in seconds.
-const CLOCK_TICK_S: i64 = 1;
 
 /// A device and an inode number.
 pub(super) type FileId = (u64, u64);
@@ -70,14 +65,12 @@ impl FileCopies {
         self.copier.progress = progress;
     }
 
-    /// Writes the dirty pages of a volume's file system to disk. A write through `mmap` to a page that is already
-    /// dirty leaves the change time as it is, and would be missed.
+    /// Call this before a volume's files are first copied. Otherwise all of them count as changed afterwards.
     pub(super) fn flush_pending_writes(&mut self, volume: &OwnedFd) -> io::Result<()> {
         let device = rustix::fs::fstat(volume)?.st_dev;
-        let kind = rustix::fs::fstatfs(volume)?.f_type as u32;
-        if TRACKS_MAPPED_WRITES.contains(&kind) && !self.flushed_before_s.contains_key(&device) {
-            let before_s = skep_os::now().as_secs() - CLOCK_TICK_S;
-            rustix::fs::syncfs(volume)?;
+        if !self.flushed_before_s.contains_key(&device)
+            && let Some(before_s) = change_times::flush_and_get_trusted_time(volume)?
+        {
             self.flushed_before_s.insert(device, before_s);
         }
         Ok(())
