@@ -52,7 +52,7 @@ pub(crate) struct ImageRecord {
     pub(crate) tagged_at: BTreeMap<String, Timestamp>,
     /// When the image was last pulled, loaded, imported or committed, with or without a tag.
     pub(crate) added_at: Timestamp,
-    /// The digests of the manifests that the image was pulled with. The manifests are kept so that another node that
+    /// The digests of the manifests that the image was pulled or pushed with. They are kept so that another node that
     /// copies the image from this one can verify the copy against the registry digest.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) manifests: BTreeSet<Digest>,

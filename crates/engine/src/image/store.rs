@@ -217,8 +217,8 @@ impl ContentStore {
         Ok(ids)
     }
 
-    /// Stores the manifests that an image was pulled with. The callback `name` runs within the same index update, so
-    /// that it can set the image's tag and digest references. Blocking.
+    /// Stores the manifests that an image was pulled or pushed with. The callback `name` runs within the same index
+    /// update, so that it can set the image's tag and digest references. Blocking.
     pub(crate) fn store_manifests(
         self: &Arc<Self>,
         id: &Digest,

@@ -71,34 +71,38 @@ pub(crate) fn push_tag<'a>(
             [] => push.push_image(&image, &ConfigBlob::for_image(store, &image)?, Some(&tag)).await,
             several => push.push_manifest_list(several, &tag).await,
         };
-        let PushedManifest { digest, size, .. } = pushed.map_err(RegistryError::into_error_without_image_name)?;
+        let PushedManifest { digest, size, bodies, .. } =
+            pushed.map_err(RegistryError::into_error_without_image_name)?;
         let name = ImageReference { tag: None, digest: Some(digest.to_string()), ..reference.clone() };
-        record_digest(store, name, image.id.clone(), now).await?;
+        record_digest(store, name, image.id.clone(), bodies, now).await?;
         report_progress(progress, None, &format!("{tag}: digest: {digest} size: {size}"), 0, 0).await?;
         let pushed = Progress::Pushed { tag, digest: digest.to_string(), size };
         progress.send(pushed).await.map_err(|_| RegistryError::Cancelled.into_error_without_image_name())
     })
 }
 
-/// Gives an image the reference by digest under which it was pushed.
+/// Gives an image the reference by digest under which it was pushed. The manifests are stored too, because a node that
+/// copies the image from this one needs them to prove that digest to a third node.
 async fn record_digest(
     store: &Arc<ContentStore>,
     name: ImageReference,
     id: Digest,
+    manifests: Vec<Vec<u8>>,
     now: Timestamp,
 ) -> RegistryResult<()> {
-    if store.index().image_id_for_reference(&name) == Some(&id) {
+    let index = store.index();
+    let is_stored =
+        |body: &Vec<u8>| index.image(&id).is_some_and(|image| image.record.manifests.contains(&Digest::compute(body)));
+    if index.image_id_for_reference(&name) == Some(&id) && manifests.iter().all(is_stored) {
         return Ok(());
     }
     let store = Arc::clone(store);
     run_on_blocking_pool(move || {
-        store.update_index(|index| {
+        match store.store_manifests(&id, &manifests, |index| index.set_reference(name, &id, now)) {
             // If the image was removed meanwhile, there is no need to record its digest.
-            if index.image(&id).is_some() {
-                index.set_reference(name, &id, now);
-            }
-            Ok::<(), ImageError>(())
-        })
+            Err(_) if store.index().image(&id).is_none() => Ok(()),
+            outcome => outcome,
+        }
     })
     .await
 }
@@ -149,6 +153,8 @@ struct PushedManifest {
     media_type: &'static str,
     digest: Digest,
     size: u64,
+    /// The manifest itself and, if it is a list, the manifests that it names.
+    bodies: Vec<Vec<u8>>,
 }
 
 impl ImagePush<'_> {
@@ -156,6 +162,7 @@ impl ImagePush<'_> {
     async fn push_manifest_list(&self, images: &[Arc<StoredImage>], tag: &str) -> RegistryResult<PushedManifest> {
         let mut list = ManifestList { schema_version: 2, media_type: DOCKER_LIST.into(), manifests: Vec::new() };
         let mut media_type = DOCKER_LIST;
+        let mut bodies = Vec::new();
         for image in images {
             let pushed = self.push_image(image, &ConfigBlob::for_image(self.store, image)?, None).await?;
             if pushed.media_type == OCI_MANIFEST {
@@ -166,9 +173,12 @@ impl ImagePush<'_> {
                 ..new_descriptor(pushed.media_type, &pushed.digest, pushed.size)
             };
             list.manifests.push(found);
+            bodies.extend(pushed.bodies);
         }
         media_type.clone_into(&mut list.media_type);
-        self.push_manifest(media_type, &list, Some(tag)).await
+        let mut pushed = self.push_manifest(media_type, &list, Some(tag)).await?;
+        pushed.bodies.extend(bodies);
+        Ok(pushed)
     }
 
     /// Uploads a manifest under `tag`, or under its digest if there is no tag.
@@ -181,7 +191,7 @@ impl ImagePush<'_> {
         let body = serde_json::to_vec(manifest).map_err(|e| ImageError::Archive(e.to_string()))?;
         let digest = Digest::compute(&body);
         self.client.put_manifest(tag.unwrap_or(&digest.to_string()), media_type, &body).await?;
-        Ok(PushedManifest { media_type, digest, size: body.len() as u64 })
+        Ok(PushedManifest { media_type, digest, size: body.len() as u64, bodies: vec![body] })
     }
 
     /// Pushes an image's layers, then its config, then its manifest.

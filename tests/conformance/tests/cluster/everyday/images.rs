@@ -127,8 +127,11 @@ pub(super) fn of_a_registry(lab: &Lab) -> Result<()> {
     run(manager, "service rm left right")?;
 
     run(manager, "service update -d --label-add skep.follow-tag=1s web")?;
-    push(&version("second"))?;
+    // The workers copy this one from the manager, and must be able to prove its digest when they hand it back.
+    build_with(manager, &image, &version("second"))?;
+    run(manager, &format!("push {image}"))?;
     all_have(manager, 2, "second")?;
+    run(manager, &format!("rmi {image}"))?;
     let count = |method: &str| -> Result<usize> {
         Ok(fs::read_to_string(&log)?.matches(&format!("\"{method} /v2/web/manifests/")).count())
     };
