@@ -22,7 +22,7 @@ use std::time::Duration;
 
 /// How long stored output is held back after the response headers of `attach`. Docker's SDK for Python discards what it
 /// receives in one read with the headers, and the protocol has no signal that a client has read them.
-const HEADER_LEAD: Duration = Duration::from_millis(20);
+const STORED_OUTPUT_DELAY: Duration = Duration::from_millis(20);
 
 pub(crate) async fn attach_to_container(
     State(backend): State<ApiBackend>,
@@ -44,7 +44,7 @@ pub(crate) async fn attach_to_container(
     let conversation = AttachStreamOptions { tty: attached.tty, keys, version };
     let streams = async move {
         if has_logs {
-            tokio::time::sleep(HEADER_LEAD).await;
+            tokio::time::sleep(STORED_OUTPUT_DELAY).await;
         }
         attached
     };

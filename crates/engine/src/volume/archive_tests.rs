@@ -1,5 +1,5 @@
 use super::*;
-use change_times::CLOCK_TICK_S;
+use change_times::let_files_age;
 use std::fs;
 use std::process::Command;
 
@@ -13,19 +13,11 @@ fn listing(directory: &Path) -> String {
     shell(directory, "find . -printf '%p %y %m %U %n %T@ %l\\n' | sort; find . -type f | sort | xargs sha256sum")
 }
 
-/// Waits until the change times in a directory that was just filled are old enough to be trusted.
-fn let_files_age(directory: &Path) {
-    let changed_s = rustix::fs::stat(directory).unwrap().st_ctime;
-    while skep_os::now().as_secs() - CLOCK_TICK_S <= changed_s + 1 {
-        std::thread::sleep(std::time::Duration::from_millis(50));
-    }
-}
-
 #[test]
 fn the_second_pass_sends_every_file_where_change_times_miss_mapped_writes() {
     let from = tempfile::tempdir_in("/dev/shm").unwrap();
     shell(from.path(), "head -c 100000 /dev/urandom >large");
-    let_files_age(from.path());
+    let_files_age();
     let copies = VolumeTransfers::new(from.path().to_owned());
     for is_last in [false, true] {
         let pass = VolumeTransferOptions { move_id: "move".into(), is_last, has_no_sparse_limit: true };
@@ -46,7 +38,7 @@ fn the_second_pass_sends_only_changes_and_the_copy_is_exact() {
              echo w >.wh.name; ln -s /etc link; echo h >one; ln one two; mkfifo pipe; ln pipe pipe2; ln -P link link2; chown 70:70 . a/b/large; chmod 700 .",
         );
     xattr::set(from.join("a"), "trusted.overlay.opaque", b"y").unwrap();
-    let_files_age(&from);
+    let_files_age();
     let copies = VolumeTransfers::new(directory.path().to_owned());
     let pass = |is_last| {
         let pass = VolumeTransferOptions { move_id: "move".into(), is_last, has_no_sparse_limit: true };

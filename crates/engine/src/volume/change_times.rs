@@ -7,7 +7,7 @@ use std::io;
 /// Others set it later or, like tmpfs, never.
 const TRACKS_MAPPED_WRITES: [u32; 4] = [0xEF53, 0x5846_5342, 0x9123_683E, 0xF2F5_2010];
 /// The coarsest precision of change times, in seconds.
-pub(super) const CLOCK_TICK_S: i64 = 1;
+const CLOCK_TICK_S: i64 = 1;
 
 /// Returns a Unix time in seconds. If a file on this volume's file system has an earlier change time, every write from
 /// now on alters it. Returns `None` for a file system where that never holds.
@@ -20,4 +20,13 @@ pub(super) fn flush_and_get_trusted_time(volume: &OwnedFd) -> io::Result<Option<
     let before_s = skep_os::now().as_secs() - CLOCK_TICK_S;
     rustix::fs::syncfs(volume)?;
     Ok(Some(before_s))
+}
+
+/// Waits until the change times of all existing files are old enough to be trusted.
+#[cfg(test)]
+pub(super) fn let_files_age() {
+    let changed_s = skep_os::now().as_secs();
+    while skep_os::now().as_secs() - CLOCK_TICK_S <= changed_s + 1 {
+        std::thread::sleep(std::time::Duration::from_millis(50));
+    }
 }

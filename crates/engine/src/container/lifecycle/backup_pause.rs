@@ -90,7 +90,9 @@ impl ContainerLifecycle {
         let freezer_dir = self.kernel.cgroup_dir("freezer", &self.paths.cgroup_path(info));
         match ThawWatchdog::spawn(&self.launcher.program_path(), &freezer_dir) {
             Ok(watchdog) => drop(lock_ignoring_poison(&self.thaw_watchdogs).insert(info.id.0.clone(), watchdog)),
-            Err(error) => tracing::warn!(container = %info.id, %error, "only a daemon can end this pause"),
+            Err(error) => {
+                tracing::warn!(container = %info.id, %error, "no watchdog: a daemon crash would leave it paused");
+            }
         }
     }
 

@@ -1,9 +1,9 @@
 use super::*;
 use crate::image::tar_packer::{VolumePackOptions, pack_volume};
+use crate::volume::change_times::let_files_age;
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::MetadataExt;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
 /// A file system that tracks writes through `mmap`, and one that does not.
 const FILE_SYSTEMS: [&str; 2] = ["/var/tmp", "/dev/shm"];
@@ -44,16 +44,6 @@ impl Scratch {
         assert!(output.status.success(), "{output:?}");
     }
 
-    /// Waits until the change times of all files are old enough to be trusted.
-    fn let_files_age(&self) {
-        let changed_s = skep_os::now().as_secs();
-        let deadline = Instant::now() + Duration::from_secs(60);
-        while skep_os::now().as_secs() < changed_s + 2 {
-            assert!(Instant::now() < deadline, "the clock of {:?} stands still", self.directory);
-            std::thread::sleep(Duration::from_millis(50));
-        }
-    }
-
     fn begin(&self, cancelled: CancellationToken) -> ImageResult<SnapshotBuilder> {
         SnapshotBuilder::copy_while_running(&self.directory.path().join("snapshots"), &self.volumes, cancelled)
     }
@@ -72,7 +62,7 @@ fn a_snapshot_equals_the_volume_at_the_capture_whatever_changes_before_and_after
     for file_system in FILE_SYSTEMS {
         let scratch = Scratch::new(file_system);
         scratch.shell(FILES);
-        scratch.let_files_age();
+        let_files_age();
         let mut builder = scratch.begin(CancellationToken::new()).unwrap();
         scratch.shell(CHANGES);
         builder.capture(&scratch.volumes, watch::Sender::default()).unwrap();
@@ -102,7 +92,7 @@ fn a_write_through_mmap_to_a_page_that_was_dirty_is_not_missed() {
             assert_eq!(echoed.next().unwrap().unwrap(), text);
         };
         write("1111");
-        scratch.let_files_age();
+        let_files_age();
         let mut builder = scratch.begin(CancellationToken::new()).unwrap();
         write("2222");
         builder.capture(&scratch.volumes, watch::Sender::default()).unwrap();
