@@ -79,6 +79,24 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A backup, certificate or followed tag fails: see skep service why {{ $labels.service }}."
+      - alert: StandbyLags
+        expr: skep_standby_age_seconds > 3 * skep_standby_interval_seconds + 60
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The standby of {{ $labels.volume }} is not updated: see skep service why {{ $labels.service }}."
+      - alert: StandbyUnusable
+        expr: skep_standby_problems > 0 or skep_standby_complete == 0 or skep_standby_has_lease == 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "A failover of {{ $labels.volume }} may fail: see skep service why {{ $labels.service }}."
+      - alert: FailedOver
+        expr: skep_failover_age_seconds < 3600
+        for: 0m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.volume }} has failed over and lost writes: see skep service why {{ $labels.service }}."
       - alert: JobFailed
         expr: skep_job_last_run_failed == 1
         for: 0m

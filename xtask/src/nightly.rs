@@ -10,6 +10,7 @@ const SIMULATION_SEEDS: u64 = 10_000;
 const TURMOIL_SEEDS: u64 = 300;
 const TURMOIL_TWICE_SEEDS: u64 = 20;
 const LEADERS_KILLED: u32 = 50;
+const FAILOVERS: u32 = 50;
 const POWER_CUTS: u32 = 100;
 const ENGINES_KILLED: u32 = 200;
 /// Number of concurrent containers; each slot runs 25 in sequence.
@@ -70,6 +71,7 @@ fn parts() -> Vec<Part> {
         ("cluster", "power_cuts_lose_no_container_and_no_image", POWER_CUTS),
         ("cluster", "a_storm_leaves_no_difference", STORM_ROUNDS),
         ("cluster", "nemesis", NEMESIS_ROUNDS),
+        ("cluster", "standby_fails_over_through_faults", FAILOVERS),
     ] {
         parts
             .push(part(format!("{scenario}, {rounds} rounds"), Box::new(move || test::rounds(kind, scenario, rounds))));

@@ -41,9 +41,13 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("skep-monitor", &["skep-cgroup", "skep-model"]),
     ("skep-shim", &["skep-cgroup", "skep-monitor", "skep-model"]),
     ("skep-netd", &["skep-proto", "skep-model"]),
+    ("skep-lease", &["skep-cgroup", "skep-identity", "skep-netd", "skep-model"]),
     ("skep-proxy", &["skep-tls", "skep-model"]),
     ("skep-operations", &["skep-engine", "skep-manager", "skep-tls", "skep-model"]),
-    ("skep-upkeep", &["skep-operations", "skep-engine", "skep-identity", "skep-manager", "skep-tls", "skep-model"]),
+    (
+        "skep-upkeep",
+        &["skep-operations", "skep-engine", "skep-identity", "skep-lease", "skep-manager", "skep-tls", "skep-model"],
+    ),
     (
         "skep-metrics",
         &["skep-api", "skep-operations", "skep-engine", "skep-identity", "skep-manager", "skep-netd", "skep-model"],
@@ -54,6 +58,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         &[
             "skep-engine",
             "skep-gotemplate",
+            "skep-lease",
             "skep-netd",
             "skep-proxy",
             "skep-identity",

@@ -5,8 +5,10 @@ use crate::container_spec::{TASK_ID_LABEL, TASK_LABEL, build_container_spec, nee
 use crate::failure_reasons::out_of_memory_reason;
 use crate::image_sharing::{ImageSharing, verify_volumes_match_assignment};
 use crate::last_known_swarm_state::LastKnownSwarmState;
+use crate::lease_supervisor::{LeaseCommand, LeaseSupervisor};
 use crate::network_inspect::describe_overlay_network;
 use crate::proxy_supervisor::{ProxyCommand, ProxySupervisor};
+use crate::standby_host::StandbyHost;
 use crate::task_images::TaskImageFetcher;
 use crate::task_readiness::{self, ReadinessChange, StartedProcess};
 use crate::task_state_machine::StartedContainer;
@@ -18,9 +20,7 @@ use skep_engine::events::Event;
 use skep_engine::image::ContentAllowedForPeer;
 use skep_engine::network::{GATEWAY_NETWORK, dns_names};
 use skep_identity::Identity;
-use skep_model::container::{
-    ContainerInfo, ContainerStatus, EndpointInfo, HealthProbe, HealthStatus, InjectedFile, MountKind,
-};
+use skep_model::container::{ContainerInfo, ContainerStatus, EndpointInfo, HealthProbe, HealthStatus, InjectedFile};
 use skep_model::https_routing::ProxyRoutingTable;
 use skep_model::id::{AttachmentId, ContainerId, NetworkId, NodeId, TaskId};
 use skep_model::network::{NetworkInfo, NetworkScope};
@@ -151,16 +151,21 @@ impl EngineExecutor {
 
     /// Configures the executor for a node that is in a swarm. The executor then shares images with other nodes, which
     /// connect to `address` to receive one. `description` says which host privileges, such as devices, tasks on this
-    /// node are allowed to have.
+    /// node are allowed to have. Also returns the handle for the leader's requests about standbys.
     #[must_use]
     pub fn with_swarm_membership(
         mut self,
         identity: Identity,
         address: IpAddr,
         description: watch::Receiver<NodeDescription>,
-    ) -> Self {
-        self.images.sharing = Some(ImageSharing::start(self.engine.clone(), identity, address));
-        Self { description: Some(description), ..self }
+        lease_command: LeaseCommand,
+    ) -> (Self, StandbyHost) {
+        let leases = Arc::new(LeaseSupervisor::new(lease_command, identity.clone(), address));
+        self.engine.set_container_start_guard(Arc::<LeaseSupervisor>::downgrade(&leases));
+        let sharing = ImageSharing::start(self.engine.clone(), identity, address, leases);
+        let standbys = StandbyHost::new(self.engine.clone(), Arc::clone(&sharing));
+        self.images.sharing = Some(sharing);
+        (Self { description: Some(description), ..self }, standbys)
     }
 
     /// Finds the task's container, even if it has been renamed.
@@ -281,11 +286,7 @@ impl EngineExecutor {
 #[async_trait]
 impl Executor for EngineExecutor {
     async fn prepare(&self, task: &Task, files: Vec<InjectedFile>, cancel: &CancellationToken) -> Result<()> {
-        let mut not_pulled = self.images.ensure_task_image(task, cancel).await?;
-        for mount in task.spec.container.mounts.iter().filter(|mount| mount.kind == MountKind::Image) {
-            let failed = self.images.ensure_image(task, &mount.source, cancel).await?;
-            not_pulled = not_pulled.or(failed);
-        }
+        let not_pulled = self.images.ensure_all_task_images(task, cancel).await?;
         if cancel.is_cancelled() {
             return Err(Error::unavailable("preparing was given up"));
         }
@@ -415,6 +416,7 @@ impl Executor for EngineExecutor {
             tokio::join!(
                 Box::pin(sharing.run_inventory_report_loop(view)),
                 Box::pin(sharing.run_volume_measuring_loop()),
+                Box::pin(sharing.leases.run()),
                 Box::pin(self.proxy.run())
             );
         }

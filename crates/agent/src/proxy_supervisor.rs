@@ -298,7 +298,7 @@ async fn request_proxy_shutdown(mut proxy: UnixStream) {
 
 /// Whether the proxy runs the same executable as this process. Compares inodes rather than paths, since an upgrade
 /// replaces the file.
-fn runs_same_binary(proxy: &UnixStream) -> bool {
+pub(crate) fn runs_same_binary(proxy: &UnixStream) -> bool {
     let file =
         |process: &str| std::fs::metadata(format!("/proc/{process}/exe")).ok().map(|file| (file.dev(), file.ino()));
     proxy

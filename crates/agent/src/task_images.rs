@@ -4,6 +4,7 @@ use crate::image_sharing::{ImageFetchOutcome, ImageSharing, SwarmLayerSource};
 use skep_engine::Engine;
 use skep_engine::image::{PeerLayerSource, RegistryAuth};
 use skep_engine::progress::Progress;
+use skep_model::container::MountKind;
 use skep_model::image::ImageReference;
 use skep_model::node_images_and_volumes::PinnedImageRef;
 use skep_model::service::PullCredentials;
@@ -43,6 +44,21 @@ impl TaskImageFetcher {
         let equal =
             || images.image_inventory().into_iter().find(|held| held.content == pin.content).map(|held| held.id);
         images.resolve(&pin.id).ok().map(|image| image.id).or_else(equal)
+    }
+
+    /// Makes the task's image and the images that it mounts available locally. Returns the first pull error, like
+    /// [`TaskImageFetcher::ensure_image`].
+    pub(crate) async fn ensure_all_task_images(
+        &self,
+        task: &Task,
+        cancel: &CancellationToken,
+    ) -> Result<Option<Error>> {
+        let mut not_pulled = self.ensure_task_image(task, cancel).await?;
+        for mount in task.spec.container.mounts.iter().filter(|mount| mount.kind == MountKind::Image) {
+            let failed = self.ensure_image(task, &mount.source, cancel).await?;
+            not_pulled = not_pulled.or(failed);
+        }
+        Ok(not_pulled)
     }
 
     /// Makes the image in the task's spec available locally, like [`TaskImageFetcher::ensure_image`]. If the task is

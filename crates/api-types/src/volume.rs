@@ -80,6 +80,60 @@ wire! {
         /// If the node that holds this copy is being drained, the reason why the volume cannot be moved to another
         /// node.
         drain_obstacle: Option<String>,
+        standby: Option<Standby>,
+        last_failover: Option<LastFailover>,
+    }
+}
+
+wire! {
+    /// An entry of `GET /skep/standbys`: the copy on a second node of a group of volumes that are used together.
+    pub Standby {
+        #[serde(rename = "ID")]
+        id: String,
+        volumes: Vec<String>,
+        services: Vec<String>,
+        /// The hostname of the node on which services use the volumes.
+        primary: String,
+        /// Whether that node is down, or has lost one of the volumes.
+        is_primary_lost: bool,
+        /// The hostname of the node that keeps the standby; empty if none can.
+        node: String,
+        /// Absent until the first copy is complete.
+        snapshot: Option<StandbySnapshot>,
+        /// Whether the tasks run under a lease, which automatic failover needs.
+        has_lease: bool,
+        is_failing_over: bool,
+        /// Why no failover is possible now.
+        obstacle: Option<String>,
+        problems: Vec<String>,
+    }
+}
+
+wire! {
+    /// The last complete update of a standby.
+    pub StandbySnapshot {
+        taken_at: String,
+        age_seconds: f64,
+        /// The time from the snapshot until the primary node was marked down, or until now.
+        lost_seconds: f64,
+        /// The real time between updates.
+        interval_seconds: f64,
+        pause_seconds: f64,
+        sent_bytes: u64,
+    }
+}
+
+wire! {
+    /// The last failover of a volume.
+    pub LastFailover {
+        at: String,
+        /// The hostname of the node that was lost.
+        from: String,
+        is_automatic: bool,
+        /// Writes after this time were lost.
+        snapshot_at: String,
+        /// The time from the snapshot until the swarm noticed the loss.
+        lost_seconds: f64,
     }
 }
 

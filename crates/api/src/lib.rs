@@ -36,6 +36,7 @@ mod version;
 pub use backend::ApiBackend;
 pub use json::service_from_model::count_running_and_desired;
 pub use restricted_node_api::RestrictedNodeApi;
+pub use route::volume_mirrors::MirrorHost;
 pub use router::build_router;
 pub use server::{ApiListener, serve_api};
 pub use swarm_events::publish_swarm_events;

@@ -14,7 +14,7 @@ use crate::request_log::log_request;
 use crate::route::{
     access_log, build, container_files_and_stats, container_streams, containers, events, exec, images,
     local_volume_backups, networks, packet_trace, proxy_problems, resource_usage_and_change_feed,
-    verify_kernel_network_state, volume_backup_and_move, volumes,
+    verify_kernel_network_state, volume_backup_and_move, volume_mirrors, volumes,
 };
 use crate::version::{VersionMiddleware, page_not_found_response};
 use async_trait::async_trait;
@@ -41,7 +41,11 @@ pub struct RestrictedNodeApi {
 }
 
 impl RestrictedNodeApi {
-    pub fn new(engine: Engine, network: Arc<dyn NetworkDiagnostics>) -> Self {
+    pub fn new(
+        engine: Engine,
+        network: Arc<dyn NetworkDiagnostics>,
+        mirrors: Arc<dyn volume_mirrors::MirrorHost>,
+    ) -> Self {
         let (_, system) = watch::channel(SystemInfo::default());
         let backend = ApiBackend { engine, swarm: Arc::new(DisabledSwarmLifecycle), network, system };
         let inner = Router::new()
@@ -81,6 +85,7 @@ impl RestrictedNodeApi {
             .merge(volume_backup_and_move::public_routes())
             .merge(volume_backup_and_move::routes_called_by_leader())
             .merge(local_volume_backups::routes())
+            .merge(volume_mirrors::routes(mirrors))
             .fallback(page_not_found_response)
             .method_not_allowed_fallback(page_not_found_response)
             .layer(DefaultBodyLimit::disable())
@@ -123,6 +128,7 @@ fn check_request_allowed(engine: &Engine, method: &Method, path: &str) -> Result
         || is_removal
         || path.starts_with(volume_backup_and_move::PREFIX)
         || path.starts_with(local_volume_backups::PREFIX)
+        || path.starts_with(volume_mirrors::PREFIX)
         || [access_log::NODE_PATH, proxy_problems::NODE_PATH].contains(&path)
         || [resource_usage_and_change_feed::LOAD_PATH, packet_trace::PATH, verify_kernel_network_state::PATH]
             .contains(&path)

@@ -169,6 +169,7 @@ fn swarm_routes() -> Router<ApiBackend> {
         .route("/skep/images", get(swarm_images_and_node_requests::list_images_on_all_nodes))
         .route("/skep/images/pin", get(swarm_images_and_node_requests::preview_service_image_id))
         .merge(crate::route::swarm_volumes::routes())
+        .merge(crate::route::standbys::routes())
         .route("/nodes", get(swarm::list_nodes))
         .route("/nodes/{name}", get(swarm::inspect_node).delete(swarm::remove_node))
         .route("/nodes/{name}/update", post(swarm::update_node))

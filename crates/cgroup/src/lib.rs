@@ -4,14 +4,17 @@
 //! * At start: creates a cgroup in each hierarchy that libcontainer skips ([`TemporarilyJoinedCgroups`]).
 //! * At exit: detects OOM kills, kills leftover processes and removes the cgroups ([`CgroupDirs`]). The container's
 //!   shim does this, or the engine if the shim was killed.
+//! * Freezes a container without waiting, and kills a frozen one ([`Freezer`]).
 //! * Lists the CPUs available to containers ([`ProcessorSet`]).
 
 mod cpu_set;
+mod freezer;
 mod hierarchy;
 mod oom_watcher;
 mod temporary_cgroup_join;
 
 pub use cpu_set::{ProcessorSet, reset_cpu_affinity};
+pub use freezer::Freezer;
 pub use hierarchy::Hierarchy;
 pub use oom_watcher::OomWatcher;
 pub use temporary_cgroup_join::TemporarilyJoinedCgroups;

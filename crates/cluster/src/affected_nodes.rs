@@ -49,6 +49,8 @@ enum PreviousObjectState {
     Cluster,
     /// The changed object is a volume record. Its previous state is not needed.
     Volume,
+    /// The changed object is a standby, which no assignment depends on.
+    Standby,
 }
 
 impl PreviousObjectStates {
@@ -64,6 +66,7 @@ impl PreviousObjectStates {
             }
             ObjectKind::Cluster => PreviousObjectState::Cluster,
             ObjectKind::Volume => PreviousObjectState::Volume,
+            ObjectKind::Standby => PreviousObjectState::Standby,
         };
         let keys = command.writes.iter().map(crate::store_command::Write::key);
         Self(keys.map(|key| (key.clone(), known(&key))).collect())
@@ -75,6 +78,7 @@ impl PreviousObjectStates {
         let mut audience = AffectedNodes::default();
         for (key, known) in &self.0 {
             match known {
+                PreviousObjectState::Standby => {}
                 PreviousObjectState::Volume => audience.everyone |= can_volume_changes_affect_routes(after),
                 PreviousObjectState::Node(old) => audience.mark_affected_by_node_change(after, &key.id, old.as_deref()),
                 PreviousObjectState::Service(old) => {
@@ -253,6 +257,7 @@ mod tests {
                 ObjectKind::Task => PreviousObjectState::Task(before.task(&key.id).cloned()),
                 ObjectKind::Network => PreviousObjectState::Network(before.network(&key.id).cloned()),
                 ObjectKind::Volume => PreviousObjectState::Volume,
+                ObjectKind::Standby => PreviousObjectState::Standby,
                 ObjectKind::Secret | ObjectKind::Config | ObjectKind::Cluster | ObjectKind::Unknown => {
                     PreviousObjectState::File(before.get(key).is_some())
                 }
@@ -286,9 +291,11 @@ mod tests {
             ObjectKind::Task => Box::new(store.tasks().map(move |task| key(task.id.as_str()))),
             ObjectKind::Network => Box::new(store.networks().map(move |network| key(network.id.as_str()))),
             ObjectKind::Secret => Box::new(store.secrets().map(move |secret| key(secret.id.as_str()))),
-            ObjectKind::Config | ObjectKind::Cluster | ObjectKind::Volume | ObjectKind::Unknown => {
-                Box::new(std::iter::empty())
-            }
+            ObjectKind::Config
+            | ObjectKind::Cluster
+            | ObjectKind::Volume
+            | ObjectKind::Standby
+            | ObjectKind::Unknown => Box::new(std::iter::empty()),
         }
     }
 

@@ -41,3 +41,24 @@ fn full_names(labels: &Labels, name: &str) -> impl Iterator<Item = String> {
     let stack = non_empty_label(labels, STACK_LABEL).filter(|_| !name.starts_with('/'));
     stack.map(|stack| format!("{stack}_{name}")).into_iter().chain([name.trim_start_matches('/').to_owned()])
 }
+
+/// Reads a label with `parse`; `expected` describes the values that it takes.
+pub(crate) fn parse_label<T>(
+    labels: &BTreeMap<String, String>,
+    key: &str,
+    expected: &str,
+    parse: impl Fn(&str) -> Option<T>,
+) -> Result<Option<T>, String> {
+    let wrong = |value: &str| format!("label {key}: {value:?} is not {expected}");
+    non_empty_label(labels, key).map(|value| parse(value).ok_or_else(|| wrong(value))).transpose()
+}
+
+pub(crate) fn parse_choice_label<T: Copy>(
+    labels: &BTreeMap<String, String>,
+    key: &str,
+    choices: &[(&str, T)],
+) -> Result<Option<T>, String> {
+    let words: Vec<&str> = choices.iter().map(|(word, _)| *word).collect();
+    let find = |value: &str| choices.iter().find(|(word, _)| word.eq_ignore_ascii_case(value)).map(|(_, it)| *it);
+    parse_label(labels, key, &words.join(" or "), find)
+}

@@ -19,6 +19,8 @@ mod route_label_parsing;
 mod route_references;
 mod secret_config_history;
 pub mod service_label_parsing;
+pub mod standby_labels;
+pub mod standbys;
 pub mod store;
 pub mod store_command;
 mod stored_object;

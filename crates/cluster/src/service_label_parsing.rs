@@ -3,8 +3,8 @@
 
 use crate::cron_schedule::CronSchedule;
 pub use crate::label_lookup::find_referenced_secret;
-use crate::label_lookup::setting_values;
 pub(crate) use crate::label_lookup::{STACK_LABEL, non_empty_label};
+use crate::label_lookup::{parse_choice_label, parse_label, setting_values};
 use crate::route_label_parsing::{open_way_warnings, validate_route_labels};
 use skep_model::container::DeviceMapping;
 use skep_model::host_privileges::HostPrivileges;
@@ -66,23 +66,6 @@ const TYPO_DISTANCE_MAX: usize = 3;
 const BACKUPS_KEPT_DEFAULT: usize = 7;
 const FOLLOW_PERIOD_MIN: Duration = Duration::from_secs(1);
 
-/// Reads a label with `parse`; `expected` describes the values that it takes.
-fn parse_label<T>(
-    labels: &Labels,
-    key: &str,
-    expected: &str,
-    parse: impl Fn(&str) -> Option<T>,
-) -> Result<Option<T>, String> {
-    let wrong = |value: &str| format!("label {key}: {value:?} is not {expected}");
-    non_empty_label(labels, key).map(|value| parse(value).ok_or_else(|| wrong(value))).transpose()
-}
-
-fn parse_choice_label<T: Copy>(labels: &Labels, key: &str, choices: &[(&str, T)]) -> Result<Option<T>, String> {
-    let words: Vec<&str> = choices.iter().map(|(word, _)| *word).collect();
-    let find = |value: &str| choices.iter().find(|(word, _)| word.eq_ignore_ascii_case(value)).map(|(_, it)| *it);
-    parse_label(labels, key, &words.join(" or "), find)
-}
-
 fn parse_size_label(labels: &Labels, key: &str) -> Result<u64, String> {
     let parse = |value: &str| skep_units::size::parse(value).and_then(|bytes| u64::try_from(bytes).ok());
     Ok(parse_label(labels, key, "a size such as 256m", parse)?.unwrap_or(0))
@@ -141,8 +124,12 @@ pub fn ineffective_label_warnings(spec: &ServiceSpec) -> Vec<String> {
         .collect()
 }
 
+fn label_groups() -> impl Iterator<Item = (&'static str, &'static [&'static str])> {
+    GROUPS.into_iter().chain(crate::standby_labels::GROUPS)
+}
+
 fn known_labels() -> impl Iterator<Item = String> {
-    let plain = GROUPS.into_iter().flat_map(|(key, options)| options.iter().copied().chain([key])).chain(UNGROUPED);
+    let plain = label_groups().flat_map(|(key, options)| options.iter().copied().chain([key])).chain(UNGROUPED);
     plain.map(str::to_owned).chain(route_labels::SETTINGS.map(|name| format!("{SETTING_PREFIX}{name}")))
 }
 
@@ -163,7 +150,7 @@ fn unknown_label_warning(key: &str) -> String {
 }
 
 fn incomplete_label_warnings(labels: &Labels) -> Vec<String> {
-    let unused = GROUPS.into_iter().filter(|(key, _)| non_empty_label(labels, key).is_none());
+    let unused = label_groups().filter(|(key, _)| non_empty_label(labels, key).is_none());
     let pairs = unused.flat_map(|(key, others)| others.iter().map(move |other| (key, *other)));
     let given = pairs.filter(|(_, other)| non_empty_label(labels, other).is_some());
     let without_routes = setting_labels(labels)

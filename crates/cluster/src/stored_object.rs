@@ -22,6 +22,7 @@ macro_rules! with_kinds {
             Secret(skep_model::secret::Secret) secret secrets,
             Config(skep_model::secret::Config) config configs,
             Volume(skep_model::volume::Volume) volume volumes,
+            Standby(skep_model::standby::Standby) standby standbys,
         }
     };
 }

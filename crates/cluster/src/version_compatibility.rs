@@ -3,6 +3,7 @@
 
 use crate::cron_schedule::CronSchedule;
 use crate::service_label_parsing;
+use crate::standby_labels::parse_standby_policy;
 use crate::store::Store;
 use crate::store_command::{Object, Write};
 use skep_model::cluster::Cluster;
@@ -21,6 +22,9 @@ const NODES_NAMED_MAX: usize = 10;
 fn setting_requiring_highest_feature_level(service: &Service) -> Option<(String, FeatureLevel)> {
     if let Some(name) = service_label_parsing::first_route_setting_requiring_v0_4(&service.spec.labels) {
         return Some((name, FeatureLevel::ROUTE_SETTINGS));
+    }
+    if parse_standby_policy(&service.spec.labels).is_ok_and(|policy| policy.is_some()) {
+        return Some(("a standby".into(), FeatureLevel::STANDBYS));
     }
     let resources = &service.spec.task.resources;
     if resources.swap_bytes.is_some() || resources.memory_swappiness.is_some() {

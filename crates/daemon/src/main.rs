@@ -1,4 +1,4 @@
-//! The `skep` binary, which acts as CLI, daemon, network daemon, HTTPS proxy or shim. This is the only crate that wires
+//! The `skep` binary, which acts as CLI, daemon, network daemon, HTTPS proxy, lease process or shim. This is the only crate that wires
 //! the others together.
 //!
 //! [`startup`] starts the daemon's components in order and stops them in reverse, [`membership`] manages this node's
@@ -16,6 +16,7 @@ mod logging;
 mod manager_supervisor;
 mod membership;
 mod membership_api;
+mod mirror_adapter;
 mod netd_adapter;
 mod netd_process;
 mod optional_components;
@@ -53,6 +54,7 @@ fn main() -> ExitCode {
         Some(THAW_WATCHDOG_ROLE) => print_error_and_get_exit_code(run_thaw_watchdog(&args[2..])),
         Some("netd") => print_error_and_get_exit_code(run_netd(args[2..].to_vec())),
         Some("proxy") => print_error_and_get_exit_code(run_proxy(args[2..].to_vec())),
+        Some("lease") => print_error_and_get_exit_code(run_lease_process(args[2..].to_vec())),
         Some("daemon") => print_error_and_get_exit_code(run_daemon(args[2..].to_vec(), DaemonRunMode::Serve)),
         Some("host-shutdown") => print_error_and_get_exit_code(run_host_shutdown(args[2..].to_vec())),
         Some("raft") => print_error_and_get_exit_code(raft_dump::run_raft_dump(args[2..].to_vec())),
@@ -127,6 +129,27 @@ fn run_proxy(args: Vec<OsString>) -> Result<()> {
         config::parse_log_format(text("log-format"))?,
     );
     Ok(skep_proxy::main(Path::new(text("socket")), Path::new(text("access-logs")), matches.get_flag("replace"))?)
+}
+
+fn run_lease_process(args: Vec<OsString>) -> Result<()> {
+    abort_on_panic();
+    let option = |name: &'static str| Arg::new(name).long(name).num_args(1);
+    let matches = Command::new("skep lease")
+        .bin_name("skep lease")
+        .no_binary_name(true)
+        .about("Holds and renews the leases for automatic failover; started by skep daemon")
+        .arg(option("state").required(true).value_parser(clap::value_parser!(PathBuf)))
+        .arg(option("run-dir").required(true).value_parser(clap::value_parser!(PathBuf)))
+        .arg(option("log-level").default_value("info"))
+        .arg(option("log-format").default_value("text"))
+        .try_get_matches_from(args)?;
+    let text = |name: &str| matches.get_one::<String>(name).map_or("", String::as_str);
+    let path = |name: &str| matches.get_one::<PathBuf>(name).cloned().unwrap_or_default();
+    logging::init_with_level(
+        config::parse_log_level(text("log-level"))?,
+        config::parse_log_format(text("log-format"))?,
+    );
+    Ok(skep_lease::main(&path("state"), &path("run-dir"))?)
 }
 
 fn run_host_shutdown(args: Vec<OsString>) -> Result<()> {

@@ -152,6 +152,7 @@ async fn supervise_manager(
 /// for certificates, image tags, backups and volume moves.
 pub(crate) async fn run_manager_background_jobs(
     engine: Engine,
+    identity: Identity,
     acme: skep_upkeep::AcmeSettings,
     mut state: watch::Receiver<LocalManagerStatus>,
 ) {
@@ -160,7 +161,12 @@ pub(crate) async fn run_manager_background_jobs(
         let background = async {
             match &control {
                 Some(control) => {
-                    let upkeep = Box::pin(skep_upkeep::run_leader_jobs(engine.clone(), control.clone(), acme.clone()));
+                    let upkeep = Box::pin(skep_upkeep::run_leader_jobs(
+                        engine.clone(),
+                        control.clone(),
+                        identity.clone(),
+                        acme.clone(),
+                    ));
                     tokio::join!(skep_api::publish_swarm_events(&engine, control), upkeep).0
                 }
                 None => pending().await,

@@ -14,14 +14,15 @@ use crate::host_info;
 use crate::manager_supervisor::{
     LocalManagerStatus, ManagerStartParams, ManagerSupervisor, run_manager_background_jobs,
 };
+use crate::mirror_adapter::MirrorAdapter;
 use crate::netd_adapter::NetdAdapter;
 use crate::swarm_settings::{CERTIFICATES, SwarmDirectory, SwarmSettings, unreadable_file_error};
 use ipnet::IpNet;
 use leave_raft::{leave_raft, wait_for_demotion};
 use preconditions::check_may_leave;
 use skep_agent::{
-    Agent, AgentConfig, EngineExecutor, Executor, HostShutdownHandle, LastKnownSwarmState, NetworkAttachments,
-    NodeTemplateFields, ProxyCommand,
+    Agent, AgentConfig, EngineExecutor, Executor, HostShutdownHandle, LastKnownSwarmState, LeaseCommand,
+    NetworkAttachments, NodeTemplateFields, ProxyCommand, StandbyHost,
 };
 use skep_api::backend::SystemInfo;
 use skep_engine::Engine;
@@ -58,6 +59,7 @@ pub(crate) struct AgentAndManagerDependencies {
     /// The address or interface to advertise if the user names none.
     pub(crate) default_advertise_addr: String,
     pub(crate) proxy: ProxyCommand,
+    pub(crate) lease: LeaseCommand,
     pub(crate) acme: skep_upkeep::AcmeSettings,
     /// The manager's dedicated runtime, so that no other work in the daemon delays it.
     pub(crate) manager_runtime: Handle,
@@ -349,6 +351,8 @@ impl MembershipController {
         for task in executor.tasks_with_containers().await? {
             executor.remove(&task).await?;
         }
+        self.deps.lease.clear().await?;
+        self.deps.engine.drop_mirror_snapshots().await?;
         executor.clear_network_state().await?;
         match self.deps.engine.network_remove(GATEWAY_NETWORK).await {
             // A standalone container may still be using the gateway network.
@@ -376,10 +380,11 @@ impl MembershipController {
             tracing::warn!(%error, "cannot create the gateway network");
         }
         let description = host_info::watch_node_description(self.deps.system.clone(), self.deps.engine.clone()).await;
-        let executor = self.build_task_executor(identity.node_id()).with_swarm_membership(
+        let (executor, standbys) = self.build_task_executor(identity.node_id()).with_swarm_membership(
             identity.clone(),
             settings.bind_address().ip(),
             description.clone(),
+            self.deps.lease.clone(),
         );
         let started = Agent::start(AgentConfig {
             state_dir: self.deps.store.directory().join(WORKER_DIR),
@@ -390,7 +395,7 @@ impl MembershipController {
             description,
             data_path_address: settings.data_path_addr.clone(),
             executor: Arc::new(executor),
-            task_api: Arc::new(TunneledApiRequestHandler(self.build_restricted_node_api())),
+            task_api: Arc::new(TunneledApiRequestHandler(self.build_restricted_node_api(standbys))),
         })
         .await;
         let agent = match started {
@@ -412,6 +417,7 @@ impl MembershipController {
         let supervisor = ManagerSupervisor::start(params, manager, &self.deps.manager_runtime);
         tokio::spawn(run_manager_background_jobs(
             self.deps.engine.clone(),
+            identity.clone(),
             self.deps.acme.clone(),
             supervisor.watch_state(),
         ));
@@ -432,10 +438,11 @@ impl MembershipController {
 
     /// Builds the restricted HTTP API through which managers access this node, for example to exec into its task
     /// containers.
-    fn build_restricted_node_api(&self) -> skep_api::RestrictedNodeApi {
+    fn build_restricted_node_api(&self, standbys: StandbyHost) -> skep_api::RestrictedNodeApi {
         skep_api::RestrictedNodeApi::new(
             self.deps.engine.clone(),
             Arc::new(NetdAdapter(self.deps.netd.clone(), self.deps.proxy.clone())),
+            Arc::new(MirrorAdapter(standbys)),
         )
     }
 

@@ -149,6 +149,7 @@ async fn serve_until_shutdown(
         store: SwarmDirectory::new(config.data_root.join("swarm")),
         default_advertise_addr: config.swarm_default_advertise_addr.clone(),
         proxy,
+        lease: lease_command(config, program.clone()),
         acme: config.acme.clone(),
         manager_runtime: runtimes.manager,
         agent_runtime: Handle::current(),
@@ -224,14 +225,27 @@ async fn shut_down(
     needs_network
 }
 
-fn https_proxy_command(config: &Config, program: PathBuf) -> skep_agent::ProxyCommand {
+/// Returns the options that make a helper process log like the daemon.
+fn log_options(config: &Config) -> Vec<String> {
     let format = if config.log_format == crate::config::LogFormat::Json { "json" } else { "text" };
-    let options = ["--log-level", &config.log_level.to_string(), "--log-format", format].map(str::to_owned).into();
+    ["--log-level", &config.log_level.to_string(), "--log-format", format].map(str::to_owned).into()
+}
+
+fn lease_command(config: &Config, program: PathBuf) -> skep_agent::LeaseCommand {
+    skep_agent::LeaseCommand {
+        program,
+        options: log_options(config),
+        run_dir: config.exec_root.join("lease"),
+        promises_file: config.data_root.join("leases.json"),
+    }
+}
+
+fn https_proxy_command(config: &Config, program: PathBuf) -> skep_agent::ProxyCommand {
     skep_agent::ProxyCommand {
         program,
         directory: config.exec_root.join("proxy"),
         log_directory: config.data_root.join("access-logs"),
-        options,
+        options: log_options(config),
         failure: Default::default(),
     }
 }

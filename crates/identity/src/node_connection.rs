@@ -26,11 +26,11 @@ pub async fn connect_to_node(identity: &Identity, node: &NodeId, address: Socket
     Ok(Box::pin(TlsConnector::from(identity.tls_client_config()).connect(name, stream)).await?.into())
 }
 
-/// Accepts a TLS connection from a node of this swarm, and returns the node's id.
+/// Accepts a TLS connection from a node of this swarm, and returns who that node is.
 ///
 /// # Errors
 /// The peer is not a node of this swarm.
-pub async fn accept_from_node(identity: &Identity, stream: TcpStream) -> io::Result<(NodeId, NodeTlsStream)> {
+pub async fn accept_from_node(identity: &Identity, stream: TcpStream) -> io::Result<(PeerIdentity, NodeTlsStream)> {
     stream.set_nodelay(true)?;
     let stream = BufReader::with_capacity(READ_BYTES, stream);
     let stream = Box::pin(TlsAcceptor::from(identity.tls_server_config()).accept(stream)).await?;
@@ -39,7 +39,7 @@ pub async fn accept_from_node(identity: &Identity, stream: TcpStream) -> io::Res
         .and_then(|leaf| PeerIdentity::from_der(leaf).ok())
         .filter(|caller| caller.cluster_id == identity.cluster_id())
     {
-        Some(caller) => Ok((caller.node_id, stream.into())),
+        Some(caller) => Ok((caller, stream.into())),
         None => Err(io::Error::new(io::ErrorKind::PermissionDenied, "the caller is not a node of this swarm")),
     }
 }

@@ -38,6 +38,7 @@ struct TlsCredentials {
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
     keys: Arc<ServerAndClientCertifiedKeys>,
+    parts: Arc<StoredIdentity>,
 }
 
 impl TlsCredentials {
@@ -53,6 +54,7 @@ impl TlsCredentials {
             server: tls::build_server_config(&parts.root_pem, keys.clone())?,
             client: tls::build_client_config(&parts.root_pem, keys.clone())?,
             keys,
+            parts: Arc::new(parts.clone()),
         };
         Ok((peer, live))
     }
@@ -118,6 +120,11 @@ impl Identity {
     /// Returns the validity period of the current certificate.
     pub fn certificate_validity(&self) -> ValidityPeriod {
         self.current_credentials().validity
+    }
+
+    /// Returns the current certificates and the private key, for another process of this node.
+    pub fn parts(&self) -> Arc<StoredIdentity> {
+        self.current_credentials().parts
     }
 
     /// Returns the root CA certificates that this node trusts, in PEM.

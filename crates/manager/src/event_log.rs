@@ -229,6 +229,7 @@ impl NodeAndRollingUpdateLogger {
                 | ObjectKind::Secret
                 | ObjectKind::Config
                 | ObjectKind::Volume
+                | ObjectKind::Standby
                 | ObjectKind::Unknown => {}
             }
         }

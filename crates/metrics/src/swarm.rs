@@ -3,12 +3,13 @@
 use crate::prometheus_page::MetricsPage;
 use serde_json::json;
 use skep_identity::leaf_certificate_validity;
-use skep_manager::control::most_recent_failures_of_a_replica;
+use skep_manager::control::{StandbyOverview, most_recent_failures_of_a_replica};
 use skep_manager::{ControlApi, timing_metrics};
 use skep_model::Timestamp;
 use skep_model::job_schedule::ScheduledRunResult;
 use skep_model::node::{Node, NodeState};
 use skep_model::service::{PublishMode, Service, UpdateState};
+use skep_model::standby::LeaseState;
 use skep_operations::certificates::hosts::{certificate_secret, list_hosts};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -32,6 +33,7 @@ pub(crate) fn add_swarm_metrics(page: &mut MetricsPage, control: &ControlApi) {
     }
     if control.is_leader() {
         add_node_metrics(page, control);
+        control.standby_overviews().iter().for_each(|standby| add_standby_metrics(page, standby));
         control.services().iter().for_each(|one| add_service_metrics(page, control, one));
         add_ca_and_https_expiry_metrics(page, control);
     }
@@ -128,6 +130,28 @@ fn add_service_metrics(page: &mut MetricsPage, control: &ControlApi, service: &S
             &[own],
             skep_os::now().duration_since(backup.succeeded_at).as_secs(),
         );
+    }
+}
+
+fn add_standby_metrics(page: &mut MetricsPage, overview: &StandbyOverview) {
+    let standby = &overview.standby;
+    let Some(record) = overview.records.first() else { return };
+    let service = overview.services.first().map_or("", |service| service.spec.name.as_str());
+    let labels = [("service", service), ("volume", record.name.as_str()), ("member", record.hostname.as_str())];
+    let now = skep_os::now();
+    page.add_bool_sample("skep_standby_complete", &labels, standby.snapshot.is_some());
+    page.add_integer_sample("skep_standby_problems", &labels, overview.problems.len() as u64);
+    if let Some(snapshot) = &standby.snapshot {
+        page.add_sample("skep_standby_age_seconds", &labels, now.duration_since(snapshot.taken_at).as_secs_f64());
+        page.add_sample("skep_standby_interval_seconds", &labels, snapshot.interval_ms as f64 / 1000.0);
+        page.add_sample("skep_standby_pause_seconds", &labels, snapshot.pause_ms as f64 / 1000.0);
+        page.add_integer_sample("skep_standby_round_bytes", &labels, snapshot.sent_bytes);
+    }
+    if overview.policy.is_some_and(|policy| policy.automatic_max_age.is_some()) {
+        page.add_bool_sample("skep_standby_has_lease", &labels, standby.lease == LeaseState::Enforced);
+    }
+    if let Some(failover) = &record.last_failover {
+        page.add_integer_sample("skep_failover_age_seconds", &labels, now.duration_since(failover.at).as_secs());
     }
 }
 

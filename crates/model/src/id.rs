@@ -66,6 +66,8 @@ id_types! {
     ConfigId,
     /// Id of a volume tracked by the swarm.
     VolumeId,
+    /// Id of a standby copy of volumes.
+    StandbyId,
     /// Id of a container on this host.
     ContainerId,
     /// Id of a standalone container's attachment to a swarm network, chosen by the container's node.

@@ -230,6 +230,9 @@ pub struct Node {
     /// The transfers of volumes from this node to other nodes, both those in progress and recently failed ones.
     #[stored(sparse)]
     pub moves: Vec<VolumeMove>,
+    /// The ids of the standbys and moves for which the node keeps files or a lease, as last reported.
+    #[stored(sparse)]
+    pub mirrors: BTreeSet<String>,
     /// What the node last reported about its tunnels to other nodes.
     #[stored(sparse)]
     pub tunnel_problems: Vec<TunnelProblem>,

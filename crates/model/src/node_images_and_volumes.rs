@@ -8,7 +8,7 @@ use crate::volume::VolumeCopy;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// TCP port on which a node listens while it sends an image.
+/// TCP port on which a node listens while it sends an image or the changes of a volume.
 pub const IMAGE_PORT: u16 = 7946;
 
 /// A node's report of its images, layers and volumes.
@@ -23,6 +23,9 @@ pub struct NodeImagesAndVolumes {
     /// Free space on the file system of the volumes.
     pub volume_space_bytes: Option<u64>,
     pub layers: BTreeSet<ChainIdPrefix>,
+    /// See [`crate::node::Node::mirrors`].
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub mirrors: BTreeSet<String>,
 }
 
 /// The first eight bytes of a layer's chain id, enough to find a node that has the layer. The receiver verifies the

@@ -2,6 +2,7 @@
 
 use crate::cluster::ObjectMeta;
 use crate::id::{ContainerId, NodeId, VolumeId};
+use crate::standby::CompletedFailover;
 use crate::stored::{Stored, UnknownFields};
 use crate::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -101,6 +102,8 @@ pub struct Volume {
     /// hold the data of a previous volume of the same name, so backup rotation never deletes them.
     pub backups_since: Timestamp,
     pub backed_up_at: Timestamp,
+    #[stored(sparse)]
+    pub last_failover: Option<CompletedFailover>,
     pub unknown: UnknownFields,
 }
 

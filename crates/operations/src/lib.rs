@@ -4,6 +4,7 @@
 
 pub mod backup;
 pub mod certificates;
+pub mod mirror_relay;
 pub mod node_built_images;
 pub mod node_client;
 pub mod releases;

@@ -2,6 +2,7 @@
 
 use axum::body::Body;
 use http::{Method, Request, Response, StatusCode, header};
+use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use skep_manager::ControlApi;
 use skep_model::id::NodeId;
@@ -27,15 +28,34 @@ pub async fn call_node_api(
     let request = Request::builder().method(method).uri(format!("{VERSION_PREFIX}{path}")).header(header::HOST, "node");
     let request = request.body(body).map_err(|_| Error::invalid("malformed request path"))?;
     let response = send_raw_request(control, node, request).await?;
+    if response.status().is_success() { Ok(response.into_body()) } else { Err(response_to_error(response).await) }
+}
+
+/// Sends a request that upgrades the connection to `node`, and returns the raw stream.
+///
+/// # Errors
+/// As for [`call_node_api`].
+pub async fn open_node_stream(control: &ControlApi, node: &NodeId, path: &str) -> Result<TokioIo<Upgraded>> {
+    let request = Request::post(format!("{VERSION_PREFIX}{path}")).header(header::HOST, "node");
+    let request = request.header(header::CONNECTION, "Upgrade").header(header::UPGRADE, "tcp");
+    let request = request.body(Body::empty()).map_err(|_| Error::invalid("malformed request path"))?;
+    let response = send_raw_request(control, node, request).await?;
+    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        return Err(response_to_error(response).await);
+    }
+    let upgraded = hyper::upgrade::on(response).await;
+    upgraded.map(TokioIo::new).map_err(|error| Error::unavailable(format!("the stream broke off: {error}")))
+}
+
+async fn response_to_error(response: Response<Body>) -> Error {
     let kind = match response.status() {
-        status if status.is_success() => return Ok(response.into_body()),
         StatusCode::NOT_FOUND => ErrorKind::NotFound,
         StatusCode::CONFLICT => ErrorKind::Conflict,
         StatusCode::SERVICE_UNAVAILABLE => ErrorKind::Unavailable,
         _ => ErrorKind::Internal,
     };
     let message = read_error_message(response.into_body()).await;
-    Err(Error::new(kind, message.as_deref().unwrap_or("the node's response is malformed")))
+    Error::new(kind, message.as_deref().unwrap_or("the node's response is malformed"))
 }
 
 /// Reads the message of an error response. Returns `None` if the body is truncated or not in Docker's format.

@@ -2,7 +2,7 @@
 //! be part of the I/O-free orchestration logic.
 //!
 //! The leader runs one job for each HTTPS host name, each image tag that a service follows, each backup schedule and
-//! each volume move. A job keeps its essential state in the Raft store, so the next leader resumes it. Any node may
+//! each volume move, and several for each standby. A job keeps its essential state in the Raft store, so the next leader resumes it. Any node may
 //! also run [`auto_prune_images`].
 
 mod backups;
@@ -11,8 +11,10 @@ mod certificates;
 mod follow_image_tags;
 mod image_pruning;
 mod job_context;
+mod mirror;
 mod node_requests;
 mod stale_volume_copies;
+mod standbys;
 mod volume_moves;
 
 pub use backups::BackupRequestHandler;
@@ -22,6 +24,7 @@ pub use image_pruning::auto_prune_images;
 use job_context::JobContext;
 pub use job_context::{AcmeSettings, ExternalAccount};
 use skep_engine::Engine;
+use skep_identity::Identity;
 use skep_manager::volumes::MarkVolumeStaleRequest;
 use skep_manager::{ControlApi, backup_plan, parse_tag_poll_interval, service_https_routes};
 use skep_model::id::{NodeId, ServiceId};
@@ -51,11 +54,17 @@ enum UpkeepJob {
     /// phase's number.
     Move(NodeId, String, u8),
     Mark(MarkVolumeStaleRequest),
+    Standby(standbys::StandbyJob),
 }
 
 /// Runs the swarm's background jobs, such as backups, certificate renewals and volume moves, whenever this manager is
 /// the leader. Runs until the future is dropped.
-pub async fn run_leader_jobs(engine: Engine, control: ControlApi, acme: AcmeSettings) -> Infallible {
+pub async fn run_leader_jobs(
+    engine: Engine,
+    control: ControlApi,
+    identity: Identity,
+    acme: AcmeSettings,
+) -> Infallible {
     let control = control.writing_only_as_leader();
     let context = Arc::new(JobContext::new(engine, control.clone(), acme));
     let mut running = BTreeMap::<UpkeepJob, AbortOnDropHandle<()>>::new();
@@ -70,9 +79,8 @@ pub async fn run_leader_jobs(engine: Engine, control: ControlApi, acme: AcmeSett
             }
             running.retain(|job, handle| desired_jobs.contains(job) && !handle.is_finished());
             for job in desired_jobs {
-                running
-                    .entry(job.clone())
-                    .or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(run_job_in_span(context.clone(), job))));
+                let work = run_job_in_span(context.clone(), identity.clone(), job.clone());
+                running.entry(job).or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(work)));
             }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -104,6 +112,7 @@ async fn desired_jobs(control: &ControlApi) -> BTreeSet<UpkeepJob> {
         );
     }
     desired_jobs.extend(control.pending_volume_stale_flag_updates().into_iter().map(UpkeepJob::Mark));
+    desired_jobs.extend(standbys::desired_jobs(control).into_iter().map(UpkeepJob::Standby));
     desired_jobs
 }
 
@@ -130,21 +139,22 @@ fn status_keys_for_job_errors(job: &UpkeepJob) -> Vec<String> {
         | UpkeepJob::CertificateReports
         | UpkeepJob::CertificateCleanup
         | UpkeepJob::Move(..)
+        | UpkeepJob::Standby(_)
         | UpkeepJob::Mark(_) => Vec::new(),
     }
 }
 
 /// Runs a job inside a span that names it.
-#[tracing::instrument(name = "upkeep", level = "debug", skip(context))]
-async fn run_job_in_span(context: Arc<JobContext>, job: UpkeepJob) {
+#[tracing::instrument(name = "upkeep", level = "debug", skip(context, identity))]
+async fn run_job_in_span(context: Arc<JobContext>, identity: Identity, job: UpkeepJob) {
     tracing::debug!("job started");
-    run_job(context, job).await;
+    run_job(context, identity, job).await;
     tracing::debug!("job finished");
 }
 
 /// Returns the future that runs a background job. If the future finishes while the job is still needed, the caller
 /// starts the job again.
-fn run_job(context: Arc<JobContext>, job: UpkeepJob) -> BoxFuture<'static, ()> {
+fn run_job(context: Arc<JobContext>, identity: Identity, job: UpkeepJob) -> BoxFuture<'static, ()> {
     match job {
         UpkeepJob::PeerCertificate => {
             async move { certificates::ensure_proxy_peer_certificate(&context).await }.boxed()
@@ -159,6 +169,7 @@ fn run_job(context: Arc<JobContext>, job: UpkeepJob) -> BoxFuture<'static, ()> {
         UpkeepJob::Tag(service) => async move { follow_image_tags::follow_image_tag(&context, &service).await }.boxed(),
         UpkeepJob::Backups(service) => async move { backups::run_backup_schedule(&context, &service).await }.boxed(),
         UpkeepJob::Move(from, id, _) => async move { volume_moves::run_move_phase(&context, &from, &id).await }.boxed(),
+        UpkeepJob::Standby(job) => async move { standbys::run_job(&context.control, &identity, job).await }.boxed(),
         UpkeepJob::Mark(mark) => {
             async move { stale_volume_copies::update_volume_stale_flag(&context, &mark).await }.boxed()
         }

@@ -1,6 +1,10 @@
 //! Executes the phases of a volume move. Each phase can be repeated safely, by this leader or the next.
+//!
+//! A move sends changed blocks through a [`Mirror`]. If a node is of version 0.3, or the source has no room for a
+//! snapshot, it sends whole files through the leader instead.
 
 use crate::job_context::{JobContext, TICK, path_with_query};
+use crate::mirror::{Mirror, remove_mirror_files};
 use crate::node_requests::{self, read_json};
 use axum::body::Body;
 use http::Method;
@@ -8,9 +12,11 @@ use serde::Deserialize;
 use skep_engine::sys::disk_space::DiskSpace;
 use skep_manager::volumes::VolumeCopyStatus;
 use skep_manager::{ControlApi, volumes};
+use skep_model::feature_level::FeatureLevel;
 use skep_model::id::NodeId;
 use skep_model::node::NodeState;
 use skep_model::volume::{VolumeMove, VolumeMovePhase};
+use skep_model::volume_mirror::SnapshotMode;
 use skep_model::{Error, ErrorKind, Result};
 use skep_operations::node_client::call_node_api;
 use skep_units::size::format_binary;
@@ -23,6 +29,9 @@ const ATTEMPTS: u32 = 4;
 /// How long a volume move waits for the source node to report that it has removed its copies. The wait is limited
 /// because no such report comes if a volume was recreated or the node is gone.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
+/// Rounds are sent while the tasks run until one is smaller than this, because the last round lengthens their stop.
+const SMALL_ROUND_BYTES: u64 = 16 << 20;
+const ROUNDS_WHILE_RUNNING_MAX: usize = 3;
 const CLEANUP_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Executes the current phase of the volume move `id` from the node `from`, then records in the cluster state that the
@@ -67,12 +76,70 @@ pub(crate) async fn run_move_phase(context: &JobContext, from: &NodeId, id: &str
 }
 
 async fn begin_move(control: &ControlApi, from: &NodeId, moving: &VolumeMove) -> Result<()> {
-    if node_requests::supports_multi_volume_backups(control, from)
-        && node_requests::supports_multi_volume_backups(control, &moving.to)
-    {
+    let Some(mirror) = find_mirror(control, from, moving) else {
+        return copy_volumes(control, from, moving, false).await;
+    };
+    let is_standby = mirror.id != moving.id;
+    if !is_standby {
         with_retries(|| check_target_disk_space(control, from, moving)).await?;
     }
-    copy_volumes(control, from, moving, false).await
+    // A standby must stay fit for a failover, in case the source is lost during the move.
+    let mode = if is_standby { SnapshotMode::Paused } else { SnapshotMode::Running };
+    for _ in 0..ROUNDS_WHILE_RUNNING_MAX {
+        match with_retries(|| send_round(&mirror, moving, mode)).await? {
+            None => return copy_volumes(control, from, moving, false).await,
+            Some(bytes) if bytes < SMALL_ROUND_BYTES => break,
+            Some(_) => {}
+        }
+    }
+    Ok(())
+}
+
+/// Returns the mirror for a move: the volumes' standby if it is on the target node, and otherwise one of its own.
+/// Returns `None` if one of the nodes has no mirrors.
+fn find_mirror<'a>(control: &'a ControlApi, from: &NodeId, moving: &VolumeMove) -> Option<Mirror<'a>> {
+    let with_mirrors = |id: &NodeId| {
+        control.node(id.as_str()).ok().filter(|node| node.feature_level() >= Some(FeatureLevel::STANDBYS))
+    };
+    let source = with_mirrors(&moving.to).and_then(|_| with_mirrors(from))?;
+    let copy = |name: &String| Some((name.clone(), source.copies.get(name)?.created));
+    let standby = control.find_standby_on_node(from, &moving.volumes, &moving.to);
+    Some(Mirror {
+        control,
+        id: standby.map_or_else(|| moving.id.clone(), |standby| standby.id.0.clone()),
+        source: from.clone(),
+        target: moving.to.clone(),
+        volumes: moving.volumes.iter().map(copy).collect::<Option<_>>()?,
+    })
+}
+
+/// Sends one round, and returns its size. Returns `None` if the source cannot make a snapshot.
+async fn send_round(mirror: &Mirror<'_>, moving: &VolumeMove, mode: SnapshotMode) -> Result<Option<u64>> {
+    match mirror.make_snapshot(mode, true).await {
+        Ok(snapshot) => mirror.send(&snapshot).await.map(Some),
+        Err(error) if matches!(error.kind, ErrorKind::Unavailable | ErrorKind::Conflict) => Err(error),
+        Err(reason) => {
+            tracing::warn!(volumes = ?moving.volumes, %reason, "a move has no snapshot, and sends whole files");
+            if mirror.id == moving.id {
+                remove_mirror_files(mirror.control, &mirror.target, &mirror.id).await?;
+            }
+            Ok(None)
+        }
+    }
+}
+
+/// Sends the last round, and has the target make volumes of it. Returns `false` if the move must send whole files.
+async fn finish_mirror(mirror: &Mirror<'_>, moving: &VolumeMove) -> Result<bool> {
+    let status = mirror.status().await?;
+    // The previous leader may have got as far as the promotion.
+    if status.promotion != moving.id
+        && (!status.taken_at.is_set() || send_round(mirror, moving, SnapshotMode::Stopped).await?.is_none())
+    {
+        return Ok(false);
+    }
+    let promoted = mirror.promote(&moving.id).await?;
+    wait_for_store_condition(mirror.control, &[&moving.to], || mirror.has_reported(&promoted)).await?;
+    Ok(true)
 }
 
 #[derive(Deserialize)]
@@ -99,8 +166,9 @@ async fn check_target_disk_space(control: &ControlApi, from: &NodeId, moving: &V
             read_json(node_requests::send_request(control, from, Method::GET, &path, Body::empty()).await?).await?;
         bytes += size.bytes;
     }
-    let others: Vec<_> = moving.volumes.iter().skip(1).map(|volume| ("with", volume.as_str())).collect();
-    let path = path_with_query(&format!("/skep/volumes/{first}/space"), &others);
+    let others = moving.volumes.iter().skip(1).map(|volume| ("with", volume.as_str()));
+    let query: Vec<_> = others.chain([("move", moving.id.as_str())]).collect();
+    let path = path_with_query(&format!("/skep/volumes/{first}/space"), &query);
     let NodeDiskSpace { free_bytes, reserve_bytes } =
         read_json(node_requests::send_request(control, &moving.to, Method::GET, &path, Body::empty()).await?).await?;
     if (DiskSpace { free_bytes, reserve_bytes }).has_room_for(bytes) {
@@ -130,7 +198,13 @@ async fn finish_move(control: &ControlApi, from: &NodeId, moving: &VolumeMove) -
     };
     wait_for_store_condition(control, &[from, &moving.to], have_stopped).await?;
     let stopped = users()?;
-    copy_volumes(control, from, moving, true).await?;
+    let is_mirrored = match find_mirror(control, from, moving) {
+        Some(mirror) => with_retries(|| finish_mirror(&mirror, moving)).await?,
+        None => false,
+    };
+    if !is_mirrored {
+        copy_volumes(control, from, moving, true).await?;
+    }
     // The scheduler must know of the new copy before the old one stops counting.
     wait_for_store_condition(control, &[&moving.to], || {
         Ok(moving.volumes.is_subset(&control.node(moving.to.as_str())?.volumes))
@@ -145,7 +219,7 @@ async fn finish_move(control: &ControlApi, from: &NodeId, moving: &VolumeMove) -
 }
 
 /// Waits until `holds` returns `true`, rechecking on every store change. Fails if one of `nodes` is down.
-async fn wait_for_store_condition(
+pub(crate) async fn wait_for_store_condition(
     control: &ControlApi,
     nodes: &[&NodeId],
     holds: impl Fn() -> Result<bool>,
@@ -188,7 +262,7 @@ async fn stream_volume_between_nodes(control: &ControlApi, from: &NodeId, to: &N
 }
 
 /// Runs `step`, and retries it if it fails. A conflict error from a node is returned without retrying.
-async fn with_retries<F: Future<Output = Result<()>>>(step: impl Fn() -> F) -> Result<()> {
+async fn with_retries<T, F: Future<Output = Result<T>>>(step: impl Fn() -> F) -> Result<T> {
     let mut attempt = 1;
     loop {
         match Box::pin(step()).await {

@@ -5,6 +5,7 @@
 pub mod agent;
 pub mod dice;
 pub mod kernel;
+pub mod leases;
 pub mod net;
 pub mod raft;
 pub mod sabotage;

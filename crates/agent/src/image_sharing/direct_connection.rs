@@ -1,14 +1,14 @@
 //! Upgrades a tunnel through the leader to a direct connection, if the network allows one.
 //!
 //! The sender writes a random token into the tunnel and listens on port 7946. The receiver connects to that port and
-//! presents the token, or writes a byte into the tunnel if it cannot. The port is thus open only while an image is
-//! offered, and only to the node that the leader named.
+//! presents the token, or writes a byte into the tunnel if it cannot. The port is thus open only while an image or
+//! a round of a volume's mirror is offered, and only to the node that the leader named.
 
 use skep_identity::Identity;
 use skep_identity::node_connection::{self, NodeTlsStream};
 use skep_identity::tokio_or_simulated_tcp::TcpListener;
 use skep_model::id::NodeId;
-use skep_model::node_images_and_volumes::{FindImageSourceResponse, IMAGE_PORT};
+use skep_model::node_images_and_volumes::IMAGE_PORT;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -31,7 +31,7 @@ const NO_TOKEN: u128 = 0;
 
 type AwaitedPeerConnections = Arc<Mutex<BTreeMap<(NodeId, u128), oneshot::Sender<NodeTlsStream>>>>;
 
-pub(super) struct ImageTransferListener {
+pub(crate) struct ImageTransferListener {
     identity: Identity,
     address: SocketAddr,
     /// The listening socket, shared by all image transfers that are waiting for their receiver to connect.
@@ -55,7 +55,7 @@ impl ImageTransferListener {
 
     /// Offers the node that receives an image a direct connection, as an alternative to the `tunnel` that the leader
     /// relays. Returns the direct connection, if the receiver made one, and gives `tunnel` back.
-    pub(super) async fn offer_direct_connection(
+    pub(crate) async fn offer_direct_connection(
         &self,
         receiver: &NodeId,
         mut tunnel: DuplexStream,
@@ -115,8 +115,8 @@ impl ImageTransferListener {
             // A connection that fails here is closed, and the transfer falls back to the tunnel.
             tokio::spawn(timeout(CONNECT_MAX, async move {
                 let _place = place;
-                let (node, mut link) = node_connection::accept_from_node(&identity, stream).await.ok()?;
-                let key = (node, link.read_u128().await.ok()?);
+                let (peer, mut link) = node_connection::accept_from_node(&identity, stream).await.ok()?;
+                let key = (peer.node_id, link.read_u128().await.ok()?);
                 let offer = expected.lock().unwrap_or_else(PoisonError::into_inner).remove(&key)?;
                 offer.send(link).ok()
             }));
@@ -125,18 +125,19 @@ impl ImageTransferListener {
 
     /// Responds to the offer of a direct connection from the node that sends an image. Returns the connection, or
     /// `None` if the image must come through the tunnel that the leader relays.
-    pub(super) async fn respond_to_connection_offer(
+    pub(crate) async fn respond_to_connection_offer(
         &self,
-        source: &FindImageSourceResponse,
+        sender: &NodeId,
+        sender_address: &str,
         tunnel: &mut DuplexStream,
     ) -> io::Result<Option<NodeTlsStream>> {
         let token =
             timeout(OFFER_MAX, tunnel.read_u128()).await?.map_err(|_| io::Error::other("it cannot be reached"))?;
-        let address = source.address.parse().ok().filter(|_| token != NO_TOKEN);
+        let address = sender_address.parse().ok().filter(|_| token != NO_TOKEN);
         // After any failure, the image comes through the tunnel.
         let connect = async {
             let mut link =
-                node_connection::connect_to_node(&self.identity, &source.node, SocketAddr::new(address?, IMAGE_PORT))
+                node_connection::connect_to_node(&self.identity, sender, SocketAddr::new(address?, IMAGE_PORT))
                     .await
                     .ok()?;
             link.write_u128(token).await.ok()?;

@@ -7,6 +7,7 @@ mod layer_source;
 mod volume_inventory;
 
 use crate::last_known_swarm_state::LastKnownSwarmState;
+use crate::lease_supervisor::LeaseSupervisor;
 use async_trait::async_trait;
 use direct_connection::ImageTransferListener;
 pub(crate) use fetch_image::ImageFetchOutcome;
@@ -50,7 +51,9 @@ const LAYERS_MAX: usize = 50_000;
 pub(crate) struct ImageSharing {
     engine: Engine,
     identity: Identity,
-    direct_listener: ImageTransferListener,
+    pub(crate) direct_listener: ImageTransferListener,
+    /// The leases are part of this node's inventory.
+    pub(crate) leases: Arc<LeaseSupervisor>,
     view: OnceLock<watch::Receiver<LastKnownSwarmState>>,
     /// The last report of this node's images and volumes that the leader accepted in full, with the number of the
     /// session in which it was sent. The mutex is held while reporting, so that an older report cannot overtake a newer
@@ -67,12 +70,18 @@ pub(crate) struct ImageSharing {
 impl ImageSharing {
     /// Starts sharing images with other nodes. For as long as the returned value lives, the engine asks it whether the
     /// swarm still needs an image before pruning that image.
-    pub(crate) fn start(engine: Engine, identity: Identity, address: IpAddr) -> Arc<Self> {
+    pub(crate) fn start(
+        engine: Engine,
+        identity: Identity,
+        address: IpAddr,
+        leases: Arc<LeaseSupervisor>,
+    ) -> Arc<Self> {
         let direct_listener = ImageTransferListener::new(identity.clone(), address);
         let sharing = Arc::new(Self {
             engine,
             identity,
             direct_listener,
+            leases,
             view: OnceLock::new(),
             reported: Default::default(),
             fetches: Mutex::default(),
@@ -152,7 +161,8 @@ impl ImageSharing {
         let (copies, volume_space_bytes) = self.meter.list_volumes_and_free_space(&self.engine);
         let volumes = copies.keys().cloned().collect();
         let layers = self.engine.images().list_short_layer_chain_ids().into_iter().take(LAYERS_MAX).collect();
-        let present = (session, NodeImagesAndVolumes { images, volumes, copies, volume_space_bytes, layers });
+        let mirrors = self.engine.mirror_ids().into_iter().chain(self.leases.ids()).collect();
+        let present = (session, NodeImagesAndVolumes { images, volumes, copies, volume_space_bytes, layers, mirrors });
         if reported.as_ref() == Some(&present) {
             return Ok(());
         }

@@ -96,7 +96,7 @@ impl VolumeUsageMeter {
             figures.sizes.insert(key, VolumeSize { bytes, due: began + began.elapsed() * MEASURE_COST_SHARE });
         }
         // A node that cannot measure its free space is treated like one of an earlier version.
-        let space = engine.disk_space_for_volume_move(Vec::new()).await.ok();
+        let space = engine.disk_space_for_volume_move(Vec::new(), None).await.ok();
         let mut figures = self.lock_measured_volume_sizes();
         let free_bytes = space.map(|space| {
             ignore_small_size_change(figures.free_bytes, space.free_bytes.saturating_sub(space.reserve_bytes))

@@ -2,6 +2,7 @@
 //! which is called a copy. The endpoints list the copies, move a volume to another node, and choose which copy services
 //! use.
 
+use super::standbys::{last_failover_json, standby_json};
 use super::swarm_images_and_node_requests::node_hostname;
 use crate::backend::ApiBackend;
 use crate::error::{HandlerResult, no_content_response, ok_json};
@@ -11,6 +12,7 @@ use axum::extract::State;
 use axum::routing::{get, post};
 use serde_json::{Value, json};
 use skep_manager::ControlApi;
+use skep_manager::control::StandbyOverview;
 use skep_manager::volumes::{VolumeCopyStatus, VolumeListEntry};
 use skep_model::Timestamp;
 
@@ -31,14 +33,18 @@ async fn list(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerR
     copies.retain(|copy| {
         query.get_bool("all") || !matches!(copy.status, VolumeCopyStatus::Missing | VolumeCopyStatus::New)
     });
-    ok_json(&copies.iter().map(|copy| volume_on_node_json(&control, copy)).collect::<Vec<_>>())
+    let standbys = control.standby_overviews();
+    ok_json(&copies.iter().map(|copy| volume_on_node_json(&control, copy, &standbys)).collect::<Vec<_>>())
 }
 
-fn volume_on_node_json(control: &ControlApi, copy: &VolumeListEntry) -> Value {
+fn volume_on_node_json(control: &ControlApi, copy: &VolumeListEntry, standbys: &[StandbyOverview]) -> Value {
     let moving = copy.moving.as_ref().map(|moving| {
         json!({"ID": moving.id, "To": node_hostname(control, &moving.to), "Phase": moving.phase, "Error": moving.error})
     });
     let record = copy.record.as_ref();
+    let covers = |overview: &&StandbyOverview| {
+        overview.records.iter().any(|own| Some(&own.id) == record.map(|record| &record.id))
+    };
     let time = |at: Timestamp| at.is_set().then(|| at.to_rfc3339());
     json!({
         "Name": copy.name,
@@ -54,6 +60,8 @@ fn volume_on_node_json(control: &ControlApi, copy: &VolumeListEntry) -> Value {
         "Size": copy.size_bytes,
         "BackedUpAt": record.and_then(|record| time(record.backed_up_at)),
         "Move": moving,
+        "Standby": standbys.iter().find(covers).map(|overview| standby_json(control, overview)),
+        "LastFailover": record.and_then(|record| record.last_failover.as_ref()).map(last_failover_json),
         "DrainObstacle": record.and_then(|record| control.drain_blocked_reason(record)),
     })
 }

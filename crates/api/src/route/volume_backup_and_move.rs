@@ -13,6 +13,7 @@ use axum::response::IntoResponse;
 use axum::routing::{get, post};
 use http::{StatusCode, header};
 use serde_json::json;
+use skep_engine::Engine;
 use skep_engine::container::RemoveOptions;
 use skep_engine::volume::VolumeTransferOptions;
 use skep_model::{Error, Timestamp};
@@ -76,7 +77,7 @@ async fn get_available_space(
 ) -> HandlerResult {
     let mut names = query.get_all("with");
     names.push(name);
-    let space = backend.engine.disk_space_for_volume_move(names).await?;
+    let space = backend.engine.disk_space_for_volume_move(names, query.get_nonempty("move")).await?;
     ok_json(&json!({"FreeBytes": space.free_bytes, "ReserveBytes": space.reserve_bytes}))
 }
 
@@ -93,19 +94,21 @@ async fn send_volume(
     NameParam(name): NameParam,
     query: QueryParams,
 ) -> HandlerResult {
-    let containers = backend.engine.list_containers();
-    if let Some(other) =
-        containers.iter().find(|info| !is_task_container(info) && info.mounts.iter().any(|mount| mount.name == name))
-    {
-        let other = other.name.trim_start_matches('/');
-        return Err(Error::conflict(format!(
-            "volume {name} is in use by container {other}, which would not move with it"
-        ))
-        .into());
-    }
+    require_no_standalone_user(&backend.engine, &name)?;
     // A leader older than 0.4 does not say which copy it expects.
     let created = query.get("created").parse().ok().map(Timestamp);
     streaming_response(backend.engine.send_moving_volume_data(&name, parse_volume_move_params(&query), created).await?)
+}
+
+/// Refuses to move a volume away from a container that is not a task.
+pub(crate) fn require_no_standalone_user(engine: &Engine, volume: &str) -> Result<(), Error> {
+    let containers = engine.list_containers();
+    let mut standalone = containers.iter().filter(|info| !is_task_container(info));
+    let Some(user) = standalone.find(|info| info.mounts.iter().any(|mount| mount.name == volume)) else {
+        return Ok(());
+    };
+    let user = user.name.trim_start_matches('/');
+    Err(Error::conflict(format!("volume {volume} is in use by container {user}, which would not move with it")))
 }
 
 async fn receive_volume(

@@ -41,6 +41,18 @@ pub(crate) struct SkepLabelFlags {
     /// start-first updates (shared) or not (exclusive, the default)
     #[arg(long)]
     volumes: Option<String>,
+    /// Keep a standby copy of the service's volumes on another node (1), or none (0)
+    #[arg(long)]
+    standby: Option<String>,
+    /// Time between updates of the standby (default 10s)
+    #[arg(long)]
+    standby_interval: Option<String>,
+    /// Switch to the standby when the node is lost (auto), or wait for "skep volume failover" (manual, the default)
+    #[arg(long)]
+    failover: Option<String>,
+    /// Do not fail over automatically to a standby that is older than this (default 5m)
+    #[arg(long)]
+    failover_max_age: Option<String>,
     /// Back up the service's volumes on this schedule
     #[arg(long)]
     backup: Option<String>,
@@ -83,6 +95,10 @@ impl SkepLabelFlags {
             ("follow-tag", self.follow_tag.clone()),
             ("follow-tag-nodes", self.follow_tag_nodes.clone()),
             ("volumes", self.volumes.clone()),
+            ("standby", self.standby.clone()),
+            ("standby-interval", self.standby_interval.clone()),
+            ("failover", self.failover.clone()),
+            ("failover-max-age", self.failover_max_age.clone()),
             ("backup", self.backup.clone()),
             ("backup-to", self.backup_to.clone()),
             ("backup-keep", self.backup_keep.clone()),

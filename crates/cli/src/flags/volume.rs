@@ -1,5 +1,6 @@
 //! Flags of the `volume` subcommands.
 
+use super::service_settings::WaitForTasksFlags;
 use super::{InspectFlags, ListFlags, PruneFlags, RemoveFlags};
 use clap::{Args, Subcommand};
 
@@ -11,6 +12,8 @@ pub(crate) enum VolumeCommand {
     Backup(VolumeBackupFlags),
     /// Create a volume
     Create(VolumeCreateFlags),
+    /// Start a service on its standby, because the node of its volumes is lost
+    Failover(VolumeFailoverFlags),
     /// Show detailed information about volumes
     Inspect(InspectFlags),
     /// List volumes
@@ -29,6 +32,16 @@ pub(crate) enum VolumeCommand {
     Update(VolumeUpdateFlags),
     /// Choose which node's copy of a volume services use
     Use(VolumeUseFlags),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct VolumeFailoverFlags {
+    /// Do not ask: the lost node is off, and the writes since the last update of the standby may be lost
+    #[arg(short, long)]
+    pub(crate) force: bool,
+    #[command(flatten)]
+    pub(crate) wait: WaitForTasksFlags,
+    pub(crate) service: String,
 }
 
 #[derive(Args, Debug)]

@@ -14,6 +14,7 @@ mod service;
 mod service_labels;
 mod service_schedules;
 mod service_validation;
+mod standbys;
 mod volumes;
 
 pub use background_job_writes::{put_internal_secret, update_registry_credentials, update_service_status};
@@ -30,6 +31,7 @@ pub use secret::{create_config, create_secret, remove_config, remove_secret};
 pub use secret_update::{update_config, update_secret};
 pub use service::{create_service, remove_service, run_job_now, update_service};
 pub use service_schedules::cronjob_warnings;
+pub use standbys::{begin_failover, complete_failover, update_standby};
 pub use volumes::{
     abandon_volume, advance_volume_move, record_backup_time, record_node_volumes, set_current_volume_copy,
     start_volume_move,

@@ -58,6 +58,7 @@ pub fn record_node_volumes(store: &Store, id: &NodeId, report: &NodeImagesAndVol
     node.copies =
         node.volumes.iter().filter_map(|name| Some((name.clone(), report.copies.get(name)?.clone()))).collect();
     node.volume_space_bytes = report.volume_space_bytes;
+    node.mirrors = report.mirrors.iter().take(VOLUMES_MAX).cloned().collect();
     if node == **before {
         return Ok(Vec::new());
     }

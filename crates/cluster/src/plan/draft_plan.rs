@@ -10,6 +10,7 @@ use skep_model::cluster::Cluster;
 use skep_model::id::TaskId;
 use skep_model::node::Node;
 use skep_model::service::{ClusterNetwork, Service, TaskSpec};
+use skep_model::standby::Standby;
 use skep_model::task::{Task, TaskState};
 use skep_model::volume::Volume;
 use std::collections::{BTreeMap, BTreeSet};
@@ -211,6 +212,12 @@ impl<'a> DraftPlan<'a> {
     pub(crate) fn put_volume(&mut self, volume: Volume) {
         if self.store.volume(volume.id.as_str()).is_none_or(|before| **before != volume) {
             self.put_object(Object::Volume(Arc::new(volume)));
+        }
+    }
+
+    pub(crate) fn put_standby(&mut self, standby: Standby) {
+        if self.store.standby(standby.id.as_str()).is_none_or(|before| **before != standby) {
+            self.put_object(Object::Standby(Arc::new(standby)));
         }
     }
 

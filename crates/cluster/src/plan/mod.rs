@@ -42,7 +42,9 @@ pub use recent_failures::most_recent_failures_of_a_replica;
 pub use service_diagnosis::{ServiceDiagnosis, TaskDiagnosis, diagnose_service};
 pub use task_slots::is_task_up_to_date;
 pub(crate) use volume_affinity::manual_move_rejection_reason as move_refusal;
-pub use volume_affinity::{create_missing_volume_records, drain_blocked_reason, volume_reuse_warnings};
+pub use volume_affinity::{
+    create_missing_volume_records, drain_blocked_reason, standby_node_problem, volume_reuse_warnings,
+};
 
 use crate::id_source::IdSource;
 use crate::store::Store;
@@ -130,6 +132,7 @@ fn run_planning_round(draft: &mut DraftPlan<'_>, scope: &mut PlanScope) {
     }
     scope.balancers.append(&mut draft.touched_nodes);
     volume_affinity::update_volume_records_of_nodes(draft, &scope.balancers);
+    volume_affinity::reconcile_standbys(draft);
     if allocate::is_any_network_nearly_full(&draft.store) {
         scope.balancers.extend(draft.store.nodes().map(|node| node.id.0.clone()));
     }
@@ -208,6 +211,8 @@ mod rebalance_tests;
 mod schedule_tests;
 #[cfg(test)]
 mod scheduled_jobs_tests;
+#[cfg(test)]
+mod standby_tests;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]

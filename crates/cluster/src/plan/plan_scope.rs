@@ -107,6 +107,8 @@ impl PlanScope {
                 self.balancers.insert(volume.node.0.clone());
                 self.include_services_using_volume(store, volume);
             }
+            // Every plan examines all standbys, and all tasks that wait for a node.
+            ObjectKind::Standby => {}
             ObjectKind::Cluster | ObjectKind::Secret | ObjectKind::Config | ObjectKind::Unknown => {}
         }
     }

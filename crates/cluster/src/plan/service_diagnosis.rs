@@ -74,7 +74,7 @@ pub fn diagnose_service(store: &Store, service: &Service, now: Timestamp) -> Ser
         service: service.spec.name.clone(),
         summary: format_task_count_summary(service, &tasks),
         causes: [
-            volume_affinity::explain_volume_problems(store, service),
+            volume_affinity::explain_volume_problems(store, service, now),
             explain_service_failures(store, service, now),
         ]
         .concat(),

@@ -66,7 +66,7 @@ impl Store {
                     name_conflict_message("config", &config.spec.name)
                 })
             }
-            Object::Volume(_) | Object::Unknown(_) => Ok(()),
+            Object::Volume(_) | Object::Standby(_) | Object::Unknown(_) => Ok(()),
         }
     }
 
@@ -94,6 +94,7 @@ impl Store {
             | Object::Node(_)
             | Object::Service(_)
             | Object::Volume(_)
+            | Object::Standby(_)
             | Object::Unknown(_) => Ok(()),
         }
     }

@@ -26,6 +26,7 @@ use skep_model::network::Protocol;
 use skep_model::node::Node;
 use skep_model::secret::{Config, Secret};
 use skep_model::service::{ClusterNetwork, Service};
+use skep_model::standby::Standby;
 use skep_model::task::{Task, TaskState};
 use skep_model::volume::Volume;
 use std::collections::{BTreeMap, BTreeSet};
@@ -340,6 +341,14 @@ impl Store {
 
     pub fn config_by_name(&self, name: &str) -> Option<&Arc<Config>> {
         self.config(self.indices.config_names.get(name)?)
+    }
+
+    pub fn standby(&self, id: &str) -> Option<&Arc<Standby>> {
+        self.tables.standbys.get(id)
+    }
+
+    pub fn standbys(&self) -> impl Iterator<Item = &Arc<Standby>> {
+        self.tables.standbys.values()
     }
 
     pub fn volume(&self, id: &str) -> Option<&Arc<Volume>> {

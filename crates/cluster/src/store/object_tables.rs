@@ -21,11 +21,15 @@ macro_rules! tables {
                 [$(ObjectKind::$kind),*].into_iter().filter(|kind| self.is_kind_in_snapshot(*kind)).count()
             }
 
-            /// Whether objects of this kind get an entry in a snapshot of the store. The volume table is omitted while
-            /// it is empty, so that the snapshot is identical to one written by an older skep version without that
-            /// table.
+            /// Whether objects of this kind get an entry in a snapshot of the store. The tables of volumes and
+            /// standbys are omitted while they are empty, so that the snapshot is identical to one written by an older
+            /// skep version without them.
             fn is_kind_in_snapshot(&self, kind: ObjectKind) -> bool {
-                kind != ObjectKind::Volume || self.volumes.len() > 0
+                match kind {
+                    ObjectKind::Volume => self.volumes.len() > 0,
+                    ObjectKind::Standby => self.standbys.len() > 0,
+                    _ => true,
+                }
             }
 
             pub(super) fn get(&self, key: &ObjectKey) -> Option<Object> {

@@ -65,9 +65,12 @@ impl Store {
             }
             Object::Network(network) => network_vni(network)
                 .is_some_and(|vni| self.network_id_by_vni(vni).is_some_and(|id| id != network.id.as_str())),
-            Object::Cluster(_) | Object::Secret(_) | Object::Config(_) | Object::Volume(_) | Object::Unknown(_) => {
-                false
-            }
+            Object::Cluster(_)
+            | Object::Secret(_)
+            | Object::Config(_)
+            | Object::Volume(_)
+            | Object::Standby(_)
+            | Object::Unknown(_) => false,
         }
     }
 

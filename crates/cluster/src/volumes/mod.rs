@@ -13,11 +13,11 @@ pub(crate) use concurrent_writers::{
     allows_concurrent_writers, find_stopping_writer, has_single_writer, must_update_stop_first,
 };
 pub use concurrent_writers::{concurrent_write_risk_warning, concurrent_writer_warnings};
-pub(crate) use volume_listing::is_used_by_service_with_affinity;
 pub use volume_listing::{
     MarkVolumeStaleRequest, SlotVolumesToBackUp, VolumeCopyStatus, VolumeListEntry, backup_volumes_grouped_by_slot,
     list_volume_copies, pending_volume_stale_flag_updates,
 };
+pub(crate) use volume_listing::{is_used_by_service_with_affinity, service_has_slot};
 pub(crate) use volume_records::{
     VolumeAvailability, find_volume_record_on_node, is_volume_copy_stale, is_volume_pair_out_of_sync,
     is_volume_used_by_slot, node_has_current_copy, set_current_copy, slots_mounting_volume,

@@ -147,7 +147,7 @@ fn services_using_volume(store: &Store, record: &Volume) -> BTreeSet<String> {
 
 /// Whether a service has the replica with number `slot`, or had it before it was scaled to zero. False for replicas
 /// removed by any other scale-down.
-fn service_has_slot(store: &Store, service: &Service, slot: u64) -> bool {
+pub(crate) fn service_has_slot(store: &Store, service: &Service, slot: u64) -> bool {
     let active_tasks = || store.tasks_of_service(service.id.as_str()).filter(|task| task.is_active());
     !has_volume_affinity(service)
         || (service.homes.is_empty() && active_tasks().next().is_none())

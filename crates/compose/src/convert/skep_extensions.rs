@@ -8,13 +8,15 @@ use std::collections::BTreeMap;
 
 /// The keys of `x-skep`. Each becomes the label `skep.KEY`, whose value the managers validate. A key that
 /// begins with `https-` may be followed by `@PLACE`.
-pub const KEYS: [&str; 42] = [
+pub const KEYS: [&str; 46] = [
     "backup",
     "backup-command",
     "backup-keep",
     "backup-secret",
     "backup-to",
     "devices",
+    "failover",
+    "failover-max-age",
     "follow-tag",
     "follow-tag-nodes",
     "gpus",
@@ -50,6 +52,8 @@ pub const KEYS: [&str; 42] = [
     "security-opt",
     "session-affinity",
     "shm-size",
+    "standby",
+    "standby-interval",
     "volumes",
 ];
 /// Maximum number of edits between an unknown key and the one that is suggested for it.

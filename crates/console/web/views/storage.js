@@ -68,10 +68,20 @@ export const images = listing('Images', ['Nodes', 'Size'], async () => {
 
 /** Describes where a copy of a volume is in trouble or on its way. @param {Item} copy @returns {string} */
 function volumeState(copy) {
+  if (copy.Standby?.IsFailingOver) return 'failing over';
   if (copy.NodeState === 'down') return 'its node is down';
   if (copy.Copy === 'missing') return copy.NodeState ? 'gone from its node' : 'its node is not in the swarm';
   if (copy.DrainObstacle) return `stays on its drained node: ${copy.DrainObstacle}`;
-  return copy.Move ? `move to ${copy.Move.To}: ${copy.Move.Error || copy.Move.Phase}` : '';
+  if (copy.Move) return `move to ${copy.Move.To}: ${copy.Move.Error || copy.Move.Phase}`;
+  if (copy.Standby?.Problems.length) return `standby: ${copy.Standby.Problems.join('; ')}`;
+  return copy.LastFailover ? `failed over from ${copy.LastFailover.From} ${age(copy.LastFailover.At)}` : '';
+}
+
+/** Says where a volume's standby is, and how old. @param {Item | undefined} standby @returns {string} */
+function standbyState(standby) {
+  if (!standby) return '';
+  if (!standby.Snapshot) return standby.Node ? `${standby.Node}, incomplete` : 'none';
+  return `${standby.Node}, ${Math.ceil(standby.Snapshot.AgeSeconds)} s old (every ${Math.ceil(standby.Snapshot.IntervalSeconds)} s)`;
 }
 
 /** @param {string} at @returns {string} */
@@ -82,7 +92,7 @@ function age(at) {
   return minutes < 2880 ? words.format(-Math.round(minutes / 60), 'hour') : words.format(-Math.round(minutes / 1440), 'day');
 }
 
-export const volumes = listing('Volumes', ['Node', 'Copy', 'Size', 'Last backup', 'State'], async () => {
+export const volumes = listing('Volumes', ['Node', 'Copy', 'Size', 'Last backup', 'Standby', 'State'], async () => {
   const [copies, own, containers, services, info] = await Promise.all([ofSwarm('/skep/volumes?all=1'), get('/volumes'), get('/containers/json?all=1'), ofSwarm('/services'), get('/info')]);
   const exists = (/** @type {Item} */ copy) => copy.Copy !== 'missing' && copy.Copy !== 'new';
   const isHere = (/** @type {Item} */ copy) => copy.NodeID === info.Swarm.NodeID && exists(copy);
@@ -98,7 +108,7 @@ export const volumes = listing('Volumes', ['Node', 'Copy', 'Size', 'Last backup'
     const users = [...copy.Services, ...named, ...mounted];
     const lastBackup = copy.BackedUpAt ? age(copy.BackedUpAt) : copy.ID ? 'never' : '';
     const lastUser = !users.length && copy.LastUser ? `last used by ${copy.LastUser}` : '';
-    const facts = [copy.Node, copy.Copy === 'unused' ? '' : copy.Copy ?? '', typeof copy.Size === 'number' ? bytes(copy.Size) : '', lastBackup, volumeState(copy) || lastUser];
+    const facts = [copy.Node, copy.Copy === 'unused' ? '' : copy.Copy ?? '', typeof copy.Size === 'number' ? bytes(copy.Size) : '', lastBackup, standbyState(copy.Standby), volumeState(copy) || lastUser];
     const urls = exists(copy) ? [on(copy.NodeID, info) + path`/volumes/${copy.Name}`] : [];
     const loss = copy.Copy === 'current' ? ` It is the only current copy of the data of ${copy.LastUser}.` : '';
     return {key: `${copy.NodeID} ${copy.Name} ${exists(copy)}`, name: copy.Name, facts, users, urls, loss};

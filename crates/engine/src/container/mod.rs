@@ -52,6 +52,7 @@ pub use config_merge::merge_with_image_config;
 pub(crate) use exec::ExecRunner;
 pub(crate) use index::{ContainerIndex, containers_using_image};
 pub(crate) use lifecycle::{BackupPauseHandle, ContainerLifecycle, LifecycleDependencies};
+pub use lifecycle::{ContainerHandles, ContainerStartGuard};
 pub use log_driver::{LOG_DRIVERS, log_line_attributes};
 pub(crate) use log_shipping::LogShipper;
 pub(crate) use logs::ContainerLogReader;

@@ -3,6 +3,7 @@
 //! The watchdog's standard input is a pipe from the daemon. One byte dismisses it. If the pipe closes first, the daemon
 //! has died.
 
+use skep_cgroup::Freezer;
 use skep_model::{Error, Result};
 use std::io::{self, PipeWriter, Read, Write};
 use std::os::unix::process::CommandExt;
@@ -49,9 +50,7 @@ pub fn run_thaw_watchdog(freezer_dir: &Path) -> io::Result<()> {
     if io::stdin().read_exact(&mut [0]).is_ok() {
         return Ok(());
     }
-    let v1 = freezer_dir.join("freezer.state");
-    let (file, thawed) = if v1.exists() { (v1, "THAWED") } else { (freezer_dir.join("cgroup.freeze"), "0") };
-    match std::fs::write(file, thawed) {
+    match Freezer(freezer_dir).set_frozen(false) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
     }

@@ -9,6 +9,8 @@ mod networks;
 mod plugins;
 mod startup;
 mod volume_backups;
+mod volume_mirror_promotion;
+mod volume_mirrors;
 mod volume_restore_and_move;
 mod volumes;
 

@@ -18,10 +18,11 @@ use skep_model::{Error, Result};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufWriter, Seek, Write};
+use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -171,6 +172,25 @@ impl Engine {
         self.hold_volumes(volumes, lock, names).await
     }
 
+    /// Runs the blocking function `capture` while the containers that use `volumes` are paused. Returns its result and
+    /// the time of the pause. `capture` must signal its progress.
+    pub(super) async fn capture_while_paused<T: Send + 'static>(
+        &self,
+        volumes: &[String],
+        capture: impl FnOnce(watch::Sender<()>) -> T + Send + 'static,
+    ) -> Result<(T, Range<Instant>)> {
+        let names: BTreeSet<String> = volumes.iter().cloned().collect();
+        let lock = self.volumes.locks.acquire(VolumeLockPurpose::Mirror, names.clone()).await;
+        let began = Instant::now();
+        let paused = self.hold_volumes(volumes, lock, names).await?;
+        dedicated_thread::spawn_and_wait("snapshot", move || {
+            let captured = capture(paused.progress.clone());
+            paused.ensure_volumes_unchanged()?;
+            Ok((captured, began..Instant::now()))
+        })
+        .await
+    }
+
     /// Returns a backup that reads `volumes` themselves. Until it is dropped, it holds `lock`, and the containers that
     /// use the volumes `to_pause` are paused.
     async fn hold_volumes(
@@ -215,7 +235,7 @@ impl Engine {
 
     /// Waits until `user`, a container that uses the volumes, is no longer paused by another backup. Returns whether
     /// the container is running afterwards.
-    async fn wait_for_backup_pause_to_end(&self, user: &ContainerInfo) -> bool {
+    pub(super) async fn wait_for_backup_pause_to_end(&self, user: &ContainerInfo) -> bool {
         let Ok(container) = self.registry.find(user.id.as_str()) else { return false };
         let mut changes = container.subscribe();
         loop {
@@ -337,10 +357,7 @@ impl RunningBackup {
     /// snapshot. The inner error is a failure of the snapshot itself. Blocking.
     fn switch_to_snapshot(self, mut builder: SnapshotBuilder) -> Result<Result<Self>> {
         let captured = builder.capture(&directories_of(&self.sources), self.progress.clone());
-        for source in &self.sources {
-            let changed = |error: io::Error| Error::conflict(format!("volume {}: {error}", source.name));
-            self.ensure_volume_unchanged(source).map_err(changed)?;
-        }
+        self.ensure_volumes_unchanged()?;
         let names: Vec<String> = self.sources.iter().map(|source| source.name.clone()).collect();
         drop(self);
         let snapshot = match captured.and_then(|()| builder.finish()) {
@@ -350,6 +367,13 @@ impl RunningBackup {
         let source = |(number, name)| VolumeToBackUp::new(name, snapshot.volume_dir(number));
         let sources = names.into_iter().enumerate().map(source).collect::<Result<_>>()?;
         Ok(Ok(Self { sources, progress: watch::Sender::default(), hazards: Vec::new(), snapshot: Some(snapshot) }))
+    }
+
+    fn ensure_volumes_unchanged(&self) -> Result<()> {
+        self.sources.iter().try_for_each(|source| {
+            let changed = |error: io::Error| Error::conflict(format!("volume {}: {error}", source.name));
+            self.ensure_volume_unchanged(source).map_err(changed)
+        })
     }
 
     fn ensure_volume_unchanged(&self, source: &VolumeToBackUp) -> io::Result<()> {

@@ -20,10 +20,10 @@ use tokio::runtime::Handle;
 
 /// The label on a volume that was moved here from another node. It holds the ID of that move, so that a retry of the
 /// same move is allowed to overwrite the volume.
-const MOVE_LABEL: &str = "skep.moved-by";
+pub(super) const MOVE_LABEL: &str = "skep.moved-by";
 /// When a restore overwrites a volume, the old data is kept in a new volume with this label. The label's value is the
 /// name of the restored volume.
-const REPLACED_LABEL: &str = "skep.replaced";
+pub(super) const REPLACED_LABEL: &str = "skep.replaced";
 
 /// Decides whether a restore, or a move from another node, is allowed to overwrite an existing volume of the same name.
 #[derive(Clone, Copy)]
@@ -97,7 +97,7 @@ impl Engine {
             copies.swap_in_staged_content(name, data)?;
             return Ok(None);
         }
-        let kept = self.generate_name_for_replaced_volume(name);
+        let kept = self.generate_name_for_kept_content(name, "replaced");
         let _lock = block_on(self.volumes.locks.acquire(VolumeLockPurpose::Replace, [kept.clone()].into()));
         let labels = [(REPLACED_LABEL.to_owned(), name.to_owned())].into();
         let replaced = block_on(self.volume_create(&kept, "local", BTreeMap::new(), labels))
@@ -112,9 +112,10 @@ impl Engine {
         Ok(Some(kept))
     }
 
-    fn generate_name_for_replaced_volume(&self, name: &str) -> String {
+    /// Returns an unused volume name of the form `NAME-REASON-TIME`.
+    pub(super) fn generate_name_for_kept_content(&self, name: &str, reason: &str) -> String {
         let taken: BTreeSet<String> = self.volume_list().into_iter().map(|volume| volume.name).collect();
-        let first = format!("{name}-replaced-{}", skep_os::now().to_chrono().format("%Y%m%dT%H%M%SZ"));
+        let first = format!("{name}-{reason}-{}", skep_os::now().to_chrono().format("%Y%m%dT%H%M%SZ"));
         let mut candidate = first.clone();
         let mut number = 1;
         while taken.contains(&candidate) {
@@ -132,10 +133,18 @@ impl Engine {
 
     /// Returns the disk space available for moving the volumes `names` to this node. Data left by an earlier attempt to
     /// move them counts as free space.
-    pub async fn disk_space_for_volume_move(&self, names: Vec<String>) -> Result<DiskSpace> {
+    pub async fn disk_space_for_volume_move(&self, names: Vec<String>, move_id: Option<&str>) -> Result<DiskSpace> {
         names.iter().try_for_each(|name| check_volume_name(name))?;
         let volumes = self.volumes.clone();
-        dedicated_thread::spawn_and_wait("volume", move || Ok(volumes.copies.available_disk_space(&names)?)).await
+        let mirror = move_id.map(|id| volumes.mirrors.mirror_dir(id)).transpose()?;
+        dedicated_thread::spawn_and_wait("volume", move || {
+            let mut space = volumes.copies.available_disk_space(&names)?;
+            if let Some(mirror) = mirror.filter(|mirror| mirror.exists()) {
+                space.free_bytes += size_on_disk(&mirror)?;
+            }
+            Ok(space)
+        })
+        .await
     }
 
     /// Streams the content of a volume that is moving to another node. A move has two passes: the first sends
@@ -257,7 +266,7 @@ impl Engine {
         }
     }
 
-    fn check_volume_not_in_use(&self, volume: &str) -> Result<()> {
+    pub(super) fn check_volume_not_in_use(&self, volume: &str) -> Result<()> {
         match self.running_containers_with_volumes(&[volume.to_owned()].into()).first() {
             None => Ok(()),
             Some(user) => {
@@ -270,11 +279,11 @@ impl Engine {
     }
 }
 
-fn is_dir_empty(directory: &Path) -> bool {
+pub(super) fn is_dir_empty(directory: &Path) -> bool {
     std::fs::read_dir(directory).is_ok_and(|mut files| files.next().is_none())
 }
 
 /// Blocks until `future` completes. It must be called from a thread started by [`dedicated_thread::spawn_and_wait`].
-fn block_on<T>(future: impl Future<Output = T>) -> T {
+pub(super) fn block_on<T>(future: impl Future<Output = T>) -> T {
     Handle::current().block_on(future)
 }

@@ -1,12 +1,15 @@
 //! The engine's volume operations.
 
 use super::Engine;
+use crate::container::{ContainerHandles, ContainerStartGuard};
 use crate::mutex::lock_ignoring_poison;
+use crate::volume::locks::VolumeLockPurpose;
 use async_trait::async_trait;
+use skep_model::container::ContainerInfo;
 use skep_model::volume::VolumeInfo;
 use skep_model::{Result, Timestamp};
-use std::collections::BTreeMap;
-use std::sync::Weak;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
 
 /// A listener for changes to named volumes. It is called before the API responds to the request that made the change,
 /// so that the swarm's managers already know of the change if the client queries them next.
@@ -21,11 +24,34 @@ impl Engine {
         *lock_ignoring_poison(&self.volume_watcher) = Some(watcher);
     }
 
+    pub(super) fn registered_volume_watcher(&self) -> Option<Arc<dyn VolumeWatcher>> {
+        lock_ignoring_poison(&self.volume_watcher).as_ref().and_then(Weak::upgrade)
+    }
+
     pub(super) async fn notify_volume_watcher(&self, volume: &VolumeInfo) {
-        let watcher = lock_ignoring_poison(&self.volume_watcher).as_ref().and_then(Weak::upgrade);
+        let watcher = self.registered_volume_watcher();
         if let Some(watcher) = watcher.filter(|_| !volume.anonymous && volume.is_stored_in_data_root()) {
             watcher.on_volumes_changed().await;
         }
+    }
+
+    /// Registers `guard` for container starts until the guard is dropped.
+    pub fn set_container_start_guard(&self, guard: Weak<dyn ContainerStartGuard>) {
+        self.containers.set_start_guard(guard);
+    }
+
+    /// Runs `work` with the running containers that use `volumes`. No other such container starts meanwhile.
+    pub async fn with_volume_users<T, F: Future<Output = T>>(
+        &self,
+        volumes: &BTreeSet<String>,
+        work: impl FnOnce(Vec<(Arc<ContainerInfo>, ContainerHandles)>) -> F,
+    ) -> T {
+        let _lock = self.volumes.locks.acquire(VolumeLockPurpose::Mirror, volumes.clone()).await;
+        let with_handles = |info: Arc<ContainerInfo>| {
+            let handles = self.containers.container_handles(&info, info.state.pid);
+            (info, handles)
+        };
+        work(self.running_containers_with_volumes(volumes).into_iter().map(with_handles).collect()).await
     }
 
     pub async fn volume_create(

@@ -4,6 +4,7 @@
 pub mod allocator;
 pub(crate) mod detached_mounts;
 pub mod disk_space;
+pub(crate) mod file_extents;
 pub mod kernel_features;
 pub(crate) mod mount_propagation;
 mod old_kernel_overlayfs;

@@ -16,6 +16,8 @@ pub(crate) enum VolumeLockPurpose {
     /// A backup runs a user's command, such as a database dump, that writes to the volumes. The backup then reads the
     /// volumes while their containers keep running.
     Dump,
+    /// Like `Snapshot`, for a copy on another node. It does not wait for a dump, which can take hours.
+    Mirror,
     /// The volumes' content is being replaced, for example by a restore.
     Replace,
 }
@@ -28,9 +30,15 @@ struct LockRequest {
 
 impl LockRequest {
     fn conflicts_with(&self, other: &Self) -> bool {
-        use VolumeLockPurpose::{Dump, Snapshot, Start};
-        let can_share =
-            matches!((self.purpose, other.purpose), (Start, Start | Dump) | (Dump, Start) | (Snapshot, Snapshot));
+        use VolumeLockPurpose::{Dump, Mirror, Snapshot, Start};
+        let can_share = matches!(
+            (self.purpose, other.purpose),
+            (Start, Start | Dump)
+                | (Dump, Start)
+                | (Snapshot | Mirror, Snapshot | Mirror)
+                | (Mirror, Dump)
+                | (Dump, Mirror)
+        );
         !can_share && !self.volumes.is_disjoint(&other.volumes)
     }
 }

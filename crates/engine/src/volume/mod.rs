@@ -9,6 +9,7 @@ pub(crate) mod disk_usage;
 pub(crate) mod driver;
 mod local_driver_mount;
 pub(crate) mod locks;
+pub(crate) mod mirror;
 mod mount_dirs;
 mod mount_lifecycle;
 mod password_options;
@@ -48,6 +49,7 @@ pub(crate) struct VolumeManager {
     tasks: Arc<AsyncTaskSpawner>,
     pub(crate) copies: archive::VolumeTransfers,
     pub(crate) locks: locks::VolumeLockTable,
+    pub(crate) mirrors: mirror::Mirrors,
 }
 
 impl VolumeManager {
@@ -61,6 +63,7 @@ impl VolumeManager {
             tasks: shared.tasks.clone(),
             copies: archive::VolumeTransfers::new(config.data_root.join(DIRECTORY)),
             locks: locks::VolumeLockTable::default(),
+            mirrors: mirror::Mirrors::new(&config.data_root.join(DIRECTORY)),
         })
     }
 

@@ -12,6 +12,7 @@ mod name_resolution;
 mod object_changes;
 mod raft_status;
 mod service_operations;
+mod standby_records;
 mod swarm_settings;
 mod task_lookup;
 mod volume_records;
@@ -44,7 +45,8 @@ pub use skep_cluster::service_label_parsing::{
     parse_tag_poll_interval,
 };
 pub use skep_cluster::store_command::ObjectKind;
-pub use skep_cluster::{https_routing_table::service_https_routes, volumes};
+pub use skep_cluster::{https_routing_table::service_https_routes, standbys, volumes};
+pub use standby_records::{StandbyOverview, StandbyWork};
 pub use swarm_settings::{CredentialsToRotate, JoinTokens};
 
 /// Handle to the manager on this node. Cheap to clone.

@@ -133,7 +133,7 @@ fn object_to_redacted_json(mut object: Object) -> Value {
         Object::Task(task) => {
             Arc::make_mut(&mut Arc::make_mut(task).spec).container.pull_auth = PullCredentials::default()
         }
-        Object::Node(_) | Object::Network(_) | Object::Volume(_) | Object::Unknown(_) => {}
+        Object::Node(_) | Object::Network(_) | Object::Volume(_) | Object::Standby(_) | Object::Unknown(_) => {}
     }
     let mut value = serde_json::to_value(&object).unwrap_or_else(|e| json!({"unprintable": e.to_string()}));
     if let Some(bytes) = data_bytes {

@@ -26,5 +26,6 @@ pub mod route;
 pub mod rtnetlink_codec;
 pub mod sysctl;
 pub mod thread_priority;
+pub mod traffic_gate;
 pub mod xfrm;
 pub mod xtables;

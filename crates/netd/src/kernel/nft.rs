@@ -25,19 +25,19 @@ pub(super) const DELETE_CHAIN: u16 = 5;
 pub(super) const NEW_RULE: u16 = 6;
 pub(super) const GET_RULE: u16 = 7;
 pub(super) const DELETE_RULE: u16 = 8;
-const NEW_SET: u16 = 9;
+pub(super) const NEW_SET: u16 = 9;
 pub(super) const GET_SET: u16 = 10;
 const DELETE_SET: u16 = 11;
-const NEW_ELEMENT: u16 = 12;
+pub(super) const NEW_ELEMENT: u16 = 12;
 pub(super) const GET_ELEMENT: u16 = 13;
-const DELETE_ELEMENT: u16 = 14;
+pub(super) const DELETE_ELEMENT: u16 = 14;
 const GET_TABLE: u16 = 1;
 
 pub(super) const FAMILY_INET: u8 = 1;
 const FAMILY_BRIDGE: u8 = 7;
 const SET_FLAG_ANONYMOUS: u32 = 1;
 const SET_FLAG_MAP: u32 = 8;
-const SET_FLAG_TIMEOUT: u32 = 0x10;
+pub(super) const SET_FLAG_TIMEOUT: u32 = 0x10;
 const SET_FLAG_DYNAMIC: u32 = 0x20;
 /// Maximum number of elements in a dynamic nftables set, to which rules add keys from packets.
 const RECENT_ELEMENTS_MAX: u32 = 4096;
@@ -58,7 +58,7 @@ const VERDICT_GOTO: u32 = 0xffff_fffc;
 /// The first error that the kernel reports.
 pub fn apply_nft_transaction(socket: &mut NetlinkSocket, family: TableFamily, changes: &[NftChange]) -> io::Result<()> {
     let requests: Vec<_> =
-        changes.iter().enumerate().flat_map(|(index, change)| encode_change(family, index, change)).collect();
+        changes.iter().enumerate().flat_map(|(index, change)| encode_change((family, TABLE), index, change)).collect();
     socket.send_transaction(&batch_delimiter(BATCH_BEGIN), &requests, &batch_delimiter(BATCH_END))
 }
 
@@ -101,7 +101,12 @@ pub fn read_skep_table(socket: &mut NetlinkSocket, family: TableFamily) -> io::R
     Ok(Some(table))
 }
 
-fn nftables_request(family: TableFamily, kind: u16, flags: u16, attrs: &NetlinkAttrWriter) -> NetlinkRequest {
+pub(super) fn nftables_request(
+    family: TableFamily,
+    kind: u16,
+    flags: u16,
+    attrs: &NetlinkAttrWriter,
+) -> NetlinkRequest {
     let family = match family {
         TableFamily::Inet => FAMILY_INET,
         TableFamily::Bridge => FAMILY_BRIDGE,
@@ -113,9 +118,14 @@ pub(super) fn batch_delimiter(kind: u16) -> NetlinkRequest {
     NetlinkRequest::new(kind, 0, &[0, 0, 0, 10], &NetlinkAttrWriter::new())
 }
 
-fn encode_change(family: TableFamily, index: usize, change: &NftChange) -> Vec<NetlinkRequest> {
+/// Encodes a change to `table`. Changes to set elements always apply to [`TABLE`].
+pub(super) fn encode_change(
+    (family, table): (TableFamily, &str),
+    index: usize,
+    change: &NftChange,
+) -> Vec<NetlinkRequest> {
     let mut a = NetlinkAttrWriter::new();
-    a.put_string(1, TABLE);
+    a.put_string(1, table);
     match change {
         NftChange::DeleteTable => vec![nftables_request(family, DELETE_TABLE, 0, &a)],
         NftChange::AddTable => vec![nftables_request(family, NEW_TABLE, CREATE, &a)],

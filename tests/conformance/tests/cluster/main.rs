@@ -43,6 +43,7 @@ mod responses;
 mod roles;
 mod security;
 mod shutdown;
+mod standbys;
 mod storm;
 mod swarm;
 mod upgrade;
@@ -107,6 +108,9 @@ const LONG: &[&str] = &[
     "power_cuts_of_the_only_manager_lose_no_write",
     "rolling_updates_fail_no_request",
     "sixty_replicas_come_and_go",
+    "standby_fails_over_through_faults",
+    "standby_lease_outlives_daemons",
+    "standby_through_the_leader_and_beside_mistakes",
     "the_manual_is_typed",
     "twenty_services_of_ten_tasks",
     "upgraded_from_0_1_leader_first",
@@ -137,6 +141,7 @@ fn main() {
         nemesis::SCENARIOS,
         versions::SCENARIOS,
         upgrade::SCENARIOS,
+        standbys::SCENARIOS,
         database::SCENARIOS,
         deploy::SCENARIOS,
         everyday::SCENARIOS,

@@ -15,7 +15,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// # Errors
 /// The update was paused or rolled back, a task failed permanently, the tasks make no progress, or the daemon returns
 /// an error.
-pub(super) async fn wait_until_converged(client: &Client, id: &str, flags: &WaitForTasksFlags) -> CommandResult {
+pub(in crate::cmd) async fn wait_until_converged(
+    client: &Client,
+    id: &str,
+    flags: &WaitForTasksFlags,
+) -> CommandResult {
     let mut output = ProgressOutput::new(flags.quiet);
     let mut timeout = ProgressTimeout::new(flags.timeout.progress_timeout);
     let mut stable_since: Option<Instant> = None;

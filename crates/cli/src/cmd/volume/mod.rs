@@ -2,6 +2,7 @@
 
 mod backup;
 pub(crate) mod data_loss_warnings;
+mod failover;
 pub(crate) mod swarm_volumes;
 
 use super::inspect::{VOLUME, inspect_objects_of_kind};
@@ -19,6 +20,7 @@ use skep_units::size;
 pub(crate) async fn dispatch(client: &Client, verb: VolumeCommand) -> CommandResult {
     match verb {
         VolumeCommand::Create(flags) => create_volume(client, &flags).await,
+        VolumeCommand::Failover(flags) => failover::fail_over(client, &flags).await,
         VolumeCommand::Inspect(flags) => inspect_objects_of_kind(client, &flags.names, &flags.format, &VOLUME).await,
         VolumeCommand::Ls(flags) if flags.swarm => swarm_volumes::list_swarm_volumes(client, &flags.list).await,
         VolumeCommand::Ls(flags) => list_volumes(client, &flags.list).await,

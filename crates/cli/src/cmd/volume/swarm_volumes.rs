@@ -10,7 +10,7 @@ use crate::{Client, CommandError, CommandResult, humanize, list_format_templates
 use anyhow::anyhow;
 use serde_json::{Value, json};
 use skep_api_types::object_metadata::ObjectId;
-use skep_api_types::volume::{MoveStarted, VolumeCopy, VolumeMove as MoveState};
+use skep_api_types::volume::{LastFailover, MoveStarted, VolumeCopy, VolumeMove as MoveState};
 use skep_units::size;
 use std::time::Duration;
 
@@ -104,14 +104,44 @@ impl VolumeCopyRow {
     fn format_status(&self) -> String {
         match (self.0.node_state.as_deref(), &self.0.drain_obstacle, &self.0.moving) {
             _ if self.is_abandoned() => "abandoned; the next task starts empty".to_owned(),
+            _ if self.0.standby.as_ref().is_some_and(|standby| standby.is_failing_over) => "failing over".to_owned(),
             (None, ..) => "its node is not in the swarm".to_owned(),
             (Some("down"), ..) => "its node is down".to_owned(),
             _ if self.is_missing() => "see skep service why".to_owned(),
             (_, Some(obstacle), _) => format!("stays on its drained node: {obstacle}"),
-            (_, None, None) => String::new(),
+            (_, None, None) => self.format_standby_status(),
             (_, None, Some(moving)) => format_move_state(moving),
         }
     }
+
+    /// Says where the standby is, how old it is, and how often it is really updated.
+    fn format_standby(&self) -> String {
+        let Some(standby) = &self.0.standby else { return String::new() };
+        match &standby.snapshot {
+            Some(snapshot) => {
+                let age = format_seconds(snapshot.age_seconds);
+                format!("{}, {age} old (every {})", standby.node, format_seconds(snapshot.interval_seconds))
+            }
+            None if standby.node.is_empty() => "none".to_owned(),
+            None => format!("{}, incomplete", standby.node),
+        }
+    }
+
+    fn format_standby_status(&self) -> String {
+        if let Some(problem) = self.0.standby.as_ref().and_then(|standby| standby.problems.first()) {
+            return format!("standby: {problem}");
+        }
+        let describe = |last: &LastFailover| {
+            let when = humanize::format_time_ago(&last.at, chrono::Utc::now()).to_lowercase();
+            format!("failed over from {} {when}", last.from)
+        };
+        self.0.last_failover.as_ref().map(describe).unwrap_or_default()
+    }
+}
+
+/// Formats a time such as `1m5s`, rounded up to whole seconds.
+fn format_seconds(seconds: f64) -> String {
+    skep_units::duration::format_go_duration((seconds.ceil() as i64).saturating_mul(1_000_000_000))
 }
 
 pub(super) async fn list_volume_copies(client: &Client) -> CommandResult<Vec<VolumeCopyRow>> {
@@ -132,7 +162,8 @@ pub(super) async fn list_swarm_volumes(client: &Client, flags: &ListFlags) -> Co
         json!({
             "Name": copy.name(), "ID": copy.record_id().unwrap_or_default(), "Node": copy.node_name(), "Owner": copy.format_used_by_services(),
             "Services": copy.services().join(", "), "Copy": copy.0.state, "Size": copy.format_size(),
-            "LastBackup": copy.format_last_backup(), "Status": copy.format_status(),
+            "LastBackup": copy.format_last_backup(), "Standby": copy.format_standby(),
+            "Status": copy.format_status(),
         })
     };
     let mut copies = list_volume_copies(client).await?;
@@ -145,6 +176,7 @@ pub(super) async fn list_swarm_volumes(client: &Client, flags: &ListFlags) -> Co
         ("Copy", "COPY"),
         ("Size", "SIZE"),
         ("LastBackup", "LAST BACKUP"),
+        ("Standby", "STANDBY"),
         ("Status", "STATUS"),
     ];
     PrintableList { columns: &columns, rows, id: "Name", formats: list_format_templates::NONE }

@@ -2,11 +2,13 @@
 
 use super::placement::{find_out_of_sync_volume_pair, volume_records_of_slot};
 use super::reuse_warnings::other_service_writes_volume_warning;
+use super::standby_diagnostics::explain_standbys;
 use crate::store::Store;
 use crate::volumes::{
     VolumeAvailability, concurrent_write_risk_warning, find_volume_record_on_node, has_volume_affinity,
     is_volume_copy_stale, node_has_current_copy, node_has_volume, volume_availability,
 };
+use skep_model::Timestamp;
 use skep_model::node::{Node, NodeState};
 use skep_model::service::Service;
 use skep_model::task::TaskState;
@@ -19,11 +21,12 @@ use std::sync::Arc;
 const LISTED_MAX: usize = 5;
 
 /// Returns the lines of `service why` about volumes.
-pub(crate) fn explain_volume_problems(store: &Store, service: &Service) -> Vec<String> {
+pub(crate) fn explain_volume_problems(store: &Store, service: &Service, now: Timestamp) -> Vec<String> {
     let mut lines: Vec<String> = concurrent_write_risk_warning(service).into_iter().collect();
     if !has_volume_affinity(service) {
         return lines;
     }
+    lines.extend(explain_standbys(store, service, now));
     if let Some(task) = store.tasks_of_service(service.id.as_str()).find(|task| task.is_active()) {
         let records = volume_records_of_slot(store, service, task);
         lines.extend(

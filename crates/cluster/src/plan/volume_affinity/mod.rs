@@ -2,16 +2,21 @@
 //!
 //! [`volume_records`] keeps the swarm's records of volumes up to date, [`placement`] uses those records to find the
 //! node on which a task may run, and [`volume_moves`] moves volumes away from a node that their tasks must leave.
+//! [`standbys`] chooses the nodes that keep standby copies.
 
 mod diagnostics;
 mod placement;
 mod reuse_warnings;
+mod standby_diagnostics;
+mod standbys;
 mod volume_moves;
 mod volume_records;
 
 pub(super) use diagnostics::explain_volume_problems;
 pub(super) use placement::{VolumePlacement, decide_volume_placement, has_conflicting_volume_on_node};
 pub use reuse_warnings::volume_reuse_warnings;
+pub(super) use standbys::reconcile_standbys;
+pub use standbys::standby_node_problem;
 pub use volume_moves::drain_blocked_reason;
 pub(crate) use volume_moves::manual_move_rejection_reason;
 pub(super) use volume_moves::{

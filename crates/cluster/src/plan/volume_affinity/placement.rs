@@ -3,6 +3,7 @@
 use crate::placement_constraint;
 use crate::plan::node_suitability::{format_node_names, node_display_name};
 use crate::service_label_parsing::STACK_LABEL;
+use crate::standbys::find_standby_of_record;
 use crate::store::Store;
 use crate::volumes::{
     VolumeAvailability, allows_concurrent_writers, find_volume_record_on_node, has_incoming_volume_move,
@@ -125,6 +126,9 @@ fn has_volume_of_removed_slot(store: &Store, node: &Node, name: &str) -> bool {
 fn volume_unavailable_reason(store: &Store, record: &Volume) -> Option<String> {
     let name = &record.name;
     let host = &record.hostname;
+    if find_standby_of_record(store, record).is_some_and(|standby| standby.failover.is_some()) {
+        return Some(format!("volume {name} is failing over from node {host} to its standby"));
+    }
     match volume_availability(store, record) {
         VolumeAvailability::NotCreated | VolumeAvailability::Present => None,
         VolumeAvailability::NodeDown => Some(format!("volume {name} is on node {host}, which is down")),

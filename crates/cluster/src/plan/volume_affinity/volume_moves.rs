@@ -5,6 +5,7 @@ use super::placement::{volume_records_of_slot, volumes_out_of_sync_reason};
 use crate::placement_constraint;
 use crate::plan::draft_plan::DraftPlan;
 use crate::plan::node_suitability::{NodeLoads, SchedulerFilters, node_display_name};
+use crate::standbys::find_standby_on_node;
 use crate::store::Store;
 use crate::volumes::{
     find_volume_move, has_incoming_volume_move, has_volume_affinity, node_has_current_copy, slots_mounting_volume,
@@ -112,7 +113,8 @@ struct MoveBlockedReason {
     retry_at: Option<Timestamp>,
 }
 
-/// Chooses the target node for `volumes`, preferring the fewest failed attempts, then the fewest tasks.
+/// Chooses the target node for `volumes`, preferring the fewest failed attempts, then the node of their standby, then
+/// the fewest tasks.
 fn choose_target_node(
     store: &Store,
     from: &Node,
@@ -150,7 +152,9 @@ fn choose_target_node(
         }
     }
     let load = |node: &Node| loads.index_of_node(node.id.as_str()).map_or(0, |at| loads.0[at].active);
-    if let Some((_, to)) = fit.into_iter().min_by_key(|(retries, to)| (*retries, load(to))) {
+    if let Some((_, to)) =
+        fit.into_iter().min_by_key(|(retries, to)| (*retries, !needs.has_standby_on(store, to), load(to)))
+    {
         return Ok(Arc::clone(to));
     }
     refusals.dedup();
@@ -182,8 +186,8 @@ pub(crate) fn manual_move_rejection_reason(
     needs.rejection_reason(store, &NodeLoads::from_store(store), to)
 }
 
-/// The conditions that a node must meet to be the target of a volume move.
-struct MoveTargetRequirements<'a> {
+/// The conditions that a node must meet to be the target of a volume move, or to keep a standby.
+pub(super) struct MoveTargetRequirements<'a> {
     from: &'a Node,
     volumes: &'a BTreeSet<String>,
     size_bytes: u64,
@@ -195,7 +199,7 @@ struct MoveTargetRequirements<'a> {
 }
 
 impl<'a> MoveTargetRequirements<'a> {
-    fn for_volumes(
+    pub(super) fn for_volumes(
         store: &Store,
         from: &'a Node,
         volumes: &'a BTreeSet<String>,
@@ -264,12 +268,44 @@ impl<'a> MoveTargetRequirements<'a> {
                 record.last_user
             ));
         }
-        if !to.volumes.is_disjoint(self.volumes) || has_incoming_volume_move(store, to, self.volumes) {
+        // A standby's promotion keeps a stale copy under another name, and needs no more space.
+        let has_standby = self.has_standby_on(store, to);
+        if (!has_standby && !to.volumes.is_disjoint(self.volumes)) || has_incoming_volume_move(store, to, self.volumes)
+        {
             return Some(format!(
                 "node {} has a volume of that name already: remove it there first",
                 node_display_name(to)
             ));
         }
+        self.lack_of_space(store, to).filter(|_| !has_standby)
+    }
+
+    /// Returns the reason why `to` cannot keep a standby of the volumes. Its free capacity counts only if it does not
+    /// keep the standby yet (`is_new`).
+    pub(super) fn standby_rejection_reason(
+        &self,
+        store: &Store,
+        loads: &NodeLoads,
+        to: &Node,
+        is_new: bool,
+    ) -> Option<String> {
+        let host = node_display_name(to);
+        if let Some(record) = store.volumes_of_node(to.id.as_str()).find(|record| self.volumes.contains(&record.name)) {
+            return Some(format!("node {host} has its own volume {}, which {} uses", record.name, record.last_user));
+        }
+        if let Some((task, _)) =
+            self.users.iter().find(|(task, _)| !can_task_run_on_node(store, loads, task, to, is_new))
+        {
+            return Some(format!("{} cannot run on node {host}", task_display_name(task)));
+        }
+        self.lack_of_space(store, to).filter(|_| is_new)
+    }
+
+    fn has_standby_on(&self, store: &Store, to: &Node) -> bool {
+        find_standby_on_node(store, &self.from.id, self.volumes, &to.id).is_some()
+    }
+
+    fn lack_of_space(&self, store: &Store, to: &Node) -> Option<String> {
         let free_bytes = to.volume_space_bytes?.saturating_sub(incoming_volume_bytes(store, to));
         (free_bytes < self.size_bytes).then(|| {
             let free = format_decimal(free_bytes as f64);

@@ -6,9 +6,9 @@ use crate::container::index::Container;
 use crate::container::thaw_watchdog::ThawWatchdog;
 use crate::mutex::lock_ignoring_poison;
 use crate::volume::locks::{VolumeLock, VolumeLockPurpose};
-use skep_model::Result;
 use skep_model::container::{ContainerInfo, ContainerStatus};
 use skep_model::id::ContainerId;
+use skep_model::{Error, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
@@ -76,6 +76,11 @@ impl ContainerLifecycle {
         let id = container.info().id.clone();
         std::fs::create_dir_all(self.backup_pause_marker_dir())?;
         std::fs::write(self.backup_pause_marker_dir().join(id.as_str()), "")?;
+        // The process that froze it could thaw it in the middle of the snapshot.
+        if self.is_frozen_externally(&container.info()) {
+            self.remove_backup_pause_marker(id.as_str());
+            return Err(Error::unavailable("it is frozen because its lease has expired"));
+        }
         self.start_thaw_watchdog(&container.info());
         let frozen = self.freeze_with_lock_held(container).await;
         if !matches!(frozen, Ok(true)) {
@@ -87,8 +92,7 @@ impl ContainerLifecycle {
 
     fn start_thaw_watchdog(&self, info: &ContainerInfo) {
         self.dismiss_thaw_watchdog(info.id.as_str());
-        let freezer_dir = self.kernel.cgroup_dir("freezer", &self.paths.cgroup_path(info));
-        match ThawWatchdog::spawn(&self.launcher.program_path(), &freezer_dir) {
+        match ThawWatchdog::spawn(&self.launcher.program_path(), &self.freezer_dir(info)) {
             Ok(watchdog) => drop(lock_ignoring_poison(&self.thaw_watchdogs).insert(info.id.0.clone(), watchdog)),
             Err(error) => {
                 tracing::warn!(container = %info.id, %error, "no watchdog: a daemon crash would leave it paused");
@@ -168,7 +172,7 @@ impl ContainerLifecycle {
         }
     }
 
-    fn backup_pause_marker_dir(&self) -> PathBuf {
+    pub(super) fn backup_pause_marker_dir(&self) -> PathBuf {
         self.config.exec_root.join(MARKER_DIR)
     }
 

@@ -15,6 +15,7 @@ mod remove;
 mod rename_update_commit;
 mod restore_at_startup;
 mod start;
+mod start_guard;
 mod stop;
 mod unreadable_state_files;
 
@@ -30,9 +31,10 @@ use crate::task_spawner::AsyncTaskSpawner;
 use crate::volume::VolumeManager;
 pub(crate) use backup_pause::BackupPauseHandle;
 use backup_pause::{BackupPauses, ThawWatchdogs};
+pub use start_guard::{ContainerHandles, ContainerStartGuard};
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 
 /// The engine components that the container lifecycle uses to launch shims, run execs and send logs to log services.
 pub(crate) struct LifecycleDependencies {
@@ -60,6 +62,7 @@ pub(crate) struct ContainerLifecycle {
     are_all_loaded: AtomicBool,
     backup_pauses: BackupPauses,
     thaw_watchdogs: ThawWatchdogs,
+    start_guard: Mutex<Option<Weak<dyn ContainerStartGuard>>>,
     /// The first Unix socket that the API listens on.
     api_socket: Mutex<Option<PathBuf>>,
 }
@@ -90,6 +93,7 @@ impl ContainerLifecycle {
             are_all_loaded: AtomicBool::new(false),
             backup_pauses: BackupPauses::default(),
             thaw_watchdogs: ThawWatchdogs::default(),
+            start_guard: Mutex::default(),
             api_socket: Mutex::default(),
         }
     }

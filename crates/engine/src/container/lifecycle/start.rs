@@ -200,6 +200,7 @@ impl ContainerLifecycle {
             .map_err(start_error_to_exit_record)?;
         let starting = self.launcher.spawn(run_dir, &config).await.map_err(start_error_to_exit_record)?;
         self.networks.connect_container(info, plan, starting.pid).await.map_err(start_error_to_exit_record)?;
+        self.ask_start_guard(info, starting.pid).await.map_err(start_error_to_exit_record)?;
         attach_waiting_clients(container, run_dir).await.map_err(start_error_to_exit_record)?;
         match starting.start_process(run_dir).await.map_err(start_error_to_exit_record)? {
             StartOutcome::Started(started) => Ok(started),

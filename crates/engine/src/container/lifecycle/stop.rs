@@ -216,6 +216,9 @@ impl ContainerLifecycle {
 
     /// Sends a signal to the container's main process. It is not an error if the process has just exited.
     pub(super) async fn send_signal(&self, info: &ContainerInfo, number: i32) -> Result<()> {
+        if number == SIGKILL {
+            self.kill_if_frozen_externally(info)?;
+        }
         match shim_client::send_shim_request(&self.paths.container_run_dir(&info.id), &ShimRequest::Signal { number })
             .await
         {

@@ -2,45 +2,81 @@
 //!
 //! Copies are found by the original's inode, so a renamed file keeps its copy, and hard links share one.
 
+use super::changed_blocks::RemoteFile;
+use super::clone_changes;
 use super::file_content::ContentCopier;
 use crate::image::dir_walk::WalkEntry;
 use crate::sys::detached_mounts::reopen_if_regular_file;
 use crate::volume::change_times;
-use rustix::fd::OwnedFd;
 use rustix::fs::{Mode, OFlags, Stat};
 use rustix::io::Errno;
-use std::collections::HashMap;
-use std::ffi::OsString;
+use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use xattr::FileExt;
 
 /// A device and an inode number.
-pub(super) type FileId = (u64, u64);
+type FileId = (u64, u64);
 
 /// Extended attributes, as names and values.
-pub(super) type Xattrs = Vec<(OsString, Vec<u8>)>;
+pub(super) type Xattrs = Vec<(Vec<u8>, Vec<u8>)>;
 
-pub(super) struct FileCopies {
+/// One walk over the volumes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pass {
+    /// The containers run, and a capture follows. Files that the capture must clone again anyway are left to it.
+    Prepare,
+    /// The containers run, and no capture follows.
+    CopyAll,
+    /// Nothing writes to the volumes.
+    Capture,
+}
+
+pub(crate) struct FileCopies {
     directory: PathBuf,
-    copies: HashMap<FileId, FileCopy>,
-    /// By device, the time in seconds before which a change time proves that the file has no dirty pages.
-    flushed_before_s: HashMap<u64, i64>,
+    keys: HashMap<FileId, u64>,
+    copies: BTreeMap<u64, FileCopy>,
+    pass: Pass,
+    pass_number: u64,
+    /// Whether this pass has met a file that may have changed.
+    has_changes: bool,
+    /// By device, the time in seconds before which a change time proves that the file has no dirty pages; `None` where
+    /// it never does.
+    flushed_before_s: HashMap<u64, Option<i64>>,
+    /// Outdated clones are removed after the pause, because releasing their extents takes as long as making new ones.
+    outdated: Vec<u64>,
     has_reflinks: bool,
     copier: ContentCopier,
     next_number: u64,
 }
 
-struct FileCopy {
-    /// The copy's file name.
+#[derive(Default)]
+pub(crate) struct FileCopy {
+    /// The copy's file name; 0 until the file has been copied.
     number: u64,
     is_clone: bool,
+    /// The clone that `remote` was last compared with, if it has been replaced since.
+    compared_clone: Option<u64>,
     /// The original's change time when it was copied, if every later write is certain to alter that.
     change_time: Option<(i64, u64)>,
     xattrs: Xattrs,
+    last_pass: u64,
+    /// The copy's size.
+    pub(crate) size: u64,
+    /// Set if another node has a version of the file.
+    pub(crate) remote: Option<RemoteFile>,
+}
+
+/// A regular file as a pass has found it.
+pub(super) struct FoundFile {
+    /// Identifies the file's copy.
+    pub(super) key: u64,
+    pub(super) stat: Stat,
+    pub(super) xattrs: Xattrs,
 }
 
 impl FileCopies {
@@ -49,8 +85,13 @@ impl FileCopies {
         let probe = tempfile::tempfile_in(directory)?;
         Ok(Self {
             directory: directory.to_owned(),
-            copies: HashMap::new(),
+            keys: HashMap::new(),
+            copies: BTreeMap::new(),
+            pass: Pass::Prepare,
+            pass_number: 0,
+            has_changes: false,
             flushed_before_s: HashMap::new(),
+            outdated: Vec::new(),
             has_reflinks: rustix::fs::ioctl_ficlone(tempfile::tempfile_in(directory)?, probe).is_ok(),
             copier: ContentCopier::new(cancelled),
             next_number: 0,
@@ -65,58 +106,113 @@ impl FileCopies {
         self.copier.progress = progress;
     }
 
-    /// Call this before a volume's files are first copied. Otherwise all of them count as changed afterwards.
-    pub(super) fn flush_pending_writes(&mut self, volume: &OwnedFd) -> io::Result<()> {
-        let device = rustix::fs::fstat(volume)?.st_dev;
-        if !self.flushed_before_s.contains_key(&device)
-            && let Some(before_s) = change_times::flush_and_get_trusted_time(volume)?
+    pub(super) fn begin_pass(&mut self, pass: Pass) {
+        self.pass = pass;
+        self.pass_number += 1;
+        self.has_changes = false;
+        if pass != Pass::Capture {
+            self.flushed_before_s.clear();
+        }
+    }
+
+    /// Whether the last pass has met a file that may have changed since it was copied.
+    pub(super) fn has_changes(&self) -> bool {
+        self.has_changes
+    }
+
+    /// Copies a regular file unless its copy is up to date. Returns `None` if the file has disappeared.
+    pub(super) fn update(&mut self, entry: &WalkEntry<'_>) -> io::Result<Option<FoundFile>> {
+        self.copier.report_progress()?;
+        if let Some(key) = self.keys.get(&file_id(&entry.stat)).copied()
+            && let Some(copy) = self.copies.get_mut(&key)
+            && copy.change_time == Some(change_time(&entry.stat))
         {
-            self.flushed_before_s.insert(device, before_s);
+            copy.last_pass = self.pass_number;
+            return Ok(Some(FoundFile { key, stat: entry.stat, xattrs: copy.xattrs.clone() }));
+        }
+        self.has_changes = true;
+        let Some(original) = open_regular_file(entry)? else { return Ok(None) };
+        let trusted_before_s = self.flush_once(&original, entry.stat.st_dev)?;
+        let stat = rustix::fs::fstat(&original)?;
+        let is_clean = trusted_before_s.is_some_and(|before_s| stat.st_ctime < before_s);
+        let key = *self.keys.entry(file_id(&stat)).or_insert_with(|| {
+            self.next_number += 1;
+            self.next_number
+        });
+        let mut copy = self.copies.remove(&key).unwrap_or_default();
+        if is_clean || !(self.has_reflinks && self.pass == Pass::Prepare) {
+            self.copy_content(&original, u64::try_from(stat.st_size).unwrap_or(0), &mut copy)?;
+        }
+        copy.change_time = is_clean.then(|| change_time(&stat));
+        copy.xattrs = read_xattrs(&original)?;
+        copy.last_pass = self.pass_number;
+        let xattrs = copy.xattrs.clone();
+        self.copies.insert(key, copy);
+        Ok(Some(FoundFile { key, stat, xattrs }))
+    }
+
+    /// Flushes a file system when a pass meets its first changed file, and returns the time before which its change
+    /// times can be trusted. A capture does not flush, to keep the pause short.
+    fn flush_once(&mut self, file: &File, device: u64) -> io::Result<Option<i64>> {
+        if self.pass != Pass::Capture && !self.flushed_before_s.contains_key(&device) {
+            self.flushed_before_s.insert(device, change_times::flush_and_get_trusted_time(file)?);
+        }
+        Ok(self.flushed_before_s.get(&device).copied().flatten())
+    }
+
+    fn copy_content(&mut self, original: &File, size: u64, copy: &mut FileCopy) -> io::Result<()> {
+        let is_new = copy.number == 0 || copy.is_clone;
+        if copy.is_clone {
+            self.outdated.push(copy.number);
+            copy.compared_clone.get_or_insert(copy.number);
+        }
+        if is_new {
+            self.next_number += 1;
+            copy.number = self.next_number;
+        }
+        let file = File::options().read(true).write(true).create(true).truncate(false).open(self.path(copy.number))?;
+        copy.is_clone = is_new && self.has_reflinks && try_clone(&file, original)?;
+        if !copy.is_clone {
+            self.copier.update(original, &file, size, copy.remote.as_mut().map(|remote| &mut remote.changed))?;
+        }
+        copy.size = file.metadata()?.len();
+        if let Some(remote) = &mut copy.remote {
+            remote.shrunk_to = remote.shrunk_to.min(copy.size);
+            // Clones are compared with the one from before the file shrank, which hides content that has returned.
+            if copy.is_clone && remote.shrunk_to < remote.size {
+                remote.changed.mark(remote.shrunk_to..copy.size.min(remote.size));
+            }
         }
         Ok(())
     }
 
-    /// Copies a regular file unless its copy is up to date. Returns the file's status, or `None` if it has disappeared.
-    pub(super) fn update(&mut self, entry: &WalkEntry<'_>) -> io::Result<Option<Stat>> {
-        self.copier.report_progress()?;
-        let known = self.copies.get(&file_id(&entry.stat));
-        if known.is_some_and(|copy| copy.change_time == Some(change_time(&entry.stat))) {
-            return Ok(Some(entry.stat));
-        }
-        let Some(original) = open_regular_file(entry)? else { return Ok(None) };
-        let stat = rustix::fs::fstat(&original)?;
-        let (number, is_clone) = self.copy_content(&original, &stat)?;
-        let is_clean = self.flushed_before_s.get(&stat.st_dev).is_some_and(|before_s| stat.st_ctime < *before_s);
-        let change_time = is_clean.then(|| change_time(&stat));
-        self.copies.insert(file_id(&stat), FileCopy { number, is_clone, change_time, xattrs: read_xattrs(&original)? });
-        Ok(Some(stat))
-    }
-
-    /// Returns the number of the copy, and whether it is a clone.
-    fn copy_content(&mut self, original: &File, stat: &Stat) -> io::Result<(u64, bool)> {
-        // An outdated clone is left for later, because releasing its extents takes as long as making a new one.
-        let reused = self.copies.get(&file_id(stat)).filter(|copy| !copy.is_clone).map(|copy| copy.number);
-        let number = reused.unwrap_or_else(|| {
-            self.next_number += 1;
-            self.next_number
-        });
-        let copy = File::options().read(true).write(true).create(true).truncate(false).open(self.path(number))?;
-        if self.has_reflinks && reused.is_none() {
-            match rustix::fs::ioctl_ficlone(&copy, original) {
-                Ok(()) => return Ok((number, true)),
-                // The file is on another file system, or btrfs does not copy it on write.
-                Err(Errno::XDEV | Errno::INVAL | Errno::NOTSUP) => {}
-                Err(errno) => return Err(errno.into()),
+    /// Does the work that can wait until after the pause: finds the changes between clones, and removes the copies that
+    /// are outdated or that the last pass has not met.
+    pub(super) fn settle(&mut self) -> io::Result<()> {
+        let unmet = self.copies.extract_if(.., |_, copy| copy.last_pass != self.pass_number);
+        self.outdated.extend(unmet.map(|(_, copy)| copy.number).filter(|number| *number != 0));
+        self.keys.retain(|_, key| self.copies.contains_key(key));
+        for copy in self.copies.values_mut() {
+            if let (Some(old), Some(remote)) = (copy.compared_clone.take(), &mut copy.remote) {
+                self.copier.report_progress()?;
+                let open = |number: u64| File::open(self.directory.join(number.to_string()));
+                clone_changes::mark_changes(&open(old)?, &open(copy.number)?, &mut remote.changed)?;
             }
         }
-        self.copier.update(original, &copy, u64::try_from(stat.st_size).unwrap_or(0))?;
-        Ok((number, false))
+        std::mem::take(&mut self.outdated).into_iter().try_for_each(|number| fs::remove_file(self.path(number)))
     }
 
-    /// Returns the path of a file's copy, and the extended attributes of the original.
-    pub(super) fn find(&self, id: FileId) -> io::Result<(PathBuf, &Xattrs)> {
-        let copy = self.copies.get(&id).ok_or(io::ErrorKind::NotFound)?;
-        Ok((self.path(copy.number), &copy.xattrs))
+    pub(crate) fn keys(&self) -> Vec<u64> {
+        self.copies.keys().copied().collect()
+    }
+
+    /// Returns the path of the copy with this key.
+    pub(crate) fn copy_path(&self, key: u64) -> io::Result<PathBuf> {
+        Ok(self.path(self.copies.get(&key).ok_or(io::ErrorKind::NotFound)?.number))
+    }
+
+    pub(crate) fn copy_mut(&mut self, key: u64) -> io::Result<&mut FileCopy> {
+        Ok(self.copies.get_mut(&key).ok_or(io::ErrorKind::NotFound)?)
     }
 
     fn path(&self, number: u64) -> PathBuf {
@@ -124,7 +220,16 @@ impl FileCopies {
     }
 }
 
-pub(super) fn file_id(stat: &Stat) -> FileId {
+/// Returns `false` if the file is on another file system, or if btrfs does not copy it on write.
+fn try_clone(copy: &File, original: &File) -> io::Result<bool> {
+    match rustix::fs::ioctl_ficlone(copy, original) {
+        Ok(()) => Ok(true),
+        Err(Errno::XDEV | Errno::INVAL | Errno::NOTSUP) => Ok(false),
+        Err(errno) => Err(errno.into()),
+    }
+}
+
+fn file_id(stat: &Stat) -> FileId {
     (stat.st_dev, stat.st_ino)
 }
 
@@ -133,7 +238,7 @@ pub(super) fn read_xattrs(file: &File) -> io::Result<Xattrs> {
         Err(error) if error.kind() == io::ErrorKind::Unsupported => return Ok(Vec::new()),
         names => names?,
     };
-    let with_value = |name: OsString| Ok(file.get_xattr(&name)?.map(|value| (name, value)));
+    let with_value = |name: std::ffi::OsString| Ok(file.get_xattr(&name)?.map(|value| (name.into_vec(), value)));
     names.map(with_value).filter_map(io::Result::transpose).collect()
 }
 

@@ -6,14 +6,16 @@ use std::os::unix::fs::MetadataExt;
 use std::process::{Command, Stdio};
 
 /// A file system that tracks writes through `mmap`, and one that does not.
-const FILE_SYSTEMS: [&str; 2] = ["/var/tmp", "/dev/shm"];
+pub(in crate::volume) const FILE_SYSTEMS: [&str; 2] = ["/var/tmp", "/dev/shm"];
 
-const FILES: &str = "mkdir -p a/b gone swapped; head -c 700000 /dev/urandom >a/big; ln a/big a/b/link
+pub(in crate::volume) const FILES: &str =
+    "mkdir -p a/b gone swapped; head -c 700000 /dev/urandom >a/big; ln a/big a/b/link
     for name in same renamed shrunk grown removed punched chmodded; do head -c 300000 /dev/urandom >$name; done
     echo x >gone/x; truncate -s 9M sparse; ln -s nowhere dangling; mkfifo pipe; mknod null c 1 3
     chown 70:71 same a; chmod 4751 same; chown -h 5:6 dangling; touch -d 1960-01-01 a/b
     python3 -c \"import os; [os.setxattr(path, 'trusted.a', b'1') for path in ('a', 'same', 'chmodded')]\"";
-const CHANGES: &str = "printf changed | dd of=a/big bs=1 seek=500000 conv=notrunc; mv renamed a/new-name
+pub(in crate::volume) const CHANGES: &str =
+    "printf changed | dd of=a/big bs=1 seek=500000 conv=notrunc; mv renamed a/new-name
     truncate -s 1000 shrunk; head -c 400000 /dev/urandom >>grown; rm -r removed gone; echo new >created
     fallocate --punch-hole -o 65536 -l 131072 punched; printf data | dd of=sparse bs=1 seek=5000000 conv=notrunc
     rmdir swapped; ln -s a swapped; ln same same-again; chmod 600 chmodded; chmod 750 .
@@ -26,20 +28,20 @@ for line in sys.stdin:
     mapped[:len(line)] = line.encode()
     print(line, end='', flush=True)";
 
-struct Scratch {
-    directory: tempfile::TempDir,
-    volumes: [PathBuf; 1],
+pub(in crate::volume) struct Scratch {
+    pub(in crate::volume) directory: tempfile::TempDir,
+    pub(in crate::volume) volumes: [PathBuf; 1],
 }
 
 impl Scratch {
-    fn new(file_system: &str) -> Self {
+    pub(in crate::volume) fn new(file_system: &str) -> Self {
         let directory = tempfile::tempdir_in(file_system).unwrap();
         let volumes = [directory.path().join("volume")];
         std::fs::create_dir(&volumes[0]).unwrap();
         Self { directory, volumes }
     }
 
-    fn shell(&self, script: &str) {
+    pub(in crate::volume) fn shell(&self, script: &str) {
         let output = Command::new("sh").args(["-ec", script]).current_dir(&self.volumes[0]).output().unwrap();
         assert!(output.status.success(), "{output:?}");
     }
@@ -53,7 +55,7 @@ impl Scratch {
     }
 }
 
-fn tar(directory: &Path) -> Vec<u8> {
+pub(in crate::volume) fn tar(directory: &Path) -> Vec<u8> {
     pack_volume(directory, VolumePackOptions::default(), Vec::new()).unwrap()
 }
 

@@ -9,7 +9,7 @@ mod actions;
 mod cases;
 mod ledger;
 mod mistakes;
-mod shop;
+pub(crate) mod shop;
 mod upgraded;
 
 use crate::{Scenario, rounds, say};

@@ -16,7 +16,7 @@ const SETTLE_MAX: Duration = Duration::from_secs(180);
 const BACKUPS: &str = "/var/lib/backups";
 
 /// Forms a swarm of three managers, with both images on each.
-pub(super) fn prepare(lab: &Lab) -> Result<()> {
+pub(crate) fn prepare(lab: &Lab) -> Result<()> {
     lab.form_swarm(3, &["--dispatcher-heartbeat", "2s"])?;
     all_ready(lab, 3)?;
     let skep = own(lab.node(1));

@@ -1,0 +1,114 @@
+//! The agent's part in standbys and moves: connections to other nodes, leases, and the images that a failover needs.
+
+use crate::image_sharing::ImageSharing;
+use crate::lease_supervisor::describe_task_container;
+use crate::task_images::TaskImageFetcher;
+use skep_engine::Engine;
+use skep_engine::image::PeerConnection;
+use skep_lease::control::Command;
+use skep_model::lease::{LeaseTerms, WitnessStatus, WitnessTerms};
+use skep_model::task::Task;
+use skep_model::volume_mirror::RoundRequest;
+use skep_model::{Error, Result};
+use std::io;
+use std::sync::Arc;
+use tokio::io::DuplexStream;
+use tokio_util::sync::CancellationToken;
+
+/// Serves the leader's requests about standbys that the engine cannot serve alone.
+pub struct StandbyHost {
+    engine: Engine,
+    sharing: Arc<ImageSharing>,
+    images: TaskImageFetcher,
+}
+
+impl StandbyHost {
+    pub(crate) fn new(engine: Engine, sharing: Arc<ImageSharing>) -> Self {
+        let mut images = TaskImageFetcher::new(engine.clone());
+        images.sharing = Some(Arc::clone(&sharing));
+        Self { engine, sharing, images }
+    }
+
+    /// Connects to the node that receives a round. Returns `relay`, which passes through the leader, if that node
+    /// cannot connect directly.
+    ///
+    /// # Errors
+    /// The other node does not respond.
+    pub async fn connect_to_target(
+        &self,
+        round: &RoundRequest,
+        relay: DuplexStream,
+    ) -> Result<Box<dyn PeerConnection>> {
+        let offered = self.sharing.direct_listener.offer_direct_connection(&round.peer, relay).await;
+        let (direct, relay) = offered.map_err(connection_error)?;
+        Ok(direct_or_relay(direct, relay))
+    }
+
+    /// The counterpart of [`Self::connect_to_target`].
+    ///
+    /// # Errors
+    /// The other node does not respond.
+    pub async fn connect_to_source(
+        &self,
+        round: &RoundRequest,
+        mut relay: DuplexStream,
+    ) -> Result<Box<dyn PeerConnection>> {
+        let listener = &self.sharing.direct_listener;
+        let direct = listener.respond_to_connection_offer(&round.peer, &round.peer_address, &mut relay).await;
+        Ok(direct_or_relay(direct.map_err(connection_error)?, relay))
+    }
+
+    /// Sets the terms of a lease of this node.
+    ///
+    /// # Errors
+    /// The terms are outdated (`Conflict`), or cannot be enforced.
+    pub async fn hold_lease(&self, id: &str, terms: LeaseTerms) -> Result<()> {
+        let volumes = terms.volumes.clone();
+        let hold = |users: Vec<(Arc<_>, _)>| {
+            let containers = users.into_iter().filter_map(|(info, handles)| describe_task_container(&info, handles));
+            self.sharing.leases.send(Command::Hold { id: id.to_owned(), terms, containers: containers.collect() })
+        };
+        self.engine.with_volume_users(&volumes, hold).await.map(drop)
+    }
+
+    /// Sets the terms on which this node renews another node's lease.
+    ///
+    /// # Errors
+    /// The terms are outdated (`Conflict`), or cannot be stored.
+    pub async fn witness_lease(&self, id: &str, terms: WitnessTerms) -> Result<WitnessStatus> {
+        Ok(self.sharing.leases.send(Command::Witness { id: id.to_owned(), terms }).await?.witness)
+    }
+
+    /// Removes a lease unless its epoch is later than `epoch`. If it is enforced, its tasks are killed.
+    ///
+    /// # Errors
+    /// The lease process fails.
+    pub async fn remove_lease(&self, id: &str, epoch: u64) -> Result<()> {
+        if self.sharing.leases.may_have_leases() {
+            self.sharing.leases.send(Command::Remove { id: id.to_owned(), epoch }).await?;
+        }
+        Ok(())
+    }
+
+    /// Brings the images of a task to this node.
+    ///
+    /// # Errors
+    /// An image is neither on this node nor available.
+    pub async fn fetch_images(&self, task: &Task) -> Result<()> {
+        let not_pulled = self.images.ensure_all_task_images(task, &CancellationToken::new()).await?;
+        // A task also starts with a local image whose registry is unreachable.
+        let is_missing = self.engine.images().resolve(&task.spec.container.image).is_err();
+        not_pulled.filter(|_| is_missing).map_or(Ok(()), Err)
+    }
+}
+
+fn direct_or_relay(direct: Option<impl PeerConnection + 'static>, relay: DuplexStream) -> Box<dyn PeerConnection> {
+    match direct {
+        Some(direct) => Box::new(direct),
+        None => Box::new(relay),
+    }
+}
+
+fn connection_error(error: io::Error) -> Error {
+    Error::unavailable(format!("cannot connect to the other node: {error}"))
+}

@@ -1,0 +1,69 @@
+//! Lets another component confine a container before its process starts, and freeze it without the engine.
+
+use super::ContainerLifecycle;
+use crate::mutex::lock_ignoring_poison;
+use async_trait::async_trait;
+use skep_cgroup::Freezer;
+use skep_model::Result;
+use skep_model::container::{ContainerInfo, ContainerStatus};
+use std::io;
+use std::path::PathBuf;
+use std::sync::Weak;
+
+/// What another process needs to freeze a container and to block its traffic.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ContainerHandles {
+    /// A process that is in the container's network namespace for as long as the container runs.
+    pub pid: u32,
+    pub freezer_dir: PathBuf,
+    /// This file exists while the engine needs the container frozen for a snapshot. The engine creates it first, and
+    /// then refuses the snapshot if the container is frozen already.
+    pub snapshot_marker: PathBuf,
+}
+
+/// Is asked before the process of each container starts, when its network is connected.
+#[async_trait]
+pub trait ContainerStartGuard: Send + Sync {
+    /// An error fails the start.
+    async fn admit(&self, info: &ContainerInfo, handles: ContainerHandles) -> Result<()>;
+}
+
+impl ContainerLifecycle {
+    pub(crate) fn set_start_guard(&self, guard: Weak<dyn ContainerStartGuard>) {
+        *lock_ignoring_poison(&self.start_guard) = Some(guard);
+    }
+
+    pub(super) async fn ask_start_guard(&self, info: &ContainerInfo, shim_pid: u32) -> Result<()> {
+        let guard = lock_ignoring_poison(&self.start_guard).as_ref().and_then(Weak::upgrade);
+        match guard {
+            Some(guard) => guard.admit(info, self.container_handles(info, shim_pid)).await,
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn container_handles(&self, info: &ContainerInfo, pid: u32) -> ContainerHandles {
+        let snapshot_marker = self.backup_pause_marker_dir().join(info.id.as_str());
+        ContainerHandles { pid, freezer_dir: self.freezer_dir(info), snapshot_marker }
+    }
+
+    pub(super) fn freezer_dir(&self, info: &ContainerInfo) -> PathBuf {
+        self.kernel.cgroup_dir("freezer", &self.paths.cgroup_path(info))
+    }
+
+    /// Whether a container is frozen although the engine has not paused it.
+    pub(super) fn is_frozen_externally(&self, info: &ContainerInfo) -> bool {
+        // A cgroup that cannot be read has been removed with the container's processes.
+        info.state.status == ContainerStatus::Running && Freezer(&self.freezer_dir(info)).is_frozen().unwrap_or(false)
+    }
+
+    /// Completes a SIGKILL, which cgroup v1 does not deliver to frozen processes.
+    pub(super) fn kill_if_frozen_externally(&self, info: &ContainerInfo) -> Result<()> {
+        if !self.is_frozen_externally(info) {
+            return Ok(());
+        }
+        match Freezer(&self.freezer_dir(info)).kill_frozen_processes() {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! The engine's operations on mirrors, the copies of volumes on another node that standbys and moves are made of.
+
+use super::Engine;
+use crate::dedicated_thread;
+use crate::image::PeerConnection;
+use crate::timeout_stream::BlockingTimeoutStream;
+use crate::volume::mirror::source::MirrorSource;
+use crate::volume::mirror::{MirrorLock, StoredMirror, VolumeHeader, target};
+use skep_model::volume_mirror::{
+    MirrorStatus, RoundRequest, SnapshotMode, SnapshotRequest, SnapshotResponse, VolumeCopies,
+};
+use skep_model::{Error, Result};
+use std::collections::BTreeSet;
+use std::io;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+use tokio::sync::watch;
+
+/// How long the source waits for the target to sync a round, which can be all of the volumes.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(1800);
+
+impl Engine {
+    /// Lists the mirrors that this node sends or keeps.
+    pub fn mirror_ids(&self) -> BTreeSet<String> {
+        self.volumes.mirrors.ids()
+    }
+
+    /// Updates the snapshot from which the next round of the mirror `id` is sent.
+    pub async fn snapshot_for_mirror(&self, id: &str, request: SnapshotRequest) -> Result<SnapshotResponse> {
+        let engine = self.clone();
+        let id = id.to_owned();
+        // Not tracked for the daemon's shutdown, which must not wait for the first copy of a large volume.
+        let work = tokio::spawn(async move { engine.update_mirror_snapshot(&id, &request).await });
+        work.await.map_err(|_| Error::internal("the snapshot was interrupted"))?
+    }
+
+    async fn update_mirror_snapshot(&self, id: &str, request: &SnapshotRequest) -> Result<SnapshotResponse> {
+        let requested_at = Instant::now();
+        let mut lock = self.volumes.mirrors.lock(id).await?;
+        let volumes = self.resolve_mirrored_volumes(&request.volumes).await?;
+        if !lock.source.as_ref().is_some_and(|source| source.is_of(&volumes)) {
+            let parent = self.volumes.copies.staging_dir().to_owned();
+            lock = dedicated_thread::spawn_and_wait("snapshot", move || {
+                // The previous snapshot frees its space first.
+                *lock.source = None;
+                *lock.source = Some(MirrorSource::create(&parent, volumes, lock.removed.clone())?);
+                Ok(lock)
+            })
+            .await?;
+            self.notify_of_changed_mirrors();
+        }
+        let names: Vec<String> = request.volumes.keys().cloned().collect();
+        let mut taken_at = Instant::now();
+        let mut pause = Duration::ZERO;
+        let lock = match request.mode {
+            SnapshotMode::Running => on_thread(lock, MirrorSource::copy_without_pause).await?.0,
+            SnapshotMode::Stopped => {
+                names.iter().try_for_each(|name| self.check_volume_not_in_use(name))?;
+                on_thread(lock, |source| source.capture(watch::Sender::default())).await?.0
+            }
+            SnapshotMode::Paused => match on_thread(lock, MirrorSource::prepare).await? {
+                (lock, true) => lock,
+                (lock, false) => {
+                    let capture = move |progress| with_source(lock, |source| source.capture(progress));
+                    let (captured, paused) = self.capture_while_paused(&names, capture).await?;
+                    taken_at = paused.start;
+                    pause = paused.end - paused.start;
+                    captured?.0
+                }
+            },
+        };
+        // A volume that was removed and created again meanwhile has other content under the same path.
+        self.resolve_mirrored_volumes(&request.volumes).await?;
+        let is_consistent = request.mode != SnapshotMode::Running;
+        let (_, round) = on_thread(lock, move |source| source.settle(is_consistent)).await?;
+        Ok(SnapshotResponse {
+            round,
+            delay_ms: (taken_at - requested_at).as_millis() as u64,
+            pause_ms: pause.as_millis() as u64,
+        })
+    }
+
+    async fn resolve_mirrored_volumes(&self, copies: &VolumeCopies) -> Result<Vec<(VolumeHeader, PathBuf)>> {
+        let mut volumes = Vec::new();
+        for (name, created) in copies {
+            let volume = self.require_local_volume(name).await?;
+            if volume.created != *created {
+                return Err(Error::conflict(format!("volume {name} was removed and created again: check its content")));
+            }
+            volumes.push((
+                VolumeHeader { name: volume.name, created: *created, labels: volume.labels },
+                volume.mountpoint.into(),
+            ));
+        }
+        Ok(volumes)
+    }
+
+    /// Sends a snapshot to the node at the other end of `peer`, which runs [`Engine::receive_mirror_round`]. Returns
+    /// the number of bytes sent. Dropping the future aborts the transfer.
+    pub async fn send_mirror_round(&self, id: &str, round: u64, peer: Box<dyn PeerConnection>) -> Result<u64> {
+        let mut lock = self.volumes.mirrors.lock(id).await?;
+        let mut stream = BlockingTimeoutStream::new(peer);
+        stream.cancel = lock.superseded.clone();
+        let _abort_on_drop = stream.cancel.clone().drop_guard();
+        dedicated_thread::spawn_and_wait("mirror", move || {
+            let source = lock.source.as_mut().ok_or_else(missing_snapshot_error)?;
+            source.send(round, stream, |stream| stream.idle_timeout = COMMIT_TIMEOUT).map_err(transfer_error)
+        })
+        .await
+    }
+
+    /// Receives one round of a mirror. Dropping the future aborts the transfer.
+    pub async fn receive_mirror_round(
+        &self,
+        id: &str,
+        request: &RoundRequest,
+        peer: Box<dyn PeerConnection>,
+    ) -> Result<()> {
+        let is_new = !self.volumes.mirrors.mirror_dir(id)?.exists();
+        let lock = self.volumes.mirrors.lock(id).await?;
+        if is_new {
+            self.notify_of_changed_mirrors();
+        }
+        let mut stream = BlockingTimeoutStream::new(peer);
+        stream.cancel = lock.superseded.clone();
+        let _abort_on_drop = stream.cancel.clone().drop_guard();
+        let RoundRequest { round, taken_at, .. } = *request;
+        dedicated_thread::spawn_and_wait("mirror", move || {
+            let received = target::receive_round(&lock.directory, round, taken_at, stream);
+            drop(lock);
+            received.map_err(transfer_error)
+        })
+        .await
+    }
+
+    /// Returns the state of a mirror that this node keeps. One that is absent or damaged has no round.
+    pub fn mirror_status(&self, id: &str) -> Result<MirrorStatus> {
+        match StoredMirror::open(&self.volumes.mirrors.mirror_dir(id)?) {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(MirrorStatus::default()),
+            mirror => Ok(mirror?.status()),
+        }
+    }
+
+    /// Removes all that this node has of a mirror. Volumes that were made from it stay.
+    pub async fn remove_mirror(&self, id: &str) -> Result<()> {
+        let directory = self.volumes.mirrors.mirror_dir(id)?;
+        let mut source = self.volumes.mirrors.lock_for_removal(id).await;
+        let volumes = self.volumes.clone();
+        let id = id.to_owned();
+        dedicated_thread::spawn_and_wait("mirror", move || {
+            *source = None;
+            let removed = StoredMirror::remove(&directory);
+            volumes.mirrors.forget(&id);
+            Ok(removed?)
+        })
+        .await?;
+        self.notify_of_changed_mirrors();
+        Ok(())
+    }
+
+    /// Frees the snapshots of all mirrors that this node sends. The mirrors that it keeps stay.
+    pub async fn drop_mirror_snapshots(&self) -> Result<()> {
+        for id in self.volumes.mirrors.ids_in_memory() {
+            let source = self.volumes.mirrors.lock_for_removal(&id).await.take();
+            self.volumes.mirrors.forget(&id);
+            dedicated_thread::spawn_and_wait("mirror", move || {
+                drop(source);
+                Ok(())
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// Tells the volume watcher in the background, because nothing depends on when it learns of a mirror.
+    fn notify_of_changed_mirrors(&self) {
+        if let Some(watcher) = self.registered_volume_watcher() {
+            tokio::spawn(async move { watcher.on_volumes_changed().await });
+        }
+    }
+}
+
+/// Runs one step of a snapshot on a dedicated thread; see [`with_source`].
+async fn on_thread<T: Send + 'static>(
+    lock: MirrorLock,
+    step: impl FnOnce(&mut MirrorSource) -> crate::image::ImageResult<T> + Send + 'static,
+) -> Result<(MirrorLock, T)> {
+    dedicated_thread::spawn_and_wait("snapshot", move || with_source(lock, step)).await
+}
+
+/// Runs one step of a snapshot. If it fails, the snapshot's state is unknown, so the next round starts with a new one.
+fn with_source<T>(
+    mut lock: MirrorLock,
+    step: impl FnOnce(&mut MirrorSource) -> crate::image::ImageResult<T>,
+) -> Result<(MirrorLock, T)> {
+    match step(lock.source.as_mut().ok_or_else(missing_snapshot_error)?) {
+        Ok(value) => Ok((lock, value)),
+        Err(error) => {
+            // Removing the copies takes time, and the containers may still be paused.
+            let failed = lock.source.take();
+            dedicated_thread::spawn("snapshot", move || drop((failed, lock)))?;
+            // A full disk is no conflict here: a move can do without a snapshot.
+            Err(Error::internal(Error::from(error).message))
+        }
+    }
+}
+
+fn missing_snapshot_error() -> Error {
+    Error::unavailable("the snapshot is gone")
+}
+
+/// A broken connection is reported as `Unavailable`, because the other node usually knows the cause.
+fn transfer_error(error: io::Error) -> Error {
+    use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, QuotaExceeded, StorageFull, UnexpectedEof};
+    match error.kind() {
+        StorageFull | QuotaExceeded => Error::conflict(format!("the disk is full ({error}): free some space")),
+        BrokenPipe | ConnectionAborted | ConnectionReset | UnexpectedEof => {
+            Error::unavailable(format!("the transfer broke off: {error}"))
+        }
+        _ => Error::internal(error.to_string()),
+    }
+}

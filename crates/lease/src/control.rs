@@ -1,0 +1,105 @@
+//! The daemon's requests to the lease process, one for each connection to its Unix socket.
+
+use crate::messages::{read_message, write_message};
+use serde::{Deserialize, Serialize};
+use skep_identity::StoredIdentity;
+use skep_model::Error;
+use skep_model::lease::{LeaseTerms, WitnessStatus, WitnessTerms};
+use std::collections::BTreeSet;
+use std::io;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use tokio::net::UnixStream;
+
+/// The line that the process prints when its socket accepts connections.
+pub const READY: &str = "ready";
+
+pub fn socket_path(run_dir: &Path) -> PathBuf {
+    run_dir.join("lease.sock")
+}
+
+#[derive(Serialize, Deserialize)]
+pub enum Request {
+    /// Every command carries the node's credentials, which the process keeps only in memory.
+    Run(Box<(NodeCredentials, Command)>),
+    /// Ends the process, and leaves the containers as they are. Every version must understand this.
+    Exit,
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeCredentials {
+    root_pem: String,
+    chain_pem: String,
+    key_pem: String,
+    /// The address on which the process listens for renewals.
+    pub(crate) address: IpAddr,
+}
+
+impl NodeCredentials {
+    pub fn new(parts: &StoredIdentity, address: IpAddr) -> Self {
+        let key_pem = parts.key_pem.to_string();
+        Self { root_pem: parts.root_pem.clone(), chain_pem: parts.chain_pem.clone(), key_pem, address }
+    }
+
+    pub(crate) fn to_parts(&self) -> StoredIdentity {
+        let key_pem = self.key_pem.clone().into();
+        StoredIdentity { root_pem: self.root_pem.clone(), chain_pem: self.chain_pem.clone(), key_pem }
+    }
+}
+
+/// A lease is named by the id of its standby.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum Command {
+    Status,
+    /// Sets the terms of a lease of this node. `containers` are the running ones that use its volumes.
+    Hold {
+        id: String,
+        terms: LeaseTerms,
+        containers: Vec<TaskContainer>,
+    },
+    /// Sets the terms on which this node renews another node's lease.
+    Witness {
+        id: String,
+        terms: WitnessTerms,
+    },
+    /// Confines a container that is about to start. Fails with `Unavailable` if one of its leases has expired.
+    Admit(TaskContainer),
+    /// Removes a lease unless its epoch is later than `epoch`. If it is enforced, its containers are killed.
+    Remove {
+        id: String,
+        epoch: u64,
+    },
+}
+
+/// The container of a task.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TaskContainer {
+    pub id: String,
+    pub name: String,
+    pub volumes: BTreeSet<String>,
+    /// A process that is in the container's network namespace for as long as the container runs.
+    pub pid: u32,
+    pub freezer_dir: PathBuf,
+    /// While this file exists, the engine needs the container frozen.
+    pub snapshot_marker: PathBuf,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Response {
+    pub error: Option<Error>,
+    /// The leases that this node holds or renews.
+    pub ids: BTreeSet<String>,
+    /// The response to [`Command::Witness`].
+    pub witness: WitnessStatus,
+}
+
+/// Sends a request, and reads its response.
+///
+/// # Errors
+/// The process has ended.
+pub async fn call(mut process: UnixStream, request: &Request) -> io::Result<Response> {
+    write_message(&mut process, request).await?;
+    read_message(&mut process).await
+}

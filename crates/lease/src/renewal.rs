@@ -1,0 +1,77 @@
+//! One renewal of a lease, over mutual TLS: the grantor names the lease, the holder sends a challenge, the grantor
+//! responds with the grant, and the holder confirms it.
+
+use crate::messages::{read_message, write_message};
+use serde::{Deserialize, Serialize};
+use skep_identity::Identity;
+use skep_identity::node_connection::{NodeTlsStream, connect_to_node};
+use skep_model::id::NodeId;
+use skep_model::lease::LEASE_PORT;
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+/// Several attempts must fit into the duration of a lease.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The holder's request for a renewal, with the terms that it has.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Challenge {
+    pub epoch: u64,
+    pub is_enforced: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Grantor {
+    Leader,
+    Witness,
+}
+
+/// The node that holds a lease.
+#[derive(Debug, Clone, Copy)]
+pub struct Holder<'a> {
+    pub node: &'a NodeId,
+    pub address: &'a str,
+}
+
+/// Renews the lease `id`, if `may_grant` says so after the challenge has arrived. Returns the challenge, or `None` if
+/// the holder has no such lease.
+///
+/// # Errors
+/// The holder is unreachable, or the lease was not renewed.
+pub async fn renew(
+    identity: &Identity,
+    holder: Holder<'_>,
+    (id, grantor): (&str, Grantor),
+    may_grant: impl Future<Output = bool>,
+) -> io::Result<Option<Challenge>> {
+    let address = SocketAddr::new(holder.address.parse().map_err(io::Error::other)?, LEASE_PORT);
+    let exchange = async {
+        let mut stream = connect_to_node(identity, holder.node, address).await?;
+        write_message(&mut stream, &id).await?;
+        let Some(challenge) = read_message(&mut stream).await? else { return Ok(None) };
+        if !may_grant.await {
+            return Err(io::Error::other("this node may not renew the lease"));
+        }
+        write_message(&mut stream, &grantor).await?;
+        let is_accepted: bool = read_message(&mut stream).await?;
+        if is_accepted { Ok(Some(challenge)) } else { Err(io::Error::other("the renewal was refused")) }
+    };
+    tokio::time::timeout(TIMEOUT, Box::pin(exchange)).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
+}
+
+/// The holder's side of [`renew`]. `challenge` returns the challenge for a lease and the present time, and `accept`
+/// gets that time with the grant.
+pub(crate) async fn serve_renewal(
+    mut stream: NodeTlsStream,
+    challenge: impl FnOnce(&str) -> Option<(Challenge, Duration)>,
+    accept: impl FnOnce(&str, Grantor, Duration) -> bool,
+) -> io::Result<()> {
+    let id: String = read_message(&mut stream).await?;
+    let challenge = challenge(&id);
+    write_message(&mut stream, &challenge.map(|(challenge, _)| challenge)).await?;
+    let Some((_, challenged_at)) = challenge else { return Ok(()) };
+    let grantor = read_message(&mut stream).await?;
+    write_message(&mut stream, &accept(&id, grantor, challenged_at)).await
+}

@@ -1,0 +1,125 @@
+//! Requests about standbys and failovers.
+
+use super::ControlApi;
+use skep_cluster::standbys::{self, AutomaticFailover, StandbyPolicy};
+use skep_cluster::{Store, edit, plan};
+use skep_model::Result;
+use skep_model::id::NodeId;
+use skep_model::service::Service;
+use skep_model::standby::{FailoverCause, Standby};
+use skep_model::task::Task;
+use skep_model::volume::Volume;
+use skep_model::volume_mirror::PromotionResponse;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A standby, with the facts that users are shown.
+#[derive(Debug, Clone)]
+pub struct StandbyOverview {
+    pub standby: Arc<Standby>,
+    pub records: Vec<Arc<Volume>>,
+    pub services: Vec<Arc<Service>>,
+    pub policy: Option<StandbyPolicy>,
+    pub is_primary_lost: bool,
+    /// The span of the writes that a failover would lose now.
+    pub lost_time: Option<Duration>,
+    /// Why no failover is possible.
+    pub obstacle: Option<String>,
+    /// The problem with the standby's node, and the errors of its background jobs.
+    pub problems: Vec<String>,
+}
+
+/// A standby, with the facts that the leader's background jobs act on.
+#[derive(Debug, Clone)]
+pub struct StandbyWork {
+    pub standby: Arc<Standby>,
+    pub policy: Option<StandbyPolicy>,
+    pub should_replicate: bool,
+    pub is_primary_ready: bool,
+    pub automatic_failover: AutomaticFailover,
+    /// The tasks that a failover would start on the standby's node.
+    pub tasks: Vec<Arc<Task>>,
+}
+
+impl ControlApi {
+    pub fn standby(&self, id: &str) -> Option<Arc<Standby>> {
+        self.store_snapshot().standby(id).cloned()
+    }
+
+    /// Lists the standbys that a service asks for, or asked for until the primary copy was lost.
+    pub fn standby_overviews(&self) -> Vec<StandbyOverview> {
+        let store = self.store_snapshot();
+        let wanted = store.standbys().filter(|standby| !standby.unwanted_since.is_set());
+        wanted.map(|standby| build_overview(&store, standby)).collect()
+    }
+
+    pub fn all_standby_work(&self) -> Vec<StandbyWork> {
+        let store = self.store_snapshot();
+        store.standbys().map(|standby| build_work(&store, standby)).collect()
+    }
+
+    pub fn standby_work(&self, id: &str) -> Option<StandbyWork> {
+        let store = self.store_snapshot();
+        store.standby(id).map(|standby| build_work(&store, standby))
+    }
+
+    /// See [`standbys::find_standby_on_node`].
+    pub fn find_standby_on_node(
+        &self,
+        primary: &NodeId,
+        volumes: &BTreeSet<String>,
+        node: &NodeId,
+    ) -> Option<Arc<Standby>> {
+        standbys::find_standby_on_node(&self.store_snapshot(), primary, volumes, node).cloned()
+    }
+
+    /// See [`standbys::unused_mirrors`].
+    pub fn unused_mirrors(&self) -> Vec<(NodeId, String)> {
+        standbys::unused_mirrors(&self.store_snapshot())
+    }
+
+    /// See [`edit::update_standby`].
+    pub async fn update_standby(&self, seen: &Standby, change: &(dyn Fn(&mut Standby) + Sync)) -> Result<()> {
+        if edit::update_standby(&self.store_snapshot(), seen, change)?.is_empty() {
+            return Ok(());
+        }
+        self.commit_user_request(|store, _, _| Ok(((), edit::update_standby(store, seen, change)?))).await
+    }
+
+    /// See [`edit::begin_failover`].
+    pub async fn begin_failover(&self, id: &str, cause: FailoverCause) -> Result<()> {
+        self.commit_user_request(|store, now, _| Ok(((), edit::begin_failover(store, id, cause, now)?))).await
+    }
+
+    /// See [`edit::complete_failover`].
+    pub async fn complete_failover(&self, seen: &Standby, promoted: &PromotionResponse) -> Result<()> {
+        self.commit_user_request(|store, now, _| Ok(((), edit::complete_failover(store, seen, promoted, now)?))).await
+    }
+}
+
+fn build_overview(store: &Store, standby: &Arc<Standby>) -> StandbyOverview {
+    let errors = standby.errors.iter().map(|(job, error)| format!("{job} failed: {error}"));
+    let snapshot_at = standby.snapshot.as_ref().map(|snapshot| snapshot.taken_at);
+    StandbyOverview {
+        standby: Arc::clone(standby),
+        records: standbys::standby_records(store, standby).into_iter().cloned().collect(),
+        services: standbys::standby_services(store, standby).into_iter().cloned().collect(),
+        policy: standbys::standby_policy(store, standby),
+        is_primary_lost: standbys::is_primary_lost(store, standby),
+        lost_time: snapshot_at.map(|at| standbys::lost_time(store, standby, at, skep_os::now())),
+        obstacle: standbys::failover_obstacle(store, standby),
+        problems: plan::standby_node_problem(store, standby).into_iter().chain(errors).collect(),
+    }
+}
+
+fn build_work(store: &Store, standby: &Arc<Standby>) -> StandbyWork {
+    StandbyWork {
+        standby: Arc::clone(standby),
+        policy: standbys::standby_policy(store, standby),
+        should_replicate: standbys::should_replicate(store, standby),
+        is_primary_ready: standbys::is_primary_ready(store, standby),
+        automatic_failover: standbys::decide_automatic_failover(store, standby, skep_os::now()),
+        tasks: standbys::standby_tasks(store, standby).into_iter().cloned().collect(),
+    }
+}

@@ -1,0 +1,123 @@
+//! Standbys: copies of a replica's volumes on a second node, which can replace the originals in a failover.
+
+use crate::cluster::ObjectMeta;
+use crate::id::{NodeId, StandbyId};
+use crate::lease::{LeaseTerms, WitnessTerms};
+use crate::stored::{Stored, UnknownFields};
+use crate::time::Timestamp;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The standby of a group of volumes that are used together. It belongs to the copies on `primary`: when services
+/// switch to other copies, it is removed and a new one is created.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
+pub struct Standby {
+    pub id: StandbyId,
+    pub meta: ObjectMeta,
+    /// The node on which services use the volumes.
+    pub primary: NodeId,
+    /// The volumes' names, each with the creation time that identifies its copy on `primary`.
+    pub volumes: BTreeMap<String, Timestamp>,
+    /// The node that keeps the standby. Empty while no node can.
+    pub node: NodeId,
+    /// Increases whenever the terms of the lease change, so that nodes can ignore a deposed leader's requests.
+    pub epoch: u64,
+    /// The last snapshot that `node` has stored completely.
+    pub snapshot: Option<StandbySnapshot>,
+    pub lease: LeaseState,
+    /// Set while a failover is in progress. The leader does not renew the lease meanwhile.
+    pub failover: Option<FailoverCause>,
+    /// The last error of each background job that is failing, by the job's name.
+    pub errors: BTreeMap<String, String>,
+    /// Since when no service asks for this standby; unset while one does.
+    pub unwanted_since: Timestamp,
+    pub unknown: UnknownFields,
+}
+
+/// One completed update of a standby.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
+pub struct StandbySnapshot {
+    /// The instant that the snapshot shows, by the leader's clock.
+    pub taken_at: Timestamp,
+    /// How long the volumes' containers were paused for it.
+    pub pause_ms: u64,
+    /// The compressed size of the changes.
+    pub sent_bytes: u64,
+    /// The real time from this snapshot to the next, which long pauses and slow transfers stretch.
+    pub interval_ms: u64,
+    pub unknown: UnknownFields,
+}
+
+/// What the swarm knows about the lease on a standby's primary node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Stored)]
+#[serde(rename_all = "lowercase")]
+pub enum LeaseState {
+    /// Tasks run without a lease.
+    #[default]
+    Absent,
+    /// The primary node may enforce a lease, but has not confirmed the terms of the present epoch.
+    Requested,
+    /// The primary node has durably promised to run the tasks only under the lease.
+    Enforced,
+    /// The lease is no longer wanted, but the primary node may still enforce it.
+    Releasing,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Stored)]
+#[serde(rename_all = "lowercase")]
+pub enum FailoverCause {
+    #[default]
+    Manual,
+    Automatic,
+}
+
+/// A failover that has made a standby the current copy of a volume.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
+pub struct CompletedFailover {
+    pub at: Timestamp,
+    pub cause: FailoverCause,
+    pub from_hostname: String,
+    /// Writes after this instant were lost.
+    pub snapshot_at: Timestamp,
+    /// The time from the snapshot until the swarm noticed the loss of the previous copy.
+    pub lost_ms: u64,
+    pub unknown: UnknownFields,
+}
+
+impl Standby {
+    /// Starts a new epoch. The primary node must confirm its terms before the swarm relies on the lease again.
+    pub fn begin_epoch(&mut self) {
+        self.epoch += 1;
+        if self.lease == LeaseState::Enforced {
+            self.lease = LeaseState::Requested;
+        }
+    }
+
+    /// Whether the leader may renew the lease. It must have read `self` after it received the holder's challenge.
+    pub fn may_renew_lease(&self) -> bool {
+        self.lease != LeaseState::Absent && self.failover.is_none()
+    }
+
+    /// Ends a failover without a switch to the standby. The new epoch lets the standby's node renew the lease again.
+    pub fn cancel_failover(&mut self) {
+        self.failover = None;
+        self.begin_epoch();
+    }
+
+    pub fn lease_terms(&self, is_enforced: bool) -> LeaseTerms {
+        let volumes = self.volumes.keys().cloned().collect();
+        LeaseTerms { epoch: self.epoch, volumes, witness: self.node.clone(), is_enforced }
+    }
+
+    /// Returns the terms on which the standby's node renews the lease. `address` is that of the primary node.
+    pub fn witness_terms(&self, address: &str) -> WitnessTerms {
+        let is_fenced = !self.may_renew_lease();
+        WitnessTerms { epoch: self.epoch, holder: self.primary.clone(), address: address.to_owned(), is_fenced }
+    }
+
+    /// Returns the age of the last snapshot, if there is one.
+    pub fn age(&self, now: Timestamp) -> Option<Duration> {
+        self.snapshot.as_ref().map(|snapshot| now.duration_since(snapshot.taken_at))
+    }
+}

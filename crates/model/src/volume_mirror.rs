@@ -1,0 +1,85 @@
+//! The leader's requests to the two nodes of a *mirror*, and their responses.
+//!
+//! A mirror is a copy of a group of volumes on another node, which is updated in rounds with the changed blocks. Each
+//! standby and each move has one, under its own id.
+
+use crate::id::NodeId;
+use crate::time::Timestamp;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// Volumes by name, each with the creation time that identifies its copy.
+pub type VolumeCopies = BTreeMap<String, Timestamp>;
+
+/// What happens to the containers that use the volumes while a snapshot is made.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum SnapshotMode {
+    /// They are paused briefly.
+    #[default]
+    Paused,
+    /// They keep running. The snapshot is inconsistent, and only shortens the next round.
+    Running,
+    /// They must have stopped.
+    Stopped,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SnapshotRequest {
+    pub volumes: VolumeCopies,
+    pub mode: SnapshotMode,
+    /// Whether the volumes are about to leave the node, which is refused if a standalone container uses one.
+    pub is_for_move: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SnapshotResponse {
+    /// Identifies the snapshot in the round that sends it.
+    pub round: u64,
+    /// The time from the request until the instant that the snapshot shows.
+    pub delay_ms: u64,
+    pub pause_ms: u64,
+}
+
+/// Tells one node of a mirror to send or receive a round.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RoundRequest {
+    pub round: u64,
+    /// The instant that the snapshot shows, by the leader's clock.
+    pub taken_at: Timestamp,
+    /// The other node of the mirror.
+    pub peer: NodeId,
+    pub peer_address: String,
+}
+
+/// The state of a mirror on the node that keeps it.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MirrorStatus {
+    /// The instant that the last complete round shows; unset if there is none.
+    pub taken_at: Timestamp,
+    /// The id of the promotion that has begun to turn the mirror into volumes, if any. No round is accepted afterwards.
+    pub promotion: String,
+}
+
+/// Tells a node to turn its mirror into volumes.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PromotionRequest {
+    /// A request with the same id may be repeated.
+    pub id: String,
+    /// The copies on the other node that the mirror must show.
+    pub volumes: VolumeCopies,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PromotionResponse {
+    /// The new copies.
+    pub volumes: VolumeCopies,
+    /// The instant that they show.
+    pub taken_at: Timestamp,
+}

@@ -1,0 +1,135 @@
+//! Sets up, renews, checks and releases the lease of a standby with automatic failover.
+
+use super::StandbyContext;
+use crate::mirror::{call_mirror_api, instruct_node};
+use crate::node_requests::{node_hostname, read_json};
+use http::Method;
+use skep_lease::renewal::{self, Challenge, Grantor, Holder};
+use skep_manager::ReadFreshness;
+use skep_model::id::NodeId;
+use skep_model::lease::{LEASE_PORT, RENEWAL_INTERVAL, WitnessStatus};
+use skep_model::standby::{LeaseState, Standby};
+use skep_model::{Error, ErrorKind, Result};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const JOB: &str = "the lease";
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// How long the standby's node may take to renew the lease once.
+const WITNESS_WAIT_MAX: Duration = Duration::from_secs(5);
+const WITNESS_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+pub(super) async fn keep_renewed(context: &StandbyContext<'_>) {
+    loop {
+        let next = sleep(RENEWAL_INTERVAL);
+        // The check of the lease reports lasting failures.
+        if let Err(error) = renew(context).await {
+            tracing::debug!(%error, "cannot renew a lease");
+        }
+        next.await;
+    }
+}
+
+/// Returns the terms that the primary node has, if it has any.
+async fn renew(context: &StandbyContext<'_>) -> Result<Option<Challenge>> {
+    let control = context.control;
+    let primary = control.node(context.standby.primary.as_str())?;
+    // This read begins after the challenge, and is confirmed by a quorum. So every renewal counts from a time before
+    // the failover began, however long this manager is paused afterwards.
+    let may_grant = async {
+        control.catch_up_for_read().await == ReadFreshness::Current
+            && control.standby(context.id()).is_some_and(|standby| standby.may_renew_lease())
+    };
+    let holder = Holder { node: &primary.id, address: &primary.status.address };
+    let renewed = renewal::renew(context.identity, holder, (context.id(), Grantor::Leader), may_grant).await;
+    renewed.map_err(|error| unreachable_error(context, "the leader", &format!(" ({error})")))
+}
+
+fn unreachable_error(context: &StandbyContext<'_>, grantor: &str, detail: &str) -> Error {
+    let primary = node_hostname(context.control, &context.standby.primary);
+    Error::unavailable(format!(
+        "{grantor} cannot renew it on node {primary}{detail}: open {LEASE_PORT}/tcp between the nodes"
+    ))
+}
+
+/// Enforces the lease only after both renewals have been seen to arrive, so that a closed port freezes no task.
+pub(super) async fn set_up(context: &StandbyContext<'_>) {
+    let enforced = async {
+        set_holder_terms(context, false).await?;
+        renew(context).await?;
+        require_witness_renews(context).await?;
+        set_holder_terms(context, true).await?;
+        context.update(|standby| standby.lease = LeaseState::Enforced).await
+    };
+    finish_step(context, Box::pin(enforced).await, RETRY_DELAY).await;
+}
+
+pub(super) async fn keep_checked(context: &StandbyContext<'_>) {
+    sleep(CHECK_INTERVAL).await;
+    let checked = async {
+        if renew(context).await? != Some(Challenge { epoch: context.standby.epoch, is_enforced: true }) {
+            return Err(Error::conflict("the node has lost the terms of its lease"));
+        }
+        require_witness_renews(context).await
+    };
+    finish_step(context, Box::pin(checked).await, Duration::ZERO).await;
+}
+
+pub(super) async fn release(context: &StandbyContext<'_>) {
+    let standby = context.standby;
+    let released = async {
+        set_holder_terms(context, false).await?;
+        remove_lease(context, &standby.primary).await?;
+        // A witness that misses this renews in vain until the standby is removed.
+        if let Err(error) = remove_lease(context, &standby.node).await {
+            tracing::debug!(%error, "cannot tell a standby's node to stop renewing a lease");
+        }
+        context.update(|standby| standby.lease = LeaseState::Absent).await
+    };
+    finish_step(context, Box::pin(released).await, RETRY_DELAY).await;
+}
+
+/// Records the outcome of a job, which is started again after `delay` if it is still needed.
+async fn finish_step(context: &StandbyContext<'_>, outcome: Result<()>, delay: Duration) {
+    // A node's terms do not fit the store, as after the swarm has been restored. Those of a later epoch replace them.
+    if outcome.as_ref().is_err_and(|error| error.kind == ErrorKind::Conflict) {
+        if let Err(error) = context.update(Standby::begin_epoch).await {
+            tracing::debug!(%error, "cannot set a lease up again");
+        }
+    } else {
+        context.record_outcome(JOB, &outcome).await;
+    }
+    sleep(delay).await;
+}
+
+async fn set_holder_terms(context: &StandbyContext<'_>, is_enforced: bool) -> Result<()> {
+    let terms = context.standby.lease_terms(is_enforced);
+    instruct_node(context.control, &context.standby.primary, (Method::PUT, context.id(), "lease"), &terms).await
+}
+
+async fn remove_lease(context: &StandbyContext<'_>, node: &NodeId) -> Result<()> {
+    instruct_node(context.control, node, (Method::DELETE, context.id(), "lease"), &context.standby.epoch).await
+}
+
+/// Sends the standby's node its terms, which fence it during a failover.
+pub(super) async fn set_witness_terms(context: &StandbyContext<'_>) -> Result<WitnessStatus> {
+    let standby = context.standby;
+    // A node that was removed from the swarm has no address, and gets no more renewals.
+    let address = context.control.node(standby.primary.as_str()).map(|node| node.status.address.clone());
+    let terms = standby.witness_terms(&address.unwrap_or_default());
+    read_json(call_mirror_api(context.control, &standby.node, (Method::PUT, context.id(), "witness"), &terms).await?)
+        .await
+}
+
+async fn require_witness_renews(context: &StandbyContext<'_>) -> Result<()> {
+    let deadline = Instant::now() + WITNESS_WAIT_MAX;
+    while !set_witness_terms(context).await?.is_renewing {
+        if Instant::now() >= deadline {
+            let witness = format!("node {}", node_hostname(context.control, &context.standby.node));
+            return Err(unreachable_error(context, &witness, ""));
+        }
+        sleep(WITNESS_POLL_INTERVAL).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,159 @@
+//! The leader's jobs for standbys. Each can be aborted at any point, and resumed by the next leader.
+
+mod failover;
+mod leases;
+mod replication;
+
+use crate::job_context::TROUBLE_LENGTH_MAX;
+use crate::mirror::{Mirror, instruct_node, remove_mirror_files};
+use http::Method;
+use skep_identity::Identity;
+use skep_manager::ControlApi;
+use skep_manager::control::StandbyWork;
+use skep_manager::control::standbys::AutomaticFailover;
+use skep_model::Result;
+use skep_model::id::{NodeId, TaskId};
+use skep_model::standby::{LeaseState, Standby};
+use std::time::Duration;
+
+/// Delay before a node is asked again to remove a mirror that it still reports.
+const REMOVAL_RETRY_DELAY: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum StandbyJob {
+    /// A duty for the standby with this id. The job starts again in each epoch.
+    Duty { id: String, epoch: u64, duty: Duty },
+    /// Removes what a node keeps of a standby or a move that no longer needs it.
+    Remove(NodeId, String),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Duty {
+    /// Updates the standby at this interval.
+    Replicate(Duration),
+    /// Brings the images of these tasks to the standby's node.
+    FetchImages(Vec<TaskId>),
+    RenewLease,
+    SetUpLease,
+    CheckLease,
+    ReleaseLease,
+    /// Begins an automatic failover when the primary node is silent.
+    AwaitSilence,
+    FailOver,
+    CancelFailover,
+}
+
+pub(crate) fn desired_jobs(control: &ControlApi) -> Vec<StandbyJob> {
+    let mut jobs: Vec<_> =
+        control.unused_mirrors().into_iter().map(|(node, id)| StandbyJob::Remove(node, id)).collect();
+    for work in control.all_standby_work() {
+        let job = |duty| StandbyJob::Duty { id: work.standby.id.0.clone(), epoch: work.standby.epoch, duty };
+        jobs.extend(duties(&work).into_iter().map(job));
+    }
+    jobs
+}
+
+fn duties(work: &StandbyWork) -> Vec<Duty> {
+    let standby = &work.standby;
+    if standby.failover.is_some() {
+        return vec![if work.is_primary_ready { Duty::CancelFailover } else { Duty::FailOver }];
+    }
+    let mut duties = Vec::new();
+    if let Some(policy) = work.policy.filter(|_| work.should_replicate) {
+        duties.push(Duty::Replicate(policy.interval));
+        duties.push(Duty::FetchImages(work.tasks.iter().map(|task| task.id.clone()).collect()));
+    }
+    duties.extend(standby.may_renew_lease().then_some(Duty::RenewLease));
+    duties.extend(match standby.lease {
+        LeaseState::Requested if work.should_replicate => Some(Duty::SetUpLease),
+        LeaseState::Enforced if work.should_replicate => Some(Duty::CheckLease),
+        LeaseState::Releasing if work.is_primary_ready => Some(Duty::ReleaseLease),
+        _ => None,
+    });
+    duties.extend((work.automatic_failover == AutomaticFailover::Allowed).then_some(Duty::AwaitSilence));
+    duties
+}
+
+pub(crate) async fn run_job(control: &ControlApi, identity: &Identity, job: StandbyJob) {
+    let (standby, duty) = match job {
+        StandbyJob::Remove(node, id) => return remove_from_node(control, &node, &id).await,
+        StandbyJob::Duty { id, epoch, duty } => match control.standby(&id) {
+            Some(standby) if standby.epoch == epoch => (standby, duty),
+            _ => return,
+        },
+    };
+    let context = StandbyContext { control, identity, standby: &standby };
+    match duty {
+        Duty::Replicate(interval) => replication::keep_updated(&context, interval).await,
+        Duty::FetchImages(_) => replication::keep_images_ready(&context).await,
+        Duty::RenewLease => leases::keep_renewed(&context).await,
+        Duty::SetUpLease => leases::set_up(&context).await,
+        Duty::CheckLease => leases::keep_checked(&context).await,
+        Duty::ReleaseLease => leases::release(&context).await,
+        Duty::AwaitSilence => failover::begin_when_primary_is_silent(&context).await,
+        Duty::FailOver => failover::execute(&context).await,
+        Duty::CancelFailover => failover::cancel(&context).await,
+    }
+}
+
+async fn remove_from_node(control: &ControlApi, node: &NodeId, id: &str) {
+    let removed = async {
+        instruct_node(control, node, (Method::DELETE, id, "lease"), &u64::MAX).await?;
+        remove_mirror_files(control, node, id).await
+    };
+    if let Err(error) = removed.await {
+        tracing::debug!(%node, id, %error, "cannot remove an unused mirror yet");
+    }
+    tokio::time::sleep(REMOVAL_RETRY_DELAY).await;
+}
+
+/// What every duty works with.
+struct StandbyContext<'a> {
+    control: &'a ControlApi,
+    identity: &'a Identity,
+    /// The standby as it was when the job started. Writes fail once its epoch has ended.
+    standby: &'a Standby,
+}
+
+impl StandbyContext<'_> {
+    fn id(&self) -> &str {
+        self.standby.id.as_str()
+    }
+
+    fn volume_names(&self) -> String {
+        self.standby.volumes.keys().cloned().collect::<Vec<_>>().join(", ")
+    }
+
+    fn mirror(&self) -> Mirror<'_> {
+        Mirror {
+            control: self.control,
+            id: self.id().to_owned(),
+            source: self.standby.primary.clone(),
+            target: self.standby.node.clone(),
+            volumes: self.standby.volumes.clone(),
+        }
+    }
+
+    async fn update(&self, change: impl Fn(&mut Standby) + Sync) -> Result<()> {
+        self.control.update_standby(self.standby, &change).await
+    }
+
+    /// Logs a job's error and stores it where users see it. If the job succeeded, removes the stored error instead.
+    async fn record_outcome<T>(&self, job: &str, outcome: &Result<T>) {
+        let reason =
+            outcome.as_ref().err().map(|error| error.message.chars().take(TROUBLE_LENGTH_MAX).collect::<String>());
+        let is_new =
+            |reason: &&String| self.control.standby(self.id()).is_some_and(|now| now.errors.get(job) != Some(*reason));
+        if let Some(reason) = reason.as_ref().filter(is_new) {
+            tracing::warn!(volumes = self.volume_names(), reason, "a standby's job failed: {job}");
+        }
+        let stored = self.update(|standby| match &reason {
+            Some(reason) => _ = standby.errors.insert(job.to_owned(), reason.clone()),
+            None => _ = standby.errors.remove(job),
+        });
+        // The job is about to be replaced, here or on the next leader.
+        if let Err(error) = stored.await {
+            tracing::debug!(%error, job, "cannot store the outcome of a standby's job");
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! Standbys without automatic failover.
+
+use super::{copies, standby, updated_standby, why};
+use crate::everyday::common::{becomes, build_with, create, form, holds, own, refused, run, shell};
+use crate::swarm::{all_ready, settled};
+use anyhow::{Result, ensure};
+use skep_conformance::{Lab, Node, wait};
+
+const VOLUMES: &str = "/var/lib/skep/volumes";
+const SERVICE: &str = "--standby 1 --standby-interval 1s --mount src=data,dst=/data --mount src=log,dst=/log";
+
+fn in_task(manager: &Node, script: &str) -> Result<String> {
+    own(manager).ok(&["exec", "db.1", "sh", "-ec", script])
+}
+
+fn content(manager: &Node) -> Result<String> {
+    in_task(manager, "cd /; md5sum data/* log/*; stat -c '%n %u %a %h %Y' data data/* log/*")
+}
+
+fn runs_on(manager: &Node, node: &str) -> Result<()> {
+    becomes(node, || Ok(settled(manager, "db", 1)?.remove(0).node)).map(drop)
+}
+
+pub(super) fn failover_and_drain(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let manager = lab.node(1);
+    let second = lab.node(2);
+    let third = lab.node(3);
+    let skep = own(manager);
+    // Only the node that will be lost has the image.
+    second.import_busybox()?;
+    build_with(second, "app", "CMD [\"sleep\", \"100000\"]")?;
+    run(second, "volume create data")?;
+    create(&skep, "db", &format!("{SERVICE} --constraint node.role==worker app"))?;
+    runs_on(manager, "h2")?;
+    in_task(manager, "head -c 9000000 /dev/urandom >/data/table; echo 1 >/log/a; ln /log/a /log/b; chown 7 /data")?;
+    ensure!(updated_standby(manager)?["Node"] == "h3");
+    becomes("app", || run(third, "images"))?;
+    in_task(manager, "dd if=/dev/urandom of=/data/table bs=4096 count=1 seek=77 conv=notrunc 2>/dev/null")?;
+    let sent = updated_standby(manager)?["Snapshot"]["SentBytes"].as_u64();
+    ensure!(sent.is_some_and(|bytes| bytes < 3 * 4096), "{sent:?}");
+    ensure!(run(&skep, "volume ls --swarm")?.contains(" old (every "));
+    refused(&skep, "volume failover --force db", "skep volume move data h3")?;
+    let kept = content(manager)?;
+
+    // This write never reaches the standby.
+    lab.cut(&[2])?;
+    shell(second, &format!("echo late >{VOLUMES}/log/_data/late"))?;
+    becomes("skep volume failover db", || why(manager, "db"))?;
+    second.power_off()?;
+    refused(&skep, "volume failover db", "make sure that this node is off")?;
+    ensure!(run(&skep, "volume failover --force --quiet db")?.contains("seconds passed until the loss was noticed"));
+    runs_on(manager, "h3")?;
+    ensure!(content(manager)? == kept);
+    ensure!(why(manager, "db")?.contains("last failover of data, log: from node h2"));
+
+    // The old node returns, and keeps the new standby beside its stale copy.
+    second.power_on()?;
+    second.start_daemon()?;
+    all_ready(lab, 1)?;
+    ensure!(updated_standby(manager)?["Node"] == "h2");
+    ensure!(copies(manager)?.contains("log h2 stale\nlog h3 current"));
+    in_task(manager, "echo last >/log/last")?;
+    let kept = content(manager)?;
+    run(&skep, "node update --availability drain h3")?;
+    runs_on(manager, "h2")?;
+    ensure!(content(manager)? == kept);
+    ensure!(shell(second, &format!("cat {VOLUMES}/log-stale-*/_data/late"))? == "late");
+
+    // Nothing of the earlier standbys stays behind.
+    for node in [second, third] {
+        let leftovers = format!("cd {VOLUMES}; find . -path './.mirrors/*' -o -path './.incoming/*'");
+        becomes("[]", || Ok(format!("[{}]", shell(node, &leftovers)?)))?;
+    }
+    becomes("no node can keep it", || why(manager, "db")).map(drop)
+}
+
+pub(super) fn relayed(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let manager = lab.node(1);
+    let worker = lab.node(2);
+    let skep = own(manager);
+    let closed =
+        "table inet own { chain out { type filter hook output priority 0; tcp dport { 7946, 7947 } reject; }; }";
+    manager.inside_ok(&["nft", closed])?;
+    run(worker, "volume create data")?;
+    create(&skep, "db", &format!("{SERVICE} --failover auto busybox sleep 100000"))?;
+    runs_on(manager, "h2")?;
+    in_task(manager, "head -c 9000000 /dev/urandom >/data/table; echo 1 >/log/a")?;
+    updated_standby(manager)?;
+    becomes("open 7947/tcp", || why(manager, "db"))?;
+    ensure!(standby(manager)?["HasLease"] == false);
+
+    // No exec fails because of the pauses, and a restarted daemon sends no file again.
+    for number in 0..100 {
+        in_task(manager, &format!("echo {number} >/log/a"))?;
+    }
+    let table = format!("find {VOLUMES}/.mirrors -size +8M -printf '%i %T@'");
+    let before = shell(manager, &table)?;
+    worker.kill_daemon()?;
+    worker.start_daemon()?;
+    updated_standby(manager)?;
+    ensure!(!before.is_empty() && shell(manager, &table)? == before);
+
+    // A standby that somebody has deleted is made again.
+    shell(manager, &format!("rm -r {VOLUMES}/.mirrors"))?;
+    wait::until("a new copy", || holds(!shell(manager, &table)?.is_empty()))?;
+    updated_standby(manager)?;
+    let kept = content(manager)?;
+
+    // Without a lease the failover waits for the user, and the standby outlives the node's removal.
+    worker.power_off()?;
+    becomes("no automatic failover: the node had no lease", || why(manager, "db"))?;
+    run(&skep, "node rm --force h2")?;
+    run(&skep, "volume failover --force --quiet db")?;
+    runs_on(manager, "h1")?;
+    holds(content(manager)? == kept)
+}

@@ -1,0 +1,89 @@
+//! Standby copies of volumes, their leases, and failovers.
+
+mod by_hand;
+mod databases;
+mod leases;
+mod recorder;
+
+use crate::Scenario;
+use crate::everyday::common::{own, run, shell};
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+use skep_conformance::{Node, Options, wait};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// Covers the detection of a lost node, both leases, and a database's recovery on a busy machine.
+const FAILOVER_MAX: Duration = Duration::from_secs(150);
+
+pub(crate) const SCENARIOS: &[Scenario] = &[
+    Scenario {
+        name: "standby_fails_over_through_faults",
+        options: || Options::for_test(3).images(1500),
+        run: |lab| databases::through_faults(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "standby_lease_outlives_daemons",
+        options: || Options::for_test(3),
+        run: |lab| leases::outlives_daemons(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "standby_fails_over_after_a_partition",
+        options: || Options::for_test(3),
+        run: |lab| databases::after_a_partition(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "standby_fails_over_by_hand",
+        options: || Options::for_test(3),
+        run: |lab| by_hand::failover_and_drain(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "standby_through_the_leader_and_beside_mistakes",
+        options: || Options::for_test(2),
+        run: |lab| by_hand::relayed(lab),
+        every_client: false,
+    },
+];
+
+/// Returns the swarm's only standby.
+fn standby(manager: &Node) -> Result<Value> {
+    let all = manager.get("/skep/standbys")?;
+    ensure!(all.as_array().is_some_and(|all| all.len() == 1), "{all:#}");
+    Ok(all[0].clone())
+}
+
+/// Waits until the standby shows an instant after this call, and returns it.
+fn updated_standby(manager: &Node) -> Result<Value> {
+    let asked = SystemTime::now();
+    wait::within(FAILOVER_MAX, "an update of the standby", || {
+        let standby = standby(manager)?;
+        let taken_at = standby["Snapshot"]["TakenAt"].as_str().with_context(|| format!("{standby:#}"))?;
+        ensure!(parse_time(manager, taken_at)? > asked, "{standby:#}");
+        Ok(standby)
+    })
+}
+
+/// Waits until a failover can happen by itself, and returns the standby.
+fn armed_standby(manager: &Node) -> Result<Value> {
+    wait::within(FAILOVER_MAX, "a lease", || {
+        let standby = updated_standby(manager)?;
+        ensure!(standby["HasLease"] == true && standby["Problems"] == serde_json::json!([]), "{standby:#}");
+        Ok(standby)
+    })
+}
+
+fn parse_time(node: &Node, rfc3339: &str) -> Result<SystemTime> {
+    Ok(UNIX_EPOCH + Duration::from_nanos(shell(node, &format!("date -d {rfc3339} +%s%N"))?.parse()?))
+}
+
+/// Lists the copies of all volumes as `NAME NODE COPY`.
+fn copies(manager: &Node) -> Result<String> {
+    own(manager).ok(&["volume", "ls", "--swarm", "--format", "{{.Name}} {{.Node}} {{.Copy}}"])
+}
+
+fn why(manager: &Node, service: &str) -> Result<String> {
+    run(&own(manager), &format!("service why {service}"))
+}
