@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 const BUILD: [(&str, &str); 3] =
     [("gcc", "/usr/bin/gcc"), ("pkg-config", "/usr/bin/pkg-config"), ("libseccomp-dev", "/usr/include/seccomp.h")];
 /// Additional packages needed for testing.
-const TESTS: [(&str, &str); 28] = [
+const TESTS: [(&str, &str); 29] = [
     ("busybox-static", "/bin/busybox"),
     ("curl", "/usr/bin/curl"),
     ("iproute2", "/sbin/ip"),
@@ -33,6 +33,8 @@ const TESTS: [(&str, &str); 28] = [
     // An ACME certificate authority, and the tool that reads volume backups.
     ("pebble", "/usr/bin/pebble"),
     ("zstd", "/usr/bin/zstd"),
+    // For checking and restoring backup repositories without skep.
+    ("restic", "/usr/bin/restic"),
     // A load balancer in front of the proxy, and the tool that writes password files.
     ("haproxy", "/usr/sbin/haproxy"),
     ("apache2-utils", "/usr/bin/htpasswd"),

@@ -37,7 +37,8 @@ const BESIDE_0_3: [&str; 4] = [
     "docker_20_10::upgraded_from_0_3_with_volumes",
 ];
 const TRAEFIK_SCENARIO: &str = "skep::tools_real_traefik";
-const BUCKET_SCENARIO: &str = "docker_20_10::everyday_backups_in_a_bucket";
+const BUCKET_SCENARIOS: [&str; 2] =
+    ["docker_20_10::everyday_backups_in_a_bucket", "docker_20_10::everyday_repository_rebuilds_a_swarm"];
 /// Long scenarios, each with the packages that only it needs.
 const OWN_PACKAGES: [(&str, &[(&str, &str)]); 3] = [
     (BROWSER_SCENARIO, &[("chromium", "/usr/bin/chromium"), ("fonts-dejavu-core", "/usr/share/fonts/truetype/dejavu")]),
@@ -151,7 +152,7 @@ pub(crate) fn clusters(filter: Option<&str>, all: bool) -> Result<()> {
         setup::packages()?;
         more.push(("SKEP_TEST_CONSOLE_MODULES".to_owned(), sdk::console_modules()?.display().to_string()));
     }
-    if is_run(BUCKET_SCENARIO) {
+    if BUCKET_SCENARIOS.into_iter().any(is_run) {
         more.extend(unpack::minio()?.map(|program| ("SKEP_TEST_MINIO".to_owned(), program.display().to_string())));
     }
     conformance("cluster", "clusters of machines", (filter, all), Build::Debug, &more)

@@ -43,10 +43,11 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("skep-netd", &["skep-proto", "skep-model"]),
     ("skep-lease", &["skep-cgroup", "skep-identity", "skep-netd", "skep-model"]),
     ("skep-proxy", &["skep-tls", "skep-model"]),
-    ("skep-operations", &["skep-engine", "skep-manager", "skep-tls", "skep-model"]),
+    ("skep-restic", &["skep-model"]),
+    ("skep-operations", &["skep-engine", "skep-manager", "skep-restic", "skep-tls", "skep-model"]),
     (
         "skep-upkeep",
-        &["skep-operations", "skep-engine", "skep-identity", "skep-lease", "skep-manager", "skep-tls", "skep-model"],
+        &["skep-operations", "skep-engine", "skep-identity", "skep-lease", "skep-manager", "skep-restic", "skep-tls", "skep-model"],
     ),
     (
         "skep-metrics",

@@ -12,7 +12,7 @@ use skep_model::network_state::NetdStatus;
 use skep_model::node::{AttachmentRequest, Availability};
 use skep_model::packet_path_trace::ServicePathTrace;
 use skep_model::{Error, Result};
-use skep_operations::backup::ServiceBackupOperations;
+use skep_operations::backup::{FetchedSwarmBackup, ServiceBackupOperations, SwarmBackupRequest};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -89,6 +89,10 @@ pub trait SwarmLifecycle: Send + Sync + 'static {
     /// manager.
     fn backup_plans(&self) -> Result<Box<dyn ServiceBackupOperations>> {
         Err(Error::not_implemented("this node does not back up services"))
+    }
+    /// Loads the images of a backup in a swarm's repository, and returns its state. This node needs no swarm for it.
+    async fn fetch_swarm_backup(&self, _request: SwarmBackupRequest) -> Result<FetchedSwarmBackup> {
+        Err(Error::not_implemented("this node does not restore swarms"))
     }
 }
 

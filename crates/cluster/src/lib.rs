@@ -24,6 +24,7 @@ pub mod standbys;
 pub mod store;
 pub mod store_command;
 mod stored_object;
+mod swarm_backup_plan;
 pub mod version_compatibility;
 pub mod volume_backup_plan;
 

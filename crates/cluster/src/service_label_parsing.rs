@@ -38,15 +38,22 @@ const BACKUP_TO: &str = "skep.backup-to";
 const BACKUP_KEEP: &str = "skep.backup-keep";
 const BACKUP_COMMAND: &str = "skep.backup-command";
 const BACKUP_SECRET: &str = "skep.backup-secret";
+const BACKUP_PASSWORD_SECRET: &str = "skep.backup-password-secret";
+const BACKUP_KEEP_DAILY: &str = "skep.backup-keep-daily";
+const BACKUP_KEEP_WEEKLY: &str = "skep.backup-keep-weekly";
+const BACKUP_KEEP_MONTHLY: &str = "skep.backup-keep-monthly";
+pub(crate) const BACKUP_CHECK: &str = "skep.backup-check";
+const REPOSITORY_OPTIONS: [&str; 4] = [BACKUP_KEEP_DAILY, BACKUP_KEEP_WEEKLY, BACKUP_KEEP_MONTHLY, BACKUP_CHECK];
 /// Prefix of swarm-cronjob's labels.
 pub(crate) const CRONJOB: &str = "swarm.cronjob.";
 
 /// The service labels that need skep 0.3 or later on all nodes. Each entry pairs a main label with the labels that set
 /// its options and have no effect without it.
-const GROUPS: [(&str, &[&str]); 11] = [
+const GROUPS: [(&str, &[&str]); 12] = [
     (SCHEDULE, &[MISSED, OVERLAP]),
     (ROUTES_LABEL, &[]),
-    (BACKUP, &[BACKUP_TO, BACKUP_KEEP, BACKUP_COMMAND, BACKUP_SECRET]),
+    (BACKUP, &[BACKUP_TO, BACKUP_KEEP, BACKUP_COMMAND, BACKUP_SECRET, BACKUP_PASSWORD_SECRET]),
+    (BACKUP_PASSWORD_SECRET, &REPOSITORY_OPTIONS),
     (PRIVILEGED, &[]),
     (DEVICES, &[]),
     (GPUS, &[]),
@@ -64,6 +71,7 @@ const PREFIX: &str = "skep.";
 const TYPO_DISTANCE_MAX: usize = 3;
 
 const BACKUPS_KEPT_DEFAULT: usize = 7;
+const BACKUP_CHECK_DEFAULT: &str = "@weekly";
 const FOLLOW_PERIOD_MIN: Duration = Duration::from_secs(1);
 
 fn parse_size_label(labels: &Labels, key: &str) -> Result<u64, String> {
@@ -324,6 +332,21 @@ pub struct VolumeBackupPlan {
     pub command: String,
     /// Name of the secret with the bucket's keys.
     pub secret: String,
+    /// The settings for a restic repository, or `None` if backups are tars.
+    pub repository: Option<RepositoryPlan>,
+}
+
+/// The settings of backups that go to a restic repository.
+#[derive(Debug, Clone)]
+pub struct RepositoryPlan {
+    /// Name of the secret with the repository's password.
+    pub password_secret: String,
+    /// For how many days, weeks and months the last backup is kept, beside the newest backups.
+    pub keep_daily: usize,
+    pub keep_weekly: usize,
+    pub keep_monthly: usize,
+    /// When the backups are read back, or `None` for never.
+    pub check: Option<CronSchedule>,
 }
 
 /// Parses a service's backup plan, or returns `None` if it has none.
@@ -356,13 +379,39 @@ pub fn parse_backup_plan(labels: &Labels) -> Result<Option<VolumeBackupPlan>, St
         keep,
         command: text(BACKUP_COMMAND),
         secret,
+        repository: parse_repository_plan(labels)?,
     }))
+}
+
+fn parse_repository_plan(labels: &Labels) -> Result<Option<RepositoryPlan>, String> {
+    let Some(password_secret) = non_empty_label(labels, BACKUP_PASSWORD_SECRET) else { return Ok(None) };
+    // The service's name is appended to the URL, and must become part of its path.
+    if non_empty_label(labels, BACKUP_TO).is_some_and(|to| !to.starts_with('/') && to.contains(['?', '#'])) {
+        return Err(format!("label {BACKUP_TO}: the URL of a repository cannot have ? or #: remove that part"));
+    }
+    let count = |key| parse_label(labels, key, "a number", |value| value.parse().ok()).map(Option::unwrap_or_default);
+    let zone = non_empty_label(labels, ZONE).unwrap_or_default();
+    let pattern = Some(non_empty_label(labels, BACKUP_CHECK).unwrap_or(BACKUP_CHECK_DEFAULT));
+    let check = pattern.filter(|pattern| *pattern != "off").map(|pattern| CronSchedule::parse(pattern, zone));
+    Ok(Some(RepositoryPlan {
+        password_secret: password_secret.to_owned(),
+        keep_daily: count(BACKUP_KEEP_DAILY)?,
+        keep_weekly: count(BACKUP_KEEP_WEEKLY)?,
+        keep_monthly: count(BACKUP_KEEP_MONTHLY)?,
+        check: check.transpose().map_err(|reason| format!("label {BACKUP_CHECK}: {reason}"))?,
+    }))
+}
+
+/// Names the label that sends a service's backups to a restic repository. Version 0.3 would write tars in the clear.
+pub(crate) fn backup_label_requiring_v0_4(labels: &Labels) -> Option<&'static str> {
+    non_empty_label(labels, BACKUP_PASSWORD_SECRET).map(|_| BACKUP_PASSWORD_SECRET)
 }
 
 /// Lists the names of the secrets that a service's labels refer to, as written there and without looking them up.
 pub(crate) fn referenced_secret_names(labels: &Labels) -> impl Iterator<Item = &str> {
     let of_routes = route_labels::SECRET_SETTINGS.into_iter().flat_map(|name| setting_values(labels, name));
-    of_routes.chain(non_empty_label(labels, BACKUP).and_then(|_| non_empty_label(labels, BACKUP_SECRET)))
+    let of_backups = non_empty_label(labels, BACKUP).into_iter().flat_map(|_| [BACKUP_SECRET, BACKUP_PASSWORD_SECRET]);
+    of_routes.chain(of_backups.filter_map(|key| non_empty_label(labels, key)))
 }
 
 #[cfg(test)]

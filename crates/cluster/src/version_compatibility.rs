@@ -26,6 +26,9 @@ fn setting_requiring_highest_feature_level(service: &Service) -> Option<(String,
     if parse_standby_policy(&service.spec.labels).is_ok_and(|policy| policy.is_some()) {
         return Some(("a standby".into(), FeatureLevel::STANDBYS));
     }
+    if let Some(label) = service_label_parsing::backup_label_requiring_v0_4(&service.spec.labels) {
+        return Some((format!("the label {label}"), FeatureLevel(0, 4)));
+    }
     let resources = &service.spec.task.resources;
     if resources.swap_bytes.is_some() || resources.memory_swappiness.is_some() {
         return Some(("a setting for swap".into(), FeatureLevel(0, 4)));
@@ -88,6 +91,7 @@ pub(crate) fn set_required_feature_level(store: &Store, service: &mut Service) -
 pub(crate) fn set_level_required_by_swarm_settings(store: &Store, cluster: &mut Cluster) -> Result<(), String> {
     let since = FeatureLevel::ROUTE_SETTINGS;
     let setting = crate::proxy_settings::first_proxy_setting(&cluster.spec.labels);
+    let setting = setting.or_else(|| service_label_parsing::backup_label_requiring_v0_4(&cluster.spec.labels));
     let Some(label) = setting.filter(|_| cluster.level_in_use < since) else { return Ok(()) };
     if let Some(old) = format_nodes_older_than(store, since) {
         return Err(format!("the label {label} needs skep {since} on every node: upgrade or remove {old}"));
@@ -181,6 +185,20 @@ mod tests {
         assert!(edit::update_node(&world.store, &back.id, back.meta.version, promoted).is_err());
         world.plan_until_idle();
         assert_eq!(world.service_tasks(&id).iter().map(|task| task.node_id.as_str()).collect::<Vec<_>>(), ["n1", "n1"]);
+    }
+
+    #[test]
+    fn a_backup_repository_waits_for_the_last_node_of_0_3() {
+        let mut world = TestCluster::with_nodes(2);
+        runs(&mut world, "n1", "0.4.0");
+        runs(&mut world, "n2", "0.3.0");
+        let labels = [("skep.backup-password-secret".to_owned(), "key".to_owned())];
+        let spec = ServiceSpec { labels: labels.clone().into(), ..replicated_spec("db", 1) };
+        let refusal = world.try_create_service(spec).unwrap_err().message;
+        assert!(refusal.contains("skep.backup-password-secret needs skep 0.4"), "{refusal}");
+        let mut cluster = Cluster::clone(world.store.cluster().unwrap());
+        cluster.spec.labels.extend(labels);
+        assert!(set_level_required_by_swarm_settings(&world.store, &mut cluster).unwrap_err().contains("n2 (0.3)"));
     }
 
     #[test]

@@ -29,10 +29,10 @@ impl VolumeBackupPlan {
         self.to.starts_with('/')
     }
 
-    /// Whether the URL looks like `https://BUCKET.HOST`. This is a heuristic; only the object store knows for certain.
+    /// Whether `url` looks like `https://BUCKET.HOST`. This is a heuristic; only the object store knows for certain.
     #[must_use]
-    pub fn has_bucket_in_hostname(&self) -> bool {
-        let authority = self.url_authority_and_path().0.to_ascii_lowercase();
+    pub fn has_bucket_in_hostname(url: &str) -> bool {
+        let authority = Self::url_authority_and_path(url).0.to_ascii_lowercase();
         let host = authority.split(':').next().unwrap_or_default();
         let known = ENDPOINT_DOMAINS.iter().find_map(|(domain, count)| Some((host.strip_suffix(domain)?, *count)));
         match known {
@@ -41,15 +41,15 @@ impl VolumeBackupPlan {
         }
     }
 
-    fn url_authority_and_path(&self) -> (&str, &str) {
-        let rest = self.to.split_once("://").map_or("", |(_, rest)| rest);
+    fn url_authority_and_path(url: &str) -> (&str, &str) {
+        let rest = url.split_once("://").map_or("", |(_, rest)| rest);
         let rest = rest.split(['?', '#']).next().unwrap_or_default();
         rest.split_once('/').unwrap_or((rest, ""))
     }
 
     fn has_bucket_name(&self) -> bool {
-        let (authority, path) = self.url_authority_and_path();
-        !authority.is_empty() && (!path.trim_matches('/').is_empty() || self.has_bucket_in_hostname())
+        let (authority, path) = Self::url_authority_and_path(&self.to);
+        !authority.is_empty() && (!path.trim_matches('/').is_empty() || Self::has_bucket_in_hostname(&self.to))
     }
 }
 
@@ -90,6 +90,13 @@ impl VolumeBackupPlan {
     #[must_use]
     pub fn eq_ignoring_schedule(&self, other: &Self) -> bool {
         (&self.to, &self.secret, &self.command) == (&other.to, &other.secret, &other.command)
+            && self.password_secret() == other.password_secret()
+    }
+
+    /// Returns the name of the secret with the repository's password, or `None` if backups are tars.
+    #[must_use]
+    pub fn password_secret(&self) -> Option<&str> {
+        self.repository.as_ref().map(|repository| repository.password_secret.as_str())
     }
 }
 

@@ -12,7 +12,7 @@ use skep_manager::ControlApi;
 use skep_model::id::NodeId;
 use skep_model::node::AttachmentRequest;
 use skep_model::{Error, Result};
-use skep_operations::backup::ServiceBackupOperations;
+use skep_operations::backup::{FetchedSwarmBackup, ServiceBackupOperations, SwarmBackupRequest};
 
 #[async_trait]
 impl SwarmLifecycle for SwarmMembership {
@@ -69,6 +69,10 @@ impl SwarmLifecycle for SwarmMembership {
         let network = given.network.clone();
         let addresses = given.addresses.clone();
         Ok(SwarmNetworkAttachment { id, network, addresses, hold: Box::new(given) })
+    }
+
+    async fn fetch_swarm_backup(&self, request: SwarmBackupRequest) -> Result<FetchedSwarmBackup> {
+        skep_upkeep::fetch_swarm_backup(self.shared.deps.engine.clone(), request).await
     }
 
     fn backup_plans(&self) -> Result<Box<dyn ServiceBackupOperations>> {

@@ -47,5 +47,5 @@ mod timeout_stream;
 pub mod volume;
 
 pub use config::{AddressPool, DefaultBridgeConfig, EngineConfig, EngineDefaults, TransferLimits};
-pub use engine::{BackupRequest, Engine, ImageRetentionPolicy, VolumeWatcher};
+pub use engine::{BackupRequest, Engine, HeldVolumes, ImageRetentionPolicy, StagedFiles, VolumeWatcher};
 pub use netd::Netd;

@@ -31,20 +31,22 @@ pub async fn call_node_api(
     if response.status().is_success() { Ok(response.into_body()) } else { Err(response_to_error(response).await) }
 }
 
-/// Sends a request that upgrades the connection to `node`, and returns the raw stream.
+/// Asks `node` to upgrade a request for `path`, and returns the connection.
 ///
 /// # Errors
-/// As for [`call_node_api`].
-pub async fn open_node_stream(control: &ControlApi, node: &NodeId, path: &str) -> Result<TokioIo<Upgraded>> {
+/// The node is unreachable, or it responds with an error, which is passed on.
+pub async fn open_upgraded_connection(control: &ControlApi, node: &NodeId, path: &str) -> Result<TokioIo<Upgraded>> {
     let request = Request::post(format!("{VERSION_PREFIX}{path}")).header(header::HOST, "node");
-    let request = request.header(header::CONNECTION, "Upgrade").header(header::UPGRADE, "tcp");
-    let request = request.body(Body::empty()).map_err(|_| Error::invalid("malformed request path"))?;
+    let request = request.header(header::CONNECTION, "Upgrade").header(header::UPGRADE, "tcp").body(Body::empty());
+    let request = request.map_err(|_| Error::invalid("malformed request path"))?;
     let response = send_raw_request(control, node, request).await?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         return Err(response_to_error(response).await);
     }
     let upgraded = hyper::upgrade::on(response).await;
-    upgraded.map(TokioIo::new).map_err(|error| Error::unavailable(format!("the stream broke off: {error}")))
+    upgraded
+        .map(TokioIo::new)
+        .map_err(|error| Error::unavailable(format!("the stream to node {node} broke off: {error}")))
 }
 
 async fn response_to_error(response: Response<Body>) -> Error {

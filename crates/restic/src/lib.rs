@@ -1,1 +1,23 @@
-//! Backups in the repository format of restic.
+//! Backups in the repository format of restic, through the library `rustic_core`.
+//!
+//! This crate adds what the library lacks. It takes restic's locks, and it fails a backup that cannot read a file,
+//! where the library would leave the file out. Nothing is cached on disk. All calls block.
+
+mod backup_list;
+mod connection;
+mod error;
+mod file_modes;
+mod lock;
+mod repository;
+mod retention;
+mod source;
+mod storage;
+mod tar_export;
+
+pub use backup_list::{Backup, BackupSelector, select_backup};
+pub use connection::{Canceller, Connection};
+pub use error::RepositoryError;
+pub use repository::{BackupReader, BackupWriter, NewBackup, Repository};
+pub use retention::RetentionPolicy;
+pub use source::BackupSource;
+pub use storage::{DirectoryStorage, FILE_BYTES_MAX, Storage, StoredFile};

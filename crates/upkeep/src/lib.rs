@@ -17,7 +17,7 @@ mod stale_volume_copies;
 mod standbys;
 mod volume_moves;
 
-pub use backups::BackupRequestHandler;
+pub use backups::{BackupRequestHandler, fetch_swarm_backup};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 pub use image_pruning::auto_prune_images;
@@ -50,6 +50,7 @@ enum UpkeepJob {
     CertificateCleanup,
     Tag(ServiceId),
     Backups(ServiceId),
+    SwarmBackups,
     /// The job that runs one phase of moving volumes to another node. Holds the source node, the move's ID and the
     /// phase's number.
     Move(NodeId, String, u8),
@@ -90,6 +91,7 @@ pub async fn run_leader_jobs(
 /// Lists the jobs that should be running, and clears the recorded failures of jobs that no longer exist.
 async fn desired_jobs(control: &ControlApi) -> BTreeSet<UpkeepJob> {
     let mut desired_jobs = BTreeSet::from([UpkeepJob::CertificateReports, UpkeepJob::CertificateCleanup]);
+    desired_jobs.insert(UpkeepJob::SwarmBackups);
     let services = job_context::supported_services(control);
     let hosts = certificates::hosts_to_order(control, &services);
     desired_jobs.extend(hosts.into_iter().map(|(host, challenge)| UpkeepJob::Certificate { host, challenge }));
@@ -138,6 +140,7 @@ fn status_keys_for_job_errors(job: &UpkeepJob) -> Vec<String> {
         | UpkeepJob::Certificate { .. }
         | UpkeepJob::CertificateReports
         | UpkeepJob::CertificateCleanup
+        | UpkeepJob::SwarmBackups
         | UpkeepJob::Move(..)
         | UpkeepJob::Standby(_)
         | UpkeepJob::Mark(_) => Vec::new(),
@@ -168,6 +171,7 @@ fn run_job(context: Arc<JobContext>, identity: Identity, job: UpkeepJob) -> BoxF
         UpkeepJob::CertificateCleanup => async move { certificates::clean_up_certificates(&context).await }.boxed(),
         UpkeepJob::Tag(service) => async move { follow_image_tags::follow_image_tag(&context, &service).await }.boxed(),
         UpkeepJob::Backups(service) => async move { backups::run_backup_schedule(&context, &service).await }.boxed(),
+        UpkeepJob::SwarmBackups => async move { backups::run_swarm_backup_schedule(&context).await }.boxed(),
         UpkeepJob::Move(from, id, _) => async move { volume_moves::run_move_phase(&context, &from, &id).await }.boxed(),
         UpkeepJob::Standby(job) => async move { standbys::run_job(&context.control, &identity, job).await }.boxed(),
         UpkeepJob::Mark(mark) => {

@@ -13,7 +13,7 @@ use skep_model::volume_mirror::{
 };
 use skep_model::{Error, Result, Timestamp};
 use skep_operations::mirror_relay::{Side, relay_round};
-use skep_operations::node_client::open_node_stream;
+use skep_operations::node_client::open_upgraded_connection;
 use std::time::Duration;
 
 /// The copy of a group of volumes on another node.
@@ -86,7 +86,7 @@ impl Mirror<'_> {
                 peer_address: self.control.node(peer.as_str())?.status.address.clone(),
             };
             let path = path_with_query(&format!("/skep/mirrors/{}/{verb}", self.id), &[("round", &to_json(&request)?)]);
-            let opened = Box::pin(open_node_stream(self.control, node, &path)).await;
+            let opened = Box::pin(open_upgraded_connection(self.control, node, &path)).await;
             opened.map_err(|error| prefix_error_with_node(self.control, node, error))
         };
         let target = open(&self.target, "receive", &self.source).await?;

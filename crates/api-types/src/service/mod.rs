@@ -167,3 +167,93 @@ wire! {
         warnings: Vec<String>,
     }
 }
+
+wire! {
+    /// Names a restic repository.
+    pub BackupRepository {
+        /// A service, whose settings name the repository; or the repository's directory or URL.
+        source: String,
+        /// The names of the secrets with the password and with the bucket's keys. Empty for those of the service.
+        password_secret: String,
+        bucket_secret: String,
+        /// The node that reads the repository. May be empty, except for a restore.
+        node: String,
+    }
+}
+
+wire! {
+    /// Request of `POST /skep/repository/backups`.
+    pub BackupListRequest {
+        repository: BackupRepository,
+        /// Whether all data is read back and verified first.
+        check: bool,
+    }
+}
+
+wire! {
+    /// Response of `POST /skep/repository/backups`, with the oldest backup first.
+    pub BackupList {
+        backups: Vec<RepositoryBackup>,
+        warnings: Vec<String>,
+    }
+}
+
+wire! {
+    /// One backup of all volumes of a replica.
+    pub RepositoryBackup {
+        #[serde(rename = "ID")]
+        id: String,
+        time: String,
+        replica: String,
+        volumes: Vec<String>,
+        size_bytes: u64,
+        /// What the backup has added to the repository, after deduplication and compression.
+        added_bytes: u64,
+    }
+}
+
+wire! {
+    /// Request of `POST /skep/repository/restore`.
+    pub BackupRestoreRequest {
+        repository: BackupRepository,
+        /// `latest`, an ID or a time.
+        backup: String,
+        /// May be empty if only one replica has backups of the volume.
+        replica: String,
+        /// The volume's name in the backup, if that is not `volume`.
+        source_volume: String,
+        volume: String,
+        force: bool,
+    }
+}
+
+wire! {
+    /// Response of `POST /skep/repository/restore`.
+    pub BackupRestoreResponse {
+        backup: RepositoryBackup,
+        /// The volume that keeps the previous content, if there was any.
+        replaced_volume: String,
+    }
+}
+
+wire! {
+    /// Request of `POST /swarm/repository/fetch`, which loads the images of a swarm's backup and returns its state.
+    pub SwarmBackupFetchRequest {
+        /// The directory or URL of the swarm's repository.
+        repository: String,
+        password: crate::RedactedString,
+        /// The lines that a secret with a bucket's keys has.
+        bucket_keys: crate::RedactedString,
+        /// `latest`, an ID or a time.
+        backup: String,
+    }
+}
+
+wire! {
+    /// Response of `POST /swarm/repository/fetch`.
+    pub SwarmBackupFetchResponse {
+        backup: RepositoryBackup,
+        /// The body for `POST /swarm/restore` in base64. Its passphrase is the repository's password.
+        state: String,
+    }
+}

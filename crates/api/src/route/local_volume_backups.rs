@@ -5,13 +5,19 @@ use crate::error::{HandlerResult, no_content_response, ok_json};
 use crate::extractors::{NameParam, QueryParams};
 use axum::Router;
 use axum::body::Body;
-use axum::extract::State;
+use axum::extract::{Request, State};
 use axum::response::IntoResponse;
 use axum::routing::post;
+use http::{StatusCode, header};
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
 use serde_json::json;
-use skep_engine::{BackupRequest, Engine, dedicated_thread};
+use skep_engine::image::ContentAllowedForPeer;
+use skep_engine::{Engine, dedicated_thread};
 use skep_model::{Error, Result, Timestamp};
-use skep_operations::backup::{NodeBackupRequest, StoredBackupResponse, VolumeBackupSeries};
+use skep_operations::backup::{
+    NODE_IMAGE_PATH, NodeBackupRequest, StoredBackupResponse, VolumeBackupSeries, repository,
+};
 use std::fs::{self, File};
 use std::io::{self, Cursor};
 use std::os::unix::fs::OpenOptionsExt;
@@ -29,10 +35,41 @@ const PARTIAL: &str = ".partial";
 pub(crate) fn routes() -> Router<ApiBackend> {
     Router::new()
         .route("/skep/backups/check", post(check_backup_dir_writable))
+        .route(NODE_IMAGE_PATH, post(send_image))
+        .route(repository::NODE_PATH, post(run_repository_job))
         .route("/skep/backups/series", post(get_prunable_backup_series))
         .route("/skep/backups/store", post(store_backup))
         .route("/skep/backups/stream", post(stream_backup))
         .route("/skep/volumes/{name}/store", post(back_up_single_volume))
+}
+
+/// Upgrades the connection, over which the manager then sends a job for a restic repository.
+async fn run_repository_job(State(backend): State<ApiBackend>, request: Request) -> HandlerResult {
+    upgrade_and_serve(request, |connection| repository::serve_job(backend.engine, connection))
+}
+
+/// Upgrades the connection, and sends an image over it as to any other node.
+async fn send_image(State(backend): State<ApiBackend>, query: QueryParams, request: Request) -> HandlerResult {
+    upgrade_and_serve(request, |connection| async move {
+        let image = ContentAllowedForPeer::Image(query.get("id"));
+        backend.engine.images().send_to_peer(image, Box::new(connection)).await.map_err(io::Error::other)
+    })
+}
+
+fn upgrade_and_serve<F: Future<Output = io::Result<()>> + Send>(
+    request: Request,
+    serve: impl FnOnce(TokioIo<Upgraded>) -> F + Send + 'static,
+) -> HandlerResult {
+    tokio::spawn(async move {
+        let served = match hyper::upgrade::on(request).await {
+            Ok(connection) => Box::pin(serve(TokioIo::new(connection))).await,
+            Err(error) => Err(io::Error::other(error)),
+        };
+        if let Err(error) = served {
+            tracing::warn!(%error, "a manager's request for a backup repository has ended early");
+        }
+    });
+    Ok((StatusCode::SWITCHING_PROTOCOLS, [(header::CONNECTION, "Upgrade"), (header::UPGRADE, "tcp")]).into_response())
 }
 
 /// Tests whether backups can be written to a directory.
@@ -49,23 +86,9 @@ async fn check_backup_dir_writable(query: QueryParams) -> HandlerResult {
 }
 
 /// Handles the leader's question of which backups it is allowed to delete under the retention limit, for each volume in
-/// the request. Only backups made since the volume's last restore qualify; see [`backup_series_since_restore`].
+/// the request. Only backups made since the volume's last restore qualify.
 async fn get_prunable_backup_series(State(backend): State<ApiBackend>, body: Body) -> HandlerResult {
-    ok_json(&backup_series_since_restore(&backend.engine, &read_backup_request(body).await?))
-}
-
-/// Returns, for each volume in `backup`, the time range in which old backups are allowed to be deleted. The range
-/// starts no earlier than the volume's last restore, so backups from before the restore are kept.
-///
-/// This is computed on the volume's node and not on the leader. The leader learns of a restore only from the node's
-/// next report, and a backup could run before that.
-fn backup_series_since_restore(engine: &Engine, backup: &NodeBackupRequest) -> Vec<VolumeBackupSeries> {
-    let adjust = |series: &VolumeBackupSeries| {
-        let restored_at =
-            engine.find_volume_on_this_host(&series.volume).map_or(Timestamp::NEVER, |volume| volume.restored_at);
-        VolumeBackupSeries { since: series.since.max(restored_at), ..series.clone() }
-    };
-    backup.series.iter().map(adjust).collect()
+    ok_json(&read_backup_request(body).await?.series_since_restore(&backend.engine))
 }
 
 async fn store_backup(State(backend): State<ApiBackend>, body: Body) -> HandlerResult {
@@ -104,7 +127,7 @@ async fn back_up_single_volume(
 /// Streams a backup: the volumes' size on disk as a big-endian `u64`, followed by their archives as frames.
 async fn stream_backup(State(backend): State<ApiBackend>, body: Body) -> HandlerResult {
     let backup = read_backup_request(body).await?;
-    let (bytes, frames) = backend.engine.stream_volume_backups(to_engine_backup_request(&backup)).await?;
+    let (bytes, frames) = backend.engine.stream_volume_backups(backup.to_engine_request()).await?;
     let content = Cursor::new(bytes.to_be_bytes()).chain(frames);
     Ok(Body::from_stream(ReaderStream::with_capacity(content, CHUNK_BYTES)).into_response())
 }
@@ -113,14 +136,6 @@ async fn read_backup_request(body: Body) -> Result<NodeBackupRequest> {
     let malformed = |reason: String| Error::invalid(format!("malformed backup request: {reason}"));
     let bytes = axum::body::to_bytes(body, REQUEST_BYTES_MAX).await.map_err(|error| malformed(error.to_string()))?;
     serde_json::from_slice(&bytes).map_err(|error| malformed(error.to_string()))
-}
-
-fn to_engine_backup_request(backup: &NodeBackupRequest) -> BackupRequest {
-    BackupRequest {
-        volumes: backup.series.iter().map(|series| series.volume.clone()).collect(),
-        command: backup.command.clone(),
-        container_prefix: backup.container_prefix.clone(),
-    }
 }
 
 /// Writes the backup to temporary files, renames them once all are complete, and only then removes older backups.
@@ -137,7 +152,7 @@ fn write_and_rotate_backups(engine: &Engine, backup: &NodeBackupRequest) -> Resu
         |series: &VolumeBackupSeries| directory.join(format!("{}{attempt}{PARTIAL}", series.file_name_prefix()));
     let mut files = PartialBackupFiles(backup.series.iter().map(partial).collect());
     let opened = files.0.iter().map(|path| create_file(path)).collect::<io::Result<_>>().map_err(failed)?;
-    Handle::current().block_on(engine.back_up_volumes_to_files(to_engine_backup_request(backup), opened))?;
+    Handle::current().block_on(engine.back_up_volumes_to_files(backup.to_engine_request(), opened))?;
     for (path, series) in files.0.iter_mut().zip(&backup.series) {
         let published = directory.join(series.file_name(backup.at));
         fs::rename(&*path, &published).map_err(failed)?;
@@ -173,7 +188,7 @@ fn remove_partial_files(backup: &NodeBackupRequest) -> io::Result<()> {
 
 fn rotate_backups(engine: &Engine, backup: &NodeBackupRequest) -> io::Result<()> {
     let names = list_file_names(&backup.directory)?;
-    for series in backup_series_since_restore(engine, backup) {
+    for series in backup.series_since_restore(engine) {
         for name in series.expired_files(names.iter().map(String::as_str), backup.at, backup.keep) {
             remove_backup_file(&backup.directory.join(name))?;
         }

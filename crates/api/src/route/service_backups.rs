@@ -1,18 +1,53 @@
-//! Handlers for a service's scheduled volume backups: testing the destination when it is configured, and running a
-//! backup on demand.
+//! Handlers for a service's scheduled volume backups: testing the destination when it is configured, running a
+//! backup on demand, and listing and restoring the backups in a restic repository.
 
 use crate::backend::ApiBackend;
 use crate::error::{HandlerResult, ok_json};
-use crate::extractors::NameParam;
+use crate::extractors::{JsonBody, NameParam};
 use axum::extract::State;
 use serde_json::json;
+use skep_api_types::service as wire;
 use skep_manager::backup_plan;
 use skep_model::service::ServiceSpec;
+use skep_operations::backup::repository::{Backup, RepositoryReference, RestoreRequest};
 
 /// Runs a service's backup now, and responds when it has finished.
 pub(crate) async fn run_backup_now(State(backend): State<ApiBackend>, NameParam(name): NameParam) -> HandlerResult {
     let report = backend.swarm.backup_plans()?.run_backup_now(&name).await?;
     ok_json(&json!({"Written": report.written, "Warnings": report.warnings}))
+}
+
+pub(crate) async fn list_backups(
+    State(backend): State<ApiBackend>,
+    JsonBody(request): JsonBody<wire::BackupListRequest>,
+) -> HandlerResult {
+    let listing = backend.swarm.backup_plans()?.list_backups(&to_reference(request.repository), request.check).await?;
+    ok_json(&wire::BackupList {
+        backups: listing.backups.into_iter().map(to_wire).collect(),
+        warnings: listing.warnings,
+    })
+}
+
+pub(crate) async fn restore_backup(
+    State(backend): State<ApiBackend>,
+    JsonBody(request): JsonBody<wire::BackupRestoreRequest>,
+) -> HandlerResult {
+    let wire::BackupRestoreRequest { repository, backup, replica, source_volume, volume, force } = request;
+    let source_volume = if source_volume.is_empty() { volume.clone() } else { source_volume };
+    let request = RestoreRequest { backup, replica, source_volume, volume, force };
+    let report = backend.swarm.backup_plans()?.restore_backup(&to_reference(repository), request).await?;
+    let replaced_volume = report.replaced_volume.unwrap_or_default();
+    ok_json(&wire::BackupRestoreResponse { backup: to_wire(report.backup), replaced_volume })
+}
+
+fn to_reference(repository: wire::BackupRepository) -> RepositoryReference {
+    let wire::BackupRepository { source, password_secret, bucket_secret, node } = repository;
+    RepositoryReference { source, password_secret, bucket_secret, node }
+}
+
+pub(super) fn to_wire(backup: Backup) -> wire::RepositoryBackup {
+    let Backup { id, time, replica, volumes, size_bytes, added_bytes, series: _ } = backup;
+    wire::RepositoryBackup { id, time: time.to_rfc3339(), replica, volumes, size_bytes, added_bytes }
 }
 
 /// Tests the backup destination of a service that was just created or updated, and returns a warning if it does not
@@ -24,7 +59,10 @@ pub(super) async fn backup_destination_warning(
 ) -> Option<String> {
     // The service is already stored, so the request must not fail if the service or the manager is gone by now.
     let service = backend.swarm.manager_handle().ok()?.service(name).ok()?;
-    let destination = |spec: &ServiceSpec| backup_plan(&spec.labels).ok().flatten().map(|plan| (plan.to, plan.secret));
+    let destination = |spec: &ServiceSpec| {
+        let plan = backup_plan(&spec.labels).ok().flatten()?;
+        Some((plan.password_secret().map(str::to_owned), plan.to, plan.secret))
+    };
     if Some(destination(&service.spec)?) == before.and_then(destination) {
         return None;
     }

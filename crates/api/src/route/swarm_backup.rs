@@ -1,8 +1,9 @@
-//! `/swarm/backup` and `/swarm/restore`, which are skep extensions.
+//! `/swarm/backup`, `/swarm/restore` and `/swarm/repository/`, which are skep extensions.
 
+use super::service_backups::to_wire;
 use crate::backend::{ApiBackend, SwarmInitRequest, SwarmRestoreRequest};
 use crate::error::{HandlerResult, ok_json};
-use crate::extractors::QueryParams;
+use crate::extractors::{JsonBody, QueryParams};
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::IntoResponse;
@@ -10,7 +11,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::{HeaderMap, header};
 use http_body_util::{BodyExt, Limited};
+use skep_api_types::service as wire;
 use skep_model::{Error, Result};
+use skep_operations::backup::SwarmBackupRequest;
 
 /// Header with the base64-encoded passphrase or unlock key.
 const SECRET_HEADER: &str = "X-Skep-Secret";
@@ -42,6 +45,21 @@ pub(crate) async fn restore(
         ..SwarmInitRequest::default()
     };
     ok_json(&backend.swarm.init(request).await?)
+}
+
+pub(crate) async fn back_up_to_repository(State(backend): State<ApiBackend>) -> HandlerResult {
+    let report = backend.swarm.backup_plans()?.back_up_swarm_now().await?;
+    ok_json(&wire::BackupResponse { written: report.written, warnings: report.warnings })
+}
+
+pub(crate) async fn fetch_from_repository(
+    State(backend): State<ApiBackend>,
+    JsonBody(request): JsonBody<wire::SwarmBackupFetchRequest>,
+) -> HandlerResult {
+    let wire::SwarmBackupFetchRequest { repository, password, bucket_keys, backup } = request;
+    let request = SwarmBackupRequest { location: repository, password: password.0, bucket_keys: bucket_keys.0, backup };
+    let fetched = backend.swarm.fetch_swarm_backup(request).await?;
+    ok_json(&wire::SwarmBackupFetchResponse { backup: to_wire(fetched.backup), state: STANDARD.encode(fetched.state) })
 }
 
 fn passphrase_from_headers(headers: &HeaderMap) -> Result<Option<String>> {

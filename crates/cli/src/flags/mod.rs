@@ -27,6 +27,7 @@ pub(crate) mod service_skep_labels;
 pub(crate) mod service_update;
 pub(crate) mod stack;
 pub(crate) mod swarm;
+mod swarm_backup_plan;
 pub(crate) mod system;
 pub(crate) mod volume;
 

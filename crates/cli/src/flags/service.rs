@@ -4,6 +4,7 @@ use super::choice_parser::one_of;
 use super::service_settings::{CommonServiceFlags, ProgressTimeoutFlag, WaitForTasksFlags};
 use super::service_update::ServiceUpdateFlags;
 use super::swarm::PrettyInspectFlags;
+use super::volume::RepositorySecretFlags;
 use super::{ListFlags, ObjectNamesFlags};
 use clap::{Args, Subcommand};
 
@@ -13,6 +14,8 @@ pub(crate) enum ServiceCommand {
     AccessLog(AccessLogFlags),
     /// Back up a service's volumes now, using its --backup settings
     Backup(BackupFlags),
+    /// List the backups in a service's restic repository
+    Backups(BackupListFlags),
     /// Create a service
     Create(Box<ServiceCreateFlags>),
     /// Show detailed information about services
@@ -80,6 +83,26 @@ pub(crate) struct AccessLogFlags {
 #[derive(Args, Debug)]
 pub(crate) struct BackupFlags {
     /// A service's name or id
+    pub(crate) service: String,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct BackupListFlags {
+    /// Read all backups back and verify them first
+    #[arg(long)]
+    pub(crate) check: bool,
+    /// Output format: "json", or a Go template
+    #[arg(long, default_value = "")]
+    pub(crate) format: String,
+    /// Node that has the repository's directory (default: the nodes of the service's volumes, or else this node)
+    #[arg(long)]
+    pub(crate) node: Option<String>,
+    /// Show only IDs
+    #[arg(short, long)]
+    pub(crate) quiet: bool,
+    #[command(flatten)]
+    pub(crate) secrets: RepositorySecretFlags,
+    /// A service's name or id, or the directory or URL of a repository
     pub(crate) service: String,
 }
 

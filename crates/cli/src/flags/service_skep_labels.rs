@@ -68,6 +68,21 @@ pub(crate) struct SkepLabelFlags {
     /// Secret with the access keys of the backup bucket
     #[arg(long)]
     backup_secret: Option<String>,
+    /// Secret with a password; backups then go to an encrypted restic repository instead of tars
+    #[arg(long)]
+    backup_password_secret: Option<String>,
+    /// Number of days whose last backup stays in the repository
+    #[arg(long)]
+    backup_keep_daily: Option<String>,
+    /// Number of weeks whose last backup stays in the repository
+    #[arg(long)]
+    backup_keep_weekly: Option<String>,
+    /// Number of months whose last backup stays in the repository
+    #[arg(long)]
+    backup_keep_monthly: Option<String>,
+    /// Schedule on which the repository is read back and verified, or off (default @weekly)
+    #[arg(long)]
+    backup_check: Option<String>,
     /// Give the containers all capabilities and devices, on nodes that allow it
     #[arg(long)]
     privileged: Option<bool>,
@@ -104,6 +119,11 @@ impl SkepLabelFlags {
             ("backup-keep", self.backup_keep.clone()),
             ("backup-command", self.backup_command.clone()),
             ("backup-secret", self.backup_secret.clone()),
+            ("backup-password-secret", self.backup_password_secret.clone()),
+            ("backup-keep-daily", self.backup_keep_daily.clone()),
+            ("backup-keep-weekly", self.backup_keep_weekly.clone()),
+            ("backup-keep-monthly", self.backup_keep_monthly.clone()),
+            ("backup-check", self.backup_check.clone()),
             ("privileged", self.privileged.map(|is_on| if is_on { "true" } else { "" }.to_owned())),
             ("devices", list(&self.device)),
             ("security-opt", list(&self.security_opt)),

@@ -1,6 +1,7 @@
 //! Flags of the `swarm`, `node`, `secret` and `config` subcommands.
 
 use super::choice_parser::one_of;
+use super::swarm_backup_plan::SwarmBackupPlanFlags;
 use super::{ListFlags, RemoveFlags};
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
@@ -9,7 +10,7 @@ use std::path::PathBuf;
 pub(crate) enum SwarmCommand {
     /// Change this node's address, or the manager address that it connects to
     Address(ChangeAddressFlags),
-    /// Write an encrypted backup of the swarm's state to a file
+    /// Write an encrypted backup of the swarm's state to a file, or to the swarm's repository
     Backup(BackupFlags),
     /// Show the swarm's root certificate, or replace it
     Ca(CaFlags),
@@ -36,10 +37,10 @@ pub(crate) enum SwarmCommand {
 #[derive(Args, Debug)]
 pub(crate) struct BackupFlags {
     /// File with the passphrase; without it, the swarm's unlock key is used if there is one
-    #[arg(long)]
+    #[arg(long, requires = "file")]
     pub(crate) passphrase_file: Option<PathBuf>,
-    /// File to write, or - for standard output
-    pub(crate) file: PathBuf,
+    /// File to write, or - for standard output; without it, the plan of swarm update --backup runs now
+    pub(crate) file: Option<PathBuf>,
 }
 
 #[derive(Args, Debug)]
@@ -87,7 +88,13 @@ pub(crate) struct RestoreFlags {
     /// Address or interface for traffic between containers
     #[arg(long, default_value = "")]
     pub(crate) data_path_addr: String,
-    /// File to read, or - for standard input
+    /// Restore this backup of the swarm's repository: latest, an ID, or the newest one up to a date or time (UTC)
+    #[arg(long)]
+    pub(crate) backup: Option<String>,
+    /// File with the access keys of the repository's bucket
+    #[arg(long, requires = "backup")]
+    pub(crate) bucket_keys_file: Option<PathBuf>,
+    /// File to read, or - for standard input; with --backup, the directory or URL of the repository
     pub(crate) file: PathBuf,
 }
 
@@ -237,6 +244,8 @@ pub(crate) struct SwarmUpdateFlags {
     /// Constraint that selects the nodes which serve HTTPS routes and hold their keys (default: all nodes)
     #[arg(long)]
     pub(crate) https_ingress: Option<String>,
+    #[command(flatten)]
+    pub(crate) backups: SwarmBackupPlanFlags,
     #[command(flatten)]
     pub(crate) settings: SwarmSettingsFlags,
 }

@@ -3,6 +3,7 @@
 use super::service_settings::WaitForTasksFlags;
 use super::{InspectFlags, ListFlags, PruneFlags, RemoveFlags};
 use clap::{Args, Subcommand};
+use skep_api_types::service::BackupRepository;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum VolumeCommand {
@@ -23,7 +24,7 @@ pub(crate) enum VolumeCommand {
     Move(VolumeMoveFlags),
     /// Remove unused volumes
     Prune(PruneFlags),
-    /// Restore a volume's content from a tar archive
+    /// Restore a volume's content from a tar archive, or from a restic repository
     Restore(VolumeRestoreFlags),
     /// Remove volumes
     #[command(visible_alias = "remove")]
@@ -78,10 +79,44 @@ pub(crate) struct VolumeRestoreFlags {
     /// Node that held the lost volume; needed if replicas on several nodes use volumes of this name
     #[arg(long)]
     pub(crate) from: Option<String>,
+    /// Restore this backup of a restic repository: latest, an ID, or the newest one up to a date or time (UTC)
+    #[arg(long)]
+    pub(crate) backup: Option<String>,
+    /// Replica whose backup to restore, such as db.1; needed if several have backups of the volume
+    #[arg(long, requires = "backup")]
+    pub(crate) replica: Option<String>,
+    /// Name of the volume in the backup (default: the same name)
+    #[arg(long, requires = "backup")]
+    pub(crate) source_volume: Option<String>,
+    #[command(flatten)]
+    pub(crate) secrets: RepositorySecretFlags,
     /// Name of the volume
     pub(crate) volume: String,
-    /// Tar archive to read, optionally compressed, or - for standard input
+    /// Tar archive to read, optionally compressed, or - for standard input; with --backup, a service, or the directory
+    /// or URL of a repository
     pub(crate) file: String,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct RepositorySecretFlags {
+    /// Secret with the password of the repository (default: the service's)
+    #[arg(long)]
+    pub(crate) backup_password_secret: Option<String>,
+    /// Secret with the access keys of the repository's bucket (default: the service's)
+    #[arg(long)]
+    pub(crate) backup_secret: Option<String>,
+}
+
+impl RepositorySecretFlags {
+    /// Names the repository of `source`, which is a service, a directory or a URL.
+    pub(crate) fn to_repository(&self, source: &str, node: &str) -> BackupRepository {
+        BackupRepository {
+            source: source.to_owned(),
+            password_secret: self.backup_password_secret.clone().unwrap_or_default(),
+            bucket_secret: self.backup_secret.clone().unwrap_or_default(),
+            node: node.to_owned(),
+        }
+    }
 }
 
 #[derive(Args, Debug)]

@@ -6,6 +6,7 @@ use crate::plan::{PREDEFINED, VNI_MIN, build_predefined_network};
 use crate::proxy_settings::validate_proxy_settings;
 use crate::store::Store;
 use crate::store_command::{Object, Write};
+use crate::swarm_backup_plan::validate_swarm_backup_plan;
 use crate::version_compatibility::set_level_required_by_swarm_settings;
 use ipnet::{IpNet, Ipv4Net};
 use skep_model::cluster::{Cluster, ClusterSpec, ObjectMeta};
@@ -94,6 +95,7 @@ pub fn update_cluster(store: &Store, version: u64, spec: ClusterSpec) -> Result<
     }
     validate_cluster_spec(&spec)?;
     validate_proxy_settings(store, &spec.labels).map_err(super::invalid_argument_error)?;
+    validate_swarm_backup_plan(store, &spec.labels, &present.spec.labels).map_err(super::invalid_argument_error)?;
     let mut cluster = (**present).clone();
     cluster.spec = ClusterSpec { unknown: cluster.spec.unknown, ..spec };
     set_level_required_by_swarm_settings(store, &mut cluster).map_err(super::invalid_argument_error)?;

@@ -61,6 +61,12 @@ pub fn remove_secret(store: &Store, id: &SecretId) -> Result<Vec<Write>> {
             secret.spec.name
         )));
     }
+    if crate::swarm_backup_plan::swarm_backup_uses_secret(store, secret) {
+        return Err(invalid_argument_error(format!(
+            "secret '{}' is in use by the backup of the swarm: first run swarm update --backup ''",
+            secret.spec.name
+        )));
+    }
     if is_needed_for_rollback(store, SecretOrConfigKind::Secret, id.as_str()) {
         return Ok(vec![Write::put(Object::Secret(archive_removed_secret(secret).into()))]);
     }

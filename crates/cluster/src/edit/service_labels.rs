@@ -88,6 +88,10 @@ pub(super) fn validate_secrets_and_routes(store: &Store, service: &Service) -> R
     {
         return Err(invalid_argument_error(format!("secret not found: {name}")));
     }
+    if let Some(cluster) = store.cluster() {
+        crate::swarm_backup_plan::require_own_password(store, &cluster.spec.labels, service)
+            .map_err(invalid_argument_error)?;
+    }
     let routes = HttpsRoute::from_labels(given).map_err(invalid_argument_error)?;
     validate_route_references(store, given).map_err(invalid_argument_error)?;
     let mut places = BTreeSet::new();

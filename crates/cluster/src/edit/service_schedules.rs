@@ -1,7 +1,7 @@
 //! Validates the schedules in a service's labels, and decides whether swarm-cronjob's labels apply.
 
 use crate::cron_schedule::CronSchedule;
-use crate::service_label_parsing::{self, BACKUP, CRONJOB, SCHEDULE, ZONE};
+use crate::service_label_parsing::{self, BACKUP, BACKUP_CHECK, CRONJOB, SCHEDULE, ZONE};
 use crate::store::Store;
 use crate::version_compatibility;
 use skep_model::job_schedule::SENT_AS_SERVICE;
@@ -19,7 +19,9 @@ pub(super) fn validate_cron_patterns(spec: &ServiceSpec, before: Option<&Service
     let zone = service_label_parsing::non_empty_label(&spec.labels, ZONE).unwrap_or_default();
     let of_cronjob = format!("{CRONJOB}schedule");
     let counts = has_cronjob_labels(spec) || before.is_some_and(|before| before.left_out.contains(SENT_AS_SERVICE));
-    let keys = [SCHEDULE, BACKUP].into_iter().chain(counts.then_some(of_cronjob.as_str()));
+    let check = service_label_parsing::non_empty_label(&spec.labels, BACKUP_CHECK).filter(|pattern| *pattern != "off");
+    let keys =
+        [SCHEDULE, BACKUP].into_iter().chain(check.map(|_| BACKUP_CHECK)).chain(counts.then_some(of_cronjob.as_str()));
     for key in keys {
         let Some(pattern) = service_label_parsing::non_empty_label(&spec.labels, key) else { continue };
         let same = before.filter(|before| service_label_parsing::non_empty_label(&before.labels, key) == Some(pattern));

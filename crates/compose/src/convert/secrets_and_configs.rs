@@ -53,7 +53,9 @@ pub(super) fn resolve_names_in_labels(
         // Version 0.3 knows the labels of the first kind, but not a leading slash.
         let (kind, allows_slash) = match label.split_once('@').map_or(label.as_str(), |(name, _)| name) {
             "skep.backup-secret" | "skep.https-secret" => (SecretOrConfigKind::Secret, label.contains('@')),
-            "skep.https-basic-auth" | "skep.https-dns" => (SecretOrConfigKind::Secret, true),
+            "skep.backup-password-secret" | "skep.https-basic-auth" | "skep.https-dns" => {
+                (SecretOrConfigKind::Secret, true)
+            }
             "skep.https-error-page" => (SecretOrConfigKind::Config, true),
             _ => continue,
         };

@@ -8,10 +8,15 @@ use std::collections::BTreeMap;
 
 /// The keys of `x-skep`. Each becomes the label `skep.KEY`, whose value the managers validate. A key that
 /// begins with `https-` may be followed by `@PLACE`.
-pub const KEYS: [&str; 46] = [
+pub const KEYS: [&str; 51] = [
     "backup",
+    "backup-check",
     "backup-command",
     "backup-keep",
+    "backup-keep-daily",
+    "backup-keep-monthly",
+    "backup-keep-weekly",
+    "backup-password-secret",
     "backup-secret",
     "backup-to",
     "devices",

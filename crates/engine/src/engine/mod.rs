@@ -35,7 +35,7 @@ pub use images::ImageRetentionPolicy;
 use skep_model::Result;
 use skep_model::container::ContainerInfo;
 use std::sync::{Arc, Mutex, Weak};
-pub use volume_backups::BackupRequest;
+pub use volume_backups::{BackupRequest, HeldVolumes, StagedFiles};
 pub use volumes::VolumeWatcher;
 
 /// The container engine of this host. Cheap to clone; all clones share one state.

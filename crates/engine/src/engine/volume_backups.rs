@@ -1,6 +1,12 @@
 //! The engine's volume backup operations. All volumes of one backup are captured at the same point in time: by a
 //! snapshot if possible, and otherwise by keeping their containers paused until the backup is written.
 
+mod held_volumes;
+mod staged_files;
+
+pub use held_volumes::HeldVolumes;
+pub use staged_files::StagedFiles;
+
 use super::Engine;
 use crate::container::BackupPauseHandle;
 use crate::dedicated_thread;

@@ -2,6 +2,7 @@
 
 use super::replica_backup::open_bucket;
 use super::replica_volumes::list_replica_volumes;
+use super::repository_access::RepositoryAccess;
 use crate::bucket::RetryBudget;
 use crate::job_context::{JobContext, path_with_query};
 use crate::node_requests;
@@ -21,6 +22,10 @@ const NODES_MAX: usize = 32;
 const REASONS_MAX: usize = 3;
 
 pub(super) async fn check_destination(context: &JobContext, service: &Service, plan: &VolumeBackupPlan) -> Result<()> {
+    if plan.repository.is_some() {
+        // Whether the password is right shows only at the first backup, since it is not sent to nodes for a test.
+        RepositoryAccess::of_service(&context.control, service, plan)?;
+    }
     if !plan.has_directory_destination() {
         let check =
             async { open_bucket(context, service, plan, RetryBudget::Check).await?.check_write_permission().await };

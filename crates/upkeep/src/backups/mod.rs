@@ -3,10 +3,15 @@
 mod destination_check;
 mod replica_backup;
 mod replica_volumes;
+mod repository_access;
+mod repository_check;
+mod repository_requests;
+mod swarm;
 mod user_requests;
 
 use crate::job_context::{JobContext, TICK};
 use replica_volumes::{list_replica_volumes, record_backup_time};
+use repository_check::CHECK_TOPIC;
 use skep_manager::{VolumeBackupPlan, backup_plan};
 use skep_model::id::{NodeId, ServiceId};
 use skep_model::job_schedule::BackupStatus;
@@ -16,6 +21,8 @@ use skep_os::now;
 use skep_recurring::Backoff;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
+pub use swarm::fetch_swarm_backup;
+pub(crate) use swarm::run_swarm_backup_schedule;
 pub use user_requests::BackupRequestHandler;
 
 /// The key under which the last backup's error is stored in the service's map of background job errors.
@@ -25,7 +32,7 @@ const DESTINATION_TOPIC: &str = "backup destination";
 /// The key under which the warnings of a successful backup are stored. They are kept in the same per-service map as the
 /// errors of background jobs.
 const NOTE_TOPIC: &str = "backup note";
-pub(crate) const TOPICS: [&str; 3] = [FAILURE_TOPIC, DESTINATION_TOPIC, NOTE_TOPIC];
+pub(crate) const TOPICS: [&str; 5] = [FAILURE_TOPIC, DESTINATION_TOPIC, NOTE_TOPIC, CHECK_TOPIC, swarm::SWARM_TOPIC];
 
 const RETRY: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(3600));
 const RECHECK: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(300));
@@ -49,6 +56,8 @@ struct BackupJobState {
     checked_nodes: Option<BTreeSet<NodeId>>,
     failed_checks: u32,
     recheck_at: Option<Instant>,
+    /// When the repository was last read back, if this leader has done that.
+    repository_checked_at: Option<Timestamp>,
 }
 
 /// Backs up a service's volumes whenever a backup is due, until the service or its backup settings are removed. A
@@ -59,8 +68,9 @@ pub(crate) async fn run_backup_schedule(context: &JobContext, id: &ServiceId) {
     while let Ok(service) = context.control.service(id.as_str()) {
         let (Ok(Some(plan)), Some(status)) = (backup_plan(&service.spec.labels), &service.backup) else { return };
         if last_plan.replace(plan.clone()).is_some_and(|last| !last.eq_ignoring_schedule(&plan)) {
-            memory = BackupJobState::default();
+            memory = BackupJobState { repository_checked_at: Some(now()), ..BackupJobState::default() };
         }
+        Box::pin(repository_check::check_if_due(context, &service, &plan, &mut memory.repository_checked_at)).await;
         let at = now();
         match due_backup_trigger(&plan, status, at) {
             // A backup from the first second of a series would never be rotated, so wait for the next one.

@@ -1,6 +1,7 @@
 //! Backs up all volumes of one service replica together.
 
 use super::replica_volumes::ReplicaVolumes;
+use super::repository_access::{RepositoryAccess, repository_location, retention_policy};
 use crate::bucket::{MultipartUpload, RetryBudget, S3Bucket};
 use crate::job_context::{JobContext, TICK, path_with_query};
 use crate::node_requests::{self, read_json};
@@ -13,6 +14,7 @@ use skep_model::id::NodeId;
 use skep_model::node::NodeState;
 use skep_model::service::Service;
 use skep_model::{Error, Result, Timestamp};
+use skep_operations::backup::repository::RepositoryAction;
 use skep_operations::backup::{NodeBackupRequest, StoredBackupResponse, VolumeBackupSeries};
 use std::io;
 use std::time::{Duration, Instant};
@@ -45,7 +47,11 @@ pub(super) async fn back_up_replica_volumes(
         keep: plan.keep,
     };
     let is_current = node_requests::supports_multi_volume_backups(control, node);
-    let rotation_error = if !plan.has_directory_destination() {
+    let rotation_error = if plan.repository.is_some() {
+        let retention = retention_policy(plan);
+        let action = RepositoryAction::BackUp { backup, replica: unit.slot_name.clone(), retention };
+        RepositoryAccess::of_service(control, service, plan)?.run(control, node, action).await?.rotation_error
+    } else if !plan.has_directory_destination() {
         // The bucket credentials stay on the leader, so the data passes through it.
         let bucket = open_bucket(context, service, plan, RetryBudget::Backup).await?;
         Box::pin(back_up_to_bucket(control, node, &bucket, &backup)).await?
@@ -72,12 +78,15 @@ pub(super) async fn open_bucket(
 ) -> Result<S3Bucket> {
     let secret = context.control.unredacted_secret(&plan.secret, Some(service));
     let secret = secret.ok_or_else(|| Error::not_found(format!("secret not found: {}", plan.secret)))?;
-    S3Bucket::open(plan, &secret.spec, &service.spec.name, retry_budget).await
+    match plan.repository {
+        Some(_) => S3Bucket::open(&repository_location(service, plan), &secret.spec, String::new(), retry_budget).await,
+        None => S3Bucket::open(&plan.to, &secret.spec, format!("{}.", service.spec.name), retry_budget).await,
+    }
 }
 
 /// Waits until this leader can reach `node`, which may still be reconnecting after an election. Fails if the node is
 /// down or `CONNECT_TIMEOUT` passes.
-async fn wait_for_node_connection(control: &ControlApi, node: &NodeId) -> Result<()> {
+pub(super) async fn wait_for_node_connection(control: &ControlApi, node: &NodeId) -> Result<()> {
     let deadline = Instant::now() + CONNECT_TIMEOUT;
     while let Err(error) = control.open_tunnel_to_node(node).await {
         if Instant::now() >= deadline || control.node(node.as_str())?.status.state == NodeState::Down {

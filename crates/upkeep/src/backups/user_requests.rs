@@ -2,7 +2,8 @@
 //! on the leader.
 
 use super::replica_volumes::{ReplicaVolumes, list_replica_volumes};
-use super::{FAILURE_TOPIC, NOTE_TOPIC, destination_check};
+use super::repository_access::repository_location;
+use super::{CHECK_TOPIC, FAILURE_TOPIC, NOTE_TOPIC, destination_check, repository_requests, swarm};
 use crate::job_context::{AcmeSettings, JobContext};
 use crate::node_requests;
 use async_trait::async_trait;
@@ -13,6 +14,7 @@ use skep_model::id::ServiceId;
 use skep_model::job_schedule::BackupStatus;
 use skep_model::service::Service;
 use skep_model::{Error, Result, Timestamp};
+use skep_operations::backup::repository::{BackupListing, RepositoryReference, RestoreReport, RestoreRequest};
 use skep_operations::backup::{BackupReport, ServiceBackupOperations, VolumeBackupSeries};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -44,8 +46,24 @@ impl ServiceBackupOperations for BackupRequestHandler {
         }
         // A slot that was added or removed in the meantime may not have been part of the run.
         let done = list_replica_volumes(&self.0, &service).into_iter().filter(|unit| planned.contains(unit));
-        let written = done.flat_map(|unit| self.backup_locations(&plan, &unit, status.succeeded_at)).collect();
-        Ok(BackupReport { written, warnings: service.troubles.get(NOTE_TOPIC).cloned().into_iter().collect() })
+        let written =
+            done.flat_map(|unit| self.backup_locations(&service, &plan, &unit, status.succeeded_at)).collect();
+        let failed_check =
+            service.troubles.get(CHECK_TOPIC).map(|reason| format!("the last check has failed: {reason}"));
+        let warnings = service.troubles.get(NOTE_TOPIC).cloned().into_iter().chain(failed_check).collect();
+        Ok(BackupReport { written, warnings })
+    }
+
+    async fn back_up_swarm_now(&self) -> Result<BackupReport> {
+        swarm::back_up_now(&self.0).await
+    }
+
+    async fn list_backups(&self, repository: &RepositoryReference, verifies: bool) -> Result<BackupListing> {
+        repository_requests::list_backups(&self.0, repository, verifies).await
+    }
+
+    async fn restore_backup(&self, repository: &RepositoryReference, request: RestoreRequest) -> Result<RestoreReport> {
+        repository_requests::restore_backup(&self.0.control, repository, request).await
     }
 }
 
@@ -107,10 +125,21 @@ impl BackupRequestHandler {
         }
     }
 
-    fn backup_locations(&self, plan: &VolumeBackupPlan, unit: &ReplicaVolumes, at: Timestamp) -> Vec<String> {
+    fn backup_locations(
+        &self,
+        service: &Service,
+        plan: &VolumeBackupPlan,
+        unit: &ReplicaVolumes,
+        at: Timestamp,
+    ) -> Vec<String> {
         let control = &self.0.control;
         let place = plan.to.trim_end_matches('/');
         let node = node_requests::node_hostname(control, &unit.node);
+        if plan.repository.is_some() {
+            let on_node = if plan.has_directory_destination() { format!("{node}:") } else { String::new() };
+            let time = at.to_chrono().format("%Y-%m-%dT%H:%M:%SZ");
+            return vec![format!("{on_node}{} {} {time}", repository_location(service, plan), unit.slot_name)];
+        }
         let location = |series: VolumeBackupSeries| match (
             plan.has_directory_destination(),
             node_requests::supports_multi_volume_backups(control, &unit.node),

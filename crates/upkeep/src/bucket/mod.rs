@@ -6,6 +6,7 @@
 mod cleanup;
 mod credentials;
 mod location;
+mod repository_files;
 #[cfg(test)]
 mod tests;
 mod transport;
@@ -57,17 +58,12 @@ pub(crate) struct S3Bucket {
 }
 
 impl S3Bucket {
-    /// Connects to the S3 bucket named in a service's backup settings, with the credentials in `secret`. Succeeds even
-    /// if the credentials lack permission to list the bucket.
-    pub(crate) async fn open(
-        plan: &VolumeBackupPlan,
-        secret: &SecretSpec,
-        service: &str,
-        retry_budget: RetryBudget,
-    ) -> Result<Self> {
-        let url =
-            Url::parse(&plan.to).map_err(|error| Error::invalid(format!("the bucket's URL is wrong: {error}")))?;
-        let candidates = location::possible_bucket_locations_for_url(&url, plan.has_bucket_in_hostname())?;
+    /// Connects to the directory of an S3 bucket at the URL `to`, with the credentials in `secret`. `prefix` starts the
+    /// names of the objects that will be used. Succeeds even if the credentials lack permission to list the bucket.
+    pub(crate) async fn open(to: &str, secret: &SecretSpec, prefix: String, retry_budget: RetryBudget) -> Result<Self> {
+        let url = Url::parse(to).map_err(|error| Error::invalid(format!("the bucket's URL is wrong: {error}")))?;
+        let candidates =
+            location::possible_bucket_locations_for_url(&url, VolumeBackupPlan::has_bucket_in_hostname(to))?;
         let (credential, region) = credentials::read_credentials(secret)?;
         let region = region.as_deref().or_else(|| location::region_of_host(url.host_str()?)).unwrap_or(DEFAULT_REGION);
         // With explicit credentials, the library never looks for others in the environment or in instance metadata.
@@ -80,7 +76,6 @@ impl S3Bucket {
             RetryBudget::Backup => (7, 14),
         };
         let plain = RawS3Client { transport: transport.clone(), retries: plain_retries };
-        let prefix = format!("{service}.");
         let location = plain.find_bucket_location(&candidates, &prefix).await;
         let location = location.map_err(|failure| s3_error_with_advice(&candidates[0], &secret.name, &failure))?;
         let backoff = BackoffConfig { init_backoff: RETRY_DELAY_MIN, max_backoff: RETRY_DELAY_MAX, base: 3.0 };

@@ -58,7 +58,7 @@ impl Mock {
         let labels = [("skep.backup", "@daily"), ("skep.backup-to", &to), ("skep.backup-secret", "keys")];
         let plan = skep_manager::backup_plan(&labels.map(|(key, value)| (key.into(), value.into())).into());
         let secret = SecretSpec { name: "keys".into(), data: KEYS.as_bytes().to_vec(), ..SecretSpec::default() };
-        S3Bucket::open(&plan.unwrap().unwrap(), &secret, "db", RetryBudget::Backup).await
+        S3Bucket::open(&plan.unwrap().unwrap().to, &secret, "db.".into(), RetryBudget::Backup).await
     }
 
     fn requests(&self, method: &str, part: &str) -> Vec<RecordedRequest> {

@@ -174,6 +174,10 @@ impl S3Transport {
 
     fn parse_error_response(&self, response: &Response<Bytes>) -> Option<S3Error> {
         let status = response.status();
+        // A part of an object may have any content.
+        if status == StatusCode::PARTIAL_CONTENT {
+            return None;
+        }
         let text = String::from_utf8_lossy(response.body());
         // Completing an upload can fail even after a 200 status.
         if status.is_success() && !text.contains("<Error>") {

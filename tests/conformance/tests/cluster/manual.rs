@@ -33,7 +33,8 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
 ];
 
 const PAGES: [&str; 6] = ["first-server", "more-servers", "stacks", "networks", "troubleshooting", "day-2"];
-const EVERYDAY_PAGES: [&str; 8] = ["images", "https", "volumes", "standbys", "backups", "jobs", "host-access", "upkeep"];
+const EVERYDAY_PAGES: [&str; 9] =
+    ["images", "https", "volumes", "standbys", "backups", "backup-repositories", "jobs", "host-access", "upkeep"];
 const TOKEN: &str = "SWMTKN-1-";
 
 /// Starts from an empty three-node swarm and runs the pages on built-in features.

@@ -2,7 +2,7 @@
 
 mod access_log;
 pub(crate) mod api_requests;
-mod backup;
+pub(crate) mod backup;
 pub(crate) mod failure_report;
 mod inspect_pretty;
 mod job_runs;
@@ -41,6 +41,7 @@ pub(crate) async fn dispatch(client: &Client, verb: ServiceCommand) -> CommandRe
     match verb {
         ServiceCommand::AccessLog(flags) => access_log::show_access_log(client, &flags).await,
         ServiceCommand::Backup(flags) => backup::back_up_service(client, &flags).await,
+        ServiceCommand::Backups(flags) => backup::list_backups(client, &flags).await,
         ServiceCommand::Create(flags) => create(client, &flags).await,
         ServiceCommand::Inspect(flags) if flags.pretty => {
             for name in &flags.names {

@@ -1,8 +1,10 @@
-//! `swarm backup` and `swarm restore`: save the swarm's state to a file and restore it.
+//! `swarm backup` and `swarm restore`: save the swarm's state to a file or a repository, and restore it.
 
 use super::unlock::prompt_secret;
 use crate::client::{RequestPayload, build_query_string};
 use crate::cmd::passphrase_file::{read_passphrase, read_passphrase_candidates};
+use crate::cmd::print_warnings;
+use crate::cmd::service::backup::short_id_and_time;
 use crate::flags::swarm::{BackupFlags, RestoreFlags};
 use crate::output_file::AtomicOutputFile;
 use crate::{Client, CommandResult, terminal};
@@ -12,9 +14,12 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::Method;
+use serde_json::{Value, json};
+use skep_api_types::RedactedString;
+use skep_api_types::service::{BackupResponse, SwarmBackupFetchRequest, SwarmBackupFetchResponse};
 use skep_api_types::swarm::ClusterInfo;
 use std::io::{Cursor, Read as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use tokio::io::AsyncWriteExt;
 
 const SECRET_HEADER: &str = "X-Skep-Secret";
@@ -23,7 +28,8 @@ const FILE_MODE: u32 = 0o600;
 const STANDARD: &str = "-";
 
 pub(crate) async fn backup(client: &Client, flags: &BackupFlags) -> CommandResult {
-    let is_output = is_stdio_path(&flags.file);
+    let Some(file) = &flags.file else { return back_up_to_repository(client).await };
+    let is_output = is_stdio_path(file);
     if is_output && terminal::output_is_terminal() {
         return Err(
             anyhow!("refusing to write a backup to a terminal: name a file, or redirect standard output").into()
@@ -40,21 +46,33 @@ pub(crate) async fn backup(client: &Client, flags: &BackupFlags) -> CommandResul
     let response = client.send(Method::POST, "/swarm/backup", &headers, RequestPayload::Empty).await?;
     let bytes = response.into_body().collect().await.map_err(anyhow::Error::from)?.to_bytes();
     let with = if passphrase.is_some() { "the passphrase" } else { "the swarm's unlock key" };
-    let place = if is_output { "standard output".to_owned() } else { flags.file.display().to_string() };
+    let place = if is_output { "standard output".to_owned() } else { file.display().to_string() };
     let said = format!("Swarm {} written to {place} ({} bytes, sealed with {with}).", swarm.id, bytes.len());
     if is_output {
         crate::output::write_stdout_or_stderr(1, &bytes)?;
         eprintln!("{said}");
         return Ok(());
     }
-    let mut output = AtomicOutputFile::create(&flags.file, FILE_MODE).await?;
+    let mut output = AtomicOutputFile::create(file, FILE_MODE).await?;
     output.file.write_all(&bytes).await.with_context(|| place)?;
     output.finish(true).await?;
     println!("{said}");
     Ok(())
 }
 
+async fn back_up_to_repository(client: &Client) -> CommandResult {
+    let response: BackupResponse = client.post_decoded("/swarm/repository/backup", Value::Null).await?;
+    for written in &response.written {
+        println!("{written}");
+    }
+    print_warnings(&response.warnings);
+    Ok(())
+}
+
 pub(crate) async fn restore(client: &Client, flags: &RestoreFlags) -> CommandResult {
+    if let Some(backup) = &flags.backup {
+        return restore_from_repository(client, flags, backup).await;
+    }
     let mut secrets = match &flags.passphrase_file {
         Some(path) => read_passphrase_candidates(path)?,
         None => vec![prompt_passphrase("Enter the backup's passphrase or unlock key: ", "the backup").await?],
@@ -68,6 +86,30 @@ pub(crate) async fn restore(client: &Client, flags: &RestoreFlags) -> CommandRes
     }
     let id = restore_with_passphrase_or_key(client, flags, &backup, &last).await?;
     print_restore_message(&id)
+}
+
+async fn restore_from_repository(client: &Client, flags: &RestoreFlags, backup: &str) -> CommandResult {
+    // The daemon would refuse too, but only after it has loaded all images.
+    if !client.fetch_system_info().await?.swarm.node_id.is_empty() {
+        return Err(anyhow!("this node is in a swarm: first run skep swarm leave --force, or use a new server").into());
+    }
+    let password = match &flags.passphrase_file {
+        Some(path) => read_passphrase(path)?,
+        None => prompt_passphrase("Enter the repository's password: ", "the repository").await?,
+    };
+    let read_keys = |path: &PathBuf| std::fs::read_to_string(path).with_context(|| path.display().to_string());
+    let request = SwarmBackupFetchRequest {
+        repository: flags.file.to_string_lossy().into_owned(),
+        password: RedactedString(password.clone()),
+        bucket_keys: RedactedString(flags.bucket_keys_file.as_ref().map(read_keys).transpose()?.unwrap_or_default()),
+        backup: backup.to_owned(),
+    };
+    let fetched: SwarmBackupFetchResponse = client.post_decoded("/swarm/repository/fetch", json!(request)).await?;
+    let state = BASE64.decode(&fetched.state).context("the daemon's response is malformed")?;
+    let node = restore_with_passphrase_or_key(client, flags, &state.into(), &password).await?;
+    let (id, time) = short_id_and_time(&fetched.backup);
+    eprintln!("Restored backup {id}, from {time}.");
+    print_restore_message(&node)
 }
 
 fn print_restore_message(id: &str) -> CommandResult {

@@ -166,11 +166,12 @@ async fn update(client: &Client, flags: &SwarmUpdateFlags) -> CommandResult {
         spec["EncryptionConfig"]["AutoLockManagers"] = autolock.into();
     }
     let fronts = (!flags.https_fronts.is_empty()).then(|| flags.https_fronts.join(","));
-    for (label, value) in [
+    let proxy_labels = [
         (DEFAULT_SECRET_LABEL, flags.https_default_secret.clone()),
         (FRONTS_LABEL, fronts),
         (INGRESS_LABEL, flags.https_ingress.clone()),
-    ] {
+    ];
+    for (label, value) in proxy_labels.into_iter().chain(flags.backups.to_labels()) {
         if let Some(value) = value {
             set_label(&mut spec, label, value);
         }

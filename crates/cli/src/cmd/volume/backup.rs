@@ -1,19 +1,21 @@
 //! The `volume backup` and `volume restore` subcommands, which save a volume's content as a tar archive and load it
-//! back.
+//! back from there or from a restic repository.
 
 use super::swarm_volumes::{
     VolumeCopyRow, current_volume_copies, list_volume_copies, missing_copy_error, resolve_volume_copy,
     set_current_volume_copy, try_list_volume_copies,
 };
 use crate::client::{RequestPayload, build_query_string, encode_path_segment};
+use crate::cmd::service::backup::short_id_and_time;
 use crate::flags::volume::{VolumeBackupFlags, VolumeRestoreFlags};
 use crate::output_file::AtomicOutputFile;
 use crate::{Client, CommandError, CommandResult, stream, terminal};
 use anyhow::{Context, anyhow};
 use hyper::Method;
 use indicatif::{ProgressBar, ProgressStyle};
-use serde_json::Value;
+use serde_json::{Value, json};
 use skep_api_types::object_metadata::ObjectId;
+use skep_api_types::service::{BackupRestoreRequest, BackupRestoreResponse};
 use skep_api_types::volume::Volume;
 use tokio::io::AsyncRead;
 
@@ -203,22 +205,11 @@ async fn download_backup(client: &Client, path: &str, flags: &VolumeBackupFlags)
 }
 
 pub(super) async fn restore(client: &Client, flags: &VolumeRestoreFlags) -> CommandResult {
-    let reader: Box<dyn AsyncRead + Send + Sync + Unpin> = match flags.file.as_str() {
-        "-" if terminal::input_is_terminal() => {
-            return Err(anyhow!("standard input is a terminal: name a file, or redirect").into());
-        }
-        "-" => Box::new(byte_progress_bar().wrap_async_read(tokio::io::stdin())),
-        path => Box::new(
-            byte_progress_bar()
-                .wrap_async_read(tokio::fs::File::open(path).await.with_context(|| format!("open {path}"))?),
-        ),
+    let (place, kept) = match &flags.backup {
+        Some(backup) => restore_from_repository(client, flags, backup).await?,
+        None => restore_from_tar(client, flags).await?,
     };
-    let place = VolumeLocation::find(client, &flags.volume, flags.node.as_ref()).await?;
-    let path = format!("{}{}", place.path, build_query_string(&[("force", if flags.force { "1" } else { "" })]));
-    let response = client
-        .send(Method::PUT, &path, &[], RequestPayload::Stream { reader, content_type: "application/x-tar" })
-        .await?;
-    if let Some(kept) = response.headers().get(REPLACED_HEADER).and_then(|name| name.to_str().ok()) {
+    if let Some(kept) = kept {
         eprintln!("The previous content is kept as volume {kept} on the same node, until you remove it.");
     }
     // `--force` implies that the user expected an existing volume, so the name may be mistyped.
@@ -239,6 +230,54 @@ pub(super) async fn restore(client: &Client, flags: &VolumeRestoreFlags) -> Comm
     }
     println!("{}", flags.volume);
     Ok(())
+}
+
+/// Returns where the volume was restored, and the volume that keeps the previous content.
+async fn restore_from_tar(
+    client: &Client,
+    flags: &VolumeRestoreFlags,
+) -> CommandResult<(VolumeLocation, Option<String>)> {
+    if flags.secrets.backup_password_secret.is_some() || flags.secrets.backup_secret.is_some() {
+        return Err(anyhow!("secrets are used only for a repository: give --backup latest, an ID or a time").into());
+    }
+    let reader: Box<dyn AsyncRead + Send + Sync + Unpin> = match flags.file.as_str() {
+        "-" if terminal::input_is_terminal() => {
+            return Err(anyhow!("standard input is a terminal: name a file, or redirect").into());
+        }
+        "-" => Box::new(byte_progress_bar().wrap_async_read(tokio::io::stdin())),
+        path => Box::new(
+            byte_progress_bar()
+                .wrap_async_read(tokio::fs::File::open(path).await.with_context(|| format!("open {path}"))?),
+        ),
+    };
+    let place = VolumeLocation::find(client, &flags.volume, flags.node.as_ref()).await?;
+    let path = format!("{}{}", place.path, build_query_string(&[("force", if flags.force { "1" } else { "" })]));
+    let response = client
+        .send(Method::PUT, &path, &[], RequestPayload::Stream { reader, content_type: "application/x-tar" })
+        .await?;
+    let kept = response.headers().get(REPLACED_HEADER).and_then(|name| name.to_str().ok());
+    Ok((place, kept.map(str::to_owned)))
+}
+
+/// Returns the same as [`restore_from_tar`].
+async fn restore_from_repository(
+    client: &Client,
+    flags: &VolumeRestoreFlags,
+    backup: &str,
+) -> CommandResult<(VolumeLocation, Option<String>)> {
+    let place = VolumeLocation::find(client, &flags.volume, flags.node.as_ref()).await?;
+    let request = BackupRestoreRequest {
+        repository: flags.secrets.to_repository(&flags.file, &place.node_id),
+        backup: backup.to_owned(),
+        replica: flags.replica.clone().unwrap_or_default(),
+        source_volume: flags.source_volume.clone().unwrap_or_default(),
+        volume: flags.volume.clone(),
+        force: flags.force,
+    };
+    let response: BackupRestoreResponse = client.post_decoded("/skep/repository/restore", json!(request)).await?;
+    let (id, time) = short_id_and_time(&response.backup);
+    eprintln!("Restored backup {id} of {}, from {time}.", response.backup.replica);
+    Ok((place, Some(response.replaced_volume).filter(|name| !name.is_empty())))
 }
 
 /// After a restore, makes services use the restored copy of a volume if the copy that they used before is lost

@@ -112,6 +112,7 @@ pub(super) const EXAMPLES: &[(&[&str], &str)] = &[
     // services and stacks
     (&["service access-log"], "--tail 100 --follow web"),
     (&["service backup"], "db"),
+    (&["service backups"], "--check db"),
     (&["service create"], "--name web --replicas 3 -p 80:80 --constraint node.labels.disk==ssd nginx"),
     (&["service inspect"], "--pretty web"),
     (&["service logs"], "-f --since 10m web"),

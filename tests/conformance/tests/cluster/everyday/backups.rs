@@ -8,13 +8,13 @@ use skep_conformance::{KillOnDrop, Lab, Node, client, wait};
 use std::io::{self, Read};
 use std::process::{Command, Stdio};
 
-const VOLUMES: &str = "/var/lib/skep/volumes";
+pub(super) const VOLUMES: &str = "/var/lib/skep/volumes";
 /// Appends to a file in each of two volumes, so that at any instant they differ by one line at most.
-const WRITER: &str = "while :; do echo >>/data/log; echo >>/wal/log; usleep 1000; done";
-const MINIO_KEYS: &str = "tester:minio-password";
+pub(super) const WRITER: &str = "while :; do echo >>/data/log; echo >>/wal/log; usleep 1000; done";
+pub(super) const MINIO_KEYS: &str = "tester:minio-password";
 
 /// Creates the service `db` on a node, and returns the warnings.
-fn database(manager: &Node, node: &Node, flags: &[&str]) -> Result<String> {
+pub(super) fn database(manager: &Node, node: &Node, flags: &[&str]) -> Result<String> {
     let line = format!(
         "service create -d --name db --stop-grace-period 100ms --constraint node.hostname=={} \
          --mount src=data,dst=/data --mount src=wal,dst=/wal --backup @yearly",
@@ -240,7 +240,7 @@ pub(super) fn beside_version_0_3(lab: &Lab) -> Result<()> {
 }
 
 /// Sends a signed request to MinIO. `rest` is a path, and further arguments of curl.
-fn minio(store: &Node, service: &str, rest: &str) -> Result<String> {
+pub(super) fn minio(store: &Node, service: &str, rest: &str) -> Result<String> {
     let signed = format!("--aws-sigv4 aws:amz:eu-test-1:{service} -u {MINIO_KEYS}");
     let unsigned_body = if service == "s3" { "-H x-amz-content-sha256:UNSIGNED-PAYLOAD" } else { "" };
     shell(
@@ -273,17 +273,23 @@ fn create_secrets(manager: &Node, store: &Node) -> Result<()> {
     Ok(())
 }
 
-pub(super) fn in_a_bucket(lab: &Lab) -> Result<()> {
+/// Starts MinIO on port 9000 of `store`, until the result is dropped.
+pub(super) fn start_minio(store: &Node) -> Result<KillOnDrop> {
     let program = std::env::var("SKEP_TEST_MINIO").map_err(|_| Skipped("needs MinIO: install micromamba"))?;
-    let manager = lab.node(1);
-    let store = lab.node(2);
-    let skep = own(manager);
     let (user, password) = MINIO_KEYS.split_once(':').context("no password")?;
     let server = format!(
         "MINIO_ROOT_USER={user} MINIO_ROOT_PASSWORD={password} MINIO_REGION=eu-test-1 MINIO_DOMAIN=store.test \
          MINIO_UPDATE=off MINIO_BROWSER=off HOME=/var/lib/minio-home exec {program} server /var/lib/minio >/var/lib/minio.log 2>&1"
     );
-    let _minio = KillOnDrop(store.spawn_inside(&["sh", "-ec", &server])?);
+    Ok(KillOnDrop(store.spawn_inside(&["sh", "-ec", &server])?))
+}
+
+pub(super) fn in_a_bucket(lab: &Lab) -> Result<()> {
+    let manager = lab.node(1);
+    let store = lab.node(2);
+    let skep = own(manager);
+    let (_, password) = MINIO_KEYS.split_once(':').context("no password")?;
+    let _minio = start_minio(store)?;
     form(lab, 1)?;
     // Object Lock also enables versioning.
     wait::until("a bucket", || minio(store, "s3", "/backups -X PUT -H x-amz-bucket-object-lock-enabled:true"))?;

@@ -1,6 +1,7 @@
 //! Tests of features that need add-ons in Docker Swarm: image distribution, HTTPS, volumes, schedules, host access and
 //! maintenance.
 
+mod backup_repositories;
 mod backups;
 mod certificates;
 pub(crate) mod common;
@@ -66,6 +67,16 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     scenario("everyday_backups_restored", || Options::for_test(1), |lab| backups::restores(lab)),
     scenario("everyday_backups_in_a_directory", || Options::for_test(3), |lab| backups::in_a_directory(lab)),
     scenario("everyday_backups_in_a_bucket", || Options::for_test(2), |lab| backups::in_a_bucket(lab)),
+    scenario(
+        "everyday_repository_in_a_directory",
+        || Options::for_test(2),
+        |lab| backup_repositories::in_a_directory(lab),
+    ),
+    scenario(
+        "everyday_repository_rebuilds_a_swarm",
+        || Options::for_test(4),
+        |lab| backup_repositories::rebuild_from_a_bucket(lab),
+    ),
     scenario("everyday_backups_beside_0_3", || Options::for_test(3), |lab| backups::beside_version_0_3(lab)),
     scenario("everyday_jobs", || Options::for_test(3).images(256), |lab| jobs::by_the_clock(lab)),
     scenario("everyday_host_access", || Options::for_test(2), |lab| jobs::host_access(lab)),

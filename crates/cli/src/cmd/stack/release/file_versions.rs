@@ -13,7 +13,7 @@ use skep_model::route_labels::{ERROR_PAGE, SECRET_SETTINGS, split_setting_key};
 
 /// Label on the second and later versions, with the name that the compose file gives the secret or config.
 pub(super) const VERSION_OF_LABEL: &str = "skep.version-of";
-const BACKUP_SECRET_LABEL: &str = "skep.backup-secret";
+const BACKUP_SECRET_LABELS: [&str; 2] = ["skep.backup-secret", "skep.backup-password-secret"];
 /// A name has 64 characters at most. This leaves room for `.v` and five digits.
 const VERSIONED_NAME_LENGTH_MAX: usize = 57;
 
@@ -50,7 +50,9 @@ impl FileKind {
     fn is_named_in_label(self, key: &str) -> bool {
         let setting = split_setting_key(key).map(|(name, _)| name);
         match self {
-            Self::Secret => key == BACKUP_SECRET_LABEL || setting.is_some_and(|name| SECRET_SETTINGS.contains(&name)),
+            Self::Secret => {
+                BACKUP_SECRET_LABELS.contains(&key) || setting.is_some_and(|name| SECRET_SETTINGS.contains(&name))
+            }
             Self::Config => setting == Some(ERROR_PAGE),
         }
     }

@@ -1,0 +1,61 @@
+//! Validates the swarm's own backup plan. It has the labels of a service's plan, set on the swarm by `swarm update`.
+
+use crate::cron_schedule::CronSchedule;
+use crate::service_label_parsing::{
+    BACKUP, BACKUP_CHECK, find_referenced_secret, non_empty_label, parse_backup_plan, referenced_secret_names,
+};
+use crate::store::Store;
+use skep_model::secret::Secret;
+use skep_model::service::Service;
+use std::collections::BTreeMap;
+
+type Labels = BTreeMap<String, String>;
+
+/// Validates the plan in the swarm's new `labels`, if it differs from the `present` one.
+///
+/// # Errors
+/// A setting is malformed or missing, or a service has the same password.
+pub(crate) fn validate_swarm_backup_plan(store: &Store, labels: &Labels, present: &Labels) -> Result<(), String> {
+    let is_of_plan = |(key, _): &(&String, &String)| key.starts_with(BACKUP);
+    if labels.iter().filter(is_of_plan).eq(present.iter().filter(is_of_plan)) {
+        return Ok(());
+    }
+    let Some(plan) = parse_backup_plan(labels)? else { return Ok(()) };
+    for key in [BACKUP, BACKUP_CHECK] {
+        let Some(pattern) = non_empty_label(labels, key).filter(|pattern| *pattern != "off") else { continue };
+        CronSchedule::validate_new_pattern(pattern, "").map_err(|reason| format!("label {key}: {reason}"))?;
+    }
+    if plan.repository.is_none() {
+        return Err("the backup of the swarm needs a password: give --backup-password-secret".into());
+    }
+    if let Some(name) =
+        referenced_secret_names(labels).find(|name| find_referenced_secret(store, labels, name).is_none())
+    {
+        return Err(format!("secret not found: {name}"));
+    }
+    store.services().try_for_each(|service| require_own_password(store, labels, service))
+}
+
+/// Refuses a service whose backups have the password of the plan in `swarm_labels`, since its node would learn it.
+pub(crate) fn require_own_password(store: &Store, swarm_labels: &Labels, service: &Service) -> Result<(), String> {
+    match (password_secret(store, swarm_labels), password_secret(store, &service.spec.labels)) {
+        (Some(of_swarm), Some(of_service)) if of_swarm.id == of_service.id => Err(format!(
+            "service {} and the swarm cannot share the backup password in secret {}, which only managers may hold: \
+             create another secret",
+            service.spec.name, of_swarm.spec.name
+        )),
+        _ => Ok(()),
+    }
+}
+
+fn password_secret<'a>(store: &'a Store, labels: &Labels) -> Option<&'a Secret> {
+    find_referenced_secret(store, labels, parse_backup_plan(labels).ok()??.password_secret()?)
+}
+
+/// Returns whether the swarm's plan names `secret`.
+pub(crate) fn swarm_backup_uses_secret(store: &Store, secret: &Secret) -> bool {
+    let Some(labels) = store.cluster().map(|cluster| &cluster.spec.labels) else { return false };
+    referenced_secret_names(labels)
+        .filter_map(|name| find_referenced_secret(store, labels, name))
+        .any(|named| named.id == secret.id)
+}

@@ -1,0 +1,82 @@
+//! The messages of a job. The manager sends the job, the node sends any number of requests for files and at last its
+//! result, and the manager replies to the requests in their order.
+//!
+//! A frame has two parts, JSON and a file's content. Each follows its length, which is a big-endian `u32`.
+
+use super::JobReport;
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use skep_restic::{FILE_BYTES_MAX, RepositoryError, StoredFile};
+use std::io;
+use std::ops::Range;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum NodeMessage {
+    Request(FileRequest),
+    Done(Result<JobReport, RepositoryError>),
+}
+
+/// A call of [`skep_restic::Storage`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum FileRequest {
+    List(String),
+    Read(String, Range<u64>),
+    Write(String),
+    Remove(String),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum FileReply {
+    Done,
+    Listed(Vec<StoredFile>),
+    NotFound(String),
+    Failed(String),
+}
+
+pub(super) async fn write_frame(
+    out: &mut (impl AsyncWrite + Unpin),
+    message: &impl Serialize,
+    content: &[u8],
+) -> io::Result<()> {
+    let length = |part: &[u8]| u32::try_from(part.len()).map(u32::to_be_bytes).map_err(io::Error::other);
+    let json = serde_json::to_vec(message)?;
+    out.write_all(&[&length(&json)?[..], &json, &length(content)?].concat()).await?;
+    out.write_all(content).await?;
+    out.flush().await
+}
+
+pub(super) async fn read_frame<T: DeserializeOwned>(input: &mut (impl AsyncRead + Unpin)) -> io::Result<(T, Bytes)> {
+    // The parser's message could quote the password.
+    let message = serde_json::from_slice(&read_part(input).await?)
+        .map_err(|_| io::Error::other("a message is malformed: run the same version of skep on both nodes"))?;
+    Ok((message, read_part(input).await?.into()))
+}
+
+async fn read_part(input: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
+    let length = input.read_u32().await?;
+    if u64::from(length) > FILE_BYTES_MAX {
+        return Err(io::Error::other(format!("a message has {length} bytes, and the limit is {FILE_BYTES_MAX}")));
+    }
+    let mut part = vec![0; length as usize];
+    input.read_exact(&mut part).await?;
+    Ok(part)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_frame_is_read_whole_or_not_at_all() {
+        let mut frame = Vec::new();
+        write_frame(&mut frame, &"message", b"content").await.unwrap();
+        assert_eq!(read_frame(&mut &frame[..]).await.unwrap(), ("message".to_owned(), "content".into()));
+        for length in 0..frame.len() {
+            assert!(read_frame::<String>(&mut &frame[..length]).await.is_err());
+        }
+        assert!(!read_frame::<u8>(&mut &frame[..]).await.unwrap_err().to_string().contains("\"message\""));
+        assert!(read_frame::<String>(&mut &[0xff; 4][..]).await.unwrap_err().to_string().contains("the limit is"));
+    }
+}

@@ -1,0 +1,94 @@
+//! Jobs on restic repositories, which a manager sends to the node that has the volumes or the directory.
+//!
+//! The node deduplicates and encrypts, so it gets the password for the time of the job. It never gets the keys of a
+//! bucket: it asks the manager for each file, and the manager serves only those of this one repository.
+
+mod manager_side;
+mod messages;
+mod node_jobs;
+mod node_side;
+
+pub use manager_side::{BucketFiles, run_job};
+pub use node_side::serve_job;
+pub use skep_restic::Backup;
+
+use super::NodeBackupRequest;
+use serde::{Deserialize, Serialize};
+use skep_restic::RetentionPolicy;
+use std::path::PathBuf;
+
+/// The endpoint of a node whose upgraded connection carries one job.
+pub const NODE_PATH: &str = "/skep/backups/repository";
+
+/// A repository as a user names it.
+#[derive(Debug, Clone, Default)]
+pub struct RepositoryReference {
+    /// A service, whose settings name the repository; or the repository's directory or URL.
+    pub source: String,
+    /// The names of the secrets with the password and with the bucket's keys. Empty for those of the service.
+    pub password_secret: String,
+    pub bucket_secret: String,
+    /// The node that reads the repository, or empty for the default.
+    pub node: String,
+}
+
+#[derive(Debug, Default)]
+pub struct BackupListing {
+    /// Oldest first.
+    pub backups: Vec<Backup>,
+    pub warnings: Vec<String>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct RestoreRequest {
+    /// The text of a [`skep_restic::BackupSelector`].
+    pub backup: String,
+    /// May be empty if only one replica has backups of the volume.
+    pub replica: String,
+    /// The volume's name in the backup.
+    pub source_volume: String,
+    pub volume: String,
+    /// Whether a volume that is not empty is replaced.
+    pub force: bool,
+}
+
+#[derive(Debug)]
+pub struct RestoreReport {
+    pub backup: Backup,
+    /// The volume that keeps the previous content, if there was any.
+    pub replaced_volume: Option<String>,
+}
+
+/// It has no `Debug`, because it holds the password.
+#[derive(Serialize, Deserialize)]
+pub struct RepositoryJob {
+    pub password: String,
+    /// The repository's directory on the node, or `None` if the manager serves its files.
+    pub directory: Option<PathBuf>,
+    pub action: RepositoryAction,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum RepositoryAction {
+    /// Creates the repository if needed, backs up one replica, and removes the backups that expire.
+    BackUp {
+        backup: NodeBackupRequest,
+        replica: String,
+        retention: RetentionPolicy,
+    },
+    List,
+    /// Reads all data back, and lists the backups.
+    Check,
+    Restore(RestoreRequest),
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct JobReport {
+    /// The backups that were listed, or the one that was written or restored.
+    pub backups: Vec<Backup>,
+    /// The error, if a backup was written but older ones could not be removed.
+    pub rotation_error: Option<String>,
+    /// The volume that keeps the content from before a restore.
+    pub replaced_volume: Option<String>,
+}

@@ -1,0 +1,184 @@
+//! Describes the backups in a repository, and finds the one that a user means.
+
+use crate::error::{RepositoryError, Result};
+use chrono::{DateTime, NaiveDate, NaiveDateTime};
+use rustic_core::repofile::SnapshotFile;
+use serde::{Deserialize, Serialize};
+use skep_model::Timestamp;
+use std::collections::BTreeSet;
+use std::str::FromStr;
+
+/// The start of the tag that holds [`Backup::series`].
+pub(crate) const SERIES_TAG: &str = "skep-series=";
+/// Restic prints this many characters of an ID. Shorter ones could be taken for a year or a date.
+const ID_LENGTH_MIN: usize = 8;
+
+/// One backup of all volumes of a replica. Restic calls it a snapshot.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct Backup {
+    pub id: String,
+    pub time: Timestamp,
+    /// The replica's name, such as `db.1`. Restic shows it as the host.
+    pub replica: String,
+    pub volumes: Vec<String>,
+    /// Tells the backups of a volume from those of an earlier volume of the same name. It is `None` if another program
+    /// has made the backup.
+    pub series: Option<String>,
+    /// The total size of the files.
+    pub size_bytes: u64,
+    /// What the backup has added to the repository, after deduplication and compression.
+    pub added_bytes: u64,
+}
+
+impl Backup {
+    pub(crate) fn from_snapshot(snapshot: &SnapshotFile) -> Self {
+        let summary = snapshot.summary.as_ref();
+        Self {
+            id: snapshot.id.to_hex().as_str().to_owned(),
+            time: Timestamp(i64::try_from(snapshot.time.timestamp().as_nanosecond()).unwrap_or(0)),
+            replica: snapshot.hostname.clone(),
+            volumes: snapshot.paths.iter().map(|path| path.trim_start_matches('/').to_owned()).collect(),
+            series: snapshot.tags.iter().find_map(|tag| tag.strip_prefix(SERIES_TAG)).map(str::to_owned),
+            size_bytes: summary.map_or(0, |summary| summary.total_bytes_processed),
+            added_bytes: summary.map_or(0, |summary| summary.data_added_packed),
+        }
+    }
+}
+
+/// Which backup to restore.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum BackupSelector {
+    Latest,
+    IdPrefix(String),
+    /// The newest backup up to and including this second of Unix time.
+    NotAfter(i64),
+}
+
+impl FromStr for BackupSelector {
+    type Err = RepositoryError;
+
+    /// Reads `latest`, an ID, a date, which stands for its end, or a time. Without an offset, the zone is UTC.
+    fn from_str(text: &str) -> Result<Self> {
+        if text == "latest" {
+            return Ok(Self::Latest);
+        }
+        if text.len() >= ID_LENGTH_MIN && text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return Ok(Self::IdPrefix(text.to_ascii_lowercase()));
+        }
+        let time = text.replacen(' ', "T", 1);
+        let with_offset = DateTime::parse_from_rfc3339(&time).map(|time| time.naive_utc()).ok();
+        let in_utc = |text: &str| NaiveDateTime::parse_from_str(text, "%Y-%m-%dT%H:%M:%S").ok();
+        let end_of_day = || NaiveDate::parse_from_str(text, "%Y-%m-%d").ok()?.and_hms_opt(23, 59, 59);
+        let time = with_offset.or_else(|| in_utc(&time)).or_else(|| in_utc(&format!("{time}:59"))).or_else(end_of_day);
+        time.map(|time| Self::NotAfter(time.and_utc().timestamp())).ok_or_else(|| {
+            RepositoryError::Selection(format!(
+                "{text:?} names no backup: give latest, an ID of at least {ID_LENGTH_MIN} characters, a date such as \
+                 2027-01-31, or a time such as 2027-01-31T03:00:00Z"
+            ))
+        })
+    }
+}
+
+/// Finds the backup of `volume` that `selector` names. `replica` may be empty if only one replica has such backups.
+///
+/// # Errors
+/// No backup matches, or the choice is ambiguous.
+pub fn select_backup<'a>(
+    backups: &'a [Backup],
+    selector: &BackupSelector,
+    volume: &str,
+    replica: &str,
+) -> Result<&'a Backup> {
+    let refuse = |reason: String| Err(RepositoryError::Selection(reason));
+    let mut found: Vec<&Backup> = backups.iter().collect();
+    if let BackupSelector::IdPrefix(prefix) = selector {
+        found.retain(|backup| backup.id.starts_with(prefix));
+        if found.len() != 1 {
+            return refuse(format!("{} backups have the ID {prefix}: skep service backups lists them", found.len()));
+        }
+    }
+    let volumes = join_distinct(found.iter().flat_map(|backup| &backup.volumes));
+    found.retain(|backup| backup.volumes.iter().any(|name| name == volume));
+    if found.is_empty() {
+        return refuse(format!("there is no such backup of volume {volume}: give --source-volume, from [{volumes}]"));
+    }
+    let replicas = join_distinct(found.iter().map(|backup| &backup.replica));
+    found.retain(|backup| replica.is_empty() || backup.replica == replica);
+    let Some(oldest) = found.iter().min_by_key(|backup| backup.time) else {
+        return refuse(format!("replica {replica} has no such backup of volume {volume}: choose from [{replicas}]"));
+    };
+    if found.iter().any(|backup| backup.replica != oldest.replica) {
+        return refuse(format!("several replicas have backups of volume {volume}: give --replica, from [{replicas}]"));
+    }
+    let is_early_enough = |backup: &&&Backup| match selector {
+        BackupSelector::NotAfter(second) => backup.time.as_secs() <= *second,
+        BackupSelector::Latest | BackupSelector::IdPrefix(_) => true,
+    };
+    match found.iter().filter(is_early_enough).max_by_key(|backup| backup.time) {
+        Some(backup) => Ok(backup),
+        None => refuse(format!(
+            "the oldest backup of volume {volume} is from {}: give a later time",
+            oldest.time.to_chrono().format("%Y-%m-%dT%H:%M:%SZ")
+        )),
+    }
+}
+
+fn join_distinct<'a>(names: impl Iterator<Item = &'a String>) -> String {
+    Vec::from_iter(names.map(String::as_str).collect::<BTreeSet<_>>()).join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn backup(id: &str, time: &str, replica: &str, volume: &str) -> Backup {
+        let time = Timestamp::parse_rfc3339(time).unwrap();
+        Backup { id: id.repeat(64), time, replica: replica.into(), volumes: vec![volume.into()], ..Backup::default() }
+    }
+
+    fn select(text: &str, volume: &str, replica: &str) -> String {
+        let backups = [
+            backup("b", "2027-01-02T03:00:00.7Z", "db.1", "data"),
+            backup("a", "2027-01-01T03:00:00.7Z", "db.1", "data"),
+            backup("c", "2027-01-03T03:00:00Z", "db.1", "wal"),
+            backup("d", "2027-01-04T03:00:00Z", "db.2", "wal"),
+        ];
+        let found = text.parse().and_then(|selector| select_backup(&backups, &selector, volume, replica));
+        found.map_or_else(|error| error.to_string(), |backup| backup.id[..1].to_owned())
+    }
+
+    #[test]
+    fn a_time_selects_the_newest_backup_that_is_not_later() {
+        for (text, id) in [
+            ("latest", "b"),
+            ("AAAAAAAA", "a"),
+            ("2027-01-01", "a"),
+            ("2027-01-02", "b"),
+            ("2027-01-02T03:00:00Z", "b"),
+            ("2027-01-02 02:59:59", "a"),
+            ("2027-01-02 03:00", "b"),
+            ("2027-01-02T03:30:00+01:00", "a"),
+            ("9999-01-01", "b"),
+        ] {
+            assert_eq!(select(text, "data", ""), id, "{text}");
+        }
+        assert_eq!(select("latest", "wal", "db.1"), "c");
+        assert_eq!(select("dddddddd", "wal", ""), "d");
+    }
+
+    #[test]
+    fn a_choice_that_is_unclear_is_refused_with_the_alternatives() {
+        for (text, volume, replica, reason) in [
+            ("yesterday", "data", "", "give latest"),
+            ("2027", "data", "", "give latest"),
+            ("2026-12-31", "data", "", "is from 2027-01-01T03:00:00Z"),
+            ("eeeeeeee", "data", "", "0 backups"),
+            ("cccccccc", "data", "", "--source-volume, from [wal]"),
+            ("latest", "wal", "", "--replica, from [db.1, db.2]"),
+            ("latest", "data", "db.2", "choose from [db.1]"),
+        ] {
+            assert!(select(text, volume, replica).contains(reason), "{}", select(text, volume, replica));
+        }
+    }
+}

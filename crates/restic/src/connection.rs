@@ -1,0 +1,186 @@
+//! Stands between the library and a repository's storage. After the first failure of any kind it refuses every
+//! request, so the library cannot write a snapshot that lacks something, or write without its lock.
+
+use crate::error::{RepositoryError, Result};
+use crate::storage::{FILE_BYTES_MAX, Storage, unless_missing};
+use bytes::Bytes;
+use rustic_core::repofile::KeyFile;
+use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
+use sha2::{Digest, Sha256};
+use skep_model::Timestamp;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+pub(crate) const LOCKS_DIRECTORY: &str = "locks";
+/// The limit for the memory that a key file may demand for scrypt. New key files need 128 MiB.
+const KEY_DERIVATION_BYTES_MAX: u128 = 512 << 20;
+/// A lock that was not refreshed for this long is given up, well before others take it for stale. It is restic's value.
+const LOCK_VALIDITY: Duration = Duration::from_secs(22 * 60 + 30);
+
+/// The access to a repository's storage, for one operation.
+pub struct Connection {
+    pub(crate) storage: Box<dyn Storage>,
+    failure: Arc<OnceLock<RepositoryError>>,
+    own_lock: Mutex<Option<OwnLockFile>>,
+}
+
+/// The lock file that the operation has written last.
+pub(crate) struct OwnLockFile {
+    pub(crate) name: String,
+    pub(crate) written_at: Timestamp,
+}
+
+/// Cancels an operation when it is dropped, for example because nobody waits for the result any more.
+#[derive(Default)]
+pub struct Canceller(Arc<OnceLock<RepositoryError>>);
+
+impl Drop for Canceller {
+    fn drop(&mut self) {
+        self.0.get_or_init(|| RepositoryError::Failed("the operation was cancelled".into()));
+    }
+}
+
+impl Connection {
+    #[must_use]
+    pub fn new(storage: Box<dyn Storage>, canceller: &Canceller) -> Self {
+        Self { storage, failure: Arc::clone(&canceller.0), own_lock: Mutex::default() }
+    }
+
+    /// Ends the operation. Returns the first failure, which is the cause of all later ones.
+    pub(crate) fn fail(&self, error: impl Into<RepositoryError>) -> RepositoryError {
+        self.failure.get_or_init(|| error.into()).clone()
+    }
+
+    pub(crate) fn ensure_no_failure(&self) -> Result<()> {
+        self.failure.get().cloned().map_or(Ok(()), Err)
+    }
+
+    /// Converts a result of the library. A failure that the library has ignored or reworded takes precedence.
+    pub(crate) fn outcome<T>(&self, result: RusticResult<T>) -> Result<T> {
+        self.ensure_no_failure()?;
+        Ok(result?)
+    }
+
+    pub(crate) fn own_lock(&self) -> MutexGuard<'_, Option<OwnLockFile>> {
+        self.own_lock.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Fails if another process may have taken `lock` for stale, or has removed it.
+    pub(crate) fn ensure_lock_holds(&self, lock: &OwnLockFile, reads_storage: bool) -> Result<()> {
+        if skep_os::now().duration_since(lock.written_at) > LOCK_VALIDITY {
+            return Err(RepositoryError::Failed("its lock could not be refreshed in time".into()));
+        }
+        if reads_storage && !self.storage.list(LOCKS_DIRECTORY)?.iter().any(|file| file.name == lock.name) {
+            return Err(RepositoryError::Failed("another process has removed its lock".into()));
+        }
+        Ok(())
+    }
+
+    fn ensure_may_change(&self, kind: FileType) -> Result<()> {
+        match (&*self.own_lock(), kind) {
+            (Some(lock), _) => self.ensure_lock_holds(lock, kind != FileType::Pack),
+            // A lock cannot be encrypted before the repository has a key.
+            (None, FileType::Key | FileType::Config) if self.read_config()?.is_none() => Ok(()),
+            (None, FileType::Key | FileType::Config) => {
+                Err(RepositoryError::Failed("another process has created it meanwhile".into()))
+            }
+            (None, _) => Err(RepositoryError::Failed("it cannot be changed without a lock".into())),
+        }
+    }
+
+    fn read_config(&self) -> Result<Option<Bytes>> {
+        Ok(unless_missing(self.storage.read(FileType::Config.dirname(), 0..FILE_BYTES_MAX))?)
+    }
+
+    fn serve<T>(&self, request: impl FnOnce() -> Result<T>) -> RusticResult<T> {
+        let served = self.ensure_no_failure().and_then(|()| request());
+        served.map_err(|error| RusticError::new(ErrorKind::Backend, self.fail(error).to_string()))
+    }
+}
+
+impl ReadBackend for Connection {
+    fn location(&self) -> String {
+        "the repository".into()
+    }
+
+    fn list_with_size(&self, kind: FileType) -> RusticResult<Vec<(Id, u32)>> {
+        let size = |bytes: u64| u32::try_from(bytes).unwrap_or(u32::MAX);
+        self.serve(|| {
+            if kind == FileType::Config {
+                return Ok(self.read_config()?.iter().map(|file| (Id::default(), size(file.len() as u64))).collect());
+            }
+            // Other names belong to temporary files.
+            let files = self.storage.list(kind.dirname())?.into_iter();
+            Ok(files.filter_map(|file| Some((file.name.parse().ok()?, size(file.size_bytes)))).collect())
+        })
+    }
+
+    fn read_full(&self, kind: FileType, id: &Id) -> RusticResult<Bytes> {
+        self.serve(|| {
+            let path = file_path(kind, id);
+            let content = self.storage.read(&path, 0..FILE_BYTES_MAX)?;
+            if kind != FileType::Config && name_of_content(&content) != id.to_hex().as_str() {
+                return Err(RepositoryError::Damaged(format!("the content of {path} does not match its name")));
+            }
+            if kind == FileType::Key && !is_usable_key_file(&content) {
+                return Err(RepositoryError::Damaged(format!("{path} is malformed, or needs too much memory")));
+            }
+            Ok(content)
+        })
+    }
+
+    fn read_partial(&self, kind: FileType, id: &Id, _: bool, offset: u32, length: u32) -> RusticResult<Bytes> {
+        self.serve(|| {
+            let path = file_path(kind, id);
+            let start = u64::from(offset);
+            match unless_missing(self.storage.read(&path, start..start + u64::from(length)))? {
+                Some(content) if content.len() == length as usize => Ok(content),
+                Some(_) => Err(RepositoryError::Damaged(format!("{path} is truncated"))),
+                None => Err(RepositoryError::Damaged(format!("{path} is missing"))),
+            }
+        })
+    }
+
+    fn warmup_path(&self, kind: FileType, id: &Id) -> String {
+        file_path(kind, id)
+    }
+}
+
+impl WriteBackend for Connection {
+    fn write_bytes(&self, kind: FileType, id: &Id, _: bool, content: BytesList) -> RusticResult<()> {
+        self.serve(|| {
+            self.ensure_may_change(kind)?;
+            let content = content.into_vec().concat();
+            Ok(self.storage.write(&file_path(kind, id), content.into())?)
+        })
+    }
+
+    fn remove(&self, kind: FileType, id: &Id, _: bool) -> RusticResult<()> {
+        self.serve(|| {
+            self.ensure_may_change(kind)?;
+            Ok(self.storage.remove(&file_path(kind, id))?)
+        })
+    }
+}
+
+fn file_path(kind: FileType, id: &Id) -> String {
+    let hex = id.to_hex();
+    let name = hex.as_str();
+    match kind {
+        FileType::Config => kind.dirname().to_owned(),
+        FileType::Pack => format!("{}/{}/{name}", kind.dirname(), &name[..2]),
+        FileType::Index | FileType::Key | FileType::Snapshot => format!("{}/{name}", kind.dirname()),
+    }
+}
+
+/// Returns the name that restic gives a file with this content: its SHA-256 in hex.
+pub(crate) fn name_of_content(content: &[u8]) -> String {
+    Sha256::digest(content).iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Key files are not authenticated, so whoever can write to the storage could exhaust the daemon's memory with one.
+fn is_usable_key_file(content: &[u8]) -> bool {
+    serde_json::from_slice::<KeyFile>(content).is_ok_and(|key| {
+        key.n > 0 && 128 * u128::from(key.r) * (u128::from(key.n) + u128::from(key.p)) <= KEY_DERIVATION_BYTES_MAX
+    })
+}

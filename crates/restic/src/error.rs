@@ -1,0 +1,44 @@
+//! The errors of operations on a repository.
+
+/// Why an operation on a repository has failed. No message contains the password, or the repository's location.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, serde::Serialize, serde::Deserialize)]
+pub enum RepositoryError {
+    #[error("it does not exist")]
+    Missing,
+    #[error("the password is wrong")]
+    WrongPassword,
+    /// Holds the description of the other lock.
+    #[error("it is locked {0}: try again later; a lock expires 30 minutes after its process has ended")]
+    Locked(String),
+    #[error("it is damaged: {0}")]
+    Damaged(String),
+    /// No backup, or more than one, matches what the user has asked for.
+    #[error("{0}")]
+    Selection(String),
+    /// The volumes cannot be backed up or restored, for a reason that is not the repository's.
+    #[error("{0}")]
+    Volume(String),
+    #[error("{0}")]
+    Failed(String),
+}
+
+pub(crate) type Result<T> = std::result::Result<T, RepositoryError>;
+
+impl From<std::io::Error> for RepositoryError {
+    fn from(error: std::io::Error) -> Self {
+        Self::Failed(error.to_string())
+    }
+}
+
+impl From<Box<rustic_core::RusticError>> for RepositoryError {
+    fn from(error: Box<rustic_core::RusticError>) -> Self {
+        if error.is_incorrect_password() { Self::WrongPassword } else { Self::Failed(one_line(&error.display_log())) }
+    }
+}
+
+/// Shortens a message of the library, which spreads advice and a backtrace over many lines.
+pub(crate) fn one_line(message: &str) -> String {
+    const LENGTH_MAX: usize = 300;
+    let words: Vec<&str> = message.trim_start_matches("Error: ").split_whitespace().collect();
+    words.join(" ").chars().take(LENGTH_MAX).collect()
+}

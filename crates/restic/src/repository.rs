@@ -1,0 +1,262 @@
+//! The operations on a repository, each under the lock that restic expects.
+
+use crate::backup_list::{Backup, SERIES_TAG};
+use crate::connection::Connection;
+use crate::error::{RepositoryError, Result, one_line};
+use crate::lock::{Lock, LockFiles, LockKind, REFRESH_INTERVAL};
+use crate::retention::RetentionPolicy;
+use crate::source::{BackupSource, GuardedSource};
+use crate::tar_export::write_tar;
+use rustic_core::repofile::{Node, SnapshotFile, SnapshotId};
+use rustic_core::{
+    BackupOptions, CheckOptions, CheckResults, ConfigOptions, Credentials, FileType, IndexedFullStatus,
+    IndexedIdsStatus, KeyOptions, LimitOption, OpenStatus, PruneOptions, ReadBackend, RepositoryBackends,
+    RepositoryOptions, WriteBackend, jiff,
+};
+use skep_model::Timestamp;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// Several packs are in memory at a time, and the library would let them grow with the repository.
+const PACK_SIZE: &str = "16 MiB";
+/// At least two are needed, because the library blocks one while it waits for the others.
+const THREADS: usize = 3;
+
+/// An open repository. After an operation has failed, later ones may fail with the same error.
+pub struct Repository {
+    connection: Arc<Connection>,
+    library: rustic_core::Repository<OpenStatus>,
+    lock_files: Arc<LockFiles>,
+    /// The library would use the global pool, where one long check holds up the work on all other repositories.
+    threads: rayon::ThreadPool,
+}
+
+/// A backup that has its lock and has read the index, so that containers are not paused for those steps.
+pub struct BackupWriter {
+    connection: Arc<Connection>,
+    library: rustic_core::Repository<IndexedIdsStatus>,
+    _lock: Lock,
+}
+
+/// Reads the content of backups. It has read the index, and keeps others from pruning.
+pub struct BackupReader {
+    connection: Arc<Connection>,
+    library: rustic_core::Repository<IndexedFullStatus>,
+    _lock: Option<Lock>,
+}
+
+/// What a new backup is listed as; see [`Backup`].
+#[derive(Debug, Clone)]
+pub struct NewBackup {
+    pub time: Timestamp,
+    pub replica: String,
+    pub series: String,
+}
+
+impl Repository {
+    /// Opens a repository. Deriving the key takes 128 MiB for about half a second.
+    ///
+    /// # Errors
+    /// The repository does not exist or cannot be read, or the password is wrong.
+    pub fn open(connection: Connection, password: &str) -> Result<Self> {
+        Self::connect(Arc::new(connection), password, false)
+    }
+
+    /// Opens a repository, or creates it if it does not exist.
+    ///
+    /// # Errors
+    /// The repository cannot be read or created, or the password is wrong.
+    pub fn open_or_create(connection: Connection, password: &str) -> Result<Self> {
+        Self::connect(Arc::new(connection), password, true)
+    }
+
+    fn connect(connection: Arc<Connection>, password: &str, may_create: bool) -> Result<Self> {
+        let closed = closed_repository(&connection)?;
+        let credentials = Credentials::password(password);
+        let has_files = |kind| connection.outcome(connection.list(kind)).map(|ids| !ids.is_empty());
+        let opened = if has_files(FileType::Config)? {
+            closed.open(&credentials)
+        } else if has_files(FileType::Snapshot)? || has_files(FileType::Index)? || has_files(FileType::Pack)? {
+            return Err(RepositoryError::Damaged("its file config is missing".into()));
+        } else if may_create {
+            // An interrupted creation leaves a key that the password opens, but that decrypts nothing.
+            for key in connection.outcome(connection.list(FileType::Key))? {
+                connection.outcome(connection.remove(FileType::Key, &key, false))?;
+            }
+            let mut config = ConfigOptions::default();
+            config.set_datapack_size = PACK_SIZE.parse().ok();
+            config.set_datapack_growfactor = Some(0);
+            closed.init(&credentials, &KeyOptions::default(), &config)
+        } else {
+            return Err(RepositoryError::Missing);
+        };
+        let library = connection.outcome(opened)?;
+        let lock_files = Arc::new(LockFiles::new(Arc::clone(&connection), &library.key()));
+        let threads = rayon::ThreadPoolBuilder::new().num_threads(THREADS).thread_name(|_| "restic".into());
+        // Without a handler, a panic in the pool would end the daemon.
+        let failed = Arc::clone(&connection);
+        let threads = threads.panic_handler(move |_| {
+            failed.fail(RepositoryError::Failed("a thread has crashed: see the node's log".into()));
+        });
+        Ok(Self { connection, library, lock_files, threads: threads.build().map_err(std::io::Error::other)? })
+    }
+
+    /// Lists the backups, oldest first. It takes no lock, so it works with read-only access.
+    ///
+    /// # Errors
+    /// The repository cannot be read.
+    pub fn list(&self) -> Result<Vec<Backup>> {
+        let snapshots = self.run(|| self.library.get_all_snapshots())?;
+        let mut backups: Vec<Backup> = snapshots.iter().map(Backup::from_snapshot).collect();
+        backups.sort_by_key(|backup| backup.time);
+        Ok(backups)
+    }
+
+    /// # Errors
+    /// The repository is locked exclusively, or cannot be read or written.
+    pub fn begin_backup(&self) -> Result<BackupWriter> {
+        let lock = self.lock(LockKind::Shared)?;
+        let library = self.reopen()?;
+        let library = self.run(|| library.to_indexed_ids())?;
+        Ok(BackupWriter { connection: Arc::clone(&self.connection), library, _lock: lock })
+    }
+
+    /// Removes the backups that expire now that `written` exists, and the data that only they need.
+    ///
+    /// # Errors
+    /// Another process has a lock, or the repository cannot be read or written.
+    pub fn remove_expired(&self, policy: &RetentionPolicy, written: &Backup) -> Result<()> {
+        if policy.expired(&self.list()?, written).is_empty() {
+            return Ok(());
+        }
+        let _lock = self.lock(LockKind::Exclusive)?;
+        let backups = self.list()?;
+        let ids = policy.expired(&backups, written).into_iter().map(snapshot_id).collect::<Result<Vec<_>>>()?;
+        self.run(|| self.library.delete_snapshots(&ids))?;
+        // By default the library only marks packs, in a way that restic does not know. The lock makes that needless.
+        // It would also repack only a tenth at a time, which in a small repository is less than one pack.
+        let options = PruneOptions::default().instant_delete(true).max_repack(LimitOption::Unlimited);
+        self.run(|| self.library.prune(&options, self.library.prune_plan(&options)?))
+    }
+
+    /// Reads, decrypts and verifies all data of all backups.
+    ///
+    /// # Errors
+    /// [`RepositoryError::Damaged`], or the repository is locked exclusively or cannot be read.
+    pub fn check(&self) -> Result<()> {
+        let _lock = self.lock_for_reading()?;
+        let results = self.run(|| self.library.check(CheckOptions::default().read_data(true)))?;
+        // The library does not export the levels. Its warnings are about packs that an interrupted backup has left.
+        let mut errors = results.0.into_iter().map(|finding| CheckResults(vec![finding]));
+        match errors.find(|one| one.is_ok().is_err()).and_then(|mut one| one.0.pop()) {
+            Some((_, error)) => Err(RepositoryError::Damaged(one_line(&error.to_string()))),
+            None => Ok(()),
+        }
+    }
+
+    /// # Errors
+    /// The repository is locked exclusively, or cannot be read.
+    pub fn begin_reading(&self) -> Result<BackupReader> {
+        let lock = self.lock_for_reading()?;
+        let library = self.reopen()?;
+        let library = self.run(|| library.to_indexed())?;
+        Ok(BackupReader { connection: Arc::clone(&self.connection), library, _lock: lock })
+    }
+
+    fn run<T: Send>(&self, work: impl FnOnce() -> rustic_core::RusticResult<T> + Send) -> Result<T> {
+        self.connection.outcome(self.threads.install(work))
+    }
+
+    /// The library consumes a repository to read its index.
+    fn reopen(&self) -> Result<rustic_core::Repository<OpenStatus>> {
+        self.connection.outcome(closed_repository(&self.connection)?.open(&Credentials::Masterkey(self.library.key())))
+    }
+
+    fn lock(&self, kind: LockKind) -> Result<Lock> {
+        Lock::acquire(&self.lock_files, kind, REFRESH_INTERVAL)
+    }
+
+    /// Takes a shared lock if the storage accepts one. A full or read-only storage must not prevent a restore, and
+    /// without the lock a prune can only make the reading fail.
+    fn lock_for_reading(&self) -> Result<Option<Lock>> {
+        match self.lock(LockKind::Shared) {
+            Err(error @ (RepositoryError::Failed(_) | RepositoryError::Damaged(_))) => {
+                tracing::warn!(%error, "a backup repository is read without a lock");
+                Ok(None)
+            }
+            other => other.map(Some),
+        }
+    }
+}
+
+impl BackupWriter {
+    /// Stores the volumes of `source` as one backup, and releases the lock.
+    ///
+    /// # Errors
+    /// Something cannot be read or written, or the lock is lost. The repository then has no new backup.
+    pub fn write(self, source: Arc<dyn BackupSource>, backup: &NewBackup) -> Result<Backup> {
+        let paths: Vec<PathBuf> = source.volumes().keys().map(|name| Path::new("/").join(name)).collect();
+        if paths.is_empty() {
+            return Err(RepositoryError::Failed("a backup needs a volume".into()));
+        }
+        let time = jiff::Timestamp::from_nanosecond(backup.time.0.into()).map_err(std::io::Error::other)?;
+        let mut snapshot = SnapshotFile {
+            time: time.to_zoned(jiff::tz::TimeZone::UTC),
+            program_version: concat!("skep ", env!("CARGO_PKG_VERSION")).into(),
+            hostname: backup.replica.clone(),
+            ..SnapshotFile::default()
+        };
+        snapshot.tags.add(format!("{SERIES_TAG}{}", backup.series));
+        // Every file is read. Its size and time do not prove that it is unchanged, least of all after `mmap`.
+        let mut options = BackupOptions::default();
+        options.parent_opts.force = true;
+        let source = GuardedSource { source, connection: Arc::clone(&self.connection) };
+        let written = self.library.archive(&options, &source, snapshot, &paths);
+        Ok(Backup::from_snapshot(&self.connection.outcome(written)?))
+    }
+}
+
+impl BackupReader {
+    /// Writes one volume of a backup as a tar. After an error, the tar lacks its end marker.
+    ///
+    /// # Errors
+    /// The repository is damaged or cannot be read, or `out` fails.
+    pub fn export_volume(&self, backup: &Backup, volume: &str, out: impl Write) -> Result<()> {
+        write_tar(&self.library, self.find(backup, Path::new(volume))?, out)
+            .map_err(|error| self.connection.fail(error))
+    }
+
+    /// Lists the names in the top directory of one volume of a backup.
+    ///
+    /// # Errors
+    /// The repository is damaged or cannot be read.
+    pub fn file_names(&self, backup: &Backup, volume: &str) -> Result<Vec<String>> {
+        let id = self.find(backup, Path::new(volume))?.subtree;
+        let id = id.ok_or_else(|| RepositoryError::Damaged(format!("{volume} is no directory")))?;
+        let nodes = self.connection.outcome(self.library.get_tree(&id))?.nodes;
+        Ok(nodes.iter().map(|node| node.name().to_string_lossy().into_owned()).collect())
+    }
+
+    /// Writes the content of one file of a backup. `path` begins with the volume's name.
+    ///
+    /// # Errors
+    /// There is no such file, the repository is damaged or cannot be read, or `out` fails.
+    pub fn export_file(&self, backup: &Backup, path: &Path, out: &mut impl Write) -> Result<()> {
+        self.connection.outcome(self.library.dump(&self.find(backup, path)?, out))
+    }
+
+    fn find(&self, backup: &Backup, path: &Path) -> Result<Node> {
+        let snapshot: SnapshotFile = self.connection.outcome(self.library.get_file(&snapshot_id(backup)?))?;
+        self.connection.outcome(self.library.node_from_path(snapshot.tree, path))
+    }
+}
+
+fn closed_repository(connection: &Arc<Connection>) -> Result<rustic_core::Repository<()>> {
+    let backends = RepositoryBackends::new(Arc::clone(connection) as Arc<dyn WriteBackend>, None);
+    Ok(rustic_core::Repository::new(&RepositoryOptions::default().no_cache(true), &backends)?)
+}
+
+fn snapshot_id(backup: &Backup) -> Result<SnapshotId> {
+    Ok(backup.id.parse::<rustic_core::Id>()?.into())
+}

@@ -1,0 +1,257 @@
+//! Tests repositories in a directory, with Debian's `restic` as the judge. They run as root.
+
+use bytes::Bytes;
+use skep_restic::{
+    Backup, BackupSource, Canceller, Connection, DirectoryStorage, NewBackup, Repository, RepositoryError,
+    RetentionPolicy, Storage, StoredFile,
+};
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+const PASSWORD: &str = "correct horse";
+/// Makes a file of every kind, with unusual names, owners, modes and times.
+const FILL_VOLUMES: &str = r#"
+    mkdir -p data/a/empty data/a.b wal; cd data
+    head -c 2500000 /dev/urandom >a/large; echo confidential >a.b/text; : >empty; echo 1 >../wal/log
+    long=$(printf 'x%.0s' $(seq 150)); echo 2 >"a/$long"; ln "a/$long" hard; ln -s "a/./$long" soft
+    echo 3 >"$(printf 'odd "\\\n\377 name')"; mkfifo pipe; mknod null c 1 3
+    chown -h 999:70000 . a/large soft; chmod 4750 a/large; chmod 3775 a; chmod 700 .
+    touch -d '1960-01-01 00:00:00.25' empty"#;
+/// Prints what a restore must preserve.
+const DESCRIBE: &str = r"
+    find . -printf '%p %y %m %U:%G %n %l\n' | sort; find . ! -type l -printf '%p %T@\n' | sort
+    stat -c %t:%T null; find . -type f -exec md5sum {} + | sort";
+
+struct Fixture {
+    directory: tempfile::TempDir,
+}
+
+/// The volumes `data` and `wal`, and what happens after each read of them.
+struct Volumes(PathBuf, Box<dyn Fn() -> io::Result<()> + Send + Sync>);
+
+impl BackupSource for Volumes {
+    fn volumes(&self) -> BTreeMap<String, PathBuf> {
+        ["data", "wal"].map(|name| (name.to_owned(), self.0.join(name))).into()
+    }
+
+    fn confirm_read(&self) -> io::Result<()> {
+        self.1()
+    }
+}
+
+/// A directory that refuses to write the paths with a prefix.
+struct Refusing(DirectoryStorage, &'static str);
+
+impl Storage for Refusing {
+    fn list(&self, directory: &str) -> io::Result<Vec<StoredFile>> {
+        self.0.list(directory)
+    }
+
+    fn read(&self, path: &str, range: Range<u64>) -> io::Result<Bytes> {
+        self.0.read(path, range)
+    }
+
+    fn write(&self, path: &str, content: Bytes) -> io::Result<()> {
+        if path.starts_with(self.1) { Err(io::ErrorKind::StorageFull.into()) } else { self.0.write(path, content) }
+    }
+
+    fn remove(&self, path: &str) -> io::Result<()> {
+        self.0.remove(path)
+    }
+}
+
+struct KillOnDrop(Child);
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        self.0.kill().and_then(|()| self.0.wait()).expect("the process is our own");
+    }
+}
+
+#[cfg(test)]
+impl Fixture {
+    fn new() -> Self {
+        let fixture = Self { directory: tempfile::tempdir().unwrap() };
+        fixture.shell(FILL_VOLUMES);
+        fixture
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    fn command(&self, script: &str) -> Command {
+        let mut command = Command::new("sh");
+        command.args(["-ec", script]).current_dir(&self.directory).env("LC_ALL", "C");
+        command.env("RESTIC_REPOSITORY", self.path("repository")).env("RESTIC_PASSWORD", PASSWORD);
+        command.env("RESTIC_CACHE_DIR", self.path("cache"));
+        command
+    }
+
+    fn shell(&self, script: &str) -> String {
+        let output = self.command(script).output().unwrap();
+        assert!(output.status.success(), "{script}: {output:?}");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    }
+
+    /// The storage fails to write the paths that start with `refused`.
+    fn open_refusing(&self, refused: &'static str) -> Result<(Repository, Canceller), RepositoryError> {
+        let canceller = Canceller::default();
+        let storage = Box::new(Refusing(DirectoryStorage::new(self.path("repository")), refused));
+        Ok((Repository::open_or_create(Connection::new(storage, &canceller), PASSWORD)?, canceller))
+    }
+
+    fn open(&self) -> (Repository, Canceller) {
+        self.open_refusing("nothing").unwrap()
+    }
+
+    fn try_back_up(
+        &self,
+        repository: &Repository,
+        after_read: impl Fn() -> io::Result<()> + Send + Sync + 'static,
+    ) -> Result<Backup, RepositoryError> {
+        let backup = NewBackup { time: skep_os::now(), replica: "db.1".into(), series: "first".into() };
+        repository.begin_backup()?.write(Arc::new(Volumes(self.path(""), Box::new(after_read))), &backup)
+    }
+
+    fn back_up(&self, repository: &Repository) -> Backup {
+        self.try_back_up(repository, || Ok(())).unwrap()
+    }
+
+    fn assert_equals_data(&self, restored: &str) {
+        assert_eq!(self.shell(&format!("cd {restored}; {DESCRIBE}")), self.shell(&format!("cd data; {DESCRIBE}")));
+        for name in ["a", "a/large"] {
+            assert_eq!(xattr::get(self.path(restored).join(name), "user.note").unwrap().unwrap(), b"\0\n\xff");
+        }
+    }
+}
+
+fn file_count(directory: &Path) -> usize {
+    std::fs::read_dir(directory).map_or(0, Iterator::count)
+}
+
+#[test]
+fn restic_checks_and_restores_what_is_left_after_a_prune() {
+    let fixture = Fixture::new();
+    for name in ["data/a", "data/a/large"] {
+        xattr::set(fixture.path(name), "user.note", b"\0\n\xff").unwrap();
+    }
+    let (repository, _running) = fixture.open();
+    fixture.shell("head -c 3000000 /dev/urandom >wal/old");
+    let first = fixture.back_up(&repository);
+    // The new content has the same size and time as the old.
+    fixture.shell(
+        "rm wal/old; touch -r data/a.b/text time; echo CONFIDENTIAL >data/a.b/text; touch -r time data/a.b/text",
+    );
+    let second = fixture.back_up(&repository);
+    assert!(first.added_bytes > 5_500_000 && second.added_bytes < 10_000, "{first:?}, {second:?}");
+    assert_eq!(repository.list().unwrap(), [first, second.clone()]);
+
+    repository.remove_expired(&RetentionPolicy::default(), &second).unwrap();
+    assert_eq!(repository.list().unwrap(), std::slice::from_ref(&second));
+    assert!(fixture.shell("du -sk repository | cut -f1").trim().parse::<u32>().unwrap() < 4000);
+    fixture.shell("! grep -ril -e confidential -e horse repository");
+    repository.check().unwrap();
+    let checked =
+        fixture.shell("restic check --read-data --check-unused 2>&1; restic restore latest --target by-restic");
+    assert!(checked.contains("no errors were found") && !checked.contains("not referenced"), "{checked}");
+    fixture.assert_equals_data("by-restic/data");
+    assert_eq!(fixture.shell("cat by-restic/wal/log"), "1\n");
+
+    // A restore needs no write access.
+    let (read_only, _running) = fixture.open_refusing("").unwrap();
+    let tar = std::fs::File::create(fixture.path("data.tar")).unwrap();
+    read_only.begin_reading().unwrap().export_volume(&second, "data", tar).unwrap();
+    fixture.shell("mkdir by-tar; tar --xattrs --numeric-owner -C by-tar -xpf data.tar");
+    fixture.assert_equals_data("by-tar");
+}
+
+#[test]
+fn a_backup_that_cannot_read_or_write_something_leaves_no_snapshot() {
+    let fixture = Fixture::new();
+    // An interrupted creation leaves a key without a config.
+    assert!(fixture.open_refusing("config").is_err());
+    let fails = |repository: &Repository, after_read: Box<dyn Fn() -> io::Result<()> + Send + Sync>, reason: &str| {
+        let error = fixture.try_back_up(repository, after_read).unwrap_err().to_string();
+        assert!(error.contains(reason), "{error}");
+        assert_eq!(["snapshots", "locks"].map(|name| file_count(&fixture.path("repository").join(name))), [0, 0]);
+    };
+    let (repository, canceller) = fixture.open();
+    let canceller = Mutex::new(Some(canceller));
+    let cancel = move || {
+        drop(canceller.lock().unwrap().take());
+        Ok(())
+    };
+    fails(&repository, Box::new(cancel), "cancelled");
+    let (repository, _running) = fixture.open_refusing("data/").unwrap();
+    fails(&repository, Box::new(|| Ok(())), "no storage space");
+
+    let (repository, _running) = fixture.open();
+    let locks = fixture.path("repository/locks");
+    let unlock = move || std::fs::read_dir(&locks)?.try_for_each(|lock| std::fs::remove_file(lock?.path()).or(Ok(())));
+    fails(&repository, Box::new(unlock), "has removed its lock");
+
+    // Not even root can read these attributes of the loopback interface, which are regular files.
+    fixture.shell("mv wal kept; ln -s /sys/class/net/lo wal");
+    let (repository, _running) = fixture.open();
+    fails(&repository, Box::new(|| Ok(())), "cannot read \"/wal/");
+
+    fixture.shell("rm wal; mv kept wal");
+    let (repository, _running) = fixture.open();
+    fixture.back_up(&repository);
+    repository.check().unwrap();
+}
+
+#[test]
+fn skep_and_restic_respect_each_others_locks() {
+    let fixture = Fixture::new();
+    let (repository, _running) = fixture.open();
+    fixture.back_up(&repository);
+    let writer = repository.begin_backup().unwrap();
+    let refusal = fixture.shell("! restic prune 2>&1");
+    assert!(refusal.contains(&format!("already locked by PID {}", std::process::id())), "{refusal}");
+    drop(writer);
+
+    let mut restic =
+        KillOnDrop(fixture.command("exec restic backup -q --stdin").stdin(Stdio::piped()).spawn().unwrap());
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while fixture.shell("ls repository/locks | grep -v tmp || true").is_empty() {
+        assert!(Instant::now() < deadline, "restic has taken no lock");
+    }
+    let second = fixture.back_up(&repository);
+    let error = repository.remove_expired(&RetentionPolicy::default(), &second).unwrap_err().to_string();
+    assert!(error.contains(&format!("locked by process {}", restic.0.id())), "{error}");
+    assert_eq!(repository.list().unwrap().len(), 2);
+
+    // Restic's own snapshot is not ours to remove.
+    io::Write::write_all(&mut restic.0.stdin.take().unwrap(), b"content").unwrap();
+    assert!(restic.0.wait().unwrap().success());
+    repository.remove_expired(&RetentionPolicy::default(), &second).unwrap();
+    let series: Vec<Option<String>> = repository.list().unwrap().into_iter().map(|backup| backup.series).collect();
+    assert!(series.len() == 2 && series.contains(&None) && series.contains(&second.series), "{series:?}");
+}
+
+#[test]
+fn damage_fails_the_check_and_the_export() {
+    let fixture = Fixture::new();
+    let (repository, canceller) = fixture.open();
+    let backup = fixture.back_up(&repository);
+    let storage = Box::new(DirectoryStorage::new(fixture.path("repository")));
+    assert_eq!(
+        Repository::open(Connection::new(storage, &canceller), "wrong").err(),
+        Some(RepositoryError::WrongPassword)
+    );
+
+    fixture.shell("printf damage | dd of=$(find repository/data -size +1M) bs=1 seek=1000000 conv=notrunc");
+    assert!(matches!(repository.check(), Err(RepositoryError::Damaged(_))));
+    assert!(repository.begin_reading().unwrap().export_volume(&backup, "data", io::sink()).is_err());
+
+    // A new key would make the remaining files unreadable for good.
+    fixture.shell("rm repository/config");
+    assert!(matches!(fixture.open_refusing("nothing"), Err(RepositoryError::Damaged(_))));
+}

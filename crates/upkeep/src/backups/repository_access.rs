@@ -1,0 +1,158 @@
+//! Finds a restic repository and its secrets, and runs jobs on it.
+
+use crate::bucket::{RetryBudget, S3Bucket};
+use crate::node_requests;
+use skep_manager::{ControlApi, VolumeBackupPlan};
+use skep_model::id::NodeId;
+use skep_model::secret::SecretSpec;
+use skep_model::service::Service;
+use skep_model::{Error, ErrorKind, Result};
+use skep_operations::backup::repository::{self, BucketFiles, JobReport, RepositoryAction, RepositoryJob};
+use skep_operations::node_client::open_upgraded_connection;
+use skep_restic::{RepositoryError, RetentionPolicy};
+
+/// A repository and what opens it. It has no `Debug`, because it holds secrets.
+pub(super) struct RepositoryAccess {
+    /// A directory or a URL.
+    pub(super) location: String,
+    /// The name of the secret with the password, if it comes from one.
+    password_secret: Option<String>,
+    pub(super) password: String,
+    /// It is `None` for a directory.
+    bucket_keys: Option<SecretSpec>,
+}
+
+/// Returns the directory or URL of a service's repository. Each service has its own, so a node that runs one service
+/// cannot reach the backups of another, and their locks never conflict.
+pub(super) fn repository_location(service: &Service, plan: &VolumeBackupPlan) -> String {
+    format!("{}/{}", plan.to.trim_end_matches('/'), service.spec.name)
+}
+
+/// Checks a repository's location that a user has given. The error does not quote it, since a URL may hold a password.
+pub(super) fn validate_location(location: &str) -> Result<()> {
+    let is_url = location.starts_with("https://") || location.starts_with("http://");
+    if location.starts_with('/') || (is_url && !location.contains(['@', '?', '#'])) {
+        return Ok(());
+    }
+    Err(Error::invalid("give a repository as /DIRECTORY/NAME or https://HOST/BUCKET[/DIRECTORY]/NAME"))
+}
+
+pub(super) fn retention_policy(plan: &VolumeBackupPlan) -> RetentionPolicy {
+    let periods = plan.repository.as_ref().map(|plan| (plan.keep_daily, plan.keep_weekly, plan.keep_monthly));
+    let (daily, weekly, monthly) = periods.unwrap_or_default();
+    RetentionPolicy { last: plan.keep, daily, weekly, monthly }
+}
+
+impl RepositoryAccess {
+    pub(super) fn of_service(control: &ControlApi, service: &Service, plan: &VolumeBackupPlan) -> Result<Self> {
+        let name = &service.spec.name;
+        let password_secret = plan.password_secret().ok_or_else(|| {
+            Error::invalid(format!(
+                "the backups of service {name} are tars, not a repository: for one, set --backup-password-secret"
+            ))
+        })?;
+        Self::new(control, repository_location(service, plan), password_secret, &plan.secret, Some(service))
+    }
+
+    /// Looks the secrets up as the labels of `service` would name them. `bucket_secret` is ignored for a directory.
+    pub(super) fn new(
+        control: &ControlApi,
+        location: String,
+        password_secret: &str,
+        bucket_secret: &str,
+        service: Option<&Service>,
+    ) -> Result<Self> {
+        let find = |name: &str| {
+            let missing = || Error::not_found(format!("secret not found: {name}"));
+            let secret = control.unredacted_secret(name, service).ok_or_else(missing)?;
+            // The managers' internal secrets are hidden from this lookup, and must not be sent to a node.
+            control.secret(secret.id.as_str()).map(|_| secret.spec).map_err(|_| missing())
+        };
+        let password = find(password_secret)?;
+        let bucket_keys = (!location.starts_with('/')).then(|| find(bucket_secret)).transpose()?;
+        Ok(Self { location, password: read_password(&password)?, password_secret: Some(password.name), bucket_keys })
+    }
+
+    pub(super) fn without_swarm(location: String, password: String, bucket_keys: Option<SecretSpec>) -> Self {
+        Self { location, password_secret: None, password, bucket_keys }
+    }
+
+    /// Returns `None` for a directory.
+    pub(super) async fn open_bucket(&self) -> Result<Option<S3Bucket>> {
+        let Some(keys) = &self.bucket_keys else { return Ok(None) };
+        Box::pin(S3Bucket::open(&self.location, keys, String::new(), RetryBudget::Backup)).await.map(Some)
+    }
+
+    pub(super) fn is_directory(&self) -> bool {
+        self.bucket_keys.is_none()
+    }
+
+    /// Runs a job on `node`. If the repository does not exist, the error is [`ErrorKind::NotFound`].
+    pub(super) async fn run(&self, control: &ControlApi, node: &NodeId, action: RepositoryAction) -> Result<JobReport> {
+        let on_node = |error| node_requests::prefix_error_with_node(control, node, error);
+        if !node_requests::supports_multi_volume_backups(control, node) {
+            return Err(on_node(Error::conflict("its skep is too old for backup repositories: upgrade it")));
+        }
+        let bucket = self.open_bucket().await?;
+        let directory = self.is_directory().then(|| self.location.clone().into());
+        let job = RepositoryJob { password: self.password.clone(), directory, action };
+        let connection = Box::pin(open_upgraded_connection(control, node, repository::NODE_PATH)).await;
+        let connection = connection.map_err(|error| on_node(Error::unavailable(error.message)))?;
+        let files = bucket.as_ref().map(|bucket| bucket as &dyn BucketFiles);
+        let outcome = Box::pin(repository::run_job(connection, &job, files)).await;
+        let broken = |error| on_node(Error::unavailable(format!("the stream from the node was interrupted: {error}")));
+        outcome.map_err(broken)?.map_err(|error| on_node(self.explain(&error)))
+    }
+
+    pub(super) fn explain(&self, error: &RepositoryError) -> Error {
+        let (kind, advice) = match error {
+            RepositoryError::Volume(reason) => return Error::conflict(reason.clone()),
+            RepositoryError::Missing if self.password_secret.is_none() => {
+                (ErrorKind::NotFound, ": give the destination of the backups, followed by /_swarm".to_owned())
+            }
+            RepositoryError::Missing if self.is_directory() => {
+                (ErrorKind::NotFound, ": the first backup creates it, and --node names another node".to_owned())
+            }
+            RepositoryError::Missing => (ErrorKind::NotFound, ": the first backup creates it".to_owned()),
+            RepositoryError::WrongPassword => match &self.password_secret {
+                Some(secret) => {
+                    (ErrorKind::Conflict, format!(": use another secret than {secret}, or add it with restic key add"))
+                }
+                None => (ErrorKind::Conflict, ": give the content of the swarm's password secret".to_owned()),
+            },
+            RepositoryError::Damaged(_) => {
+                (ErrorKind::Internal, ": move it aside, so that the next backup starts a new one".to_owned())
+            }
+            RepositoryError::Locked(_) | RepositoryError::Selection(_) => (ErrorKind::Conflict, String::new()),
+            RepositoryError::Failed(_) => (ErrorKind::Internal, String::new()),
+        };
+        Error::new(kind, format!("repository {}: {error}{advice}", self.location))
+    }
+}
+
+/// Reads a password as `restic --password-file` does, so that the same file works for both.
+fn read_password(secret: &SecretSpec) -> Result<String> {
+    let text = std::str::from_utf8(&secret.data).unwrap_or_default();
+    let password = text.trim_start_matches('\u{feff}').trim();
+    if password.is_empty() || password.chars().any(char::is_control) {
+        let name = &secret.name;
+        return Err(Error::invalid(format!(
+            "secret {name} must hold a password in one line of UTF-8: create it again"
+        )));
+    }
+    Ok(password.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_password_is_one_line_without_the_space_around_it() {
+        let read = |data: &[u8]| read_password(&SecretSpec { data: data.to_vec(), ..SecretSpec::default() });
+        assert_eq!(read("\u{feff} correct hörse\r\n".as_bytes()).unwrap(), "correct hörse");
+        for data in [&b"\n"[..], b"correct\nhorse", b"correct\xff"] {
+            assert!(!read(data).unwrap_err().message.contains("correct"));
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! Backs up the swarm itself to a restic repository: its state, which includes the passwords of all other repositories,
+//! and the images that no registry has. Only a manager opens that repository, so no worker gets its password.
+
+mod images;
+mod local_repository;
+mod restore;
+
+use super::RETRY;
+use super::repository_access::RepositoryAccess;
+use crate::job_context::{JobContext, TICK, supported_services};
+use local_repository::LocalRepository;
+pub use restore::fetch_swarm_backup;
+use skep_engine::StagedFiles;
+use skep_manager::{ControlApi, VolumeBackupPlan, backup_plan};
+use skep_model::{Error, Result, Timestamp};
+use skep_operations::backup::BackupReport;
+use skep_os::now;
+use skep_restic::{BackupSource, NewBackup, Repository};
+use std::collections::BTreeMap;
+use std::io::{self, Cursor};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// The key of the swarm's failed backup among the background job errors of each service that has backups. The swarm has
+/// no such map of its own, and those services' backups cannot be opened without the passwords in it.
+pub(super) const SWARM_TOPIC: &str = "backup of the swarm";
+/// No service can have this name.
+const REPOSITORY_NAME: &str = "_swarm";
+/// What a backup has in place of a replica and a volume.
+const REPLICA: &str = "managers";
+const VOLUME: &str = "swarm";
+/// A file as `skep swarm backup FILE` writes it, with the repository's password as its passphrase.
+const STATE_FILE: &str = "state";
+const IMAGE_FILE_PREFIX: &str = "image-";
+
+/// The leader's memory of the attempts with one plan.
+struct Attempts {
+    plan: VolumeBackupPlan,
+    last_at: Timestamp,
+    failures: u32,
+}
+
+/// The swarm's repository, with what it holds of this swarm.
+struct SwarmRepository {
+    access: RepositoryAccess,
+    repository: LocalRepository,
+    /// The swarm's ID, so that a new swarm never pushes out the backups of the one that it replaces.
+    series: String,
+    newest_at: Timestamp,
+}
+
+struct SwarmFiles(StagedFiles);
+
+/// Backs up the swarm whenever that is due. Runs until the future is dropped.
+pub(crate) async fn run_swarm_backup_schedule(context: &JobContext) {
+    let mut attempts: Option<Attempts> = None;
+    loop {
+        match swarm_plan(&context.control) {
+            Ok(plan) => {
+                let known = attempts.take().filter(|known| known.plan.eq_ignoring_schedule(&plan));
+                attempts = Some(Box::pin(back_up_if_due(context, plan, known)).await);
+            }
+            Err(_no_plan) => {
+                attempts = None;
+                record_outcome(context, &Ok(())).await;
+            }
+        }
+        tokio::time::sleep(TICK).await;
+    }
+}
+
+/// Backs up the swarm from this manager.
+pub(super) async fn back_up_now(context: &JobContext) -> Result<BackupReport> {
+    let plan = swarm_plan(&context.control)?;
+    let outcome = async { SwarmRepository::open(context, &plan).await?.back_up(context, &plan).await };
+    let outcome = Box::pin(outcome).await;
+    record_outcome(context, &as_problem(&outcome)).await;
+    outcome
+}
+
+fn swarm_plan(control: &ControlApi) -> Result<VolumeBackupPlan> {
+    let plan = backup_plan(&control.redacted_cluster()?.spec.labels).map_err(Error::invalid)?;
+    plan.filter(|plan| plan.repository.is_some()).ok_or_else(|| {
+        Error::invalid(
+            "the swarm has no backup plan: name a file, or set a plan with skep swarm update --backup @daily \
+             --backup-to DESTINATION --backup-password-secret SECRET",
+        )
+    })
+}
+
+/// Without `known` attempts, as after an election, the repository tells when the last backup was made.
+async fn back_up_if_due(context: &JobContext, plan: VolumeBackupPlan, known: Option<Attempts>) -> Attempts {
+    let is_scheduled = |last_at: Timestamp| plan.timetable.next_run_after(last_at).is_some_and(|time| time <= now());
+    let failures = known.as_ref().map_or(0, |known| known.failures);
+    if let Some(Attempts { last_at, .. }) = known {
+        let retry_at = failures.checked_sub(1).map(|count| last_at.saturating_add(RETRY.delay_after_failures(count)));
+        if !is_scheduled(last_at) && retry_at.is_none_or(|time| time > now()) {
+            return Attempts { plan, last_at, failures };
+        }
+    }
+    let outcome = match SwarmRepository::open(context, &plan).await {
+        Ok(open) if known.is_none() && open.newest_at.is_set() && !is_scheduled(open.newest_at) => {
+            return Attempts { plan, last_at: open.newest_at, failures };
+        }
+        Ok(open) => open.back_up(context, &plan).await,
+        Err(error) => Err(error),
+    };
+    let problem = as_problem(&outcome);
+    if let Err(error) = &problem {
+        tracing::warn!(%error, "the backup of the swarm has a problem");
+    }
+    record_outcome(context, &problem).await;
+    Attempts { plan, last_at: now(), failures: if outcome.is_ok() { 0 } else { failures.saturating_add(1) } }
+}
+
+fn as_problem(outcome: &Result<BackupReport>) -> Result<()> {
+    let warnings = &outcome.as_ref().map_err(Error::clone)?.warnings;
+    if warnings.is_empty() { Ok(()) } else { Err(Error::internal(warnings.join("; "))) }
+}
+
+async fn record_outcome(context: &JobContext, outcome: &Result<()>) {
+    for service in supported_services(&context.control) {
+        if service.troubles.contains_key(SWARM_TOPIC) || (outcome.is_err() && service.backup.is_some()) {
+            context.record_job_outcome(&service.id, SWARM_TOPIC, outcome).await;
+        }
+    }
+}
+
+impl SwarmRepository {
+    async fn open(context: &JobContext, plan: &VolumeBackupPlan) -> Result<Self> {
+        let control = &context.control;
+        let location = format!("{}/{REPOSITORY_NAME}", plan.to.trim_end_matches('/'));
+        let password_secret = plan.password_secret().unwrap_or_default();
+        let access = RepositoryAccess::new(control, location, password_secret, &plan.secret, None)?;
+        let repository = LocalRepository::open(&access, Repository::open_or_create).await?;
+        let series = control.redacted_cluster()?.id.to_string();
+        let backups = repository.run(&access, Repository::list).await?;
+        let own = backups.iter().filter(|backup| backup.series.as_ref() == Some(&series));
+        let newest_at = own.map(|backup| backup.time).max().unwrap_or_default();
+        Ok(Self { access, repository, series, newest_at })
+    }
+
+    async fn back_up(self, context: &JobContext, plan: &VolumeBackupPlan) -> Result<BackupReport> {
+        let Self { access, repository, series, newest_at } = self;
+        let time = now();
+        let files = context.engine.stage_files_for_backup()?;
+        let state = context.control.create_swarm_backup(Some(access.password.clone())).await?;
+        let mut warnings = Box::pin(images::stage_images(context, &files)).await?;
+        files.add(STATE_FILE, Cursor::new(state)).await?;
+        let backup = NewBackup { time, replica: REPLICA.into(), series };
+        let write = move |open: &Repository| open.begin_backup()?.write(Arc::new(SwarmFiles(files)), &backup);
+        let written = repository.run(&access, write).await?;
+        // An earlier backup may be the only one with an image that is missing now.
+        if warnings.is_empty() {
+            let retention = super::repository_access::retention_policy(plan);
+            let removed = repository.run(&access, move |open| open.remove_expired(&retention, &written)).await;
+            warnings.extend(removed.err().map(|error| format!("old backups are not removed: {}", error.message)));
+        }
+        let check = plan.repository.as_ref().and_then(|repository| repository.check.as_ref());
+        if check.and_then(|schedule| schedule.next_run_after(newest_at)).is_some_and(|due| due <= time) {
+            let checked = repository.run(&access, Repository::check).await;
+            warnings.extend(checked.err().map(|error| format!("the check has failed: {}", error.message)));
+        }
+        let time = time.to_chrono().format("%Y-%m-%dT%H:%M:%SZ");
+        Ok(BackupReport { written: vec![format!("{} {REPLICA} {time}", access.location)], warnings })
+    }
+}
+
+impl BackupSource for SwarmFiles {
+    fn volumes(&self) -> BTreeMap<String, PathBuf> {
+        [(VOLUME.to_owned(), self.0.directory().to_owned())].into()
+    }
+
+    /// Nothing else writes to the staged files.
+    fn confirm_read(&self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,203 @@
+//! Tests backups in restic repositories, and the rebuild of a swarm from them.
+
+use super::backups::{MINIO_KEYS, VOLUMES, WRITER, database, minio, start_minio};
+use super::common::{becomes, build_with, form, holds, own, refused, run, shell, warnings};
+use crate::swarm::settled;
+use anyhow::{Context, Result, ensure};
+use skep_conformance::{Lab, Node, wait};
+
+const PASSWORD: &str = "password-of-the-service";
+const SWARM_PASSWORD: &str = "password-of-the-swarm";
+const REPOSITORY: &str = "/var/lib/backups/db";
+/// Adds files with unusual attributes to the current directory.
+const ADD_FILES: &str = r#"
+    mkdir -p kept/empty; cd kept; head -c 600000 /dev/urandom >large; ln large hard; ln -s large soft
+    truncate -s 2M sparse; mkfifo pipe; echo >"$(printf 'x%.0s' $(seq 120))"; chown -h 999:70000 .. large soft
+    chmod 4750 large; chmod 700 ..; touch -d '1960-01-01 00:00:00.25' empty
+    python3 -c 'import os; os.setxattr("large", "user.note", b"a\n\0b")'"#;
+/// Prints what a restore must preserve of those files.
+const DESCRIBE_FILES: &str = r#"stat -c '%u %a' .; cd kept; find . -printf '%p %y %m %U:%G %n %T@ %l\n' | sort
+    md5sum large sparse; du -k sparse; python3 -c 'import os; print(os.getxattr("large", "user.note"))'"#;
+
+fn in_volume(node: &Node, volume: &str, script: &str) -> Result<String> {
+    shell(node, &format!("cd {VOLUMES}/{volume}/_data; {script}"))
+}
+
+fn create_secret(manager: &Node, name: &str, content: &str) -> Result<()> {
+    manager.ok_with_input(&["secret", "create", name, "-"], &format!("{content}\n")).map(drop)
+}
+
+/// Runs stock restic on `repository`: checks it, and restores the latest backup, whose volumes must be of one instant.
+fn verify_with_restic(node: &Node, environment: &str, repository: &str) -> Result<()> {
+    let restic = format!("{environment} RESTIC_PASSWORD={PASSWORD} restic --no-cache -q -r '{repository}'");
+    shell(node, &format!("{restic} check --read-data; {restic} restore latest --target /var/lib/by-restic"))?;
+    let lines = |volume| anyhow::Ok(shell(node, &format!("wc -l </var/lib/by-restic/{volume}/log"))?.parse::<i64>()?);
+    let counts = [lines("data")?, lines("wal")?];
+    ensure!(counts[1] > 0 && [0, 1].contains(&(counts[0] - counts[1])), "{counts:?}");
+    Ok(())
+}
+
+pub(super) fn in_a_directory(lab: &Lab) -> Result<()> {
+    let manager = lab.node(1);
+    let home = lab.node(2);
+    let skep = own(manager);
+    form(lab, 1)?;
+    create_secret(manager, "key", PASSWORD)?;
+    create_secret(manager, "other", "another password")?;
+    shell(home, "mkdir /var/lib/backups")?;
+    let flags = "--backup-to /var/lib/backups --backup-password-secret key --backup-keep 2 --backup-check off";
+    database(manager, home, &flags.split(' ').collect::<Vec<_>>())?;
+    refused(&skep, "secret rm key", "in use")?;
+    refused(&skep, "service update -d --backup-keep-daily many db", "is not a number")?;
+    refused(&skep, "service backups db", "the first backup creates it")?;
+    in_volume(home, "data", ADD_FILES)?;
+    let described = in_volume(home, "data", DESCRIBE_FILES)?;
+
+    let mut written = Vec::new();
+    for number in 1..=3 {
+        in_volume(home, "data", &format!("echo {number} >version"))?;
+        written.push(run(&skep, "service backup db")?);
+    }
+    let listed = run(&skep, "service backups --format {{.ID}},{{.Time}} db")?;
+    let backups: Vec<(&str, &str)> = listed.lines().filter_map(|line| line.split_once(',')).collect();
+    let [(_, second_time), (third_id, _)] = backups[..] else { anyhow::bail!("not two backups: {listed}") };
+    ensure!(written[1] == format!("h2:{REPOSITORY} db.1 {second_time}"), "{written:?}");
+    verify_with_restic(home, "", REPOSITORY)?;
+
+    run(&skep, &format!("volume restore --node h2 --backup {second_time} --source-volume data copy db"))?;
+    ensure!(in_volume(home, "copy", "cat version")? == "2");
+    let restored = in_volume(home, "copy", DESCRIBE_FILES)?;
+    ensure!(restored == described, "{restored}\n{described}");
+    refused(&skep, "volume restore --backup latest --source-volume data copy db", "is not empty")?;
+    refused(&skep, "volume restore --force --backup latest data db", "is in use")?;
+    refused(&skep, "service backups --backup-password-secret other db", "the password is wrong")?;
+
+    // The backups of a replacement do not push out those of the earlier content.
+    run(&skep, "service stop db")?;
+    wait::until("a restore", || run(&skep, "volume restore --force --backup latest --source-volume wal data db"))?;
+    run(&skep, "service update -d --backup-keep 1 db")?;
+    run(&skep, "service backup db")?;
+    run(&skep, "service backup db")?;
+    let after = run(&skep, "service backups --format {{.ID}},{{.Time}} db")?;
+    ensure!(after.starts_with(&listed) && after.lines().count() == 3, "{after}");
+
+    shell(home, &format!("cp -a {REPOSITORY} /var/lib/intact"))?;
+    shell(home, &format!("printf damage | dd of=$(find {REPOSITORY}/data -size +500k) bs=1 seek=300000 conv=notrunc"))?;
+    skep.ok(&["service", "update", "-d", "--backup-check", "*/3 * * * * *", "db"])?;
+    becomes(&format!("backup check: node h2: repository {REPOSITORY}: it is damaged"), || {
+        run(&skep, "service why db")
+    })?;
+    run(&skep, "service update -d --backup-check @yearly db")?;
+    refused(&skep, &format!("volume restore --force --backup {third_id} --source-volume data copy db"), REPOSITORY)?;
+    ensure!(in_volume(home, "copy", "cat version")? == "2");
+    shell(home, &format!("mv {REPOSITORY} /var/lib/damaged"))?;
+    run(&skep, "service backup db")?;
+    wait::until("a check that passes", || holds(!run(&skep, "service why db")?.contains("backup check")))?;
+
+    ensure!(!lab.logs().contains(PASSWORD));
+    for node in lab.nodes() {
+        ensure!(
+            shell(node, &format!("grep -rls -D skip {PASSWORD} /var/lib/skep /var/lib/backups || true"))?.is_empty()
+        );
+    }
+
+    // A new swarm needs only the repository and the password.
+    run(home, "swarm leave --force")?;
+    run(home, &format!("swarm init --advertise-addr {}", home.address()))?;
+    create_secret(home, "saved", PASSWORD)?;
+    let restore = format!("volume restore --backup {third_id} --source-volume data new /var/lib/intact");
+    refused(&own(home), &restore, "give --backup-password-secret")?;
+    run(&own(home), &format!("{restore} --backup-password-secret saved"))?;
+    ensure!(in_volume(home, "new", "cat version")? == "3");
+    Ok(())
+}
+
+/// Loses a manager and a worker, and follows the manual on two new servers.
+pub(super) fn rebuild_from_a_bucket(lab: &Lab) -> Result<()> {
+    let [manager, worker, new_manager, new_worker] = [1, 2, 3, 4].map(|number| lab.node(number));
+    let store = new_worker;
+    let _minio = start_minio(store)?;
+    let skep = own(manager);
+    run(manager, &format!("swarm init --advertise-addr {}", manager.address()))?;
+    join(manager, worker)?;
+    worker.import_busybox()?;
+    build_with(worker, "app", "RUN echo built >/built")?;
+    wait::until("a bucket", || minio(store, "s3", "/backups -X PUT"))?;
+    let (user, password) = MINIO_KEYS.split_once(':').context("no password")?;
+    let keys = format!("AWS_ACCESS_KEY_ID={user}\nAWS_SECRET_ACCESS_KEY={password}");
+    for (name, content) in [("keys", &*keys), ("key", PASSWORD), ("swarm-key", SWARM_PASSWORD)] {
+        create_secret(manager, name, content)?;
+    }
+
+    let to = format!("http://{}:9000/backups/skep", store.address());
+    let plan =
+        format!("--backup @yearly --backup-to {to} --backup-secret keys --backup-keep 1 --backup-password-secret");
+    let create = format!(
+        "service create -d --name db --stop-grace-period 100ms --constraint node.role==worker \
+         --mount src=data,dst=/data --mount src=wal,dst=/wal {plan} key app sh -c"
+    );
+    warnings(manager, &create.split_whitespace().chain([WRITER]).collect::<Vec<_>>())?;
+    settled(manager, "db", 1)?;
+    wait::until("its files", || in_volume(worker, "wal", "ls log"))?;
+    becomes("wal", || run(&skep, "volume ls --swarm"))?;
+    // This is more than one request to the bucket reads.
+    let sum = in_volume(worker, "data", "head -c 6000000 /dev/urandom >large; md5sum large")?;
+    run(&skep, "service backup db")?;
+    ensure!(warnings(manager, &["service", "backup", "db"])?.is_empty());
+    ensure!(run(&skep, "service backups --check --quiet db")?.lines().count() == 1);
+    let environment = format!("{} AWS_DEFAULT_REGION=eu-test-1 NO_PROXY='*'", keys.replace('\n', " "));
+    verify_with_restic(store, &environment, &format!("s3:{to}/db"))?;
+
+    refused(&skep, "swarm backup", "has no backup plan")?;
+    refused(&skep, &format!("swarm update {plan} key"), "cannot share the backup password")?;
+    run(&skep, &format!("swarm update {} swarm-key", plan.replace("/backups/", "/absent/")))?;
+    becomes("backup of the swarm: bucket absent", || run(&skep, "service why db"))?;
+    run(&skep, &format!("swarm update --backup-to {to}"))?;
+    refused(&skep, "secret rm swarm-key", "in use")?;
+    refused(&skep, "service update -d --backup-password-secret swarm-key db", "cannot share")?;
+    becomes("nothing is waited for", || run(&skep, "service why db"))?;
+    create_secret(manager, "late", "in the second backup only")?;
+    ensure!(warnings(manager, &["swarm", "backup"])?.is_empty());
+    let list = format!("service backups -q --backup-secret keys --backup-password-secret swarm-key {to}/_swarm");
+    ensure!(run(&skep, &list)?.lines().count() == 1);
+    ensure!([PASSWORD, SWARM_PASSWORD, password].iter().all(|secret| !lab.logs().contains(secret)));
+    manager.power_off()?;
+    worker.power_off()?;
+
+    let skep = own(new_manager);
+    let scratch = new_manager.scratch();
+    for (name, content) in [("keys", &*keys), ("wrong", PASSWORD), ("right", SWARM_PASSWORD)] {
+        std::fs::write(scratch.join(name), content)?;
+    }
+    let restore = |file: &str| {
+        format!(
+            "swarm restore --backup latest --advertise-addr {} --bucket-keys-file {} --passphrase-file {} {to}/_swarm",
+            new_manager.address(),
+            scratch.join("keys").display(),
+            scratch.join(file).display()
+        )
+    };
+    refused(&skep, &restore("wrong"), "the password is wrong")?;
+    run(&skep, &restore("right"))?;
+    run(&skep, "secret inspect late")?;
+    run(&skep, "node rm --force h2")?;
+    join(new_manager, new_worker)?;
+    for volume in ["data", "wal"] {
+        run(&skep, &format!("volume restore --node h4 --backup latest {volume} db"))?;
+    }
+    settled(new_manager, "db", 1)?;
+    let task = run(new_worker, "ps -q")?;
+    ensure!(
+        new_worker.ok(&["exec", &task, "sh", "-c", "cd /data; cat /built; md5sum large"])? == format!("built\n{sum}")
+    );
+    run(&skep, "service backup db")?;
+    ensure!(run(&skep, "service backups --quiet db")?.lines().count() == 2);
+    Ok(())
+}
+
+fn join(manager: &Node, worker: &Node) -> Result<()> {
+    let token = run(manager, "swarm join-token --quiet worker")?;
+    wait::until("a join", || run(worker, &format!("swarm join --token {token} {}:2377", manager.address())))?;
+    let ready = format!("{} Ready", worker.name());
+    becomes(&ready, || manager.ok(&["node", "ls", "--format", "{{.Hostname}} {{.Status}}"])).map(drop)
+}
