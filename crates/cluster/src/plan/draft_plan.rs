@@ -249,7 +249,14 @@ impl<'a> DraftPlan<'a> {
         }
     }
 
+    /// Does nothing if this plan has only just ended the task. The removal would replace that write, and the store
+    /// refuses to remove a task that may still run.
     pub(crate) fn remove_task(&mut self, task: &Arc<Task>) {
+        let stored_state = self.base.task(task.id.as_str()).map(|stored| stored.status.state);
+        let may_run = stored_state.is_some_and(|state| state >= TaskState::Assigned && !state.is_terminal());
+        if may_run && self.store.node(task.node_id.as_str()).is_some() {
+            return;
+        }
         self.mark_node_tasks_changed(task.node_id.as_str());
         self.remove_object(ObjectKey::new(ObjectKind::Task, task.id.as_str()));
     }

@@ -162,6 +162,20 @@ fn tasks_of_a_node_that_is_down_run_elsewhere_at_once() {
 }
 
 #[test]
+fn the_task_of_a_removed_service_is_forgotten_after_its_node_was_down_for_a_day() {
+    let mut world = TestCluster::with_nodes(2);
+    let id = world.create_service(replicated_spec("web", 2));
+    world.run_until_idle();
+    world.set_node_state("n2", NodeState::Down);
+    world.remove_service(&id);
+    world.run_until_idle();
+    assert_eq!(world.store.tasks().count(), 1);
+    world.advance_clock(24 * 3600);
+    world.run_until_idle();
+    assert_eq!(world.store.tasks().count(), 0);
+}
+
+#[test]
 fn a_global_service_has_one_task_per_matching_node() {
     let mut world = TestCluster::with_nodes(3);
     let mut agent = replicated_spec("agent", 0);
