@@ -47,7 +47,16 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("skep-operations", &["skep-engine", "skep-manager", "skep-restic", "skep-tls", "skep-model"]),
     (
         "skep-upkeep",
-        &["skep-operations", "skep-engine", "skep-identity", "skep-lease", "skep-manager", "skep-restic", "skep-tls", "skep-model"],
+        &[
+            "skep-operations",
+            "skep-engine",
+            "skep-identity",
+            "skep-lease",
+            "skep-manager",
+            "skep-restic",
+            "skep-tls",
+            "skep-model",
+        ],
     ),
     (
         "skep-metrics",

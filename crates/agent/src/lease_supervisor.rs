@@ -94,12 +94,14 @@ pub(crate) struct LeaseSupervisor {
     is_own_version: Mutex<bool>,
     /// The leases that this node holds or renews; `None` until the process has been asked.
     ids: watch::Sender<Option<BTreeSet<String>>>,
+    /// The containers that were frozen at the last response.
+    frozen: Mutex<BTreeSet<String>>,
 }
 
 impl LeaseSupervisor {
     pub(crate) fn new(command: LeaseCommand, identity: Identity, address: IpAddr) -> Self {
         let ids = watch::Sender::new((!command.promises_file.exists()).then(BTreeSet::new));
-        Self { command, identity, address, is_own_version: Mutex::new(false), ids }
+        Self { command, identity, address, is_own_version: Mutex::new(false), ids, frozen: Mutex::default() }
     }
 
     pub(crate) fn ids(&self) -> BTreeSet<String> {
@@ -141,7 +143,19 @@ impl LeaseSupervisor {
         let response = timeout(REQUEST_TIMEOUT, Box::pin(call)).await.unwrap_or_else(|late| Err(late.into()));
         let response = response.map_err(|error| Error::internal(format!("the lease process failed: {error}")))?;
         self.ids.send_replace(Some(response.ids.clone()));
+        self.log_frozen_tasks(&response.frozen).await;
         response.error.clone().map_or(Ok(response), Err)
+    }
+
+    /// Operators read the daemon's log, and the lease process may have its own.
+    async fn log_frozen_tasks(&self, frozen: &BTreeSet<String>) {
+        let before = std::mem::replace(&mut *self.frozen.lock().await, frozen.clone());
+        for container in frozen.difference(&before) {
+            tracing::warn!(container, "a task is frozen, because its lease has expired");
+        }
+        for container in before.difference(frozen) {
+            tracing::warn!(container, "a frozen task has got its lease back, or was killed after a failover");
+        }
     }
 
     async fn connect_or_start(&self, is_own_version: &mut bool) -> io::Result<UnixStream> {

@@ -140,6 +140,20 @@ pub fn is_primary_ready(store: &Store, standby: &Standby) -> bool {
     ready_node(store, &standby.primary).is_some() && !is_primary_lost(store, standby)
 }
 
+/// Whether a standby whose volumes were abandoned or restored may be the newest copy of them that is left.
+pub fn must_be_kept_aside(store: &Store, standby: &Standby) -> bool {
+    let has_volumes = |primary: &Arc<Node>| {
+        let has_copy = |(name, created): (&String, &Timestamp)| {
+            primary.copies.get(name).is_some_and(|copy| copy.created == *created)
+        };
+        primary.status.state == NodeState::Ready && standby.volumes.iter().all(has_copy)
+    };
+    standby.snapshot.is_some()
+        && !standby.unwanted_since.is_set()
+        && store.node(standby.node.as_str()).is_some()
+        && !store.node(standby.primary.as_str()).is_some_and(has_volumes)
+}
+
 fn ready_node<'a>(store: &'a Store, id: &NodeId) -> Option<&'a Arc<Node>> {
     store.node(id.as_str()).filter(|node| node.status.state == NodeState::Ready)
 }
@@ -164,11 +178,11 @@ pub fn should_replicate(store: &Store, standby: &Standby) -> bool {
             .is_none_or(|moving| moving.to != standby.node && moving.phase == VolumeMovePhase::Copying)
 }
 
-/// Returns the time from a standby's snapshot until the swarm noticed the loss of the primary copy. If the primary node
-/// has not been marked down, the time until `now` is returned.
+/// Returns the time from a standby's snapshot until the primary node was marked down or its lease ended, whichever was
+/// later. If neither has happened, the time until `now` is returned.
 pub fn lost_time(store: &Store, standby: &Standby, snapshot_at: Timestamp, now: Timestamp) -> Duration {
     let down = store.node(standby.primary.as_str()).filter(|node| node.status.state == NodeState::Down);
-    down.map_or(now, |node| node.status.since).duration_since(snapshot_at)
+    down.map_or(now, |node| node.status.since.max(standby.runs_until.min(now))).duration_since(snapshot_at)
 }
 
 /// Explains why a standby cannot replace its volumes, even at a user's request.

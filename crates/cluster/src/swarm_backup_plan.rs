@@ -36,10 +36,14 @@ pub(crate) fn validate_swarm_backup_plan(store: &Store, labels: &Labels, present
     store.services().try_for_each(|service| require_own_password(store, labels, service))
 }
 
-/// Refuses a service whose backups have the password of the plan in `swarm_labels`, since its node would learn it.
+/// Refuses a service that mounts, or whose backups have, the password of the plan in `swarm_labels`, since its node would learn it.
 pub(crate) fn require_own_password(store: &Store, swarm_labels: &Labels, service: &Service) -> Result<(), String> {
-    match (password_secret(store, swarm_labels), password_secret(store, &service.spec.labels)) {
-        (Some(of_swarm), Some(of_service)) if of_swarm.id == of_service.id => Err(format!(
+    let is_used = |secret: &Secret| {
+        password_secret(store, &service.spec.labels).is_some_and(|own| own.id == secret.id)
+            || service.spec.task.container.secrets.iter().any(|mounted| mounted.secret_id == secret.id)
+    };
+    match password_secret(store, swarm_labels) {
+        Some(of_swarm) if is_used(of_swarm) => Err(format!(
             "service {} and the swarm cannot share the backup password in secret {}, which only managers may hold: \
              create another secret",
             service.spec.name, of_swarm.spec.name

@@ -117,6 +117,11 @@ fn validate_mapping(
     path: &mut Vec<String>,
     found: &mut IgnoredKeys<'_>,
 ) -> Result<()> {
+    // At the top level the key may hold an anchor. Anywhere else but in a service, it is a misplaced setting.
+    let is_service = path.len() == 2 && path[0] == "services";
+    if node.get("x-skep").is_some() && !path.is_empty() && !is_service {
+        found.ignored.insert(format!("{}.x-skep", format_key_path(path)));
+    }
     for (key, entry) in node.as_map().into_iter().flatten().filter(|(key, _)| !key.starts_with("x-")) {
         let Some(known) = keys.iter().find(|known| known.name == key) else {
             return Err(Error::at_position(&entry.key_at, unknown_key_message(key, keys, path)));
@@ -220,6 +225,8 @@ mod tests {
             run(text).unwrap(),
             ["build", "deploy.resources.reservations.devices", "networks.n.enable_ipv4", "privileged"]
         );
+        let misplaced = "x-skep: {}\nservices: {a: {x-skep: {}, deploy: {x-skep: {}}}}\nvolumes: {v: {x-skep: {}}}\n";
+        assert_eq!(run(misplaced).unwrap(), ["deploy.x-skep", "volumes.v.x-skep"]);
         let document =
             crate::yaml::parse("f.yml", "services: {a: {build: {sbom: true}, tty: true, models: [m]}}").unwrap();
         let mut ignored = BTreeSet::new();

@@ -21,7 +21,7 @@ pub(crate) struct Confinement {
     /// When the gate closes; `None` until it is installed.
     gate_until: Option<Duration>,
     /// Whether the lease is the reason for the container being frozen. A user's pause is not ended by a renewal.
-    has_frozen: bool,
+    pub(crate) has_frozen: bool,
 }
 
 /// Returns the time since the boot, including the time that the machine was suspended.

@@ -91,6 +91,8 @@ pub struct Response {
     pub error: Option<Error>,
     /// The leases that this node holds or renews.
     pub ids: BTreeSet<String>,
+    /// The names of the containers that are frozen because their lease has expired.
+    pub frozen: BTreeSet<String>,
     /// The response to [`Command::Witness`].
     pub witness: WitnessStatus,
 }

@@ -89,6 +89,11 @@ impl Leases {
         self.held.keys().chain(self.witnessed.keys()).cloned().collect()
     }
 
+    pub(crate) fn frozen_containers(&self) -> BTreeSet<String> {
+        let frozen = self.containers.values().filter(|confinement| confinement.has_frozen);
+        frozen.map(|confinement| confinement.container.name.clone()).collect()
+    }
+
     pub(crate) fn is_idle(&self) -> bool {
         self.held.is_empty() && self.witnessed.is_empty() && self.containers.is_empty()
     }
@@ -190,7 +195,8 @@ impl Leases {
             });
             self.containers.extend(is_kept.then_some((id, confinement)));
         }
-        outcome.and(self.save_run_state())
+        let saved = self.save_run_state();
+        outcome.and(saved)
     }
 
     /// Returns whether the container is still confined.

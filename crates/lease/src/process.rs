@@ -120,7 +120,8 @@ async fn serve_request(process: Shared, mut daemon: UnixStream, exit: Cancellati
         };
         let outcome = run_command(&process, credentials, command).await;
         let ids = process.borrow().leases.ids();
-        let response = Response { ids, witness: outcome.clone().unwrap_or_default(), error: outcome.err() };
+        let frozen = process.borrow().leases.frozen_containers();
+        let response = Response { ids, frozen, witness: outcome.clone().unwrap_or_default(), error: outcome.err() };
         write_message(&mut daemon, &response).await
     };
     if let Err(error) = served.await {

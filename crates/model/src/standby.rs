@@ -32,6 +32,8 @@ pub struct Standby {
     pub errors: BTreeMap<String, String>,
     /// Since when no service asks for this standby; unset while one does.
     pub unwanted_since: Timestamp,
+    /// The end of the lease, as last seen while the primary node was unreachable. Its task may write until then.
+    pub runs_until: Timestamp,
     pub unknown: UnknownFields,
 }
 
@@ -80,7 +82,7 @@ pub struct CompletedFailover {
     pub from_hostname: String,
     /// Writes after this instant were lost.
     pub snapshot_at: Timestamp,
-    /// The time from the snapshot until the swarm noticed the loss of the previous copy.
+    /// The time from the snapshot until the previous node was marked down or its lease ended, whichever was later.
     pub lost_ms: u64,
     pub unknown: UnknownFields,
 }

@@ -73,6 +73,18 @@ pub struct PromotionRequest {
     pub id: String,
     /// The copies on the other node that the mirror must show.
     pub volumes: VolumeCopies,
+    pub names: PromotionNames,
+}
+
+/// The names that a promotion gives the new volumes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum PromotionNames {
+    /// Those of the original volumes, so that services can use them.
+    #[default]
+    Own,
+    /// `NAME-standby-TIME`, with the time of the snapshot.
+    Dated,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -44,9 +44,12 @@ pub async fn open_upgraded_connection(control: &ControlApi, node: &NodeId, path:
         return Err(response_to_error(response).await);
     }
     let upgraded = hyper::upgrade::on(response).await;
-    upgraded
-        .map(TokioIo::new)
-        .map_err(|error| Error::unavailable(format!("the stream to node {node} broke off: {error}")))
+    upgraded.map(TokioIo::new).map_err(|error| broken_stream_error(control, node, &error))
+}
+
+fn broken_stream_error(control: &ControlApi, node: &NodeId, error: &hyper::Error) -> Error {
+    let host = control.node(node.as_str()).map_or_else(|_| node.to_string(), |node| node.description.hostname.clone());
+    Error::unavailable(format!("the stream to node {host} broke off: {error}"))
 }
 
 async fn response_to_error(response: Response<Body>) -> Error {
@@ -72,7 +75,7 @@ async fn read_error_message(body: Body) -> Option<String> {
 /// # Errors
 /// The node is unreachable, or the connection breaks before the response begins.
 pub async fn send_raw_request(control: &ControlApi, node: &NodeId, request: Request<Body>) -> Result<Response<Body>> {
-    let broken = |error: hyper::Error| Error::unavailable(format!("the stream to node {node} broke off: {error}"));
+    let broken = |error: hyper::Error| broken_stream_error(control, node, &error);
     tracing::debug!(%node, method = %request.method(), path = request.uri().path(), "sending a request to a node");
     let tunnel = control.open_tunnel_to_node(node).await?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(tunnel)).await.map_err(broken)?;

@@ -5,11 +5,13 @@ use chrono::{DateTime, NaiveDate, NaiveDateTime};
 use rustic_core::repofile::SnapshotFile;
 use serde::{Deserialize, Serialize};
 use skep_model::Timestamp;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
 /// The start of the tag that holds [`Backup::series`].
 pub(crate) const SERIES_TAG: &str = "skep-series=";
+/// The start of the tag that holds [`Backup::swarm`].
+pub(crate) const SWARM_TAG: &str = "skep-swarm=";
 /// Restic prints this many characters of an ID. Shorter ones could be taken for a year or a date.
 const ID_LENGTH_MIN: usize = 8;
 
@@ -25,6 +27,8 @@ pub struct Backup {
     /// Tells the backups of a volume from those of an earlier volume of the same name. It is `None` if another program
     /// has made the backup.
     pub series: Option<String>,
+    /// The ID of the swarm that has made the backup, if one has. A restored swarm keeps its ID.
+    pub swarm: Option<String>,
     /// The total size of the files.
     pub size_bytes: u64,
     /// What the backup has added to the repository, after deduplication and compression.
@@ -32,6 +36,11 @@ pub struct Backup {
 }
 
 impl Backup {
+    fn describe(&self, swarm: &str) -> String {
+        let id = self.id.get(..ID_LENGTH_MIN).unwrap_or(&self.id);
+        format!("{id} (swarm {swarm}, {})", self.time.to_chrono().format("%Y-%m-%dT%H:%M:%SZ"))
+    }
+
     pub(crate) fn from_snapshot(snapshot: &SnapshotFile) -> Self {
         let summary = snapshot.summary.as_ref();
         Self {
@@ -40,6 +49,7 @@ impl Backup {
             replica: snapshot.hostname.clone(),
             volumes: snapshot.paths.iter().map(|path| path.trim_start_matches('/').to_owned()).collect(),
             series: snapshot.tags.iter().find_map(|tag| tag.strip_prefix(SERIES_TAG)).map(str::to_owned),
+            swarm: snapshot.tags.iter().find_map(|tag| tag.strip_prefix(SWARM_TAG)).map(str::to_owned),
             size_bytes: summary.map_or(0, |summary| summary.total_bytes_processed),
             added_bytes: summary.map_or(0, |summary| summary.data_added_packed),
         }
@@ -115,7 +125,19 @@ pub fn select_backup<'a>(
         BackupSelector::NotAfter(second) => backup.time.as_secs() <= *second,
         BackupSelector::Latest | BackupSelector::IdPrefix(_) => true,
     };
-    match found.iter().filter(is_early_enough).max_by_key(|backup| backup.time) {
+    let mut candidates: Vec<&Backup> = found.iter().filter(is_early_enough).copied().collect();
+    candidates.sort_by_key(|backup| backup.time);
+    // The newest may be of a copy for testing, or of a new swarm that has started with empty volumes.
+    let newest_of_swarm: BTreeMap<_, _> =
+        candidates.iter().filter_map(|backup| Some((backup.swarm.as_ref()?, *backup))).collect();
+    if newest_of_swarm.len() > 1 {
+        let choices: Vec<String> = newest_of_swarm.iter().map(|(swarm, backup)| backup.describe(swarm)).collect();
+        return refuse(format!(
+            "several swarms have backups of volume {volume}: give an ID, such as {}",
+            choices.join(" or ")
+        ));
+    }
+    match candidates.pop() {
         Some(backup) => Ok(backup),
         None => refuse(format!(
             "the oldest backup of volume {volume} is from {}: give a later time",
@@ -165,6 +187,16 @@ mod tests {
         }
         assert_eq!(select("latest", "wal", "db.1"), "c");
         assert_eq!(select("dddddddd", "wal", ""), "d");
+    }
+
+    #[test]
+    fn the_backups_of_two_swarms_are_told_apart_only_by_id() {
+        let of = |id, time, swarm: &str| Backup { swarm: Some(swarm.into()), ..backup(id, time, "db.1", "data") };
+        let backups = [of("a", "2027-01-01T03:00:00Z", "live"), of("b", "2027-01-02T03:00:00Z", "drill")];
+        let select = |text: &str| select_backup(&backups, &text.parse().unwrap(), "data", "");
+        assert!(select("latest").unwrap_err().to_string().contains("aaaaaaaa (swarm live, 2027-01-01T03:00:00Z)"));
+        assert_eq!(select("2027-01-01"), Ok(&backups[0]));
+        assert_eq!(select("bbbbbbbb"), Ok(&backups[1]));
     }
 
     #[test]

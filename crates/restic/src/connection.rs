@@ -120,7 +120,10 @@ impl ReadBackend for Connection {
             let path = file_path(kind, id);
             let content = self.storage.read(&path, 0..FILE_BYTES_MAX)?;
             if kind != FileType::Config && name_of_content(&content) != id.to_hex().as_str() {
-                return Err(RepositoryError::Damaged(format!("the content of {path} does not match its name")));
+                return Err(match kind {
+                    FileType::Snapshot => RepositoryError::DamagedBackup(path),
+                    _ => RepositoryError::Damaged(format!("the content of {path} does not match its name")),
+                });
             }
             if kind == FileType::Key && !is_usable_key_file(&content) {
                 return Err(RepositoryError::Damaged(format!("{path} is malformed, or needs too much memory")));
@@ -163,7 +166,7 @@ impl WriteBackend for Connection {
     }
 }
 
-fn file_path(kind: FileType, id: &Id) -> String {
+pub(crate) fn file_path(kind: FileType, id: &Id) -> String {
     let hex = id.to_hex();
     let name = hex.as_str();
     match kind {

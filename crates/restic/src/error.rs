@@ -12,6 +12,9 @@ pub enum RepositoryError {
     Locked(String),
     #[error("it is damaged: {0}")]
     Damaged(String),
+    /// Holds the path of the small file that describes one backup.
+    #[error("the file {0} is damaged, so that one backup is lost: move the file away to use the other backups")]
+    DamagedBackup(String),
     /// No backup, or more than one, matches what the user has asked for.
     #[error("{0}")]
     Selection(String),
@@ -32,13 +35,22 @@ impl From<std::io::Error> for RepositoryError {
 
 impl From<Box<rustic_core::RusticError>> for RepositoryError {
     fn from(error: Box<rustic_core::RusticError>) -> Self {
-        if error.is_incorrect_password() { Self::WrongPassword } else { Self::Failed(one_line(&error.display_log())) }
+        // The library shows an error's kind only in its text.
+        let message = error.display_log();
+        if error.is_incorrect_password() {
+            Self::WrongPassword
+        } else if message.contains(&rustic_core::ErrorKind::Cryptography.to_string()) {
+            Self::Damaged("some of its data fails authentication".into())
+        } else {
+            Self::Failed(one_line(&message))
+        }
     }
 }
 
 /// Shortens a message of the library, which spreads advice and a backtrace over many lines.
 pub(crate) fn one_line(message: &str) -> String {
     const LENGTH_MAX: usize = 300;
-    let words: Vec<&str> = message.trim_start_matches("Error: ").split_whitespace().collect();
-    words.join(" ").chars().take(LENGTH_MAX).collect()
+    let summary = message.split("`rustic_core` experienced").next().filter(|summary| !summary.trim().is_empty());
+    let words: Vec<&str> = summary.unwrap_or(message).trim_start_matches("Error: ").split_whitespace().collect();
+    words.join(" ").trim_end_matches([' ', ':']).chars().take(LENGTH_MAX).collect()
 }

@@ -1,19 +1,20 @@
 //! The operations on a repository, each under the lock that restic expects.
 
-use crate::backup_list::{Backup, SERIES_TAG};
-use crate::connection::Connection;
+use crate::backup_list::{Backup, SERIES_TAG, SWARM_TAG};
+use crate::connection::{Connection, file_path};
 use crate::error::{RepositoryError, Result, one_line};
 use crate::lock::{Lock, LockFiles, LockKind, REFRESH_INTERVAL};
 use crate::retention::RetentionPolicy;
 use crate::source::{BackupSource, GuardedSource};
 use crate::tar_export::write_tar;
-use rustic_core::repofile::{Node, SnapshotFile, SnapshotId};
+use rustic_core::repofile::{IndexFile, Node, SnapshotFile, SnapshotId};
 use rustic_core::{
     BackupOptions, CheckOptions, CheckResults, ConfigOptions, Credentials, FileType, IndexedFullStatus,
     IndexedIdsStatus, KeyOptions, LimitOption, OpenStatus, PruneOptions, ReadBackend, RepositoryBackends,
     RepositoryOptions, WriteBackend, jiff,
 };
 use skep_model::Timestamp;
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -52,6 +53,7 @@ pub struct NewBackup {
     pub time: Timestamp,
     pub replica: String,
     pub series: String,
+    pub swarm: String,
 }
 
 impl Repository {
@@ -114,9 +116,10 @@ impl Repository {
     }
 
     /// # Errors
-    /// The repository is locked exclusively, or cannot be read or written.
+    /// The repository is locked exclusively, lacks a pack, or cannot be read or written.
     pub fn begin_backup(&self) -> Result<BackupWriter> {
         let lock = self.lock(LockKind::Shared)?;
+        self.require_indexed_packs()?;
         let library = self.reopen()?;
         let library = self.run(|| library.to_indexed_ids())?;
         Ok(BackupWriter { connection: Arc::clone(&self.connection), library, _lock: lock })
@@ -164,6 +167,26 @@ impl Repository {
         Ok(BackupReader { connection: Arc::clone(&self.connection), library, _lock: lock })
     }
 
+    /// A new backup refers to all data that the index lists, so it would be useless if a pack were gone.
+    fn require_indexed_packs(&self) -> Result<()> {
+        // The index is read first, because another backup writes its packs before their index.
+        let indexed = self.run(|| {
+            let mut packs = Vec::new();
+            for file in self.library.stream_files::<IndexFile>()? {
+                packs.extend(file?.1.packs.iter().map(|pack| (*pack.id, pack.pack_size())));
+            }
+            Ok(packs)
+        })?;
+        let stored = self.connection.outcome(self.connection.list_with_size(FileType::Pack))?;
+        let stored: BTreeSet<_> = stored.into_iter().collect();
+        match indexed.iter().find(|pack| !stored.contains(pack)) {
+            Some((id, _)) => {
+                Err(RepositoryError::Damaged(format!("{} is missing or truncated", file_path(FileType::Pack, id))))
+            }
+            None => Ok(()),
+        }
+    }
+
     fn run<T: Send>(&self, work: impl FnOnce() -> rustic_core::RusticResult<T> + Send) -> Result<T> {
         self.connection.outcome(self.threads.install(work))
     }
@@ -208,6 +231,7 @@ impl BackupWriter {
             ..SnapshotFile::default()
         };
         snapshot.tags.add(format!("{SERIES_TAG}{}", backup.series));
+        snapshot.tags.add(format!("{SWARM_TAG}{}", backup.swarm));
         // Every file is read. Its size and time do not prove that it is unchanged, least of all after `mmap`.
         let mut options = BackupOptions::default();
         options.parent_opts.force = true;

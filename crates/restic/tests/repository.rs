@@ -115,7 +115,8 @@ impl Fixture {
         repository: &Repository,
         after_read: impl Fn() -> io::Result<()> + Send + Sync + 'static,
     ) -> Result<Backup, RepositoryError> {
-        let backup = NewBackup { time: skep_os::now(), replica: "db.1".into(), series: "first".into() };
+        let backup =
+            NewBackup { time: skep_os::now(), replica: "db.1".into(), series: "first".into(), swarm: "own".into() };
         repository.begin_backup()?.write(Arc::new(Volumes(self.path(""), Box::new(after_read))), &backup)
     }
 
@@ -248,8 +249,16 @@ fn damage_fails_the_check_and_the_export() {
     );
 
     fixture.shell("printf damage | dd of=$(find repository/data -size +1M) bs=1 seek=1000000 conv=notrunc");
-    assert!(matches!(repository.check(), Err(RepositoryError::Damaged(_))));
-    assert!(repository.begin_reading().unwrap().export_volume(&backup, "data", io::sink()).is_err());
+    let checked = repository.check().unwrap_err().to_string();
+    assert!(checked.starts_with("it is damaged: ") && !checked.contains("rustic"), "{checked}");
+    let exported = repository.begin_reading().unwrap().export_volume(&backup, "data", io::sink());
+    assert!(matches!(exported, Err(RepositoryError::Damaged(_))), "{exported:?}");
+
+    fixture.shell("rm $(find repository/data -size +1M)");
+    let refused = fixture.try_back_up(&fixture.open().0, || Ok(())).unwrap_err().to_string();
+    assert!(refused.contains("is missing or truncated"), "{refused}");
+    fixture.shell("truncate -s 0 repository/snapshots/*");
+    assert!(matches!(fixture.open().0.list(), Err(RepositoryError::DamagedBackup(_))));
 
     // A new key would make the remaining files unreadable for good.
     fixture.shell("rm repository/config");

@@ -8,8 +8,8 @@ use serde::Serialize;
 use skep_manager::ControlApi;
 use skep_model::id::NodeId;
 use skep_model::volume_mirror::{
-    MirrorStatus, PromotionRequest, PromotionResponse, RoundRequest, SnapshotMode, SnapshotRequest, SnapshotResponse,
-    VolumeCopies,
+    MirrorStatus, PromotionNames, PromotionRequest, PromotionResponse, RoundRequest, SnapshotMode, SnapshotRequest,
+    SnapshotResponse, VolumeCopies,
 };
 use skep_model::{Error, Result, Timestamp};
 use skep_operations::mirror_relay::{Side, relay_round};
@@ -97,8 +97,8 @@ impl Mirror<'_> {
     }
 
     /// Has the target make volumes from its last round. A call with the same `promotion` id may be repeated.
-    pub(crate) async fn promote(&self, promotion: &str) -> Result<PromotionResponse> {
-        let request = PromotionRequest { id: promotion.to_owned(), volumes: self.volumes.clone() };
+    pub(crate) async fn promote(&self, promotion: &str, names: PromotionNames) -> Result<PromotionResponse> {
+        let request = PromotionRequest { id: promotion.to_owned(), volumes: self.volumes.clone(), names };
         read_json(call_mirror_api(self.control, &self.target, (Method::POST, &self.id, "promote"), &request).await?)
             .await
     }

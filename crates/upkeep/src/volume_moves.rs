@@ -16,7 +16,7 @@ use skep_model::feature_level::FeatureLevel;
 use skep_model::id::NodeId;
 use skep_model::node::NodeState;
 use skep_model::volume::{VolumeMove, VolumeMovePhase};
-use skep_model::volume_mirror::SnapshotMode;
+use skep_model::volume_mirror::{PromotionNames, SnapshotMode};
 use skep_model::{Error, ErrorKind, Result};
 use skep_operations::node_client::call_node_api;
 use skep_units::size::format_binary;
@@ -137,7 +137,7 @@ async fn finish_mirror(mirror: &Mirror<'_>, moving: &VolumeMove) -> Result<bool>
     {
         return Ok(false);
     }
-    let promoted = mirror.promote(&moving.id).await?;
+    let promoted = mirror.promote(&moving.id, PromotionNames::Own).await?;
     wait_for_store_condition(mirror.control, &[&moving.to], || mirror.has_reported(&promoted)).await?;
     Ok(true)
 }

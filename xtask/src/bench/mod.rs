@@ -17,6 +17,7 @@ mod plan;
 mod probes;
 mod proxy;
 mod scenario;
+mod standby;
 mod table;
 mod writer;
 
@@ -56,10 +57,12 @@ pub(crate) enum Group {
     Faults,
     /// Healthy peers that are dropped in ten minutes, with busy CPUs or over a lossy link
     Probes,
+    /// Standbys, failover and moves of PostgreSQL under pgbench
+    Standby,
 }
 
 impl Group {
-    const ALL: [Self; 12] = [
+    const ALL: [Self; 13] = [
         Self::Engine,
         Self::Images,
         Self::Cluster,
@@ -72,6 +75,7 @@ impl Group {
         Self::Deploy,
         Self::Faults,
         Self::Probes,
+        Self::Standby,
     ];
 
     /// Returns the name of the group's table in the benchmark document.
@@ -89,6 +93,7 @@ impl Group {
             Self::Deploy => "deploy",
             Self::Faults => "faults",
             Self::Probes => "probes",
+            Self::Standby => "standby",
         }
     }
 }
@@ -195,6 +200,7 @@ impl<'a> Run<'a> {
             Group::Deploy => deploy::measure(&self.skep.program),
             Group::Faults => faults::measure(&self.skep.program),
             Group::Probes => probes::measure(&self.skep.program),
+            Group::Standby => standby::measure(&self.skep.program),
             Group::Agents => agents::measure(&self.skep.program, &self.cli, !self.options.no_build),
         }
     }

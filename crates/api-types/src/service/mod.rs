@@ -255,5 +255,6 @@ wire! {
         backup: RepositoryBackup,
         /// The body for `POST /swarm/restore` in base64. Its passphrase is the repository's password.
         state: String,
+        warnings: Vec<String>,
     }
 }

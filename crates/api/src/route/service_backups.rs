@@ -46,7 +46,7 @@ fn to_reference(repository: wire::BackupRepository) -> RepositoryReference {
 }
 
 pub(super) fn to_wire(backup: Backup) -> wire::RepositoryBackup {
-    let Backup { id, time, replica, volumes, size_bytes, added_bytes, series: _ } = backup;
+    let Backup { id, time, replica, volumes, size_bytes, added_bytes, series: _, swarm: _ } = backup;
     wire::RepositoryBackup { id, time: time.to_rfc3339(), replica, volumes, size_bytes, added_bytes }
 }
 

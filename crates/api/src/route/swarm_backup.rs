@@ -59,7 +59,11 @@ pub(crate) async fn fetch_from_repository(
     let wire::SwarmBackupFetchRequest { repository, password, bucket_keys, backup } = request;
     let request = SwarmBackupRequest { location: repository, password: password.0, bucket_keys: bucket_keys.0, backup };
     let fetched = backend.swarm.fetch_swarm_backup(request).await?;
-    ok_json(&wire::SwarmBackupFetchResponse { backup: to_wire(fetched.backup), state: STANDARD.encode(fetched.state) })
+    ok_json(&wire::SwarmBackupFetchResponse {
+        backup: to_wire(fetched.backup),
+        state: STANDARD.encode(fetched.state),
+        warnings: fetched.warnings,
+    })
 }
 
 fn passphrase_from_headers(headers: &HeaderMap) -> Result<Option<String>> {

@@ -6,7 +6,19 @@ use serde_json::Value;
 
 pub(super) fn run_volume_checks(services: &Value, volumes: &Value) -> Vec<Finding> {
     let risks = services.as_array().into_iter().flatten().filter_map(check_concurrent_writers);
-    risks.chain(volumes.as_array().into_iter().flatten().filter_map(check_volume_copy)).collect()
+    let copies = volumes.as_array().into_iter().flatten();
+    risks.chain(copies.filter_map(|copy| check_volume_copy(copy).or_else(|| check_standby(copy)))).collect()
+}
+
+fn check_standby(copy: &Value) -> Option<Finding> {
+    let service = format_cell(copy["Services"].get(0)?);
+    Some(Finding::failed(
+        Severity::Warning,
+        &format!("standby of volume {}", format_cell(&copy["Name"])),
+        format_cell(copy["Standby"]["Problems"].get(0)?),
+        "the loss of the volume's node would cost more data or time than planned",
+        format!("skep service why {service}"),
+    ))
 }
 
 fn check_concurrent_writers(service: &Value) -> Option<Finding> {
@@ -62,9 +74,10 @@ mod tests {
             {"Name": "lost", "Node": "two", "Copy": "missing", "Services": ["db"]},
             {"Name": "forgotten", "Node": "two", "Copy": "missing", "Services": []},
             {"Name": "fine", "Node": "one", "Copy": "current", "NodeState": "ready", "Services": ["web"]},
+            {"Name": "alone", "Copy": "current", "Services": ["db"], "Standby": {"Problems": ["the disk is full"]}},
         ]);
         let subjects: Vec<String> =
             run_volume_checks(&services, &volumes).into_iter().map(|finding| finding.subject).collect();
-        assert_eq!(subjects, ["service old", "volume lost"]);
+        assert_eq!(subjects, ["service old", "volume lost", "standby of volume alone"]);
     }
 }

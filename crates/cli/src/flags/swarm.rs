@@ -31,7 +31,7 @@ pub(crate) enum SwarmCommand {
     /// Show and rotate the key that unlocks managers
     UnlockKey(UnlockKeyFlags),
     /// Change settings of the swarm
-    Update(SwarmUpdateFlags),
+    Update(Box<SwarmUpdateFlags>),
 }
 
 #[derive(Args, Debug)]

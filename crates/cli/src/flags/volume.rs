@@ -42,6 +42,7 @@ pub(crate) struct VolumeFailoverFlags {
     pub(crate) force: bool,
     #[command(flatten)]
     pub(crate) wait: WaitForTasksFlags,
+    /// Service whose volumes are lost
     pub(crate) service: String,
 }
 

@@ -95,7 +95,7 @@ fn a_node_that_returns_during_a_failover_runs_no_task_until_that_is_cancelled() 
     world.simulate_node_outage("n2");
     world.begin_failover(FailoverCause::Automatic).unwrap();
     let seen = world.standby();
-    world.mark_node_ready("n2");
+    world.set_node_state("n2", NodeState::Ready);
     assert!(world.waiting_reason(&id).contains("is failing over"));
     assert_eq!(world.complete_failover(&seen).unwrap_err().message, "the previous node is back");
 
@@ -198,9 +198,24 @@ fn a_drain_moves_volumes_to_their_standby_even_beside_a_stale_copy() {
 fn a_standby_without_a_node_says_why() {
     let mut world = TestCluster::with_current_version_nodes(2);
     let spec = constrained_to_node(spec_with_volumes("db", 1, &["data"]), "n2");
-    let id = world.create_service(spec_with_label(spec, "skep.standby", "1"));
+    let spec = spec_with_label(spec, "skep.standby", "1");
+    let warnings = super::volume_reuse_warnings(&world.store, &spec, None);
+    assert!(warnings[0].starts_with("service db has no standby until a second node can run it"), "{warnings:?}");
+    let id = world.create_service(spec);
     world.run_with_volumes_until_idle();
-    assert!(world.diagnose_service(&id).contains("no node can keep it: task db.1 cannot run on node n1"));
+    let reason = "no node can keep it: task db.1 cannot run on node n1 (scheduling constraints not satisfied";
+    assert!(world.diagnose_service(&id).contains(reason));
+}
+
+#[test]
+fn no_lossy_command_is_suggested_while_the_swarm_fails_over_by_itself() {
+    let (mut world, id) = cluster_with_standby("auto");
+    world.simulate_node_outage("n2");
+    let waiting = world.diagnose_service(&id);
+    assert!(waiting.contains("about to begin") && !waiting.contains("skep volume"), "{waiting}");
+    world.begin_failover(FailoverCause::Automatic).unwrap();
+    let running = world.diagnose_service(&id);
+    assert!(running.contains("a failover is in progress") && !running.contains("skep volume"), "{running}");
 }
 
 #[test]
@@ -218,4 +233,31 @@ fn settings_that_cannot_protect_the_data_are_refused() {
     assert!(refusal(&["data"], &[("standby", "1"), ("standby-interval", "10")]).contains("a time of 1s or more"));
     let rare = [("standby", "1"), ("failover", "auto"), ("standby-interval", "1h")];
     assert!(refusal(&["data"], &rare).contains("set at least 3620s"));
+}
+
+#[test]
+fn the_time_in_which_an_unreachable_task_still_ran_counts_as_lost() {
+    let (mut world, id) = cluster_with_standby("auto");
+    world.simulate_node_outage("n2");
+    world.advance_clock(3600);
+    assert_eq!(world.automatic_failover(), AutomaticFailover::Allowed);
+    let runs_until = world.now.saturating_add(std::time::Duration::from_secs(10));
+    world.change_standby(|standby| standby.runs_until = runs_until);
+    assert!(matches!(world.automatic_failover(), AutomaticFailover::Refused(reason) if reason.contains("was 1h1m")));
+    assert!(world.diagnose_service(&id).contains("so its task runs"));
+}
+
+#[test]
+fn a_standby_outlives_abandoned_volumes_until_its_copy_is_kept_aside() {
+    let (mut world, _) = cluster_with_standby("manual");
+    let id = world.standby().id;
+    world.simulate_node_outage("n2");
+    for volume in ["data", "wal"] {
+        world.abandon_volume(volume).unwrap();
+    }
+    world.run_with_volumes_until_idle();
+    let kept = Standby::clone(world.store.standby(id.as_str()).expect("it is the newest copy"));
+    world.apply_writes(edit::update_standby(&world.store, &kept, &|standby| standby.snapshot = None).unwrap()).unwrap();
+    world.run_with_volumes_until_idle();
+    assert!(world.store.standby(id.as_str()).is_none());
 }

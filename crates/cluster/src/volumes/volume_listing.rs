@@ -9,7 +9,7 @@ use skep_model::Timestamp;
 use skep_model::id::NodeId;
 use skep_model::node::{Node, NodeState};
 use skep_model::service::Service;
-use skep_model::volume::{Volume, VolumeMove};
+use skep_model::volume::{Volume, VolumeMove, VolumeMovePhase};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -128,7 +128,10 @@ fn build_list_entry(store: &Store, node: &Node, name: &str) -> VolumeListEntry {
         record: record.cloned(),
         services: record.map(|record| services_using_volume(store, record)).unwrap_or_default(),
         size_bytes: node.copies.get(name).and_then(|copy| copy.size_bytes).or_else(|| record?.size_bytes),
-        moving: find_volume_move(node, &names).cloned(),
+        // Nobody will repeat the failed move of a copy that has become stale since.
+        moving: find_volume_move(node, &names)
+            .filter(|moving| status != VolumeCopyStatus::Stale || moving.phase != VolumeMovePhase::Failed)
+            .cloned(),
     }
 }
 

@@ -8,7 +8,7 @@ use crate::volume::locks::VolumeLockPurpose;
 use crate::volume::mirror::{StoredMirror, VolumeHeader};
 use crate::volume::snapshot::listing::Listing;
 use skep_model::volume::VolumeInfo;
-use skep_model::volume_mirror::{PromotionRequest, PromotionResponse, VolumeCopies};
+use skep_model::volume_mirror::{PromotionNames, PromotionRequest, PromotionResponse, VolumeCopies};
 use skep_model::{Error, ErrorKind, Result, Timestamp};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -37,6 +37,11 @@ impl Engine {
         if request.id.is_empty() || !(status.promotion.is_empty() || status.promotion == request.id) {
             return Err(Error::conflict("the copy has been made a volume already: see skep volume ls --swarm"));
         }
+        let new_name = |name: &str| match request.names {
+            PromotionNames::Own => name.to_owned(),
+            PromotionNames::Dated => format!("{name}-standby-{}", status.taken_at.to_chrono().format("%Y%m%dT%H%M%SZ")),
+        };
+        let new_names: Vec<String> = request.volumes.keys().map(|name| new_name(name)).collect();
         if !mirror.is_promoted() {
             let mut volumes = mirror.read_volumes().map_err(|error| Error::conflict(error.to_string()))?;
             volumes.retain(|(header, _)| request.volumes.get(&header.name) == Some(&header.created));
@@ -46,9 +51,13 @@ impl Engine {
                 return Err(Error::conflict(format!("this node has no complete copy of volume {name}")));
             }
             // A refusal at this point leaves the mirror usable.
-            request.volumes.keys().try_for_each(|name| self.find_replaceable_volume(name).map(drop))?;
+            new_names.iter().try_for_each(|name| self.find_replaceable_volume(name).map(drop))?;
             mirror.begin_promotion(&request.id)?;
-            for (header, listing) in &volumes {
+            for (header, listing) in &mut volumes {
+                if request.names == PromotionNames::Dated {
+                    header.labels = [(REPLACED_LABEL.to_owned(), header.name.clone())].into();
+                    header.name = new_name(&header.name);
+                }
                 let install = || self.install_volume(mirror, header, listing, &request.id);
                 let installed = self.volumes.copies.with_volume_transfer_lock(&header.name, install);
                 installed.map_err(|error| error.context(format!("volume {}", header.name)))?;
@@ -56,7 +65,7 @@ impl Engine {
         }
         mirror.finish_promotion()?;
         let mut volumes = VolumeCopies::new();
-        for name in request.volumes.keys() {
+        for name in &new_names {
             let volume = self.find_volume_on_this_host(name).filter(|volume| is_from_promotion(volume, &request.id));
             let volume = volume.ok_or_else(|| Error::conflict(format!("the new volume {name} was removed")))?;
             block_on(self.notify_volume_watcher(&volume));

@@ -4,20 +4,24 @@ use super::Engine;
 use crate::dedicated_thread;
 use crate::image::PeerConnection;
 use crate::timeout_stream::BlockingTimeoutStream;
+use crate::volume::VolumeManager;
 use crate::volume::mirror::source::MirrorSource;
 use crate::volume::mirror::{MirrorLock, StoredMirror, VolumeHeader, target};
 use skep_model::volume_mirror::{
     MirrorStatus, RoundRequest, SnapshotMode, SnapshotRequest, SnapshotResponse, VolumeCopies,
 };
-use skep_model::{Error, Result};
+use skep_model::{Error, ErrorKind, Result};
 use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
 
 /// How long the source waits for the target to sync a round, which can be all of the volumes.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(1800);
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Engine {
     /// Lists the mirrors that this node sends or keeps.
@@ -39,15 +43,7 @@ impl Engine {
         let mut lock = self.volumes.mirrors.lock(id).await?;
         let volumes = self.resolve_mirrored_volumes(&request.volumes).await?;
         if !lock.source.as_ref().is_some_and(|source| source.is_of(&volumes)) {
-            let parent = self.volumes.copies.staging_dir().to_owned();
-            lock = dedicated_thread::spawn_and_wait("snapshot", move || {
-                // The previous snapshot frees its space first.
-                *lock.source = None;
-                *lock.source = Some(MirrorSource::create(&parent, volumes, lock.removed.clone())?);
-                Ok(lock)
-            })
-            .await?;
-            self.notify_of_changed_mirrors();
+            lock = self.create_mirror_source(id, lock, volumes).await?;
         }
         let names: Vec<String> = request.volumes.keys().cloned().collect();
         let mut taken_at = Instant::now();
@@ -62,7 +58,7 @@ impl Engine {
                 (lock, true) => lock,
                 (lock, false) => {
                     let capture = move |progress| with_source(lock, |source| source.capture(progress));
-                    let (captured, paused) = self.capture_while_paused(&names, capture).await?;
+                    let (captured, paused) = self.capture_while_paused(&names, capture).await.map_err(pause_error)?;
                     taken_at = paused.start;
                     pause = paused.end - paused.start;
                     captured?.0
@@ -78,6 +74,31 @@ impl Engine {
             delay_ms: (taken_at - requested_at).as_millis() as u64,
             pause_ms: pause.as_millis() as u64,
         })
+    }
+
+    async fn create_mirror_source(
+        &self,
+        id: &str,
+        mut lock: MirrorLock,
+        volumes: Vec<(VolumeHeader, PathBuf)>,
+    ) -> Result<MirrorLock> {
+        let parent = self.volumes.copies.staging_dir().to_owned();
+        let manager = self.volumes.clone();
+        let id = id.to_owned();
+        let created = dedicated_thread::spawn_and_wait("snapshot", move || {
+            // The previous snapshot frees its space first.
+            *lock.source = None;
+            if is_disk_nearly_full(&manager) {
+                return Err(Error::internal("the disk is too full for a snapshot: free some space"));
+            }
+            let mut source = MirrorSource::create(&parent, volumes, lock.removed.clone())?;
+            source.space_watcher = Some(AbortOnDropHandle::new(tokio::spawn(free_snapshot_on_full_disk(manager, id))));
+            *lock.source = Some(source);
+            Ok(lock)
+        });
+        let created = created.await;
+        self.notify_of_changed_mirrors();
+        created
     }
 
     async fn resolve_mirrored_volumes(&self, copies: &VolumeCopies) -> Result<Vec<(VolumeHeader, PathBuf)>> {
@@ -180,6 +201,25 @@ impl Engine {
     }
 }
 
+fn is_disk_nearly_full(volumes: &VolumeManager) -> bool {
+    // If the disk cannot be measured, the snapshot's own writes report that.
+    volumes.copies.available_disk_space(&[]).is_ok_and(|space| !space.has_room_for(0))
+}
+
+/// Gives a snapshot's space back before the application runs out of it. A clone grows with every block that the
+/// application overwrites, also while no round runs.
+async fn free_snapshot_on_full_disk(volumes: Arc<VolumeManager>, id: String) {
+    while !is_disk_nearly_full(&volumes) {
+        tokio::time::sleep(SPACE_CHECK_INTERVAL).await;
+    }
+    // This fails only if the mirror is being removed.
+    let Ok(mut lock) = volumes.mirrors.lock(&id).await else { return };
+    tracing::warn!("the disk is nearly full, so the snapshot of a standby or a move is removed");
+    if let Err(error) = dedicated_thread::spawn("snapshot", move || *lock.source = None) {
+        tracing::error!(%error, "cannot remove a snapshot");
+    }
+}
+
 /// Runs one step of a snapshot on a dedicated thread; see [`with_source`].
 async fn on_thread<T: Send + 'static>(
     lock: MirrorLock,
@@ -202,6 +242,14 @@ fn with_source<T>(
             // A full disk is no conflict here: a move can do without a snapshot.
             Err(Error::internal(Error::from(error).message))
         }
+    }
+}
+
+/// A container that stops during the pause, as in an update, spoils only this snapshot.
+fn pause_error(error: Error) -> Error {
+    match error.kind {
+        ErrorKind::Conflict => Error::unavailable("a container was stopped or unpaused during the snapshot"),
+        _ => error,
     }
 }
 

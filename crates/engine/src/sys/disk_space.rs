@@ -60,7 +60,10 @@ impl FreeSpaceGuard {
             return Ok(());
         }
         let reserve = format_binary(space.reserve_bytes as f64);
-        Err(io::Error::new(io::ErrorKind::StorageFull, format!("No space left on device but a reserve of {reserve}")))
+        Err(io::Error::new(
+            io::ErrorKind::StorageFull,
+            format!("No space left on device, except for the {reserve} that skep keeps free"),
+        ))
     }
 }
 

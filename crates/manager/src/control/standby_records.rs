@@ -37,6 +37,9 @@ pub struct StandbyWork {
     pub policy: Option<StandbyPolicy>,
     pub should_replicate: bool,
     pub is_primary_ready: bool,
+    /// Whether services use other copies of all its volumes now.
+    pub is_replaced: bool,
+    pub must_be_kept_aside: bool,
     pub automatic_failover: AutomaticFailover,
     /// The tasks that a failover would start on the standby's node.
     pub tasks: Vec<Arc<Task>>,
@@ -51,7 +54,7 @@ impl ControlApi {
     pub fn standby_overviews(&self) -> Vec<StandbyOverview> {
         let store = self.store_snapshot();
         let wanted = store.standbys().filter(|standby| !standby.unwanted_since.is_set());
-        wanted.map(|standby| build_overview(&store, standby)).collect()
+        wanted.map(|standby| build_overview(&store, standby)).filter(|overview| !overview.records.is_empty()).collect()
     }
 
     pub fn all_standby_work(&self) -> Vec<StandbyWork> {
@@ -118,6 +121,8 @@ fn build_work(store: &Store, standby: &Arc<Standby>) -> StandbyWork {
         standby: Arc::clone(standby),
         policy: standbys::standby_policy(store, standby),
         should_replicate: standbys::should_replicate(store, standby),
+        is_replaced: standbys::standby_records(store, standby).is_empty(),
+        must_be_kept_aside: standbys::must_be_kept_aside(store, standby),
         is_primary_ready: standbys::is_primary_ready(store, standby),
         automatic_failover: standbys::decide_automatic_failover(store, standby, skep_os::now()),
         tasks: standbys::standby_tasks(store, standby).into_iter().cloned().collect(),

@@ -74,7 +74,8 @@ pub(super) fn authorise_image_request(
     node: &NodeId,
     image_request: &FindImageSourceRequest,
 ) -> Result<Option<PinnedImageRef>> {
-    let task = tasks_needing_images(store, node).find(|task| task.id == image_request.task);
+    let own = store.task(image_request.task.as_str()).filter(|task| task.node_id == *node && task.is_active());
+    let task = own.or_else(|| tasks_kept_ready(store, node).find(|task| task.id == image_request.task));
     let asked = ImageReference::parse(&image_request.image)?.with_default_tag();
     let is_it = |image: &str| {
         let own = ImageReference::parse(image).map(ImageReference::with_default_tag);
@@ -88,11 +89,10 @@ pub(super) fn authorise_image_request(
     found.map(|(_, pin)| pin.cloned()).ok_or_else(|| Error::forbidden("no task of this node uses that image"))
 }
 
-/// Lists the tasks of a node, and those that a failover would start there.
-fn tasks_needing_images<'a>(store: &'a Store, node: &'a NodeId) -> impl Iterator<Item = &'a Arc<Task>> {
+/// Lists the tasks that a failover would start on a node.
+fn tasks_kept_ready<'a>(store: &'a Store, node: &'a NodeId) -> impl Iterator<Item = &'a Arc<Task>> {
     let standbys = store.standbys().filter(move |standby| standby.node == *node);
-    let own = store.tasks_of_node(node.as_str()).filter(|task| task.is_active());
-    own.chain(standbys.flat_map(|standby| standby_tasks(store, standby)))
+    standbys.flat_map(|standby| standby_tasks(store, standby))
 }
 
 /// Whether a node's version supports sending images to other nodes. An older node must not be asked, because it would
@@ -283,7 +283,8 @@ impl ImageInventory {
             store.services().flat_map(|service| [Some(&service.spec), service.previous_spec.as_deref()]).flatten();
         let of_releases = store.secrets().flat_map(|secret| release_images(&secret.spec)).map(|image| (image, None));
         let named: Vec<_> = specs.flat_map(|spec| task_images(&spec.task.container)).chain(of_releases).collect();
-        let tasks = tasks_needing_images(store, node);
+        let tasks =
+            store.tasks_of_node(node.as_str()).filter(|task| task.is_active()).chain(tasks_kept_ready(store, node));
         let used: Vec<_> = tasks.flat_map(|task| task_images(&task.spec.container)).collect();
         let is_last = |held: &ImageOnNode, image: &str, pin: Option<&PinnedImageRef>| {
             let holders = self.nodes_with_image(store, node, image, pin);

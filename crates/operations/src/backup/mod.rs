@@ -56,6 +56,8 @@ pub struct FetchedSwarmBackup {
     pub backup: repository::Backup,
     /// A file for `POST /swarm/restore`, whose passphrase is the repository's password.
     pub state: Vec<u8>,
+    /// Says which images are damaged, and were left out.
+    pub warnings: Vec<String>,
 }
 
 /// A request for a node to back up all volumes of one service replica at the same point in time.

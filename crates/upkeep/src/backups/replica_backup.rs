@@ -49,7 +49,8 @@ pub(super) async fn back_up_replica_volumes(
     let is_current = node_requests::supports_multi_volume_backups(control, node);
     let rotation_error = if plan.repository.is_some() {
         let retention = retention_policy(plan);
-        let action = RepositoryAction::BackUp { backup, replica: unit.slot_name.clone(), retention };
+        let swarm = context.control.redacted_cluster()?.id.to_string();
+        let action = RepositoryAction::BackUp { backup, replica: unit.slot_name.clone(), swarm, retention };
         RepositoryAccess::of_service(control, service, plan)?.run(control, node, action).await?.rotation_error
     } else if !plan.has_directory_destination() {
         // The bucket credentials stay on the leader, so the data passes through it.

@@ -121,10 +121,10 @@ impl RepositoryAccess {
                 None => (ErrorKind::Conflict, ": give the content of the swarm's password secret".to_owned()),
             },
             RepositoryError::Damaged(_) => {
-                (ErrorKind::Internal, ": move it aside, so that the next backup starts a new one".to_owned())
+                (ErrorKind::Internal, ": other backups in it may still be whole; move the repository aside, so that the next backup starts a new one".to_owned())
             }
             RepositoryError::Locked(_) | RepositoryError::Selection(_) => (ErrorKind::Conflict, String::new()),
-            RepositoryError::Failed(_) => (ErrorKind::Internal, String::new()),
+            RepositoryError::DamagedBackup(_) | RepositoryError::Failed(_) => (ErrorKind::Internal, String::new()),
         };
         Error::new(kind, format!("repository {}: {error}{advice}", self.location))
     }

@@ -43,7 +43,14 @@ pub(super) async fn list_backups(
     // Nodes that mount the same directory list the same backups.
     backups.sort_by(|a, b| (a.time, &a.id).cmp(&(b.time, &b.id)));
     backups.dedup();
-    Ok(BackupListing { backups, warnings: failures.into_iter().map(|error| error.message).collect() })
+    let mut warnings: Vec<String> = failures.into_iter().map(|error| error.message).collect();
+    let own = control.redacted_cluster()?.id.to_string();
+    let foreign: Vec<_> = backups.iter().filter(|backup| backup.swarm.as_ref().is_some_and(|id| *id != own)).collect();
+    if let Some(newest) = foreign.last() {
+        let count = foreign.len();
+        warnings.push(format!("{count} of these backups are of another swarm; the newest is {:.8}", newest.id));
+    }
+    Ok(BackupListing { backups, warnings })
 }
 
 pub(super) async fn restore_backup(
@@ -70,8 +77,8 @@ fn resolve(control: &ControlApi, reference: &RepositoryReference) -> Result<(Rep
         let plan = backup_plan(&service.spec.labels).map_err(Error::invalid)?;
         let Some((own_password, plan)) = plan.as_ref().and_then(|plan| Some((plan.password_secret()?, plan))) else {
             return Err(Error::invalid(format!(
-                "service {source} has no backup repository: set --backup-password-secret on it, or give the directory \
-                 or URL of a repository"
+                "service {source} has no backup repository: restore a tar without --backup, give the directory or URL \
+                 of a repository, or set --backup-password-secret for future backups"
             )));
         };
         let password_secret = if password_secret.is_empty() { own_password } else { password_secret };

@@ -1,33 +1,29 @@
 //! Begins, executes and cancels failovers.
 
 use super::StandbyContext;
-use super::leases::set_witness_terms;
+use super::leases::observe_lease;
 use crate::job_context::TICK;
 use crate::node_requests::node_hostname;
 use crate::volume_moves::wait_for_store_condition;
 use skep_model::lease::EXPIRY_WAIT;
 use skep_model::standby::{FailoverCause, LeaseState, Standby};
+use skep_model::volume_mirror::PromotionNames;
 use skep_model::{Error, ErrorKind, Result};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 const JOB: &str = "the failover";
-/// How long a node may be down while its standby's node still renews its lease, as when only its daemon has stopped.
-/// Its tasks get no traffic meanwhile, so the failover is not put off for ever.
-const DOWN_WITH_LEASE_MAX: Duration = Duration::from_secs(120);
 const SILENCE_POLL_INTERVAL: Duration = Duration::from_millis(250);
+const KEEP_ASIDE_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// How long the standby's node may take to report the new volumes.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Begins an automatic failover once the standby's node has lost contact with the primary node too.
+/// Begins an automatic failover once the standby's node has lost contact with the primary node too. Until then the
+/// task still runs and may acknowledge writes, which a failover would lose.
 pub(super) async fn begin_when_primary_is_silent(context: &StandbyContext<'_>) {
     let control = context.control;
     let begun = async {
-        let is_overdue = || {
-            let primary = control.node(context.standby.primary.as_str());
-            primary.is_ok_and(|node| skep_os::now().duration_since(node.status.since) >= DOWN_WITH_LEASE_MAX)
-        };
-        while set_witness_terms(context).await?.remaining_ms > 0 && !is_overdue() {
+        while !observe_lease(context).await?.is_zero() {
             sleep(SILENCE_POLL_INTERVAL).await;
         }
         control.begin_failover(context.id(), FailoverCause::Automatic).await
@@ -63,12 +59,12 @@ pub(super) async fn execute(context: &StandbyContext<'_>) {
 
 async fn fence_and_promote(context: &StandbyContext<'_>, leader_lease_ends: Instant) -> Result<()> {
     if context.standby.lease != LeaseState::Absent {
-        sleep(Duration::from_millis(set_witness_terms(context).await?.remaining_ms)).await;
+        sleep(observe_lease(context).await?).await;
         sleep_until(leader_lease_ends).await;
     }
     let mirror = context.mirror();
     // The id is the same in each epoch, so that a later failover can complete a promotion that has failed halfway.
-    let promoted = mirror.promote(context.id()).await?;
+    let promoted = mirror.promote(context.id(), PromotionNames::Own).await?;
     let nodes = [&mirror.target];
     let reported = wait_for_store_condition(context.control, &nodes, || mirror.has_reported(&promoted));
     let late = |_| Error::unavailable("the standby's node has not reported the new volumes");
@@ -86,6 +82,28 @@ pub(super) async fn cancel(context: &StandbyContext<'_>) {
         Ok(()) => tracing::warn!(volumes = context.volume_names(), "a failover is cancelled"),
         Err(error) => tracing::debug!(%error, "cannot cancel a failover"),
     }
+}
+
+/// Turns a standby that services no longer need into ordinary volumes, because it may be the newest copy there is.
+pub(super) async fn keep_aside(context: &StandbyContext<'_>) {
+    let promotion = format!("{}-aside", context.id());
+    let kept = async {
+        match context.mirror().promote(&promotion, PromotionNames::Dated).await {
+            // A failover has made volumes of the copy already.
+            Err(error) if error.kind == ErrorKind::Conflict => tracing::debug!(%error, "a standby has no copy to keep"),
+            promoted => {
+                let volumes: Vec<String> = promoted?.volumes.into_keys().collect();
+                let node = node_hostname(context.control, &context.standby.node);
+                tracing::warn!(?volumes, node, "the standby of replaced volumes is kept under new names");
+            }
+        }
+        context.update(|standby| standby.snapshot = None).await
+    };
+    let outcome = Box::pin(kept).await;
+    if outcome.is_err() {
+        context.record_outcome("keeping the copy", &outcome).await;
+    }
+    sleep(KEEP_ASIDE_RETRY_DELAY).await;
 }
 
 /// Removes the error of an earlier failover from a standby whose primary node is in use again.

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 const JOB: &str = "the lease";
 const RETRY_DELAY: Duration = Duration::from_secs(2);
-const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long the standby's node may take to renew the lease once.
 const WITNESS_WAIT_MAX: Duration = Duration::from_secs(5);
 const WITNESS_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -49,7 +49,7 @@ async fn renew(context: &StandbyContext<'_>) -> Result<Option<Challenge>> {
 fn unreachable_error(context: &StandbyContext<'_>, grantor: &str, detail: &str) -> Error {
     let primary = node_hostname(context.control, &context.standby.primary);
     Error::unavailable(format!(
-        "{grantor} cannot renew it on node {primary}{detail}: open {LEASE_PORT}/tcp between the nodes"
+        "{grantor} cannot renew it on node {primary}{detail}: if that node is up, open {LEASE_PORT}/tcp between the nodes"
     ))
 }
 
@@ -68,7 +68,12 @@ pub(super) async fn set_up(context: &StandbyContext<'_>) {
 pub(super) async fn keep_checked(context: &StandbyContext<'_>) {
     sleep(CHECK_INTERVAL).await;
     let checked = async {
-        if renew(context).await? != Some(Challenge { epoch: context.standby.epoch, is_enforced: true }) {
+        let renewed = renew(context).await;
+        if renewed.is_err() && set_witness_terms(context).await.is_ok_and(|witness| witness.remaining_ms == 0) {
+            let grantors = "its task is frozen, because the standby's node cannot renew the lease, and the leader";
+            return Err(unreachable_error(context, grantors, ""));
+        }
+        if renewed? != Some(Challenge { epoch: context.standby.epoch, is_enforced: true }) {
             return Err(Error::conflict("the node has lost the terms of its lease"));
         }
         require_witness_renews(context).await
@@ -112,8 +117,28 @@ async fn remove_lease(context: &StandbyContext<'_>, node: &NodeId) -> Result<()>
     instruct_node(context.control, node, (Method::DELETE, context.id(), "lease"), &context.standby.epoch).await
 }
 
+/// Keeps the time up to which the task of an unreachable node can write current.
+pub(super) async fn keep_observed(context: &StandbyContext<'_>) {
+    if let Err(error) = observe_lease(context).await {
+        tracing::debug!(%error, "cannot ask a standby's node about the lease");
+    }
+    sleep(RETRY_DELAY).await;
+}
+
+/// Returns how much longer the task may run on the renewals of the standby's node, and stores when that ends.
+pub(super) async fn observe_lease(context: &StandbyContext<'_>) -> Result<Duration> {
+    let remaining = Duration::from_millis(set_witness_terms(context).await?.remaining_ms);
+    let ends_at = skep_os::now().saturating_add(remaining);
+    // Small steps are not worth a write each.
+    let is_later = |standby: &Standby| ends_at.duration_since(standby.runs_until) >= RETRY_DELAY;
+    if !remaining.is_zero() && context.control.standby(context.id()).is_some_and(|standby| is_later(&standby)) {
+        context.update(|standby| standby.runs_until = ends_at).await?;
+    }
+    Ok(remaining)
+}
+
 /// Sends the standby's node its terms, which fence it during a failover.
-pub(super) async fn set_witness_terms(context: &StandbyContext<'_>) -> Result<WitnessStatus> {
+async fn set_witness_terms(context: &StandbyContext<'_>) -> Result<WitnessStatus> {
     let standby = context.standby;
     // A node that was removed from the swarm has no address, and gets no more renewals.
     let address = context.control.node(standby.primary.as_str()).map(|node| node.status.address.clone());

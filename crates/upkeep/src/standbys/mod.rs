@@ -36,11 +36,14 @@ pub(crate) enum Duty {
     RenewLease,
     SetUpLease,
     CheckLease,
+    /// Notes until when the task of an unreachable primary node runs.
+    ObserveLease,
     ReleaseLease,
     /// Begins an automatic failover when the primary node is silent.
     AwaitSilence,
     FailOver,
     CancelFailover,
+    KeepAside,
 }
 
 pub(crate) fn desired_jobs(control: &ControlApi) -> Vec<StandbyJob> {
@@ -55,6 +58,9 @@ pub(crate) fn desired_jobs(control: &ControlApi) -> Vec<StandbyJob> {
 
 fn duties(work: &StandbyWork) -> Vec<Duty> {
     let standby = &work.standby;
+    if work.is_replaced {
+        return work.must_be_kept_aside.then_some(Duty::KeepAside).into_iter().collect();
+    }
     if standby.failover.is_some() {
         return vec![if work.is_primary_ready { Duty::CancelFailover } else { Duty::FailOver }];
     }
@@ -67,6 +73,7 @@ fn duties(work: &StandbyWork) -> Vec<Duty> {
     duties.extend(match standby.lease {
         LeaseState::Requested if work.should_replicate => Some(Duty::SetUpLease),
         LeaseState::Enforced if work.should_replicate => Some(Duty::CheckLease),
+        LeaseState::Enforced if !work.is_primary_ready => Some(Duty::ObserveLease),
         LeaseState::Releasing if work.is_primary_ready => Some(Duty::ReleaseLease),
         _ => None,
     });
@@ -89,6 +96,8 @@ pub(crate) async fn run_job(control: &ControlApi, identity: &Identity, job: Stan
         Duty::RenewLease => leases::keep_renewed(&context).await,
         Duty::SetUpLease => leases::set_up(&context).await,
         Duty::CheckLease => leases::keep_checked(&context).await,
+        Duty::ObserveLease => leases::keep_observed(&context).await,
+        Duty::KeepAside => failover::keep_aside(&context).await,
         Duty::ReleaseLease => leases::release(&context).await,
         Duty::AwaitSilence => failover::begin_when_primary_is_silent(&context).await,
         Duty::FailOver => failover::execute(&context).await,

@@ -10,9 +10,10 @@ use skep_model::standby::{Standby, StandbySnapshot};
 use skep_model::task::Task;
 use skep_model::volume_mirror::SnapshotMode;
 use skep_recurring::Backoff;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 const UPDATE_JOB: &str = "the update";
 const IMAGES_JOB: &str = "fetching the image";
@@ -22,6 +23,8 @@ const PAUSE_SHARE: u32 = 50;
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
 /// How often the standby's node is asked again to have the images, which a user may have removed.
 const IMAGE_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+/// An attempt that has not failed after this time is taken to be transferring the image.
+const SLOW_FETCH: Duration = Duration::from_secs(10);
 
 fn stretched(interval: Duration, pause: Duration) -> Duration {
     interval.max(pause.saturating_mul(PAUSE_SHARE))
@@ -94,7 +97,15 @@ pub(super) async fn keep_images_ready(context: &StandbyContext<'_>) {
             }
             Ok(())
         };
-        let outcome: Result<()> = fetched.await;
+        let mut fetched = pin!(fetched);
+        let outcome: Result<()> = match timeout(SLOW_FETCH, &mut fetched).await {
+            Ok(outcome) => outcome,
+            Err(_still_running) => {
+                // An earlier attempt's error no longer describes the situation.
+                context.record_outcome(IMAGES_JOB, &Ok(())).await;
+                fetched.await
+            }
+        };
         context.record_outcome(IMAGES_JOB, &outcome).await;
         sleep(if outcome.is_ok() { IMAGE_CHECK_INTERVAL } else { backoff.next_delay() }).await;
     }

@@ -111,6 +111,7 @@ const LONG: &[&str] = &[
     "sixty_replicas_come_and_go",
     "standby_fails_over_through_faults",
     "standby_lease_outlives_daemons",
+    "standby_leaves_the_disk_to_the_application",
     "standby_through_the_leader_and_beside_mistakes",
     "the_manual_is_typed",
     "twenty_services_of_ten_tasks",

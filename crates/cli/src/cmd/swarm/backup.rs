@@ -109,6 +109,7 @@ async fn restore_from_repository(client: &Client, flags: &RestoreFlags, backup: 
     let node = restore_with_passphrase_or_key(client, flags, &state.into(), &password).await?;
     let (id, time) = short_id_and_time(&fetched.backup);
     eprintln!("Restored backup {id}, from {time}.");
+    print_warnings(&fetched.warnings);
     print_restore_message(&node)
 }
 

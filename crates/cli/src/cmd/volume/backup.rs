@@ -294,6 +294,10 @@ async fn make_restored_copy_current(
     if in_use.iter().any(|copy| copy.is_current() && copy.node_id() == place.node_id) {
         return Ok(());
     }
+    // `--replica` says which of several volumes of this name is meant.
+    let is_of_replica = |copy: &&&VolumeCopyRow| flags.replica.as_deref() == Some(copy.last_user());
+    let of_replica = in_use.iter().find(is_of_replica).filter(|_| in_use.len() > 1).map(|copy| copy.node_id());
+    let from = flags.from.clone().or(of_replica);
     let is_lost = named.iter().any(|copy| copy.is_abandoned())
         || in_use.iter().any(|copy| copy.is_missing() || !copy.is_reachable());
     let is_marked = named.iter().any(|copy| copy.is_stale() && copy.node_id() == place.node_id);
@@ -309,7 +313,7 @@ async fn make_restored_copy_current(
             let not_chosen = |failure: CommandError| {
                 anyhow!("volume {volume} is restored, but services do not use it yet: {failure}")
             };
-            set_current_volume_copy(client, volume, &place.node_id, flags.from.as_deref()).await.map_err(not_chosen)?;
+            set_current_volume_copy(client, volume, &place.node_id, from.as_deref()).await.map_err(not_chosen)?;
             eprintln!("The restored copy of volume {volume} is now the current one.");
         }
     }

@@ -93,21 +93,24 @@ pub(crate) async fn confirm_node_removal(client: &Client, nodes: &[String], forc
     let mut current = try_list_volume_copies(client).await?.unwrap_or_default();
     current.retain(VolumeCopyRow::may_hold_newest_data);
     let mut lines = String::new();
+    let mut has_standby = false;
     for name in nodes.iter().filter(|_| !current.is_empty()) {
         // The removal itself reports a missing node.
         let Ok(node) = client.get_decoded::<ObjectId>(&format!("/nodes/{}", encode_path_segment(name))).await else {
             continue;
         };
         for copy in current.iter().filter(|copy| node.id == copy.node_id()) {
+            has_standby |= copy.has_complete_standby();
             lines.push_str(&format!("\n  - {} on {} ({})", copy.name(), copy.node_name(), describe_volume_copy(copy)));
         }
     }
     if lines.is_empty() {
         return Ok(());
     }
+    let failover = if has_standby { "\nskep volume failover SERVICE continues from a standby." } else { "" };
     let warning = format!(
         "The only current copy of these volumes leaves the swarm with its node:{lines}\nA service that stays with one \
-         of them waits until that machine joins again, or you restore or abandon the volume."
+         of them waits until that machine joins again, or you restore or abandon the volume.{failover}"
     );
     if !can_prompt(force) {
         eprintln!("WARNING: {warning}");

@@ -87,7 +87,9 @@ fn describe_consequences(standby: &Standby) -> String {
     let snapshot = standby.snapshot.clone().unwrap_or_default();
     let fencing = match standby.has_lease {
         true => format!("The task on node {primary} stops when its lease expires."),
-        false => format!("Nothing stops the task on node {primary}: make sure that this node is off."),
+        false => format!(
+            "Nothing stops the task on node {primary}: make sure that this node is off. What it wrote after it was marked Down is lost too."
+        ),
     };
     format!(
         "Volume {} continues on node {node} as it was at {}. Later writes are lost: {}.\n{fencing}",
@@ -98,7 +100,7 @@ fn describe_consequences(standby: &Standby) -> String {
 }
 
 fn format_loss(seconds: f64) -> String {
-    format!("{:.0} seconds passed until the loss was noticed", seconds.ceil())
+    format!("those of {:.0} seconds", seconds.ceil())
 }
 
 fn format_time(rfc3339: &str) -> String {
@@ -131,7 +133,7 @@ async fn wait_for_failover(client: &Client, service: &str, started: &Standby) ->
     let completed =
         completed.ok_or_else(|| anyhow!("the failover did not complete: see skep service why {service}"))?;
     println!(
-        "Volume {volumes} is now on node {}. The writes after {} are lost: {}.",
+        "The data of {volumes} is now on node {}. The writes after {} are lost: {}.",
         started.node,
         format_time(&completed.snapshot_at),
         format_loss(completed.lost_seconds)

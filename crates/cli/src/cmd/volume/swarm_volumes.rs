@@ -71,8 +71,17 @@ impl VolumeCopyRow {
             && self.0.moving.as_ref().is_none_or(|moving| moving.phase != "removing")
     }
 
+    pub(super) fn has_complete_standby(&self) -> bool {
+        self.0.standby.as_ref().is_some_and(|standby| standby.snapshot.is_some())
+    }
+
     pub(super) fn is_reachable(&self) -> bool {
         self.0.node_state.as_ref().is_some_and(|state| state != "down")
+    }
+
+    /// Returns the replica that used the volume last, such as `db.1`.
+    pub(super) fn last_user(&self) -> &str {
+        &self.0.last_user
     }
 
     pub(super) fn services(&self) -> Vec<String> {

@@ -67,6 +67,7 @@ pub(super) const EXAMPLES: &[(&[&str], &str)] = &[
     (&["network trace"], "--all-nodes shop_web"),
     (&["network verify"], "--all-nodes"),
     (&["volume abandon"], "data"),
+    (&["volume failover"], "db"),
     (&["volume use"], "data three"),
     (&["volume backup"], "data data.tar.zst"),
     (&["volume move"], "data two"),

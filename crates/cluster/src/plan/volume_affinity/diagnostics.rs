@@ -2,7 +2,8 @@
 
 use super::placement::{find_out_of_sync_volume_pair, volume_records_of_slot};
 use super::reuse_warnings::other_service_writes_volume_warning;
-use super::standby_diagnostics::explain_standbys;
+use super::standby_diagnostics::{explain_standbys, is_failover_expected};
+use crate::service_label_parsing::parse_backup_plan;
 use crate::store::Store;
 use crate::volumes::{
     VolumeAvailability, concurrent_write_risk_warning, find_volume_record_on_node, has_volume_affinity,
@@ -42,8 +43,9 @@ pub(crate) fn explain_volume_problems(store: &Store, service: &Service, now: Tim
     }
     let records: BTreeMap<_, Arc<Volume>> =
         awaited.into_iter().flatten().map(|record| ((record.name.clone(), record.id.clone()), record)).collect();
+    let unattended = records.values().filter(|record| !is_failover_expected(store, record, now));
     let troubled =
-        records.values().map(|record| suggest_recovery_commands(store, record)).filter(|ways| !ways.is_empty());
+        unattended.map(|record| suggest_recovery_commands(store, service, record)).filter(|ways| !ways.is_empty());
     lines.extend(troubled.take(LISTED_MAX).flatten());
     lines
 }
@@ -74,7 +76,7 @@ fn suggest_volume_mismatch_fixes(store: &Store, replaced: &Volume, kept: &Volume
     lines
 }
 
-fn suggest_recovery_commands(store: &Store, record: &Volume) -> Vec<String> {
+fn suggest_recovery_commands(store: &Store, service: &Service, record: &Volume) -> Vec<String> {
     let name = &record.name;
     let host = &record.hostname;
     let first = match volume_availability(store, record) {
@@ -110,7 +112,12 @@ fn suggest_recovery_commands(store: &Store, record: &Volume) -> Vec<String> {
         let copy = describe_volume_copy(store, node, name);
         format!("to go on with the copy on node {other} ({copy}): skep volume use{from} {name} {other}")
     }));
-    lines.push(format!("to go on from a backup: skep volume restore --node NODE{from} {name} FILE"));
+    let plan = parse_backup_plan(&service.spec.labels).ok().flatten();
+    let source = match plan.and_then(|plan| plan.repository) {
+        Some(_) => format!("--backup latest --replica {} {name} {}", record.last_user, service.spec.name),
+        None => format!("{name} FILE"),
+    };
+    lines.push(format!("to go on from a backup: skep volume restore --node NODE{from} {source}"));
     lines.push(format!("to give up its data and start empty: skep volume abandon{from} {name}"));
     lines
 }

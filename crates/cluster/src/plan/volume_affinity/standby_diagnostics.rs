@@ -1,19 +1,50 @@
 //! The lines of `service why` about standbys and failovers.
 
 use super::standbys::standby_node_problem;
-use crate::plan::node_suitability::node_display_name;
+use super::volume_moves::hypothetical_next_task;
+use crate::plan::node_suitability::{SchedulerFilters, node_display_name};
 use crate::standbys::{
-    AutomaticFailover, decide_automatic_failover, failover_obstacle, format_seconds, is_primary_lost, lost_time,
-    standby_records, standbys_of_service,
+    AutomaticFailover, decide_automatic_failover, failover_obstacle, find_standby_of_record, format_seconds,
+    is_primary_lost, lost_time, service_policy, standby_records, standbys_of_service,
 };
 use crate::store::Store;
 use skep_model::Timestamp;
-use skep_model::service::Service;
+use skep_model::service::{Service, ServiceMode};
 use skep_model::standby::{LeaseState, Standby};
+use skep_model::volume::Volume;
+use skep_model::volume_mounts::SlotVolumeMounts;
 use std::time::Duration;
 
 /// Maximum number of standbys that are described.
 const LISTED_MAX: usize = 10;
+
+/// Warns if a service asks for a standby, but too few nodes could run its tasks.
+pub(super) fn too_few_nodes_warning(store: &Store, service: &Service) -> Option<String> {
+    service_policy(service)?;
+    let filters = SchedulerFilters::for_task(store, &hypothetical_next_task(service, 1));
+    let name = &service.spec.name;
+    let nodes = store.nodes().filter(|node| filters.is_node_eligible(node)).count() as u64;
+    if nodes < 2 {
+        return Some(format!(
+            "service {name} has no standby until a second node can run it: add a node, or loosen its constraints."
+        ));
+    }
+    let ServiceMode::Replicated { replicas } = service.spec.mode else { return None };
+    let names = |slot| SlotVolumeMounts::for_service_spec(&service.spec, slot).data_root_volume_names();
+    (nodes / 2 < replicas && !names(1).is_disjoint(&names(2))).then(|| {
+        format!(
+            "some replicas of service {name} have no standby: their volumes have the same name, so each needs two \
+             nodes of its own. Add nodes, or put {{{{.Task.Slot}}}} in the name."
+        )
+    })
+}
+
+/// Whether a failover of this volume is in progress, or will begin without a user.
+pub(super) fn is_failover_expected(store: &Store, record: &Volume, now: Timestamp) -> bool {
+    find_standby_of_record(store, record).is_some_and(|standby| {
+        standby.failover.is_some() || decide_automatic_failover(store, standby, now) == AutomaticFailover::Allowed
+    })
+}
 
 pub(super) fn explain_standbys(store: &Store, service: &Service, now: Timestamp) -> Vec<String> {
     let standbys = standbys_of_service(store, service).into_iter().filter(|standby| !standby.unwanted_since.is_set());
@@ -22,7 +53,12 @@ pub(super) fn explain_standbys(store: &Store, service: &Service, now: Timestamp)
 
 fn explain_standby(store: &Store, service: &Service, standby: &Standby, now: Timestamp) -> Vec<String> {
     let names = standby.volumes.keys().cloned().collect::<Vec<_>>().join(", ");
-    let subject = format!("standby of {names}");
+    let is_ambiguous =
+        store.standbys().any(|other| other.id != standby.id && other.volumes.keys().eq(standby.volumes.keys()));
+    let subject = match store.node(standby.primary.as_str()).filter(|_| is_ambiguous) {
+        Some(primary) => format!("standby of {names} from node {}", node_display_name(primary)),
+        None => format!("standby of {names}"),
+    };
     let mut facts: Vec<String> = describe_copy(store, standby, now).into_iter().collect();
     facts.extend(standby_node_problem(store, standby));
     facts.extend(standby.errors.iter().map(|(job, error)| format!("{job} failed: {error}")));
@@ -37,7 +73,7 @@ fn explain_standby(store: &Store, service: &Service, standby: &Standby, now: Tim
         ));
     }
     if standby.failover.is_some() {
-        lines.push(format!("{subject}: a failover is in progress"));
+        lines.push(format!("{subject}: a failover is in progress, and needs no action"));
     } else if is_primary_lost(store, standby) {
         lines.extend(explain_lost_primary(store, service, standby, now));
     }
@@ -50,6 +86,7 @@ fn describe_copy(store: &Store, standby: &Standby, now: Timestamp) -> Option<Str
         return Some(format!("the first copy to node {host} is not complete"));
     };
     let failover = match standby.lease {
+        _ if standby.failover.is_none() && failover_obstacle(store, standby).is_some() => "not possible now",
         LeaseState::Enforced => "automatic",
         LeaseState::Requested => "manual until the lease is set up",
         LeaseState::Absent | LeaseState::Releasing => "manual",
@@ -69,6 +106,9 @@ fn explain_lost_primary(store: &Store, service: &Service, standby: &Standby, now
     let automatic = match decide_automatic_failover(store, standby, now) {
         AutomaticFailover::NotNeeded => None,
         AutomaticFailover::Refused(reason) => Some(format!("no automatic failover: {reason}")),
+        AutomaticFailover::Allowed if standby.runs_until <= now => {
+            return vec!["the automatic failover is about to begin, and needs no action".into()];
+        }
         AutomaticFailover::Allowed => Some("the automatic failover waits while the node still holds its lease".into()),
     };
     let manual = format!(
@@ -77,7 +117,13 @@ fn explain_lost_primary(store: &Store, service: &Service, standby: &Standby, now
         format_seconds(lost_time(store, standby, snapshot.taken_at, now)),
         service.spec.name
     );
-    automatic.into_iter().chain([manual]).collect()
+    let is_running = standby.runs_until > now;
+    let running = is_running.then(|| {
+        "the standby's node still reaches the machine, so its task runs: start skep there, or repair its connection \
+         to the managers, to keep all data"
+            .to_owned()
+    });
+    running.into_iter().chain(automatic).chain([manual]).collect()
 }
 
 fn format_time(at: Timestamp) -> String {

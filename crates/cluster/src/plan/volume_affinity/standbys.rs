@@ -4,8 +4,8 @@ use super::volume_moves::MoveTargetRequirements;
 use crate::plan::draft_plan::DraftPlan;
 use crate::plan::node_suitability::{NodeLoads, node_display_name};
 use crate::standbys::{
-    find_active_move, find_standby_of_record, is_primary_lost, service_policy, standby_policy, standby_records,
-    wants_standby,
+    find_active_move, find_standby_of_record, is_primary_lost, must_be_kept_aside, service_policy, standby_policy,
+    standby_records, wants_standby,
 };
 use crate::store::Store;
 use crate::store_command::{ObjectKey, ObjectKind};
@@ -82,7 +82,7 @@ fn reconciled(draft: &mut DraftPlan<'_>, mut standby: Standby) -> Option<Standby
     let store = &draft.store;
     let records = standby_records(store, &standby);
     if records.is_empty() {
-        return None;
+        return must_be_kept_aside(store, &standby).then_some(standby);
     }
     relink_rejoined_node(store, &mut standby);
     // The standby may now be the only copy, so it stays as it is even if its service is removed.

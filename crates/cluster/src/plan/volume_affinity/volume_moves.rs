@@ -4,12 +4,12 @@
 use super::placement::{volume_records_of_slot, volumes_out_of_sync_reason};
 use crate::placement_constraint;
 use crate::plan::draft_plan::DraftPlan;
-use crate::plan::node_suitability::{NodeLoads, SchedulerFilters, node_display_name};
+use crate::plan::node_suitability::{NodeLoads, SchedulerFilters, format_failed_filter, node_display_name};
 use crate::standbys::find_standby_on_node;
 use crate::store::Store;
 use crate::volumes::{
-    find_volume_move, has_incoming_volume_move, has_volume_affinity, node_has_current_copy, slots_mounting_volume,
-    task_volumes_on_node, volumes_pinning_task_to_node, volumes_that_must_move_together,
+    find_volume_move, has_incoming_volume_move, has_volume_affinity, is_volume_copy_stale, node_has_current_copy,
+    slots_mounting_volume, task_volumes_on_node, volumes_pinning_task_to_node, volumes_that_must_move_together,
 };
 use skep_model::Timestamp;
 use skep_model::feature_level::FeatureLevel;
@@ -270,6 +270,14 @@ impl<'a> MoveTargetRequirements<'a> {
         }
         // A standby's promotion keeps a stale copy under another name, and needs no more space.
         let has_standby = self.has_standby_on(store, to);
+        let is_stale = |name: &&String| to.volumes.contains(*name) && is_volume_copy_stale(store, to, name);
+        if let Some(name) = self.volumes.iter().find(is_stale).filter(|_| !has_standby) {
+            return Some(format!(
+                "node {host} has a stale copy of volume {name}: save what you need of it with skep volume backup \
+                 --node {host} {name} FILE, then remove it there",
+                host = node_display_name(to)
+            ));
+        }
         if (!has_standby && !to.volumes.is_disjoint(self.volumes)) || has_incoming_volume_move(store, to, self.volumes)
         {
             return Some(format!(
@@ -296,7 +304,10 @@ impl<'a> MoveTargetRequirements<'a> {
         if let Some((task, _)) =
             self.users.iter().find(|(task, _)| !can_task_run_on_node(store, loads, task, to, is_new))
         {
-            return Some(format!("{} cannot run on node {host}", task_display_name(task)));
+            let load = loads.index_of_node(to.id.as_str()).map(|at| &loads.0[at]);
+            let filter = load.and_then(|load| SchedulerFilters::for_task(store, task).find_failed_filter(load, 0));
+            let cause = filter.map(|filter| format!(" ({})", format_failed_filter(filter, 1))).unwrap_or_default();
+            return Some(format!("{} cannot run on node {host}{cause}", task_display_name(task)));
         }
         self.lack_of_space(store, to).filter(|_| is_new)
     }
@@ -325,7 +336,7 @@ fn task_display_name(task: &Task) -> String {
     }
 }
 
-fn hypothetical_next_task(service: &Service, slot: u64) -> Task {
+pub(super) fn hypothetical_next_task(service: &Service, slot: u64) -> Task {
     Task {
         service_id: service.id.clone(),
         service_name: service.spec.name.clone(),

@@ -18,6 +18,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 const ZSTD_LEVEL: i32 = 1;
 
@@ -34,6 +35,8 @@ pub(crate) struct MirrorSource {
     has_new_listings: bool,
     /// The greatest key that the target may use.
     remote_key_max: u64,
+    /// A task that ends with the snapshot.
+    pub(crate) space_watcher: Option<AbortOnDropHandle<()>>,
 }
 
 impl MirrorSource {
@@ -45,7 +48,16 @@ impl MirrorSource {
     ) -> ImageResult<Self> {
         let (volumes, directories): (Vec<_>, Vec<_>) = volumes.into_iter().unzip();
         let snapshot = SnapshotBuilder::create(parent, &directories, 1, cancelled)?;
-        Ok(Self { snapshot, volumes, directories, ready: None, base: 0, has_new_listings: true, remote_key_max: 0 })
+        Ok(Self {
+            snapshot,
+            volumes,
+            directories,
+            ready: None,
+            base: 0,
+            has_new_listings: true,
+            remote_key_max: 0,
+            space_watcher: None,
+        })
     }
 
     pub(crate) fn is_of(&self, volumes: &[(VolumeHeader, PathBuf)]) -> bool {

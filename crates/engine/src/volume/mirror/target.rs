@@ -33,8 +33,8 @@ pub(crate) fn receive_round(
     let received = receive_and_commit(&mut mirror, keys, (round, taken_at), stream);
     // This applies the new round, or frees the space of a failed one. The state is read again, because a failed commit
     // may have taken effect.
-    let settled = StoredMirror::open(directory).and_then(|mirror| mirror.settle());
-    received.and(settled.map(drop))
+    let settled = StoredMirror::open(directory).and_then(|mirror| mirror.settle()).map(drop);
+    received.and(settled)
 }
 
 fn open_or_replace_damaged(directory: &Path) -> io::Result<(StoredMirror, HashSet<u64>)> {

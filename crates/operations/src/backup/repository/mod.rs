@@ -74,6 +74,8 @@ pub enum RepositoryAction {
     BackUp {
         backup: NodeBackupRequest,
         replica: String,
+        /// The ID of the swarm.
+        swarm: String,
         retention: RetentionPolicy,
     },
     List,

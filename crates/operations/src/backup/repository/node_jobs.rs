@@ -30,8 +30,8 @@ pub(super) fn run(engine: &Engine, connection: Connection, job: RepositoryJob) -
     let repository = open(connection, &job)?;
     let listing = || Ok(JobReport { backups: repository.list()?, ..JobReport::default() });
     match job.action {
-        RepositoryAction::BackUp { backup, replica, retention } => {
-            back_up(engine, &repository, job.directory.as_deref(), &backup, replica, &retention)
+        RepositoryAction::BackUp { backup, replica, swarm, retention } => {
+            back_up(engine, &repository, job.directory.as_deref(), &backup, (replica, swarm), &retention)
         }
         RepositoryAction::List => listing(),
         RepositoryAction::Check => repository.check().and_then(|()| listing()),
@@ -58,7 +58,7 @@ fn back_up(
     repository: &Repository,
     directory: Option<&Path>,
     request: &NodeBackupRequest,
-    replica: String,
+    (replica, swarm): (String, String),
     retention: &RetentionPolicy,
 ) -> Result<JobReport> {
     let writer = repository.begin_backup()?;
@@ -68,7 +68,7 @@ fn back_up(
     let source = Arc::new(VolumesToRead { volumes: held.map_err(engine_error)?, destination });
     // It is read after the snapshot, so that content restored meanwhile cannot join the earlier series.
     let since = request.series_since_restore(engine).iter().map(|series| series.since).max().unwrap_or_default();
-    let backup = NewBackup { time: request.at, replica, series: since.to_rfc3339() };
+    let backup = NewBackup { time: request.at, replica, series: since.to_rfc3339(), swarm };
     let written = writer.write(Arc::clone(&source) as Arc<dyn BackupSource>, &backup)?;
     drop(source);
     let rotation_error =

@@ -1,16 +1,19 @@
 //! Collects the images that services are pinned to, which are those that no registry has.
 
-use super::IMAGE_FILE_PREFIX;
+use super::{TAGS_FILE, image_file_name};
 use crate::job_context::{JobContext, path_with_query};
 use crate::node_requests;
 use skep_engine::StagedFiles;
 use skep_engine::image::ImageOfferedByPeer;
 use skep_model::id::NodeId;
 use skep_model::node_images_and_volumes::{ImageOnNode, ImagesByNode, PinnedImageRef};
+use skep_model::service::Service;
 use skep_model::{Error, Result};
 use skep_operations::backup::NODE_IMAGE_PATH;
 use skep_operations::node_client::open_upgraded_connection;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Cursor};
+use std::sync::Arc;
 
 /// How many nodes are asked for one image.
 const SOURCES_MAX: usize = 3;
@@ -20,7 +23,9 @@ pub(super) async fn stage_images(context: &JobContext, files: &StagedFiles) -> R
     let inventories = context.control.images_by_node("").await?;
     let mut done = BTreeSet::new();
     let mut warnings = Vec::new();
-    for service in context.control.services() {
+    let mut tags = BTreeMap::new();
+    let services = context.control.services();
+    for service in &services {
         let container = &service.spec.task.container;
         let Some(pin) = container.image_pin.as_ref().filter(|pin| done.insert(pin.content.clone())) else { continue };
         let own = find_own_copy(context, pin);
@@ -36,7 +41,7 @@ pub(super) async fn stage_images(context: &JobContext, files: &StagedFiles) -> R
                 }
             },
         };
-        let name = format!("{IMAGE_FILE_PREFIX}{}.tar", id.trim_start_matches("sha256:"));
+        let name = image_file_name(&id);
         let staged = async { files.add(&name, context.engine.images().save(std::slice::from_ref(&id)).await?).await };
         let staged = staged.await;
         // A copy that came only for the backup would fill this manager's disk with every build.
@@ -46,8 +51,20 @@ pub(super) async fn stage_images(context: &JobContext, files: &StagedFiles) -> R
             tracing::debug!(%error, image = id, "an image stays after the backup of the swarm");
         }
         staged.map_err(|error| error.context(format!("image {}", container.image)))?;
+        tags.extend(names_of_build(&services, pin).map(|name| (name, id.clone())));
     }
+    files.add(TAGS_FILE, Cursor::new(serde_json::to_vec(&tags).map_err(io::Error::other)?)).await?;
     Ok(warnings)
+}
+
+/// Lists the image names that mean this build in every service that uses them.
+fn names_of_build<'a>(services: &'a [Arc<Service>], build: &'a PinnedImageRef) -> impl Iterator<Item = &'a String> {
+    let pins = || {
+        let containers = services.iter().map(|service| &service.spec.task.container);
+        containers
+            .filter_map(|container| Some((&container.image, container.image_pin.as_ref()?.content == build.content)))
+    };
+    pins().map(|(name, _)| name).filter(move |name| pins().all(|(other, is_build)| other != *name || is_build))
 }
 
 fn is_pinned(image: &ImageOnNode, pin: &PinnedImageRef) -> bool {

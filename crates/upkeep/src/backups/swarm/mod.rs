@@ -32,6 +32,11 @@ const VOLUME: &str = "swarm";
 /// A file as `skep swarm backup FILE` writes it, with the repository's password as its passphrase.
 const STATE_FILE: &str = "state";
 const IMAGE_FILE_PREFIX: &str = "image-";
+/// Maps the names of images to their IDs, in JSON.
+const TAGS_FILE: &str = "tags";
+
+/// Two backups at once, such as the first of a plan and one on request, would each store all new data.
+static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// The leader's memory of the attempts with one plan.
 struct Attempts {
@@ -72,10 +77,15 @@ pub(crate) async fn run_swarm_backup_schedule(context: &JobContext) {
 /// Backs up the swarm from this manager.
 pub(super) async fn back_up_now(context: &JobContext) -> Result<BackupReport> {
     let plan = swarm_plan(&context.control)?;
+    let _turn = ONE_AT_A_TIME.lock().await;
     let outcome = async { SwarmRepository::open(context, &plan).await?.back_up(context, &plan).await };
     let outcome = Box::pin(outcome).await;
     record_outcome(context, &as_problem(&outcome)).await;
     outcome
+}
+
+fn image_file_name(id: &str) -> String {
+    format!("{IMAGE_FILE_PREFIX}{}.tar", id.trim_start_matches("sha256:"))
 }
 
 fn swarm_plan(control: &ControlApi) -> Result<VolumeBackupPlan> {
@@ -98,6 +108,7 @@ async fn back_up_if_due(context: &JobContext, plan: VolumeBackupPlan, known: Opt
             return Attempts { plan, last_at, failures };
         }
     }
+    let _turn = ONE_AT_A_TIME.lock().await;
     let outcome = match SwarmRepository::open(context, &plan).await {
         Ok(open) if known.is_none() && open.newest_at.is_set() && !is_scheduled(open.newest_at) => {
             return Attempts { plan, last_at: open.newest_at, failures };
@@ -147,7 +158,7 @@ impl SwarmRepository {
         let state = context.control.create_swarm_backup(Some(access.password.clone())).await?;
         let mut warnings = Box::pin(images::stage_images(context, &files)).await?;
         files.add(STATE_FILE, Cursor::new(state)).await?;
-        let backup = NewBackup { time, replica: REPLICA.into(), series };
+        let backup = NewBackup { time, replica: REPLICA.into(), swarm: series.clone(), series };
         let write = move |open: &Repository| open.begin_backup()?.write(Arc::new(SwarmFiles(files)), &backup);
         let written = repository.run(&access, write).await?;
         // An earlier backup may be the only one with an image that is missing now.

@@ -1,13 +1,14 @@
 //! Reads a backup from the swarm's repository, on a machine that has no swarm yet.
 
 use super::local_repository::LocalRepository;
-use super::{IMAGE_FILE_PREFIX, REPLICA, REPOSITORY_NAME, STATE_FILE, VOLUME};
+use super::{IMAGE_FILE_PREFIX, REPLICA, REPOSITORY_NAME, STATE_FILE, TAGS_FILE, VOLUME, image_file_name};
 use crate::backups::repository_access::{RepositoryAccess, validate_location};
 use skep_engine::Engine;
 use skep_model::secret::SecretSpec;
 use skep_model::{Error, Result};
 use skep_operations::backup::{FetchedSwarmBackup, SwarmBackupRequest};
 use skep_restic::{Backup, BackupReader, BackupSelector, Repository, RepositoryError, select_backup};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::path::Path;
@@ -41,12 +42,32 @@ pub async fn fetch_swarm_backup(engine: Engine, request: SwarmBackupRequest) -> 
         let reader = repository.begin_reading()?;
         let mut state = Vec::new();
         reader.export_file(backup, &Path::new(VOLUME).join(STATE_FILE), &mut state)?;
-        for name in reader.file_names(backup, VOLUME)?.iter().filter(|name| name.starts_with(IMAGE_FILE_PREFIX)) {
-            load_image(&engine, &reader, backup, name)?;
+        let mut tags = Vec::new();
+        reader.export_file(backup, &Path::new(VOLUME).join(TAGS_FILE), &mut tags)?;
+        let tags: BTreeMap<String, String> = serde_json::from_slice(&tags).map_err(io::Error::other)?;
+        let mut warnings = Vec::new();
+        for file in reader.file_names(backup, VOLUME)?.iter().filter(|name| name.starts_with(IMAGE_FILE_PREFIX)) {
+            let of_file = tags.iter().filter(|(_, id)| image_file_name(id) == *file);
+            match load_image(&engine, &reader, backup, file) {
+                Ok(()) => of_file.for_each(|(name, id)| tag_image(&engine, id, name)),
+                // An image can be built again, but the state holds the passwords of all other backups.
+                Err(RepositoryError::Damaged(reason)) => {
+                    let name = of_file.map(|(name, _)| name).next().unwrap_or(file);
+                    warnings.push(format!("image {name} is not restored ({reason}): build and deploy it again"));
+                }
+                Err(error) => return Err(error),
+            }
         }
-        Ok(FetchedSwarmBackup { backup: backup.clone(), state })
+        Ok(FetchedSwarmBackup { backup: backup.clone(), state, warnings })
     };
     repository.run(&access, read).await
+}
+
+/// Services find their images without names, but a new service or a new deployment of a stack does not.
+fn tag_image(engine: &Engine, id: &str, name: &str) {
+    if let Err(error) = engine.image_tag(id, name) {
+        tracing::warn!(%error, image = name, "a restored image has no name");
+    }
 }
 
 fn load_image(
@@ -66,6 +87,9 @@ fn load_image(
     drop(archive);
     // The engine verifies the image by its digests, and need not read the padding at the end.
     let Err(error) = Handle::current().block_on(loading).map_err(io::Error::other)? else { return Ok(()) };
+    if let Err(damage @ RepositoryError::Damaged(_)) = exported {
+        return Err(damage);
+    }
     let cause = exported.err().map(|cause| format!(" (reading it: {cause})")).unwrap_or_default();
     Err(RepositoryError::Failed(format!("cannot load {name}: {}{cause}", error.message)))
 }

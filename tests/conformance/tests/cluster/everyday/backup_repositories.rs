@@ -180,6 +180,7 @@ pub(super) fn rebuild_from_a_bucket(lab: &Lab) -> Result<()> {
     refused(&skep, &restore("wrong"), "the password is wrong")?;
     run(&skep, &restore("right"))?;
     run(&skep, "secret inspect late")?;
+    ensure!(!run(&skep, "images")?.contains("<none>"), "a restored image has no name");
     run(&skep, "node rm --force h2")?;
     join(new_manager, new_worker)?;
     for volume in ["data", "wal"] {

@@ -49,7 +49,7 @@ pub(super) fn failover_and_drain(lab: &Lab) -> Result<()> {
     becomes("skep volume failover db", || why(manager, "db"))?;
     second.power_off()?;
     refused(&skep, "volume failover db", "make sure that this node is off")?;
-    ensure!(run(&skep, "volume failover --force --quiet db")?.contains("seconds passed until the loss was noticed"));
+    ensure!(run(&skep, "volume failover --force --quiet db")?.contains(" lost: those of "));
     runs_on(manager, "h3")?;
     ensure!(content(manager)? == kept);
     ensure!(why(manager, "db")?.contains("last failover of data, log: from node h2"));
@@ -115,4 +115,46 @@ pub(super) fn relayed(lab: &Lab) -> Result<()> {
     run(&skep, "volume failover --force --quiet db")?;
     runs_on(manager, "h1")?;
     holds(content(manager)? == kept)
+}
+
+pub(super) fn abandoned(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let manager = lab.node(1);
+    let skep = own(manager);
+    run(lab.node(2), "volume create data")?;
+    create(&skep, "db", &format!("{SERVICE} busybox sleep 100000"))?;
+    runs_on(manager, "h2")?;
+    in_task(manager, "echo rows >/data/table; echo commits >/log/a")?;
+    updated_standby(manager)?;
+    lab.node(2).power_off()?;
+    becomes("skep volume failover db", || why(manager, "db"))?;
+    run(&skep, "volume abandon data log")?;
+    runs_on(manager, "h1")?;
+    ensure!(in_task(manager, "ls -A /data")?.trim().is_empty());
+    becomes("rows\ncommits", || shell(manager, &format!("cat {VOLUMES}/*-standby-*/_data/*")))?;
+    wait::until("the mirror to be removed", || {
+        holds(shell(manager, &format!("ls {VOLUMES}/.mirrors"))?.trim().is_empty())
+    })
+}
+
+/// With reflinks, a snapshot takes space only as the application overwrites its files.
+pub(super) fn full_disk(lab: &Lab) -> Result<()> {
+    let manager = lab.node(1);
+    let disk = manager.scratch().join("xfs").display().to_string();
+    manager.stop_daemon()?;
+    shell(manager, &format!("truncate -s 400M {disk} && mkfs.xfs -q {disk} && mount -o loop {disk} {VOLUMES}"))?;
+    manager.start_daemon()?;
+    form(lab, 1)?;
+    run(manager, "volume create data")?;
+    create(&own(manager), "db", &format!("{SERVICE} busybox sleep 100000"))?;
+    runs_on(manager, "h1")?;
+    in_task(manager, "head -c 200000000 /dev/zero >/data/table; sync")?;
+    updated_standby(manager)?;
+    lab.node(2).power_off()?;
+    let overwrite = "for at in $(seq 0 189); do dd if=/dev/zero of=/data/table bs=1M count=1 seek=$at conv=notrunc,fsync; \
+                     usleep 100000; done 2>&1";
+    in_task(manager, overwrite)?;
+    lab.node(2).power_on()?;
+    lab.node(2).start_daemon()?;
+    updated_standby(manager).map(drop)
 }

@@ -93,7 +93,7 @@ fn start_databases(lab: &Lab) -> Result<Recorder> {
 
 fn fail_over(lab: &Lab, recorder: &Recorder, fault: Fault) -> Result<()> {
     let began = wait_for_rows(recorder, None)?;
-    let before = wait::until("one standby of all volumes", || {
+    let before = wait::within(FAILOVER_MAX, "one standby of all volumes", || {
         let standby = armed_standby(lab.node(1))?;
         ensure!(standby["Volumes"].as_array().is_some_and(|volumes| volumes.len() == 4), "{standby:#}");
         Ok(standby)

@@ -41,6 +41,18 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "standby_outlives_abandoned_volumes",
+        options: || Options::for_test(2),
+        run: |lab| by_hand::abandoned(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "standby_leaves_the_disk_to_the_application",
+        options: || Options::for_test(2),
+        run: |lab| by_hand::full_disk(lab),
+        every_client: false,
+    },
+    Scenario {
         name: "standby_through_the_leader_and_beside_mistakes",
         options: || Options::for_test(2),
         run: |lab| by_hand::relayed(lab),
