@@ -46,7 +46,7 @@ fn busy_swarm(lab: &Lab, managers: usize) -> Result<()> {
     becomes("hello", || lab.outside_ok(&["curl", "-fsS", &format!("http://{}:8080/", manager.address())])).map(drop)
 }
 
-fn scrape(node: &Node) -> Result<String> {
+pub(crate) fn scrape(node: &Node) -> Result<String> {
     node.curl("http://127.0.0.1:9323/metrics").map(|page| page + "\n")
 }
 
@@ -65,6 +65,8 @@ fn metrics(lab: &Lab) -> Result<()> {
         manual.lines().filter_map(|row| row.strip_prefix("| `")?.split('`').next()).collect();
     // Only a broken tunnel has this series; the `dead_node` scenarios check it.
     promised.remove("skep_tunnel_peer_problem");
+    // The scenario `standby_through_the_leader` checks these.
+    promised.retain(|name| !name.starts_with("skep_standby_") && !name.starts_with("skep_failover_"));
     wait::until("the manual's metrics, and no others", || {
         let pages = scrape(manager)? + &scrape(worker)?;
         let given: BTreeSet<&str> =

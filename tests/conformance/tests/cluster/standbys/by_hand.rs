@@ -1,7 +1,8 @@
 //! Standbys without automatic failover.
 
 use super::{copies, standby, updated_standby, why};
-use crate::everyday::common::{becomes, build_with, create, form, holds, own, refused, run, shell};
+use crate::everyday::common::{becomes, build_with, configure, create, form, holds, own, refused, run, shell};
+use crate::monitoring::scrape;
 use crate::swarm::{all_ready, settled};
 use anyhow::{Result, ensure};
 use skep_conformance::{Lab, Node, wait};
@@ -76,6 +77,7 @@ pub(super) fn failover_and_drain(lab: &Lab) -> Result<()> {
 }
 
 pub(super) fn relayed(lab: &Lab) -> Result<()> {
+    configure(lab.node(1), r#"{"metrics-addr": ":9323"}"#)?;
     form(lab, 1)?;
     let manager = lab.node(1);
     let worker = lab.node(2);
@@ -90,6 +92,13 @@ pub(super) fn relayed(lab: &Lab) -> Result<()> {
     updated_standby(manager)?;
     becomes("open 7947/tcp", || why(manager, "db"))?;
     ensure!(standby(manager)?["HasLease"] == false);
+    let series = |name: &str| format!(r#"skep_{name}{{service="db",volume="data",member="h2"}} "#);
+    for (name, value) in [("standby_complete", 1), ("standby_has_lease", 0), ("standby_problems", 1)] {
+        becomes(&format!("{}{value}\n", series(name)), || scrape(manager))?;
+    }
+    for name in ["standby_age_seconds", "standby_interval_seconds", "standby_pause_seconds", "standby_round_bytes"] {
+        becomes(&series(name), || scrape(manager))?;
+    }
 
     // No exec fails because of the pauses, and a restarted daemon sends no file again.
     for number in 0..100 {
@@ -114,6 +123,7 @@ pub(super) fn relayed(lab: &Lab) -> Result<()> {
     run(&skep, "node rm --force h2")?;
     run(&skep, "volume failover --force --quiet db")?;
     runs_on(manager, "h1")?;
+    becomes(r#"skep_failover_age_seconds{service="db""#, || scrape(manager))?;
     holds(content(manager)? == kept)
 }
 
