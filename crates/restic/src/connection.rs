@@ -30,7 +30,7 @@ pub(crate) struct OwnLockFile {
     pub(crate) written_at: Timestamp,
 }
 
-/// Cancels an operation when it is dropped, for example because nobody waits for the result any more.
+/// Cancels an operation when it is dropped, for example because its client has disconnected.
 #[derive(Default)]
 pub struct Canceller(Arc<OnceLock<RepositoryError>>);
 
@@ -181,7 +181,7 @@ pub(crate) fn name_of_content(content: &[u8]) -> String {
     Sha256::digest(content).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Key files are not authenticated, so whoever can write to the storage could exhaust the daemon's memory with one.
+/// Key files are not authenticated, so write access to the storage could exhaust the daemon's memory with one.
 fn is_usable_key_file(content: &[u8]) -> bool {
     serde_json::from_slice::<KeyFile>(content).is_ok_and(|key| {
         key.n > 0 && 128 * u128::from(key.r) * (u128::from(key.n) + u128::from(key.p)) <= KEY_DERIVATION_BYTES_MAX

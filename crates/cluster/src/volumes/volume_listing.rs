@@ -128,7 +128,7 @@ fn build_list_entry(store: &Store, node: &Node, name: &str) -> VolumeListEntry {
         record: record.cloned(),
         services: record.map(|record| services_using_volume(store, record)).unwrap_or_default(),
         size_bytes: node.copies.get(name).and_then(|copy| copy.size_bytes).or_else(|| record?.size_bytes),
-        // Nobody will repeat the failed move of a copy that has become stale since.
+        // A failed move is not retried once its copy is stale.
         moving: find_volume_move(node, &names)
             .filter(|moving| status != VolumeCopyStatus::Stale || moving.phase != VolumeMovePhase::Failed)
             .cloned(),

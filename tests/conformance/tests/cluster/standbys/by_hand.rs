@@ -111,7 +111,7 @@ pub(super) fn relayed(lab: &Lab) -> Result<()> {
     updated_standby(manager)?;
     ensure!(!before.is_empty() && shell(manager, &table)? == before);
 
-    // A standby that somebody has deleted is made again.
+    // A deleted standby is rebuilt.
     shell(manager, &format!("rm -r {VOLUMES}/.mirrors"))?;
     wait::until("a new copy", || holds(!shell(manager, &table)?.is_empty()))?;
     updated_standby(manager)?;
