@@ -95,13 +95,13 @@ pub(crate) struct LeaseSupervisor {
     /// The leases that this node holds or renews; `None` until the process has been asked.
     ids: watch::Sender<Option<BTreeSet<String>>>,
     /// The containers that were frozen at the last response.
-    frozen: Mutex<BTreeSet<String>>,
+    frozen: watch::Sender<BTreeSet<String>>,
 }
 
 impl LeaseSupervisor {
     pub(crate) fn new(command: LeaseCommand, identity: Identity, address: IpAddr) -> Self {
         let ids = watch::Sender::new((!command.promises_file.exists()).then(BTreeSet::new));
-        Self { command, identity, address, is_own_version: Mutex::new(false), ids, frozen: Mutex::default() }
+        Self { command, identity, address, is_own_version: Mutex::new(false), ids, frozen: watch::Sender::default() }
     }
 
     pub(crate) fn ids(&self) -> BTreeSet<String> {
@@ -110,6 +110,13 @@ impl LeaseSupervisor {
 
     pub(crate) fn may_have_leases(&self) -> bool {
         self.ids.borrow().as_ref().is_none_or(|ids| !ids.is_empty())
+    }
+
+    /// Waits until a container is frozen for lack of a lease, or until it is not.
+    pub(crate) async fn wait_until_frozen_is(&self, info: &ContainerInfo, is_frozen: bool) {
+        let name = info.name.trim_start_matches('/');
+        let mut frozen = self.frozen.subscribe();
+        frozen.wait_for(|names| names.contains(name) == is_frozen).await.expect("the supervisor owns the sender");
     }
 
     /// Keeps the process running while there are leases, until the future is dropped.
@@ -143,13 +150,16 @@ impl LeaseSupervisor {
         let response = timeout(REQUEST_TIMEOUT, Box::pin(call)).await.unwrap_or_else(|late| Err(late.into()));
         let response = response.map_err(|error| Error::internal(format!("the lease process failed: {error}")))?;
         self.ids.send_replace(Some(response.ids.clone()));
-        self.log_frozen_tasks(&response.frozen).await;
+        self.record_frozen_tasks(&response.frozen);
         response.error.clone().map_or(Ok(response), Err)
     }
 
     /// Operators read the daemon's log, and the lease process may have its own.
-    async fn log_frozen_tasks(&self, frozen: &BTreeSet<String>) {
-        let before = std::mem::replace(&mut *self.frozen.lock().await, frozen.clone());
+    fn record_frozen_tasks(&self, frozen: &BTreeSet<String>) {
+        if *self.frozen.borrow() == *frozen {
+            return;
+        }
+        let before = self.frozen.send_replace(frozen.clone());
         for container in frozen.difference(&before) {
             tracing::warn!(container, "a task is frozen, because its lease has expired");
         }

@@ -9,6 +9,7 @@ mod backoff;
 mod certificate_renewal;
 mod closed_ports;
 mod container_spec;
+mod engine_executor;
 mod executor;
 mod failure_reasons;
 mod host_shutdown;
@@ -45,7 +46,8 @@ mod testing;
 
 pub use closed_ports::PortProblem;
 pub use container_spec::{TASK_ID_LABEL, TASK_LABEL};
-pub use executor::{ContainerWaitOutcome, EngineExecutor, Executor};
+pub use engine_executor::EngineExecutor;
+pub use executor::{ContainerWaitOutcome, Executor};
 pub use host_shutdown::HostShutdownHandle;
 pub use join::join_swarm;
 pub use last_known_swarm_state::LastKnownSwarmState;

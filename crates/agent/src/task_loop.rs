@@ -334,6 +334,7 @@ impl TaskLoop {
             Ok(ContainerWaitOutcome::Unhealthy(check)) => ActionOutcome::Unhealthy(self.describe_check(check.as_ref())),
             Ok(ContainerWaitOutcome::PortProblemChanged(problem)) => ActionOutcome::PortProblemChanged(problem),
             Ok(ContainerWaitOutcome::NotListening(reason)) => ActionOutcome::Unhealthy(reason),
+            Ok(ContainerWaitOutcome::Frozen(is_frozen)) => ActionOutcome::Frozen(is_frozen),
             Ok(ContainerWaitOutcome::Exited { container, cause }) => ActionOutcome::Exited { container, cause },
             Err(error) => error_to_action_outcome(error),
         }))

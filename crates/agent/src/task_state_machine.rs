@@ -7,7 +7,7 @@
 use crate::closed_ports::PortProblem;
 use skep_model::Timestamp;
 use skep_model::service::PortConfig;
-use skep_model::task::{TaskContainerStatus, TaskState, TaskStatus, UNHEALTHY};
+use skep_model::task::{FROZEN, TaskContainerStatus, TaskState, TaskStatus, UNHEALTHY};
 use skep_recurring::Backoff;
 use std::fmt;
 use std::time::Duration;
@@ -46,6 +46,8 @@ pub(crate) enum ActionOutcome {
     /// The task fails its health check or does not listen on its ports. Holds the reason.
     Unhealthy(String),
     PortProblemChanged(Option<PortProblem>),
+    /// The task was frozen for lack of a lease (`true`), or runs again.
+    Frozen(bool),
     Exited {
         container: TaskContainerStatus,
         /// The container runtime's explanation of the exit; empty for an ordinary exit.
@@ -70,6 +72,7 @@ impl fmt::Display for ActionOutcome {
             Self::Healthy => f.write_str("healthy"),
             Self::Unhealthy(_) => f.write_str("unhealthy"),
             Self::PortProblemChanged(problem) => write!(f, "problem with its ports: {problem:?}"),
+            Self::Frozen(is_frozen) => f.write_str(if *is_frozen { "frozen" } else { "thawed" }),
             Self::Exited { container, .. } => write!(f, "exited with code {}", container.exit_code),
             Self::Stopped(_) | Self::StoppedUnhealthy(_) => f.write_str("stopped"),
             Self::Removed => f.write_str("removed"),
@@ -164,6 +167,8 @@ fn status_after_outcome(
         }
         ActionOutcome::Unhealthy(reason) => Ok(TaskStatus { draining: true, err: reason.clone(), ..status.clone() }),
         ActionOutcome::PortProblemChanged(problem) => Ok(with_port_problem(status, problem.as_ref(), now)),
+        ActionOutcome::Frozen(true) => Ok(TaskStatus { err: FROZEN.into(), ..status.clone() }),
+        ActionOutcome::Frozen(false) => Ok(TaskStatus { err: String::new(), ..status.clone() }),
         ActionOutcome::Exited { container, .. } if container.exit_code == 0 => {
             Ok(with_container_status(advance_to_state(status, TaskState::Complete, "finished", now), Some(container)))
         }

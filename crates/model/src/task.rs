@@ -116,6 +116,8 @@ pub const NOT_LISTENING: &str = "nothing listens on ";
 /// The start of a running task's message while it has published ports and no listener at all. This is not an error,
 /// because such a task may only forward packets.
 pub const STARTED_WITHOUT_LISTENER: &str = "started, but ";
+/// The error of a task that does not run because the lease of its volumes has expired.
+pub const FROZEN: &str = "frozen, because neither the leader nor its standby's node renews its lease on 7947/tcp";
 /// Docker's error text for an unhealthy container.
 pub const UNHEALTHY: &str = "dockerexec: unhealthy container";
 /// Precedes the health check's output at the end of a task's error.
@@ -221,6 +223,11 @@ impl TaskStatus {
     /// Whether the task has started, but clients are sent to a port on which it does not listen.
     pub fn is_not_listening(&self) -> bool {
         !self.state.is_terminal() && self.err.starts_with(NOT_LISTENING)
+    }
+
+    /// Whether the task has started, but waits for a renewal of its lease.
+    pub fn is_frozen(&self) -> bool {
+        !self.state.is_terminal() && self.err == FROZEN
     }
 
     /// Returns the error without the health check's output, which belongs to the user's program and not in a daemon's

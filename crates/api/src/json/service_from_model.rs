@@ -62,7 +62,8 @@ impl ServiceStatus {
     }
 
     /// Counts running, desired and completed tasks. `tasks` must all belong to `service`. A task on a node that is down
-    /// keeps the state that the node last reported, but serves no request, so it does not count as running.
+    /// keeps the state that the node last reported, but serves no request, so it does not count as running. Nor
+    /// does a frozen one.
     pub(super) fn from_tasks<'a>(
         service: &model::Service,
         tasks: impl Iterator<Item = &'a Task>,
@@ -75,7 +76,8 @@ impl ServiceStatus {
         let iteration = service.job_status.as_ref().map(|status| status.iteration);
         for task in tasks.filter(|task| iteration.is_none() || task.job_iteration == iteration) {
             let complete = task.status.state == TaskState::Complete;
-            running_tasks += u64::from(task.status.state == TaskState::Running && !is_on_down_node(task));
+            let is_running = task.status.state == TaskState::Running && !task.status.is_frozen();
+            running_tasks += u64::from(is_running && !is_on_down_node(task));
             completed_tasks += u64::from(complete);
             let counts = task.desired_state == TaskState::Running
                 || (task.desired_state == TaskState::Complete && !complete)

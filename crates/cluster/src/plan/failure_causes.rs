@@ -34,6 +34,8 @@ pub(super) fn explain_service_failures(store: &Store, service: &Service, now: Ti
     lines.extend(explain_missing_images(store, service, &attempts));
     lines.extend(explain_rolled_back_update(store, service, &all, now));
     lines.extend(explain_closed_ports(&all));
+    let frozen = all.values().flatten().filter(|task| task.is_active() && task.status.is_frozen());
+    lines.extend(frozen.take(SLOTS_MAX).map(|task| format!("{} is {}", task.slot_name(), task.status.err)));
     let others: Vec<String> =
         attempts.iter().filter_map(|attempts| describe_task_exits(store, service, attempts, now)).collect();
     let more = others.len().saturating_sub(SLOTS_MAX);

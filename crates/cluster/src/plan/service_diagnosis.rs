@@ -84,7 +84,8 @@ pub fn diagnose_service(store: &Store, service: &Service, now: Timestamp) -> Ser
 }
 
 fn format_task_count_summary(service: &Service, tasks: &[&Arc<Task>]) -> String {
-    let running = tasks.iter().filter(|task| task.is_active() && task.status.state == TaskState::Running).count();
+    let runs = |task: &Task| task.is_active() && task.status.state == TaskState::Running && !task.status.is_frozen();
+    let running = tasks.iter().filter(|task| runs(task)).count();
     let wanted = tasks.iter().filter(|task| task.is_active()).count();
     let done = |task: &&&Arc<Task>| {
         task.status.state == TaskState::Complete && task.job_iteration == current_job_iteration(service)

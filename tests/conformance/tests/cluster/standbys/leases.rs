@@ -80,6 +80,17 @@ pub(super) fn outlives_daemons(lab: &Lab) -> Result<()> {
     settled(manager, "db", 1)?;
     ensure!(copies(manager)? == "data h2 current");
 
+    // A firewall freezes the task of a node that is up, and the swarm does not count it as running.
+    armed_standby(manager)?;
+    let closed = "table inet own { chain in { type filter hook input priority 0; tcp dport 7947 drop; }; }";
+    primary.inside_ok(&["nft", closed])?;
+    becomes("0/1", || run(&skep, "service ls"))?;
+    ensure!(run(&skep, "service ps --no-trunc db")?.contains("frozen, because"));
+    ensure!(run(&skep, "service why db")?.contains("db.1 is frozen"));
+    primary.inside_ok(&["nft", "delete table inet own"])?;
+    becomes("1/1", || run(&skep, "service ls"))?;
+    acknowledges_after(&recorder, Duration::ZERO)?;
+
     // The leader alone renews the lease too.
     armed_standby(manager)?;
     witness.power_off()?;
