@@ -195,6 +195,13 @@ fn a_drain_moves_volumes_to_their_standby_even_beside_a_stale_copy() {
 }
 
 #[test]
+fn a_new_replica_takes_the_node_of_a_standby_only_as_its_last_choice() {
+    let (mut world, id) = cluster_with_standby("manual");
+    assert_eq!(world.scale_service(&id, 2), ["n2", "n3"]);
+    assert_eq!(world.scale_service(&id, 3), ["n2", "n3", "n1"]);
+}
+
+#[test]
 fn a_standby_without_a_node_says_why() {
     let mut world = TestCluster::with_current_version_nodes(2);
     let spec = constrained_to_node(spec_with_volumes("db", 1, &["data"]), "n2");

@@ -100,11 +100,17 @@ fn spread_tasks_over_nodes(
     let filters = SchedulerFilters::for_task(&draft.store, &first);
     let spec_version = draft.store.service(service).map(|service| service.spec_version);
     let all_wait = draft.store.task_count_of_service(service) == tasks.len();
-    let (mut counts, failures) = if all_wait {
+    let (mut counts, mut failures) = if all_wait {
         (vec![0; loads.0.len()], vec![0; loads.0.len()])
     } else {
         loads.task_and_failure_counts(&draft.store, service, spec_version, draft.now)
     };
+    // Such a node is the last choice, like one on which tasks fail.
+    for node in nodes_with_standby_of_same_name(&draft.store, &first) {
+        if let Some(at) = loads.index_of_node(node.as_str()) {
+            failures[at] += 1;
+        }
+    }
     let spread = &first.spec.placement.spread;
     let mut tree = SpreadTree::build(loads, &counts, &failures, spread, |at| {
         filters.is_node_eligible(&loads.0[at].node) && !stale.contains(&loads.0[at].node.id)
@@ -141,6 +147,16 @@ fn spread_tasks_over_nodes(
             &reason.map_or_else(|| no_suitable_node_message(&failed), |reason| format!("no suitable node ({reason})")),
         );
     }
+}
+
+/// Lists the nodes on which a new volume of `task` would make another replica's standby unusable.
+fn nodes_with_standby_of_same_name<'a>(store: &'a Store, task: &Task) -> Vec<&'a NodeId> {
+    if store.standbys().next().is_none() {
+        return Vec::new();
+    }
+    let names = SlotVolumeMounts::for_task(task).volume_names();
+    let competing = store.standbys().filter(|standby| standby.volumes.keys().any(|name| names.contains(name)));
+    competing.map(|standby| &standby.node).collect()
 }
 
 /// Explains which volume conflict keeps a task off the nodes that pass all filters.
