@@ -12,7 +12,7 @@ use skep_model::id::NodeId;
 use skep_model::node::{Node, NodeState};
 use skep_model::service::{Service, ServiceSpec};
 use skep_model::standby::{LeaseState, Standby};
-use skep_model::task::Task;
+use skep_model::task::{Task, TaskState};
 use skep_model::volume::{Volume, VolumeMove, VolumeMovePhase};
 use skep_model::volume_mounts::SlotVolumeMounts;
 use skep_units::duration::format_go_duration;
@@ -138,6 +138,13 @@ pub fn is_primary_lost(store: &Store, standby: &Standby) -> bool {
 /// Whether the primary node is connected, and has all of a standby's volumes.
 pub fn is_primary_ready(store: &Store, standby: &Standby) -> bool {
     ready_node(store, &standby.primary).is_some() && !is_primary_lost(store, standby)
+}
+
+/// Whether the primary node is shutting down, and has stopped all its tasks.
+pub fn is_primary_stopped(store: &Store, standby: &Standby) -> bool {
+    let is_started = |task: &Arc<Task>| matches!(task.status.state, TaskState::Starting | TaskState::Running);
+    store.node(standby.primary.as_str()).is_some_and(|node| node.description.shutting_down)
+        && !store.tasks_of_node(standby.primary.as_str()).any(is_started)
 }
 
 /// Whether a standby whose volumes were abandoned or restored may be the newest copy of them that is left.

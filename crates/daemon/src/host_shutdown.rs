@@ -21,6 +21,8 @@ use tokio::sync::watch;
 /// A directory that exists only if systemd is the init system.
 const SYSTEMD_DIRECTORY: &str = "/run/systemd/system";
 const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long the leader may take to update the standbys after the containers have stopped.
+const STANDBY_WAIT_MAX: Duration = Duration::from_secs(20);
 /// The file that holds the daemon's working directory and arguments, each terminated by a NUL byte.
 const ARGUMENTS_FILE: &str = "daemon.arguments";
 /// Interval at which systemd's stop timeout is extended by `EXTENSION_USEC` while containers stop.
@@ -45,7 +47,7 @@ pub(crate) async fn is_host_shutting_down() -> Option<bool> {
     }
 }
 
-/// Removes the node's tasks from the load balancers, then stops all containers.
+/// Removes the node's tasks from the load balancers, stops all containers, and waits for their standbys.
 pub(crate) async fn stop_containers(engine: &Engine, roles: &SwarmMembership, facts: &watch::Sender<SystemInfo>) {
     tracing::info!("the host is shutting down: stopping all containers");
     engine.begin_host_shutdown();
@@ -60,6 +62,9 @@ pub(crate) async fn stop_containers(engine: &Engine, roles: &SwarmMembership, fa
         engine.stop_for_host_shutdown(|info| info.plugin.is_empty()).await;
         // Plugins stop last, because they serve the other containers' volumes.
         engine.stop_for_host_shutdown(|_| true).await;
+        if tokio::time::timeout(STANDBY_WAIT_MAX, engine.wait_for_standby_updates()).await.is_err() {
+            tracing::warn!("a standby of this node's volumes lacks the last writes, which a failover would lose");
+        }
     };
     tokio::select! {
         () = Box::pin(stop) => {}

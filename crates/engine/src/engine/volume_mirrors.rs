@@ -68,7 +68,8 @@ impl Engine {
         // A volume that was removed and created again meanwhile has other content under the same path.
         self.resolve_mirrored_volumes(&request.volumes).await?;
         let is_consistent = request.mode != SnapshotMode::Running;
-        let (_, round) = on_thread(lock, move |source| source.settle(is_consistent)).await?;
+        let (mut lock, round) = on_thread(lock, move |source| source.settle(is_consistent)).await?;
+        lock.source.iter_mut().for_each(|source| source.begun_at = requested_at);
         Ok(SnapshotResponse {
             round,
             delay_ms: (taken_at - requested_at).as_millis() as u64,
@@ -123,11 +124,19 @@ impl Engine {
         let mut stream = BlockingTimeoutStream::new(peer);
         stream.cancel = lock.superseded.clone();
         let _abort_on_drop = stream.cancel.clone().drop_guard();
-        dedicated_thread::spawn_and_wait("mirror", move || {
+        let sent = dedicated_thread::spawn_and_wait("mirror", move || {
             let source = lock.source.as_mut().ok_or_else(missing_snapshot_error)?;
-            source.send(round, stream, |stream| stream.idle_timeout = COMMIT_TIMEOUT).map_err(transfer_error)
-        })
-        .await
+            let sent_bytes = source.send(round, stream, |stream| stream.idle_timeout = COMMIT_TIMEOUT);
+            Ok((sent_bytes.map_err(transfer_error)?, source.begun_at))
+        });
+        let (sent_bytes, begun_at) = sent.await?;
+        self.volumes.mirrors.record_confirmed_snapshot(id, begun_at);
+        Ok(sent_bytes)
+    }
+
+    /// Waits until the standbys of this node's volumes have all that was written before this call.
+    pub async fn wait_for_standby_updates(&self) {
+        self.volumes.mirrors.wait_for_new_snapshots().await;
     }
 
     /// Receives one round of a mirror. Dropping the future aborts the transfer.

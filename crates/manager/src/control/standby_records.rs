@@ -37,6 +37,7 @@ pub struct StandbyWork {
     pub policy: Option<StandbyPolicy>,
     pub should_replicate: bool,
     pub is_primary_ready: bool,
+    pub is_primary_stopped: bool,
     /// Whether services use other copies of all its volumes now.
     pub is_replaced: bool,
     pub must_be_kept_aside: bool,
@@ -124,6 +125,7 @@ fn build_work(store: &Store, standby: &Arc<Standby>) -> StandbyWork {
         is_replaced: standbys::standby_records(store, standby).is_empty(),
         must_be_kept_aside: standbys::must_be_kept_aside(store, standby),
         is_primary_ready: standbys::is_primary_ready(store, standby),
+        is_primary_stopped: standbys::is_primary_stopped(store, standby),
         automatic_failover: standbys::decide_automatic_failover(store, standby, skep_os::now()),
         tasks: standbys::standby_tasks(store, standby).into_iter().cloned().collect(),
     }

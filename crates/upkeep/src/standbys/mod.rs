@@ -2,6 +2,7 @@
 
 mod failover;
 mod leases;
+mod pause_budget;
 mod replication;
 
 use crate::job_context::TROUBLE_LENGTH_MAX;
@@ -31,6 +32,8 @@ pub(crate) enum StandbyJob {
 pub(crate) enum Duty {
     /// Updates the standby at this interval.
     Replicate(Duration),
+    /// Takes the place of `Replicate` once a primary node that is shutting down has stopped its tasks.
+    ReplicateLast(Duration),
     /// Brings the images of these tasks to the standby's node.
     FetchImages(Vec<TaskId>),
     RenewLease,
@@ -66,7 +69,8 @@ fn duties(work: &StandbyWork) -> Vec<Duty> {
     }
     let mut duties = Vec::new();
     if let Some(policy) = work.policy.filter(|_| work.should_replicate) {
-        duties.push(Duty::Replicate(policy.interval));
+        let replicate = if work.is_primary_stopped { Duty::ReplicateLast } else { Duty::Replicate };
+        duties.push(replicate(policy.interval));
         duties.push(Duty::FetchImages(work.tasks.iter().map(|task| task.id.clone()).collect()));
     }
     duties.extend(standby.may_renew_lease().then_some(Duty::RenewLease));
@@ -92,6 +96,7 @@ pub(crate) async fn run_job(control: &ControlApi, identity: &Identity, job: Stan
     let context = StandbyContext { control, identity, standby: &standby };
     match duty {
         Duty::Replicate(interval) => replication::keep_updated(&context, interval).await,
+        Duty::ReplicateLast(interval) => replication::update_before_shutdown(&context, interval).await,
         Duty::FetchImages(_) => replication::keep_images_ready(&context).await,
         Duty::RenewLease => leases::keep_renewed(&context).await,
         Duty::SetUpLease => leases::set_up(&context).await,

@@ -1,6 +1,7 @@
 //! Keeps a standby ready for a failover: with a recent snapshot, and with the images of its tasks.
 
 use super::StandbyContext;
+use super::pause_budget::PauseBudget;
 use crate::mirror::{instruct_node, remove_mirror_files};
 use http::Method;
 use skep_model::Result;
@@ -17,45 +18,54 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 const UPDATE_JOB: &str = "the update";
 const IMAGES_JOB: &str = "fetching the image";
-/// The interval is at least this multiple of a snapshot's pause, so that containers are paused for 2 % of the time at
-/// most.
-const PAUSE_SHARE: u32 = 50;
+const LAST_UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
 /// How often the standby's node is asked again to have the images, which a user may have removed.
 const IMAGE_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// An attempt that has not failed after this time is taken to be transferring the image.
 const SLOW_FETCH: Duration = Duration::from_secs(10);
 
-fn stretched(interval: Duration, pause: Duration) -> Duration {
-    interval.max(pause.saturating_mul(PAUSE_SHARE))
-}
-
 fn to_ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 pub(super) async fn keep_updated(context: &StandbyContext<'_>, interval: Duration) {
+    let mut budget = PauseBudget::new(false);
     if let Some(last) = &context.standby.snapshot {
-        let age = skep_os::now().duration_since(last.taken_at);
-        sleep(stretched(interval, Duration::from_millis(last.pause_ms)).saturating_sub(age)).await;
+        let stretched = PauseBudget::new(true).next_interval(interval, Duration::from_millis(last.pause_ms));
+        let next = stretched.min(Duration::from_millis(last.interval_ms)).max(interval);
+        budget = PauseBudget::new(next > interval);
+        sleep(next.saturating_sub(skep_os::now().duration_since(last.taken_at))).await;
     }
     let mut backoff = RETRY_BACKOFF;
     loop {
         let began = Instant::now();
-        let mut pause = Duration::ZERO;
-        let outcome = Box::pin(update_once(context, interval, &mut pause)).await;
+        let mut next = interval;
+        let schedule = |pause| {
+            next = budget.next_interval(interval, pause);
+            next
+        };
+        let outcome = Box::pin(update_once(context, schedule)).await;
         context.record_outcome(UPDATE_JOB, &outcome).await;
         if outcome.is_ok() {
             backoff.reset();
-            sleep_until(began + stretched(interval, pause)).await;
+            sleep_until(began + next).await;
         } else {
-            sleep(stretched(backoff.next_delay(), pause)).await;
+            sleep(backoff.next_delay().max(next - interval)).await;
         }
     }
 }
 
-/// Runs one round. `pause` is set as soon as the containers have been paused, even if the round then fails.
-async fn update_once(context: &StandbyContext<'_>, interval: Duration, pause: &mut Duration) -> Result<()> {
+/// Updates the standby of a node that is shutting down and has stopped its tasks. The node waits for this.
+pub(super) async fn update_before_shutdown(context: &StandbyContext<'_>, interval: Duration) {
+    if let Err(error) = Box::pin(update_once(context, |_| interval)).await {
+        tracing::debug!(%error, "cannot update the standby of a node that is shutting down");
+    }
+    sleep(LAST_UPDATE_INTERVAL).await;
+}
+
+/// Runs one round. `schedule` gets the pause even if the round then fails, and returns the time until the next round.
+async fn update_once(context: &StandbyContext<'_>, schedule: impl FnOnce(Duration) -> Duration) -> Result<()> {
     let began = Instant::now();
     let mirror = context.mirror();
     // Asking first also spares the containers a pause while the standby's node is unreachable.
@@ -68,7 +78,7 @@ async fn update_once(context: &StandbyContext<'_>, interval: Duration, pause: &m
         remove_mirror_files(context.control, &mirror.target, &mirror.id).await?;
     }
     let snapshot = mirror.make_snapshot(SnapshotMode::Paused, false).await?;
-    *pause = snapshot.pause;
+    let interval = schedule(snapshot.pause);
     let sent_bytes = mirror.send(&snapshot).await?;
     // The first copy says nothing about the duration of later rounds.
     let duration = if status.taken_at.is_set() { began.elapsed() } else { Duration::ZERO };
@@ -76,7 +86,7 @@ async fn update_once(context: &StandbyContext<'_>, interval: Duration, pause: &m
         taken_at: snapshot.taken_at,
         pause_ms: to_ms(snapshot.pause),
         sent_bytes,
-        interval_ms: to_ms(stretched(interval, snapshot.pause).max(duration)),
+        interval_ms: to_ms(interval.max(duration)),
         ..StandbySnapshot::default()
     };
     let store = |standby: &mut Standby| {

@@ -34,7 +34,7 @@ fn write_script(path: &Path, body: &str) -> Result<()> {
 }
 
 /// Restarts the node's daemon so that it asks the script for the system's state.
-fn mock_systemd(node: &Node) -> Result<()> {
+pub(crate) fn mock_systemd(node: &Node) -> Result<()> {
     let directory = node.scratch();
     let skep = environment("SKEP_TEST_SKEP");
     write_script(&directory.join("systemctl"), &format!("cat {:?}", directory.join("state")))?;
@@ -45,7 +45,7 @@ fn mock_systemd(node: &Node) -> Result<()> {
     node.start_daemon()
 }
 
-fn set_state(node: &Node, state: &str) -> Result<()> {
+pub(crate) fn set_state(node: &Node, state: &str) -> Result<()> {
     node.inside_ok(&["mkdir", "-p", "/run/systemd/system"])?;
     Ok(fs::write(node.scratch().join("state"), format!("{state}\n"))?)
 }

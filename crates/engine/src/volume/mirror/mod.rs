@@ -18,8 +18,9 @@ use source::MirrorSource;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 pub(crate) use stored_mirror::StoredMirror;
-use tokio::sync::OwnedMutexGuard;
+use tokio::sync::{OwnedMutexGuard, watch};
 use tokio_util::sync::CancellationToken;
 
 /// The directory of the mirrors that this node keeps. It is a sibling of the volume directories, and cannot collide
@@ -40,6 +41,8 @@ struct Slot {
     removed: CancellationToken,
     /// Cancelled when the next operation asks for the lock.
     superseded: CancellationToken,
+    /// If this node is the source: when it began the last snapshot that the target has confirmed.
+    confirmed: watch::Sender<Option<Instant>>,
 }
 
 /// Exclusive access to one mirror.
@@ -90,6 +93,22 @@ impl Mirrors {
             Arc::clone(&slot.source)
         };
         source.lock_owned().await
+    }
+
+    pub(crate) fn record_confirmed_snapshot(&self, id: &str, begun_at: Instant) {
+        if let Some(slot) = lock_ignoring_poison(&self.slots).get(id) {
+            slot.confirmed.send_replace(Some(begun_at));
+        }
+    }
+
+    /// Waits until each target that has confirmed a snapshot has one that was begun after this call.
+    pub(crate) async fn wait_for_new_snapshots(&self) {
+        let now = Instant::now();
+        let mirrors: Vec<_> =
+            lock_ignoring_poison(&self.slots).values().map(|slot| slot.confirmed.subscribe()).collect();
+        for mut confirmed in mirrors {
+            let _is_removed = confirmed.wait_for(|at| at.is_none_or(|at| at >= now)).await.is_err();
+        }
     }
 
     pub(crate) fn forget(&self, id: &str) {

@@ -16,6 +16,7 @@ use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -35,6 +36,8 @@ pub(crate) struct MirrorSource {
     has_new_listings: bool,
     /// The greatest key that the target may use.
     remote_key_max: u64,
+    /// No write from before this instant is missing in the snapshot.
+    pub(crate) begun_at: Instant,
     /// A task that ends with the snapshot.
     pub(crate) space_watcher: Option<AbortOnDropHandle<()>>,
 }
@@ -56,6 +59,7 @@ impl MirrorSource {
             base: 0,
             has_new_listings: true,
             remote_key_max: 0,
+            begun_at: Instant::now(),
             space_watcher: None,
         })
     }

@@ -3,6 +3,7 @@
 use super::{copies, standby, updated_standby, why};
 use crate::everyday::common::{becomes, build_with, configure, create, form, holds, own, refused, run, shell};
 use crate::monitoring::scrape;
+use crate::shutdown::{mock_systemd, set_state};
 use crate::swarm::{all_ready, settled};
 use anyhow::{Result, ensure};
 use skep_conformance::{Lab, Node, wait};
@@ -125,6 +126,28 @@ pub(super) fn relayed(lab: &Lab) -> Result<()> {
     runs_on(manager, "h1")?;
     becomes(r#"skep_failover_age_seconds{service="db""#, || scrape(manager))?;
     holds(content(manager)? == kept)
+}
+
+pub(super) fn shut_down(lab: &Lab) -> Result<()> {
+    let manager = lab.node(1);
+    let worker = lab.node(2);
+    let skep = own(manager);
+    mock_systemd(worker)?;
+    form(lab, 1)?;
+    run(worker, "volume create data")?;
+    let create =
+        "service create -d --name db --standby 1 --standby-interval 1h --mount src=data,dst=/data busybox sh -c";
+    let script = "trap 'echo last >/data/row; exit' TERM; sleep 100000 & wait";
+    skep.ok(&create.split(' ').chain([script]).collect::<Vec<_>>())?;
+    runs_on(manager, "h2")?;
+    becomes(" old (every ", || run(&skep, "volume ls --swarm"))?;
+    set_state(worker, "stopping")?;
+    worker.stop_daemon()?;
+    worker.power_off()?;
+    becomes("skep volume failover db", || why(manager, "db"))?;
+    run(&skep, "volume failover --force --quiet db")?;
+    runs_on(manager, "h1")?;
+    holds(in_task(manager, "cat /data/row")? == "last")
 }
 
 pub(super) fn abandoned(lab: &Lab) -> Result<()> {

@@ -41,6 +41,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "standby_has_the_last_write_after_a_shutdown",
+        options: || Options::for_test(2),
+        run: |lab| by_hand::shut_down(lab),
+        every_client: false,
+    },
+    Scenario {
         name: "standby_outlives_abandoned_volumes",
         options: || Options::for_test(2),
         run: |lab| by_hand::abandoned(lab),
