@@ -56,6 +56,40 @@ impl Backup {
     }
 }
 
+/// The backups in a repository.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct BackupList {
+    /// The intact backups, oldest first.
+    pub backups: Vec<Backup>,
+    /// The paths of the files that should describe a backup, but cannot be read.
+    pub damaged: Vec<String>,
+}
+
+impl BackupList {
+    /// Finds the backup of `volume` that `selector` names. `replica` may be empty if only one replica has such backups.
+    ///
+    /// # Errors
+    /// No backup matches, or the choice is ambiguous.
+    pub fn select(&self, selector: &BackupSelector, volume: &str, replica: &str) -> Result<&Backup> {
+        match self.damaged.first() {
+            Some(path) if !matches!(selector, BackupSelector::IdPrefix(_)) => Err(RepositoryError::Selection(format!(
+                "the file {path} is damaged, and may be the backup that you mean: give the ID of another one, such as \
+                 {:.8}",
+                self.backups.last().map_or("", |backup| &backup.id)
+            ))),
+            _ => select_backup(&self.backups, selector, volume, replica),
+        }
+    }
+
+    pub fn warnings(&self) -> Vec<String> {
+        self.damaged.iter().map(|path| RepositoryError::DamagedBackup(path.clone()).to_string()).collect()
+    }
+
+    pub(crate) fn into_intact(mut self) -> Result<Vec<Backup>> {
+        self.damaged.pop().map_or(Ok(self.backups), |path| Err(RepositoryError::DamagedBackup(path)))
+    }
+}
+
 /// Which backup to restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BackupSelector {
@@ -90,11 +124,7 @@ impl FromStr for BackupSelector {
     }
 }
 
-/// Finds the backup of `volume` that `selector` names. `replica` may be empty if only one replica has such backups.
-///
-/// # Errors
-/// No backup matches, or the choice is ambiguous.
-pub fn select_backup<'a>(
+fn select_backup<'a>(
     backups: &'a [Backup],
     selector: &BackupSelector,
     volume: &str,

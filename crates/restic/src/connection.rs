@@ -8,6 +8,7 @@ use rustic_core::repofile::KeyFile;
 use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
 use sha2::{Digest, Sha256};
 use skep_model::Timestamp;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -22,6 +23,7 @@ pub struct Connection {
     pub(crate) storage: Box<dyn Storage>,
     failure: Arc<OnceLock<RepositoryError>>,
     own_lock: Mutex<Option<OwnLockFile>>,
+    tolerates_damaged_snapshots: AtomicBool,
 }
 
 /// The lock file that the operation has written last.
@@ -43,7 +45,14 @@ impl Drop for Canceller {
 impl Connection {
     #[must_use]
     pub fn new(storage: Box<dyn Storage>, canceller: &Canceller) -> Self {
-        Self { storage, failure: Arc::clone(&canceller.0), own_lock: Mutex::default() }
+        let failure = Arc::clone(&canceller.0);
+        Self { storage, failure, own_lock: Mutex::default(), tolerates_damaged_snapshots: AtomicBool::new(false) }
+    }
+
+    /// While this is set, a damaged snapshot file fails only its own read. That is safe only for a listing: a prune
+    /// would remove the data of that backup.
+    pub(crate) fn tolerate_damaged_snapshots(&self, tolerates: bool) {
+        self.tolerates_damaged_snapshots.store(tolerates, Ordering::SeqCst);
     }
 
     /// Ends the operation. Returns the first failure, which is the cause of all later ones.
@@ -94,7 +103,12 @@ impl Connection {
 
     fn serve<T>(&self, request: impl FnOnce() -> Result<T>) -> RusticResult<T> {
         let served = self.ensure_no_failure().and_then(|()| request());
-        served.map_err(|error| RusticError::new(ErrorKind::Backend, self.fail(error).to_string()))
+        served.map_err(|error| {
+            let is_tolerated = matches!(error, RepositoryError::DamagedBackup(_))
+                && self.tolerates_damaged_snapshots.load(Ordering::SeqCst);
+            let error = if is_tolerated { error } else { self.fail(error) };
+            RusticError::new(ErrorKind::Backend, error.to_string())
+        })
     }
 }
 

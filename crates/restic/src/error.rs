@@ -13,7 +13,7 @@ pub enum RepositoryError {
     #[error("it is damaged: {0}")]
     Damaged(String),
     /// Holds the path of the small file that describes one backup.
-    #[error("the file {0} is damaged, so that one backup is lost: move the file away to use the other backups")]
+    #[error("the file {0} is damaged, so that one backup is lost: move the file away")]
     DamagedBackup(String),
     /// No backup, or more than one, matches what the user has asked for.
     #[error("{0}")]

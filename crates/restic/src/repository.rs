@@ -1,12 +1,13 @@
 //! The operations on a repository, each under the lock that restic expects.
 
-use crate::backup_list::{Backup, SERIES_TAG, SWARM_TAG};
+use crate::backup_list::{Backup, BackupList, SERIES_TAG, SWARM_TAG};
 use crate::connection::{Connection, file_path};
 use crate::error::{RepositoryError, Result, one_line};
 use crate::lock::{Lock, LockFiles, LockKind, REFRESH_INTERVAL};
 use crate::retention::RetentionPolicy;
 use crate::source::{BackupSource, GuardedSource};
 use crate::tar_export::write_tar;
+use rayon::prelude::*;
 use rustic_core::repofile::{IndexFile, Node, SnapshotFile, SnapshotId};
 use rustic_core::{
     BackupOptions, CheckOptions, CheckResults, ConfigOptions, Credentials, FileType, IndexedFullStatus,
@@ -108,11 +109,27 @@ impl Repository {
     ///
     /// # Errors
     /// The repository cannot be read.
-    pub fn list(&self) -> Result<Vec<Backup>> {
-        let snapshots = self.run(|| self.library.get_all_snapshots())?;
-        let mut backups: Vec<Backup> = snapshots.iter().map(Backup::from_snapshot).collect();
-        backups.sort_by_key(|backup| backup.time);
-        Ok(backups)
+    pub fn list(&self) -> Result<BackupList> {
+        self.connection.tolerate_damaged_snapshots(true);
+        let snapshots = self.run(|| {
+            let ids: Vec<SnapshotId> = self.library.list()?.collect();
+            let read = |id: &SnapshotId| match self.library.get_file::<SnapshotFile>(id) {
+                Ok(snapshot) => Ok(Ok(Backup::from_snapshot(&SnapshotFile { id: *id, ..snapshot }))),
+                Err(_) if self.connection.ensure_no_failure().is_ok() => Ok(Err(file_path(FileType::Snapshot, id))),
+                Err(error) => Err(error),
+            };
+            ids.par_iter().map(read).collect::<rustic_core::RusticResult<Vec<_>>>()
+        });
+        self.connection.tolerate_damaged_snapshots(false);
+        let mut list = BackupList::default();
+        for snapshot in snapshots? {
+            match snapshot {
+                Ok(backup) => list.backups.push(backup),
+                Err(path) => list.damaged.push(path),
+            }
+        }
+        list.backups.sort_by_key(|backup| backup.time);
+        Ok(list)
     }
 
     /// # Errors
@@ -130,11 +147,11 @@ impl Repository {
     /// # Errors
     /// Another process has a lock, or the repository cannot be read or written.
     pub fn remove_expired(&self, policy: &RetentionPolicy, written: &Backup) -> Result<()> {
-        if policy.expired(&self.list()?, written).is_empty() {
+        if policy.expired(&self.list()?.into_intact()?, written).is_empty() {
             return Ok(());
         }
         let _lock = self.lock(LockKind::Exclusive)?;
-        let backups = self.list()?;
+        let backups = self.list()?.into_intact()?;
         let ids = policy.expired(&backups, written).into_iter().map(snapshot_id).collect::<Result<Vec<_>>>()?;
         self.run(|| self.library.delete_snapshots(&ids))?;
         // By default the library only marks packs, in a way that restic does not know. The lock makes that needless.

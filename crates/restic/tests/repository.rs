@@ -151,10 +151,10 @@ fn restic_checks_and_restores_what_is_left_after_a_prune() {
     );
     let second = fixture.back_up(&repository);
     assert!(first.added_bytes > 5_500_000 && second.added_bytes < 10_000, "{first:?}, {second:?}");
-    assert_eq!(repository.list().unwrap(), [first, second.clone()]);
+    assert_eq!(repository.list().unwrap().backups, [first, second.clone()]);
 
     repository.remove_expired(&RetentionPolicy::default(), &second).unwrap();
-    assert_eq!(repository.list().unwrap(), std::slice::from_ref(&second));
+    assert_eq!(repository.list().unwrap().backups, std::slice::from_ref(&second));
     assert!(fixture.shell("du -sk repository | cut -f1").trim().parse::<u32>().unwrap() < 4000);
     fixture.shell("! grep -ril -e confidential -e horse repository");
     repository.check().unwrap();
@@ -227,13 +227,14 @@ fn skep_and_restic_respect_each_others_locks() {
     let second = fixture.back_up(&repository);
     let error = repository.remove_expired(&RetentionPolicy::default(), &second).unwrap_err().to_string();
     assert!(error.contains(&format!("locked by process {}", restic.0.id())), "{error}");
-    assert_eq!(repository.list().unwrap().len(), 2);
+    assert_eq!(repository.list().unwrap().backups.len(), 2);
 
     // Restic's own snapshot is not ours to remove.
     io::Write::write_all(&mut restic.0.stdin.take().unwrap(), b"content").unwrap();
     assert!(restic.0.wait().unwrap().success());
     repository.remove_expired(&RetentionPolicy::default(), &second).unwrap();
-    let series: Vec<Option<String>> = repository.list().unwrap().into_iter().map(|backup| backup.series).collect();
+    let series: Vec<Option<String>> =
+        repository.list().unwrap().backups.into_iter().map(|backup| backup.series).collect();
     assert!(series.len() == 2 && series.contains(&None) && series.contains(&second.series), "{series:?}");
 }
 
@@ -257,10 +258,28 @@ fn damage_fails_the_check_and_the_export() {
     fixture.shell("rm $(find repository/data -size +1M)");
     let refused = fixture.try_back_up(&fixture.open().0, || Ok(())).unwrap_err().to_string();
     assert!(refused.contains("is missing or truncated"), "{refused}");
-    fixture.shell("truncate -s 0 repository/snapshots/*");
-    assert!(matches!(fixture.open().0.list(), Err(RepositoryError::DamagedBackup(_))));
 
     // A new key would make the remaining files unreadable for good.
     fixture.shell("rm repository/config");
     assert!(matches!(fixture.open_refusing("nothing"), Err(RepositoryError::Damaged(_))));
+}
+
+#[test]
+fn a_damaged_snapshot_file_costs_only_its_own_backup() {
+    let fixture = Fixture::new();
+    let (repository, _canceller) = fixture.open();
+    let first = fixture.back_up(&repository);
+    let second = fixture.back_up(&repository);
+    fixture.shell(&format!("truncate -s 0 repository/snapshots/{}", second.id));
+    let third = fixture.back_up(&repository);
+
+    let list = repository.list().unwrap();
+    assert_eq!(list.backups, [first.clone(), third.clone()]);
+    assert_eq!(list.damaged, [format!("snapshots/{}", second.id)]);
+    assert!(list.select(&"latest".parse().unwrap(), "data", "").unwrap_err().to_string().contains("give the ID"));
+    assert_eq!(list.select(&first.id.parse().unwrap(), "data", ""), Ok(&first));
+    repository.begin_reading().unwrap().export_volume(&first, "data", io::sink()).unwrap();
+    let pruned = repository.remove_expired(&RetentionPolicy::default(), &third);
+    assert!(matches!(pruned, Err(RepositoryError::DamagedBackup(_))), "{pruned:?}");
+    assert!(repository.check().is_err());
 }

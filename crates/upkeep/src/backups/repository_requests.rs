@@ -25,10 +25,14 @@ pub(super) async fn list_backups(
     };
     let action = if verifies { RepositoryAction::Check } else { RepositoryAction::List };
     let mut backups = Vec::new();
+    let mut warnings = Vec::new();
     let mut failures = Vec::new();
     for node in &nodes {
         match access.run(control, node, action.clone()).await {
-            Ok(report) => backups.extend(report.backups),
+            Ok(report) => {
+                backups.extend(report.backups);
+                warnings.extend(report.warnings);
+            }
             Err(error) => failures.push(error),
         }
     }
@@ -43,7 +47,8 @@ pub(super) async fn list_backups(
     // Nodes that mount the same directory list the same backups.
     backups.sort_by(|a, b| (a.time, &a.id).cmp(&(b.time, &b.id)));
     backups.dedup();
-    let mut warnings: Vec<String> = failures.into_iter().map(|error| error.message).collect();
+    warnings.dedup();
+    warnings.extend(failures.into_iter().map(|error| error.message));
     let own = control.redacted_cluster()?.id.to_string();
     let foreign: Vec<_> = backups.iter().filter(|backup| backup.swarm.as_ref().is_some_and(|id| *id != own)).collect();
     if let Some(newest) = foreign.last() {

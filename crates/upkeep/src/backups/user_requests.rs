@@ -48,9 +48,14 @@ impl ServiceBackupOperations for BackupRequestHandler {
         let done = list_replica_volumes(&self.0, &service).into_iter().filter(|unit| planned.contains(unit));
         let written =
             done.flat_map(|unit| self.backup_locations(&service, &plan, &unit, status.succeeded_at)).collect();
-        let failed_check =
-            service.troubles.get(CHECK_TOPIC).map(|reason| format!("the last check has failed: {reason}"));
-        let warnings = service.troubles.get(NOTE_TOPIC).cloned().into_iter().chain(failed_check).collect();
+        // The backup reuses what the repository has, so it may depend on the damage that the last check has found.
+        if before.troubles.contains_key(CHECK_TOPIC) && plan.repository.is_some() {
+            let repository = RepositoryReference { source: service.id.to_string(), ..RepositoryReference::default() };
+            let checked = self.list_backups(&repository, true).await;
+            checked
+                .map_err(|error| error.context("the backup is written, but may be unusable: the check still fails"))?;
+        }
+        let warnings = service.troubles.get(NOTE_TOPIC).cloned().into_iter().collect();
         Ok(BackupReport { written, warnings })
     }
 

@@ -266,6 +266,9 @@ async fn restore_from_repository(
     backup: &str,
 ) -> CommandResult<(VolumeLocation, Option<String>)> {
     let place = VolumeLocation::find(client, &flags.volume, flags.node.as_ref()).await?;
+    if let (Some(all), Some(from), Some(replica)) = (&place.swarm, &flags.from, &flags.replica) {
+        check_copy_belongs_to_replica(all, &flags.volume, from, replica)?;
+    }
     let request = BackupRestoreRequest {
         repository: flags.secrets.to_repository(&flags.file, &place.node_id),
         backup: backup.to_owned(),
@@ -278,6 +281,23 @@ async fn restore_from_repository(
     let (id, time) = short_id_and_time(&response.backup);
     eprintln!("Restored backup {id} of {}, from {time}.", response.backup.replica);
     Ok((place, Some(response.replaced_volume).filter(|name| !name.is_empty())))
+}
+
+/// Refuses to give one replica the data of another, which would leave two replicas with the same identity.
+fn check_copy_belongs_to_replica(all: &[VolumeCopyRow], volume: &str, from: &str, replica: &str) -> CommandResult {
+    let in_use = current_volume_copies(all, volume);
+    let replaced = in_use.iter().find(|copy| copy.node_name() == from || copy.node_id() == from);
+    let own = in_use.iter().find(|copy| copy.last_user() == replica);
+    match replaced.zip(own) {
+        Some((replaced, own)) if replaced.last_user() != replica => Err(anyhow!(
+            "volume {volume} on node {from} belongs to {}, and that of {replica} is on node {}: correct --from or \
+             --replica",
+            replaced.last_user(),
+            own.node_name()
+        )
+        .into()),
+        _ => Ok(()),
+    }
 }
 
 /// After a restore, makes services use the restored copy of a volume if the copy that they used before is lost
@@ -318,4 +338,22 @@ async fn make_restored_copy_current(
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_does_not_replace_the_volume_of_another_replica() {
+        let copy = |node: &str, user: &str| {
+            let row = json!({"Name": "pg", "Node": node, "Copy": "current", "Services": ["db"], "LastUser": user});
+            VolumeCopyRow(serde_json::from_value(row).unwrap())
+        };
+        let all = [copy("one", "db.1"), copy("two", "db.2")];
+        assert!(check_copy_belongs_to_replica(&all, "pg", "two", "db.2").is_ok());
+        assert!(check_copy_belongs_to_replica(&all, "pg", "two", "renamed.1").is_ok());
+        let refused = check_copy_belongs_to_replica(&all, "pg", "one", "db.2").unwrap_err().to_string();
+        assert!(refused.contains("belongs to db.1, and that of db.2 is on node two"), "{refused}");
+    }
 }

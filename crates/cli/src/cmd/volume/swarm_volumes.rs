@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// One node's copy of a named volume, as a row of `volume ls --swarm`.
 #[derive(Debug, Clone)]
-pub(super) struct VolumeCopyRow(VolumeCopy);
+pub(super) struct VolumeCopyRow(pub(super) VolumeCopy);
 
 impl VolumeCopyRow {
     pub(super) fn name(&self) -> String {

@@ -68,6 +68,21 @@ async fn read_part(input: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> 
 mod tests {
     use super::*;
 
+    proptest::proptest! {
+        #[test]
+        fn a_changed_byte_never_yields_more_content_than_was_sent(position: usize, byte: u8, content: Vec<u8>) {
+            let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+            let message = NodeMessage::Request(FileRequest::Read("data/00".into(), 0..100));
+            let mut frame = Vec::new();
+            runtime.block_on(write_frame(&mut frame, &message, &content)).unwrap();
+            let position = position % frame.len();
+            frame[position] = byte;
+            if let Ok((_, read)) = runtime.block_on(read_frame::<NodeMessage>(&mut &frame[..])) {
+                proptest::prop_assert!(read.len() <= content.len());
+            }
+        }
+    }
+
     #[tokio::test]
     async fn a_frame_is_read_whole_or_not_at_all() {
         let mut frame = Vec::new();

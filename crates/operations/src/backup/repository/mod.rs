@@ -89,6 +89,8 @@ pub enum RepositoryAction {
 pub struct JobReport {
     /// The backups that were listed, or the one that was written or restored.
     pub backups: Vec<Backup>,
+    /// Describes the backups that a listing leaves out.
+    pub warnings: Vec<String>,
     /// The error, if a backup was written but older ones could not be removed.
     pub rotation_error: Option<String>,
     /// The volume that keeps the content from before a restore.

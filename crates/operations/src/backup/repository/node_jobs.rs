@@ -3,7 +3,7 @@
 use super::{JobReport, RepositoryAction, RepositoryJob, RestoreRequest};
 use crate::backup::NodeBackupRequest;
 use skep_engine::{Engine, HeldVolumes};
-use skep_restic::{BackupSource, Connection, NewBackup, Repository, RepositoryError, RetentionPolicy, select_backup};
+use skep_restic::{BackupSource, Connection, NewBackup, Repository, RepositoryError, RetentionPolicy};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufWriter};
@@ -28,7 +28,10 @@ struct VolumesToRead {
 
 pub(super) fn run(engine: &Engine, connection: Connection, job: RepositoryJob) -> Result<JobReport> {
     let repository = open(connection, &job)?;
-    let listing = || Ok(JobReport { backups: repository.list()?, ..JobReport::default() });
+    let listing = || {
+        let list = repository.list()?;
+        Ok(JobReport { warnings: list.warnings(), backups: list.backups, ..JobReport::default() })
+    };
     match job.action {
         RepositoryAction::BackUp { backup, replica, swarm, retention } => {
             back_up(engine, &repository, job.directory.as_deref(), &backup, (replica, swarm), &retention)
@@ -91,7 +94,7 @@ impl BackupSource for VolumesToRead {
 fn restore(engine: &Engine, repository: &Repository, request: RestoreRequest) -> Result<JobReport> {
     let RestoreRequest { backup, replica, source_volume, volume, force } = request;
     let backups = repository.list()?;
-    let backup = select_backup(&backups, &backup.parse()?, &source_volume, &replica)?;
+    let backup = backups.select(&backup.parse()?, &source_volume, &replica)?;
     // The engine gives up on a stream that is idle for a minute, and reading the index can take longer.
     let reader = repository.begin_reading()?;
     let (sender, receiver) = pipe::pipe()?;
@@ -103,7 +106,7 @@ fn restore(engine: &Engine, repository: &Repository, request: RestoreRequest) ->
     drop(tar);
     match (Handle::current().block_on(restoring).map_err(io::Error::other)?, exported) {
         (Ok(replaced_volume), _) => {
-            Ok(JobReport { backups: vec![backup.clone()], replaced_volume, rotation_error: None })
+            Ok(JobReport { backups: vec![backup.clone()], replaced_volume, ..JobReport::default() })
         }
         (Err(_truncated), Err(cause)) if !engine_ended_first => Err(cause),
         (Err(error), _) => Err(engine_error(error)),

@@ -145,7 +145,7 @@ impl SwarmRepository {
         let access = RepositoryAccess::new(control, location, password_secret, &plan.secret, None)?;
         let repository = LocalRepository::open(&access, Repository::open_or_create).await?;
         let series = control.redacted_cluster()?.id.to_string();
-        let backups = repository.run(&access, Repository::list).await?;
+        let backups = repository.run(&access, Repository::list).await?.backups;
         let own = backups.iter().filter(|backup| backup.series.as_ref() == Some(&series));
         let newest_at = own.map(|backup| backup.time).max().unwrap_or_default();
         Ok(Self { access, repository, series, newest_at })

@@ -7,7 +7,7 @@ use skep_engine::Engine;
 use skep_model::secret::SecretSpec;
 use skep_model::{Error, Result};
 use skep_operations::backup::{FetchedSwarmBackup, SwarmBackupRequest};
-use skep_restic::{Backup, BackupReader, BackupSelector, Repository, RepositoryError, select_backup};
+use skep_restic::{Backup, BackupReader, BackupSelector, Repository, RepositoryError};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
@@ -33,12 +33,12 @@ pub async fn fetch_swarm_backup(engine: Engine, request: SwarmBackupRequest) -> 
     let access = RepositoryAccess::without_swarm(location, password, (!is_directory).then_some(keys));
     let repository = LocalRepository::open(&access, Repository::open).await?;
     let read = move |repository: &Repository| {
-        let backups = repository.list()?;
-        if backups.iter().all(|backup| backup.replica != REPLICA) {
+        let list = repository.list()?;
+        if list.damaged.is_empty() && list.backups.iter().all(|backup| backup.replica != REPLICA) {
             let reason = format!("it has no backup of a swarm: give the one whose name is {REPOSITORY_NAME}");
             return Err(RepositoryError::Selection(reason));
         }
-        let backup = select_backup(&backups, &selector, VOLUME, REPLICA)?;
+        let backup = list.select(&selector, VOLUME, REPLICA)?;
         let reader = repository.begin_reading()?;
         let mut state = Vec::new();
         reader.export_file(backup, &Path::new(VOLUME).join(STATE_FILE), &mut state)?;

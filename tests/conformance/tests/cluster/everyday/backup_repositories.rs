@@ -90,6 +90,7 @@ pub(super) fn in_a_directory(lab: &Lab) -> Result<()> {
     run(&skep, "service update -d --backup-check @yearly db")?;
     refused(&skep, &format!("volume restore --force --backup {third_id} --source-volume data copy db"), REPOSITORY)?;
     ensure!(in_volume(home, "copy", "cat version")? == "2");
+    refused(&skep, "service backup db", "the check still fails")?;
     shell(home, &format!("mv {REPOSITORY} /var/lib/damaged"))?;
     run(&skep, "service backup db")?;
     wait::until("a check that passes", || holds(!run(&skep, "service why db")?.contains("backup check")))?;
@@ -155,6 +156,7 @@ pub(super) fn rebuild_from_a_bucket(lab: &Lab) -> Result<()> {
     run(&skep, &format!("swarm update --backup-to {to}"))?;
     refused(&skep, "secret rm swarm-key", "in use")?;
     refused(&skep, "service update -d --backup-password-secret swarm-key db", "cannot share")?;
+    refused(&skep, "service update -d --secret-add swarm-key db", "swarm-key")?;
     becomes("nothing is waited for", || run(&skep, "service why db"))?;
     create_secret(manager, "late", "in the second backup only")?;
     ensure!(warnings(manager, &["swarm", "backup"])?.is_empty());
