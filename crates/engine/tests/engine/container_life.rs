@@ -39,6 +39,12 @@ async fn exec_failures_and_terminals() {
         user: "web".into(),
         ..Default::default()
     };
+    let refused = machine.engine.exec_create(&id.0, config(&["true"])).await.unwrap();
+    machine.engine.pause_container(&id.0).await.unwrap();
+    assert!(machine.engine.exec_start(&refused, false, (0, 0)).await.is_err());
+    assert_eq!(machine.engine.exec_inspect(&refused).unwrap().exit_code, Some(126));
+    machine.engine.unpause_container(&id.0).await.unwrap();
+
     let exec = machine.engine.exec_create(&id.0, config(&["nosuch"])).await.unwrap();
     let error = machine.engine.exec_start(&exec, false, (0, 0)).await.unwrap_err();
     assert_eq!(

@@ -177,6 +177,15 @@ impl ExecRunner {
         Ok((!detach).then_some(attached))
     }
 
+    /// Gives an exec the exit code of a command that cannot be run, unless it has been started.
+    pub(crate) fn record_refused_start(&self, id: &str) {
+        self.table.update(id, |exec| {
+            if !exec.running {
+                exec.exit_code.get_or_insert(126);
+            }
+        });
+    }
+
     /// Starts an exec's shim and spawns a task that waits for its exit.
     async fn spawn_exec(
         self: &Arc<Self>,

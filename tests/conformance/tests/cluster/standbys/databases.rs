@@ -129,11 +129,10 @@ fn fail_over(lab: &Lab, recorder: &Recorder, fault: Fault) -> Result<()> {
     for (name, port, _) in DATABASES {
         let found = wait::until("its rows", || run(&own(new), &format!("exec {name}.1 rows")))?;
         let found: BTreeSet<&str> = found.lines().collect();
-        let mut owed = rows.iter().filter(|row| row.port == port && (row.at < snapshot_at || row.node == new.number()));
-        ensure!(
-            owed.find(|row| !found.contains(row.row.as_str())).is_none(),
-            "{name} lacks rows from before the snapshot"
-        );
+        let owed = rows.iter().filter(|row| row.port == port && (row.at < snapshot_at || row.node == new.number()));
+        let missing: Vec<_> = owed.filter(|row| !found.contains(row.row.as_str())).collect();
+        let summary = format!("{} rows such as {:?}", found.len(), found.first());
+        ensure!(missing.is_empty(), "{name} has {summary}, as of {snapshot_at:?}, and lacks {missing:?}");
     }
     let damage = own(new).ok(&["exec", "postgres.1", "psql", "-qAt", "-v", "ON_ERROR_STOP=1", "-c", AMCHECK])?;
     ensure!(damage.is_empty(), "{damage}");
