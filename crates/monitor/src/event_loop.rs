@@ -35,6 +35,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to keep reading output after the process has exited, in case other processes still hold its stdout or
 /// stderr open.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
+/// The most that a pipe holds, unless the host's limit was raised.
+const PIPE_BYTES_MAX: usize = 1024 * 1024;
 
 /// The lifecycle state of the container or exec process that the shim supervises.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -142,6 +144,7 @@ impl ShimEventLoop {
             if let ProcessLifecyclePhase::Ended { exit_code, at, seen } = self.process {
                 let drained = self.stdout.is_none() && self.stderr.is_none();
                 if drained || seen.elapsed() >= DRAIN_TIMEOUT {
+                    self.read_waiting_output()?;
                     if let Some(log) = &mut self.log {
                         log.flush_partial_lines(now());
                     }
@@ -149,6 +152,22 @@ impl ShimEventLoop {
                 }
             }
         }
+    }
+
+    /// Reads what is already in the pipes. On a busy host, the drain's time can pass while the shim does not run.
+    fn read_waiting_output(&mut self) -> Result<(), ShimError> {
+        for stream in [OutputStream::Stdout, OutputStream::Stderr] {
+            for _ in 0..PIPE_BYTES_MAX / READ_LENGTH {
+                let source = if stream == OutputStream::Stdout { &self.stdout } else { &self.stderr };
+                let Some(fd) = source else { break };
+                let ready = poll(&mut [PollFd::new(fd.as_fd(), PollFlags::POLLIN)], PollTimeout::ZERO);
+                if ready.map_err(ShimError::for_failed_step("poll"))? == 0 {
+                    break;
+                }
+                self.read_process_output(stream);
+            }
+        }
+        Ok(())
     }
 
     /// Sends the exit record to waiting clients, then flushes the remaining output to attached clients.
@@ -498,4 +517,33 @@ struct ClientPollEvents {
     readable: bool,
     writable: bool,
     hung_up: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::{Read, Write};
+    use std::os::unix::net::UnixStream;
+
+    #[test]
+    fn output_is_complete_even_if_the_shim_did_not_run_during_the_drain() {
+        let directory = tempfile::tempdir().unwrap();
+        let socket = directory.path().join("socket");
+        let mut shim = ShimEventLoop::new(UnixListener::bind(&socket).unwrap(), None, true, false).unwrap();
+        let mut client = UnixStream::connect(&socket).unwrap();
+        shim.accept_clients();
+        shim.clients[0].role = ClientProtocolPhase::Stream { stdin: false, stdout: true, stderr: true };
+        // The writer stays open, as it does in a child of the process.
+        let (reader, mut writer) = std::io::pipe().unwrap();
+        writer.write_all(&[b'x'; 2 * READ_LENGTH]).unwrap();
+        shim.stdout = Some(InheritedFd(reader.into()));
+        shim.process = ProcessLifecyclePhase::Ended { exit_code: 0, at: now(), seen: Instant::now() - DRAIN_TIMEOUT };
+
+        shim.run_until_process_exits().unwrap();
+        shim.clients[0].flush();
+        drop(shim);
+        let mut received = Vec::new();
+        client.read_to_end(&mut received).unwrap();
+        assert_eq!(received.iter().filter(|byte| **byte == b'x').count(), 2 * READ_LENGTH);
+    }
 }
