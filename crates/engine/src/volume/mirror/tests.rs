@@ -68,6 +68,10 @@ impl Pair {
         if !self.source.prepare().unwrap() {
             self.source.capture(watch::Sender::default()).unwrap();
         }
+        self.send(readable_bytes, loses_confirmation)
+    }
+
+    fn send(&mut self, readable_bytes: usize, loses_confirmation: bool) -> io::Result<u64> {
         let round = self.source.settle(true).unwrap();
         let (near, far) = UnixStream::pair().unwrap();
         let directory = self.mirror_dir();
@@ -207,11 +211,40 @@ fn a_promoted_mirror_takes_no_round_and_a_damaged_one_is_made_again() {
     assert!(pair.try_round(usize::MAX, false).unwrap_err().to_string().contains("has been made a volume"));
 }
 
+#[test]
+fn what_is_written_during_the_preparation_or_through_mmap_reaches_the_mirror() {
+    const MAPPED_WRITES: &str = "python3 -c \"import mmap, random
+file = open('table', 'r+b'); mapped = mmap.mmap(file.fileno(), 0)
+for _ in range(50): mapped[random.randrange(len(mapped))] ^= 1\"";
+    on_each_file_system(|file_system| {
+        let mut pair = Pair::new(file_system);
+        pair.scratch.shell("head -c 4M /dev/urandom >table");
+        let table = File::options().write(true).open(pair.scratch.volumes[0].join("table")).unwrap();
+        for _ in 0..5 {
+            std::thread::scope(|scope| {
+                let preparation = scope.spawn(|| pair.source.prepare().unwrap());
+                while !preparation.is_finished() {
+                    let size = table.metadata().unwrap().len();
+                    table.write_all_at(&rand::random::<[u8; 32]>(), rand::random_range(0..size)).unwrap();
+                    table.write_all_at(b"appended", size).unwrap();
+                }
+            });
+            pair.scratch.shell(MAPPED_WRITES);
+            pair.source.capture(watch::Sender::default()).unwrap();
+            pair.send(usize::MAX, false).unwrap();
+            assert!(pair.mirrored() == pair.original(), "{file_system}");
+        }
+    });
+}
+
 #[derive(Debug, Clone)]
 enum Step {
     Write(u64, usize, u8),
     Resize(u64),
     Punch(u64, u64),
+    Reserve(u64, u64),
+    /// The copies are updated as before a pause.
+    Prepare,
     /// The copies are updated, but no round is sent.
     Snapshot,
     Round,
@@ -224,6 +257,8 @@ fn step() -> impl Strategy<Value = Step> {
         4 => (offset(), 1..70_000_usize, 0..3_u8).prop_map(|(at, length, byte)| Step::Write(at, length, byte)),
         2 => offset().prop_map(Step::Resize),
         1 => (offset(), 1..300_000_u64).prop_map(|(at, length)| Step::Punch(at, length)),
+        1 => (offset(), 1..300_000_u64).prop_map(|(at, length)| Step::Reserve(at, length)),
+        2 => Just(Step::Prepare),
         2 => Just(Step::Snapshot),
         2 => Just(Step::Round),
         1 => Just(Step::Restart),
@@ -242,6 +277,8 @@ fn any_sequence_of_changes_to_a_file_reaches_the_mirror() {
                     Step::Write(at, length, byte) => file.write_all_at(&vec![byte; length], at).unwrap(),
                     Step::Resize(size) => file.set_len(size).unwrap(),
                     Step::Punch(at, length) => crate::volume::snapshot::file_content::punch_hole(&file, at..at + length).unwrap(),
+                    Step::Reserve(at, length) => rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), at, length).unwrap(),
+                    Step::Prepare => _ = pair.source.prepare().unwrap(),
                     Step::Snapshot => pair.source.capture(watch::Sender::default()).unwrap(),
                     Step::Restart => pair.source = new_source(&pair.scratch),
                     Step::Round => {

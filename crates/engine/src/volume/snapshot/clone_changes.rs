@@ -1,8 +1,8 @@
-//! Finds the blocks in which two clones of one file differ.
+//! Finds the blocks in which two clones of one file differ, and brings a clone up to date.
 
 use super::changed_blocks::ChangedBlocks;
 use super::file_content::{READ_BYTES, differing_ranges, next_data_offset, split_range};
-use crate::sys::file_extents::{Extent, read_extents};
+use crate::sys::file_extents::{Extent, clone_range, read_extents, write_back};
 use std::fs::File;
 use std::io;
 use std::ops::Range;
@@ -12,12 +12,45 @@ const XFS_MAGIC: u32 = 0x5846_5342;
 /// How much of a file is compared at once, which bounds the memory for the extents of a fragmented file.
 const WINDOW_BYTES: u64 = 64 << 20;
 
-/// Marks the blocks of `new` that may differ from `old`. Neither file may change meanwhile.
+pub(super) fn is_on_xfs(file: &File) -> io::Result<bool> {
+    Ok(rustix::fs::fstatfs(file)?.f_type as u32 == XFS_MAGIC)
+}
+
+/// Clones those blocks of `original` again that `clone` no longer shares with it, and reports each range to
+/// `on_change` first. Only for XFS. Cloning the whole file would take some microseconds for each of its extents.
+///
+/// Returns `false` if a range was refused, as happens when the original's size changes meanwhile. If the original is
+/// written meanwhile, the clone's content is undefined until the next update.
+pub(super) fn update_clone(
+    original: &File,
+    clone: &File,
+    size: u64,
+    mut on_change: impl FnMut(Range<u64>) -> io::Result<()>,
+) -> io::Result<bool> {
+    if clone.metadata()?.len() != size {
+        clone.set_len(size)?;
+    }
+    // A dirty page still shows the shared extent that it will replace.
+    [original, clone].into_iter().try_for_each(write_back)?;
+    let mut changed = ChangedBlocks::default();
+    mark_changes(original, clone, &mut changed)?;
+    let mut is_complete = true;
+    for range in changed.ranges().map(|range| range.start..range.end.min(size)) {
+        on_change(range.clone())?;
+        match clone_range(original, clone, range) {
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => is_complete = false,
+            other => other?,
+        }
+    }
+    Ok(is_complete)
+}
+
+/// Marks the blocks of `new` that may differ from `old`. A change that is made meanwhile may be missed.
 ///
 /// On XFS no data is read: two files differ only where they do not share their blocks on the disk. Other file systems
 /// relocate or compress data in the background, so there the content is compared.
 pub(super) fn mark_changes(old: &File, new: &File, changed: &mut ChangedBlocks) -> io::Result<()> {
-    let is_xfs = rustix::fs::fstatfs(new)?.f_type as u32 == XFS_MAGIC;
+    let is_xfs = is_on_xfs(new)?;
     let size = new.metadata()?.len();
     let mut offset = 0;
     loop {

@@ -19,6 +19,9 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use xattr::FileExt;
 
+/// A smaller file has so few extents that cloning it whole is quicker than finding its changes.
+const UPDATED_IN_PLACE_BYTES_MIN: u64 = 256 << 10;
+
 /// A device and an inode number.
 type FileId = (u64, u64);
 
@@ -28,7 +31,7 @@ pub(super) type Xattrs = Vec<(Vec<u8>, Vec<u8>)>;
 /// One walk over the volumes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Pass {
-    /// The containers run, and a capture follows. Files that the capture must clone again anyway are left to it.
+    /// The containers run, and a capture follows. Files that the capture must clone whole anyway are left to it.
     Prepare,
     /// The containers run, and no capture follows.
     CopyAll,
@@ -50,6 +53,7 @@ pub(crate) struct FileCopies {
     /// Outdated clones are removed after the pause, because releasing their extents takes as long as making new ones.
     outdated: Vec<u64>,
     has_reflinks: bool,
+    is_xfs: bool,
     copier: ContentCopier,
     next_number: u64,
 }
@@ -92,6 +96,7 @@ impl FileCopies {
             has_changes: false,
             flushed_before_s: HashMap::new(),
             outdated: Vec::new(),
+            is_xfs: clone_changes::is_on_xfs(&probe)?,
             has_reflinks: rustix::fs::ioctl_ficlone(tempfile::tempfile_in(directory)?, probe).is_ok(),
             copier: ContentCopier::new(cancelled),
             next_number: 0,
@@ -140,8 +145,13 @@ impl FileCopies {
             self.next_number
         });
         let mut copy = self.copies.remove(&key).unwrap_or_default();
-        if is_clean || !(self.has_reflinks && self.pass == Pass::Prepare) {
-            self.copy_content(&original, u64::try_from(stat.st_size).unwrap_or(0), &mut copy)?;
+        let size = u64::try_from(stat.st_size).unwrap_or(0);
+        // A clean file is cloned whole, because that waits for the writes in progress, and it is not read again.
+        let is_updated_in_place = self.is_xfs && !is_clean && size >= UPDATED_IN_PLACE_BYTES_MIN;
+        let is_left_to_capture = self.has_reflinks && self.pass == Pass::Prepare && !is_clean && !is_updated_in_place;
+        let is_done = is_updated_in_place && copy.is_clone && self.update_clone(&original, size, &mut copy)?;
+        if !is_done && !is_left_to_capture {
+            self.copy_content(&original, size, &mut copy)?;
         }
         copy.change_time = is_clean.then(|| change_time(&stat));
         copy.xattrs = read_xattrs(&original)?;
@@ -160,6 +170,17 @@ impl FileCopies {
         Ok(self.flushed_before_s.get(&device).copied().flatten())
     }
 
+    /// Returns `false` if the file must be cloned whole.
+    fn update_clone(&mut self, original: &File, size: u64, copy: &mut FileCopy) -> io::Result<bool> {
+        let clone = File::options().read(true).write(true).open(self.path(copy.number))?;
+        let is_complete = clone_changes::update_clone(original, &clone, size, |range| {
+            copy.remote.iter_mut().for_each(|remote| remote.changed.mark(range.clone()));
+            self.copier.report_progress()
+        })?;
+        copy.set_size(size);
+        Ok(is_complete || self.pass != Pass::Capture)
+    }
+
     fn copy_content(&mut self, original: &File, size: u64, copy: &mut FileCopy) -> io::Result<()> {
         let is_new = copy.number == 0 || copy.is_clone;
         if copy.is_clone {
@@ -175,14 +196,7 @@ impl FileCopies {
         if !copy.is_clone {
             self.copier.update(original, &file, size, copy.remote.as_mut().map(|remote| &mut remote.changed))?;
         }
-        copy.size = file.metadata()?.len();
-        if let Some(remote) = &mut copy.remote {
-            remote.shrunk_to = remote.shrunk_to.min(copy.size);
-            // Clones are compared with the one from before the file shrank, which hides content that has returned.
-            if copy.is_clone && remote.shrunk_to < remote.size {
-                remote.changed.mark(remote.shrunk_to..copy.size.min(remote.size));
-            }
-        }
+        copy.set_size(file.metadata()?.len());
         Ok(())
     }
 
@@ -217,6 +231,18 @@ impl FileCopies {
 
     fn path(&self, number: u64) -> PathBuf {
         self.directory.join(number.to_string())
+    }
+}
+
+impl FileCopy {
+    fn set_size(&mut self, size: u64) {
+        self.size = size;
+        let Some(remote) = &mut self.remote else { return };
+        remote.shrunk_to = remote.shrunk_to.min(size);
+        // Clones are compared with the one from before the file shrank, which hides content that has returned.
+        if self.is_clone && remote.shrunk_to < remote.size {
+            remote.changed.mark(remote.shrunk_to..size.min(remote.size));
+        }
     }
 }
 
