@@ -86,6 +86,14 @@ pub(crate) fn freeze(group: &str, frozen: bool) -> Result<()> {
     })
 }
 
+/// Thaws the cgroup and all below it, such as a paused container's. With cgroup v1, a frozen process does not die.
+pub(crate) fn thaw_all(group: &str) {
+    for directory in all_directories(group).into_iter().filter(|directory| directory.join("freezer.state").exists()) {
+        // The cgroup may have been removed meanwhile.
+        let _ = fs::write(directory.join("freezer.state"), "THAWED");
+    }
+}
+
 /// Every process in the group and below it.
 pub(crate) fn processes(group: &str) -> Vec<u32> {
     let mut pids: Vec<u32> = Vec::new();

@@ -217,6 +217,11 @@ impl Node {
         }
         first.kill()?;
         cgroups::freeze(&self.group(), false)?;
+        // A container that was paused must not run again before it dies, nor a lease process freeze it anew.
+        for pid in cgroups::processes(&self.group()) {
+            let _has_exited = signal(pid, Signal::SIGKILL).is_err();
+        }
+        cgroups::thaw_all(&self.group());
         if let Some(mut daemon) = state.daemon.take() {
             daemon.wait()?;
         }

@@ -56,17 +56,12 @@ pub fn abandoned() {
 
 /// Kills everything that runs on the lab's machines.
 pub(crate) fn end_processes(name: &str) {
-    for directory in cgroups::below(name) {
-        if let Some(machine) = directory.file_name().and_then(|name| name.to_str()) {
-            // A frozen process does not die.
-            let _ = cgroups::freeze(&format!("{name}/{machine}"), false);
-        }
-    }
     let inside = namespaces(name).into_iter().flat_map(|namespace| processes_in(&namespace));
     for pid in cgroups::processes(name).into_iter().chain(inside) {
         // Ignore processes that have already exited.
         let _ = signal(pid, Signal::SIGKILL);
     }
+    cgroups::thaw_all(name);
 }
 
 /// Removes a lab, its machines and all they made. One that is not there is no error.

@@ -68,8 +68,10 @@ pub(crate) fn configure(node: &Node, json: &str) -> Result<()> {
     node.start_daemon()
 }
 
-/// Fills a machine's disk, leaving `left_mib` MiB free.
+/// Fills a machine's disk, leaving `left_mib` MiB free. The lab must have [`skep_conformance::Options::images`].
 pub(crate) fn fill_disk(node: &Node, left_mib: u32) -> Result<()> {
+    let device = shell(node, "df --output=source /var/lib | tail -n 1")?;
+    ensure!(device.starts_with("/dev/loop"), "{device} is the host's disk, which a test must not fill");
     shell(node, &format!("cat /dev/zero >/var/lib/filler || truncate -s -{left_mib}M /var/lib/filler; sync")).map(drop)
 }
 
