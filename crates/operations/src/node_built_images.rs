@@ -125,6 +125,12 @@ async fn choose_image_build_for_service(
     }
     // A node whose clock is ahead must not keep later builds from being rolled out.
     let pin = PinnedImageRef { named_at: held.tag_timestamp(image).min(skep_os::now()), ..held.to_pinned_image_ref() };
+    // After a failover, the service runs a copy of the lost node's build.
+    let present_pin = present.and_then(|service| service.spec.task.container.image_pin.as_ref());
+    let is_down = node.status.state == NodeState::Down;
+    if let Some(pin) = present_pin.filter(|running| is_down && running.content == pin.content) {
+        return NodeBuiltImageLookupResult::To { pin: pin.clone(), worker: None };
+    }
     if let Some(reason) = refusal {
         return NodeBuiltImageLookupResult::Refused { pin, reason };
     }

@@ -1,4 +1,4 @@
-//! Collects the images that services are pinned to, which are those that no registry has.
+//! Collects the images of services that no registry has.
 
 use super::{TAGS_FILE, image_file_name};
 use crate::job_context::{JobContext, path_with_query};
@@ -6,6 +6,7 @@ use crate::node_requests;
 use skep_engine::StagedFiles;
 use skep_engine::image::ImageOfferedByPeer;
 use skep_model::id::NodeId;
+use skep_model::node::Role;
 use skep_model::node_images_and_volumes::{ImageOnNode, ImagesByNode, PinnedImageRef};
 use skep_model::service::Service;
 use skep_model::{Error, Result};
@@ -24,19 +25,23 @@ pub(super) async fn stage_images(context: &JobContext, files: &StagedFiles) -> R
     let mut done = BTreeSet::new();
     let mut warnings = Vec::new();
     let mut tags = BTreeMap::new();
-    let services = context.control.services();
-    for service in &services {
+    let is_manager = |id: &NodeId| context.control.node(id.as_str()).is_ok_and(|node| node.role == Role::Manager);
+    let mut builds = Vec::new();
+    for service in context.control.services() {
+        match build_of_service(&service, &inventories, is_manager) {
+            Ok(build) => builds.extend(build.map(|build| (service, build))),
+            Err(error) => warnings.push(missing_image_warning(&service, &error)),
+        }
+    }
+    for (service, pin) in builds.iter().filter(|(_, pin)| done.insert(pin.content.clone())) {
         let container = &service.spec.task.container;
-        let Some(pin) = container.image_pin.as_ref().filter(|pin| done.insert(pin.content.clone())) else { continue };
         let own = find_own_copy(context, pin);
         let id = match &own {
             Some(id) => id.clone(),
             None => match fetch(context, &inventories, &container.image, pin).await {
                 Ok(id) => id,
                 Err(error) => {
-                    let name = &service.spec.name;
-                    warnings
-                        .push(format!("it lacks the image of service {name}, so no old backup is removed: {error}"));
+                    warnings.push(missing_image_warning(service, &error));
                     continue;
                 }
             },
@@ -51,20 +56,52 @@ pub(super) async fn stage_images(context: &JobContext, files: &StagedFiles) -> R
             tracing::debug!(%error, image = id, "an image stays after the backup of the swarm");
         }
         staged.map_err(|error| error.context(format!("image {}", container.image)))?;
-        tags.extend(names_of_build(&services, pin).map(|name| (name, id.clone())));
+        tags.extend(names_of_build(&builds, pin).map(|name| (name, id.clone())));
     }
     files.add(TAGS_FILE, Cursor::new(serde_json::to_vec(&tags).map_err(io::Error::other)?)).await?;
     Ok(warnings)
 }
 
+fn missing_image_warning(service: &Service, error: &Error) -> String {
+    format!("it lacks the image of service {}, so no old backup is removed: {error}", service.spec.name)
+}
+
+/// Returns the build that a service runs, unless its image is from a registry. A service has no pin if it names an image
+/// by its ID, or if the builder was down when it was created.
+fn build_of_service(
+    service: &Service,
+    inventories: &ImagesByNode,
+    is_manager: impl Fn(&NodeId) -> bool,
+) -> Result<Option<PinnedImageRef>> {
+    let container = &service.spec.task.container;
+    let name = &container.image;
+    if container.image_pin.is_some() || name.contains('@') {
+        return Ok(container.image_pin.clone());
+    }
+    let all = || inventories.iter().flat_map(|(node, images)| images.iter().map(move |image| (node, image)));
+    if let Some((_, image)) = all().find(|(_, image)| image.id == *name) {
+        return Ok(Some(image.to_pinned_image_ref()));
+    }
+    let named: Vec<_> = all().filter(|(_, image)| image.matches_task_image(name, None)).collect();
+    if named.is_empty() || named.iter().any(|(_, image)| image.has_digest_in_same_repository(name)) {
+        return Ok(None);
+    }
+    // A restore names the image on a manager, whose builds every node trusts.
+    let newest = named.iter().filter(|(node, _)| is_manager(node)).max_by_key(|(_, image)| image.tag_timestamp(name));
+    let missing =
+        || Error::not_found(format!("only workers have {name}: build or load it on a manager, and deploy again"));
+    newest.map(|(_, image)| Some(image.to_pinned_image_ref())).ok_or_else(missing)
+}
+
 /// Lists the image names that mean this build in every service that uses them.
-fn names_of_build<'a>(services: &'a [Arc<Service>], build: &'a PinnedImageRef) -> impl Iterator<Item = &'a String> {
-    let pins = || {
-        let containers = services.iter().map(|service| &service.spec.task.container);
-        containers
-            .filter_map(|container| Some((&container.image, container.image_pin.as_ref()?.content == build.content)))
-    };
-    pins().map(|(name, _)| name).filter(move |name| pins().all(|(other, is_build)| other != *name || is_build))
+fn names_of_build<'a>(
+    builds: &'a [(Arc<Service>, PinnedImageRef)],
+    build: &'a PinnedImageRef,
+) -> impl Iterator<Item = &'a String> {
+    let uses =
+        || builds.iter().map(|(service, pin)| (&service.spec.task.container.image, pin.content == build.content));
+    let names = uses().map(|(name, _)| name).filter(|name| **name != build.id);
+    names.filter(move |name| uses().all(|(other, is_build)| other != *name || is_build))
 }
 
 fn is_pinned(image: &ImageOnNode, pin: &PinnedImageRef) -> bool {
@@ -97,4 +134,33 @@ async fn receive(context: &JobContext, node: &NodeId, offered: ImageOfferedByPee
     let path = path_with_query(NODE_IMAGE_PATH, &[("id", &offered.id)]);
     let connection = Box::pin(open_upgraded_connection(&context.control, node, &path)).await?;
     context.engine.images().receive_from_peer(offered, Box::new(connection)).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn build(image: &str) -> Result<Option<String>> {
+        let held = |id: &str, names: &[&str]| {
+            let names = names.iter().map(|name| (*name).to_owned()).collect();
+            ImageOnNode { id: id.into(), names, ..ImageOnNode::default() }
+        };
+        let pulled = format!("redis@sha256:{}", "0".repeat(64));
+        let inventories = [
+            ("manager".into(), vec![held("sha256:a", &["app:1"]), held("sha256:b", &["redis:7", &pulled])]),
+            ("worker".into(), vec![held("sha256:c", &["app:1", "tool:1"])]),
+        ];
+        let mut service = Service::default();
+        service.spec.task.container.image = image.into();
+        let found = build_of_service(&service, &inventories.into(), |node| node.as_str() == "manager")?;
+        Ok(found.map(|pin| pin.id))
+    }
+
+    #[test]
+    fn the_image_of_a_service_without_a_pin_is_included_or_missed() {
+        assert_eq!(build("app:1"), Ok(Some("sha256:a".into())));
+        assert_eq!(build("sha256:c"), Ok(Some("sha256:c".into())));
+        assert_eq!(build("redis:7"), Ok(None));
+        assert!(build("tool:1").unwrap_err().message.starts_with("only workers have tool:1"));
+    }
 }
