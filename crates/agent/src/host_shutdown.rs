@@ -1,6 +1,9 @@
 //! Coordinates stopping this node's tasks when the host shuts down. Each task is first removed from the load balancers
 //! and then stopped.
 
+use skep_model::task::Task;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -9,6 +12,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 /// How long a host shutdown waits for the load balancers to drain this node's tasks. The limit is needed because no
 /// manager responds when the whole swarm goes down at once.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+const STANDBY_LABEL: &str = "skep.standby";
 
 /// Handle for draining and stopping this node's tasks when the host shuts down. Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -16,6 +20,7 @@ pub struct HostShutdownHandle {
     requested: CancellationToken,
     draining: TaskTracker,
     stopping: TaskTracker,
+    has_standby: Arc<AtomicBool>,
 }
 
 /// One token for each phase of a host shutdown: draining and stopping. Each swarm task's control loop holds both
@@ -40,6 +45,16 @@ impl HostShutdownHandle {
     /// Returns when all tasks have stopped, after [`HostShutdownHandle::drain_tasks`].
     pub async fn wait_until_tasks_stopped(&self) {
         self.stopping.wait().await;
+    }
+
+    /// Whether a task that the shutdown has stopped belongs to a service with a standby.
+    pub fn has_stopped_task_with_standby(&self) -> bool {
+        self.has_standby.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn record_stopped_task(&self, task: &Task) {
+        self.has_standby
+            .fetch_or(task.service_labels.get(STANDBY_LABEL).is_some_and(|count| count == "1"), Ordering::SeqCst);
     }
 
     pub(crate) fn register_task_loop(&self) -> ShutdownPhaseTokens {

@@ -150,6 +150,7 @@ impl TaskLoop {
     async fn stop_for_host_shutdown(mut self, ShutdownPhaseTokens { draining, stopping }: ShutdownPhaseTokens) {
         if matches!(self.task.status.state, TaskState::Starting | TaskState::Running) {
             let outcome = self.drain_and_stop(draining).await;
+            self.shared.host_shutdown.record_stopped_task(&self.task);
             let next = next_transition(&TaskStateMachineInput {
                 status: &self.task.status,
                 desired: TaskState::Shutdown,

@@ -62,7 +62,8 @@ pub(crate) async fn stop_containers(engine: &Engine, roles: &SwarmMembership, fa
         engine.stop_for_host_shutdown(|info| info.plugin.is_empty()).await;
         // Plugins stop last, because they serve the other containers' volumes.
         engine.stop_for_host_shutdown(|_| true).await;
-        if tokio::time::timeout(STANDBY_WAIT_MAX, engine.wait_for_standby_updates()).await.is_err() {
+        let updated = engine.wait_for_standby_updates(tasks.has_stopped_task_with_standby());
+        if tokio::time::timeout(STANDBY_WAIT_MAX, updated).await.is_err() {
             tracing::warn!("a standby of this node's volumes lacks the last writes, which a failover would lose");
         }
     };

@@ -202,6 +202,17 @@ fn a_new_replica_takes_the_node_of_a_standby_only_as_its_last_choice() {
 }
 
 #[test]
+fn a_standby_with_backups_in_a_directory_gets_a_warning() {
+    let world = TestCluster::with_current_version_nodes(2);
+    let mut spec = spec_with_volumes("db", 1, &["data"]);
+    for (key, value) in [("skep.standby", "1"), ("skep.backup", "@daily"), ("skep.backup-to", "/backups")] {
+        spec = spec_with_label(spec, key, value);
+    }
+    let warnings = super::volume_reuse_warnings(&world.store, &spec, None);
+    assert!(warnings.iter().any(|warning| warning.contains("stay behind in a failover")), "{warnings:?}");
+}
+
+#[test]
 fn a_standby_without_a_node_says_why() {
     let mut world = TestCluster::with_current_version_nodes(2);
     let spec = constrained_to_node(spec_with_volumes("db", 1, &["data"]), "n2");

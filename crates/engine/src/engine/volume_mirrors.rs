@@ -42,6 +42,7 @@ impl Engine {
         let requested_at = Instant::now();
         let mut lock = self.volumes.mirrors.lock(id).await?;
         let volumes = self.resolve_mirrored_volumes(&request.volumes).await?;
+        self.volumes.mirrors.record_as_source(id);
         if !lock.source.as_ref().is_some_and(|source| source.is_of(&volumes)) {
             lock = self.create_mirror_source(id, lock, volumes).await?;
         }
@@ -134,9 +135,10 @@ impl Engine {
         Ok(sent_bytes)
     }
 
-    /// Waits until the standbys of this node's volumes have all that was written before this call.
-    pub async fn wait_for_standby_updates(&self) {
-        self.volumes.mirrors.wait_for_new_snapshots().await;
+    /// Waits until the standbys of this node's volumes have all that was written before this call. `expects_one`
+    /// says that there is a standby, which a daemon that has just started does not know of yet.
+    pub async fn wait_for_standby_updates(&self, expects_one: bool) {
+        self.volumes.mirrors.wait_for_new_snapshots(expects_one).await;
     }
 
     /// Receives one round of a mirror. Dropping the future aborts the transfer.

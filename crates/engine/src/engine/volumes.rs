@@ -1,11 +1,12 @@
 //! The engine's volume operations.
 
 use super::Engine;
-use crate::container::{ContainerHandles, ContainerStartGuard};
+use crate::container::{ContainerHandles, ContainerStartGuard, RemoveOptions};
 use crate::mutex::lock_ignoring_poison;
 use crate::volume::locks::VolumeLockPurpose;
 use async_trait::async_trait;
-use skep_model::container::ContainerInfo;
+use skep_model::container::{ContainerInfo, ContainerStatus};
+use skep_model::task::SERVICE_ID_LABEL;
 use skep_model::volume::VolumeInfo;
 use skep_model::{Result, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
@@ -94,6 +95,9 @@ impl Engine {
     }
 
     pub async fn volume_remove(&self, name: &str, force: bool) -> Result<()> {
+        if self.find_volume_on_this_host(name).is_some_and(|volume| volume.stale_since.is_set()) {
+            self.remove_ended_tasks_of_volume(name).await?;
+        }
         let volumes = self.volumes.clone();
         let name = name.to_owned();
         let users = self.registry.clone();
@@ -101,6 +105,21 @@ impl Engine {
         self.shared.tasks.run_to_completion(async move { volumes.remove(&name, force, &*users).await }).await?;
         if let Some(removed) = known {
             self.notify_volume_watcher(&removed).await;
+        }
+        Ok(())
+    }
+
+    /// Removes the containers that use a volume, if all of them are ended tasks. The swarm keeps those only as history.
+    async fn remove_ended_tasks_of_volume(&self, volume: &str) -> Result<()> {
+        let mut users = self.list_containers();
+        users.retain(|info| info.mounts.iter().any(|mount| mount.name == volume));
+        let is_ended_task = |info: &Arc<ContainerInfo>| {
+            info.state.status == ContainerStatus::Exited && info.config.labels.contains_key(SERVICE_ID_LABEL)
+        };
+        if users.iter().all(is_ended_task) {
+            for info in users {
+                self.remove_container(info.id.as_str(), RemoveOptions { force: false, volumes: true }).await?;
+            }
         }
         Ok(())
     }

@@ -111,7 +111,8 @@ impl RepositoryAccess {
                 (ErrorKind::NotFound, ": give the destination of the backups, followed by /_swarm".to_owned())
             }
             RepositoryError::Missing if self.is_directory() => {
-                (ErrorKind::NotFound, ": the first backup creates it, and --node names another node".to_owned())
+                let elsewhere = "backups from before a move or a failover are on the previous node: give --node";
+                (ErrorKind::NotFound, format!(": the first backup creates it; {elsewhere}"))
             }
             RepositoryError::Missing => (ErrorKind::NotFound, ": the first backup creates it".to_owned()),
             RepositoryError::WrongPassword => match &self.password_secret {

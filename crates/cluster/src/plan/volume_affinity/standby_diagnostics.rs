@@ -3,6 +3,7 @@
 use super::standbys::standby_node_problem;
 use super::volume_moves::hypothetical_next_task;
 use crate::plan::node_suitability::{SchedulerFilters, node_display_name};
+use crate::service_label_parsing::parse_backup_plan;
 use crate::standbys::{
     AutomaticFailover, decide_automatic_failover, failover_obstacle, find_standby_of_record, format_seconds,
     is_primary_lost, lost_time, service_policy, standby_records, standbys_of_service,
@@ -37,6 +38,17 @@ pub(super) fn too_few_nodes_warning(store: &Store, service: &Service) -> Option<
              nodes of its own. Add nodes, or put {{{{.Task.Slot}}}} in the name."
         )
     })
+}
+
+/// Warns that backups in a directory do not fail over with their service.
+pub(super) fn local_backups_warning(service: &Service) -> Option<String> {
+    service_policy(service)?;
+    let plan = parse_backup_plan(&service.spec.labels).ok()?.filter(|plan| plan.has_directory_destination())?;
+    Some(format!(
+        "the backups of service {} stay behind in a failover, unless {} is the same file system on every node: use a \
+         bucket, or mount one.",
+        service.spec.name, plan.to
+    ))
 }
 
 /// Whether a failover of this volume is in progress, or will begin without a user.

@@ -31,6 +31,8 @@ const DIRECTORY: &str = ".mirrors";
 pub(crate) struct Mirrors {
     directory: PathBuf,
     slots: Mutex<BTreeMap<String, Slot>>,
+    /// For each mirror that this node sends: when it began the last snapshot that the target has confirmed, if any.
+    confirmed: watch::Sender<BTreeMap<String, Option<Instant>>>,
 }
 
 #[derive(Default)]
@@ -41,8 +43,6 @@ struct Slot {
     removed: CancellationToken,
     /// Cancelled when the next operation asks for the lock.
     superseded: CancellationToken,
-    /// If this node is the source: when it began the last snapshot that the target has confirmed.
-    confirmed: watch::Sender<Option<Instant>>,
 }
 
 /// Exclusive access to one mirror.
@@ -57,7 +57,7 @@ pub(crate) struct MirrorLock {
 
 impl Mirrors {
     pub(super) fn new(volumes: &Path) -> Self {
-        Self { directory: volumes.join(DIRECTORY), slots: Mutex::default() }
+        Self { directory: volumes.join(DIRECTORY), slots: Mutex::default(), confirmed: watch::Sender::default() }
     }
 
     /// Returns the directory in which the mirror `id` is stored, if this node is its target.
@@ -95,24 +95,26 @@ impl Mirrors {
         source.lock_owned().await
     }
 
-    pub(crate) fn record_confirmed_snapshot(&self, id: &str, begun_at: Instant) {
-        if let Some(slot) = lock_ignoring_poison(&self.slots).get(id) {
-            slot.confirmed.send_replace(Some(begun_at));
-        }
+    pub(crate) fn record_as_source(&self, id: &str) {
+        self.confirmed.send_modify(|all| _ = all.entry(id.to_owned()).or_default());
     }
 
-    /// Waits until each target that has confirmed a snapshot has one that was begun after this call.
-    pub(crate) async fn wait_for_new_snapshots(&self) {
-        let now = Instant::now();
-        let mirrors: Vec<_> =
-            lock_ignoring_poison(&self.slots).values().map(|slot| slot.confirmed.subscribe()).collect();
-        for mut confirmed in mirrors {
-            let _is_removed = confirmed.wait_for(|at| at.is_none_or(|at| at >= now)).await.is_err();
-        }
+    pub(crate) fn record_confirmed_snapshot(&self, id: &str, begun_at: Instant) {
+        self.confirmed.send_modify(|all| all.get_mut(id).into_iter().for_each(|at| *at = Some(begun_at)));
+    }
+
+    /// Waits until each target has confirmed a snapshot that was begun after this call. With `expects_one`, there must
+    /// be a target.
+    pub(crate) async fn wait_for_new_snapshots(&self, expects_one: bool) {
+        let now = Some(Instant::now());
+        let mut confirmed = self.confirmed.subscribe();
+        let done = confirmed.wait_for(|all| all.values().all(|at| *at >= now) && !(expects_one && all.is_empty()));
+        done.await.expect("the mirrors own the sender");
     }
 
     pub(crate) fn forget(&self, id: &str) {
         lock_ignoring_poison(&self.slots).remove(id);
+        self.confirmed.send_modify(|all| _ = all.remove(id));
     }
 
     /// Lists the mirrors that this daemon has worked on.

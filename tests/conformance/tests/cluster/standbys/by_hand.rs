@@ -62,6 +62,7 @@ pub(super) fn failover_and_drain(lab: &Lab) -> Result<()> {
     all_ready(lab, 1)?;
     ensure!(updated_standby(manager)?["Node"] == "h2");
     ensure!(copies(manager)?.contains("log h2 stale\nlog h3 current"));
+    wait::until("the removal of a stale copy", || run(second, "volume rm data"))?;
     in_task(manager, "echo last >/log/last")?;
     let kept = content(manager)?;
     run(&skep, "node update --availability drain h3")?;
@@ -103,7 +104,7 @@ pub(super) fn relayed(lab: &Lab) -> Result<()> {
 
     // No exec fails because of the pauses, and a restarted daemon sends no file again.
     for number in 0..100 {
-        in_task(manager, &format!("echo {number} >/log/a"))?;
+        ensure!(in_task(manager, &format!("echo {number} | tee /log/a"))? == number.to_string());
     }
     let table = format!("find {VOLUMES}/.mirrors -size +8M -printf '%i %T@'");
     let before = shell(manager, &table)?;
@@ -141,8 +142,12 @@ pub(super) fn shut_down(lab: &Lab) -> Result<()> {
     skep.ok(&create.split(' ').chain([script]).collect::<Vec<_>>())?;
     runs_on(manager, "h2")?;
     becomes(" old (every ", || run(&skep, "volume ls --swarm"))?;
-    set_state(worker, "stopping")?;
+    // The harder case: the daemon that stops the task has sent no update before.
     worker.stop_daemon()?;
+    set_state(worker, "stopping")?;
+    let program = worker.scratch().join("skep").display().to_string();
+    let output = worker.spawn_beside_daemon(&[&program, "host-shutdown"])?.wait_with_output()?;
+    ensure!(output.status.success(), "{output:?}");
     worker.power_off()?;
     becomes("skep volume failover db", || why(manager, "db"))?;
     run(&skep, "volume failover --force --quiet db")?;
