@@ -22,7 +22,7 @@ export const taskName = (task, service, node) => `${service?.Spec.Name ?? task.S
 /** @param {Item} task */
 export function taskTone(task) {
   const state = task.Status.State;
-  if (['failed', 'rejected'].includes(state) || (state === 'pending' && task.Status.Err)) return 'bad';
+  if (['failed', 'rejected'].includes(state) || (['pending', 'running'].includes(state) && task.Status.Err)) return 'bad';
   if (['shutdown', 'complete', 'orphaned'].includes(state)) return 'soft';
   return state === 'running' && ['running', 'complete'].includes(task.DesiredState) ? 'good' : 'busy';
 }

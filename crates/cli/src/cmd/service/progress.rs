@@ -5,7 +5,7 @@ use crate::client::{build_query_string, encode_filters};
 use crate::{Client, CommandResult};
 use skep_api_types::service::{RestartPolicy, Service};
 use skep_api_types::task::Task;
-use skep_model::task::{NOT_LISTENING, STARTED_WITHOUT_LISTENER};
+use skep_model::task::{FROZEN, NOT_LISTENING, STARTED_WITHOUT_LISTENER};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -172,7 +172,8 @@ pub(crate) fn compute_progress<'a>(service: &Service, tasks: impl Iterator<Item 
     ServiceProgress {
         wanted: number.map_or(slots.len(), |number| usize::try_from(number).unwrap_or(usize::MAX)),
         running: count(&|task| {
-            task.status.state == "running" && task.desired_state == "running" && !is_not_listening(task)
+            let serves = !is_not_listening(task) && task.status.err != FROZEN;
+            task.status.state == "running" && task.desired_state == "running" && serves
         }),
         over: count(&is_over),
         completed: completed.len(),
