@@ -6,6 +6,7 @@
 
 mod apparmor;
 mod arm64;
+mod lease;
 mod limits;
 mod mesh;
 mod reboot;
@@ -27,8 +28,8 @@ const CHECKS: [(&str, Check); 4] = [
     ("mesh_with_ipvs", mesh::run),
     ("restart_of_the_unit", restart::run),
 ];
-/// Its database is built natively.
-const AMD64_CHECKS: &[(&str, Check)] = &[("reboot", reboot::run)];
+/// These share images with the native nodes.
+const AMD64_CHECKS: &[(&str, Check)] = &[("lease", lease::run), ("reboot", reboot::run)];
 const ARM64_CHECKS: &[(&str, Check)] = &[("processes", arm64::processes), ("mixed_swarm", arm64::mixed_swarm)];
 
 /// The guest, and the lab with the manager `h1` and the worker `h2`. The guest is dropped first.
