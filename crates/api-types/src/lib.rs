@@ -9,6 +9,7 @@
 // Lets `wire!` name this crate in the same way here and in other crates.
 extern crate self as skep_api_types;
 
+pub mod alert;
 pub mod certificate;
 pub mod container;
 pub mod image;

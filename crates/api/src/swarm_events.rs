@@ -6,6 +6,7 @@ use crate::json::event::{
 use skep_engine::Engine;
 use skep_manager::ControlApi;
 use skep_manager::control::{ChangedObjects, ObjectKind};
+use skep_operations::alerts::records::is_alert_state;
 use skep_os::now;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -54,7 +55,8 @@ fn snapshot_swarm_object(control: &ControlApi, (kind, id): &SwarmObjectKey) -> O
         // Networks cannot be updated. Their version only changes with the last allocated address.
         ObjectKind::Network => control.network(id).ok().map(|network| snapshot_named_object(0, &network.spec.name)),
         ObjectKind::Secret => {
-            control.secret(id).ok().map(|one| snapshot_named_object(one.meta.version, &one.spec.name))
+            let secret = control.secret(id).ok().filter(|one| !is_alert_state(&one.spec.name));
+            secret.map(|one| snapshot_named_object(one.meta.version, &one.spec.name))
         }
         ObjectKind::Config => {
             control.config(id).ok().map(|one| snapshot_named_object(one.meta.version, &one.spec.name))

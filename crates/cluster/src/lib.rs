@@ -5,6 +5,7 @@
 //! bytes on every manager.
 
 pub mod affected_nodes;
+pub mod alerts;
 pub mod edit;
 pub mod https_routing_table;
 pub mod id_source;

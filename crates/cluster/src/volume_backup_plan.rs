@@ -11,6 +11,13 @@ use skep_model::volume_mounts::SlotVolumeMounts;
 use skep_model::{Error, Result, Timestamp};
 use std::sync::Arc;
 
+/// The key of the last backup's error in a service's map of background job errors.
+pub const FAILURE_TOPIC: &str = "backup";
+/// The key for an error about an unusable backup destination.
+pub const DESTINATION_TOPIC: &str = "backup destination";
+/// The key for a failed check of a repository.
+pub const CHECK_TOPIC: &str = "backup check";
+
 /// Domains of S3-compatible providers, each with the number of DNS labels that precede it in an endpoint's host name.
 const ENDPOINT_DOMAINS: [(&str, usize); 8] = [
     ("digitaloceanspaces.com", 1),

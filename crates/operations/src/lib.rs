@@ -1,7 +1,8 @@
 //! Swarm operations that are shared by the API handlers and the leader's background jobs: choosing which node-built
-//! image a service runs, sending requests to other nodes, describing volume backups, storing releases, and the state of
-//! HTTPS certificates.
+//! image a service runs, sending requests to other nodes, describing volume backups, storing releases, alerts, and the
+//! state of HTTPS certificates.
 
+pub mod alerts;
 pub mod backup;
 pub mod certificates;
 pub mod mirror_relay;

@@ -5,7 +5,7 @@ use skep_manager::ControlApi;
 use skep_model::release::{RELEASE_IMAGES_LABEL, RELEASE_PREFIX, is_release};
 use skep_model::secret::{Secret, SecretSpec};
 use skep_model::{Error, Result, Timestamp};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The label that names the stack that an object belongs to.
 pub const STACK_LABEL: &str = "com.docker.stack.namespace";
@@ -44,6 +44,21 @@ pub fn list_releases(control: &ControlApi, stack: &str) -> Result<Vec<StoredRele
     let mut releases: Vec<StoredRelease> = control.secrets().iter().filter_map(|secret| read(secret)).collect();
     releases.sort_by_key(|release| release.number);
     Ok(releases)
+}
+
+/// Returns the newest release of each stack, without its content.
+pub fn newest_releases(control: &ControlApi) -> BTreeMap<String, StoredRelease> {
+    let mut newest = BTreeMap::<String, StoredRelease>::new();
+    for secret in control.secrets() {
+        let Some(stack) = secret.spec.labels.get(STACK_LABEL) else { continue };
+        let Some(number) = release_number(&secret.spec, stack) else { continue };
+        if newest.get(stack).is_none_or(|known| known.number < number) {
+            let status = secret.spec.labels.get(STATUS_LABEL).cloned().unwrap_or_default();
+            let release = StoredRelease { number, status, created_at: secret.meta.created_at, content: Vec::new() };
+            newest.insert(stack.clone(), release);
+        }
+    }
+    newest
 }
 
 fn release_number(secret: &SecretSpec, stack: &str) -> Option<u64> {

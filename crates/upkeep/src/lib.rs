@@ -5,6 +5,7 @@
 //! each volume move, and several for each standby. A job keeps its essential state in the Raft store, so the next leader resumes it. Any node may
 //! also run [`auto_prune_images`].
 
+mod alerts;
 mod backups;
 mod bucket;
 mod certificates;
@@ -29,6 +30,7 @@ use skep_manager::volumes::MarkVolumeStaleRequest;
 use skep_manager::{ControlApi, backup_plan, parse_tag_poll_interval, service_https_routes};
 use skep_model::id::{NodeId, ServiceId};
 use skep_model::service::Service;
+use skep_operations::alerts::settings::AlertSettings;
 use skep_operations::certificates::hosts::Challenge;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -41,6 +43,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum UpkeepJob {
+    Alerts,
     PeerCertificate,
     Certificate {
         host: String,
@@ -92,6 +95,7 @@ pub async fn run_leader_jobs(
 async fn desired_jobs(control: &ControlApi) -> BTreeSet<UpkeepJob> {
     let mut desired_jobs = BTreeSet::from([UpkeepJob::CertificateReports, UpkeepJob::CertificateCleanup]);
     desired_jobs.insert(UpkeepJob::SwarmBackups);
+    desired_jobs.extend(AlertSettings::read(control).has_receiver().then_some(UpkeepJob::Alerts));
     let services = job_context::supported_services(control);
     let hosts = certificates::hosts_to_order(control, &services);
     desired_jobs.extend(hosts.into_iter().map(|(host, challenge)| UpkeepJob::Certificate { host, challenge }));
@@ -136,7 +140,8 @@ fn status_keys_for_job_errors(job: &UpkeepJob) -> Vec<String> {
     match job {
         UpkeepJob::Tag(_) => vec![follow_image_tags::TOPIC.into()],
         UpkeepJob::Backups(_) => backups::TOPICS.map(str::to_owned).into(),
-        UpkeepJob::PeerCertificate
+        UpkeepJob::Alerts
+        | UpkeepJob::PeerCertificate
         | UpkeepJob::Certificate { .. }
         | UpkeepJob::CertificateReports
         | UpkeepJob::CertificateCleanup
@@ -159,6 +164,7 @@ async fn run_job_in_span(context: Arc<JobContext>, identity: Identity, job: Upke
 /// starts the job again.
 fn run_job(context: Arc<JobContext>, identity: Identity, job: UpkeepJob) -> BoxFuture<'static, ()> {
     match job {
+        UpkeepJob::Alerts => async move { alerts::run(&context.control).await }.boxed(),
         UpkeepJob::PeerCertificate => {
             async move { certificates::ensure_proxy_peer_certificate(&context).await }.boxed()
         }

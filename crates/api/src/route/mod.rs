@@ -1,6 +1,7 @@
 //! The request handlers. Each one only parses the request, calls the backend and converts the result.
 
 pub(crate) mod access_log;
+pub(crate) mod alerts;
 pub(crate) mod build;
 mod build_options;
 pub(crate) mod buildkit;

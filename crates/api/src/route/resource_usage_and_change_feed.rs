@@ -3,6 +3,7 @@
 use super::node_queries::get_json_from_all_nodes;
 use crate::backend::ApiBackend;
 use crate::error::{HandlerResult, ok_json};
+use crate::extractors::QueryParams;
 use crate::node_forwarding::is_task_container;
 use axum::body::Body;
 use axum::extract::State;
@@ -34,8 +35,11 @@ pub(crate) async fn get_resource_usage(State(backend): State<ApiBackend>) -> Han
     ok_json(&json!({"Nodes": [own]}))
 }
 
-pub(crate) async fn local_resource_usage(State(backend): State<ApiBackend>) -> HandlerResult {
-    ok_json(&measure_resource_usage(&backend, is_task_container).await?)
+/// With `containers=0`, only the host is measured.
+pub(crate) async fn local_resource_usage(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerResult {
+    let is_shown: fn(&ContainerInfo) -> bool =
+        if query.get_bool_or("containers", true) { is_task_container } else { |_| false };
+    ok_json(&measure_resource_usage(&backend, is_shown).await?)
 }
 
 async fn measure_resource_usage(backend: &ApiBackend, is_shown: fn(&ContainerInfo) -> bool) -> Result<Value> {

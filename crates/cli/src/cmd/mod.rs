@@ -1,6 +1,7 @@
 //! The subcommand implementations, one module per object type. Each builds a request and prints the response, and
 //! contains no business logic.
 
+mod alert;
 mod build;
 mod certificate;
 mod compose;
@@ -132,6 +133,7 @@ pub(crate) async fn dispatch(parsed: SkepCli, edition: Edition) -> CommandResult
         TopLevelCommand::Service(verb) => service::dispatch(client, verb).await,
         TopLevelCommand::Stack(verb) => stack::dispatch(client, verb).await,
         TopLevelCommand::Secret(verb) => secret::dispatch_secret(client, verb).await,
+        TopLevelCommand::Alert(verb) => alert::dispatch(client, verb).await,
         TopLevelCommand::Certificate(verb) => certificate::dispatch(client, verb).await,
         TopLevelCommand::Config(verb) => secret::dispatch_config(client, verb).await,
         TopLevelCommand::System(verb) => system::dispatch(client, verb).await,

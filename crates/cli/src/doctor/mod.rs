@@ -3,6 +3,7 @@
 //! [`host_facts`] collects the data, [`host_checks`] and [`swarm_checks`] evaluate it without I/O, and this module
 //! prints the results.
 
+mod alert_checks;
 mod finding;
 mod host_checks;
 mod host_facts;
@@ -80,7 +81,10 @@ async fn fetch_swarm_facts(client: &Client) -> SwarmFacts {
     let health = ask("/skep/nodes/health").await;
     let services = ask("/services").await;
     let volumes = ask("/skep/volumes?all=1").await;
-    SwarmFacts { nodes: ask("/nodes").await, health, swarm: ask("/swarm").await, services, volumes }
+    let alerts = ask("/skep/alerts").await;
+    let alert_settings = ask("/skep/alerts/settings").await;
+    let nodes = ask("/nodes").await;
+    SwarmFacts { nodes, health, swarm: ask("/swarm").await, services, volumes, alerts, alert_settings }
 }
 
 fn finding_to_json(finding: &Finding) -> Value {

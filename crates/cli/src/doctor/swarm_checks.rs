@@ -27,6 +27,9 @@ pub(super) struct SwarmFacts {
     pub(super) services: Value,
     /// The response of `GET /skep/volumes?all=1`.
     pub(super) volumes: Value,
+    /// The responses of `GET /skep/alerts` and `GET /skep/alerts/settings`.
+    pub(super) alerts: Value,
+    pub(super) alert_settings: Value,
 }
 
 /// Runs the swarm checks of `skep doctor`. `section` is the `Swarm` object of `/info`, and `facts` is available only on
@@ -54,6 +57,7 @@ pub(super) fn run_swarm_checks(section: &Value, facts: Option<&SwarmFacts>, now:
             found.extend(check_clock_skew(facts));
             found.extend(check_certificates(facts, now));
             found.extend(super::volume_checks::run_volume_checks(&facts.services, &facts.volumes));
+            found.extend(super::alert_checks::run_alert_checks(&facts.alerts, &facts.alert_settings));
             found
         }
         (state, None) => {

@@ -1,5 +1,6 @@
 //! The clap definition of every subcommand and flag. Help, shell completion and man pages are generated from it.
 
+pub(crate) mod alert;
 pub(crate) mod build_limits;
 pub(crate) mod builder;
 mod buildx;
@@ -205,6 +206,9 @@ pub(crate) enum TopLevelCommand {
     /// Manage secrets
     #[command(subcommand)]
     Secret(swarm::SecretCommand),
+    /// List the swarm's problems, and have them sent to a webhook
+    #[command(subcommand)]
+    Alert(alert::AlertCommand),
     /// Manage the certificates of HTTPS routes
     #[command(subcommand)]
     Certificate(certificate::CertificateCommand),

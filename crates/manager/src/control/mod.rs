@@ -4,6 +4,7 @@
 //! `name` arguments take a full id, an exact name or a unique id prefix. Errors use Docker's wording (`service x not
 //! found`, `rpc error: code = ... desc = ...`).
 
+mod alert_queries;
 mod demotion;
 mod https_routes;
 mod images_and_jobs;
@@ -45,7 +46,8 @@ pub use skep_cluster::service_label_parsing::{
     parse_tag_poll_interval,
 };
 pub use skep_cluster::store_command::ObjectKind;
-pub use skep_cluster::{https_routing_table::service_https_routes, standbys, volumes};
+pub use skep_cluster::volume_backup_plan::{CHECK_TOPIC, DESTINATION_TOPIC, FAILURE_TOPIC};
+pub use skep_cluster::{alerts, https_routing_table::service_https_routes, standbys, volumes};
 pub use standby_records::{StandbyOverview, StandbyWork};
 pub use swarm_settings::{CredentialsToRotate, JoinTokens};
 

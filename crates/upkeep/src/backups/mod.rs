@@ -11,7 +11,7 @@ mod user_requests;
 
 use crate::job_context::{JobContext, TICK};
 use replica_volumes::{list_replica_volumes, record_backup_time};
-use repository_check::CHECK_TOPIC;
+use skep_manager::control::{CHECK_TOPIC, DESTINATION_TOPIC, FAILURE_TOPIC};
 use skep_manager::{VolumeBackupPlan, backup_plan};
 use skep_model::id::{NodeId, ServiceId};
 use skep_model::job_schedule::BackupStatus;
@@ -25,10 +25,6 @@ pub use swarm::fetch_swarm_backup;
 pub(crate) use swarm::run_swarm_backup_schedule;
 pub use user_requests::BackupRequestHandler;
 
-/// The key under which the last backup's error is stored in the service's map of background job errors.
-const FAILURE_TOPIC: &str = "backup";
-/// The key for an error about an unusable backup destination in the service's map of background job errors.
-const DESTINATION_TOPIC: &str = "backup destination";
 /// The key under which the warnings of a successful backup are stored. They are kept in the same per-service map as the
 /// errors of background jobs.
 const NOTE_TOPIC: &str = "backup note";

@@ -1,5 +1,6 @@
 //! Reads a service's restic repository back on a schedule, and records a failure where `skep service why` shows it.
 
+use super::CHECK_TOPIC;
 use super::replica_backup::wait_for_node_connection;
 use super::replica_volumes::list_replica_volumes;
 use super::repository_access::RepositoryAccess;
@@ -11,9 +12,6 @@ use skep_model::{Result, Timestamp};
 use skep_operations::backup::repository::RepositoryAction;
 use skep_os::now;
 use std::collections::BTreeSet;
-
-/// The key under which a failed check is stored in the service's map of background job errors.
-pub(super) const CHECK_TOPIC: &str = "backup check";
 
 /// Checks the repository if that is due. `checked_at` is the end of this leader's last check.
 pub(super) async fn check_if_due(

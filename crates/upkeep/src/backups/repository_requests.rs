@@ -1,7 +1,8 @@
 //! Handles API requests to list, check and restore the backups in a restic repository. This runs on any manager.
 
+use super::CHECK_TOPIC;
 use super::repository_access::{RepositoryAccess, repository_location, validate_location};
-use super::repository_check::{CHECK_TOPIC, nodes_that_read};
+use super::repository_check::nodes_that_read;
 use crate::job_context::JobContext;
 use skep_manager::{ControlApi, backup_plan};
 use skep_model::service::Service;

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")]
 
 mod addresses;
+mod alerts;
 mod attachable;
 mod balancing;
 mod churn;
@@ -63,6 +64,7 @@ const LONG: &[&str] = &[
     "an_unreachable_manager_is_logged_once",
     "a_storm_leaves_no_difference",
     "a_worker_behind_a_slow_line_gets_what_it_needs",
+    "alerts_of_every_cause_arrive_once",
     "another_managers_address_is_no_second_vote",
     "console_in_chromium",
     "course_8_networks",
@@ -144,6 +146,7 @@ fn main() {
         versions::SCENARIOS,
         upgrade::SCENARIOS,
         standbys::SCENARIOS,
+        alerts::SCENARIOS,
         database::SCENARIOS,
         deploy::SCENARIOS,
         everyday::SCENARIOS,

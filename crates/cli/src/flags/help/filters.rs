@@ -13,6 +13,7 @@ pub(super) const FILTERS: &[(&[&str], &str)] = &[
     (&["node ps", "service ps", "stack ps"], "desired-state, id, label, name, node"),
     (&["service ls", "stack services"], "id, label, mode, name"),
     (&["secret ls", "config ls"], "id, label, name"),
+    (&["alert ls"], "kind"),
     (&["certificate ls"], "host, service, state"),
     (
         &["events", "system events"],

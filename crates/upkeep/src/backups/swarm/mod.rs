@@ -7,12 +7,13 @@ mod restore;
 
 use super::RETRY;
 use super::repository_access::RepositoryAccess;
-use crate::job_context::{JobContext, TICK, supported_services};
+use crate::job_context::{JobContext, TICK, TROUBLE_LENGTH_MAX, supported_services};
 use local_repository::LocalRepository;
 pub use restore::fetch_swarm_backup;
 use skep_engine::StagedFiles;
 use skep_manager::{ControlApi, VolumeBackupPlan, backup_plan};
 use skep_model::{Error, Result, Timestamp};
+use skep_operations::alerts::records::update_status;
 use skep_operations::backup::BackupReport;
 use skep_os::now;
 use skep_restic::{BackupSource, NewBackup, Repository};
@@ -21,8 +22,8 @@ use std::io::{self, Cursor};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// The key of the swarm's failed backup among the background job errors of each service that has backups. The swarm has
-/// no such map of its own, and those services' backups cannot be opened without the passwords in it.
+/// The key of the swarm's failed backup among the background job errors of each service that has backups. Their backups
+/// cannot be opened without the passwords in it.
 pub(super) const SWARM_TOPIC: &str = "backup of the swarm";
 /// No service can have this name.
 const REPOSITORY_NAME: &str = "_swarm";
@@ -130,6 +131,11 @@ fn as_problem(outcome: &Result<BackupReport>) -> Result<()> {
 }
 
 async fn record_outcome(context: &JobContext, outcome: &Result<()>) {
+    let reason = outcome.as_ref().err().map(|error| error.message.chars().take(TROUBLE_LENGTH_MAX).collect());
+    let reason: String = reason.unwrap_or_default();
+    if let Err(error) = update_status(&context.control, |status| status.swarm_backup_error.clone_from(&reason)).await {
+        tracing::debug!(%error, "cannot store the outcome of the swarm's backup");
+    }
     for service in supported_services(&context.control) {
         if service.troubles.contains_key(SWARM_TOPIC) || (outcome.is_err() && service.backup.is_some()) {
             context.record_job_outcome(&service.id, SWARM_TOPIC, outcome).await;

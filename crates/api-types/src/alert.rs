@@ -1,0 +1,43 @@
+//! The swarm's problems and their notifications, under `/skep/alerts`.
+
+use crate::wire;
+
+wire! {
+    /// A problem that exists now.
+    pub Alert {
+        /// Such as `crash-loop`.
+        kind: String,
+        subject: String,
+        title: String,
+        cause: String,
+        /// What to run next.
+        command: String,
+        /// When its notification was queued, in RFC 3339. Empty without a webhook, and while the problem is new.
+        reported_at: String,
+    }
+}
+
+wire! {
+    /// Where notifications go. Of each URL, only the scheme, host and port are shown.
+    pub AlertSettings {
+        webhook: String,
+        format: String,
+        heartbeat: String,
+        name: String,
+        /// Why the last request failed; empty if it succeeded.
+        webhook_error: String,
+        heartbeat_error: String,
+        /// The number of notifications that the webhook has not accepted yet.
+        queued: u64,
+    }
+}
+
+wire! {
+    /// An absent field keeps its setting, and an empty one clears it.
+    pub AlertSettingsChange {
+        webhook: Option<String>,
+        format: Option<String>,
+        heartbeat: Option<String>,
+        name: Option<String>,
+    }
+}

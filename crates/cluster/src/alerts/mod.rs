@@ -1,0 +1,150 @@
+//! Alerts: the problems of a swarm that need a person, and the decision when to report them.
+
+mod ledger;
+mod nodes;
+mod services;
+#[cfg(test)]
+mod tests;
+mod volumes;
+
+use crate::plan::diagnose_service;
+use crate::store::Store;
+pub use ledger::{AlertLedger, AlertTimes, Notification};
+pub use nodes::node_subjects;
+use skep_model::Timestamp;
+use skep_model::id::ServiceId;
+use skep_model::task::HEALTH_OUTPUT_SEPARATOR;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// How many lines of `service why` an alert quotes.
+const CAUSES_MAX: usize = 2;
+const CAUSE_LENGTH_MAX: usize = 400;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AlertKind {
+    DeployFailed,
+    CrashLoop,
+    BelowReplicas,
+    JobFailed,
+    NodeLost,
+    QuorumAtRisk,
+    DiskFull,
+    BackupFailed,
+    BackupOverdue,
+    StandbyUnusable,
+    Failover,
+    Certificate,
+}
+
+impl AlertKind {
+    /// Returns the name that users see, and that the ledger stores.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::DeployFailed => "deploy-failed",
+            Self::CrashLoop => "crash-loop",
+            Self::BelowReplicas => "below-replicas",
+            Self::JobFailed => "job-failed",
+            Self::NodeLost => "node-lost",
+            Self::QuorumAtRisk => "quorum-at-risk",
+            Self::DiskFull => "disk-full",
+            Self::BackupFailed => "backup-failed",
+            Self::BackupOverdue => "backup-overdue",
+            Self::StandbyUnusable => "standby-unusable",
+            Self::Failover => "failover",
+            Self::Certificate => "certificate",
+        }
+    }
+
+    /// Returns the key that identifies the alert of this kind about `subject`.
+    pub fn key(self, subject: &str) -> String {
+        format!("{}/{subject}", self.name())
+    }
+}
+
+/// A problem that exists now.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Alert {
+    pub kind: AlertKind,
+    /// Such as `service web`.
+    pub subject: String,
+    /// A sentence that stays true for as long as the problem lasts.
+    pub title: String,
+    pub cause: String,
+    /// What to run next.
+    pub command: String,
+    /// How long the problem must last before it is reported.
+    pub delay: Duration,
+    /// Tells a problem from an earlier one of the same subject, such as the previous failed deploy. Unset for a state.
+    pub occurred_at: Timestamp,
+    /// The service whose diagnosis [`explain`] adds to the cause. That runs the planners, so it is not done in advance.
+    pub diagnosed: Option<ServiceId>,
+}
+
+impl Alert {
+    /// Creates an alert without a delay. Its title is the subject followed by `predicate`.
+    pub fn new(kind: AlertKind, subject: String, predicate: &str, cause: String, command: String) -> Self {
+        let title = format!("{subject} {predicate}");
+        Self {
+            kind,
+            subject,
+            title,
+            cause,
+            command,
+            delay: Duration::ZERO,
+            occurred_at: Timestamp::NEVER,
+            diagnosed: None,
+        }
+    }
+}
+
+/// The problems of a swarm at one instant.
+#[derive(Debug, Clone, Default)]
+pub struct Observation {
+    /// By key.
+    pub alerts: BTreeMap<String, Alert>,
+    /// The keys of alerts that may or may not apply, as during an update. They are neither raised nor resolved.
+    pub undecided: BTreeSet<String>,
+}
+
+impl Observation {
+    pub fn add(&mut self, alert: Alert) {
+        self.alerts.insert(alert.kind.key(&alert.subject), alert);
+    }
+
+    pub fn leave_undecided(&mut self, kind: AlertKind, subject: &str) {
+        self.undecided.insert(kind.key(subject));
+    }
+}
+
+/// Finds the problems that the store shows. `releasing` names the stacks whose failures are reported as a whole.
+pub fn observe(store: &Store, releasing: &BTreeSet<String>, now: Timestamp) -> Observation {
+    let mut found = Observation::default();
+    nodes::observe_nodes(store, now, &mut found);
+    for service in store.services().filter(|service| !service.pending_delete) {
+        services::observe_service(store, service, releasing, now, &mut found);
+        volumes::observe_backups(service, now, &mut found);
+    }
+    volumes::observe_standbys(store, now, &mut found);
+    found
+}
+
+/// Returns an alert with its complete cause, in one line of limited length.
+pub fn explain(store: &Store, alert: &Alert, now: Timestamp) -> Alert {
+    let mut parts = vec![alert.cause.clone()];
+    if let Some(service) = alert.diagnosed.as_ref().and_then(|id| store.service(id.as_str())) {
+        let diagnosis = diagnose_service(store, service, now);
+        let of_tasks = diagnosis.tasks.into_iter().map(|task| format!("{}: {}", task.name, task.reason));
+        let lines = if diagnosis.causes.is_empty() { of_tasks.collect() } else { diagnosis.causes };
+        parts.extend(lines.into_iter().take(CAUSES_MAX));
+    }
+    // The output of a health check belongs to the user's program, and must not leave the swarm.
+    let parts = parts.iter().filter_map(|part| part.split(HEALTH_OUTPUT_SEPARATOR).next());
+    let joined = parts.filter(|part| !part.is_empty()).collect::<Vec<_>>().join("; ");
+    let printable = joined.chars().map(|character| if character.is_control() { ' ' } else { character });
+    Alert { cause: printable.take(CAUSE_LENGTH_MAX).collect(), ..alert.clone() }
+}
+
+fn format_time(at: Timestamp) -> String {
+    at.to_chrono().format("%Y-%m-%d %H:%M:%S UTC").to_string()
+}

@@ -1,0 +1,142 @@
+//! Alerts about the updates and tasks of services, and about the runs of jobs.
+
+use super::{Alert, AlertKind, Observation, format_time};
+use crate::plan::most_recent_failures_of_a_replica;
+use crate::service_label_parsing::STACK_LABEL;
+use crate::store::Store;
+use skep_model::Timestamp;
+use skep_model::job_schedule::ScheduledRunResult;
+use skep_model::node::NodeState;
+use skep_model::service::{RestartCondition, Service, ServiceMode, UpdateState};
+use skep_model::task::{CRASH_LOOP_FAILURES, ONE_OFF_LABEL, Task, TaskState};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Long enough for a task to be replaced, or to fail over.
+const REPLICAS_DELAY: Duration = Duration::from_secs(60);
+/// How long an update may keep a service below its replicas.
+const UPDATE_DURATION_MAX: Duration = Duration::from_secs(600);
+
+pub(super) fn observe_service(
+    store: &Store,
+    service: &Service,
+    releasing: &BTreeSet<String>,
+    now: Timestamp,
+    found: &mut Observation,
+) {
+    // A person waits for the result of `stack run`.
+    if service.spec.task.container.labels.contains_key(ONE_OFF_LABEL) {
+        return;
+    }
+    let tasks: Vec<Arc<Task>> = store.tasks_of_service(service.id.as_str()).cloned().collect();
+    let is_crashing = most_recent_failures_of_a_replica(service, &tasks, now) >= CRASH_LOOP_FAILURES;
+    let is_in_release = service.spec.labels.get(STACK_LABEL).is_some_and(|stack| releasing.contains(stack));
+    if service.spec.mode.is_job() {
+        // A failed migration fails its release, which has its own alert.
+        if service.schedule.is_some() || !is_in_release {
+            observe_job(service, &tasks, is_crashing, found);
+        }
+        return;
+    }
+    if !is_in_release {
+        observe_update(service, found);
+    }
+    if is_crashing {
+        found.add(diagnosed_alert(AlertKind::CrashLoop, service, "is in a crash loop", String::new(), "logs"));
+    }
+    let is_updating = service.update_status.as_ref().is_some_and(|status| {
+        matches!(status.state, UpdateState::Updating | UpdateState::RollbackStarted)
+            && now.duration_since(status.started_at) < UPDATE_DURATION_MAX
+    });
+    let (serving, wanted) = count_replicas(store, service, &tasks);
+    if is_crashing || (is_updating && serving < wanted) {
+        found.leave_undecided(AlertKind::BelowReplicas, &subject(service));
+    } else if serving < wanted {
+        let cause = format!("{serving} of {wanted} serve");
+        let alert = diagnosed_alert(AlertKind::BelowReplicas, service, "lacks replicas", cause, "why");
+        found.add(Alert { delay: REPLICAS_DELAY, ..alert });
+    }
+}
+
+pub(super) fn subject(service: &Service) -> String {
+    format!("service {}", service.spec.name)
+}
+
+/// `verb` is the subcommand of `skep service` to run next.
+fn diagnosed_alert(kind: AlertKind, service: &Service, predicate: &str, cause: String, verb: &str) -> Alert {
+    let command = format!("skep service {verb} {}", service.spec.name);
+    Alert { diagnosed: Some(service.id.clone()), ..Alert::new(kind, subject(service), predicate, cause, command) }
+}
+
+/// Returns how many replicas serve or have completed their work, and how many should.
+fn count_replicas(store: &Store, service: &Service, tasks: &[Arc<Task>]) -> (u64, u64) {
+    let serves = |task: &Task| {
+        task.is_active()
+            && task.status.state == TaskState::Running
+            && !task.status.is_frozen()
+            && !task.status.is_not_listening()
+            && store.node(task.node_id.as_str()).is_some_and(|node| node.status.state != NodeState::Down)
+    };
+    let ServiceMode::Replicated { replicas } = service.spec.mode else {
+        let wanted = tasks.iter().filter(|task| task.is_active());
+        return (wanted.clone().filter(|task| serves(task)).count() as u64, wanted.count() as u64);
+    };
+    let may_end = service.spec.task.restart.condition != RestartCondition::Any;
+    let is_done =
+        |task: &Task| may_end && task.status.state == TaskState::Complete && task.spec_version == service.spec_version;
+    let slots: BTreeSet<u64> =
+        tasks.iter().filter(|task| serves(task) || is_done(task)).map(|task| task.slot).collect();
+    (slots.len() as u64, replicas)
+}
+
+fn observe_update(service: &Service, found: &mut Observation) {
+    let Some(status) = &service.update_status else { return };
+    // Only a rollback that a user has requested leaves a previous spec.
+    let is_manual_rollback = service.previous_spec.is_some();
+    let (cause, verb) = match status.state {
+        UpdateState::Completed => return,
+        UpdateState::RollbackCompleted if is_manual_rollback => return,
+        UpdateState::Updating | UpdateState::RollbackStarted => {
+            return found.leave_undecided(AlertKind::DeployFailed, &subject(service));
+        }
+        UpdateState::Paused => ("the update is paused", "rollback"),
+        UpdateState::RollbackPaused => ("the rollback has failed too", "why"),
+        UpdateState::RollbackCompleted => ("it runs the previous version", "why"),
+    };
+    let alert = diagnosed_alert(AlertKind::DeployFailed, service, "failed to deploy", cause.into(), verb);
+    found.add(Alert { occurred_at: status.started_at, ..alert });
+}
+
+fn observe_job(service: &Service, tasks: &[Arc<Task>], is_crashing: bool, found: &mut Observation) {
+    let name = &service.spec.name;
+    let subject = format!("job {name}");
+    let mut add =
+        |cause, command| found.add(Alert::new(AlertKind::JobFailed, subject.clone(), "has failed", cause, command));
+    if let Some(schedule) = &service.schedule {
+        let mut runs = schedule.runs.iter().rev();
+        let last = runs.find(|run| matches!(run.result, ScheduledRunResult::Complete | ScheduledRunResult::Failed));
+        if let Some(run) = last.filter(|run| run.result == ScheduledRunResult::Failed) {
+            add(
+                format!("the run of {}: {}", format_time(run.started_at), run.error),
+                format!("skep service runs {name}"),
+            );
+        }
+        return;
+    }
+    let iteration = service.job_status.as_ref().map(|status| status.iteration);
+    let current = || tasks.iter().filter(|task| task.job_iteration == iteration);
+    let is_unfinished = current().any(|task| !task.status.state.is_terminal());
+    let is_made_up_for = |failed: &Task| {
+        let is_same = |task: &Task| task.slot == failed.slot && (failed.slot != 0 || task.node_id == failed.node_id);
+        current().any(|task| task.status.state == TaskState::Complete && is_same(task))
+    };
+    let failed = current().filter(|task| matches!(task.status.state, TaskState::Failed | TaskState::Rejected));
+    match failed.filter(|task| !is_made_up_for(task)).max_by_key(|task| task.ended_at) {
+        Some(task) if is_crashing || !is_unfinished => {
+            add(task.status.err.clone(), format!("skep service logs {name}"))
+        }
+        _ if is_unfinished => found.leave_undecided(AlertKind::JobFailed, &subject),
+        _ => {}
+    }
+}
