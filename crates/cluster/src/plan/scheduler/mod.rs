@@ -100,19 +100,15 @@ fn spread_tasks_over_nodes(
     let filters = SchedulerFilters::for_task(&draft.store, &first);
     let spec_version = draft.store.service(service).map(|service| service.spec_version);
     let all_wait = draft.store.task_count_of_service(service) == tasks.len();
-    let (mut counts, mut failures) = if all_wait {
+    let (mut counts, failures) = if all_wait {
         (vec![0; loads.0.len()], vec![0; loads.0.len()])
     } else {
         loads.task_and_failure_counts(&draft.store, service, spec_version, draft.now)
     };
-    // Such a node is the last choice, like one on which tasks fail.
-    for node in nodes_with_standby_of_same_name(&draft.store, &first) {
-        if let Some(at) = loads.index_of_node(node.as_str()) {
-            failures[at] += 1;
-        }
-    }
+    let standby_nodes = nodes_with_standby_of_same_name(&draft.store, &first).into_iter();
+    let avoided = standby_nodes.filter_map(|node| loads.index_of_node(node.as_str())).collect();
     let spread = &first.spec.placement.spread;
-    let mut tree = SpreadTree::build(loads, &counts, &failures, spread, |at| {
+    let mut tree = SpreadTree::build(loads, &counts, &failures, spread, &avoided, |at| {
         filters.is_node_eligible(&loads.0[at].node) && !stale.contains(&loads.0[at].node.id)
     });
     let has_volumes = has_named_volume(&first.spec);

@@ -4,7 +4,10 @@
 
 use crate::plan::node_suitability::NodeLoads;
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+
+/// More tasks than any node has.
+const AVOIDED_LOAD: u32 = 1 << 30;
 
 /// The key by which the scheduler ranks a node, lowest first: (the service's recent failures on the node, the service's
 /// tasks on the node, all tasks on the node, the node's index).
@@ -30,12 +33,14 @@ pub(super) struct SpreadTree {
 
 impl SpreadTree {
     /// Builds the tree from the service's task `counts` and recent `failures` on each node. Only nodes for which the
-    /// predicate `suit` returns true can be picked, but tasks on other nodes still count towards their branch.
+    /// predicate `suit` returns true can be picked, but tasks on other nodes still count towards their branch. An
+    /// `avoided` node ranks as if it were busier than all others.
     pub(super) fn build(
         loads: &NodeLoads,
         counts: &[u32],
         failures: &[u32],
         spread: &[String],
+        avoided: &BTreeSet<usize>,
         suit: impl Fn(usize) -> bool,
     ) -> Self {
         let mut tree = Self { branches: vec![SpreadBranch::default()] };
@@ -53,7 +58,8 @@ impl SpreadTree {
                 tree.branches[branch].add_node_task_counts(counts[at], load.active);
             }
             if suit(at) {
-                tree.branches[branch].nodes.push(Reverse((failures[at], counts[at], load.active, at)));
+                let active = load.active + if avoided.contains(&at) { AVOIDED_LOAD } else { 0 };
+                tree.branches[branch].nodes.push(Reverse((failures[at], counts[at], active, at)));
             }
         }
         for ((parent, _), child) in known {
