@@ -217,7 +217,7 @@ impl Node {
         }
         first.kill()?;
         cgroups::freeze(&self.group(), false)?;
-        // A container that was paused must not run again before it dies, nor a lease process freeze it anew.
+        // Kill before thawing, so that a paused container does not run and no lease process freezes it again.
         for pid in cgroups::processes(&self.group()) {
             let _has_exited = signal(pid, Signal::SIGKILL).is_err();
         }

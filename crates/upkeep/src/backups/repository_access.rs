@@ -65,7 +65,7 @@ impl RepositoryAccess {
         let find = |name: &str| {
             let missing = || Error::not_found(format!("secret not found: {name}"));
             let secret = control.unredacted_secret(name, service).ok_or_else(missing)?;
-            // The managers' internal secrets are hidden from this lookup, and must not be sent to a node.
+            // This lookup hides only the previous versions that are kept for rollbacks.
             control.secret(secret.id.as_str()).map(|_| secret.spec).map_err(|_| missing())
         };
         let password = find(password_secret)?;
