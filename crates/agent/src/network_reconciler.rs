@@ -27,6 +27,8 @@ pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(3);
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct AppliedNetworkState {
     generation: Option<u64>,
+    /// The networks that tasks can use. A network is left out as soon as a desired state lacks it: its removal may be
+    /// under way when the next task needs it again.
     networks: BTreeSet<String>,
 }
 
@@ -128,6 +130,14 @@ impl NetworkReconciler {
             }
             changed
         });
+        self.applied.send_modify(|applied| self.forget_unwanted_networks(applied));
+    }
+
+    fn forget_unwanted_networks(&self, applied: &mut AppliedNetworkState) {
+        let wanted = self.wanted.borrow();
+        let networks = wanted.iter().flat_map(|state| &state.networks);
+        let ids: BTreeSet<&str> = networks.map(|network| network.id.as_str()).collect();
+        applied.networks.retain(|id| ids.contains(id.as_str()));
     }
 
     /// Resends the network state after netd has restarted.
@@ -229,7 +239,10 @@ impl NetworkReconciler {
         match executor.apply_network_state(state).await {
             Ok(()) => {
                 let networks = state.networks.iter().map(|network| network.id.0.clone()).collect();
-                self.applied.send_replace(AppliedNetworkState { generation: Some(state.generation), networks });
+                self.applied.send_modify(|applied| {
+                    *applied = AppliedNetworkState { generation: Some(state.generation), networks };
+                    self.forget_unwanted_networks(applied);
+                });
                 if troubles.record_success() {
                     tracing::info!(generation = state.generation, "the swarm's network state is applied again");
                 }
@@ -304,6 +317,28 @@ mod tests {
         assert!(reported == [1, 2, 3] || reported == [1, 2, 2, 3] || reported == [1, 2, 3, 3], "{reported:?}");
         stop.cancel();
         running.await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_task_waits_for_a_network_whose_removal_may_have_begun() {
+        let executor = FakeExecutor::default();
+        let reconciler = NetworkReconciler::new();
+        let apply = async |state| reconciler.apply_desired_state(&executor, &state, &LogLimiter::default()).await;
+        let is_ready = async || reconciler.wait_for_task_networks_timeout(&task("n1"), Duration::ZERO).await.is_ok();
+        reconciler.set_desired_state(state(1, &["n1"]));
+        assert!(apply(state(1, &["n1"])).await && is_ready().await);
+
+        // The network's only task ends, and its replacement is assigned before the removal has been applied.
+        reconciler.set_desired_state(state(2, &[]));
+        reconciler.set_desired_state(state(3, &["n1"]));
+        assert!(!is_ready().await);
+        assert!(apply(state(3, &["n1"])).await && is_ready().await);
+
+        // The same, while an older state is still being applied.
+        reconciler.set_desired_state(state(4, &[]));
+        assert!(apply(state(3, &["n1"])).await);
+        reconciler.set_desired_state(state(5, &["n1"]));
+        assert!(!is_ready().await);
     }
 
     #[tokio::test]
