@@ -110,6 +110,10 @@ pub trait NetworkDiagnostics: Send + Sync + 'static {
     async fn proxy_status(&self) -> ProxyStatus {
         ProxyStatus::default()
     }
+    /// Waits until the HTTPS proxy holds a request for a service that is not among the `known` ones.
+    async fn wait_for_held_request(&self, _known: &BTreeSet<String>) {
+        std::future::pending().await
+    }
     /// Returns why the HTTPS proxy is not running although this node has routes.
     fn proxy_failure(&self) -> Option<String> {
         None

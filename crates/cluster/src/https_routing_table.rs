@@ -1,5 +1,6 @@
 //! Derives the routing table of a node's HTTPS proxy from the services that have HTTPS routes.
 
+use crate::autoscaling::active_policy;
 use crate::label_lookup::{find_referenced_config, find_referenced_service};
 use crate::proxy_settings::{default_certificate, is_ingress_node, trusted_fronts};
 use crate::route_label_parsing::{AuthEndpoint, parse_route, parse_routes};
@@ -54,6 +55,7 @@ pub(crate) fn build_proxy_table(
     let mut auth_sites = BTreeMap::new();
     for service in store.services().filter(|service| has_https_routes(service)) {
         let labels = &service.spec.labels;
+        let scaling = active_policy(service);
         for (route, mut parsed) in parse_routes(labels, service_https_routes(service)) {
             if let Some(endpoint) = parsed.auth_endpoint {
                 let site = builder.auth_site(service, endpoint, parsed.timeout);
@@ -81,6 +83,8 @@ pub(crate) fn build_proxy_table(
                 body_bytes_max: parsed.body_bytes_max,
                 timeout: parsed.timeout,
                 settings: parsed.settings,
+                is_autoscaled: scaling.is_some(),
+                starts_on_demand: scaling.is_some_and(|policy| policy.min == 0),
             });
         }
     }
@@ -167,6 +171,7 @@ impl<F: Fn(&Task) -> bool> SiteBuilder<'_, F> {
         let host = format!("_auth.{port}.{name}.{}", user.id).to_ascii_lowercase();
         let route = HttpsRoute { host, path: String::new(), port };
         let service = find_referenced_service(self.store, &user.spec.labels, name);
+        let scaling = service.and_then(active_policy);
         let request_headers = vec![HeaderRule { name: "Host".into(), value: format!("{name}:{port}") }];
         RouteWithBackends {
             service: service.map_or(name, |service| &service.spec.name).to_owned(),
@@ -175,6 +180,8 @@ impl<F: Fn(&Task) -> bool> SiteBuilder<'_, F> {
             route,
             timeout,
             settings: RouteSettings { is_internal: true, request_headers, ..RouteSettings::default() },
+            is_autoscaled: scaling.is_some(),
+            starts_on_demand: scaling.is_some_and(|policy| policy.min == 0),
             ..RouteWithBackends::default()
         }
     }

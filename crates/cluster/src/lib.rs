@@ -6,6 +6,7 @@
 
 pub mod affected_nodes;
 pub mod alerts;
+pub mod autoscaling;
 pub mod edit;
 pub mod https_routing_table;
 pub mod id_source;

@@ -12,7 +12,7 @@ use skep_model::https_routing::ROUTES_LABEL;
 use skep_model::id::NodeId;
 use skep_model::job_schedule::{JobSchedule, RunOverlapPolicy};
 use skep_model::route_labels::{self, SETTING_PREFIX, setting_labels, split_setting_key};
-use skep_model::service::{AFFINITY_LABEL, ServiceSpec};
+use skep_model::service::{AFFINITY_LABEL, STOPPED_REPLICAS_LABEL, ServiceSpec};
 use skep_model::stored::UnknownFields;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -65,7 +65,7 @@ const GROUPS: [(&str, &[&str]); 12] = [
 ];
 
 /// The other labels that skep reads or sets on a service. The CLI sets the last ones.
-const UNGROUPED: [&str; 5] = [ZONE, VOLUMES, AFFINITY_LABEL, "skep.stopped-replicas", "skep.import"];
+const UNGROUPED: [&str; 5] = [ZONE, VOLUMES, AFFINITY_LABEL, STOPPED_REPLICAS_LABEL, "skep.import"];
 const PREFIX: &str = "skep.";
 /// Maximum number of edits between an unknown label and the known one that is suggested for it.
 const TYPO_DISTANCE_MAX: usize = 3;
@@ -138,6 +138,7 @@ fn label_groups() -> impl Iterator<Item = (&'static str, &'static [&'static str]
 
 fn known_labels() -> impl Iterator<Item = String> {
     let plain = label_groups().flat_map(|(key, options)| options.iter().copied().chain([key])).chain(UNGROUPED);
+    let plain = plain.chain(crate::autoscaling::LABELS);
     plain.map(str::to_owned).chain(route_labels::SETTINGS.map(|name| format!("{SETTING_PREFIX}{name}")))
 }
 

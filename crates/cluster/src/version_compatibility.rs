@@ -26,6 +26,9 @@ fn setting_requiring_highest_feature_level(service: &Service) -> Option<(String,
     if parse_standby_policy(&service.spec.labels).is_ok_and(|policy| policy.is_some()) {
         return Some(("a standby".into(), FeatureLevel::STANDBYS));
     }
+    if crate::autoscaling::parse_policy(&service.spec.labels).is_ok_and(|policy| policy.is_some()) {
+        return Some(("autoscaling".into(), FeatureLevel::AUTOSCALING));
+    }
     if let Some(label) = service_label_parsing::backup_label_requiring_v0_4(&service.spec.labels) {
         return Some((format!("the label {label}"), FeatureLevel(0, 4)));
     }

@@ -13,6 +13,7 @@ use skep_model::network_state::{
 use skep_model::packet_path_trace::ServicePathTrace;
 use skep_model::{Error, Result};
 use skep_netd::client::NetdClient;
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::net::UnixStream;
 
@@ -78,6 +79,17 @@ impl NetworkDiagnostics for NetdAdapter {
                 .await
         };
         tokio::time::timeout(PROXY_STATUS_TIMEOUT, read).await.ok().and_then(Result::ok).unwrap_or_default()
+    }
+
+    async fn wait_for_held_request(&self, known: &BTreeSet<String>) {
+        // Without a proxy, no request is held.
+        let Ok(mut proxy) = UnixStream::connect(self.1.socket()).await else { return std::future::pending().await };
+        while let Ok(status) = skep_proxy::control_protocol::read_message::<ProxyStatus>(&mut proxy).await {
+            if !status.awaited.is_subset(known) {
+                return;
+            }
+        }
+        std::future::pending().await
     }
 
     fn proxy_failure(&self) -> Option<String> {

@@ -29,6 +29,8 @@ impl FeatureLevel {
     pub const ROUTE_SETTINGS: Self = Self(0, 4);
     /// The first level whose nodes keep standby copies of volumes, and send changed blocks directly to each other.
     pub const STANDBYS: Self = Self(0, 4);
+    /// The first level whose nodes report their load to the leader, and whose proxies hold requests for an idle service.
+    pub const AUTOSCALING: Self = Self(0, 4);
     /// The oldest skep version whose nodes can be in the same swarm as this binary.
     pub const OLDEST_PEER: Self = Self::FIRST;
 

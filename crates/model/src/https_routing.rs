@@ -1,5 +1,6 @@
 //! HTTPS by host name: the routes that a service asks for, and the table that a node's proxy serves.
 
+use crate::autoscaling::RequestLoad;
 use crate::cluster::SecretBytes;
 use crate::error::{Error, Result};
 use crate::id::{ContainerId, ServiceId, TaskId};
@@ -194,6 +195,10 @@ pub struct RouteWithBackends {
     /// Names the service's access log. Empty in a table from skep 0.3.
     pub service_id: ServiceId,
     pub settings: RouteSettings,
+    /// Whether the proxy measures the service's load.
+    pub is_autoscaled: bool,
+    /// Whether the service stops when it is idle, so that a request must wait for a task to be started.
+    pub starts_on_demand: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -227,6 +232,10 @@ pub struct ProxyStatus {
     pub watches_tasks: bool,
     /// The latest 502, 503 or 504 of each kind that this proxy has generated, by service.
     pub errors: BTreeMap<String, Vec<GatewayError>>,
+    /// The load of each autoscaled service. As for `requests`, a change causes no report.
+    pub load: BTreeMap<String, RequestLoad>,
+    /// The services for which requests are held until a task has started.
+    pub awaited: BTreeSet<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

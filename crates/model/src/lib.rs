@@ -7,6 +7,7 @@
 extern crate self as skep_model;
 
 pub mod access_log;
+pub mod autoscaling;
 pub mod cluster;
 pub mod container;
 pub mod dockerignore;

@@ -1,5 +1,6 @@
 //! Services: what should run, how many, where and how it changes.
 
+use crate::autoscaling::ScalingDecision;
 use crate::cluster::ObjectMeta;
 use crate::container::{HealthConfig, Mount, Ulimit};
 use crate::feature_level::FeatureLevel;
@@ -41,6 +42,8 @@ pub struct ServiceSpec {
 pub const AFFINITY_LABEL: &str = "skep.session-affinity";
 /// Value of [`AFFINITY_LABEL`] that identifies clients by source address.
 pub const AFFINITY_BY_ADDRESS: &str = "client-address";
+/// Service label in which `skep service stop` keeps the replica count for `skep service start`.
+pub const STOPPED_REPLICAS_LABEL: &str = "skep.stopped-replicas";
 
 impl ServiceSpec {
     /// Whether all connections from one client go to the same task while that task exists.
@@ -252,6 +255,9 @@ pub struct Service {
     /// Current failures of the leader's maintenance jobs, by topic, such as `backup` or `certificate of HOST`.
     #[stored(sparse)]
     pub troubles: BTreeMap<String, String>,
+    /// The autoscaler's last change of the replica count.
+    #[stored(sparse)]
+    pub last_scaling: Option<ScalingDecision>,
     pub unknown: UnknownFields,
 }
 

@@ -5,6 +5,7 @@ use crate::headers::{HEADERS_MAX, PEER_HEADERS_MAX};
 use crate::peer_monitor::{PeerMonitor, RequestInFlight};
 use crate::peer_stream::PeerStream;
 use crate::request_body::RequestBody;
+use crate::service_load::OpenRequest;
 use crate::task_exit_watcher::TaskProcessExitWatcher;
 use crate::task_use::{StopDelay, TaskUse};
 use crate::worker_threads;
@@ -138,6 +139,8 @@ pub(crate) struct BackendLease {
     connection: Option<Connection>,
     stop_delay: StopDelay,
     _in_flight: Option<RequestInFlight>,
+    /// Counts the request as load of an autoscaled service.
+    pub(crate) load: Option<OpenRequest>,
 }
 
 pub(crate) struct SendOptions<F> {
@@ -233,7 +236,10 @@ impl Backend {
         match outcome {
             Ok(Ok(response)) => {
                 let connection = Some(connection);
-                Ok((response, BackendLease { backend: self, connection, stop_delay, _in_flight: in_flight }))
+                Ok((
+                    response,
+                    BackendLease { backend: self, connection, stop_delay, _in_flight: in_flight, load: None },
+                ))
             }
             Ok(Err(mut error)) => {
                 let unsent = error.take_message();

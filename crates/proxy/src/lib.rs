@@ -30,6 +30,7 @@ mod retries;
 mod route_entry;
 mod route_policy;
 mod routing_table;
+mod service_load;
 mod sticky_cookie;
 mod task_exit_watcher;
 mod task_use;
@@ -155,11 +156,16 @@ async fn handle_control_connection(state: Arc<ProxyState>, agent: UnixStream) ->
     };
     let reporting = async {
         let mut in_use = state.in_use.subscribe();
+        let mut held = state.held.subscribe();
         loop {
+            let awaited = held.borrow_and_update().keys().cloned().collect();
             let tasks = in_use.borrow_and_update().keys().cloned().collect();
-            let status = ProxyStatus { in_use: tasks, watches_tasks: true, ..state.request_statistics() };
+            let status = ProxyStatus { in_use: tasks, awaited, watches_tasks: true, ..state.request_statistics() };
             control_protocol::write_message(&mut reports, &status).await?;
-            in_use.changed().await.map_err(io::Error::other)?;
+            tokio::select! {
+                changed = in_use.changed() => changed.map_err(io::Error::other)?,
+                changed = held.changed() => changed.map_err(io::Error::other)?,
+            }
         }
     };
     // An agent that shuts the proxy down reads no status, so a write error must not stop its message from being read.

@@ -2,6 +2,7 @@
 
 use crate::access_log::writer::AccessLogs;
 use crate::routing_table::RoutingTable;
+use crate::service_load::HeldRequests;
 use crate::task_use::TasksInUse;
 use skep_model::https_routing::{ProxyRoutingTable, ProxyStatus};
 use skep_recurring::KeyedLogLimiter;
@@ -17,6 +18,7 @@ pub(crate) struct ProxyState {
     /// as in use for as long as any table that lists it exists.
     pub(crate) table: watch::Sender<Option<Arc<RoutingTable>>>,
     pub(crate) in_use: TasksInUse,
+    pub(crate) held: HeldRequests,
     pub(crate) retired: CancellationToken,
     pub(crate) connections: TaskTracker,
     pub(crate) access_logs: Arc<AccessLogs>,
@@ -28,6 +30,7 @@ impl ProxyState {
         Self {
             table: watch::Sender::default(),
             in_use: TasksInUse::default(),
+            held: HeldRequests::default(),
             retired: CancellationToken::new(),
             connections: TaskTracker::new(),
             access_logs,
@@ -39,11 +42,13 @@ impl ProxyState {
         self.table.borrow().clone()
     }
 
-    /// Returns a status with the request counts and the errors of each service.
+    /// Returns a status with the request counts, the load and the errors of each service.
     pub(crate) fn request_statistics(&self) -> ProxyStatus {
         let mut status = ProxyStatus::default();
         for (service, counters) in self.routing_table().iter().flat_map(|table| &table.counts) {
             status.requests.insert(service.clone(), counters.current_counts());
+            let load = counters.load.current();
+            status.load.extend((load.started > 0).then(|| (service.clone(), load)));
             let errors = counters.recent_errors();
             status.errors.extend((!errors.is_empty()).then(|| (service.clone(), errors)));
         }

@@ -1,12 +1,13 @@
 //! Counts a service's requests, and records why they fail.
 
 use crate::error_response::{MAINTENANCE, ProxyError};
+use crate::service_load::ServiceLoad;
 use http::StatusCode;
 use skep_model::https_routing::{GatewayError, RequestCounts};
 use skep_recurring::KeyedLogLimiter;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// How long an error is reported after it last happened.
@@ -16,6 +17,7 @@ pub(crate) struct RequestCounters {
     service: String,
     answers: [AtomicU64; 5],
     waited_us: AtomicU64,
+    pub(crate) load: Arc<ServiceLoad>,
     /// Limits the log lines for each kind of error.
     errors: KeyedLogLimiter<&'static str>,
     /// The latest error of each kind.
@@ -28,6 +30,7 @@ impl RequestCounters {
             service,
             answers: Default::default(),
             waited_us: AtomicU64::new(0),
+            load: Arc::new(ServiceLoad::new()),
             errors: KeyedLogLimiter::default(),
             latest: Mutex::default(),
         }

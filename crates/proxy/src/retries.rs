@@ -7,17 +7,23 @@ use crate::proxy_state::ProxyState;
 use crate::request_body::RequestBody;
 use crate::route_entry::RouteEntry;
 use crate::route_policy::RoutePolicy;
+use crate::service_load::HeldRequest;
 use crate::sticky_cookie;
 use crate::task_use::{StopDelay, TaskUse};
 use http::{HeaderMap, HeaderValue, Request, Response};
 use hyper::body::Incoming;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// How long a request is held while its service has no running task, for example while the only replica is being
 /// updated.
 const TASK_WAIT_MAX: Duration = Duration::from_secs(5);
+/// The same for a service that stops when it is idle, unless its route has a shorter timeout.
+const START_WAIT_MAX: Duration = Duration::from_secs(120);
+/// How long a request that was held keeps the next one waiting, unless it gets its response sooner.
+const RELEASE_INTERVAL_MAX: Duration = Duration::from_millis(20);
 /// Maximum number of backends to try for one request.
 const ATTEMPTS_MAX: usize = 4;
 /// The nodes receive a new peer certificate at slightly different times. A request waits for that with this pause, up
@@ -43,14 +49,56 @@ pub(crate) struct Forwarding<'a> {
 /// A backend, and the mark that keeps its task from being stopped.
 type Choice = (Arc<Backend>, Option<Arc<TaskUse>>);
 
+type Outcome = Result<(Response<Incoming>, BackendLease), ProxyError>;
+
 impl Forwarding<'_> {
+    /// Sends a request to the route's service.
+    pub(crate) async fn send(&self, request: Request<RequestBody>) -> Outcome {
+        if self.policy.is_autoscaled {
+            Box::pin(self.send_to_autoscaled_service(request)).await
+        } else {
+            self.try_backends(request).await
+        }
+    }
+
+    /// Holds the request while an idle service starts, and counts it as load from then on.
+    async fn send_to_autoscaled_service(&self, request: Request<RequestBody>) -> Outcome {
+        let load = self.with_route(|route| route.counts.load.clone())?;
+        let mut permit = None;
+        if self.policy.starts_on_demand && !self.with_route(RouteEntry::has_running_task)? {
+            let _held = HeldRequest::new(&self.state.held, self.with_route(|route| route.site.service.clone())?);
+            self.wait_for_running_task().await?;
+            // The semaphore is never closed.
+            permit = load.release_permits.acquire().await.ok();
+        }
+        let open = (self.facts.hops == 0).then(|| load.begin_request());
+        let mut sent = pin!(self.try_backends(request));
+        let early = match permit {
+            Some(_permit) => timeout(RELEASE_INTERVAL_MAX, &mut sent).await.ok(),
+            None => None,
+        };
+        let (response, mut lease) = match early {
+            Some(outcome) => outcome?,
+            None => sent.await?,
+        };
+        lease.load = open;
+        Ok((response, lease))
+    }
+
+    async fn wait_for_running_task(&self) -> Result<(), ProxyError> {
+        let mut changes = self.state.table.subscribe();
+        let until = Instant::now() + START_WAIT_MAX;
+        while !self.with_route(RouteEntry::has_running_task)? {
+            let changed = timeout_at(until, changes.changed()).await;
+            changed.map_err(|_| NO_TASK.because("it has not started in time"))?.map_err(|_| NO_TASK)?;
+        }
+        Ok(())
+    }
+
     /// Tries a request on one backend after another, as long as that is safe.
     ///
     /// A request that a task may have read goes to no other task, because it may be the reason why that task crashed.
-    pub(crate) async fn send(
-        &self,
-        mut request: Request<RequestBody>,
-    ) -> Result<(Response<Incoming>, BackendLease), ProxyError> {
+    async fn try_backends(&self, mut request: Request<RequestBody>) -> Outcome {
         let mut tried = Vec::new();
         let mut causes = Vec::new();
         let mut pauses = 0;

@@ -108,6 +108,10 @@ impl RouteEntry {
         chosen.or_else(|| open.min_by_key(|backend| penalty(backend))).cloned()
     }
 
+    pub(crate) fn has_running_task(&self) -> bool {
+        self.backends().any(|backend| !backend.process.has_exited())
+    }
+
     pub(crate) fn has_working_backend(&self, tried: &[BackendAddress]) -> bool {
         let mut untried = self.backends().filter(|backend| !tried.contains(&backend.place));
         untried.any(|backend| !backend.is_failing() && !backend.process.has_exited())

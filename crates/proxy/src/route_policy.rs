@@ -40,6 +40,8 @@ pub(crate) struct RoutePolicy {
     pub(crate) error_page: Bytes,
     pub(crate) access_log: Option<RouteLog>,
     pub(crate) is_internal: bool,
+    pub(crate) is_autoscaled: bool,
+    pub(crate) starts_on_demand: bool,
 }
 
 pub(crate) struct AuthService {
@@ -69,6 +71,8 @@ impl RoutePolicy {
             forward_auth: settings.forward_auth.as_ref().map(AuthService::new).transpose()?,
             body_bytes_max: site.body_bytes_max,
             timeout: site.timeout,
+            is_autoscaled: site.is_autoscaled,
+            starts_on_demand: site.starts_on_demand,
             strips_prefix: settings.strip_prefix && !site.route.path.is_empty(),
             request_headers: HeaderRules::new(&settings.request_headers)?,
             response_headers: HeaderRules::new(&settings.response_headers)?,

@@ -6,6 +6,7 @@
 //! also run [`auto_prune_images`].
 
 mod alerts;
+mod autoscaling;
 mod backups;
 mod bucket;
 mod certificates;
@@ -26,6 +27,7 @@ use job_context::JobContext;
 pub use job_context::{AcmeSettings, ExternalAccount};
 use skep_engine::Engine;
 use skep_identity::Identity;
+use skep_manager::control::autoscaling::active_policy;
 use skep_manager::volumes::MarkVolumeStaleRequest;
 use skep_manager::{ControlApi, backup_plan, parse_tag_poll_interval, service_https_routes};
 use skep_model::id::{NodeId, ServiceId};
@@ -44,6 +46,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum UpkeepJob {
     Alerts,
+    Autoscaling,
     PeerCertificate,
     Certificate {
         host: String,
@@ -130,6 +133,7 @@ fn jobs_for_service(service: &Service) -> Vec<UpkeepJob> {
     if !routes.is_empty() {
         jobs.push(UpkeepJob::PeerCertificate);
     }
+    jobs.extend(active_policy(service).map(|_| UpkeepJob::Autoscaling));
     jobs.extend(parse_tag_poll_interval(labels).ok().flatten().map(|_| UpkeepJob::Tag(id())));
     jobs.extend(backup_plan(labels).ok().flatten().map(|_| UpkeepJob::Backups(id())));
     jobs
@@ -141,6 +145,7 @@ fn status_keys_for_job_errors(job: &UpkeepJob) -> Vec<String> {
         UpkeepJob::Tag(_) => vec![follow_image_tags::TOPIC.into()],
         UpkeepJob::Backups(_) => backups::TOPICS.map(str::to_owned).into(),
         UpkeepJob::Alerts
+        | UpkeepJob::Autoscaling
         | UpkeepJob::PeerCertificate
         | UpkeepJob::Certificate { .. }
         | UpkeepJob::CertificateReports
@@ -165,6 +170,7 @@ async fn run_job_in_span(context: Arc<JobContext>, identity: Identity, job: Upke
 fn run_job(context: Arc<JobContext>, identity: Identity, job: UpkeepJob) -> BoxFuture<'static, ()> {
     match job {
         UpkeepJob::Alerts => async move { alerts::run(&context.control).await }.boxed(),
+        UpkeepJob::Autoscaling => async move { autoscaling::run(&context.control).await }.boxed(),
         UpkeepJob::PeerCertificate => {
             async move { certificates::ensure_proxy_peer_certificate(&context).await }.boxed()
         }

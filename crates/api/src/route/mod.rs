@@ -18,6 +18,7 @@ pub(crate) mod images;
 pub(crate) mod local_volume_backups;
 pub(crate) mod networks;
 pub(crate) mod node_clocks_and_certificates;
+pub(crate) mod node_load;
 mod node_queries;
 pub(crate) mod packet_trace;
 pub(crate) mod plugins;

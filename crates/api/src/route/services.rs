@@ -17,6 +17,7 @@ use http::{HeaderMap, StatusCode};
 use serde_json::json;
 use skep_engine::image::RegistryAuth;
 use skep_manager::ControlApi;
+use skep_manager::control::autoscaling::ignored_count_warning;
 use skep_model::container::MountKind;
 use skep_model::node_images_and_volumes::{ImagesByNode, normalise_image_name};
 use skep_model::service::{ClusterNetwork, PullCredentials, Service as Model, ServiceMode, ServiceSpec as ModelSpec};
@@ -118,6 +119,7 @@ async fn resolve_image_and_collect_warnings(
     all.extend(certificate_warnings);
     all.extend(control.volume_warnings(spec));
     all.extend(before.and_then(|before| removed_skep_labels_warning(spec, before)));
+    all.extend(present.and_then(|present| ignored_count_warning(spec, present)));
     all.extend(control.cronjob_warnings(spec, present));
     spec.task.container.image_pin =
         pinned.into_pinned_image_ref(same.and_then(|same| same.spec.task.container.image_pin.as_ref()));

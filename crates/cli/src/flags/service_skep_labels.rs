@@ -19,6 +19,21 @@ pub(crate) struct SkepLabelFlags {
     schedule_overlap: Option<String>,
     #[command(flatten)]
     routes: RouteSettingFlags,
+    /// Fewest replicas under autoscaling (default 1); with 0, an idle service stops until its next HTTPS request
+    #[arg(long)]
+    autoscale_min: Option<String>,
+    /// Most replicas under autoscaling
+    #[arg(long)]
+    autoscale_max: Option<String>,
+    /// Add replicas above this CPU usage per replica, such as 70%
+    #[arg(long)]
+    autoscale_cpu: Option<String>,
+    /// Add replicas above this number of concurrent HTTPS requests per replica
+    #[arg(long)]
+    autoscale_requests: Option<String>,
+    /// Time for which the load must stay low before replicas are removed (default 5m)
+    #[arg(long)]
+    autoscale_delay: Option<String>,
     /// GPUs for each task, or "all"
     #[arg(long)]
     gpus: Option<String>,
@@ -103,6 +118,11 @@ impl SkepLabelFlags {
             ("schedule-zone", self.schedule_zone.clone()),
             ("schedule-missed", self.schedule_missed.clone()),
             ("schedule-overlap", self.schedule_overlap.clone()),
+            ("autoscale-min", self.autoscale_min.clone()),
+            ("autoscale-max", self.autoscale_max.clone()),
+            ("autoscale-cpu", self.autoscale_cpu.clone()),
+            ("autoscale-requests", self.autoscale_requests.clone()),
+            ("autoscale-delay", self.autoscale_delay.clone()),
             ("gpus", self.gpus.clone()),
             ("shm-size", self.shm_size.clone()),
             ("ipc", self.ipc.clone()),

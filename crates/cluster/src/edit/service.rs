@@ -7,7 +7,7 @@ use crate::id_source::IdSource;
 use crate::secret_config_history::spec_for_rollback;
 use crate::store::Store;
 use crate::store_command::{Object, Write};
-use crate::{job_runs, service_label_parsing, version_compatibility, volume_backup_plan, volumes};
+use crate::{autoscaling, job_runs, service_label_parsing, version_compatibility, volume_backup_plan, volumes};
 use skep_model::cluster::ObjectMeta;
 use skep_model::id::{NetworkId, ServiceId};
 use skep_model::job_schedule::RunOverlapPolicy;
@@ -33,7 +33,8 @@ pub fn create_service(
     let spec = service_labels::fill_spec_from_labels(store, spec, None)?;
     validate_service_spec(store, &spec)?;
     volume_backup_plan::validate_new_backup_plan(&spec, None)?;
-    let spec = resolve_network_names(store, spec)?;
+    let mut spec = resolve_network_names(store, spec)?;
+    spec.mode = autoscaling::mode_to_store(&spec, None);
     reject_ingress_on_host_network(store, &spec)?;
     reject_port_conflicts(store, &spec.endpoint, None)?;
     require_ingress_network(store, &spec.endpoint)?;
@@ -94,6 +95,7 @@ pub fn update_service(
         }
         service.update_status = None;
     }
+    service.spec.mode = autoscaling::mode_to_store(&service.spec, Some(present));
     reject_port_conflicts(store, &service.spec.endpoint, Some(id))?;
     require_ingress_network(store, &service.spec.endpoint)?;
     if service.spec.task != before.task || before.mode.is_job() {

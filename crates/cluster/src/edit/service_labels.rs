@@ -22,6 +22,7 @@ pub(super) fn fill_spec_from_labels(
 ) -> Result<ServiceSpec> {
     service_label_parsing::validate_labels(&spec.labels).map_err(invalid_argument_error)?;
     crate::standbys::validate_standby_settings(store, &spec).map_err(invalid_argument_error)?;
+    crate::autoscaling::validate_autoscaling(&spec).map_err(invalid_argument_error)?;
     let access = service_label_parsing::parse_host_privileges(&spec.labels).map_err(invalid_argument_error)?;
     let reserved = &mut spec.task.resources.reserve_generic;
     reserved.remove(GPU_RESOURCE);

@@ -64,7 +64,10 @@ fn has_same_user_editable_fields(old: &Object, new: &Object) -> bool {
             let by_user = |service: &Service| service.schedule.is_none();
             let runs =
                 |service: &Service| service.job_status.as_ref().filter(|_| by_user(service)).map(|job| job.iteration);
-            runs(old) == runs(new) && old.spec == new.spec && old.previous_spec == new.previous_spec
+            // The autoscaler changes only the replica count, which a user's update keeps.
+            let is_by_autoscaler = old.last_scaling != new.last_scaling;
+            is_by_autoscaler
+                || (runs(old) == runs(new) && old.spec == new.spec && old.previous_spec == new.previous_spec)
         }
         _ => false,
     }

@@ -39,6 +39,11 @@ pub(crate) fn allows_concurrent_writers(spec: &ServiceSpec) -> bool {
     service_label_parsing::parse_volume_policy(&spec.labels).is_ok_and(|policy| policy.is_shared == Some(true))
 }
 
+/// Returns a volume that the service writes to, unless several of its tasks may do so at once.
+pub(crate) fn exclusively_written_volume(spec: &ServiceSpec) -> Option<String> {
+    first_writable_volume_name(spec).filter(|_| !allows_concurrent_writers(spec))
+}
+
 fn requires_exclusive_writer(spec: &ServiceSpec, has_single_writer: bool) -> bool {
     let is_shared = service_label_parsing::parse_volume_policy(&spec.labels).ok().and_then(|policy| policy.is_shared);
     is_shared.map_or(has_single_writer, |is_shared| !is_shared)

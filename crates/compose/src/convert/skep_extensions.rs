@@ -8,7 +8,12 @@ use std::collections::BTreeMap;
 
 /// The keys of `x-skep`. Each becomes the label `skep.KEY`, whose value the managers validate. A key that
 /// begins with `https-` may be followed by `@PLACE`.
-pub const KEYS: [&str; 51] = [
+pub const KEYS: [&str; 56] = [
+    "autoscale-cpu",
+    "autoscale-delay",
+    "autoscale-max",
+    "autoscale-min",
+    "autoscale-requests",
     "backup",
     "backup-check",
     "backup-command",

@@ -12,6 +12,7 @@ mod internal_secrets;
 mod name_resolution;
 mod object_changes;
 mod raft_status;
+mod scaling;
 mod service_operations;
 mod standby_records;
 mod swarm_settings;
@@ -47,7 +48,7 @@ pub use skep_cluster::service_label_parsing::{
 };
 pub use skep_cluster::store_command::ObjectKind;
 pub use skep_cluster::volume_backup_plan::{CHECK_TOPIC, DESTINATION_TOPIC, FAILURE_TOPIC};
-pub use skep_cluster::{alerts, https_routing_table::service_https_routes, standbys, volumes};
+pub use skep_cluster::{alerts, autoscaling, https_routing_table::service_https_routes, standbys, volumes};
 pub use standby_records::{StandbyOverview, StandbyWork};
 pub use swarm_settings::{CredentialsToRotate, JoinTokens};
 

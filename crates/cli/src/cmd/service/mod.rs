@@ -32,6 +32,7 @@ use crate::table_cell::format_cell;
 use crate::{Client, CommandError, CommandResult, humanize, list_format_templates};
 use api_requests::{fetch_spec, post_service_spec, service_mode_name};
 use hyper::Method;
+pub(crate) use scale::is_autoscaled;
 use serde_json::{Value, json};
 use skep_api_types::image::{BuiltImage, DistributionInspect, ImagePlatform};
 use skep_api_types::service::{PortConfig, Service, ServiceStatus};

@@ -11,10 +11,8 @@ use crate::flags::service_settings::WaitForTasksFlags;
 use crate::{Client, CommandResult};
 use anyhow::{Result, anyhow, bail};
 use serde_json::{Value, json};
+use skep_model::service::STOPPED_REPLICAS_LABEL;
 use std::cell::RefCell;
-
-/// The label that stores a stopped service's replica count, which `start` restores.
-const STOPPED_REPLICAS: &str = "skep.stopped-replicas";
 
 pub(crate) async fn scale(client: &Client, flags: &ScaleFlags) -> CommandResult {
     if let Some(target) = flags.targets.iter().find(|target| !target.contains('=')) {
@@ -26,6 +24,12 @@ pub(crate) async fn scale(client: &Client, flags: &ScaleFlags) -> CommandResult 
         let count: u64 = replicas
             .parse()
             .map_err(|_| anyhow!("{name}: invalid replicas value {replicas}: it must be a whole number"))?;
+        if is_autoscaled(spec) {
+            bail!(
+                "{name}: it is autoscaled: change its range with 'skep service update --autoscale-min N --autoscale-max \
+                 N {name}', or stop it with 'skep service stop {name}'"
+            );
+        }
         set_replicas(spec, count)
             .ok_or_else(|| anyhow!("{name}: scale can only be used with replicated or replicated-job mode"))?;
         Ok(format!("{name} scaled to {count}"))
@@ -102,6 +106,12 @@ async fn update_services(
     all_changed.and(all_converged)
 }
 
+/// Whether the daemon decides on the replica count of a service with this spec, unless the service is stopped.
+pub(crate) fn is_autoscaled(spec: &Value) -> bool {
+    let is_set = |key: &str| spec["Labels"][key].as_str().is_some_and(|value| !value.trim().is_empty());
+    is_set("skep.autoscale-min") || is_set("skep.autoscale-max")
+}
+
 fn replica_count(name: &str, spec: &Value) -> Result<u64> {
     if spec["Mode"]["Replicated"].is_null() {
         bail!(
@@ -115,11 +125,12 @@ fn replica_count(name: &str, spec: &Value) -> Result<u64> {
 /// unchanged.
 fn scale_spec_to_zero(name: &str, spec: &mut Value) -> Result<()> {
     let count = replica_count(name, spec)?;
-    if count > 0 {
+    // An idle autoscaled service needs the label too, or the next request would start it.
+    if count > 0 || (is_autoscaled(spec) && spec["Labels"][STOPPED_REPLICAS_LABEL].is_null()) {
         if !spec["Labels"].is_object() {
             spec["Labels"] = json!({});
         }
-        spec["Labels"][STOPPED_REPLICAS] = count.to_string().into();
+        spec["Labels"][STOPPED_REPLICAS_LABEL] = count.max(1).to_string().into();
         spec["Mode"]["Replicated"]["Replicas"] = 0.into();
     }
     Ok(())
@@ -128,7 +139,7 @@ fn scale_spec_to_zero(name: &str, spec: &mut Value) -> Result<()> {
 /// Restores the replica count stored by `stop`, unless the service has been scaled up since.
 fn scale_spec_to_saved_replicas(name: &str, spec: &mut Value) -> Result<()> {
     let count = replica_count(name, spec)?;
-    let remembered = spec["Labels"].as_object_mut().and_then(|labels| labels.remove(STOPPED_REPLICAS));
+    let remembered = spec["Labels"].as_object_mut().and_then(|labels| labels.remove(STOPPED_REPLICAS_LABEL));
     if count > 0 {
         return Ok(());
     }
@@ -172,7 +183,8 @@ mod tests {
         let before = json!({"Labels": {"a": "b"}, "Mode": {"Replicated": {"Replicas": 3}}});
         let mut spec = before.clone();
         scale_spec_to_zero("web", &mut spec).unwrap();
-        let expect = json!({"Labels": {"a": "b", STOPPED_REPLICAS: "3"}, "Mode": {"Replicated": {"Replicas": 0}}});
+        let expect =
+            json!({"Labels": {"a": "b", STOPPED_REPLICAS_LABEL: "3"}, "Mode": {"Replicated": {"Replicas": 0}}});
         assert_eq!(spec, expect);
         scale_spec_to_zero("web", &mut spec).unwrap();
         assert_eq!(spec, expect, "stopping twice forgets nothing");

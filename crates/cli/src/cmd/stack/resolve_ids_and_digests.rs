@@ -39,6 +39,10 @@ pub(super) async fn resolve_references(
     resolve_secret_or_config_ids(client, &mut spec, "Configs", "Config", to_come).await?;
     if let Some(old) = old {
         spec["TaskTemplate"]["ForceUpdate"] = old.spec.task_template.force_update.into();
+        // The daemon keeps the count, so another one in the file is no change.
+        if service::is_autoscaled(&spec) && service::is_autoscaled(old.spec_json()) {
+            spec["Mode"] = old.spec_json()["Mode"].clone();
+        }
     }
     Ok(spec)
 }
