@@ -6,7 +6,7 @@ use crate::node_requests;
 use skep_engine::StagedFiles;
 use skep_engine::image::ImageOfferedByPeer;
 use skep_model::id::NodeId;
-use skep_model::node::Role;
+use skep_model::node::{NodeState, Role};
 use skep_model::node_images_and_volumes::{ImageOnNode, ImagesByNode, PinnedImageRef};
 use skep_model::service::Service;
 use skep_model::{Error, Result};
@@ -26,9 +26,10 @@ pub(super) async fn stage_images(context: &JobContext, files: &StagedFiles) -> R
     let mut warnings = Vec::new();
     let mut tags = BTreeMap::new();
     let is_manager = |id: &NodeId| context.control.node(id.as_str()).is_ok_and(|node| node.role == Role::Manager);
+    let is_complete = context.control.nodes().iter().all(|node| node.status.state != NodeState::Down);
     let mut builds = Vec::new();
     for service in context.control.services() {
-        match build_of_service(&service, &inventories, is_manager) {
+        match build_of_service(&service, &inventories, is_complete, is_manager) {
             Ok(build) => builds.extend(build.map(|build| (service, build))),
             Err(error) => warnings.push(missing_image_warning(&service, &error)),
         }
@@ -67,10 +68,11 @@ fn missing_image_warning(service: &Service, error: &Error) -> String {
 }
 
 /// Returns the build that a service runs, unless its image is from a registry. A service has no pin if it names an image
-/// by its ID, or if the builder was down when it was created.
+/// by its ID, or if the builder was down when it was created. `is_complete` says whether `inventories` has all nodes.
 fn build_of_service(
     service: &Service,
     inventories: &ImagesByNode,
+    is_complete: bool,
     is_manager: impl Fn(&NodeId) -> bool,
 ) -> Result<Option<PinnedImageRef>> {
     let container = &service.spec.task.container;
@@ -83,6 +85,9 @@ fn build_of_service(
         return Ok(Some(image.to_pinned_image_ref()));
     }
     let named: Vec<_> = all().filter(|(_, image)| image.matches_task_image(name, None)).collect();
+    if named.is_empty() && !is_complete {
+        return Err(Error::not_found(format!("no node that is up has {name}, and one that is down may have built it")));
+    }
     if named.is_empty() || named.iter().any(|(_, image)| image.has_digest_in_same_repository(name)) {
         return Ok(None);
     }
@@ -152,7 +157,7 @@ mod tests {
         ];
         let mut service = Service::default();
         service.spec.task.container.image = image.into();
-        let found = build_of_service(&service, &inventories.into(), |node| node.as_str() == "manager")?;
+        let found = build_of_service(&service, &inventories.into(), false, |node| node.as_str() == "manager")?;
         Ok(found.map(|pin| pin.id))
     }
 
@@ -162,5 +167,6 @@ mod tests {
         assert_eq!(build("sha256:c"), Ok(Some("sha256:c".into())));
         assert_eq!(build("redis:7"), Ok(None));
         assert!(build("tool:1").unwrap_err().message.starts_with("only workers have tool:1"));
+        assert!(build("lost:1").unwrap_err().message.starts_with("no node that is up has lost:1"));
     }
 }
