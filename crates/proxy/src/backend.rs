@@ -26,6 +26,9 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Replaces [`CONNECT_TIMEOUT`] once another node has accepted the connection, if no other backend could take the
+/// request. A burst of handshakes can keep that node's proxy busy for longer.
+const LAST_PEER_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for which an unreachable backend gets no requests, unless all backends have failed.
 const FAILURE_COOLDOWN: Duration = Duration::from_secs(5);
 /// Maximum number of idle connections that a worker thread keeps to one backend.
@@ -224,7 +227,9 @@ impl Backend {
         let mut connection = match idle {
             Some(connection) => connection,
             None => {
-                let connecting = Box::pin(self.open_connection(is_http2));
+                let is_last_peer = self.place.is_node() && !has_alternative();
+                let timeout = if is_last_peer { LAST_PEER_HANDSHAKE_TIMEOUT } else { CONNECT_TIMEOUT };
+                let connecting = Box::pin(self.open_connection(is_http2, timeout));
                 match self.await_unless_node_unresponsive(connecting, &has_alternative).await.flatten() {
                     Ok(connection) => connection,
                     Err(error) => return Err(self.record_failed_connection(request, &error)),
@@ -293,8 +298,8 @@ impl Backend {
     }
 
     /// The Tokio task that drives the connection reports its errors through the request that they affect.
-    async fn open_connection(&self, is_http2: bool) -> io::Result<Connection> {
-        let stream = self.connect(is_http2).await?;
+    async fn open_connection(&self, is_http2: bool, timeout: Duration) -> io::Result<Connection> {
+        let stream = self.connect(is_http2, timeout).await?;
         if is_http2 {
             let mut builder = http2::Builder::new(TokioExecutor::new());
             builder.initial_stream_window_size(STREAM_WINDOW_BYTES);
@@ -312,11 +317,11 @@ impl Backend {
         Ok(Connection::Http1(sender))
     }
 
-    async fn connect(&self, is_http2: bool) -> io::Result<TokioIo<Box<dyn BackendStream>>> {
+    async fn connect(&self, is_http2: bool, timeout: Duration) -> io::Result<TokioIo<Box<dyn BackendStream>>> {
         let connected = async {
             let (BackendAddress::Task(_, address) | BackendAddress::Node(address)) = self.place;
             self.check_process_alive()?;
-            let stream = TcpStream::connect(address).await?;
+            let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
             // A task's address is released only after its process exits. If the process is still alive, this connection
             // goes to the right task.
             self.check_process_alive()?;
@@ -332,7 +337,7 @@ impl Backend {
             enable_keepalive(&stream)?;
             io::Result::Ok(Box::new(connector.connect(name, PeerStream::new(stream, monitor)).await?))
         };
-        Ok(TokioIo::new(tokio::time::timeout(CONNECT_TIMEOUT, connected).await??))
+        Ok(TokioIo::new(tokio::time::timeout(timeout, connected).await??))
     }
 
     fn check_process_alive(&self) -> io::Result<()> {
