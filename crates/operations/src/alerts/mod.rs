@@ -8,11 +8,12 @@ pub mod settings;
 use crate::certificates::details::CertificateDetails;
 use crate::certificates::format_time;
 use crate::certificates::status::{CertificateState, CertificateStatus, list_certificates};
-use crate::releases::newest_releases;
+use crate::releases::{STACK_LABEL, newest_releases};
 use disks::DiskUsages;
 use skep_manager::ControlApi;
 use skep_manager::control::alerts::{Alert, AlertKind, Observation};
 use skep_model::Timestamp;
+use skep_model::task::{Task, TaskState};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -66,12 +67,26 @@ fn observe_releases(control: &ControlApi, now: Timestamp, found: &mut Observatio
             _ => "has failed, and was not rolled back",
         };
         let cause = format!("release {} {outcome}", release.number);
-        let command = format!("skep stack ps {stack}");
+        let (cause, command) = match describe_failed_task(control, &stack, release.created_at) {
+            Some(failure) => (format!("{cause}: {failure}"), format!("skep stack ps {stack}")),
+            None => {
+                (format!("{cause}; the output of its deploy has the reason"), format!("skep stack history {stack}"))
+            }
+        };
         let alert = Alert::new(AlertKind::DeployFailed, subject, "failed to deploy", cause, command);
         found.add(Alert { occurred_at: release.created_at, ..alert });
         releasing.insert(stack);
     }
     releasing
+}
+
+/// Describes the first task of a stack that was created after `since` and has failed.
+fn describe_failed_task(control: &ControlApi, stack: &str, since: Timestamp) -> Option<String> {
+    let has_failed = |task: &Task| matches!(task.status.state, TaskState::Failed | TaskState::Rejected);
+    let is_of_stack = |task: &Task| task.spec.container.labels.get(STACK_LABEL).is_some_and(|label| label == stack);
+    let failed = control.tasks().into_iter().filter(|task| task.meta.created_at >= since && has_failed(task));
+    let first = failed.filter(|task| is_of_stack(task)).min_by_key(|task| task.meta.created_at)?;
+    Some(format!("{} failed: {}", first.slot_name(), first.status.err))
 }
 
 fn certificate_alert(status: CertificateStatus, now: Timestamp) -> Option<Alert> {
