@@ -81,7 +81,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("skep-api", &["skep-api-types", "skep-buildkit", "skep-operations", "skep-engine", "skep-manager", "skep-model"]),
     ("skep-compose", &[]),
     ("skep-gotemplate", &[]),
-    ("skep-console", &["skep-tls"]),
+    ("skep-console", &["skep-api-types", "skep-tls"]),
     (
         "skep-cli",
         &[
