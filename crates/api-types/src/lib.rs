@@ -9,6 +9,7 @@
 // Lets `wire!` name this crate in the same way here and in other crates.
 extern crate self as skep_api_types;
 
+pub mod access;
 pub mod alert;
 pub mod certificate;
 pub mod container;
@@ -20,6 +21,7 @@ pub mod node;
 pub mod object_metadata;
 pub mod packet_trace;
 pub mod rebalance_and_explain;
+pub mod redaction;
 pub mod release;
 pub mod resource_usage;
 pub mod secret;

@@ -4,6 +4,7 @@ use async_trait::async_trait;
 use ipnet::IpNet;
 use skep_engine::Engine;
 use skep_manager::ControlApi;
+use skep_model::access::Grant;
 use skep_model::access_log::{AccessLogPage, AccessLogQuery};
 use skep_model::cluster::ClusterSpec;
 use skep_model::https_routing::ProxyStatus;
@@ -25,6 +26,8 @@ pub struct ApiBackend {
     pub swarm: Arc<dyn SwarmLifecycle>,
     pub network: Arc<dyn NetworkDiagnostics>,
     pub system: watch::Receiver<SystemInfo>,
+    /// The identity that the handlers serve, if its access is limited.
+    pub limits: Option<Arc<Grant>>,
 }
 
 /// Information about this daemon, updated when its configuration is reloaded.
@@ -53,6 +56,8 @@ pub struct SystemInfo {
     pub maps_users: bool,
     /// Whether the host is shutting down.
     pub shutting_down: bool,
+    /// Where a manager accepts the certificates of identities. `None` means the default port on all addresses.
+    pub access_address: Option<std::net::SocketAddr>,
 }
 
 /// Manages this node's swarm membership. The daemon implements it, because joining and leaving start and stop the agent

@@ -57,6 +57,15 @@ impl QueryParams {
         Self(url::form_urlencoded::parse(text.as_bytes()).into_owned().collect())
     }
 
+    pub(crate) fn of_request(request: &Request) -> Self {
+        let in_address = || request.uri().query().unwrap_or_default();
+        Self::parse(request.extensions().get::<OversizedQueryString>().map_or_else(in_address, |long| &long.0))
+    }
+
+    pub(crate) fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.iter().map(|(key, value)| (key.as_str(), value.as_str()))
+    }
+
     /// Returns the first value of `key`, or an empty string if it is absent.
     pub(crate) fn get(&self, key: &str) -> &str {
         self.get_optional(key).unwrap_or_default()
@@ -202,6 +211,14 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for JsonArrayBody<T> {
             })?,
         ))
     }
+}
+
+/// Returns a request's JSON body, and leaves it in the request for its handler.
+pub(crate) async fn buffer_json_body(request: &mut Request) -> Result<bytes::Bytes> {
+    let bytes = axum::body::to_bytes(std::mem::take(request.body_mut()), JSON_BODY_MAX).await;
+    let bytes = bytes.map_err(|error| Error::invalid(format!("cannot read the request body: {error}")))?;
+    *request.body_mut() = bytes.clone().into();
+    Ok(bytes)
 }
 
 /// Decodes a JSON object. Error messages never quote the body, which may contain a secret.

@@ -2,10 +2,13 @@
 //! the external protocol, and it contains no business logic.
 //!
 //! [`serve_api`] owns the listeners and one task per connection, all of which stop with it. A request passes through
-//! `version` (path prefix and headers), `router` (route table), `route::*` (thin handlers) and `json::*` (pure
-//! conversions). `node_forwarding` forwards requests for task containers on other nodes.
+//! `version` (path prefix and headers), `access` (identities and the audit log), `router` (route table), `route::*`
+//! (thin handlers) and `json::*` (pure conversions). `node_forwarding` forwards requests for task containers on other
+//! nodes.
 
+mod access;
 pub mod backend;
+mod caller_limits;
 mod case_insensitive_json;
 mod detach_keys;
 mod drain_request_body;
@@ -37,7 +40,6 @@ pub use backend::ApiBackend;
 pub use json::service_from_model::count_running_and_desired;
 pub use restricted_node_api::RestrictedNodeApi;
 pub use route::volume_mirrors::MirrorHost;
-pub use router::build_router;
-pub use server::{ApiListener, serve_api};
+pub use server::{ApiListener, build_router, serve_api};
 pub use swarm_events::publish_swarm_events;
 pub use version::{API_VERSION, API_VERSION_MIN, SERVER_VERSION};

@@ -48,7 +48,7 @@ impl RestrictedNodeApi {
         mirrors: Arc<dyn volume_mirrors::MirrorHost>,
     ) -> Self {
         let (_, system) = watch::channel(SystemInfo::default());
-        let backend = ApiBackend { engine, swarm: Arc::new(DisabledSwarmLifecycle), network, system };
+        let backend = ApiBackend { engine, swarm: Arc::new(DisabledSwarmLifecycle), network, system, limits: None };
         let inner = Router::new()
             .route(resource_usage_and_change_feed::LOAD_PATH, get(resource_usage_and_change_feed::local_resource_usage))
             .route(NODE_LOAD_PATH, get(node_load::report_load))

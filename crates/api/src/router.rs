@@ -1,48 +1,42 @@
 //! The API's route table.
 
 use crate::backend::ApiBackend;
-use crate::drain_request_body::drain_body_on_drop;
 use crate::node_forwarding::TaskRequestForwarder;
 use crate::read_freshness::sync_with_leader_before_read;
-use crate::request_log::log_request;
 use crate::route::{
     access_log, build, buildkit, container_files_and_stats, container_streams, containers, disk_usage, events, exec,
     images, networks, node_clocks_and_certificates, packet_trace, plugins, rebalance_and_diagnose_tasks,
     resource_usage_and_change_feed, secrets, service_backups, service_logs, services, swarm, swarm_backup,
     swarm_images_and_node_requests, system, verify_kernel_network_state, volume_backup_and_move, volumes,
 };
-use crate::version::{VersionMiddleware, page_not_found_response};
+use crate::version::page_not_found_response;
 use axum::extract::DefaultBodyLimit;
-use axum::middleware::{from_fn, from_fn_with_state, map_request};
+use axum::middleware::from_fn_with_state;
 use axum::routing::{any, delete, get, post};
 use axum::{Extension, Router};
 use skep_buildkit::BuildKitServer;
 
-/// Builds the router for all endpoints, with or without the `/vX.Y` prefix.
-pub fn build_router(backend: ApiBackend) -> Router {
-    let inner = Router::new()
-        .merge(system_routes())
-        .merge(container_routes())
-        .merge(image_routes())
-        .merge(volume_routes())
-        .merge(volume_backup_and_move::public_routes())
-        .merge(
-            network_routes()
-                .merge(swarm_routes())
-                .merge(service_routes())
-                .route_layer(from_fn_with_state(backend.clone(), sync_with_leader_before_read)),
-        )
+/// Builds the router for all endpoints, without the `/vX.Y` prefix.
+pub(crate) fn api_router(backend: ApiBackend) -> Router {
+    let [of_engine, of_swarm] = all_routes();
+    let inner = of_engine
+        .merge(of_swarm.route_layer(from_fn_with_state(backend.clone(), sync_with_leader_before_read)))
         .fallback(page_not_found_response)
         .method_not_allowed_fallback(page_not_found_response)
         // JSON bodies have a limit of their own; archives have none.
         .layer(DefaultBodyLimit::disable())
         .layer(Extension(BuildKitServer::new(backend.engine.clone())))
         .with_state(backend.clone());
-    let reaching = Router::new().fallback_service(TaskRequestForwarder::new(inner, backend));
-    Router::new()
-        .fallback_service(VersionMiddleware::new(reaching))
-        .layer(map_request(drain_body_on_drop))
-        .layer(from_fn(log_request))
+    Router::new().fallback_service(TaskRequestForwarder::new(inner, backend))
+}
+
+/// Returns the routes that need only the engine, and those that read the swarm's state.
+pub(crate) fn all_routes() -> [Router<ApiBackend>; 2] {
+    let of_engine = system_routes().merge(container_routes()).merge(image_routes()).merge(volume_routes());
+    [
+        of_engine.merge(volume_backup_and_move::public_routes()),
+        network_routes().merge(swarm_routes()).merge(service_routes()),
+    ]
 }
 
 fn system_routes() -> Router<ApiBackend> {
@@ -176,6 +170,7 @@ fn swarm_routes() -> Router<ApiBackend> {
         .route("/nodes/{name}", get(swarm::inspect_node).delete(swarm::remove_node))
         .route("/nodes/{name}/update", post(swarm::update_node))
         .merge(crate::route::alerts::routes())
+        .merge(crate::route::identities::routes())
         .merge(crate::route::certificates::routes())
         .merge(secrets::routes())
         .merge(crate::route::stack_releases::routes())

@@ -1,32 +1,29 @@
 //! The API server: listens on Unix and TCP sockets and serves HTTP on each connection.
 
+use crate::access::AccessGate;
+use crate::access::connection::{ClientConnection, Connection};
+use crate::access::http_connection::{HANDSHAKE_TIMEOUT, serve_connection};
+use crate::access::listener::serve_identities;
 use crate::backend::ApiBackend;
-use crate::http_settings::http1_connection_builder;
-use crate::request_rewriting::{RemovedQueryStringSlot, RequestHeadRewriter};
-use crate::router::build_router;
-use http::Request;
-use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
-use hyper_util::service::TowerToHyperService;
+use crate::drain_request_body::drain_body_on_drop;
+use crate::request_log::log_request;
+use crate::version::VersionMiddleware;
+use axum::Router;
+use axum::middleware::{from_fn, map_request};
 use skep_model::{Error, Result};
 use std::future::Future;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
-use tower::ServiceExt;
 
 /// Maximum number of concurrent API connections across all listeners. The limit is set far above what a busy host uses,
 /// because each attach, followed log and event stream keeps a connection open.
 const CONNECTIONS_MAX: usize = 4096;
-/// Timeout for the TLS handshake.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Grace period for in-flight requests during shutdown. Endless streams (logs, events, attach) are closed when it
 /// expires.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -67,30 +64,36 @@ impl ApiListener {
     }
 }
 
-/// Serves the API until `shutdown` resolves, then lets in-flight requests finish.
+/// Builds the router for all endpoints, with or without the `/vX.Y` prefix.
+pub fn build_router(backend: ApiBackend) -> Router {
+    Router::new()
+        .fallback_service(VersionMiddleware::new(AccessGate::into_router(backend)))
+        .layer(map_request(drain_body_on_drop))
+        .layer(from_fn(log_request))
+}
+
+/// Serves the API until `shutdown` resolves, then lets in-flight requests finish. Callers on the `listeners` are root.
+/// Identities with a certificate connect to [`SystemInfo::access_address`](crate::backend::SystemInfo::access_address).
 ///
 /// # Errors
 /// Currently never fails: listener errors are retried.
 pub async fn serve_api<F: Future>(backend: ApiBackend, listeners: Vec<ApiListener>, shutdown: F) -> Result<()> {
-    let app = build_router(backend);
+    let app = build_router(backend.clone());
     let (stop, stopped) = watch::channel(false);
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut tasks = JoinSet::new();
     for listener in listeners {
         tasks.spawn(accept_loop(listener, app.clone(), Arc::clone(&slots), stopped.clone()));
     }
+    let address = backend.system.borrow().access_address;
+    tasks.spawn(serve_identities(backend, address, app, stopped));
     shutdown.await;
     stop.send_replace(true);
     while tasks.join_next().await.is_some() {}
     Ok(())
 }
 
-async fn accept_loop(
-    listener: ApiListener,
-    app: axum::Router,
-    slots: Arc<Semaphore>,
-    mut stopped: watch::Receiver<bool>,
-) {
+async fn accept_loop(listener: ApiListener, app: Router, slots: Arc<Semaphore>, mut stopped: watch::Receiver<bool>) {
     let mut connections = JoinSet::new();
     loop {
         let slot = tokio::select! {
@@ -103,7 +106,7 @@ async fn accept_loop(
         };
         // Reap finished tasks, so that the set only holds live connections.
         while connections.try_join_next().is_some() {}
-        let accepted = match accepted {
+        let (accepted, from) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
@@ -116,11 +119,7 @@ async fn accept_loop(
         connections.spawn(async move {
             let _slot = slot;
             match accepted.complete_handshake().await {
-                Ok(stream) => {
-                    if let Err(error) = serve_connection(stream, app, stopped).await {
-                        tracing::debug!(%error, "connection ended early");
-                    }
-                }
+                Ok(stream) => serve_connection(stream, Connection::of_root(from), app, stopped).await,
                 Err(refused) => tracing::info!("{refused}"),
             }
         });
@@ -132,30 +131,6 @@ async fn accept_loop(
     }
     connections.shutdown().await;
 }
-
-async fn serve_connection(
-    stream: Box<dyn ClientConnection>,
-    app: axum::Router,
-    mut stopped: watch::Receiver<bool>,
-) -> hyper::Result<()> {
-    let taken = RemovedQueryStringSlot::default();
-    let stream = RequestHeadRewriter::new(stream, taken.clone());
-    let app = app.map_request(move |request: Request<Incoming>| taken.attach_query_to_request(request));
-    let connection = http1_connection_builder()
-        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(app))
-        .with_upgrades();
-    let mut connection = pin!(connection);
-    tokio::select! {
-        result = connection.as_mut() => return result,
-        _ = stopped.wait_for(|stop| *stop) => {}
-    }
-    // Idle connections close immediately, others after their current response.
-    connection.as_mut().graceful_shutdown();
-    connection.await
-}
-
-trait ClientConnection: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> ClientConnection for T {}
 
 /// An accepted connection whose TLS handshake, if any, is still to be done. The handshake is deferred so that it cannot
 /// block the accept loop.
@@ -180,20 +155,25 @@ impl AcceptedConnection {
     }
 }
 
-async fn accept_connection(listener: &ApiListener) -> std::io::Result<AcceptedConnection> {
-    let accept_tcp = async |listener: &TcpListener| {
-        let (stream, client) = listener.accept().await?;
-        stream.set_nodelay(true)?;
-        std::io::Result::Ok((stream, client))
-    };
-    Ok(match listener {
-        ApiListener::Unix(unix) => AcceptedConnection::Plain(Box::new(unix.accept().await?.0)),
-        ApiListener::Tcp(tcp) => AcceptedConnection::Plain(Box::new(accept_tcp(tcp).await?.0)),
-        ApiListener::Tls(tcp, acceptor) => {
-            let (stream, client) = accept_tcp(tcp).await?;
-            AcceptedConnection::Tls(stream, client, acceptor.clone())
+/// Returns the next connection, and where it comes from.
+async fn accept_connection(listener: &ApiListener) -> std::io::Result<(AcceptedConnection, String)> {
+    let (tcp, acceptor) = match listener {
+        ApiListener::Unix(unix) => {
+            let (stream, _) = unix.accept().await?;
+            let from =
+                stream.peer_cred().map_or_else(|_| "socket".into(), |peer| format!("socket, uid {}", peer.uid()));
+            return Ok((AcceptedConnection::Plain(Box::new(stream)), from));
         }
-    })
+        ApiListener::Tcp(tcp) => (tcp, None),
+        ApiListener::Tls(tcp, acceptor) => (tcp, Some(acceptor.clone())),
+    };
+    let (stream, client) = tcp.accept().await?;
+    stream.set_nodelay(true)?;
+    let accepted = match acceptor {
+        Some(acceptor) => AcceptedConnection::Tls(stream, client, acceptor),
+        None => AcceptedConnection::Plain(Box::new(stream)),
+    };
+    Ok((accepted, client.ip().to_canonical().to_string()))
 }
 
 #[cfg(test)]

@@ -49,7 +49,14 @@ type SwarmObjectKey = (ObjectKind, String);
 /// Takes a snapshot of a swarm object. Returns `None` if it no longer exists or its kind has no events.
 fn snapshot_swarm_object(control: &ControlApi, (kind, id): &SwarmObjectKey) -> Option<SwarmObjectSnapshot> {
     match kind {
-        ObjectKind::Cluster | ObjectKind::Task | ObjectKind::Volume | ObjectKind::Standby | ObjectKind::Unknown => None,
+        ObjectKind::Cluster
+        | ObjectKind::Task
+        | ObjectKind::Volume
+        | ObjectKind::Standby
+        | ObjectKind::Grant
+        | ObjectKind::Claim
+        | ObjectKind::Audit
+        | ObjectKind::Unknown => None,
         ObjectKind::Service => control.service(id).ok().map(|service| snapshot_service(&service)),
         ObjectKind::Node => control.node(id).ok().map(|node| snapshot_node(&node)),
         // Networks cannot be updated. Their version only changes with the last allocated address.

@@ -90,7 +90,10 @@ impl Daemon {
         };
         let engine = Engine::open(config, Arc::new(NoopNetd)).await.unwrap();
         let (_, system) = watch::channel(SystemInfo { hostname: "host1".into(), ..SystemInfo::default() });
-        Self { backend: ApiBackend { engine, swarm: Arc::new(Alone), network: Arc::new(Alone), system }, _root: root }
+        Self {
+            backend: ApiBackend { engine, swarm: Arc::new(Alone), network: Arc::new(Alone), system, limits: None },
+            _root: root,
+        }
     }
 
     async fn send(&self, request: Request<Body>) -> Response<Body> {

@@ -1,5 +1,7 @@
 //! The HTTP client for the daemon's API.
 
+pub(crate) mod access_key;
+mod assume_identity;
 mod daemon_address;
 mod endpoint;
 pub(crate) mod error_hints;
@@ -62,6 +64,8 @@ pub struct Client {
     is_dry_run: bool,
     /// Whether a daemon warning has been printed. A command prints at most one, however many requests it makes.
     has_warned: Arc<AtomicBool>,
+    /// The request that begins each connection, if this client acts as an identity.
+    assume_request: Option<Arc<str>>,
 }
 
 /// Body of a request.
@@ -107,7 +111,13 @@ impl Client {
             revision: API_VERSION,
             is_dry_run: false,
             has_warned: Arc::default(),
+            assume_request: None,
         }
+    }
+
+    /// Returns a client whose connections have only the rights of `actor`, if there is one.
+    pub(crate) fn acting_as(self, actor: Option<&str>, from: Option<&str>) -> Self {
+        Self { assume_request: actor.map(|actor| assume_identity::build_request(actor, from).into()), ..self }
     }
 
     /// Returns a dry-run client, which skips mutating requests and returns an empty response for them.
@@ -141,20 +151,26 @@ impl Client {
 
     pub(crate) async fn connect(&self) -> anyhow::Result<Box<dyn Transport>> {
         let connected = Box::pin(self.endpoints.connect()).await;
-        connected.map_err(|error| match self.endpoints.current().address.permission_hint(&error) {
-            Some(reason) => anyhow!("{FORBIDDEN} {}: {reason}", self.host()),
-            None if self.endpoints().len() > 1 => error,
-            None => {
-                let daemon = self.daemon;
-                error.context(format!("Cannot connect to {daemon} at {}. Is {daemon} running?", self.host()))
-            }
-        })
+        let mut connection =
+            connected.map_err(|error| match self.endpoints.current().address.permission_hint(&error) {
+                Some(reason) => anyhow!("{FORBIDDEN} {}: {reason}", self.host()),
+                None if self.endpoints().len() > 1 => error,
+                None => {
+                    let daemon = self.daemon;
+                    error.context(format!("Cannot connect to {daemon} at {}. Is {daemon} running?", self.host()))
+                }
+            })?;
+        if let Some(request) = &self.assume_request {
+            assume_identity::send_request(&mut connection, request).await?;
+        }
+        Ok(connection)
     }
 
     /// Proxies stdin to the daemon's socket and its responses to stdout, until the daemon closes the connection.
     pub(crate) async fn dial_stdio(&self) -> crate::CommandResult {
         // A swarm's context may lead back to this server, where each SSH login would then start another.
         let daemon = if self.is_for_swarm { Self::new(None, None)? } else { self.clone() };
+        let daemon = Self { assume_request: self.assume_request.clone(), ..daemon };
         // The error is printed on the client's machine.
         let on_this_host = || format!("server {}", rustix::system::uname().nodename().to_string_lossy());
         let (mut from_daemon, mut to_daemon) = tokio::io::split(daemon.connect().await.with_context(on_this_host)?);

@@ -49,8 +49,8 @@ enum PreviousObjectState {
     Cluster,
     /// The changed object is a volume record. Its previous state is not needed.
     Volume,
-    /// The changed object is a standby, which no assignment depends on.
-    Standby,
+    /// The changed object is of a kind that no assignment depends on, such as a standby.
+    NotAssigned,
 }
 
 impl PreviousObjectStates {
@@ -66,7 +66,9 @@ impl PreviousObjectStates {
             }
             ObjectKind::Cluster => PreviousObjectState::Cluster,
             ObjectKind::Volume => PreviousObjectState::Volume,
-            ObjectKind::Standby => PreviousObjectState::Standby,
+            ObjectKind::Standby | ObjectKind::Grant | ObjectKind::Claim | ObjectKind::Audit => {
+                PreviousObjectState::NotAssigned
+            }
         };
         let keys = command.writes.iter().map(crate::store_command::Write::key);
         Self(keys.map(|key| (key.clone(), known(&key))).collect())
@@ -78,7 +80,7 @@ impl PreviousObjectStates {
         let mut audience = AffectedNodes::default();
         for (key, known) in &self.0 {
             match known {
-                PreviousObjectState::Standby => {}
+                PreviousObjectState::NotAssigned => {}
                 PreviousObjectState::Volume => audience.everyone |= can_volume_changes_affect_routes(after),
                 PreviousObjectState::Node(old) => audience.mark_affected_by_node_change(after, &key.id, old.as_deref()),
                 PreviousObjectState::Service(old) => {
@@ -257,7 +259,9 @@ mod tests {
                 ObjectKind::Task => PreviousObjectState::Task(before.task(&key.id).cloned()),
                 ObjectKind::Network => PreviousObjectState::Network(before.network(&key.id).cloned()),
                 ObjectKind::Volume => PreviousObjectState::Volume,
-                ObjectKind::Standby => PreviousObjectState::Standby,
+                ObjectKind::Standby | ObjectKind::Grant | ObjectKind::Claim | ObjectKind::Audit => {
+                    PreviousObjectState::NotAssigned
+                }
                 ObjectKind::Secret | ObjectKind::Config | ObjectKind::Cluster | ObjectKind::Unknown => {
                     PreviousObjectState::File(before.get(key).is_some())
                 }
@@ -295,6 +299,9 @@ mod tests {
             | ObjectKind::Cluster
             | ObjectKind::Volume
             | ObjectKind::Standby
+            | ObjectKind::Grant
+            | ObjectKind::Claim
+            | ObjectKind::Audit
             | ObjectKind::Unknown => Box::new(std::iter::empty()),
         }
     }

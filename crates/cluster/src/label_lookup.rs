@@ -37,7 +37,7 @@ pub(crate) fn find_referenced_service<'a>(store: &'a Store, labels: &Labels, nam
 
 /// Lists what `name` in a label can stand for, in order. In a stack, it may be the name in the compose file, without
 /// the stack's prefix. A leading slash rules that out.
-fn full_names(labels: &Labels, name: &str) -> impl Iterator<Item = String> {
+pub(crate) fn full_names(labels: &Labels, name: &str) -> impl Iterator<Item = String> {
     let stack = non_empty_label(labels, STACK_LABEL).filter(|_| !name.starts_with('/'));
     stack.map(|stack| format!("{stack}_{name}")).into_iter().chain([name.trim_start_matches('/').to_owned()])
 }

@@ -4,8 +4,10 @@
 //! This crate uses no I/O, clock, randomness or hash maps, so that the same commands in the same order give the same
 //! bytes on every manager.
 
+pub mod access;
 pub mod affected_nodes;
 pub mod alerts;
+mod autoscale_labels;
 pub mod autoscaling;
 pub mod edit;
 pub mod https_routing_table;

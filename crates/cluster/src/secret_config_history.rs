@@ -85,6 +85,7 @@ pub(crate) fn archive_secret_version(present: &Secret) -> Secret {
     let mut previous_version =
         Secret { former_of: Some(present.id.clone()), spec: present.spec.clone(), ..Secret::default() };
     previous_version.id = SecretId(previous_version_id(present.id.as_str(), version));
+    previous_version.meta.owner.clone_from(&present.meta.owner);
     previous_version.spec.name = previous_version_name(&present.spec.name, version);
     previous_version
 }
@@ -95,6 +96,7 @@ pub(crate) fn archive_config_version(present: &Config) -> Config {
     let mut previous_version =
         Config { former_of: Some(present.id.clone()), spec: present.spec.clone(), ..Config::default() };
     previous_version.id = ConfigId(previous_version_id(present.id.as_str(), version));
+    previous_version.meta.owner.clone_from(&present.meta.owner);
     previous_version.spec.name = previous_version_name(&present.spec.name, version);
     previous_version
 }

@@ -23,6 +23,9 @@ macro_rules! with_kinds {
             Config(skep_model::secret::Config) config configs,
             Volume(skep_model::volume::Volume) volume volumes,
             Standby(skep_model::standby::Standby) standby standbys,
+            Grant(skep_model::access::Grant) grant grants,
+            Claim(skep_model::access::Claim) claim claims,
+            Audit(skep_model::access::AuditEntry) audit audits,
         }
     };
 }

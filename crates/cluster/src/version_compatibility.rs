@@ -26,7 +26,7 @@ fn setting_requiring_highest_feature_level(service: &Service) -> Option<(String,
     if parse_standby_policy(&service.spec.labels).is_ok_and(|policy| policy.is_some()) {
         return Some(("a standby".into(), FeatureLevel::STANDBYS));
     }
-    if crate::autoscaling::parse_policy(&service.spec.labels).is_ok_and(|policy| policy.is_some()) {
+    if crate::autoscale_labels::parse_policy(&service.spec.labels).is_ok_and(|policy| policy.is_some()) {
         return Some(("autoscaling".into(), FeatureLevel::AUTOSCALING));
     }
     if let Some(label) = service_label_parsing::backup_label_requiring_v0_4(&service.spec.labels) {
@@ -77,12 +77,17 @@ pub(crate) fn set_required_feature_level(store: &Store, service: &mut Service) -
     let Some((name, since)) = setting_requiring_highest_feature_level(service) else { return Ok(None) };
     // The level never decreases, since the previous spec and old tasks still use the feature.
     service.level = service.level.max(since);
+    begin_to_use_feature(store, &name, since).map_err(|reason| format!("service {}: {reason}", service.spec.name))
+}
+
+/// Returns the write that records the swarm's need for the level `since`, unless it needs that level already.
+///
+/// # Errors
+/// Some nodes run an older version.
+pub(crate) fn begin_to_use_feature(store: &Store, name: &str, since: FeatureLevel) -> Result<Option<Write>, String> {
     let Some(cluster) = store.cluster().filter(|cluster| cluster.level_in_use < since) else { return Ok(None) };
     if let Some(old) = format_nodes_older_than(store, since) {
-        return Err(format!(
-            "service {}: {name} needs skep {since} on every node: upgrade or remove {old}",
-            service.spec.name
-        ));
+        return Err(format!("{name} needs skep {since} on every node: upgrade or remove {old}"));
     }
     Ok(Some(Write::put(Object::Cluster(Arc::new(Cluster { level_in_use: since, ..Cluster::clone(cluster) })))))
 }

@@ -1,11 +1,10 @@
-//! Pure functions that authorize requests and redact values that may be secret.
+//! Pure functions that authorize requests.
 
 use http::{HeaderMap, Method, header};
-use serde_json::Value;
 
 /// The API paths that users with the read-only role (named `look`) are allowed to request. `*` matches one object name.
 /// None of these paths exposes a token, file or terminal.
-const READ_ONLY_PATHS: [&str; 24] = [
+const READ_ONLY_PATHS: [&str; 25] = [
     "info",
     "events",
     "nodes",
@@ -29,9 +28,9 @@ const READ_ONLY_PATHS: [&str; 24] = [
     "networks",
     "skep/*",
     "skep/networks/trace",
+    "skep/stacks/*/releases",
     "nodes/*",
 ];
-const HIDDEN: &str = "(hidden)";
 
 /// Returns whether the read-only role may send this request. `path` is the API path without its leading slash.
 pub(crate) fn is_read_only_request(method: &Method, path: &str) -> bool {
@@ -59,36 +58,6 @@ pub(crate) fn is_streaming_endpoint(path: &str) -> bool {
     }
 }
 
-/// Redacts environment variable values, config contents and driver options, which may hold passwords.
-pub(crate) fn redact_secrets(value: &mut Value) {
-    match value {
-        Value::Array(items) => items.iter_mut().for_each(redact_secrets),
-        Value::Object(fields) => {
-            for (key, value) in fields {
-                match (key.as_str(), value) {
-                    ("Env", Value::Array(pairs)) => pairs.iter_mut().for_each(|pair| {
-                        *pair = format!(
-                            "{}={HIDDEN}",
-                            pair.as_str().and_then(|pair| pair.split('=').next()).unwrap_or_default()
-                        )
-                        .into();
-                    }),
-                    ("Data", data @ Value::String(_)) => *data = HIDDEN.into(),
-                    ("Options" | "DriverOpts", options) => redact_all_map_values(options),
-                    ("LogConfig", log) => log.get_mut("Config").into_iter().for_each(redact_all_map_values),
-                    ("Labels", _) => {}
-                    (_, inner) => redact_secrets(inner),
-                }
-            }
-        }
-        _ => {}
-    }
-}
-
-fn redact_all_map_values(map: &mut Value) {
-    map.as_object_mut().into_iter().flatten().for_each(|(_, value)| *value = HIDDEN.into());
-}
-
 /// Returns whether a request must be rejected because the browser's headers show that it comes from another site.
 /// Following a link to the console's index page does not count.
 pub(crate) fn is_cross_site(headers: &HeaderMap, host: &str, path: &str) -> bool {
@@ -110,7 +79,6 @@ pub(crate) fn is_loopback_host(host: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     #[test]
     fn looking_reaches_no_token_no_file_and_no_other_path() {
@@ -147,20 +115,6 @@ mod tests {
             is_streaming_endpoint("services/web/logs")
                 && !is_streaming_endpoint("services/logs")
                 && !is_streaming_endpoint("containers/logs/json")
-        );
-    }
-
-    #[test]
-    fn secret_values_are_hidden_at_any_depth() {
-        let mut all = json!([{
-            "PreviousSpec": {"Env": ["KEY=s3cret=1"], "Mounts": [{"DriverConfig": {"Options": {"o": "password=s3cret"}}}]},
-            "LogConfig": {"Type": "gelf", "Config": {"token": "s3cret"}}, "Spec": {"Data": "s3cret", "Labels": {"Data": "shown"}},
-        }]);
-        redact_secrets(&mut all);
-        let text = all.to_string();
-        assert!(
-            !text.contains("s3cret") && ["KEY=(hidden)", "gelf", "shown"].iter().all(|kept| text.contains(kept)),
-            "{text}"
         );
     }
 

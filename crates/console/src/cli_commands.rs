@@ -1,6 +1,7 @@
 //! Runs the few CLI commands whose logic lives in the client rather than the API, so the console behaves like the CLI.
 
 use crate::response::{HttpError, HttpResult, http_error};
+use crate::sessions::Session;
 use crate::users::UserRole;
 use http::StatusCode;
 use serde_json::{Value, json};
@@ -13,6 +14,8 @@ use tokio::sync::Semaphore;
 /// Timeout for a CLI command that the console runs. It is long because deploying a stack waits until its tasks are
 /// running.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(900);
+/// The commands that read nothing of this host, so that the daemon's limits on an identity are enough.
+const FOR_LIMITED_LOGINS: [&str; 3] = ["remove-stack", "roll-back-stack", "update"];
 static RUNNING: Semaphore = Semaphore::const_new(4);
 
 /// The path of the skep binary, and the flags that select its daemon.
@@ -35,22 +38,32 @@ fn cli_args_and_required_role(verb: &str, given: &Value) -> Option<(Vec<String>,
         "diff" => vec!["stack", "deploy", "--compose-file=compose.yaml", "--diff", "--hide-values"],
         "deploy" => vec!["stack", "deploy", "--compose-file=compose.yaml"],
         "remove-stack" => vec!["stack", "rm", "--detach"],
+        "roll-back-stack" => vec!["stack", "rollback"],
+        "start" => vec!["service", "start", "--detach"],
+        "stop" => vec!["service", "stop"],
         "update" => vec!["service", "update", "--detach", &image],
         _ => return None,
     };
     cli_args.extend((given["prune"] == true).then_some("--prune"));
-    Some((cli_args.into_iter().chain(["--", text("name")]).map(str::to_owned).collect(), UserRole::Change))
+    let release = Some(text("release")).filter(|_| verb == "roll-back-stack");
+    Some((
+        cli_args.into_iter().chain(["--", text("name")]).chain(release).map(str::to_owned).collect(),
+        UserRole::Change,
+    ))
 }
 
 impl CliRunner {
     /// Runs a command in a temporary directory that holds only the uploaded compose file and its variables. The
     /// command continues if the browser disconnects.
-    pub(crate) async fn run(&self, verb: &str, given: &Value, role: UserRole) -> HttpResult<Value> {
+    pub(crate) async fn run(&self, verb: &str, given: &Value, session: &Session) -> HttpResult<Value> {
         let Some((cli_args, needed)) = cli_args_and_required_role(verb, given) else {
             return http_error(StatusCode::NOT_FOUND, "no such command");
         };
-        if needed == UserRole::Change && role != UserRole::Change {
+        if needed == UserRole::Change && session.login.role() != UserRole::Change {
             return http_error(StatusCode::FORBIDDEN, "the role \"look\" is read-only");
+        }
+        if session.login.is_limited_to_stacks() && !FOR_LIMITED_LOGINS.contains(&verb) {
+            return http_error(StatusCode::FORBIDDEN, "this needs access to the whole swarm");
         }
         let Ok(place) = RUNNING.try_acquire() else {
             return http_error(
@@ -67,6 +80,9 @@ impl CliRunner {
             file.persist(directory.path().join(name)).map_err(HttpError::bad_gateway)?;
         }
         let mut command = tokio::process::Command::new(&self.path);
+        if let Some(actor) = &session.daemon.actor {
+            command.args([format!("--as={}", actor.name), format!("--from={}", actor.from)]);
+        }
         command.args(&self.flags).args(cli_args).current_dir(&directory).stdin(Stdio::null()).kill_on_drop(true);
         let running = tokio::spawn(async move {
             let _held = (place, directory);

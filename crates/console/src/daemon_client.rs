@@ -7,7 +7,9 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
-use std::sync::{Mutex, PoisonError};
+use skep_api_types::access::ASSUME_PATH;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, PoisonError};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// Maximum number of idle connections kept to the daemon. They are reused because opening one over SSH takes a second.
@@ -21,14 +23,43 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> DaemonStream for T {}
 /// Opens a connection to the daemon.
 pub type DaemonConnector = Box<dyn Fn() -> BoxFuture<'static, anyhow::Result<Box<dyn DaemonStream>>> + Send + Sync>;
 
+/// Whom the daemon is told that a session's requests are from.
+#[derive(Debug, Clone)]
+pub(crate) struct Actor {
+    pub(crate) name: String,
+    pub(crate) from: IpAddr,
+}
+
 pub(crate) struct DaemonClient {
-    dial: DaemonConnector,
+    dial: Arc<DaemonConnector>,
+    pub(crate) actor: Option<Actor>,
     kept: Mutex<Vec<SendRequest<Body>>>,
 }
 
 impl DaemonClient {
     pub(crate) fn new(dial: DaemonConnector) -> Self {
-        Self { dial, kept: Mutex::default() }
+        Self { dial: Arc::new(dial), actor: None, kept: Mutex::default() }
+    }
+
+    /// Returns a client with its own connections, on which the daemon applies the limits of `actor`.
+    pub(crate) fn acting_as(&self, actor: Option<Actor>) -> Self {
+        Self { dial: self.dial.clone(), actor, kept: Mutex::default() }
+    }
+
+    async fn connect(&self) -> HttpResult<SendRequest<Body>> {
+        let stream = TokioIo::new((self.dial)().await.map_err(HttpError::bad_gateway)?);
+        let (mut sender, connection) = handshake(stream).await.map_err(HttpError::bad_gateway)?;
+        // A connection error is reported through the request that it affects.
+        tokio::spawn(connection.with_upgrades());
+        if let Some(Actor { name, from }) = &self.actor {
+            let pairs = [("as", name.clone()), ("from", from.to_string())];
+            let query = url::form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish();
+            let request = Request::post(format!("{ASSUME_PATH}?{query}")).header(header::HOST, "skep");
+            let request = request.body(bytes_to_body("")).map_err(HttpError::bad_gateway)?;
+            read_json_response(sender.send_request(request).await.map_err(HttpError::bad_gateway)?).await?;
+            sender.ready().await.map_err(HttpError::bad_gateway)?;
+        }
+        Ok(sender)
     }
 
     /// Sends a request to the daemon without any of the browser's headers. If `upgrades` is set, asks the daemon to
@@ -48,13 +79,7 @@ impl DaemonClient {
         let request = request.body(body).map_err(HttpError::bad_gateway)?;
         let mut sender = match self.take_idle_connection() {
             Some(idle) => idle,
-            None => {
-                let stream = TokioIo::new((self.dial)().await.map_err(HttpError::bad_gateway)?);
-                let (sender, connection) = handshake(stream).await.map_err(HttpError::bad_gateway)?;
-                // A connection error is reported through the request that it affects.
-                tokio::spawn(connection.with_upgrades());
-                sender
-            }
+            None => self.connect().await?,
         };
         let reply = sender.send_request(request).await.map_err(HttpError::bad_gateway)?;
         let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
@@ -68,6 +93,10 @@ impl DaemonClient {
         let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
         kept.retain(|sender| !sender.is_closed());
         kept.iter().position(SendRequest::is_ready).map(|at| kept.swap_remove(at))
+    }
+
+    pub(crate) async fn get(&self, path: &str) -> HttpResult<Value> {
+        read_json_response(self.send(Method::GET, path, bytes_to_body(""), false).await?).await
     }
 
     pub(crate) async fn post(&self, path: &str, body: &Value) -> HttpResult<Value> {

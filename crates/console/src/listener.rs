@@ -93,7 +93,9 @@ impl ConsoleListener {
             LoginMode::Link { port } => (format!("127.0.0.1:{port}"), None, None),
             LoginMode::Users { address, certificate, users } => {
                 if users::read_users_file(&users)?.is_empty() {
-                    log_line("the console has no users yet: run skep console adduser NAME");
+                    log_line(
+                        "the console has no users yet: run skep console adduser NAME, or skep access create --console",
+                    );
                 }
                 let address = if address.starts_with(':') { format!("0.0.0.0{address}") } else { address };
                 (address, Some(ServerCertificate::read_or_generate(&certificate, log_line)?), Some(users))
@@ -133,6 +135,8 @@ impl ConsoleListener {
                     Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
                 },
                 _ = looks.tick() => {
+                    let site = self.site.clone();
+                    tokio::spawn(tokio::time::timeout(RELOAD_PERIOD, async move { site.end_revoked_sessions().await }));
                     let trouble = self.reload_users_and_certificate().err().map(|error| format!("{error:#}")).unwrap_or_default();
                     if trouble != last_logged && !trouble.is_empty() {
                         (self.site.log_line)(&trouble);

@@ -1,11 +1,11 @@
 //! Routes and handles the browser's requests.
 
 use crate::cli_commands::CliRunner;
-use crate::daemon_client::{self, DaemonClient};
+use crate::daemon_client::{self, Actor, DaemonClient};
 use crate::response::{
     self, HttpError, HttpResponse, HttpResult, body_to_chunk_stream, bytes_to_body, http_error, streaming_body,
 };
-use crate::sessions::{Session, SessionStore, hash_token};
+use crate::sessions::{Login, Session, SessionStore, hash_token};
 use crate::terminals::OpenTerminals;
 use crate::users::{self, UserRole};
 use crate::{access_policy, static_files};
@@ -13,6 +13,8 @@ use futures_util::{StreamExt, stream};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use hyper::body::{Body as _, Incoming};
 use serde_json::{Value, json};
+use skep_api_types::access::{IDENTITIES_PATH, Identity, LOGIN_PATH, ROOT_PREFIX};
+use skep_api_types::redaction::redact_secrets;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -87,36 +89,42 @@ impl ConsoleServer {
                 return self.log_in(from, &read_json_body(request, LOGIN_BYTES_MAX).await?).await;
             }
             (&Method::GET, "session", session) => {
-                let name = session.as_ref().and_then(|session| Some(session.user.as_ref()?.name.as_str()));
-                let role = session.as_ref().map(|session| session.role().as_str());
-                return Ok(response::json_response(
-                    &json!({"role": role, "user": name, "hasUsers": self.users.is_some()}),
-                ));
+                let login = session.as_ref().map(|session| &session.login);
+                let identity = if let Some(Login::Identity(identity)) = login { Some(&identity.role) } else { None };
+                return Ok(response::json_response(&json!({
+                    "role": login.map(|login| login.role().as_str()),
+                    "identityRole": identity,
+                    "isLimited": login.is_some_and(Login::is_limited_to_stacks),
+                    "user": login.and_then(Login::name),
+                    "hasUsers": self.users.is_some(),
+                })));
             }
             (_, _, Some(session)) => session,
             (_, _, None) => return http_error(StatusCode::UNAUTHORIZED, "log in first"),
         };
         let looks = verb == "api" && access_policy::is_read_only_request(&method, rest);
-        if let Some(user) = session.user.as_ref().filter(|_| !looks && verb != "keys" && rest != "doctor") {
-            (self.log_line)(&format!("{} from {from}: {method} {path}", user.name));
+        if let Some(name) = session.login.name().filter(|_| !looks && verb != "keys" && rest != "doctor") {
+            (self.log_line)(&format!("{name} from {from}: {method} {path}"));
         }
         match (&method, verb) {
             (&Method::DELETE, "session") => session.ended.cancel(),
             (&Method::POST, "run") => {
                 let given = read_json_body(request, BODY_BYTES_MAX).await?;
-                return Ok(response::json_response(&self.program.run(rest, &given, session.role()).await?));
+                return Ok(response::json_response(&self.program.run(rest, &given, &session).await?));
             }
-            _ if !looks && session.role() != UserRole::Change => {
+            _ if !looks && session.login.role() != UserRole::Change => {
                 return http_error(StatusCode::FORBIDDEN, "the role look may not do this");
             }
-            (_, "api") => return self.proxy_to_daemon(&session, rest, request).await,
-            (&Method::POST, "terminal") => return self.terminals.open_shell(&self.daemon, rest, &session.ended).await,
+            (_, "api") => return proxy_to_daemon(&session, rest, request).await,
+            (&Method::POST, "terminal") => {
+                return self.terminals.open_shell(&session.daemon, rest, &session.ended).await;
+            }
             (&Method::POST, "keys") => {
                 self.terminals
                     .send_input(rest, response::read_body_with_limit(request.into_body(), BODY_BYTES_MAX).await?)
                     .await?
             }
-            (&Method::PUT, "upload") => self.upload_to_container(rest, request).await?,
+            (&Method::PUT, "upload") => upload_to_container(&session.daemon, rest, request).await?,
             _ => return http_error(StatusCode::NOT_FOUND, "page not found"),
         }
         Ok(response::json_response(&Value::Null))
@@ -125,86 +133,110 @@ impl ConsoleServer {
     async fn log_in(&self, from: IpAddr, given: &Value) -> HttpResult {
         let [key, name, password] =
             ["key", "user", "password"].map(|key| given[key].as_str().unwrap_or_default().to_owned());
-        let user = match self.users.clone() {
+        let login = match self.users.clone() {
             None => {
                 let mut unused = self.key.lock().unwrap_or_else(PoisonError::into_inner);
                 if unused.take_if(|wanted| *wanted == hash_token(&key)).is_none() {
                     return http_error(StatusCode::FORBIDDEN, "this link was used already: run skep console again");
                 }
-                None
+                Login::Link
             }
             Some(path) => {
                 if !self.lock_sessions().allow_login_attempt(from, Instant::now()) {
                     return http_error(StatusCode::TOO_MANY_REQUESTS, "too many wrong passwords: wait five minutes");
                 }
-                let turn = HASHING.acquire().await;
-                let verify = move || {
-                    (users::authenticate(users::read_users_file(&path).unwrap_or_default(), &name, &password), turn).0
-                };
                 // An unknown user name may be a password typed in the wrong field, so it is not logged.
-                let Some(user) = tokio::task::spawn_blocking(verify).await.map_err(HttpError::bad_gateway)? else {
+                let Some(login) = self.check_password(path, name.clone(), password).await? else {
                     (self.log_line)(&format!("a login from {from} failed"));
                     return http_error(StatusCode::FORBIDDEN, "the name or the password is wrong");
                 };
-                (self.log_line)(&format!("{} from {from}: logged in", user.name));
-                Some(user)
+                (self.log_line)(&format!("{name} from {from}: logged in"));
+                login
             }
         };
-        Ok(response::json_response(&json!({"token": self.lock_sessions().start_session(user, from, Instant::now())})))
-    }
-
-    async fn proxy_to_daemon(&self, session: &Session, path: &str, request: Request<Incoming>) -> HttpResult {
-        let (head, body) = request.into_parts();
-        let target = format!("/{path}?{}", head.uri.query().unwrap_or_default());
-        let answer = self
-            .daemon
-            .send(
-                head.method,
-                &target,
-                bytes_to_body(response::read_body_with_limit(body, BODY_BYTES_MAX).await?),
-                false,
-            )
-            .await?;
-        if (session.role() == UserRole::Look || head.headers.contains_key("skep-hide"))
-            && !access_policy::is_streaming_endpoint(path)
-        {
-            let mut value = daemon_client::read_json_response(answer).await?;
-            access_policy::redact_secrets(&mut value);
-            return Ok(response::json_response(&value));
-        }
-        let (theirs, body) = answer.into_parts();
-        let mut answer = Response::new(streaming_body(
-            body_to_chunk_stream(body).take_until(session.ended.clone().cancelled_owned()),
-        ));
-        *answer.status_mut() = daemon_client::map_unauthorized_to_forbidden(theirs.status);
-        answer
-            .headers_mut()
-            .extend(theirs.headers.get(header::CONTENT_TYPE).map(|kind| (header::CONTENT_TYPE, kind.clone())));
-        Ok(answer)
-    }
-
-    /// Writes the request body to a container. The query gives the directory (`path`) and the file name (`name`).
-    async fn upload_to_container(&self, container: &str, request: Request<Incoming>) -> HttpResult<()> {
-        let query = request.uri().query().unwrap_or_default().to_owned();
-        let name = url::form_urlencoded::parse(query.as_bytes()).find(|(key, _)| key == "name").unwrap_or_default().1;
-        let Some(size) = request.body().size_hint().exact().filter(|_| !name.contains('/')) else {
-            return http_error(StatusCode::BAD_REQUEST, "an upload needs a plain name and a length");
+        let actor = match &login {
+            Login::Link => None,
+            Login::User(user) => Some(format!("{ROOT_PREFIX}{}", user.name)),
+            Login::Identity(identity) => Some(identity.actor.clone()),
         };
-        let mut header = tar::Header::new_gnu();
-        let mut start = tar::Builder::new(Vec::new());
-        header.set_size(size);
-        header.set_mode(0o644);
-        header.set_uid(0);
-        header.set_gid(0);
-        header.set_mtime(skep_os::now().as_secs().unsigned_abs());
-        // Only the tar header is built here; the content is streamed.
-        start.append_data(&mut header, &*name, std::io::empty()).map_err(HttpError::bad_gateway)?;
-        let end = vec![0; (size.next_multiple_of(TAR_BLOCK) - size + 2 * TAR_BLOCK) as usize];
-        let [start, end] = [start.get_ref().clone(), end].map(|bytes| stream::iter([Ok(bytes.into())]));
-        let tar = streaming_body(start.chain(body_to_chunk_stream(request.into_body())).chain(end));
-        let target = format!("/containers/{container}/archive?noOverwriteDirNonDir=1&{query}");
-        daemon_client::read_json_response(self.daemon.send(Method::PUT, &target, tar, false).await?).await.map(drop)
+        let daemon = self.daemon.acting_as(actor.map(|name| Actor { name, from }));
+        let token = self.lock_sessions().start_session(login, daemon, from, Instant::now());
+        Ok(response::json_response(&json!({ "token": token })))
     }
+
+    /// Looks for the name and password among this host's users, and then among the swarm's identities.
+    async fn check_password(&self, users: PathBuf, name: String, password: String) -> HttpResult<Option<Login>> {
+        let request = json!({"Name": name, "Password": password});
+        let turn = HASHING.acquire().await;
+        let verify =
+            move || (users::authenticate(users::read_users_file(&users).unwrap_or_default(), &name, &password), turn).0;
+        if let Some(user) = tokio::task::spawn_blocking(verify).await.map_err(HttpError::bad_gateway)? {
+            return Ok(Some(Login::User(user)));
+        }
+        // The daemon refuses a wrong password, and has no identities unless it is a manager.
+        let found = self.daemon.post(LOGIN_PATH, &request).await.ok();
+        let identity = found.and_then(|found| serde_json::from_value::<Identity>(found).ok());
+        Ok(identity.filter(|identity| !identity.actor.is_empty()).map(|identity| Login::Identity(Box::new(identity))))
+    }
+
+    /// Logs out the identities that have been removed or have expired. The daemon refuses their requests already.
+    pub(crate) async fn end_revoked_sessions(&self) {
+        if !self.lock_sessions().has_identities() {
+            return;
+        }
+        let asked_at = Instant::now();
+        // Without a response, the next check tries again.
+        let Ok(listed) = self.daemon.get(IDENTITIES_PATH).await else { return };
+        let valid: Vec<Identity> = serde_json::from_value(listed).unwrap_or_default();
+        self.lock_sessions().end_revoked_sessions(&valid, asked_at);
+    }
+}
+
+async fn proxy_to_daemon(session: &Session, path: &str, request: Request<Incoming>) -> HttpResult {
+    let (head, body) = request.into_parts();
+    let target = format!("/{path}?{}", head.uri.query().unwrap_or_default());
+    let answer = session
+        .daemon
+        .send(head.method, &target, bytes_to_body(response::read_body_with_limit(body, BODY_BYTES_MAX).await?), false)
+        .await?;
+    if (session.login.role() == UserRole::Look || head.headers.contains_key("skep-hide"))
+        && !access_policy::is_streaming_endpoint(path)
+    {
+        let mut value = daemon_client::read_json_response(answer).await?;
+        redact_secrets(&mut value);
+        return Ok(response::json_response(&value));
+    }
+    let (theirs, body) = answer.into_parts();
+    let mut answer =
+        Response::new(streaming_body(body_to_chunk_stream(body).take_until(session.ended.clone().cancelled_owned())));
+    *answer.status_mut() = daemon_client::map_unauthorized_to_forbidden(theirs.status);
+    answer
+        .headers_mut()
+        .extend(theirs.headers.get(header::CONTENT_TYPE).map(|kind| (header::CONTENT_TYPE, kind.clone())));
+    Ok(answer)
+}
+
+/// Writes the request body to a container. The query gives the directory (`path`) and the file name (`name`).
+async fn upload_to_container(daemon: &DaemonClient, container: &str, request: Request<Incoming>) -> HttpResult<()> {
+    let query = request.uri().query().unwrap_or_default().to_owned();
+    let name = url::form_urlencoded::parse(query.as_bytes()).find(|(key, _)| key == "name").unwrap_or_default().1;
+    let Some(size) = request.body().size_hint().exact().filter(|_| !name.contains('/')) else {
+        return http_error(StatusCode::BAD_REQUEST, "an upload needs a plain name and a length");
+    };
+    let mut header = tar::Header::new_gnu();
+    let mut start = tar::Builder::new(Vec::new());
+    header.set_size(size);
+    header.set_mode(0o644);
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_mtime(skep_os::now().as_secs().unsigned_abs());
+    // Only the tar header is built here; the content is streamed.
+    start.append_data(&mut header, &*name, std::io::empty()).map_err(HttpError::bad_gateway)?;
+    let end = vec![0; (size.next_multiple_of(TAR_BLOCK) - size + 2 * TAR_BLOCK) as usize];
+    let [start, end] = [start.get_ref().clone(), end].map(|bytes| stream::iter([Ok(bytes.into())]));
+    let tar = streaming_body(start.chain(body_to_chunk_stream(request.into_body())).chain(end));
+    let target = format!("/containers/{container}/archive?noOverwriteDirNonDir=1&{query}");
+    daemon_client::read_json_response(daemon.send(Method::PUT, &target, tar, false).await?).await.map(drop)
 }
 
 async fn read_json_body(request: Request<Incoming>, bytes_max: usize) -> HttpResult<Value> {

@@ -1,9 +1,12 @@
 //! Login sessions and rate limiting of failed logins. The current time is passed in as an argument.
 
+use crate::daemon_client::DaemonClient;
 use crate::users::{User, UserRole};
 use sha2::{Digest, Sha256};
+use skep_api_types::access::Identity;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
@@ -23,19 +26,48 @@ pub(crate) fn hash_token(token: &str) -> [u8; 32] {
     Sha256::digest(token).into()
 }
 
+/// Who has logged in.
+#[derive(Clone)]
+pub(crate) enum Login {
+    /// Whoever has opened the one-time link.
+    Link,
+    /// A user from this host's file.
+    User(User),
+    /// An identity of the swarm, whose limits the daemon applies.
+    Identity(Box<Identity>),
+}
+
+impl Login {
+    pub(crate) fn name(&self) -> Option<&str> {
+        match self {
+            Self::Link => None,
+            Self::User(user) => Some(&user.name),
+            Self::Identity(identity) => Some(&identity.name),
+        }
+    }
+
+    pub(crate) fn role(&self) -> UserRole {
+        match self {
+            Self::Link => UserRole::Change,
+            Self::User(user) => user.role,
+            Self::Identity(identity) if ["deploy", "admin"].contains(&identity.role.as_str()) => UserRole::Change,
+            Self::Identity(_) => UserRole::Look,
+        }
+    }
+
+    /// Whether the login sees only some stacks, and nothing of this host.
+    pub(crate) fn is_limited_to_stacks(&self) -> bool {
+        matches!(self, Self::Identity(identity) if !identity.stacks.is_empty())
+    }
+}
+
 #[derive(Clone)]
 pub(crate) struct Session {
-    /// The logged-in user. `None` for a session from a one-time link.
-    pub(crate) user: Option<User>,
+    pub(crate) login: Login,
+    pub(crate) daemon: Arc<DaemonClient>,
     /// Cancelled when the session ends, which closes its streams.
     pub(crate) ended: CancellationToken,
     began: Instant,
-}
-
-impl Session {
-    pub(crate) fn role(&self) -> UserRole {
-        self.user.as_ref().map_or(UserRole::Change, |user| user.role)
-    }
 }
 
 #[derive(Default)]
@@ -63,7 +95,7 @@ impl SessionStore {
     }
 
     /// Starts a session and returns its token.
-    pub(crate) fn start_session(&mut self, user: Option<User>, from: IpAddr, now: Instant) -> String {
+    pub(crate) fn start_session(&mut self, login: Login, daemon: DaemonClient, from: IpAddr, now: Instant) -> String {
         // Refund only this attempt, so that a valid login does not earn more guesses at another user's password.
         self.failures.entry(rate_limit_key(from)).and_modify(|(tries, _)| *tries = tries.saturating_sub(1));
         if self.open.len() >= SESSIONS_MAX {
@@ -71,7 +103,10 @@ impl SessionStore {
             self.retain(|session| Some(session.began) != oldest);
         }
         let token = random_token();
-        self.open.insert(hash_token(&token), Session { user, ended: CancellationToken::new(), began: now });
+        self.open.insert(
+            hash_token(&token),
+            Session { login, daemon: Arc::new(daemon), ended: CancellationToken::new(), began: now },
+        );
         token
     }
 
@@ -83,8 +118,24 @@ impl SessionStore {
     /// the one-time login link are kept until the console exits.
     pub(crate) fn end_invalid_sessions(&mut self, users: &[User], now: Instant) {
         self.failures.retain(|_, (_, first)| now < *first + FAILURE_WINDOW);
-        self.retain(|session| {
-            session.user.as_ref().is_none_or(|user| users.contains(user) && now < session.began + SESSION_LIFETIME)
+        self.retain(|session| match &session.login {
+            Login::Link => true,
+            Login::User(user) if !users.contains(user) => false,
+            Login::User(_) | Login::Identity(_) => now < session.began + SESSION_LIFETIME,
+        });
+    }
+
+    pub(crate) fn has_identities(&self) -> bool {
+        self.open.values().any(|session| matches!(session.login, Login::Identity(_)))
+    }
+
+    /// Ends the sessions of the identities that are not among the `valid` ones of the time `listed_at`.
+    pub(crate) fn end_revoked_sessions(&mut self, valid: &[Identity], listed_at: Instant) {
+        self.retain(|session| match &session.login {
+            Login::Identity(own) if session.began < listed_at => {
+                valid.iter().any(|it| it.actor == own.actor && !it.has_expired)
+            }
+            _ => true,
         });
     }
 
@@ -119,7 +170,8 @@ mod tests {
             (&users[..], SESSION_LIFETIME, false),
             (&[], SESSION_LIFETIME / 2, false),
         ] {
-            let token = sessions.start_session(Some(users[0].clone()), [192, 0, 2, 1].into(), now);
+            let daemon = DaemonClient::new(Box::new(|| Box::pin(std::future::pending())));
+            let token = sessions.start_session(Login::User(users[0].clone()), daemon, [192, 0, 2, 1].into(), now);
             let ended = sessions.find(&token).unwrap().ended;
             sessions.end_invalid_sessions(left, now + after);
             assert_eq!((sessions.find(&token).is_some(), !ended.is_cancelled()), (stays, stays));

@@ -19,9 +19,13 @@ impl UserRole {
     /// Parses a role name.
     ///
     /// # Errors
-    /// The name is neither `look` nor `change`.
+    /// The name is not `look` or `change`, nor `view` or `admin`, which identities have for the same.
     pub fn parse(word: &str) -> Result<Self> {
-        [Self::Look, Self::Change].into_iter().find(|role| role.as_str() == word).context("the role is look or change")
+        match word {
+            "look" | "view" => Ok(Self::Look),
+            "change" | "admin" => Ok(Self::Change),
+            _ => bail!("the role is look or change"),
+        }
     }
 
     pub fn as_str(self) -> &'static str {

@@ -4,7 +4,10 @@ import {h, notify, reason} from './dom.js';
 
 /** An object of the Docker Engine API. @typedef {Record<string, any>} Item */
 
-export const session = {role: '', user: '', hasUsers: false};
+export const session = {role: '', identityRole: '', isLimited: false, user: '', hasUsers: false};
+
+/** Whether the login may change the whole swarm, and not only some stacks. */
+export const isAdministrator = () => session.role === 'change' && !session.isLimited;
 
 export class Refusal extends Error {
   /** @param {number} status @param {string} message */

@@ -64,6 +64,7 @@ pub(crate) struct Config {
     pub(crate) allowed: BTreeSet<String>,
     /// The disk usage, in percent, at which unused images are pruned automatically.
     pub(crate) prune_images_at: Option<u8>,
+    pub(crate) access_addr: Option<std::net::SocketAddr>,
     pub(crate) metrics_addr: Option<String>,
     pub(crate) console: Option<String>,
     pub(crate) console_cert: Option<PathBuf>,
@@ -180,6 +181,9 @@ fn build_config(values: OptionValues) -> Result<Config> {
         named_resources: resources.1,
         allowed: skep_specific_options::parse_allowed_host_privileges(&list("allow-service"))?,
         prune_images_at: text("prune-images-at").map(skep_specific_options::parse_percentage).transpose()?,
+        access_addr: text("access-addr")
+            .map(|text| text.parse().with_context(|| format!("access-addr: {text:?} is not ADDRESS:PORT")))
+            .transpose()?,
         metrics_addr: text("metrics-addr").filter(|text| !text.is_empty()).map(str::to_owned),
         console: text("console").filter(|text| !text.is_empty()).map(str::to_owned),
         console_cert: text("console-cert").map(PathBuf::from),

@@ -40,6 +40,7 @@ pub(crate) fn collect_system_info(config: &Config) -> Result<SystemInfo> {
     Ok(SystemInfo {
         id: load_or_create_engine_id(&config.data_root)?,
         hostname: hostname(),
+        access_address: config.access_addr,
         data_root: config.data_root.clone(),
         labels: config.labels.clone(),
         counted_resources: config.counted_resources.clone(),

@@ -130,6 +130,11 @@ pub(crate) const OPTIONS: &[OptionSpec] = &[
         "Disk usage in percent above which unused images are removed (default: never)",
     ),
     supported_option(
+        "access-addr",
+        OptionValueType::Text,
+        "Address and port for the keys of identities (default: port 2378 on all addresses)",
+    ),
+    supported_option(
         "metrics-addr",
         OptionValueType::Text,
         "Address and port of the metrics for Prometheus (default: none)",

@@ -155,7 +155,7 @@ async fn serve_until_shutdown(
         agent_runtime: Handle::current(),
     });
     roles.resume_in_background();
-    let backend = ApiBackend { engine: engine.clone(), swarm: Arc::new(roles.clone()), network, system };
+    let backend = ApiBackend { engine: engine.clone(), swarm: Arc::new(roles.clone()), network, system, limits: None };
     let extras = serves
         .then(|| optional_components::start_enabled_components(config, program, &backend, &listeners))
         .transpose()?;

@@ -230,6 +230,9 @@ impl NodeAndRollingUpdateLogger {
                 | ObjectKind::Config
                 | ObjectKind::Volume
                 | ObjectKind::Standby
+                | ObjectKind::Grant
+                | ObjectKind::Claim
+                | ObjectKind::Audit
                 | ObjectKind::Unknown => {}
             }
         }

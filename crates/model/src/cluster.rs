@@ -16,6 +16,10 @@ pub struct ObjectMeta {
     pub version: u64,
     pub created_at: Timestamp,
     pub updated_at: Timestamp,
+    /// The stack whose identities may use the object. Empty means that only administrators may. A change of the
+    /// object's labels does not change it.
+    #[stored(sparse)]
+    pub owner: String,
     pub unknown: UnknownFields,
 }
 

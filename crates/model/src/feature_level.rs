@@ -31,6 +31,8 @@ impl FeatureLevel {
     pub const STANDBYS: Self = Self(0, 4);
     /// The first level whose nodes report their load to the leader, and whose proxies hold requests for an idle service.
     pub const AUTOSCALING: Self = Self(0, 4);
+    /// The first level whose managers store identities and the audit log.
+    pub const LIMITED_ACCESS: Self = Self(0, 4);
     /// The oldest skep version whose nodes can be in the same swarm as this binary.
     pub const OLDEST_PEER: Self = Self::FIRST;
 

@@ -6,6 +6,7 @@
 // Lets derived code refer to `skep_model` from inside this crate too.
 extern crate self as skep_model;
 
+pub mod access;
 pub mod access_log;
 pub mod autoscaling;
 pub mod cluster;

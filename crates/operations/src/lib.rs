@@ -2,6 +2,7 @@
 //! image a service runs, sending requests to other nodes, describing volume backups, storing releases, alerts, and the
 //! state of HTTPS certificates.
 
+pub mod access_authority;
 pub mod alerts;
 pub mod backup;
 pub mod certificates;

@@ -2,6 +2,7 @@
 
 use super::build_options::{parse_build_options, parse_json_parameter};
 use crate::backend::ApiBackend;
+use crate::caller_limits::builds::{confinement, context_cache_name};
 use crate::error::HandlerResult;
 use crate::extractors::{QueryParams, parse_registry_config_header, parse_time};
 use crate::streaming_responses::run_and_stream_progress;
@@ -46,14 +47,21 @@ pub(crate) async fn build_image(
     if query.get("version") == "2" {
         return super::buildkit::run_buildkit_build(&buildkit, &query, body).await;
     }
-    let (options, warnings) = parse_build_options(&query)?;
+    let (mut options, warnings) = parse_build_options(&query)?;
+    options.confinement = confinement(&backend);
     let client = StaticCredentialsBuildClient {
         auth: parse_registry_config_header(&headers),
         secrets: parse_secrets_header(&headers)?,
         agents: parse_json_parameter(&query, AGENTS_PARAMETER)?,
     };
     let tar = match query.get_nonempty(CONTEXT_CACHE_PARAMETER) {
-        Some(name) => backend.engine.image_builder().assemble_context(name, body_reader(body)).await?,
+        Some(name) => {
+            backend
+                .engine
+                .image_builder()
+                .assemble_context(&context_cache_name(&backend, name), body_reader(body))
+                .await?
+        }
         None => Box::new(body_reader(body)),
     };
     let mut input = BuildInput::from_tar(tar, Arc::new(client));
@@ -98,7 +106,9 @@ fn parse_named_context(value: &str) -> NamedBuildContext {
 pub(crate) async fn list_context_chunks(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerResult {
     let name = query.get_nonempty(CONTEXT_CACHE_PARAMETER);
     let name = name.ok_or_else(|| Error::invalid(format!("the parameter {CONTEXT_CACHE_PARAMETER} is required")))?;
-    crate::error::ok_json(&backend.engine.image_builder().list_context_chunks(name).await?)
+    crate::error::ok_json(
+        &backend.engine.image_builder().list_context_chunks(&context_cache_name(&backend, name)).await?,
+    )
 }
 
 /// `POST /build/check`: lints the Dockerfile in the request body.

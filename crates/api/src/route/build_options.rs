@@ -54,6 +54,7 @@ pub(super) fn parse_build_options(query: &QueryParams) -> Result<(BuildOptions, 
         platform: platform.to_owned(),
         resources: parse_resources(query)?,
         shm_size: u64::try_from(shm_size).map_err(|_| Error::invalid("SHM size can not be less than 0"))?,
+        confinement: None,
     };
     options.extra_hosts.iter().try_for_each(|entry| validate_extra_host(entry))?;
     Ok((options, warnings))

@@ -1,6 +1,7 @@
 //! `GET /events`: streams the engine's events, and on a manager also the swarm's.
 
 use crate::backend::ApiBackend;
+use crate::caller_limits::event_filter::EventFilter;
 use crate::error::{HandlerResult, ok_json};
 use crate::extractors::{NameParam, QueryParams};
 use crate::filters::Filters;
@@ -39,10 +40,11 @@ pub(crate) async fn stream_events(
     // `since=0`, and `until` without `since`, ask for all events that are kept.
     let wants_history = until.is_some() || query.get_nonempty("since").is_some();
     let (history, live) = backend.engine.events().subscribe(since.or_else(|| wants_history.then_some(Timestamp(1))));
+    let limits = EventFilter::for_caller(&backend)?;
     let media_type = choose_media_type(&headers, version);
     let (lines, body) = mpsc::channel(LINES_MAX);
     tokio::spawn(async move {
-        let feed = EventStream { lines, filters, until, version, media_type };
+        let mut feed = EventStream { lines, filters, limits, until, version, media_type };
         // Fails when the client has gone, which ends the task.
         let _ = feed.stream_to_client(history, live).await;
     });
@@ -76,6 +78,7 @@ pub(crate) async fn list_container_events(
 struct EventStream {
     lines: mpsc::Sender<Bytes>,
     filters: Filters,
+    limits: Option<EventFilter>,
     until: Option<Timestamp>,
     version: ApiVersion,
     media_type: &'static str,
@@ -85,11 +88,12 @@ type ClientDisconnected = mpsc::error::SendError<Bytes>;
 
 impl EventStream {
     async fn stream_to_client(
-        &self,
+        &mut self,
         history: Vec<Event>,
         mut live: broadcast::Receiver<Event>,
     ) -> Result<(), ClientDisconnected> {
-        for event in history.iter().filter(|event| self.until.is_none_or(|until| event.at <= until)) {
+        let until = self.until;
+        for event in history.iter().filter(|event| until.is_none_or(|until| event.at <= until)) {
             self.send_if_matching(event).await?;
         }
         let end = sleep_until_deadline(self.until);
@@ -109,9 +113,10 @@ impl EventStream {
         }
     }
 
-    async fn send_if_matching(&self, event: &Event) -> Result<(), ClientDisconnected> {
+    async fn send_if_matching(&mut self, event: &Event) -> Result<(), ClientDisconnected> {
         let is_too_new = event.kind == "image" && event.action == "create" && !self.version.is_at_least(46);
-        if is_too_new || !matches_filters(event, &self.filters) {
+        let is_hidden = self.limits.as_mut().is_some_and(|limits| !limits.shows(event));
+        if is_too_new || is_hidden || !matches_filters(event, &self.filters) {
             return Ok(());
         }
         let mut line = if self.media_type == JSON_SEQUENCE { vec![RECORD_SEPARATOR] } else { Vec::new() };

@@ -13,6 +13,7 @@ mod data_loss_warnings;
 pub(crate) mod disk_usage;
 pub(crate) mod events;
 pub(crate) mod exec;
+pub(crate) mod identities;
 mod image_platforms;
 pub(crate) mod images;
 pub(crate) mod local_volume_backups;

@@ -9,6 +9,7 @@ use axum::response::IntoResponse;
 use axum::routing::{get, post};
 use axum::{Extension, Router};
 use http::StatusCode;
+use skep_operations::access_authority::AUTHORITY_SECRET;
 use skep_operations::alerts::records::is_alert_state;
 use skep_operations::certificates::{records, validation};
 
@@ -47,6 +48,7 @@ async fn list(
             // Releases would crowd the list. `stack rm` finds them, because it filters by the stack's label.
             .filter(|secret| filters.contains_key("label") || !skep_model::release::is_release(&secret.spec))
             .filter(|secret| !records::is_order_state(&secret.spec.name) && !is_alert_state(&secret.spec.name))
+            .filter(|secret| secret.spec.name != AUTHORITY_SECRET)
             .filter(|secret| matches_filters(secret.id.as_str(), &secret.spec.name, &secret.spec.labels, &filters))
             .map(|secret| SecretOrConfig::from_secret(secret))
             .collect(),

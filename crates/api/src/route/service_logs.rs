@@ -18,6 +18,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use skep_engine::container::{LogLine, LogOptions, OutputStreamKind};
 use skep_manager::ControlApi;
+use skep_model::access::AccessRole;
 use skep_model::id::{ServiceId, TaskId};
 use skep_model::service::Service;
 use skep_model::task::Task;
@@ -269,7 +270,9 @@ impl TaskLogReader {
             let copied = match opened {
                 Ok((container_details, source)) => {
                     away = false;
-                    let details = task_log_details(&task, &container_details);
+                    // A container's details may hold environment variables.
+                    let hides = self.backend.limits.as_ref().is_some_and(|grant| grant.role == AccessRole::View);
+                    let details = task_log_details(&task, if hides { "" } else { &container_details });
                     self.copy_lines_to_client(source, &details, &mut options, &mut input).await
                 }
                 Err(error) => Err(error),

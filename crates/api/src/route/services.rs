@@ -18,6 +18,7 @@ use serde_json::json;
 use skep_engine::image::RegistryAuth;
 use skep_manager::ControlApi;
 use skep_manager::control::autoscaling::ignored_count_warning;
+use skep_manager::control::missing_backup_labels;
 use skep_model::container::MountKind;
 use skep_model::node_images_and_volumes::{ImagesByNode, normalise_image_name};
 use skep_model::service::{ClusterNetwork, PullCredentials, Service as Model, ServiceMode, ServiceSpec as ModelSpec};
@@ -240,6 +241,8 @@ pub(crate) async fn update(
         None => stored_pull_auth(&*control.service(&name)?, query.get("registryAuthFrom"))?,
     };
     let before = control.service(&name).ok();
+    let kept =
+        before.as_ref().filter(|_| backend.limits.is_some() && !rollback).and_then(|it| keep_backups(&mut spec, it));
     let mut warnings = match &before {
         Some(present) if !rollback => {
             resolve_image_and_collect_warnings(&backend, &control, &mut spec, Some(present), should_resolve).await?
@@ -247,12 +250,22 @@ pub(crate) async fn update(
         // A rollback takes the previous spec with its pin, and the update itself reports a missing service.
         _ => Vec::new(),
     };
+    warnings.extend(kept);
     // The client's object version also guards against changes since the reads above.
     control.update_service(&name, query.swarm_object_version()?, spec, rollback).await?;
     warnings.extend(
         service_backups::backup_destination_warning(&backend, &name, before.as_ref().map(|before| &before.spec)).await,
     );
     ok_json(&json!({ "Warnings": none_if_empty_list(warnings) }))
+}
+
+/// Adds the backup settings that a limited identity has left out of `spec`, and returns a warning if there are any.
+fn keep_backups(spec: &mut ModelSpec, present: &Model) -> Option<String> {
+    let missing: Vec<_> = missing_backup_labels(spec, &present.spec).collect();
+    let warning = format!("service {} keeps its backup settings, which only an administrator may remove.", spec.name);
+    let warning = (!missing.is_empty()).then_some(warning);
+    spec.labels.extend(missing);
+    warning
 }
 
 /// Returns the registry credentials stored with a service, for an update request that includes none. `from` selects the

@@ -34,8 +34,11 @@ async fn list(State(backend): State<ApiBackend>, NameParam(stack): NameParam) ->
 async fn create(
     State(backend): State<ApiBackend>,
     NameParam(stack): NameParam,
-    JsonBody(release): JsonBody<Release>,
+    JsonBody(mut release): JsonBody<Release>,
 ) -> HandlerResult {
+    if let Some(grant) = &backend.limits {
+        release.author.clone_from(&grant.id);
+    }
     let control = backend.swarm.manager_handle()?;
     let content = serde_json::to_vec(&release).map_err(|error| Error::internal(error.to_string()))?;
     let images = release.services.iter().map(ReleasedService::image).collect();

@@ -1,6 +1,7 @@
 //! The subcommand implementations, one module per object type. Each builds a request and prints the response, and
 //! contains no business logic.
 
+mod access;
 mod alert;
 mod build;
 mod certificate;
@@ -32,6 +33,7 @@ mod task_table;
 mod top;
 mod volume;
 
+use crate::client::access_key::AccessKey;
 use crate::client::{build_query_string, encode_path_segment};
 use crate::context::ConnectionSettings;
 use crate::flags::container::TopFlags;
@@ -70,8 +72,12 @@ pub(crate) async fn dispatch(parsed: SkepCli, edition: Edition) -> CommandResult
         TopLevelCommand::Raft(passed) => return reexec_with_subcommand("raft", &passed.words),
         verb => verb,
     };
-    let client = crate::context::create_client(&connection, &parsed.tls)?;
-    let client = &client;
+    let key = if connection.context.is_empty() { AccessKey::from_environment()? } else { None };
+    let client = match key {
+        Some(key) => key.client(&connection.host)?,
+        None => crate::context::create_client(&connection, &parsed.tls)?,
+    };
+    let client = &client.acting_as(parsed.actor.as_deref(), parsed.from.as_deref());
     match verb {
         TopLevelCommand::Run(flags) => container::run_and_attach::run_container(client, *flags).await,
         TopLevelCommand::Exec(flags) => container::run_and_attach::exec_in_container(client, flags).await,
@@ -133,6 +139,7 @@ pub(crate) async fn dispatch(parsed: SkepCli, edition: Edition) -> CommandResult
         TopLevelCommand::Service(verb) => service::dispatch(client, verb).await,
         TopLevelCommand::Stack(verb) => stack::dispatch(client, verb).await,
         TopLevelCommand::Secret(verb) => secret::dispatch_secret(client, verb).await,
+        TopLevelCommand::Access(verb) => access::dispatch(client, verb).await,
         TopLevelCommand::Alert(verb) => alert::dispatch(client, verb).await,
         TopLevelCommand::Certificate(verb) => certificate::dispatch(client, verb).await,
         TopLevelCommand::Config(verb) => secret::dispatch_config(client, verb).await,

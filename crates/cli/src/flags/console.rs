@@ -37,7 +37,7 @@ pub(crate) enum ConsoleUserCommand {
     Adduser {
         /// Role of the user: "look" can read everything except secrets and files; "change" is equivalent to root on
         /// every node
-        #[arg(long, default_value = "look", value_parser = ["look", "change"])]
+        #[arg(long, default_value = "look", value_parser = ["look", "change", "view", "admin"])]
         role: String,
         /// Name to log in with
         name: String,

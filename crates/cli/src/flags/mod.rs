@@ -1,5 +1,6 @@
 //! The clap definition of every subcommand and flag. Help, shell completion and man pages are generated from it.
 
+pub(crate) mod access;
 pub(crate) mod alert;
 pub(crate) mod build_limits;
 pub(crate) mod builder;
@@ -57,6 +58,12 @@ pub(crate) struct SkepCli {
     /// Client configuration directory (default: ~/.docker)
     #[arg(long, value_name = "DIR")]
     pub(crate) config: Option<std::path::PathBuf>,
+    /// Act as this identity, as `access create --ssh-key` prints it
+    #[arg(long = "as", value_name = "NAME:SERIAL", hide = true)]
+    pub(crate) actor: Option<String>,
+    /// Where the audit log says that the identity is (default: the SSH client's address)
+    #[arg(long, value_name = "ADDRESS", hide = true, requires = "actor")]
+    pub(crate) from: Option<String>,
     #[command(flatten)]
     pub(crate) tls: TlsFlags,
     #[command(flatten)]
@@ -206,6 +213,9 @@ pub(crate) enum TopLevelCommand {
     /// Manage secrets
     #[command(subcommand)]
     Secret(swarm::SecretCommand),
+    /// Give people and jobs limited access to the swarm, and show the audit log
+    #[command(subcommand)]
+    Access(access::AccessCommand),
     /// List the swarm's problems, and have them sent to a webhook
     #[command(subcommand)]
     Alert(alert::AlertCommand),

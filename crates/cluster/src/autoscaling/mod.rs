@@ -4,18 +4,18 @@
 //! leader's memory, and only its decisions are stored.
 
 mod demand;
-mod policy;
 mod samples;
 #[cfg(test)]
 mod simulation_tests;
 #[cfg(test)]
 mod tests;
+mod validation;
 
+pub use crate::autoscale_labels::AutoscalePolicy;
+use crate::autoscale_labels::parse_policy;
 use crate::store::Store;
 use crate::store_command::{Object, Write};
 use demand::DemandHistory;
-pub use policy::AutoscalePolicy;
-pub(crate) use policy::{LABELS, parse_policy, validate_autoscaling};
 use samples::NodeSamples;
 use skep_model::Timestamp;
 use skep_model::autoscaling::{NodeLoad, ScalingDecision};
@@ -25,6 +25,7 @@ use skep_model::service::{STOPPED_REPLICAS_LABEL, Service, ServiceMode, ServiceS
 use skep_model::task::TaskState;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+pub(crate) use validation::validate_autoscaling;
 
 /// The leader's samples, from which it decides on replica counts.
 #[derive(Debug, Default)]

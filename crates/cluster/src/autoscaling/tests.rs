@@ -59,7 +59,9 @@ impl ScaledSwarm {
             *busy_us += (requests / nodes * seconds * 1e6) as u64;
             self.scaler.record_load(node.clone(), report.clone(), now);
         }
-        self.world.run_until_idle();
+        if tasks.len() as u64 != self.replicas() {
+            self.world.run_until_idle();
+        }
         self.decide();
     }
 

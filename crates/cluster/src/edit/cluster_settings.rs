@@ -51,7 +51,7 @@ pub fn bootstrap_swarm(facts: SwarmInitParams, now: Timestamp, ids: &mut dyn IdS
     if cluster.data_path_port == 0 {
         cluster.data_path_port = DEFAULT_DATA_PATH_PORT;
     }
-    cluster.meta = ObjectMeta { version: 0, created_at: now, updated_at: now, unknown: UnknownFields::NONE };
+    cluster.meta = ObjectMeta { created_at: now, updated_at: now, ..ObjectMeta::default() };
     node.meta = cluster.meta.clone();
     let ingress = build_ingress_network(&cluster, ids.next_object_id());
     let objects = [Object::Cluster(cluster.into()), Object::Node(Arc::new(node)), Object::Network(ingress.into())];

@@ -16,7 +16,6 @@ use skep_model::id::NetworkId;
 use skep_model::network::{IpamConfig, NetworkSpec};
 use skep_model::node::Node;
 use skep_model::service::ClusterNetwork;
-use skep_model::stored::UnknownFields;
 use skep_model::task::TaskState;
 use skep_model::{Error, Result, Timestamp, name_validation};
 use std::collections::BTreeSet;
@@ -73,7 +72,7 @@ pub fn create_network(
         spec.ipam_driver = "default".into();
     }
     let id = NetworkId(ids.next_object_id());
-    let meta = ObjectMeta { version: 0, created_at: now, updated_at: now, unknown: UnknownFields::NONE };
+    let meta = ObjectMeta { created_at: now, updated_at: now, ..ObjectMeta::default() };
     let network = ClusterNetwork { id: id.clone(), meta, spec, node_local, ..ClusterNetwork::default() };
     Ok((id, vec![Write::put(Object::Network(network.into()))]))
 }

@@ -43,7 +43,7 @@ pub fn create_service(
         return Err(already_exists_error(text));
     }
     let id = ServiceId(ids.next_object_id());
-    let meta = ObjectMeta { version: 0, created_at: now, updated_at: now, unknown: UnknownFields::NONE };
+    let meta = ObjectMeta { created_at: now, updated_at: now, ..ObjectMeta::default() };
     let job_status =
         spec.mode.is_job().then_some(JobStatus { iteration: 0, last_execution: now, unknown: UnknownFields::NONE });
     let mut service = Service { id: id.clone(), meta, spec, job_status, ..Service::default() };

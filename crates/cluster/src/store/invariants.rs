@@ -66,7 +66,12 @@ impl Store {
                     name_conflict_message("config", &config.spec.name)
                 })
             }
-            Object::Volume(_) | Object::Standby(_) | Object::Unknown(_) => Ok(()),
+            Object::Volume(_)
+            | Object::Standby(_)
+            | Object::Grant(_)
+            | Object::Claim(_)
+            | Object::Audit(_)
+            | Object::Unknown(_) => Ok(()),
         }
     }
 
@@ -95,6 +100,9 @@ impl Store {
             | Object::Service(_)
             | Object::Volume(_)
             | Object::Standby(_)
+            | Object::Grant(_)
+            | Object::Claim(_)
+            | Object::Audit(_)
             | Object::Unknown(_) => Ok(()),
         }
     }

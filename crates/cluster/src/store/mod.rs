@@ -21,6 +21,7 @@ use recent_commands::RecentCommands;
 use secondary_indices::SecondaryIndices;
 use serde::{Deserialize, Serialize};
 use skep_model::Timestamp;
+use skep_model::access::{AuditEntry, Claim, Grant};
 use skep_model::cluster::Cluster;
 use skep_model::network::Protocol;
 use skep_model::node::Node;
@@ -349,6 +350,22 @@ impl Store {
 
     pub fn standbys(&self) -> impl Iterator<Item = &Arc<Standby>> {
         self.tables.standbys.values()
+    }
+
+    pub fn grant(&self, name: &str) -> Option<&Arc<Grant>> {
+        self.tables.grants.get(name)
+    }
+
+    pub fn grants(&self) -> impl Iterator<Item = &Arc<Grant>> {
+        self.tables.grants.values()
+    }
+
+    pub(crate) fn claim(&self, id: &str) -> Option<&Arc<Claim>> {
+        self.tables.claims.get(id)
+    }
+
+    pub fn audit_entries(&self) -> impl Iterator<Item = &Arc<AuditEntry>> {
+        self.tables.audits.values()
     }
 
     pub fn volume(&self, id: &str) -> Option<&Arc<Volume>> {

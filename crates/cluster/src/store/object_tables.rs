@@ -21,13 +21,16 @@ macro_rules! tables {
                 [$(ObjectKind::$kind),*].into_iter().filter(|kind| self.is_kind_in_snapshot(*kind)).count()
             }
 
-            /// Whether objects of this kind get an entry in a snapshot of the store. The tables of volumes and
-            /// standbys are omitted while they are empty, so that the snapshot is identical to one written by an older
+            /// Whether objects of this kind get an entry in a snapshot of the store. The tables that 0.4 has
+            /// added are omitted while they are empty, so that the snapshot is identical to one written by an older
             /// skep version without them.
             fn is_kind_in_snapshot(&self, kind: ObjectKind) -> bool {
                 match kind {
                     ObjectKind::Volume => self.volumes.len() > 0,
                     ObjectKind::Standby => self.standbys.len() > 0,
+                    ObjectKind::Grant => self.grants.len() > 0,
+                    ObjectKind::Claim => self.claims.len() > 0,
+                    ObjectKind::Audit => self.audits.len() > 0,
                     _ => true,
                 }
             }

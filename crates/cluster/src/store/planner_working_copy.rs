@@ -70,6 +70,9 @@ impl Store {
             | Object::Config(_)
             | Object::Volume(_)
             | Object::Standby(_)
+            | Object::Grant(_)
+            | Object::Claim(_)
+            | Object::Audit(_)
             | Object::Unknown(_) => false,
         }
     }

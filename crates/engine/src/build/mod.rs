@@ -11,6 +11,7 @@
 mod build_args;
 mod cache_mounts;
 mod client_secrets_and_auth;
+mod confinement;
 mod context_cache;
 mod context_sources;
 mod context_tar;
@@ -37,6 +38,7 @@ pub use crate::progress::BuildEvent;
 use crate::progress::ProgressSender;
 pub use cache_mounts::CacheMountInfo;
 pub use client_secrets_and_auth::{BuildClient, SECRET_BYTES_MAX, SshAgentStream, StaticCredentialsBuildClient};
+pub use confinement::{BuildConfinement, ImagePolicy};
 pub use context_sources::{BuildContextSource, NamedBuildContext};
 use error::{BuildError, BuildResult};
 use execute::BuildContexts;
@@ -111,6 +113,7 @@ pub struct BuildOptions {
     pub resources: skep_model::container::Resources,
     pub shm_size: u64,
     pub ulimits: Vec<skep_model::container::Ulimit>,
+    pub confinement: Option<BuildConfinement>,
 }
 
 /// Parses a `.dockerignore` file into normalized patterns, in order. Exceptions start with `!`.

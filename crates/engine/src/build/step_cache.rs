@@ -31,6 +31,8 @@ struct StepCacheFile {
 #[derive(Debug)]
 pub(crate) struct StepCache {
     path: PathBuf,
+    /// What the keys of this build begin with in the file.
+    prefix: String,
     /// Image IDs by cache key. Shared with the threads that copy files.
     known: Arc<HashMap<String, String>>,
     /// Entries added by this build and not yet saved, in order.
@@ -49,10 +51,11 @@ pub(crate) struct CacheKeyInputs<'a> {
 }
 
 impl StepCache {
-    pub(crate) fn load(directory: &Path) -> Self {
+    pub(crate) fn load(directory: &Path, prefix: String) -> Self {
         let path = cache_file_path(directory);
-        let known = Arc::new(read_cache_file(&path).entries.into_iter().collect());
-        Self { path, known, learned: Vec::new() }
+        let own = |(key, image): (String, String)| Some((key.strip_prefix(&prefix)?.to_owned(), image));
+        let known = Arc::new(read_cache_file(&path).entries.into_iter().filter_map(own).collect());
+        Self { path, prefix, known, learned: Vec::new() }
     }
 
     pub(crate) fn get(&self, key: &str) -> Option<&str> {
@@ -66,7 +69,7 @@ impl StepCache {
 
     pub(crate) fn insert(&mut self, key: String, image: String) {
         Arc::make_mut(&mut self.known).insert(key.clone(), image.clone());
-        self.learned.push((key, image));
+        self.learned.push((format!("{}{key}", self.prefix), image));
     }
 
     /// Merges this build's new entries into the file, which other builds may have changed.
@@ -165,13 +168,13 @@ mod tests {
     #[test]
     fn two_builds_keep_each_others_entries() {
         let dir = tempfile::tempdir().unwrap();
-        let mut a = StepCache::load(dir.path());
-        let mut b = StepCache::load(dir.path());
+        let mut a = StepCache::load(dir.path(), String::new());
+        let mut b = StepCache::load(dir.path(), String::new());
         a.insert("k1".into(), "i1".into());
         b.insert("k2".into(), "i2".into());
         a.save().unwrap();
         b.save().unwrap();
-        let again = StepCache::load(dir.path());
+        let again = StepCache::load(dir.path(), String::new());
         assert_eq!((again.get("k1"), again.get("k2")), (Some("i1"), Some("i2")));
     }
 
@@ -179,11 +182,11 @@ mod tests {
     fn a_damaged_file_is_an_empty_cache() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("build-cache.json"), b"{\"version\":1,\"entr").unwrap();
-        let mut cache = StepCache::load(dir.path());
+        let mut cache = StepCache::load(dir.path(), String::new());
         assert_eq!(cache.get("k"), None);
         cache.insert("k".into(), "i".into());
         cache.save().unwrap();
-        assert_eq!(StepCache::load(dir.path()).get("k"), Some("i"));
+        assert_eq!(StepCache::load(dir.path(), String::new()).get("k"), Some("i"));
         let aside = std::fs::read_to_string(dir.path().join("build-cache.json.damaged")).unwrap();
         assert_eq!(aside, "{\"version\":1,\"entr");
     }

@@ -1,6 +1,6 @@
 //! Requests about images and job runs, and writes by the leader's maintenance jobs.
 
-use super::{ControlApi, find_service};
+use super::ControlApi;
 use skep_cluster::{edit, plan, service_label_parsing};
 use skep_model::id::{NodeId, ServiceId};
 use skep_model::node_images_and_volumes::{ImagesByNode, PinnedImageRef};
@@ -58,7 +58,7 @@ impl ControlApi {
     /// Runs a job now.
     pub async fn run_job_now(&self, name: &str) -> Result<()> {
         self.commit_user_request(|store, now, _| {
-            Ok(((), edit::run_job_now(store, &find_service(store, name)?.id, now)?))
+            Ok(((), edit::run_job_now(store, &self.seen_service(store, name)?.id, now)?))
         })
         .await
     }

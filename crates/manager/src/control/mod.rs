@@ -9,6 +9,7 @@ mod demotion;
 mod https_routes;
 mod images_and_jobs;
 mod internal_secrets;
+mod limited_access;
 mod name_resolution;
 mod object_changes;
 mod raft_status;
@@ -28,6 +29,7 @@ use skep_cluster::edit;
 use skep_cluster::id_source::IdSource;
 use skep_cluster::store_command::Write;
 use skep_cluster::{Store, plan};
+use skep_model::access::Grant;
 use skep_model::id::{ConfigId, NetworkId, NodeId, SecretId, ServiceId};
 use skep_model::network::NetworkSpec;
 use skep_model::node::{Node, NodeSpec, NodeState};
@@ -41,6 +43,7 @@ use tokio::sync::watch;
 pub use internal_secrets::{InternalSecretChange, SecretLookup};
 pub use object_changes::{ChangedObjects, ObjectChangeReceiver};
 pub use service_operations::{RebalanceReport, ServiceDiagnosis, TaskDiagnosis, TaskMove};
+pub use skep_cluster::access::{is_image_id, missing_backup_labels};
 pub use skep_cluster::plan::most_recent_failures_of_a_replica;
 pub use skep_cluster::service_label_parsing::{
     VolumeBackupPlan, ineffective_label_warnings as labels_without_effect, parse_backup_plan as backup_plan,
@@ -64,6 +67,8 @@ pub struct ControlApi {
     external: ExternalCaClient,
     /// Whether writes fail once this manager is not the leader, instead of being forwarded.
     writes_as_leader: bool,
+    /// The identity that this handle is limited to; see [`ControlApi::limited_to`].
+    limits: Option<Arc<Grant>>,
 }
 
 impl ControlApi {
@@ -74,7 +79,16 @@ impl ControlApi {
         inventories: ImageAndVolumeService,
         external: ExternalCaClient,
     ) -> Self {
-        Self { replicator, node_id: own.node_id.clone(), own, locks, inventories, external, writes_as_leader: false }
+        Self {
+            replicator,
+            node_id: own.node_id.clone(),
+            own,
+            locks,
+            inventories,
+            external,
+            writes_as_leader: false,
+            limits: None,
+        }
     }
 
     /// Returns a handle for the leader's background jobs, whose writes fail once this manager is not the leader. A
@@ -92,11 +106,15 @@ impl ControlApi {
 
     /// Lists services, except removed ones whose tasks are still stopping.
     pub fn services(&self) -> Vec<Arc<Service>> {
-        self.store_snapshot().services().filter(|service| !service.pending_delete).cloned().collect()
+        self.store_snapshot()
+            .services()
+            .filter(|service| !service.pending_delete && self.sees(&service.meta))
+            .cloned()
+            .collect()
     }
 
     pub fn service(&self, name: &str) -> Result<Arc<Service>> {
-        find_service(&self.store_snapshot(), name).cloned()
+        self.seen_service(&self.store_snapshot(), name).cloned()
     }
 
     pub async fn create_service(&self, spec: ServiceSpec) -> Result<ServiceId> {
@@ -106,7 +124,7 @@ impl ControlApi {
     /// Updates a service. With `rollback`, restores the previous spec instead of applying `spec`.
     pub async fn update_service(&self, name: &str, version: u64, spec: ServiceSpec, rollback: bool) -> Result<()> {
         self.commit_user_request(|store, now, _| {
-            let id = find_service(store, name)?.id.clone();
+            let id = self.seen_service(store, name)?.id.clone();
             Ok(((), edit::update_service(store, &id, version, spec.clone(), rollback, now)?))
         })
         .await
@@ -114,26 +132,37 @@ impl ControlApi {
 
     pub async fn remove_service(&self, name: &str) -> Result<()> {
         self.commit_user_request(|store, now, _| {
-            let id = find_service(store, name)?.id.clone();
+            let id = self.seen_service(store, name)?.id.clone();
             Ok(((), edit::remove_service(store, &id, now)?))
         })
         .await
     }
 
     pub fn tasks(&self) -> Vec<Arc<Task>> {
-        self.store_snapshot().tasks().cloned().collect()
+        let store = self.store_snapshot();
+        store.tasks().filter(|task| self.sees_task(&store, task)).cloned().collect()
     }
 
     /// Finds a task by id, id prefix or replica name. A replica name such as `web.1` selects that replica's running
     /// task, or else its newest task that is meant to run.
     pub fn task(&self, name: &str) -> Result<Arc<Task>> {
-        task_lookup::find_task(&self.store_snapshot(), name, task_lookup::sort_key_preferring_active_tasks).cloned()
+        let store = self.store_snapshot();
+        self.seen_task(
+            &store,
+            task_lookup::find_task(&store, name, task_lookup::sort_key_preferring_active_tasks)?,
+            name,
+        )
     }
 
     /// Finds a task like [`ControlApi::task`]. For a replica name such as `web.1`, prefers a task that has been started
     /// over one that has not.
     pub fn find_task_preferring_started(&self, name: &str) -> Result<Arc<Task>> {
-        task_lookup::find_task(&self.store_snapshot(), name, task_lookup::sort_key_preferring_started_tasks).cloned()
+        let store = self.store_snapshot();
+        self.seen_task(
+            &store,
+            task_lookup::find_task(&store, name, task_lookup::sort_key_preferring_started_tasks)?,
+            name,
+        )
     }
 
     /// Whether a task matches its service's current spec, including tasks that an update did not need to replace.
@@ -197,11 +226,11 @@ impl ControlApi {
 
     /// Lists networks, except removed ones whose tasks are still stopping.
     pub fn networks(&self) -> Vec<Arc<ClusterNetwork>> {
-        visible_networks(&self.store_snapshot()).cloned().collect()
+        visible_networks(&self.store_snapshot()).filter(|network| self.sees(&network.meta)).cloned().collect()
     }
 
     pub fn network(&self, name: &str) -> Result<Arc<ClusterNetwork>> {
-        find_network(&self.store_snapshot(), name).cloned()
+        self.seen_network(&self.store_snapshot(), name).cloned()
     }
 
     pub async fn create_network(&self, spec: NetworkSpec) -> Result<NetworkId> {
@@ -210,7 +239,7 @@ impl ControlApi {
 
     pub async fn remove_network(&self, name: &str) -> Result<()> {
         self.commit_user_request(|store, _, _| {
-            let id = find_network(store, name)?.id.clone();
+            let id = self.seen_network(store, name)?.id.clone();
             Ok(((), edit::remove_network(store, &id)?))
         })
         .await
@@ -219,12 +248,15 @@ impl ControlApi {
     /// Lists secrets without their data, which is only ever sent to tasks.
     pub fn secrets(&self) -> Vec<Arc<Secret>> {
         let store = self.store_snapshot();
-        visible_secrets(&store).map(|secret| Arc::new(redact_secret_data(secret))).collect()
+        visible_secrets(&store)
+            .filter(|secret| self.sees(&secret.meta))
+            .map(|secret| Arc::new(redact_secret_data(secret)))
+            .collect()
     }
 
     /// Finds a secret and returns it without its data.
     pub fn secret(&self, name: &str) -> Result<Arc<Secret>> {
-        find_secret(&self.store_snapshot(), name).map(|secret| Arc::new(redact_secret_data(secret)))
+        Ok(Arc::new(redact_secret_data(self.seen_secret(&self.store_snapshot(), name)?)))
     }
 
     pub async fn create_secret(&self, spec: SecretSpec) -> Result<SecretId> {
@@ -233,18 +265,18 @@ impl ControlApi {
 
     pub async fn remove_secret(&self, name: &str) -> Result<()> {
         self.commit_user_request(|store, _, _| {
-            let id = find_secret(store, name)?.id.clone();
+            let id = self.seen_secret(store, name)?.id.clone();
             Ok(((), edit::remove_secret(store, &id)?))
         })
         .await
     }
 
     pub fn configs(&self) -> Vec<Arc<Config>> {
-        visible_configs(&self.store_snapshot()).cloned().collect()
+        visible_configs(&self.store_snapshot()).filter(|config| self.sees(&config.meta)).cloned().collect()
     }
 
     pub fn config(&self, name: &str) -> Result<Arc<Config>> {
-        find_config(&self.store_snapshot(), name).cloned()
+        self.seen_config(&self.store_snapshot(), name).cloned()
     }
 
     pub async fn create_config(&self, spec: ConfigSpec) -> Result<ConfigId> {
@@ -253,7 +285,7 @@ impl ControlApi {
 
     pub async fn remove_config(&self, name: &str) -> Result<()> {
         self.commit_user_request(|store, _, _| {
-            let id = find_config(store, name)?.id.clone();
+            let id = self.seen_config(store, name)?.id.clone();
             Ok(((), edit::remove_config(store, &id)?))
         })
         .await
@@ -275,6 +307,10 @@ impl ControlApi {
         &self,
         mut decide: impl FnMut(&Store, Timestamp, &mut dyn IdSource) -> Result<(T, Vec<Write>)>,
     ) -> Result<T> {
+        let mut decide = |store: &Store, now, ids: &mut dyn IdSource| {
+            let (value, mut writes) = decide(store, now, ids)?;
+            self.authorize(store, &mut writes).map(|()| (value, writes))
+        };
         if self.writes_as_leader {
             return commit_as_leader(&self.replicator, decide).await;
         }

@@ -1,6 +1,6 @@
 //! User requests to rebalance and explain services, and to update secrets and configs.
 
-use super::{ControlApi, find_config, find_secret, find_service, task_lookup};
+use super::{ControlApi, task_lookup};
 use skep_cluster::edit;
 use skep_cluster::plan;
 use skep_model::secret::{ConfigSpec, SecretSpec};
@@ -23,7 +23,7 @@ impl ControlApi {
     /// only reports the moves.
     pub async fn rebalance_services(&self, name: Option<&str>, dry_run: bool) -> Result<RebalanceReport> {
         self.commit_user_request(|store, now, ids| {
-            let service = name.map(|name| find_service(store, name)).transpose()?;
+            let service = name.map(|name| self.seen_service(store, name)).transpose()?;
             let found = plan::plan_rebalance(store, service.map(|service| &service.id), now, ids);
             let writes = if dry_run { Vec::new() } else { found.writes };
             Ok((RebalanceReport { moves: found.moves, skipped: found.skipped }, writes))
@@ -34,7 +34,7 @@ impl ControlApi {
     /// Explains why a service's tasks are not all in their desired state.
     pub fn diagnose_service(&self, name: &str) -> Result<ServiceDiagnosis> {
         let store = self.store_snapshot();
-        let service = find_service(&store, name)?;
+        let service = self.seen_service(&store, name)?;
         Ok(plan::diagnose_service(&store, service, skep_os::now()))
     }
 
@@ -56,7 +56,7 @@ impl ControlApi {
     /// services that use it.
     pub async fn update_secret(&self, name: &str, version: u64, spec: SecretSpec) -> Result<()> {
         self.commit_user_request(|store, _, _| {
-            let id = find_secret(store, name)?.id.clone();
+            let id = self.seen_secret(store, name)?.id.clone();
             Ok(((), edit::update_secret(store, &id, version, spec.clone())?))
         })
         .await
@@ -65,7 +65,7 @@ impl ControlApi {
     /// Updates a config's labels and, unless `spec.data` is empty, its content; see [`ControlApi::update_secret`].
     pub async fn update_config(&self, name: &str, version: u64, spec: ConfigSpec) -> Result<()> {
         self.commit_user_request(|store, _, _| {
-            let id = find_config(store, name)?.id.clone();
+            let id = self.seen_config(store, name)?.id.clone();
             Ok(((), edit::update_config(store, &id, version, spec.clone())?))
         })
         .await

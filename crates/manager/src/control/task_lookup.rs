@@ -19,7 +19,11 @@ impl ControlApi {
     /// # Errors
     /// `NotFound` if no task matches, `InvalidArgument` if several do.
     pub fn task_of_container(&self, name: &str) -> Result<Arc<Task>> {
-        find_task_by_container(&self.store_snapshot(), name)
+        let store = self.store_snapshot();
+        let task = find_task_by_container(&store, name)?;
+        self.sees_task(&store, &task)
+            .then_some(task)
+            .ok_or_else(|| Error::not_found(format!("No such container: {name}")))
     }
 
     /// Opens a tunnel to a node, over which it serves the HTTP API for its task containers.

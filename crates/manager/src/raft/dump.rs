@@ -130,10 +130,17 @@ fn object_to_redacted_json(mut object: Object) -> Value {
                 spec.task.container.pull_auth = PullCredentials::default();
             }
         }
+        Object::Grant(grant) => Arc::make_mut(grant).password_digest.clear(),
         Object::Task(task) => {
             Arc::make_mut(&mut Arc::make_mut(task).spec).container.pull_auth = PullCredentials::default()
         }
-        Object::Node(_) | Object::Network(_) | Object::Volume(_) | Object::Standby(_) | Object::Unknown(_) => {}
+        Object::Node(_)
+        | Object::Network(_)
+        | Object::Volume(_)
+        | Object::Standby(_)
+        | Object::Claim(_)
+        | Object::Audit(_)
+        | Object::Unknown(_) => {}
     }
     let mut value = serde_json::to_value(&object).unwrap_or_else(|e| json!({"unprintable": e.to_string()}));
     if let Some(bytes) = data_bytes {

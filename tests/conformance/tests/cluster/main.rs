@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")]
 
+mod access;
 mod addresses;
 mod alerts;
 mod attachable;
@@ -64,6 +65,7 @@ const LONG: &[&str] = &[
     "an_unreachable_manager_is_logged_once",
     "a_storm_leaves_no_difference",
     "a_worker_behind_a_slow_line_gets_what_it_needs",
+    "access_through_ssh",
     "alerts_of_every_cause_arrive_once",
     "another_managers_address_is_no_second_vote",
     "console_in_chromium",
@@ -147,6 +149,7 @@ fn main() {
         upgrade::SCENARIOS,
         standbys::SCENARIOS,
         alerts::SCENARIOS,
+        access::SCENARIOS,
         database::SCENARIOS,
         deploy::SCENARIOS,
         everyday::SCENARIOS,

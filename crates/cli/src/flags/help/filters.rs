@@ -13,6 +13,8 @@ pub(super) const FILTERS: &[(&[&str], &str)] = &[
     (&["node ps", "service ps", "stack ps"], "desired-state, id, label, name, node"),
     (&["service ls", "stack services"], "id, label, mode, name"),
     (&["secret ls", "config ls"], "id, label, name"),
+    (&["access log"], "result, subject, who"),
+    (&["access ls"], "name, role, stack"),
     (&["alert ls"], "kind"),
     (&["certificate ls"], "host, service, state"),
     (

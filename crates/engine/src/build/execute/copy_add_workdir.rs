@@ -174,7 +174,11 @@ impl StageBuilder<'_> {
                 false => Ok(ExpandedCopySource::Path(path)),
             };
         }
-        if let Some(repository) = git::GitSource::parse(&path) {
+        let repository = git::GitSource::parse(&path);
+        if repository.is_some() || url_download::is_url(&path) {
+            self.build.options.require_host_network("ADD with a URL", "download the file in a RUN step")?;
+        }
+        if let Some(repository) = repository {
             let directory = self.build.next_step_dir_path();
             let tree = tokio::select! {
                 cloned = git::clone_repository(&repository, &directory, transfer.keep_git_dir, checksum) => cloned?,

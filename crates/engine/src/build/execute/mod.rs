@@ -133,7 +133,7 @@ impl<'a> BuildInProgress<'a> {
         files: Arc<BuildContexts>,
         directory: &'a Path,
     ) -> BuildResult<Self> {
-        let cache = Mutex::new(StepCache::load(builds.images().root_dir()));
+        let cache = Mutex::new(StepCache::load(builds.images().root_dir(), options.cache_prefix()));
         let mut args = BuildArgs::new(&options.build_args, &options.platform);
         for step in &dockerfile.global_args {
             declare_global_arg(&mut args, step, dockerfile.escape)?;

@@ -22,10 +22,18 @@ impl StageBuilder<'_> {
         always_pull: bool,
     ) -> BuildResult<ImageInfo> {
         let images = self.build.builds.images().clone();
+        self.build.options.require_usable_image(name)?;
+        // A confined build must not replace an image that was built on this host with a registry's of the same name.
+        let is_protected =
+            self.build.options.confinement.is_some() && images.resolve(name).is_ok_and(|it| it.repo_digests.is_empty());
+        let always_pull = always_pull && !is_protected;
         // No registry knows an image by its id, which is how the result of another build is named.
         if !always_pull || name.starts_with("sha256:") {
             match images.resolve(name) {
                 Ok(found) if matches_platform(&found, platform) => return Ok(found),
+                Ok(_) if is_protected => {
+                    return Err(skep_model::Error::invalid(format!("image {name} is not for {platform}")).into());
+                }
                 Ok(_) => {}
                 Err(error) if error.kind == ErrorKind::NotFound => {}
                 Err(error) => return Err(error.into()),
@@ -55,9 +63,10 @@ impl BuildInProgress<'_> {
         }
         let images = self.builds.images().clone();
         for name in self.options.cache_from.clone() {
-            let found = match images.resolve(&name) {
-                Ok(found) => Ok(found),
-                Err(_) => self.pull_without_progress(&name).await,
+            let found = match (self.options.require_usable_image(&name), images.resolve(&name)) {
+                (Err(refusal), _) => Err(refusal),
+                (Ok(()), Ok(found)) => Ok(found),
+                (Ok(()), Err(_)) => self.pull_without_progress(&name).await,
             };
             match found {
                 Ok(found) => self.sources.push(found),

@@ -110,6 +110,10 @@ impl StageBuilder<'_> {
             }
         };
         let mut host = self.host_config(network);
+        if !matches!(host.network_mode.as_str(), "default" | "bridge" | "none") {
+            let what = format!("the network {} in a build", host.network_mode);
+            self.build.options.require_host_network(&what, "remove --network")?;
+        }
         step_mounts.add_to_host_config(&mut host);
         let config = self.container_config(state, &image, &words, &visible, &step_mounts);
         let targets = step_mounts.target_paths();

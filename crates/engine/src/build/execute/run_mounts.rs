@@ -213,7 +213,8 @@ impl StageBuilder<'_> {
 
     async fn lock_cache_mounts(&self, mounts: &[(usize, ResolvedMount)]) -> BuildResult<CacheLocks> {
         let locked = mounts.iter().filter(|(_, resolved)| resolved.mount.sharing == CacheSharing::Locked);
-        let ids: BTreeSet<String> = locked.map(|(_, resolved)| resolved.cache_id()).collect();
+        let ids: BTreeSet<String> =
+            locked.map(|(_, resolved)| self.build.options.cache_prefix() + &resolved.cache_id()).collect();
         let caches = self.build.builds.cache_mounts();
         for id in &ids {
             if caches.is_locked(id) {
@@ -228,7 +229,7 @@ impl StageBuilder<'_> {
     }
 
     async fn mount_cache(&mut self, step_mounts: &mut StepMounts, resolved: ResolvedMount) -> BuildResult<()> {
-        let id = resolved.cache_id();
+        let id = self.build.options.cache_prefix() + &resolved.cache_id();
         let ResolvedMount { mount, target, source } = resolved;
         let spec = CacheMountSpec {
             id,

@@ -1,0 +1,65 @@
+//! Identities and the audit log, at `/skep/access`.
+
+use crate::{RedactedString, wire};
+
+/// A request to this path makes its connection act as `?as=` until it closes. That is an identity's `Actor`, or
+/// [`ROOT_PREFIX`] and a name for the audit log. `?from=` says where the caller is.
+pub const ASSUME_PATH: &str = "/skep/access/assume";
+pub const ROOT_PREFIX: &str = "root/";
+pub const IDENTITIES_PATH: &str = "/skep/access/identities";
+pub const LOGIN_PATH: &str = "/skep/access/login";
+pub const LOG_PATH: &str = "/skep/access/log";
+
+wire!(pub Identity {
+    name: String,
+    role: String,
+    stacks: Vec<String>,
+    hosts: Vec<String>,
+    /// Each is a port or a range, such as `8000-8010`.
+    ports: Vec<String>,
+    created_at: String,
+    /// Empty if it never expires.
+    expires_at: String,
+    has_expired: bool,
+    /// What a trusted program gives to act as this identity.
+    actor: String,
+});
+
+wire!(pub IdentityRequest {
+    name: String,
+    role: String,
+    stacks: Vec<String>,
+    hosts: Vec<String>,
+    ports: Vec<String>,
+    /// 0 means that it never expires.
+    lifetime_seconds: u64,
+    /// The signing request for its client certificate, in PEM.
+    certificate_request: String,
+    /// Its password for the console.
+    password: RedactedString,
+    /// The IP addresses under which it reaches managers, if they are not the managers' own.
+    addresses: Vec<String>,
+});
+
+wire!(pub CreatedIdentity {
+    actor: String,
+    /// Its client certificate, and that of the authority, in PEM.
+    certificate: String,
+    authority: String,
+    /// The IP addresses of the managers.
+    managers: Vec<String>,
+    warnings: Vec<String>,
+});
+
+wire!(pub Login { name: String, password: RedactedString });
+
+wire!(pub AuditEntry {
+    at: String,
+    who: String,
+    from: String,
+    manager: String,
+    action: String,
+    subject: String,
+    /// `accepted`, `denied`, `failed` or `unknown`.
+    result: String,
+});

@@ -1,0 +1,179 @@
+//! Describes a request for the audit log, and stores the entry before the response is sent.
+
+use super::connection::Caller;
+use super::route_table::MatchedRoute;
+use crate::backend::ApiBackend;
+use crate::error::ApiError;
+use crate::extractors::{QueryParams, buffer_json_body, decode_json_body};
+use axum::extract::Request;
+use http::{Method, StatusCode};
+use skep_manager::ControlApi;
+use skep_model::access::{AuditEntry, Grant, ROOT};
+use std::time::Duration;
+
+/// How long a response waits for its entry. Root must be able to repair a swarm that has lost its quorum.
+const STORE_TIMEOUT: Duration = Duration::from_secs(3);
+const TEXT_LENGTH_MAX: usize = 200;
+/// The endings of the routes that change nothing although they are not read with GET, or that only continue a request
+/// which has its own entry.
+const UNRECORDED: [&str; 9] = [
+    "/resize",
+    "/wait",
+    "/compare",
+    "/build/check",
+    "/exec/{id}/start",
+    "/releases/finish",
+    "/repository/backups",
+    "/access/login",
+    "/session",
+];
+/// The routes whose body names the object.
+const NAMED_IN_BODY: [&str; 6] = [
+    "/services/create",
+    "/secrets/create",
+    "/configs/create",
+    "/networks/create",
+    "/volumes/create",
+    "/skep/access/identities",
+];
+
+skep_api_types::wire!(Named { name: String });
+
+/// An entry whose request is being served. If it is dropped, the client has left, and the change may have been made.
+pub(super) struct PendingAuditEntry {
+    control: ControlApi,
+    entry: Option<AuditEntry>,
+}
+
+impl PendingAuditEntry {
+    /// Returns no entry for a request that changes nothing.
+    pub(super) async fn begin(
+        backend: &ApiBackend,
+        control: ControlApi,
+        caller: &Caller,
+        grant: Option<&Grant>,
+        route: &MatchedRoute,
+        mut request: Request,
+    ) -> Result<(Request, Option<Self>), ApiError> {
+        if request.method().is_safe() || UNRECORDED.iter().any(|ending| route.pattern.ends_with(ending)) {
+            return Ok((request, None));
+        }
+        let query = QueryParams::of_request(&request);
+        let mut subject = match NAMED_IN_BODY.contains(&route.pattern) {
+            // The handler reports a malformed body.
+            true => decode_json_body::<Named>(&buffer_json_body(&mut request).await?).unwrap_or_default().name,
+            false => describe_subject(&control, route, &query),
+        };
+        let mut action = describe_action(request.method(), route.pattern, &query);
+        // The routes of images and plugins end with the verb, after a name that may have slashes.
+        let named_verb =
+            route.name().rsplit_once('/').filter(|_| route.pattern.contains("{*") && request.method() == Method::POST);
+        if let Some((name, verb)) = named_verb {
+            action = printable(&format!("{action} {verb}"));
+            subject = query
+                .get_nonempty("repo")
+                .map_or_else(|| name.to_owned(), |repo| format!("{repo}:{}", query.get("tag")));
+        }
+        let who = match (grant, caller.console_user()) {
+            (Some(grant), _) => grant.id.clone(),
+            (None, Some(user)) => format!("{user} (console)"),
+            (None, None) => ROOT.to_owned(),
+        };
+        let entry = AuditEntry {
+            at: skep_os::now(),
+            who: printable(&who),
+            from: printable(&caller.from),
+            manager: backend.system.borrow().hostname.clone(),
+            action,
+            subject: printable(&subject),
+            ..AuditEntry::default()
+        };
+        Ok((request, Some(Self { control, entry: Some(entry) })))
+    }
+
+    pub(super) async fn finish(mut self, status: StatusCode) {
+        let Some(entry) = self.entry.take() else { return };
+        let has_leader = self.control.require_swarm_has_leader().is_ok();
+        let stored = tokio::spawn(store(self.control.clone(), AuditEntry { status: status.as_u16(), ..entry }));
+        if has_leader {
+            // The task goes on after the timeout, and logs a failure.
+            let _elapsed = tokio::time::timeout(STORE_TIMEOUT, stored).await;
+        }
+    }
+}
+
+impl Drop for PendingAuditEntry {
+    fn drop(&mut self) {
+        if let Some((entry, runtime)) = self.entry.take().zip(tokio::runtime::Handle::try_current().ok()) {
+            runtime.spawn(store(self.control.clone(), entry));
+        }
+    }
+}
+
+async fn store(control: ControlApi, entry: AuditEntry) {
+    let AuditEntry { who, from, action, subject, status, .. } = &entry;
+    tracing::info!(who, from, action, subject, status, "audit");
+    if let Err(error) = control.record_audit_entry(&entry).await {
+        tracing::warn!(%error, who, action, "an entry of the audit log is only in this log");
+    }
+}
+
+/// Makes `service update` of `POST /services/{name}/update`.
+fn describe_action(method: &Method, pattern: &str, query: &QueryParams) -> String {
+    let words = pattern.split('/').filter(|word| !matches!(*word, "" | "skep") && !word.starts_with('{'));
+    let mut words: Vec<&str> = words.map(|word| if word == "identities" { "identity" } else { word }).collect();
+    if let Some(kind) = words.first_mut().filter(|kind| **kind != "access") {
+        *kind = kind.trim_end_matches('s');
+    }
+    match (method.as_str(), words.as_mut_slice()) {
+        ("DELETE", _) => words.push("remove"),
+        ("PUT", _) => words.push("write"),
+        (_, [_, verb]) if query.get("rollback") == "previous" => *verb = "rollback",
+        (_, [_, verb]) if *verb == "releases" => *verb = "release",
+        (_, [_, "identity"]) => words.push("create"),
+        _ => {}
+    }
+    words.join(" ")
+}
+
+/// Names the request's object. Clients often give its ID, which would say nothing once the object is gone.
+fn describe_subject(control: &ControlApi, route: &MatchedRoute, query: &QueryParams) -> String {
+    let name = route.name();
+    let found = match route.pattern.split('/').nth(1) {
+        _ if name.is_empty() => None,
+        Some("services") => control.service(name).ok().map(|service| service.spec.name.clone()),
+        Some("secrets") => control.secret(name).ok().map(|secret| secret.spec.name.clone()),
+        Some("configs") => control.config(name).ok().map(|config| config.spec.name.clone()),
+        Some("networks") => control.network(name).ok().map(|network| network.spec.name.clone()),
+        Some("nodes") => control.node(name).ok().map(|node| node.description.hostname.clone()),
+        Some("containers") => control.task_of_container(name).ok().map(|task| task.slot_name()),
+        _ => None,
+    };
+    let in_query = ["name", "t", "repo", "fromImage"].into_iter().flat_map(|key| query.get_all(key));
+    let words: Vec<String> = found.map_or_else(|| route.parameters().to_vec(), |name| vec![name]);
+    words.into_iter().chain(in_query).collect::<Vec<_>>().join(" ")
+}
+
+/// Keeps a caller from forging lines of the log.
+fn printable(text: &str) -> String {
+    text.chars().map(|letter| if letter.is_control() { '?' } else { letter }).take(TEXT_LENGTH_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn actions_read_like_commands() {
+        for (method, pattern, query, action) in [
+            (Method::POST, "/services/{name}/update", "version=7", "service update"),
+            (Method::POST, "/services/{name}/update", "rollback=previous", "service rollback"),
+            (Method::DELETE, "/secrets/{name}", "", "secret remove"),
+            (Method::POST, "/skep/stacks/{name}/releases", "", "stack release"),
+            (Method::POST, "/skep/access/identities", "", "access identity create"),
+            (Method::POST, "/build", "", "build"),
+        ] {
+            assert_eq!(describe_action(&method, pattern, &QueryParams::parse(query)), action);
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! The backend with which handlers serve a limited identity.
+
+use crate::backend::{ApiBackend, SwarmInitRequest, SwarmJoinRequest, SwarmLifecycle, SwarmStatus};
+use async_trait::async_trait;
+use skep_manager::ControlApi;
+use skep_model::access::Grant;
+use skep_model::id::NodeId;
+use skep_model::{Error, Result};
+use skep_operations::backup::ServiceBackupOperations;
+use std::sync::Arc;
+
+pub(super) fn limit_backend(backend: &ApiBackend, grant: &Arc<Grant>) -> ApiBackend {
+    let swarm = Arc::new(LimitedSwarm { swarm: backend.swarm.clone(), grant: grant.clone() });
+    ApiBackend { swarm, limits: Some(grant.clone()), ..backend.clone() }
+}
+
+struct LimitedSwarm {
+    swarm: Arc<dyn SwarmLifecycle>,
+    grant: Arc<Grant>,
+}
+
+fn membership_refusal<T>() -> Result<T> {
+    Err(Error::forbidden("only an administrator may change this node's membership"))
+}
+
+#[async_trait]
+impl SwarmLifecycle for LimitedSwarm {
+    async fn init(&self, _: SwarmInitRequest) -> Result<NodeId> {
+        membership_refusal()
+    }
+
+    async fn join(&self, _: SwarmJoinRequest) -> Result<()> {
+        membership_refusal()
+    }
+
+    async fn leave(&self, _: bool) -> Result<()> {
+        membership_refusal()
+    }
+
+    fn manager_handle(&self) -> Result<ControlApi> {
+        Ok(self.swarm.manager_handle()?.limited_to(self.grant.clone()))
+    }
+
+    fn status(&self) -> SwarmStatus {
+        self.swarm.status()
+    }
+
+    fn backup_plans(&self) -> Result<Box<dyn ServiceBackupOperations>> {
+        self.swarm.backup_plans()
+    }
+}

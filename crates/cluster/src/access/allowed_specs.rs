@@ -1,0 +1,329 @@
+//! The settings of services and networks that the role `deploy` may use.
+//!
+//! Each struct is taken apart without `..`, so that a new field does not compile until it is allowed or checked here.
+
+use super::allowed_labels::check_labels;
+use super::names::{NewClaims, choose_owner, require_name_in_stack, require_usable_image, require_usable_volume};
+use crate::label_lookup::{STACK_LABEL, non_empty_label};
+use crate::service_label_parsing::parse_host_privileges;
+use crate::store::Store;
+use skep_model::access::Grant;
+use skep_model::cluster::ObjectMeta;
+use skep_model::container::{Mount, MountKind};
+use skep_model::host_privileges::HostPrivileges;
+use skep_model::network::NetworkSpec;
+use skep_model::service::{NetworkAttachmentConfig, PortConfig, Service, ServiceSpec, TaskContainerSpec, TaskSpec};
+use skep_model::task::ONE_OFF_LABEL;
+use skep_model::{Error, Result};
+use std::collections::BTreeMap;
+
+/// The capabilities that containers have by default, and that may be added again after `cap_drop: [ALL]`.
+const CAPABILITIES: [&str; 11] = [
+    "AUDIT_WRITE",
+    "CHOWN",
+    "DAC_OVERRIDE",
+    "FOWNER",
+    "FSETID",
+    "KILL",
+    "NET_BIND_SERVICE",
+    "SETGID",
+    "SETPCAP",
+    "SETUID",
+    "SYS_CHROOT",
+];
+const ULIMITS: [&str; 3] = ["nofile", "nproc", "stack"];
+const LOG_DRIVERS: [&str; 4] = ["", "json-file", "local", "none"];
+const LOG_OPTIONS: [&str; 2] = ["max-file", "max-size"];
+
+/// Checks that an identity may create a service with `spec`, or update the service `present` to it.
+///
+/// # Errors
+/// The first setting that is not allowed.
+pub fn require_allowed_service(
+    store: &Store,
+    grant: &Grant,
+    spec: &ServiceSpec,
+    present: Option<&Service>,
+) -> Result<()> {
+    check_service(store, grant, spec, present, &mut NewClaims::default()).map(drop)
+}
+
+/// Like [`require_allowed_service`], but also adds the claims that the service needs, and returns its owner.
+pub(super) fn check_service(
+    store: &Store,
+    grant: &Grant,
+    spec: &ServiceSpec,
+    present: Option<&Service>,
+    claims: &mut NewClaims,
+) -> Result<String> {
+    let refusal = |reason| Error::forbidden(format!("{} may not deploy service {}: {reason}", grant.id, spec.name));
+    let owner = match present {
+        Some(present) => {
+            require_allowed_task(store, grant, present, &present.spec.task)?;
+            present.meta.owner.clone()
+        }
+        None => choose_owner(store, grant, "service", &spec.name, &spec.labels).map_err(refusal)?,
+    };
+    let earlier = present.into_iter().flat_map(|it| [Some(&it.spec), it.previous_spec.as_deref()]).flatten();
+    let checker = SpecChecker { store, grant, owner: &owner };
+    checker.check_service(spec, &earlier.collect::<Vec<_>>(), claims).map_err(refusal)?;
+    Ok(owner)
+}
+
+/// Checks that an identity could itself have deployed `task` for `service`. Otherwise running a command in it, or
+/// changing its image, would give the identity what an administrator has given the service.
+///
+/// # Errors
+/// The service is another stack's, or has a setting that is not allowed.
+pub fn require_allowed_task(store: &Store, grant: &Grant, service: &Service, task: &TaskSpec) -> Result<()> {
+    let checker = SpecChecker { store, grant, owner: &service.meta.owner };
+    let checked = match grant.stacks.contains(checker.owner) {
+        true => checker.check_task(task, &mut NewClaims::default()),
+        false => Err("it is not in one of its stacks".into()),
+    };
+    checked.map_err(|reason| {
+        let name = &service.spec.name;
+        Error::forbidden(format!(
+            "{} may neither update service {name} nor run commands in it, so leave that to an administrator: {reason}",
+            grant.id
+        ))
+    })
+}
+
+/// Checks that an identity may create a network, and returns the network's owner.
+///
+/// # Errors
+/// The first setting that is not allowed.
+pub fn require_allowed_network(store: &Store, grant: &Grant, spec: &NetworkSpec) -> Result<String> {
+    let NetworkSpec {
+        name,
+        labels,
+        driver,
+        options,
+        ingress,
+        config_only,
+        config_from,
+        ipam_options,
+        ipam,
+        internal: _,
+        attachable: _,
+        enable_ipv6: _,
+        disable_ipv4: _,
+        ipam_driver: _,
+        unknown: _,
+    } = spec;
+    let checked = refuse_first(&[
+        (driver != "overlay", "a driver other than overlay"),
+        (options.keys().any(|key| key != "encrypted"), "a driver option other than encrypted"),
+        (*ingress, "an ingress network"),
+        (*config_only || !config_from.is_empty(), "a shared configuration"),
+        (!ipam_options.is_empty() || ipam.iter().any(|config| config.subnet.is_some()), "a subnet"),
+    ]);
+    let owner = checked.and_then(|()| choose_owner(store, grant, "network", name, labels));
+    owner.map_err(|reason| Error::forbidden(format!("{} may not create network {name}: {reason}", grant.id)))
+}
+
+fn refuse_first(settings: &[(bool, &str)]) -> Result<(), String> {
+    match settings.iter().find(|(is_used, _)| *is_used) {
+        Some((_, setting)) => Err(format!("only an administrator may use {setting}")),
+        None => Ok(()),
+    }
+}
+
+struct SpecChecker<'a> {
+    store: &'a Store,
+    grant: &'a Grant,
+    owner: &'a str,
+}
+
+impl SpecChecker<'_> {
+    fn check_service(
+        &self,
+        spec: &ServiceSpec,
+        earlier: &[&ServiceSpec],
+        claims: &mut NewClaims,
+    ) -> Result<(), String> {
+        let ServiceSpec {
+            labels,
+            task,
+            endpoint,
+            name: _,
+            mode: _,
+            update: _,
+            rollback: _,
+            left_out: _,
+            // It is derived from a label.
+            followed_nodes: _,
+            unknown: _,
+        } = spec;
+        // Clients find the services of a stack by this label.
+        if non_empty_label(labels, STACK_LABEL).is_some_and(|_| labels[STACK_LABEL] != self.owner) {
+            return Err(format!("its label {STACK_LABEL} must be {}", self.owner));
+        }
+        check_labels(self.store, self.grant, labels, earlier)?;
+        check_privileges(&parse_host_privileges(labels)?)?;
+        let is_kept = |port: &PortConfig| earlier.iter().any(|spec| spec.endpoint.ports.contains(port));
+        match endpoint.ports.iter().find(|port| !self.grant.may_publish(port.published_port) && !is_kept(port)) {
+            Some(PortConfig { published_port: 0, target_port, .. }) => {
+                Err(format!("publish port {target_port} on a port that is granted to it (access create --port)"))
+            }
+            Some(port) => Err(format!("port {} is not granted to it (access create --port)", port.published_port)),
+            None => self.check_task(task, claims),
+        }
+    }
+
+    fn check_task(&self, task: &TaskSpec, claims: &mut NewClaims) -> Result<(), String> {
+        let TaskSpec {
+            container,
+            resources,
+            networks,
+            log_driver,
+            restart: _,
+            placement: _,
+            force_update: _,
+            unknown: _,
+        } = task;
+        let is_plain_log = |(driver, options): &(String, BTreeMap<String, String>)| {
+            LOG_DRIVERS.contains(&driver.as_str()) && options.keys().all(|key| LOG_OPTIONS.contains(&key.as_str()))
+        };
+        refuse_first(&[
+            (!resources.reserve_generic.is_empty(), "GPUs and other generic resources"),
+            (!log_driver.iter().all(is_plain_log), "log drivers and options other than max-size and max-file"),
+        ])?;
+        for NetworkAttachmentConfig { target, driver_opts, aliases: _, unknown: _ } in networks {
+            refuse_first(&[(!driver_opts.is_empty(), "the driver options of a network")])?;
+            let network = self.store.network(target).or_else(|| self.store.network_by_name(target));
+            let name = network.map_or(target, |network| &network.spec.name);
+            self.check_reference("network", name, network.map(|network| &network.meta))?;
+        }
+        self.check_container(container, claims)
+    }
+
+    fn check_container(&self, container: &TaskContainerSpec, claims: &mut NewClaims) -> Result<(), String> {
+        let TaskContainerSpec {
+            image,
+            labels,
+            mounts,
+            secrets,
+            configs,
+            sysctls,
+            capability_add,
+            ulimits,
+            oom_score_adj,
+            security_opt,
+            host_access,
+            command: _,
+            args: _,
+            hostname: _,
+            env: _,
+            dir: _,
+            user: _,
+            groups: _,
+            init: _,
+            stop_signal: _,
+            stop_grace_period: _,
+            tty: _,
+            open_stdin: _,
+            read_only: _,
+            healthcheck: _,
+            hosts: _,
+            dns_nameservers: _,
+            dns_search: _,
+            dns_options: _,
+            capability_drop: _,
+            pull_auth: _,
+            // The manager chooses it by the image's name.
+            image_pin: _,
+            unknown: _,
+        } = container;
+        let is_default = |name: &String| CAPABILITIES.contains(&name.to_uppercase().trim_start_matches("CAP_"));
+        refuse_first(&[
+            (!sysctls.is_empty(), "sysctls"),
+            (!capability_add.iter().all(is_default), "added capabilities"),
+            (
+                ulimits.iter().any(|limit| !ULIMITS.contains(&limit.name.as_str())),
+                "ulimits but nofile, nproc and stack",
+            ),
+            (*oom_score_adj < 0, "a negative oom_score_adj"),
+            (labels.keys().any(|key| key.starts_with("skep.") && key != ONE_OFF_LABEL), "skep.* labels on containers"),
+        ])?;
+        check_security_options(security_opt)?;
+        check_privileges(host_access)?;
+        require_usable_image(self.store, self.grant, image)?;
+        // A release is deployed by the names, and a service by the ids.
+        for wanted in secrets {
+            let by_name = self.store.secret_by_name(&wanted.secret_name);
+            self.check_reference("secret", &wanted.secret_name, by_name.map(|secret| &secret.meta))?;
+            if let Some(secret) = self.store.secret(wanted.secret_id.as_str()) {
+                self.check_reference("secret", wanted.secret_id.as_str(), Some(&secret.meta))?;
+            }
+        }
+        for wanted in configs {
+            let by_name = self.store.config_by_name(&wanted.config_name);
+            self.check_reference("config", &wanted.config_name, by_name.map(|config| &config.meta))?;
+            if let Some(config) = self.store.config(wanted.config_id.as_str()) {
+                self.check_reference("config", wanted.config_id.as_str(), Some(&config.meta))?;
+            }
+        }
+        mounts.iter().try_for_each(|mount| self.check_mount(mount, claims))
+    }
+
+    fn check_mount(&self, mount: &Mount, claims: &mut NewClaims) -> Result<(), String> {
+        let Mount {
+            kind,
+            source,
+            volume_labels,
+            volume_driver,
+            volume_options,
+            tmpfs_options,
+            target: _,
+            readonly: _,
+            volume_no_copy: _,
+            volume_subpath: _,
+            tmpfs_size_bytes: _,
+            tmpfs_mode: _,
+            // These apply only to bind mounts.
+            propagation: _,
+            reach: _,
+            unknown: _,
+        } = mount;
+        refuse_first(&[
+            (!matches!(kind, MountKind::Volume | MountKind::Tmpfs), "bind mounts and image mounts"),
+            (
+                !matches!(volume_driver.as_str(), "" | "local") || !volume_options.is_empty(),
+                "volume drivers and options",
+            ),
+            (volume_labels.keys().any(|key| key.starts_with("skep.")), "skep.* labels on volumes"),
+            (
+                tmpfs_options.iter().any(|option| !matches!(option.as_str(), "exec" | "noexec")),
+                "tmpfs options but exec",
+            ),
+        ])?;
+        if *kind == MountKind::Volume && !source.is_empty() {
+            require_usable_volume(self.store, self.grant, self.owner, source, claims)?;
+        }
+        Ok(())
+    }
+
+    /// An object that does not exist yet must have a name that only the stack can take.
+    fn check_reference(&self, kind: &str, name: &str, found: Option<&ObjectMeta>) -> Result<(), String> {
+        match found {
+            Some(meta) if self.grant.stacks.contains(&meta.owner) => Ok(()),
+            None if require_name_in_stack(self.store, self.owner, kind, name).is_ok() => Ok(()),
+            _ => Err(format!("stack {} owns no {kind} {name}", self.owner)),
+        }
+    }
+}
+
+fn check_privileges(privileges: &HostPrivileges) -> Result<(), String> {
+    let HostPrivileges { privileged, devices, gpus, ipc_mode, pid_mode, security_opt, shm_size: _, unknown: _ } =
+        privileges;
+    let reaches_host = *privileged || !devices.is_empty() || *gpus != 0 || !ipc_mode.is_empty() || !pid_mode.is_empty();
+    refuse_first(&[(reaches_host, "privileged mode, devices and the host's namespaces")])?;
+    check_security_options(security_opt)
+}
+
+fn check_security_options(options: &[String]) -> Result<(), String> {
+    let is_other = |option: &String| option.split(['=', ':']).next() != Some("no-new-privileges");
+    refuse_first(&[(options.iter().any(is_other), "security options other than no-new-privileges")])
+}

@@ -1,0 +1,86 @@
+//! Creates and removes identities.
+
+use super::allowed_specs::require_allowed_task;
+use super::ownership::hand_over_stacks;
+use crate::id_source::IdSource;
+use crate::store::Store;
+use crate::store_command::{Object, ObjectKey, ObjectKind, Write};
+use crate::version_compatibility::begin_to_use_feature;
+use skep_model::access::{AccessRole, Grant, ROOT};
+use skep_model::feature_level::FeatureLevel;
+use skep_model::https_routing::HttpsRoute;
+use skep_model::{Error, Result};
+use std::sync::Arc;
+
+const NAME_LENGTH_MAX: usize = 64;
+const GRANTS_MAX: usize = 10_000;
+
+/// Stores an identity, and records its stacks as the owners of their present objects.
+///
+/// # Errors
+/// The name is taken, or a setting is malformed or does not suit the role.
+pub fn create_grant(store: &Store, mut grant: Grant, ids: &mut dyn IdSource) -> Result<(Grant, Vec<Write>)> {
+    let name = grant.id.clone();
+    validate(&mut grant).map_err(|reason| Error::invalid(format!("identity {name:?}: {reason}")))?;
+    if store.grant(&name).is_some() {
+        return Err(Error::conflict(format!("identity {name} already exists: remove it with skep access rm {name}")));
+    }
+    if store.grants().count() >= GRANTS_MAX {
+        return Err(Error::invalid(format!("the swarm has {GRANTS_MAX} identities: remove those that have expired")));
+    }
+    let level = begin_to_use_feature(store, "limited access", FeatureLevel::LIMITED_ACCESS).map_err(Error::invalid)?;
+    grant.serial = ids.next_object_id();
+    let mut writes = hand_over_stacks(store, &grant.stacks);
+    writes.extend(level.into_iter().chain([Write::put(Object::Grant(Arc::new(grant.clone())))]));
+    Ok((grant, writes))
+}
+
+fn validate(grant: &mut Grant) -> Result<(), String> {
+    let is_name = |name: &str, others: &str| {
+        name.len() <= NAME_LENGTH_MAX
+            && name.starts_with(|first: char| first.is_ascii_alphanumeric())
+            && name.chars().all(|letter| letter.is_ascii_alphanumeric() || others.contains(letter))
+    };
+    if !is_name(&grant.id, "_.@+-") || grant.id == ROOT {
+        return Err(format!("a name has up to {NAME_LENGTH_MAX} letters, digits and _.@+-, and is not {ROOT}"));
+    }
+    if let Some(stack) = grant.stacks.iter().find(|stack| !is_name(stack, "_.-")) {
+        return Err(format!("{stack:?} is not the name of a stack: give one --stack for each"));
+    }
+    let host = |text: &String| match HttpsRoute::parse_place(text) {
+        Ok(route) if route.path.is_empty() => Ok(route.host),
+        _ => Err(format!("{text:?} is not a host name such as shop.example.com or *.example.com")),
+    };
+    grant.hosts = grant.hosts.iter().map(host).collect::<Result<_, _>>()?;
+    if grant.ports.iter().any(|(first, last)| *first == 0 || first > last) {
+        return Err("give a port as a number from 1 to 65535, or as a range such as 8000-8010".into());
+    }
+    match grant.role {
+        AccessRole::Deploy if grant.stacks.is_empty() => Err("the role deploy needs at least one --stack".into()),
+        AccessRole::Admin if !grant.stacks.is_empty() => {
+            Err("the role admin cannot be limited to stacks: use the role deploy".into())
+        }
+        AccessRole::View | AccessRole::Admin if !grant.hosts.is_empty() || !grant.ports.is_empty() => {
+            Err("only the role deploy takes --host and --port".into())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Removes an identity. Its stacks keep what they own.
+///
+/// # Errors
+/// There is no such identity.
+pub fn remove_grant(store: &Store, name: &str) -> Result<Vec<Write>> {
+    let grant = store.grant(name).ok_or_else(|| Error::not_found(format!("identity {name} not found")))?;
+    Ok(vec![Write::Remove { key: ObjectKey::new(ObjectKind::Grant, name), expected: grant.meta.version }])
+}
+
+/// Explains for each service of a deploying identity's stacks why it can neither update it nor run commands in it.
+pub fn services_out_of_reach(store: &Store, grant: &Grant) -> Vec<String> {
+    let deploys = grant.role == AccessRole::Deploy;
+    let own = store.services().filter(|service| deploys && !service.pending_delete && grant.sees(&service.meta.owner));
+    own.filter_map(|service| require_allowed_task(store, grant, service, &service.spec.task).err())
+        .map(|error| error.message)
+        .collect()
+}

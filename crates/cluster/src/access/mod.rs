@@ -1,0 +1,24 @@
+//! Decides what identities with limited access may change.
+//!
+//! A stack owns objects ([`ObjectMeta::owner`]) and names ([`Claim`]), and an identity is granted stacks. The rules are
+//! applied to the writes that a request results in, so that no endpoint can get around them.
+
+mod allowed_labels;
+mod allowed_specs;
+mod audit_log;
+mod grants;
+mod image_naming;
+mod names;
+mod ownership;
+#[cfg(test)]
+mod tests;
+
+pub use allowed_labels::missing_backup_labels;
+pub use allowed_specs::{require_allowed_network, require_allowed_service, require_allowed_task};
+pub use audit_log::{is_audit_log_kept, record_audit_entry};
+pub use grants::{create_grant, remove_grant, services_out_of_reach};
+pub use image_naming::claim_image_name;
+pub use names::{image_owner, is_image_id, require_usable_image, volume_owner};
+pub use ownership::{authorize_writes, record_owners};
+#[cfg(doc)]
+use skep_model::{access::Claim, cluster::ObjectMeta};
