@@ -6,6 +6,7 @@ mod access;
 mod addresses;
 mod alerts;
 mod attachable;
+mod autoscaling;
 mod balancing;
 mod churn;
 mod clocks;
@@ -68,6 +69,7 @@ const LONG: &[&str] = &[
     "access_through_ssh",
     "alerts_of_every_cause_arrive_once",
     "another_managers_address_is_no_second_vote",
+    "autoscaling_follows_the_load",
     "console_in_chromium",
     "course_8_networks",
     "course_8_services_stacks_secrets",
@@ -150,6 +152,7 @@ fn main() {
         standbys::SCENARIOS,
         alerts::SCENARIOS,
         access::SCENARIOS,
+        autoscaling::SCENARIOS,
         database::SCENARIOS,
         deploy::SCENARIOS,
         everyday::SCENARIOS,
