@@ -107,7 +107,7 @@ export function notify(text, hasFailed = false) {
 export const reason = error => (error instanceof Error ? error.message : String(error));
 
 /**
- * Asks before a change. With a field, the answer is its text. `null` is no.
+ * Asks before a change. With a field, the answer is its text, which is trimmed unless the field has `rows`. `null` is no.
  * @param {string} question
  * @param {string} verb
  * @param {{label: string} & Record<string, any>} [field]
@@ -115,7 +115,7 @@ export const reason = error => (error instanceof Error ? error.message : String(
  */
 export function ask(question, verb, field) {
   const {label, ...attributes} = field ?? {label: ''};
-  const input = h('input', {required: true, autofocus: true, ...attributes});
+  const input = h(field?.rows ? 'textarea' : 'input', {required: true, autofocus: true, ...attributes});
   const cancel = h('button', {type: 'button', autofocus: !field, onclick: () => dialog.close()}, 'Cancel');
   const onsubmit = (/** @type {Event} */ event) => {
     event.preventDefault();
@@ -130,7 +130,7 @@ export function ask(question, verb, field) {
   return new Promise(resolve => {
     dialog.onclose = () => {
       dialog.remove();
-      resolve(dialog.returnValue === 'yes' ? input.value.trim() : null);
+      resolve(dialog.returnValue === 'yes' ? (field?.rows ? input.value : input.value.trim()) : null);
     };
   });
 }

@@ -1,6 +1,6 @@
 // Logs in, and shows the view that the address names.
 
-import {send, session} from './api.js';
+import {isAdministrator, send, session} from './api.js';
 import {address, h, reason, show} from './dom.js';
 import {listen, liveUpdates} from './live.js';
 import {cluster} from './views/cluster.js';
@@ -15,6 +15,10 @@ const VIEWS = new Map(Object.entries({
   cluster: async () => cluster,
   services: async () => (await import('./views/services.js')).services,
   service: async () => (await import('./views/services.js')).service,
+  stack: async () => (await import('./views/stack.js')).stack,
+  certificates: async () => (await import('./views/status.js')).certificates,
+  alerts: async () => (await import('./views/status.js')).alerts,
+  audit: async () => (await import('./views/status.js')).audit,
   deploy: async () => (await import('./views/deploy.js')).deploy,
   task: async () => (await import('./views/container.js')).task,
   containers: async () => (await import('./views/container.js')).containers,
@@ -25,8 +29,9 @@ const VIEWS = new Map(Object.entries({
   secrets: async () => (await import('./views/storage.js')).secrets,
   configs: async () => (await import('./views/storage.js')).configs,
 }));
-const MENU = ['Cluster', 'Services', 'Containers', 'Network', 'Images', 'Volumes', 'Secrets', 'Configs'];
-const SECTIONS = new Map([['service', 'services'], ['deploy', 'services'], ['task', 'services'], ['container', 'containers']]);
+const MENU = ['Cluster', 'Services', 'Containers', 'Network', 'Images', 'Volumes', 'Secrets', 'Configs', 'Certificates', 'Alerts', 'Audit'];
+const FOR_THE_WHOLE_SWARM = ['Network', 'Alerts'];
+const SECTIONS = new Map([['service', 'services'], ['stack', 'services'], ['deploy', 'services'], ['task', 'services'], ['container', 'containers']]);
 
 const [top, main] = ['top', 'view'].map(id => document.getElementById(id) ?? document.body);
 const trouble = h('p', {class: 'bad', role: 'alert'});
@@ -62,8 +67,9 @@ function menu(present) {
   const entry = (/** @type {string} */ title) =>
     h('a', {href: address(title.toLowerCase()), 'aria-current': title.toLowerCase() === present && 'page'}, title);
   const onclick = () => send('DELETE', '/session').finally(() => location.reload());
-  const who = session.hasUsers && [h('span', {class: 'soft'}, `${session.user} (${session.role})`), h('button', {onclick}, 'Log out')];
-  show(top, h('strong', {}, 'skep'), h('nav', {'aria-label': 'Main'}, MENU.map(entry)), who);
+  const who = session.hasUsers && [h('span', {class: 'soft'}, `${session.user} (${session.identityRole ?? session.role})`), h('button', {onclick}, 'Log out')];
+  const allowed = MENU.filter(title => (title === 'Audit' ? isAdministrator() : !session.isLimited || !FOR_THE_WHOLE_SWARM.includes(title)));
+  show(top, h('strong', {}, 'skep'), h('nav', {'aria-label': 'Main'}, allowed.map(entry)), who);
 }
 
 /** @param {Record<string, string>} proof */

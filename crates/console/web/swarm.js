@@ -1,7 +1,7 @@
 // Words for the swarm's objects that several views share.
 
 import {get, path} from './api.js';
-import {byText, link, moment, table, toned} from './dom.js';
+import {byText, h, link, moment, table, toned} from './dom.js';
 
 /** @import {Item} from './api.js' */
 
@@ -62,4 +62,19 @@ export function taskTable(name, tasks, services, nodes) {
     ],
   }));
   return table(name, ['Task', 'Node', 'State', 'Since', 'Image', 'Reason'], rows);
+}
+
+/** @param {Item} service */
+export function ports(service) {
+  const published = (service.Endpoint?.Ports ?? []).map((/** @type {Item} */ port) => `${port.PublishedPort ?? '*'}:${port.TargetPort}/${port.Protocol}`);
+  /** @type {string[]} */
+  const routes = (service.Spec.Labels?.['skep.https'] ?? '').split(',').filter((/** @type {string} */ route) => route.trim());
+  const all = [...published, ...routes.map(routeLink)];
+  return all.length > 0 && h('span', {}, all.flatMap((one, at) => (at ? [', ', one] : [one])));
+}
+
+/** Links to the address of a route. Its port is the task's, and no part of that address. @param {string} route `HOST[/PATH]:PORT` */
+function routeLink(route) {
+  const url = `https://${route.trim().replace(/:\d+$/, '')}`;
+  return h('a', {href: url, target: '_blank', rel: 'noreferrer'}, url);
 }

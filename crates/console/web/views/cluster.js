@@ -1,6 +1,6 @@
 // The nodes with their tasks, what moves now, and the doctor's findings.
 
-import {action, edit, get, path, send, session} from '../api.js';
+import {action, edit, get, isAdministrator, path, send, session} from '../api.js';
 import {address, ask, byText, h, reason, show, table, toned} from '../dom.js';
 import {follow, followLoad} from '../live.js';
 import {byId, hostOf, taskName, taskState, taskTable, taskTone, tasksWith} from '../swarm.js';
@@ -14,7 +14,7 @@ const MOVING_SHOWN_MAX = 50;
 /** @type {import('../main.js').View} */
 export async function cluster(root, signal) {
   const [state, findings] = [h('div'), h('div', {}, h('p', {class: 'soft'}, 'Examining…'))];
-  root.append(h('h1', {}, 'Cluster'), state, h('h2', {}, 'Doctor'), findings);
+  root.append(h('h1', {}, 'Cluster'), state, ...(session.isLimited ? [] : [h('h2', {}, 'Doctor'), findings]));
   /** @type {Map<string, Item>} */
   let loads = new Map();
   let draw = () => {};
@@ -29,7 +29,7 @@ export async function cluster(root, signal) {
     loads = samples[samples.length - 1].nodes;
     draw();
   });
-  examine(findings);
+  if (!session.isLimited) examine(findings);
 }
 
 /** @param {Item[]} nodes @param {Map<string, Item>} services @param {Item[]} tasks @param {Map<string, Item>} loads */
@@ -70,7 +70,7 @@ function card(node, tasks, services, load) {
     tunnelProblems.map(problem => h('p', {class: problem.BlocksTraffic ? 'bad' : 'busy'}, problem.Description)),
     h('div', {class: 'gauges'}, gauge('Processor', load?.CPU), gauge('Memory', load?.Memory / load?.MemoryLimit), gauge('Disk', load?.Disk / load?.DiskLimit)),
     h('ul', {class: 'tasks'}, entries(node, tasks, services)),
-    session.role === 'change' && h('div', {class: 'bar'}, actions(node)),
+    isAdministrator() && h('div', {class: 'bar'}, actions(node)),
   );
 }
 

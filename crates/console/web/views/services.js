@@ -1,33 +1,19 @@
 // Services by stack, and one service.
 
-import {action, edit, get, notifyDone, path, run, send, session} from '../api.js';
+import {action, edit, get, isAdministrator, notifyDone, path, run, send, session} from '../api.js';
 import {address, ask, byText, bytes, h, link, show, table, tabs} from '../dom.js';
 import {follow, followLoad} from '../live.js';
-import {STACK_LABEL, byId, imageOf, replicas, taskTable, taskTone, tasksWith, updateState} from '../swarm.js';
+import {STACK_LABEL, byId, imageOf, ports, replicas, taskTable, taskTone, tasksWith, updateState} from '../swarm.js';
+import {backups, environment} from './service_data.js';
 import {eventTable, eventsOfService, logs, settings} from './panes.js';
 import {plots} from './plots.js';
 
 /** @import {Item} from '../api.js' */
 
-/** @param {Item} service */
-function ports(service) {
-  const published = (service.Endpoint?.Ports ?? []).map((/** @type {Item} */ port) => `${port.PublishedPort ?? '*'}:${port.TargetPort}/${port.Protocol}`);
-  /** @type {string[]} */
-  const routes = (service.Spec.Labels?.['skep.https'] ?? '').split(',').filter((/** @type {string} */ route) => route.trim());
-  const all = [...published, ...routes.map(routeLink)];
-  return all.length > 0 && h('span', {}, all.flatMap((one, at) => (at ? [', ', one] : [one])));
-}
-
-/** Links to the address of a route. Its port is the task's, and no part of that address. @param {string} route `HOST[/PATH]:PORT` */
-function routeLink(route) {
-  const url = `https://${route.trim().replace(/:\d+$/, '')}`;
-  return h('a', {href: url, target: '_blank', rel: 'noreferrer'}, url);
-}
-
 /** @type {import('../main.js').View} */
 export async function services(root, signal) {
   const list = h('div');
-  root.append(h('div', {class: 'bar'}, h('h1', {}, 'Services'), session.role === 'change' && link('Deploy a stack', 'deploy')), list);
+  root.append(h('div', {class: 'bar'}, h('h1', {}, 'Services'), isAdministrator() && link('Deploy a stack', 'deploy')), list);
   await follow(signal, async () => {
     /** @type {Item[]} */
     const all = await get('/services?status=true');
@@ -49,20 +35,23 @@ function stack(name, members) {
     cells: [link(one.Spec.Name, 'service', one.ID), replicas(one), imageOf(one.Spec.TaskTemplate), ports(one), updateState(one)],
   }));
   const title = name ? `Stack ${name}` : 'In no stack';
-  return h('section', {'data-key': title}, h('h2', {}, title), table(title, ['Service', 'Running/wanted', 'Image', 'Ports', 'Update'], rows), h('div', {class: 'bar'}, name && remove));
+  return h('section', {'data-key': title}, h('h2', {}, title), table(title, ['Service', 'Running/wanted', 'Image', 'Ports', 'Update'], rows), h('div', {class: 'bar'}, name && [link(`Releases of ${name}`, 'stack', name), remove]));
 }
 
 /** @type {import('../main.js').View} */
 export async function service(root, signal, [name, tab = 'tasks']) {
   const [head, pane] = [h('div'), h('div')];
   const {ID: id, Spec: spec} = await get(path`/services/${name}`);
-  root.append(head, tabs('Service', tab, ['Tasks', 'Logs', 'Events', 'Settings'], 'service', id), pane);
+  const titles = ['Tasks', 'Logs', 'Events', 'Environment', ...(spec.Labels?.['skep.backup'] ? ['Backups'] : []), 'Settings'];
+  root.append(head, tabs('Service', tab, titles, 'service', id), pane);
   await follow(signal, async () => {
     const [one] = await get(path`/services?status=true&filters=${JSON.stringify({id: [id]})}`);
     show(head, one ? heading(one) : [h('h1', {}, spec.Name), h('p', {}, 'This service was removed.')]);
   });
   if (tab === 'logs') return logs(pane, signal, path`/services/${id}`);
   if (tab === 'events') return follow(signal, async () => show(pane, eventTable(await eventsOfService(id))));
+  if (tab === 'environment') return environment(pane, signal, id);
+  if (tab === 'backups') return backups(pane, signal, id);
   if (tab === 'settings') return settings(pane, path`/services/${id}`);
   return tasks(pane, signal, id, spec);
 }
@@ -96,10 +85,15 @@ function heading(one) {
     location.hash = address('services');
     return `${name} is removed.`;
   });
+  const runNow = action('Run now', name, async () => {
+    await send('POST', `/api${url}/run`);
+    return `A run of ${name} has begun.`;
+  });
+  const isAutoscaled = one.Spec.Labels?.['skep.autoscale-min'] || one.Spec.Labels?.['skep.autoscale-max'];
   const next = one.Skep?.Schedule?.Next;
   return [
-    h('div', {class: 'bar'}, h('h1', {}, name), one.Spec.Mode.Replicated && scale, update, one.PreviousSpec && rollBack, remove),
-    h('p', {}, replicas(one), ' · ', [imageOf(one.Spec.TaskTemplate), ports(one), next && `next run ${next}`].filter(Boolean).flatMap(part => [part, ' · ']), link('Trace', 'network', one.ID)),
+    h('div', {class: 'bar'}, h('h1', {}, name), one.Spec.Mode.Replicated && !isAutoscaled && scale, one.JobStatus && runNow, update, one.PreviousSpec && rollBack, remove),
+    h('p', {}, replicas(one), ' · ', [imageOf(one.Spec.TaskTemplate), ports(one), next && `next run ${next}`].filter(Boolean).flatMap(part => [part, ' · ']), !session.isLimited && link('Trace', 'network', one.ID)),
     h('p', {role: 'status'}, one.UpdateStatus && [updateState(one), ` · ${one.UpdateStatus.Message}`]),
   ];
 }

@@ -1,6 +1,6 @@
 // Images, volumes, secrets and configs: who uses each, and what can go.
 
-import {Refusal, action, get, path, send} from '../api.js';
+import {Refusal, action, edit, get, isAdministrator, path, send, session} from '../api.js';
 import {ask, byText, bytes, h, moment, show, table, toned} from '../dom.js';
 import {follow} from '../live.js';
 
@@ -14,6 +14,7 @@ import {follow} from '../live.js';
  * @property {string[]} facts
  * @property {string[]} users
  * @property {string[]} urls Each removes one copy.
+ * @property {import('../dom.js').Leaf} [change] The button that changes it.
  * @property {string} [loss] Says what a removal loses.
  */
 
@@ -26,22 +27,22 @@ const on = (node, info) => (node === info.Swarm.NodeID ? '' : path`/skep/nodes/$
 /** @param {Item} container @returns {string} */
 const userOf = container => container.Labels['com.docker.swarm.service.name'] ?? container.Names[0].slice(1);
 
-/** @param {string} title @param {string[]} head @param {() => Promise<Entry[]>} list @param {string} note @returns {View} */
-function listing(title, head, list, note) {
-  const row = (/** @type {Entry} */ {key, name, facts, users, urls, loss = ''}) => {
+/** @param {string} title @param {string[]} head @param {() => Promise<Entry[]>} list @param {string} note @param {() => import('../dom.js').Leaf} [add] @returns {View} */
+function listing(title, head, list, note, add) {
+  const row = (/** @type {Entry} */ {key, name, facts, users, urls, change, loss = ''}) => {
     const remove = action('Remove', name, async () => {
       if ((await ask(`Remove ${name} for good${urls.length > 1 ? ` from ${urls.length} nodes` : ''}?${loss}`, 'Remove')) === null) return;
       for (const url of urls) await send('DELETE', `/api${url}`);
       return `${name} is removed.`;
     });
-    return {key, cells: [name, ...facts, users.length ? [...new Set(users)].join(', ') : [toned('busy', 'unused'), ' ', urls.length ? remove : '']]};
+    return {key, cells: [name, ...facts, users.length ? [...new Set(users)].join(', ') : [toned('busy', 'unused'), ' ', urls.length ? remove : ''], ...(change === undefined ? [] : [change])]};
   };
   return async (root, signal) => {
     const place = h('div');
-    root.append(h('h1', {}, title), h('p', {class: 'soft'}, note), place);
+    root.append(h('div', {class: 'bar'}, h('h1', {}, title), add?.()), h('p', {class: 'soft'}, note), place);
     await follow(signal, async () => {
       const all = (await list()).sort((a, b) => byText(a.name, b.name) || byText(a.facts[0], b.facts[0]));
-      show(place, table(title, ['Name', ...head, 'Used by'], all.map(row)));
+      show(place, table(title, ['Name', ...head, 'Used by', ...(add ? ['Action'] : [])], all.map(row)));
     });
   };
 }
@@ -59,7 +60,7 @@ export const images = listing('Images', ['Nodes', 'Size'], async () => {
     const facts = [[...new Set(all.map(copy => copy.Node))].sort(byText).join(', '), bytes(all[0].Size)];
     const entry = (/** @type {string} */ name) => {
       const holders = all.filter(copy => !name || copy.Names.includes(name));
-      const urls = [...new Set(holders.map(copy => on(copy.NodeID, info) + path`/images/${name || id}`))];
+      const urls = session.isLimited ? [] : [...new Set(holders.map(copy => on(copy.NodeID, info) + path`/images/${name || id}`))];
       return {key: id + name, name: name || id.slice(7, 19), facts, users, urls};
     };
     return (names.length ? names : ['']).map(entry);
@@ -109,7 +110,7 @@ export const volumes = listing('Volumes', ['Node', 'Copy', 'Size', 'Last backup'
     const lastBackup = copy.BackedUpAt ? age(copy.BackedUpAt) : copy.ID ? 'never' : '';
     const lastUser = !users.length && copy.LastUser ? `last used by ${copy.LastUser}` : '';
     const facts = [copy.Node, copy.Copy === 'unused' ? '' : copy.Copy ?? '', typeof copy.Size === 'number' ? bytes(copy.Size) : '', lastBackup, standbyState(copy.Standby), volumeState(copy) || lastUser];
-    const urls = exists(copy) ? [on(copy.NodeID, info) + path`/volumes/${copy.Name}`] : [];
+    const urls = exists(copy) && isAdministrator() ? [on(copy.NodeID, info) + path`/volumes/${copy.Name}`] : [];
     const loss = copy.Copy === 'current' ? ` It is the only current copy of the data of ${copy.LastUser}.` : '';
     return {key: `${copy.NodeID} ${copy.Name} ${exists(copy)}`, name: copy.Name, facts, users, urls, loss};
   });
@@ -126,9 +127,32 @@ async function given(kind) {
     const names = (/** @type {Item} */ labels = {}) =>
       kind === 'Secret' && [labels['skep.https-secret'], labels['skep.backup-secret']].some(own => own && [own, `${labels['com.docker.stack.namespace']}_${own}`].includes(name));
     const users = services.flatMap(one => (mounts(one.Spec) || names(one.Spec.Labels) ? [one.Spec.Name] : mounts(one.PreviousSpec) ? [`${one.Spec.Name} (previous)`] : []));
-    return {key: id, name, facts: [moment(at)], users: kind === 'Secret' && name.startsWith('skep.https') ? ['the HTTPS proxy'] : users, urls: [`${url}/${id}`]};
+    const change = kind === 'Secret' ? !name.startsWith('skep.') && action('Change', name, () => changeSecret(id, name)) : undefined;
+    return {key: id, name, change, facts: [moment(at)], users: kind === 'Secret' && name.startsWith('skep.https') ? ['the HTTPS proxy'] : users, urls: [`${url}/${id}`]};
   });
 }
 
-export const secrets = listing('Secrets', ['Changed'], () => given('Secret'), 'Their content is never shown.');
+/** Asks for a secret's content, and returns it in Base64. @param {string} question */
+async function askForContent(question) {
+  const text = await ask(question, 'Save', {label: 'Content', rows: 4, cols: 40, spellcheck: 'false', autocomplete: 'off'});
+  return text && btoa(Array.from(new TextEncoder().encode(text), byte => String.fromCharCode(byte)).join(''));
+}
+
+/** @param {string} id @param {string} name */
+async function changeSecret(id, name) {
+  const data = await askForContent(`Change ${name}, and restart the services that use it`);
+  if (!data) return undefined;
+  await edit(path`/secrets/${id}`, spec => (spec.Data = data));
+  return `${name} is changed.`;
+}
+
+async function createSecret() {
+  const name = await ask('Create a secret', 'Next', {label: 'Name', autocapitalize: 'none'});
+  const data = name && (await askForContent(`Create ${name}`));
+  if (!data) return undefined;
+  await send('POST', '/api/secrets/create', {Name: name, Data: data});
+  return `${name} is created.`;
+}
+
+export const secrets = listing('Secrets', ['Changed'], () => given('Secret'), 'Their content is never shown.', () => action('Create', 'a secret', createSecret));
 export const configs = listing('Configs', ['Changed'], () => given('Config'), 'skep config inspect --pretty shows their content.');

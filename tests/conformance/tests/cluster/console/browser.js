@@ -6,7 +6,7 @@ import assert from 'node:assert/strict';
 import {execFileSync, spawn} from 'node:child_process';
 import {randomBytes} from 'node:crypto';
 import {once} from 'node:events';
-import {readFileSync} from 'node:fs';
+import {readFileSync, writeFileSync} from 'node:fs';
 import {createServer} from 'node:net';
 import {chromium} from 'playwright-core';
 
@@ -372,6 +372,80 @@ async function logins() {
   await page.bringToFront();
 }
 
+/** A stack with releases, a job and a repository, operated only through the console. */
+async function operations() {
+  const password = skep('access create dev --role deploy --stack notes --console');
+  skep('secret create repository-password -', 'a long password');
+  const here = 'stop_grace_period: 100ms, deploy: {placement: {constraints: [node.hostname == two]}';
+  const plan = "x-skep: {backup: '@daily', backup-to: /var/lib, backup-password-secret: repository-password}";
+  for (const version of ['first', 'second']) {
+    const app = `{image: busybox, command: sleep 1000, environment: {VERSION: ${version}}, volumes: [data:/data], ${plan}, ${here}}}`;
+    writeFileSync('notes.yaml', `{name: notes, services: {app: ${app}, job: {image: busybox, command: 'true', ${here}, mode: replicated-job}}}, volumes: {data: {}}}`);
+    skep('deploy -f notes.yaml');
+  }
+  await go('Services');
+  await go('Releases of notes');
+  await row('current').waitFor();
+  await check('stack');
+  await act('Roll back to release 1');
+  await see('notes runs release 1 again');
+  await becomes(['exec', 'notes_app.1', 'sh', '-c', 'echo $VERSION'], 'first');
+  await go('notes_job');
+  await press('Run now notes_job');
+  await until(() => assert.match(skep('access log'), /service run +notes_job +accepted/));
+
+  await go('Services');
+  await go('notes_app');
+  await go('Environment');
+  await act('Set VERSION', 'third');
+  await becomes(['exec', 'notes_app.1', 'sh', '-c', 'echo $VERSION'], 'third');
+  await check();
+  skep(['exec', 'notes_app.1', 'sh', '-c', 'echo kept >/data/note']);
+  await go('Backups');
+  await press('Back up now notes_app');
+  const restore = await page.getByRole('button', {name: /^Restore backup/}).getAttribute('aria-label');
+  await check('backups');
+  skep('exec notes_app.1 rm /data/note');
+  await act(restore);
+  await becomes('exec notes_app.1 cat /data/note', 'kept');
+
+  await go('Secrets');
+  await act('Create a secret', 'notes_key');
+  await page.getByLabel('Content').fill('old');
+  await press('Save');
+  await press('Change notes_key');
+  await page.getByLabel('Content').fill('süß\n');
+  await press('Save');
+  await see('notes_key is changed');
+  skep('service update -d --secret-add notes_key notes_app');
+  await becomes('exec notes_app.1 cat /run/secrets/notes_key', 'süß');
+  skep('service create -d --name once --mode replicated-job --restart-condition none busybox false');
+  for (const [view, text] of [['Certificates', 'shop.test'], ['Alerts', 'once'], ['Audit', 'notes_key']]) {
+    await go(view);
+    await row(text).first().waitFor();
+    await check(view.toLowerCase());
+  }
+
+  const first = page;
+  page = await open('https://127.0.0.1:8443/');
+  await page.getByLabel('Name').fill('dev');
+  await page.getByLabel('Password').fill(password);
+  await press('Log in');
+  await see('dev (deploy)');
+  for (const view of ['Cluster', 'Services', 'Containers', 'Volumes']) {
+    await go(view);
+    await see('notes_app');
+    assert.doesNotMatch(await page.locator('main').innerText(), /shop_/);
+  }
+  skep('access rm dev');
+  await page.getByLabel('Password').waitFor();
+  await page.close();
+  page = first;
+  await page.bringToFront();
+  skep('service rm once');
+  skep('stack rm notes');
+}
+
 async function onAWorker() {
   const first = page;
   page = await open(`https://${skep('node inspect --format {{.Status.Addr}} four')}:8443/`);
@@ -410,7 +484,7 @@ async function killedDaemons() {
 }
 
 try {
-  for (const part of [stacks, nodes, network, service, task, storage, hostile, manyTasks, logins, onAWorker, killedDaemons]) await part();
+  for (const part of [stacks, nodes, network, service, task, storage, hostile, manyTasks, logins, operations, onAWorker, killedDaemons]) await part();
   assert.deepEqual(faults, []);
   console.log('done');
 } catch (error) {

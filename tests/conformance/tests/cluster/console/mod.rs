@@ -107,7 +107,9 @@ fn users_and_top(lab: &Lab) -> Result<()> {
     ] {
         ensure!(ask(manager, &look, request, &["-d", "{}"])?.ends_with(" 403"), "{request}");
     }
+    identity_logs_in(manager)?;
     ensure!(ask(manager, &change, "DELETE /api/services/web", &[])?.ends_with("200"));
+    ensure!(run(&own(manager), "access log -n 1")?.contains("change (console)"));
     ensure!(std::fs::read_to_string(manager.log_path())?.contains("change from 127.0.0.1: DELETE /api/services/web"));
     ensure!(!lab.logs().contains(PASSWORD) && !lab.logs().contains(&change));
 
@@ -125,6 +127,22 @@ fn users_and_top(lab: &Lab) -> Result<()> {
     shell(manager, "pkill -9 -f 'console --until-[e]of'")?;
     wait::until("a third console", || log_in(manager, "look", PASSWORD))?;
     renewed_certificate(manager)
+}
+
+/// An identity sees only its stack, and cannot make the console read this host's files.
+fn identity_logs_in(manager: &Node) -> Result<()> {
+    let password = run(&own(manager), "access create dev --role deploy --stack shop --console")?;
+    let token = log_in(manager, "dev", &password)?;
+    ensure!(ask(manager, &token, "GET /api/services", &[])?.starts_with("[]"));
+    for (request, status) in [("POST /run/diff", " 403"), ("GET /api/swarm", " 403"), ("POST /terminal/web.1", " 404")]
+    {
+        let said = ask(manager, &token, request, &["-d", "{}"])?;
+        ensure!(said.ends_with(status), "{request}: {said}");
+    }
+    let update = ask(manager, &token, "POST /run/update", &["-d", r#"{"name": "web", "image": "busybox"}"#])?;
+    ensure!(update.contains("not found"), "{update}");
+    run(&own(manager), "access rm dev")?;
+    becomes(" 401", || ask(manager, &token, "GET /api/info", &[])).map(drop)
 }
 
 fn renewed_certificate(node: &Node) -> Result<()> {

@@ -1,0 +1,99 @@
+// A service's environment variables and its backups.
+
+import {action, edit, get, isAdministrator, path, run, send} from '../api.js';
+import {ask, bytes, h, moment, notify, reason, show, table} from '../dom.js';
+import {follow} from '../live.js';
+import {STACK_LABEL} from '../swarm.js';
+
+/** @import {Item} from '../api.js' */
+
+const nameOf = (/** @type {string} */ pair) => pair.split('=')[0];
+
+/** @param {HTMLElement} pane @param {AbortSignal} signal @param {string} id */
+export function environment(pane, signal, id) {
+  const url = path`/services/${id}`;
+  /** Replaces or removes one variable, and leaves the others as they are stored now. @param {string} name @param {string[]} pairs */
+  const store = async (name, pairs) => {
+    await edit(url, ({TaskTemplate: {ContainerSpec: container}}) => {
+      container.Env = [...(container.Env ?? []).filter((/** @type {string} */ pair) => nameOf(pair) !== name), ...pairs];
+    });
+    return `${name} is ${pairs.length ? 'set' : 'removed'}, and the tasks are being replaced.`;
+  };
+  const set = async (/** @type {string} */ name) => {
+    const value = await ask(`Set ${name}`, 'Set', {label: 'Value', required: false, autocomplete: 'off'});
+    return value === null ? undefined : store(name, [`${name}=${value}`]);
+  };
+  const add = async () => {
+    const name = await ask('Add a variable', 'Next', {label: 'Name', pattern: '[^= ]+', autocapitalize: 'none'});
+    return name === null ? undefined : set(name);
+  };
+  const remove = async (/** @type {string} */ name) => ((await ask(`Remove ${name}?`, 'Remove')) === null ? undefined : store(name, []));
+  return follow(signal, async () => {
+    const {Spec: spec} = await get(url);
+    /** @type {string[]} */
+    const names = [...new Set((spec.TaskTemplate.ContainerSpec.Env ?? []).map(nameOf))];
+    const rows = names.map(name => ({key: name, cells: [name, [action('Set', name, () => set(name)), ' ', action('Remove', name, () => remove(name))]]}));
+    const note = spec.Labels?.[STACK_LABEL] && ' The next deploy of the stack sets the variables of its file again.';
+    show(pane, h('p', {class: 'soft'}, 'A change replaces the tasks.', note), table('Variables', ['Name', 'Action'], rows), h('div', {class: 'bar'}, action('Add', 'a variable', add)));
+  });
+}
+
+/** @param {HTMLElement} pane @param {AbortSignal} signal @param {string} id */
+export async function backups(pane, signal, id) {
+  const url = path`/services/${id}`;
+  const [plan, stored] = [h('div'), h('div')];
+  pane.append(plan, stored);
+  const {Spec: {Name: name, Labels: labels}} = await get(url);
+  const list = async () => {
+    if (!labels['skep.backup-password-secret']) return show(stored, h('p', {class: 'soft'}, 'These backups are tar files: restore one with skep volume restore.'));
+    if (!isAdministrator()) return;
+    show(stored, h('p', {class: 'soft'}, 'Reading the repository…'));
+    /** @type {{Backups: Item[], Warnings: string[]}} */
+    const found = await send('POST', '/api/skep/repository/backups', {Repository: {Source: name}});
+    const rows = found.Backups.toReversed().map(one => ({
+      key: one.ID,
+      cells: [moment(one.Time), one.Replica, one.Volumes.join(', '), bytes(one.SizeBytes), action('Restore', `backup ${one.ID.slice(0, 8)}`, () => restore(id, one))],
+    }));
+    show(stored, found.Warnings.map(text => h('p', {class: 'bad'}, text)), table('Backups', ['Time', 'Replica', 'Volumes', 'Size', 'Action'], rows));
+  };
+  const refresh = () => list().catch(error => show(stored, h('p', {class: 'bad'}, reason(error))));
+  const backUp = async () => {
+    notify(`Backing ${name} up…`);
+    const {Warnings: warnings} = await send('POST', `/api${url}/backup`);
+    refresh();
+    if (warnings?.length) throw new Error(`${name} is backed up, but: ${warnings.join('; ')}`);
+    return `${name} is backed up.`;
+  };
+  await follow(signal, async () => {
+    const {Spec: spec, Skep: status} = await get(url);
+    const facts = `${spec.Labels['skep.backup']} to ${spec.Labels['skep.backup-to']} · last success: ${moment(status?.Backup?.SucceededAt ?? '') || 'none'}`;
+    show(plan, h('div', {class: 'bar'}, h('p', {}, facts), action('Back up now', name, backUp)));
+  });
+  refresh();
+}
+
+/** Stops the service, restores all volumes of a backup, and starts the service again if it ran. @param {string} id @param {Item} backup */
+async function restore(id, backup) {
+  const {Spec: {Name: name, Labels: labels}} = await get(path`/services/${id}`);
+  const question = `Stop ${name}, and restore ${backup.Volumes.join(', ')} as of ${moment(backup.Time)}? The present content is kept in other volumes.`;
+  if ((await ask(question, 'Restore')) === null) return undefined;
+  /** @type {Item[]} */
+  const copies = await get('/skep/volumes');
+  const targets = backup.Volumes.map((/** @type {string} */ volume) => {
+    const current = copies.filter(copy => copy.Name === volume && copy.Copy === 'current' && copy.Services.includes(name));
+    if (current.length !== 1) throw new Error(`${volume} has ${current.length} current copies: use skep volume restore --node.`);
+    return current[0];
+  });
+  notify(`Restoring ${name}…`);
+  await run('stop', {name: id});
+  const kept = [];
+  for (const {Name: volume, NodeID: node} of targets) {
+    const request = {Repository: {Source: name, Node: node}, Backup: backup.ID, Replica: backup.Replica, Volume: volume, Force: true};
+    const done = await send('POST', '/api/skep/repository/restore', request).catch(error => {
+      throw new Error(`${name} stays stopped, because ${volume} was not restored: ${reason(error)}. skep service start ${name} starts it.`);
+    });
+    kept.push(done.ReplacedVolume);
+  }
+  if (!labels['skep.stopped-replicas']) await run('start', {name: id});
+  return `${name} is restored. ${kept.filter(Boolean).map(volume => `Its previous content is in ${volume}.`).join(' ')}`;
+}
