@@ -15,7 +15,7 @@ pub(super) fn restricted_key(lab: &Lab) -> Result<()> {
         ensure!(refusal.contains("ci has the role deploy"), "{refusal}");
         laptop.shell("ssh root@one touch /tmp/escaped </dev/null")?;
         let log = servers[0].shell("test ! -e /tmp/escaped; skep access log --filter who=ci")?;
-        ensure!(log.contains("shop_key") && log.contains(&lab.node(3).address()), "{log}");
+        ensure!(log.contains("shop_key") && log.contains(&lab.node(2).address()), "{log}");
 
         // The key that is still installed does not work for a new identity of the same name.
         servers[0].shell("skep access rm ci; skep access create ci --role admin --console")?;
