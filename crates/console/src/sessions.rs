@@ -29,7 +29,7 @@ pub(crate) fn hash_token(token: &str) -> [u8; 32] {
 /// Who has logged in.
 #[derive(Clone)]
 pub(crate) enum Login {
-    /// Whoever has opened the one-time link.
+    /// The user who has opened the one-time link.
     Link,
     /// A user from this host's file.
     User(User),

@@ -7,7 +7,7 @@ use skep_model::access::AuditEntry;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The limit is per caller, so that nobody can push the entries of others out of the log.
+/// The limit is per caller, so that no caller can push the entries of others out of the log.
 pub(super) const ENTRIES_PER_CALLER: usize = 2000;
 /// Entries are removed in batches, because concurrent requests that remove the same entry conflict.
 pub(super) const BATCH: usize = 100;

@@ -178,14 +178,14 @@ fn takes_over_from_an_administrator(lab: &Lab) -> Result<()> {
     write(1000)?;
     run(&root, &deploy)?;
     run(&root, "service update -d --backup @daily --backup-to /var/lib old_app")?;
-    let heir = User::with_key(lab, "heir", &format!("--role deploy --stack old --address {}", lab.node(1).address()))?;
+    let team = User::with_key(lab, "team", &format!("--role deploy --stack old --address {}", lab.node(1).address()))?;
     write(2000)?;
-    heir.ok(&deploy)?;
-    let app = heir.ok("service inspect old_app")?;
+    team.ok(&deploy)?;
+    let app = team.ok("service inspect old_app")?;
     ensure!(app.contains("2000") && app.contains("skep.backup-to"), "{app}");
-    ensure!(heir.ok("stack history old")?.contains("heir"));
-    heir.refused("exec old_agent.1 cat /h", "bind mounts")?;
-    heir.ok("stack rm old").map(drop)
+    ensure!(team.ok("stack history old")?.contains("team"));
+    team.refused("exec old_agent.1 cat /h", "bind mounts")?;
+    team.ok("stack rm old").map(drop)
 }
 
 fn cannot_become_root(ci: &User<'_>) -> Result<()> {
