@@ -6,6 +6,7 @@ use crate::peer_monitor::{PeerMonitor, RequestInFlight};
 use crate::peer_stream::PeerStream;
 use crate::request_body::RequestBody;
 use crate::service_load::OpenRequest;
+use crate::task_connection::{CONNECT_TIMEOUT, connect_to_task};
 use crate::task_exit_watcher::TaskProcessExitWatcher;
 use crate::task_use::{StopDelay, TaskUse};
 use crate::worker_threads;
@@ -23,12 +24,17 @@ use std::time::{Duration, Instant};
 use std::{fmt, io};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Replaces [`CONNECT_TIMEOUT`] once another node has accepted the connection, if no other backend could take the
-/// request. A burst of handshakes can keep that node's proxy busy for longer.
-const LAST_PEER_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum number of connections that a worker thread opens to one backend at a time. Further requests wait in order,
+/// and take a connection that has become idle meanwhile. A thousand simultaneous handshakes would all time out.
+const OPENING_TO_TASK_MAX: usize = 8;
+/// The same for another node. It is higher, because each handshake takes two round trips over the network.
+const OPENING_TO_NODE_MAX: usize = 32;
+/// Timeout for a TLS handshake if no other backend could take the request. Otherwise it is [`CONNECT_TIMEOUT`].
+const LAST_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for which an unreachable backend gets no requests, unless all backends have failed.
 const FAILURE_COOLDOWN: Duration = Duration::from_secs(5);
 /// Maximum number of idle connections that a worker thread keeps to one backend.
@@ -72,6 +78,8 @@ pub(crate) struct Backend {
     pub(crate) task_use: Weak<TaskUse>,
     /// One connection pool per worker thread.
     pools: Vec<Mutex<ConnectionPool>>,
+    /// The permits to open a connection, one set per worker thread.
+    opening_permits: Vec<Semaphore>,
     failed_at: RwLock<Option<Instant>>,
     /// If the backend is another node's proxy, the monitor that tracks whether that node responds.
     monitor: Option<Arc<PeerMonitor>>,
@@ -189,6 +197,7 @@ impl Backend {
             BackendAddress::Node(address) => Some(PeerMonitor::start(address)),
             BackendAddress::Task(..) => None,
         };
+        let opening_max = if place.is_node() { OPENING_TO_NODE_MAX } else { OPENING_TO_TASK_MAX };
         Self {
             monitor,
             place,
@@ -196,6 +205,7 @@ impl Backend {
             tls,
             task_use,
             pools: (0..*worker_threads::COUNT).map(|_| Mutex::default()).collect(),
+            opening_permits: (0..*worker_threads::COUNT).map(|_| Semaphore::new(opening_max)).collect(),
             failed_at: RwLock::default(),
         }
     }
@@ -222,14 +232,11 @@ impl Backend {
     ) -> Result<(Response<Incoming>, BackendLease), Box<SendFailure>> {
         let SendOptions { is_http2, is_repeatable, needs_new_connection, stop_delay, has_alternative } = options;
         let in_flight = self.monitor.as_ref().map(|monitor| monitor.begin_request());
-        let idle = if needs_new_connection { None } else { self.take_idle_connection(is_http2) };
-        let kind = if idle.is_some() { FailureKind::ReusedConnection } else { FailureKind::Other };
-        let mut connection = match idle {
-            Some(connection) => connection,
+        let take_idle = || if needs_new_connection { None } else { self.take_idle_connection(is_http2) };
+        let (mut connection, kind) = match take_idle() {
+            Some(connection) => (connection, FailureKind::ReusedConnection),
             None => {
-                let is_last_peer = self.place.is_node() && !has_alternative();
-                let timeout = if is_last_peer { LAST_PEER_HANDSHAKE_TIMEOUT } else { CONNECT_TIMEOUT };
-                let connecting = Box::pin(self.open_connection(is_http2, timeout));
+                let connecting = Box::pin(self.wait_for_connection(is_http2, take_idle, &has_alternative));
                 match self.await_unless_node_unresponsive(connecting, &has_alternative).await.flatten() {
                     Ok(connection) => connection,
                     Err(error) => return Err(self.record_failed_connection(request, &error)),
@@ -297,9 +304,35 @@ impl Backend {
         Some(idle.remove(at).0)
     }
 
+    /// Opens a connection when it is this request's turn, unless one has become idle by then. Also returns the kind that
+    /// a failure on that connection has.
+    async fn wait_for_connection(
+        &self,
+        is_http2: bool,
+        take_idle: impl Fn() -> Option<Connection>,
+        has_alternative: impl Fn() -> bool,
+    ) -> io::Result<(Connection, FailureKind)> {
+        let permits = &self.opening_permits[worker_threads::current_worker_index()];
+        let had_to_wait = permits.available_permits() == 0;
+        let _permit = permits.acquire().await.map_err(io::Error::other)?;
+        if let Some(connection) = take_idle() {
+            return Ok((connection, FailureKind::ReusedConnection));
+        }
+        if had_to_wait && self.is_failing() && has_alternative() {
+            return Err(io::Error::other("the attempts of earlier requests have failed"));
+        }
+        Ok((self.open_connection(is_http2, has_alternative).await?, FailureKind::Other))
+    }
+
     /// The Tokio task that drives the connection reports its errors through the request that they affect.
-    async fn open_connection(&self, is_http2: bool, timeout: Duration) -> io::Result<Connection> {
-        let stream = self.connect(is_http2, timeout).await?;
+    async fn open_connection(&self, is_http2: bool, has_alternative: impl Fn() -> bool) -> io::Result<Connection> {
+        let stream = match self.place {
+            BackendAddress::Task(_, address) => connect_to_task(address, &self.process, &has_alternative).await?,
+            BackendAddress::Node(address) => timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??,
+        };
+        stream.set_nodelay(true)?;
+        let handshake_timeout = if has_alternative() { CONNECT_TIMEOUT } else { LAST_HANDSHAKE_TIMEOUT };
+        let stream = TokioIo::new(timeout(handshake_timeout, self.start_tls_if_needed(stream, is_http2)).await??);
         if is_http2 {
             let mut builder = http2::Builder::new(TokioExecutor::new());
             builder.initial_stream_window_size(STREAM_WINDOW_BYTES);
@@ -317,31 +350,16 @@ impl Backend {
         Ok(Connection::Http1(sender))
     }
 
-    async fn connect(&self, is_http2: bool, timeout: Duration) -> io::Result<TokioIo<Box<dyn BackendStream>>> {
-        let connected = async {
-            let (BackendAddress::Task(_, address) | BackendAddress::Node(address)) = self.place;
-            self.check_process_alive()?;
-            let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
-            // A task's address is released only after its process exits. If the process is still alive, this connection
-            // goes to the right task.
-            self.check_process_alive()?;
-            stream.set_nodelay(true)?;
-            let Some(tls) = &self.tls else { return Ok(Box::new(stream) as Box<dyn BackendStream>) };
-            let name = ServerName::try_from(tls.server_name.clone()).map_err(io::Error::other)?;
-            let connector = TlsConnector::from(tls.configs[usize::from(is_http2)].clone());
-            let Some(monitor) = &self.monitor else {
-                let advice =
-                    |error| io::Error::other(format!("{error}; https-task-protocol says that it speaks HTTPS"));
-                return Ok(Box::new(connector.connect(name, stream).await.map_err(advice)?));
-            };
-            enable_keepalive(&stream)?;
-            io::Result::Ok(Box::new(connector.connect(name, PeerStream::new(stream, monitor)).await?))
+    async fn start_tls_if_needed(&self, stream: TcpStream, is_http2: bool) -> io::Result<Box<dyn BackendStream>> {
+        let Some(tls) = &self.tls else { return Ok(Box::new(stream)) };
+        let name = ServerName::try_from(tls.server_name.clone()).map_err(io::Error::other)?;
+        let connector = TlsConnector::from(tls.configs[usize::from(is_http2)].clone());
+        let Some(monitor) = &self.monitor else {
+            let advice = |error| io::Error::other(format!("{error}; https-task-protocol says that it speaks HTTPS"));
+            return Ok(Box::new(connector.connect(name, stream).await.map_err(advice)?));
         };
-        Ok(TokioIo::new(tokio::time::timeout(timeout, connected).await??))
-    }
-
-    fn check_process_alive(&self) -> io::Result<()> {
-        if self.process.check_exited() { Err(io::Error::other("its task has ended")) } else { Ok(()) }
+        enable_keepalive(&stream)?;
+        Ok(Box::new(connector.connect(name, PeerStream::new(stream, monitor)).await?))
     }
 }
 

@@ -32,6 +32,7 @@ mod route_policy;
 mod routing_table;
 mod service_load;
 mod sticky_cookie;
+mod task_connection;
 mod task_exit_watcher;
 mod task_use;
 mod upgrade;

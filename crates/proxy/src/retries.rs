@@ -115,7 +115,7 @@ impl Forwarding<'_> {
             if original.is_some() {
                 self.policy.rewrite_for_task(&mut request)?;
             }
-            let has_alternative = || self.with_route(|route| route.has_working_backend(&tried)) == Ok(true);
+            let has_alternative = || self.with_route(|route| route.has_alternative(&backend.place, &tried)) == Ok(true);
             let options = SendOptions {
                 is_http2: self.facts.is_http2,
                 is_repeatable: self.is_repeatable,

@@ -112,8 +112,10 @@ impl RouteEntry {
         self.backends().any(|backend| !backend.process.has_exited())
     }
 
-    pub(crate) fn has_working_backend(&self, tried: &[BackendAddress]) -> bool {
-        let mut untried = self.backends().filter(|backend| !tried.contains(&backend.place));
+    /// Whether a backend other than `current` and those in `tried` could take a request.
+    pub(crate) fn has_alternative(&self, current: &BackendAddress, tried: &[BackendAddress]) -> bool {
+        let mut untried =
+            self.backends().filter(|backend| backend.place != *current && !tried.contains(&backend.place));
         untried.any(|backend| !backend.is_failing() && !backend.process.has_exited())
     }
 

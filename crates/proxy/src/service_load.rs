@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 use tokio::sync::{Semaphore, watch};
 
-/// How many held requests are sent at once when a task has started. All at once would overflow its listen backlog.
+/// How many held requests are sent at once when a task has started. It is slowest right after its start.
 const RELEASED_AT_ONCE_MAX: usize = 4;
 
 pub(crate) struct ServiceLoad {

@@ -408,7 +408,7 @@ impl Node {
         self.state().first.as_ref().map(Child::id).with_context(|| format!("{} is off", self.name))
     }
 
-    /// Returns the last log lines of the daemon and netd, preceded by the last earlier ones above the debug level.
+    /// Returns the last log lines of the daemon, netd and the proxy, after the last earlier ones above the debug level.
     #[must_use]
     pub fn log(&self) -> String {
         let tail = |path: PathBuf| {
@@ -424,7 +424,9 @@ impl Node {
             [&events[events.len().saturating_sub(LOG_LINES)..], last].concat().join("\n")
         };
         let netd = self.run.join("skep/netd/netd.log");
-        format!("--- {}:\n{}\n--- netd of {}:\n{}", self.name, tail(self.log_path()), self.name, tail(netd))
+        let proxy = self.run.join("skep/proxy/proxy.log");
+        let logs = [("", self.log_path()), ("netd of ", netd), ("the proxy of ", proxy)];
+        logs.map(|(title, path)| format!("--- {title}{}:\n{}", self.name, tail(path))).join("\n")
     }
 
     /// Returns the path of the daemon's log, which spans all its restarts.

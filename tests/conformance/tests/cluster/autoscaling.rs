@@ -96,6 +96,13 @@ fn from_zero(lab: &Lab) -> Result<()> {
     times.sort();
     say(&format!("from zero to the first response: {times:.0?}"));
 
+    // These requests are not held, so nothing but the task's small listen backlog paces them.
+    run(&skep, "service update -d --autoscale-delay 10m site")?;
+    request_at_once(lab, lab.node(2), 1)?;
+    for node in lab.nodes() {
+        request_at_once(lab, node, FIRST_REQUESTS).with_context(|| format!("a burst at node {}", node.number()))?;
+    }
+
     run(&skep, "service stop site")?;
     wait::until("a refusal", || {
         holds(request_at_once(lab, manager, 1).is_err_and(|it| it.to_string().contains(" 503 ")))
