@@ -119,14 +119,13 @@ pub(crate) async fn copy_output(mut reader: impl AsyncRead + Unpin, multiplexed:
     if !multiplexed {
         loop {
             match reader.read(&mut buffer).await {
-                Ok(0) | Err(_) => return Ok(()),
+                Ok(0) => return Ok(()),
+                Err(error) => return fail_if_response_is_cut(error),
                 Ok(count) => write_stdout_or_stderr(1, &buffer[..count])?,
             }
         }
     }
-    let mut header = [0; 8];
-    while reader.read_exact(&mut header).await.is_ok() {
-        let length = u32::from_be_bytes([header[4], header[5], header[6], header[7]]) as usize;
+    while let Some((number, length)) = read_frame_header(&mut reader).await? {
         if length > FRAME_BYTES_MAX {
             return Err(anyhow::anyhow!("a frame of {length} bytes: not an output stream").into());
         }
@@ -137,12 +136,31 @@ pub(crate) async fn copy_output(mut reader: impl AsyncRead + Unpin, multiplexed:
             if count == 0 {
                 return Err(anyhow::anyhow!("the log stream ended unexpectedly").into());
             }
-            write_stdout_or_stderr(header[0], &buffer[..count])?;
+            write_stdout_or_stderr(number, &buffer[..count])?;
             left -= count;
         }
     }
     Ok(())
 }
+
+/// Returns the stream number and the length of the next frame, or `None` at the end of the stream.
+async fn read_frame_header(reader: &mut (impl AsyncRead + Unpin)) -> CommandResult<Option<(u8, usize)>> {
+    let mut header = [0; 8];
+    if let Err(error) = reader.read_exact(&mut header).await {
+        return fail_if_response_is_cut(error).map(|()| None);
+    }
+    Ok(Some((header[0], u32::from_be_bytes([header[4], header[5], header[6], header[7]]) as usize)))
+}
+
+/// A response body has a marked end. An attached connection has none, and may be reset when its process exits.
+fn fail_if_response_is_cut(error: std::io::Error) -> CommandResult {
+    let is_cut = error.get_ref().is_some_and(|inner| inner.is::<ResponseCut>());
+    if is_cut { Err(error.into()) } else { Ok(()) }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the connection to the daemon ended before the response was complete")]
+struct ResponseCut(#[source] hyper::Error);
 
 /// Reads Docker's multiplexed stream frame by frame.
 pub(crate) struct FrameReader<R> {
@@ -159,24 +177,21 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// # Errors
     /// The stream ends inside a frame, or is not multiplexed.
     pub(crate) async fn next_frame(&mut self) -> CommandResult<Option<(u8, Vec<u8>)>> {
-        let mut header = [0; 8];
-        if self.reader.read_exact(&mut header).await.is_err() {
-            return Ok(None);
-        }
-        let length = u32::from_be_bytes([header[4], header[5], header[6], header[7]]) as usize;
+        let Some((number, length)) = read_frame_header(&mut self.reader).await? else { return Ok(None) };
         if length > LINE_BYTES_MAX {
             return Err(anyhow::anyhow!("a line of {length} bytes: not a log").into());
         }
         let mut data = vec![0; length];
         self.reader.read_exact(&mut data).await.context("the log stream ended unexpectedly")?;
-        Ok(Some((header[0], data)))
+        Ok(Some((number, data)))
     }
 }
 
 /// Adapts a response body to an async reader.
 pub(crate) fn body_reader(response: Response<Incoming>) -> impl AsyncBufRead + Send + Unpin + 'static {
     let data = http_body_util::BodyDataStream::new(response.into_body());
-    let data = futures_util::StreamExt::map(data, |chunk| chunk.map_err(std::io::Error::other));
+    let data =
+        futures_util::StreamExt::map(data, |chunk| chunk.map_err(|error| std::io::Error::other(ResponseCut(error))));
     tokio_util::io::StreamReader::new(data)
 }
 

@@ -180,7 +180,7 @@ async fn print_container_logs(
     let mut lines = LineBuffer { prefix, pending: [Vec::new(), Vec::new()] };
     if seen.config.tty {
         let mut buffer = vec![0; CHUNK_BYTES];
-        while let Ok(count @ 1..) = reader.read(&mut buffer).await {
+        while let count @ 1.. = reader.read(&mut buffer).await? {
             lines.push_chunk(1, &buffer[..count])?;
         }
     } else {

@@ -9,6 +9,7 @@ use crate::swarm::leader;
 use anyhow::{Context, Result, ensure};
 use skep_conformance::{Client, KillOnDrop, Lab, Node, Options, client, wait};
 use std::fs;
+use std::io::Read;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
@@ -263,9 +264,14 @@ fn loses_access(lab: &Lab, developer: &User<'_>) -> Result<()> {
     shell.arg("touch /tmp/open; sleep 1000");
     let mut shell = KillOnDrop(lab.thread_outside(move || Ok(shell.spawn()?))?.join().unwrap()?);
     wait::until("the shell", || run(lab.node(1), "exec shop_web.1 ls /tmp/open"))?;
+    let mut logs = developer.command("service logs -f shop_worker");
+    let mut logs = KillOnDrop(lab.thread_outside(move || Ok(logs.spawn()?))?.join().unwrap()?);
+    logs.0.stdout.as_mut().context("no output")?.read_exact(&mut [0])?;
     run(&own(lab.node(1)), "access rm developer")?;
     developer.refused("service ls", "this identity has been removed")?;
     wait::until("the shell's end", || holds(shell.0.try_wait()?.is_some()))?;
+    let status = wait::until("the end of the logs", || logs.0.try_wait()?.context("they go on"))?;
+    ensure!(!status.success(), "logs that were cut off count as complete");
 
     let guest = User::with_key(lab, "guest", "--role view --expires 2s")?;
     wait::until("its expiry", || guest.refused("service ls", "expired at"))?;
