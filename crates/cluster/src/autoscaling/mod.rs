@@ -71,7 +71,8 @@ fn policy_of_spec(spec: &ServiceSpec) -> Option<AutoscalePolicy> {
     parse_policy(&spec.labels).ok()?.filter(|_| !is_stopped(spec))
 }
 
-fn is_stopped(spec: &ServiceSpec) -> bool {
+/// Whether `skep service stop` has stopped the service.
+pub(crate) fn is_stopped(spec: &ServiceSpec) -> bool {
     spec.labels.contains_key(STOPPED_REPLICAS_LABEL) && replica_count(spec) == 0
 }
 

@@ -173,6 +173,8 @@ fn a_new_version_of_an_idle_service_runs_and_a_stopped_service_stays_stopped() {
     });
     swarm.run(10, 0.0, 5.0);
     assert_eq!(swarm.replicas(), 0);
+    let summary = crate::plan::diagnose_service(&swarm.world.store, &swarm.service(), swarm.world.now).summary;
+    assert!(summary.contains("it is stopped: start it with 'skep service start web'"), "{summary}");
 }
 
 #[test]

@@ -116,7 +116,14 @@ pub fn update_service(
         job.iteration += 1;
         job.last_execution = now;
     }
-    service.previous_spec = Some(Box::new(if rollback { before } else { spec_for_rollback(store, present, before) }));
+    // A rollback after `service stop` and `service start` must not stop the service again.
+    let is_started =
+        autoscaling::is_stopped(&before) && !autoscaling::is_stopped(&service.spec) && service.spec.task == before.task;
+    if rollback {
+        service.previous_spec = Some(Box::new(before));
+    } else if !is_started || service.previous_spec.is_none() {
+        service.previous_spec = Some(Box::new(spec_for_rollback(store, present, before)));
+    }
     put_service_with_feature_level(store, service)
 }
 

@@ -6,6 +6,7 @@ use super::task_slots::{
     SlotKey, SlotRestartDecision, SlotTasks, active_tasks, current_job_iteration, decide_slot_restart, tasks_by_slot,
 };
 use super::{ReconcilePlan, run_planners, volume_affinity};
+use crate::autoscaling;
 use crate::id_source::IdSource;
 use crate::store::Store;
 use crate::store_command::{ObjectKey, ObjectKind};
@@ -66,7 +67,7 @@ pub fn diagnose_service(store: &Store, service: &Service, now: Timestamp) -> Ser
     };
     let mut waiting: Vec<String> = report.iter().filter(about).cloned().collect();
     waiting.extend(describe_slots_not_restarted(store, service, now));
-    waiting.extend(crate::autoscaling::explain_scaling(store, service, now));
+    waiting.extend(autoscaling::explain_scaling(store, service, now));
     waiting.dedup();
     let mut reasons: Vec<TaskDiagnosis> =
         tasks.iter().filter_map(|task| diagnose_task(store, service, task, now)).collect();
@@ -105,6 +106,8 @@ fn format_task_count_summary(service: &Service, tasks: &[&Arc<Task>]) -> String 
     };
     if service.pending_delete {
         text.push_str("; it is being removed");
+    } else if autoscaling::is_stopped(&service.spec) {
+        text.push_str(&format!("; it is stopped: start it with 'skep service start {}'", service.spec.name));
     }
     if let Some(status) = &service.update_status {
         let shown = !matches!(status.state, UpdateState::Completed | UpdateState::RollbackCompleted);
