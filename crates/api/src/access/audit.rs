@@ -36,8 +36,10 @@ const NAMED_IN_BODY: [&str; 6] = [
     "/volumes/create",
     "/skep/access/identities",
 ];
+/// The route whose body names a volume.
+const RESTORE: &str = "/skep/repository/restore";
 
-skep_api_types::wire!(Named { name: String });
+skep_api_types::wire!(Named { name: String, volume: String });
 
 /// An entry whose request is being served. If it is dropped, the client has left, and the change may have been made.
 pub(super) struct PendingAuditEntry {
@@ -59,10 +61,12 @@ impl PendingAuditEntry {
             return Ok((request, None));
         }
         let query = QueryParams::of_request(&request);
-        let mut subject = match NAMED_IN_BODY.contains(&route.pattern) {
+        let mut subject = if NAMED_IN_BODY.contains(&route.pattern) || route.pattern == RESTORE {
             // The handler reports a malformed body.
-            true => decode_json_body::<Named>(&buffer_json_body(&mut request).await?).unwrap_or_default().name,
-            false => describe_subject(&control, route, &query),
+            let named = decode_json_body::<Named>(&buffer_json_body(&mut request).await?).unwrap_or_default();
+            if route.pattern == RESTORE { named.volume } else { named.name }
+        } else {
+            describe_subject(&control, route, &query)
         };
         let mut action = describe_action(request.method(), route.pattern, &query);
         // The routes of images and plugins end with the verb, after a name that may have slashes.
