@@ -58,8 +58,8 @@ impl SignalHandlers {
                 reloaded(&config);
                 tracing::info!(
                     level = %config.log_level,
-                    "reloaded configuration: log level, labels, insecure registries and mirrors apply now, other \
-                     options at the next start"
+                    "reloaded configuration: log level, labels, allow-services, insecure registries and mirrors apply \
+                     now, other options at the next start"
                 );
             }
             Err(error) => {

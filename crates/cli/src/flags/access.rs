@@ -27,7 +27,7 @@ pub(crate) enum AccessCommand {
 pub(crate) struct AccessCreateFlags {
     /// Name of the person or job
     pub(crate) name: String,
-    /// What it may do: see everything but secrets (view), deploy its stacks (deploy), or be root on every node (admin)
+    /// What it may do: see status and logs (view), deploy its stacks (deploy), or be root on every node (admin)
     #[arg(long, value_parser = one_of(&["view", "deploy", "admin", "look", "change"]))]
     pub(crate) role: String,
     /// Stack that it is limited to (repeatable)

@@ -74,7 +74,7 @@ pub(crate) struct SkepLabelFlags {
     /// Backup destination: a directory on the volumes' node, or https://HOST/BUCKET[/DIRECTORY]
     #[arg(long)]
     backup_to: Option<String>,
-    /// Number of backups to keep per volume (default 7)
+    /// Number of backups to keep of each volume, or in a repository of each replica (default 7)
     #[arg(long)]
     backup_keep: Option<String>,
     /// Command to run in the container before a backup, instead of pausing it

@@ -17,7 +17,7 @@ use skep_model::task::ONE_OFF_LABEL;
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 
-/// The capabilities that containers have by default, and that may be added again after `cap_drop: [ALL]`.
+/// The default capabilities that may be added again after `cap_drop: [ALL]`.
 const CAPABILITIES: [&str; 11] = [
     "AUDIT_WRITE",
     "CHOWN",
