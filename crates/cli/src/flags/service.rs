@@ -31,6 +31,8 @@ pub(crate) enum ServiceCommand {
     Rebalance(RebalanceFlags),
     /// Replace all tasks of services, following their update parallelism
     Restart(ServiceNamesFlags),
+    /// Stop a service, restore all volumes of a backup in its repository, and start it again
+    Restore(RestoreFlags),
     /// Remove services
     #[command(visible_alias = "remove")]
     Rm(ObjectNamesFlags),
@@ -48,8 +50,32 @@ pub(crate) enum ServiceCommand {
     Stop(ServiceNamesFlags),
     /// Change a service
     Update(Box<ServiceUpdateFlags>),
+    /// Wait until the tasks of services run, and fail if their last update has failed
+    Wait(ServiceWaitFlags),
     /// Explain what a service or task is waiting for
     Why(ExplainServiceFlags),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct RestoreFlags {
+    #[command(flatten)]
+    pub(crate) timeout: ProgressTimeoutFlag,
+    /// Name or ID of the service
+    pub(crate) service: String,
+    /// An ID that skep service backups lists, or latest
+    pub(crate) backup: String,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct ServiceWaitFlags {
+    /// Suppress progress output
+    #[arg(short, long)]
+    pub(crate) quiet: bool,
+    #[command(flatten)]
+    pub(crate) timeout: ProgressTimeoutFlag,
+    /// Services by name or id
+    #[arg(required = true, value_name = "SERVICE")]
+    pub(crate) services: Vec<String>,
 }
 
 #[derive(Args, Debug)]

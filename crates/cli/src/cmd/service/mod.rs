@@ -11,6 +11,7 @@ pub(crate) mod progress;
 mod progress_display;
 pub(crate) mod progress_timeout;
 mod rebalance_and_explain;
+mod restore;
 pub(crate) mod route_ports;
 mod scale;
 pub(crate) mod skep_label_flags;
@@ -73,10 +74,12 @@ pub(crate) async fn dispatch(client: &Client, verb: ServiceCommand) -> CommandRe
         ServiceCommand::Run(flags) => job_runs::run_job(client, &flags).await,
         ServiceCommand::Runs(flags) => job_runs::list_job_runs(client, &flags).await,
         ServiceCommand::Restart(flags) => scale::restart_services(client, &flags).await,
+        ServiceCommand::Restore(flags) => restore::restore_service(client, &flags).await,
         ServiceCommand::Scale(flags) => scale::scale(client, &flags).await,
         ServiceCommand::Start(flags) => scale::start_services(client, &flags).await,
         ServiceCommand::Stop(flags) => scale::stop_services(client, &flags).await,
         ServiceCommand::Update(flags) => update(client, &flags).await,
+        ServiceCommand::Wait(flags) => wait_for_tasks::wait_for_services(client, &flags).await,
         ServiceCommand::Why(flags) => rebalance_and_explain::explain_service_state(client, &flags).await,
     }
 }

@@ -1,14 +1,27 @@
 //! Waits until a service's tasks are running and stable, or says why they are not.
 
+use super::api_requests::fetch_service;
 use super::failure_report::{report_failure, report_timeout};
 use super::progress::{ServiceSnapshot, fetch_snapshot, update_monitor_period};
 use super::progress_display::ProgressDisplay;
 use super::progress_timeout::ProgressTimeout;
+use crate::cmd::run_for_each_name;
+use crate::flags::service::ServiceWaitFlags;
 use crate::flags::service_settings::WaitForTasksFlags;
 use crate::{Client, CommandResult, terminal};
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Runs `service wait`, which gives the result of a change that nothing has waited for.
+pub(super) async fn wait_for_services(client: &Client, flags: &ServiceWaitFlags) -> CommandResult {
+    let convergence = &WaitForTasksFlags { detach: false, quiet: flags.quiet, timeout: flags.timeout };
+    run_for_each_name(&flags.services, |name| async move {
+        let service = fetch_service(client, name).await?;
+        wait_until_converged(client, &service.id, convergence).await.map(|()| None)
+    })
+    .await
+}
 
 /// Waits until the service's tasks have reached their desired state, showing their progress.
 ///

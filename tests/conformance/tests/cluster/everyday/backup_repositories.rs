@@ -37,6 +37,37 @@ fn verify_with_restic(node: &Node, environment: &str, repository: &str) -> Resul
     Ok(())
 }
 
+/// The service never runs on volumes from different times, and a restore that changes nothing leaves it running.
+fn restores_all_volumes(manager: &Node, home: &Node) -> Result<()> {
+    let skep = own(manager);
+    let mark = |text: &str| shell(home, &format!("cd {VOLUMES}; echo {text} | tee data/_data/mark wal/_data/mark"));
+    let marks = || shell(home, &format!("cd {VOLUMES}; echo $(cat data/_data/mark wal/_data/mark)"));
+    run(&skep, "service start -d db")?;
+    settled(manager, "db", 1)?;
+    mark("old")?;
+    run(&skep, "service backup db")?;
+    mark("new")?;
+
+    run(home, "run -d --name reader --volume data:/data busybox sleep 1000")?;
+    refused(&skep, "service restore db latest", "volume data was not restored")?;
+    run(&skep, "service wait db")?;
+    ensure!(marks()? == "new new" && settled(manager, "db", 1)?.len() == 1);
+    run(home, "rm -f reader")?;
+
+    run(home, "run -d --name reader --volume wal:/wal busybox sleep 1000")?;
+    refused(&skep, "service restore db latest", "db stays stopped")?;
+    run(home, "rm -f reader")?;
+    run(&skep, "service restore db latest")?;
+    ensure!(marks()? == "old old" && run(&skep, "service why db")?.contains("it is stopped"));
+
+    run(&skep, "service start -d db")?;
+    mark("new")?;
+    run(&skep, "service restore db latest")?;
+    run(&skep, "service rollback db")?;
+    ensure!(marks()? == "old old");
+    settled(manager, "db", 1).map(drop)
+}
+
 pub(super) fn in_a_directory(lab: &Lab) -> Result<()> {
     let manager = lab.node(1);
     let home = lab.node(2);
@@ -94,6 +125,8 @@ pub(super) fn in_a_directory(lab: &Lab) -> Result<()> {
     shell(home, &format!("mv {REPOSITORY} /var/lib/damaged"))?;
     run(&skep, "service backup db")?;
     wait::until("a check that passes", || holds(!run(&skep, "service why db")?.contains("backup check")))?;
+
+    restores_all_volumes(manager, home)?;
 
     ensure!(!lab.logs().contains(PASSWORD));
     for node in lab.nodes() {
