@@ -14,8 +14,10 @@ use tokio::sync::Semaphore;
 /// Timeout for a CLI command that the console runs. It is long because deploying a stack waits until its tasks are
 /// running.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(900);
+/// A restore that is killed leaves its service stopped, so only a hang may reach this timeout.
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// The commands that read nothing of this host, so that the daemon's limits on an identity are enough.
-const FOR_LIMITED_LOGINS: [&str; 3] = ["remove-stack", "roll-back-stack", "update"];
+const FOR_LIMITED_LOGINS: [&str; 5] = ["remove-stack", "roll-back-stack", "start", "update", "wait"];
 static RUNNING: Semaphore = Semaphore::const_new(4);
 
 /// The path of the skep binary, and the flags that select its daemon.
@@ -39,15 +41,20 @@ fn cli_args_and_required_role(verb: &str, given: &Value) -> Option<(Vec<String>,
         "deploy" => vec!["stack", "deploy", "--compose-file=compose.yaml"],
         "remove-stack" => vec!["stack", "rm", "--detach"],
         "roll-back-stack" => vec!["stack", "rollback"],
-        "start" => vec!["service", "start", "--detach"],
-        "stop" => vec!["service", "stop"],
+        "restore" => vec!["service", "restore"],
+        "start" => vec!["service", "start", "--quiet"],
         "update" => vec!["service", "update", "--detach", &image],
+        "wait" => vec!["service", "wait", "--quiet"],
         _ => return None,
     };
     cli_args.extend((given["prune"] == true).then_some("--prune"));
-    let release = Some(text("release")).filter(|_| verb == "roll-back-stack");
+    let version = match verb {
+        "roll-back-stack" => Some(text("release")),
+        "restore" => Some(text("backup")),
+        _ => None,
+    };
     Some((
-        cli_args.into_iter().chain(["--", text("name")]).chain(release).map(str::to_owned).collect(),
+        cli_args.into_iter().chain(["--", text("name")]).chain(version).map(str::to_owned).collect(),
         UserRole::Change,
     ))
 }
@@ -82,16 +89,22 @@ impl CliRunner {
         let mut command = tokio::process::Command::new(&self.path);
         if let Some(actor) = &session.daemon.actor {
             command.args([format!("--as={}", actor.name), format!("--from={}", actor.from)]);
+            // A release names the user who made it.
+            command.env_remove("SUDO_USER").env("USER", &actor.name);
         }
         command.args(&self.flags).args(cli_args).current_dir(&directory).stdin(Stdio::null()).kill_on_drop(true);
+        let timeout = if verb == "restore" { RESTORE_TIMEOUT } else { COMMAND_TIMEOUT };
         let running = tokio::spawn(async move {
             let _held = (place, directory);
-            tokio::time::timeout(COMMAND_TIMEOUT, command.output()).await
+            tokio::time::timeout(timeout, command.output()).await
         });
         let done = running
             .await
             .map_err(HttpError::bad_gateway)?
-            .map_err(|_| HttpError::bad_gateway("the command did not end within 15 minutes: check the services"))?
+            .map_err(|_| {
+                let minutes = timeout.as_secs() / 60;
+                HttpError::bad_gateway(format!("the command did not end within {minutes} minutes: check the services"))
+            })?
             .map_err(HttpError::bad_gateway)?;
         let [output, errors] = [done.stdout, done.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
         Ok(json!({"ok": done.status.success(), "output": output, "errors": errors}))

@@ -31,7 +31,7 @@ export async function request(url, options = {}) {
   if (answer.ok) return answer;
   if (answer.status === 401) location.reload();
   const said = await answer.json().catch(() => ({message: answer.statusText}));
-  throw new Refusal(answer.status, said.message);
+  throw new Refusal(answer.status, said.message?.replace(/^rpc error: code = \w+ desc = /, ''));
 }
 
 /** @param {string} method @param {string} url @param {unknown} [body] @returns {Promise<any>} */
@@ -51,13 +51,29 @@ export async function run(verb, given) {
 }
 
 /**
+ * Waits until services have replaced their tasks after a change, and fails if one did not.
+ * @param {string} change What was stored, such as `TOKEN is set`.
+ * @param {Item[]} services
+ */
+export async function awaitUpdate(change, services) {
+  // A job gets the change with its next run, which may take any time.
+  for (const {ID: id, Spec: {Name: name}} of services.filter(one => !one.JobStatus)) {
+    notify(`Replacing the tasks of ${name}…`, 'busy');
+    await run('wait', {name: id}).catch(error => {
+      throw new Error(`${name} may not have the change: ${reason(error)}`);
+    });
+  }
+  return `${change}.`;
+}
+
+/**
  * Reports that a command is done. Its warnings about a node's image or volume stay until the user closes them.
  * @param {string} text
  * @param {string} output
  */
 export function notifyDone(text, output) {
   const warnings = output.split('\n').filter(line => /^(image|volume) .* (worker|node) |^service .* volume /.test(line));
-  notify([text, ...warnings].join(' '), warnings.length > 0);
+  notify([text, ...warnings].join(' '), warnings.length ? 'bad' : 'good');
 }
 
 /**
@@ -84,7 +100,7 @@ export async function edit(url, change, more = '') {
  * @param {() => Promise<string | undefined>} work
  */
 export function action(text, object, work) {
-  const onclick = () => work().then(done => done && notify(done), error => notify(reason(error), true));
+  const onclick = () => work().then(done => done && notify(done), error => notify(reason(error), 'bad'));
   return session.role === 'change' && h('button', {'data-key': text, 'aria-label': `${text} ${object}`, onclick}, text);
 }
 

@@ -95,12 +95,16 @@ export function tabs(name, present, titles, ...parts) {
   return h('nav', {'aria-label': name}, titles.map(tab));
 }
 
-/** Shows a message; a failure stays until it is closed. @param {string} text */
-export function notify(text, hasFailed = false) {
-  const close = hasFailed && h('button', {onclick: () => notice.remove()}, 'Close');
-  const notice = h('p', {class: hasFailed ? 'bad' : 'good'}, text, ' ', close);
+/**
+ * Shows a message. Only a success disappears by itself.
+ * @param {string} text
+ * @param {'good' | 'busy' | 'bad'} tone
+ */
+export function notify(text, tone = 'good') {
+  const close = tone !== 'good' && h('button', {onclick: () => notice.remove()}, 'Close');
+  const notice = h('p', {class: tone}, text, ' ', close);
   document.getElementById('notices')?.replaceChildren(notice);
-  if (!hasFailed) setTimeout(() => notice.remove(), 4000);
+  if (tone === 'good') setTimeout(() => notice.remove(), 4000);
 }
 
 /** @param {unknown} error */
@@ -116,6 +120,7 @@ export const reason = error => (error instanceof Error ? error.message : String(
 export function ask(question, verb, field) {
   const {label, ...attributes} = field ?? {label: ''};
   const input = h(field?.rows ? 'textarea' : 'input', {required: true, autofocus: true, ...attributes});
+  input.value = attributes.value ?? '';
   const cancel = h('button', {type: 'button', autofocus: !field, onclick: () => dialog.close()}, 'Cancel');
   const onsubmit = (/** @type {Event} */ event) => {
     event.preventDefault();

@@ -42,7 +42,7 @@ export async function deploy(root, signal) {
   const prune = h('input', {type: 'checkbox', onchange: forget});
   const chosen = h('input', {type: 'file', required: true, onchange: forget});
   const variables = h('textarea', {rows: 3, cols: 50, spellcheck: 'false', autocapitalize: 'none', autocomplete: 'off', placeholder: 'NAME=value', oninput: forget});
-  const fail = (/** @type {unknown} */ error) => (signal.aborted ? notify(reason(error), true) : show(result, h('pre', {class: 'bad'}, reason(error))));
+  const fail = (/** @type {unknown} */ error) => (signal.aborted ? notify(reason(error), 'bad') : show(result, h('pre', {class: 'bad'}, reason(error))));
 
   const compare = async () => {
     const own = ++turn;

@@ -1,6 +1,6 @@
 // A service's environment variables and its backups.
 
-import {action, edit, get, isAdministrator, path, run, send} from '../api.js';
+import {action, awaitUpdate, edit, get, isAdministrator, path, run, send} from '../api.js';
 import {ask, bytes, h, moment, notify, reason, show, table} from '../dom.js';
 import {follow} from '../live.js';
 import {STACK_LABEL} from '../swarm.js';
@@ -17,11 +17,16 @@ export function environment(pane, signal, id) {
     await edit(url, ({TaskTemplate: {ContainerSpec: container}}) => {
       container.Env = [...(container.Env ?? []).filter((/** @type {string} */ pair) => nameOf(pair) !== name), ...pairs];
     });
-    return `${name} is ${pairs.length ? 'set' : 'removed'}, and the tasks are being replaced.`;
+    return awaitUpdate(`${name} is ${pairs.length ? 'set' : 'removed'}`, [await get(url)]);
   };
   const set = async (/** @type {string} */ name) => {
-    const value = await ask(`Set ${name}`, 'Set', {label: 'Value', required: false, autocomplete: 'off'});
-    return value === null ? undefined : store(name, [`${name}=${value}`]);
+    /** @type {string[]} */
+    const pairs = (await get(url)).Spec.TaskTemplate.ContainerSpec.Env ?? [];
+    const present = pairs.findLast(pair => nameOf(pair) === name)?.slice(name.length + 1);
+    const field = {label: 'Value', value: present, rows: 3, cols: 40, required: false, spellcheck: 'false', autocomplete: 'off'};
+    const value = await ask(`${present === undefined ? 'Add' : 'Change'} ${name}`, 'Set', field);
+    // A text area turns each line break into a line feed.
+    return value === null || value === present?.replace(/\r\n?/g, '\n') ? undefined : store(name, [`${name}=${value}`]);
   };
   const add = async () => {
     const name = await ask('Add a variable', 'Next', {label: 'Name', pattern: '[^= ]+', autocapitalize: 'none'});
@@ -46,19 +51,19 @@ export async function backups(pane, signal, id) {
   const {Spec: {Name: name, Labels: labels}} = await get(url);
   const list = async () => {
     if (!labels['skep.backup-password-secret']) return show(stored, h('p', {class: 'soft'}, 'These backups are tar files: restore one with skep volume restore.'));
-    if (!isAdministrator()) return;
+    if (!isAdministrator()) return show(stored, h('p', {class: 'soft'}, 'Only an administrator can list and restore backups.'));
     show(stored, h('p', {class: 'soft'}, 'Reading the repository…'));
     /** @type {{Backups: Item[], Warnings: string[]}} */
     const found = await send('POST', '/api/skep/repository/backups', {Repository: {Source: name}});
     const rows = found.Backups.toReversed().map(one => ({
       key: one.ID,
-      cells: [moment(one.Time), one.Replica, one.Volumes.join(', '), bytes(one.SizeBytes), action('Restore', `backup ${one.ID.slice(0, 8)}`, () => restore(id, one))],
+      cells: [moment(one.Time), one.Replica, one.Volumes.join(', '), bytes(one.SizeBytes), action('Restore', `backup ${one.ID.slice(0, 8)}`, () => restore(name, one))],
     }));
     show(stored, found.Warnings.map(text => h('p', {class: 'bad'}, text)), table('Backups', ['Time', 'Replica', 'Volumes', 'Size', 'Action'], rows));
   };
   const refresh = () => list().catch(error => show(stored, h('p', {class: 'bad'}, reason(error))));
   const backUp = async () => {
-    notify(`Backing ${name} up…`);
+    notify(`Backing ${name} up…`, 'busy');
     const {Warnings: warnings} = await send('POST', `/api${url}/backup`);
     refresh();
     if (warnings?.length) throw new Error(`${name} is backed up, but: ${warnings.join('; ')}`);
@@ -72,28 +77,13 @@ export async function backups(pane, signal, id) {
   refresh();
 }
 
-/** Stops the service, restores all volumes of a backup, and starts the service again if it ran. @param {string} id @param {Item} backup */
-async function restore(id, backup) {
-  const {Spec: {Name: name, Labels: labels}} = await get(path`/services/${id}`);
+/** @param {string} name @param {Item} backup */
+async function restore(name, backup) {
   const question = `Stop ${name}, and restore ${backup.Volumes.join(', ')} as of ${moment(backup.Time)}? The present content is kept in other volumes.`;
   if ((await ask(question, 'Restore')) === null) return undefined;
-  /** @type {Item[]} */
-  const copies = await get('/skep/volumes');
-  const targets = backup.Volumes.map((/** @type {string} */ volume) => {
-    const current = copies.filter(copy => copy.Name === volume && copy.Copy === 'current' && copy.Services.includes(name));
-    if (current.length !== 1) throw new Error(`${volume} has ${current.length} current copies: use skep volume restore --node.`);
-    return current[0];
-  });
-  notify(`Restoring ${name}…`);
-  await run('stop', {name: id});
-  const kept = [];
-  for (const {Name: volume, NodeID: node} of targets) {
-    const request = {Repository: {Source: name, Node: node}, Backup: backup.ID, Replica: backup.Replica, Volume: volume, Force: true};
-    const done = await send('POST', '/api/skep/repository/restore', request).catch(error => {
-      throw new Error(`${name} stays stopped, because ${volume} was not restored: ${reason(error)}. skep service start ${name} starts it.`);
-    });
-    kept.push(done.ReplacedVolume);
-  }
-  if (!labels['skep.stopped-replicas']) await run('start', {name: id});
-  return `${name} is restored. ${kept.filter(Boolean).map(volume => `Its previous content is in ${volume}.`).join(' ')}`;
+  notify(`Restoring ${name}… This goes on if you close the page.`, 'busy');
+  const lines = (await run('restore', {name, backup: backup.ID})).split('\n');
+  const remarks = lines.filter(line => /^(The previous content|WARNING)/.test(line));
+  notify([`${name} is restored.`, ...remarks].join(' '), 'busy');
+  return undefined;
 }

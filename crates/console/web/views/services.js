@@ -1,7 +1,7 @@
 // Services by stack, and one service.
 
 import {action, edit, get, isAdministrator, notifyDone, path, run, send, session} from '../api.js';
-import {address, ask, byText, bytes, h, link, show, table, tabs} from '../dom.js';
+import {address, ask, byText, bytes, h, link, notify, show, table, tabs} from '../dom.js';
 import {follow, followLoad} from '../live.js';
 import {STACK_LABEL, byId, imageOf, ports, replicas, taskTable, taskTone, tasksWith, updateState} from '../swarm.js';
 import {backups, environment} from './service_data.js';
@@ -89,11 +89,17 @@ function heading(one) {
     await send('POST', `/api${url}/run`);
     return `A run of ${name} has begun.`;
   });
+  const start = action('Start', name, async () => {
+    notify(`Starting ${name}…`, 'busy');
+    await run('start', {name: one.ID});
+    return `${name} is started.`;
+  });
+  const isStopped = one.Spec.Labels?.['skep.stopped-replicas'] && one.Spec.Mode.Replicated?.Replicas === 0;
   const isAutoscaled = one.Spec.Labels?.['skep.autoscale-min'] || one.Spec.Labels?.['skep.autoscale-max'];
   const next = one.Skep?.Schedule?.Next;
   return [
-    h('div', {class: 'bar'}, h('h1', {}, name), one.Spec.Mode.Replicated && !isAutoscaled && scale, one.JobStatus && runNow, update, one.PreviousSpec && rollBack, remove),
-    h('p', {}, replicas(one), ' · ', [imageOf(one.Spec.TaskTemplate), ports(one), next && `next run ${next}`].filter(Boolean).flatMap(part => [part, ' · ']), !session.isLimited && link('Trace', 'network', one.ID)),
+    h('div', {class: 'bar'}, h('h1', {}, name), isStopped && start, one.Spec.Mode.Replicated && !isAutoscaled && scale, one.JobStatus && runNow, update, one.PreviousSpec && rollBack, remove),
+    h('p', {}, replicas(one), ' · ', [isStopped && 'stopped', imageOf(one.Spec.TaskTemplate), ports(one), next && `next run ${next}`].filter(Boolean).flatMap(part => [part, ' · ']), !session.isLimited && link('Trace', 'network', one.ID)),
     h('p', {role: 'status'}, one.UpdateStatus && [updateState(one), ` · ${one.UpdateStatus.Message}`]),
   ];
 }

@@ -29,8 +29,8 @@ export async function stack(root, signal, [name]) {
 function releaseRow(name, release, isCurrent) {
   const number = String(release.Number);
   const rollBack = action('Roll back', `to release ${number}`, async () => {
-    if ((await ask(`Roll ${name} back to release ${number}? Volumes and migrations stay as they are.`, 'Roll back')) === null) return;
-    notify(`Rolling ${name} back…`);
+    if ((await ask(`Roll ${name} back to release ${number}? Settings that were changed outside its file are lost. Volumes and migrations stay as they are.`, 'Roll back')) === null) return;
+    notify(`Rolling ${name} back…`, 'busy');
     await run('roll-back-stack', {name, release: number});
     return `${name} runs release ${number} again.`;
   });

@@ -1,6 +1,6 @@
 // Images, volumes, secrets and configs: who uses each, and what can go.
 
-import {Refusal, action, edit, get, isAdministrator, path, send, session} from '../api.js';
+import {Refusal, action, awaitUpdate, edit, get, isAdministrator, path, send, session} from '../api.js';
 import {ask, byText, bytes, h, moment, show, table, toned} from '../dom.js';
 import {follow} from '../live.js';
 
@@ -116,6 +116,14 @@ export const volumes = listing('Volumes', ['Node', 'Copy', 'Size', 'Last backup'
   });
 }, OTHER_NODES);
 
+/** The labels whose value is the name of a secret. Those of routes may end with `@HOST`. */
+const SECRET_LABELS = /^skep\.(https-(secret|basic-auth|dns)(@.*)?|backup-(password-)?secret)$/;
+
+/** @param {Item} service @param {RegExp} keys @param {string} name */
+function namesSecret({Spec: {Labels: labels = {}}}, keys, name) {
+  return Object.entries(labels).some(([key, own]) => keys.test(key) && [own, `${labels['com.docker.stack.namespace']}_${own}`].includes(name));
+}
+
 /** @param {'Secret' | 'Config'} kind */
 async function given(kind) {
   const url = `/${kind.toLowerCase()}s`;
@@ -124,9 +132,8 @@ async function given(kind) {
   return all.map(({ID: id, Spec: {Name: name}, UpdatedAt: at}) => {
     const mounts = (/** @type {Item | undefined} */ spec) =>
       spec?.TaskTemplate.ContainerSpec[`${kind}s`]?.some((/** @type {Item} */ file) => file[`${kind}ID`] === id || file[`${kind}Name`] === name);
-    const names = (/** @type {Item} */ labels = {}) =>
-      kind === 'Secret' && [labels['skep.https-secret'], labels['skep.backup-secret']].some(own => own && [own, `${labels['com.docker.stack.namespace']}_${own}`].includes(name));
-    const users = services.flatMap(one => (mounts(one.Spec) || names(one.Spec.Labels) ? [one.Spec.Name] : mounts(one.PreviousSpec) ? [`${one.Spec.Name} (previous)`] : []));
+    const isNamed = (/** @type {Item} */ one) => kind === 'Secret' && namesSecret(one, SECRET_LABELS, name);
+    const users = services.flatMap(one => (mounts(one.Spec) || isNamed(one) ? [one.Spec.Name] : mounts(one.PreviousSpec) ? [`${one.Spec.Name} (previous)`] : []));
     const change = kind === 'Secret' ? !name.startsWith('skep.') && action('Change', name, () => changeSecret(id, name)) : undefined;
     return {key: id, name, change, facts: [moment(at)], users: kind === 'Secret' && name.startsWith('skep.https') ? ['the HTTPS proxy'] : users, urls: [`${url}/${id}`]};
   });
@@ -140,10 +147,15 @@ async function askForContent(question) {
 
 /** @param {string} id @param {string} name */
 async function changeSecret(id, name) {
+  /** @type {Item[]} */
+  const services = await get('/services');
+  const warning = `${name} is the password of a backup repository. Add the new one with restic key add first, or its backups cannot be read or made.`;
+  if (services.some(one => namesSecret(one, /^skep\.backup-password-secret$/, name)) && (await ask(warning, 'Continue')) === null) return undefined;
   const data = await askForContent(`Change ${name}, and restart the services that use it`);
   if (!data) return undefined;
   await edit(path`/secrets/${id}`, spec => (spec.Data = data));
-  return `${name} is changed.`;
+  const mounts = (/** @type {Item} */ file) => file.SecretID === id || file.SecretName === name;
+  return awaitUpdate(`${name} is changed`, services.filter(one => one.Spec.TaskTemplate.ContainerSpec.Secrets?.some(mounts)));
 }
 
 async function createSecret() {

@@ -397,8 +397,12 @@ async function operations() {
   await go('Services');
   await go('notes_app');
   await go('Environment');
-  await act('Set VERSION', 'third');
-  await becomes(['exec', 'notes_app.1', 'sh', '-c', 'echo $VERSION'], 'third');
+  await press('Set VERSION');
+  assert.equal(await page.getByLabel('Value').inputValue(), 'first');
+  await page.getByLabel('Value').fill(' third\nline ');
+  await page.getByRole('dialog').getByRole('button', {name: 'Set'}).click();
+  await see('VERSION is set');
+  assert.equal(skep(['exec', 'notes_app.1', 'sh', '-c', 'echo "[$VERSION]"']), '[ third\nline ]');
   await check();
   skep(['exec', 'notes_app.1', 'sh', '-c', 'echo kept >/data/note']);
   await go('Backups');
@@ -407,9 +411,13 @@ async function operations() {
   await check('backups');
   skep('exec notes_app.1 rm /data/note');
   await act(restore);
+  await until(() => assert.match(skep('service why notes_app'), /it is stopped/));
+  await page.reload();
   await becomes('exec notes_app.1 cat /data/note', 'kept');
+  assert.match(skep('access log'), /repository restore +notes_data +accepted/);
 
   await go('Secrets');
+  await row('repository-password').getByText('notes_app').waitFor();
   await act('Create a secret', 'notes_key');
   await page.getByLabel('Content').fill('old');
   await press('Save');
@@ -419,6 +427,14 @@ async function operations() {
   await see('notes_key is changed');
   skep('service update -d --secret-add notes_key notes_app');
   await becomes('exec notes_app.1 cat /run/secrets/notes_key', 'süß');
+  skep(['service', 'create', '-q', '--name', 'picky', '--secret', 'notes_key', '--update-failure-action', 'rollback', '--constraint', 'node.hostname==two',
+    '--stop-grace-period', '100ms', 'busybox', 'sh', '-c', 'grep -q s /run/secrets/notes_key && exec sleep 1000']);
+  await press('Change notes_key');
+  await page.getByLabel('Content').fill('typo');
+  await press('Save');
+  await see('picky may not have the change');
+  await press('Close');
+  skep('service rm picky');
   skep('service create -d --name once --mode replicated-job --restart-condition none busybox false');
   for (const [view, text] of [['Certificates', 'shop.test'], ['Alerts', 'once'], ['Audit', 'notes_key']]) {
     await go(view);
