@@ -76,8 +76,8 @@ pub(super) fn through_faults(lab: &Lab) -> Result<()> {
     database(&own(manager), &[])?;
     let count = runs_on(manager, "h4", 0)?;
     let first = settled(manager, "db", 1)?.remove(0).id;
-    let incoming =
-        |node: &Node| Ok(format!("[{}]", shell(node, "ls /var/lib/skep/volumes/.incoming/data 2>/dev/null || true")?));
+    let has_partial_copy =
+        |node: &Node| anyhow::Ok(!shell(node, "find /var/lib/skep/volumes -path '*/.mirrors/*' -size +1M")?.is_empty());
 
     // The receiver's disk is full; then it loses power in the middle.
     fill_disk(to, 8)?;
@@ -87,24 +87,25 @@ pub(super) fn through_faults(lab: &Lab) -> Result<()> {
     refused(
         &own(to),
         &format!("volume restore copy {file}"),
-        "the disk is full (No space left on device but a reserve",
+        "the disk is full (No space left on device, except for the",
     )?;
     free_disk(to)?;
     from.slow_down(40, Duration::from_millis(50))?;
     run(&own(manager), "volume move -d data h5")?;
-    becomes("large", || incoming(to))?;
+    wait::until("the transfer", || holds(has_partial_copy(to)?))?;
     to.power_off()?;
     wait::within(Duration::from_secs(120), "the move to fail", || {
         holds(run(&own(manager), "volume ls --swarm")?.contains("failed"))
     })?;
     to.power_on()?;
     to.start_daemon()?;
-    ensure!(incoming(to)? == "[]" && run(to, "volume ls -q")?.is_empty());
+    ensure!(run(to, "volume ls -q")?.is_empty());
+    wait::until("the removal of the partial copy", || holds(!has_partial_copy(to)?))?;
     ensure!(settled(manager, "db", 1)?[0].id == first, "the task was stopped for a move that failed");
 
     // The leader dies in the middle.
     wait::until("a move", || run(&own(manager), "volume move -d data h5"))?;
-    becomes("large", || incoming(to))?;
+    wait::until("the transfer", || holds(has_partial_copy(to)?))?;
     let leading = leader(lab, manager)?;
     leading.kill_daemon()?;
     let other = lab.node(leading.number() % 3 + 1);

@@ -87,6 +87,9 @@ fn start_databases(lab: &Lab) -> Result<Recorder> {
         );
         create(&skep, name, &format!("{settings} recorded-{name}"))?;
         settled(manager, name, 1)?;
+        // The recorder reconnects at once to a database that refuses it, which takes the CPU that `initdb` needs.
+        wait::within(FAILOVER_MAX, &format!("the start of {name}"), || run(&skep, &format!("exec {name}.1 rows")))
+            .with_context(|| run(&skep, &format!("service logs --tail 20 {name}")).unwrap_or_default())?;
     }
     Recorder::start(lab, &DATABASES.map(|(_, port, _)| port))
 }
