@@ -124,20 +124,25 @@ impl FromStr for BackupSelector {
     }
 }
 
+/// Finds the backup that `selector` names, for a restore of all its volumes.
+///
+/// # Errors
+/// No backup matches, or the choice is ambiguous.
+pub fn select_whole_backup<'a>(backups: &'a [Backup], selector: &BackupSelector) -> Result<&'a Backup> {
+    let found = filter_by_id(backups, selector)?;
+    if has_several_replicas(&found) {
+        return refuse("several replicas have backups: give an ID that skep service backups lists".into());
+    }
+    select_by_time(&found, selector, "the service")
+}
+
 fn select_backup<'a>(
     backups: &'a [Backup],
     selector: &BackupSelector,
     volume: &str,
     replica: &str,
 ) -> Result<&'a Backup> {
-    let refuse = |reason: String| Err(RepositoryError::Selection(reason));
-    let mut found: Vec<&Backup> = backups.iter().collect();
-    if let BackupSelector::IdPrefix(prefix) = selector {
-        found.retain(|backup| backup.id.starts_with(prefix));
-        if found.len() != 1 {
-            return refuse(format!("{} backups have the ID {prefix}: skep service backups lists them", found.len()));
-        }
-    }
+    let mut found = filter_by_id(backups, selector)?;
     let volumes = join_distinct(found.iter().flat_map(|backup| &backup.volumes));
     found.retain(|backup| backup.volumes.iter().any(|name| name == volume));
     if found.is_empty() {
@@ -145,12 +150,34 @@ fn select_backup<'a>(
     }
     let replicas = join_distinct(found.iter().map(|backup| &backup.replica));
     found.retain(|backup| replica.is_empty() || backup.replica == replica);
-    let Some(oldest) = found.iter().min_by_key(|backup| backup.time) else {
+    if found.is_empty() {
         return refuse(format!("replica {replica} has no such backup of volume {volume}: choose from [{replicas}]"));
-    };
-    if found.iter().any(|backup| backup.replica != oldest.replica) {
+    }
+    if has_several_replicas(&found) {
         return refuse(format!("several replicas have backups of volume {volume}: give --replica, from [{replicas}]"));
     }
+    select_by_time(&found, selector, &format!("volume {volume}"))
+}
+
+/// Returns the one backup with the selector's ID, or all backups if the selector is not an ID.
+fn filter_by_id<'a>(backups: &'a [Backup], selector: &BackupSelector) -> Result<Vec<&'a Backup>> {
+    let BackupSelector::IdPrefix(prefix) = selector else { return Ok(backups.iter().collect()) };
+    let found: Vec<&Backup> = backups.iter().filter(|backup| backup.id.starts_with(prefix)).collect();
+    match found.len() {
+        1 => Ok(found),
+        count => refuse(format!("{count} backups have the ID {prefix}: skep service backups lists them")),
+    }
+}
+
+fn has_several_replicas(backups: &[&Backup]) -> bool {
+    backups.windows(2).any(|pair| pair[0].replica != pair[1].replica)
+}
+
+/// Returns the newest backup that `selector` allows. `subject` names what was backed up, for the errors.
+fn select_by_time<'a>(found: &[&'a Backup], selector: &BackupSelector, subject: &str) -> Result<&'a Backup> {
+    let Some(oldest) = found.iter().min_by_key(|backup| backup.time) else {
+        return refuse(format!("{subject} has no backup: make one with skep service backup"));
+    };
     let is_early_enough = |backup: &&&Backup| match selector {
         BackupSelector::NotAfter(second) => backup.time.as_secs() <= *second,
         BackupSelector::Latest | BackupSelector::IdPrefix(_) => true,
@@ -163,17 +190,21 @@ fn select_backup<'a>(
     if newest_of_swarm.len() > 1 {
         let choices: Vec<String> = newest_of_swarm.iter().map(|(swarm, backup)| backup.describe(swarm)).collect();
         return refuse(format!(
-            "several swarms have backups of volume {volume}: give an ID, such as {}",
+            "several swarms have backups of {subject}: give an ID, such as {}",
             choices.join(" or ")
         ));
     }
     match candidates.pop() {
         Some(backup) => Ok(backup),
         None => refuse(format!(
-            "the oldest backup of volume {volume} is from {}: give a later time",
+            "the oldest backup of {subject} is from {}: give a later time",
             oldest.time.to_chrono().format("%Y-%m-%dT%H:%M:%SZ")
         )),
     }
+}
+
+fn refuse<T>(reason: String) -> Result<T> {
+    Err(RepositoryError::Selection(reason))
 }
 
 fn join_distinct<'a>(names: impl Iterator<Item = &'a String>) -> String {
@@ -227,6 +258,20 @@ mod tests {
         assert!(select("latest").unwrap_err().to_string().contains("aaaaaaaa (swarm live, 2027-01-01T03:00:00Z)"));
         assert_eq!(select("2027-01-01"), Ok(&backups[0]));
         assert_eq!(select("bbbbbbbb"), Ok(&backups[1]));
+        let whole = select_whole_backup(&backups, &BackupSelector::Latest);
+        assert!(whole.unwrap_err().to_string().contains("several swarms"));
+    }
+
+    #[test]
+    fn a_whole_backup_needs_an_id_if_several_replicas_have_one() {
+        let backups = [
+            backup("a", "2027-01-01T03:00:00Z", "db.1", "data"),
+            backup("b", "2027-01-02T03:00:00Z", "db.1", "renamed"),
+            backup("c", "2027-01-03T03:00:00Z", "db.2", "data"),
+        ];
+        let select = |count, text: &str| select_whole_backup(&backups[..count], &text.parse().unwrap()).ok();
+        assert_eq!([select(2, "2027-01-01"), select(2, "latest"), select(3, "cccccccc")], backups.each_ref().map(Some));
+        assert_eq!([select(3, "latest"), select(3, "dddddddd"), select(0, "latest")], [None; 3]);
     }
 
     #[test]

@@ -14,7 +14,7 @@ mod source;
 mod storage;
 mod tar_export;
 
-pub use backup_list::{Backup, BackupList, BackupSelector};
+pub use backup_list::{Backup, BackupList, BackupSelector, select_whole_backup};
 pub use connection::{Canceller, Connection};
 pub use error::RepositoryError;
 pub use repository::{BackupReader, BackupWriter, NewBackup, Repository};

@@ -187,6 +187,8 @@ wire! {
         repository: BackupRepository,
         /// Whether all data is read back and verified first.
         check: bool,
+        /// `latest`, an ID or a time. If it is set, only that backup is listed, and an ambiguous choice is refused.
+        backup: String,
     }
 }
 

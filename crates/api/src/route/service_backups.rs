@@ -22,10 +22,11 @@ pub(crate) async fn list_backups(
     JsonBody(request): JsonBody<wire::BackupListRequest>,
 ) -> HandlerResult {
     let listing = backend.swarm.backup_plans()?.list_backups(&to_reference(request.repository), request.check).await?;
-    ok_json(&wire::BackupList {
-        backups: listing.backups.into_iter().map(to_wire).collect(),
-        warnings: listing.warnings,
-    })
+    let backups = match request.backup.as_str() {
+        "" => listing.backups,
+        wanted => vec![listing.select(wanted)?.clone()],
+    };
+    ok_json(&wire::BackupList { backups: backups.into_iter().map(to_wire).collect(), warnings: listing.warnings })
 }
 
 pub(crate) async fn restore_backup(

@@ -62,7 +62,7 @@ pub(crate) struct RestoreFlags {
     pub(crate) timeout: ProgressTimeoutFlag,
     /// Name or ID of the service
     pub(crate) service: String,
-    /// An ID that skep service backups lists, or latest
+    /// An ID that skep service backups lists, a time, or latest
     pub(crate) backup: String,
 }
 

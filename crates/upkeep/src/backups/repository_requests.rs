@@ -50,13 +50,14 @@ pub(super) async fn list_backups(
     backups.dedup();
     warnings.dedup();
     warnings.extend(failures.into_iter().map(|error| error.message));
+    let is_complete = warnings.is_empty();
     let own = control.redacted_cluster()?.id.to_string();
     let foreign: Vec<_> = backups.iter().filter(|backup| backup.swarm.as_ref().is_some_and(|id| *id != own)).collect();
     if let Some(newest) = foreign.last() {
         let count = foreign.len();
         warnings.push(format!("{count} of these backups are of another swarm; the newest is {:.8}", newest.id));
     }
-    Ok(BackupListing { backups, warnings })
+    Ok(BackupListing { backups, warnings, is_complete })
 }
 
 pub(super) async fn restore_backup(

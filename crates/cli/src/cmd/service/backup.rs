@@ -25,7 +25,7 @@ pub(super) async fn back_up_service(client: &Client, flags: &BackupFlags) -> Com
 
 pub(super) async fn list_backups(client: &Client, flags: &BackupListFlags) -> CommandResult {
     let repository = flags.secrets.to_repository(&flags.service, flags.node.as_deref().unwrap_or_default());
-    let request = json!(BackupListRequest { repository, check: flags.check });
+    let request = json!(BackupListRequest { repository, check: flags.check, backup: String::new() });
     let list: BackupList = client.post_decoded("/skep/repository/backups", request).await?;
     let columns = [
         ("ID", "ID"),

@@ -3,6 +3,7 @@
 use super::api_requests::fetch_service;
 use super::backup::short_id_and_time;
 use super::scale::{start_services, stop_services};
+use crate::cmd::print_warnings;
 use crate::flags::service::{RestoreFlags, ServiceNamesFlags};
 use crate::flags::service_settings::WaitForTasksFlags;
 use crate::{Client, CommandError, CommandResult};
@@ -22,10 +23,7 @@ const CONFLICT: u16 = 409;
 pub(super) async fn restore_service(client: &Client, flags: &RestoreFlags) -> CommandResult {
     let service = fetch_service(client, &flags.service).await?;
     let name = &service.spec.name;
-    let repository = BackupRepository { source: name.clone(), ..BackupRepository::default() };
-    let request = json!(BackupListRequest { repository, check: false });
-    let list: BackupList = client.post_decoded("/skep/repository/backups", request).await?;
-    let backup = choose_backup(name, &list.backups, &flags.backup)?;
+    let backup = &find_backup(client, name, &flags.backup).await?;
     let copies: Vec<VolumeCopy> = client.get_decoded("/skep/volumes").await?;
     let targets = backup.volumes.iter().map(|volume| choose_copy(name, &copies, volume, &backup.replica));
     let targets = targets.collect::<Result<Vec<_>>>()?;
@@ -65,19 +63,15 @@ pub(super) async fn restore_service(client: &Client, flags: &RestoreFlags) -> Co
     start_services(client, &names(false)).await
 }
 
-/// `backups` are ordered by time, and `wanted` is `latest` or the beginning of an ID.
-fn choose_backup<'a>(service: &str, backups: &'a [RepositoryBackup], wanted: &str) -> Result<&'a RepositoryBackup> {
-    let advice = format!("give an ID that skep service backups {service} lists");
-    let Some(latest) = backups.last() else { bail!("service {service} has no backup") };
-    if wanted == "latest" {
-        let is_one_replica = backups.iter().all(|backup| backup.replica == latest.replica);
-        ensure!(is_one_replica, "several replicas of {service} have backups: {advice}");
-        return Ok(latest);
-    }
-    match backups.iter().filter(|backup| !wanted.is_empty() && backup.id.starts_with(wanted)).collect::<Vec<_>>()[..] {
-        [backup] => Ok(backup),
-        [] => bail!("service {service} has no backup {wanted}: {advice}"),
-        _ => bail!("several backups of {service} begin with {wanted}: {advice}"),
+/// Has the manager choose the backup, so that the rules of `volume restore --backup` apply.
+async fn find_backup(client: &Client, service: &str, wanted: &str) -> Result<RepositoryBackup, CommandError> {
+    let repository = BackupRepository { source: service.to_owned(), ..BackupRepository::default() };
+    let request = json!(BackupListRequest { repository, check: false, backup: wanted.to_owned() });
+    let list: BackupList = client.post_decoded("/skep/repository/backups", request).await?;
+    print_warnings(&list.warnings);
+    match &list.backups[..] {
+        [backup] if !wanted.is_empty() => Ok(backup.clone()),
+        _ => Err(anyhow!("{wanted:?} names no backup: give an ID that skep service backups {service} lists").into()),
     }
 }
 
@@ -125,19 +119,6 @@ async fn restore_volume(client: &Client, service: &str, backup: &RepositoryBacku
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_a_backup_that_is_named_without_doubt_is_chosen() {
-        let backup = |id: &str, replica: &str| RepositoryBackup {
-            id: id.into(),
-            replica: replica.into(),
-            ..RepositoryBackup::default()
-        };
-        let backups = [backup("a1", "db.1"), backup("a2", "db.1"), backup("b1", "db.2")];
-        let choose = |count, wanted| choose_backup("db", &backups[..count], wanted).ok().map(|it| it.id.as_str());
-        assert_eq!([choose(2, "latest"), choose(3, "b"), choose(3, "a1")], [Some("a2"), Some("b1"), Some("a1")]);
-        assert_eq!([choose(3, "latest"), choose(3, "a"), choose(3, "c"), choose(1, ""), choose(0, "a")], [None; 5]);
-    }
 
     #[test]
     fn a_replica_gets_its_own_copy_on_a_node_that_is_up() {

@@ -14,7 +14,8 @@ pub use skep_restic::Backup;
 
 use super::NodeBackupRequest;
 use serde::{Deserialize, Serialize};
-use skep_restic::RetentionPolicy;
+use skep_model::{Error, Result};
+use skep_restic::{BackupSelector, RepositoryError, RetentionPolicy, select_whole_backup};
 use std::path::PathBuf;
 
 /// The endpoint of a node whose upgraded connection carries one job.
@@ -37,6 +38,26 @@ pub struct BackupListing {
     /// Oldest first.
     pub backups: Vec<Backup>,
     pub warnings: Vec<String>,
+    /// Whether every node and every file could be read. Otherwise `warnings` has the reason.
+    pub is_complete: bool,
+}
+
+impl BackupListing {
+    /// Finds the backup that `wanted` names, which is the text of a [`BackupSelector`].
+    ///
+    /// # Errors
+    /// No backup matches, the choice is ambiguous, or an unreadable backup may be the one that is meant.
+    pub fn select(&self, wanted: &str) -> Result<&Backup> {
+        let invalid = |error: RepositoryError| Error::invalid(error.to_string());
+        let selector: BackupSelector = wanted.parse().map_err(invalid)?;
+        if !self.is_complete && !matches!(selector, BackupSelector::IdPrefix(_)) {
+            return Err(Error::invalid(format!(
+                "not all backups can be read, so give an ID that skep service backups lists: {}",
+                self.warnings.join("; ")
+            )));
+        }
+        select_whole_backup(&self.backups, &selector).map_err(invalid)
+    }
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -48,6 +48,13 @@ fn restores_all_volumes(manager: &Node, home: &Node) -> Result<()> {
     run(&skep, "service backup db")?;
     mark("new")?;
 
+    // The unreadable backup may be the latest one.
+    let damaged = format!("{REPOSITORY}/snapshots/{}", "0".repeat(64));
+    shell(home, &format!("head -c 200 /dev/urandom >{damaged}"))?;
+    refused(&skep, "service restore db latest", "not all backups can be read")?;
+    shell(home, &format!("rm {damaged}"))?;
+    refused(&skep, "service restore db 2020-01-01", "give a later time")?;
+
     run(home, "run -d --name reader --volume data:/data busybox sleep 1000")?;
     refused(&skep, "service restore db latest", "volume data was not restored")?;
     run(&skep, "service wait db")?;
