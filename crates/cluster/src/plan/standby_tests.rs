@@ -279,3 +279,20 @@ fn a_standby_outlives_abandoned_volumes_until_its_copy_is_kept_aside() {
     world.run_with_volumes_until_idle();
     assert!(world.store.standby(id.as_str()).is_none());
 }
+
+#[test]
+fn a_standby_stays_usable_if_it_is_given_up_just_before_its_primary_is_marked_down() {
+    let (mut world, service) = cluster_with_standby("manual");
+    let id = world.standby().id;
+    world.update_service(&service, |spec| spec.labels.clear());
+    world.run_with_volumes_until_idle();
+    assert!(world.standby().unwanted_since.is_set());
+    world.simulate_node_outage("n2");
+    world.run_with_volumes_until_idle();
+    assert!(!world.standby().unwanted_since.is_set());
+    for volume in ["data", "wal"] {
+        world.abandon_volume(volume).unwrap();
+    }
+    world.run_with_volumes_until_idle();
+    assert!(world.store.standby(id.as_str()).is_some(), "it is the newest copy");
+}

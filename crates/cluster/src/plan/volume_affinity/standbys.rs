@@ -85,6 +85,9 @@ fn reconciled(draft: &mut DraftPlan<'_>, mut standby: Standby) -> Option<Standby
         return must_be_kept_aside(store, &standby).then_some(standby);
     }
     relink_rejoined_node(store, &mut standby);
+    if standby.unwanted_since.is_set() && is_only_reachable_copy(store, &standby) {
+        standby.unwanted_since = Timestamp::NEVER;
+    }
     // The standby may now be the only copy, so it stays as it is even if its service is removed.
     if standby.failover.is_some() || is_primary_lost(store, &standby) || find_active_move(store, &standby).is_some() {
         return Some(standby);
@@ -115,6 +118,19 @@ fn reconciled(draft: &mut DraftPlan<'_>, mut standby: Standby) -> Option<Standby
     let needs_lease = is_automatic && !standby.node.is_empty();
     set_lease_wanted(&mut standby, needs_lease);
     Some(standby)
+}
+
+/// Whether the volumes' node is lost, and no other standby has taken them over. A service can be removed after that node
+/// has failed and before it is marked down, and its standby must then stay usable.
+fn is_only_reachable_copy(store: &Store, standby: &Standby) -> bool {
+    let has_taken_over = |other: &Arc<Standby>| {
+        other.primary == standby.primary
+            && !other.unwanted_since.is_set()
+            && standby.volumes.iter().any(|(name, copy)| other.volumes.get(name) == Some(copy))
+    };
+    store.node(standby.primary.as_str()).is_none_or(|node| node.status.state == NodeState::Down)
+        && is_primary_lost(store, standby)
+        && !store.standbys().any(has_taken_over)
 }
 
 /// If the standby's machine has joined again under a new id, as after a restore of the swarm, points to that id.
