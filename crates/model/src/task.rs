@@ -201,7 +201,8 @@ pub struct Task {
     #[stored(sparse)]
     pub earlier_failures: Vec<TaskFailure>,
     /// Whether the task fails if it does not listen on the ports that clients are sent to. Set by an update that
-    /// replaces a serving task, so that a wrong port triggers the update's failure action.
+    /// replaces a serving task, so that a wrong port triggers the update's failure action. Also set for an autoscaled
+    /// service, whose tasks start under load and must get no request before they listen.
     #[stored(sparse)]
     pub must_listen: bool,
     /// Raft index at which the task was created. It orders a replica's tasks without relying on the leaders' clocks.

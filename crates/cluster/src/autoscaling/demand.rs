@@ -34,7 +34,8 @@ struct Demand {
 
 impl DemandHistory {
     pub(super) fn record(&mut self, service: &Service, policy: &AutoscalePolicy, load: &ServiceLoad, now: Timestamp) {
-        let is_unknown = !load.is_complete || (load.running_tasks > 0 && load.measured_tasks == 0);
+        // A service whose tasks are all starting or failing is not idle: stopping it would hide a failed deploy.
+        let is_unknown = !load.is_complete || load.measured_tasks == 0;
         if is_unknown || !self.known_since.is_set() || self.spec_version != service.spec_version {
             self.spec_version = service.spec_version;
             self.known_since = now;

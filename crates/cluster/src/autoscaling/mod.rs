@@ -140,7 +140,8 @@ pub(crate) fn explain_scaling(store: &Store, service: &Service, now: Timestamp) 
     let mut lines = vec![policy.describe()];
     if let Some(ScalingDecision { at, from, to, reason, .. }) = &service.last_scaling {
         let age = now.duration_since(*at).as_secs();
-        lines.push(format!("scaled from {from} to {to} at {} ({age} s ago): {reason}", at.to_rfc3339()));
+        let time = at.to_chrono().format("%Y-%m-%dT%H:%M:%SZ");
+        lines.push(format!("scaled from {from} to {to} at {time} ({age} s ago): {reason}"));
     }
     let replicas = replica_count(&service.spec);
     if replicas == 0 {

@@ -178,6 +178,24 @@ fn a_new_version_of_an_idle_service_runs_and_a_stopped_service_stays_stopped() {
 }
 
 #[test]
+fn a_service_is_not_idle_before_its_task_listens() {
+    let mut swarm = ScaledSwarm::new(spec_with("min=0 delay=10s"));
+    let task = swarm.world.running_tasks(&swarm.id).remove(0);
+    assert!(task.must_listen);
+    swarm.run(4, 0.0, 0.0);
+    swarm.world.report_task_state(&task, TaskState::Failed);
+    for _ in 0..30 {
+        swarm.world.advance_clock(SAMPLE_INTERVAL.as_secs());
+        let now = swarm.world.now;
+        for node in swarm.reports.keys() {
+            swarm.scaler.record_load(node.clone(), NodeLoad { at: now, ..NodeLoad::default() }, now);
+        }
+        swarm.decide();
+    }
+    assert_eq!(swarm.replicas(), 1);
+}
+
+#[test]
 fn nothing_is_removed_while_the_load_of_a_node_is_unknown() {
     let mut swarm = ScaledSwarm::new(spec_with("min=0 max=5 requests=10 delay=20s"));
     swarm.run(10, 0.0, 35.0);

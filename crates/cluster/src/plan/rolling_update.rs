@@ -277,7 +277,7 @@ fn begin_start_first_replacement(
     }
     draft.require_task_unchanged(&running.id);
     let mut task = new_task(draft, service, key);
-    task.must_listen = must_replacement_listen(&draft.store, service, running);
+    task.must_listen |= must_replacement_listen(&draft.store, service, running);
     if let Some(failed) = last_failed_replacement(service, slot) {
         apply_restart_delay_and_history(draft, service, &mut task, failed);
     }

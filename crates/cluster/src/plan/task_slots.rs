@@ -215,7 +215,7 @@ pub(crate) fn create_task_in_slot(
         Some(old) if is_assigned_and_not_terminated(old) => {
             task.replaces = Some(old.id.clone());
             task.desired_state = TaskState::Ready;
-            task.must_listen = must_replacement_listen(&draft.store, service, old);
+            task.must_listen |= must_replacement_listen(&draft.store, service, old);
         }
         _ => {}
     }
@@ -309,6 +309,7 @@ pub(crate) fn new_task(draft: &mut DraftPlan<'_>, service: &Service, key: &SlotK
         job_iteration: current_job_iteration(service),
         desired_state: desired_state_for_service_mode(service),
         shares_volumes: crate::volumes::allows_concurrent_writers(&service.spec),
+        must_listen: crate::autoscaling::active_policy(service).is_some(),
         status: TaskStatus { timestamp: draft.now, message: "created".into(), ..TaskStatus::default() },
         ..Task::default()
     };

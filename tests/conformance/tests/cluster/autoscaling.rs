@@ -24,6 +24,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "autoscaling_holds_requests_for_a_slow_start",
+        options: || Options::for_test(1),
+        run: |lab| slow_start(lab),
+        every_client: false,
+    },
+    Scenario {
         name: "autoscaling_follows_the_load",
         options: || Options::for_test(3),
         run: |lab| follows_load(lab),
@@ -109,6 +115,17 @@ fn from_zero(lab: &Lab) -> Result<()> {
     })?;
     run(&skep, "service start site")?;
     request_at_once(lab, manager, 1).map(drop)
+}
+
+/// The application has no health check, and listens only after the 10 s for which other tasks are waited for.
+fn slow_start(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let manager = lab.node(1);
+    build_site(manager)?;
+    build_with(manager, "slow", "COPY --from=site /www /www\nCMD sleep 15; exec httpd -f -h /www")?;
+    create(&own(manager), "site", &format!("{ROUTE} --autoscale-min 0 slow"))?;
+    await_idle(manager)?;
+    request_at_once(lab, manager, 20).map(drop)
 }
 
 /// Clients that each send one request after the other, until they are dropped.

@@ -70,6 +70,7 @@ const LONG: &[&str] = &[
     "alerts_of_every_cause_arrive_once",
     "another_managers_address_is_no_second_vote",
     "autoscaling_follows_the_load",
+    "autoscaling_holds_requests_for_a_slow_start",
     "console_in_chromium",
     "course_8_networks",
     "course_8_services_stacks_secrets",

@@ -105,7 +105,11 @@ pub(super) async fn print_summary(
         // A replaced task may still be finishing its requests.
         let running = counts.running_tasks.min(counts.desired_tasks);
         let word = if wanted.has_health_check { "healthy" } else { "running" };
-        let state = format!("release {number}, {running} of {} {word}", counts.desired_tasks);
+        let starts_on_demand = service.spec.labels.get("skep.autoscale-min").is_some_and(|min| min.trim() == "0");
+        let state = match counts.desired_tasks {
+            0 if starts_on_demand => format!("release {number}, idle until the next request"),
+            desired => format!("release {number}, {running} of {desired} {word}"),
+        };
         for port in &service.endpoint.ports {
             lines.push(format!("{} on port {}/{}  {state}", wanted.name, port.published_port, port.protocol));
         }
