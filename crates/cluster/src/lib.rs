@@ -29,6 +29,7 @@ pub mod store;
 pub mod store_command;
 mod stored_object;
 mod swarm_backup_plan;
+mod unfinished_restore;
 pub mod version_compatibility;
 pub mod volume_backup_plan;
 

@@ -12,7 +12,7 @@ use skep_model::https_routing::ROUTES_LABEL;
 use skep_model::id::NodeId;
 use skep_model::job_schedule::{JobSchedule, RunOverlapPolicy};
 use skep_model::route_labels::{self, SETTING_PREFIX, setting_labels, split_setting_key};
-use skep_model::service::{AFFINITY_LABEL, STOPPED_REPLICAS_LABEL, ServiceSpec};
+use skep_model::service::{AFFINITY_LABEL, STOPPED_REPLICAS_LABEL, ServiceSpec, UNFINISHED_RESTORE_LABEL};
 use skep_model::stored::UnknownFields;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -65,7 +65,8 @@ const GROUPS: [(&str, &[&str]); 12] = [
 ];
 
 /// The other labels that skep reads or sets on a service. The CLI sets the last ones.
-const UNGROUPED: [&str; 5] = [ZONE, VOLUMES, AFFINITY_LABEL, STOPPED_REPLICAS_LABEL, "skep.import"];
+const UNGROUPED: [&str; 6] =
+    [ZONE, VOLUMES, AFFINITY_LABEL, STOPPED_REPLICAS_LABEL, UNFINISHED_RESTORE_LABEL, "skep.import"];
 const PREFIX: &str = "skep.";
 /// Maximum number of edits between an unknown label and the known one that is suggested for it.
 const TYPO_DISTANCE_MAX: usize = 3;
@@ -142,14 +143,14 @@ fn known_labels() -> impl Iterator<Item = String> {
     plain.map(str::to_owned).chain(route_labels::SETTINGS.map(|name| format!("{SETTING_PREFIX}{name}")))
 }
 
-fn is_known_label(key: &str) -> bool {
+pub(crate) fn is_known_label(key: &str) -> bool {
     match split_setting_key(key) {
         Some((name, _)) => route_labels::SETTINGS.contains(&name),
         None => key.starts_with(PREFIX) && known_labels().any(|known| known == key),
     }
 }
 
-fn unknown_label_warning(key: &str) -> String {
+pub(crate) fn unknown_label_warning(key: &str) -> String {
     let without_place = key.split('@').next().unwrap_or(key);
     let closest = known_labels().map(|known| (strsim::damerau_levenshtein(without_place, &known), known)).min();
     match closest.filter(|(distance, _)| (1..=TYPO_DISTANCE_MAX).contains(distance)) {

@@ -44,6 +44,9 @@ pub const AFFINITY_LABEL: &str = "skep.session-affinity";
 pub const AFFINITY_BY_ADDRESS: &str = "client-address";
 /// Service label in which `skep service stop` keeps the replica count for `skep service start`.
 pub const STOPPED_REPLICAS_LABEL: &str = "skep.stopped-replicas";
+/// Service label that holds the ID of a backup while `skep service restore` replaces the volumes. The service cannot
+/// start meanwhile, because its volumes may be from different times.
+pub const UNFINISHED_RESTORE_LABEL: &str = "skep.unfinished-restore";
 
 impl ServiceSpec {
     /// Whether all connections from one client go to the same task while that task exists.

@@ -1,13 +1,12 @@
 //! Warns when redeploying a stack removes a service's `skep.*` labels. A deploy replaces the whole spec, so it drops
 //! any backup schedule or HTTPS routes that were added with `service update`.
 
-use skep_model::service::ServiceSpec;
+use skep_model::service::{STOPPED_REPLICAS_LABEL, ServiceSpec, UNFINISHED_RESTORE_LABEL};
 
 const STACK_LABEL: &str = "com.docker.stack.namespace";
 const SETTING_PREFIX: &str = "skep.";
-/// The label in which `service stop` remembers the replica count until `service start`. It is not a user's setting, so
-/// an update that removes it causes no warning.
-const STOPPED_REPLICAS: &str = "stopped-replicas";
+/// These labels are not a user's settings, so an update that removes one causes no warning.
+const STATE_LABELS: [&str; 2] = [STOPPED_REPLICAS_LABEL, UNFINISHED_RESTORE_LABEL];
 
 /// Returns a warning that lists the `skep.*` labels which a service's previous spec (`before`) has and its new `spec`
 /// lacks.
@@ -19,8 +18,8 @@ pub(super) fn removed_skep_labels_warning(spec: &ServiceSpec, before: &ServiceSp
         .labels
         .iter()
         .filter(|(label, value)| !value.is_empty() && !spec.labels.contains_key(*label))
+        .filter(|(label, _)| !STATE_LABELS.contains(&label.as_str()))
         .filter_map(|(label, _)| label.strip_prefix(SETTING_PREFIX))
-        .filter(|setting| *setting != STOPPED_REPLICAS)
         .collect();
     if removed.is_empty() {
         return None;

@@ -7,6 +7,7 @@ use crate::id_source::IdSource;
 use crate::secret_config_history::spec_for_rollback;
 use crate::store::Store;
 use crate::store_command::{Object, Write};
+use crate::unfinished_restore;
 use crate::{autoscaling, job_runs, service_label_parsing, version_compatibility, volume_backup_plan, volumes};
 use skep_model::cluster::ObjectMeta;
 use skep_model::id::{NetworkId, ServiceId};
@@ -96,6 +97,7 @@ pub fn update_service(
         service.update_status = None;
     }
     service.spec.mode = autoscaling::mode_to_store(&service.spec, Some(present));
+    unfinished_restore::reject_start(&before, &service.spec)?;
     reject_port_conflicts(store, &service.spec.endpoint, Some(id))?;
     require_ingress_network(store, &service.spec.endpoint)?;
     if service.spec.task != before.task || before.mode.is_job() {
@@ -116,12 +118,13 @@ pub fn update_service(
         job.iteration += 1;
         job.last_execution = now;
     }
-    // A rollback after `service stop` and `service start` must not stop the service again.
-    let is_started =
-        autoscaling::is_stopped(&before) && !autoscaling::is_stopped(&service.spec) && service.spec.task == before.task;
+    // A rollback after `service start` or a restore must not stop the service again.
+    let keeps_previous = autoscaling::is_stopped(&before)
+        && service.spec.task == before.task
+        && (!autoscaling::is_stopped(&service.spec) || unfinished_restore::covers_update(&before, &service.spec));
     if rollback {
         service.previous_spec = Some(Box::new(before));
-    } else if !is_started || service.previous_spec.is_none() {
+    } else if !keeps_previous || service.previous_spec.is_none() {
         service.previous_spec = Some(Box::new(spec_for_rollback(store, present, before)));
     }
     put_service_with_feature_level(store, service)

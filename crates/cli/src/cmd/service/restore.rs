@@ -1,8 +1,10 @@
 //! `service restore`, which stops a service, restores all volumes of one backup, and starts the service again.
 
-use super::api_requests::fetch_service;
+use super::api_requests::{fetch_service, fetch_spec, post_service_spec};
 use super::backup::short_id_and_time;
 use super::scale::{start_services, stop_services};
+use crate::client::build_query_string;
+use crate::cmd::conflict_retry::retry_on_conflict;
 use crate::cmd::print_warnings;
 use crate::flags::service::{RestoreFlags, ServiceNamesFlags};
 use crate::flags::service_settings::WaitForTasksFlags;
@@ -13,7 +15,9 @@ use skep_api_types::service::{
     BackupList, BackupListRequest, BackupRepository, BackupRestoreRequest, BackupRestoreResponse, RepositoryBackup,
 };
 use skep_api_types::volume::VolumeCopy;
+use skep_model::service::{STOPPED_REPLICAS_LABEL, UNFINISHED_RESTORE_LABEL};
 use std::time::{Duration, Instant};
+use tokio::signal::unix::{SignalKind, signal};
 
 /// How long a volume may stay in use after its service has stopped, because its node is still removing the container.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -21,6 +25,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const CONFLICT: u16 = 409;
 
 pub(super) async fn restore_service(client: &Client, flags: &RestoreFlags) -> CommandResult {
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    tokio::select! {
+        outcome = Box::pin(stop_restore_and_start(client, flags)) => return outcome,
+        _ = interrupt.recv() => {}
+        _ = terminate.recv() => {}
+    }
+    let name = &flags.service;
+    Err(anyhow!("interrupted: {name} may be stopped, and not or only partly restored: see skep service why {name}")
+        .into())
+}
+
+async fn stop_restore_and_start(client: &Client, flags: &RestoreFlags) -> CommandResult {
     let service = fetch_service(client, &flags.service).await?;
     let name = &service.spec.name;
     let backup = &find_backup(client, name, &flags.backup).await?;
@@ -28,34 +45,40 @@ pub(super) async fn restore_service(client: &Client, flags: &RestoreFlags) -> Co
     let targets = backup.volumes.iter().map(|volume| choose_copy(name, &copies, volume, &backup.replica));
     let targets = targets.collect::<Result<Vec<_>>>()?;
 
-    let was_running = !service.spec.labels.contains_key(skep_model::service::STOPPED_REPLICAS_LABEL);
+    let was_running = !service.spec.labels.contains_key(STOPPED_REPLICAS_LABEL);
+    let was_unfinished = service.spec.labels.contains_key(UNFINISHED_RESTORE_LABEL);
     let names = |detach| ServiceNamesFlags {
         convergence: WaitForTasksFlags { detach, quiet: true, timeout: flags.timeout },
         services: vec![name.clone()],
     };
     eprintln!("Stopping {name}.");
     stop_services(client, &names(false)).await?;
+    let (id, time) = short_id_and_time(backup);
+    set_unfinished_restore(client, name, Some(id)).await?;
     for (index, target) in targets.iter().enumerate() {
         let Err(error) = restore_volume(client, name, backup, target).await else { continue };
         let cause = format!("volume {} was not restored: {error}", target.name);
         // After a lost response the volume may have been replaced, and then would not match the others.
         let is_refusal = matches!(&error, CommandError::Api(error) if error.status < 500);
-        if index > 0 || (targets.len() > 1 && !is_refusal) {
+        if was_unfinished || index > 0 || (targets.len() > 1 && !is_refusal) {
             return Err(anyhow!(
                 "{cause}\n{name} stays stopped, because its volumes may now be from different times. Remove the cause, \
-                 and restore backup {} again before you start it",
-                short_id_and_time(backup).0
+                 and restore backup {id} again before you start it"
             )
             .into());
         }
+        set_unfinished_restore(client, name, None).await?;
         if was_running {
             eprintln!("Starting {name} again.");
             start_services(client, &names(true)).await?;
         }
         return Err(anyhow!(cause).into());
     }
-    let (id, time) = short_id_and_time(backup);
+    set_unfinished_restore(client, name, None).await?;
     eprintln!("Restored backup {id} of {}, from {time}.", backup.replica);
+    if service.spec.labels.get("skep.standby").is_some_and(|count| count.trim() == "1") {
+        eprintln!("WARNING: a failover undoes this restore until the standby is updated: see skep volume ls --swarm");
+    }
     if !was_running {
         eprintln!("WARNING: {name} is still stopped: start it with skep service start {name}");
         return Ok(());
@@ -75,6 +98,22 @@ async fn find_backup(client: &Client, service: &str, wanted: &str) -> Result<Rep
     }
 }
 
+/// Records the backup that is being restored into a stopped service, or with `None` that the restore has ended.
+async fn set_unfinished_restore(client: &Client, service: &str, backup: Option<&str>) -> CommandResult {
+    retry_on_conflict(|| async move {
+        let (id, version, mut spec) = fetch_spec(client, service).await?;
+        if let Some(backup) = backup {
+            spec["Labels"][UNFINISHED_RESTORE_LABEL] = backup.into();
+        } else if let Some(labels) = spec["Labels"].as_object_mut() {
+            labels.remove(UNFINISHED_RESTORE_LABEL);
+        }
+        let path = format!("/services/{id}/update{}", build_query_string(&[("version", &version)]));
+        post_service_spec(client, &path, &[], spec).await?;
+        Ok(())
+    })
+    .await
+}
+
 /// Returns the copy of `volume` that `replica` uses.
 fn choose_copy<'a>(service: &str, copies: &'a [VolumeCopy], volume: &str, replica: &str) -> Result<&'a VolumeCopy> {
     let is_used = |copy: &&VolumeCopy| {
@@ -84,7 +123,8 @@ fn choose_copy<'a>(service: &str, copies: &'a [VolumeCopy], volume: &str, replic
     if found.len() > 1 {
         found.retain(|copy| copy.last_user == replica);
     }
-    let advice = "restore it with skep volume restore --node";
+    let advice =
+        format!("restore it with skep volume restore --node NODE --backup ID --replica {replica} {volume} {service}");
     let [copy] = found[..] else { bail!("{replica} has no current copy of volume {volume}: {advice}") };
     let is_reachable = copy.node_state.as_ref().is_some_and(|state| state != "down");
     ensure!(is_reachable, "volume {volume} is on node {}, which is down: {advice}", copy.node);

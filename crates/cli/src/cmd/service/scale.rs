@@ -2,7 +2,7 @@
 
 use super::api_requests::{fetch_spec, post_service_spec};
 use super::update::{increment_force_update, set_replicas};
-use super::wait_for_tasks::wait_until_converged;
+use super::wait_for_tasks::{wait_until_converged, wait_until_exited};
 use crate::client::build_query_string;
 use crate::cmd::conflict_retry::retry_on_conflict;
 use crate::cmd::run_for_each_name;
@@ -50,7 +50,11 @@ pub(crate) async fn stop_services(client: &Client, flags: &ServiceNamesFlags) ->
         scale_spec_to_zero(name, spec)?;
         Ok(name.to_owned())
     })
-    .await
+    .await?;
+    if flags.convergence.detach {
+        return Ok(());
+    }
+    run_for_each_name(&flags.services, |name| async move { wait_until_exited(client, name).await.map(|()| None) }).await
 }
 
 pub(crate) async fn start_services(client: &Client, flags: &ServiceNamesFlags) -> CommandResult {

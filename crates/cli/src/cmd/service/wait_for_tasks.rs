@@ -1,17 +1,21 @@
 //! Waits until a service's tasks are running and stable, or says why they are not.
 
-use super::api_requests::fetch_service;
+use super::api_requests::{fetch_service, fetch_spec};
 use super::failure_report::{report_failure, report_timeout};
-use super::progress::{ServiceSnapshot, fetch_snapshot, update_monitor_period};
+use super::progress::{ServiceSnapshot, fetch_snapshot, fetch_tasks, update_monitor_period};
 use super::progress_display::ProgressDisplay;
 use super::progress_timeout::ProgressTimeout;
 use crate::cmd::run_for_each_name;
 use crate::flags::service::ServiceWaitFlags;
 use crate::flags::service_settings::WaitForTasksFlags;
 use crate::{Client, CommandResult, terminal};
+use anyhow::anyhow;
+use skep_api_types::node::Node;
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the tasks of a stopped service may take to exit, beyond what their stop grace period allows.
+const EXIT_MARGIN: Duration = Duration::from_secs(60);
 
 /// Runs `service wait`, which gives the result of a change that nothing has waited for.
 pub(super) async fn wait_for_services(client: &Client, flags: &ServiceWaitFlags) -> CommandResult {
@@ -70,6 +74,32 @@ pub(in crate::cmd) async fn wait_until_converged(
         let is_verifying = progress.has_converged() && !progress.updating;
         if timeout.has_expired(client, std::slice::from_ref(&snapshot)).await && !is_verifying {
             return Err(report_timeout(client, &[(&snapshot, timeout_headline(&snapshot, &timeout))]).await);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Waits until a stopped service's tasks have exited, except on nodes that are down. They use their volumes until then.
+pub(super) async fn wait_until_exited(client: &Client, name: &str) -> CommandResult {
+    let (id, _, spec) = fetch_spec(client, name).await?;
+    let grace = Duration::from_nanos(spec["TaskTemplate"]["ContainerSpec"]["StopGracePeriod"].as_u64().unwrap_or(0));
+    // The grace period applies twice: to the open requests, and then to the process.
+    let timeout = grace * 2 + EXIT_MARGIN;
+    let began = Instant::now();
+    let mut is_announced = false;
+    loop {
+        let nodes: Vec<Node> = client.get_decoded("/nodes").await?;
+        let is_up = |id: &str| nodes.iter().any(|node| node.id == id && node.status.state != "down");
+        let tasks = fetch_tasks(client, &id, &[]).await?;
+        let mut started = tasks.iter().filter(|task| matches!(task.status.state.as_str(), "starting" | "running"));
+        if !started.any(|task| is_up(&task.node_id)) {
+            return Ok(());
+        }
+        if began.elapsed() >= timeout {
+            return Err(anyhow!("service {name} still has running tasks: see skep service ps {name}").into());
+        }
+        if !std::mem::replace(&mut is_announced, true) {
+            eprintln!("Waiting for the tasks of {name} to exit.");
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

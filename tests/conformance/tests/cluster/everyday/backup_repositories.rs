@@ -63,6 +63,10 @@ fn restores_all_volumes(manager: &Node, home: &Node) -> Result<()> {
 
     run(home, "run -d --name reader --volume wal:/wal busybox sleep 1000")?;
     refused(&skep, "service restore db latest", "db stays stopped")?;
+    for start in ["service start db", "service scale db=1", "service rollback db"] {
+        refused(&skep, start, "a restore has not finished")?;
+    }
+    ensure!(run(&skep, "service why db")?.contains("repeat it with 'skep service restore db "));
     run(home, "rm -f reader")?;
     run(&skep, "service restore db latest")?;
     ensure!(marks()? == "old old" && run(&skep, "service why db")?.contains("it is stopped"));
@@ -73,6 +77,17 @@ fn restores_all_volumes(manager: &Node, home: &Node) -> Result<()> {
     run(&skep, "service rollback db")?;
     ensure!(marks()? == "old old");
     settled(manager, "db", 1).map(drop)
+}
+
+/// A restore after `service stop` needs the volumes to be free. As process 1, `sleep` ignores the stop signal.
+fn stop_waits_for_the_exit(manager: &Node, home: &Node) -> Result<()> {
+    let skep = own(manager);
+    let flags = "--no-resolve-image --stop-grace-period 10s --update-monitor 1s --constraint node.role==worker";
+    run(&skep, &format!("service create -d --name slow {flags} busybox sleep 1000"))?;
+    settled(manager, "slow", 1)?;
+    run(&skep, "service stop slow")?;
+    ensure!(run(home, "ps --quiet --filter name=slow")?.is_empty(), "its task still runs");
+    Ok(())
 }
 
 pub(super) fn in_a_directory(lab: &Lab) -> Result<()> {
@@ -134,6 +149,7 @@ pub(super) fn in_a_directory(lab: &Lab) -> Result<()> {
     wait::until("a check that passes", || holds(!run(&skep, "service why db")?.contains("backup check")))?;
 
     restores_all_volumes(manager, home)?;
+    stop_waits_for_the_exit(manager, home)?;
 
     ensure!(!lab.logs().contains(PASSWORD));
     for node in lab.nodes() {
