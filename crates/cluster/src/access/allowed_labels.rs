@@ -3,7 +3,7 @@
 use super::names::stack_of_name;
 use crate::label_lookup::{find_referenced_config, find_referenced_secret, full_names, non_empty_label};
 use crate::route_label_parsing::parse_auth_endpoint;
-use crate::service_label_parsing::BACKUP;
+use crate::service_label_parsing::{BACKUP, is_known_label, unknown_label_warning};
 use crate::store::Store;
 use skep_model::access::Grant;
 use skep_model::https_routing::{HttpsRoute, ROUTES_LABEL};
@@ -73,6 +73,7 @@ pub(super) fn check_labels(
             Some((setting, _)) => check_route_setting(store, grant, labels, setting, value)?,
             None if key == ROUTES_LABEL => check_hosts(grant, labels, earlier)?,
             None if ALLOWED.contains(&name) => {}
+            None if !is_known_label(key) => return Err(unknown_label_warning(key)),
             None => return Err(format!("only an administrator may set or change the label {key}")),
         }
     }

@@ -84,3 +84,13 @@ pub fn services_out_of_reach(store: &Store, grant: &Grant) -> Vec<String> {
         .map(|error| error.message)
         .collect()
 }
+
+/// Warns of each identity of other stacks that may use one of the same host names, and could take its requests.
+pub fn shared_host_warnings(store: &Store, grant: &Grant) -> Vec<String> {
+    let warning = |other: &Arc<Grant>| {
+        let mut hosts = grant.hosts.iter().chain(&other.hosts);
+        let host = hosts.find(|host| grant.may_route(host) && other.may_route(host))?;
+        Some(format!("{host} is also granted to {}, which has other stacks: both can add routes for it", other.id))
+    };
+    store.grants().filter(|other| other.stacks.is_disjoint(&grant.stacks)).filter_map(warning).collect()
+}

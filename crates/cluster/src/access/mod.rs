@@ -16,7 +16,7 @@ mod tests;
 pub use allowed_labels::missing_backup_labels;
 pub use allowed_specs::{require_allowed_network, require_allowed_service, require_allowed_task};
 pub use audit_log::{is_audit_log_kept, record_audit_entry};
-pub use grants::{create_grant, remove_grant, services_out_of_reach};
+pub use grants::{create_grant, remove_grant, services_out_of_reach, shared_host_warnings};
 pub use image_naming::claim_image_name;
 pub use names::{image_owner, is_image_id, require_usable_image, volume_owner};
 pub use ownership::{authorize_writes, record_owners};

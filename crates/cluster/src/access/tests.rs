@@ -296,3 +296,12 @@ fn one_caller_cannot_push_another_out_of_the_audit_log() {
     assert_eq!(world.store.audit_entries().next().unwrap().who, "quiet");
     assert_eq!(world.store.audit_entries().count(), audit_log::ENTRIES_PER_CALLER + 2);
 }
+
+#[test]
+fn a_host_name_of_two_teams_causes_a_warning() {
+    let mut swarm = SharedSwarm::new();
+    let colleague = swarm.grant("second", "shop");
+    assert!(shared_host_warnings(&swarm.world.store, &colleague).is_empty());
+    let other = Grant { stacks: ["blog".into()].into(), hosts: ["*.test".into()].into(), ..Grant::default() };
+    assert!(shared_host_warnings(&swarm.world.store, &other)[0].starts_with("shop.test is also granted to ci"));
+}

@@ -76,10 +76,12 @@ impl ControlApi {
         self.store_snapshot().grants().find(|grant| is_wanted(grant)).cloned()
     }
 
-    /// Stores an identity, and returns it with a warning for each service of its stacks that it cannot change.
+    /// Stores an identity, and returns it with warnings of services that it cannot change and of shared host names.
     pub async fn create_grant(&self, grant: Grant) -> Result<(Grant, Vec<String>)> {
         let grant = self.commit_user_request(|store, _, ids| access::create_grant(store, grant.clone(), ids)).await?;
-        let warnings = access::services_out_of_reach(&self.store_snapshot(), &grant);
+        let store = self.store_snapshot();
+        let mut warnings = access::services_out_of_reach(&store, &grant);
+        warnings.extend(access::shared_host_warnings(&store, &grant));
         Ok((grant, warnings))
     }
 
