@@ -90,6 +90,10 @@ impl RepositoryAccess {
     /// Runs a job on `node`. If the repository does not exist, the error is [`ErrorKind::NotFound`].
     pub(super) async fn run(&self, control: &ControlApi, node: &NodeId, action: RepositoryAction) -> Result<JobReport> {
         let on_node = |error| node_requests::prefix_error_with_node(control, node, error);
+        if control.node(node.as_str()).is_err() {
+            let reason = "it is no longer in the swarm: give --node with a node that has the repository";
+            return Err(on_node(Error::conflict(reason)));
+        }
         if !node_requests::supports_multi_volume_backups(control, node) {
             return Err(on_node(Error::conflict("its skep is too old for backup repositories: upgrade it")));
         }

@@ -9,6 +9,7 @@ use anyhow::anyhow;
 use serde_json::Value;
 use skep_api_types::service::Service;
 use skep_api_types::volume::{Standby, VolumeCopy};
+use skep_model::service::STOPPED_REPLICAS_LABEL;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -28,6 +29,9 @@ pub(super) async fn fail_over(client: &Client, flags: &VolumeFailoverFlags) -> C
     }
     for standby in &lost {
         wait_for_failover(client, name, standby).await?;
+    }
+    if service.spec.labels.contains_key(STOPPED_REPLICAS_LABEL) {
+        eprintln!("WARNING: {name} was stopped: start it with skep service start {name}");
     }
     wait_until_converged(client, &service.id, &flags.wait).await
 }
@@ -92,7 +96,7 @@ fn describe_consequences(standby: &Standby) -> String {
         ),
     };
     format!(
-        "Volume {} continues on node {node} as it was at {}. Later writes are lost: {}.\n{fencing}",
+        "The data of {} continues on node {node} as it was at {}. Later writes are lost: {}.\n{fencing}",
         standby.volumes.join(", "),
         format_time(&snapshot.taken_at),
         format_loss(snapshot.lost_seconds)
