@@ -11,7 +11,7 @@ const PARALLEL_SCENARIOS: usize = 4;
 /// Limit on the reason of a failure in the summary.
 const REASON_CHARS_MAX: usize = 600;
 
-/// The name and the first line of the error of each scenario that has failed.
+/// The name and the beginning of the error of each scenario that has failed.
 static FAILURES: Mutex<Vec<String>> = Mutex::new(Vec::new());
 static TIMES: Mutex<Vec<(Duration, String)>> = Mutex::new(Vec::new());
 
@@ -79,7 +79,9 @@ pub fn run(trials: Vec<Trial>) -> ! {
 }
 
 fn note_failure(name: &str, error: &str) {
-    let reason: String = error.lines().next().unwrap_or_default().chars().take(REASON_CHARS_MAX).collect();
+    // An empty line separates the error from the daemons' logs.
+    let lines: Vec<&str> = error.lines().take_while(|line| !line.is_empty()).collect();
+    let reason: String = lines.join(" | ").chars().take(REASON_CHARS_MAX).collect();
     FAILURES.lock().unwrap_or_else(PoisonError::into_inner).push(format!("{name}: {reason}"));
 }
 

@@ -33,6 +33,34 @@ pub(super) async fn wait_for_dependencies(
     Ok(())
 }
 
+/// Waits for those of the `deployed` services that one of `all` needs to complete, such as migrations.
+///
+/// An unchanged service does not wait for its dependencies, and a migration that is still running has not succeeded.
+///
+/// # Errors
+/// One of them failed or makes no progress, or the daemon returns an error.
+pub(super) async fn wait_for_completions(
+    client: &Client,
+    deployed: &[StackService],
+    all: &[StackService],
+    quiet: bool,
+    limit: ProgressTimeoutFlag,
+) -> CommandResult {
+    // A scheduled job only runs when it is due.
+    for needed in deployed.iter().filter(|service| service.spec["Labels"]["skep.schedule"].is_null()) {
+        let awaits = |dependency: &&Dependency| {
+            dependency.service == needed.key
+                && dependency.required
+                && dependency.condition == DependsOnCondition::Completed
+        };
+        let dependent = all.iter().find_map(|service| Some((service, service.depends_on.iter().find(awaits)?)));
+        if let Some((service, dependency)) = dependent {
+            wait_for_dependency(client, service, needed, dependency, quiet, limit).await?;
+        }
+    }
+    Ok(())
+}
+
 async fn wait_for_dependency(
     client: &Client,
     service: &StackService,

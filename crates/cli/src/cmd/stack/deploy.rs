@@ -58,6 +58,7 @@ pub(super) async fn deploy(client: &Client, flags: &DeployFlags) -> CommandResul
     if flags.detach {
         return Ok(());
     }
+    dependencies::wait_for_completions(client, &stack.services, &stack.services, flags.quiet, flags.timeout).await?;
     wait_for_tasks::wait_for_stack(client, name, &stack.services, &[], flags.quiet, flags.timeout).await?;
     super::route_check::require_routes_served(client, &stack.services).await?;
     if !flags.quiet {

@@ -16,7 +16,7 @@ services:
     depends_on: {migrate: {condition: service_completed_successfully}}
   migrate:
     image: busybox
-    command: sh -c 'echo migrating; exit ${CODE:-0}'
+    command: sh -c 'echo migrating; sleep ${CODE:-0}; exit ${CODE:-0}'
     restart: "no"
     deploy: {update_config: {monitor: 100ms, failure_action: continue}}
   job:
@@ -43,6 +43,7 @@ pub(super) fn builds_and_jobs(lab: &Lab) -> Result<()> {
     project.has_migrated(1)?;
     ensure!(project.succeeds("service logs shop_job", &[])?.matches("working").count() == 1, "the job ran again");
 
+    // Only the migration changes, and it fails long after its monitor period.
     project.write(".env", "CODE=3")?;
     project.fails(deploy, &["shop_migrate"])?;
     project.fails(deploy, &["Updating service shop_migrate"])?;

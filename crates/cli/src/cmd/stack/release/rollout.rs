@@ -177,6 +177,7 @@ async fn apply(
     // The release is at fault if a service that ran before it stops running, for example because its database changed.
     bystanders.retain(|service| candidate.deployed.get(&service.name).is_some_and(|old| summary::runs_steadily(old)));
     let flags = candidate.flags;
+    dependencies::wait_for_completions(client, &awaited, &plan.services, flags.quiet, flags.timeout).await?;
     wait_for_tasks::wait_for_stack(client, candidate.name, &awaited, &bystanders, flags.quiet, flags.timeout).await?;
     require_routes_served(client, &plan.services).await
 }
