@@ -3,6 +3,7 @@
 use crate::standby_labels::{FAILOVER, STANDBY};
 pub use crate::standby_labels::{StandbyPolicy, parse_standby_policy};
 use crate::store::Store;
+use crate::unfinished_restore;
 use crate::volumes::{
     VolumeAvailability, find_volume_move, has_volume_affinity, pending_volume_stale_flag_updates, service_has_slot,
     slots_mounting_volume, spec_has_volume_affinity, volume_availability,
@@ -177,7 +178,10 @@ fn is_copying(moving: &VolumeMove) -> bool {
 
 /// Whether the leader should update a standby now. A move to the standby's node does that itself.
 pub fn should_replicate(store: &Store, standby: &Standby) -> bool {
+    // During a restore the volumes may be from different times, and must not replace a consistent standby.
+    let is_restoring = |service: &&Arc<Service>| unfinished_restore::explain(&service.spec).is_some();
     standby.failover.is_none()
+        && !standby_services(store, standby).iter().any(is_restoring)
         && !standby.unwanted_since.is_set()
         && is_primary_ready(store, standby)
         && ready_node(store, &standby.node).is_some()

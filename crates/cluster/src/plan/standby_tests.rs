@@ -8,6 +8,7 @@ use crate::volumes::VolumeCopyStatus;
 use skep_model::Result;
 use skep_model::id::ServiceId;
 use skep_model::node::{Availability, NodeState};
+use skep_model::service::UNFINISHED_RESTORE_LABEL;
 use skep_model::standby::{FailoverCause, LeaseState, Standby, StandbySnapshot};
 use skep_model::volume_mirror::PromotionResponse;
 
@@ -171,6 +172,16 @@ fn a_standby_changes_its_node_after_a_long_outage_but_not_after_a_reboot() {
     world.run_with_volumes_until_idle();
     let standby = world.standby();
     assert_eq!((standby.node.as_str(), standby.lease, standby.snapshot), ("n3", LeaseState::Requested, None));
+}
+
+#[test]
+fn a_standby_is_not_updated_during_a_restore() {
+    let (mut world, id) = cluster_with_standby("manual");
+    world.scale_service(&id, 0);
+    world.update_service(&id, |spec| _ = spec.labels.insert(UNFINISHED_RESTORE_LABEL.into(), "0a1b2c3d".into()));
+    assert!(!should_replicate(&world.store, &world.standby()));
+    world.update_service(&id, |spec| _ = spec.labels.remove(UNFINISHED_RESTORE_LABEL));
+    assert!(should_replicate(&world.store, &world.standby()));
 }
 
 #[test]

@@ -117,6 +117,7 @@ const LONG: &[&str] = &[
     "rolling_updates_fail_no_request",
     "sixty_replicas_come_and_go",
     "standby_fails_over_through_faults",
+    "standby_has_a_restore_when_it_ends",
     "standby_lease_outlives_daemons",
     "standby_leaves_the_disk_to_the_application",
     "standby_through_the_leader_and_beside_mistakes",

@@ -21,6 +21,8 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// How long a volume may stay in use after its service has stopped, because its node is still removing the container.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a restore waits for the next update of a standby.
+const STANDBY_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const CONFLICT: u16 = 409;
 
@@ -45,7 +47,8 @@ async fn stop_restore_and_start(client: &Client, flags: &RestoreFlags) -> Comman
     let targets = backup.volumes.iter().map(|volume| choose_copy(name, &copies, volume, &backup.replica));
     let targets = targets.collect::<Result<Vec<_>>>()?;
 
-    let was_running = !service.spec.labels.contains_key(STOPPED_REPLICAS_LABEL);
+    let has_replicas = service.spec.mode.replicated.as_ref().is_some_and(|mode| mode.replicas != Some(0));
+    let was_stopped = !has_replicas && service.spec.labels.contains_key(STOPPED_REPLICAS_LABEL);
     let was_unfinished = service.spec.labels.contains_key(UNFINISHED_RESTORE_LABEL);
     let names = |detach| ServiceNamesFlags {
         convergence: WaitForTasksFlags { detach, quiet: true, timeout: flags.timeout },
@@ -53,6 +56,9 @@ async fn stop_restore_and_start(client: &Client, flags: &RestoreFlags) -> Comman
     };
     eprintln!("Stopping {name}.");
     stop_services(client, &names(false)).await?;
+    // A service that was scaled to zero gets no label, and has no count of replicas to return to.
+    let is_stopped = fetch_service(client, name).await?.spec.labels.contains_key(STOPPED_REPLICAS_LABEL);
+    let was_running = is_stopped && !was_stopped;
     let (id, time) = short_id_and_time(backup);
     set_unfinished_restore(client, name, Some(id)).await?;
     for (index, target) in targets.iter().enumerate() {
@@ -76,14 +82,42 @@ async fn stop_restore_and_start(client: &Client, flags: &RestoreFlags) -> Comman
     }
     set_unfinished_restore(client, name, None).await?;
     eprintln!("Restored backup {id} of {}, from {time}.", backup.replica);
-    if service.spec.labels.get("skep.standby").is_some_and(|count| count.trim() == "1") {
+    let restored_at = Instant::now();
+    if was_running {
+        start_services(client, &names(false)).await?;
+    } else if is_stopped {
+        eprintln!("WARNING: {name} is still stopped: start it with skep service start {name}");
+    } else {
+        eprintln!("WARNING: {name} has no replicas: start it with skep service scale {name}=1");
+    }
+    if !wait_for_standbys(client, &targets, restored_at).await? {
         eprintln!("WARNING: a failover undoes this restore until the standby is updated: see skep volume ls --swarm");
     }
-    if !was_running {
-        eprintln!("WARNING: {name} is still stopped: start it with skep service start {name}");
-        return Ok(());
+    Ok(())
+}
+
+/// Waits until no standby of the `restored` copies has their previous content. Returns `false` if that takes too long.
+async fn wait_for_standbys(client: &Client, restored: &[&VolumeCopy], restored_at: Instant) -> CommandResult<bool> {
+    let is_restored =
+        |copy: &&VolumeCopy| restored.iter().any(|one| one.name == copy.name && one.node_id == copy.node_id);
+    let began = Instant::now();
+    let mut is_announced = false;
+    loop {
+        // Ages are compared, because this host's clock may differ from the manager's.
+        let age_max = restored_at.elapsed().as_secs_f64();
+        let copies: Vec<VolumeCopy> = client.get_decoded("/skep/volumes").await?;
+        let mut snapshots =
+            copies.iter().filter(is_restored).filter_map(|copy| copy.standby.as_ref()?.snapshot.as_ref());
+        let Some(outdated) = snapshots.find(|snapshot| snapshot.age_seconds >= age_max) else { return Ok(true) };
+        let due_in_seconds = (outdated.interval_seconds - outdated.age_seconds).max(0.0);
+        if began.elapsed().as_secs_f64() + due_in_seconds >= STANDBY_TIMEOUT.as_secs_f64() {
+            return Ok(false);
+        }
+        if !std::mem::replace(&mut is_announced, true) {
+            eprintln!("Waiting until the standby has the restored content.");
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    start_services(client, &names(false)).await
 }
 
 /// Has the manager choose the backup, so that the rules of `volume restore --backup` apply.

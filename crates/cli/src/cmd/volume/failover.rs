@@ -25,6 +25,7 @@ pub(super) async fn fail_over(client: &Client, flags: &VolumeFailoverFlags) -> C
         client.post(&format!("/skep/standbys/{}/failover", standby.id), Value::Null).await?;
     }
     if flags.wait.detach {
+        eprintln!("The failover of {name} has begun: follow it with skep service why {name}");
         return Ok(());
     }
     for standby in &lost {

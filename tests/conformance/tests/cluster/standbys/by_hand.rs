@@ -155,6 +155,31 @@ pub(super) fn shut_down(lab: &Lab) -> Result<()> {
     holds(in_task(manager, "cat /data/row")? == "last")
 }
 
+/// A failover directly after a restore does not bring the previous content back.
+pub(super) fn restored(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let manager = lab.node(1);
+    let skep = own(manager);
+    run(lab.node(2), "volume create data")?;
+    manager.ok_with_input(&["secret", "create", "key", "-"], "a long enough password")?;
+    shell(lab.node(2), "mkdir -p /var/lib/backups")?;
+    let backups = "--backup @yearly --backup-to /var/lib/backups --backup-password-secret key";
+    create(&skep, "db", &format!("{SERVICE} {backups} busybox sleep 100000"))?;
+    runs_on(manager, "h2")?;
+    in_task(manager, "echo good | tee /data/table /log/a")?;
+    run(&skep, "service backup db")?;
+    in_task(manager, "echo damaged | tee /data/table /log/a")?;
+    run(&skep, "service update --detach --standby-interval 20s --replicas 0 db")?;
+    updated_standby(manager)?;
+    run(&skep, "service restore db latest")?;
+    lab.node(2).power_off()?;
+    run(&skep, "service scale --detach db=1")?;
+    becomes("skep volume failover db", || why(manager, "db"))?;
+    run(&skep, "volume failover --force --quiet db")?;
+    runs_on(manager, "h1")?;
+    holds(in_task(manager, "cat /data/table /log/a")? == "good\ngood")
+}
+
 pub(super) fn abandoned(lab: &Lab) -> Result<()> {
     form(lab, 1)?;
     let manager = lab.node(1);

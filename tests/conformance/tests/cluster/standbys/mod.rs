@@ -47,6 +47,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "standby_has_a_restore_when_it_ends",
+        options: || Options::for_test(2),
+        run: |lab| by_hand::restored(lab),
+        every_client: false,
+    },
+    Scenario {
         name: "standby_outlives_abandoned_volumes",
         options: || Options::for_test(2),
         run: |lab| by_hand::abandoned(lab),
