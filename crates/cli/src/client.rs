@@ -254,10 +254,7 @@ impl Client {
         }
         let status = response.status().as_u16();
         let bytes = response.into_body().collect().await.map_err(anyhow::Error::from)?.to_bytes();
-        let message = serde_json::from_slice::<Value>(&bytes)
-            .ok()
-            .and_then(|value| value["message"].as_str().map(str::to_owned))
-            .unwrap_or_else(|| String::from_utf8_lossy(&bytes).trim().to_owned());
+        let message = parse_error_message(&bytes);
         Err(ApiError { status, message: Box::pin(self.replace_ids_with_names(message, &path)).await }.into())
     }
 
@@ -368,6 +365,14 @@ impl Client {
         let upgraded = hyper::upgrade::on(response).await.context("the daemon did not switch to a stream")?;
         Ok((TokioIo::new(upgraded), multiplexed))
     }
+}
+
+/// Returns the message in the body of an error response.
+fn parse_error_message(body: &[u8]) -> String {
+    serde_json::from_slice::<Value>(body)
+        .ok()
+        .and_then(|value| value["message"].as_str().map(str::to_owned))
+        .unwrap_or_else(|| String::from_utf8_lossy(body).trim().to_owned())
 }
 
 /// Extracts the text of a `Warning` header (RFC 9111) of the form `110 - "text"`, optionally followed by a date.

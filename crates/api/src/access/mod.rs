@@ -100,7 +100,11 @@ async fn handle_request(State(gate): State<Arc<AccessGate>>, request: Request) -
     let audited =
         gate.backend.swarm.manager_handle().ok().filter(|control| may_begin_log || control.is_audit_log_kept());
     let route = (audited.is_some() || !caller.is_root()).then(|| MatchedRoute::find(request.uri().path())).flatten();
-    let grant = gate.authenticate(caller).await?;
+    let grant = match gate.authenticate(caller).await {
+        // After a failed ping, Docker 29 negotiates no API version, and reports that instead of the refusal.
+        Err(_) if request.uri().path() == "/_ping" => return Ok("OK".into_response()),
+        grant => grant?,
+    };
     let (request, entry) = match audited.zip(route.as_ref()) {
         Some((control, route)) => {
             Box::pin(PendingAuditEntry::begin(&gate.backend, control, caller, grant.as_deref(), route, request)).await?

@@ -14,6 +14,9 @@ use skep_operations::access_authority::{AccessAuthority, credential_digest};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+/// The values of [`result_name`].
+const RESULT_NAMES: [&str; 4] = ["accepted", "denied", "failed", "unknown"];
+
 /// A shorter password would need a slow hash.
 const PASSWORD_LENGTH_MIN: usize = 24;
 
@@ -120,6 +123,11 @@ fn identity_json(grant: &Grant) -> wire::Identity {
 /// Lists the `?last=` entries that match the filters, oldest first. Without the parameter, it lists all.
 async fn list_audit_log(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerResult {
     let filters = query.parse_filters(&["result", "subject", "who"])?;
+    // An empty list would be read as proof that nothing was denied.
+    if let Some(unknown) = filters.values("result").find(|result| !RESULT_NAMES.contains(result)) {
+        let known = RESULT_NAMES.join(", ");
+        return Err(Error::invalid(format!("invalid filter 'result={unknown}': use one of {known}")).into());
+    }
     let last = query.get_integer("last")?.and_then(|last| usize::try_from(last).ok()).filter(|last| *last > 0);
     let mut entries = backend.swarm.manager_handle()?.audit_entries();
     entries.retain(|entry| {

@@ -5,6 +5,7 @@
 
 use super::daemon_address::Transport;
 use super::endpoint::Endpoint;
+use super::parse_error_message;
 use anyhow::{Context, Result, anyhow};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty, Limited};
@@ -126,7 +127,11 @@ impl Failover {
             for index in std::mem::take(&mut candidates) {
                 let started = Instant::now();
                 reasons[index] = match fetch_swarm_info(&self.endpoints[index], timeout).await {
-                    Ok(swarm) => {
+                    Ok(CheckResponse::Refused(reason)) => {
+                        previous_responds |= index == previous;
+                        reason
+                    }
+                    Ok(CheckResponse::Swarm(swarm)) => {
                         previous_responds |= index == previous;
                         match self.reason_to_refuse(&swarm) {
                             Some(reason) => reason.to_owned(),
@@ -165,15 +170,25 @@ impl Failover {
     }
 }
 
-async fn fetch_swarm_info(endpoint: &Endpoint, timeout: Duration) -> Result<SwarmInfo> {
+enum CheckResponse {
+    Swarm(Box<SwarmInfo>),
+    /// The daemon's error, such as that it has no leader and cannot check the client's identity.
+    Refused(String),
+}
+
+async fn fetch_swarm_info(endpoint: &Endpoint, timeout: Duration) -> Result<CheckResponse> {
     let transport = endpoint.connect_within(timeout).await?;
     let exchange = async {
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(transport)).await?;
         tokio::spawn(connection);
         let request = hyper::Request::get("/info").header("Host", "skep").body(Empty::<Bytes>::new())?;
-        let body = Limited::new(sender.send_request(request).await?.into_body(), INFO_BYTES_MAX);
+        let (head, body) = sender.send_request(request).await?.into_parts();
+        let body = Limited::new(body, INFO_BYTES_MAX);
         let bytes = body.collect().await.map_err(|error| anyhow!(error))?.to_bytes();
-        anyhow::Ok(serde_json::from_slice::<Info>(&bytes)?.swarm)
+        if !head.status.is_success() {
+            return Ok(CheckResponse::Refused(parse_error_message(&bytes)));
+        }
+        anyhow::Ok(CheckResponse::Swarm(Box::new(serde_json::from_slice::<Info>(&bytes)?.swarm)))
     };
     let responded =
         tokio::time::timeout(timeout, exchange).await.ok().context("its daemon does not respond in time")?;
@@ -236,6 +251,13 @@ mod tests {
         assert_eq!(posts(&requests), 1);
         let error = client(&[&dead(), &foreign]).0.get("/nodes").await.unwrap_err().to_string();
         assert!(error.contains("/nonexistent/") && error.contains("another swarm"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn a_manager_that_refuses_the_check_is_listed_with_its_reason() {
+        let (refusing, _) = start_fake_daemon(|_| (503, "", json!({"message": "cannot check access"}).to_string()));
+        let error = client(&[&dead(), &refusing.endpoints()[0]]).0.get("/nodes").await.unwrap_err().to_string();
+        assert!(error.ends_with(": cannot check access"), "{error}");
     }
 
     /// Returns a manager that passes the check, and dies after it has read the next request.

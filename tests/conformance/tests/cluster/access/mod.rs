@@ -4,7 +4,7 @@ mod every_route;
 mod ssh;
 
 use crate::Scenario;
-use crate::everyday::common::{becomes, form, holds, own, run};
+use crate::everyday::common::{becomes, form, holds, own, refused, run};
 use crate::swarm::leader;
 use anyhow::{Context, Result, ensure};
 use skep_conformance::{Client, KillOnDrop, Lab, Node, Options, client, wait};
@@ -138,6 +138,7 @@ fn two_teams(lab: &Lab) -> Result<()> {
     every_route::try_every_route(lab, &developer, &viewer)?;
     ensure!(page(lab, "blog.test")?.contains(BLOG_PASSWORD));
 
+    refused(&root, "access log --filter result=refused", "use one of accepted, denied")?;
     let log = run(&root, "access log -n 0 --format {{.Who}}/{{.Action}}/{{.Subject}}/{{.Result}}")?;
     for entry in [
         "root/access identity create/ci/accepted",
@@ -269,6 +270,11 @@ fn loses_access(lab: &Lab, developer: &User<'_>) -> Result<()> {
     logs.0.stdout.as_mut().context("no output")?.read_exact(&mut [0])?;
     run(&own(lab.node(1)), "access rm developer")?;
     developer.refused("service ls", "this identity has been removed")?;
+    if let Some(client) = Client::docker_29() {
+        let newer =
+            User { lab, client, variables: developer.variables.clone(), directory: developer.directory.clone() };
+        newer.refused("service ls", "this identity has been removed")?;
+    }
     wait::until("the shell's end", || holds(shell.0.try_wait()?.is_some()))?;
     let status = wait::until("the end of the logs", || logs.0.try_wait()?.context("they go on"))?;
     ensure!(!status.success(), "logs that were cut off count as complete");
