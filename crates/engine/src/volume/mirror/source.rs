@@ -10,9 +10,11 @@ use crate::volume::snapshot::SnapshotBuilder;
 use crate::volume::snapshot::changed_blocks::RemoteFile;
 use crate::volume::snapshot::file_content::{for_each_data_range, next_data_offset, split_range};
 use crate::volume::snapshot::listing::{Entry, Kind};
+use rustix::fs::Advice;
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::num::NonZeroU64;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -22,6 +24,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 const ZSTD_LEVEL: i32 = 1;
+/// A clone does not share its original's page cache, so each changed range would otherwise wait for the disk in turn.
+const RANGES_READ_AHEAD: usize = 128;
 
 /// The snapshot of a mirror's volumes, with what is known of the target. After a failed snapshot it must be dropped.
 pub(crate) struct MirrorSource {
@@ -171,7 +175,11 @@ impl MirrorSource {
                 &Record::ChangedFile(FileHeader { key: remote.key, size, shrunk_to: remote.shrunk_to }),
             )?;
             let file = File::open(path)?;
-            for changed in remote.changed.ranges().take_while(|changed| changed.start < size) {
+            let ranges = || remote.changed.ranges().take_while(|changed| changed.start < size);
+            let mut upcoming = ranges();
+            upcoming.by_ref().take(RANGES_READ_AHEAD).for_each(|range| start_reading(&file, range));
+            for changed in ranges() {
+                upcoming.next().into_iter().for_each(|range| start_reading(&file, range));
                 let end = changed.end.min(size);
                 // Only leading holes are sought: finding the next hole means walking all extents up to it.
                 let start = next_data_offset(&file, changed.start, end)?;
@@ -196,6 +204,14 @@ impl MirrorSource {
             }
         }
         Ok(())
+    }
+}
+
+/// Asks the kernel to read a range into the page cache in the background.
+fn start_reading(file: &File, range: Range<u64>) {
+    let length = NonZeroU64::new(range.end - range.start);
+    if let Err(error) = rustix::fs::fadvise(file, range.start, length, Advice::WillNeed) {
+        tracing::trace!(%error, "cannot read ahead");
     }
 }
 
