@@ -1,10 +1,9 @@
 //! `cargo xtask guards`: the fixed set of long tests that CI runs after `cargo xtask test`. Each covers something that
 //! the short tests cannot reach, or a serious past bug.
 
-use crate::architecture::Architecture;
 use crate::sh::{cmd, output, say, target};
 use crate::times::Times;
-use crate::{compare, fuzz, guest, programs, test};
+use crate::{compare, fuzz, programs, test};
 use anyhow::{Context, Result, ensure};
 
 /// A guard's name and the function that runs it.
@@ -12,9 +11,8 @@ type Guard = (&'static str, fn() -> Result<()>);
 
 const SPECIAL_BUILDS: [Guard; 2] =
     [("check_fuzzers", check_fuzzers), ("check_simulated_network", check_simulated_network)];
-/// The guards that are tests. They run one at a time, because they have deadlines.
-const TESTS: [Guard; 7] = [
-    (DEBIAN_13, || test::debian_13(None)),
+/// The tests that follow [`DEBIAN_13`]. They run one at a time, because they have deadlines.
+const TESTS: [Guard; 6] = [
     ("sixty_replicas", || cluster("sixty_replicas_come_and_go")),
     ("second_vote", || cluster("another_managers_address_is_no_second_vote")),
     ("power_cut", || cluster("power_cuts_of_the_only_manager_lose_no_write")),
@@ -34,24 +32,30 @@ pub(crate) fn run(filter: Option<&str>) -> Result<()> {
         return test::debian_13(Some(checks));
     }
     let is_chosen = |name: &str| filter.is_none_or(|filter| name.contains(filter));
-    let names: Vec<&str> = SPECIAL_BUILDS.iter().chain(&TESTS).map(|(name, _)| *name).collect();
+    let names: Vec<&str> = SPECIAL_BUILDS.iter().chain(&TESTS).map(|(name, _)| *name).chain([DEBIAN_13]).collect();
     ensure!(names.iter().any(|name| is_chosen(name)), "no such guard; there are: {}", names.join(", "));
-    let mut times = Times::default();
-    let mut run_chosen = |guards: &[Guard]| {
+    let run_chosen = |guards: &[Guard], times: &mut Times| {
         guards.iter().filter(|(name, _)| is_chosen(name)).try_for_each(|(name, guard)| {
             say(name);
             times.measure(name, guard).map(drop)
         })
     };
     crate::setup::packages()?;
+    // This comes first, because the special builds lock cargo's target directory.
+    let guest_checks = is_chosen(DEBIAN_13).then(|| test::debian_13_command(None)).transpose()?;
+    let mut times = Times::default();
+    let mut build_times = Times::default();
     std::thread::scope(|scope| {
-        // Building the image waits for downloads and uses one CPU. If it fails, its guard retries once.
-        let image =
-            || guest::image(Architecture::Amd64).inspect_err(|error| println!("the image of Debian 13: {error:#}"));
-        let _joined_by_the_scope = is_chosen(DEBIAN_13).then(|| scope.spawn(image));
-        run_chosen(&SPECIAL_BUILDS)
+        // The emulator mostly uses one CPU, and so does making its image.
+        let builds = scope.spawn(|| run_chosen(&SPECIAL_BUILDS, &mut build_times));
+        if let Some(command) = guest_checks {
+            say(DEBIAN_13);
+            times.measure(DEBIAN_13, || test::run_on_debian_13(command))?;
+        }
+        builds.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })?;
-    run_chosen(&TESTS)?;
+    times.append(build_times);
+    run_chosen(&TESTS, &mut times)?;
     say(&times.finish()?);
     Ok(())
 }
@@ -78,7 +82,8 @@ fn check_simulated_network() -> Result<()> {
 fn check(flags: &str, arguments: &[&str]) -> Result<()> {
     let version = output(&mut cmd("rustc", ["-vV"]))?;
     let host = version.lines().find_map(|line| line.strip_prefix("host: ")).context("rustc -vV names no host")?;
-    let mut command = cmd("cargo", ["check", "--quiet", "--target", host]);
+    // The low priority leaves the CPUs to a test that runs at the same time.
+    let mut command = cmd("nice", ["-n19", "cargo", "check", "--quiet", "--target", host]);
     command.args(arguments).arg("--target-dir").arg(target());
     crate::sh::run(command.env("RUSTFLAGS", flags).env("CARGO_INCREMENTAL", "0"))
 }

@@ -7,6 +7,7 @@ use crate::sh::{cmd, output, say, target};
 use crate::times::Times;
 use crate::{cross, guest, images, programs, release, released, sdk, setup, unpack, vm};
 use anyhow::{Context, Result, bail};
+use std::process::Command;
 use std::time::Duration;
 
 /// Number of simulation seeds in a full run. A normal run uses only the seeds of the simulation's own tests.
@@ -242,11 +243,25 @@ pub(crate) fn on_stock_kernel(filter: Option<&str>) -> Result<()> {
 
 /// Boots Debian 13 in the emulator and runs the checks, or those whose name contains `filter`.
 pub(crate) fn debian_13(filter: Option<&str>) -> Result<()> {
-    let mut fixtures = vec![("SKEP_TEST_GUEST", guest::image(Architecture::Amd64)?)];
-    fixtures.extend(debug_fixtures()?);
+    run_on_debian_13(debian_13_command(filter)?)
+}
+
+/// Builds everything that [`run_on_debian_13`] needs from cargo.
+pub(crate) fn debian_13_command(filter: Option<&str>) -> Result<Command> {
+    let mut fixtures = debug_fixtures()?;
     fixtures.push(("SKEP_TEST_GUEST_BUSYBOX_TAR", images::busybox_tar()?));
     fixtures.push(("SKEP_TEST_GUEST_WHOAMI_CONTEXT", images::whoami_context()?));
-    run_guest_checks(filter, fixtures)
+    guest_checks_command(filter, fixtures)
+}
+
+/// Makes the disk image unless it exists, and runs a command from [`debian_13_command`].
+pub(crate) fn run_on_debian_13(mut command: Command) -> Result<()> {
+    // Making the image takes many downloads, and one of them may fail.
+    let image = guest::image(Architecture::Amd64).or_else(|error| {
+        println!("the image of Debian 13: {error:#}");
+        guest::image(Architecture::Amd64)
+    })?;
+    crate::sh::run(command.env("SKEP_TEST_GUEST", image))
 }
 
 /// Like [`debian_13`], but the emulated machine is an arm64 one with the release build.
@@ -260,12 +275,13 @@ pub(crate) fn on_arm64(filter: Option<&str>) -> Result<()> {
     fixtures.push(("SKEP_TEST_RELEASE", files));
     fixtures.push(("SKEP_TEST_GUEST_BUSYBOX_TAR", images::arm64_busybox_tar()?));
     fixtures.push(("SKEP_TEST_GUEST_WHOAMI_CONTEXT", images::arm64_whoami_context(&toolchain)?));
-    run_guest_checks(filter, fixtures)
+    crate::sh::run(&mut guest_checks_command(filter, fixtures)?)
 }
 
-fn run_guest_checks(filter: Option<&str>, fixtures: Fixtures) -> Result<()> {
+fn guest_checks_command(filter: Option<&str>, fixtures: Fixtures) -> Result<Command> {
     let mut command = programs::build_test("debian_13")?.command();
-    crate::sh::run(command.args(filter).envs(fixtures).env("SKEP_TEST_TIMEOUT_FACTOR", EMULATOR_TIMEOUT_FACTOR))
+    command.args(filter).envs(fixtures).env("SKEP_TEST_TIMEOUT_FACTOR", EMULATOR_TIMEOUT_FACTOR);
+    Ok(command)
 }
 
 /// Builds skep and all tests once, for all test stages; see [`ordinary_tests`].

@@ -52,6 +52,11 @@ impl Times {
         Ok(passed)
     }
 
+    /// Adds the stages that another thread has run.
+    pub(crate) fn append(&mut self, other: Self) {
+        self.0.extend(other.0);
+    }
+
     /// Prints a line for each stage, and returns the summary.
     ///
     /// # Errors
@@ -62,7 +67,7 @@ impl Times {
         };
         self.0.iter().for_each(|stage| line(stage.verdict(), stage.seconds, stage.idle_seconds, stage.name));
         let sum = |of: fn(&Stage) -> f64| self.0.iter().map(of).sum();
-        line("", sum(|stage| stage.seconds), sum(|stage| stage.idle_seconds), "in all");
+        line("", sum(|stage| stage.seconds), sum(|stage| stage.idle_seconds), "sum of all stages");
 
         let errors = self.0.iter().filter_map(|stage| Some((stage.name, stage.result.as_ref().err()?)));
         let (skipped, failed): (Vec<_>, Vec<_>) = errors.partition(|(_, error)| error.is::<Skipped>());
