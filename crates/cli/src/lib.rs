@@ -151,7 +151,7 @@ fn print_error_and_get_exit_code(outcome: CommandResult) -> i32 {
         Ok(()) => 0,
         Err(CommandError::Code(code)) => code,
         Err(failure) => {
-            eprintln!("{failure}");
+            eprintln!("{}", skep_model::error::reword_tls_eof(failure.to_string()));
             1
         }
     }

@@ -7,7 +7,9 @@ use skep_identity::{
 };
 use skep_model::node::Role;
 use skep_os::now;
+use std::os::fd::AsFd;
 use std::time::Duration;
+use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_rustls::TlsAcceptor;
@@ -178,4 +180,19 @@ async fn a_worker_takes_a_new_address_from_its_own_managers_only() {
         );
         assert_eq!(received.ok(), expect, "{caller:?}");
     }
+}
+
+#[tokio::test]
+async fn a_connection_that_is_cut_gives_an_error_without_a_link_to_rustls() {
+    let authority = CertificateAuthority::generate(now()).unwrap();
+    let acceptor = TlsAcceptor::from(identity(&authority, "manager1", Role::Manager).tls_server_config());
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let worker = identity(&authority, "worker1", Role::Worker);
+    let accept = async { acceptor.accept(listener.accept().await.unwrap().0).await.unwrap() };
+    let (_channel, mut stream) = tokio::join!(worker.connect_to_manager(&address), accept);
+    let socket = stream.get_ref().0.as_fd().try_clone_to_owned().unwrap();
+    std::net::TcpStream::from(socket).shutdown(std::net::Shutdown::Read).unwrap();
+    let error = skep_model::Error::from(stream.read_to_end(&mut Vec::new()).await.unwrap_err());
+    assert_eq!(error.message, "the connection ended unexpectedly");
 }

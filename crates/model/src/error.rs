@@ -40,7 +40,19 @@ pub struct Error {
 
 impl Error {
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
-        Self { kind, message: message.into(), exit_code: None }
+        Self { kind, message: reword_tls_eof(message.into()), exit_code: None }
+    }
+}
+
+/// Rewords the error of rustls for a connection that was cut, which links to that library's manual for programmers. Any
+/// read from another node, a registry or a bucket can return it.
+pub fn reword_tls_eof(message: String) -> String {
+    const RUSTLS_TEXT: &str = "peer closed connection without sending TLS close_notify: \
+                               https://docs.rs/rustls/latest/rustls/manual/_03_howto/index.html#unexpected-eof";
+    if message.contains(RUSTLS_TEXT) {
+        message.replace(RUSTLS_TEXT, "the connection ended unexpectedly")
+    } else {
+        message
     }
 }
 

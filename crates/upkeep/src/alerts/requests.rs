@@ -4,8 +4,8 @@ use super::messages::Payload;
 use crate::job_context::build_http_client;
 use http::header::RETRY_AFTER;
 use reqwest::{Client, RequestBuilder};
+use skep_identity::root_cause_message;
 use skep_operations::alerts::settings::origin;
-use std::error::Error;
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -32,8 +32,8 @@ async fn send(url: &str, build: impl FnOnce(Client) -> RequestBuilder) -> Result
         |reason: String| RequestFailure { reason: format!("{} {reason}", origin(url)), retry_after: Duration::ZERO };
     let client = build_http_client(None).map_err(|error| failure(format!("cannot be called: {error}")))?;
     let response = build(client).timeout(TIMEOUT).send().await;
-    let response =
-        response.map_err(|error| failure(format!("cannot be reached: {}", root_cause(&error.without_url()))))?;
+    let response = response
+        .map_err(|error| failure(format!("cannot be reached: {}", root_cause_message(&error.without_url()))))?;
     let status = response.status();
     if status.is_success() {
         return Ok(());
@@ -47,8 +47,4 @@ async fn send(url: &str, build: impl FnOnce(Client) -> RequestBuilder) -> Result
     let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
     let retry_after = Duration::from_secs(seconds.unwrap_or(0)).min(RETRY_AFTER_MAX);
     Err(RequestFailure { retry_after, ..failure(format!("responds with {status}{advice}")) })
-}
-
-fn root_cause(error: &dyn Error) -> String {
-    error.source().map_or_else(|| error.to_string(), root_cause)
 }
