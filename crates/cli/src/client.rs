@@ -168,6 +168,9 @@ impl Client {
 
     /// Proxies stdin to the daemon's socket and its responses to stdout, until the daemon closes the connection.
     pub(crate) async fn dial_stdio(&self) -> crate::CommandResult {
+        if self.assume_request.is_some() {
+            assume_identity::refuse_other_ssh_command()?;
+        }
         // A swarm's context may lead back to this server, where each SSH login would then start another.
         let daemon = if self.is_for_swarm { Self::new(None, None)? } else { self.clone() };
         let daemon = Self { assume_request: self.assume_request.clone(), ..daemon };
@@ -324,6 +327,18 @@ impl Client {
     /// Inspects a container by name or ID.
     pub(crate) async fn inspect_container(&self, name: &str) -> crate::CommandResult<ContainerDetails> {
         self.get_decoded(&format!("/containers/{}/json", encode_path_segment(name))).await
+    }
+
+    /// Makes the copy of `volume` on `node` the one that services use. `from` is the node of the previous one.
+    pub(crate) async fn set_current_volume_copy(
+        &self,
+        volume: &str,
+        node: &str,
+        from: Option<&str>,
+    ) -> crate::CommandResult {
+        let options = build_query_string(&[("node", node), ("from", from.unwrap_or_default())]);
+        self.post(&format!("/skep/volumes/{}/use{options}", encode_path_segment(volume)), Value::Null).await?;
+        Ok(())
     }
 
     /// Sends a GET request and returns the unparsed response body, for `inspect`.

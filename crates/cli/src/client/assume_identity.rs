@@ -8,6 +8,17 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const RESPONSE_BYTES_MAX: usize = 4096;
 
+/// sshd runs the proxy of a restricted key instead of any command that the client has asked for. Without this check,
+/// that command would seem to succeed.
+pub(super) fn refuse_other_ssh_command() -> anyhow::Result<()> {
+    let wanted = std::env::var_os("SSH_ORIGINAL_COMMAND");
+    anyhow::ensure!(
+        wanted.is_none_or(|command| command.to_string_lossy().contains("dial-stdio")),
+        "this SSH key reaches only skep's API, and cannot run commands on the server: use a key of root for that"
+    );
+    Ok(())
+}
+
 /// Returns the request with which a connection becomes that of `actor`.
 pub(super) fn build_request(actor: &str, from: Option<&str>) -> String {
     let ssh_client = std::env::var("SSH_CONNECTION").unwrap_or_default();

@@ -3,7 +3,7 @@
 
 use super::swarm_volumes::{
     VolumeCopyRow, current_volume_copies, list_volume_copies, missing_copy_error, resolve_volume_copy,
-    set_current_volume_copy, try_list_volume_copies,
+    try_list_volume_copies,
 };
 use crate::client::{RequestPayload, build_query_string, encode_path_segment};
 use crate::cmd::service::backup::short_id_and_time;
@@ -333,7 +333,7 @@ async fn make_restored_copy_current(
             let not_chosen = |failure: CommandError| {
                 anyhow!("volume {volume} is restored, but services do not use it yet: {failure}")
             };
-            set_current_volume_copy(client, volume, &place.node_id, from.as_deref()).await.map_err(not_chosen)?;
+            client.set_current_volume_copy(volume, &place.node_id, from.as_deref()).await.map_err(not_chosen)?;
             eprintln!("The restored copy of volume {volume} is now the current one.");
         }
     }

@@ -232,20 +232,8 @@ pub(crate) async fn warn_of_volumes_on_other_nodes(client: &Client, project: &st
 }
 
 pub(super) async fn run_volume_use_command(client: &Client, flags: &VolumeUseFlags) -> CommandResult {
-    set_current_volume_copy(client, &flags.volume, &flags.node, flags.from.as_deref()).await?;
+    client.set_current_volume_copy(&flags.volume, &flags.node, flags.from.as_deref()).await?;
     println!("{}", flags.volume);
-    Ok(())
-}
-
-/// Makes the copy of `volume` on `node` the one that services use.
-pub(super) async fn set_current_volume_copy(
-    client: &Client,
-    volume: &str,
-    node: &str,
-    from: Option<&str>,
-) -> CommandResult {
-    let options = build_query_string(&[("node", node), ("from", from.unwrap_or_default())]);
-    client.post(&format!("/skep/volumes/{}/use{options}", encode_path_segment(volume)), Value::Null).await?;
     Ok(())
 }
 

@@ -13,7 +13,10 @@ pub(super) fn restricted_key(lab: &Lab) -> Result<()> {
         laptop.shell("echo key | skep -H ssh://root@one secret create shop_key -")?;
         let refusal = laptop.shell("! skep -H ssh://root@one swarm join-token manager 2>&1")?;
         ensure!(refusal.contains("ci has the role deploy"), "{refusal}");
-        laptop.shell("ssh root@one touch /tmp/escaped </dev/null")?;
+        for command in ["ssh root@one touch /tmp/escaped", "skep -H ssh://root@one console rmuser ann"] {
+            let refusal = laptop.shell(&format!("! {command} </dev/null 2>&1"))?;
+            ensure!(refusal.contains("cannot run commands on the server"), "{refusal}");
+        }
         let log = servers[0].shell("test ! -e /tmp/escaped; skep access log --filter who=ci")?;
         ensure!(log.contains("shop_key") && log.contains(&lab.node(2).address()), "{log}");
 
