@@ -45,7 +45,7 @@ pub const AFFINITY_BY_ADDRESS: &str = "client-address";
 /// Service label in which `skep service stop` keeps the replica count for `skep service start`.
 pub const STOPPED_REPLICAS_LABEL: &str = "skep.stopped-replicas";
 /// Service label that holds the ID of a backup while `skep service restore` replaces the volumes. The service cannot
-/// start meanwhile, because its volumes may be from different times.
+/// start meanwhile, because its volumes may be from different times. An update removes it by giving it an empty value.
 pub const UNFINISHED_RESTORE_LABEL: &str = "skep.unfinished-restore";
 
 impl ServiceSpec {

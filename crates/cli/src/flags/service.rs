@@ -58,6 +58,9 @@ pub(crate) enum ServiceCommand {
 
 #[derive(Args, Debug)]
 pub(crate) struct RestoreFlags {
+    /// Restore the volumes on this node, for example because their own is lost
+    #[arg(long)]
+    pub(crate) node: Option<String>,
     #[command(flatten)]
     pub(crate) timeout: ProgressTimeoutFlag,
     /// Name or ID of the service

@@ -4,6 +4,7 @@ use super::{Alert, AlertKind, Observation, format_time};
 use crate::plan::most_recent_failures_of_a_replica;
 use crate::service_label_parsing::STACK_LABEL;
 use crate::store::Store;
+use crate::unfinished_restore;
 use skep_model::Timestamp;
 use skep_model::job_schedule::ScheduledRunResult;
 use skep_model::node::NodeState;
@@ -15,7 +16,7 @@ use std::time::Duration;
 
 /// Long enough for a task to be replaced, or to fail over.
 const REPLICAS_DELAY: Duration = Duration::from_secs(60);
-/// How long an update may keep a service below its replicas.
+/// How long an update or a restore may keep a service below its replicas.
 const UPDATE_DURATION_MAX: Duration = Duration::from_secs(600);
 
 pub(super) fn observe_service(
@@ -56,6 +57,10 @@ pub(super) fn observe_service(
         let cause = format!("{serving} of {wanted} serve");
         let alert = diagnosed_alert(AlertKind::BelowReplicas, service, "lacks replicas", cause, "why");
         found.add(Alert { delay: REPLICAS_DELAY, ..alert });
+    } else if unfinished_restore::explain(&service.spec).is_some() {
+        let alert =
+            diagnosed_alert(AlertKind::BelowReplicas, service, "is stopped for a restore", String::new(), "why");
+        found.add(Alert { delay: UPDATE_DURATION_MAX, ..alert });
     }
 }
 

@@ -15,7 +15,8 @@ use skep_model::job_schedule::RunOverlapPolicy;
 use skep_model::network::Protocol;
 use skep_model::node::Node;
 use skep_model::service::{
-    EndpointSpec, JobStatus, PortConfig, PublishMode, Service, ServiceSpec, UpdateState, UpdateStatus,
+    EndpointSpec, JobStatus, PortConfig, PublishMode, Service, ServiceSpec, UNFINISHED_RESTORE_LABEL, UpdateState,
+    UpdateStatus,
 };
 use skep_model::stored::UnknownFields;
 use skep_model::{Error, Result, Timestamp};
@@ -77,6 +78,8 @@ pub fn update_service(
             return Err(precondition_error(format!("service {id} does not have a previous spec")));
         };
         service.spec = *previous;
+        // The label describes the volumes, which a rollback leaves as they are.
+        service.spec.labels.remove(UNFINISHED_RESTORE_LABEL);
         service.update_status = (!before.mode.is_job()).then(|| UpdateStatus {
             state: UpdateState::RollbackStarted,
             started_at: now,
@@ -97,7 +100,7 @@ pub fn update_service(
         service.update_status = None;
     }
     service.spec.mode = autoscaling::mode_to_store(&service.spec, Some(present));
-    unfinished_restore::reject_start(&before, &service.spec)?;
+    unfinished_restore::apply_update(&before, &mut service.spec)?;
     reject_port_conflicts(store, &service.spec.endpoint, Some(id))?;
     require_ingress_network(store, &service.spec.endpoint)?;
     if service.spec.task != before.task || before.mode.is_job() {

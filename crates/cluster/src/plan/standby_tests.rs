@@ -180,7 +180,7 @@ fn a_standby_is_not_updated_during_a_restore() {
     world.scale_service(&id, 0);
     world.update_service(&id, |spec| _ = spec.labels.insert(UNFINISHED_RESTORE_LABEL.into(), "0a1b2c3d".into()));
     assert!(!should_replicate(&world.store, &world.standby()));
-    world.update_service(&id, |spec| _ = spec.labels.remove(UNFINISHED_RESTORE_LABEL));
+    world.update_service(&id, |spec| _ = spec.labels.insert(UNFINISHED_RESTORE_LABEL.into(), String::new()));
     assert!(should_replicate(&world.store, &world.standby()));
 }
 

@@ -41,3 +41,9 @@ pub(crate) fn service_mode_name(mode: &Mode) -> &'static str {
         _ => "replicated",
     }
 }
+
+/// Whether the daemon decides on the replica count of a service with this spec, unless the service is stopped.
+pub(crate) fn is_autoscaled(spec: &Value) -> bool {
+    let is_set = |key: &str| spec["Labels"][key].as_str().is_some_and(|value| !value.trim().is_empty());
+    is_set("skep.autoscale-min") || is_set("skep.autoscale-max")
+}

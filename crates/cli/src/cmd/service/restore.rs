@@ -2,15 +2,18 @@
 
 use super::api_requests::{fetch_service, fetch_spec, post_service_spec};
 use super::backup::short_id_and_time;
-use super::scale::{start_services, stop_services};
-use crate::client::build_query_string;
+use super::restore_targets::{Placement, RestoreTarget, choose_targets};
+use super::scale::{scale_spec_to_zero, start_services};
+use super::wait_for_tasks::wait_until_converged;
+use crate::client::{build_query_string, encode_path_segment};
 use crate::cmd::conflict_retry::retry_on_conflict;
 use crate::cmd::print_warnings;
 use crate::flags::service::{RestoreFlags, ServiceNamesFlags};
 use crate::flags::service_settings::WaitForTasksFlags;
 use crate::{Client, CommandError, CommandResult};
-use anyhow::{Result, anyhow, bail, ensure};
+use anyhow::anyhow;
 use serde_json::json;
+use skep_api_types::node::Node;
 use skep_api_types::service::{
     BackupList, BackupListRequest, BackupRepository, BackupRestoreRequest, BackupRestoreResponse, RepositoryBackup,
 };
@@ -25,6 +28,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const CONFLICT: u16 = 409;
+const UNAVAILABLE: u16 = 503;
 
 pub(super) async fn restore_service(client: &Client, flags: &RestoreFlags) -> CommandResult {
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -42,10 +46,13 @@ pub(super) async fn restore_service(client: &Client, flags: &RestoreFlags) -> Co
 async fn stop_restore_and_start(client: &Client, flags: &RestoreFlags) -> CommandResult {
     let service = fetch_service(client, &flags.service).await?;
     let name = &service.spec.name;
-    let backup = &find_backup(client, name, &flags.backup).await?;
-    let copies: Vec<VolumeCopy> = client.get_decoded("/skep/volumes").await?;
-    let targets = backup.volumes.iter().map(|volume| choose_copy(name, &copies, volume, &backup.replica));
-    let targets = targets.collect::<Result<Vec<_>>>()?;
+    let node = match &flags.node {
+        Some(node) => Some(client.get_decoded::<Node>(&format!("/nodes/{}", encode_path_segment(node))).await?),
+        None => None,
+    };
+    let backup = &find_backup(client, name, &flags.backup, node.as_ref()).await?;
+    let copies: Vec<VolumeCopy> = client.get_decoded("/skep/volumes?all=1").await?;
+    let targets = choose_targets(name, backup, &copies, node.as_ref())?;
 
     let has_replicas = service.spec.mode.replicated.as_ref().is_some_and(|mode| mode.replicas != Some(0));
     let was_stopped = !has_replicas && service.spec.labels.contains_key(STOPPED_REPLICAS_LABEL);
@@ -55,15 +62,19 @@ async fn stop_restore_and_start(client: &Client, flags: &RestoreFlags) -> Comman
         services: vec![name.clone()],
     };
     eprintln!("Stopping {name}.");
-    stop_services(client, &names(false)).await?;
+    let (id, time) = short_id_and_time(backup);
+    set_unfinished_restore(client, name, Some(id)).await?;
+    let stopped = wait_until_converged(client, &service.id, &names(false).convergence).await;
+    if stopped.is_err() && !was_unfinished {
+        set_unfinished_restore(client, name, None).await?;
+    }
+    stopped?;
     // A service that was scaled to zero gets no label, and has no count of replicas to return to.
     let is_stopped = fetch_service(client, name).await?.spec.labels.contains_key(STOPPED_REPLICAS_LABEL);
     let was_running = is_stopped && !was_stopped;
-    let (id, time) = short_id_and_time(backup);
-    set_unfinished_restore(client, name, Some(id)).await?;
     for (index, target) in targets.iter().enumerate() {
         let Err(error) = restore_volume(client, name, backup, target).await else { continue };
-        let cause = format!("volume {} was not restored: {error}", target.name);
+        let cause = format!("volume {} was not restored: {error}", target.volume);
         // After a lost response the volume may have been replaced, and then would not match the others.
         let is_refusal = matches!(&error, CommandError::Api(error) if error.status < 500);
         if was_unfinished || index > 0 || (targets.len() > 1 && !is_refusal) {
@@ -83,8 +94,9 @@ async fn stop_restore_and_start(client: &Client, flags: &RestoreFlags) -> Comman
     set_unfinished_restore(client, name, None).await?;
     eprintln!("Restored backup {id} of {}, from {time}.", backup.replica);
     let restored_at = Instant::now();
+    let mut started = Ok(());
     if was_running {
-        start_services(client, &names(false)).await?;
+        started = start_services(client, &names(false)).await;
     } else if is_stopped {
         eprintln!("WARNING: {name} is still stopped: start it with skep service start {name}");
     } else {
@@ -93,13 +105,13 @@ async fn stop_restore_and_start(client: &Client, flags: &RestoreFlags) -> Comman
     if !wait_for_standbys(client, &targets, restored_at).await? {
         eprintln!("WARNING: a failover undoes this restore until the standby is updated: see skep volume ls --swarm");
     }
-    Ok(())
+    started
 }
 
 /// Waits until no standby of the `restored` copies has their previous content. Returns `false` if that takes too long.
-async fn wait_for_standbys(client: &Client, restored: &[&VolumeCopy], restored_at: Instant) -> CommandResult<bool> {
+async fn wait_for_standbys(client: &Client, restored: &[RestoreTarget], restored_at: Instant) -> CommandResult<bool> {
     let is_restored =
-        |copy: &&VolumeCopy| restored.iter().any(|one| one.name == copy.name && one.node_id == copy.node_id);
+        |copy: &&VolumeCopy| restored.iter().any(|one| one.volume == copy.name && one.node_id == copy.node_id);
     let began = Instant::now();
     let mut is_announced = false;
     loop {
@@ -121,10 +133,21 @@ async fn wait_for_standbys(client: &Client, restored: &[&VolumeCopy], restored_a
 }
 
 /// Has the manager choose the backup, so that the rules of `volume restore --backup` apply.
-async fn find_backup(client: &Client, service: &str, wanted: &str) -> Result<RepositoryBackup, CommandError> {
-    let repository = BackupRepository { source: service.to_owned(), ..BackupRepository::default() };
+async fn find_backup(
+    client: &Client,
+    service: &str,
+    wanted: &str,
+    node: Option<&Node>,
+) -> CommandResult<RepositoryBackup> {
+    let node_id = node.map(|node| node.id.clone()).unwrap_or_default();
+    let repository = BackupRepository { source: service.to_owned(), node: node_id, ..BackupRepository::default() };
     let request = json!(BackupListRequest { repository, check: false, backup: wanted.to_owned() });
-    let list: BackupList = client.post_decoded("/skep/repository/backups", request).await?;
+    let list: BackupList = match client.post_decoded("/skep/repository/backups", request).await {
+        Err(CommandError::Api(error)) if error.status == UNAVAILABLE && node.is_none() => {
+            return Err(anyhow!("{error}\nIf another node can read the repository, restore there with --node").into());
+        }
+        list => list?,
+    };
     print_warnings(&list.warnings);
     match &list.backups[..] {
         [backup] if !wanted.is_empty() => Ok(backup.clone()),
@@ -132,15 +155,15 @@ async fn find_backup(client: &Client, service: &str, wanted: &str) -> Result<Rep
     }
 }
 
-/// Records the backup that is being restored into a stopped service, or with `None` that the restore has ended.
+/// Records the backup that is being restored, or with `None` that the restore has ended. The same update stops the
+/// service, so that it cannot be started in between.
 async fn set_unfinished_restore(client: &Client, service: &str, backup: Option<&str>) -> CommandResult {
     retry_on_conflict(|| async move {
         let (id, version, mut spec) = fetch_spec(client, service).await?;
-        if let Some(backup) = backup {
-            spec["Labels"][UNFINISHED_RESTORE_LABEL] = backup.into();
-        } else if let Some(labels) = spec["Labels"].as_object_mut() {
-            labels.remove(UNFINISHED_RESTORE_LABEL);
+        if backup.is_some() {
+            scale_spec_to_zero(service, &mut spec)?;
         }
+        spec["Labels"][UNFINISHED_RESTORE_LABEL] = backup.unwrap_or_default().into();
         let path = format!("/services/{id}/update{}", build_query_string(&[("version", &version)]));
         post_service_spec(client, &path, &[], spec).await?;
         Ok(())
@@ -148,33 +171,22 @@ async fn set_unfinished_restore(client: &Client, service: &str, backup: Option<&
     .await
 }
 
-/// Returns the copy of `volume` that `replica` uses.
-fn choose_copy<'a>(service: &str, copies: &'a [VolumeCopy], volume: &str, replica: &str) -> Result<&'a VolumeCopy> {
-    let is_used = |copy: &&VolumeCopy| {
-        copy.name == volume && copy.state == "current" && copy.services.iter().any(|user| user == service)
-    };
-    let mut found: Vec<&VolumeCopy> = copies.iter().filter(is_used).collect();
-    if found.len() > 1 {
-        found.retain(|copy| copy.last_user == replica);
-    }
-    let advice =
-        format!("restore it with skep volume restore --node NODE --backup ID --replica {replica} {volume} {service}");
-    let [copy] = found[..] else { bail!("{replica} has no current copy of volume {volume}: {advice}") };
-    let is_reachable = copy.node_state.as_ref().is_some_and(|state| state != "down");
-    ensure!(is_reachable, "volume {volume} is on node {}, which is down: {advice}", copy.node);
-    Ok(copy)
-}
-
-async fn restore_volume(client: &Client, service: &str, backup: &RepositoryBackup, copy: &VolumeCopy) -> CommandResult {
+async fn restore_volume(
+    client: &Client,
+    service: &str,
+    backup: &RepositoryBackup,
+    target: &RestoreTarget,
+) -> CommandResult {
+    let RestoreTarget { volume, node_id, hostname, placement } = target;
     let request = json!(BackupRestoreRequest {
-        repository: BackupRepository { source: service.to_owned(), node: copy.node_id.clone(), ..Default::default() },
+        repository: BackupRepository { source: service.to_owned(), node: node_id.clone(), ..Default::default() },
         backup: backup.id.clone(),
         replica: backup.replica.clone(),
         source_volume: String::new(),
-        volume: copy.name.clone(),
+        volume: volume.clone(),
         force: true,
     });
-    eprintln!("Restoring volume {} on node {}.", copy.name, copy.node);
+    eprintln!("Restoring volume {volume} on node {hostname}.");
     let began = Instant::now();
     let response: BackupRestoreResponse = loop {
         match client.post_decoded("/skep/repository/restore", request.clone()).await {
@@ -185,28 +197,10 @@ async fn restore_volume(client: &Client, service: &str, backup: &RepositoryBacku
         }
     };
     if !response.replaced_volume.is_empty() {
-        eprintln!("The previous content of {} is kept as volume {}.", copy.name, response.replaced_volume);
+        eprintln!("The previous content of {volume} is kept as volume {}.", response.replaced_volume);
     }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_replica_gets_its_own_copy_on_a_node_that_is_up() {
-        let copy = |node: &str, user: &str, node_state: &str| VolumeCopy {
-            name: "data".into(),
-            state: "current".into(),
-            services: vec!["db".into()],
-            node: node.into(),
-            node_state: Some(node_state.into()),
-            last_user: user.into(),
-            ..VolumeCopy::default()
-        };
-        let copies = [copy("one", "db.1", "down"), copy("two", "db.2", "ready")];
-        let choose = |replica| choose_copy("db", &copies, "data", replica).ok().map(|copy| copy.node.as_str());
-        assert_eq!([choose("db.1"), choose("db.2"), choose("db.3")], [None, Some("two"), None]);
+    match placement {
+        Placement::InPlace => Ok(()),
+        Placement::NewCopy { replaces } => client.set_current_volume_copy(volume, node_id, replaces.as_deref()).await,
     }
 }

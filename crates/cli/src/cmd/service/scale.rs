@@ -1,8 +1,8 @@
 //! `service scale`, `stop`, `start` and `restart`: change the number of tasks or replace them.
 
-use super::api_requests::{fetch_spec, post_service_spec};
+use super::api_requests::{fetch_spec, is_autoscaled, post_service_spec};
 use super::update::{increment_force_update, set_replicas};
-use super::wait_for_tasks::{wait_until_converged, wait_until_exited};
+use super::wait_for_tasks::wait_until_converged;
 use crate::client::build_query_string;
 use crate::cmd::conflict_retry::retry_on_conflict;
 use crate::cmd::run_for_each_name;
@@ -50,11 +50,7 @@ pub(crate) async fn stop_services(client: &Client, flags: &ServiceNamesFlags) ->
         scale_spec_to_zero(name, spec)?;
         Ok(name.to_owned())
     })
-    .await?;
-    if flags.convergence.detach {
-        return Ok(());
-    }
-    run_for_each_name(&flags.services, |name| async move { wait_until_exited(client, name).await.map(|()| None) }).await
+    .await
 }
 
 pub(crate) async fn start_services(client: &Client, flags: &ServiceNamesFlags) -> CommandResult {
@@ -110,12 +106,6 @@ async fn update_services(
     all_changed.and(all_converged)
 }
 
-/// Whether the daemon decides on the replica count of a service with this spec, unless the service is stopped.
-pub(crate) fn is_autoscaled(spec: &Value) -> bool {
-    let is_set = |key: &str| spec["Labels"][key].as_str().is_some_and(|value| !value.trim().is_empty());
-    is_set("skep.autoscale-min") || is_set("skep.autoscale-max")
-}
-
 fn replica_count(name: &str, spec: &Value) -> Result<u64> {
     if spec["Mode"]["Replicated"].is_null() {
         bail!(
@@ -127,7 +117,7 @@ fn replica_count(name: &str, spec: &Value) -> Result<u64> {
 
 /// Scales a spec to zero and stores the previous replica count in a label. An already stopped service is left
 /// unchanged.
-fn scale_spec_to_zero(name: &str, spec: &mut Value) -> Result<()> {
+pub(super) fn scale_spec_to_zero(name: &str, spec: &mut Value) -> Result<()> {
     let count = replica_count(name, spec)?;
     // An idle autoscaled service needs the label too, or the next request would start it.
     if count > 0 || (is_autoscaled(spec) && spec["Labels"][STOPPED_REPLICAS_LABEL].is_null()) {

@@ -1,6 +1,6 @@
 //! Waits until a service's tasks are running and stable, or says why they are not.
 
-use super::api_requests::{fetch_service, fetch_spec};
+use super::api_requests::{fetch_service, fetch_spec, is_autoscaled};
 use super::failure_report::{report_failure, report_timeout};
 use super::progress::{ServiceSnapshot, fetch_snapshot, fetch_tasks, update_monitor_period};
 use super::progress_display::ProgressDisplay;
@@ -11,6 +11,7 @@ use crate::flags::service_settings::WaitForTasksFlags;
 use crate::{Client, CommandResult, terminal};
 use anyhow::anyhow;
 use skep_api_types::node::Node;
+use skep_model::service::STOPPED_REPLICAS_LABEL;
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -63,6 +64,7 @@ pub(in crate::cmd) async fn wait_until_converged(
             let since = *stable_since.get_or_insert_with(Instant::now);
             let monitor = update_monitor_period(service);
             if since.elapsed() >= monitor && !progress.updating {
+                wait_until_exited(client, &snapshot).await?;
                 output.show_result("verify: Service converged");
                 snapshot.listener_warning().into_iter().for_each(|warning| eprintln!("{warning}"));
                 return Ok(());
@@ -79,9 +81,19 @@ pub(in crate::cmd) async fn wait_until_converged(
     }
 }
 
-/// Waits until a stopped service's tasks have exited, except on nodes that are down. They use their volumes until then.
-pub(super) async fn wait_until_exited(client: &Client, name: &str) -> CommandResult {
-    let (id, _, spec) = fetch_spec(client, name).await?;
+/// If a service has no replicas, waits until its last tasks have exited, except on nodes that are down. They write to
+/// their volumes until then.
+pub(in crate::cmd) async fn wait_until_exited(client: &Client, snapshot: &ServiceSnapshot) -> CommandResult {
+    let ServiceSnapshot { service, progress, .. } = snapshot;
+    if service.spec.mode.replicated.is_none() || progress.wanted > 0 {
+        return Ok(());
+    }
+    let name = &service.spec.name;
+    let (id, _, spec) = fetch_spec(client, &service.id).await?;
+    // Any request starts an idle service again.
+    if is_autoscaled(&spec) && !service.spec.labels.contains_key(STOPPED_REPLICAS_LABEL) {
+        return Ok(());
+    }
     let grace = Duration::from_nanos(spec["TaskTemplate"]["ContainerSpec"]["StopGracePeriod"].as_u64().unwrap_or(0));
     // The grace period applies twice: to the open requests, and then to the process.
     let timeout = grace * 2 + EXIT_MARGIN;

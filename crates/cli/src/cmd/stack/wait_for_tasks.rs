@@ -5,7 +5,7 @@ use super::list_objects;
 use crate::cmd::service::failure_report::{report_failure, report_timeout};
 use crate::cmd::service::progress::{ServiceProgress, ServiceSnapshot, UP_TO_DATE, update_monitor_period};
 use crate::cmd::service::progress_timeout::ProgressTimeout;
-use crate::cmd::service::wait_for_tasks::timeout_headline;
+use crate::cmd::service::wait_for_tasks::{timeout_headline, wait_until_exited};
 use crate::flags::service_settings::ProgressTimeoutFlag;
 use crate::{Client, CommandResult};
 use anyhow::anyhow;
@@ -64,6 +64,9 @@ pub(super) async fn wait_for_stack(
         if has_crashed || !snapshots.iter().all(|snapshot| snapshot.progress.has_converged()) {
             stable_since = None;
         } else if stable_since.get_or_insert_with(Instant::now).elapsed() >= monitor && unfinished.is_empty() {
+            for snapshot in snapshots.iter().filter(|one| is_changed(one)) {
+                wait_until_exited(client, snapshot).await?;
+            }
             snapshots.iter().filter_map(ServiceSnapshot::listener_warning).for_each(|warning| eprintln!("{warning}"));
             return Ok(());
         }

@@ -11,7 +11,7 @@ use crate::volumes::{
 };
 use skep_model::Timestamp;
 use skep_model::node::{Node, NodeState};
-use skep_model::service::Service;
+use skep_model::service::{Service, ServiceMode};
 use skep_model::task::TaskState;
 use skep_model::volume::Volume;
 use std::collections::BTreeMap;
@@ -113,11 +113,19 @@ fn suggest_recovery_commands(store: &Store, service: &Service, record: &Volume) 
         format!("to go on with the copy on node {other} ({copy}): skep volume use{from} {name} {other}")
     }));
     let plan = parse_backup_plan(&service.spec.labels).ok().flatten();
-    let source = match plan.and_then(|plan| plan.repository) {
-        Some(_) => format!("--backup latest --replica {} {name} {}", record.last_user, service.spec.name),
-        None => format!("{name} FILE"),
+    let service_name = &service.spec.name;
+    let restore = match plan.and_then(|plan| plan.repository) {
+        Some(_) if service.spec.mode == (ServiceMode::Replicated { replicas: 1 }) => {
+            format!("service restore --node NODE {service_name} latest")
+        }
+        // `service restore` would also stop the other replicas.
+        Some(_) => {
+            let replica = &record.last_user;
+            format!("volume restore --node NODE{from} --backup latest --replica {replica} {name} {service_name}")
+        }
+        None => format!("volume restore --node NODE{from} {name} FILE"),
     };
-    lines.push(format!("to go on from a backup: skep volume restore --node NODE{from} {source}"));
+    lines.push(format!("to go on from a backup: skep {restore}"));
     lines.push(format!("to give up its data and start empty: skep volume abandon{from} {name}"));
     lines
 }

@@ -63,7 +63,8 @@ fn restores_all_volumes(manager: &Node, home: &Node) -> Result<()> {
 
     run(home, "run -d --name reader --volume wal:/wal busybox sleep 1000")?;
     refused(&skep, "service restore db latest", "db stays stopped")?;
-    for start in ["service start db", "service scale db=1", "service rollback db"] {
+    let drops_the_label = "service update --label-rm skep.unfinished-restore db";
+    for start in ["service start db", "service scale db=1", "service rollback db", drops_the_label] {
         refused(&skep, start, "a restore has not finished")?;
     }
     ensure!(run(&skep, "service why db")?.contains("repeat it with 'skep service restore db "));
@@ -83,11 +84,20 @@ fn restores_all_volumes(manager: &Node, home: &Node) -> Result<()> {
 fn stop_waits_for_the_exit(manager: &Node, home: &Node) -> Result<()> {
     let skep = own(manager);
     let flags = "--no-resolve-image --stop-grace-period 10s --update-monitor 1s --constraint node.role==worker";
-    run(&skep, &format!("service create -d --name slow {flags} busybox sleep 1000"))?;
-    settled(manager, "slow", 1)?;
-    run(&skep, "service stop slow")?;
-    ensure!(run(home, "ps --quiet --filter name=slow")?.is_empty(), "its task still runs");
-    Ok(())
+    let stops = [("stopped", "service stop stopped"), ("scaled", "service scale scaled=0")];
+    std::thread::scope(|scope| {
+        let check = |(name, stop): (&str, &str)| {
+            run(&skep, &format!("service create -d --name {name} {flags} busybox sleep 1000"))?;
+            settled(manager, name, 1)?;
+            run(&skep, stop)?;
+            ensure!(run(home, &format!("ps --quiet --filter name={name}"))?.is_empty(), "a task runs after {stop}");
+            Ok(())
+        };
+        let threads = stops.map(|stop| scope.spawn(move || check(stop)));
+        threads
+            .into_iter()
+            .try_for_each(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+    })
 }
 
 pub(super) fn in_a_directory(lab: &Lab) -> Result<()> {
@@ -241,9 +251,9 @@ pub(super) fn rebuild_from_a_bucket(lab: &Lab) -> Result<()> {
     ensure!(!run(&skep, "images")?.contains("<none>"), "a restored image has no name");
     run(&skep, "node rm --force h2")?;
     join(new_manager, new_worker)?;
-    for volume in ["data", "wal"] {
-        run(&skep, &format!("volume restore --node h4 --backup latest {volume} db"))?;
-    }
+    becomes("skep service restore --node NODE db latest", || run(&skep, "service why db"))?;
+    refused(&skep, "service restore db latest", "choose a node")?;
+    run(&skep, "service restore --node h4 db latest")?;
     settled(new_manager, "db", 1)?;
     let task = run(new_worker, "ps -q")?;
     ensure!(
