@@ -10,6 +10,14 @@ pub const IDENTITIES_PATH: &str = "/skep/access/identities";
 pub const LOGIN_PATH: &str = "/skep/access/login";
 pub const LOG_PATH: &str = "/skep/access/log";
 
+wire! {
+    /// What the response of `/info` tells an identity about itself.
+    pub CallerInfo {
+        /// `view` or `deploy`. Absent for an administrator.
+        skep_limited_role: Option<String>,
+    }
+}
+
 wire!(pub Identity {
     name: String,
     role: String,

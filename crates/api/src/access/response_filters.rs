@@ -79,7 +79,8 @@ fn task_ids(control: &ControlApi) -> HashSet<String> {
 }
 
 /// The addresses of proxies and mirrors may hold passwords, and the swarm's settings name its backups.
-fn filter_info(_: &ControlApi, _: &Grant, info: &mut Value) {
+fn filter_info(_: &ControlApi, grant: &Grant, info: &mut Value) {
+    info["SkepLimitedRole"] = grant.role.as_str().into();
     for field in ["HttpProxy", "HttpsProxy", "NoProxy"] {
         info[field] = "".into();
     }

@@ -8,10 +8,13 @@ use crate::table_cell::format_cell;
 use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
 use serde_json::Value;
+use skep_api_types::access::CallerInfo;
 use skep_api_types::network::Network;
 use skep_api_types::secret::SecretOrConfig;
 use skep_compose::{IMAGE_LABEL, SecretOrConfigSpec, StackService};
 use std::collections::BTreeMap;
+
+const BACKUP_LABEL_PREFIX: &str = "skep.backup";
 
 /// Returns a service's spec with the IDs of its secrets and configs and the image digest filled in. `to_come` lists
 /// secrets and configs that the deployment has yet to create, so their absence is not an error.
@@ -43,8 +46,21 @@ pub(super) async fn resolve_references(
         if service::is_autoscaled(&spec) && service::is_autoscaled(old.spec_json()) {
             spec["Mode"] = old.spec_json()["Mode"].clone();
         }
+        keep_administrators_backups(client, old, &mut spec).await?;
     }
     Ok(spec)
+}
+
+/// The daemon keeps a service's backup settings when a limited identity leaves them out, so that is no change.
+async fn keep_administrators_backups(client: &Client, old: &DeployedService, spec: &mut Value) -> CommandResult {
+    let is_missing = |key: &str| key.starts_with(BACKUP_LABEL_PREFIX) && spec["Labels"][key].is_null();
+    let missing: Vec<_> = old.spec.labels.iter().filter(|(key, _)| is_missing(key)).collect();
+    if !missing.is_empty() && client.get_decoded::<CallerInfo>("/info").await?.skep_limited_role.is_some() {
+        for (key, value) in missing {
+            spec["Labels"][key] = value.as_str().into();
+        }
+    }
+    Ok(())
 }
 
 /// Pins the image to its registry digest, or keeps the digest from an earlier deployment, according to

@@ -182,7 +182,8 @@ fn takes_over_from_an_administrator(lab: &Lab) -> Result<()> {
     run(&root, "service update -d --backup @daily --backup-to /var/lib old_app")?;
     let team = User::with_key(lab, "team", &format!("--role deploy --stack old --address {}", lab.node(1).address()))?;
     write(2000)?;
-    team.ok(&deploy)?;
+    let plan = team.ok(&deploy)?;
+    ensure!(plan.contains("Update service old_app") && !plan.contains("skep.backup"), "{plan}");
     let app = team.ok("service inspect old_app")?;
     ensure!(app.contains("2000") && app.contains("skep.backup-to"), "{app}");
     ensure!(team.ok("stack history old")?.contains("team"));
