@@ -1,6 +1,5 @@
 //! Manager endpoints that list standbys and start failovers.
 
-use super::swarm_images_and_node_requests::node_hostname;
 use crate::backend::ApiBackend;
 use crate::error::{HandlerResult, no_content_response, ok_json};
 use crate::extractors::NameParam;
@@ -29,7 +28,9 @@ async fn fail_over(State(backend): State<ApiBackend>, NameParam(id): NameParam) 
 
 pub(super) fn standby_json(control: &ControlApi, overview: &StandbyOverview) -> Standby {
     let standby = &overview.standby;
-    let snapshot = standby.snapshot.as_ref().map(|snapshot| StandbySnapshot {
+    // The record of a removed node's standby stays, for the case that the machine joins again.
+    let node = Some(standby.node.as_str()).filter(|id| !id.is_empty()).and_then(|id| control.node(id).ok());
+    let snapshot = standby.snapshot.as_ref().filter(|_| node.is_some()).map(|snapshot| StandbySnapshot {
         taken_at: snapshot.taken_at.to_rfc3339(),
         age_seconds: skep_os::now().duration_since(snapshot.taken_at).as_secs_f64(),
         lost_seconds: overview.lost_time.unwrap_or_default().as_secs_f64(),
@@ -43,7 +44,7 @@ pub(super) fn standby_json(control: &ControlApi, overview: &StandbyOverview) -> 
         services: overview.services.iter().map(|service| service.spec.name.clone()).collect(),
         primary: overview.records.first().map(|record| record.hostname.clone()).unwrap_or_default(),
         is_primary_lost: overview.is_primary_lost,
-        node: node_hostname(control, &standby.node),
+        node: node.map(|node| node.description.hostname.clone()).unwrap_or_default(),
         snapshot,
         has_lease: standby.lease == LeaseState::Enforced,
         is_failing_over: standby.failover.is_some(),

@@ -105,7 +105,7 @@ fn describe_consequences(standby: &Standby) -> String {
 }
 
 fn format_loss(seconds: f64) -> String {
-    format!("those of {:.0} seconds", seconds.ceil())
+    format!("those of up to {:.0} seconds", seconds.ceil())
 }
 
 fn format_time(rfc3339: &str) -> String {
