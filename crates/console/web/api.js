@@ -29,7 +29,10 @@ export async function request(url, options = {}) {
   const headers = {Authorization: `Bearer ${localStorage.getItem('token')}`, ...options.headers};
   const answer = await fetch(url, {...options, headers});
   if (answer.ok) return answer;
-  if (answer.status === 401) location.reload();
+  if (answer.status === 401) {
+    sessionStorage.setItem('hasEnded', 'yes');
+    location.reload();
+  }
   const said = await answer.json().catch(() => ({message: answer.statusText}));
   throw new Refusal(answer.status, said.message?.replace(/^rpc error: code = \w+ desc = /, ''));
 }
@@ -54,16 +57,20 @@ export async function run(verb, given) {
  * Waits until services have replaced their tasks after a change, and fails if one did not.
  * @param {string} change What was stored, such as `TOKEN is set`.
  * @param {Item[]} services
+ * @param {Item | null} [response] The daemon's response to the change. Its warnings stay until the user closes them.
  */
-export async function awaitUpdate(change, services) {
+export async function awaitUpdate(change, services, response) {
+  const warnings = response?.Warnings ?? [];
   // A job gets the change with its next run, which may take any time.
   for (const {ID: id, Spec: {Name: name}} of services.filter(one => !one.JobStatus)) {
-    notify(`Replacing the tasks of ${name}…`, 'busy');
+    notify([`Waiting for the tasks of ${name}…`, ...warnings].join(' '), 'busy');
     await run('wait', {name: id}).catch(error => {
-      throw new Error(`${name} may not have the change: ${reason(error)}`);
+      throw new Error([`${name} may not have the change: ${reason(error)}`, ...warnings].join(' '));
     });
   }
-  return `${change}.`;
+  if (!warnings.length) return `${change}.`;
+  notify([`${change}.`, ...warnings].join(' '), 'bad');
+  return undefined;
 }
 
 /**
@@ -100,7 +107,11 @@ export async function edit(url, change, more = '') {
  * @param {() => Promise<string | undefined>} work
  */
 export function action(text, object, work) {
-  const onclick = () => work().then(done => done && notify(done), error => notify(reason(error), 'bad'));
+  const onclick = (/** @type {MouseEvent} */ event) => {
+    // A double click must not run a job or a backup twice.
+    if (event.detail > 1) return;
+    work().then(done => done && notify(done), error => notify(reason(error), 'bad'));
+  };
   return session.role === 'change' && h('button', {'data-key': text, 'aria-label': `${text} ${object}`, onclick}, text);
 }
 

@@ -86,6 +86,8 @@ function askForPassword() {
   };
   const fields = [h('label', {}, 'Name', user), h('label', {}, 'Password', password)];
   main.replaceChildren(h('form', {class: 'form', onsubmit}, h('h1', {}, 'Log in'), fields, trouble, h('button', {}, 'Log in')));
+  if (sessionStorage.getItem('hasEnded')) show(trouble, 'Your session has ended: it has expired, or your login was changed or removed.');
+  sessionStorage.removeItem('hasEnded');
   user.focus();
 }
 

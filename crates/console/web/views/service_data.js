@@ -14,10 +14,10 @@ export function environment(pane, signal, id) {
   const url = path`/services/${id}`;
   /** Replaces or removes one variable, and leaves the others as they are stored now. @param {string} name @param {string[]} pairs */
   const store = async (name, pairs) => {
-    await edit(url, ({TaskTemplate: {ContainerSpec: container}}) => {
+    const response = await edit(url, ({TaskTemplate: {ContainerSpec: container}}) => {
       container.Env = [...(container.Env ?? []).filter((/** @type {string} */ pair) => nameOf(pair) !== name), ...pairs];
     });
-    return awaitUpdate(`${name} is ${pairs.length ? 'set' : 'removed'}`, [await get(url)]);
+    return awaitUpdate(`${name} is ${pairs.length ? 'set' : 'removed'}`, [await get(url)], response);
   };
   const set = async (/** @type {string} */ name) => {
     /** @type {string[]} */
@@ -49,6 +49,7 @@ export async function backups(pane, signal, id) {
   const [plan, stored] = [h('div'), h('div')];
   pane.append(plan, stored);
   const {Spec: {Name: name, Labels: labels}} = await get(url);
+  if (!labels?.['skep.backup']) return show(plan, h('p', {class: 'soft'}, 'This service has no backup plan.'));
   const list = async () => {
     if (!labels['skep.backup-password-secret']) return show(stored, h('p', {class: 'soft'}, 'These backups are tar files: restore one with skep volume restore.'));
     if (!isAdministrator()) return show(stored, h('p', {class: 'soft'}, 'Only an administrator can list and restore backups.'));

@@ -1,6 +1,6 @@
 // Services by stack, and one service.
 
-import {action, edit, get, isAdministrator, notifyDone, path, run, send, session} from '../api.js';
+import {action, awaitUpdate, edit, get, isAdministrator, notifyDone, path, run, send, session} from '../api.js';
 import {address, ask, byText, bytes, h, link, notify, show, table, tabs} from '../dom.js';
 import {follow, followLoad} from '../live.js';
 import {STACK_LABEL, byId, imageOf, ports, replicas, taskTable, taskTone, tasksWith, updateState} from '../swarm.js';
@@ -62,8 +62,8 @@ function heading(one) {
   const scale = action('Scale', name, async () => {
     const count = await ask(`Scale ${name}`, 'Scale', {label: 'Replicas', type: 'number', min: 0, value: one.Spec.Mode.Replicated.Replicas});
     if (count === null) return;
-    await edit(url, spec => (spec.Mode.Replicated.Replicas = Number(count)));
-    return `${name} is scaled to ${count}.`;
+    const response = await edit(url, spec => (spec.Mode.Replicated.Replicas = Number(count)));
+    return awaitUpdate(`${name} is scaled to ${count}`, [one], response);
   });
   const update = action('Update', name, async () => {
     const image = await ask(`Update ${name}`, 'Update', {label: 'Image', value: imageOf(one.Spec.TaskTemplate)});
@@ -95,11 +95,13 @@ function heading(one) {
     return `${name} is started.`;
   });
   const isStopped = one.Spec.Labels?.['skep.stopped-replicas'] && one.Spec.Mode.Replicated?.Replicas === 0;
+  const restoredBackup = one.Spec.Labels?.['skep.unfinished-restore'];
   const isAutoscaled = one.Spec.Labels?.['skep.autoscale-min'] || one.Spec.Labels?.['skep.autoscale-max'];
   const next = one.Skep?.Schedule?.Next;
   return [
-    h('div', {class: 'bar'}, h('h1', {}, name), isStopped && start, one.Spec.Mode.Replicated && !isAutoscaled && scale, one.JobStatus && runNow, update, one.PreviousSpec && rollBack, remove),
+    h('div', {class: 'bar'}, h('h1', {}, name), isStopped && !restoredBackup && start, one.Spec.Mode.Replicated && !isAutoscaled && scale, one.JobStatus && runNow, update, one.PreviousSpec && rollBack, remove),
     h('p', {}, replicas(one), ' · ', [isStopped && 'stopped', imageOf(one.Spec.TaskTemplate), ports(one), next && `next run ${next}`].filter(Boolean).flatMap(part => [part, ' · ']), !session.isLimited && link('Trace', 'network', one.ID)),
+    !!restoredBackup && h('p', {class: 'busy'}, `The restore of backup ${restoredBackup} is in progress or was interrupted. The service cannot start until a restore has finished.`),
     h('p', {role: 'status'}, one.UpdateStatus && [updateState(one), ` · ${one.UpdateStatus.Message}`]),
   ];
 }

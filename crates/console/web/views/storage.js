@@ -1,8 +1,9 @@
 // Images, volumes, secrets and configs: who uses each, and what can go.
 
 import {Refusal, action, awaitUpdate, edit, get, isAdministrator, path, send, session} from '../api.js';
-import {ask, byText, bytes, h, moment, show, table, toned} from '../dom.js';
+import {ask, byText, bytes, h, moment, reason, show, table, toned} from '../dom.js';
 import {follow} from '../live.js';
+import {STACK_LABEL} from '../swarm.js';
 
 /** @import {Item} from '../api.js' */
 /** @import {View} from '../main.js' */
@@ -124,18 +125,32 @@ function namesSecret({Spec: {Labels: labels = {}}}, keys, name) {
   return Object.entries(labels).some(([key, own]) => keys.test(key) && [own, `${labels['com.docker.stack.namespace']}_${own}`].includes(name));
 }
 
+/** Lists the releases that the stacks of `services` can be rolled back to. @param {Item[]} services @returns {Promise<Item[]>} */
+async function succeededReleases(services) {
+  const stacks = new Set(services.map(one => one.Spec.Labels?.[STACK_LABEL]).filter(Boolean));
+  const lists = await Promise.all([...stacks].map(async stack => {
+    /** @type {Item[]} */
+    const releases = await get(path`/skep/stacks/${stack}/releases`).catch(error => (error instanceof Refusal && error.status < 500 ? [] : Promise.reject(error)));
+    return releases.filter(release => release.Status === 'succeeded').map(release => ({...release, title: `release ${release.Number} of ${stack}`}));
+  }));
+  return lists.flat();
+}
+
 /** @param {'Secret' | 'Config'} kind */
 async function given(kind) {
   const url = `/${kind.toLowerCase()}s`;
   /** @type {Item[][]} */
   const [all, services] = await Promise.all([get(url), get('/services')]);
+  const releases = await succeededReleases(services);
   return all.map(({ID: id, Spec: {Name: name}, UpdatedAt: at}) => {
     const mounts = (/** @type {Item | undefined} */ spec) =>
       spec?.TaskTemplate.ContainerSpec[`${kind}s`]?.some((/** @type {Item} */ file) => file[`${kind}ID`] === id || file[`${kind}Name`] === name);
     const isNamed = (/** @type {Item} */ one) => kind === 'Secret' && namesSecret(one, SECRET_LABELS, name);
     const users = services.flatMap(one => (mounts(one.Spec) || isNamed(one) ? [one.Spec.Name] : mounts(one.PreviousSpec) ? [`${one.Spec.Name} (previous)`] : []));
+    const needing = releases.filter(release => release.Services.some((/** @type {Item} */ one) => mounts(one.Spec))).map(release => release.title);
+    const loss = needing.length ? ` A rollback to ${needing.join(' or ')} may need it.` : '';
     const change = kind === 'Secret' ? !name.startsWith('skep.') && action('Change', name, () => changeSecret(id, name)) : undefined;
-    return {key: id, name, change, facts: [moment(at)], users: kind === 'Secret' && name.startsWith('skep.https') ? ['the HTTPS proxy'] : users, urls: [`${url}/${id}`]};
+    return {key: id, name, change, facts: [moment(at)], users: kind === 'Secret' && name.startsWith('skep.https') ? ['the HTTPS proxy'] : users, urls: [`${url}/${id}`], loss};
   });
 }
 
@@ -155,7 +170,9 @@ async function changeSecret(id, name) {
   if (!data) return undefined;
   await edit(path`/secrets/${id}`, spec => (spec.Data = data));
   const mounts = (/** @type {Item} */ file) => file.SecretID === id || file.SecretName === name;
-  return awaitUpdate(`${name} is changed`, services.filter(one => one.Spec.TaskTemplate.ContainerSpec.Secrets?.some(mounts)));
+  return awaitUpdate(`${name} is changed`, services.filter(one => one.Spec.TaskTemplate.ContainerSpec.Secrets?.some(mounts))).catch(error => {
+    throw new Error(`${reason(error)} ${name} keeps the new content, which the next deploy or rollback of a stack uses: change it again if it is wrong.`);
+  });
 }
 
 async function createSecret() {

@@ -203,6 +203,7 @@ async function service() {
   const load = spawn('curl', ['-sk', '--rate', '20/s', '--resolve', 'shop.test:443:127.0.0.1', 'https://shop.test/?[1-2000]'], {stdio: 'ignore'});
   await act('Scale shop_web', '3');
   await see('3/3');
+  await see('shop_web is scaled to 3');
   await act('Update shop_web', 'web:2');
   await page.getByRole('progressbar').waitFor();
   await see('update completed');
@@ -391,7 +392,7 @@ async function operations() {
   await see('notes runs release 1 again');
   await becomes(['exec', 'notes_app.1', 'sh', '-c', 'echo $VERSION'], 'first');
   await go('notes_job');
-  await press('Run now notes_job');
+  await page.getByRole('button', {name: 'Run now notes_job'}).dblclick();
   await until(() => assert.match(skep('access log'), /service run +notes_job +accepted/));
 
   await go('Services');
@@ -405,13 +406,15 @@ async function operations() {
   assert.equal(skep(['exec', 'notes_app.1', 'sh', '-c', 'echo "[$VERSION]"']), '[ third\nline ]');
   await check();
   skep(['exec', 'notes_app.1', 'sh', '-c', 'echo kept >/data/note']);
+  assert.equal(skep('access log').match(/service run +notes_job/g).length, 1);
   await go('Backups');
   await press('Back up now notes_app');
   const restore = await page.getByRole('button', {name: /^Restore backup/}).getAttribute('aria-label');
   await check('backups');
   skep('exec notes_app.1 rm /data/note');
   await act(restore);
-  await until(() => assert.match(skep('service why notes_app'), /it is stopped/));
+  await see('is in progress or was interrupted');
+  assert.equal(await page.getByRole('button', {name: 'Start notes_app'}).count(), 0);
   await page.reload();
   await becomes('exec notes_app.1 cat /data/note', 'kept');
   assert.match(skep('access log'), /repository restore +notes_data +accepted/);
@@ -432,7 +435,7 @@ async function operations() {
   await press('Change notes_key');
   await page.getByLabel('Content').fill('typo');
   await press('Save');
-  await see('picky may not have the change');
+  await see(/picky may not have the change.*notes_key keeps the new content/s);
   await press('Close');
   skep('service rm picky');
   skep('service create -d --name once --mode replicated-job --restart-condition none busybox false');
@@ -454,7 +457,7 @@ async function operations() {
     assert.doesNotMatch(await page.locator('main').innerText(), /shop_/);
   }
   skep('access rm dev');
-  await page.getByLabel('Password').waitFor();
+  await see('Your session has ended');
   await page.close();
   page = first;
   await page.bringToFront();
