@@ -34,9 +34,13 @@ pub mod version_compatibility;
 pub mod volume_backup_plan;
 
 pub mod cron_schedule;
-#[cfg(test)]
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing;
+#[cfg(any(test, fuzzing))]
+#[cfg_attr(fuzzing, allow(dead_code, reason = "the fuzzer uses a part of the tests' helpers"))]
 mod testing;
-#[cfg(test)]
+#[cfg(any(test, fuzzing))]
+#[cfg_attr(fuzzing, allow(dead_code, reason = "the fuzzer uses a part of the tests' helpers"))]
 mod volume_test_helpers;
 pub mod volumes;
 

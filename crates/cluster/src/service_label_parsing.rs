@@ -137,7 +137,7 @@ fn label_groups() -> impl Iterator<Item = (&'static str, &'static [&'static str]
     GROUPS.into_iter().chain(crate::standby_labels::GROUPS)
 }
 
-fn known_labels() -> impl Iterator<Item = String> {
+pub(crate) fn known_labels() -> impl Iterator<Item = String> {
     let plain = label_groups().flat_map(|(key, options)| options.iter().copied().chain([key])).chain(UNGROUPED);
     let plain = plain.chain(crate::autoscale_labels::LABELS);
     plain.map(str::to_owned).chain(route_labels::SETTINGS.map(|name| format!("{SETTING_PREFIX}{name}")))
