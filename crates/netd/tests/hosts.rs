@@ -316,8 +316,9 @@ async fn a_port_that_a_program_serves_stays_with_it_on_its_node() {
     }
     let reason = "Bind for 0.0.0.0:8080 failed: listen tcp4 0.0.0.0:8080: bind: address already in use";
     assert!(second.client.verify_kernel_state().await.unwrap().iter().any(|line| line == reason));
-    // Other nodes still forward to the task on that node.
-    assert_eq!(cluster.outside().get("10.99.0.1", 8080).unwrap(), format!("12 {OUTSIDE}"));
+    // Other nodes still forward to the task on that node, once their probes have noticed that it is back.
+    let expected = format!("12 {OUTSIDE}");
+    wait_for("the other node", || cluster.outside().get("10.99.0.1", 8080).is_ok_and(|response| response == expected));
     drop(program);
     wait_for("the task", || cluster.outside().get("10.99.0.2", 8080).is_ok_and(|response| response.starts_with("12 ")));
 }
