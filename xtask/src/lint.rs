@@ -12,11 +12,15 @@ pub(crate) fn run() -> Result<()> {
     sh::run(&mut cmd("cargo", ["fmt", "--all", "--check"]))?;
     say("rules of the tree");
     tidy::run()?;
-    check_dependencies()?;
-    say("clippy");
-    let args = ["clippy", "--workspace", "--all-targets", "--locked", "--quiet", "--", "-D", "warnings"];
-    sh::run(&mut cmd("cargo", args))?;
-    macos::check_client()
+    std::thread::scope(|scope| {
+        // These wait for downloads, and use the CPU that clippy leaves idle on the long chain of skep's own crates.
+        let others = scope.spawn(|| check_dependencies().and_then(|()| macos::check_client()));
+        say("clippy");
+        let args = ["clippy", "--workspace", "--all-targets", "--locked", "--quiet", "--", "-D", "warnings"];
+        let clippy = sh::run(&mut cmd("cargo", args));
+        let others = others.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        clippy.and(others)
+    })
 }
 
 /// Runs `cargo deny` with the rules in deny.toml.

@@ -7,6 +7,7 @@ use crate::sh::{cmd, output, say, target};
 use crate::times::Times;
 use crate::{cross, guest, images, programs, release, released, sdk, setup, unpack, vm};
 use anyhow::{Context, Result, bail};
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
@@ -204,12 +205,21 @@ pub(crate) fn debug_fixtures() -> Result<Fixtures> {
 fn with_skep(build: Build) -> Result<Fixtures> {
     let mut fixtures = fixtures::prepare()?;
     build_all()?;
-    let skep = match build {
-        Build::Debug => target().join("debug/skep"),
-        Build::Release => release::build()?,
+    let skep = match (given_binary("SKEP_TEST_SKEP")?, build) {
+        (Some(skep), _) => skep,
+        (None, Build::Debug) => target().join("debug/skep"),
+        (None, Build::Release) => release::build()?,
     };
     fixtures.extend([("SKEP_TEST_RELEASE", release::for_tests(&skep)?), ("SKEP_TEST_SKEP", skep)]);
     Ok(fixtures)
+}
+
+/// Returns the binary that `variable` names. It saves a release build, which takes longer than the tests that need it.
+fn given_binary(variable: &str) -> Result<Option<PathBuf>> {
+    let Some(path) = std::env::var_os(variable) else { return Ok(None) };
+    let path = std::fs::canonicalize(&path).with_context(|| format!("{variable}={}", path.display()))?;
+    say(&format!("testing {}, and not a build of this tree", path.display()));
+    Ok(Some(path))
 }
 
 /// Runs the tests for Debian's own kernel, in a virtual machine.
@@ -266,10 +276,10 @@ pub(crate) fn run_on_debian_13(mut command: Command) -> Result<()> {
 
 /// Like [`debian_13`], but the emulated machine is an arm64 one with the release build.
 pub(crate) fn on_arm64(filter: Option<&str>) -> Result<()> {
+    let toolchain = cross::Toolchain::prepare()?;
     let mut fixtures = vec![("SKEP_TEST_GUEST", guest::image(Architecture::Arm64)?)];
     fixtures.extend(debug_fixtures()?.into_iter().filter(|(name, _)| *name != "SKEP_TEST_RELEASE"));
-    let toolchain = cross::Toolchain::prepare()?;
-    let arm64 = toolchain.build_skep()?;
+    let arm64 = given_binary("SKEP_TEST_SKEP_ARM64")?.map_or_else(|| toolchain.build_skep(), Ok)?;
     let files = arm64.with_file_name("release-files");
     release::pack(&release::Binaries { native: &target().join("debug/skep"), arm64: Some(&arm64) }, &files, 1)?;
     fixtures.push(("SKEP_TEST_RELEASE", files));
