@@ -36,11 +36,16 @@ pub mod volume_backup_plan;
 pub mod cron_schedule;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
-#[cfg(any(test, fuzzing))]
-#[cfg_attr(fuzzing, allow(dead_code, reason = "the fuzzer uses a part of the tests' helpers"))]
+#[cfg(test)]
 mod testing;
-#[cfg(any(test, fuzzing))]
-#[cfg_attr(fuzzing, allow(dead_code, reason = "the fuzzer uses a part of the tests' helpers"))]
+// Clippy treats only `cfg(test)` as test code, so the fuzzer declares the tests' helpers separately.
+#[cfg(all(fuzzing, not(test)))]
+#[allow(dead_code, reason = "the fuzzer uses a part of them")]
+mod testing;
+#[cfg(test)]
+mod volume_test_helpers;
+#[cfg(all(fuzzing, not(test)))]
+#[allow(dead_code, reason = "the fuzzer uses a part of them")]
 mod volume_test_helpers;
 pub mod volumes;
 
