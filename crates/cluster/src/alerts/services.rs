@@ -57,9 +57,8 @@ pub(super) fn observe_service(
         let cause = format!("{serving} of {wanted} serve");
         let alert = diagnosed_alert(AlertKind::BelowReplicas, service, "lacks replicas", cause, "why");
         found.add(Alert { delay: REPLICAS_DELAY, ..alert });
-    } else if unfinished_restore::explain(&service.spec).is_some() {
-        let alert =
-            diagnosed_alert(AlertKind::BelowReplicas, service, "is stopped for a restore", String::new(), "why");
+    } else if let Some(cause) = unfinished_restore::explain(&service.spec) {
+        let alert = diagnosed_alert(AlertKind::BelowReplicas, service, "is stopped for a restore", cause, "why");
         found.add(Alert { delay: UPDATE_DURATION_MAX, ..alert });
     }
 }
