@@ -5,7 +5,7 @@
 //! same on every node of a swarm, and after an upgrade.
 
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
-use skep_gotemplate::{FunctionRegistry, GoMap, Value};
+use skep_gotemplate::{FunctionRegistry, GoMap, Template, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -39,6 +39,12 @@ pub fn spec_template_functions() -> FunctionRegistry {
         });
     }
     functions
+}
+
+/// Whether a text in a task's spec is plain or a template that can be parsed. Rendering can still fail, because it
+/// depends on the node and the task.
+pub fn has_valid_template_syntax(text: &str) -> bool {
+    !text.contains("{{") || Template::parse(text, spec_template_functions()).is_ok()
 }
 
 /// Builds the value that a template reads as `.Service`.

@@ -13,6 +13,7 @@ mod secret_update;
 mod service;
 mod service_labels;
 mod service_schedules;
+mod service_templates;
 mod service_validation;
 mod standbys;
 mod volumes;

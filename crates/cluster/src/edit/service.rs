@@ -1,6 +1,7 @@
 //! Creation, update and removal of services.
 
 use super::service_labels;
+use super::service_templates::validate_new_templates;
 use super::service_validation::{reject_immutable_changes, validate_service_spec};
 use super::{already_exists_error, invalid_argument_error, precondition_error, require_current_spec_version};
 use crate::id_source::IdSource;
@@ -34,6 +35,7 @@ pub fn create_service(
 ) -> Result<(ServiceId, Vec<Write>)> {
     let spec = service_labels::fill_spec_from_labels(store, spec, None)?;
     validate_service_spec(store, &spec)?;
+    validate_new_templates(&spec, None)?;
     volume_backup_plan::validate_new_backup_plan(&spec, None)?;
     let mut spec = resolve_network_names(store, spec)?;
     spec.mode = autoscaling::mode_to_store(&spec, None);
@@ -91,6 +93,7 @@ pub fn update_service(
         let spec = service_labels::fill_spec_from_labels(store, spec, Some(present))?;
         validate_service_spec(store, &spec)?;
         reject_immutable_changes(&before, &spec)?;
+        validate_new_templates(&spec, Some(&before))?;
         volume_backup_plan::validate_new_backup_plan(&spec, Some(&before))?;
         service.spec = resolve_network_names(store, spec)?;
         // A service that already has such a port can still be updated.
