@@ -67,7 +67,7 @@ impl CliRunner {
             return http_error(StatusCode::NOT_FOUND, "no such command");
         };
         if needed == UserRole::Change && session.login.role() != UserRole::Change {
-            return http_error(StatusCode::FORBIDDEN, "the role \"look\" is read-only");
+            return http_error(StatusCode::FORBIDDEN, "this login is read-only");
         }
         if session.login.is_limited_to_stacks() && !FOR_LIMITED_LOGINS.contains(&verb) {
             return http_error(StatusCode::FORBIDDEN, "this needs access to the whole swarm");

@@ -113,7 +113,7 @@ impl ConsoleServer {
                 return Ok(response::json_response(&self.program.run(rest, &given, &session).await?));
             }
             _ if !looks && session.login.role() != UserRole::Change => {
-                return http_error(StatusCode::FORBIDDEN, "the role look may not do this");
+                return http_error(StatusCode::FORBIDDEN, "this login is read-only");
             }
             (_, "api") => return proxy_to_daemon(&session, rest, request).await,
             (&Method::POST, "terminal") => {
@@ -148,7 +148,8 @@ impl ConsoleServer {
                 // An unknown user name may be a password typed in the wrong field, so it is not logged.
                 let Some(login) = self.check_password(path, name.clone(), password).await? else {
                     (self.log_line)(&format!("a login from {from} failed"));
-                    return http_error(StatusCode::FORBIDDEN, "the name or the password is wrong");
+                    let message = "the name or the password is wrong, or the login has expired";
+                    return http_error(StatusCode::FORBIDDEN, message);
                 };
                 (self.log_line)(&format!("{name} from {from}: logged in"));
                 login
