@@ -92,8 +92,21 @@ impl Executor {
         {
             self.created_id = id.to_owned();
         }
+        if response.status.is_success() {
+            self.wait_for_recorded_exit(&target);
+        }
         self.previous_body = response.body;
         Ok(result)
+    }
+
+    /// Docker responds to a kill or a stop before its list of containers shows the exit. An inspection waits for the
+    /// container's lock, which Docker holds until then.
+    fn wait_for_recorded_exit(&self, target: &str) {
+        let path = target.split_once('?').map_or(target, |(path, _query)| path);
+        if let [_, _version, "containers", container, "kill" | "stop"] = path.split('/').collect::<Vec<_>>()[..] {
+            // The container may have removed itself.
+            let _gone = self.get(&format!("/containers/{container}/json"));
+        }
     }
 
     fn substitute(&self, text: &str) -> String {
