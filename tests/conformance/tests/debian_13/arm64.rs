@@ -88,7 +88,9 @@ fn is_served_by(World { lab, .. }: &World, nodes: &[&str], machine: &str) -> Res
     ensure!(errors.trim().is_empty(), "{errors}");
     for address in [lab.node(1).address(), lab.node(2).address(), Guest::ADDRESS.to_owned()] {
         let resolve = format!("mixed.test:443:{address}");
-        let response = lab.outside_ok(&["curl", "-sSk", "-m", "60", "--resolve", &resolve, "https://mixed.test/"])?;
+        let request = ["curl", "-sSk", "-m", "60", "--resolve", &resolve, "https://mixed.test/"];
+        // A node starts its proxy for the swarm's first route, which takes the emulated one longer than the deploy.
+        let response = wait::until("the node's proxy", || lab.outside_ok(&request))?;
         ensure!(response == machine, "through {address}: {response}");
     }
     Ok(())
