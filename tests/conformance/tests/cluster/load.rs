@@ -8,7 +8,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 const THREADS: usize = 4;
 /// Request timeout on a machine of normal speed.
@@ -82,7 +82,8 @@ impl Load {
                         failed.fetch_add(1, Ordering::Relaxed);
                         let mut failures = failures.lock().unwrap();
                         if failures.len() < FAILURES_MAX {
-                            failures.push(format!("request {}: {error:#}", done.load(Ordering::Relaxed)));
+                            let number = done.load(Ordering::Relaxed);
+                            failures.push(format!("request {number} at {}: {error:#}", time_of_day()));
                         }
                     }
                     done.fetch_add(1, Ordering::Relaxed);
@@ -146,4 +147,11 @@ fn ask(stream: &mut TcpStream, request: &[u8]) -> Result<bool> {
     let response = String::from_utf8_lossy(&response);
     ensure!(response.starts_with("HTTP/1.1 200 "), "answer {response:?}");
     Ok(response.contains("Connection: keep-alive"))
+}
+
+/// Returns the time in UTC, as in the daemons' logs, so that a failure can be matched with its cause.
+fn time_of_day() -> String {
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+    let seconds = now.as_secs();
+    format!("{:02}:{:02}:{:02}.{:03}", seconds / 3600 % 24, seconds / 60 % 60, seconds % 60, now.subsec_millis())
 }
