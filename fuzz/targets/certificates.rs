@@ -19,7 +19,7 @@ fuzz_target!(|text: &str| {
         assert_eq!(token.to_secret_string(), text.trim());
     }
     if let Ok(key) = text.parse::<UnlockKey>() {
-        assert_eq!(key.to_secret_string(), text);
+        assert_eq!(key.to_secret_string(), text.trim());
     }
     let subject = NodeCertificateSubject { node_id: "n".into(), role: Role::Worker, cluster_id: "c".into() };
     let _ = AUTHORITY.sign_csr(text, &subject, NOW, Duration::from_secs(7200));
