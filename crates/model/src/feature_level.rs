@@ -14,7 +14,7 @@ impl FeatureLevel {
     /// The `major.minor` version of skep's first release, whose nodes do not report their feature level.
     pub const FIRST: Self = Self(0, 1);
     /// The feature level (major and minor version) of this binary.
-    pub const OWN: Self = Self(0, 4);
+    pub const OWN: Self = Self(0, 5);
     /// The first skep version in which nodes report their images and volumes, and managers read the `skep.*` service
     /// labels.
     pub const INVENTORIES: Self = Self(0, 3);
