@@ -372,6 +372,9 @@ pub struct ContainerInfo {
     pub hosts_path: String,
     pub resolv_conf_path: String,
     pub sandbox_key: String,
+    /// The start time, in clock ticks since the boot, of the process whose PID is part of `sandbox_key`.
+    #[stored(sparse)]
+    pub sandbox_start_ticks: u64,
     pub restart_count: u32,
     /// The last stop was asked for by a user, so `unless-stopped` does not restart it.
     pub manually_stopped: bool,

@@ -135,8 +135,12 @@ pub struct DesiredEndpoint {
     pub id: EndpointId,
     pub network: NetworkId,
     pub container: ContainerId,
-    /// Path of the container's network namespace (a bind mount made by the engine).
+    /// Path of the container's network namespace: `/proc/PID/ns/net` of its shim.
     pub netns: PathBuf,
+    /// The shim's start time in clock ticks since the boot, which tells it from a later process with the same PID. It is
+    /// 0 from a daemon before 0.5.
+    #[serde(default)]
+    pub netns_start_ticks: u64,
     /// Name inside the namespace (`eth0`).
     pub interface: String,
     pub addresses: Vec<IpNet>,

@@ -2,6 +2,7 @@
 //! agent. It is validated and persisted, so that netd can resume on its own after being killed.
 
 use crate::backend_health::BackendHealth;
+use crate::kernel::netns::ContainerNamespace;
 use crate::kernel_state::SysctlChanges;
 use crate::kernel_state::{FORWARDING_IPV4, FORWARDING_IPV6};
 use crate::nft::expression::IpFamily;
@@ -70,7 +71,17 @@ pub struct Ipv6RelayPort {
     pub relay_port: u16,
 }
 
+/// Returns the network namespace of an endpoint's container.
+pub fn endpoint_namespace(endpoint: &DesiredEndpoint) -> ContainerNamespace {
+    ContainerNamespace { path: endpoint.netns.clone(), start_ticks: endpoint.netns_start_ticks }
+}
+
 impl DesiredState {
+    /// Finds the namespace of the connected container that has this path.
+    pub fn container_namespace(&self, path: &Path) -> Option<ContainerNamespace> {
+        self.local.endpoints.iter().find(|endpoint| endpoint.netns == path).map(endpoint_namespace)
+    }
+
     /// Returns the endpoint through which the routing mesh reaches a container.
     pub fn gateway_bridge_endpoint(&self, container: &ContainerId) -> Option<&DesiredEndpoint> {
         let is_bridge = |id| self.network(id).is_some_and(|network| matches!(network.kind, NetworkKind::Bridge { .. }));

@@ -274,6 +274,7 @@ mod tests {
                 network: NetworkId("n".into()),
                 container: ContainerId("c".into()),
                 netns: "/ns".into(),
+                netns_start_ticks: 0,
                 interface: "eth0".into(),
                 addresses: addresses.iter().map(|address| address.parse().unwrap()).collect(),
                 mac: [2, 0, 0, 0, 0, 1],

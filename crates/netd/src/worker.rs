@@ -5,7 +5,7 @@ use crate::NetdConfig;
 use crate::desired_kernel_state::{
     HALF_CLOSED_TIMEOUT_DEFAULT_S, HALF_CLOSED_TIMEOUT_S, HostNetworkProperties, UnderlayLink,
 };
-use crate::desired_state::DesiredState;
+use crate::desired_state::{DesiredState, endpoint_namespace};
 use crate::desired_state::state_files::StateFiles;
 use crate::dns::DnsResolvers;
 use crate::ipv6_relays::Ipv6Relays;
@@ -167,6 +167,7 @@ impl ReconcileWorker {
             last_check: Instant::now(),
             last_check_took: Duration::ZERO,
         };
+        worker.update_container_namespaces();
         // The previous netd already had DNAT rules for these destinations.
         worker.udp_destinations = worker.compute_desired_kernel_state().udp_destinations;
         worker.reconcile_kernel_state(ReconcileScope::Everything, ReconcileCause::Drift);
@@ -243,6 +244,8 @@ impl ReconcileWorker {
             ReconcilerCommand::SyncLocal(state, reply) => send_reply(reply, self.replace_local_state(state)),
             ReconcilerCommand::PutNetwork(network, reply) => send_reply(reply, self.put_network(network)),
             ReconcilerCommand::RemoveNetwork(id, reply) => send_reply(reply, self.remove_network(&id)),
+            // The engine has undone a start whose request timed out.
+            ReconcilerCommand::Connect(_, reply) if reply.is_closed() => return false,
             ReconcilerCommand::Connect(request, reply) => send_reply(reply, self.connect_container(&request)),
             ReconcilerCommand::Disconnect(id, reply) => {
                 self.remove_exited_containers_from_backends(&[id.clone()].into());
@@ -284,6 +287,7 @@ impl ReconcileWorker {
         let paths: BTreeSet<PathBuf> = state.endpoints.iter().map(|endpoint| endpoint.netns.clone()).collect();
         self.try_edit_desired_state(|desired| desired.replace_local_state(state))?;
         self.files.mark_local_state_recovered();
+        self.update_container_namespaces();
         for path in paths {
             if let Ok(Some(inode)) = self.kernel.namespace_inode(&path) {
                 self.with_desired_state_mut(|desired| desired.namespaces.insert(path, inode));
@@ -292,6 +296,12 @@ impl ReconcileWorker {
         // Failures are retried later instead of returned, because the daemon must be able to start.
         self.reconcile_kernel_state(ReconcileScope::Everything, ReconcileCause::Edit);
         self.save_local_state()
+    }
+
+    /// Must be called after endpoints were added. Removed ones may stay, since their links still have to be deleted.
+    fn update_container_namespaces(&mut self) {
+        let desired = self.desired.read().unwrap_or_else(PoisonError::into_inner);
+        self.kernel.set_container_namespaces(desired.local.endpoints.iter().map(endpoint_namespace));
     }
 
     fn put_network(&mut self, network: DesiredNetwork) -> Result<()> {
@@ -369,7 +379,8 @@ impl ReconcileWorker {
         if !is_wanted || self.resolvers.is_running_in_namespace(path) {
             return Ok(());
         }
-        let taken = self.resolvers.start_in_namespace(path, port)?;
+        let namespace = self.with_desired_state(|desired| desired.container_namespace(path));
+        let taken = self.resolvers.start_in_namespace(&namespace.ok_or(std::io::ErrorKind::NotFound)?, port)?;
         if port != Some(taken) {
             self.with_desired_state_mut(|desired| desired.resolver_ports.insert(path.clone(), taken));
         }

@@ -6,6 +6,7 @@ mod common;
 
 use common::{HOST, Lab, Namespace, OUTSIDE, bridge_network, connect_request, endpoint, port};
 use skep_model::network::Protocol;
+use skep_model::network_state::{DesiredEndpoint, LocalNetState};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
@@ -163,4 +164,46 @@ async fn an_unreadable_swarm_section_is_not_awaited_outside_a_swarm() {
     lab.restart_netd_damaged(&["netd.cluster"]);
     lab.wait_converged().await;
     assert_eq!(lab.outside.get(HOST, 8080).unwrap(), format!("web {OUTSIDE}"));
+}
+
+/// Returns an endpoint of an ended container, whose PID now belongs to the process of `successor`.
+fn endpoint_of_previous_process(last: u8, successor: &Namespace) -> DesiredEndpoint {
+    let mut ended = endpoint(1, last, &successor.path());
+    ended.netns_start_ticks -= 1;
+    ended
+}
+
+#[tokio::test]
+async fn the_namespace_of_a_later_process_with_the_same_pid_is_not_changed() {
+    let lab = Lab::new();
+    lab.client.put_network(bridge_network(1)).await.unwrap();
+    let stranger = Namespace::new();
+    stranger.run("ip link add eth0 type veth peer name other; ip address add 192.0.2.9/24 dev eth0");
+    let state = || stranger.run("ip -br link; ip -br address; ip route; nft list ruleset; ss -Hltu");
+    let before = state();
+
+    let ended = endpoint_of_previous_process(2, &stranger);
+    let refusal = lab.client.connect_container(connect_request(vec![ended.clone()])).await.unwrap_err();
+    assert!(refusal.message.ends_with("does not exist"), "{refusal}");
+    assert_eq!(state(), before);
+
+    // A restarted daemon lists a container that ends before netd gets to it.
+    let resolvers = [(ended.netns.clone(), Default::default())].into();
+    let local =
+        LocalNetState { networks: vec![bridge_network(1)], endpoints: vec![ended], resolvers, ..Default::default() };
+    lab.client.replace_local_state(local).await.unwrap();
+    assert_eq!(state(), before);
+}
+
+#[tokio::test]
+async fn a_container_inherits_no_endpoint_from_an_earlier_one_with_the_same_pid() {
+    let lab = Lab::new();
+    let web = Namespace::new();
+    let endpoints = vec![endpoint_of_previous_process(2, &web)];
+    let local = LocalNetState { networks: vec![bridge_network(1)], endpoints, ..Default::default() };
+    lab.client.replace_local_state(local).await.unwrap();
+    lab.client.connect_container(connect_request(vec![endpoint(1, 3, &web.path())])).await.unwrap();
+    lab.wait_converged().await;
+    let addresses = web.run("ip -br address");
+    assert!(addresses.contains("172.30.1.3/") && !addresses.contains("172.30.1.2/"), "{addresses}");
 }

@@ -31,6 +31,8 @@ const EXIT_CODE_LOST: i32 = 137;
 /// to launch it. Dropping this makes the shim exit.
 pub(crate) struct ShimAwaitingStart {
     pub(crate) pid: u32,
+    /// The shim's start time in clock ticks since the boot.
+    pub(crate) start_ticks: u64,
     channel: BufReader<UnixStream>,
 }
 
@@ -58,13 +60,17 @@ pub(crate) async fn spawn_shim(program: &ShimBinary, run_dir: &Path, config: &Sh
     command.arg0("skep").arg("shim").arg(run_dir).stdin(Stdio::from(std::os::fd::OwnedFd::from(theirs)));
     command.stdout(program.monitor_binary_as_stdio()?).stderr(stderr_file);
     let mut child = Command::from(command).spawn().map_err(|e| Error::internal(format!("start shim: {e}")))?;
+    // Read before the shim can be reaped, while its PID is certainly its own.
+    let start_ticks = child.id().and_then(process::process_start_time_ticks);
     // The shim is our child until the engine exits, so it must be reaped.
     tokio::spawn(async move {
         let _ = child.wait().await;
     });
     let mut channel = BufReader::new(UnixStream::from_std(ours)?);
-    match read_start_report(&mut channel).await? {
-        Some(ShimToEngineStartupMessage::Ready { pid }) => Ok(ShimAwaitingStart { pid, channel }),
+    match (read_start_report(&mut channel).await?, start_ticks) {
+        (Some(ShimToEngineStartupMessage::Ready { pid }), Some(start_ticks)) => {
+            Ok(ShimAwaitingStart { pid, start_ticks, channel })
+        }
         _ => Err(Error::internal(format!("failed to create shim task: {}", read_shim_stderr(run_dir)))),
     }
 }

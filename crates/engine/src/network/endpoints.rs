@@ -21,7 +21,7 @@ use skep_model::task::SERVICE_ID_LABEL;
 use skep_model::{Error, ErrorKind, Result};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::path::Path;
+use std::path::PathBuf;
 use std::sync::Once;
 
 /// The network setup of a container, valid from its start until it exits: its reserved addresses and host ports, and
@@ -162,6 +162,7 @@ impl NetworkManager {
         info: &ContainerInfo,
         plan: &ContainerNetworkSetup,
         shim_pid: u32,
+        shim_start_ticks: u64,
     ) -> Result<()> {
         if plan.endpoints.is_empty() {
             return Ok(());
@@ -169,7 +170,9 @@ impl NetworkManager {
         let mut with_plan = info.clone();
         with_plan.endpoints.clone_from(&plan.endpoints);
         with_plan.ports.clone_from(&plan.ports);
-        let request = self.build_netd_connect_request(&with_plan, Path::new(&netns_path(shim_pid)));
+        with_plan.sandbox_key = netns_path(shim_pid);
+        with_plan.sandbox_start_ticks = shim_start_ticks;
+        let request = self.build_netd_connect_request(&with_plan);
         self.netd.connect_container(request).await.map_err(|error| match error.kind {
             ErrorKind::Conflict => port_publish_error(&self.lock_state(), info, &plan.endpoints, &error.message),
             _ => error,
@@ -195,9 +198,9 @@ impl NetworkManager {
         state.records.get(network).map_or(DEFAULT_PREFIX, |record| interface_prefix(&record.spec)).to_owned()
     }
 
-    /// Builds the request that asks the network daemon to create a container's endpoints in the namespace `netns`. They
+    /// Builds the request that asks the network daemon to create a container's endpoints in its namespace. They
     /// are listed in the order of their interfaces, `eth0` first.
-    pub(crate) fn build_netd_connect_request(&self, info: &ContainerInfo, netns: &Path) -> ConnectContainerRequest {
+    pub(crate) fn build_netd_connect_request(&self, info: &ContainerInfo) -> ConnectContainerRequest {
         let order = endpoints_in_interface_order(info, &info.endpoints);
         let main =
             select_default_route_endpoint(&self.lock_state(), info, &info.endpoints).map(|(name, _)| name.to_owned());
@@ -216,7 +219,7 @@ impl NetworkManager {
                 let interface = requested_interface_name(&attachment.config)
                     .map_or_else(|| free_interface_name(&prefix, number, &requested), str::to_owned);
                 *number += 1;
-                let mut endpoint = build_desired_endpoint(info, attachment, netns, interface, is_main);
+                let mut endpoint = build_desired_endpoint(info, attachment, interface, is_main);
                 endpoint.ports.iter_mut().for_each(|port| port.relayed = self.config.defaults.relays_ports);
                 Some(endpoint)
             })
@@ -339,7 +342,6 @@ pub(crate) fn netns_path(shim_pid: u32) -> String {
 fn build_desired_endpoint(
     info: &ContainerInfo,
     attachment: &EndpointInfo,
-    netns: &Path,
     interface: String,
     is_main: bool,
 ) -> DesiredEndpoint {
@@ -359,7 +361,8 @@ fn build_desired_endpoint(
         id: attachment.endpoint_id.clone(),
         network: attachment.network_id.clone(),
         container: info.id.clone(),
-        netns: netns.to_owned(),
+        netns: PathBuf::from(&info.sandbox_key),
+        netns_start_ticks: info.sandbox_start_ticks,
         sysctls: requested_sysctls(&attachment.config, &interface).unwrap_or_default(),
         interface,
         addresses: addresses.collect(),

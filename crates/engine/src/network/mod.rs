@@ -169,7 +169,7 @@ impl NetworkManager {
             if !info.state.status.is_running() || info.sandbox_key.is_empty() {
                 continue;
             }
-            let request = self.build_netd_connect_request(info, Path::new(&info.sandbox_key));
+            let request = self.build_netd_connect_request(info);
             if let (Some(resolver), Some(endpoint)) = (request.resolver, request.endpoints.first()) {
                 state.resolvers.insert(endpoint.netns.clone(), resolver);
             }

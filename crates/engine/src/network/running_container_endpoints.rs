@@ -36,7 +36,7 @@ impl NetworkManager {
         let attachment = self.lock_state().reserve_endpoint_addresses(info, name, requested)?;
         let mut with_endpoint = info.clone();
         with_endpoint.endpoints.insert(name.to_owned(), attachment.clone());
-        let mut request = self.build_netd_connect_request(&with_endpoint, Path::new(&info.sandbox_key));
+        let mut request = self.build_netd_connect_request(&with_endpoint);
         let present: Vec<String> = info.endpoints.values().map(|attachment| attachment.endpoint_id.0.clone()).collect();
         request.endpoints.retain(|endpoint| !present.contains(&endpoint.id.0));
         // An existing endpoint keeps the default route, unless the new one has a higher priority.
@@ -90,7 +90,7 @@ impl NetworkManager {
                 settled.ports = reserve_ports(&mut state, info, &info.endpoints)?;
             }
         }
-        let mut request = self.build_netd_connect_request(&settled, Path::new(&info.sandbox_key));
+        let mut request = self.build_netd_connect_request(&settled);
         request.endpoints.retain(|endpoint| endpoint.default_route);
         let outcome = if request.endpoints.is_empty() { Ok(()) } else { self.netd.connect_container(request).await };
         let held = if outcome.is_ok() { &settled.ports } else { &info.ports };

@@ -58,6 +58,7 @@ mod tests {
             network: network.to_owned().into(),
             container: container.to_owned().into(),
             netns: "/n".into(),
+            netns_start_ticks: 0,
             interface: "eth0".into(),
             addresses: vec![address.parse().unwrap()],
             mac: [2, 0, 0, 0, 0, 1],

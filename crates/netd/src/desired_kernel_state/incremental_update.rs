@@ -264,6 +264,7 @@ mod tests {
             container: ContainerId(format!("c{task}")),
             network: bridge.id.clone(),
             netns: PathBuf::from("/nowhere"),
+            netns_start_ticks: 0,
             interface: "eth1".into(),
             addresses: vec![format!("172.18.0.{}/16", task + 2).parse().unwrap()],
             mac: [2, 0, 0, 0, 0, task],

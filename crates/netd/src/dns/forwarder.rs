@@ -3,13 +3,12 @@
 
 use super::message::{DnsTransport, REPLY_CODE_MASK, build_servfail_response, query_name};
 use super::query_dedup::InFlightQueries;
-use crate::kernel::netns::NetworkNamespace;
+use crate::kernel::netns::ContainerNamespace;
 use crate::socket_helpers;
 use skep_model::network::Protocol;
 use skep_model::resolv_conf::{NameServer, ResolvConf};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
-use std::path::{Path, PathBuf};
 use std::sync::{Arc, Once};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -44,7 +43,7 @@ pub enum UpstreamServers {
     /// The host's servers, which may be reachable only from the host's namespace.
     Host,
     /// A container's own servers, which may be reachable only from its namespace.
-    Container { servers: Vec<IpAddr>, namespace: PathBuf },
+    Container { servers: Vec<IpAddr>, namespace: ContainerNamespace },
 }
 
 /// Forwards a query and returns the upstream response, or SERVFAIL.
@@ -93,10 +92,10 @@ async fn query_upstreams(query: &[u8], upstream: &UpstreamServers, transport: Dn
 async fn query_server(
     query: Arc<[u8]>,
     server: SocketAddr,
-    namespace: Option<Arc<PathBuf>>,
+    namespace: Option<Arc<ContainerNamespace>>,
     transport: DnsTransport,
 ) -> Option<Vec<u8>> {
-    let namespace = namespace.as_ref().map(|path| path.as_path());
+    let namespace = namespace.as_deref();
     let reply = match transport {
         DnsTransport::Udp => query_udp(&query, server, namespace).await,
         DnsTransport::Tcp => query_tcp(&query, server, namespace).await,
@@ -139,15 +138,15 @@ fn name_server_addresses(file: &ResolvConf, number_of: impl Fn(&str) -> Option<u
 }
 
 /// Creates a socket inside `namespace`. A socket stays in the namespace it was created in.
-fn socket_in_namespace<T>(namespace: Option<&Path>, make: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+fn socket_in_namespace<T>(namespace: Option<&ContainerNamespace>, make: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     match namespace {
-        Some(path) => NetworkNamespace::open(path)?.ok_or(io::ErrorKind::NotFound)?.run_inside_netns(make),
+        Some(namespace) => namespace.open()?.ok_or(io::ErrorKind::NotFound)?.run_inside_netns(make),
         None => make(),
     }
 }
 
 /// Sends a query over UDP. Each query uses a new socket, whose random port guards against spoofed responses.
-async fn query_udp(query: &[u8], server: SocketAddr, namespace: Option<&Path>) -> io::Result<Vec<u8>> {
+async fn query_udp(query: &[u8], server: SocketAddr, namespace: Option<&ContainerNamespace>) -> io::Result<Vec<u8>> {
     let any = if server.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
     let socket = socket_in_namespace(namespace, || {
         socket_helpers::bind_exclusive(Protocol::Udp, SocketAddr::new(any, 0), None)
@@ -178,7 +177,7 @@ async fn query_udp(query: &[u8], server: SocketAddr, namespace: Option<&Path>) -
     }
 }
 
-async fn query_tcp(query: &[u8], server: SocketAddr, namespace: Option<&Path>) -> io::Result<Vec<u8>> {
+async fn query_tcp(query: &[u8], server: SocketAddr, namespace: Option<&ContainerNamespace>) -> io::Result<Vec<u8>> {
     let make = if server.is_ipv4() { TcpSocket::new_v4 } else { TcpSocket::new_v6 };
     let mut stream = socket_in_namespace(namespace, make)?.connect(server).await?;
     let length = u16::try_from(query.len()).map_err(|_| io::ErrorKind::InvalidInput)?;

@@ -219,6 +219,7 @@ mod tests {
                 network: NetworkId("a".into()),
                 container: ContainerId(last.to_string()),
                 netns: "/one".into(),
+                netns_start_ticks: 0,
                 interface: "eth0".into(),
                 addresses: vec![format!("10.0.0.{last}/24").parse().unwrap()],
                 mac: [2; 6],

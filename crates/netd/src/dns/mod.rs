@@ -10,7 +10,7 @@ mod server;
 mod test_fixture;
 
 use crate::desired_state::DesiredState;
-use crate::kernel::netns::NetworkNamespace;
+use crate::kernel::netns::ContainerNamespace;
 use crate::rules::dns_redirect::ADDRESS;
 use crate::socket_helpers;
 use skep_model::network::Protocol;
@@ -77,17 +77,17 @@ impl DnsResolvers {
     ///
     /// # Errors
     /// `NotFound` if the namespace is gone, otherwise the system call's error.
-    pub fn start_in_namespace(&mut self, path: &Path, preferred: Option<u16>) -> io::Result<u16> {
-        let namespace = NetworkNamespace::open(path)?.ok_or(io::ErrorKind::NotFound)?;
+    pub fn start_in_namespace(&mut self, container: &ContainerNamespace, preferred: Option<u16>) -> io::Result<u16> {
+        let namespace = container.open()?.ok_or(io::ErrorKind::NotFound)?;
         let (udp, tcp) = namespace.run_inside_netns(|| {
             // A socket bound while loopback is down would respond from another address.
             crate::kernel::namespace_handle::bring_loopback_up()?;
             bind_preferred_or_free_port(preferred)
         })?;
         let port = udp.local_addr()?.port();
-        let view = server::ContainerDnsResolver::new(self.desired.clone(), path.to_owned(), self.counters.clone());
+        let view = server::ContainerDnsResolver::new(self.desired.clone(), container.clone(), self.counters.clone());
         let task = self.runtime.spawn(server::serve_dns(view, udp, tcp));
-        self.open.insert(path.to_owned(), ResolverTask(task));
+        self.open.insert(container.path.clone(), ResolverTask(task));
         Ok(port)
     }
 

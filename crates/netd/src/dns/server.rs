@@ -4,11 +4,11 @@ use super::QueryCounters;
 use super::forwarder::{UpstreamServers, forward_query};
 use super::message::{DnsTransport, QueryOutcome, build_servfail_response, handle_query, is_nxdomain};
 use crate::desired_state::DesiredState;
+use crate::kernel::netns::ContainerNamespace;
 use crate::rules::dns_redirect::ADDRESS;
 use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
@@ -35,14 +35,14 @@ const ERROR_PAUSE: Duration = Duration::from_millis(100);
 #[derive(Clone)]
 pub(super) struct ContainerDnsResolver {
     desired: Arc<RwLock<DesiredState>>,
-    namespace: PathBuf,
+    namespace: ContainerNamespace,
     counters: Arc<QueryCounters>,
     share: Arc<Mutex<TokenBucket>>,
     is_slowed: Arc<AtomicBool>,
 }
 
 impl ContainerDnsResolver {
-    pub(super) fn new(desired: Arc<RwLock<DesiredState>>, namespace: PathBuf, counters: Arc<QueryCounters>) -> Self {
+    pub(super) fn new(desired: Arc<RwLock<DesiredState>>, namespace: ContainerNamespace, counters: Arc<QueryCounters>) -> Self {
         let share = Arc::new(Mutex::new(TokenBucket::new_full(Instant::now())));
         Self { desired, namespace, counters, share, is_slowed: Arc::default() }
     }
@@ -51,7 +51,7 @@ impl ContainerDnsResolver {
     async fn wait_for_rate_limit(&self) {
         while !self.share.lock().unwrap_or_else(PoisonError::into_inner).try_take(Instant::now()) {
             if !self.is_slowed.swap(true, Ordering::Relaxed) {
-                let namespace = self.namespace.display();
+                let namespace = self.namespace.path.display();
                 tracing::info!(%namespace, "a container sends more than {QUERIES_PER_SECOND_MAX} DNS queries a second and is rate-limited");
             }
             tokio::time::sleep(RATE_LIMIT_PAUSE).await;
@@ -60,7 +60,7 @@ impl ContainerDnsResolver {
 
     fn handle_query(&self, query: &[u8], transport: DnsTransport) -> QueryOutcome {
         let desired = self.desired.read().unwrap_or_else(PoisonError::into_inner);
-        let outcome = handle_query(&desired, &self.namespace, query, transport);
+        let outcome = handle_query(&desired, &self.namespace.path, query, transport);
         self.counters.queries.fetch_add(1, Ordering::Relaxed);
         if outcome == QueryOutcome::Ignore {
             self.counters.malformed.fetch_add(1, Ordering::Relaxed);
@@ -74,7 +74,7 @@ impl ContainerDnsResolver {
 
     fn upstream_servers(&self) -> UpstreamServers {
         let desired = self.desired.read().unwrap_or_else(PoisonError::into_inner);
-        let given = desired.local.resolvers.get(&self.namespace).into_iter().flat_map(|resolver| &resolver.upstream);
+        let given = desired.local.resolvers.get(&self.namespace.path).into_iter().flat_map(|resolver| &resolver.upstream);
         // Skip the embedded resolver's own address, which would loop.
         let servers: Vec<_> = given.copied().filter(|server| *server != ADDRESS).collect();
         if servers.is_empty() {
@@ -84,7 +84,7 @@ impl ContainerDnsResolver {
     }
 
     async fn query_upstream(&self, query: &[u8], may_be_ours: bool, transport: DnsTransport) -> Vec<u8> {
-        let span = tracing::debug_span!("forward_dns", namespace = %self.namespace.display());
+        let span = tracing::debug_span!("forward_dns", namespace = %self.namespace.path.display());
         let reply = forward_query(query, &self.upstream_servers(), transport).instrument(span).await;
         // Turn NXDOMAIN into SERVFAIL: clients retry after a failure but trust a denial.
         if may_be_ours && is_nxdomain(&reply) { build_servfail_response(query) } else { reply }

@@ -57,6 +57,7 @@ fn test_endpoint(network: &str, namespace: &str, address: &str, names: &[&str]) 
         network: NetworkId(network.into()),
         container: ContainerId(namespace.into()),
         netns: namespace.into(),
+        netns_start_ticks: 0,
         interface: "eth0".into(),
         addresses: vec![format!("{address}/24").parse().unwrap()],
         mac: [2; 6],

@@ -7,7 +7,7 @@ use crate::kernel::conntrack::{self, StaleFlowFilter};
 use crate::kernel::deferred_cleanup::DeferredCleanupQueue;
 use crate::kernel::namespace_handle::NamespaceHandle;
 use crate::kernel::netlink::NetlinkRequest;
-use crate::kernel::netns::NetworkNamespace;
+use crate::kernel::netns::{ContainerNamespace, NetworkNamespace};
 use crate::kernel::{
     fdb_and_neighbours, ip_address, ipvs, link_dump, link_requests, nft, policy_routing, read_state, route, sysctl,
     xfrm,
@@ -36,6 +36,8 @@ pub struct KernelNetworkHandle {
     /// Handles of the open network namespaces other than the host's. A container's handle is closed after each request,
     /// because it would otherwise keep a dead container's namespace alive.
     others: BTreeMap<NamespaceId, NamespaceHandle>,
+    /// The namespaces of the connected containers, by path. No other container's namespace is opened.
+    containers: BTreeMap<PathBuf, ContainerNamespace>,
     later: DeferredCleanupQueue,
 }
 
@@ -54,7 +56,12 @@ impl KernelNetworkHandle {
     pub fn open(overlay_directory: PathBuf) -> io::Result<Self> {
         let host = NamespaceHandle::open_host()?;
         let later = DeferredCleanupQueue::start()?;
-        Ok(Self { host, overlay_directory, encrypted: false, others: BTreeMap::new(), later })
+        Ok(Self { host, overlay_directory, encrypted: false, others: BTreeMap::new(), containers: BTreeMap::new(), later })
+    }
+
+    /// Replaces the list of the containers' namespaces that may be opened.
+    pub fn set_container_namespaces(&mut self, namespaces: impl Iterator<Item = ContainerNamespace>) {
+        self.containers = namespaces.map(|namespace| (namespace.path.clone(), namespace)).collect();
     }
 
     /// Reads the state of every namespace in `wanted`.
@@ -208,7 +215,7 @@ impl KernelNetworkHandle {
     /// # Errors
     /// A system call failed.
     pub fn namespace_inode(&self, path: &std::path::Path) -> io::Result<Option<u64>> {
-        NetworkNamespace::open(path)?.map(|namespace| namespace.inode()).transpose()
+        self.open_namespace_file(&NamespaceId::Container(path.to_owned()))?.map(|namespace| namespace.inode()).transpose()
     }
 
     /// Reads a namespace's IPVS table, or returns `None` if the namespace or IPVS is missing.
@@ -232,6 +239,13 @@ impl KernelNetworkHandle {
         }
     }
 
+    fn open_namespace_file(&self, id: &NamespaceId) -> io::Result<Option<NetworkNamespace>> {
+        match id {
+            NamespaceId::Container(path) => self.containers.get(path).map_or(Ok(None), ContainerNamespace::open),
+            NamespaceId::Host | NamespaceId::Overlay(_) => NetworkNamespace::open(&self.namespace_path(id)),
+        }
+    }
+
     fn list_overlay_namespaces(&self) -> io::Result<Vec<NamespaceId>> {
         let entries = match std::fs::read_dir(&self.overlay_directory) {
             Ok(entries) => entries,
@@ -251,8 +265,8 @@ impl KernelNetworkHandle {
             self.close_namespace(id);
         }
         if !self.others.contains_key(id) {
-            let Some(netns) = NamespaceHandle::open(&path)? else { return Ok(None) };
-            self.others.insert(id.clone(), netns);
+            let Some(namespace) = self.open_namespace_file(id)? else { return Ok(None) };
+            self.others.insert(id.clone(), NamespaceHandle::open(namespace)?);
         }
         Ok(self.others.get_mut(id))
     }
@@ -428,7 +442,7 @@ impl KernelNetworkHandle {
         mode: MacvlanOrIpvlanMode,
     ) -> io::Result<()> {
         let gone = || io::Error::new(io::ErrorKind::NotFound, "the container's namespace is gone");
-        let target = NetworkNamespace::open(&self.namespace_path(id))?.ok_or_else(gone)?;
+        let target = self.open_namespace_file(id)?.ok_or_else(gone)?;
         self.host.clear_link_index_cache();
         let parent_index =
             self.host.link_index(parent).map_err(|error| io::Error::other(format!("link {parent}: {error}")))?;
@@ -469,7 +483,7 @@ impl KernelNetworkHandle {
         let target = match id {
             NamespaceId::Host => None,
             NamespaceId::Overlay(_) | NamespaceId::Container(_) => Some(
-                NetworkNamespace::open(&self.namespace_path(id))?
+                self.open_namespace_file(id)?
                     .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the overlay's namespace is gone"))?,
             ),
         };

@@ -32,14 +32,13 @@ impl NamespaceHandle {
         Ok(Self { namespace: None, route, netfilter, flows: None, indices: BTreeMap::new() })
     }
 
-    /// Opens a handle to the namespace at `path`, or returns `None` if the namespace is gone.
+    /// Opens a handle to a namespace.
     ///
     /// # Errors
     /// The namespace cannot be entered.
-    pub fn open(path: &Path) -> io::Result<Option<Self>> {
-        let Some(namespace) = NetworkNamespace::open(path)? else { return Ok(None) };
+    pub fn open(namespace: NetworkNamespace) -> io::Result<Self> {
         let (route, netfilter) = namespace.run_inside_netns(open_netlink_sockets)?;
-        Ok(Some(Self { namespace: Some(namespace), route, netfilter, flows: None, indices: BTreeMap::new() }))
+        Ok(Self { namespace: Some(namespace), route, netfilter, flows: None, indices: BTreeMap::new() })
     }
 
     /// Returns whether `path` refers to this namespace.

@@ -2,11 +2,13 @@
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
+use procfs::FromRead;
+use procfs::process::Stat;
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Path of the calling thread's network namespace.
 pub const OWN: &str = "/proc/thread-self/ns/net";
@@ -19,7 +21,7 @@ pub struct NetworkNamespace {
 }
 
 impl NetworkNamespace {
-    /// Opens the network namespace at `path`.
+    /// Opens the network namespace at `path`. To change that of a container, use [`ContainerNamespace::open`].
     ///
     /// Returns `None` if the path does not exist, is no longer a namespace (an unmounted bind mount leaves a plain
     /// file), or refers to the caller's own namespace.
@@ -37,8 +39,6 @@ impl NetworkNamespace {
         let kind = nix::sys::statfs::fstatfs(&file)?.filesystem_type().0;
         let namespace = Self { file };
         let is_foreign = kind == NSFS_MAGIC && namespace.inode()? != std::fs::metadata(OWN)?.ino();
-        // After PID reuse the path may refer to another process's namespace, in the worst case the host's, where
-        // configuring a container endpoint would do harm.
         Ok(is_foreign.then_some(namespace))
     }
 
@@ -96,6 +96,39 @@ impl NetworkNamespace {
 
     pub fn raw_fd(&self) -> RawFd {
         self.file.as_raw_fd()
+    }
+}
+
+/// Names a container's network namespace through a process that is in it. The path alone is not enough, because the
+/// kernel reuses both the PID and the namespace's inode number once the container has ended.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ContainerNamespace {
+    /// `/proc/PID/ns/net`.
+    pub path: PathBuf,
+    /// The process's start time in clock ticks since the boot. It is not checked if it is 0.
+    pub start_ticks: u64,
+}
+
+impl ContainerNamespace {
+    /// Opens the namespace, or returns `None` if the process has ended.
+    ///
+    /// # Errors
+    /// The path cannot be opened for another reason.
+    pub fn open(&self) -> io::Result<Option<NetworkNamespace>> {
+        let Some(namespace) = NetworkNamespace::open(&self.path)? else { return Ok(None) };
+        // Checked after opening: a process that is still there had the PID all along.
+        Ok((self.start_ticks == 0 || self.present_start_ticks()? == Some(self.start_ticks)).then_some(namespace))
+    }
+
+    /// Returns the start time of the process that has the PID now, if there is one.
+    fn present_start_ticks(&self) -> io::Result<Option<u64>> {
+        let Some(process) = self.path.ancestors().nth(2) else { return Ok(None) };
+        match std::fs::read(process.join("stat")) {
+            Ok(text) => Ok(Some(Stat::from_read(text.as_slice()).map_err(io::Error::other)?.starttime)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) if error.raw_os_error() == Some(nix::libc::ESRCH) => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 }
 

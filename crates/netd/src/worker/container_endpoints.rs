@@ -2,7 +2,7 @@
 
 use super::{ReconcileCause, ReconcileScope, ReconcileWorker};
 use crate::desired_kernel_state::{self, HostNftAndIpvsRules};
-use crate::desired_state::DesiredState;
+use crate::desired_state::{DesiredState, endpoint_namespace};
 use crate::ipv6_relays::Ipv6Relays;
 use crate::ipvs::table::IpvsServices;
 use crate::kernel::conntrack::StaleFlowFilter;
@@ -17,7 +17,7 @@ use skep_model::network_state::{
     ConnectContainerRequest, DesiredEndpoint, DesiredNetwork, DnsNamesByEndpoint, NetworkKind,
 };
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 impl ReconcileWorker {
     /// Connects all endpoints of one container, or none of them on failure.
@@ -37,6 +37,7 @@ impl ReconcileWorker {
         // An endpoint with any other changed setting is removed and created again.
         let is_replaced = |old: &DesiredEndpoint| request.endpoints.iter().any(|new| new.id == old.id && new != old);
         self.disconnect_endpoints_where(is_replaced)?;
+        self.disconnect_previous_holders_of_pid(request)?;
         self.require_encryption_support(request)?;
         self.require_mtu_fits_underlay(request)?;
         let ports: Vec<_> = request.endpoints.iter().flat_map(port_reservations::endpoint_host_ports).collect();
@@ -54,6 +55,18 @@ impl ReconcileWorker {
             return Err(error);
         }
         Ok(())
+    }
+
+    /// Removes the endpoints of an ended container whose shim had the PID that the request's has now. They would
+    /// otherwise be created in the new container, since both have the same path.
+    fn disconnect_previous_holders_of_pid(&mut self, request: &ConnectContainerRequest) -> Result<()> {
+        let Some(new) = request.endpoints.first() else { return Ok(()) };
+        if endpoint_namespace(new).open()?.is_none() {
+            return Err(missing_namespace_error(&new.netns));
+        }
+        self.disconnect_endpoints_where(|old| {
+            old.netns == new.netns && old.container != new.container && old.netns_start_ticks != new.netns_start_ticks
+        })
     }
 
     /// Changes a connected endpoint's default route or published ports, keeping its link and open connections.
@@ -119,9 +132,9 @@ impl ReconcileWorker {
 
     fn create_endpoints_in_kernel(&mut self, request: &ConnectContainerRequest) -> Result<()> {
         let namespaces: BTreeSet<PathBuf> = request.endpoints.iter().map(|endpoint| endpoint.netns.clone()).collect();
+        self.update_container_namespaces();
         for path in &namespaces {
-            let missing = || Error::not_found(format!("network namespace {} does not exist", path.display()));
-            let inode = self.kernel.namespace_inode(path)?.ok_or_else(missing)?;
+            let inode = self.kernel.namespace_inode(path)?.ok_or_else(|| missing_namespace_error(path))?;
             self.with_desired_state_mut(|desired| desired.namespaces.insert(path.clone(), inode));
             self.ensure_dns_resolver(path).map_err(|error| Error::internal(format!("resolver: {error}")))?;
         }
@@ -310,6 +323,10 @@ fn endpoint_with_new_route_and_ports(desired: &DesiredState, new: &DesiredEndpoi
     let old = desired.local.endpoints.iter().find(|old| old.id == new.id)?;
     let changed = DesiredEndpoint { default_route: new.default_route, ports: new.ports.clone(), ..old.clone() };
     (changed == DesiredEndpoint { interface: old.interface.clone(), ..new.clone() }).then_some(changed)
+}
+
+fn missing_namespace_error(path: &Path) -> Error {
+    Error::not_found(format!("network namespace {} does not exist", path.display()))
 }
 
 fn delete_endpoint_link_op(endpoint: &DesiredEndpoint, network: &DesiredNetwork) -> KernelOp {

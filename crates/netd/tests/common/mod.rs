@@ -484,6 +484,7 @@ pub fn endpoint(network: u8, last: u8, namespace: &Path) -> DesiredEndpoint {
         network: network_id(network),
         container: ContainerId(format!("{last:02x}{:062x}", 0)),
         netns: namespace.to_owned(),
+        netns_start_ticks: start_ticks(namespace),
         interface: "eth0".into(),
         addresses: vec![format!("{address}/24").parse().unwrap()],
         mac: mac_from_ip(address),
@@ -493,6 +494,12 @@ pub fn endpoint(network: u8, last: u8, namespace: &Path) -> DesiredEndpoint {
         service: None,
         sysctls: BTreeMap::new(),
     }
+}
+
+/// Returns the start time of the process in whose directory `namespace` lies, or 0 if there is no such process.
+fn start_ticks(namespace: &Path) -> u64 {
+    let stat = namespace.ancestors().nth(2).map(|process| procfs::FromRead::from_file(process.join("stat")));
+    stat.and_then(Result::ok).map_or(0, |stat: procfs::process::Stat| stat.starttime)
 }
 
 pub fn port(host_ip: Option<&str>, host_port: u16, container_port: u16, protocol: Protocol) -> DesiredPortForward {

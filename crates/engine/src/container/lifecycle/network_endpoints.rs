@@ -9,6 +9,7 @@ use crate::network::etc_files::own_hosts_lines;
 use crate::network::{link_parts, with_renamed_link_target};
 use skep_model::container::{ContainerInfo, EndpointConfig, EndpointInfo};
 use skep_model::id::NetworkId;
+use skep_model::shim_protocol::ProcessStartRecord;
 use skep_model::{Error, Result};
 use std::fs::File;
 use std::io::Read;
@@ -190,13 +191,14 @@ impl ContainerLifecycle {
 
 /// Stores a container's endpoints, published ports and network namespace path in its state, after its networks have
 /// been connected.
-pub(super) fn record_network_settings(container: &Container, plan: &ContainerNetworkSetup, shim_pid: u32) {
+pub(super) fn record_network_settings(container: &Container, plan: &ContainerNetworkSetup, started: &ProcessStartRecord) {
     container.update_info(|info| {
         for (name, endpoint) in &plan.endpoints {
             info.endpoints.insert(name.clone(), endpoint.clone());
         }
         info.ports.clone_from(&plan.ports);
-        info.sandbox_key = if plan.new_namespace { netns_path(shim_pid) } else { String::new() };
+        info.sandbox_key = if plan.new_namespace { netns_path(started.shim_pid) } else { String::new() };
+        info.sandbox_start_ticks = started.shim_start_ticks;
     });
 }
 

@@ -119,6 +119,8 @@ impl ContainerLifecycle {
             info.state.status = if paused { ContainerStatus::Paused } else { ContainerStatus::Running };
             info.state.pid = started.pid;
             info.state.started_at = started.at;
+            // Versions before 0.5 did not record this.
+            info.sandbox_start_ticks = started.shim_start_ticks;
             // The clients of these execs were lost with the previous daemon.
             info.exec_ids.clear();
             if health.is_some() && info.state.health.is_none() {

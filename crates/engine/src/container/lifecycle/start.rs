@@ -120,7 +120,7 @@ impl ContainerLifecycle {
             return;
         }
         match read_saved_network_setup(&self.paths.container_run_dir(&info.id)) {
-            Ok(plan) => record_network_settings(container, &plan, started.shim_pid),
+            Ok(plan) => record_network_settings(container, &plan, started),
             Err(error) => tracing::error!(id = %info.id, %error, "a container that was being started has no network"),
         }
         container.update_info(|info| info.manually_stopped = false);
@@ -175,7 +175,7 @@ impl ContainerLifecycle {
                 self.volumes.release_container_volumes(info).await;
                 remove_run_dir(&run_dir);
             }
-            result.inspect(|started| record_network_settings(container, &plan, started.shim_pid))
+            result.inspect(|started| record_network_settings(container, &plan, started))
         })
     }
 
@@ -199,7 +199,7 @@ impl ContainerLifecycle {
             .await
             .map_err(start_error_to_exit_record)?;
         let starting = self.launcher.spawn(run_dir, &config).await.map_err(start_error_to_exit_record)?;
-        self.networks.connect_container(info, plan, starting.pid).await.map_err(start_error_to_exit_record)?;
+        self.networks.connect_container(info, plan, starting.pid, starting.start_ticks).await.map_err(start_error_to_exit_record)?;
         self.ask_start_guard(info, starting.pid).await.map_err(start_error_to_exit_record)?;
         attach_waiting_clients(container, run_dir).await.map_err(start_error_to_exit_record)?;
         match starting.start_process(run_dir).await.map_err(start_error_to_exit_record)? {

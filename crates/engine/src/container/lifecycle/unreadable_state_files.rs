@@ -118,11 +118,12 @@ impl ContainerLifecycle {
     fn restore_network_endpoints(&self, container: &Container, started: &ProcessStartRecord) {
         if container.info().endpoints.is_empty() || container.info().sandbox_key.is_empty() {
             match read_saved_network_setup(&self.paths.container_run_dir(&container.info().id)) {
-                Ok(plan) => record_network_settings(container, &plan, started.shim_pid),
+                Ok(plan) => record_network_settings(container, &plan, started),
                 Err(error) => tracing::error!(id = %container.info().id, %error, "a running container has no network"),
             }
         }
-        self.networks.restore_reservations(&container.info());
+        let info = container.update_info(|info| info.sandbox_start_ticks = started.shim_start_ticks);
+        self.networks.restore_reservations(&info);
     }
 
     /// Spawns a task that records the exit of a running container whose state file cannot be read.
