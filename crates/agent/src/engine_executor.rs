@@ -9,6 +9,7 @@ use crate::lease_supervisor::{LeaseCommand, LeaseSupervisor};
 use crate::network_inspect::describe_overlay_network;
 use crate::proxy_supervisor::{ProxyCommand, ProxySupervisor};
 use crate::standby_host::StandbyHost;
+use crate::start_limit::{StartLimit, StartTurn};
 use crate::task_images::TaskImageFetcher;
 use crate::task_readiness::{self, ReadinessChange, StartedProcess};
 use crate::task_state_machine::StartedContainer;
@@ -53,6 +54,9 @@ pub struct EngineExecutor {
     dns_entries: watch::Sender<BTreeSet<String>>,
     images: TaskImageFetcher,
     proxy: ProxySupervisor,
+    /// Creating and starting have a queue each, so that the first tasks run before the last are created.
+    creations: StartLimit,
+    starts: StartLimit,
     description: Option<watch::Receiver<NodeDescription>>,
 }
 
@@ -61,7 +65,18 @@ impl EngineExecutor {
         let images = TaskImageFetcher::new(engine.clone());
         let proxy = ProxySupervisor::new(engine.clone(), proxy);
         let dns_entries = watch::Sender::default();
-        Self { engine, netd, node, created: Mutex::default(), dns_entries, images, proxy, description: None }
+        Self {
+            engine,
+            netd,
+            node,
+            created: Mutex::default(),
+            dns_entries,
+            images,
+            proxy,
+            creations: StartLimit::for_this_machine(),
+            starts: StartLimit::for_this_machine(),
+            description: None,
+        }
     }
 
     /// Configures the executor for a node that is in a swarm. The executor then shares images with other nodes, which
@@ -209,10 +224,14 @@ impl EngineExecutor {
 impl Executor for EngineExecutor {
     async fn prepare(&self, task: &Task, files: Vec<InjectedFile>, cancel: &CancellationToken) -> Result<()> {
         let not_pulled = self.images.ensure_all_task_images(task, cancel).await?;
-        if cancel.is_cancelled() {
+        let Some(turn) = cancel.run_until_cancelled(self.creations.wait_for_turn(&task.service_id)).await else {
             return Err(Error::unavailable("preparing was given up"));
-        }
-        self.ensure_container(task, files).await.map_err(|error| add_pull_failure_cause(error, not_pulled))
+        };
+        turn.run(self.ensure_container(task, files)).await.map_err(|error| add_pull_failure_cause(error, not_pulled))
+    }
+
+    async fn wait_for_start_turn(&self, task: &Task) -> StartTurn {
+        self.starts.wait_for_turn(&task.service_id).await
     }
 
     async fn start(&self, task: &Task, files: Vec<InjectedFile>) -> Result<StartedContainer> {

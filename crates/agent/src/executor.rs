@@ -2,6 +2,7 @@
 
 use crate::closed_ports::PortProblem;
 use crate::last_known_swarm_state::LastKnownSwarmState;
+use crate::start_limit::StartTurn;
 use crate::task_state_machine::StartedContainer;
 use crate::template::NodeTemplateFields;
 use async_trait::async_trait;
@@ -45,6 +46,11 @@ pub enum ContainerWaitOutcome {
 pub trait Executor: Send + Sync + 'static {
     /// Pulls the image and creates the container. Cancelling aborts a pull.
     async fn prepare(&self, task: &Task, files: Vec<InjectedFile>, cancel: &CancellationToken) -> Result<()>;
+
+    /// Waits until the node has the capacity to start one more task. Cancel-safe.
+    async fn wait_for_start_turn(&self, _task: &Task) -> StartTurn {
+        StartTurn::default()
+    }
 
     /// Starts the container unless it was started before.
     async fn start(&self, task: &Task, files: Vec<InjectedFile>) -> Result<StartedContainer>;

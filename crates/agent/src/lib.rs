@@ -32,6 +32,7 @@ mod secret_config_cache;
 mod secret_config_files;
 mod session;
 mod standby_host;
+mod start_limit;
 mod status_queue;
 mod stopping_tasks;
 mod task_db;

@@ -6,6 +6,7 @@ use crate::host_shutdown::{DRAIN_TIMEOUT, HostShutdownHandle, ShutdownPhaseToken
 use crate::network_reconciler::{NetworkReconciler, is_load_balanced};
 use crate::secret_config_cache::SecretConfigFetcher;
 use crate::secret_config_files::TaskSecretsAndConfigs;
+use crate::start_limit::StartTurn;
 use crate::status_queue::StatusQueue;
 use crate::stopping_tasks::StoppingTasks;
 use crate::task_db::TaskDb;
@@ -305,15 +306,20 @@ impl TaskLoop {
         if !self.wait_for_first_assignments().await? {
             return Some(None);
         }
-        tokio::select! {
+        let may_start = async {
+            self.shared.stopping.wait_for_volume_writers(&self.task).await;
+            self.shared.network.wait_for_task_networks(&self.task).await?;
+            Ok(self.shared.executor.wait_for_start_turn(&self.task).await)
+        };
+        let turn: Result<StartTurn> = tokio::select! {
             biased;
             changed = self.wanted.changed() => return changed.ok().map(|()| None),
-            () = self.shared.stopping.wait_for_volume_writers(&self.task) => {}
-        }
+            turn = may_start => turn,
+        };
         let started = async {
-            self.shared.network.wait_for_task_networks(&self.task).await?;
+            let turn = turn?;
             let files = build_secret_and_config_files(&self.shared, &self.task)?;
-            self.shared.executor.start(&self.task, files).await
+            turn.run(self.shared.executor.start(&self.task, files)).await
         };
         let named = |error| {
             error_to_action_outcome(add_hostname_to_bind_error(
