@@ -1,7 +1,7 @@
 //! Determines which nodes a command affects, so that only their assignments are recomputed. It must account for every
 //! input of [`crate::node_assignments`], or a node would miss a change.
 
-use crate::https_routing_table::{can_volume_changes_affect_routes, has_https_routes, may_task_still_serve_requests};
+use crate::https_routing_table::has_https_routes;
 use crate::node_assignments::{
     accepts_new_connections, container_aliases, has_ingress_port, is_started_but_not_listening, may_task_hold_addresses,
 };
@@ -47,8 +47,6 @@ enum PreviousObjectState {
     /// The changed object is a secret or config. The flag says whether it existed before the command.
     File(bool),
     Cluster,
-    /// The changed object is a volume record. Its previous state is not needed.
-    Volume,
     /// The changed object is of a kind that no assignment depends on, such as a standby.
     NotAssigned,
 }
@@ -65,8 +63,7 @@ impl PreviousObjectStates {
                 PreviousObjectState::File(store.get(key).is_some())
             }
             ObjectKind::Cluster => PreviousObjectState::Cluster,
-            ObjectKind::Volume => PreviousObjectState::Volume,
-            ObjectKind::Standby | ObjectKind::Grant | ObjectKind::Claim | ObjectKind::Audit => {
+            ObjectKind::Volume | ObjectKind::Standby | ObjectKind::Grant | ObjectKind::Claim | ObjectKind::Audit => {
                 PreviousObjectState::NotAssigned
             }
         };
@@ -81,7 +78,6 @@ impl PreviousObjectStates {
         for (key, known) in &self.0 {
             match known {
                 PreviousObjectState::NotAssigned => {}
-                PreviousObjectState::Volume => audience.everyone |= can_volume_changes_affect_routes(after),
                 PreviousObjectState::Node(old) => audience.mark_affected_by_node_change(after, &key.id, old.as_deref()),
                 PreviousObjectState::Service(old) => {
                     audience.mark_affected_by_service_change(old.as_deref(), after.service(&key.id).map(|s| &**s))
@@ -135,6 +131,10 @@ impl AffectedNodes {
         for node in old.into_iter().chain(new) {
             self.networks.extend(node.attachments.keys().chain(node.attachments_ipv6.keys()).cloned());
         }
+        self.add_nodes_routing_to_tasks_of_node(after, id);
+    }
+
+    fn add_nodes_routing_to_tasks_of_node(&mut self, after: &Store, id: &str) {
         for task in after.tasks_of_node(id).filter(|task| may_task_hold_addresses(task)) {
             self.add_nodes_routing_to_task(after, task);
         }
@@ -146,6 +146,14 @@ impl AffectedNodes {
         }
         if old.map(task_fields_seen_by_peers) != new.map(task_fields_seen_by_peers) {
             old.into_iter().chain(new).for_each(|task| self.add_nodes_routing_to_task(after, task));
+        }
+        // A node that is down is probed for as long as one of its tasks should run.
+        if old.is_some_and(Task::should_run) != new.is_some_and(Task::should_run)
+            && let Some(node) = new.or(old).and_then(|task| after.node(task.node_id.as_str()))
+            && node.status.state == NodeState::Down
+        {
+            self.networks.extend(node.attachments.keys().cloned());
+            self.add_nodes_routing_to_tasks_of_node(after, node.id.as_str());
         }
     }
 
@@ -219,7 +227,7 @@ fn task_fields_seen_by_peers(task: &Task) -> impl PartialEq + use<'_> {
     let status = &task.status;
     let has_names = status.state == TaskState::Running || is_started_but_not_listening(task);
     let aliases = has_names.then(|| (status.state, container_aliases(task)));
-    let serves = (accepts_new_connections(task), may_task_still_serve_requests(task));
+    let serves = (accepts_new_connections(task), task.should_run());
     (status.has_ipv6(), may_task_hold_addresses(task), aliases, serves, &task.attachments)
 }
 
@@ -258,10 +266,11 @@ mod tests {
                 ObjectKind::Service => PreviousObjectState::Service(before.service(&key.id).cloned()),
                 ObjectKind::Task => PreviousObjectState::Task(before.task(&key.id).cloned()),
                 ObjectKind::Network => PreviousObjectState::Network(before.network(&key.id).cloned()),
-                ObjectKind::Volume => PreviousObjectState::Volume,
-                ObjectKind::Standby | ObjectKind::Grant | ObjectKind::Claim | ObjectKind::Audit => {
-                    PreviousObjectState::NotAssigned
-                }
+                ObjectKind::Volume
+                | ObjectKind::Standby
+                | ObjectKind::Grant
+                | ObjectKind::Claim
+                | ObjectKind::Audit => PreviousObjectState::NotAssigned,
                 ObjectKind::Secret | ObjectKind::Config | ObjectKind::Cluster | ObjectKind::Unknown => {
                     PreviousObjectState::File(before.get(key).is_some())
                 }

@@ -6,7 +6,6 @@ use crate::proxy_settings::{default_certificate, is_ingress_node, trusted_fronts
 use crate::route_label_parsing::{AuthEndpoint, parse_route, parse_routes};
 use crate::service_label_parsing;
 use crate::store::Store;
-use crate::volumes::{is_volume_copy_stale, task_volumes_on_node};
 use skep_model::cluster::SecretBytes;
 use skep_model::feature_level::FeatureLevel;
 use skep_model::https_routing::{
@@ -22,10 +21,6 @@ use skep_model::task::{Task, TaskState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-
-/// A task created within this time after a node went down is taken to be the immediate replacement of a task on that
-/// node, rather than the result of a later restart or update.
-const FIRST_REPLACEMENT_WITHIN: Duration = Duration::from_secs(10);
 
 /// Whether a service has HTTPS routes. Route labels do not count if they were stored by a manager of an older skep
 /// version, which did not validate them.
@@ -158,7 +153,11 @@ impl<F: Fn(&Task) -> bool> SiteBuilder<'_, F> {
         let mut tasks: Vec<_> =
             store.tasks_of_service(service.id.as_str()).filter(|task| takes_requests(task)).collect();
         if tasks.is_empty() {
-            tasks = unreplaced_tasks_on_down_nodes(store, service);
+            // Tasks on nodes that are down are the last resort, since the proxy probes a node only while it uses it.
+            let may_serve = |task: &&Arc<Task>| {
+                task.status.state == TaskState::Running && task.should_run() && !task.status.draining
+            };
+            tasks = store.tasks_of_service(service.id.as_str()).filter(may_serve).collect();
         }
         tasks.iter().filter_map(|task| task_to_proxy_backend(store, node, service, route, task)).collect()
     }
@@ -226,59 +225,9 @@ pub fn route_problems(store: &Store, service: &Service) -> RouteProblems {
     problems
 }
 
-/// Returns the service's tasks on down nodes, to which the HTTPS proxy can send requests as a last resort. These tasks
-/// might still work, because a node also counts as down when just its daemon has stopped. Returns no tasks once the
-/// service runs on another node, since their data could then be outdated.
-fn unreplaced_tasks_on_down_nodes<'a>(store: &'a Store, service: &'a Service) -> Vec<&'a Arc<Task>> {
-    let placed = || store.tasks_of_service(service.id.as_str()).filter(|task| is_assigned_and_not_ended(task));
-    let is_down =
-        |task: &Task| store.node(task.node_id.as_str()).is_some_and(|node| node.status.state == NodeState::Down);
-    // Two tasks in one slot mean that the first was replaced before the second one's node went down too.
-    let mut slots = BTreeSet::new();
-    let is_alone_in_slot = |task: &Arc<Task>| task.slot == 0 || slots.insert(task.slot);
-    if !placed().all(|task| is_down(task)) || !placed().all(is_alone_in_slot) {
-        return Vec::new();
-    }
-    placed()
-        .filter(|task| {
-            may_task_still_serve_requests(task)
-                && awaits_first_replacement(store, task)
-                && !task_uses_stale_volume_copy(store, task)
-        })
-        .collect()
-}
-
-/// For a `task` whose node is down, returns whether its replica still has the replacement task that was created when
-/// the node went down. If there is a later task instead, the replica has since run elsewhere or was updated. Creation
-/// times are compared, because the task history can be disabled.
-fn awaits_first_replacement(store: &Store, task: &Task) -> bool {
-    let Some(node) = store.node(task.node_id.as_str()) else { return false };
-    let created_by = node.status.since.saturating_add(FIRST_REPLACEMENT_WITHIN);
-    let mut slot = store.tasks_of_service(task.service_id.as_str()).filter(|other| other.slot == task.slot);
-    // A global service's tasks have no slot number and are never replaced elsewhere.
-    task.slot == 0 || slot.any(|other| other.desired_state <= TaskState::Running && other.meta.created_at <= created_by)
-}
-
-fn task_uses_stale_volume_copy(store: &Store, task: &Task) -> bool {
-    let Some(node) = store.node(task.node_id.as_str()) else { return true };
-    task.volumes.keys().chain(&task_volumes_on_node(task, node)).any(|name| is_volume_copy_stale(store, node, name))
-}
-
-/// Whether a change to a volume's record can change any routing table.
-pub(crate) fn can_volume_changes_affect_routes(store: &Store) -> bool {
-    store.nodes().any(|node| node.status.state == NodeState::Down)
-        && store.services().any(|service| has_https_routes(service))
-}
-
 /// Whether the task has been assigned to a node and is not known to have ended.
 fn is_assigned_and_not_ended(task: &Task) -> bool {
     task.status.state >= TaskState::Assigned && !task.status.state.is_terminal()
-}
-
-/// Whether the task was healthy at its node's last report, and its replica has not been removed by scaling the service
-/// down.
-pub(crate) fn may_task_still_serve_requests(task: &Task) -> bool {
-    task.status.state == TaskState::Running && !task.status.draining && task.desired_state <= TaskState::Shutdown
 }
 
 fn task_to_proxy_backend(
@@ -338,27 +287,5 @@ mod tests {
         assert_eq!(port_after(&mut world, "a.test:8000", false), 8000);
         assert_eq!(port_after(&mut world, "a.test:9000", true), 8000);
         assert_eq!(port_after(&mut world, "a.test:9000,a.test/api:7000", false), 7000);
-    }
-
-    #[test]
-    fn a_task_on_a_down_node_is_a_last_resort_until_it_is_replaced() {
-        let mut world = TestCluster::with_nodes(2);
-        world.set_node_state("n2", NodeState::Down);
-        let id = world.create_service(replicated_spec("web", 1));
-        world.run_until_idle();
-        let last_resorts = |world: &mut TestCluster, node, state| {
-            world.set_node_state(node, state);
-            world.plan_until_idle();
-            unreplaced_tasks_on_down_nodes(&world.store, world.store.service(id.as_str()).unwrap()).len()
-        };
-        assert_eq!(last_resorts(&mut world, "n1", NodeState::Down), 1);
-        assert_eq!(last_resorts(&mut world, "n2", NodeState::Ready), 0);
-        assert_eq!(last_resorts(&mut world, "n2", NodeState::Down), 0);
-        world.set_node_state("n2", NodeState::Ready);
-        world.advance_clock(60);
-        world.run_until_idle();
-        world.set_availability("n2", skep_model::node::Availability::Drain);
-        world.run_until_idle();
-        assert_eq!(last_resorts(&mut world, "n2", NodeState::Ready), 0);
     }
 }

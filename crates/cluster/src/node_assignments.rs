@@ -2,6 +2,7 @@
 
 mod starting_tasks_dns;
 
+use crate::edit::NODE_LEFT_MESSAGE;
 use crate::overlay_network::{IpFamily, is_overlay};
 use crate::store::{AddressOwner, Store};
 use ipnet::IpNet;
@@ -54,7 +55,7 @@ pub fn derive_assignments(store: &Store, node: &NodeId) -> Assignments {
         if task.status.state == TaskState::Orphaned {
             continue;
         }
-        if task.is_active() {
+        if task.should_run() {
             assignments.tasks.insert(task.id.0.clone(), Arc::clone(task));
             add_secrets_and_configs(store, task, &mut assignments);
         } else {
@@ -64,7 +65,7 @@ pub fn derive_assignments(store: &Store, node: &NodeId) -> Assignments {
     if let Some(node) = store.node(node.as_str()) {
         assignments.network = derive_network_state(store, node);
         assignments.proxy = crate::https_routing_table::build_proxy_table(store, node, |task| {
-            is_running_on_live_node(store, task) && accepts_new_connections(task)
+            task.status.state == TaskState::Running && !is_on_down_node(store, task) && accepts_new_connections(task)
         });
     }
     assignments
@@ -210,7 +211,7 @@ fn remote_endpoints(
         let endpoints = others.filter_map(|(node, addresses)| {
             let tunnel = data_path_address(node)?;
             let first = *addresses.first()?;
-            let responds_to_probes = responds_to_probes(node, network, first);
+            let responds_to_probes = responds_to_probes(store, node, network, first);
             Some(RemoteEndpoint { addresses, mac: mac_from_ip(first), tunnel, responds_to_probes })
         });
         remotes.insert(network.id.clone(), endpoints.collect());
@@ -219,11 +220,11 @@ fn remote_endpoints(
 }
 
 /// Whether other nodes can test their tunnel to `node` by probing `address`, which must be the node's load balancer
-/// address on `network`. False for a node that is down, because its host could have rejoined as a new node with the
-/// same tunnel address.
-fn responds_to_probes(node: &Node, network: &ClusterNetwork, address: IpAddr) -> bool {
+/// address on `network`. False for a node that is down and has no stranded task, because its host could have rejoined
+/// as a new node with the same tunnel address.
+fn responds_to_probes(store: &Store, node: &Node, network: &ClusterNetwork, address: IpAddr) -> bool {
     node.attachments.get(&network.id).is_some_and(|balancer| balancer.addr() == address)
-        && node.status.state != NodeState::Down
+        && (node.status.state != NodeState::Down || store.tasks_of_node(node.id.as_str()).any(|task| task.should_run()))
         && (!network.spec.ingress || node.feature_level() >= Some(FeatureLevel::PEER_PROBES))
 }
 
@@ -354,13 +355,25 @@ fn services_on_network(store: &Store, network: &ClusterNetwork) -> Vec<DesiredSe
             backends,
         });
     }
-    found.extend(container_dns_entries(store, network));
+    let (on_live_nodes, on_down_nodes) = container_dns_entries(store, network);
+    found.extend(on_live_nodes);
+    // Such a container may well run, but must not draw clients from another that has its name.
+    for entry in on_down_nodes {
+        if !found.iter().flat_map(names_of_entry).any(|taken| names_of_entry(&entry).any(|name| name == taken)) {
+            found.push(entry);
+        }
+    }
     found.extend(dns_entries_with_starting_tasks(store, &found));
     found
 }
 
-/// Returns DNS entries for standalone containers, which are resolved by name like services.
-fn container_dns_entries(store: &Store, network: &ClusterNetwork) -> Vec<DesiredService> {
+fn names_of_entry(entry: &DesiredService) -> impl Iterator<Item = &String> {
+    std::iter::once(&entry.name).chain(&entry.aliases)
+}
+
+/// Returns DNS entries for standalone containers, which are resolved by name like services. Those on nodes that are down
+/// come second.
+fn container_dns_entries(store: &Store, network: &ClusterNetwork) -> (Vec<DesiredService>, Vec<DesiredService>) {
     let holders = store.allocated_addresses(network.id.as_str()).into_iter().flat_map(BTreeMap::values);
     let ids = holders.filter_map(|holder| match holder {
         AddressOwner::Container { node, attachment } => Some((&**node, &**attachment)),
@@ -368,9 +381,11 @@ fn container_dns_entries(store: &Store, network: &ClusterNetwork) -> Vec<Desired
     });
     // A container appears once per address, so deduplicate.
     let ids: BTreeSet<(&str, &str)> = ids.collect();
-    let found = ids.into_iter().filter_map(|(node, attachment)| {
-        let (node, interface) = find_container_attachment(store, node, attachment)?;
-        let (name, aliases) = interface.names.split_first().filter(|_| node.status.state != NodeState::Down)?;
+    let mut on_live_nodes = Vec::new();
+    let mut on_down_nodes = Vec::new();
+    for (node, attachment) in ids {
+        let Some((node, interface)) = find_container_attachment(store, node, attachment) else { continue };
+        let Some((name, aliases)) = interface.names.split_first() else { continue };
         let backend = |net: &IpNet| ServiceBackend {
             task: attachment.into(),
             address: net.addr(),
@@ -378,7 +393,7 @@ fn container_dns_entries(store: &Store, network: &ClusterNetwork) -> Vec<Desired
             aliases: Vec::new(),
             weight: 1,
         };
-        Some(DesiredService {
+        let entry = DesiredService {
             id: attachment.into(),
             name: name.clone(),
             aliases: aliases.to_vec(),
@@ -387,9 +402,14 @@ fn container_dns_entries(store: &Store, network: &ClusterNetwork) -> Vec<Desired
             vip_ipv6: None,
             by_source: false,
             backends: interface.addresses.iter().map(backend).collect(),
-        })
-    });
-    found.collect()
+        };
+        if node.status.state != NodeState::Down {
+            on_live_nodes.push(entry);
+        } else if node.status.message != NODE_LEFT_MESSAGE {
+            on_down_nodes.push(entry);
+        }
+    }
+    (on_live_nodes, on_down_nodes)
 }
 
 /// Ids of services with a task on a network.
@@ -406,7 +426,7 @@ fn service_backends(store: &Store, service: &Service, network: &NetworkId) -> Ve
     let mut backends = Vec::new();
     let has_balancer = service.endpoint.spec.mode == EndpointMode::Vip;
     let has_names = |task: &&Arc<Task>| {
-        is_running_on_live_node(store, task) || (is_started_but_not_listening(task) && is_on_live_node(store, task))
+        is_running_backend(store, task) || (is_started_but_not_listening(task) && may_be_reachable(store, task))
     };
     for task in store.tasks_of_service(service.id.as_str()).filter(has_names) {
         let interfaces = task.attachments.iter().filter(|interface| interface.network == *network);
@@ -433,13 +453,19 @@ pub(crate) fn container_aliases(task: &Task) -> Vec<String> {
     std::iter::once(short_id).chain(hostname).map(str::to_owned).collect()
 }
 
-/// Whether the task is running on a node that is not known to be down.
-fn is_running_on_live_node(store: &Store, task: &Task) -> bool {
-    task.status.state == TaskState::Running && is_on_live_node(store, task)
+/// Whether the task is running, and load balancers and DNS should list it.
+fn is_running_backend(store: &Store, task: &Task) -> bool {
+    task.status.state == TaskState::Running && may_be_reachable(store, task)
 }
 
-fn is_on_live_node(store: &Store, task: &Task) -> bool {
-    store.node(task.node_id.as_str()).is_some_and(|node| node.status.state != NodeState::Down)
+/// A task on a node that is down stays listed until it is told to stop. Each node's probes decide whether it is used.
+fn may_be_reachable(store: &Store, task: &Task) -> bool {
+    store.node(task.node_id.as_str()).is_some() && (task.should_run() || !is_on_down_node(store, task))
+}
+
+/// Whether the task's node is down or has been removed.
+fn is_on_down_node(store: &Store, task: &Task) -> bool {
+    store.node(task.node_id.as_str()).is_none_or(|node| node.status.state == NodeState::Down)
 }
 
 /// Whether a task without a health check has started its process, but is not yet used by load balancers because it does
@@ -480,7 +506,7 @@ fn ingress_backends(store: &Store, service: &Service, port: &PortConfig, node: &
     let is_it = |own: &&PortConfig| {
         (own.publish_mode, own.published_port, own.protocol) == (port.publish_mode, port.published_port, port.protocol)
     };
-    let running = store.tasks_of_service(service.id.as_str()).filter(|task| is_running_on_live_node(store, task));
+    let running = store.tasks_of_service(service.id.as_str()).filter(|task| is_running_backend(store, task));
     let publishing = running.filter_map(|task| Some((task, task.endpoint.ports.iter().find(is_it)?.target_port)));
     let backends = publishing.filter_map(|(task, target_port)| {
         ingress_backend(store, task, (target_port != port.target_port).then_some(target_port), node)

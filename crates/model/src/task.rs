@@ -205,6 +205,9 @@ pub struct Task {
     /// service, whose tasks start under load and must get no request before they listen.
     #[stored(sparse)]
     pub must_listen: bool,
+    /// Set when the node of a started task goes down; see [`Self::is_stranded`].
+    #[stored(sparse)]
+    pub stranded: bool,
     /// Raft index at which the task was created. It orders a replica's tasks without relying on the leaders' clocks.
     /// Set by the store.
     pub created_index: u64,
@@ -291,9 +294,25 @@ impl Task {
         }
     }
 
-    /// Whether the task is active: it has not terminated, and its desired state is not to stop.
+    /// Whether the task is active: it fills its slot, because it should run and is not stranded.
     pub fn is_active(&self) -> bool {
+        self.should_run() && !self.stranded
+    }
+
+    /// Whether the task has not terminated, and its node is not told to stop it.
+    pub fn should_run(&self) -> bool {
         self.desired_state <= TaskState::Complete && !self.status.state.is_terminal()
+    }
+
+    /// Whether the task's node went down, and no other task has replaced it yet. Its slot counts as free, but the task
+    /// keeps running and serving, since only the node's daemon may be silent.
+    pub fn is_stranded(&self) -> bool {
+        self.should_run() && self.stranded
+    }
+
+    /// Returns the desired state as planners and clients see it, which is SHUTDOWN for a stranded task.
+    pub fn planned_state(&self) -> TaskState {
+        if self.stranded { self.desired_state.max(TaskState::Shutdown) } else { self.desired_state }
     }
 }
 

@@ -3,7 +3,7 @@
 //! netd listens on a free port of the task's IPv6 address and relays to its IPv4 address. That port takes the place of
 //! the target port in the IPv6 rules, so the load balancers and other nodes need not know about the relay.
 
-use crate::desired_state::{endpoint_namespace, DesiredState, Ipv6RelayPort};
+use crate::desired_state::{DesiredState, Ipv6RelayPort, endpoint_namespace};
 use crate::kernel::listening_sockets::has_listener_in_current_namespace;
 use crate::nft::expression::IpFamily;
 use crate::rules::first_address_in_family;

@@ -5,8 +5,8 @@ use crate::NetdConfig;
 use crate::desired_kernel_state::{
     HALF_CLOSED_TIMEOUT_DEFAULT_S, HALF_CLOSED_TIMEOUT_S, HostNetworkProperties, UnderlayLink,
 };
-use crate::desired_state::{DesiredState, endpoint_namespace};
 use crate::desired_state::state_files::StateFiles;
+use crate::desired_state::{DesiredState, endpoint_namespace};
 use crate::dns::DnsResolvers;
 use crate::ipv6_relays::Ipv6Relays;
 use crate::kernel::apply_ops::KernelNetworkHandle;

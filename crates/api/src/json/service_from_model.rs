@@ -79,8 +79,8 @@ impl ServiceStatus {
             let is_running = task.status.state == TaskState::Running && !task.status.is_frozen();
             running_tasks += u64::from(is_running && !is_on_down_node(task));
             completed_tasks += u64::from(complete);
-            let counts = task.desired_state == TaskState::Running
-                || (task.desired_state == TaskState::Complete && !complete)
+            let counts = task.planned_state() == TaskState::Running
+                || (task.planned_state() == TaskState::Complete && !complete)
                 || (iteration.is_some() && task.is_active());
             wanted += u64::from(counts);
         }

@@ -55,7 +55,7 @@ impl Task {
             slot: task.api_slot_number(),
             node_id: task.node_id.to_string(),
             status: TaskStatus::from_model(task),
-            desired_state: task.desired_state.as_str().into(),
+            desired_state: task.planned_state().as_str().into(),
             attachments,
             generic_resources: assigned_resources_json(&task.resources),
             job_iteration: task.job_iteration.map(|index| Version { index }),
@@ -132,9 +132,9 @@ impl TaskFilters {
     /// current spec. It is expensive, so it is called last.
     pub(crate) fn matches(&self, task: &Model, is_up_to_date: impl FnOnce() -> bool) -> bool {
         let desired = |wanted: &str| match wanted {
-            "running" => task.desired_state == TaskState::Running,
-            "shutdown" => task.desired_state == TaskState::Shutdown,
-            other => task.desired_state.as_str() == other,
+            "running" => task.planned_state() == TaskState::Running,
+            "shutdown" => task.planned_state() == TaskState::Shutdown,
+            other => task.planned_state().as_str() == other,
         };
         let one_of = |list: &Option<Vec<String>>, id: &str| list.as_ref().is_none_or(|ids| ids.iter().any(|i| i == id));
         let filters = &self.filters;

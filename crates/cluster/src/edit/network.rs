@@ -229,7 +229,7 @@ pub fn remove_network(store: &Store, id: &NetworkId) -> Result<Vec<Write>> {
         service.as_str().is_empty() || store.service(service.as_str()).is_some_and(|service| !service.pending_delete)
     };
     let wanted = |task: &&std::sync::Arc<skep_model::task::Task>| {
-        task.desired_state <= TaskState::Running && !task.status.state.is_terminal() && staying(&task.service_id)
+        task.planned_state() <= TaskState::Running && !task.status.state.is_terminal() && staying(&task.service_id)
     };
     if let Some(task) = store.tasks().filter(wanted).find(|task| uses(&task.spec.networks)) {
         return Err(precondition_error(format!("network {id} is in use by task {}", task.id)));

@@ -2,9 +2,10 @@
 //! reservations.
 
 use super::draft_plan::DraftPlan;
+use super::stranded_tasks;
 use super::task_slots::{
     SlotKey, SlotRestartDecision, create_start_first_replacement, create_task_in_slot, evaluate_restart_policy,
-    placement_allows_node, slot_key_of_task, task_age_sort_key,
+    is_returning, placement_allows_node, slot_key_of_task, task_age_sort_key,
 };
 use super::volume_affinity::{self, VolumeMoveRequestOutcome};
 use crate::store::Store;
@@ -252,9 +253,13 @@ fn try_keep_task_until_replaced(draft: &mut DraftPlan<'_>, task: &Task) -> bool 
     true
 }
 
-/// Stops a task and, for a replicated service, immediately creates a replacement to run on another node.
+/// Stops or strands a task and, for a replicated service, immediately creates a replacement to run on another node.
 fn evict_task(draft: &mut DraftPlan<'_>, task: &Task, reason: EvictionReason) {
-    draft.advance_desired_state(task.id.as_str(), TaskState::Shutdown);
+    if reason == EvictionReason::Down && stranded_tasks::may_be_stranded(&draft.store, task) {
+        draft.edit_task_in_place(task.id.as_str(), |task| task.stranded = true);
+    } else {
+        draft.advance_desired_state(task.id.as_str(), TaskState::Shutdown);
+    }
     if matches!(reason, EvictionReason::Constraints | EvictionReason::Resources | EvictionReason::Grants) {
         draft.set_task_error_message(task.id.as_str(), reason.message());
     }
@@ -275,14 +280,15 @@ fn evict_task(draft: &mut DraftPlan<'_>, task: &Task, reason: EvictionReason) {
 }
 
 fn is_slot_occupied(draft: &DraftPlan<'_>, service: &Service, task: &Task) -> bool {
-    let slot = task.slot;
-    draft.store.tasks_of_service(service.id.as_str()).any(|other| other.slot == slot && other.is_active())
+    let mut slot = draft.store.tasks_of_service(service.id.as_str()).filter(|other| other.slot == task.slot);
+    slot.any(|other| other.is_active() || is_returning(&draft.store, other))
 }
 
-/// Marks a task as orphaned if its node was removed or has been down for too long.
+/// Marks a task as orphaned if its node was removed or has been down for too long. A stranded task may still serve.
 fn mark_orphaned(draft: &mut DraftPlan<'_>, node: Option<&Node>, task: &Task) {
     let lost_at = match node {
         None => draft.now,
+        Some(_) if draft.store.task(task.id.as_str()).is_some_and(|task| task.is_stranded()) => return,
         Some(node) if node.status.state == NodeState::Down => node.status.since.saturating_add(ORPHAN_AFTER),
         Some(_) => return,
     };

@@ -3,7 +3,7 @@
 use super::draft_plan::DraftPlan;
 use super::task_slots::{
     SlotKey, SlotRestartDecision, SlotTasks, active_tasks, create_task_in_slot, decide_slot_restart,
-    is_eligible_for_global_task, is_task_stopping, node_accepts_new_tasks, tasks_by_slot,
+    is_eligible_for_global_task, is_slot_filled, is_task_stopping, node_accepts_new_tasks, tasks_by_slot,
 };
 use skep_model::node::Node;
 use skep_model::service::Service;
@@ -30,7 +30,7 @@ fn reconcile_global_service_on_node(
     key: &SlotKey,
     slot: &SlotTasks,
 ) {
-    let present = active_tasks(slot).next().is_some();
+    let present = is_slot_filled(&draft.store, slot);
     if !is_eligible_for_global_task(service, node) {
         // Changed constraints take effect here immediately, regardless of the update config, since the node is no
         // longer eligible.

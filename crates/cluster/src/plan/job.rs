@@ -4,7 +4,8 @@
 use super::draft_plan::DraftPlan;
 use super::task_slots::{
     SlotKey, SlotRestartDecision, SlotTasks, active_tasks, create_task_in_slot, current_job_iteration,
-    decide_slot_restart, is_eligible_for_global_task, is_task_stopping, node_accepts_new_tasks, tasks_by_slot,
+    decide_slot_restart, is_eligible_for_global_task, is_slot_filled, is_task_stopping, node_accepts_new_tasks,
+    tasks_by_slot,
 };
 use skep_model::node::{Availability, Node};
 use skep_model::service::{Service, ServiceMode};
@@ -133,7 +134,7 @@ fn job_slot_state(draft: &mut DraftPlan<'_>, service: &Service, key: &SlotKey, s
         active_tasks(&present).for_each(|task| draft.advance_desired_state(task.id.as_str(), TaskState::Shutdown));
         return JobSlotState::Done;
     }
-    if active_tasks(&present).next().is_some() {
+    if is_slot_filled(&draft.store, &present) {
         return JobSlotState::Active;
     }
     match decide_slot_restart(service, key, &present, draft.now) {

@@ -23,6 +23,7 @@ mod rolling_update;
 mod scheduled_jobs;
 mod scheduler;
 mod service_diagnosis;
+mod stranded_tasks;
 mod task_slots;
 mod update_progress;
 mod volume_affinity;
@@ -126,6 +127,7 @@ fn run_planning_round(draft: &mut DraftPlan<'_>, scope: &mut PlanScope) {
     scope.services.extend(owners);
     allocate::allocate_service_endpoints(draft, &scope.services);
     allocate::allocate_task_addresses(draft, &mut waiters);
+    stranded_tasks::withhold_replacements_of_returning_tasks(&draft.store, &mut waiters);
     scheduler::schedule_pending_tasks(draft, waiters);
     for id in scope.services.iter().filter(|id| !scope.calm.contains(*id)) {
         reaper::reap_service(draft, id);
@@ -157,6 +159,7 @@ fn orchestrate_service(draft: &mut DraftPlan<'_>, scope: &mut PlanScope, service
         scope.calm.insert(service.id.0.clone());
         return;
     }
+    stranded_tasks::reconcile_stranded_tasks(draft, service);
     restart::restart_exited_tasks(draft, service);
     let Some(service) = draft.store.service(service.id.as_str()).cloned() else { return };
     match service.spec.mode {
@@ -213,6 +216,8 @@ mod schedule_tests;
 mod scheduled_jobs_tests;
 #[cfg(test)]
 mod standby_tests;
+#[cfg(test)]
+mod stranded_tests;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]

@@ -5,6 +5,7 @@ use super::rolling_update::is_update_in_progress;
 use super::task_slots::{can_node_keep_tasks, placement_allows_node};
 use crate::store::Store;
 use crate::store_command::{ObjectKey, ObjectKind};
+use skep_model::node::NodeState;
 use skep_model::service::Service;
 use skep_model::task::{Task, TaskState};
 use skep_model::volume::Volume;
@@ -32,6 +33,13 @@ impl PlanScope {
             scope.include_all(store);
         } else {
             dirty.iter().for_each(|key| scope.include_changed_object(store, key));
+        }
+        if dirty.iter().any(|key| key.kind == ObjectKind::Node) {
+            // The machine of a stranded task may have joined again as another node.
+            let down = store.nodes().filter(|node| node.status.state == NodeState::Down);
+            let stranded =
+                down.flat_map(|node| store.tasks_of_node(node.id.as_str())).filter(|task| task.is_stranded());
+            scope.services.extend(stranded.map(|task| task.service_id.0.clone()));
         }
         scope.balancers.extend(scope.nodes.iter().cloned());
         scope
@@ -64,8 +72,8 @@ impl PlanScope {
                     return;
                 }
                 self.balancers.insert(task.node_id.0.clone());
-                // Tasks of other services may be held until this task releases a volume.
-                if task.status.state.is_terminal() && has_named_volume(&task.spec) {
+                // Tasks of other services may be held until this task releases a volume, or is no longer stranded.
+                if (task.status.state.is_terminal() || task.is_active()) && has_named_volume(&task.spec) {
                     let others = store.tasks_of_node(task.node_id.as_str());
                     let held = others.filter(|other| other.desired_state < TaskState::Running);
                     self.services.extend(held.map(|other| other.service_id.0.clone()));

@@ -2,8 +2,8 @@
 
 use super::draft_plan::DraftPlan;
 use super::task_slots::{
-    SlotKey, SlotRestartDecision, SlotTasks, active_tasks, create_task_in_slot, decide_slot_restart, is_task_stopping,
-    tasks_by_slot,
+    SlotKey, SlotRestartDecision, SlotTasks, active_tasks, create_task_in_slot, decide_slot_restart, is_slot_filled,
+    is_task_stopping, tasks_by_slot,
 };
 use super::volume_affinity;
 use crate::volumes;
@@ -29,7 +29,7 @@ pub(super) fn reconcile_replicated_service(draft: &mut DraftPlan<'_>, service: &
 /// task, is waiting to be restarted, or has ended and must not be restarted.
 fn occupied_slot_number(draft: &mut DraftPlan<'_>, service: &Service, key: &SlotKey, slot: &SlotTasks) -> Option<u64> {
     let SlotKey::Number(number) = *key else { return None };
-    if active_tasks(slot).next().is_some() {
+    if is_slot_filled(&draft.store, slot) {
         return Some(number);
     }
     if slot.iter().all(|task| task.desired_state == TaskState::Remove) {

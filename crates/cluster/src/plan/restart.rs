@@ -5,7 +5,7 @@ use super::draft_plan::DraftPlan;
 use super::task_slots::{
     SlotKey, SlotRestartDecision, SlotTasks, active_tasks, completed_in_current_iteration, create_task_in_slot,
     current_job_iteration, desired_state_for_service_mode, evaluate_restart_policy, is_eligible_for_global_task,
-    is_task_stopping, may_still_be_running, record_restart, tasks_by_slot,
+    is_slot_filled, is_task_stopping, may_still_be_running, record_restart, tasks_by_slot,
 };
 use crate::volumes::find_stopping_writer;
 use skep_model::service::Service;
@@ -24,7 +24,7 @@ pub(super) fn restart_exited_tasks(draft: &mut DraftPlan<'_>, service: &Arc<Serv
         return;
     }
     for (key, slot) in tasks_by_slot(&draft.store, service.id.as_str()) {
-        let mut occupied = active_tasks(&slot).next().is_some()
+        let mut occupied = is_slot_filled(&draft.store, &slot)
             || slot.iter().any(|task| completed_in_current_iteration(service, task));
         for task in slot.iter().filter(|task| unhandled(task)) {
             // Tasks from an earlier run of a job are not restarted.

@@ -12,6 +12,7 @@ use super::update_progress::{
 };
 use super::volume_affinity::{self, VolumeMoveRequestOutcome};
 use skep_model::Timestamp;
+use skep_model::id::TaskId;
 use skep_model::service::{FailureAction, Service, UpdateConfig, UpdateState, UpdateStatus};
 use skep_model::stored::UnknownFields;
 use skep_model::task::{Task, TaskState};
@@ -86,7 +87,8 @@ fn finish_start_first_replacements(draft: &mut DraftPlan<'_>, service: &Service,
 /// Stops those tasks of one replica that are being replaced. An earlier plan should have stopped them already, but its
 /// write can have failed with a version conflict.
 fn stop_replaced_tasks(draft: &mut DraftPlan<'_>, slot: &SlotTasks) {
-    let replaced = active_tasks(slot).filter_map(|task| task.replaces.clone());
+    let is_stranded = |id: &TaskId| slot.iter().any(|task| task.id == *id && task.is_stranded());
+    let replaced = active_tasks(slot).filter_map(|task| task.replaces.clone()).filter(|id| !is_stranded(id));
     // Stop a task once its replacement runs, regardless of their specs.
     let running = active_tasks(slot).filter(|task| task.status.state == TaskState::Running);
     let relieved = running.filter_map(|task| task.beside.clone());
@@ -101,7 +103,7 @@ fn stop_replaced_tasks(draft: &mut DraftPlan<'_>, slot: &SlotTasks) {
 fn has_restarted_outdated_task(draft: &DraftPlan<'_>, service: &Service) -> bool {
     let store = draft.store_before_plan();
     store.tasks_of_service(service.id.as_str()).any(|task| {
-        task.desired_state <= TaskState::Running
+        task.planned_state() <= TaskState::Running
             && has_exited_on_its_own(task)
             && !is_task_up_to_date(store, service, task)
     })

@@ -153,7 +153,7 @@ fn describe_slot_not_restarted(service: &Service, key: &SlotKey, slot: &SlotTask
 /// Explains why a task is not in its desired state. Returns `None` if it is in that state, or is only kept as task
 /// history.
 fn diagnose_task(store: &Store, service: &Service, task: &Task, now: Timestamp) -> Option<TaskDiagnosis> {
-    let stopping = task.desired_state > TaskState::Complete;
+    let stopping = task.planned_state() > TaskState::Complete;
     let over = task.status.state.is_terminal() || (stopping && task.status.state < TaskState::Assigned);
     let there = task.status.state == TaskState::Running && !stopping;
     if over || there {
@@ -163,6 +163,12 @@ fn diagnose_task(store: &Store, service: &Service, task: &Task, now: Timestamp) 
     let away = node.is_some_and(|node| node.status.state == NodeState::Down);
     let since = now.duration_since(task.status.timestamp).as_secs();
     let reason = match (stopping, task.status.state) {
+        (true, _) if task.is_stranded() && away => {
+            "its node is down, but it may still run: it serves while its machine responds, and is kept if the node \
+             returns before another task runs"
+                .into()
+        }
+        (true, _) if task.is_stranded() => "its node is back, and it is about to be kept".into(),
         (true, _) if away => "it should stop, but its node is down".into(),
         (true, _) => "it should stop, but its node has not confirmed that yet".into(),
         (false, _) if !task.status.err.is_empty() => task.status.err.clone(),
@@ -181,7 +187,7 @@ fn diagnose_task(store: &Store, service: &Service, task: &Task, now: Timestamp) 
         task: task.id.as_str().into(),
         name: task.slot_name(),
         state: task.status.state,
-        desired_state: task.desired_state,
+        desired_state: task.planned_state(),
         node: host.unwrap_or_else(|| task.node_id.0.clone()),
         reason,
     })

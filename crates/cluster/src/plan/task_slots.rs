@@ -54,7 +54,7 @@ pub(crate) fn tasks_by_slot(store: &Store, service: &str) -> BTreeMap<SlotKey, S
 pub(crate) fn are_all_replicas_up_to_date(store: &Store, service: &Service, replicas: u64) -> bool {
     let mut numbers: Vec<u64> = Vec::new();
     for task in store.tasks_of_service(service.id.as_str()) {
-        let plain = task.replaces.is_none() && task.beside.is_none() && task.desired_state == TaskState::Running;
+        let plain = task.replaces.is_none() && task.beside.is_none() && task.planned_state() == TaskState::Running;
         if !plain || task.status.state.is_terminal() || task.spec_version != service.spec_version {
             return false;
         }
@@ -80,9 +80,19 @@ pub(crate) fn active_tasks(slot: &[Arc<Task>]) -> impl DoubleEndedIterator<Item 
     slot.iter().filter(|task| task.is_active())
 }
 
+/// Whether a slot needs no new task: it has an active one, or a stranded one whose node is back.
+pub(crate) fn is_slot_filled(store: &Store, slot: &[Arc<Task>]) -> bool {
+    slot.iter().any(|task| task.is_active() || is_returning(store, task))
+}
+
+/// Whether the task is stranded, and its node is no longer down.
+pub(crate) fn is_returning(store: &Store, task: &Task) -> bool {
+    task.is_stranded() && store.node(task.node_id.as_str()).is_some_and(|node| node.status.state != NodeState::Down)
+}
+
 /// Whether the task is meant to stop but may still be running.
 pub(crate) fn is_task_stopping(task: &Task) -> bool {
-    task.desired_state > TaskState::Complete && is_assigned_and_not_terminated(task)
+    task.planned_state() > TaskState::Complete && is_assigned_and_not_terminated(task)
 }
 
 /// Whether the task terminated on its own: COMPLETE, FAILED or REJECTED.

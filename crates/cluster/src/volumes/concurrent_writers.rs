@@ -18,7 +18,7 @@ pub(crate) fn find_stopping_writer<'a>(store: &'a Store, task: &Task, node: &str
         let is_removed = || store.service(other.service_id.as_str()).is_none_or(|service| service.pending_delete);
         other.id != task.id
             && !other.status.state.is_terminal()
-            && (other.desired_state > TaskState::Complete || is_removed())
+            && (other.planned_state() > TaskState::Complete || is_removed())
     };
     let mut stopping = store.tasks_of_node(node).filter(is_stopping);
     stopping.find_map(|other| {

@@ -25,7 +25,7 @@ const PAUSE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// A check that is late by less than this is no pause.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const DOWN_MESSAGE: &str = "heartbeat failure";
-pub(super) const LEFT_MESSAGE: &str = "the node has left the swarm";
+pub(super) const LEFT_MESSAGE: &str = skep_cluster::edit::NODE_LEFT_MESSAGE;
 
 enum HeartbeatLoopEvent {
     Leadership(bool),
@@ -88,8 +88,12 @@ pub(crate) async fn run_heartbeat_monitor(
                 mark_silent_managers_down(replicator, sessions).await;
             }
             HeartbeatLoopEvent::Expired => {
-                let expired = sessions.remove_expired(configured_heartbeat_period(replicator), Instant::now());
+                let period = configured_heartbeat_period(replicator);
+                let expired = sessions.remove_expired(period, Instant::now());
                 if leads {
+                    // The machine that runs this code is up, however slow its agent is.
+                    let (own, expired) = expired.into_iter().partition(|node| *node == replicator.node_id());
+                    sessions.set_reconnect_deadline(own, period, Instant::now());
                     mark_nodes_down(replicator, sessions, expired, DOWN_MESSAGE).await;
                 }
             }

@@ -138,7 +138,10 @@ fn name_server_addresses(file: &ResolvConf, number_of: impl Fn(&str) -> Option<u
 }
 
 /// Creates a socket inside `namespace`. A socket stays in the namespace it was created in.
-fn socket_in_namespace<T>(namespace: Option<&ContainerNamespace>, make: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+fn socket_in_namespace<T>(
+    namespace: Option<&ContainerNamespace>,
+    make: impl FnOnce() -> io::Result<T>,
+) -> io::Result<T> {
     match namespace {
         Some(namespace) => namespace.open()?.ok_or(io::ErrorKind::NotFound)?.run_inside_netns(make),
         None => make(),

@@ -42,7 +42,11 @@ pub(super) struct ContainerDnsResolver {
 }
 
 impl ContainerDnsResolver {
-    pub(super) fn new(desired: Arc<RwLock<DesiredState>>, namespace: ContainerNamespace, counters: Arc<QueryCounters>) -> Self {
+    pub(super) fn new(
+        desired: Arc<RwLock<DesiredState>>,
+        namespace: ContainerNamespace,
+        counters: Arc<QueryCounters>,
+    ) -> Self {
         let share = Arc::new(Mutex::new(TokenBucket::new_full(Instant::now())));
         Self { desired, namespace, counters, share, is_slowed: Arc::default() }
     }
@@ -74,7 +78,8 @@ impl ContainerDnsResolver {
 
     fn upstream_servers(&self) -> UpstreamServers {
         let desired = self.desired.read().unwrap_or_else(PoisonError::into_inner);
-        let given = desired.local.resolvers.get(&self.namespace.path).into_iter().flat_map(|resolver| &resolver.upstream);
+        let given =
+            desired.local.resolvers.get(&self.namespace.path).into_iter().flat_map(|resolver| &resolver.upstream);
         // Skip the embedded resolver's own address, which would loop.
         let servers: Vec<_> = given.copied().filter(|server| *server != ADDRESS).collect();
         if servers.is_empty() {
@@ -232,6 +237,11 @@ async fn serve_tcp_query(view: &ContainerDnsResolver, stream: &mut TcpStream) ->
 mod tests {
     use super::*;
 
+    fn empty_resolver() -> ContainerDnsResolver {
+        let namespace = ContainerNamespace { path: "/one".into(), start_ticks: 0 };
+        ContainerDnsResolver::new(Arc::default(), namespace, Arc::default())
+    }
+
     #[test]
     fn a_share_is_used_up_and_comes_back() {
         let start = Instant::now();
@@ -245,7 +255,7 @@ mod tests {
 
     #[tokio::test]
     async fn queries_over_the_rate_limit_are_delayed_but_answered() {
-        let view = ContainerDnsResolver::new(Arc::default(), "/one".into(), Arc::default());
+        let view = empty_resolver();
         for _ in 0..QUERIES_PER_SECOND_MAX + 500 {
             view.wait_for_rate_limit().await;
         }
@@ -255,7 +265,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_without_a_question_takes_a_share() {
-        let view = ContainerDnsResolver::new(Arc::default(), "/one".into(), Arc::default());
+        let view = empty_resolver();
         // The bucket does not refill for an hour.
         *view.share.lock().unwrap() = TokenBucket { left: 3, filled_up: Instant::now() + Duration::from_secs(3600) };
         let udp = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();

@@ -56,7 +56,14 @@ impl KernelNetworkHandle {
     pub fn open(overlay_directory: PathBuf) -> io::Result<Self> {
         let host = NamespaceHandle::open_host()?;
         let later = DeferredCleanupQueue::start()?;
-        Ok(Self { host, overlay_directory, encrypted: false, others: BTreeMap::new(), containers: BTreeMap::new(), later })
+        Ok(Self {
+            host,
+            overlay_directory,
+            encrypted: false,
+            others: BTreeMap::new(),
+            containers: BTreeMap::new(),
+            later,
+        })
     }
 
     /// Replaces the list of the containers' namespaces that may be opened.
@@ -215,7 +222,9 @@ impl KernelNetworkHandle {
     /// # Errors
     /// A system call failed.
     pub fn namespace_inode(&self, path: &std::path::Path) -> io::Result<Option<u64>> {
-        self.open_namespace_file(&NamespaceId::Container(path.to_owned()))?.map(|namespace| namespace.inode()).transpose()
+        self.open_namespace_file(&NamespaceId::Container(path.to_owned()))?
+            .map(|namespace| namespace.inode())
+            .transpose()
     }
 
     /// Reads a namespace's IPVS table, or returns `None` if the namespace or IPVS is missing.

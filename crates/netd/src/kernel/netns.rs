@@ -101,7 +101,7 @@ impl NetworkNamespace {
 
 /// Names a container's network namespace through a process that is in it. The path alone is not enough, because the
 /// kernel reuses both the PID and the namespace's inode number once the container has ended.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ContainerNamespace {
     /// `/proc/PID/ns/net`.
     pub path: PathBuf,

@@ -82,7 +82,8 @@ impl NodeLoads {
             {
                 counts[at] += u32::from(task.is_active());
             }
-            if Some(task.spec_version) == spec_version && (task.desired_state <= TaskState::Complete || reads_history) {
+            if Some(task.spec_version) == spec_version && (task.planned_state() <= TaskState::Complete || reads_history)
+            {
                 let nodes = recent_failures(task, now).filter_map(|(node, _)| self.index_of_node(node.as_str()));
                 nodes.for_each(|at| failures[at] += 1);
             }

@@ -191,7 +191,11 @@ impl ContainerLifecycle {
 
 /// Stores a container's endpoints, published ports and network namespace path in its state, after its networks have
 /// been connected.
-pub(super) fn record_network_settings(container: &Container, plan: &ContainerNetworkSetup, started: &ProcessStartRecord) {
+pub(super) fn record_network_settings(
+    container: &Container,
+    plan: &ContainerNetworkSetup,
+    started: &ProcessStartRecord,
+) {
     container.update_info(|info| {
         for (name, endpoint) in &plan.endpoints {
             info.endpoints.insert(name.clone(), endpoint.clone());
