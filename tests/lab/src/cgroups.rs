@@ -86,6 +86,15 @@ pub(crate) fn freeze(group: &str, frozen: bool) -> Result<()> {
     })
 }
 
+/// Sets the CPU quota of the cgroup, for the kernel's default period of 100 ms.
+pub(crate) fn limit_cpu_percent(group: &str, percent: Option<u32>) -> Result<()> {
+    let version_1 = Path::new(ROOT).join("cpu").join(group).join("cpu.cfs_quota_us");
+    let (file, unlimited) =
+        if version_1.exists() { (version_1, "-1") } else { (Path::new(ROOT).join(group).join("cpu.max"), "max") };
+    let quota_us = percent.map_or_else(|| unlimited.to_owned(), |percent| (percent * 1000).to_string());
+    fs::write(&file, quota_us).with_context(|| file.display().to_string())
+}
+
 /// Thaws the cgroup and all below it, such as a paused container's. With cgroup v1, a frozen process does not die.
 pub(crate) fn thaw_all(group: &str) {
     for directory in all_directories(group).into_iter().filter(|directory| directory.join("freezer.state").exists()) {

@@ -267,6 +267,14 @@ impl Node {
         cgroups::freeze(&self.group(), false)
     }
 
+    /// Limits all processes of the machine together to a part of one CPU, or lifts the limit.
+    ///
+    /// # Errors
+    /// The cgroup has no CPU controller.
+    pub fn limit_cpu_percent(&self, percent: Option<u32>) -> Result<()> {
+        cgroups::limit_cpu_percent(&self.group(), percent)
+    }
+
     // --- the daemon
 
     /// Starts the daemon and waits until it responds.

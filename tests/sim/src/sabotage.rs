@@ -71,10 +71,14 @@ pub enum Sabotage {
     NoLastPass,
     /// A move goes to the node with the least free space.
     IgnoreSpace,
+    /// The tasks of a node that is down are stopped, whether or not others can replace them.
+    StopWhenDown,
+    /// A stranded task is neither kept nor replaced when its node returns.
+    StayStranded,
 }
 
 impl Sabotage {
-    pub const ALL: [Self; 29] = [
+    pub const ALL: [Self; 31] = [
         Self::FillTwice,
         Self::AnyNode,
         Self::ShareAddress,
@@ -104,6 +108,8 @@ impl Sabotage {
         Self::SplitUnit,
         Self::NoLastPass,
         Self::IgnoreSpace,
+        Self::StopWhenDown,
+        Self::StayStranded,
     ];
 
     /// Returns the workload in which the bug shows.
@@ -114,7 +120,9 @@ impl Sabotage {
             | Self::TrustTheName
             | Self::SplitUnit
             | Self::NoLastPass
-            | Self::IgnoreSpace => Workload::Databases,
+            | Self::IgnoreSpace
+            | Self::StopWhenDown
+            | Self::StayStranded => Workload::Databases,
             _ => Workload::General,
         }
     }
@@ -165,6 +173,12 @@ impl Sabotage {
                     }
                 }
             }),
+            Self::StopWhenDown => each_task(writes, |task, _| {
+                if task.is_stranded() {
+                    task.desired_state = TaskState::Shutdown;
+                }
+            }),
+            Self::StayStranded => writes.into_iter().filter(|write| !keeps_stranded_task(write, store)).collect(),
             Self::RepeatTime => repeat_time(writes, store),
             Self::ForgetFailures => beside_others(writes, remove_restarted_failures(store)),
             Self::NeverPause => never_pause(writes),
@@ -315,6 +329,11 @@ fn share_address(writes: Vec<Write>) -> Vec<Write> {
             attachment.addresses = addresses.clone();
         }
     })
+}
+
+fn keeps_stranded_task(write: &Write, store: &Store) -> bool {
+    let Write::Put { object: Object::Task(task), .. } = write else { return false };
+    task.is_active() && store.task(task.id.as_str()).is_some_and(|before| before.is_stranded())
 }
 
 fn leaves_drained(write: &Write, store: &Store) -> bool {

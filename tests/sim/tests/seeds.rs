@@ -64,6 +64,8 @@ fn planted_bugs_are_found() {
             Sabotage::ForgetFailures | Sabotage::NeverPause => {
                 failure.starts_with("updates end as prescribed:") || failure.ends_with("is still being updated")
             }
+            Sabotage::StopWhenDown => failure.starts_with("healthy tasks run on:"),
+            Sabotage::StayStranded => failure.starts_with("no rest"),
             _ => sabotage.workload() == Workload::General || failure.starts_with("volumes:"),
         };
         let found = (1..=SEEDS).any(|seed| run(seed, Some(*sabotage), false).failure.is_some_and(is_shown));

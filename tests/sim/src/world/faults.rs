@@ -27,7 +27,14 @@ enum Kind {
     IgnoredStops,
     ClockSkew,
     SlowCommits,
+    /// A node's daemon, with its manager if it is one, stays away until the node is down. Its containers run on.
+    StoppedDaemon,
+    /// A node loses power together with its manager.
+    LostMachine,
 }
+
+/// Faults of a whole machine. Manager `n` runs on node `n`.
+const OF_MACHINES: [Kind; 2] = [Kind::StoppedDaemon, Kind::LostMachine];
 
 const ALL: [Kind; 19] = [
     Kind::ManagerCrash,
@@ -73,7 +80,9 @@ impl Faults {
     pub fn new(seed: u64, net: &mut Net, managers: &mut [SimManager], nodes: &mut [SimNode]) -> Self {
         let mut dice = Dice::new(seed, "faults");
         let share = [0, 150, 300, 500][dice.below(4)];
-        let active: Vec<Kind> = ALL.into_iter().filter(|_| dice.chance(share)).collect();
+        let mut active: Vec<Kind> = ALL.into_iter().filter(|_| dice.chance(share)).collect();
+        let mut machine_dice = Dice::new(seed, "machine faults");
+        active.extend(OF_MACHINES.into_iter().filter(|_| machine_dice.chance(250)));
         let has = |kind| active.contains(&kind);
         if has(Kind::Loss) {
             net.loss_per_mille = dice.between(20, 300) as u32;
@@ -139,6 +148,14 @@ impl Faults {
                 } else {
                     cut(world, Host::Node(node), true, true);
                     self.cures.push((until, Cure::Unblock(Host::Node(node))));
+                }
+            }
+            Kind::StoppedDaemon | Kind::LostMachine => {
+                let until = world.now_ms + self.dice.between(15_000, 60_000);
+                self.stop_node(world, node, true, kind == Kind::LostMachine, until);
+                if node < world.managers.len() {
+                    world.managers[node].crash();
+                    self.cures.push((until, Cure::StartManager(node)));
                 }
             }
             Kind::NodeCut | Kind::NodeCutOneWay => {

@@ -6,6 +6,7 @@ mod backends;
 mod connections;
 mod frozen;
 mod reports;
+mod stranded;
 
 use crate::Scenario;
 use crate::swarm::{all_ready, on_all};
@@ -20,6 +21,18 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     scenario("dead_node_is_not_one_without_daemons", |lab| backends::stopped_daemons(lab)),
     scenario("dead_node_is_tried_if_no_other_backend_is_left", |lab| backends::all_look_dead(lab)),
     scenario("dead_node_marked_down_keeps_its_only_https_task", |lab| backends::only_task_on_a_down_node(lab)),
+    scenario("dead_node_marked_down_keeps_its_database", |lab| stranded::database_without_its_daemon(lab, "")),
+    scenario("dead_node_marked_down_keeps_its_lease", |lab| {
+        stranded::database_without_its_daemon(lab, "--standby 1 --failover auto")
+    }),
+    Scenario {
+        options: || Options::for_test(1),
+        ..scenario("starved_manager_keeps_its_tasks", |lab| stranded::starved_node(lab))
+    },
+    Scenario {
+        options: || Options::for_test(2),
+        ..scenario("starved_worker_keeps_its_tasks", |lab| stranded::starved_node(lab))
+    },
     scenario("dead_node_beside_0_3", |lab| backends::beside_version_0_3(lab)),
     scenario("dead_node_ipv6_clients_reach_ipv4_only_tasks", |lab| backends::ipv4_only_tasks(lab)),
     scenario("dead_node_is_not_reported_by_a_thawed_leader", |lab| frozen::leader_outlives_its_deadlines(lab, 3)),

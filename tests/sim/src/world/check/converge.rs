@@ -36,6 +36,9 @@ pub fn unmet(world: &World) -> Option<String> {
             return Some(format!("node {number} still has task {}", container.task.id));
         }
     }
+    if let Some(task) = store.tasks().find(|task| task.is_stranded()) {
+        return Some(format!("task {} is still stranded", task.container_name()));
+    }
     if world.storage.is_some()
         && let Some(reason) = databases_unmet(store)
     {

@@ -9,6 +9,7 @@ mod clock;
 pub mod converge;
 mod forward;
 mod generation;
+mod healthy;
 mod held;
 mod jobs;
 mod pace;
@@ -50,6 +51,7 @@ pub trait Check {
 pub fn all() -> Vec<Box<dyn Check>> {
     vec![
         Box::new(volumes::Volumes),
+        Box::new(healthy::Healthy),
         Box::new(acceptable::Acceptable),
         Box::new(forward::Forward::default()),
         Box::new(slots::Slots::default()),
