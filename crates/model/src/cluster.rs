@@ -1,5 +1,7 @@
 //! The cluster object with the swarm's settings, and the metadata common to all stored objects.
 
+use crate::backup_status::SwarmBackupStatus;
+use crate::bind_mounts::BindMountHomes;
 use crate::feature_level::FeatureLevel;
 use crate::id::{ClusterId, NodeId};
 use crate::stored::{Stored, UnknownFields};
@@ -208,5 +210,11 @@ pub struct Cluster {
     /// older version could not read the Raft log.
     #[stored(sparse)]
     pub level_in_use: FeatureLevel,
+    #[stored(sparse)]
+    pub backups: SwarmBackupStatus,
+    /// By service name. They are not part of the service, because a stack that is removed and deployed again must find
+    /// its directories.
+    #[stored(sparse)]
+    pub bind_mount_homes: BTreeMap<String, BindMountHomes>,
     pub unknown: UnknownFields,
 }

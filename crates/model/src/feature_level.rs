@@ -33,6 +33,10 @@ impl FeatureLevel {
     pub const AUTOSCALING: Self = Self(0, 4);
     /// The first level whose managers store identities and the audit log.
     pub const LIMITED_ACCESS: Self = Self(0, 4);
+    /// The first level whose nodes verify a backup's destination, and keep the backups of identities apart.
+    pub const BACKUP_DESTINATIONS: Self = Self(0, 5);
+    /// The first level whose managers keep tasks on the node of their bind mounts.
+    pub const BIND_MOUNT_HOMES: Self = Self(0, 5);
     /// The oldest skep version whose nodes can be in the same swarm as this binary.
     pub const OLDEST_PEER: Self = Self::FIRST;
 

@@ -1,5 +1,6 @@
 //! Scheduled (cron) jobs and backups.
 
+use crate::backup_status::{IdentityBackups, KnownDestinations};
 use crate::id::{NodeId, TaskId};
 use crate::stored::{Stored, UnknownFields};
 use crate::time::Timestamp;
@@ -92,5 +93,10 @@ pub struct BackupStatus {
     /// Sequence number of the last requested backup that has finished.
     #[stored(sparse)]
     pub served: u64,
+    /// `None` until a manager that records destinations has changed the plan or made a backup.
+    #[stored(sparse)]
+    pub destinations: Option<KnownDestinations>,
+    #[stored(sparse)]
+    pub of_identities: IdentityBackups,
     pub unknown: UnknownFields,
 }
