@@ -76,6 +76,7 @@ fn should_defer_eviction(draft: &mut DraftPlan<'_>, task: &Task, reason: Evictio
         // cause downtime.
         EvictionReason::Drained => {
             !volumes::volumes_pinning_task_to_node(&draft.store, task).is_empty()
+                || crate::bind_mounts::is_task_pinned(&draft.store, task)
                 || try_keep_task_until_replaced(draft, task)
         }
         EvictionReason::Constraints => {
@@ -231,7 +232,9 @@ fn try_keep_task_until_replaced(draft: &mut DraftPlan<'_>, task: &Task) -> bool 
     let key = slot_key_of_task(task);
     let goes_on = evaluate_restart_policy(&service, &key, task, draft.now) == SlotRestartDecision::Fill;
     // A successor could not run elsewhere without the volumes.
-    if service.pending_delete || !running || !volumes::volumes_pinning_task_to_node(&draft.store, task).is_empty() {
+    let is_pinned = !volumes::volumes_pinning_task_to_node(&draft.store, task).is_empty()
+        || crate::bind_mounts::is_task_pinned(&draft.store, task);
+    if service.pending_delete || !running || is_pinned {
         return false;
     }
     let slot: Vec<Arc<Task>> =

@@ -154,6 +154,7 @@ fn orchestrate_service(draft: &mut DraftPlan<'_>, scope: &mut PlanScope, service
         return;
     }
     volume_affinity::record_service_volumes(draft, service);
+    scheduler::bind_mounts::record_bind_mount_homes(draft, service);
     eviction::evict_or_replace_service_tasks(draft, service);
     if is_replicated_service_reconciled(draft, service) {
         scope.calm.insert(service.id.0.clone());

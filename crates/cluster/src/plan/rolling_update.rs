@@ -223,12 +223,9 @@ fn apply_failure_action(draft: &mut DraftPlan<'_>, service: &Service, config: &U
         // A rollback is never rolled back.
         FailureAction::Rollback if !rolling_back && service.previous_spec.is_some() => {
             draft.add_action_to_report(|| format!("service {}: update rolled back {cause}", service.spec.name));
-            draft.edit_service(service.id.as_str(), |service| {
-                if let Some(previous) = service.previous_spec.take() {
-                    service.spec = *previous;
-                }
-                service.restarts.clear();
-            });
+            let present = draft.store.service(service.id.as_str()).map_or(service, |present| &**present);
+            let restored = crate::rollback::roll_back_failed_update(&draft.store, present, draft.now);
+            draft.edit_service(service.id.as_str(), |service| *service = restored);
             set_update_status(draft, service, UpdateState::RollbackStarted, &format!("update rolled back {cause}"));
             true
         }

@@ -248,6 +248,11 @@ impl<'a> MoveTargetRequirements<'a> {
         if let Some(volume) = self.volumes.iter().find(|volume| !self.from.volumes.contains(*volume)) {
             return Some(format!("node {} has not created volume {volume} yet", node_display_name(self.from)));
         }
+        for (task, _) in &self.users {
+            if let Some(reason) = crate::bind_mounts::reason_against_volume_move(store, task, to) {
+                return Some(reason);
+            }
+        }
         if let Some(task) = &self.stranded {
             return Some(format!("task {task} uses it and would not go along: remove that mount or its service first"));
         }
