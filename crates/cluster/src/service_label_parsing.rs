@@ -6,6 +6,7 @@ pub use crate::label_lookup::find_referenced_secret;
 pub(crate) use crate::label_lookup::{STACK_LABEL, non_empty_label};
 use crate::label_lookup::{parse_choice_label, parse_label, setting_values};
 use crate::route_label_parsing::{open_way_warnings, validate_route_labels};
+use skep_model::bind_mounts::{ANYWHERE, BIND_MOUNTS_LABEL, STAY};
 use skep_model::container::DeviceMapping;
 use skep_model::host_privileges::HostPrivileges;
 use skep_model::https_routing::ROUTES_LABEL;
@@ -37,6 +38,7 @@ pub(crate) const BACKUP: &str = "skep.backup";
 const BACKUP_TO: &str = "skep.backup-to";
 const BACKUP_KEEP: &str = "skep.backup-keep";
 const BACKUP_COMMAND: &str = "skep.backup-command";
+const BACKUP_PAUSE: &str = "skep.backup-pause";
 const BACKUP_SECRET: &str = "skep.backup-secret";
 const BACKUP_PASSWORD_SECRET: &str = "skep.backup-password-secret";
 const BACKUP_KEEP_DAILY: &str = "skep.backup-keep-daily";
@@ -52,7 +54,7 @@ pub(crate) const CRONJOB: &str = "swarm.cronjob.";
 const GROUPS: [(&str, &[&str]); 12] = [
     (SCHEDULE, &[MISSED, OVERLAP]),
     (ROUTES_LABEL, &[]),
-    (BACKUP, &[BACKUP_TO, BACKUP_KEEP, BACKUP_COMMAND, BACKUP_SECRET, BACKUP_PASSWORD_SECRET]),
+    (BACKUP, &[BACKUP_TO, BACKUP_KEEP, BACKUP_COMMAND, BACKUP_PAUSE, BACKUP_SECRET, BACKUP_PASSWORD_SECRET]),
     (BACKUP_PASSWORD_SECRET, &REPOSITORY_OPTIONS),
     (PRIVILEGED, &[]),
     (DEVICES, &[]),
@@ -65,8 +67,8 @@ const GROUPS: [(&str, &[&str]); 12] = [
 ];
 
 /// The other labels that skep reads or sets on a service. The CLI sets the last ones.
-const UNGROUPED: [&str; 6] =
-    [ZONE, VOLUMES, AFFINITY_LABEL, STOPPED_REPLICAS_LABEL, UNFINISHED_RESTORE_LABEL, "skep.import"];
+const UNGROUPED: [&str; 7] =
+    [ZONE, VOLUMES, BIND_MOUNTS_LABEL, AFFINITY_LABEL, STOPPED_REPLICAS_LABEL, UNFINISHED_RESTORE_LABEL, "skep.import"];
 const PREFIX: &str = "skep.";
 /// Maximum number of edits between an unknown label and the known one that is suggested for it.
 const TYPO_DISTANCE_MAX: usize = 3;
@@ -114,7 +116,13 @@ pub(crate) fn validate_labels(labels: &Labels) -> Result<(), String> {
     validate_route_labels(labels)?;
     parse_tag_poll_interval(labels)?;
     parse_backup_plan(labels)?;
+    parse_bind_mount_policy(labels)?;
     parse_volume_policy(labels).map(drop)
+}
+
+/// Returns whether the service's tasks stay on the node of their bind mounts, or `None` if the label does not say.
+pub(crate) fn parse_bind_mount_policy(labels: &Labels) -> Result<Option<bool>, String> {
+    parse_choice_label(labels, BIND_MOUNTS_LABEL, &[(STAY, true), (ANYWHERE, false)])
 }
 
 /// Returns a warning for each `skep.*` label of a service that has no effect: it is unknown, it is set on the
@@ -332,6 +340,8 @@ pub struct VolumeBackupPlan {
     pub keep: usize,
     /// Command to run in the containers before the backup. If empty, the containers are paused instead.
     pub command: String,
+    /// Whether the containers may stay paused until the backup is written, if no snapshot can be made.
+    pub allows_long_pause: bool,
     /// Name of the secret with the bucket's keys.
     pub secret: String,
     /// The settings for a restic repository, or `None` if backups are tars.
@@ -380,6 +390,8 @@ pub fn parse_backup_plan(labels: &Labels) -> Result<Option<VolumeBackupPlan>, St
         to,
         keep,
         command: text(BACKUP_COMMAND),
+        allows_long_pause: parse_choice_label(labels, BACKUP_PAUSE, &[("short", false), ("long", true)])?
+            .unwrap_or(false),
         secret,
         repository: parse_repository_plan(labels)?,
     }))

@@ -1,10 +1,14 @@
-//! Validates the swarm's own backup plan. It has the labels of a service's plan, set on the swarm by `swarm update`.
+//! Validates the swarm's own backup plan, and pauses all plans after a restore. The swarm's plan has the labels of a
+//! service's plan, set on the swarm by `swarm update`.
 
 use crate::cron_schedule::CronSchedule;
 use crate::service_label_parsing::{
     BACKUP, BACKUP_CHECK, find_referenced_secret, non_empty_label, parse_backup_plan, referenced_secret_names,
 };
 use crate::store::Store;
+use crate::store_command::{Object, Write};
+use skep_model::backup_status::SwarmBackupStatus;
+use skep_model::cluster::Cluster;
 use skep_model::secret::Secret;
 use skep_model::service::Service;
 use std::collections::BTreeMap;
@@ -62,4 +66,37 @@ pub(crate) fn swarm_backup_uses_secret(store: &Store, secret: &Secret) -> bool {
     referenced_secret_names(labels)
         .filter_map(|name| find_referenced_secret(store, labels, name))
         .any(|named| named.id == secret.id)
+}
+
+/// Returns the write that pauses the backups of a restored swarm, if it has any. It may be a copy for a test, and would
+/// then write into the backups of the original, and remove them as expired.
+pub fn pause_backups(store: &Store) -> Vec<Write> {
+    let has_own_plan = store.cluster().is_some_and(|cluster| non_empty_label(&cluster.spec.labels, BACKUP).is_some());
+    let has_plans = has_own_plan || store.services().any(|service| service.backup.is_some());
+    update_swarm_backup_status(store, |status| status.is_paused |= has_plans)
+}
+
+/// Returns the write that applies `change`, unless that changes nothing.
+pub fn update_swarm_backup_status(store: &Store, change: impl FnOnce(&mut SwarmBackupStatus)) -> Vec<Write> {
+    let Some(present) = store.cluster() else { return Vec::new() };
+    let mut cluster = Cluster::clone(present);
+    change(&mut cluster.backups);
+    if cluster.backups == present.backups { Vec::new() } else { vec![Write::put(Object::Cluster(cluster.into()))] }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::TestCluster;
+    use crate::volume_test_helpers::{spec_with_label, spec_with_volumes};
+
+    #[test]
+    fn a_restored_swarm_is_paused_only_if_it_has_a_plan() {
+        let mut world = TestCluster::with_current_version_nodes(1);
+        assert!(pause_backups(&world.store).is_empty());
+        let scheduled = spec_with_label(spec_with_volumes("db", 1, &["data"]), BACKUP, "@daily");
+        world.create_service(spec_with_label(scheduled, "skep.backup-to", "/mnt"));
+        world.apply_writes(pause_backups(&world.store)).unwrap();
+        assert!(world.store.cluster().unwrap().backups.is_paused);
+    }
 }

@@ -5,7 +5,7 @@ use skep_model::service::{ServiceMode, ServiceSpec, UNFINISHED_RESTORE_LABEL};
 use skep_model::{Error, Result};
 
 /// Returns why the service must not start, if a restore of it has not finished.
-pub(crate) fn explain(spec: &ServiceSpec) -> Option<String> {
+pub fn explain(spec: &ServiceSpec) -> Option<String> {
     let backup = non_empty_label(&spec.labels, UNFINISHED_RESTORE_LABEL)?;
     let name = &spec.name;
     Some(format!(

@@ -3,6 +3,7 @@
 use crate::plan::meets_constraints;
 use crate::service_label_parsing::{self, VolumeBackupPlan};
 use crate::{Store, volumes};
+use skep_model::backup_status::KnownDestinations;
 use skep_model::id::NodeId;
 use skep_model::job_schedule::BackupStatus;
 use skep_model::node::{Availability, Node, NodeState};
@@ -86,8 +87,13 @@ pub(crate) fn sync_backup_status(service: &mut Service, before: Option<&ServiceS
         return;
     };
     let status = service.backup.get_or_insert_with(|| BackupStatus { tried_at: now, ..BackupStatus::default() });
+    let before = before.and_then(backup_plan_from_spec);
+    // Whoever names another destination expects other content there.
+    if before.as_ref().is_none_or(|before| !before.has_same_destination(&plan)) {
+        status.destinations = Some(KnownDestinations::default());
+    }
     // The change may have fixed the problem, so retry a failed backup after the shortest delay.
-    if before.and_then(backup_plan_from_spec).is_none_or(|before| !before.eq_ignoring_schedule(&plan)) {
+    if before.is_none_or(|before| !before.eq_ignoring_schedule(&plan)) {
         status.failures = status.failures.min(1);
     }
 }
@@ -98,6 +104,12 @@ impl VolumeBackupPlan {
     pub fn eq_ignoring_schedule(&self, other: &Self) -> bool {
         (&self.to, &self.secret, &self.command) == (&other.to, &other.secret, &other.command)
             && self.password_secret() == other.password_secret()
+            && self.allows_long_pause == other.allows_long_pause
+    }
+
+    fn has_same_destination(&self, other: &Self) -> bool {
+        self.to.trim_end_matches('/') == other.to.trim_end_matches('/')
+            && self.repository.is_some() == other.repository.is_some()
     }
 
     /// Returns the name of the secret with the repository's password, or `None` if backups are tars.

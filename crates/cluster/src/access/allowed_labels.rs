@@ -15,12 +15,13 @@ type Labels = BTreeMap<String, String>;
 
 /// The labels without their prefix `skep.`. Those of backups are missing, because they name directories on the nodes
 /// and addresses that the leader connects to.
-const ALLOWED: [&str; 19] = [
+const ALLOWED: [&str; 20] = [
     "autoscale-cpu",
     "autoscale-delay",
     "autoscale-max",
     "autoscale-min",
     "autoscale-requests",
+    "bind-mounts",
     "failover",
     "failover-max-age",
     "follow-tag",
@@ -58,14 +59,19 @@ const ALLOWED_ROUTE_SETTINGS: [&str; 16] = [
 ];
 
 /// Checks a service's labels. A label may also keep a value that it has in one of the `earlier` specs, so that what an
-/// administrator has set does not stop a deploy.
+/// administrator has set does not stop a deploy. The present spec is the first of those.
 pub(super) fn check_labels(
     store: &Store,
     grant: &Grant,
     labels: &Labels,
     earlier: &[&ServiceSpec],
 ) -> Result<(), String> {
-    let is_kept = |key: &String| earlier.iter().any(|spec| spec.labels.get(key) == labels.get(key));
+    // An earlier value, such as a lower number of backups to keep, would remove backups.
+    let with_backups = earlier.first().filter(|present| non_empty_label(&present.labels, BACKUP).is_some());
+    let is_kept = |key: &String| match with_backups.filter(|_| key.starts_with(BACKUP)) {
+        Some(present) => present.labels.get(key) == labels.get(key),
+        None => earlier.iter().any(|spec| spec.labels.get(key) == labels.get(key)),
+    };
     for key in labels.keys().filter(|key| !is_kept(key)) {
         let (Some(name), Some(value)) = (key.strip_prefix("skep."), non_empty_label(labels, key)) else { continue };
         match split_setting_key(key) {

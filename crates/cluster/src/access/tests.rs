@@ -229,6 +229,13 @@ fn an_administrators_backup_may_stay_and_host_access_locks_the_service() {
     bare.labels.retain(|key, _| !key.starts_with("skep.backup"));
     assert!(swarm.deploy(bare, true).unwrap_err().message.contains("may remove its backup settings"));
 
+    let mut longer = spec.clone();
+    label(&mut spec, "backup-keep", "1");
+    label(&mut longer, "backup-keep", "30");
+    swarm.deploy(spec.clone(), false).unwrap();
+    swarm.deploy(longer, false).unwrap();
+    assert!(swarm.deploy(spec.clone(), true).unwrap_err().message.contains("change the label skep.backup-keep"));
+
     let mut bound = spec.clone();
     bound.task.container.mounts.push(Mount { source: "/run".into(), target: "/run".into(), ..Mount::default() });
     swarm.deploy(bound, false).unwrap();

@@ -5,6 +5,7 @@ use super::service_templates::validate_new_templates;
 use super::service_validation::{reject_immutable_changes, validate_service_spec};
 use super::{already_exists_error, invalid_argument_error, precondition_error, require_current_spec_version};
 use crate::id_source::IdSource;
+use crate::rollback::spec_to_restore;
 use crate::secret_config_history::spec_for_rollback;
 use crate::store::Store;
 use crate::store_command::{Object, Write};
@@ -16,8 +17,7 @@ use skep_model::job_schedule::RunOverlapPolicy;
 use skep_model::network::Protocol;
 use skep_model::node::Node;
 use skep_model::service::{
-    EndpointSpec, JobStatus, PortConfig, PublishMode, Service, ServiceSpec, UNFINISHED_RESTORE_LABEL, UpdateState,
-    UpdateStatus,
+    EndpointSpec, JobStatus, PortConfig, PublishMode, Service, ServiceSpec, UpdateState, UpdateStatus,
 };
 use skep_model::stored::UnknownFields;
 use skep_model::{Error, Result, Timestamp};
@@ -76,12 +76,10 @@ pub fn update_service(
     let mut service = (**present).clone();
     let before = service.spec.clone();
     if rollback {
-        let Some(previous) = service.previous_spec.take() else {
+        let Some((previous, _)) = spec_to_restore(store, present) else {
             return Err(precondition_error(format!("service {id} does not have a previous spec")));
         };
-        service.spec = *previous;
-        // The label describes the volumes, which a rollback leaves as they are.
-        service.spec.labels.remove(UNFINISHED_RESTORE_LABEL);
+        service.spec = previous;
         service.update_status = (!before.mode.is_job()).then(|| UpdateStatus {
             state: UpdateState::RollbackStarted,
             started_at: now,

@@ -143,7 +143,9 @@ impl TaskDistribution {
         let filters = SchedulerFilters::for_task(store, sample);
         let mut movable: BTreeMap<usize, Vec<Arc<Task>>> = BTreeMap::new();
         for task in tasks.iter().filter(|task| {
-            is_task_movable(service, task) && crate::volumes::volumes_pinning_task_to_node(store, task).is_empty()
+            is_task_movable(service, task)
+                && crate::volumes::volumes_pinning_task_to_node(store, task).is_empty()
+                && !crate::bind_mounts::is_task_pinned(store, task)
         }) {
             if let Some(at) = loads.index_of_node(task.node_id.as_str()) {
                 movable.entry(at).or_default().push(Arc::clone(task));

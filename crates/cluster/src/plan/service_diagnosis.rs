@@ -2,6 +2,7 @@
 //! tasks' statuses, and the slots that are no longer restarted.
 
 use super::failure_causes::explain_service_failures;
+use super::scheduler::bind_mounts::explain_bind_mounts;
 use super::task_slots::{
     SlotKey, SlotRestartDecision, SlotTasks, active_tasks, current_job_iteration, decide_slot_restart, tasks_by_slot,
 };
@@ -78,6 +79,7 @@ pub fn diagnose_service(store: &Store, service: &Service, now: Timestamp) -> Ser
         summary: format_task_count_summary(service, &tasks),
         causes: [
             volume_affinity::explain_volume_problems(store, service, now),
+            explain_bind_mounts(store, service),
             explain_service_failures(store, service, now),
         ]
         .concat(),

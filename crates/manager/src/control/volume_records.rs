@@ -2,8 +2,9 @@
 
 use super::ControlApi;
 use skep_cluster::volumes::{self, MarkVolumeStaleRequest, SlotVolumesToBackUp, VolumeListEntry};
-use skep_cluster::{edit, plan};
-use skep_model::id::{NodeId, VolumeId};
+use skep_cluster::{bind_mounts, edit, plan, rollback, swarm_backup_plan, unfinished_restore};
+use skep_model::backup_status::SwarmBackupStatus;
+use skep_model::id::{NodeId, ServiceId, VolumeId};
 use skep_model::service::{Service, ServiceSpec};
 use skep_model::volume::{Volume, VolumeMove, VolumeMovePhase};
 use skep_model::{Result, Timestamp};
@@ -24,8 +25,30 @@ impl ControlApi {
     pub fn volume_warnings(&self, spec: &ServiceSpec) -> Vec<String> {
         let store = self.store_snapshot();
         let before = store.service_by_name(&spec.name).map(|service| &**service);
-        [volumes::concurrent_writer_warnings(&store, spec, before), plan::volume_reuse_warnings(&store, spec, before)]
-            .concat()
+        let mut warnings = volumes::concurrent_writer_warnings(&store, spec, before);
+        warnings.extend(plan::volume_reuse_warnings(&store, spec, before));
+        warnings.extend(bind_mounts::bind_mount_warning(&store, spec, before));
+        warnings
+    }
+
+    /// Names the settings that a rollback of `service` leaves as they are; see [`rollback::spec_to_restore`].
+    pub fn settings_kept_by_rollback(&self, service: &Service) -> Vec<&'static str> {
+        rollback::spec_to_restore(&self.store_snapshot(), service).map(|(_, kept)| kept).unwrap_or_default()
+    }
+
+    /// Explains why the volumes of a service may be from different times, if a restore of it has not finished.
+    pub fn unfinished_restore(&self, service: &ServiceId) -> Option<String> {
+        unfinished_restore::explain(&self.store_snapshot().service(service.as_str())?.spec)
+    }
+
+    pub fn swarm_backup_status(&self) -> SwarmBackupStatus {
+        self.store_snapshot().cluster().map(|cluster| cluster.backups.clone()).unwrap_or_default()
+    }
+
+    /// After a version conflict, `change` is called again with the newer status.
+    pub async fn update_swarm_backup_status(&self, change: &(dyn Fn(&mut SwarmBackupStatus) + Sync)) -> Result<()> {
+        self.commit_user_request(|store, _, _| Ok(((), swarm_backup_plan::update_swarm_backup_status(store, change))))
+            .await
     }
 
     pub fn backup_volumes_grouped_by_slot(&self, service: &Service) -> Vec<SlotVolumesToBackUp> {

@@ -14,6 +14,7 @@ use crate::recovery::{backup_file, replace_managers_with_this_node};
 use futures_util::future::BoxFuture;
 use skep_cluster::id_source::IdSource;
 use skep_cluster::plan::create_missing_volume_records;
+use skep_cluster::swarm_backup_plan::pause_backups;
 use skep_identity::{CertificateRequest, Identity, StoredIdentity};
 use skep_model::id::NodeId;
 use skep_model::node::{Node, Role};
@@ -61,7 +62,8 @@ impl Manager {
             write_raft_joined_marker(&config)?;
             let manager = Self::start(&config, replicator, identity, listener, address, advertise_addr);
             let changed = async {
-                // First, because a backup of version 0.3 knows volumes only as part of the nodes that are removed next.
+                commit_with_conflict_retry(&manager.replicator, |store, _, _| Ok(((), pause_backups(store)))).await?;
+                // A backup of version 0.3 knows volumes only as part of the nodes that are removed next.
                 commit_with_conflict_retry(&manager.replicator, |store, now, ids| {
                     Ok(((), create_missing_volume_records(store, now, ids)))
                 })

@@ -1,5 +1,6 @@
 //! The scheduler, which assigns PENDING tasks to nodes or records why no node is suitable.
 
+pub(super) mod bind_mounts;
 mod spread_tree;
 mod volume_bound_tasks;
 
@@ -7,6 +8,7 @@ use super::draft_plan::DraftPlan;
 use super::node_suitability::{NodeLoad, NodeLoads, SchedulerFilters, no_suitable_node_message, node_display_name};
 use super::volume_affinity;
 use super::waiting_tasks::{WaitingTask, WaitingTasks};
+use crate::bind_mounts::stays_with_bind_mounts;
 use crate::store::Store;
 use crate::volumes;
 use skep_model::id::NodeId;
@@ -41,9 +43,14 @@ pub(super) fn schedule_pending_tasks(draft: &mut DraftPlan<'_>, waiters: Waiting
     }
     for (service, tasks) in alike {
         let tasks: Vec<&str> = tasks.iter().map(|task| task.id.as_str()).collect();
-        match draft.store.service(&service).filter(|service| volumes::has_volume_affinity(service)).cloned() {
-            Some(bound) => volume_bound_tasks::schedule_volume_bound_tasks(draft, &mut loads, &bound, &tasks),
-            None => spread_tasks_over_nodes(draft, &mut loads, &service, &tasks, &BTreeSet::new()),
+        match draft.store.service(&service).cloned() {
+            Some(bound) if stays_with_bind_mounts(&bound.spec) => {
+                volume_bound_tasks::schedule_tasks_with_bind_mounts(draft, &mut loads, &bound, &tasks);
+            }
+            Some(bound) if volumes::has_volume_affinity(&bound) => {
+                volume_bound_tasks::schedule_volume_bound_tasks(draft, &mut loads, &bound, &tasks);
+            }
+            _ => spread_tasks_over_nodes(draft, &mut loads, &service, &tasks, &BTreeSet::new()),
         }
     }
 }

@@ -1,5 +1,6 @@
-//! Schedules tasks that must run on the node that has their volumes.
+//! Schedules tasks that must run on the node that has their volumes or bind mounts.
 
+use super::bind_mounts::{BindMountPlacement, decide_bind_mount_placement};
 use super::{assign_task_to_node, mark_unschedulable, reason_to_wait_for_volume_writer, spread_tasks_over_nodes};
 use crate::placement_constraint;
 use crate::plan::draft_plan::DraftPlan;
@@ -8,6 +9,7 @@ use crate::plan::task_slots::is_task_stopping;
 use crate::plan::volume_affinity::{self, VolumeMoveRequestOutcome, VolumePlacement};
 use crate::store::Store;
 use crate::volumes::{self, find_volume_move, task_volumes_on_node};
+use skep_model::id::NodeId;
 use skep_model::node::{Availability, Node, NodeState};
 use skep_model::service::Service;
 use skep_model::task::{Task, TaskState};
@@ -36,7 +38,11 @@ pub(super) fn schedule_volume_bound_tasks(
                 record_volumes_if_task_assigned(draft, service, id);
                 None
             }
-            VolumePlacement::At { node, name } => assign_to_volume_node(draft, loads, service, &task, (&node, &name)),
+            VolumePlacement::At { node, name } => {
+                let may_be_drained = volumes::node_has_volume(&node, &name);
+                let state = assign_to_node_of_data(draft, loads, service, &task, &node, may_be_drained);
+                state.map(|state| format!("volume {name} is on node {}, {state}", node_display_name(&node)))
+            }
             VolumePlacement::Excluded { node, volumes } => {
                 Some(move_volumes_off_excluded_node(draft, service, &task, &node, volumes))
             }
@@ -53,19 +59,90 @@ pub(super) fn schedule_volume_bound_tasks(
     free.into_iter().for_each(|id| record_volumes_if_task_assigned(draft, service, id));
 }
 
-fn record_volumes_if_task_assigned(draft: &mut DraftPlan<'_>, service: &Service, id: &str) {
-    if draft.store.task(id).is_some_and(|task| task.status.state == TaskState::Assigned) {
-        volume_affinity::bind_task_to_volume_copies(draft, service, id);
+/// Assigns each task to the node that has its bind mounts, or lets it wait for that node.
+pub(super) fn schedule_tasks_with_bind_mounts(
+    draft: &mut DraftPlan<'_>,
+    loads: &mut NodeLoads,
+    service: &Service,
+    tasks: &[&str],
+) {
+    for id in tasks.iter().copied() {
+        let Some(task) = draft.store.task(id).cloned() else { continue };
+        if let Some(reason) = assign_by_bind_mounts(draft, loads, service, &task) {
+            mark_unschedulable(draft, id, &format!("no suitable node ({reason})"));
+        }
     }
 }
 
-/// Assigns a task to the node that has its volume, or returns the reason why it must wait.
-fn assign_to_volume_node(
+/// Returns the reason why the task must wait, unless it is assigned or has been given a reason already.
+fn assign_by_bind_mounts(
     draft: &mut DraftPlan<'_>,
     loads: &mut NodeLoads,
     service: &Service,
     task: &Task,
-    (node, volume): (&Node, &str),
+) -> Option<String> {
+    let of_volumes = match volumes::has_volume_affinity(service) {
+        true => volume_affinity::decide_volume_placement(&draft.store, service, task),
+        false => VolumePlacement::Anywhere { except: BTreeSet::new() },
+    };
+    match (decide_bind_mount_placement(&draft.store, service, task), of_volumes) {
+        (BindMountPlacement::Unavailable(reason), _) => return Some(reason),
+        (BindMountPlacement::Unused { preferred }, VolumePlacement::Anywhere { mut except }) => {
+            except.extend(nodes_not_preferred(&draft.store, loads, task, &preferred, &except));
+            spread_tasks_over_nodes(draft, loads, service.id.as_str(), &[task.id.as_str()], &except);
+            record_volumes_if_task_assigned(draft, service, task.id.as_str());
+        }
+        (BindMountPlacement::At { node, directory }, VolumePlacement::Anywhere { except }) => {
+            let state = match except.contains(&node.id) {
+                true => Some("which has an old copy of one of its volumes".to_owned()),
+                false => assign_to_node_of_data(draft, loads, service, task, &node, true),
+            };
+            return Some(format!("directory {directory} is on node {}, {}", node_display_name(&node), state?));
+        }
+        (BindMountPlacement::At { node, directory }, VolumePlacement::At { node: other, name })
+            if other.id != node.id =>
+        {
+            let (here, there) = (node_display_name(&node), node_display_name(&other));
+            return Some(format!("directory {directory} is on node {here}, and volume {name} on node {there}"));
+        }
+        _ => schedule_volume_bound_tasks(draft, loads, service, &[task.id.as_str()]),
+    }
+    None
+}
+
+/// Lists the nodes outside the first of the `preferred` sets in which a node that is not in `except` can run the task.
+fn nodes_not_preferred(
+    store: &Store,
+    loads: &NodeLoads,
+    task: &Task,
+    preferred: &[BTreeSet<NodeId>],
+    except: &BTreeSet<NodeId>,
+) -> Vec<NodeId> {
+    let filters = SchedulerFilters::for_task(store, task);
+    let fitting = loads.0.iter().filter(|load| filters.find_failed_filter(load, 0).is_none());
+    let usable: BTreeSet<NodeId> = fitting.map(|load| load.node.id.clone()).filter(|id| !except.contains(id)).collect();
+    match preferred.iter().find(|nodes| !nodes.is_disjoint(&usable)) {
+        Some(nodes) => usable.difference(nodes).cloned().collect(),
+        None => Vec::new(),
+    }
+}
+
+fn record_volumes_if_task_assigned(draft: &mut DraftPlan<'_>, service: &Service, id: &str) {
+    if volumes::has_volume_affinity(service)
+        && draft.store.task(id).is_some_and(|task| task.status.state == TaskState::Assigned)
+    {
+        volume_affinity::bind_task_to_volume_copies(draft, service, id);
+    }
+}
+
+/// Assigns a task to the node that has its data, or returns why that node cannot take it now.
+fn assign_to_node_of_data(
+    draft: &mut DraftPlan<'_>,
+    loads: &mut NodeLoads,
+    service: &Service,
+    task: &Task,
+    node: &Node,
+    may_be_drained: bool,
 ) -> Option<String> {
     let at = loads.index_of_node(node.id.as_str())?;
     let filters = SchedulerFilters::for_task(&draft.store, task);
@@ -75,7 +152,7 @@ fn assign_to_volume_node(
     let siblings = draft.store.tasks_of_node(node.id.as_str()).filter(is_sibling).count();
     let load = &mut loads.0[at];
     let siblings = u32::try_from(siblings).unwrap_or(u32::MAX);
-    let failed = match volumes::node_has_volume(node, volume) {
+    let failed = match may_be_drained {
         true => filters.failed_filter_ignoring_drain(load, siblings),
         false => filters.find_failed_filter(load, siblings),
     };
@@ -91,11 +168,10 @@ fn assign_to_volume_node(
             resources,
             "scheduler assigned task to the node of its volumes",
         );
-        volume_affinity::bind_task_to_volume_copies(draft, service, task.id.as_str());
+        record_volumes_if_task_assigned(draft, service, task.id.as_str());
         return None;
     }
-    let state = describe_why_node_unusable(&draft.store, task, node, &unfit.unwrap_or_default());
-    Some(format!("volume {volume} is on node {}, {state}", node_display_name(node)))
+    Some(describe_why_node_unusable(&draft.store, task, node, &unfit.unwrap_or_default()))
 }
 
 /// Returns the reason why a task must not be assigned to `node` yet, if an old task of the same slot, or another writer

@@ -1,0 +1,119 @@
+//! Keeps tasks on the node of their bind mounts, if their service has the label for it. The swarm cannot see or copy
+//! those directories, so it only remembers where each replica has run: its *home*.
+
+use crate::label_lookup::STACK_LABEL;
+use crate::placement_constraint::{is_constrained_to_one_node, node_satisfies_placement};
+use crate::service_label_parsing::{parse_bind_mount_policy, parse_volume_policy};
+use crate::standby_labels::parse_standby_policy;
+use crate::store::Store;
+use skep_model::bind_mounts::{BIND_MOUNTS_LABEL, BindMountHome, BindMountHomes, DataDirectories};
+use skep_model::feature_level::FeatureLevel;
+use skep_model::node::{Node, Role};
+use skep_model::service::{Placement, Service, ServiceSpec, TaskSpec};
+use skep_model::task::Task;
+
+/// Whether a task must stay on its node because of its bind mounts.
+pub(crate) fn is_task_pinned(store: &Store, task: &Task) -> bool {
+    store.service(task.service_id.as_str()).is_some_and(|service| stays_with_bind_mounts(&service.spec))
+        && find_home(store, task).is_some_and(|home| home.node == task.node_id)
+}
+
+/// Whether the tasks of a service stay on the node of their bind mounts. Those of a service with a standby must be free
+/// to fail over.
+pub(crate) fn stays_with_bind_mounts(spec: &ServiceSpec) -> bool {
+    parse_bind_mount_policy(&spec.labels) == Ok(Some(true))
+        && !may_run_anywhere(spec)
+        && !has_standby(spec)
+        && data_directories(&spec.task).all().next().is_some()
+}
+
+fn may_run_anywhere(spec: &ServiceSpec) -> bool {
+    spec.mode.is_one_task_per_node()
+        || parse_bind_mount_policy(&spec.labels) == Ok(Some(false))
+        || parse_volume_policy(&spec.labels).is_ok_and(|policy| policy.runs_anywhere)
+}
+
+fn has_standby(spec: &ServiceSpec) -> bool {
+    parse_standby_policy(&spec.labels).is_ok_and(|policy| policy.is_some())
+}
+
+pub(crate) fn data_directories(spec: &TaskSpec) -> DataDirectories {
+    DataDirectories::of_mounts(&spec.container.mounts)
+}
+
+pub(crate) fn stack_of(spec: &ServiceSpec) -> &str {
+    spec.labels.get(STACK_LABEL).map_or("", String::as_str)
+}
+
+/// Returns the key of a task's replica in [`BindMountHomes::replicas`]. All tasks of a job count as one replica.
+pub(crate) fn replica_key(service: &Service, task: &Task) -> String {
+    if service.spec.mode.is_job() { 1 } else { task.slot }.to_string()
+}
+
+pub(crate) fn homes_of_service<'a>(store: &'a Store, name: &str) -> Option<&'a BindMountHomes> {
+    store.cluster()?.bind_mount_homes.get(name)
+}
+
+/// Finds the node on which the task's replica has used one of the task's directories.
+pub(crate) fn find_home<'a>(store: &'a Store, task: &Task) -> Option<&'a BindMountHome> {
+    let service = store.service(task.service_id.as_str())?;
+    let home = homes_of_service(store, &service.spec.name)?.replicas.get(&replica_key(service, task))?;
+    data_directories(&task.spec).all().any(|directory| home.directories.overlaps(directory)).then_some(home)
+}
+
+/// Whether the constraints name one node. That is how a user moves a replica. Any other constraint may exclude a node
+/// because its labels or role have changed, which moves no data.
+pub(crate) fn names_one_node(placement: &Placement) -> bool {
+    let keys = placement.constraints.iter().filter_map(|constraint| constraint.split_once("=="));
+    keys.map(|(key, _)| key.trim().to_ascii_lowercase()).any(|key| key == "node.hostname" || key == "node.id")
+}
+
+/// Explains why the named volumes of `task` must not move to the node `to`, if its bind mounts would stay behind.
+pub(crate) fn reason_against_volume_move(store: &Store, task: &Task, to: &Node) -> Option<String> {
+    let service = store.service(task.service_id.as_str()).filter(|service| stays_with_bind_mounts(&service.spec))?;
+    let home = find_home(store, task).filter(|home| home.node != to.id)?;
+    let placement = &task.spec.placement;
+    if names_one_node(placement) && node_satisfies_placement(placement, to) {
+        return None;
+    }
+    let directory = home.directories.all().next()?;
+    let name = &service.spec.name;
+    Some(format!("service {name} also mounts {directory} of node {}: {}", home.hostname, how_to_move(name)))
+}
+
+pub(crate) fn how_to_move(service: &str) -> String {
+    format!(
+        "copy the directory to another node, and run skep service update --constraint-add node.hostname==NODE {service}"
+    )
+}
+
+/// Warns if a task of the service could start on another node without the data that it has written to a bind mount.
+pub(crate) fn data_loss_warning(store: &Store, spec: &ServiceSpec) -> Option<String> {
+    let directory = data_directories(&spec.task).written.pop_first()?;
+    if may_run_anywhere(spec) || is_constrained_to_one_node(store, &spec.task.placement) {
+        return None;
+    }
+    let remedy = if has_standby(spec) {
+        "A standby has only named volumes: use one, or mount the directory read-only.".to_owned()
+    } else if stays_with_bind_mounts(spec) {
+        let is_too_old =
+            |node: &Node| node.role == Role::Manager && node.feature_level() < Some(FeatureLevel::BIND_MOUNT_HOMES);
+        let old = store.nodes().find(|node| is_too_old(node))?;
+        format!("Manager {} ignores the label {BIND_MOUNTS_LABEL}: upgrade it.", old.description.hostname)
+    } else {
+        format!(
+            "Use a named volume, or set the label {BIND_MOUNTS_LABEL} to stay, or to anywhere if all nodes share that \
+             directory."
+        )
+    };
+    Some(format!(
+        "service {} writes to {directory} of its node, and a task on another node starts without that data. {remedy}",
+        spec.name
+    ))
+}
+
+/// Returns [`data_loss_warning`] for a request, unless it only scales the service `before`.
+pub fn bind_mount_warning(store: &Store, spec: &ServiceSpec, before: Option<&Service>) -> Option<String> {
+    let only_scales = before.is_some_and(|before| before.spec.task == spec.task && before.spec.mode != spec.mode);
+    data_loss_warning(store, spec).filter(|_| !only_scales)
+}

@@ -1,0 +1,115 @@
+//! Records on which node each replica has used its bind mounts, and explains that in `service why`.
+
+use crate::bind_mounts::{
+    data_directories, data_loss_warning, find_home, homes_of_service, how_to_move, replica_key, stack_of,
+    stays_with_bind_mounts,
+};
+use crate::plan::draft_plan::DraftPlan;
+use crate::plan::task_slots::task_age_sort_key;
+use crate::store::Store;
+use skep_model::bind_mounts::{BIND_MOUNTS_LABEL, BindMountHome, BindMountHomes};
+use skep_model::node::Availability;
+use skep_model::service::Service;
+use skep_model::task::{Task, TaskState};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// For how many removed services the homes are kept.
+const REMOVED_SERVICES_MAX: usize = 500;
+
+/// Makes the node of each task that has found its bind mounts the home of its replica.
+pub(in crate::plan) fn record_bind_mount_homes(draft: &mut DraftPlan<'_>, service: &Service) {
+    let name = &service.spec.name;
+    let known = homes_of_service(&draft.store, name);
+    let mut homes = BindMountHomes::default();
+    if stays_with_bind_mounts(&service.spec) {
+        homes = known.cloned().unwrap_or_default();
+        homes.stack = stack_of(&service.spec).to_owned();
+        homes.replicas.extend(homes_of_present_tasks(&draft.store, service));
+    }
+    let homes = Some(homes).filter(|homes| !homes.replicas.is_empty());
+    if homes.as_ref() == known {
+        return;
+    }
+    let forgotten = services_to_forget(&draft.store);
+    draft.edit_cluster(|cluster| {
+        cluster.bind_mount_homes.retain(|other, _| other != name && !forgotten.contains(other));
+        cluster.bind_mount_homes.extend(homes.map(|homes| (name.clone(), homes)));
+    });
+}
+
+fn homes_of_present_tasks(store: &Store, service: &Service) -> BTreeMap<String, BindMountHome> {
+    // A node that lacks the directory rejects the task, and must not become its home.
+    let has_mounted = |task: &&Arc<Task>| match task.status.state {
+        TaskState::Ready | TaskState::Starting | TaskState::Running => task.is_active(),
+        TaskState::Complete | TaskState::Failed => task.desired_state <= TaskState::Complete,
+        _ => false,
+    };
+    let mut tasks: Vec<&Arc<Task>> = store.tasks_of_service(service.id.as_str()).filter(has_mounted).collect();
+    tasks.sort_by(|a, b| task_age_sort_key(a).cmp(&task_age_sort_key(b)));
+    let mut homes = BTreeMap::new();
+    for task in tasks {
+        let directories = data_directories(&task.spec);
+        let Some(node) = store.node(task.node_id.as_str()).filter(|_| directories.all().next().is_some()) else {
+            continue;
+        };
+        let hostname = node.description.hostname.clone();
+        let home = BindMountHome { node: node.id.clone(), hostname, directories, ..BindMountHome::default() };
+        homes.insert(replica_key(service, task), home);
+    }
+    homes
+}
+
+fn services_to_forget(store: &Store) -> Vec<String> {
+    let names = store.cluster().into_iter().flat_map(|cluster| cluster.bind_mount_homes.keys());
+    names.filter(|name| store.service_by_name(name).is_none()).skip(REMOVED_SERVICES_MAX).cloned().collect()
+}
+
+/// Returns the lines of `service why` about bind mounts.
+pub(in crate::plan) fn explain_bind_mounts(store: &Store, service: &Service) -> Vec<String> {
+    let mut lines = Vec::new();
+    if store.nodes().nth(1).is_some() {
+        lines.extend(data_loss_warning(store, &service.spec));
+    }
+    if !stays_with_bind_mounts(&service.spec) {
+        return lines;
+    }
+    let name = &service.spec.name;
+    let mut is_held = false;
+    for task in store.tasks_of_service(service.id.as_str()).filter(|task| task.is_active()) {
+        is_held |= task.status.state == TaskState::Pending;
+        let Some(home) = find_home(store, task).filter(|home| home.node == task.node_id) else { continue };
+        if store.node(home.node.as_str()).is_some_and(|node| node.spec.availability == Availability::Drain) {
+            lines.push(format!("{} stays on drained node {} with its bind mounts", task.slot_name(), home.hostname));
+            is_held = true;
+        }
+        lines.extend(describe_split_directory(store, service, home));
+    }
+    lines.dedup();
+    if is_held {
+        lines.push(format!("to move a task with bind mounts: {}", how_to_move(name)));
+        lines.push(format!(
+            "if all nodes share its directories, or to start without their data: skep service update --label-add \
+             {BIND_MOUNTS_LABEL}=anywhere {name}"
+        ));
+    }
+    lines
+}
+
+/// Names another service of the stack that mounts one of the directories of `home`, but only on other nodes.
+fn describe_split_directory(store: &Store, service: &Service, home: &BindMountHome) -> Option<String> {
+    let stack = stack_of(&service.spec);
+    for (name, homes) in &store.cluster()?.bind_mount_homes {
+        let is_sibling = !stack.is_empty() && homes.stack == stack && store.service_by_name(name).is_some();
+        if !is_sibling || homes.replicas.values().any(|other| other.node == home.node) {
+            continue;
+        }
+        for other in homes.replicas.values() {
+            if let Some(directory) = home.directories.shared_with(&other.directories).next() {
+                let (here, there) = (&home.hostname, &other.hostname);
+                return Some(format!("{directory} on node {here} is not the one that {name} mounts on node {there}"));
+            }
+        }
+    }
+    None
+}

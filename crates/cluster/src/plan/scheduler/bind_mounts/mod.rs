@@ -1,0 +1,9 @@
+//! Places tasks by their bind mounts; see [`crate::bind_mounts`].
+
+mod homes;
+mod placement;
+#[cfg(test)]
+mod tests;
+
+pub(in crate::plan) use homes::{explain_bind_mounts, record_bind_mount_homes};
+pub(super) use placement::{BindMountPlacement, decide_bind_mount_placement};

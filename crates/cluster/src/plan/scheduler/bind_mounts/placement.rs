@@ -1,0 +1,176 @@
+//! Decides on which node a task finds the data of its bind mounts.
+
+use crate::bind_mounts::{data_directories, find_home, names_one_node, stack_of, stays_with_bind_mounts};
+use crate::placement_constraint::node_satisfies_placement;
+use crate::store::Store;
+use skep_model::bind_mounts::{BindMountHome, DataDirectories};
+use skep_model::id::NodeId;
+use skep_model::node::{Node, NodeState};
+use skep_model::service::Service;
+use skep_model::task::{Task, TaskState};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// Where a task's bind mounts allow it to run.
+pub(in crate::plan::scheduler) enum BindMountPlacement {
+    /// None of its directories is in use. The first of these sets of nodes that can run the task should.
+    Unused { preferred: Vec<BTreeSet<NodeId>> },
+    /// The task must run on this node, which has `directory`.
+    At { node: Arc<Node>, directory: String },
+    /// The task must wait, for the given reason.
+    Unavailable(String),
+}
+
+pub(in crate::plan::scheduler) fn decide_bind_mount_placement(
+    store: &Store,
+    service: &Service,
+    task: &Task,
+) -> BindMountPlacement {
+    let directories = data_directories(&task.spec);
+    if names_one_node(&task.spec.placement) {
+        let is_named =
+            |home: &&BindMountHome| is_allowed(store, task, &home.node) && store.node(home.node.as_str()).is_some();
+        if find_home(store, task).filter(is_named).is_none() {
+            return BindMountPlacement::Unused { preferred: Vec::new() };
+        }
+    }
+    if let Some(home) = find_home(store, task) {
+        let directory = directories.all().find(|directory| home.directories.overlaps(directory));
+        return place_at_home(store, task, home, directory.unwrap_or_default());
+    }
+    follow_homes_of_others(store, service, task, &directories)
+        .or_else(|| follow_starting_task(store, service, task, &directories))
+        .unwrap_or_else(|| BindMountPlacement::Unused {
+            preferred: preferred_nodes(store, service, task, &directories),
+        })
+}
+
+/// Whether the task's constraints allow a node. Nothing is known against one that has left the swarm.
+fn is_allowed(store: &Store, task: &Task, node: &NodeId) -> bool {
+    store.node(node.as_str()).is_none_or(|node| node_satisfies_placement(&task.spec.placement, node))
+}
+
+fn place_at_home(store: &Store, task: &Task, home: &BindMountHome, directory: &str) -> BindMountPlacement {
+    let problem = match store.node(home.node.as_str()) {
+        None => "which is not in the swarm",
+        Some(_) if !is_allowed(store, task, &home.node) => "which the constraints exclude",
+        Some(node) => return BindMountPlacement::At { node: Arc::clone(node), directory: directory.to_owned() },
+    };
+    let host = &home.hostname;
+    BindMountPlacement::Unavailable(format!("directory {directory} is on node {host}, {problem}: see skep service why"))
+}
+
+/// Whether the replicas of `service` belong together with those of the service `name` of `stack`, if they share a
+/// directory. Replicas that are limited per node, or spread, each have their own.
+fn belongs_with(service: &Service, name: &str, stack: &str) -> bool {
+    let placement = &service.spec.task.placement;
+    let is_spread = placement.max_replicas_per_node > 0 || !placement.spread.is_empty();
+    !is_spread && (name == service.spec.name || (!stack.is_empty() && stack == stack_of(&service.spec)))
+}
+
+/// Lists the homes of the service and its stack that the task's constraints allow, and whether their service exists.
+fn related_homes<'a>(store: &'a Store, service: &Service, task: &Task) -> Vec<(&'a BindMountHome, bool)> {
+    let mut found = Vec::new();
+    for (name, homes) in store.cluster().into_iter().flat_map(|cluster| &cluster.bind_mount_homes) {
+        if !belongs_with(service, name, &homes.stack) {
+            continue;
+        }
+        let exists = store.service_by_name(name).is_some();
+        for home in homes.replicas.values().filter(|home| is_allowed(store, task, &home.node)) {
+            if exists || store.node(home.node.as_str()).is_some() {
+                found.push((home, exists));
+            }
+        }
+    }
+    found
+}
+
+/// Places a replica's first task where other replicas use its directories. A removed service counts only for a
+/// directory that no other uses, as after a rename.
+fn follow_homes_of_others(
+    store: &Store,
+    service: &Service,
+    task: &Task,
+    directories: &DataDirectories,
+) -> Option<BindMountPlacement> {
+    let mut users = BTreeMap::<&str, Vec<(&BindMountHome, bool)>>::new();
+    for (home, exists) in related_homes(store, service, task) {
+        for directory in directories.shared_with(&home.directories) {
+            users.entry(directory).or_default().push((home, exists));
+        }
+    }
+    for homes in users.values_mut().filter(|homes| homes.iter().any(|(_, exists)| *exists)) {
+        homes.retain(|(_, exists)| *exists);
+    }
+    let (directory, candidates) = users.first_key_value()?;
+    let has_all = |home: &&BindMountHome| users.values().all(|homes| homes.iter().any(|(it, _)| it.node == home.node));
+    let is_up =
+        |home: &&BindMountHome| store.node(home.node.as_str()).is_some_and(|it| it.status.state == NodeState::Ready);
+    if let Some(home) = candidates.iter().map(|(home, _)| *home).filter(has_all).max_by_key(is_up) {
+        return Some(place_at_home(store, task, home, directory));
+    }
+    let mut places = Vec::new();
+    for (directory, homes) in &users {
+        places.extend(homes.first().map(|(home, _)| format!("{directory} on {}", home.hostname)));
+    }
+    Some(BindMountPlacement::Unavailable(format!("its directories are on different nodes: {}", places.join(", "))))
+}
+
+fn related_services<'a>(store: &'a Store, service: &'a Service) -> impl Iterator<Item = &'a Arc<Service>> {
+    store.services().filter(|other| {
+        !other.pending_delete
+            && belongs_with(service, &other.spec.name, stack_of(&other.spec))
+            && stays_with_bind_mounts(&other.spec)
+    })
+}
+
+/// Lists the related tasks that have a node that `task` may use, but may yet be rejected there.
+fn starting_tasks<'a>(store: &'a Store, service: &'a Service, task: &'a Task) -> impl Iterator<Item = &'a Arc<Task>> {
+    let tasks = related_services(store, service).flat_map(|other| store.tasks_of_service(other.id.as_str()));
+    tasks.filter(|other| {
+        other.is_active() && other.status.state >= TaskState::Assigned && is_allowed(store, task, &other.node_id)
+    })
+}
+
+/// Joins a task that is about to use one of the directories for the first time. After a failure the task waits for the
+/// other's outcome instead, or the two could lead each other back to a node without the directory for ever.
+fn follow_starting_task(
+    store: &Store,
+    service: &Service,
+    task: &Task,
+    directories: &DataDirectories,
+) -> Option<BindMountPlacement> {
+    for other in starting_tasks(store, service, task) {
+        let theirs = data_directories(&other.spec);
+        let Some(directory) = directories.shared_with(&theirs).next().map(str::to_owned) else { continue };
+        if task.replaces.is_some() && other.status.state < TaskState::Ready {
+            let reason = format!("it shares directory {directory} with {}, which is starting", other.slot_name());
+            return Some(BindMountPlacement::Unavailable(reason));
+        }
+        return Some(BindMountPlacement::At { node: Arc::clone(store.node(other.node_id.as_str())?), directory });
+    }
+    None
+}
+
+/// Prefers the nodes that suit all services that share a directory with the task. Among those, a first attempt prefers
+/// the nodes of the stack's other directories, because a later service may mount several of them.
+fn preferred_nodes(
+    store: &Store,
+    service: &Service,
+    task: &Task,
+    directories: &DataDirectories,
+) -> Vec<BTreeSet<NodeId>> {
+    let mut suitable: Vec<&Arc<Node>> = store.nodes().collect();
+    for other in related_services(store, service) {
+        if directories.shared_with(&data_directories(&other.spec.task)).next().is_some() {
+            suitable.retain(|node| node_satisfies_placement(&other.spec.task.placement, node));
+        }
+    }
+    let suitable: BTreeSet<NodeId> = suitable.into_iter().map(|node| node.id.clone()).collect();
+    let mut used = BTreeSet::new();
+    if task.replaces.is_none() {
+        used.extend(related_homes(store, service, task).into_iter().map(|(home, _)| home.node.clone()));
+        used.extend(starting_tasks(store, service, task).map(|other| other.node_id.clone()));
+    }
+    vec![&used & &suitable, suitable]
+}

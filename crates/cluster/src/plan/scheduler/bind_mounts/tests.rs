@@ -1,0 +1,152 @@
+use crate::bind_mounts::bind_mount_warning;
+use crate::plan::plan_rebalance;
+use crate::testing::{TestCluster, replicated_spec};
+use crate::volume_test_helpers::{constrained_to_node, spec_with_label, spec_with_volumes};
+use skep_model::bind_mounts::BIND_MOUNTS_LABEL;
+use skep_model::container::{Mount, MountKind};
+use skep_model::id::ServiceId;
+use skep_model::node::{Availability, NodeState};
+use skep_model::service::{ServiceMode, ServiceSpec};
+use skep_model::task::TaskState;
+
+/// Adds bind mounts, such as `/srv/data` or `/srv/data:ro`.
+fn with_bind_mounts(mut spec: ServiceSpec, sources: &[&str]) -> ServiceSpec {
+    for text in sources {
+        let source = text.trim_end_matches(":ro").to_owned();
+        let readonly = source != *text;
+        let mount = Mount { kind: MountKind::Bind, target: source.clone(), source, readonly, ..Mount::default() };
+        spec.task.container.mounts.push(mount);
+    }
+    spec
+}
+
+fn staying(spec: ServiceSpec, sources: &[&str]) -> ServiceSpec {
+    let spec = spec_with_label(with_bind_mounts(spec, sources), "com.docker.stack.namespace", "shop");
+    spec_with_label(spec, BIND_MOUNTS_LABEL, "stay")
+}
+
+fn app(name: &str, sources: &[&str]) -> ServiceSpec {
+    staying(replicated_spec(name, 1), sources)
+}
+
+/// Runs `spec` on n2 of three nodes, and then gives that node more tasks than the others.
+fn cluster_with(spec: ServiceSpec) -> (TestCluster, ServiceId) {
+    let mut world = TestCluster::with_current_version_nodes(3);
+    let id = world.create_service(constrained_to_node(spec, "n2"));
+    world.create_service(constrained_to_node(replicated_spec("load", 4), "n2"));
+    world.run_with_volumes_until_idle();
+    world.update_service(&id, |spec| spec.task.placement.constraints.clear());
+    assert_eq!(world.run_and_get_slot_nodes(&id), ["n2"]);
+    (world, id)
+}
+
+fn restart(world: &mut TestCluster, id: &ServiceId) -> Vec<String> {
+    world.update_service(id, |spec| spec.task.force_update += 1);
+    world.run_and_get_slot_nodes(id)
+}
+
+#[test]
+fn a_task_stays_through_updates_scaling_rebalancing_and_a_drain() {
+    let (mut world, id) = cluster_with(app("db", &["/srv/data"]));
+    assert_eq!(restart(&mut world, &id), ["n2"]);
+    world.scale_service(&id, 0);
+    assert_eq!(world.scale_service(&id, 3), ["n2"; 3]);
+    assert_eq!(plan_rebalance(&world.store, Some(&id), world.now, &mut world.ids).moves, []);
+    let before = world.running_tasks(&id);
+    world.set_availability("n2", Availability::Drain);
+    world.run_with_volumes_until_idle();
+    assert_eq!(world.running_tasks(&id), before);
+    assert!(world.diagnose_service(&id).contains("db.1 stays on drained node n2"));
+}
+
+#[test]
+fn a_removed_or_renamed_service_finds_its_directory_again() {
+    let (mut world, mut id) = cluster_with(app("db", &["/srv/data"]));
+    for name in ["db", "renamed"] {
+        world.remove_service(&id);
+        world.run_with_volumes_until_idle();
+        id = world.create_service(app(name, &["/srv/data"]));
+        assert_eq!(world.run_and_get_slot_nodes(&id), ["n2"]);
+    }
+}
+
+#[test]
+fn a_task_waits_for_its_lost_node_until_the_user_releases_it() {
+    let name_a_node = |spec: &mut ServiceSpec| spec.task.placement.constraints.push("node.hostname==n3".into());
+    let allow_all = |spec: &mut ServiceSpec| drop(spec.labels.insert("skep.volumes".into(), "anywhere".into()));
+    for release in [name_a_node, allow_all] {
+        let (mut world, id) = cluster_with(app("db", &["/srv/data"]));
+        world.set_node_state("n2", NodeState::Down);
+        assert!(world.run_and_get_slot_nodes(&id).iter().all(|node| node == "n2"));
+        let why = world.diagnose_service(&id);
+        assert!(why.contains("directory /srv/data is on node n2, which is down"), "{why}");
+        assert!(why.contains("--constraint-add node.hostname==NODE db"), "{why}");
+        world.update_service(&id, release);
+        assert!(world.run_and_get_slot_nodes(&id).iter().any(|node| node != "n2"));
+    }
+}
+
+#[test]
+fn a_constraint_that_names_no_node_moves_nothing() {
+    let (mut world, id) = cluster_with(app("db", &["/srv/data"]));
+    world.update_service(&id, |spec| spec.task.placement.constraints.push("node.hostname!=n2".into()));
+    assert!(world.waiting_reason(&id).contains("which the constraints exclude"));
+}
+
+#[test]
+fn services_that_share_a_directory_run_together() {
+    let mut world = TestCluster::with_current_version_nodes(3);
+    let first = world.create_service(app("db", &["/srv/db"]));
+    world.run_with_volumes_until_idle();
+    let others = [app("web", &["/srv/media"]), app("worker", &["/srv/media"])].map(|it| world.create_service(it));
+    world.run_with_volumes_until_idle();
+    let reader = world.create_service(app("export", &["/srv/media:ro", "/srv/db:ro"]));
+    let node = world.run_and_get_slot_nodes(&first);
+    for id in others.iter().chain([&reader]) {
+        assert_eq!(world.run_and_get_slot_nodes(id), node);
+    }
+}
+
+#[test]
+fn a_node_without_the_directory_becomes_nobodys_home() {
+    let mut world = TestCluster::with_current_version_nodes(3);
+    let ids = ["web", "worker"].map(|name| world.create_service(app(name, &["/srv/media"])));
+    for _ in 0..200 {
+        world.plan_until_idle();
+        for (task, state) in world.next_task_states() {
+            let is_rejected = state == TaskState::Ready && task.node_id.as_str() != "n3";
+            world.report_task_state(&task, if is_rejected { TaskState::Rejected } else { state });
+        }
+        world.advance_clock(2);
+    }
+    assert_eq!(ids.map(|id| world.run_and_get_slot_nodes(&id)), [["n3"], ["n3"]]);
+}
+
+#[test]
+fn a_drain_does_not_move_a_volume_away_from_the_bind_mount() {
+    let (mut world, id) = cluster_with(staying(spec_with_volumes("db", 1, &["data"]), &["/srv/wal"]));
+    world.set_availability("n2", Availability::Drain);
+    assert_eq!(world.run_and_get_slot_nodes(&id), ["n2"]);
+    assert_eq!(world.store.node("n2").unwrap().moves, []);
+}
+
+#[test]
+fn a_socket_ties_no_task_to_its_node() {
+    let (mut world, id) = cluster_with(app("proxy", &["/var/run/docker.sock"]));
+    world.set_availability("n2", Availability::Drain);
+    assert_ne!(world.run_and_get_slot_nodes(&id), ["n2"]);
+}
+
+#[test]
+fn a_service_that_may_leave_its_data_behind_gets_a_warning() {
+    let world = TestCluster::with_current_version_nodes(2);
+    let is_warned = |spec: ServiceSpec| bind_mount_warning(&world.store, &spec, None).is_some();
+    let writer = || with_bind_mounts(replicated_spec("db", 1), &["/srv/data"]);
+    assert!(is_warned(writer()));
+    assert!(is_warned(spec_with_label(app("db", &["/srv/data"]), "skep.standby", "1")));
+    assert!(!is_warned(app("db", &["/srv/data"])));
+    assert!(!is_warned(constrained_to_node(writer(), "n1")));
+    assert!(!is_warned(spec_with_label(writer(), "skep.volumes", "anywhere")));
+    assert!(!is_warned(ServiceSpec { mode: ServiceMode::Global, ..writer() }));
+    assert!(!is_warned(with_bind_mounts(replicated_spec("web", 1), &["/srv/site:ro", "/run/docker.sock"])));
+}

@@ -1,0 +1,106 @@
+//! Decides which spec a rollback of a service restores.
+
+use crate::standbys::validate_standby_settings;
+use crate::store::Store;
+use crate::volume_backup_plan::sync_backup_status;
+use skep_model::Timestamp;
+use skep_model::rollback::keep_data_protection;
+use skep_model::service::{Service, ServiceSpec, UNFINISHED_RESTORE_LABEL};
+
+/// Returns the service's previous spec with its present backups and standby, and the names of the settings that
+/// therefore do not go back. Returns `None` if it has no previous spec.
+pub fn spec_to_restore(store: &Store, service: &Service) -> Option<(ServiceSpec, Vec<&'static str>)> {
+    let previous = service.previous_spec.as_deref()?;
+    let mut spec = previous.clone();
+    let mut kept = keep_data_protection(&mut spec.labels, &service.spec.labels, true);
+    if validate_standby_settings(store, &spec).is_err() {
+        spec.labels.clone_from(&previous.labels);
+        kept = keep_data_protection(&mut spec.labels, &service.spec.labels, false);
+    }
+    // The label describes the volumes, which a rollback leaves as they are.
+    spec.labels.remove(UNFINISHED_RESTORE_LABEL);
+    Some((spec, kept))
+}
+
+/// Returns `service` as it is after the automatic rollback of a failed update, which cannot be rolled back itself.
+pub(crate) fn roll_back_failed_update(store: &Store, service: &Service, now: Timestamp) -> Service {
+    let mut restored = service.clone();
+    if let Some((spec, _)) = spec_to_restore(store, service) {
+        restored.spec = spec;
+        restored.previous_spec = None;
+        sync_backup_status(&mut restored, Some(&service.spec), now);
+    }
+    restored.restarts.clear();
+    restored
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::edit;
+    use crate::testing::{TestCluster, replicated_spec};
+    use crate::volume_test_helpers::{cluster_with_database, spec_with_volumes};
+    use skep_model::id::ServiceId;
+    use skep_model::service::{FailureAction, Service, ServiceSpec, UpdateConfig};
+    use skep_model::task::TaskState;
+    use std::sync::Arc;
+
+    fn protect(spec: &mut ServiceSpec) {
+        let labels = [("skep.backup", "@daily"), ("skep.backup-to", "/mnt"), ("skep.standby", "1")];
+        spec.labels.extend(labels.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    }
+
+    fn roll_back(world: &mut TestCluster, id: &ServiceId) -> Arc<Service> {
+        let version = world.store.service(id.as_str()).unwrap().meta.version;
+        let writes = edit::update_service(&world.store, id, version, ServiceSpec::default(), true, world.now);
+        world.apply_writes(writes.unwrap()).unwrap();
+        Arc::clone(world.store.service(id.as_str()).unwrap())
+    }
+
+    /// Makes an update whose first task fails, and returns the service after the automatic rollback.
+    fn fail_update(world: &mut TestCluster, id: &ServiceId, change: fn(&mut ServiceSpec)) -> Arc<Service> {
+        world.update_service(id, |spec| {
+            change(spec);
+            spec.task.container.image = "broken".into();
+            spec.update = Some(UpdateConfig { failure_action: FailureAction::Rollback, ..UpdateConfig::default() });
+        });
+        world.run_with_volumes_until_idle();
+        let task = world.running_tasks(id).pop().unwrap();
+        world.report_task_state(&task, TaskState::Failed);
+        world.run_with_volumes_until_idle();
+        let service = Arc::clone(world.store.service(id.as_str()).unwrap());
+        assert_ne!(service.spec.task.container.image, "broken");
+        service
+    }
+
+    #[test]
+    fn a_requested_rollback_keeps_backups_and_standby() {
+        let (mut world, id) = cluster_with_database();
+        world.update_service(&id, |spec| {
+            protect(spec);
+            spec.task.container.image = "new".into();
+        });
+        let service = roll_back(&mut world, &id);
+        assert_ne!(service.spec.task.container.image, "new");
+        assert!(service.backup.is_some() && service.spec.labels.contains_key("skep.standby"));
+    }
+
+    #[test]
+    fn an_automatic_rollback_keeps_them_and_restarts_backups_that_the_update_removed() {
+        let (mut world, id) = cluster_with_database();
+        for change in [protect, |spec: &mut ServiceSpec| spec.labels.clear()] {
+            let service = fail_update(&mut world, &id, change);
+            assert!(service.backup.is_some() && service.spec.labels.len() == 3, "{service:?}");
+        }
+    }
+
+    #[test]
+    fn a_spec_without_volumes_gets_no_standby() {
+        let mut world = TestCluster::with_current_version_nodes(2);
+        let id = world.create_service(replicated_spec("db", 1));
+        world.update_service(&id, |spec| {
+            *spec = spec_with_volumes("db", 1, &["data"]);
+            protect(spec);
+        });
+        assert!(!roll_back(&mut world, &id).spec.labels.contains_key("skep.standby"));
+    }
+}
