@@ -12,6 +12,8 @@ use std::str::FromStr;
 pub(crate) const SERIES_TAG: &str = "skep-series=";
 /// The start of the tag that holds [`Backup::swarm`].
 pub(crate) const SWARM_TAG: &str = "skep-swarm=";
+/// Ends the series of the backups that limited identities have requested.
+pub const IDENTITY_SERIES_SUFFIX: &str = "=identity";
 /// Restic prints this many characters of an ID. Shorter ones could be taken for a year or a date.
 const ID_LENGTH_MIN: usize = 8;
 
@@ -27,7 +29,7 @@ pub struct Backup {
     /// Tells the backups of a volume from those of an earlier volume of the same name. It is `None` if another program
     /// has made the backup.
     pub series: Option<String>,
-    /// The ID of the swarm that has made the backup, if one has. A restored swarm keeps its ID.
+    /// The [`swarm_tag`] of the swarm that has made the backup, if one has.
     pub swarm: Option<String>,
     /// The total size of the files.
     pub size_bytes: u64,
@@ -35,7 +37,31 @@ pub struct Backup {
     pub added_bytes: u64,
 }
 
+/// Names a swarm in its backups. A restored swarm keeps its ID, so the time at which its backups were resumed follows.
+#[must_use]
+pub fn swarm_tag(id: &str, resumed_at: Timestamp) -> String {
+    if resumed_at.is_set() { format!("{id}@{}", resumed_at.to_rfc3339()) } else { id.to_owned() }
+}
+
+fn split_swarm_tag(tag: &str) -> (&str, Timestamp) {
+    let (id, resumed_at) = tag.split_once('@').unwrap_or((tag, ""));
+    (id, Timestamp::parse_rfc3339(resumed_at).unwrap_or(Timestamp::NEVER))
+}
+
 impl Backup {
+    #[must_use]
+    pub fn is_of_identity(&self) -> bool {
+        self.series.as_ref().is_some_and(|series| series.ends_with(IDENTITY_SERIES_SUFFIX))
+    }
+
+    /// Whether the swarm with this tag has made the backup, or has since replaced the swarm that did.
+    #[must_use]
+    pub fn belongs_to_swarm(&self, tag: &str) -> bool {
+        let Some(own) = &self.swarm else { return false };
+        let (id, resumed_at) = split_swarm_tag(tag);
+        own == tag || (split_swarm_tag(own).0 == id && self.time < resumed_at)
+    }
+
     fn describe(&self, swarm: &str) -> String {
         let id = self.id.get(..ID_LENGTH_MIN).unwrap_or(&self.id);
         format!("{id} (swarm {swarm}, {})", self.time.to_chrono().format("%Y-%m-%dT%H:%M:%SZ"))
@@ -187,7 +213,8 @@ fn select_by_time<'a>(found: &[&'a Backup], selector: &BackupSelector, subject: 
     // The newest may be of a copy for testing, or of a new swarm that has started with empty volumes.
     let newest_of_swarm: BTreeMap<_, _> =
         candidates.iter().filter_map(|backup| Some((backup.swarm.as_ref()?, *backup))).collect();
-    if newest_of_swarm.len() > 1 {
+    let has_all = |swarm: &&String| newest_of_swarm.values().all(|backup| backup.belongs_to_swarm(swarm));
+    if newest_of_swarm.len() > 1 && !newest_of_swarm.keys().any(has_all) {
         let choices: Vec<String> = newest_of_swarm.iter().map(|(swarm, backup)| backup.describe(swarm)).collect();
         return refuse(format!(
             "several swarms have backups of {subject}: give an ID, such as {}",
@@ -248,6 +275,21 @@ mod tests {
         }
         assert_eq!(select("latest", "wal", "db.1"), "c");
         assert_eq!(select("dddddddd", "wal", ""), "d");
+    }
+
+    #[test]
+    fn a_restored_swarm_replaces_the_original_unless_that_goes_on() {
+        let restored = swarm_tag("id", Timestamp::parse_rfc3339("2027-01-02T00:00:00Z").unwrap());
+        let of = |id, time, swarm: &str| Backup { swarm: Some(swarm.into()), ..backup(id, time, "db.1", "data") };
+        let backups = [
+            of("a", "2027-01-01T03:00:00Z", "id"),
+            of("b", "2027-01-03T03:00:00Z", &restored),
+            of("c", "2027-01-02T03:00:00Z", "id"),
+        ];
+        assert_eq!(select_whole_backup(&backups[..2], &BackupSelector::Latest), Ok(&backups[1]));
+        let refusal = select_whole_backup(&backups, &BackupSelector::Latest).unwrap_err();
+        assert!(refusal.to_string().contains("several swarms"), "{refusal}");
+        assert!(!backups[1].belongs_to_swarm("id"));
     }
 
     #[test]

@@ -5,6 +5,8 @@
 pub enum RepositoryError {
     #[error("it does not exist")]
     Missing,
+    #[error("it is not the repository to which the earlier backups were written")]
+    Different,
     #[error("the password is wrong")]
     WrongPassword,
     /// Holds the description of the other lock.

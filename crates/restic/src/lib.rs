@@ -14,7 +14,7 @@ mod source;
 mod storage;
 mod tar_export;
 
-pub use backup_list::{Backup, BackupList, BackupSelector, select_whole_backup};
+pub use backup_list::{Backup, BackupList, BackupSelector, IDENTITY_SERIES_SUFFIX, select_whole_backup, swarm_tag};
 pub use connection::{Canceller, Connection};
 pub use error::RepositoryError;
 pub use repository::{BackupReader, BackupWriter, NewBackup, Repository};

@@ -123,7 +123,29 @@ impl LockFiles {
         Ok(())
     }
 
-    fn ensure_no_conflict(&self, kind: LockKind, own_name: Option<&str>) -> Result<()> {
+    /// Removes all locks, and returns how many there were. Fails if this process uses one.
+    pub(crate) fn remove_locks_of_others(&self) -> Result<usize> {
+        let mut count = 0;
+        for file in self.connection.storage.list(LOCKS_DIRECTORY)? {
+            if file.name.parse::<rustic_core::Id>().is_err() {
+                continue;
+            }
+            let holder = match self.read(&file.name) {
+                Ok(Some(lock)) if lock.is_used_by_this_process() => return Err(lock.to_error()),
+                Ok(Some(lock)) => lock.describe(),
+                Ok(None) => continue,
+                Err(RepositoryError::Damaged(_)) => "unreadable".to_owned(),
+                Err(error) => return Err(error),
+            };
+            tracing::info!(holder, "removing a lock of a backup repository, as the user has asked");
+            self.connection.storage.remove(&format!("{LOCKS_DIRECTORY}/{}", file.name))?;
+            count += 1;
+        }
+        Ok(count)
+    }
+
+    /// Fails if a lock of this `kind` conflicts with another one than `own_name`.
+    pub(crate) fn ensure_no_conflict(&self, kind: LockKind, own_name: Option<&str>) -> Result<()> {
         for _ in 0..LISTINGS_MAX {
             let mut is_complete = true;
             for file in self.connection.storage.list(LOCKS_DIRECTORY)? {
@@ -207,10 +229,20 @@ impl LockContent {
             || (self.skep_pid_scope.is_some() && self.skep_pid_scope == own_pid_scope() && has_ended())
     }
 
+    fn is_used_by_this_process(&self) -> bool {
+        self.skep_pid_scope == own_pid_scope()
+            && self.pid == rustix::process::getpid().as_raw_nonzero().get()
+            && live_holders().contains(&self.skep_holder)
+    }
+
     fn to_error(&self) -> RepositoryError {
+        RepositoryError::Locked(self.describe())
+    }
+
+    fn describe(&self) -> String {
         let Self { username, pid, hostname, time, .. } = self;
         let time = time.format("%Y-%m-%dT%H:%M:%SZ");
-        RepositoryError::Locked(format!("by process {pid} of {username:?} on {hostname:?}, last at {time}"))
+        format!("by process {pid} of {username:?} on {hostname:?}, last at {time}")
     }
 }
 

@@ -3,6 +3,7 @@
 use crate::backup_list::Backup;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 /// How many backups to keep. A backup stays if any of the rules keeps it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,11 +18,20 @@ pub struct RetentionPolicy {
 }
 
 impl RetentionPolicy {
-    /// Selects the backups that expire now that `written` exists. Only those of the same replica, volumes and series
-    /// are counted or removed, so the backups of an empty replacement never push out those of the earlier volume.
+    /// Selects the backups that are too many even without a new one, in the series that `swarm` has last written to for
+    /// each replica. `backups` must be sorted by time. Those of identities have a policy of their own.
+    pub(crate) fn exceeding<'a>(&self, backups: &'a [Backup], swarm: &str) -> Vec<&'a Backup> {
+        let own = backups.iter().filter(|backup| backup.swarm.as_deref() == Some(swarm) && !backup.is_of_identity());
+        let newest: BTreeMap<&str, &Backup> = own.map(|backup| (backup.replica.as_str(), backup)).collect();
+        newest.into_values().flat_map(|backup| self.expired(backups, backup)).collect()
+    }
+
+    /// Selects the backups that expire now that `written` exists. Only those of the same swarm, replica, volumes and
+    /// series are counted or removed, so the backups of an empty replacement never push out those of the earlier volume.
     pub(crate) fn expired<'a>(&self, backups: &'a [Backup], written: &'a Backup) -> Vec<&'a Backup> {
         let is_predecessor = |backup: &&Backup| {
             (&backup.replica, &backup.volumes, &backup.series) == (&written.replica, &written.volumes, &written.series)
+                && backup.swarm == written.swarm
                 && backup.id != written.id
         };
         let mut series: Vec<&Backup> = backups.iter().filter(is_predecessor).collect();
@@ -81,6 +91,26 @@ mod tests {
         ];
         let policy = RetentionPolicy { last: 2, ..RetentionPolicy::default() };
         assert_eq!(policy.expired(&backups, &backups[5]), [&backups[0]]);
+    }
+
+    #[test]
+    fn without_a_new_backup_only_the_swarms_present_series_is_cut_to_size() {
+        let of = |number, swarm: &str, series: &str| Backup {
+            swarm: Some(swarm.into()),
+            series: Some(series.into()),
+            ..backup(number)
+        };
+        let backups = [
+            of(0, "own", "earlier"),
+            of(1, "own", "earlier"),
+            of(2, "own", "present"),
+            of(3, "other", "present"),
+            of(4, "own", "present"),
+            of(5, "own", "present=identity"),
+            of(6, "own", "present=identity"),
+        ];
+        assert_eq!(RetentionPolicy { last: 1, ..RetentionPolicy::default() }.exceeding(&backups, "own"), [&backups[2]]);
+        assert!(RetentionPolicy { last: 2, ..RetentionPolicy::default() }.exceeding(&backups, "own").is_empty());
     }
 
     #[test]

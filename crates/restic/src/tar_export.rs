@@ -4,6 +4,7 @@ use crate::error::{RepositoryError, Result};
 use crate::file_modes::to_unix_permissions;
 use rustic_core::repofile::{Node, NodeType};
 use rustic_core::{IndexedFullStatus, Repository};
+use skep_model::xattr_names::escape_xattr_name;
 use std::collections::HashMap;
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
@@ -132,9 +133,9 @@ fn pax_records(node: &Node) -> Vec<u8> {
     let seconds = time_ns.unsigned_abs() / NANOSECONDS_PER_SECOND;
     let fraction = time_ns.unsigned_abs() % NANOSECONDS_PER_SECOND;
     let mut records = pax_record("mtime", format!("{sign}{seconds}.{fraction:09}").as_bytes());
-    // A key ends at its first equals sign.
-    for xattr in node.meta.extended_attributes.iter().filter(|xattr| !xattr.name.contains('=')) {
-        records.extend(pax_record(&format!("SCHILY.xattr.{}", xattr.name), xattr.value.as_deref().unwrap_or(&[])));
+    for xattr in &node.meta.extended_attributes {
+        let key = format!("SCHILY.xattr.{}", escape_xattr_name(&xattr.name));
+        records.extend(pax_record(&key, xattr.value.as_deref().unwrap_or(&[])));
     }
     records
 }

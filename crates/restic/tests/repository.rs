@@ -127,7 +127,7 @@ impl Fixture {
     fn assert_equals_data(&self, restored: &str) {
         assert_eq!(self.shell(&format!("cd {restored}; {DESCRIBE}")), self.shell(&format!("cd data; {DESCRIBE}")));
         for name in ["a", "a/large"] {
-            assert_eq!(xattr::get(self.path(restored).join(name), "user.note").unwrap().unwrap(), b"\0\n\xff");
+            assert_eq!(xattr::get(self.path(restored).join(name), "user.no=te").unwrap().unwrap(), b"\0\n\xff");
         }
     }
 }
@@ -140,7 +140,7 @@ fn file_count(directory: &Path) -> usize {
 fn restic_checks_and_restores_what_is_left_after_a_prune() {
     let fixture = Fixture::new();
     for name in ["data/a", "data/a/large"] {
-        xattr::set(fixture.path(name), "user.note", b"\0\n\xff").unwrap();
+        xattr::set(fixture.path(name), "user.no=te", b"\0\n\xff").unwrap();
     }
     let (repository, _running) = fixture.open();
     fixture.shell("head -c 3000000 /dev/urandom >wal/old");
@@ -282,4 +282,79 @@ fn a_damaged_snapshot_file_costs_only_its_own_backup() {
     let pruned = repository.remove_expired(&RetentionPolicy::default(), &third);
     assert!(matches!(pruned, Err(RepositoryError::DamagedBackup(_))), "{pruned:?}");
     assert!(repository.check().is_err());
+}
+
+#[test]
+fn only_the_known_repository_is_opened() {
+    let fixture = Fixture::new();
+    let id = fixture.open().0.id();
+    let canceller = Canceller::default();
+    let open = || {
+        let storage = Box::new(DirectoryStorage::new(fixture.path("repository")));
+        Repository::open_known(Connection::new(storage, &canceller), PASSWORD, &id).err()
+    };
+    assert_eq!(open(), None);
+    fixture.shell("rm -r repository");
+    assert_eq!(open(), Some(RepositoryError::Missing));
+    fixture.open();
+    assert_eq!(open(), Some(RepositoryError::Different));
+}
+
+#[test]
+fn a_dead_lock_stops_no_restore_and_can_be_removed() {
+    let fixture = Fixture::new();
+    let (repository, _running) = fixture.open();
+    let backup = fixture.back_up(&repository);
+    // Restic locks the repository, and then blocks on this index file.
+    let index = format!("repository/index/{}", "0".repeat(64));
+    fixture.shell(&format!("mkfifo {index}"));
+    let restic = KillOnDrop(fixture.command("exec restic check -q").spawn().unwrap());
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while fixture.shell("ls repository/locks | grep -v tmp || true").is_empty() {
+        assert!(Instant::now() < deadline, "restic has taken no lock");
+    }
+    drop(restic);
+    fixture.shell(&format!("rm {index}"));
+
+    let reader = repository.begin_reading().unwrap();
+    assert!(reader.ignored_lock().is_some());
+    assert!(reader.verify_presence(&backup).unwrap() > 2_500_000);
+    reader.export_volume(&backup, "data", io::sink()).unwrap();
+    assert!(matches!(repository.begin_backup(), Err(RepositoryError::Locked(_))));
+    assert_eq!(repository.unlock(), Ok(1));
+    let _writer = repository.begin_backup().unwrap();
+    assert!(matches!(repository.unlock(), Err(RepositoryError::Locked(_))));
+}
+
+#[test]
+fn a_full_storage_loses_the_packs_of_failed_backups_and_no_others() {
+    let fixture = Fixture::new();
+    let (repository, _running) = fixture.open();
+    let backup = fixture.back_up(&repository);
+    let packs = || fixture.shell("find repository/data -type f | sort");
+    let needed = packs();
+    fixture.shell("head -c 3000000 /dev/urandom >wal/new");
+    assert!(fixture.try_back_up(&fixture.open_refusing("index/").unwrap().0, || Ok(())).is_err());
+    let (full, _running) = fixture.open_refusing("").unwrap();
+    let with_leftovers = packs();
+    assert_ne!(with_leftovers, needed);
+
+    let writer = repository.begin_backup().unwrap();
+    assert!(matches!(full.remove_unindexed_packs(), Err(RepositoryError::Locked(_))));
+    drop(writer);
+    fixture.shell("mv repository/index lost");
+    assert!(full.remove_unindexed_packs().is_err());
+    assert_eq!(packs(), with_leftovers);
+    fixture.shell("mv lost repository/index");
+    let policy = RetentionPolicy { last: 1, ..RetentionPolicy::default() };
+    assert_eq!(full.free_space(&policy, "own", false), Ok(0));
+    assert_eq!(packs(), needed);
+
+    let newer = fixture.back_up(&repository);
+    assert_eq!(repository.free_space(&policy, "own", false), Ok(1));
+    assert_eq!(repository.list().unwrap().backups, std::slice::from_ref(&newer), "{backup:?} has not expired");
+    repository.check().unwrap();
+    fixture.shell("rm $(find repository/data -size +1M)");
+    let verified = repository.begin_reading().unwrap().verify_presence(&newer);
+    assert!(matches!(verified, Err(RepositoryError::Damaged(_))), "{verified:?}");
 }

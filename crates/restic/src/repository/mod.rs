@@ -1,22 +1,23 @@
 //! The operations on a repository, each under the lock that restic expects.
 
+mod pruning;
+mod reader;
+
+pub use reader::BackupReader;
+
 use crate::backup_list::{Backup, BackupList, SERIES_TAG, SWARM_TAG};
 use crate::connection::{Connection, file_path};
 use crate::error::{RepositoryError, Result, one_line};
 use crate::lock::{Lock, LockFiles, LockKind, REFRESH_INTERVAL};
-use crate::retention::RetentionPolicy;
 use crate::source::{BackupSource, GuardedSource};
-use crate::tar_export::write_tar;
 use rayon::prelude::*;
-use rustic_core::repofile::{IndexFile, Node, SnapshotFile, SnapshotId};
+use rustic_core::repofile::{IndexFile, SnapshotFile, SnapshotId};
 use rustic_core::{
-    BackupOptions, CheckOptions, CheckResults, ConfigOptions, Credentials, FileType, IndexedFullStatus,
-    IndexedIdsStatus, KeyOptions, LimitOption, OpenStatus, PruneOptions, ReadBackend, RepositoryBackends,
-    RepositoryOptions, WriteBackend, jiff,
+    BackupOptions, CheckOptions, CheckResults, ConfigOptions, Credentials, FileType, IndexedIdsStatus, KeyOptions,
+    OpenStatus, ReadBackend, RepositoryBackends, RepositoryOptions, WriteBackend, jiff,
 };
 use skep_model::Timestamp;
 use std::collections::BTreeSet;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -39,13 +40,6 @@ pub struct BackupWriter {
     connection: Arc<Connection>,
     library: rustic_core::Repository<IndexedIdsStatus>,
     _lock: Lock,
-}
-
-/// Reads the content of backups. It has read the index, and keeps others from pruning.
-pub struct BackupReader {
-    connection: Arc<Connection>,
-    library: rustic_core::Repository<IndexedFullStatus>,
-    _lock: Option<Lock>,
 }
 
 /// What a new backup is listed as; see [`Backup`].
@@ -72,6 +66,15 @@ impl Repository {
     /// The repository cannot be read or created, or the password is wrong.
     pub fn open_or_create(connection: Connection, password: &str) -> Result<Self> {
         Self::connect(Arc::new(connection), password, true)
+    }
+
+    /// Opens the repository that earlier backups were written to. An empty `id` accepts any.
+    ///
+    /// # Errors
+    /// As for [`Repository::open`], or the repository has another ID.
+    pub fn open_known(connection: Connection, password: &str, id: &str) -> Result<Self> {
+        let repository = Self::open(connection, password)?;
+        if id.is_empty() || repository.id() == id { Ok(repository) } else { Err(RepositoryError::Different) }
     }
 
     fn connect(connection: Arc<Connection>, password: &str, may_create: bool) -> Result<Self> {
@@ -103,6 +106,12 @@ impl Repository {
             failed.fail(RepositoryError::Failed("a thread has crashed: see the node's log".into()));
         });
         Ok(Self { connection, library, lock_files, threads: threads.build().map_err(std::io::Error::other)? })
+    }
+
+    /// Returns the random ID that the repository got at its creation.
+    #[must_use]
+    pub fn id(&self) -> String {
+        self.library.config().id.to_hex().as_str().to_owned()
     }
 
     /// Lists the backups, oldest first. It takes no lock, so it works with read-only access.
@@ -142,22 +151,12 @@ impl Repository {
         Ok(BackupWriter { connection: Arc::clone(&self.connection), library, _lock: lock })
     }
 
-    /// Removes the backups that expire now that `written` exists, and the data that only they need.
+    /// Removes the locks of other processes, and returns their number. The caller must know that those have ended.
     ///
     /// # Errors
-    /// Another process has a lock, or the repository cannot be read or written.
-    pub fn remove_expired(&self, policy: &RetentionPolicy, written: &Backup) -> Result<()> {
-        if policy.expired(&self.list()?.into_intact()?, written).is_empty() {
-            return Ok(());
-        }
-        let _lock = self.lock(LockKind::Exclusive)?;
-        let backups = self.list()?.into_intact()?;
-        let ids = policy.expired(&backups, written).into_iter().map(snapshot_id).collect::<Result<Vec<_>>>()?;
-        self.run(|| self.library.delete_snapshots(&ids))?;
-        // By default the library only marks packs, in a way that restic does not know. The lock makes that needless.
-        // It would also repack only a tenth at a time, which in a small repository is less than one pack.
-        let options = PruneOptions::default().instant_delete(true).max_repack(LimitOption::Unlimited);
-        self.run(|| self.library.prune(&options, self.library.prune_plan(&options)?))
+    /// This process uses the repository, or a lock cannot be removed.
+    pub fn unlock(&self) -> Result<usize> {
+        self.lock_files.remove_locks_of_others()
     }
 
     /// Reads, decrypts and verifies all data of all backups.
@@ -173,15 +172,6 @@ impl Repository {
             Some((_, error)) => Err(RepositoryError::Damaged(one_line(&error.to_string()))),
             None => Ok(()),
         }
-    }
-
-    /// # Errors
-    /// The repository is locked exclusively, or cannot be read.
-    pub fn begin_reading(&self) -> Result<BackupReader> {
-        let lock = self.lock_for_reading()?;
-        let library = self.reopen()?;
-        let library = self.run(|| library.to_indexed())?;
-        Ok(BackupReader { connection: Arc::clone(&self.connection), library, _lock: lock })
     }
 
     /// A new backup refers to all data that the index lists, so it would be useless if a pack were gone.
@@ -255,41 +245,6 @@ impl BackupWriter {
         let source = GuardedSource { source, connection: Arc::clone(&self.connection) };
         let written = self.library.archive(&options, &source, snapshot, &paths);
         Ok(Backup::from_snapshot(&self.connection.outcome(written)?))
-    }
-}
-
-impl BackupReader {
-    /// Writes one volume of a backup as a tar. After an error, the tar lacks its end marker.
-    ///
-    /// # Errors
-    /// The repository is damaged or cannot be read, or `out` fails.
-    pub fn export_volume(&self, backup: &Backup, volume: &str, out: impl Write) -> Result<()> {
-        write_tar(&self.library, self.find(backup, Path::new(volume))?, out)
-            .map_err(|error| self.connection.fail(error))
-    }
-
-    /// Lists the names in the top directory of one volume of a backup.
-    ///
-    /// # Errors
-    /// The repository is damaged or cannot be read.
-    pub fn file_names(&self, backup: &Backup, volume: &str) -> Result<Vec<String>> {
-        let id = self.find(backup, Path::new(volume))?.subtree;
-        let id = id.ok_or_else(|| RepositoryError::Damaged(format!("{volume} is no directory")))?;
-        let nodes = self.connection.outcome(self.library.get_tree(&id))?.nodes;
-        Ok(nodes.iter().map(|node| node.name().to_string_lossy().into_owned()).collect())
-    }
-
-    /// Writes the content of one file of a backup. `path` begins with the volume's name.
-    ///
-    /// # Errors
-    /// There is no such file, the repository is damaged or cannot be read, or `out` fails.
-    pub fn export_file(&self, backup: &Backup, path: &Path, out: &mut impl Write) -> Result<()> {
-        self.connection.outcome(self.library.dump(&self.find(backup, path)?, out))
-    }
-
-    fn find(&self, backup: &Backup, path: &Path) -> Result<Node> {
-        let snapshot: SnapshotFile = self.connection.outcome(self.library.get_file(&snapshot_id(backup)?))?;
-        self.connection.outcome(self.library.node_from_path(snapshot.tree, path))
     }
 }
 
