@@ -1,7 +1,8 @@
 //! The engine's volume backup operations. All volumes of one backup are captured at the same point in time: by a
-//! snapshot if possible, and otherwise by keeping their containers paused until the backup is written.
+//! snapshot if possible, and otherwise, if that is allowed, by keeping their containers paused until it is written.
 
 mod held_volumes;
+mod restore_check;
 mod staged_files;
 
 pub use held_volumes::HeldVolumes;
@@ -52,6 +53,10 @@ pub struct BackupRequest {
     pub command: String,
     /// The pre-backup `command` runs only in a container whose name starts with this prefix.
     pub container_prefix: String,
+    /// Whether the backup fails if no snapshot can be made, instead of keeping containers paused until it is written.
+    pub refuses_long_pause: bool,
+    /// Whether a snapshot must leave room for the backup itself, because that is written to the volumes' disk.
+    pub needs_room_for_output: bool,
 }
 
 /// A backup in progress. Dropping it resumes its containers and unlocks its volumes.
@@ -81,13 +86,10 @@ impl VolumeToBackUp {
 }
 
 impl Engine {
-    /// Streams a backup of a volume as a zstd-compressed tar. `command` is an optional pre-backup command; see
-    /// [`BackupRequest::command`]. Without a snapshot, the containers resume when the stream ends, or when it is not
-    /// read for a minute.
-    pub async fn volume_backup(&self, name: &str, command: &str) -> Result<ArchiveStream> {
-        let request =
-            BackupRequest { volumes: vec![name.to_owned()], command: command.to_owned(), ..BackupRequest::default() };
-        let backup = self.begin_backup(request).await?;
+    /// Streams a backup of the volume `name` as a zstd-compressed tar. The volumes of `request` are ignored. Without a
+    /// snapshot, the containers resume when the stream ends, or when it is not read for a minute.
+    pub async fn volume_backup(&self, name: &str, request: BackupRequest) -> Result<ArchiveStream> {
+        let backup = self.begin_backup(BackupRequest { volumes: vec![name.to_owned()], ..request }).await?;
         archive_stream::stream_archive_from_thread(move |out| backup.write_volume_archive(&backup.sources[0], out))
     }
 
@@ -145,25 +147,36 @@ impl Engine {
         if let Some(lock) = self.lock_and_run_pre_backup_command(request, &names).await? {
             return self.hold_volumes(&request.volumes, lock, BTreeSet::new()).await;
         }
-        match self.back_up_from_snapshot(&request.volumes, abandoned.clone()).await? {
+        let reason = match self.back_up_from_snapshot(request, abandoned.clone()).await? {
             Ok(backup) => return Ok(backup),
             Err(reason) if abandoned.is_cancelled() => return Err(reason),
-            Err(reason) => {
-                tracing::warn!(volumes = ?names, %reason, "no snapshot: containers stay paused until the backup is written");
+            Err(reason) => reason,
+        };
+        let lock = self.volumes.locks.acquire(VolumeLockPurpose::Snapshot, names.clone()).await;
+        if let Some(user) = self.running_containers_with_volumes(&names).first() {
+            if request.refuses_long_pause {
+                return Err(Error::conflict(format!(
+                    "container {} would stay paused until the backup is written ({reason}): make room, give a backup \
+                     command, or allow that with --backup-pause long, or for skep volume backup with --pause long",
+                    user.name.trim_start_matches('/')
+                )));
             }
+            tracing::warn!(volumes = ?names, %reason, "no snapshot: containers stay paused until the backup is written");
         }
-        self.pause_for_backup(&request.volumes).await
+        self.hold_volumes(&request.volumes, lock, names).await
     }
 
     /// The inner error is a failure of the snapshot, after which the backup can still be made without one.
     async fn back_up_from_snapshot(
         &self,
-        volumes: &[String],
+        request: &BackupRequest,
         abandoned: CancellationToken,
     ) -> Result<Result<RunningBackup>> {
+        let volumes = &request.volumes;
+        let room_factor = if request.needs_room_for_output { 2 } else { 1 };
         let directories = directories_of(&self.resolve_volumes_to_back_up(volumes).await?);
         let parent = self.volumes.copies.staging_dir().to_owned();
-        let copy = move || Ok(SnapshotBuilder::copy_while_running(&parent, &directories, abandoned)?);
+        let copy = move || Ok(SnapshotBuilder::copy_while_running(&parent, &directories, room_factor, abandoned)?);
         let builder = match dedicated_thread::spawn_and_wait("snapshot", copy).await {
             Ok(builder) => builder,
             Err(reason) => return Ok(Err(reason)),

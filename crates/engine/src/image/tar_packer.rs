@@ -18,6 +18,7 @@ use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat};
 use rustix::io::Errno;
 use skep_model::shim_protocol::UserNamespaceIdRange;
+use skep_model::xattr_names::escape_xattr_name;
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsStr;
 use std::fs::File;
@@ -384,6 +385,10 @@ impl<W: Write> TarPacker<W> {
         !matches!(self.content, PackedDirectoryKind::Layer { .. })
     }
 
+    fn is_packing_volume(&self) -> bool {
+        matches!(self.content, PackedDirectoryKind::Volume { .. })
+    }
+
     fn is_packing_container(&self) -> bool {
         matches!(self.content, PackedDirectoryKind::Container(_))
     }
@@ -443,14 +448,16 @@ impl<W: Write> TarPacker<W> {
             {
                 continue;
             }
-            // A pax key must be UTF-8 and cannot contain `=`.
+            // A pax key must be UTF-8 and cannot contain `=`. Docker's readers know no escape for that.
             let Ok(key) = String::from_utf8(name) else { continue };
             let length = match rustix::fs::fgetxattr(fd, key.as_str(), &mut buffer[..]) {
                 Ok(length) => length,
                 Err(Errno::NODATA) => continue,
                 Err(e) => return Err(pack_error(node, e)),
             };
-            if !key.contains('=') {
+            if self.is_packing_volume() {
+                xattrs.push((format!("SCHILY.xattr.{}", escape_xattr_name(&key)), buffer[..length].to_vec()));
+            } else if !key.contains('=') {
                 xattrs.push((format!("SCHILY.xattr.{key}"), buffer[..length].to_vec()));
             }
         }

@@ -20,6 +20,7 @@ use crate::sys::writeback;
 use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, Timespec, XattrFlags};
 use rustix::io::Errno;
+use skep_model::xattr_names::unescape_xattr_name;
 use std::ffi::OsStr;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::ffi::OsStrExt;
@@ -156,6 +157,11 @@ impl<'a> TarUnpacker<'a> {
             let xattrs = extended.iter().filter_map(|(key, value)| Some((key.strip_prefix(b"SCHILY.xattr.")?, value)));
             let marks = xattrs.filter(|(name, _)| whiteout::is_overlay_xattr(name));
             attributes.xattrs.extend(marks.map(|(name, value)| (OsStr::from_bytes(name).to_owned(), value.clone())));
+            for (name, _) in &mut attributes.xattrs {
+                if let Some(escaped) = name.to_str() {
+                    *name = unescape_xattr_name(escaped).into();
+                }
+            }
         }
         let Some(base) = path.file_name() else {
             return self.apply_root_attributes(kind, &attributes).map_err(|source| ImageError::Entry { name, source });

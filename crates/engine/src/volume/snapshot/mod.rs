@@ -33,9 +33,6 @@ use std::path::{Path, PathBuf};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// Without reflinks, the free space must be this multiple of the volumes' size: once for the snapshot, and once for a
-/// backup that is written to the same disk.
-const ROOM_FACTOR: u64 = 2;
 /// The subdirectory of a snapshot that holds the copies of files until they are arranged.
 const COPIES_DIR: &str = "files";
 
@@ -51,16 +48,18 @@ pub(crate) struct SnapshotBuilder {
 }
 
 impl SnapshotBuilder {
-    /// Begins a snapshot of the directories `volumes` in a new directory below `parent`.
+    /// Begins a snapshot of the directories `volumes` in a new directory below `parent`. Without reflinks, the free
+    /// space must be `room_factor` times their size.
     ///
     /// # Errors
     /// The disk has no room, the volumes have too many files or cannot be read, or `cancelled` is set.
     pub(crate) fn copy_while_running(
         parent: &Path,
         volumes: &[PathBuf],
+        room_factor: u64,
         cancelled: CancellationToken,
     ) -> ImageResult<Self> {
-        let mut builder = Self::create(parent, volumes, ROOM_FACTOR, cancelled)?;
+        let mut builder = Self::create(parent, volumes, room_factor, cancelled)?;
         builder.prepare(volumes)?;
         Ok(builder)
     }

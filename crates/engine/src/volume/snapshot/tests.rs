@@ -47,7 +47,7 @@ impl Scratch {
     }
 
     fn begin(&self, cancelled: CancellationToken) -> ImageResult<SnapshotBuilder> {
-        SnapshotBuilder::copy_while_running(&self.directory.path().join("snapshots"), &self.volumes, cancelled)
+        SnapshotBuilder::copy_while_running(&self.directory.path().join("snapshots"), &self.volumes, 1, cancelled)
     }
 
     fn snapshots(&self) -> usize {
