@@ -163,6 +163,9 @@ wire! {
 wire! {
     /// Response of `POST /services/NAME/backup`.
     pub BackupResponse {
+        /// What was done before the backup, or instead of it, because the request has asked for it.
+        #[serde(skip_serializing_if = "is_default")]
+        remedies: Vec<String>,
         written: Vec<String>,
         warnings: Vec<String>,
     }
@@ -189,6 +192,8 @@ wire! {
         check: bool,
         /// `latest`, an ID or a time. If it is set, only that backup is listed, and an ambiguous choice is refused.
         backup: String,
+        /// Whether, instead of a listing, the node checks that it could restore the service's backup with that ID.
+        prepare_restore: bool,
     }
 }
 

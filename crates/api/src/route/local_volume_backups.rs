@@ -20,7 +20,7 @@ use skep_operations::backup::{
 };
 use std::fs::{self, File};
 use std::io::{self, Cursor};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use tokio::io::AsyncReadExt;
 use tokio::runtime::Handle;
@@ -110,10 +110,10 @@ async fn back_up_single_volume(
     let backup = NodeBackupRequest {
         series: vec![series],
         command: query.get("command").to_owned(),
-        container_prefix: String::new(),
         at,
         directory: query.get("folder").into(),
         keep: query.get_integer("keep")?.and_then(|keep| usize::try_from(keep).ok()).unwrap_or(0),
+        ..NodeBackupRequest::default()
     };
     match dedicated_thread::spawn_and_wait("backup", move || write_and_rotate_backups(&backend.engine, &backup))
         .await?
@@ -127,7 +127,7 @@ async fn back_up_single_volume(
 /// Streams a backup: the volumes' size on disk as a big-endian `u64`, followed by their archives as frames.
 async fn stream_backup(State(backend): State<ApiBackend>, body: Body) -> HandlerResult {
     let backup = read_backup_request(body).await?;
-    let (bytes, frames) = backend.engine.stream_volume_backups(backup.to_engine_request()).await?;
+    let (bytes, frames) = backend.engine.stream_volume_backups(backup.to_engine_request(&backend.engine)).await?;
     let content = Cursor::new(bytes.to_be_bytes()).chain(frames);
     Ok(Body::from_stream(ReaderStream::with_capacity(content, CHUNK_BYTES)).into_response())
 }
@@ -138,21 +138,52 @@ async fn read_backup_request(body: Body) -> Result<NodeBackupRequest> {
     serde_json::from_slice(&bytes).map_err(|error| malformed(error.to_string()))
 }
 
-/// Writes the backup to temporary files, renames them once all are complete, and only then removes older backups.
+/// Writes a backup, and only then removes older ones.
 fn write_and_rotate_backups(engine: &Engine, backup: &NodeBackupRequest) -> Result<StoredBackupResponse> {
     let directory = require_absolute_path(&backup.directory)?;
     if backup.keep == 0 || backup.series.iter().any(|series| series.name.contains('/')) {
         return Err(Error::invalid("a backup needs a name without a slash, and a number of backups to keep"));
     }
     let failed = |error: io::Error| backup_directory_error(directory, &error);
+    let directory_id = identify_directory(directory).map_err(failed)?;
+    let is_earlier = |name: &String| VolumeBackupSeries::is_file_of_replica(name, &backup.container_prefix);
+    let was_empty = !list_file_names(directory).map_err(failed)?.iter().any(is_earlier);
+    // Either alone is no sign of a missing disk: backups may be moved away, or copied to a new disk.
+    if was_empty && backup.directory_id.as_ref().is_some_and(|id| *id != directory_id) {
+        let service = backup.container_prefix.split('.').next().unwrap_or_default();
+        return Err(Error::conflict(format!(
+            "{} is not the directory of the earlier backups, and has none of them: mount its disk, or begin anew there \
+             with skep service backup --accept-destination {service}",
+            directory.display()
+        )));
+    }
     remove_partial_files(backup).map_err(failed)?;
+    let written = write_backup(engine, backup);
+    // After a failure, only backups beyond a lowered limit go, which makes room on a full disk for the next attempt.
+    let keep = if written.is_ok() { backup.keep } else { backup.keep.saturating_add(1) };
+    let rotation_error = rotate_backups(engine, backup, keep).err().map(|error| failed(error).message);
+    written.map(|()| StoredBackupResponse { rotation_error, directory_id, was_empty })
+}
+
+fn identify_directory(directory: &Path) -> io::Result<String> {
+    let file_system = rustix::fs::statvfs(directory)?.f_fsid;
+    let metadata = directory.metadata()?;
+    // Inode numbers are reused. Some file systems keep no time of creation.
+    let created = metadata.created().ok().and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
+    Ok(format!("{file_system:x}-{}-{}", metadata.ino(), created.unwrap_or_default().as_nanos()))
+}
+
+/// Writes the backup to temporary files, and renames them once all are complete.
+fn write_backup(engine: &Engine, backup: &NodeBackupRequest) -> Result<()> {
+    let directory = &backup.directory;
+    let failed = |error: io::Error| backup_directory_error(directory, &error);
     // Use unique names: a backup requested by a previous leader may still be running, and must not publish these files.
     let attempt = skep_os::now().0;
     let partial =
         |series: &VolumeBackupSeries| directory.join(format!("{}{attempt}{PARTIAL}", series.file_name_prefix()));
     let mut files = PartialBackupFiles(backup.series.iter().map(partial).collect());
     let opened = files.0.iter().map(|path| create_file(path)).collect::<io::Result<_>>().map_err(failed)?;
-    Handle::current().block_on(engine.back_up_volumes_to_files(backup.to_engine_request(), opened))?;
+    Handle::current().block_on(engine.back_up_volumes_to_files(backup.to_engine_request(engine), opened))?;
     for (path, series) in files.0.iter_mut().zip(&backup.series) {
         let published = directory.join(series.file_name(backup.at));
         fs::rename(&*path, &published).map_err(failed)?;
@@ -160,7 +191,7 @@ fn write_and_rotate_backups(engine: &Engine, backup: &NodeBackupRequest) -> Resu
     }
     File::open(directory).and_then(|directory| directory.sync_all()).map_err(failed)?;
     files.0.clear();
-    Ok(StoredBackupResponse { rotation_error: rotate_backups(engine, backup).err().map(|error| failed(error).message) })
+    Ok(())
 }
 
 /// The files of an incomplete backup, which are removed on drop.
@@ -169,6 +200,7 @@ struct PartialBackupFiles(Vec<PathBuf>);
 impl Drop for PartialBackupFiles {
     fn drop(&mut self) {
         for path in &self.0 {
+            tracing::info!(path = %path.display(), "removing a file of a backup that has failed");
             if let Err(error) = remove_backup_file(path) {
                 tracing::warn!(path = %path.display(), %error, "cannot remove a file of a failed backup");
             }
@@ -180,17 +212,21 @@ impl Drop for PartialBackupFiles {
 fn remove_partial_files(backup: &NodeBackupRequest) -> io::Result<()> {
     for name in list_file_names(&backup.directory)? {
         if name.ends_with(PARTIAL) && backup.series.iter().any(|series| name.starts_with(&series.file_name_prefix())) {
-            remove_backup_file(&backup.directory.join(name))?;
+            let path = backup.directory.join(name);
+            tracing::info!(path = %path.display(), "removing a file of a backup that was interrupted");
+            remove_backup_file(&path)?;
         }
     }
     Ok(())
 }
 
-fn rotate_backups(engine: &Engine, backup: &NodeBackupRequest) -> io::Result<()> {
+fn rotate_backups(engine: &Engine, backup: &NodeBackupRequest, keep: usize) -> io::Result<()> {
     let names = list_file_names(&backup.directory)?;
     for series in backup.series_since_restore(engine) {
-        for name in series.expired_files(names.iter().map(String::as_str), backup.at, backup.keep) {
-            remove_backup_file(&backup.directory.join(name))?;
+        for name in series.expired_files(names.iter().map(String::as_str), backup.at, keep) {
+            let path = backup.directory.join(name);
+            tracing::info!(path = %path.display(), backup.keep, "removing a backup: its series has enough newer ones");
+            remove_backup_file(&path)?;
         }
     }
     Ok(())

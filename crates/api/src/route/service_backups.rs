@@ -3,30 +3,66 @@
 
 use crate::backend::ApiBackend;
 use crate::error::{HandlerResult, ok_json};
-use crate::extractors::{JsonBody, NameParam};
+use crate::extractors::{JsonBody, NameParam, QueryParams};
 use axum::extract::State;
-use serde_json::json;
 use skep_api_types::service as wire;
 use skep_manager::backup_plan;
+use skep_model::Error;
 use skep_model::service::ServiceSpec;
 use skep_operations::backup::repository::{Backup, RepositoryReference, RestoreRequest};
+use skep_operations::backup::{BackupRemedies, BackupReport};
 
 /// Runs a service's backup now, and responds when it has finished.
-pub(crate) async fn run_backup_now(State(backend): State<ApiBackend>, NameParam(name): NameParam) -> HandlerResult {
-    let report = backend.swarm.backup_plans()?.run_backup_now(&name).await?;
-    ok_json(&json!({"Written": report.written, "Warnings": report.warnings}))
+pub(crate) async fn run_backup_now(
+    State(backend): State<ApiBackend>,
+    NameParam(name): NameParam,
+    query: QueryParams,
+) -> HandlerResult {
+    let plans = backend.swarm.backup_plans()?;
+    let remedies = parse_remedies(&query);
+    let report = match &backend.limits {
+        None => plans.run_backup_now(&name, remedies).await?,
+        Some(_) if remedies == BackupRemedies::default() => plans.run_backup_for_identity(&name).await?,
+        Some(identity) => {
+            let reason = format!("{} may not accept, unlock or prune a destination: ask an administrator", identity.id);
+            return Err(Error::forbidden(reason).into());
+        }
+    };
+    report_response(report)
+}
+
+pub(super) fn parse_remedies(query: &QueryParams) -> BackupRemedies {
+    BackupRemedies {
+        accepts_destination: query.get_bool("acceptDestination"),
+        unlocks: query.get_bool("unlock"),
+        prunes: query.get_bool("prune"),
+    }
+}
+
+pub(super) fn report_response(BackupReport { remedies, written, warnings }: BackupReport) -> HandlerResult {
+    ok_json(&wire::BackupResponse { written, warnings, remedies })
 }
 
 pub(crate) async fn list_backups(
     State(backend): State<ApiBackend>,
     JsonBody(request): JsonBody<wire::BackupListRequest>,
 ) -> HandlerResult {
-    let listing = backend.swarm.backup_plans()?.list_backups(&to_reference(request.repository), request.check).await?;
+    let plans = backend.swarm.backup_plans()?;
+    let repository = to_reference(request.repository);
+    if request.prepare_restore {
+        let warnings = plans.prepare_restore(&repository, &request.backup).await?;
+        return ok_json(&wire::BackupList { backups: Vec::new(), warnings });
+    }
+    let listing = plans.list_backups(&repository, request.check).await?;
     let backups = match request.backup.as_str() {
         "" => listing.backups,
         wanted => vec![listing.select(wanted)?.clone()],
     };
-    ok_json(&wire::BackupList { backups: backups.into_iter().map(to_wire).collect(), warnings: listing.warnings })
+    let mut warnings = listing.warnings;
+    for backup in backups.iter().filter(|backup| backup.is_of_identity()) {
+        warnings.push(format!("backup {:.8} was requested by an identity, not by the schedule or root", backup.id));
+    }
+    ok_json(&wire::BackupList { backups: backups.into_iter().map(to_wire).collect(), warnings })
 }
 
 pub(crate) async fn restore_backup(

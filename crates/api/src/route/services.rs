@@ -21,6 +21,7 @@ use skep_manager::control::autoscaling::ignored_count_warning;
 use skep_manager::control::missing_backup_labels;
 use skep_model::container::MountKind;
 use skep_model::node_images_and_volumes::{ImagesByNode, normalise_image_name};
+use skep_model::rollback::describe_kept_settings;
 use skep_model::service::{ClusterNetwork, PullCredentials, Service as Model, ServiceMode, ServiceSpec as ModelSpec};
 use skep_model::stored::UnknownFields;
 use skep_model::task::Task as TaskModel;
@@ -248,7 +249,10 @@ pub(crate) async fn update(
             resolve_image_and_collect_warnings(&backend, &control, &mut spec, Some(present), should_resolve).await?
         }
         // A rollback takes the previous spec with its pin, and the update itself reports a missing service.
-        _ => Vec::new(),
+        Some(present) => {
+            Vec::from_iter(describe_kept_settings(&present.spec.name, &control.settings_kept_by_rollback(present)))
+        }
+        None => Vec::new(),
     };
     warnings.extend(kept);
     // The client's object version also guards against changes since the reads above.

@@ -1,6 +1,6 @@
 //! `/swarm/backup`, `/swarm/restore` and `/swarm/repository/`, which are skep extensions.
 
-use super::service_backups::to_wire;
+use super::service_backups::{parse_remedies, report_response, to_wire};
 use crate::backend::{ApiBackend, SwarmInitRequest, SwarmRestoreRequest};
 use crate::error::{HandlerResult, ok_json};
 use crate::extractors::{JsonBody, QueryParams};
@@ -13,7 +13,7 @@ use http::{HeaderMap, header};
 use http_body_util::{BodyExt, Limited};
 use skep_api_types::service as wire;
 use skep_model::{Error, Result};
-use skep_operations::backup::SwarmBackupRequest;
+use skep_operations::backup::{BackupReport, SwarmBackupRequest};
 
 /// Header with the base64-encoded passphrase or unlock key.
 const SECRET_HEADER: &str = "X-Skep-Secret";
@@ -47,9 +47,16 @@ pub(crate) async fn restore(
     ok_json(&backend.swarm.init(request).await?)
 }
 
-pub(crate) async fn back_up_to_repository(State(backend): State<ApiBackend>) -> HandlerResult {
-    let report = backend.swarm.backup_plans()?.back_up_swarm_now().await?;
-    ok_json(&wire::BackupResponse { written: report.written, warnings: report.warnings })
+pub(crate) async fn back_up_to_repository(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerResult {
+    let plans = backend.swarm.backup_plans()?;
+    if !query.get_bool("resume") {
+        return report_response(plans.back_up_swarm_now(parse_remedies(&query)).await?);
+    }
+    let done = match plans.resume_backups().await? {
+        true => "Backups are resumed. Those from before the restore stay until you remove them.",
+        false => "Backups are not paused.",
+    };
+    report_response(BackupReport { remedies: vec![done.to_owned()], ..BackupReport::default() })
 }
 
 pub(crate) async fn fetch_from_repository(

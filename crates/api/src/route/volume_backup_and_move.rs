@@ -13,9 +13,9 @@ use axum::response::IntoResponse;
 use axum::routing::{get, post};
 use http::{StatusCode, header};
 use serde_json::json;
-use skep_engine::Engine;
 use skep_engine::container::RemoveOptions;
 use skep_engine::volume::VolumeTransferOptions;
+use skep_engine::{BackupRequest, Engine};
 use skep_model::{Error, Timestamp};
 use tokio::io::AsyncRead;
 use tokio_util::io::ReaderStream;
@@ -49,7 +49,14 @@ async fn back_up_volume(
     NameParam(name): NameParam,
     query: QueryParams,
 ) -> HandlerResult {
-    streaming_response(backend.engine.volume_backup(&name, query.get("command")).await?)
+    let request = BackupRequest {
+        command: query.get("command").to_owned(),
+        refuses_long_pause: query.get("pause") == "short",
+        // Nothing keeps a client on this host from filling the volume's disk.
+        needs_room_for_output: !query.get_bool("remote"),
+        ..BackupRequest::default()
+    };
+    streaming_response(backend.engine.volume_backup(&name, request).await?)
 }
 
 async fn restore_volume(

@@ -54,6 +54,12 @@ impl VolumeBackupSeries {
         others.into_iter().rev().skip(keep.saturating_sub(1)).collect()
     }
 
+    /// Whether a file is a backup of any volume of the replica whose names begin with `prefix`, such as `db.1.`.
+    #[must_use]
+    pub fn is_file_of_replica(file_name: &str, prefix: &str) -> bool {
+        file_name.starts_with(prefix) && file_name.ends_with(EXTENSION)
+    }
+
     fn timestamp_in_file_name<'a>(&self, file_name: &'a str) -> Option<&'a str> {
         let time = file_name.strip_prefix(&self.file_name_prefix())?.strip_suffix(EXTENSION)?;
         let fits = |(byte, wanted): (u8, u8)| if wanted == b'0' { byte.is_ascii_digit() } else { byte == wanted };

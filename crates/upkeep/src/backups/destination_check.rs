@@ -1,5 +1,6 @@
 //! Tests whether a service's backup directory or bucket is usable, without writing a backup.
 
+use super::known_destinations::ensure_not_paused;
 use super::replica_backup::open_bucket;
 use super::replica_volumes::list_replica_volumes;
 use super::repository_access::RepositoryAccess;
@@ -22,6 +23,7 @@ const NODES_MAX: usize = 32;
 const REASONS_MAX: usize = 3;
 
 pub(super) async fn check_destination(context: &JobContext, service: &Service, plan: &VolumeBackupPlan) -> Result<()> {
+    ensure_not_paused(&context.control)?;
     if plan.repository.is_some() {
         // Whether the password is right shows only at the first backup, since it is not sent to nodes for a test.
         RepositoryAccess::of_service(&context.control, service, plan)?;

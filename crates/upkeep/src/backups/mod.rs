@@ -1,6 +1,9 @@
 //! Backs up a service's volumes, on a schedule or on request, to a directory on their node or to an S3 bucket.
 
 mod destination_check;
+mod known_destinations;
+mod node_connection;
+mod remedies;
 mod replica_backup;
 mod replica_volumes;
 mod repository_access;
@@ -9,8 +12,8 @@ mod repository_requests;
 mod swarm;
 mod user_requests;
 
-use crate::job_context::{JobContext, TICK};
-use replica_volumes::{list_replica_volumes, record_backup_time};
+use crate::job_context::{JobContext, TICK, TROUBLE_LENGTH_MAX};
+use replica_volumes::{Requester, list_replica_volumes, record_backup_time};
 use skep_manager::control::{CHECK_TOPIC, DESTINATION_TOPIC, FAILURE_TOPIC};
 use skep_manager::{VolumeBackupPlan, backup_plan};
 use skep_model::id::{NodeId, ServiceId};
@@ -66,6 +69,12 @@ pub(crate) async fn run_backup_schedule(context: &JobContext, id: &ServiceId) {
         if last_plan.replace(plan.clone()).is_some_and(|last| !last.eq_ignoring_schedule(&plan)) {
             memory = BackupJobState { repository_checked_at: Some(now()), ..BackupJobState::default() };
         }
+        if let paused @ Err(_) = known_destinations::ensure_not_paused(&context.control) {
+            context.record_job_outcome(id, DESTINATION_TOPIC, &paused).await;
+            memory.checked_nodes = None;
+            tokio::time::sleep(TICK).await;
+            continue;
+        }
         Box::pin(repository_check::check_if_due(context, &service, &plan, &mut memory.repository_checked_at)).await;
         let at = now();
         match due_backup_trigger(&plan, status, at) {
@@ -76,9 +85,13 @@ pub(crate) async fn run_backup_schedule(context: &JobContext, id: &ServiceId) {
                     memory.backed_up.clear();
                 }
                 tracing::debug!(?trigger, "backup started");
-                let outcome = Box::pin(back_up_service(context, &service, &plan, at, &mut memory.backed_up)).await;
+                let run = (at, Requester::Plan);
+                let outcome = Box::pin(back_up_service(context, &service, &plan, run, &mut memory.backed_up)).await;
                 tracing::debug!(succeeded = outcome.is_ok(), "backup finished");
                 Box::pin(record_backup_result(context, id, status.requested, at, outcome)).await;
+            }
+            None if is_due_for_identity(status, at) && !any_backup_series_starts_at(context, &service, at) => {
+                Box::pin(back_up_for_identity(context, &service, &plan, status.of_identities.requested, at)).await;
             }
             None if status.failures == 0 => {
                 Box::pin(recheck_destination_if_needed(context, &service, &plan, &mut memory)).await
@@ -109,13 +122,44 @@ fn due_backup_trigger(plan: &VolumeBackupPlan, status: &BackupStatus, now: Times
     (status.tried_at.saturating_add(delay) <= now).then_some(BackupTrigger::Retry)
 }
 
+fn is_due_for_identity(status: &BackupStatus, now: Timestamp) -> bool {
+    let backups = &status.of_identities;
+    backups.requested > backups.served && now.as_secs() != backups.began_at.as_secs()
+}
+
+/// Serves the requests of identities up to the number `requested`. A failure is reported to them, and is not retried.
+async fn back_up_for_identity(
+    context: &JobContext,
+    service: &Service,
+    plan: &VolumeBackupPlan,
+    requested: u64,
+    at: Timestamp,
+) {
+    let outcome = back_up_service(context, service, plan, (at, Requester::Identity), &mut BTreeSet::new()).await;
+    let shorten = |text: &str| text.chars().take(TROUBLE_LENGTH_MAX).collect::<String>();
+    let (warning, error) = match outcome {
+        Ok(notes) => (shorten(&Vec::from_iter(notes).join("; ")), String::new()),
+        Err(error) => (String::new(), shorten(&error.message)),
+    };
+    let update = |service: &mut Service| {
+        let Some(backups) = service.backup.as_mut().map(|status| &mut status.of_identities) else { return };
+        backups.served = requested.min(backups.requested);
+        backups.began_at = at;
+        backups.warning.clone_from(&warning);
+        backups.error.clone_from(&error);
+    };
+    if let Err(error) = context.control.update_service_status(&service.id, &update).await {
+        tracing::warn!(service = service.spec.name, %error, "cannot record the end of a backup, so it will be repeated");
+    }
+}
+
 /// Backs up the volumes of each replica of a service, continuing after failures, and returns warnings for the user.
 /// `backed_up` names the replicas that are already done, which are skipped.
 async fn back_up_service(
     context: &JobContext,
     service: &Service,
     plan: &VolumeBackupPlan,
-    at: Timestamp,
+    (at, requester): (Timestamp, Requester),
     backed_up: &mut BTreeSet<String>,
 ) -> Result<BTreeSet<String>> {
     let units = list_replica_volumes(context, service);
@@ -128,7 +172,7 @@ async fn back_up_service(
         if backed_up.contains(&unit.slot_name) {
             continue;
         }
-        match Box::pin(replica_backup::back_up_replica_volumes(context, service, plan, &unit, at)).await {
+        match Box::pin(replica_backup::back_up_replica_volumes(context, service, plan, &unit, (at, requester))).await {
             Ok(more) => {
                 record_backup_time(context, &unit, at).await;
                 notes.extend(more);

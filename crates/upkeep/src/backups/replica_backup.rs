@@ -1,28 +1,39 @@
 //! Backs up all volumes of one service replica together.
 
-use super::replica_volumes::ReplicaVolumes;
+use super::known_destinations::{
+    WrittenDestination, destinations_of_service, has_earlier_backups, knows_destinations, new_beginning_warning,
+    own_swarm_tag, record_destination,
+};
+use super::node_connection::wait_for_node_connection;
+use super::remedies::free_space_after_failure;
+use super::replica_volumes::{ReplicaVolumes, Requester, was_backed_up};
 use super::repository_access::{RepositoryAccess, repository_location, retention_policy};
 use crate::bucket::{MultipartUpload, RetryBudget, S3Bucket};
-use crate::job_context::{JobContext, TICK, path_with_query};
+use crate::job_context::{JobContext, path_with_query};
 use crate::node_requests::{self, read_json};
 use axum::body::Body;
 use futures_util::{StreamExt, TryStreamExt};
 use http::Method;
 use skep_engine::volume::backup_stream_framing::read_frame;
 use skep_manager::{ControlApi, VolumeBackupPlan};
+use skep_model::backup_status::KnownDestination;
 use skep_model::id::NodeId;
-use skep_model::node::NodeState;
 use skep_model::service::Service;
-use skep_model::{Error, Result, Timestamp};
+use skep_model::{Error, ErrorKind, Result, Timestamp};
 use skep_operations::backup::repository::RepositoryAction;
 use skep_operations::backup::{NodeBackupRequest, StoredBackupResponse, VolumeBackupSeries};
+use skep_restic::RetentionPolicy;
 use std::io;
-use std::time::{Duration, Instant};
 use tokio::io::AsyncReadExt;
 use tokio_util::io::StreamReader;
 
-/// How long a backup waits for the volumes' node to reconnect after a change of leader.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
+/// The result of one replica's backup.
+struct WrittenBackup {
+    /// `None` if the node cannot tell one directory from another.
+    destination: Option<WrittenDestination>,
+    /// The error, if older backups could not be removed.
+    rotation_error: Option<String>,
+}
 
 /// Backs up all volumes of one replica of a service, then removes their oldest backups. Returns warnings for the user.
 pub(super) async fn back_up_replica_volumes(
@@ -30,7 +41,7 @@ pub(super) async fn back_up_replica_volumes(
     service: &Service,
     plan: &VolumeBackupPlan,
     unit: &ReplicaVolumes,
-    at: Timestamp,
+    (at, requester): (Timestamp, Requester),
 ) -> Result<Vec<String>> {
     if let Some(problem) = &unit.problem {
         return Err(Error::unavailable(problem.clone()));
@@ -38,37 +49,120 @@ pub(super) async fn back_up_replica_volumes(
     let control = &context.control;
     let node = &unit.node;
     wait_for_node_connection(control, node).await?;
+    if let Some(reason) = control.unfinished_restore(&service.id) {
+        return Err(Error::conflict(reason));
+    }
     let backup = NodeBackupRequest {
-        series: unit.backup_series(),
+        series: unit.backup_series(requester),
         command: plan.command.clone(),
         container_prefix: format!("{}.", unit.slot_name),
         at,
         directory: if plan.has_directory_destination() { plan.to.clone().into() } else { Default::default() },
         keep: plan.keep,
+        refuses_long_pause: !plan.allows_long_pause,
+        is_of_identity: requester == Requester::Identity,
+        directory_id: None,
     };
     let is_current = node_requests::supports_multi_volume_backups(control, node);
-    let rotation_error = if plan.repository.is_some() {
-        let retention = retention_policy(plan);
-        let swarm = context.control.redacted_cluster()?.id.to_string();
-        let action = RepositoryAction::BackUp { backup, replica: unit.slot_name.clone(), swarm, retention };
-        RepositoryAccess::of_service(control, service, plan)?.run(control, node, action).await?.rotation_error
+    let WrittenBackup { destination, rotation_error } = if plan.repository.is_some() {
+        Box::pin(back_up_to_repository(control, service, plan, unit, backup)).await?
     } else if !plan.has_directory_destination() {
-        // The bucket credentials stay on the leader, so the data passes through it.
-        let bucket = open_bucket(context, service, plan, RetryBudget::Backup).await?;
-        Box::pin(back_up_to_bucket(control, node, &bucket, &backup)).await?
+        Box::pin(back_up_to_known_bucket(context, service, plan, node, &backup)).await?
     } else if is_current {
-        let response = post_backup_request(control, node, "/skep/backups/store", &backup).await?;
-        read_json::<StoredBackupResponse>(response).await?.rotation_error
+        back_up_to_directory(control, service, plan, unit, backup).await?
     } else {
-        back_up_to_dir_on_legacy_node(control, node, &backup).await?
+        WrittenBackup {
+            destination: None,
+            rotation_error: back_up_to_dir_on_legacy_node(control, node, &backup).await?,
+        }
     };
     let mut notes = Vec::new();
+    if let Some(WrittenDestination { place, was_empty }) = destination {
+        if was_empty && has_earlier_backups(service) && was_backed_up(context, service, unit) {
+            notes.push(new_beginning_warning(control, &plan.to, &place.node));
+        }
+        let recorded = record_destination(context, service, &place).await;
+        recorded.map_err(|error| error.context("the backup is written, but its destination cannot be recorded"))?;
+    }
     notes.extend(rotation_error.map(|reason| format!("backups are written, but old ones are not removed: {reason}")));
     if !is_current && unit.volumes.len() > 1 {
         let name = node_requests::node_hostname(control, node);
         notes.push(format!("node {name} backs up volumes one after the other, not at one instant: upgrade it"));
     }
     Ok(notes)
+}
+
+async fn back_up_to_repository(
+    control: &ControlApi,
+    service: &Service,
+    plan: &VolumeBackupPlan,
+    unit: &ReplicaVolumes,
+    backup: NodeBackupRequest,
+) -> Result<WrittenBackup> {
+    let access = RepositoryAccess::of_service(control, service, plan)?;
+    let retention = match backup.is_of_identity {
+        true => RetentionPolicy { last: plan.keep, ..RetentionPolicy::default() },
+        false => retention_policy(plan),
+    };
+    let swarm = own_swarm_tag(control)?;
+    let action = RepositoryAction::BackUp { backup, replica: unit.slot_name.clone(), swarm, retention };
+    let outcome = access.run(control, &unit.node, action).await;
+    let has_failed_to_write = outcome.as_ref().is_err_and(|error| error.kind == ErrorKind::Internal);
+    if has_failed_to_write && knows_destinations(control, &unit.node) {
+        free_space_after_failure(control, service, plan, &access, &unit.node).await;
+    }
+    let report = outcome?;
+    let node = access.node_of_location(&unit.node);
+    let place = KnownDestination { location: access.location, node, id: report.repository_id, ..Default::default() };
+    let destination = Some(WrittenDestination { place, was_empty: report.was_empty });
+    Ok(WrittenBackup { destination, rotation_error: report.rotation_error })
+}
+
+async fn back_up_to_directory(
+    control: &ControlApi,
+    service: &Service,
+    plan: &VolumeBackupPlan,
+    unit: &ReplicaVolumes,
+    mut backup: NodeBackupRequest,
+) -> Result<WrittenBackup> {
+    let location = format!("{}/{}", plan.to.trim_end_matches('/'), unit.slot_name);
+    backup.directory_id = destinations_of_service(service).id_at(&location, &unit.node).map(str::to_owned);
+    let response = post_backup_request(control, &unit.node, "/skep/backups/store", &backup).await?;
+    let StoredBackupResponse { rotation_error, directory_id, was_empty } = read_json(response).await?;
+    let place = KnownDestination { location, node: unit.node.clone(), id: directory_id, ..Default::default() };
+    let destination = (!place.id.is_empty()).then_some(WrittenDestination { place, was_empty });
+    Ok(WrittenBackup { destination, rotation_error })
+}
+
+/// Writes tars to a bucket, unless that has lost the earlier ones. The bucket's keys stay on the leader, so the data
+/// passes through it.
+async fn back_up_to_known_bucket(
+    context: &JobContext,
+    service: &Service,
+    plan: &VolumeBackupPlan,
+    node: &NodeId,
+    backup: &NodeBackupRequest,
+) -> Result<WrittenBackup> {
+    let control = &context.control;
+    let bucket = open_bucket(context, service, plan, RetryBudget::Backup).await?;
+    let first = backup.series.first().ok_or_else(|| Error::internal("a backup needs a volume"))?;
+    let location = format!("{}/{}", plan.to.trim_end_matches('/'), first.name);
+    let is_known = destinations_of_service(service).id_at(&location, &NodeId::default()).is_some();
+    if is_known && bucket.lacks_backups(first).await? {
+        return Err(Error::conflict(format!(
+            "the bucket has lost all backups of {}: put them back, or go on without them with skep service backup \
+             --accept-destination {}",
+            first.name, service.spec.name
+        )));
+    }
+    let written = Box::pin(back_up_to_bucket(control, node, &bucket, backup)).await;
+    // After a failure, only backups beyond a lowered limit go, which makes room in a full bucket for the next attempt.
+    let keep = if written.is_ok() { backup.keep } else { backup.keep.saturating_add(1) };
+    let rotation_error = rotate_backups_in_bucket(control, node, &bucket, backup, keep).await.err();
+    written?;
+    let place = KnownDestination { location, ..KnownDestination::default() };
+    let destination = Some(WrittenDestination { place, was_empty: false });
+    Ok(WrittenBackup { destination, rotation_error: rotation_error.map(|error| error.message) })
 }
 
 pub(super) async fn open_bucket(
@@ -83,19 +177,6 @@ pub(super) async fn open_bucket(
         Some(_) => S3Bucket::open(&repository_location(service, plan), &secret.spec, String::new(), retry_budget).await,
         None => S3Bucket::open(&plan.to, &secret.spec, format!("{}.", service.spec.name), retry_budget).await,
     }
-}
-
-/// Waits until this leader can reach `node`, which may still be reconnecting after an election. Fails if the node is
-/// down or `CONNECT_TIMEOUT` passes.
-pub(super) async fn wait_for_node_connection(control: &ControlApi, node: &NodeId) -> Result<()> {
-    let deadline = Instant::now() + CONNECT_TIMEOUT;
-    while let Err(error) = control.open_tunnel_to_node(node).await {
-        if Instant::now() >= deadline || control.node(node.as_str())?.status.state == NodeState::Down {
-            return Err(error);
-        }
-        tokio::time::sleep(TICK).await;
-    }
-    Ok(())
 }
 
 async fn post_backup_request(
@@ -129,14 +210,13 @@ async fn back_up_to_dir_on_legacy_node(
     Ok(must_keep_all.then(|| format!("node {name} cannot tell them from those of an earlier volume: upgrade it")))
 }
 
-/// Streams the volumes of one service replica from their node to an S3 bucket, then removes expired backups. If only
-/// that removal fails, returns its error message as `Ok(Some(..))`.
+/// Streams the volumes of one service replica from their node to an S3 bucket.
 async fn back_up_to_bucket(
     control: &ControlApi,
     node: &NodeId,
     bucket: &S3Bucket,
     backup: &NodeBackupRequest,
-) -> Result<Option<String>> {
+) -> Result<()> {
     // Start the uploads first, so that no container is paused for a bucket that rejects the backup.
     let mut uploads = Vec::new();
     for series in &backup.series {
@@ -148,18 +228,22 @@ async fn back_up_to_bucket(
     } else {
         upload_from_legacy_node(control, node, backup, &mut uploads).await?;
     }
-    bucket.complete_uploads(uploads).await?;
-    let all_series = match fetch_backup_series(control, node, backup).await {
-        Ok(all_series) => all_series,
-        Err(error) => return Ok(Some(error.message)),
-    };
-    let mut rotation_error = None;
-    for series in &all_series {
-        if let Err(error) = bucket.remove_old_backups(series, backup.at, backup.keep).await {
-            rotation_error = Some(error.message);
-        }
+    bucket.complete_uploads(uploads).await
+}
+
+/// Leaves `keep` backups of each volume, counting the one at the time of `backup` even if it does not exist.
+async fn rotate_backups_in_bucket(
+    control: &ControlApi,
+    node: &NodeId,
+    bucket: &S3Bucket,
+    backup: &NodeBackupRequest,
+    keep: usize,
+) -> Result<()> {
+    let mut outcome = Ok(());
+    for series in &fetch_backup_series(control, node, backup).await? {
+        outcome = bucket.remove_old_backups(series, backup.at, keep).await.and(outcome);
     }
-    Ok(rotation_error)
+    outcome
 }
 
 /// Asks `node` from what time on the backups under each volume's name belong to that volume. Earlier backups hold the

@@ -1,8 +1,11 @@
 //! Finds a restic repository and its secrets, and runs jobs on it.
 
+use super::known_destinations::{destinations_of_service, knows_destinations};
 use crate::bucket::{RetryBudget, S3Bucket};
 use crate::node_requests;
 use skep_manager::{ControlApi, VolumeBackupPlan};
+use skep_model::backup_status::KnownDestinations;
+use skep_model::feature_level::FeatureLevel;
 use skep_model::id::NodeId;
 use skep_model::secret::SecretSpec;
 use skep_model::service::Service;
@@ -20,6 +23,10 @@ pub(super) struct RepositoryAccess {
     pub(super) password: String,
     /// It is `None` for a directory.
     bucket_keys: Option<SecretSpec>,
+    /// Where the plan has written before.
+    pub(super) known: KnownDestinations,
+    /// The service whose repository this is, or `None` for any other.
+    service: Option<String>,
 }
 
 /// Returns the directory or URL of a service's repository. Each service has its own, so a node that runs one service
@@ -70,11 +77,25 @@ impl RepositoryAccess {
         };
         let password = find(password_secret)?;
         let bucket_keys = (!location.starts_with('/')).then(|| find(bucket_secret)).transpose()?;
-        Ok(Self { location, password: read_password(&password)?, password_secret: Some(password.name), bucket_keys })
+        Ok(Self {
+            location,
+            password: read_password(&password)?,
+            password_secret: Some(password.name),
+            bucket_keys,
+            known: service.map(destinations_of_service).unwrap_or_default(),
+            service: service.map(|service| service.spec.name.clone()),
+        })
     }
 
     pub(super) fn without_swarm(location: String, password: String, bucket_keys: Option<SecretSpec>) -> Self {
-        Self { location, password_secret: None, password, bucket_keys }
+        Self {
+            location,
+            password_secret: None,
+            password,
+            bucket_keys,
+            known: KnownDestinations::default(),
+            service: None,
+        }
     }
 
     /// Returns `None` for a directory.
@@ -87,8 +108,52 @@ impl RepositoryAccess {
         self.bucket_keys.is_none()
     }
 
+    /// Returns the node under which the repository is recorded when `node` opens it. A bucket is the same for all.
+    pub(super) fn node_of_location(&self, node: &NodeId) -> NodeId {
+        if self.is_directory() { node.clone() } else { NodeId::default() }
+    }
+
+    /// Returns the ID that the repository had when `node` last wrote a backup to it.
+    pub(super) fn known_id(&self, node: &NodeId) -> Option<&str> {
+        self.known.id_at(&self.location, &self.node_of_location(node))
+    }
+
     /// Runs a job on `node`. If the repository does not exist, the error is [`ErrorKind::NotFound`].
+    ///
+    /// Another repository than the known one can be listed, with a warning, and restored from. All else fails.
     pub(super) async fn run(&self, control: &ControlApi, node: &NodeId, action: RepositoryAction) -> Result<JobReport> {
+        use RepositoryAction::{BackUp, Check, FreeSpace, List, PrepareRestore, Restore, Unlock};
+        let is_old = !knows_destinations(control, node);
+        let known_id = self.known_id(node);
+        let (needs_current_node, expected_id) = match &action {
+            BackUp { backup, .. } => (backup.is_of_identity, known_id),
+            Check => (false, known_id),
+            Unlock | FreeSpace { .. } => (true, known_id),
+            PrepareRestore { .. } => (true, None),
+            List | Restore(_) => (false, None),
+        };
+        if is_old && needs_current_node {
+            let reason = Error::conflict(format!("this needs skep {}: upgrade it", FeatureLevel::BACKUP_DESTINATIONS));
+            return Err(node_requests::prefix_error_with_node(control, node, reason));
+        }
+        // An older node would create a missing repository.
+        if is_old && known_id.is_some() && matches!(action, BackUp { .. }) {
+            self.send_job(control, node, List, None).await?;
+        }
+        let mut report = self.send_job(control, node, action, expected_id).await?;
+        if known_id.is_some_and(|id| !id.is_empty() && !is_old && id != report.repository_id) {
+            report.warnings.push(format!("repository {}: {}", self.location, RepositoryError::Different));
+        }
+        Ok(report)
+    }
+
+    async fn send_job(
+        &self,
+        control: &ControlApi,
+        node: &NodeId,
+        action: RepositoryAction,
+        expected_id: Option<&str>,
+    ) -> Result<JobReport> {
         let on_node = |error| node_requests::prefix_error_with_node(control, node, error);
         if control.node(node.as_str()).is_err() {
             let reason = "it is no longer in the swarm: give --node with a node that has the repository";
@@ -99,18 +164,29 @@ impl RepositoryAccess {
         }
         let bucket = self.open_bucket().await?;
         let directory = self.is_directory().then(|| self.location.clone().into());
-        let job = RepositoryJob { password: self.password.clone(), directory, action };
+        let job = RepositoryJob {
+            password: self.password.clone(),
+            directory,
+            action,
+            expected_id: expected_id.map(str::to_owned),
+        };
         let connection = Box::pin(open_upgraded_connection(control, node, repository::NODE_PATH)).await;
         let connection = connection.map_err(|error| on_node(Error::unavailable(error.message)))?;
         let files = bucket.as_ref().map(|bucket| bucket as &dyn BucketFiles);
         let outcome = Box::pin(repository::run_job(connection, &job, files)).await;
         let broken = |error| on_node(Error::unavailable(format!("the stream from the node was interrupted: {error}")));
-        outcome.map_err(broken)?.map_err(|error| on_node(self.explain(&error)))
+        outcome.map_err(broken)?.map_err(|error| on_node(self.explain(&error, node)))
     }
 
-    pub(super) fn explain(&self, error: &RepositoryError) -> Error {
+    /// Adds the next step to an error that `node` has met.
+    pub(super) fn explain(&self, error: &RepositoryError, node: &NodeId) -> Error {
         let (kind, advice) = match error {
             RepositoryError::Volume(reason) => return Error::conflict(reason.clone()),
+            RepositoryError::Missing if self.known_id(node).is_some() => (
+                ErrorKind::NotFound,
+                format!(", although backups were written to it: {}", self.advice_on_replacement()),
+            ),
+            RepositoryError::Different => (ErrorKind::Conflict, format!(": {}", self.advice_on_replacement())),
             RepositoryError::Missing if self.password_secret.is_none() => {
                 (ErrorKind::NotFound, ": give the destination of the backups, followed by /_swarm".to_owned())
             }
@@ -126,13 +202,41 @@ impl RepositoryAccess {
                 None => (ErrorKind::Conflict, ": give the content of the swarm's password secret".to_owned()),
             },
             RepositoryError::Damaged(_) => {
-                (ErrorKind::Internal, ": other backups in it may still be whole; move the repository aside, so that the next backup starts a new one".to_owned())
+                let command = self.backup_command("--accept-destination");
+                let advice = format!("move the repository aside, and start a new one with {command}");
+                (ErrorKind::Internal, format!(": other backups in it may still be whole; {advice}"))
             }
-            RepositoryError::Locked(_) | RepositoryError::Selection(_) => (ErrorKind::Conflict, String::new()),
+            RepositoryError::Locked(_) => {
+                (ErrorKind::Conflict, format!("; if you know that it has, run {}", self.backup_command("--unlock")))
+            }
+            RepositoryError::Failed(reason) if mentions_lack_of_room(reason) => {
+                let command = self.backup_command("--prune");
+                (ErrorKind::Internal, format!("; make room, or lower --backup-keep and run {command}"))
+            }
+            RepositoryError::Selection(_) => (ErrorKind::Conflict, String::new()),
             RepositoryError::DamagedBackup(_) | RepositoryError::Failed(_) => (ErrorKind::Internal, String::new()),
         };
         Error::new(kind, format!("repository {}: {error}{advice}", self.location))
     }
+
+    fn advice_on_replacement(&self) -> String {
+        let repair = if self.is_directory() { "mount its disk" } else { "put its files back" };
+        format!("{repair}, or go on without its backups with {}", self.backup_command("--accept-destination"))
+    }
+
+    fn backup_command(&self, flag: &str) -> String {
+        match &self.service {
+            Some(service) => format!("skep service backup {flag} {service}"),
+            None if self.location.ends_with(super::swarm::REPOSITORY_NAME) => format!("skep swarm backup {flag}"),
+            None => format!("skep service backup {flag} SERVICE"),
+        }
+    }
+}
+
+/// The errors of disks and of object stores have no common code for this.
+fn mentions_lack_of_room(reason: &str) -> bool {
+    let reason = reason.to_ascii_lowercase();
+    ["no space", "quota", "almost full", "storagefull"].iter().any(|words| reason.contains(words))
 }
 
 /// Reads a password as `restic --password-file` does, so that the same file works for both.

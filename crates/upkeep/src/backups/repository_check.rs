@@ -1,7 +1,7 @@
 //! Reads a service's restic repository back on a schedule, and records a failure where `skep service why` shows it.
 
 use super::CHECK_TOPIC;
-use super::replica_backup::wait_for_node_connection;
+use super::node_connection::wait_for_node_connection;
 use super::replica_volumes::list_replica_volumes;
 use super::repository_access::RepositoryAccess;
 use crate::job_context::JobContext;

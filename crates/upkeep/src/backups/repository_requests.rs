@@ -1,6 +1,7 @@
 //! Handles API requests to list, check and restore the backups in a restic repository. This runs on any manager.
 
 use super::CHECK_TOPIC;
+use super::known_destinations::{knows_destinations, own_swarm_tag};
 use super::repository_access::{RepositoryAccess, repository_location, validate_location};
 use super::repository_check::nodes_that_read;
 use crate::job_context::JobContext;
@@ -51,13 +52,34 @@ pub(super) async fn list_backups(
     warnings.dedup();
     warnings.extend(failures.into_iter().map(|error| error.message));
     let is_complete = warnings.is_empty();
-    let own = control.redacted_cluster()?.id.to_string();
-    let foreign: Vec<_> = backups.iter().filter(|backup| backup.swarm.as_ref().is_some_and(|id| *id != own)).collect();
+    let own = own_swarm_tag(control)?;
+    let foreign: Vec<_> = backups.iter().filter(|it| it.swarm.is_some() && !it.belongs_to_swarm(&own)).collect();
     if let Some(newest) = foreign.last() {
         let count = foreign.len();
         warnings.push(format!("{count} of these backups are of another swarm; the newest is {:.8}", newest.id));
     }
     Ok(BackupListing { backups, warnings, is_complete })
+}
+
+pub(super) async fn prepare_restore(
+    control: &ControlApi,
+    reference: &RepositoryReference,
+    backup: &str,
+) -> Result<Vec<String>> {
+    let (access, Some(service)) = resolve(control, reference)? else {
+        return Err(Error::invalid(
+            "only the restore of a service can be prepared: give its name as Repository.Source",
+        ));
+    };
+    let node = control.node(&reference.node)?;
+    let action = match knows_destinations(control, &node.id) {
+        true => RepositoryAction::PrepareRestore {
+            backup: backup.to_owned(),
+            container_prefix: format!("{}.", service.spec.name),
+        },
+        false => RepositoryAction::List,
+    };
+    Ok(access.run(control, &node.id, action).await?.warnings)
 }
 
 pub(super) async fn restore_backup(

@@ -50,6 +50,15 @@ fn object_key_to_file_name(key: &str) -> &str {
 }
 
 impl S3Bucket {
+    /// Whether the bucket is known to have no backup of `series`. Keys that may only write cannot tell.
+    pub(crate) async fn lacks_backups(&self, series: &VolumeBackupSeries) -> Result<bool> {
+        match self.list_backups(series).await {
+            Ok(found) => Ok(found.is_empty()),
+            Err(failure) if failure.is_access_denied() => Ok(false),
+            Err(failure) => Err(self.convert_s3_error(&failure)),
+        }
+    }
+
     /// Removes all but the newest `keep` backups of one volume. `at` is the time of the backup that was just written.
     pub(crate) async fn remove_old_backups(
         &self,
@@ -61,6 +70,7 @@ impl S3Bucket {
         let names: BTreeSet<&str> = objects.iter().map(|path| object_key_to_file_name(path.as_ref())).collect();
         let expired = series.expired_files(names.iter().copied(), at, keep);
         for path in objects.iter().filter(|path| expired.contains(object_key_to_file_name(path.as_ref()))) {
+            tracing::info!(key = path.as_ref(), "removing a backup from its bucket: its series has enough newer ones");
             match self.store.delete(path).await.map_err(|error| S3Error::from_object_store_error(&error)) {
                 Err(failure) if failure.code != "NoSuchKey" => return Err(self.convert_s3_error(&failure)),
                 _ => {}
@@ -130,6 +140,7 @@ impl S3Bucket {
             &series.expired_files(versions.iter().map(|version| object_key_to_file_name(&version.key)), at, keep)
                 - kept;
         for version in versions.iter().filter(|version| expired.contains(object_key_to_file_name(&version.key))) {
+            tracing::info!(version.key, version.version_id, "removing a version of a backup that has expired");
             let query = [("versionId", version.version_id.as_str())];
             self.plain.request(Method::DELETE, &self.location, &version.key, &query).await?;
         }
@@ -177,6 +188,7 @@ impl S3Bucket {
         for prefix in self.backup_key_prefixes(series) {
             let page: MultipartUploadsPage = self.fetch_listing_page(&[("uploads", ""), ("prefix", &prefix)]).await?;
             for upload in page.upload.iter().filter(|upload| self.is_backup_in_series(&upload.key, series)) {
+                tracing::info!(upload.key, "aborting the upload of a backup that was interrupted");
                 let query = [("uploadId", upload.upload_id.as_str())];
                 self.plain.request(Method::DELETE, &self.location, &upload.key, &query).await?;
             }

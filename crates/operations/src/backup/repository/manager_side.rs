@@ -40,7 +40,7 @@ pub async fn run_job(
 ) -> io::Result<Result<JobReport, RepositoryError>> {
     let (input, mut output) = tokio::io::split(connection);
     write_frame(&mut output, job, &[]).await?;
-    let may_change = matches!(job.action, RepositoryAction::BackUp { .. });
+    let may_change = matches!(job.action, RepositoryAction::BackUp { .. } | RepositoryAction::FreeSpace { .. });
     // The messages end with the result, because the node closes the connection after it.
     let messages = stream::try_unfold(Some(input), |input| async move {
         let Some(mut input) = input else { return Ok(None) };

@@ -87,6 +87,10 @@ pub struct RepositoryJob {
     /// The repository's directory on the node, or `None` if the manager serves its files.
     pub directory: Option<PathBuf>,
     pub action: RepositoryAction,
+    /// The ID that the repository must have; see [`skep_restic::Repository::open_known`]. If this is set, no repository
+    /// is created. Nodes older than version 0.5 ignore it.
+    #[serde(default)]
+    pub expected_id: Option<String>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -95,7 +99,7 @@ pub enum RepositoryAction {
     BackUp {
         backup: NodeBackupRequest,
         replica: String,
-        /// The ID of the swarm.
+        /// The swarm's [`skep_restic::swarm_tag`].
         swarm: String,
         retention: RetentionPolicy,
     },
@@ -103,11 +107,30 @@ pub enum RepositoryAction {
     /// Reads all data back, and lists the backups.
     Check,
     Restore(RestoreRequest),
+    /// Checks that the node can restore all volumes of the backup with this ID, once the containers whose names begin
+    /// with the prefix have stopped. This and the following actions need version 0.5.
+    PrepareRestore {
+        backup: String,
+        container_prefix: String,
+    },
+    Unlock,
+    /// See [`skep_restic::Repository::free_space`].
+    FreeSpace {
+        swarm: String,
+        retention: RetentionPolicy,
+        removes_all_unused: bool,
+    },
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct JobReport {
+    /// Empty from nodes older than version 0.5.
+    pub repository_id: String,
+    /// Whether the repository had no backup before the one that was written.
+    pub was_empty: bool,
+    /// How many locks or backups were removed on request.
+    pub removed_count: usize,
     /// The backups that were listed, or the one that was written or restored.
     pub backups: Vec<Backup>,
     /// Describes the backups that a listing leaves out.

@@ -3,7 +3,11 @@
 use super::{JobReport, RepositoryAction, RepositoryJob, RestoreRequest};
 use crate::backup::NodeBackupRequest;
 use skep_engine::{Engine, HeldVolumes};
-use skep_restic::{BackupSource, Connection, NewBackup, Repository, RepositoryError, RetentionPolicy};
+use skep_model::Timestamp;
+use skep_restic::{
+    BackupSource, Connection, IDENTITY_SERIES_SUFFIX, NewBackup, Repository, RepositoryError, RetentionPolicy,
+    select_whole_backup,
+};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufWriter};
@@ -27,25 +31,39 @@ struct VolumesToRead {
 }
 
 pub(super) fn run(engine: &Engine, connection: Connection, job: RepositoryJob) -> Result<JobReport> {
+    let received_at = skep_os::now();
     let repository = open(connection, &job)?;
     let listing = || {
         let list = repository.list()?;
         Ok(JobReport { warnings: list.warnings(), backups: list.backups, ..JobReport::default() })
     };
-    match job.action {
+    let removal = |removed_count| JobReport { removed_count, ..JobReport::default() };
+    let report = match job.action {
         RepositoryAction::BackUp { backup, replica, swarm, retention } => {
-            back_up(engine, &repository, job.directory.as_deref(), &backup, (replica, swarm), &retention)
+            let new = NewBackup { time: backup.at, replica, series: String::new(), swarm };
+            back_up(engine, &repository, job.directory.as_deref(), (&backup, received_at), new, &retention)
         }
         RepositoryAction::List => listing(),
         RepositoryAction::Check => repository.check().and_then(|()| listing()),
         RepositoryAction::Restore(request) => restore(engine, &repository, request),
-    }
+        RepositoryAction::PrepareRestore { backup, container_prefix } => {
+            prepare_restore(engine, &repository, &backup, &container_prefix)
+        }
+        RepositoryAction::Unlock => repository.unlock().map(removal),
+        RepositoryAction::FreeSpace { swarm, retention, removes_all_unused } => {
+            repository.free_space(&retention, &swarm, removes_all_unused).map(removal)
+        }
+    };
+    Ok(JobReport { repository_id: repository.id(), ..report? })
 }
 
 fn open(connection: Connection, job: &RepositoryJob) -> Result<Repository> {
     // Deriving a key takes 128 MiB, and the backups of many services begin in the same second.
     static OPENING: Semaphore = Semaphore::const_new(1);
     let _turn = Handle::current().block_on(async { tokio::time::timeout(OPENING_WAIT_MAX, OPENING.acquire()).await });
+    if let Some(id) = &job.expected_id {
+        return Repository::open_known(connection, &job.password, id);
+    }
     if !matches!(job.action, RepositoryAction::BackUp { .. }) {
         return Repository::open(connection, &job.password);
     }
@@ -56,27 +74,52 @@ fn open(connection: Connection, job: &RepositoryJob) -> Result<Repository> {
     Repository::open_or_create(connection, &job.password)
 }
 
+/// Fills in the series of `backup`, and writes it.
 fn back_up(
     engine: &Engine,
     repository: &Repository,
     directory: Option<&Path>,
-    request: &NodeBackupRequest,
-    (replica, swarm): (String, String),
+    (request, received_at): (&NodeBackupRequest, Timestamp),
+    mut backup: NewBackup,
     retention: &RetentionPolicy,
 ) -> Result<JobReport> {
+    let was_empty = repository.list()?.backups.is_empty();
     let writer = repository.begin_backup()?;
     let destination = directory.map(File::open).transpose()?;
-    let held = Handle::current().block_on(Box::pin(engine.hold_volumes_for_backup(request.to_engine_request())));
+    let held = Handle::current().block_on(Box::pin(engine.hold_volumes_for_backup(request.to_engine_request(engine))));
     // This reference keeps the library's threads from being the last, so the snapshot is gone before the report.
     let source = Arc::new(VolumesToRead { volumes: held.map_err(engine_error)?, destination });
     // It is read after the snapshot, so that content restored meanwhile cannot join the earlier series.
     let since = request.series_since_restore(engine).iter().map(|series| series.since).max().unwrap_or_default();
-    let backup = NewBackup { time: request.at, replica, series: since.to_rfc3339(), swarm };
+    backup.series = since.to_rfc3339() + if request.is_of_identity { IDENTITY_SERIES_SUFFIX } else { "" };
+    ensure_not_restored_since(engine, request, received_at)?;
     let written = writer.write(Arc::clone(&source) as Arc<dyn BackupSource>, &backup)?;
     drop(source);
     let rotation_error =
         repository.remove_expired(retention, &written).err().map(|error| format!("the repository: {error}"));
-    Ok(JobReport { backups: vec![written], rotation_error, ..JobReport::default() })
+    Ok(JobReport { backups: vec![written], rotation_error, was_empty, ..JobReport::default() })
+}
+
+/// The manager sends no backup during a restore, but one may begin while the job waits for the repository.
+fn ensure_not_restored_since(engine: &Engine, request: &NodeBackupRequest, since: Timestamp) -> Result<()> {
+    let now = skep_os::now();
+    let mut volumes = request.series.iter().filter_map(|series| engine.find_volume_on_this_host(&series.volume));
+    match volumes.find(|volume| (since..=now).contains(&volume.restored_at)) {
+        Some(volume) => Err(RepositoryError::Volume(format!("volume {} was restored during the backup", volume.name))),
+        None => Ok(()),
+    }
+}
+
+fn prepare_restore(engine: &Engine, repository: &Repository, id: &str, container_prefix: &str) -> Result<JobReport> {
+    let list = repository.list()?;
+    let backup = select_whole_backup(&list.backups, &id.parse()?)?;
+    let reader = repository.begin_reading()?;
+    let bytes = reader.verify_presence(backup)?;
+    let checked = engine.check_restore_is_possible(&backup.volumes, bytes, container_prefix);
+    Handle::current().block_on(checked).map_err(engine_error)?;
+    let describe =
+        |lock| format!("the repository is locked {lock}; if that process still prunes, the restore may fail");
+    Ok(JobReport { warnings: reader.ignored_lock().map(describe).into_iter().collect(), ..JobReport::default() })
 }
 
 impl BackupSource for VolumesToRead {

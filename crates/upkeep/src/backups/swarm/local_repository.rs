@@ -5,6 +5,7 @@ use crate::bucket::S3Bucket;
 use bytes::Bytes;
 use skep_engine::dedicated_thread;
 use skep_model::Result;
+use skep_model::id::NodeId;
 use skep_operations::backup::repository::BucketFiles;
 use skep_restic::{Canceller, Connection, DirectoryStorage, Repository, RepositoryError, Storage, StoredFile};
 use std::io;
@@ -17,6 +18,7 @@ type RepositoryResult<T> = std::result::Result<T, RepositoryError>;
 /// An open repository. Dropping it cancels the work on it.
 pub(super) struct LocalRepository {
     repository: Arc<Repository>,
+    node: NodeId,
     _canceller: Canceller,
 }
 
@@ -27,10 +29,11 @@ struct BlockingBucket {
 }
 
 impl LocalRepository {
-    /// `open` is [`Repository::open`] or [`Repository::open_or_create`].
+    /// `open` is one of the constructors of [`Repository`]. `node` is this node, if it is in a swarm.
     pub(super) async fn open(
         access: &RepositoryAccess,
-        open: fn(Connection, &str) -> RepositoryResult<Repository>,
+        node: NodeId,
+        open: impl FnOnce(Connection, &str) -> RepositoryResult<Repository> + Send + 'static,
     ) -> Result<Self> {
         let storage: Box<dyn Storage> = match access.open_bucket().await? {
             Some(bucket) => Box::new(BlockingBucket { bucket: Arc::new(bucket), runtime: Handle::current() }),
@@ -39,8 +42,12 @@ impl LocalRepository {
         let canceller = Canceller::default();
         let connection = Connection::new(storage, &canceller);
         let password = access.password.clone();
-        let repository = run_blocking(access, move || open(connection, &password)).await?;
-        Ok(Self { repository: Arc::new(repository), _canceller: canceller })
+        let repository = run_blocking(access, &node, move || open(connection, &password)).await?;
+        Ok(Self { repository: Arc::new(repository), node, _canceller: canceller })
+    }
+
+    pub(super) fn id(&self) -> String {
+        self.repository.id()
     }
 
     /// Runs `work` on a dedicated thread. `access` only names the repository in errors.
@@ -50,15 +57,16 @@ impl LocalRepository {
         work: impl FnOnce(&Repository) -> RepositoryResult<T> + Send + 'static,
     ) -> Result<T> {
         let repository = Arc::clone(&self.repository);
-        run_blocking(access, move || work(&repository)).await
+        run_blocking(access, &self.node, move || work(&repository)).await
     }
 }
 
 async fn run_blocking<T: Send + 'static>(
     access: &RepositoryAccess,
+    node: &NodeId,
     work: impl FnOnce() -> RepositoryResult<T> + Send + 'static,
 ) -> Result<T> {
-    dedicated_thread::spawn_and_wait("restic", move || Ok(work())).await?.map_err(|error| access.explain(&error))
+    dedicated_thread::spawn_and_wait("restic", move || Ok(work())).await?.map_err(|error| access.explain(&error, node))
 }
 
 impl BlockingBucket {

@@ -6,27 +6,33 @@ mod local_repository;
 mod restore;
 
 use super::RETRY;
-use super::repository_access::RepositoryAccess;
+use super::known_destinations::{
+    add_destination, ensure_not_paused, knows_destinations, new_beginning_warning, own_swarm_tag,
+};
+use super::remedies::{ACCEPTED, describe_prune, describe_unlock};
+use super::repository_access::{RepositoryAccess, retention_policy};
 use crate::job_context::{JobContext, TICK, TROUBLE_LENGTH_MAX, supported_services};
 use local_repository::LocalRepository;
 pub use restore::fetch_swarm_backup;
 use skep_engine::StagedFiles;
 use skep_manager::{ControlApi, VolumeBackupPlan, backup_plan};
+use skep_model::backup_status::{KnownDestination, SwarmBackupStatus};
 use skep_model::{Error, Result, Timestamp};
 use skep_operations::alerts::records::update_status;
-use skep_operations::backup::BackupReport;
+use skep_operations::backup::{BackupRemedies, BackupReport};
 use skep_os::now;
-use skep_restic::{BackupSource, NewBackup, Repository};
+use skep_restic::{BackupSource, Connection, NewBackup, Repository};
 use std::collections::BTreeMap;
 use std::io::{self, Cursor};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The key of the swarm's failed backup among the background job errors of each service that has backups. Their backups
 /// cannot be opened without the passwords in it.
 pub(super) const SWARM_TOPIC: &str = "backup of the swarm";
 /// No service can have this name.
-const REPOSITORY_NAME: &str = "_swarm";
+pub(super) const REPOSITORY_NAME: &str = "_swarm";
 /// What a backup has in place of a replica and a volume.
 const REPLICA: &str = "managers";
 const VOLUME: &str = "swarm";
@@ -35,6 +41,9 @@ const STATE_FILE: &str = "state";
 const IMAGE_FILE_PREFIX: &str = "image-";
 /// Maps the names of images to their IDs, in JSON.
 const TAGS_FILE: &str = "tags";
+
+/// How long a request on another manager waits for the leader to create the repository of a new plan.
+const CREATION_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Two backups at once, such as the first of a plan and one on request, would each store all new data.
 static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
@@ -50,9 +59,11 @@ struct Attempts {
 struct SwarmRepository {
     access: RepositoryAccess,
     repository: LocalRepository,
-    /// The swarm's ID, so that a new swarm never pushes out the backups of the one that it replaces.
+    /// The swarm's tag, so that a new or restored swarm never pushes out the backups of the one that it replaces.
     series: String,
     newest_at: Timestamp,
+    /// Says that other managers have written backups which this one does not find.
+    warning: Option<String>,
 }
 
 struct SwarmFiles(StagedFiles);
@@ -62,6 +73,10 @@ pub(crate) async fn run_swarm_backup_schedule(context: &JobContext) {
     let mut attempts: Option<Attempts> = None;
     loop {
         match swarm_plan(&context.control) {
+            Ok(_) if context.control.swarm_backup_status().is_paused => {
+                attempts = None;
+                record_outcome(context, &ensure_not_paused(&context.control)).await;
+            }
             Ok(plan) => {
                 let known = attempts.take().filter(|known| known.plan.eq_ignoring_schedule(&plan));
                 attempts = Some(Box::pin(back_up_if_due(context, plan, known)).await);
@@ -76,13 +91,38 @@ pub(crate) async fn run_swarm_backup_schedule(context: &JobContext) {
 }
 
 /// Backs up the swarm from this manager.
-pub(super) async fn back_up_now(context: &JobContext) -> Result<BackupReport> {
+pub(super) async fn back_up_now(context: &JobContext, remedies: BackupRemedies) -> Result<BackupReport> {
+    ensure_not_paused(&context.control)?;
     let plan = swarm_plan(&context.control)?;
+    wait_for_creation_by_leader(&context.control, &plan).await;
     let _turn = ONE_AT_A_TIME.lock().await;
-    let outcome = async { SwarmRepository::open(context, &plan).await?.back_up(context, &plan).await };
+    let outcome = async {
+        let repository = SwarmRepository::open(context, &plan, remedies.accepts_destination).await?;
+        let remedies = repository.apply_remedies(&plan, remedies).await?;
+        Ok(BackupReport { remedies, ..repository.back_up(context, &plan).await? })
+    };
     let outcome = Box::pin(outcome).await;
     record_outcome(context, &as_problem(&outcome)).await;
     outcome
+}
+
+/// The leader creates the repository of a new plan at once. A creation has no lock, so a second one would disturb it.
+async fn wait_for_creation_by_leader(control: &ControlApi, plan: &VolumeBackupPlan) {
+    let is_led_by_other = control.nodes().iter().any(|node| {
+        let leads = node.manager_status.as_ref().is_some_and(|status| status.leader);
+        leads && node.id != *control.node_id() && knows_destinations(control, &node.id)
+    });
+    let location = repository_location(plan);
+    let is_created = || control.swarm_backup_status().destinations.places.iter().any(|it| it.location == location);
+    let mut changes = control.watch_store_version();
+    let creation = async { while is_led_by_other && !is_created() && changes.changed().await.is_ok() {} };
+    if tokio::time::timeout(CREATION_WAIT_MAX, creation).await.is_err() {
+        tracing::debug!("the leader has not created the swarm's repository, so this manager tries");
+    }
+}
+
+fn repository_location(plan: &VolumeBackupPlan) -> String {
+    format!("{}/{REPOSITORY_NAME}", plan.to.trim_end_matches('/'))
 }
 
 fn image_file_name(id: &str) -> String {
@@ -110,7 +150,7 @@ async fn back_up_if_due(context: &JobContext, plan: VolumeBackupPlan, known: Opt
         }
     }
     let _turn = ONE_AT_A_TIME.lock().await;
-    let outcome = match SwarmRepository::open(context, &plan).await {
+    let outcome = match SwarmRepository::open(context, &plan, false).await {
         Ok(open) if known.is_none() && open.newest_at.is_set() && !is_scheduled(open.newest_at) => {
             return Attempts { plan, last_at: open.newest_at, failures };
         }
@@ -144,21 +184,61 @@ async fn record_outcome(context: &JobContext, outcome: &Result<()>) {
 }
 
 impl SwarmRepository {
-    async fn open(context: &JobContext, plan: &VolumeBackupPlan) -> Result<Self> {
+    /// Fails if the repository is not the one of the earlier backups, unless the user `accepts` that.
+    async fn open(context: &JobContext, plan: &VolumeBackupPlan, accepts: bool) -> Result<Self> {
         let control = &context.control;
-        let location = format!("{}/{REPOSITORY_NAME}", plan.to.trim_end_matches('/'));
         let password_secret = plan.password_secret().unwrap_or_default();
-        let access = RepositoryAccess::new(control, location, password_secret, &plan.secret, None)?;
-        let repository = LocalRepository::open(&access, Repository::open_or_create).await?;
-        let series = control.redacted_cluster()?.id.to_string();
+        let mut access =
+            RepositoryAccess::new(control, repository_location(plan), password_secret, &plan.secret, None)?;
+        if !accepts {
+            access.known = control.swarm_backup_status().destinations;
+        }
+        let known_id = access.known_id(control.node_id()).map(str::to_owned);
+        let open = move |connection: Connection, password: &str| match known_id {
+            Some(id) => Repository::open_known(connection, password, &id),
+            None => Repository::open_or_create(connection, password),
+        };
+        let repository = LocalRepository::open(&access, control.node_id().clone(), open).await?;
+        let node = access.node_of_location(control.node_id());
+        let place =
+            KnownDestination { location: access.location.clone(), node, id: repository.id(), ..Default::default() };
+        let is_other = |known: &KnownDestination| known.location == place.location && known.id != place.id;
+        let is_new_here = access.known_id(control.node_id()).is_none();
+        let warning = (is_new_here && access.known.places.iter().any(is_other))
+            .then(|| new_beginning_warning(control, &place.location, &place.node));
+        let record = |status: &mut SwarmBackupStatus| {
+            status.destinations.places.retain(|known| known.location == place.location);
+            add_destination(control, &mut status.destinations, &place);
+        };
+        control.update_swarm_backup_status(&record).await?;
+        let series = own_swarm_tag(control)?;
         let backups = repository.run(&access, Repository::list).await?.backups;
         let own = backups.iter().filter(|backup| backup.series.as_ref() == Some(&series));
         let newest_at = own.map(|backup| backup.time).max().unwrap_or_default();
-        Ok(Self { access, repository, series, newest_at })
+        Ok(Self { access, repository, series, newest_at, warning })
+    }
+
+    async fn apply_remedies(&self, plan: &VolumeBackupPlan, remedies: BackupRemedies) -> Result<Vec<String>> {
+        let Self { access, repository, .. } = self;
+        let mut done = Vec::from_iter(remedies.accepts_destination.then(|| ACCEPTED.to_owned()));
+        if remedies.unlocks {
+            done.push(describe_unlock(&access.location, repository.run(access, Repository::unlock).await?));
+        }
+        if remedies.prunes {
+            let retention = retention_policy(plan);
+            let swarm = self.series.clone();
+            let count = repository.run(access, move |open| open.free_space(&retention, &swarm, true)).await?;
+            done.push(describe_prune(&access.location, count));
+        }
+        Ok(done)
     }
 
     async fn back_up(self, context: &JobContext, plan: &VolumeBackupPlan) -> Result<BackupReport> {
-        let Self { access, repository, series, newest_at } = self;
+        let Self { access, repository, series, newest_at, warning } = self;
+        // What the last attempt has left may be all that fills the destination.
+        if let Err(error) = repository.run(&access, Repository::remove_unindexed_packs).await {
+            tracing::debug!(%error, "cannot remove what failed backups of the swarm have left");
+        }
         let time = now();
         let files = context.engine.stage_files_for_backup()?;
         let state = context.control.create_swarm_backup(Some(access.password.clone())).await?;
@@ -169,7 +249,7 @@ impl SwarmRepository {
         let written = repository.run(&access, write).await?;
         // An earlier backup may be the only one with an image that is missing now.
         if warnings.is_empty() {
-            let retention = super::repository_access::retention_policy(plan);
+            let retention = retention_policy(plan);
             let removed = repository.run(&access, move |open| open.remove_expired(&retention, &written)).await;
             warnings.extend(removed.err().map(|error| format!("old backups are not removed: {}", error.message)));
         }
@@ -179,7 +259,12 @@ impl SwarmRepository {
             warnings.extend(checked.err().map(|error| format!("the check has failed: {}", error.message)));
         }
         let time = time.to_chrono().format("%Y-%m-%dT%H:%M:%SZ");
-        Ok(BackupReport { written: vec![format!("{} {REPLICA} {time}", access.location)], warnings })
+        warnings.extend(warning);
+        Ok(BackupReport {
+            remedies: Vec::new(),
+            written: vec![format!("{} {REPLICA} {time}", access.location)],
+            warnings,
+        })
     }
 }
 

@@ -4,6 +4,7 @@ use super::local_repository::LocalRepository;
 use super::{IMAGE_FILE_PREFIX, REPLICA, REPOSITORY_NAME, STATE_FILE, TAGS_FILE, VOLUME, image_file_name};
 use crate::backups::repository_access::{RepositoryAccess, validate_location};
 use skep_engine::Engine;
+use skep_model::id::NodeId;
 use skep_model::secret::SecretSpec;
 use skep_model::{Error, Result};
 use skep_operations::backup::{FetchedSwarmBackup, SwarmBackupRequest};
@@ -31,7 +32,7 @@ pub async fn fetch_swarm_backup(engine: Engine, request: SwarmBackupRequest) -> 
     let keys =
         SecretSpec { name: "--bucket-keys-file".into(), data: bucket_keys.into_bytes(), ..SecretSpec::default() };
     let access = RepositoryAccess::without_swarm(location, password, (!is_directory).then_some(keys));
-    let repository = LocalRepository::open(&access, Repository::open).await?;
+    let repository = LocalRepository::open(&access, NodeId::default(), Repository::open).await?;
     let read = move |repository: &Repository| {
         let list = repository.list()?;
         if list.damaged.is_empty() && list.backups.iter().all(|backup| backup.replica != REPLICA) {

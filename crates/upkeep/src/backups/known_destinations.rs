@@ -1,0 +1,82 @@
+//! Remembers where a service's backups were written, and which swarm may write there.
+
+use crate::job_context::JobContext;
+use crate::node_requests;
+use skep_manager::ControlApi;
+use skep_model::backup_status::{KnownDestination, KnownDestinations};
+use skep_model::feature_level::FeatureLevel;
+use skep_model::id::NodeId;
+use skep_model::service::Service;
+use skep_model::{Error, Result};
+
+/// The place to which one replica was backed up.
+pub(super) struct WrittenDestination {
+    pub(super) place: KnownDestination,
+    /// Whether it had no earlier backup.
+    pub(super) was_empty: bool,
+}
+
+/// Fails while the swarm is restored from a backup, and may be a copy beside the original.
+pub(super) fn ensure_not_paused(control: &ControlApi) -> Result<()> {
+    if !control.swarm_backup_status().is_paused {
+        return Ok(());
+    }
+    Err(Error::conflict(
+        "all backups are paused, because the swarm was restored: if it replaces the original, and is no copy for a \
+         test, run skep swarm backup --resume",
+    ))
+}
+
+/// Returns the name under which this swarm writes to repositories.
+pub(super) fn own_swarm_tag(control: &ControlApi) -> Result<String> {
+    let cluster = control.redacted_cluster()?;
+    Ok(skep_restic::swarm_tag(cluster.id.as_str(), cluster.backups.resumed_at))
+}
+
+pub(super) fn destinations_of_service(service: &Service) -> KnownDestinations {
+    service.backup.as_ref().and_then(|status| status.destinations.clone()).unwrap_or_default()
+}
+
+/// Whether the service has made backups since its destination was set or accepted.
+pub(super) fn has_earlier_backups(service: &Service) -> bool {
+    service.backup.as_ref().is_some_and(|status| match &status.destinations {
+        Some(known) => !known.places.is_empty(),
+        None => status.succeeded_at.is_set(),
+    })
+}
+
+/// Adds `place`, and forgets the directories of the nodes that have left the swarm.
+pub(super) fn add_destination(control: &ControlApi, known: &mut KnownDestinations, place: &KnownDestination) {
+    known.places.retain(|old| old.node.is_empty() || control.node(old.node.as_str()).is_ok());
+    known.record(place.clone());
+}
+
+pub(super) async fn record_destination(
+    context: &JobContext,
+    service: &Service,
+    place: &KnownDestination,
+) -> Result<()> {
+    let record = |service: &mut Service| {
+        if let Some(status) = &mut service.backup {
+            add_destination(&context.control, status.destinations.get_or_insert_default(), place);
+        }
+    };
+    context.control.update_service_status(&service.id, &record).await
+}
+
+/// Warns that backups begin anew in a place, as they do on another node after a failover.
+pub(super) fn new_beginning_warning(control: &ControlApi, location: &str, node: &NodeId) -> String {
+    if node.is_empty() {
+        return format!("{location} had none of the earlier backups: find out who has removed them");
+    }
+    let host = node_requests::node_hostname(control, node);
+    format!(
+        "{location} on node {host} had none of the earlier backups: unless you have moved them, or they are on another \
+         node, check that its disk is mounted"
+    )
+}
+
+/// Whether a node verifies destinations, keeps the backups of identities apart, and has the jobs that go with that.
+pub(super) fn knows_destinations(control: &ControlApi, node: &NodeId) -> bool {
+    control.node(node.as_str()).is_ok_and(|node| node.feature_level() >= Some(FeatureLevel::BACKUP_DESTINATIONS))
+}
