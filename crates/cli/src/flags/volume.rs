@@ -60,6 +60,9 @@ pub(crate) struct VolumeBackupFlags {
     /// Command to run before the backup in a container that uses the volume (default: pause such containers instead)
     #[arg(long, default_value = "")]
     pub(crate) command: String,
+    /// If no snapshot can be made, fail (short), or pause the containers until the backup is written (long)
+    #[arg(long, default_value = "short", value_parser = ["short", "long"])]
+    pub(crate) pause: String,
     /// Node to back up from (default: the node on which services use the volume)
     #[arg(long)]
     pub(crate) node: Option<String>,
