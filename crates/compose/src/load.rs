@@ -251,6 +251,8 @@ impl ProjectLoader<'_> {
             schema::validate_against_schema(&node, self.purpose, &mut self.ignored)?;
             if self.reads_stack_builds {
                 schema::validate_build_sections(&node, &mut self.ignored)?;
+                // Unlike `stack deploy`, `skep deploy` takes the stack's name from the file.
+                self.ignored.remove("name");
             }
             rewrite_to_long_syntax(&mut node, &around)?;
             whole = Some(match whole {

@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod alert;
+pub(crate) mod backup_remedies;
 pub(crate) mod build_limits;
 pub(crate) mod builder;
 mod buildx;

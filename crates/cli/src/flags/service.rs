@@ -1,5 +1,6 @@
 //! Flags of the `service` subcommands.
 
+use super::backup_remedies::BackupRemedyFlags;
 use super::choice_parser::one_of;
 use super::service_settings::{CommonServiceFlags, ProgressTimeoutFlag, WaitForTasksFlags};
 use super::service_update::ServiceUpdateFlags;
@@ -111,6 +112,8 @@ pub(crate) struct AccessLogFlags {
 
 #[derive(Args, Debug)]
 pub(crate) struct BackupFlags {
+    #[command(flatten)]
+    pub(crate) remedies: BackupRemedyFlags,
     /// A service's name or id
     pub(crate) service: String,
 }

@@ -56,6 +56,9 @@ pub(crate) struct SkepLabelFlags {
     /// start-first updates (shared) or not (exclusive, the default)
     #[arg(long)]
     volumes: Option<String>,
+    /// Keep tasks on the node of their bind mounts (stay), or not (anywhere)
+    #[arg(long)]
+    bind_mounts: Option<String>,
     /// Keep a standby copy of the service's volumes on another node (1), or none (0)
     #[arg(long)]
     standby: Option<String>,
@@ -80,6 +83,9 @@ pub(crate) struct SkepLabelFlags {
     /// Command to run in the container before a backup, instead of pausing it
     #[arg(long)]
     backup_command: Option<String>,
+    /// If no snapshot can be made, fail the backup (short, the default), or pause the tasks until it is written (long)
+    #[arg(long)]
+    backup_pause: Option<String>,
     /// Secret with the access keys of the backup bucket
     #[arg(long)]
     backup_secret: Option<String>,
@@ -130,6 +136,7 @@ impl SkepLabelFlags {
             ("follow-tag", self.follow_tag.clone()),
             ("follow-tag-nodes", self.follow_tag_nodes.clone()),
             ("volumes", self.volumes.clone()),
+            ("bind-mounts", self.bind_mounts.clone()),
             ("standby", self.standby.clone()),
             ("standby-interval", self.standby_interval.clone()),
             ("failover", self.failover.clone()),
@@ -138,6 +145,7 @@ impl SkepLabelFlags {
             ("backup-to", self.backup_to.clone()),
             ("backup-keep", self.backup_keep.clone()),
             ("backup-command", self.backup_command.clone()),
+            ("backup-pause", self.backup_pause.clone()),
             ("backup-secret", self.backup_secret.clone()),
             ("backup-password-secret", self.backup_password_secret.clone()),
             ("backup-keep-daily", self.backup_keep_daily.clone()),

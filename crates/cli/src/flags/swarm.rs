@@ -1,5 +1,6 @@
 //! Flags of the `swarm`, `node`, `secret` and `config` subcommands.
 
+use super::backup_remedies::BackupRemedyFlags;
 use super::choice_parser::one_of;
 use super::swarm_backup_plan::SwarmBackupPlanFlags;
 use super::{ListFlags, RemoveFlags};
@@ -39,7 +40,13 @@ pub(crate) struct BackupFlags {
     /// File with the passphrase; without it, the swarm's unlock key is used if there is one
     #[arg(long, requires = "file")]
     pub(crate) passphrase_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) remedies: BackupRemedyFlags,
+    /// Resume all backup plans after a swarm restore, because this swarm replaces the original
+    #[arg(long, conflicts_with = "BackupRemedyFlags")]
+    pub(crate) resume: bool,
     /// File to write, or - for standard output; without it, the plan of swarm update --backup runs now
+    #[arg(conflicts_with_all = ["resume", "BackupRemedyFlags"])]
     pub(crate) file: Option<PathBuf>,
 }
 

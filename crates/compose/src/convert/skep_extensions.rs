@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 /// The keys of `x-skep`. Each becomes the label `skep.KEY`, whose value the managers validate. A key that
 /// begins with `https-` may be followed by `@PLACE`.
-pub const KEYS: [&str; 56] = [
+pub const KEYS: [&str; 58] = [
     "autoscale-cpu",
     "autoscale-delay",
     "autoscale-max",
@@ -22,8 +22,10 @@ pub const KEYS: [&str; 56] = [
     "backup-keep-monthly",
     "backup-keep-weekly",
     "backup-password-secret",
+    "backup-pause",
     "backup-secret",
     "backup-to",
+    "bind-mounts",
     "devices",
     "failover",
     "failover-max-age",

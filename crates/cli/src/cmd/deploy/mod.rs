@@ -52,8 +52,8 @@ fn local_bind_mount_warnings(stack: &Stack, directory: &Path) -> Vec<String> {
         let sources = mounts.filter(|mount| mount["Type"] == "bind").filter_map(|mount| mount["Source"].as_str());
         for source in sources.filter(|source| Path::new(source).starts_with(directory)) {
             warnings.push(format!(
-                "WARNING: service {} mounts {source} of the server, and not of this machine. Copy those files into the \
-                 image, or use a config",
+                "WARNING: service {} mounts {source} of the server, and not of this machine. For data, use a named \
+                 volume. Copy other files into the image, or use a config",
                 service.name
             ));
         }

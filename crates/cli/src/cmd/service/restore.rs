@@ -19,6 +19,7 @@ use skep_api_types::service::{
 };
 use skep_api_types::volume::VolumeCopy;
 use skep_model::service::{STOPPED_REPLICAS_LABEL, UNFINISHED_RESTORE_LABEL};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -53,6 +54,7 @@ async fn stop_restore_and_start(client: &Client, flags: &RestoreFlags) -> Comman
     let backup = &find_backup(client, name, &flags.backup, node.as_ref()).await?;
     let copies: Vec<VolumeCopy> = client.get_decoded("/skep/volumes?all=1").await?;
     let targets = choose_targets(name, backup, &copies, node.as_ref())?;
+    check_targets(client, name, backup, &targets).await?;
 
     let has_replicas = service.spec.mode.replicated.as_ref().is_some_and(|mode| mode.replicas != Some(0));
     let was_stopped = !has_replicas && service.spec.labels.contains_key(STOPPED_REPLICAS_LABEL);
@@ -141,7 +143,7 @@ async fn find_backup(
 ) -> CommandResult<RepositoryBackup> {
     let node_id = node.map(|node| node.id.clone()).unwrap_or_default();
     let repository = BackupRepository { source: service.to_owned(), node: node_id, ..BackupRepository::default() };
-    let request = json!(BackupListRequest { repository, check: false, backup: wanted.to_owned() });
+    let request = json!(BackupListRequest { repository, backup: wanted.to_owned(), ..BackupListRequest::default() });
     let list: BackupList = match client.post_decoded("/skep/repository/backups", request).await {
         Err(CommandError::Api(error)) if error.status == UNAVAILABLE && node.is_none() => {
             return Err(anyhow!("{error}\nIf another node can read the repository, restore there with --node").into());
@@ -153,6 +155,23 @@ async fn find_backup(
         [backup] if !wanted.is_empty() => Ok(backup.clone()),
         _ => Err(anyhow!("{wanted:?} names no backup: give an ID that skep service backups {service} lists").into()),
     }
+}
+
+/// Asks each node whether it could restore the backup, so that the service is not stopped in vain.
+async fn check_targets(
+    client: &Client,
+    service: &str,
+    backup: &RepositoryBackup,
+    targets: &[RestoreTarget],
+) -> CommandResult {
+    for node in targets.iter().map(|target| target.node_id.clone()).collect::<BTreeSet<_>>() {
+        let repository = BackupRepository { source: service.to_owned(), node, ..BackupRepository::default() };
+        let request = BackupListRequest { repository, check: false, backup: backup.id.clone(), prepare_restore: true };
+        let checked = client.post_decoded::<BackupList>("/skep/repository/backups", json!(request)).await;
+        let list = checked.map_err(|error| anyhow!("{error}\n{service} is neither stopped nor restored"))?;
+        print_warnings(&list.warnings);
+    }
+    Ok(())
 }
 
 /// Records the backup that is being restored, or with `None` that the restore has ended. The same update stops the

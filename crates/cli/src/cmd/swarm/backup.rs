@@ -4,7 +4,7 @@ use super::unlock::prompt_secret;
 use crate::client::{RequestPayload, build_query_string};
 use crate::cmd::passphrase_file::{read_passphrase, read_passphrase_candidates};
 use crate::cmd::print_warnings;
-use crate::cmd::service::backup::short_id_and_time;
+use crate::cmd::service::backup::{remedy_parameters, request_backup, short_id_and_time};
 use crate::flags::swarm::{BackupFlags, RestoreFlags};
 use crate::output_file::AtomicOutputFile;
 use crate::{Client, CommandResult, terminal};
@@ -14,9 +14,9 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::Method;
-use serde_json::{Value, json};
+use serde_json::json;
 use skep_api_types::RedactedString;
-use skep_api_types::service::{BackupResponse, SwarmBackupFetchRequest, SwarmBackupFetchResponse};
+use skep_api_types::service::{SwarmBackupFetchRequest, SwarmBackupFetchResponse};
 use skep_api_types::swarm::ClusterInfo;
 use std::io::{Cursor, Read as _};
 use std::path::{Path, PathBuf};
@@ -28,7 +28,7 @@ const FILE_MODE: u32 = 0o600;
 const STANDARD: &str = "-";
 
 pub(crate) async fn backup(client: &Client, flags: &BackupFlags) -> CommandResult {
-    let Some(file) = &flags.file else { return back_up_to_repository(client).await };
+    let Some(file) = &flags.file else { return back_up_to_repository(client, flags).await };
     let is_output = is_stdio_path(file);
     if is_output && terminal::output_is_terminal() {
         return Err(
@@ -60,13 +60,10 @@ pub(crate) async fn backup(client: &Client, flags: &BackupFlags) -> CommandResul
     Ok(())
 }
 
-async fn back_up_to_repository(client: &Client) -> CommandResult {
-    let response: BackupResponse = client.post_decoded("/swarm/repository/backup", Value::Null).await?;
-    for written in &response.written {
-        println!("{written}");
-    }
-    print_warnings(&response.warnings);
-    Ok(())
+async fn back_up_to_repository(client: &Client, flags: &BackupFlags) -> CommandResult {
+    let mut remedies = remedy_parameters(&flags.remedies);
+    remedies.extend(flags.resume.then_some("resume"));
+    request_backup(client, "/swarm/repository/backup", &remedies).await
 }
 
 pub(crate) async fn restore(client: &Client, flags: &RestoreFlags) -> CommandResult {
@@ -116,6 +113,7 @@ async fn restore_from_repository(client: &Client, flags: &RestoreFlags, backup: 
 fn print_restore_message(id: &str) -> CommandResult {
     println!("Swarm restored: current node ({id}) is its only manager.");
     println!("Other managers of before are not members any more: let them leave, and join again.");
+    eprintln!("Any backup plans are paused: if this swarm replaces the original, run skep swarm backup --resume.");
     Ok(())
 }
 

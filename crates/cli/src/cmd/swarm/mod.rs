@@ -6,6 +6,7 @@ pub(crate) mod unlock;
 
 use super::service::skep_label_flags::set_label;
 use crate::client::build_query_string;
+use crate::cmd::conflict_retry::retry_on_conflict;
 use crate::flags::swarm::{
     ChangeAddressFlags, InitFlags, JoinFlags, JoinTokenFlags, LeaveFlags, SwarmCommand, SwarmSettingsFlags,
     SwarmUpdateFlags,
@@ -159,6 +160,11 @@ async fn leave(client: &Client, flags: &LeaveFlags) -> CommandResult {
 }
 
 async fn update(client: &Client, flags: &SwarmUpdateFlags) -> CommandResult {
+    // The leader writes to the same object, for example after the first backup of a new plan.
+    retry_on_conflict(|| try_update(client, flags)).await
+}
+
+async fn try_update(client: &Client, flags: &SwarmUpdateFlags) -> CommandResult {
     let swarm = client.get_decoded_with_raw_json::<ClusterInfo>("/swarm").await?;
     let mut spec = swarm.spec_json().clone();
     apply_settings(&mut spec, &flags.settings)?;

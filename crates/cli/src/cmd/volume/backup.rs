@@ -31,6 +31,7 @@ struct VolumeLocation {
     swarm: Option<Vec<VolumeCopyRow>>,
     /// Whether this node is a worker, and therefore cannot look up which nodes hold the volume.
     is_worker: bool,
+    is_on_other_node: bool,
 }
 
 impl VolumeLocation {
@@ -52,6 +53,7 @@ impl VolumeLocation {
         let is_worker = swarm.is_none() && !own_id.is_empty();
         Ok(Self {
             path: format!("{there}/skep/volumes/{}/backup", encode_path_segment(volume)),
+            is_on_other_node: node_id != own_id,
             node_id,
             swarm,
             is_worker,
@@ -172,8 +174,9 @@ fn byte_progress_bar() -> ProgressBar {
 pub(super) async fn backup(client: &Client, flags: &VolumeBackupFlags) -> CommandResult {
     let place = VolumeLocation::find(client, &flags.volume, flags.node.as_ref()).await?;
     check_source_is_current_copy(client, &place, flags).await?;
-    download_backup(client, &format!("{}{}", place.path, build_query_string(&[("command", &flags.command)])), flags)
-        .await?;
+    let remote = if place.is_on_other_node || !client.endpoint().is_local() { "1" } else { "" };
+    let query = build_query_string(&[("command", &flags.command), ("pause", &flags.pause), ("remote", remote)]);
+    download_backup(client, &format!("{}{query}", place.path), flags).await?;
     if let Some(id) = place.find_volume_copy(&flags.volume).and_then(VolumeCopyRow::record_id) {
         let path = format!(
             "/skep/volumes/{}/backed-up{}",

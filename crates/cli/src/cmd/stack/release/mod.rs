@@ -4,6 +4,7 @@
 //! versions of secrets and configs. Deploying one, new or old, is therefore the same work, which [`rollout`] does.
 
 mod cleanup;
+mod data_protection;
 mod defaults;
 mod file_versions;
 pub(super) mod history;
@@ -96,6 +97,9 @@ pub(crate) async fn deploy_release(
         if images.contains_key(&service.key) {
             defaults::check_health_early(&mut service.spec);
         }
+    }
+    for line in data_protection::tie_services_to_bind_mounts(&mut stack.services, &deployed)? {
+        eprintln!("{line}");
     }
     images::fix_images(client, &mut stack.services, &images, &deployed, flags.pull).await?;
     let new_files = file_versions::choose_versions(client, &name, &mut stack).await?;

@@ -1,9 +1,10 @@
 //! Undoes the changes of a failed release. The managers roll back only the service whose tasks failed, which would
 //! leave the others on the new release.
 
-use super::{Candidate, join_names, names_of_one_shot_services};
+use super::{Candidate, data_protection, join_names, names_of_one_shot_services};
 use crate::client::{build_query_string, encode_path_segment};
 use crate::cmd::conflict_retry::retry_on_conflict;
+use crate::cmd::print_warnings;
 use crate::cmd::stack::list_objects::{self, DeployedService};
 use crate::cmd::stack::{deploy, remove, spec_comparison, wait_for_tasks};
 use crate::{Client, CommandResult};
@@ -90,16 +91,20 @@ async fn recreate_service(
     Ok(())
 }
 
-/// Gives a service the spec that it had in `old`.
+/// Gives a service the spec that it had in `old`, with its present backups and standby.
 async fn restore_spec(client: &Client, old: &DeployedService) -> CommandResult {
     let path = format!("/services/{}", encode_path_segment(&old.id));
     let present = client.get_decoded_with_raw_json::<Service>(&path).await?;
-    let is_restored = spec_comparison::specs_are_equal(present.spec_json(), old.spec_json())
+    let mut spec = old.spec_json().clone();
+    let warning = data_protection::keep_present_protection(&mut spec, &present.spec)?;
+    let is_restored = spec_comparison::specs_are_equal(present.spec_json(), &spec)
         && present.pinned_image_id() == old.pinned_image_id();
     // Only a rollback restores the image that a tag meant before. If the managers have already rolled back, sending the
     // same spec replaces no further task, and clears the status that reports the failed update.
     let has_previous = spec_comparison::specs_are_equal(&present.json()["PreviousSpec"], old.spec_json());
     let rollback = if !is_restored && has_previous { "previous" } else { "" };
     let query = build_query_string(&[("version", &present.meta.version.index.to_string()), ("rollback", rollback)]);
-    client.post(&format!("{path}/update{query}"), old.spec_json().clone()).await.map(drop)
+    client.post(&format!("{path}/update{query}"), spec).await?;
+    print_warnings(warning.as_slice());
+    Ok(())
 }

@@ -1,9 +1,9 @@
 //! `stack rollback`: deploys an earlier release again, as a new one.
 
-use super::{Candidate, history, names_of_one_shot_services, records, rollout};
-use crate::cmd::service;
+use super::{Candidate, data_protection, history, names_of_one_shot_services, records, rollout};
 use crate::cmd::stack::image_tags::image_id_in_tag;
 use crate::cmd::stack::list_objects::{self, DeployedService};
+use crate::cmd::{print_warnings, service};
 use crate::flags::stack::RollbackFlags;
 use crate::{Client, CommandResult};
 use anyhow::anyhow;
@@ -18,9 +18,13 @@ pub(in crate::cmd::stack) async fn roll_back(client: &Client, flags: &RollbackFl
     let target = choose_target(&history, flags.release)
         .map_err(|reason| anyhow!("cannot roll back stack {name}: {reason}; see skep stack history {name}"))?;
     println!("Rolling back stack {name} to release {}", target.number);
-    let stack = records::release_to_stack(target);
+    let mut stack = records::release_to_stack(target);
     let deployed = list_objects::fetch_services_by_name(client, name).await?;
     check_images_exist(client, &stack, target, &deployed).await?;
+    for service in &mut stack.services {
+        let Some(present) = deployed.get(&service.name) else { continue };
+        print_warnings(data_protection::keep_present_protection(&mut service.spec, &present.spec)?.as_slice());
+    }
     let mut to_remove = services_added_since(&history, target);
     to_remove.retain(|name| deployed.contains_key(name));
     let candidate = Candidate {

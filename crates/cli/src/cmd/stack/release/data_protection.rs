@@ -1,0 +1,156 @@
+//! The settings with which a release protects its services' data. Does no I/O.
+
+use crate::CommandResult;
+use crate::cmd::stack::list_objects::DeployedService;
+use crate::response::decode;
+use serde_json::{Value, json};
+use skep_api_types::mount::Mount;
+use skep_api_types::service::ServiceSpec;
+use skep_compose::StackService;
+use skep_model::bind_mounts::{ANYWHERE, BIND_MOUNTS_LABEL, DataDirectories, STAY};
+use skep_model::rollback::{describe_kept_settings, keep_data_protection};
+use std::collections::BTreeMap;
+
+/// Gives the `restored` spec of a rollback the backups and the standby that the service has at `present`. Returns a
+/// warning if that changes it.
+pub(super) fn keep_present_protection(restored: &mut Value, present: &ServiceSpec) -> CommandResult<Option<String>> {
+    let spec: ServiceSpec = decode(restored)?;
+    let mut labels = spec.labels.clone();
+    let kept = keep_data_protection(&mut labels, &present.labels, can_have_standby(&spec, present));
+    if !kept.is_empty() {
+        restored["Labels"] = json!(labels);
+    }
+    Ok(describe_kept_settings(&present.name, &kept))
+}
+
+/// Whether the managers accept the standby of `present` for `spec`.
+fn can_have_standby(spec: &ServiceSpec, present: &ServiceSpec) -> bool {
+    let is_on_disk = |mount: &Mount| {
+        let driver = mount.volume_options.as_ref().and_then(|options| options.driver_config.as_ref());
+        let is_plain = driver.is_none_or(|it| matches!(it.name.as_str(), "" | "local") && it.options.is_empty());
+        mount.kind == "volume" && !mount.source.is_empty() && is_plain
+    };
+    let is_on_host = spec.task_template.networks.iter().any(|network| network.target == "host");
+    let is_automatic = present.labels.get("skep.failover").is_some_and(|value| value == "auto");
+    mounts(spec).any(is_on_disk) && !has_volumes_anywhere(spec) && !(is_on_host && is_automatic)
+}
+
+/// Makes the services that write to a directory of their node, and those that read such a directory, stay on that node.
+/// A stack that already runs such a service without that tie is left as it is: its nodes may share the directory.
+///
+/// Returns the lines that tell the user.
+pub(super) fn tie_services_to_bind_mounts(
+    services: &mut [StackService],
+    deployed: &BTreeMap<String, DeployedService>,
+) -> CommandResult<Vec<String>> {
+    let is_tied = |spec: &ServiceSpec| spec.labels.get(BIND_MOUNTS_LABEL).is_some_and(|value| value == STAY);
+    let is_untied = |spec: &ServiceSpec| is_undecided(spec) && !data_directories(spec).written.is_empty();
+    let predates_ties = deployed.values().any(|old| is_untied(&old.spec));
+    let specs: Vec<ServiceSpec> = services.iter().map(|service| decode(&service.spec)).collect::<Result<_, _>>()?;
+    let mut of_stack = DataDirectories::default();
+    for spec in specs.iter().filter(|spec| is_undecided(spec) || is_tied(spec)) {
+        of_stack.written.append(&mut data_directories(spec).written);
+    }
+    let mut lines = Vec::new();
+    for (service, spec) in services.iter_mut().zip(&specs).filter(|(_, spec)| is_undecided(spec)) {
+        let own = data_directories(spec);
+        let Some(directory) = own.shared_with(&of_stack).next() else { continue };
+        let name = &service.name;
+        let old = deployed.get(name).map(|old| &old.spec);
+        if old.is_some_and(is_tied) {
+            service.spec["Labels"][BIND_MOUNTS_LABEL] = STAY.into();
+        } else if !predates_ties {
+            service.spec["Labels"][BIND_MOUNTS_LABEL] = STAY.into();
+            lines.push(format!("Service {name} stays on the node on which it first mounts {directory}"));
+        } else if spec.task_template.placement.as_ref().is_none_or(|placement| placement.constraints.is_empty()) {
+            lines.push(format!(
+                "WARNING: service {name} may start on another node, without the data in {directory}: set x-skep: \
+                 {{bind-mounts: {STAY}}}, or {ANYWHERE} if all nodes share that directory"
+            ));
+        }
+    }
+    Ok(lines)
+}
+
+/// Whether nothing in the spec says yet if the service's tasks may change nodes.
+fn is_undecided(spec: &ServiceSpec) -> bool {
+    let is_global = spec.mode.global.is_some() || spec.mode.global_job.is_some();
+    let has_standby = spec.labels.get("skep.standby").is_some_and(|value| value == "1");
+    !is_global && !has_standby && !has_volumes_anywhere(spec) && !spec.labels.contains_key(BIND_MOUNTS_LABEL)
+}
+
+fn has_volumes_anywhere(spec: &ServiceSpec) -> bool {
+    spec.labels.get("skep.volumes").is_some_and(|value| value.to_ascii_lowercase().contains(ANYWHERE))
+}
+
+fn mounts(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
+    spec.task_template.container_spec.iter().flat_map(|container| &container.mounts)
+}
+
+fn data_directories(spec: &ServiceSpec) -> DataDirectories {
+    let mut directories = DataDirectories::default();
+    for mount in mounts(spec).filter(|mount| mount.kind == "bind") {
+        directories.add(&mount.source, mount.read_only);
+    }
+    directories
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::response::decode_test_json;
+
+    fn spec(name: &str, kind: &str, source: &str, is_read_only: bool) -> Value {
+        let mounts = json!([{"Type": kind, "Source": source, "ReadOnly": is_read_only}]);
+        json!({"Name": name, "Labels": {}, "TaskTemplate": {"ContainerSpec": {"Mounts": mounts}}})
+    }
+
+    /// Returns the names of the services that get the label, and the lines for the user.
+    fn tied(specs: &[Value], deployed: &[Value]) -> (Vec<String>, Vec<String>) {
+        let name = |spec: &Value| spec["Name"].as_str().unwrap().to_owned();
+        let service = |spec: &Value| StackService { name: name(spec), spec: spec.clone(), ..StackService::default() };
+        let mut services: Vec<StackService> = specs.iter().map(service).collect();
+        let deployed = deployed.iter().map(|spec| (name(spec), decode_test_json(json!({"Spec": spec})))).collect();
+        let lines = tie_services_to_bind_mounts(&mut services, &deployed).unwrap();
+        services.retain(|service| service.spec["Labels"][BIND_MOUNTS_LABEL] == STAY);
+        (services.into_iter().map(|service| service.name).collect(), lines)
+    }
+
+    #[test]
+    fn writers_of_a_new_stack_and_their_readers_are_tied_to_their_node() {
+        let mut cache = spec("cache", "bind", "/srv/cache", false);
+        cache["Labels"]["skep.volumes"] = "anywhere".into();
+        let mut agent = spec("agent", "bind", "/srv/agent", false);
+        agent["Mode"] = json!({"Global": {}});
+        let specs = [
+            spec("app", "bind", "/srv/media", false),
+            spec("front", "bind", "/srv/media/public", true),
+            spec("site", "bind", "/srv/site", true),
+            spec("proxy", "bind", "/var/run/docker.sock", false),
+            cache,
+            agent,
+        ];
+        assert_eq!(tied(&specs, &[]).0, ["app", "front"]);
+    }
+
+    #[test]
+    fn a_deployed_stack_keeps_its_ties_or_gets_a_warning() {
+        let specs = [spec("app", "bind", "/srv/media", false)];
+        let (names, lines) = tied(&specs, &specs);
+        assert!(names.is_empty() && lines[0].starts_with("WARNING: service app may start"), "{lines:?}");
+        let mut old = specs[0].clone();
+        old["Labels"][BIND_MOUNTS_LABEL] = STAY.into();
+        assert_eq!(tied(&specs, &[old]), (vec!["app".to_owned()], Vec::new()));
+    }
+
+    #[test]
+    fn a_rollback_keeps_backups_and_a_standby_that_is_possible() {
+        let present = decode_test_json(json!({"Labels": {"skep.backup": "@daily", "skep.standby": "1", "team": "a"}}));
+        let labels = |mut restored: Value| {
+            assert!(keep_present_protection(&mut restored, &present).unwrap().is_some());
+            restored["Labels"].take()
+        };
+        assert_eq!(labels(spec("db", "volume", "data", false)), json!({"skep.backup": "@daily", "skep.standby": "1"}));
+        assert_eq!(labels(spec("db", "bind", "/srv", false)), json!({"skep.backup": "@daily"}));
+    }
+}
