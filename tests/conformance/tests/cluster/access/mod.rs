@@ -1,5 +1,6 @@
 //! Two teams, a CI job and a viewer on one swarm.
 
+mod backups;
 mod every_route;
 mod ssh;
 
@@ -18,6 +19,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         name: "access_keeps_two_teams_apart",
         options: || Options::for_test(3),
         run: |lab| two_teams(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "access_pushes_out_no_backup_of_the_plan",
+        options: || Options::for_test(1),
+        run: |lab| backups::of_an_identity(lab),
         every_client: false,
     },
     Scenario {

@@ -1,5 +1,6 @@
 //! `skep deploy`, releases, and what `stack deploy` does with builds and migrations.
 
+mod data_protection;
 mod postgresql;
 mod releases;
 mod side_effects;
@@ -18,6 +19,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         name: "deploy_of_an_app_with_postgresql_fails_no_request",
         options: || Options::for_test(5).hosts(&["one", "two", "three", "laptop", "mirror"]),
         run: |lab| postgresql::two_commands(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "deploy_protects_data",
+        options: || Options::for_test(2),
+        run: |lab| data_protection::through_rollbacks_and_drains(lab),
         every_client: false,
     },
     Scenario {

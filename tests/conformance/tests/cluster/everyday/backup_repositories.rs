@@ -14,16 +14,16 @@ const ADD_FILES: &str = r#"
     mkdir -p kept/empty; cd kept; head -c 600000 /dev/urandom >large; ln large hard; ln -s large soft
     truncate -s 2M sparse; mkfifo pipe; echo >"$(printf 'x%.0s' $(seq 120))"; chown -h 999:70000 .. large soft
     chmod 4750 large; chmod 700 ..; touch -d '1960-01-01 00:00:00.25' empty
-    python3 -c 'import os; os.setxattr("large", "user.note", b"a\n\0b")'"#;
+    python3 -c 'import os; os.setxattr("large", "user.no=te", b"a\n\0b")'"#;
 /// Prints what a restore must preserve of those files.
 const DESCRIBE_FILES: &str = r#"stat -c '%u %a' .; cd kept; find . -printf '%p %y %m %U:%G %n %T@ %l\n' | sort
-    md5sum large sparse; du -k sparse; python3 -c 'import os; print(os.getxattr("large", "user.note"))'"#;
+    md5sum large sparse; du -k sparse; python3 -c 'import os; print(os.getxattr("large", "user.no=te"))'"#;
 
 fn in_volume(node: &Node, volume: &str, script: &str) -> Result<String> {
     shell(node, &format!("cd {VOLUMES}/{volume}/_data; {script}"))
 }
 
-fn create_secret(manager: &Node, name: &str, content: &str) -> Result<()> {
+pub(super) fn create_secret(manager: &Node, name: &str, content: &str) -> Result<()> {
     manager.ok_with_input(&["secret", "create", name, "-"], &format!("{content}\n")).map(drop)
 }
 
@@ -55,20 +55,27 @@ fn restores_all_volumes(manager: &Node, home: &Node) -> Result<()> {
     shell(home, &format!("rm {damaged}"))?;
     refused(&skep, "service restore db 2020-01-01", "give a later time")?;
 
-    run(home, "run -d --name reader --volume data:/data busybox sleep 1000")?;
-    refused(&skep, "service restore db latest", "volume data was not restored")?;
-    run(&skep, "service wait db")?;
-    ensure!(marks()? == "new new" && settled(manager, "db", 1)?.len() == 1);
-    run(home, "rm -f reader")?;
-
+    let task = run(home, "ps --quiet")?;
     run(home, "run -d --name reader --volume wal:/wal busybox sleep 1000")?;
+    refused(&skep, "service restore db latest", "volume wal is in use by container reader")?;
+    run(home, "rm -f reader")?;
+    ensure!(run(home, "ps --quiet")? == task, "the service was stopped in vain");
+
+    // A mount point cannot be replaced, which shows only during the restore.
+    let block = |volume: &str| shell(home, &format!("cd {VOLUMES}/{volume}; mount --bind _data _data"));
+    let unblock = |volume: &str| shell(home, &format!("umount {VOLUMES}/{volume}/_data"));
+    block("wal")?;
     refused(&skep, "service restore db latest", "db stays stopped")?;
     let drops_the_label = "service update --label-rm skep.unfinished-restore db";
     for start in ["service start db", "service scale db=1", "service rollback db", drops_the_label] {
         refused(&skep, start, "a restore has not finished")?;
     }
     ensure!(run(&skep, "service why db")?.contains("repeat it with 'skep service restore db "));
-    run(home, "rm -f reader")?;
+    refused(&skep, "service backup db", "a restore has not finished")?;
+    skep.ok(&["service", "update", "-d", "--backup", "* * * * * *", "db"])?;
+    becomes("backup: db.1: a restore has not finished", || run(&skep, "service why db"))?;
+    run(&skep, "service update -d --backup @yearly db")?;
+    unblock("wal")?;
     run(&skep, "service restore db latest")?;
     ensure!(marks()? == "old old" && run(&skep, "service why db")?.contains("it is stopped"));
 
@@ -155,7 +162,7 @@ pub(super) fn in_a_directory(lab: &Lab) -> Result<()> {
     ensure!(in_volume(home, "copy", "cat version")? == "2");
     refused(&skep, "service backup db", "the check still fails")?;
     shell(home, &format!("mv {REPOSITORY} /var/lib/damaged"))?;
-    run(&skep, "service backup db")?;
+    run(&skep, "service backup --accept-destination db")?;
     wait::until("a check that passes", || holds(!run(&skep, "service why db")?.contains("backup check")))?;
 
     restores_all_volumes(manager, home)?;
@@ -259,8 +266,19 @@ pub(super) fn rebuild_from_a_bucket(lab: &Lab) -> Result<()> {
     ensure!(
         new_worker.ok(&["exec", &task, "sh", "-c", "cd /data; cat /built; md5sum large"])? == format!("built\n{sum}")
     );
+
+    // It could be a copy for a test, beside the original.
+    for backup in ["service backup db", "swarm backup"] {
+        refused(&skep, backup, "skep swarm backup --resume")?;
+    }
+    becomes("all backups are paused", || run(&skep, "alert ls"))?;
+    ensure!(run(&skep, &list)?.lines().count() == 1);
+    run(&skep, "swarm backup --resume")?;
     run(&skep, "service backup db")?;
     ensure!(run(&skep, "service backups --quiet db")?.lines().count() == 2);
+    run(&skep, "swarm backup")?;
+    ensure!(run(&skep, &list)?.lines().count() == 2);
+    run(&skep, "service restore db latest")?;
     Ok(())
 }
 

@@ -40,7 +40,7 @@ fn check_one_instant(node: &Node, data: &str, wal: &str) -> Result<()> {
 
 /// Starts a backup that stalls until its output is read.
 fn stalled_backup(node: &Node) -> Result<KillOnDrop> {
-    let mut command = own(node).command(&["volume", "backup", "data", "-"]);
+    let mut command = own(node).command(&["volume", "backup", "--pause", "long", "data", "-"]);
     let mut backup = KillOnDrop(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?);
     backup.0.stdout.as_mut().context("no output")?.read_exact(&mut [0])?;
     Ok(backup)
@@ -53,7 +53,7 @@ fn finish(mut backup: KillOnDrop) -> Result<bool> {
 }
 
 /// Restarts the daemon with its volumes on the file system that the command `mount` mounts.
-fn put_volumes_on(node: &Node, mount: &str) -> Result<()> {
+pub(super) fn put_volumes_on(node: &Node, mount: &str) -> Result<()> {
     node.stop_daemon()?;
     shell(node, &format!("{mount} {VOLUMES}"))?;
     node.start_daemon()
@@ -103,7 +103,7 @@ fn check_snapshot(node: &Node, filler_mib: u32) -> Result<()> {
 
 pub(super) fn beside_containers(lab: &Lab) -> Result<()> {
     let node = lab.node(1);
-    // Without room for a snapshot, containers stay paused for as long as a backup takes.
+    // Without room for a snapshot, containers stay paused for as long as a backup takes, if the user agrees.
     put_volumes_on(node, "mount -t tmpfs -o size=40m tmpfs")?;
     node.import_busybox()?;
     run(node, "run -d --name user -v data:/data busybox sleep 1000")?;
@@ -111,6 +111,7 @@ pub(super) fn beside_containers(lab: &Lab) -> Result<()> {
     shell(node, &format!("head -c 24000000 /dev/urandom >{VOLUMES}/data/_data/large"))?;
     let status = |name: &str| run(node, &format!("inspect --format {{{{.State.Status}}}} {name}"));
 
+    refused(&own(node), "volume backup data -", "container user would stay paused")?;
     let first = stalled_backup(node)?;
     let second = stalled_backup(node)?;
     let mut start = KillOnDrop(node.command(&["start", "late"]).stdout(Stdio::null()).spawn()?);
@@ -323,6 +324,9 @@ pub(super) fn in_a_bucket(lab: &Lab) -> Result<()> {
     check_one_instant(store, "/var/lib/data.zst", "/var/lib/wal.zst")?;
     shell(store, &format!("tar -xOf /var/lib/data.zst large | cmp - {VOLUMES}/data/_data/large"))?;
     becomes("nothing is waited for", || run(&skep, "service why db"))?;
+    minio(store, "s3", &format!("/backups/my%20dir/{} -X DELETE", names[0].replace('@', "%40")))?;
+    refused(&skep, "service backup db", "the bucket has lost all backups of db.1.data")?;
+    run(&skep, "service backup --accept-destination db")?;
     ensure!(["X-Amz-", "guessed", password].iter().all(|secret| !lab.logs().contains(secret)));
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! Tests of features that need add-ons in Docker Swarm: image distribution, HTTPS, volumes, schedules, host access and
 //! maintenance.
 
+mod backup_destinations;
 mod backup_repositories;
 mod backups;
 mod certificates;
@@ -77,6 +78,8 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         || Options::for_test(4),
         |lab| backup_repositories::rebuild_from_a_bucket(lab),
     ),
+    scenario("everyday_destination_is_recognised", || Options::for_test(1), |lab| backup_destinations::identity(lab)),
+    scenario("everyday_destination_is_full", || Options::for_test(1), |lab| backup_destinations::lack_of_room(lab)),
     scenario("everyday_backups_beside_0_3", || Options::for_test(3), |lab| backups::beside_version_0_3(lab)),
     scenario("everyday_jobs", || Options::for_test(3).images(256), |lab| jobs::by_the_clock(lab)),
     scenario("everyday_host_access", || Options::for_test(2), |lab| jobs::host_access(lab)),
