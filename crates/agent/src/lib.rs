@@ -79,6 +79,7 @@ use std::time::Duration;
 use task_db::TaskDb;
 use task_loop::TaskLoopSharedResources;
 use task_supervisor::TaskSupervisor;
+use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -106,6 +107,9 @@ pub struct AgentConfig {
     pub description: watch::Receiver<NodeDescription>,
     /// Host address to which other nodes send overlay network traffic for this node.
     pub data_path_address: String,
+    /// Runs the session with the leader and its connection. The leader marks a node as down whose heartbeats are late,
+    /// so this runtime must have a high priority and run no container work.
+    pub session_runtime: Handle,
     pub executor: Arc<dyn Executor>,
     /// Serves managers' API requests for task containers.
     pub task_api: Arc<dyn TunnelApiServer>,
@@ -218,7 +222,7 @@ impl Agent {
         loops.spawn(
             stop.clone().run_until_cancelled_owned(async move { executor.run_background_work(executor_view).await }),
         );
-        loops.spawn(sessions.run(stop.clone()));
+        loops.spawn_on(sessions.run(stop.clone()), &config.session_runtime);
         let worker = tokio::spawn(run_task_supervisor(worker, receiver, stop.clone()));
         let executor = config.executor.clone();
         Ok(Self { stop, loops, worker, reporter, network, executor, db, view, attachments, host_shutdown })

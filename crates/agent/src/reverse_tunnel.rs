@@ -12,6 +12,7 @@ use skep_proto::grpc_tunnel::{PIECES_QUEUED_MAX, build_tunnel_open_message, new_
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::DuplexStream;
+use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -39,6 +40,8 @@ pub(crate) struct TunnelOpener {
     executor: Arc<dyn Executor>,
     slots: Arc<Semaphore>,
     tasks: TaskTracker,
+    /// The agent's runtime. A tunnel's work, such as sending an image, must not run on that of the session.
+    runtime: Handle,
     stop: CancellationToken,
 }
 
@@ -50,7 +53,15 @@ impl TunnelOpener {
         tasks: TaskTracker,
         stop: CancellationToken,
     ) -> Self {
-        Self { dial, api, executor, slots: Arc::new(Semaphore::new(TUNNELS_MAX)), tasks, stop }
+        Self {
+            dial,
+            api,
+            executor,
+            slots: Arc::new(Semaphore::new(TUNNELS_MAX)),
+            tasks,
+            runtime: Handle::current(),
+            stop,
+        }
     }
 
     /// Opens a tunnel to the manager at `address` in the background.
@@ -64,7 +75,7 @@ impl TunnelOpener {
         let stop = self.stop.clone();
         let address = address.to_owned();
         let executor = self.executor.clone();
-        self.tasks.spawn(async move {
+        let serving = async move {
             tokio::select! {
                 () = stop.cancelled() => {}
                 served = serve_tunnel(&*dial, (&*api, &*executor), &address, request, slot) => {
@@ -73,7 +84,8 @@ impl TunnelOpener {
                     }
                 }
             }
-        });
+        };
+        self.tasks.spawn_on(serving, &self.runtime);
     }
 }
 

@@ -1,4 +1,6 @@
 //! Maintains one session with a manager at a time, reconnecting indefinitely. Tasks keep running without a session.
+//!
+//! The session has its own runtime. It only passes messages on, and leaves the work on them to the agent's runtime.
 
 use crate::backoff::JitteredBackoff;
 use crate::executor::Executor;
@@ -29,6 +31,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 use tracing::Instrument;
@@ -71,6 +74,8 @@ enum SessionEndReason {
     Malformed(#[from] codec::DecodeError),
     #[error("the worker is gone")]
     TaskSupervisorGone,
+    #[error("the heartbeats have stopped: {0}")]
+    Heartbeats(#[from] tokio::task::JoinError),
     #[error("this node's description or certificate has changed")]
     Renewed,
 }
@@ -201,6 +206,9 @@ impl SessionLoop {
         let session_id = first.session_id.clone();
         let period = Duration::from_millis(first.heartbeat_period_ms);
         let period = if period.is_zero() { HEARTBEAT_PERIOD_DEFAULT } else { period };
+        // A task of their own, because this one decodes large messages and waits for the disk.
+        let heartbeats = send_heartbeats(client.clone(), session_id.clone(), period, self.contents.clone());
+        let heartbeats = AbortOnDropHandle::new(tokio::spawn(heartbeats.in_current_span()));
         self.view.send_modify(|view| (view.leader, view.sessions) = (address.to_owned(), view.sessions + 1));
         self.apply_session_message(first).await?;
         self.managers.record_connection_result(address, true);
@@ -219,7 +227,7 @@ impl SessionLoop {
         // Boxed because the combined future is large.
         let mut work = Box::pin(async {
             tokio::select! {
-                ended = send_heartbeats(client.clone(), &session_id, period, &contents) => ended,
+                ended = heartbeats => ended?,
                 ended = receive_assignments(client.clone(), &session_id, worker, backoff) => ended,
                 fetched = contents.run_fetch_loop(client.clone(), &session_id) => fetched.map_err(SessionEndReason::from),
                 ended = send_status_reports(client.clone(), &session_id, &reporter, &contents) => ended,
@@ -292,15 +300,15 @@ async fn await_with_idle_timeout<T>(
 
 async fn send_heartbeats(
     mut client: DispatcherClient<Channel>,
-    session_id: &str,
+    session_id: String,
     mut period: Duration,
-    contents: &SecretConfigFetcher,
+    contents: SecretConfigFetcher,
 ) -> Result<std::convert::Infallible, SessionEndReason> {
     loop {
         let share = rand::Rng::random_range(&mut rand::rng(), HEARTBEAT_SHARE.0..HEARTBEAT_SHARE.1);
         tokio::time::sleep(period.mul_f64(share)).await;
-        let request = HeartbeatRequest { session_id: session_id.to_owned() };
-        let response = await_with_idle_timeout(contents, client.heartbeat(request)).await??.into_inner();
+        let request = HeartbeatRequest { session_id: session_id.clone() };
+        let response = await_with_idle_timeout(&contents, client.heartbeat(request)).await??.into_inner();
         if response.period_ms > 0 {
             period = Duration::from_millis(response.period_ms);
         }

@@ -274,7 +274,18 @@ async fn described_agent(
     address: SocketAddr,
     description: &watch::Sender<NodeDescription>,
 ) -> Agent {
-    let config = AgentConfig {
+    let config = agent_config(directory, executor, address, description);
+    Agent::start_with_dialer(&config, Arc::new(FakeDial(address))).await.unwrap()
+}
+
+fn agent_config(
+    directory: &std::path::Path,
+    executor: Arc<FakeExecutor>,
+    address: SocketAddr,
+    description: &watch::Sender<NodeDescription>,
+) -> AgentConfig {
+    AgentConfig {
+        session_runtime: tokio::runtime::Handle::current(),
         listen_addr: None,
         state_dir: directory.to_owned(),
         identity: test_identity(),
@@ -284,8 +295,7 @@ async fn described_agent(
         data_path_address: String::new(),
         executor,
         task_api: Arc::new(Echo),
-    };
-    Agent::start_with_dialer(&config, Arc::new(FakeDial(address))).await.unwrap()
+    }
 }
 
 fn test_identity() -> Identity {
@@ -321,6 +331,33 @@ async fn runs_what_is_assigned_and_reports_it() {
     }
     agent.shutdown().await;
     assert_eq!(executor.recorded_calls(), ["prepare t1", "start t1"], "containers outlive the agent");
+}
+
+#[test]
+fn heartbeats_and_new_sessions_do_not_wait_for_the_runtime_of_the_containers() {
+    let session = tokio::runtime::Runtime::new().unwrap();
+    // This one runs only during `block_on`.
+    let containers = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let (manager, address) = session.block_on(FakeManager::serve());
+    let directory = tempfile::tempdir().unwrap();
+    let description = watch::Sender::default();
+    let agent = containers.block_on(async {
+        let config = agent_config(directory.path(), Arc::default(), address, &description);
+        let config = AgentConfig { session_runtime: session.handle().clone(), ..config };
+        let agent = Agent::start_with_dialer(&config, Arc::new(FakeDial(address))).await.unwrap();
+        manager.hears("t1", TaskState::Running).await;
+        agent
+    });
+    manager.break_sessions.send_modify(|count| *count += 1);
+    let before = manager.state.lock().unwrap().heartbeats;
+    let beats = async {
+        while manager.state.lock().unwrap().heartbeats < before + 10 {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    session.block_on(async { tokio::time::timeout(Duration::from_secs(20), beats).await.unwrap() });
+    assert!(manager.state.lock().unwrap().sessions > 1);
+    containers.block_on(agent.shutdown());
 }
 
 #[tokio::test]
@@ -467,6 +504,7 @@ async fn a_follower_sends_the_agent_straight_to_the_leader() {
     tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
     let directory = tempfile::tempdir().unwrap();
     let config = AgentConfig {
+        session_runtime: tokio::runtime::Handle::current(),
         listen_addr: None,
         state_dir: directory.path().to_owned(),
         identity: test_identity(),

@@ -190,8 +190,11 @@ fn run_daemon(args: Vec<OsString>, purpose: DaemonRunMode) -> Result<()> {
     reexec_with_proxy_env(&config.proxies)?;
     logging::init_from_config(&config);
     let runtimes = tokio_runtimes::DaemonRuntimes::start()?;
-    let others =
-        startup::RuntimeHandles { api: runtimes.api.handle().clone(), manager: runtimes.manager.handle().clone() };
+    let others = startup::RuntimeHandles {
+        api: runtimes.api.handle().clone(),
+        manager: runtimes.manager.handle().clone(),
+        session: runtimes.session.handle().clone(),
+    };
     let outcome = runtimes.containers.block_on(startup::run_until_shutdown(config, others, args, purpose));
     runtimes.shut_down();
     outcome

@@ -63,6 +63,8 @@ pub(crate) struct AgentAndManagerDependencies {
     pub(crate) acme: skep_upkeep::AcmeSettings,
     /// The manager's dedicated runtime, so that no other work in the daemon delays it.
     pub(crate) manager_runtime: Handle,
+    /// See [`AgentConfig::session_runtime`].
+    pub(crate) session_runtime: Handle,
     /// The tokio runtime on which the swarm agent is started. Otherwise an agent started by an API request would run on
     /// the API's high-priority threads, and the HTTPS proxy that the agent spawns would inherit that priority.
     pub(crate) agent_runtime: Handle,
@@ -394,6 +396,7 @@ impl MembershipController {
             listen_addr: Some(settings.bind_address()),
             description,
             data_path_address: settings.data_path_addr.clone(),
+            session_runtime: self.deps.session_runtime.clone(),
             executor: Arc::new(executor),
             task_api: Arc::new(TunneledApiRequestHandler(self.build_restricted_node_api(standbys))),
         })

@@ -43,11 +43,12 @@ const REGISTRY_CERTIFICATES: &str = "/etc/docker/certs.d";
 /// Mode of the exec root, which clients must traverse to reach the API socket.
 const EXEC_ROOT_MODE: u32 = 0o711;
 
-/// Handles to the tokio runtimes of the API and the swarm manager. Each has its own runtime so that container
-/// operations cannot delay it.
+/// Handles to the tokio runtimes of the API, the swarm manager and the agent's session. Each has its own runtime so
+/// that container operations cannot delay it.
 pub(crate) struct RuntimeHandles {
     pub(crate) api: Handle,
     pub(crate) manager: Handle,
+    pub(crate) session: Handle,
 }
 
 /// The reason for which a daemon is started.
@@ -152,6 +153,7 @@ async fn serve_until_shutdown(
         lease: lease_command(config, program.clone()),
         acme: config.acme.clone(),
         manager_runtime: runtimes.manager,
+        session_runtime: runtimes.session,
         agent_runtime: Handle::current(),
     });
     roles.resume_in_background();

@@ -12,10 +12,12 @@ const WORKERS: usize = 4;
 /// The minimum and maximum number of worker threads of a high-priority tokio runtime. Within this range, it gets one
 /// thread per CPU core.
 const PREFERRED_WORKERS: RangeInclusive<usize> = 2..=4;
+/// Number of worker threads for the agent's session. One may wait for a lock that a thread of lower priority holds.
+const SESSION_WORKERS: usize = 2;
 /// Maximum number of threads for blocking file operations. The limit bounds the memory used by their stacks.
 const BLOCKING_MAX: usize = 64;
 /// Niceness of latency-sensitive threads; see setpriority(2). They get a higher priority so that a container that logs
-/// or computes at full speed cannot cause a Raft election or stall the API.
+/// or computes at full speed cannot cause a Raft election, stall the API or delay a heartbeat.
 const PREFERRED_NICENESS: i32 = -10;
 
 /// Separate runtimes for the daemon's components, so that none waits for another's work.
@@ -25,10 +27,12 @@ pub(crate) struct DaemonRuntimes {
     /// Serves API clients.
     pub(crate) api: Runtime,
     pub(crate) manager: Runtime,
+    /// Runs the agent's session with the leader, which includes its heartbeats.
+    pub(crate) session: Runtime,
 }
 
 impl DaemonRuntimes {
-    /// Starts the three runtimes.
+    /// Starts the runtimes.
     ///
     /// # Errors
     /// Threads cannot be created.
@@ -40,12 +44,13 @@ impl DaemonRuntimes {
             // Only the workers get high priority. The blocking threads compress images.
             api: build_runtime("skep-api", preferred, preferred)?,
             manager: build_runtime("skep-manager", preferred, usize::MAX)?,
+            session: build_runtime("skep-session", SESSION_WORKERS, usize::MAX)?,
         })
     }
 
     /// Shuts the runtimes down without waiting for work that is still blocked after the orderly shutdown.
     pub(crate) fn shut_down(self) {
-        for runtime in [self.api, self.containers, self.manager] {
+        for runtime in [self.api, self.containers, self.session, self.manager] {
             runtime.shutdown_background();
         }
     }
@@ -100,6 +105,7 @@ mod tests {
         assert_eq!(niceness(&runtimes.containers), (given, given));
         assert_eq!(niceness(&runtimes.api), (preferred, given));
         assert_eq!(niceness(&runtimes.manager), (preferred, preferred));
+        assert_eq!(niceness(&runtimes.session), (preferred, preferred));
         runtimes.shut_down();
     }
 }
