@@ -5,6 +5,7 @@
 //! swarm membership, and [`netd_process`] supervises the network daemon.
 
 mod advertise_address;
+mod cloned_manager;
 mod config;
 mod data_root_lock;
 mod data_root_version;

@@ -2,6 +2,7 @@
 //! failure, and stops it when the node is demoted. The node's agent keeps running throughout.
 
 use crate::advertise_address::source_ip_towards_managers;
+use crate::cloned_manager::require_no_original;
 use futures_util::FutureExt;
 use skep_agent::LastKnownSwarmState;
 use skep_engine::Engine;
@@ -42,6 +43,8 @@ pub(crate) struct ManagerStartParams {
     pub(crate) view: watch::Receiver<LastKnownSwarmState>,
     /// The addresses of managers to contact until the agent has connected to the swarm and learned the current ones.
     pub(crate) managers: Vec<String>,
+    /// The address that this node advertised before its last change of address.
+    pub(crate) moved_from: Option<String>,
 }
 
 pub(crate) struct ManagerSupervisor {
@@ -53,6 +56,8 @@ pub(crate) struct ManagerSupervisor {
 /// The reason why a running manager stopped.
 enum ManagerStopReason {
     Failed(Error),
+    /// The swarm has gone on without this manager.
+    Dismissed(Error),
     Demoted,
     Stop,
 }
@@ -116,6 +121,15 @@ async fn supervise_manager(
                 ManagerStopReason::Stop => return,
                 ManagerStopReason::Demoted => continue,
                 ManagerStopReason::Failed(error) => error,
+                ManagerStopReason::Dismissed(error) => match stay_down(error, &params, &state, &stop).await {
+                    Some(()) => continue,
+                    None => return,
+                },
+            }
+        } else if let Err(error) = require_not_cloned(&params).await {
+            match stay_down(error, &params, &state, &stop).await {
+                Some(()) => continue,
+                None => return,
             }
         } else {
             let opened = AssertUnwindSafe(resume_or_join_as_manager(&params, &stop)).catch_unwind().await;
@@ -146,6 +160,31 @@ async fn supervise_manager(
             () = stop.cancelled() => return,
         }
     }
+}
+
+async fn require_not_cloned(params: &ManagerStartParams) -> Result<()> {
+    if !Manager::has_resumable_raft_state(&params.config) {
+        return Ok(());
+    }
+    let addresses: Vec<String> = params.moved_from.iter().chain([&params.config.advertise_addr]).cloned().collect();
+    require_no_original(&params.identity, &addresses).await
+}
+
+/// Keeps a manager down that would lead a second swarm, until the node is demoted. Returns `None` if a stop is requested
+/// first. Another attempt would succeed whenever the real swarm is unreachable for a moment.
+async fn stay_down(
+    error: Error,
+    params: &ManagerStartParams,
+    state: &watch::Sender<LocalManagerStatus>,
+    stop: &CancellationToken,
+) -> Option<()> {
+    tracing::error!(%error, "the manager stays down");
+    state.send_replace(LocalManagerStatus { wanted: true, control: None, error: error.message });
+    let mut renewed = params.identity.subscribe_to_changes();
+    while params.identity.role() == Role::Manager {
+        stop.run_until_cancelled(renewed.changed()).await?.ok()?;
+    }
+    Some(())
 }
 
 /// While this node's manager is up, publishes swarm events to the engine's event stream and runs the background jobs
@@ -179,7 +218,7 @@ pub(crate) async fn run_manager_background_jobs(
     }
 }
 
-/// Waits until the manager fails, the node is demoted or a stop is requested.
+/// Waits until the manager fails or is dismissed, the node is demoted or a stop is requested.
 async fn wait_for_stop_reason(
     manager: &Manager,
     params: &ManagerStartParams,
@@ -189,6 +228,7 @@ async fn wait_for_stop_reason(
     loop {
         tokio::select! {
             error = manager.wait_for_failure() => return ManagerStopReason::Failed(error),
+            error = manager.wait_until_dismissed() => return ManagerStopReason::Dismissed(error),
             () = stop.cancelled() => return ManagerStopReason::Stop,
             changed = renewed.changed() => {
                 if changed.is_ok() && params.identity.role() == Role::Worker {

@@ -416,6 +416,7 @@ impl MembershipController {
             identity: identity.clone(),
             view: agent.watch_swarm_view(),
             managers: settings.managers.clone(),
+            moved_from: settings.moved_from.clone(),
         };
         let supervisor = ManagerSupervisor::start(params, manager, &self.deps.manager_runtime);
         tokio::spawn(run_manager_background_jobs(

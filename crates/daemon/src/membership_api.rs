@@ -94,7 +94,12 @@ impl SwarmLifecycle for SwarmMembership {
         if !participant.is_manager() {
             return Err(not_manager_error());
         }
-        participant.manager_handle().ok_or_else(not_ready_error)
+        let manager = participant.manager.borrow();
+        match (&manager.control, manager.error.as_str()) {
+            (Some(control), _) => Ok(control.clone()),
+            (None, "") => Err(not_ready_error()),
+            (None, reason) => Err(Error::unavailable(format!("{} Reason: {reason}", not_ready_error().message))),
+        }
     }
 
     fn status(&self) -> SwarmStatus {

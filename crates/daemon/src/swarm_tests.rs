@@ -207,6 +207,7 @@ async fn a_service_runs_is_replaced_and_scaled_on_the_managers_own_node() {
         identity,
         view: agent.watch_swarm_view(),
         managers: Vec::new(),
+        moved_from: None,
     };
     let supervisor = ManagerSupervisor::start(kept, Some(manager), &Handle::current());
 
@@ -301,6 +302,7 @@ impl Node {
             identity: identity.clone(),
             view: agent.watch_swarm_view(),
             managers: vec![manager.to_owned()],
+            moved_from: None,
         };
         let supervisor = ManagerSupervisor::start(kept, running, &Handle::current());
         Self { identity, machine, agent, supervisor, raft_dir }

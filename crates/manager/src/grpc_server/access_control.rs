@@ -2,7 +2,7 @@
 
 use crate::admission_control::RejectionLog;
 use crate::incoming_grpc_peer::IncomingGrpcPeer;
-use crate::raft::RaftNode;
+use crate::raft::{REMOVED, RaftNode};
 use futures_util::future::{Either, Ready, ready};
 use http::{Request, Response};
 use skep_cluster::edit::is_node_blocklisted;
@@ -13,9 +13,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use tonic::Status;
 use tower::{Layer, Service};
-
-/// The error message for every call from a removed node.
-const REMOVED: &str = "this node was removed from the swarm: to come back it must leave the swarm and join again";
 
 /// The callers that are allowed to call a gRPC method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -355,6 +355,12 @@ impl Manager {
         }
     }
 
+    /// Resolves when another manager has responded that the swarm has gone on without this one, which must then be shut
+    /// down and not started again.
+    pub async fn wait_until_dismissed(&self) -> Error {
+        self.replicator.wait_until_dismissed().await
+    }
+
     /// Whether `failure`, an error from [`Self::wait_for_failure`], means that the manager stopped itself because its
     /// replicated store differs from the leader's. The manager must then be restarted, so that it rejoins Raft and
     /// receives the leader's store.

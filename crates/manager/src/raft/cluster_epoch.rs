@@ -1,6 +1,7 @@
 //! The Raft epoch, which identifies an incarnation of the swarm's Raft cluster. `--force-new-cluster` starts a new
 //! epoch, so that managers of the old one, which may still have a quorum among themselves, are ignored.
 
+use super::former_members::RECREATED;
 use super::member_id::corrupt_file_error;
 use skep_os::AtomicFile;
 use std::fs;
@@ -55,9 +56,10 @@ impl ClusterEpoch {
                 self.set(theirs).map_err(|e| Status::internal(format!("cannot record the epoch: {e}")))
             }
             ours if ours == theirs => Ok(()),
+            NONE => Err(Status::failed_precondition("this manager has not joined a swarm yet")),
             ours => {
                 tracing::debug!(ours, theirs, "a message of another epoch is refused");
-                Err(Status::failed_precondition("this swarm was recreated and no longer accepts its previous managers"))
+                Err(Status::failed_precondition(RECREATED))
             }
         }
     }

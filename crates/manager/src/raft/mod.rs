@@ -10,6 +10,7 @@ mod diagnostics;
 mod dump;
 mod election;
 mod force_new_cluster;
+mod former_members;
 mod init_from_store;
 mod leadership;
 mod log_store;
@@ -67,6 +68,7 @@ use type_config::{LogEntryApplyResult, Proposal};
 pub use diagnostics::RaftStatusSummary;
 pub use dump::DumpSummary;
 pub(crate) use dump::dump_raft_dir;
+pub(crate) use former_members::REMOVED;
 pub(crate) use leadership::LeadershipState;
 pub(crate) use membership::MembershipError;
 pub(crate) use optimistic_write::{commit_as_leader, commit_with_conflict_retry};
@@ -247,6 +249,10 @@ impl RaftNode {
 
     pub(crate) fn raft_id(&self) -> u64 {
         *self.raft.node_id()
+    }
+
+    pub(crate) fn term(&self) -> u64 {
+        self.raft.metrics().borrow_watched().current_term
     }
 
     pub(crate) fn node_id(&self) -> NodeId {

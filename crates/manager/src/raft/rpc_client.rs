@@ -3,6 +3,7 @@
 use super::adaptive_timeouts::AdaptiveTimeouts;
 use super::chunked_transfer;
 use super::cluster_epoch::ClusterEpoch;
+use super::former_members::is_dismissal;
 use super::log_store::estimate_entries_size;
 use super::member_addresses::MemberAddresses;
 use super::member_connections::{self, MemberConnections, TrafficClass};
@@ -26,6 +27,7 @@ use std::fmt::Display;
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
@@ -83,6 +85,8 @@ pub(crate) struct RaftTransport {
     /// When each member was last seen to be cut off from the leader. A member counts as cut off if it asks this manager
     /// for a vote while this manager is still in contact with the leader.
     cut_off: Arc<Mutex<BTreeMap<u64, Instant>>>,
+    /// The members whose last response said that this manager is no longer one.
+    dismissals: watch::Sender<BTreeSet<u64>>,
     epoch: ClusterEpoch,
     /// The last known digest of each member's replicated store, including this manager's own.
     digests: Arc<Mutex<StoreDigestsByMember>>,
@@ -114,6 +118,7 @@ impl RaftTransport {
             moved: Arc::default(),
             failures: Arc::default(),
             cut_off: Arc::default(),
+            dismissals: watch::Sender::default(),
             epoch,
             digests: Arc::default(),
             #[cfg(test)]
@@ -267,6 +272,10 @@ impl RaftTransport {
         self.failures.lock().unwrap_or_else(PoisonError::into_inner).get(&member).cloned()
     }
 
+    pub(super) fn watch_dismissals(&self) -> watch::Receiver<BTreeSet<u64>> {
+        self.dismissals.subscribe()
+    }
+
     pub(crate) fn has_certificate_failure(&self) -> bool {
         let responded = self.recently_responsive_members();
         let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
@@ -293,6 +302,7 @@ impl RaftTransport {
     }
 
     fn record_response(&self, member: u64, cut_off: Vec<u64>) {
+        self.dismissals.send_if_modified(|members| members.remove(&member));
         let response = LastMemberResponse { at: Instant::now(), cut_off };
         self.last_responses.lock().unwrap_or_else(PoisonError::into_inner).insert(member, response);
     }
@@ -376,6 +386,9 @@ impl MemberClient {
         let response = response.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response in time")));
         let response =
             response.and_then(|response| verify_response_sender(self.target, response)).map_err(|status| {
+                if is_dismissal(&status) {
+                    self.network.dismissals.send_if_modified(|members| members.insert(self.target));
+                }
                 let reason = status_error_message(&status);
                 self.network.record_failure(self.target, &reason);
                 self.network.lock_member_addresses().drop_failed_address(self.target, address);

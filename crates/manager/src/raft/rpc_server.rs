@@ -5,6 +5,7 @@ use crate::node_name::node_name_by_id;
 mod chunk_receiver;
 
 use super::chunked_transfer::{Purpose, UNCHUNKED_BYTES_MAX};
+use super::former_members::is_dismissal;
 use super::membership::{JoinOrLeaveRequest, MembershipError};
 use super::rpc_client::{ANY_MEMBER, SnapshotHeader, verify_response_sender};
 use super::type_config::{LogEntryApplyResult, Proposal, RaftMember, Snapshot, TypeConfig};
@@ -74,7 +75,15 @@ impl RaftService {
         }
         let request = request.into_inner();
         self.verify_target_member(request.target)?;
-        self.replicator.network.cluster_epoch().verify_message_epoch(request.epoch, adopt)?;
+        if let Err(refusal) = self.replicator.network.cluster_epoch().verify_message_epoch(request.epoch, adopt) {
+            // The sender stops if it hears that it was given up, which an unfinished `--force-new-cluster` has not done.
+            let is_member = self.replicator.members().voters.contains_key(&request.sender);
+            return Err(if is_member && is_dismissal(&refusal) {
+                Status::failed_precondition("this manager is in another epoch")
+            } else {
+                refusal
+            });
+        }
         self.replicator.network.record_member_store_digest(request.sender, request.store);
         Ok(request.body)
     }

@@ -198,7 +198,9 @@ fn the_manager_is_copied(lab: &mut Lab) -> Result<()> {
     original.start_daemon()?;
     knows_manager(original, &original.address())?;
     copy.start_daemon()?;
-    logged(copy, "a manager responds at this node's previous address").map(drop)
+    logged(copy, "a manager responds at this node's previous address")?;
+    logged(copy, &format!("this machine is a copy of the manager at {}", original.address()))?;
+    copy.refused(&["node", "ls"]).map(drop)
 }
 
 /// h1 has a second network, whose range h2 knows nothing of and takes for `docker_gwbridge`.
