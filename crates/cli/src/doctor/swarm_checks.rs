@@ -76,6 +76,37 @@ fn node_name(node: &Value) -> String {
     if host.is_empty() { format_cell(&node["ID"]) } else { host }
 }
 
+/// Returns what selects a node in a command: its name, or its id if another node has that name too.
+fn unique_name(facts: &SwarmFacts, node: &Value) -> String {
+    let namesakes = array_items(&facts.nodes).filter(|other| node_name(other) == node_name(node));
+    if namesakes.count() > 1 { format_cell(&node["ID"]) } else { node_name(node) }
+}
+
+/// If `node` is down, finds a ready node with its name.
+fn find_replacement<'a>(facts: &'a SwarmFacts, node: &Value) -> Option<&'a Value> {
+    let is_namesake = |new: &&Value| new["Status"]["State"] == "ready" && node_name(new) == node_name(node);
+    array_items(&facts.nodes).find(is_namesake).filter(|_| node["Status"]["State"] == "down")
+}
+
+fn replaced_node_finding(subject: &str, old: &Value, new: &Value) -> Finding {
+    let old_id = format_cell(&old["ID"]);
+    let new_id = format_cell(&new["ID"]);
+    let mut flags = String::new();
+    for (key, value) in old["Spec"]["Labels"].as_object().into_iter().flatten() {
+        if new["Spec"]["Labels"][key].is_null() {
+            flags.push_str(&format!(" --label-add {key}={}", format_cell(value)));
+        }
+    }
+    let labels = if flags.is_empty() { flags } else { format!("skep node update{flags} {new_id}; ") };
+    Finding::failed(
+        Severity::Warning,
+        subject,
+        format!("{old_id} is down, and seems to have been replaced by {new_id}"),
+        "the new node has neither its labels nor its volumes; if it was a manager, it still counts for the quorum",
+        format!("if it is permanently lost: {labels}skep node rm --force {old_id}"),
+    )
+}
+
 fn check_managers(facts: &SwarmFacts) -> Vec<Finding> {
     let managers =
         array_items(&facts.nodes).filter(|node| node["ManagerStatus"].is_object() || node["Spec"]["Role"] == "manager");
@@ -101,7 +132,7 @@ fn check_quorum(facts: &SwarmFacts, managers: &[&Value]) -> Vec<Finding> {
     let away: Vec<String> = managers
         .iter()
         .filter(is_away)
-        .map(|node| format!("{} ({})", node_name(node), format_cell(&node["ManagerStatus"]["Addr"])))
+        .map(|node| format!("{} ({})", unique_name(facts, node), format_cell(&node["ManagerStatus"]["Addr"])))
         .collect();
     let all = managers.len();
     let reachable = managers.len() - away.len();
@@ -134,7 +165,11 @@ fn check_quorum(facts: &SwarmFacts, managers: &[&Value]) -> Vec<Finding> {
         spare => format!("{spare} more may fail without losing the quorum"),
     };
     if !away.is_empty() {
-        let remedy = "start skep there and open 2377/tcp; if the node is permanently lost: skep node rm --force NAME";
+        let names: Vec<String> = managers.iter().filter(is_away).map(|node| unique_name(facts, node)).collect();
+        let remedy = format!(
+            "start skep there and open 2377/tcp; if the node is permanently lost: skep node rm --force {}",
+            names.join(" ")
+        );
         let found = format!("{} of {count} cannot be reached", away.join(", "));
         return vec![Finding::failed(Severity::Warning, "managers", found, &cost, remedy)];
     }
@@ -156,17 +191,33 @@ fn check_nodes(facts: &SwarmFacts) -> Vec<Finding> {
     for node in array_items(&facts.nodes) {
         all += 1;
         let state = format_cell(&node["Status"]["State"]);
+        let message = format_cell(&node["Status"]["Message"]);
+        let subject = format!("node {}", node_name(node));
+        let name = unique_name(facts, node);
         if state == "ready" {
+            if !message.is_empty() {
+                let cost = "the swarm cannot use the machine that this names, or not for every service";
+                found.push(Finding::failed(
+                    Severity::Warning,
+                    &subject,
+                    message,
+                    cost,
+                    format!("skep node inspect {name}"),
+                ));
+            }
             continue;
         }
-        let message = format_cell(&node["Status"]["Message"]);
+        if let Some(new) = find_replacement(facts, node) {
+            found.push(replaced_node_finding(&subject, node, new));
+            continue;
+        }
         let reason = if message.is_empty() { message } else { format!(" ({message})") };
         found.push(Finding::failed(
             Severity::Warning,
-            &format!("node {}", node_name(node)),
+            &subject,
             format!("{state}{reason}"),
             "its tasks are rescheduled to other nodes that have capacity",
-            "start skep there; if the node is permanently lost: skep node rm NAME",
+            format!("start skep there; if the node is permanently lost: skep node rm {name}"),
         ));
     }
     if found.is_empty() {
@@ -281,6 +332,28 @@ mod tests {
             &["warning node n2: down (heartbeat failure)"],
         );
         check(|facts| facts.nodes = json!([facts.nodes[0], facts.nodes[1]]), &["warning managers: 2 managers"]);
+    }
+
+    #[test]
+    fn a_replaced_node_is_named_by_its_id_and_its_labels_are_offered() {
+        let mut facts = facts();
+        facts.nodes[1]["Description"]["Hostname"] = "n3".into();
+        facts.nodes[2]["ID"] = "old".into();
+        facts.nodes[2]["Status"]["State"] = "down".into();
+        facts.nodes[2]["Spec"] = json!({"Labels": {"disk": "ssd"}});
+        facts.nodes[2]["ManagerStatus"]["Reachability"] = "unreachable".into();
+        assert!(check_managers(&facts)[0].remedy.ends_with("node rm --force old"));
+        let found = &check_nodes(&facts)[0];
+        assert_eq!(found.found, "old is down, and seems to have been replaced by n2");
+        assert!(found.remedy.ends_with("skep node update --label-add disk=ssd n2; skep node rm --force old"));
+    }
+
+    #[test]
+    fn the_leaders_warning_about_a_ready_node_is_shown() {
+        check(
+            |facts| facts.nodes[1]["Status"]["Message"] = "it has a copy".into(),
+            &["warning node n2: it has a copy"],
+        );
     }
 
     #[test]

@@ -3,6 +3,8 @@
 use skep_model::id::SWARM_ID_LENGTH;
 use skep_model::{Error, Result};
 
+const IDS_LISTED_MAX: usize = 10;
+
 /// Resolves `text` as a complete id or name, without scanning all objects. `found` is the result of looking `text` up
 /// in an index, and `what` names the object's kind in errors. Returns `None` if a scan is needed after all, because
 /// `text` may be an id prefix.
@@ -38,11 +40,16 @@ pub(crate) fn resolve_name_or_id<'a, T>(
             begun.push(object);
         }
     }
-    let matches = if named.is_empty() { begun } else { named };
+    let is_name = !named.is_empty();
+    let matches = if is_name { named } else { begun };
     match matches[..] {
         [] => Err(not_found_error(what, text)),
         [one] => Ok(one),
-        [_, _, ..] => Err(Error::invalid(format!("{what} {text} is ambiguous ({} matches found)", matches.len()))),
+        [_, _, ..] => {
+            let ids: Vec<&str> = matches.iter().take(IDS_LISTED_MAX).map(|object| id(object)).collect();
+            let advice = if is_name { format!(": use one of the ids {}", ids.join(", ")) } else { String::new() };
+            Err(Error::invalid(format!("{what} {text} is ambiguous ({} matches found){advice}", matches.len())))
+        }
     }
 }
 
@@ -74,6 +81,6 @@ mod tests {
         check("nosuch", Err("service nosuch not found"));
         check("", Err("service  not found"));
         check("ab", Err("service ab is ambiguous (2 matches found)"));
-        check("db", Err("service db is ambiguous (2 matches found)"));
+        check("db", Err("service db is ambiguous (2 matches found): use one of the ids abd2, xyz"));
     }
 }

@@ -52,7 +52,7 @@ pub(crate) fn explain_unschedulable(store: &Store, task: &Task) -> Vec<String> {
             lines.push(format!("not on {}: {text}", format_node_names(nodes.iter().map(|load| &*load.node))));
         }
     }
-    lines.extend(describe_unavailable_nodes(&with(FailedFilter::Ready)));
+    lines.extend(describe_unavailable_nodes(store, &with(FailedFilter::Ready)));
     lines
 }
 
@@ -143,9 +143,17 @@ fn describe_resource_shortage(
     })
 }
 
-fn describe_unavailable_nodes(failed: &[&NodeLoad]) -> Option<String> {
+fn describe_unavailable_nodes(store: &Store, failed: &[&NodeLoad]) -> Option<String> {
     let state = |load: &&NodeLoad| {
         let node = &load.node;
+        if let Some(new) = find_replacement(store, node) {
+            return format!(
+                "{} ({}) is down and seems to have been replaced by {}: see skep system doctor",
+                node_display_name(node),
+                node.id,
+                new.id
+            );
+        }
         let why = match (node.status.state, node.spec.availability) {
             (NodeState::Ready, Availability::Drain) => "is drained",
             (NodeState::Ready, Availability::Pause) => "is paused",
@@ -156,6 +164,18 @@ fn describe_unavailable_nodes(failed: &[&NodeLoad]) -> Option<String> {
         format!("{} {why}", node_display_name(node))
     };
     (!failed.is_empty()).then(|| join_with_item_limit(failed.iter().map(state).collect()))
+}
+
+/// If `node` is down, finds a node that has joined later under the same host name and is ready.
+pub(crate) fn find_replacement<'a>(store: &'a Store, node: &Node) -> Option<&'a Node> {
+    if node.status.state != NodeState::Down {
+        return None;
+    }
+    store.nodes().map(AsRef::as_ref).find(|new| {
+        new.status.state == NodeState::Ready
+            && new.description.hostname == node.description.hostname
+            && new.meta.created_at >= node.meta.created_at
+    })
 }
 
 /// Formats with one decimal place, or two for amounts below 1, dropping trailing zeros.
