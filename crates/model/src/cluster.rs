@@ -1,5 +1,9 @@
 //! The cluster object with the swarm's settings, and the metadata common to all stored objects.
 
+mod disk_restore;
+
+pub use disk_restore::{DiskRestore, UnknownCopy};
+
 use crate::backup_status::SwarmBackupStatus;
 use crate::bind_mounts::BindMountHomes;
 use crate::feature_level::FeatureLevel;
@@ -206,6 +210,8 @@ pub struct Cluster {
     /// The nodes that were removed from the swarm and must be refused. Each stays listed until all its certificates
     /// have expired.
     pub removed_nodes: BTreeMap<NodeId, Timestamp>,
+    #[stored(sparse)]
+    pub disk_restore: Option<DiskRestore>,
     /// The oldest `major.minor` version of skep that supports every feature this swarm has ever used. A manager with an
     /// older version could not read the Raft log.
     #[stored(sparse)]

@@ -20,6 +20,9 @@ pub struct NodeImagesAndVolumes {
     pub volumes: BTreeSet<String>,
     /// Details of each volume in `volumes`. Nodes older than version 0.4 send none.
     pub copies: BTreeMap<String, VolumeCopy>,
+    /// The replica that used each volume last, such as `db.1`, or an empty name. Nodes before version 0.5 send none.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub volume_users: BTreeMap<String, String>,
     /// Free space on the file system of the volumes.
     pub volume_space_bytes: Option<u64>,
     pub layers: BTreeSet<ChainIdPrefix>,

@@ -162,7 +162,11 @@ impl ImageSharing {
         let volumes = copies.keys().cloned().collect();
         let layers = self.engine.images().list_short_layer_chain_ids().into_iter().take(LAYERS_MAX).collect();
         let mirrors = self.engine.mirror_ids().into_iter().chain(self.leases.ids()).collect();
-        let present = (session, NodeImagesAndVolumes { images, volumes, copies, volume_space_bytes, layers, mirrors });
+        let volume_users = volume_inventory::last_users(&self.engine);
+        let present = (
+            session,
+            NodeImagesAndVolumes { images, volumes, copies, volume_users, volume_space_bytes, layers, mirrors },
+        );
         if reported.as_ref() == Some(&present) {
             return Ok(());
         }

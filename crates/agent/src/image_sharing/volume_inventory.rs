@@ -111,6 +111,11 @@ impl VolumeUsageMeter {
     }
 }
 
+/// Returns the replica that used each volume last.
+pub(super) fn last_users(engine: &Engine) -> BTreeMap<String, String> {
+    named_volumes(engine).map(|volume| (volume.name, volume.used_by)).collect()
+}
+
 fn named_volumes(engine: &Engine) -> impl Iterator<Item = VolumeInfo> + use<> {
     engine.volume_list().into_iter().filter(|volume| !volume.anonymous && volume.is_stored_in_data_root())
 }

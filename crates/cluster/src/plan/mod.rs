@@ -111,6 +111,7 @@ fn run_planning_round(draft: &mut DraftPlan<'_>, scope: &mut PlanScope) {
     predefined_networks::create_predefined_networks(draft);
     allocate::allocate_networks(draft);
     overlay_key_rotation::rotate_overlay_keys(draft);
+    volume_affinity::follow_volumes_after_disk_restore(draft);
     volume_affinity::relink_volumes_of_rejoined_nodes(draft, &scope.nodes);
     eviction::evict_tasks_from_nodes(draft, &scope.nodes);
     scope.calm.clear();

@@ -1,5 +1,6 @@
 //! Volume listings for the API and for the leader's maintenance jobs.
 
+use super::disk_restore::explain_doubt;
 use super::{
     VolumeAvailability, find_volume_move, find_volume_record_on_node, has_incoming_volume_move, has_volume_affinity,
     is_volume_copy_stale, node_has_current_copy, node_has_volume, slots_mounting_volume, volume_availability,
@@ -77,6 +78,7 @@ pub fn list_volume_copies(store: &Store) -> Vec<VolumeListEntry> {
             VolumeAvailability::NotCreated if node.is_some_and(|node| node_has_current_copy(record, node)) => continue,
             VolumeAvailability::NotCreated if slots_mounting_volume(store, record).next().is_none() => continue,
             VolumeAvailability::NotCreated => VolumeCopyStatus::New,
+            VolumeAvailability::Superseded if explain_doubt(store, record).is_some() => continue,
             VolumeAvailability::NodeRemoved | VolumeAvailability::Missing | VolumeAvailability::Superseded => {
                 VolumeCopyStatus::Missing
             }
@@ -113,6 +115,7 @@ fn build_list_entry(store: &Store, node: &Node, name: &str) -> VolumeListEntry {
     let status = match record {
         Some(_) => VolumeCopyStatus::Current,
         None if has_incoming_volume_move(store, node, &names) => VolumeCopyStatus::Arriving,
+        None if named.is_some_and(|record| explain_doubt(store, record).is_some()) => VolumeCopyStatus::Unknown,
         None if is_volume_copy_stale(store, node, name) || is_superseded => VolumeCopyStatus::Stale,
         // It may be the volume itself, moved after the backup from which the swarm was restored.
         None if binding().any(is_lost) => VolumeCopyStatus::Unknown,

@@ -1,5 +1,7 @@
 //! Queries on the swarm's volume records, and updates shared by edits and planners.
 
+pub mod disk_restore;
+
 use super::{has_volume_affinity, node_has_volume, task_volumes_on_node};
 use crate::store::Store;
 use skep_model::Timestamp;
@@ -30,6 +32,7 @@ pub(crate) enum VolumeAvailability {
     Unmarking,
     /// The node has flagged its copy of the volume as outdated, but the swarm's record predates that flag and still
     /// tells services to use the copy. This happens after the swarm is restored from an old backup.
+    /// After a restore from a disk snapshot, a copy that may be outdated counts too.
     Superseded,
 }
 
@@ -43,6 +46,7 @@ pub(crate) fn volume_availability(store: &Store, record: &Volume) -> VolumeAvail
     }
     match volume_stale_since(node, &record.name) {
         marked if marked > record.chosen_at => VolumeAvailability::Superseded,
+        _ if disk_restore::explain_doubt(store, record).is_some() => VolumeAvailability::Superseded,
         _ if node.status.state == NodeState::Down => VolumeAvailability::NodeDown,
         marked if marked.is_set() => VolumeAvailability::Unmarking,
         _ => VolumeAvailability::Present,

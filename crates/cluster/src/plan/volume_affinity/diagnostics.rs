@@ -3,8 +3,10 @@
 use super::placement::{find_out_of_sync_volume_pair, volume_records_of_slot};
 use super::reuse_warnings::other_service_writes_volume_warning;
 use super::standby_diagnostics::{explain_standbys, is_failover_expected};
+use crate::plan::node_suitability::find_replacement;
 use crate::service_label_parsing::parse_backup_plan;
 use crate::store::Store;
+use crate::volumes::disk_restore::{explain_doubt, last_restore};
 use crate::volumes::{
     VolumeAvailability, concurrent_write_risk_warning, find_volume_record_on_node, has_volume_affinity,
     is_volume_copy_stale, node_has_current_copy, node_has_volume, volume_availability,
@@ -35,7 +37,8 @@ pub(crate) fn explain_volume_problems(store: &Store, service: &Service, now: Tim
         );
     }
     let tasks = store.tasks_of_service(service.id.as_str());
-    let waiting = tasks.filter(|task| task.is_active() && task.status.state < TaskState::Assigned);
+    let waiting =
+        tasks.filter(|task| task.is_active() && (task.status.state < TaskState::Assigned || task.status.is_frozen()));
     let awaited: Vec<_> = waiting.map(|task| volume_records_of_slot(store, service, task)).collect();
     for (replaced, kept) in awaited.iter().filter_map(|records| find_out_of_sync_volume_pair(records)).take(LISTED_MAX)
     {
@@ -84,7 +87,14 @@ fn suggest_recovery_commands(store: &Store, service: &Service, record: &Volume) 
             return Vec::new();
         }
         VolumeAvailability::NodeDown => {
-            format!("volume {name} is on node {host}, which is down: start that node to keep all data")
+            match store.node(record.node.as_str()).and_then(|old| find_replacement(store, old)) {
+                Some(new) => format!(
+                    "volume {name} is on node {host} ({}), which is down and seems to have been replaced: the new {host} \
+                 ({}) does not have that copy",
+                    record.node, new.id
+                ),
+                None => format!("volume {name} is on node {host}, which is down: start that node to keep all data"),
+            }
         }
         VolumeAvailability::NodeRemoved if store.nodes().any(|node| node.description.hostname == *host) => format!(
             "volume {name} was last seen on node {host}, but the node that now has this name does not have that copy: \
@@ -99,10 +109,17 @@ fn suggest_recovery_commands(store: &Store, service: &Service, record: &Volume) 
                 "volume {name} is gone from node {host}: it was removed there, the disk was replaced, or it was moved after the backup from which the swarm was restored"
             )
         }
-        VolumeAvailability::Superseded => format!(
-            "volume {name} on node {host} was replaced by another copy after the swarm's backup was made: choose the \
-             newer copy, once its node is in the swarm"
-        ),
+        VolumeAvailability::Superseded => match explain_doubt(store, record) {
+            // The doubt may end by itself, and not all copies are known yet.
+            Some(_) if last_restore(store).is_some_and(|restore| restore.is_collecting) => return Vec::new(),
+            Some(doubt) => format!(
+                "the swarm was restored from a disk snapshot, and volume {name} on node {host} may be stale: {doubt}"
+            ),
+            None => format!(
+                "volume {name} on node {host} was replaced by another copy after the swarm's backup was made: choose \
+                 the newer copy, once its node is in the swarm"
+            ),
+        },
     };
     let from = cli_flag_selecting_volume(store, record);
     let mut lines = vec![first];

@@ -5,6 +5,7 @@
 //! [`standbys`] chooses the nodes that keep standby copies.
 
 mod diagnostics;
+mod disk_restore;
 mod placement;
 mod reuse_warnings;
 mod standby_diagnostics;
@@ -13,6 +14,7 @@ mod volume_moves;
 mod volume_records;
 
 pub(super) use diagnostics::explain_volume_problems;
+pub(super) use disk_restore::follow_volumes_after_disk_restore;
 pub(super) use placement::{VolumePlacement, decide_volume_placement, has_conflicting_volume_on_node};
 pub use reuse_warnings::volume_reuse_warnings;
 pub(super) use standbys::reconcile_standbys;

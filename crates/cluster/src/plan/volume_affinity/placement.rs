@@ -5,6 +5,7 @@ use crate::plan::node_suitability::{format_node_names, node_display_name};
 use crate::service_label_parsing::STACK_LABEL;
 use crate::standbys::find_standby_of_record;
 use crate::store::Store;
+use crate::volumes::disk_restore::{explain_doubt, find_awaited_worker};
 use crate::volumes::{
     VolumeAvailability, allows_concurrent_writers, find_volume_record_on_node, has_incoming_volume_move,
     has_volume_affinity, is_used_by_service_with_affinity, is_volume_copy_stale, is_volume_pair_out_of_sync,
@@ -130,14 +131,23 @@ fn volume_unavailable_reason(store: &Store, record: &Volume) -> Option<String> {
         return Some(format!("volume {name} is failing over from node {host} to its standby"));
     }
     match volume_availability(store, record) {
-        VolumeAvailability::NotCreated | VolumeAvailability::Present => None,
+        VolumeAvailability::NotCreated => None,
+        VolumeAvailability::Present => find_awaited_worker(store).map(|worker| {
+            let worker = node_display_name(worker);
+            format!(
+                "the manager has just started, and uses volume {name} once node {worker} has reconnected or is down"
+            )
+        }),
         VolumeAvailability::NodeDown => Some(format!("volume {name} is on node {host}, which is down")),
         VolumeAvailability::NodeRemoved => {
             Some(format!("volume {name} is on node {host}, which is not in the swarm: see skep service why"))
         }
         VolumeAvailability::Missing => Some(format!("volume {name} is gone from node {host}: see skep service why")),
         VolumeAvailability::Unmarking => Some(format!("volume {name} is being made current on node {host}")),
-        VolumeAvailability::Superseded => Some(format!("volume {name} on node {host} is stale: see skep service why")),
+        VolumeAvailability::Superseded => Some(match explain_doubt(store, record) {
+            Some(doubt) => format!("volume {name} waits after a restore from a disk snapshot: {doubt}"),
+            None => format!("volume {name} on node {host} is stale: see skep service why"),
+        }),
     }
 }
 

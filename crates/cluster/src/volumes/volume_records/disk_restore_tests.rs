@@ -1,0 +1,146 @@
+use super::*;
+use crate::edit;
+use crate::standbys::should_replicate;
+use crate::testing::TestCluster;
+use crate::volume_test_helpers::{spec_with_label, spec_with_volumes};
+use crate::volumes::VolumeCopyStatus;
+use skep_model::id::ServiceId;
+use skep_model::standby::StandbySnapshot;
+use skep_model::task::TaskState;
+use skep_model::volume::VolumeCopy;
+
+/// Runs `db` on `node` of three nodes, of which n1 is the manager.
+fn database_on(node: &str) -> (TestCluster, ServiceId) {
+    let mut world = TestCluster::with_current_version_nodes(3);
+    world.create_volumes(node, &["data"]);
+    let id = world.create_service(spec_with_volumes("db", 1, &["data"]));
+    assert_eq!(world.run_and_get_slot_nodes(&id), [node]);
+    (world, id)
+}
+
+fn add_standby(world: &mut TestCluster, id: &ServiceId) -> Standby {
+    world.update_service(id, |spec| *spec = spec_with_label(spec.clone(), "skep.standby", "1"));
+    world.run_with_volumes_until_idle();
+    let seen = Standby::clone(world.store.standbys().next().unwrap());
+    let complete = |standby: &mut Standby| standby.snapshot = Some(StandbySnapshot::default());
+    world.apply_writes(edit::update_standby(&world.store, &seen, &complete).unwrap()).unwrap();
+    Standby::clone(world.store.standbys().next().unwrap())
+}
+
+fn fail_task(world: &mut TestCluster, id: &ServiceId) {
+    let task = world.running_tasks(id)[0].clone();
+    world.report_task_state(&task, TaskState::Failed);
+    world.plan_until_idle();
+    world.advance_clock(30);
+}
+
+fn restore(world: &mut TestCluster, id: &ServiceId) {
+    world.advance_clock(60);
+    world.apply_writes(record_restore(&world.store, 5000, world.now)).unwrap();
+    fail_task(world, id);
+}
+
+fn report(world: &mut TestCluster, node: &str, change: impl FnOnce(&mut NodeImagesAndVolumes)) {
+    let copies = world.store.node(node).unwrap().copies.clone();
+    let mut report = NodeImagesAndVolumes { copies, ..NodeImagesAndVolumes::default() };
+    change(&mut report);
+    report.volumes = report.copies.keys().cloned().collect();
+    let mut writes = record_first_report(&world.store, &node.into(), &report);
+    writes.extend(edit::record_node_volumes(&world.store, &node.into(), &report).unwrap());
+    world.apply_writes(writes).unwrap();
+}
+
+fn report_new_copy(world: &mut TestCluster, node: &str, used_by: &str) {
+    let copy = VolumeCopy { created: world.now, has_content: true, ..VolumeCopy::default() };
+    report(world, node, |disk| {
+        disk.copies.insert("data".into(), copy);
+        disk.volume_users.insert("data".into(), used_by.into());
+    });
+}
+
+#[test]
+fn the_generation_passes_all_that_nodes_have_seen_and_moves_are_dropped() {
+    let (mut world, _) = database_on("n2");
+    let (_, writes) =
+        edit::start_volume_move(&world.store, "data", &"n2".into(), &"n3".into(), &mut world.ids).unwrap();
+    world.apply_writes(writes).unwrap();
+    world.apply_writes(record_restore(&world.store, 5000, world.now)).unwrap();
+    assert!(generation(&world.store) > 1_000_000);
+    assert_eq!(index_of_generation(&world.store, generation(&world.store)), world.store.applied_index());
+    assert_eq!(index_of_generation(&world.store, 5000), 0);
+    assert_eq!(world.store.node("n2").unwrap().moves, []);
+}
+
+#[test]
+fn after_the_only_managers_start_a_volume_waits_for_the_workers() {
+    for state in [NodeState::Ready, NodeState::Down] {
+        let (mut world, id) = database_on("n1");
+        world.set_node_state("n2", NodeState::Unknown);
+        fail_task(&mut world, &id);
+        assert!(world.waiting_reason(&id).contains("node n2 has reconnected"));
+        world.set_node_state("n2", state);
+        assert_eq!(world.run_and_get_slot_nodes(&id), ["n1"]);
+    }
+}
+
+#[test]
+fn a_volume_on_the_manager_is_used_once_no_worker_has_a_newer_copy() {
+    let (mut world, id) = database_on("n1");
+    restore(&mut world, &id);
+    world.apply_writes(record_unknown_host(&world.store, "n3")).unwrap();
+    report_new_copy(&mut world, "n2", "db.2");
+    assert!(world.waiting_reason(&id).contains("node n3, which may have a newer copy"));
+    report(&mut world, "n3", |_| {});
+    assert_eq!(world.run_and_get_slot_nodes(&id), ["n1"]);
+}
+
+#[test]
+fn a_volume_that_has_left_the_manager_waits_for_the_users_choice() {
+    for choice in ["n1", "n2"] {
+        let (mut world, id) = database_on("n1");
+        restore(&mut world, &id);
+        report_new_copy(&mut world, "n2", "db.1");
+        report(&mut world, "n3", |_| {});
+        assert!(world.waiting_reason(&id).contains("node n2 has a copy that may be newer"));
+        assert!(world.diagnose_service(&id).contains("skep volume use data n2"));
+        let unknown = ["n1", "n2"].map(|node| (node.to_owned(), VolumeCopyStatus::Unknown));
+        assert_eq!(world.volume_copies("data"), unknown, "neither may look disposable");
+        world.set_current_volume_copy("data", choice).unwrap();
+        assert_eq!(world.run_and_get_slot_nodes(&id), [choice]);
+    }
+}
+
+#[test]
+fn a_volume_that_has_moved_between_workers_is_followed() {
+    let (mut world, id) = database_on("n2");
+    restore(&mut world, &id);
+    report_new_copy(&mut world, "n3", "db.1");
+    report(&mut world, "n2", |disk| disk.copies.clear());
+    assert_eq!(world.run_and_get_slot_nodes(&id), ["n3"]);
+}
+
+#[test]
+fn a_worker_that_missed_a_failover_gets_neither_a_task_nor_a_lease() {
+    let (mut world, id) = database_on("n2");
+    let standby = add_standby(&mut world, &id);
+    assert!(are_volumes_confirmed(&world.store, &standby));
+    restore(&mut world, &id);
+    report(&mut world, "n2", |_| {});
+    report_new_copy(&mut world, "n3", "db.1");
+    assert!(world.waiting_reason(&id).contains("node n3 has a copy that may be newer"));
+    assert!(!are_volumes_confirmed(&world.store, &standby));
+}
+
+#[test]
+fn a_restored_volume_does_not_replace_its_newer_standby() {
+    let (mut world, id) = database_on("n1");
+    let standby = add_standby(&mut world, &id);
+    restore(&mut world, &id);
+    for node in ["n2", "n3"] {
+        report(&mut world, node, |disk| {
+            disk.mirrors.extend((standby.node.as_str() == node).then(|| standby.id.0.clone()))
+        });
+    }
+    assert!(world.waiting_reason(&id).contains("its standby on node"));
+    assert!(!should_replicate(&world.store, &standby));
+}
