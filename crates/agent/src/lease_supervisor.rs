@@ -17,12 +17,15 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
-use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::io::{AsyncBufReadExt, BufReader, DuplexStream};
 use tokio::net::UnixStream;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{sleep, timeout};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+/// A process that has not responded within this time is replaced. With [`CHECK_INTERVAL`] before it and a renewal after
+/// it, this must fit into the duration of a lease.
+const HUNG_AFTER: Duration = Duration::from_secs(3);
 /// How often the process is checked, and given the node's current certificate.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a task's start waits for an expired lease to be renewed, as after a reboot.
@@ -56,6 +59,11 @@ impl LeaseCommand {
         }
     }
 
+    /// Joins a tunnel from the leader to the lease process, for one renewal.
+    pub(crate) async fn relay_renewal(&self, leader: DuplexStream) -> io::Result<()> {
+        control::relay_renewal(self.connect().await?, leader).await
+    }
+
     async fn connect(&self) -> io::Result<UnixStream> {
         UnixStream::connect(control::socket_path(&self.run_dir)).await
     }
@@ -82,7 +90,7 @@ impl LeaseCommand {
 
 async fn end_process(process: UnixStream) -> io::Result<()> {
     // The process responds by exiting, so the call always fails.
-    let _closed = timeout(REQUEST_TIMEOUT, control::call(process, &Request::Exit)).await?;
+    let _closed = timeout(REQUEST_TIMEOUT, control::call_or_kill(process, &Request::Exit, HUNG_AFTER)).await?;
     Ok(())
 }
 
@@ -141,8 +149,10 @@ impl LeaseSupervisor {
         }
         let request = Request::Run(Box::new((NodeCredentials::new(&self.identity.parts(), self.address), command)));
         let call = async {
-            // A process that is idle may exit just as the request arrives.
-            match control::call(self.connect_or_start(&mut is_own_version).await?, &request).await {
+            // A process that hangs is killed, and one that is idle may exit just as the request arrives. The next one gets
+            // more time, in case the machine is slow.
+            let process = self.connect_or_start(&mut is_own_version).await?;
+            match control::call_or_kill(process, &request, HUNG_AFTER).await {
                 Err(_) => control::call(self.connect_or_start(&mut is_own_version).await?, &request).await,
                 response => response,
             }

@@ -30,6 +30,7 @@ mod proxy_supervisor;
 mod reverse_tunnel;
 mod secret_config_cache;
 mod secret_config_files;
+mod seen_generation;
 mod session;
 mod standby_host;
 mod start_limit;
@@ -67,6 +68,7 @@ use manager_dialer::ManagerDialer;
 use network_reconciler::{NetworkReconciler, SILENCE_MAX};
 use reverse_tunnel::TunnelOpener;
 use secret_config_cache::SecretConfigFetcher;
+use seen_generation::SeenGeneration;
 use session::{ApplyAssignmentsRequest, SessionLoop};
 use skep_identity::{CertStore, Identity};
 use skep_model::node::NodeDescription;
@@ -111,6 +113,8 @@ pub struct AgentConfig {
     /// so this runtime must have a high priority and run no container work.
     pub session_runtime: Handle,
     pub executor: Arc<dyn Executor>,
+    /// The lease process, to which the leader's renewals are relayed.
+    pub lease: Option<LeaseCommand>,
     /// Serves managers' API requests for task containers.
     pub task_api: Arc<dyn TunnelApiServer>,
 }
@@ -180,6 +184,7 @@ impl Agent {
             dial.clone(),
             config.task_api.clone(),
             config.executor.clone(),
+            config.lease.clone(),
             loops.clone(),
             stop.clone(),
         );
@@ -190,7 +195,11 @@ impl Agent {
                 manager_announcements::listen_while_disconnected(config.identity.clone(), address, view.clone(), heard);
             loops.spawn(stop.clone().run_until_cancelled_owned(listening));
         }
+        let generation = SeenGeneration::load(&db)?;
+        loops.spawn(generation.keep_saved(db.clone(), stop.clone()));
         let sessions = SessionLoop {
+            generation,
+            was_refused: false,
             notices,
             dial,
             first: config.managers.first().cloned(),

@@ -1,7 +1,8 @@
 //! Reverse tunnels requested by managers. Each is an outgoing connection over which the manager sends HTTP requests
-//! about this node's task containers, or another node receives an image.
+//! about this node's task containers or renews a lease, or another node receives an image.
 
 use crate::executor::Executor;
+use crate::lease_supervisor::LeaseCommand;
 use crate::manager_dialer::ManagerDialer;
 use async_trait::async_trait;
 use skep_engine::image::ContentAllowedForPeer;
@@ -38,6 +39,7 @@ pub(crate) struct TunnelOpener {
     dial: Arc<dyn ManagerDialer>,
     api: Arc<dyn TunnelApiServer>,
     executor: Arc<dyn Executor>,
+    lease: Option<LeaseCommand>,
     slots: Arc<Semaphore>,
     tasks: TaskTracker,
     /// The agent's runtime. A tunnel's work, such as sending an image, must not run on that of the session.
@@ -50,6 +52,7 @@ impl TunnelOpener {
         dial: Arc<dyn ManagerDialer>,
         api: Arc<dyn TunnelApiServer>,
         executor: Arc<dyn Executor>,
+        lease: Option<LeaseCommand>,
         tasks: TaskTracker,
         stop: CancellationToken,
     ) -> Self {
@@ -57,6 +60,7 @@ impl TunnelOpener {
             dial,
             api,
             executor,
+            lease,
             slots: Arc::new(Semaphore::new(TUNNELS_MAX)),
             tasks,
             runtime: Handle::current(),
@@ -75,23 +79,26 @@ impl TunnelOpener {
         let stop = self.stop.clone();
         let address = address.to_owned();
         let executor = self.executor.clone();
+        let lease = self.lease.clone();
+        // A renewal is as urgent as a heartbeat, and as little work.
+        let runtime = if request.renews_lease { Handle::current() } else { self.runtime.clone() };
         let serving = async move {
             tokio::select! {
                 () = stop.cancelled() => {}
-                served = serve_tunnel(&*dial, (&*api, &*executor), &address, request, slot) => {
+                served = serve_tunnel(&*dial, (&*api, &*executor, lease), &address, request, slot) => {
                     if let Err(error) = served {
                         tracing::debug!(manager = address, %error, "a tunnel ended early");
                     }
                 }
             }
         };
-        self.tasks.spawn_on(serving, &self.runtime);
+        self.tasks.spawn_on(serving, &runtime);
     }
 }
 
 async fn serve_tunnel(
     dial: &dyn ManagerDialer,
-    (api, executor): (&dyn TunnelApiServer, &dyn Executor),
+    (api, executor, lease): (&dyn TunnelApiServer, &dyn Executor, Option<LeaseCommand>),
     address: &str,
     request: TunnelRequest,
     _slot: OwnedSemaphorePermit,
@@ -109,10 +116,18 @@ async fn serve_tunnel(
     let (served, tunnels) = new_duplex_pipe();
     // A tunnel that ends at another node never carries this node's HTTP.
     let serving = match (request.receiver.as_str(), request.layers_of.as_str()) {
+        ("", _) if request.renews_lease => Box::pin(relay_renewal(lease, served)),
         ("", _) => api.serve(served),
         (receiver, "") => executor.send_image(ContentAllowedForPeer::Image(&request.image_id), receiver.into(), served),
         (receiver, digest) => executor.send_image(ContentAllowedForPeer::LayersOf(digest), receiver.into(), served),
     };
     let (relayed, ()) = tokio::join!(relay_over_grpc(tunnels, incoming, outgoing, |piece| piece), serving);
     relayed.map_err(Error::from)
+}
+
+async fn relay_renewal(lease: Option<LeaseCommand>, leader: DuplexStream) {
+    let Some(lease) = lease else { return };
+    if let Err(error) = lease.relay_renewal(leader).await {
+        tracing::debug!(%error, "cannot relay a renewal to the lease process");
+    }
 }

@@ -13,11 +13,13 @@ use crate::node_assignments::AssignmentError;
 use crate::peer_problem_reports::report_peer_problems;
 use crate::reverse_tunnel::TunnelOpener;
 use crate::secret_config_cache::{FetchError, SecretConfigFetcher};
+use crate::seen_generation::SeenGeneration;
 use crate::status_queue::StatusQueue;
 use crate::task_db::TaskDb;
 use skep_identity::root_cause_message;
 use skep_model::node::{GrantedAttachments, Node, NodeDescription, Role};
 use skep_model::{Error, ErrorKind};
+use skep_proto::dispatcher::assignments_message::Kind;
 use skep_proto::dispatcher::dispatcher_client::DispatcherClient;
 use skep_proto::dispatcher::{
     AssignmentsMessage, AssignmentsRequest, AttachContainersRequest, AwaitNetworkRequest, HeartbeatRequest,
@@ -44,6 +46,8 @@ const HEARTBEAT_PERIOD_DEFAULT: Duration = Duration::from_secs(5);
 const HEARTBEAT_SHARE: (f64, f64) = (0.8, 0.95);
 /// Maximum number of consecutive leader redirects before backing off.
 const REDIRECTS_MAX: usize = 4;
+/// Pause between attempts while the leader waits for this node's session at another address to fall silent.
+const UNDECIDED_DELAY: Duration = Duration::from_secs(1);
 /// Maximum message size, which must fit a node's complete assignments with secrets and network state.
 const MESSAGE_BYTES_MAX: usize = 128 * 1024 * 1024;
 
@@ -81,6 +85,10 @@ enum SessionEndReason {
 }
 
 impl SessionEndReason {
+    fn has_code(&self, code: Code) -> bool {
+        matches!(self, Self::Call(status) if status.code() == code)
+    }
+
     /// Returns the leader's address if the session ended with a redirect.
     fn leader_redirect_address(&self) -> Option<String> {
         let Self::Call(status) = self else { return None };
@@ -116,6 +124,9 @@ pub(crate) struct SessionLoop {
     pub(crate) tunnels: Arc<TunnelOpener>,
     pub(crate) attachments: NetworkAttachments,
     pub(crate) contents: SecretConfigFetcher,
+    pub(crate) generation: SeenGeneration,
+    /// Whether a leader has refused this machine as a clone since its last session.
+    pub(crate) was_refused: bool,
 }
 
 impl SessionLoop {
@@ -147,6 +158,9 @@ impl SessionLoop {
                 continue;
             }
             redirects = 0;
+            if ended.has_code(Code::AlreadyExists) && !std::mem::replace(&mut self.was_refused, true) {
+                tracing::error!(reason = %ended, "the swarm refuses this machine");
+            }
             self.managers.record_connection_result(&address, false);
             if troubles.record_failure(&address, &ended, Instant::now()).is_some() {
                 tracing::info!(manager = address, reason = %ended, "there is no session with a manager");
@@ -154,6 +168,10 @@ impl SessionLoop {
             self.handle_session_end(&ended);
             let is_manager = self.view.borrow().node.as_ref().is_some_and(|node| node.role == Role::Manager);
             let delay = match is_manager {
+                _ if ended.has_code(Code::Aborted) => {
+                    leader = Some(address);
+                    UNDECIDED_DELAY
+                }
                 true => backoff.next_delay_with_quick_retries(&mut rand::rng()),
                 false => backoff.next_delay(&mut rand::rng()),
             };
@@ -200,14 +218,19 @@ impl SessionLoop {
             description: codec::encode(&description),
             session_id: String::new(),
             data_path_address: self.data_path_address.clone(),
+            generation: self.generation.get(),
+            was_refused: Some(self.was_refused),
         };
         let mut messages = with_call_timeout(client.session(request)).await??.into_inner();
         let first = with_call_timeout(messages.message()).await??.ok_or(SessionEndReason::Closed)?;
         let session_id = first.session_id.clone();
+        self.was_refused = false;
+        let generation = self.generation.clone();
         let period = Duration::from_millis(first.heartbeat_period_ms);
         let period = if period.is_zero() { HEARTBEAT_PERIOD_DEFAULT } else { period };
         // A task of their own, because this one decodes large messages and waits for the disk.
-        let heartbeats = send_heartbeats(client.clone(), session_id.clone(), period, self.contents.clone());
+        let heartbeats =
+            send_heartbeats(client.clone(), session_id.clone(), period, self.contents.clone(), generation.clone());
         let heartbeats = AbortOnDropHandle::new(tokio::spawn(heartbeats.in_current_span()));
         self.view.send_modify(|view| (view.leader, view.sessions) = (address.to_owned(), view.sessions + 1));
         self.apply_session_message(first).await?;
@@ -228,7 +251,7 @@ impl SessionLoop {
         let mut work = Box::pin(async {
             tokio::select! {
                 ended = heartbeats => ended?,
-                ended = receive_assignments(client.clone(), &session_id, worker, backoff) => ended,
+                ended = receive_assignments(client.clone(), &session_id, worker, backoff, &generation) => ended,
                 fetched = contents.run_fetch_loop(client.clone(), &session_id) => fetched.map_err(SessionEndReason::from),
                 ended = send_status_reports(client.clone(), &session_id, &reporter, &contents) => ended,
                 ended = serve_tunnel_requests(client.clone(), &session_id, address, &opener) => ended,
@@ -303,12 +326,14 @@ async fn send_heartbeats(
     session_id: String,
     mut period: Duration,
     contents: SecretConfigFetcher,
+    generation: SeenGeneration,
 ) -> Result<std::convert::Infallible, SessionEndReason> {
     loop {
         let share = rand::Rng::random_range(&mut rand::rng(), HEARTBEAT_SHARE.0..HEARTBEAT_SHARE.1);
         tokio::time::sleep(period.mul_f64(share)).await;
         let request = HeartbeatRequest { session_id: session_id.clone() };
         let response = await_with_idle_timeout(&contents, client.heartbeat(request)).await??.into_inner();
+        generation.advance_to(response.generation);
         if response.period_ms > 0 {
             period = Duration::from_millis(response.period_ms);
         }
@@ -322,6 +347,7 @@ async fn receive_assignments(
     session_id: &str,
     worker: mpsc::Sender<ApplyAssignmentsRequest>,
     backoff: &mut JitteredBackoff,
+    generation: &SeenGeneration,
 ) -> Result<std::convert::Infallible, SessionEndReason> {
     let request = AssignmentsRequest { session_id: session_id.to_owned(), asks_for_contents: true };
     let mut stream = with_call_timeout(client.assignments(request)).await??.into_inner();
@@ -333,12 +359,18 @@ async fn receive_assignments(
             changes = message.changes.len(),
             "assignments received"
         );
+        let kind = message.kind();
+        let results_in = message.results_in;
         let (result, applied) = oneshot::channel();
         worker
             .send(ApplyAssignmentsRequest { message, result })
             .await
             .map_err(|_| SessionEndReason::TaskSupervisorGone)?;
         applied.await.map_err(|_| SessionEndReason::TaskSupervisorGone)??;
+        match kind {
+            Kind::Complete => generation.reset_to(results_in),
+            Kind::Incremental => generation.advance_to(results_in),
+        }
         backoff.reset();
     }
 }

@@ -86,7 +86,7 @@ impl Dispatcher for FakeManager {
 
     async fn heartbeat(&self, _: Request<HeartbeatRequest>) -> Answer<HeartbeatResponse> {
         self.state.lock().unwrap().heartbeats += 1;
-        Ok(Response::new(HeartbeatResponse { period_ms: 20 }))
+        Ok(Response::new(HeartbeatResponse { period_ms: 20, generation: 7 }))
     }
 
     async fn leave(&self, _: Request<LeaveRequest>) -> Result<Response<LeaveResponse>, Status> {
@@ -285,6 +285,7 @@ fn agent_config(
     description: &watch::Sender<NodeDescription>,
 ) -> AgentConfig {
     AgentConfig {
+        lease: None,
         session_runtime: tokio::runtime::Handle::current(),
         listen_addr: None,
         state_dir: directory.to_owned(),
@@ -504,6 +505,7 @@ async fn a_follower_sends_the_agent_straight_to_the_leader() {
     tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
     let directory = tempfile::tempdir().unwrap();
     let config = AgentConfig {
+        lease: None,
         session_runtime: tokio::runtime::Handle::current(),
         listen_addr: None,
         state_dir: directory.path().to_owned(),

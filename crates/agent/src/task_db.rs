@@ -19,6 +19,7 @@ const CHANGES_PER_FLUSH: usize = 1;
 const TASKS: usize = 0;
 const META: usize = 1;
 const MANAGERS: &[u8] = b"managers";
+const GENERATION: &[u8] = b"generation";
 /// Upper bound for range scans; sorts after all keys, which are ids and names.
 const END: &[u8] = &[0xff];
 
@@ -99,6 +100,17 @@ impl TaskDb {
     pub(crate) async fn put_manager_addresses(&self, addresses: &[String]) -> Result<()> {
         self.write_change(KeyValueChange::Put { table: META, key: MANAGERS.into(), value: codec::encode(&addresses) })
             .await
+    }
+
+    /// Returns the last generation that this node has seen, or 0.
+    pub(crate) fn load_generation(&self) -> Result<u64> {
+        let stored = self.records.read_blocking(|view| view.get(META, GENERATION)).map_err(database_error)?;
+        Ok(stored.and_then(|bytes| <[u8; 8]>::try_from(&bytes[..]).ok()).map_or(0, u64::from_be_bytes))
+    }
+
+    pub(crate) async fn put_generation(&self, generation: u64) -> Result<()> {
+        let value = generation.to_be_bytes().to_vec();
+        self.write_change(KeyValueChange::Put { table: META, key: GENERATION.into(), value }).await
     }
 
     /// Deletes all records, after the node has left the swarm.

@@ -396,6 +396,7 @@ impl MembershipController {
             listen_addr: Some(settings.bind_address()),
             description,
             data_path_address: settings.data_path_addr.clone(),
+            lease: Some(self.deps.lease.clone()),
             session_runtime: self.deps.session_runtime.clone(),
             executor: Arc::new(executor),
             task_api: Arc::new(TunneledApiRequestHandler(self.build_restricted_node_api(standbys))),

@@ -149,6 +149,7 @@ fn description(name: &str) -> NodeDescription {
 
 pub(crate) async fn agent(dir: &Path, identity: Identity, manager: &str, machine: Arc<Machine>) -> Agent {
     Agent::start(AgentConfig {
+        lease: None,
         session_runtime: Handle::current(),
         listen_addr: None,
         state_dir: dir.join("worker"),

@@ -1,6 +1,8 @@
 //! The daemon's requests to the lease process, one for each connection to its Unix socket.
 
 use crate::messages::{read_message, write_message};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 use skep_identity::StoredIdentity;
 use skep_model::Error;
@@ -9,7 +11,10 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
+use tokio::time::timeout;
 
 /// The line that the process prints when its socket accepts connections.
 pub const READY: &str = "ready";
@@ -24,6 +29,8 @@ pub enum Request {
     Run(Box<(NodeCredentials, Command)>),
     /// Ends the process, and leaves the containers as they are. Every version must understand this.
     Exit,
+    /// The rest of the connection is a renewal by the leader, which the daemon relays.
+    Renewal,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,4 +111,33 @@ pub struct Response {
 pub async fn call(mut process: UnixStream, request: &Request) -> io::Result<Response> {
     write_message(&mut process, request).await?;
     read_message(&mut process).await
+}
+
+/// Like [`call`], but kills the process if it has not responded within `patience`. Its successor continues from its
+/// files, and the kernel closes the gates on time meanwhile.
+///
+/// # Errors
+/// The process has ended, or was killed.
+pub async fn call_or_kill(process: UnixStream, request: &Request, patience: Duration) -> io::Result<Response> {
+    let pid = process.peer_cred()?.pid().filter(|pid| *pid > 0);
+    let mut response = Box::pin(call(process, request));
+    if let Ok(response) = timeout(patience, &mut response).await {
+        return response;
+    }
+    // The connection is still open, so the pid is still that of the process.
+    if let Some(pid) = pid {
+        tracing::warn!(pid, "the lease process does not respond, and is replaced");
+        kill(Pid::from_raw(pid), Signal::SIGKILL)?;
+    }
+    // Its socket must be closed before the next one starts.
+    response.await
+}
+
+/// Passes one renewal between the leader and the process.
+///
+/// # Errors
+/// Either side has closed its connection early.
+pub async fn relay_renewal(mut process: UnixStream, mut leader: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
+    write_message(&mut process, &Request::Renewal).await?;
+    timeout(crate::renewal::TIMEOUT, tokio::io::copy_bidirectional(&mut process, &mut leader)).await?.map(drop)
 }

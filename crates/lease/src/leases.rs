@@ -33,17 +33,22 @@ struct RunState {
     boot_id: String,
     valid_until: BTreeMap<String, Duration>,
     containers: BTreeMap<String, Confinement>,
+    unconfirmed: BTreeSet<String>,
 }
 
 pub(crate) struct Leases {
     pub(crate) held: BTreeMap<String, HeldLease>,
     pub(crate) witnessed: BTreeMap<String, WitnessedLease>,
+    /// The witnessed leases whose terms no leader has sent since the boot. They are not renewed, because this disk may be
+    /// a snapshot from before a fence, or a clone that no fence reaches.
+    unconfirmed: BTreeSet<String>,
     removed: VecDeque<(String, u64)>,
     containers: BTreeMap<String, Confinement>,
     promises_file: PathBuf,
     saved_promises: Promises,
     run_file: PathBuf,
     saved_run_state: RunState,
+    boot_id: String,
 }
 
 /// Reads a file that may be missing. A damaged one is ignored, and the leader then sets the leases up again.
@@ -67,7 +72,8 @@ impl Leases {
         let run_file = run_dir.join("state.json");
         let boot_id = std::fs::read_to_string(BOOT_ID_FILE)?;
         let run_state = Some(read_json::<RunState>(&run_file)?).filter(|state| state.boot_id == boot_id);
-        let run_state = run_state.unwrap_or_else(|| RunState { boot_id, ..RunState::default() });
+        let unconfirmed = promises.witnessed.keys().cloned().collect();
+        let run_state = run_state.unwrap_or_else(|| RunState { boot_id, unconfirmed, ..RunState::default() });
         let held = |(id, terms): (&String, &LeaseTerms)| {
             let valid_until = run_state.valid_until.get(id).copied().unwrap_or_default();
             (id.clone(), HeldLease { terms: terms.clone(), valid_until })
@@ -76,12 +82,15 @@ impl Leases {
         Ok(Self {
             held: promises.held.iter().map(held).collect(),
             witnessed: promises.witnessed.iter().map(witnessed).collect(),
+            unconfirmed: run_state.unconfirmed.clone(),
             removed: promises.removed.clone(),
             containers: run_state.containers.clone(),
             promises_file: promises_file.to_owned(),
             saved_promises: promises,
             run_file,
-            saved_run_state: run_state,
+            // Differs from every real state, so that this boot's is written even if it is empty.
+            saved_run_state: RunState::default(),
+            boot_id: run_state.boot_id,
         })
     }
 
@@ -123,7 +132,13 @@ impl Leases {
         lease.update_terms(terms).map_err(outdated_error)?;
         let remaining = lease.remaining(now());
         self.save_promises()?;
+        self.unconfirmed.remove(id);
         Ok(remaining)
+    }
+
+    /// Whether this node should renew a lease as its witness.
+    pub(crate) fn may_renew(&self, id: &str) -> bool {
+        self.witnessed.get(id).is_some_and(|lease| !lease.terms.is_fenced) && !self.unconfirmed.contains(id)
     }
 
     pub(crate) fn admit(&mut self, container: TaskContainer) -> Result<()> {
@@ -219,9 +234,10 @@ impl Leases {
 
     fn save_run_state(&mut self) -> Result<()> {
         let state = RunState {
-            boot_id: self.saved_run_state.boot_id.clone(),
+            boot_id: self.boot_id.clone(),
             valid_until: self.held.iter().map(|(id, lease)| (id.clone(), lease.valid_until)).collect(),
             containers: self.containers.clone(),
+            unconfirmed: self.unconfirmed.clone(),
         };
         save_if_changed(&self.run_file, Durability::Volatile, state, &mut self.saved_run_state)
     }
@@ -270,6 +286,24 @@ mod tests {
         std::fs::remove_file(directory.path().join("state.json")).unwrap();
         assert!(admit(&mut load(), "data").unwrap_err().message.contains("has expired"));
         admit(&mut load(), "other").unwrap();
+    }
+
+    #[test]
+    fn after_a_reboot_a_witness_renews_only_what_the_leader_confirms() {
+        let directory = tempfile::tempdir().unwrap();
+        let load = || Leases::load(&directory.path().join("leases.json"), directory.path()).unwrap();
+        let confirm = || {
+            let mut leases = load();
+            leases.witness("a", WitnessTerms::default()).unwrap();
+            leases.enforce().unwrap();
+        };
+        confirm();
+        assert!(load().may_renew("a"), "a restart of the process is no reboot");
+        std::fs::remove_file(directory.path().join("state.json")).unwrap();
+        load().enforce().unwrap();
+        assert!(!load().may_renew("a"));
+        confirm();
+        assert!(load().may_renew("a"));
     }
 
     #[test]

@@ -8,7 +8,8 @@ use crate::renewal::{self, Challenge, Grantor, Holder};
 use skep_identity::Identity;
 use skep_identity::node_connection::accept_from_node;
 use skep_identity::tokio_or_simulated_tcp::{TcpListener, TcpStream};
-use skep_model::lease::{LEASE_PORT, RENEWAL_INTERVAL, WitnessStatus};
+use skep_model::id::NodeId;
+use skep_model::lease::{HeldLease, LEASE_PORT, RENEWAL_INTERVAL, WitnessStatus};
 use skep_model::node::Role;
 use skep_model::{Error, Result};
 use skep_recurring::LogLimiter;
@@ -21,6 +22,7 @@ use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 use tokio::task::{LocalSet, spawn_local};
@@ -112,6 +114,12 @@ async fn serve_request(process: Shared, mut daemon: UnixStream, exit: Cancellati
     let served = async {
         let (credentials, command) = match timeout(REQUEST_TIMEOUT, read_message(&mut daemon)).await?? {
             Request::Run(request) => *request,
+            Request::Renewal => {
+                // Only the leader can ask the daemon for a tunnel, and only root can connect to this socket.
+                let unnamed = NodeId::default();
+                let renewal = serve_renewal(&process, &mut daemon, (&unnamed, Role::Manager));
+                return timeout(renewal::TIMEOUT, renewal).await?;
+            }
             Request::Exit => {
                 exit.cancel();
                 // The connection closes with the process, which tells the daemon that it has ended.
@@ -217,27 +225,32 @@ async fn accept_renewals(process: Shared, listener: TcpListener) {
 async fn accept_renewal(process: &Shared, stream: TcpStream) -> io::Result<()> {
     let identity = process.borrow().identity().ok_or(io::ErrorKind::NotConnected)?;
     let (peer, stream) = accept_from_node(&identity, stream).await?;
+    serve_renewal(process, stream, (&peer.node_id, peer.role)).await
+}
+
+async fn serve_renewal(
+    process: &Shared,
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    (peer, role): (&NodeId, Role),
+) -> io::Result<()> {
     let challenge = |id: &str| {
         let process = process.borrow();
-        let terms = &process.leases.held.get(id)?.terms;
-        Some((Challenge { epoch: terms.epoch, is_enforced: terms.is_enforced }, now()))
+        let HeldLease { terms, valid_until } = process.leases.held.get(id)?;
+        let now = now();
+        Some((Challenge { epoch: terms.epoch, is_enforced: terms.is_enforced, is_valid: now < *valid_until }, now))
     };
     let accept = |id: &str, grantor, challenged_at| {
-        let is_leader = grantor == Grantor::Leader && peer.role == Role::Manager;
+        let is_leader = grantor == Grantor::Leader && role == Role::Manager;
         let mut process = process.borrow_mut();
-        process
-            .leases
-            .held
-            .get_mut(id)
-            .is_some_and(|lease| lease.accept_renewal(&peer.node_id, is_leader, challenged_at))
+        process.leases.held.get_mut(id).is_some_and(|lease| lease.accept_renewal(peer, is_leader, challenged_at))
     };
     renewal::serve_renewal(stream, challenge, accept).await
 }
 
-/// Runs one renewal loop for each lease that this node witnesses and has not fenced.
+/// Runs one renewal loop for each lease that this node may renew.
 fn sync_renewers(shared: &Shared) {
     let Process { leases, renewers, renewing, .. } = &mut *shared.borrow_mut();
-    let is_due = |id: &String| leases.witnessed.get(id).is_some_and(|lease| !lease.terms.is_fenced);
+    let is_due = |id: &String| leases.may_renew(id);
     renewers.retain(|id, _| is_due(id));
     renewing.retain(is_due);
     for id in leases.witnessed.keys().filter(|id| is_due(id)) {
@@ -253,8 +266,9 @@ async fn keep_renewing(process: Shared, id: String) {
         let terms = process.borrow().leases.witnessed.get(&id).map(|lease| lease.terms.clone());
         let Some((identity, terms)) = identity.zip(terms) else { return };
         let holder = Holder { node: &terms.holder, address: &terms.address };
-        let may_grant =
-            async { process.borrow_mut().leases.witnessed.get_mut(&id).is_some_and(|lease| lease.try_grant(now())) };
+        let may_grant = |_| async {
+            process.borrow_mut().leases.witnessed.get_mut(&id).is_some_and(|lease| lease.try_grant(now()))
+        };
         match renewal::renew(&identity, holder, (&id, Grantor::Witness), may_grant).await {
             Ok(Some(_)) => _ = process.borrow_mut().renewing.insert(id.clone()),
             failed => {

@@ -1,15 +1,16 @@
-//! One renewal of a lease, over mutual TLS: the grantor names the lease, the holder sends a challenge, the grantor
+//! One renewal of a lease, over mutual TLS or the leader's tunnel: the grantor names the lease, the holder sends a challenge, the grantor
 //! responds with the grant, and the holder confirms it.
 
 use crate::messages::{read_message, write_message};
 use serde::{Deserialize, Serialize};
 use skep_identity::Identity;
-use skep_identity::node_connection::{NodeTlsStream, connect_to_node};
+use skep_identity::node_connection::connect_to_node;
 use skep_model::id::NodeId;
 use skep_model::lease::LEASE_PORT;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
 
 /// Several attempts must fit into the duration of a lease.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
@@ -20,6 +21,8 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
 pub struct Challenge {
     pub epoch: u64,
     pub is_enforced: bool,
+    /// Whether the lease has not expired, so that no failover can have been completed. Unset before version 0.5.
+    pub is_valid: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,18 +43,30 @@ pub struct Holder<'a> {
 ///
 /// # Errors
 /// The holder is unreachable, or the lease was not renewed.
-pub async fn renew(
+pub async fn renew<F: Future<Output = bool>>(
     identity: &Identity,
     holder: Holder<'_>,
     (id, grantor): (&str, Grantor),
-    may_grant: impl Future<Output = bool>,
+    may_grant: impl FnOnce(Challenge) -> F,
 ) -> io::Result<Option<Challenge>> {
     let address = SocketAddr::new(holder.address.parse().map_err(io::Error::other)?, LEASE_PORT);
+    renew_through(connect_to_node(identity, holder.node, address), (id, grantor), may_grant).await
+}
+
+/// Like [`renew`], over the connection that `connect` opens.
+///
+/// # Errors
+/// As for [`renew`].
+pub async fn renew_through<S: AsyncRead + AsyncWrite + Unpin, F: Future<Output = bool>>(
+    connect: impl Future<Output = io::Result<S>>,
+    (id, grantor): (&str, Grantor),
+    may_grant: impl FnOnce(Challenge) -> F,
+) -> io::Result<Option<Challenge>> {
     let exchange = async {
-        let mut stream = connect_to_node(identity, holder.node, address).await?;
+        let mut stream = connect.await?;
         write_message(&mut stream, &id).await?;
         let Some(challenge) = read_message(&mut stream).await? else { return Ok(None) };
-        if !may_grant.await {
+        if !may_grant(challenge).await {
             return Err(io::Error::other("this node may not renew the lease"));
         }
         write_message(&mut stream, &grantor).await?;
@@ -64,7 +79,7 @@ pub async fn renew(
 /// The holder's side of [`renew`]. `challenge` returns the challenge for a lease and the present time, and `accept`
 /// gets that time with the grant.
 pub(crate) async fn serve_renewal(
-    mut stream: NodeTlsStream,
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
     challenge: impl FnOnce(&str) -> Option<(Challenge, Duration)>,
     accept: impl FnOnce(&str, Grantor, Duration) -> bool,
 ) -> io::Result<()> {

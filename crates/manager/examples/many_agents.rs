@@ -154,7 +154,7 @@ impl SimulatedAgent {
         };
         let data_path_address = format!("10.{}.{}.{}", 200 + number / 65_536, number / 256 % 256, number % 256);
         let request =
-            SessionRequest { description: encode(&description), session_id: String::new(), data_path_address };
+            SessionRequest { description: encode(&description), data_path_address, ..SessionRequest::default() };
         let mut session = client.session(request).await?.into_inner();
         let first = session.message().await?.ok_or("the session has ended")?;
         let session_id = first.session_id;

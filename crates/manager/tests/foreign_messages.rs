@@ -119,7 +119,7 @@ fn messages(session_id: String) -> impl Strategy<Value = (usize, Vec<u8>)> {
             }
         ),
         (bytes(), id.clone(), text()).prop_map(|(description, session_id, data_path_address)| {
-            (2, encoded(&SessionRequest { description, session_id, data_path_address }))
+            (2, encoded(&SessionRequest { description, session_id, data_path_address, ..SessionRequest::default() }))
         }),
         id.clone().prop_map(|session_id| (3, encoded(&HeartbeatRequest { session_id }))),
         (id.clone(), text(), bytes()).prop_map(|(session_id, task_id, status)| {

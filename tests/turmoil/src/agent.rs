@@ -96,7 +96,7 @@ impl Session<'_> {
         let request = SessionRequest {
             description: encode(&self.description()),
             session_id: self.shared.nodes.borrow()[self.number].session_id.clone(),
-            data_path_address: String::new(),
+            ..SessionRequest::default()
         };
         let mut messages = in_time(client.session(request)).await?;
         let first = timeout(CALL_TIMEOUT, messages.message()).await.map_err(late)??;

@@ -9,6 +9,7 @@ mod demotion;
 mod https_routes;
 mod images_and_jobs;
 mod internal_secrets;
+mod lease_renewals;
 mod limited_access;
 mod name_resolution;
 mod object_changes;

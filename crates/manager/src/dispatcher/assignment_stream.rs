@@ -5,6 +5,7 @@ use super::DispatcherInner;
 use super::session_registry::AgentSession;
 use super::session_stream::wait_for_session_end;
 use skep_cluster::node_assignments::{Assignments, derive_assignments, networks_affecting_node};
+use skep_cluster::volumes::disk_restore::generation;
 use skep_model::id::NodeId;
 use skep_model::network_state::ClusterNetState;
 use skep_model::network_state::state_delta::ClusterNetDelta;
@@ -62,7 +63,7 @@ async fn send_assignments(
         let interests = networks_affecting_node(&store, node);
         let is_late = inner.routes.set_watched_networks(node, session, interests, store.applied_index());
         let network_differs = complete || wanted.network != sent.set.network;
-        if let Some(message) = sent.build_update_message(wanted, store.applied_index(), complete) {
+        if let Some(message) = sent.build_update_message(wanted, generation(&store), complete) {
             if network_differs {
                 inner.routes.record_network_state_sent(node, session, store.applied_index());
             }
@@ -122,15 +123,24 @@ impl InlineSecretBytesBudget {
 }
 
 impl SentAssignments {
-    /// Builds the message that brings an agent's assignments to `wanted`, as of the Raft `index`. With `complete`, it
+    /// Builds the message that brings an agent's assignments to `wanted`, as of `generation`. With `complete`, it
     /// holds all assignments. Otherwise it holds only the changes, and is `None` if there are none.
-    fn build_update_message(&mut self, wanted: Assignments, index: u64, complete: bool) -> Option<AssignmentsMessage> {
+    fn build_update_message(
+        &mut self,
+        wanted: Assignments,
+        generation: u64,
+        complete: bool,
+    ) -> Option<AssignmentsMessage> {
         let sends_network = complete || wanted.network != self.set.network;
         let network = sends_network.then(|| match complete {
-            true => Item::NetworkState(encode(&ClusterNetState { generation: index, ..wanted.network.clone() })),
+            true => Item::NetworkState(encode(&ClusterNetState { generation, ..wanted.network.clone() })),
             false => {
                 let change = ClusterNetDelta::between(&self.set.network, &wanted.network);
-                Item::NetworkChange(encode(&ClusterNetDelta { applies_to: self.network, results_in: index, ..change }))
+                Item::NetworkChange(encode(&ClusterNetDelta {
+                    applies_to: self.network,
+                    results_in: generation,
+                    ..change
+                }))
             }
         });
         let nothing = Assignments::default();
@@ -141,7 +151,7 @@ impl SentAssignments {
             InlineSecretBytesBudget::new(self.names),
         );
         if sends_network {
-            self.network = index;
+            self.network = generation;
         }
         self.set = wanted;
         if changes.is_empty() && !complete {
@@ -151,10 +161,10 @@ impl SentAssignments {
         let message = AssignmentsMessage {
             kind: kind.into(),
             applies_to: if complete { 0 } else { self.generation },
-            results_in: index,
+            results_in: generation,
             changes,
         };
-        self.generation = index;
+        self.generation = generation;
         Some(message)
     }
 }

@@ -6,7 +6,8 @@ use super::node_tunnels::NodeTunnels;
 use crate::grpc_status::error_to_grpc_status;
 use crate::raft::{RaftNode, commit_as_leader};
 use skep_cluster::edit::record_node_volumes;
-use skep_cluster::version_compatibility;
+use skep_cluster::volumes::disk_restore::record_first_report;
+use skep_cluster::{Store, Write, version_compatibility};
 use skep_identity::Identity;
 use skep_model::feature_level::FeatureLevel;
 use skep_model::id::NodeId;
@@ -76,6 +77,19 @@ impl ImageAndVolumeService {
 
     pub(crate) fn tunnels(&self) -> &NodeTunnels {
         &self.tunnels
+    }
+
+    /// Whether each worker is down or has reported to this manager since its start. Always true with several managers.
+    pub(crate) fn has_heard_all_workers(&self) -> bool {
+        let store = self.replicator.store().snapshot();
+        let known = self.known.borrow();
+        let is_awaited = |node: &Arc<Node>| {
+            node.manager_status.is_none()
+                && node.status.state != NodeState::Down
+                && node.feature_level() >= Some(FeatureLevel::INVENTORIES)
+                && !known.images_by_node.contains_key(&node.id)
+        };
+        store.managers().count() > 1 || !store.nodes().any(is_awaited)
     }
 
     /// Returns the images on each node that is up. If `image` is not empty, returns only images of that name, and also
@@ -259,10 +273,13 @@ impl inventories_server::Inventories for ImageAndVolumeService {
         });
         // A manager of 0.1 would drop the fields, and its store differ from the others'.
         let is_stored = version_compatibility::swarm_feature_level(&store) >= FeatureLevel::INVENTORIES;
-        let differs = record_node_volumes(&store, &node, &report).is_ok_and(|writes| !writes.is_empty());
+        let writes_for = |store: &Store| -> Result<Vec<Write>> {
+            Ok([record_node_volumes(store, &node, &report)?, record_first_report(store, &node, &report)].concat())
+        };
+        let differs = writes_for(&store).is_ok_and(|writes| !writes.is_empty());
         drop(store);
         if is_stored && differs {
-            commit_as_leader(&self.replicator, |store, _, _| Ok(((), record_node_volumes(store, &node, &report)?)))
+            commit_as_leader(&self.replicator, |store, _, _| Ok(((), writes_for(store)?)))
                 .await
                 .map_err(error_to_grpc_status)?;
         }

@@ -3,6 +3,7 @@
 
 mod agent_change_notifier;
 mod assignment_stream;
+mod cloned_nodes;
 mod heartbeat;
 mod image_and_volume_service;
 mod image_inventory;
@@ -10,16 +11,20 @@ mod node_tunnels;
 mod secret_config_stream;
 mod session_registry;
 mod session_stream;
+mod store_history;
 mod task_status_batching;
 
 use crate::admission_control::RejectionLog;
 use crate::config::host_without_port;
 use crate::grpc_status::error_to_grpc_status;
 use crate::incoming_grpc_peer::IncomingGrpcPeer;
+use crate::node_name::node_name_by_id;
 use crate::raft::{RaftNode, commit_as_leader};
 use agent_change_notifier::AgentChangeNotifier;
+use cloned_nodes::{Machine, NodeMachines};
 use session_registry::{AgentSession, SessionRegistry};
 use skep_cluster::edit::{mark_node_ready, record_peer_problems, replace_node_attachments};
+use skep_cluster::volumes::disk_restore::{generation, index_of_generation};
 use skep_model::id::NodeId;
 use skep_model::node::{NodeDescription, NodeState};
 use skep_model::task::TaskStatus;
@@ -36,6 +41,7 @@ use skep_proto::dispatcher::{
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use store_history::{StoreHistory, check_generation};
 use task_status_batching::TaskStatusReport;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -68,6 +74,8 @@ pub(crate) struct Dispatcher {
 struct DispatcherInner {
     replicator: RaftNode,
     sessions: SessionRegistry,
+    machines: NodeMachines,
+    history: StoreHistory,
     tunnels: NodeTunnels,
     routes: AgentChangeNotifier,
     reports: mpsc::Sender<TaskStatusReport>,
@@ -97,6 +105,8 @@ pub(crate) fn new_dispatcher(
     let inner = Arc::new(DispatcherInner {
         replicator,
         sessions: SessionRegistry::default(),
+        machines: NodeMachines::default(),
+        history: StoreHistory::default(),
         tunnels,
         routes: AgentChangeNotifier::default(),
         reports: sender,
@@ -236,10 +246,18 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
         let request = request.into_inner();
         let description: NodeDescription = decode_dropping_unknown_fields(&request.description)?;
         let period = heartbeat::configured_heartbeat_period(&inner.replicator);
-        if inner.replicator.store().snapshot().node(node.as_str()).is_none() {
-            return Err(Status::permission_denied("the node is not a member of this cluster"));
-        }
-        let opened = inner.sessions.open_or_resume(&node, &request.session_id, period, Instant::now());
+        check_generation(inner, &node, &description.hostname, request.generation)
+            .await
+            .map_err(error_to_grpc_status)?;
+        let Some(stored) = inner.replicator.store().snapshot().node(node.as_str()).cloned() else {
+            return Err(Status::permission_denied(
+                "the node is not a member of this cluster: run skep swarm leave --force on it, and join again",
+            ));
+        };
+        let machine = Machine::new(effective_node_address(caller.address.ip(), &inner.own_address), &description);
+        let open = || inner.sessions.open_or_resume(&node, &request.session_id, period, Instant::now());
+        let opened =
+            cloned_nodes::open_session_unless_cloned(inner, &stored, (machine, request.was_refused), period, open)?;
         let (sender, receiver) = mpsc::channel(STREAM_QUEUE_MAX);
         let (done, ready) = oneshot::channel();
         let inner = self.inner.clone();
@@ -284,13 +302,22 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
         let session = inner.find_caller_session(&node, &caller, &request.into_inner().session_id)?;
         inner.sessions.record_heartbeat(&node, &session.id, period, Instant::now())?;
         heartbeat::mark_connected_nodes_ready(&inner.replicator, &inner.sessions, std::slice::from_ref(&node)).await;
-        Ok(Response::new(HeartbeatResponse { period_ms: u64::try_from(period.as_millis()).unwrap_or(u64::MAX) }))
+        cloned_nodes::update_warning(inner, &node).await;
+        let period_ms = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
+        Ok(Response::new(HeartbeatResponse { period_ms, generation: generation(&inner.replicator.store().snapshot()) }))
     }
 
     async fn leave(&self, request: Request<LeaveRequest>) -> Result<Response<LeaveResponse>, Status> {
         let inner = self.inner.clone();
         inner.require_leadership()?;
-        let (node, _) = authenticated_caller(&request)?;
+        let (node, caller) = authenticated_caller(&request)?;
+        if cloned_nodes::has_session_elsewhere(
+            &inner,
+            &node,
+            &effective_node_address(caller.address.ip(), &inner.own_address),
+        ) {
+            return Err(Status::already_exists("the node runs on another machine"));
+        }
         // Spawned so that the node does not lose its heartbeat deadline if the agent cancels this call.
         let marked = self.inner.streams.spawn(async move {
             inner.sessions.remove(&node);
@@ -394,7 +421,18 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
         let (node, caller) = authenticated_caller(&request)?;
         let request = request.into_inner();
         let session = self.inner.find_caller_session(&node, &caller, &request.session_id)?;
-        self.inner.routes.record_network_state_applied(&node, &session, request.generation);
+        let store = self.inner.replicator.store().snapshot();
+        if request.generation > generation(&store) {
+            // An agent before 0.5 reports its generation only here. It cancels this call when it refuses its assignments.
+            let inner = self.inner.clone();
+            let checked = self.inner.streams.spawn(self.inner.stop.clone().run_until_cancelled_owned(async move {
+                check_generation(&inner, &node, &node_name_by_id(&store, &node), request.generation).await
+            }));
+            checked.await.ok().flatten().ok_or_else(shutting_down_status)?.map_err(error_to_grpc_status)?;
+        } else {
+            let index = index_of_generation(&store, request.generation);
+            self.inner.routes.record_network_state_applied(&node, &session, index);
+        }
         Ok(Response::new(ReportNetworkResponse {}))
     }
 
@@ -422,8 +460,9 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
         let (node, caller) = authenticated_caller(&request)?;
         let request = request.into_inner();
         let session = self.inner.find_caller_session(&node, &caller, &request.session_id)?;
+        let index = index_of_generation(&self.inner.replicator.store().snapshot(), request.generation);
         let reached = tokio::select! {
-            reached = self.inner.wait_for_network_applied(request.generation) => reached,
+            reached = self.inner.wait_for_network_applied(index) => reached,
             () = session_stream::wait_for_session_end(&self.inner, &session) => return Err(Status::unavailable("the session has ended")),
         };
         Ok(Response::new(AwaitNetworkResponse { reached }))
@@ -489,6 +528,8 @@ mod tests {
         let mut request = Request::new(SessionRequest { description, ..SessionRequest::default() });
         let peer = PeerIdentity { node_id: "hasty".into(), role: Role::Worker, cluster_id: "c".into() };
         request.extensions_mut().insert(IncomingGrpcPeer { peer: Some(peer), address: "192.0.2.7:1".parse().unwrap() });
+
+        check_generation(&dispatcher.inner, &"hasty".into(), "", 0).await.unwrap();
 
         // Cancel the call at its first wait, which is for Raft to commit that the node is ready.
         let mut call = dispatcher.session(request);

@@ -113,6 +113,11 @@ impl NodeTunnels {
         }
     }
 
+    /// Opens a byte stream to the node's lease process. Only works on the leader.
+    pub(crate) async fn open_to_lease_process(&self, node: &NodeId) -> Result<DuplexStream> {
+        self.request_tunnel_from_node(node, TunnelRequest { renews_lease: true, ..TunnelRequest::default() }).await
+    }
+
     /// Asks a node to open a tunnel for `purpose`, assigning the tunnel's id. Only works on the leader.
     pub(super) async fn request_tunnel_from_node(&self, node: &NodeId, purpose: TunnelRequest) -> Result<DuplexStream> {
         let slot = self.acquire_permit(node)?;

@@ -142,6 +142,19 @@ impl SessionRegistry {
         self.lock_table().nodes.get(node).is_some_and(|entry| entry.session.is_some() && !entry.is_closed)
     }
 
+    /// Returns when the node was last heard, if it has a session with an open stream.
+    pub(crate) fn last_heartbeat(&self, node: &NodeId) -> Option<Instant> {
+        let table = self.lock_table();
+        table.nodes.get(node).filter(|entry| entry.session.is_some() && !entry.is_closed).map(|entry| entry.last_heard)
+    }
+
+    /// Makes all agents open a new session. Their deadlines stay as they are.
+    pub(crate) fn end_all_streams(&self) {
+        for session in self.lock_table().nodes.values().filter_map(|entry| entry.session.as_ref()) {
+            session.ended.cancel();
+        }
+    }
+
     /// After a leader change, sets a deadline for opening a session for each of `nodes` that this leader has not heard
     /// from yet. Returns the nodes that got a deadline. `period` is the heartbeat period.
     pub(crate) fn set_reconnect_deadline(&self, nodes: Vec<NodeId>, period: Duration, now: Instant) -> Vec<NodeId> {

@@ -159,8 +159,8 @@ impl Agent {
         };
         let request = SessionRequest {
             description: encode(&description),
-            session_id: String::new(),
             data_path_address: "127.0.0.1".into(),
+            ..SessionRequest::default()
         };
         let mut session = client.session(request).await.unwrap().into_inner();
         let first = session.message().await.unwrap().unwrap();

@@ -10,11 +10,14 @@ use skep_model::id::NodeId;
 use skep_model::lease::{LEASE_PORT, RENEWAL_INTERVAL, WitnessStatus};
 use skep_model::standby::{LeaseState, Standby};
 use skep_model::{Error, ErrorKind, Result};
+use std::io;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 const JOB: &str = "the lease";
 const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// How long a renewal on the lease port may take before one through the node's session is tried too.
+const TUNNEL_DELAY: Duration = Duration::from_millis(500);
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long the standby's node may take to renew the lease once.
 const WITNESS_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -35,15 +38,41 @@ pub(super) async fn keep_renewed(context: &StandbyContext<'_>) {
 async fn renew(context: &StandbyContext<'_>) -> Result<Option<Challenge>> {
     let control = context.control;
     let primary = control.node(context.standby.primary.as_str())?;
-    // This read begins after the challenge, and is confirmed by a quorum. So every renewal counts from a time before
-    // the failover began, however long this manager is paused afterwards.
-    let may_grant = async {
-        control.catch_up_for_read().await == ReadFreshness::Current
-            && control.standby(context.id()).is_some_and(|standby| standby.may_renew_lease())
-    };
+    let lease = (context.id(), Grantor::Leader);
+    let may_grant = |challenge| may_grant(context, challenge);
     let holder = Holder { node: &primary.id, address: &primary.status.address };
-    let renewed = renewal::renew(context.identity, holder, (context.id(), Grantor::Leader), may_grant).await;
+    let mut direct = Box::pin(renewal::renew(context.identity, holder, lease, may_grant));
+    let tunnel = async { control.open_tunnel_to_lease_process(&primary).await.map_err(io::Error::other) };
+    let mut tunnelled = Box::pin(renewal::renew_through(tunnel, lease, may_grant));
+    let renewed = match timeout(TUNNEL_DELAY, &mut direct).await {
+        Ok(Ok(challenge)) => Ok(challenge),
+        Ok(Err(error)) => tunnelled.await.or(Err(error)),
+        Err(_slow) => tokio::select! {
+            renewed = &mut direct => match renewed {
+                Err(error) => tunnelled.await.or(Err(error)),
+                renewed => renewed,
+            },
+            renewed = &mut tunnelled => if renewed.is_ok() { renewed } else { direct.await },
+        },
+    };
     renewed.map_err(|error| unreachable_error(context, "the leader", &format!(" ({error})")))
+}
+
+/// This read begins after the challenge, and is confirmed by a quorum. So every renewal counts from a time before the
+/// failover began, however long this manager is paused afterwards.
+async fn may_grant(context: &StandbyContext<'_>, challenge: Challenge) -> bool {
+    let control = context.control;
+    control.catch_up_for_read().await == ReadFreshness::Current
+        && control.standby(context.id()).is_some_and(|standby| {
+            standby.may_renew_lease() && (challenge.is_valid || control.are_volumes_confirmed(&standby))
+        })
+}
+
+/// Waits until the store cannot be an old one that has missed a failover. The witness renews on any terms that it gets.
+async fn wait_until_volumes_are_confirmed(context: &StandbyContext<'_>) {
+    while !context.control.are_volumes_confirmed(context.standby) {
+        sleep(WITNESS_POLL_INTERVAL).await;
+    }
 }
 
 fn unreachable_error(context: &StandbyContext<'_>, grantor: &str, detail: &str) -> Error {
@@ -55,6 +84,7 @@ fn unreachable_error(context: &StandbyContext<'_>, grantor: &str, detail: &str) 
 
 /// Enforces the lease only after both renewals have been seen to arrive, so that a closed port freezes no task.
 pub(super) async fn set_up(context: &StandbyContext<'_>) {
+    wait_until_volumes_are_confirmed(context).await;
     let enforced = async {
         set_holder_terms(context, false).await?;
         renew(context).await?;
@@ -67,13 +97,14 @@ pub(super) async fn set_up(context: &StandbyContext<'_>) {
 
 pub(super) async fn keep_checked(context: &StandbyContext<'_>) {
     sleep(CHECK_INTERVAL).await;
+    wait_until_volumes_are_confirmed(context).await;
     let checked = async {
         let renewed = renew(context).await;
         if renewed.is_err() && set_witness_terms(context).await.is_ok_and(|witness| witness.remaining_ms == 0) {
             let grantors = "its task is frozen, because the standby's node cannot renew the lease, and the leader";
             return Err(unreachable_error(context, grantors, ""));
         }
-        if renewed? != Some(Challenge { epoch: context.standby.epoch, is_enforced: true }) {
+        if !renewed?.is_some_and(|held| held.epoch == context.standby.epoch && held.is_enforced) {
             return Err(Error::conflict("the node has lost the terms of its lease"));
         }
         require_witness_renews(context).await
@@ -119,6 +150,7 @@ async fn remove_lease(context: &StandbyContext<'_>, node: &NodeId) -> Result<()>
 
 /// Keeps the time up to which the task of an unreachable node can write current.
 pub(super) async fn keep_observed(context: &StandbyContext<'_>) {
+    wait_until_volumes_are_confirmed(context).await;
     if let Err(error) = observe_lease(context).await {
         tracing::debug!(%error, "cannot ask a standby's node about the lease");
     }
@@ -127,11 +159,13 @@ pub(super) async fn keep_observed(context: &StandbyContext<'_>) {
 
 /// Returns how much longer the task may run on the renewals of the standby's node, and stores when that ends.
 pub(super) async fn observe_lease(context: &StandbyContext<'_>) -> Result<Duration> {
-    let remaining = Duration::from_millis(set_witness_terms(context).await?.remaining_ms);
+    let witness = set_witness_terms(context).await?;
+    let remaining = Duration::from_millis(witness.remaining_ms);
     let ends_at = skep_os::now().saturating_add(remaining);
     // Small steps are not worth a write each.
     let is_later = |standby: &Standby| ends_at.duration_since(standby.runs_until) >= RETRY_DELAY;
-    if !remaining.is_zero() && context.control.standby(context.id()).is_some_and(|standby| is_later(&standby)) {
+    // A witness that has just started assumes a renewal, although the task may have stopped long ago.
+    if witness.is_renewing && context.control.standby(context.id()).is_some_and(|standby| is_later(&standby)) {
         context.update(|standby| standby.runs_until = ends_at).await?;
     }
     Ok(remaining)
