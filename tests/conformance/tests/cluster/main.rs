@@ -46,6 +46,7 @@ mod responses;
 mod roles;
 mod security;
 mod shutdown;
+mod snapshots;
 mod standbys;
 mod storm;
 mod swarm;
@@ -120,8 +121,12 @@ const LONG: &[&str] = &[
     "power_cuts_of_the_only_manager_lose_no_write",
     "rolling_updates_fail_no_request",
     "sixty_replicas_come_and_go",
+    "snapshot_of_a_worker_is_refused_while_the_original_runs",
+    "snapshot_of_the_only_manager_leads_its_workers_again",
     "standby_fails_over_through_faults",
     "standby_has_a_restore_when_it_ends",
+    "standby_lease_is_not_renewed_by_a_restored_manager",
+    "standby_lease_outlives_a_closed_port_and_hung_processes",
     "standby_lease_outlives_daemons",
     "standby_leaves_the_disk_to_the_application",
     "standby_through_the_leader_and_beside_mistakes",
@@ -158,6 +163,7 @@ fn main() {
         versions::SCENARIOS,
         upgrade::SCENARIOS,
         standbys::SCENARIOS,
+        snapshots::SCENARIOS,
         alerts::SCENARIOS,
         access::SCENARIOS,
         autoscaling::SCENARIOS,

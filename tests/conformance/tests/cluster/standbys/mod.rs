@@ -29,6 +29,18 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "standby_lease_outlives_a_closed_port_and_hung_processes",
+        options: || Options::for_test(3),
+        run: |lab| leases::outlives_a_closed_port_and_hung_processes(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "standby_lease_is_not_renewed_by_a_restored_manager",
+        options: || Options::for_test(3),
+        run: |lab| leases::is_not_renewed_by_a_restored_manager(lab),
+        every_client: false,
+    },
+    Scenario {
         name: "standby_fails_over_after_a_partition",
         options: || Options::for_test(3),
         run: |lab| databases::after_a_partition(lab),
