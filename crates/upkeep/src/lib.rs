@@ -160,6 +160,12 @@ fn status_keys_for_job_errors(job: &UpkeepJob) -> Vec<String> {
 /// Runs a job inside a span that names it.
 #[tracing::instrument(name = "upkeep", level = "debug", skip(context, identity))]
 async fn run_job_in_span(context: Arc<JobContext>, identity: Identity, job: UpkeepJob) {
+    // These jobs replace or remove data, which the store of a restored manager must not decide.
+    if matches!(job, UpkeepJob::Backups(_) | UpkeepJob::SwarmBackups | UpkeepJob::Move(..)) {
+        while !context.control.has_heard_all_nodes() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
     tracing::debug!("job started");
     run_job(context, identity, job).await;
     tracing::debug!("job finished");

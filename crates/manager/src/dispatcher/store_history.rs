@@ -3,6 +3,7 @@
 
 use super::{DispatcherInner, heartbeat};
 use crate::raft::commit_as_leader;
+use skep_cluster::swarm_backup_plan::pause_backups;
 use skep_cluster::volumes::disk_restore::{generation, record_restore, record_unknown_host};
 use skep_model::feature_level::FeatureLevel;
 use skep_model::id::NodeId;
@@ -83,12 +84,13 @@ async fn continue_after_restore(inner: &DispatcherInner, term: &mut Term, hostna
              skep swarm init --force-new-cluster on one"
         )));
     }
+    commit_as_leader(replicator, |store, _, _| Ok(((), pause_backups(store)))).await?;
     commit_as_leader(replicator, |store, now, _| Ok(((), record_restore(store, seen, now)))).await?;
     term.restores += 1;
     tracing::warn!(
         node = hostname,
         "the store is older than what a node has seen, as after a restore from a disk snapshot: later changes are \
-         lost, and volumes of which there may be a newer copy wait: see skep service why"
+         lost, backups are paused, and volumes of which there may be a newer copy wait: see skep service why"
     );
     inner.sessions.end_all_streams();
     Ok(())
