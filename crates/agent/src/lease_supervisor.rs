@@ -191,7 +191,7 @@ impl LeaseSupervisor {
 
 /// Describes a container to the lease process. Returns `None` unless it belongs to a task and has named volumes.
 pub(crate) fn describe_task_container(info: &ContainerInfo, handles: ContainerHandles) -> Option<TaskContainer> {
-    let ContainerHandles { pid, freezer_dir, snapshot_marker } = handles;
+    let ContainerHandles { pid, start_ticks, freezer_dir, snapshot_marker } = handles;
     let volumes: BTreeSet<String> =
         info.mounts.iter().map(|mount| mount.name.clone()).filter(|name| !name.is_empty()).collect();
     let name = info.name.trim_start_matches('/').to_owned();
@@ -200,6 +200,7 @@ pub(crate) fn describe_task_container(info: &ContainerInfo, handles: ContainerHa
         name,
         volumes,
         pid,
+        start_ticks,
         freezer_dir,
         snapshot_marker,
     })

@@ -3,10 +3,9 @@
 use crate::control::TaskContainer;
 use serde::{Deserialize, Serialize};
 use skep_cgroup::Freezer;
-use skep_netd::kernel::netns::NetworkNamespace;
+use skep_netd::kernel::netns::{ContainerNamespace, NetworkNamespace};
 use skep_netd::kernel::traffic_gate::{open_gate_for, remove_gate};
 use std::io;
-use std::path::Path;
 use std::time::Duration;
 
 /// If the gate took longer than this to open, it would close too late, so it is set again.
@@ -16,7 +15,7 @@ const GATE_DELAY_MAX: Duration = Duration::from_millis(250);
 #[serde(default)]
 pub(crate) struct Confinement {
     pub(crate) container: TaskContainer,
-    /// Tells the container's network namespace from that of a later process with the same id.
+    /// Recognises the namespace of a container that was admitted without its start time, by a version before 0.5.
     namespace_inode: u64,
     /// When the gate closes; `None` until it is installed.
     gate_until: Option<Duration>,
@@ -29,8 +28,9 @@ pub(crate) fn now() -> Duration {
     nix::time::clock_gettime(nix::time::ClockId::CLOCK_BOOTTIME).expect("every supported kernel has this clock").into()
 }
 
-fn open_namespace(pid: u32) -> io::Result<Option<NetworkNamespace>> {
-    NetworkNamespace::open(Path::new(&format!("/proc/{pid}/ns/net")))
+fn open_namespace(container: &TaskContainer) -> io::Result<Option<NetworkNamespace>> {
+    let path = format!("/proc/{}/ns/net", container.pid).into();
+    ContainerNamespace { path, start_ticks: container.start_ticks }.open()
 }
 
 /// The container's cgroup does not exist before its start and after its end.
@@ -43,14 +43,14 @@ fn ignore_missing<T: Default>(result: io::Result<T>) -> io::Result<T> {
 
 impl Confinement {
     pub(crate) fn new(container: TaskContainer) -> io::Result<Self> {
-        let namespace = open_namespace(container.pid)?;
+        let namespace = open_namespace(&container)?;
         let namespace = namespace.ok_or_else(|| io::Error::other("it has ended, or uses the host's network"))?;
         Ok(Self { container, namespace_inode: namespace.inode()?, gate_until: None, has_frozen: false })
     }
 
     /// Returns the container's network namespace, or `None` if the container has ended.
     pub(crate) fn namespace(&self) -> io::Result<Option<NetworkNamespace>> {
-        let Some(namespace) = open_namespace(self.container.pid)? else { return Ok(None) };
+        let Some(namespace) = open_namespace(&self.container)? else { return Ok(None) };
         Ok((namespace.inode()? == self.namespace_inode).then_some(namespace))
     }
 

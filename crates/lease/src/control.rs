@@ -87,6 +87,8 @@ pub struct TaskContainer {
     pub volumes: BTreeSet<String>,
     /// A process that is in the container's network namespace for as long as the container runs.
     pub pid: u32,
+    /// That process's start time in clock ticks since the boot. It is 0 from a daemon before 0.5.
+    pub start_ticks: u64,
     pub freezer_dir: PathBuf,
     /// While this file exists, the engine needs the container frozen.
     pub snapshot_marker: PathBuf,

@@ -49,7 +49,7 @@ impl Engine {
     ) -> T {
         let _lock = self.volumes.locks.acquire(VolumeLockPurpose::Mirror, volumes.clone()).await;
         let with_handles = |info: Arc<ContainerInfo>| {
-            let handles = self.containers.container_handles(&info, info.state.pid);
+            let handles = self.containers.handles_of_running_container(&info);
             (info, handles)
         };
         work(self.running_containers_with_volumes(volumes).into_iter().map(with_handles).collect()).await

@@ -203,7 +203,7 @@ impl ContainerLifecycle {
             .connect_container(info, plan, starting.pid, starting.start_ticks)
             .await
             .map_err(start_error_to_exit_record)?;
-        self.ask_start_guard(info, starting.pid).await.map_err(start_error_to_exit_record)?;
+        self.ask_start_guard(info, &starting).await.map_err(start_error_to_exit_record)?;
         attach_waiting_clients(container, run_dir).await.map_err(start_error_to_exit_record)?;
         match starting.start_process(run_dir).await.map_err(start_error_to_exit_record)? {
             StartOutcome::Started(started) => Ok(started),

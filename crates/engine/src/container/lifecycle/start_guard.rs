@@ -1,6 +1,7 @@
 //! Lets another component confine a container before its process starts, and freeze it without the engine.
 
 use super::ContainerLifecycle;
+use crate::container::shim_client::{ShimAwaitingStart, read_main_pid_and_start_time};
 use crate::mutex::lock_ignoring_poison;
 use async_trait::async_trait;
 use skep_cgroup::Freezer;
@@ -15,6 +16,8 @@ use std::sync::Weak;
 pub struct ContainerHandles {
     /// A process that is in the container's network namespace for as long as the container runs.
     pub pid: u32,
+    /// That process's start time in clock ticks since the boot.
+    pub start_ticks: u64,
     pub freezer_dir: PathBuf,
     /// This file exists while the engine needs the container frozen for a snapshot. The engine creates it first, and
     /// then refuses the snapshot if the container is frozen already.
@@ -33,17 +36,23 @@ impl ContainerLifecycle {
         *lock_ignoring_poison(&self.start_guard) = Some(guard);
     }
 
-    pub(super) async fn ask_start_guard(&self, info: &ContainerInfo, shim_pid: u32) -> Result<()> {
+    pub(super) async fn ask_start_guard(&self, info: &ContainerInfo, shim: &ShimAwaitingStart) -> Result<()> {
         let guard = lock_ignoring_poison(&self.start_guard).as_ref().and_then(Weak::upgrade);
         match guard {
-            Some(guard) => guard.admit(info, self.container_handles(info, shim_pid)).await,
+            Some(guard) => guard.admit(info, self.container_handles(info, shim.pid, shim.start_ticks)).await,
             None => Ok(()),
         }
     }
 
-    pub(crate) fn container_handles(&self, info: &ContainerInfo, pid: u32) -> ContainerHandles {
+    pub(crate) fn handles_of_running_container(&self, info: &ContainerInfo) -> ContainerHandles {
+        // No process has the start time `MAX`, so a container that has ended cannot be taken for another.
+        let started = read_main_pid_and_start_time(&self.paths.container_run_dir(&info.id), info);
+        self.container_handles(info, info.state.pid, started.map_or(u64::MAX, |started| started.pid_start_ticks))
+    }
+
+    fn container_handles(&self, info: &ContainerInfo, pid: u32, start_ticks: u64) -> ContainerHandles {
         let snapshot_marker = self.backup_pause_marker_dir().join(info.id.as_str());
-        ContainerHandles { pid, freezer_dir: self.freezer_dir(info), snapshot_marker }
+        ContainerHandles { pid, start_ticks, freezer_dir: self.freezer_dir(info), snapshot_marker }
     }
 
     pub(super) fn freezer_dir(&self, info: &ContainerInfo) -> PathBuf {
