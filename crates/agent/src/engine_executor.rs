@@ -93,7 +93,7 @@ impl EngineExecutor {
         let leases = Arc::new(LeaseSupervisor::new(lease_command, identity.clone(), address));
         self.engine.set_container_start_guard(Arc::<LeaseSupervisor>::downgrade(&leases));
         let sharing = ImageSharing::start(self.engine.clone(), identity, address, leases);
-        let standbys = StandbyHost::new(self.engine.clone(), Arc::clone(&sharing));
+        let standbys = StandbyHost::new(self.engine.clone(), Arc::clone(&sharing), self.node.clone());
         self.images.sharing = Some(sharing);
         (Self { description: Some(description), ..self }, standbys)
     }
