@@ -34,7 +34,32 @@ pub struct Standby {
     pub unwanted_since: Timestamp,
     /// The end of the lease, as last seen while the primary node was unreachable. Its task may write until then.
     pub runs_until: Timestamp,
+    /// A complete copy on another node. It can take over until `node` has stored its next snapshot.
+    #[stored(sparse)]
+    pub previous: Option<PreviousCopy>,
+    /// Why nodes would reject the tasks, such as for a missing bind mount source, by the node's id.
+    #[stored(sparse)]
+    pub rejections: BTreeMap<String, String>,
+    /// Whether `node` is still fetching the tasks' images.
+    #[stored(sparse)]
+    pub awaits_image: bool,
     pub unknown: UnknownFields,
+}
+
+/// A standby's copy on a node that kept it earlier. That node is not the witness of the lease.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
+pub struct PreviousCopy {
+    pub node: NodeId,
+    pub snapshot: StandbySnapshot,
+    pub unknown: UnknownFields,
+}
+
+/// What the leader does next in a failover.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FailoverStep {
+    /// Fences the witness and promotes the copy. This is repeated after every error.
+    Execute,
+    Cancel,
 }
 
 /// One completed update of a standby.
@@ -99,6 +124,38 @@ impl Standby {
     /// Whether the leader may renew the lease. It must have read `self` after it received the holder's challenge.
     pub fn may_renew_lease(&self) -> bool {
         self.lease != LeaseState::Absent && self.failover.is_none()
+    }
+
+    /// Returns the next step of the failover in progress. Only the primary node's return cancels one: a cancellation
+    /// begins an epoch that this node must confirm, so without it no second failover could be automatic.
+    pub fn failover_step(&self, is_primary_ready: bool) -> Option<FailoverStep> {
+        self.failover.map(|_| if is_primary_ready { FailoverStep::Cancel } else { FailoverStep::Execute })
+    }
+
+    /// Gives the standby to another node. The newest complete copy stays usable.
+    pub fn change_node(&mut self, node: NodeId) {
+        let left = std::mem::replace(&mut self.node, node);
+        let left = self.snapshot.take().map(|snapshot| PreviousCopy { node: left, snapshot, ..Default::default() });
+        self.snapshot = self.previous.take_if(|previous| previous.node == self.node).map(|previous| previous.snapshot);
+        let others = self.previous.take().into_iter().chain(left);
+        let newest = others.max_by_key(|copy| copy.snapshot.taken_at);
+        self.previous =
+            newest.filter(|copy| self.snapshot.as_ref().is_none_or(|own| own.taken_at < copy.snapshot.taken_at));
+        self.errors.clear();
+        self.awaits_image = false;
+        self.begin_epoch();
+    }
+
+    /// Records a complete copy that was found on a node other than the standby's.
+    pub fn adopt_copy(&mut self, node: NodeId, taken_at: Timestamp) {
+        let snapshot = StandbySnapshot { taken_at, ..StandbySnapshot::default() };
+        self.previous = Some(PreviousCopy { node, snapshot, ..PreviousCopy::default() });
+    }
+
+    /// Records that the standby's node has stored a snapshot, which supersedes every other copy.
+    pub fn record_round(&mut self, snapshot: StandbySnapshot) {
+        self.snapshot = Some(snapshot);
+        self.previous = None;
     }
 
     /// Ends a failover without a switch to the standby. The new epoch lets the standby's node renew the lease again.

@@ -104,6 +104,10 @@ pub struct Volume {
     pub backed_up_at: Timestamp,
     #[stored(sparse)]
     pub last_failover: Option<CompletedFailover>,
+    /// The copies that moves have made from each other, oldest first. If the last one is `copy`, that has all the data
+    /// of the others, which does not hold for every copy in `superseded`.
+    #[stored(sparse)]
+    pub moved: Vec<Timestamp>,
     pub unknown: UnknownFields,
 }
 

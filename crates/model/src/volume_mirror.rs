@@ -31,6 +31,8 @@ pub struct SnapshotRequest {
     pub mode: SnapshotMode,
     /// Whether the volumes are about to leave the node, which is refused if a standalone container uses one.
     pub is_for_move: bool,
+    /// The node that will receive the snapshot.
+    pub target: NodeId,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -41,6 +43,9 @@ pub struct SnapshotResponse {
     /// The time from the request until the instant that the snapshot shows.
     pub delay_ms: u64,
     pub pause_ms: u64,
+    /// The last round of this mirror that the source's disk knows of, if any. If the target has a later one, that disk
+    /// was restored from an older copy.
+    pub last_sent_at: Timestamp,
 }
 
 /// Tells one node of a mirror to send or receive a round.
@@ -63,6 +68,49 @@ pub struct MirrorStatus {
     pub taken_at: Timestamp,
     /// The id of the promotion that has begun to turn the mirror into volumes, if any. No round is accepted afterwards.
     pub promotion: String,
+    /// Sent on request, by nodes of level 0.5 and later.
+    pub content: Option<MirrorContent>,
+}
+
+/// What the last round of a mirror holds.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MirrorContent {
+    /// The copies on the source that the round shows.
+    pub volumes: VolumeCopies,
+    /// Whether the round shows them at one instant, so that volumes can be made from it.
+    pub is_complete: bool,
+    /// Whether volumes have been made from all of it.
+    pub is_promoted: bool,
+}
+
+/// A volume that justifies the deletion of another copy, once its node has confirmed it.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NewerCopy {
+    pub node: NodeId,
+    pub name: String,
+    /// The creation time that identifies the copy; unset on a node of version 0.3.
+    pub created: Timestamp,
+    /// If set, the node's disk must know of the mirror's round of this time, or else it is the older copy.
+    pub sent_since: Timestamp,
+}
+
+/// Asks a node whether it has a copy that is newer than the mirror on `target`. The response is a boolean.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ConfirmationRequest {
+    pub copy: NewerCopy,
+    pub target: NodeId,
+}
+
+/// A node's response to the question whether it could run a task.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TaskCheck {
+    /// Why the node would reject the task.
+    pub rejection: Option<String>,
+    pub lacks_image: bool,
 }
 
 /// Tells a node to turn its mirror into volumes.
