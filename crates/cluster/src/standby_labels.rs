@@ -19,12 +19,21 @@ const MAX_AGE_DEFAULT: Duration = Duration::from_secs(300);
 const DETECTION_ALLOWANCE: Duration = Duration::from_secs(20);
 
 /// A service's settings for its standby.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StandbyPolicy {
     /// The desired time between two snapshots.
     pub interval: Duration,
     /// If failover is automatic, the greatest age that the standby may have when the loss of the node is noticed.
     pub automatic_max_age: Option<Duration>,
+}
+
+impl StandbyPolicy {
+    /// Returns the longest interval that slow pauses may cause. A standby that has missed one update is then still
+    /// young enough for an automatic failover.
+    pub fn interval_max(&self) -> Duration {
+        let half_of = |max_age: Duration| max_age.saturating_sub(DETECTION_ALLOWANCE) / 2;
+        self.automatic_max_age.map_or(Duration::MAX, half_of).max(self.interval)
+    }
 }
 
 /// Parses a service's standby settings, or returns `None` if it has no standby.

@@ -1,18 +1,27 @@
 //! Queries on standbys, shared by the planner, the edits and the leader's background jobs.
 
+mod deletion_proofs;
+mod old_copies;
+mod risks;
+
+use crate::plan::{node_display_name, task_rejection_on_standby_node};
 use crate::standby_labels::{FAILOVER, STANDBY};
 pub use crate::standby_labels::{StandbyPolicy, parse_standby_policy};
 use crate::store::Store;
 use crate::unfinished_restore;
 use crate::volumes::{
-    VolumeAvailability, find_volume_move, has_volume_affinity, pending_volume_stale_flag_updates, service_has_slot,
-    slots_mounting_volume, spec_has_volume_affinity, volume_availability,
+    VolumeAvailability, find_volume_move, has_volume_affinity, service_has_slot, slots_mounting_volume,
+    spec_has_volume_affinity, volume_availability,
 };
+pub use deletion_proofs::{MirrorFate, decide_mirror_fate, find_copy_kept_by_move, unused_mirrors};
+pub use old_copies::is_old_copy;
+pub use risks::standby_risks;
+pub(crate) use risks::{is_needed_for_quorum, slow_interval_risk};
 use skep_model::Timestamp;
 use skep_model::id::NodeId;
 use skep_model::node::{Node, NodeState};
 use skep_model::service::{Service, ServiceSpec};
-use skep_model::standby::{LeaseState, Standby};
+use skep_model::standby::{LeaseState, Standby, StandbySnapshot};
 use skep_model::task::{Task, TaskState};
 use skep_model::volume::{Volume, VolumeMove, VolumeMovePhase};
 use skep_model::volume_mounts::SlotVolumeMounts;
@@ -20,6 +29,11 @@ use skep_units::duration::format_go_duration;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// The key in [`Standby::errors`] of the job that brings the images to the standby's node.
+pub const IMAGES_JOB: &str = "fetching the image";
+/// The key in [`Standby::errors`] of a failover's last attempt.
+pub const FAILOVER_JOB: &str = "the failover";
 
 /// Checks that a service's volumes can have the standby that its labels ask for.
 pub(crate) fn validate_standby_settings(store: &Store, spec: &ServiceSpec) -> Result<(), String> {
@@ -70,9 +84,13 @@ pub fn find_standby_on_node<'a>(
     volumes: &BTreeSet<String>,
     node: &NodeId,
 ) -> Option<&'a Arc<Standby>> {
-    store
-        .standbys()
-        .find(|standby| standby.primary == *primary && standby.node == *node && standby.volumes.keys().eq(volumes))
+    let mut standbys = store.standbys().filter(|standby| standby.primary == *primary && standby.node == *node);
+    standbys.find(|standby| standby.volumes.keys().eq(volumes) && !is_replaced(store, standby))
+}
+
+/// Whether services use other copies of all of a standby's volumes now, or the volumes were removed.
+pub fn is_replaced(store: &Store, standby: &Standby) -> bool {
+    standby_records(store, standby).is_empty()
 }
 
 /// Lists the services that use a standby's volumes, whether or not they ask for the standby.
@@ -148,20 +166,6 @@ pub fn is_primary_stopped(store: &Store, standby: &Standby) -> bool {
         && !store.tasks_of_node(standby.primary.as_str()).any(is_started)
 }
 
-/// Whether a standby whose volumes were abandoned or restored may be the newest copy of them that is left.
-pub fn must_be_kept_aside(store: &Store, standby: &Standby) -> bool {
-    let has_volumes = |primary: &Arc<Node>| {
-        let has_copy = |(name, created): (&String, &Timestamp)| {
-            primary.copies.get(name).is_some_and(|copy| copy.created == *created)
-        };
-        primary.status.state == NodeState::Ready && standby.volumes.iter().all(has_copy)
-    };
-    standby.snapshot.is_some()
-        && !standby.unwanted_since.is_set()
-        && store.node(standby.node.as_str()).is_some()
-        && !store.node(standby.primary.as_str()).is_some_and(has_volumes)
-}
-
 fn ready_node<'a>(store: &'a Store, id: &NodeId) -> Option<&'a Arc<Node>> {
     store.node(id.as_str()).filter(|node| node.status.state == NodeState::Ready)
 }
@@ -196,9 +200,33 @@ pub fn lost_time(store: &Store, standby: &Standby, snapshot_at: Timestamp, now: 
     down.map_or(now, |node| node.status.since.max(standby.runs_until.min(now))).duration_since(snapshot_at)
 }
 
+/// Returns the copy that a failover would use, with its node: the newest complete one, on a node that is not down if
+/// there is such a copy.
+pub fn failover_copy<'a>(store: &'a Store, standby: &'a Standby) -> Option<(&'a Arc<Node>, &'a StandbySnapshot)> {
+    let current = store.node(standby.node.as_str()).zip(standby.snapshot.as_ref());
+    let copies = previous_copy(store, standby).into_iter().chain(current);
+    copies.max_by_key(|(node, snapshot)| (node.status.state != NodeState::Down, snapshot.taken_at))
+}
+
+/// Returns a standby's previous copy, if its node still has it.
+pub(crate) fn previous_copy<'a>(
+    store: &'a Store,
+    standby: &'a Standby,
+) -> Option<(&'a Arc<Node>, &'a StandbySnapshot)> {
+    let previous = standby.previous.as_ref()?;
+    let node = store.node(previous.node.as_str()).filter(|node| node.mirrors.contains(standby.id.as_str()))?;
+    Some((node, &previous.snapshot))
+}
+
+/// Whether a failover would use the previous copy, while the witness of the lease is away and cannot be fenced.
+pub fn is_witness_away(store: &Store, standby: &Standby) -> bool {
+    failover_copy(store, standby).is_some_and(|(node, _)| node.id != standby.node)
+        && ready_node(store, &standby.node).is_none()
+}
+
 /// Explains why a standby cannot replace its volumes, even at a user's request.
 pub fn failover_obstacle(store: &Store, standby: &Standby) -> Option<String> {
-    let Some(node) = store.node(standby.node.as_str()).filter(|_| standby.snapshot.is_some()) else {
+    let Some((node, _)) = failover_copy(store, standby) else {
         return Some("it has no complete standby".into());
     };
     let host = &node.description.hostname;
@@ -213,6 +241,37 @@ pub fn failover_obstacle(store: &Store, standby: &Standby) -> Option<String> {
     }
     let taken = store.volumes_of_node(node.id.as_str()).find(|record| standby.volumes.contains_key(&record.name));
     taken.map(|record| format!("node {host} has its own volume {}, which {} uses", record.name, record.last_user))
+}
+
+/// Explains why the tasks would not start after a failover.
+pub fn run_obstacle(store: &Store, standby: &Standby) -> Option<String> {
+    let (node, _) = failover_copy(store, standby)?;
+    let image_error = standby.errors.get(IMAGES_JOB).filter(|_| node.id == standby.node);
+    let lacks_image = |error| format!("node {} lacks the image: {error}", node_display_name(node));
+    task_rejection_on_standby_node(store, standby, node).or_else(|| image_error.map(lacks_image))
+}
+
+/// Explains why the loss of the primary node would cause no automatic failover, although that is wanted.
+pub fn automatic_failover_obstacle(store: &Store, standby: &Standby, now: Timestamp) -> Option<String> {
+    let max_age = standby_policy(store, standby)?.automatic_max_age?;
+    if let Some(reason) = failover_obstacle(store, standby) {
+        return Some(reason);
+    }
+    let lost = lost_time(store, standby, failover_copy(store, standby)?.1.taken_at, now);
+    if standby.lease != LeaseState::Enforced {
+        return Some("the node had no lease on the present terms, so its task may still run".into());
+    }
+    if is_witness_away(store, standby) {
+        let witness = store.node(standby.node.as_str()).map_or(standby.node.as_str(), |node| node_display_name(node));
+        return Some(format!(
+            "node {witness} is not connected and may still renew the lease, so the task may still run"
+        ));
+    }
+    if lost > max_age {
+        let age = format_seconds(lost);
+        return Some(format!("the standby was {age} old, and failover-max-age is {}", format_seconds(max_age)));
+    }
+    run_obstacle(store, standby)
 }
 
 /// Whether the swarm fails over by itself.
@@ -231,49 +290,17 @@ pub fn decide_automatic_failover(store: &Store, standby: &Standby, now: Timestam
     if !is_down || standby.failover.is_some() || standby_tasks(store, standby).is_empty() {
         return AutomaticFailover::NotNeeded;
     }
-    let Some(max_age) = standby_policy(store, standby).and_then(|policy| policy.automatic_max_age) else {
+    if standby_policy(store, standby).is_none_or(|policy| policy.automatic_max_age.is_none()) {
         return AutomaticFailover::NotNeeded;
-    };
-    let snapshot_at = standby.snapshot.as_ref().map_or(Timestamp::NEVER, |snapshot| snapshot.taken_at);
-    let lost = lost_time(store, standby, snapshot_at, now);
-    AutomaticFailover::Refused(match failover_obstacle(store, standby) {
-        Some(reason) => reason,
-        None if standby.lease != LeaseState::Enforced => "the node had no lease, so its task may still run".into(),
-        None if primary.is_some_and(|node| node.description.shutting_down) => {
-            "the node was shut down cleanly, and has all data when it returns".into()
-        }
-        None if lost > max_age => {
-            format!("the standby was {} old, and failover-max-age is {}", format_seconds(lost), format_seconds(max_age))
-        }
-        None => return AutomaticFailover::Allowed,
-    })
+    }
+    if primary.is_some_and(|node| node.description.shutting_down) && failover_obstacle(store, standby).is_none() {
+        return AutomaticFailover::Refused("the node was shut down cleanly, and has all data when it returns".into());
+    }
+    automatic_failover_obstacle(store, standby, now).map_or(AutomaticFailover::Allowed, AutomaticFailover::Refused)
 }
 
 /// Formats a duration such as `1m5s`, rounded up to whole seconds.
 pub fn format_seconds(duration: Duration) -> String {
     let seconds = duration.as_secs().saturating_add(u64::from(duration.subsec_nanos() > 0));
     format_go_duration(i64::try_from(seconds).unwrap_or(i64::MAX).saturating_mul(1_000_000_000))
-}
-
-/// Lists the mirrors and leases that connected nodes keep although no standby or move needs them there.
-pub fn unused_mirrors(store: &Store) -> Vec<(NodeId, String)> {
-    let is_used = |node: &Node, id: &str| {
-        let mut moves = store.nodes().flat_map(|source| &source.moves);
-        // A standby without a node in the swarm may find its mirror on a node that has joined again.
-        store.standby(id).is_some_and(|standby| {
-            standby.primary == node.id
-                || standby.node == node.id
-                || (!standby.node.is_empty() && store.node(standby.node.as_str()).is_none())
-        }) || moves.any(|moving| moving.id == id && is_copying(moving))
-    };
-    let mut unused = Vec::new();
-    for node in store.nodes().filter(|node| node.status.state == NodeState::Ready) {
-        unused.extend(node.mirrors.iter().filter(|id| !is_used(node, id)).map(|id| (node.id.clone(), id.clone())));
-    }
-    if !unused.is_empty() {
-        // Until a superseded copy is marked as stale, only its expired lease keeps a late task from starting on it.
-        let marks = pending_volume_stale_flag_updates(store);
-        unused.retain(|(node, _)| marks.iter().all(|mark| mark.node != *node));
-    }
-    unused
 }

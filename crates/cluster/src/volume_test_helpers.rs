@@ -53,6 +53,7 @@ impl TestCluster {
         let mut report = NodeImagesAndVolumes {
             copies: known.copies.clone(),
             volume_space_bytes: known.volume_space_bytes,
+            mirrors: known.mirrors.clone(),
             ..NodeImagesAndVolumes::default()
         };
         change(&mut report);

@@ -33,6 +33,7 @@ pub enum AlertKind {
     BackupFailed,
     BackupOverdue,
     StandbyUnusable,
+    StandbySlow,
     Failover,
     Certificate,
 }
@@ -51,6 +52,7 @@ impl AlertKind {
             Self::BackupFailed => "backup-failed",
             Self::BackupOverdue => "backup-overdue",
             Self::StandbyUnusable => "standby-unusable",
+            Self::StandbySlow => "standby-slow",
             Self::Failover => "failover",
             Self::Certificate => "certificate",
         }

@@ -4,7 +4,9 @@ use super::services::subject;
 use super::{Alert, AlertKind, Observation, format_time};
 use crate::plan::standby_node_problem;
 use crate::service_label_parsing::parse_backup_plan;
-use crate::standbys::{format_seconds, is_primary_lost, standby_records};
+use crate::standbys::{
+    failover_copy, format_seconds, is_primary_lost, slow_interval_risk, standby_policy, standby_records,
+};
 use crate::store::Store;
 use crate::volume_backup_plan::{CHECK_TOPIC, DESTINATION_TOPIC, FAILURE_TOPIC};
 use skep_model::Timestamp;
@@ -22,6 +24,7 @@ const LATENESS_MAX: Duration = Duration::from_secs(6 * 3600);
 const MISSED_UPDATES_MAX: u32 = 3;
 const LAG_MARGIN: Duration = Duration::from_secs(60);
 const STANDBY_PROBLEM_DELAY: Duration = Duration::from_secs(300);
+const SLOW_STANDBY_DELAY: Duration = Duration::from_secs(60);
 const FAILOVER_LISTED_FOR: Duration = Duration::from_secs(24 * 3600);
 
 pub(super) fn observe_backups(service: &Service, now: Timestamp, found: &mut Observation) {
@@ -56,6 +59,11 @@ pub(super) fn observe_standbys(store: &Store, now: Timestamp, found: &mut Observ
         let Some(record) = standby_records(store, standby).into_iter().next() else { continue };
         let subject = replica_subject(record);
         let is_in_trouble = standby.failover.is_some() || is_primary_lost(store, standby);
+        if let Some(cause) = slow_interval_risk(store, standby).filter(|_| !is_in_trouble) {
+            let predicate = "has a standby that is updated too rarely";
+            let alert = Alert::new(AlertKind::StandbySlow, subject.clone(), predicate, cause, why_command(record));
+            found.add(Alert { delay: SLOW_STANDBY_DELAY, ..alert });
+        }
         match standby_problem(store, standby, now).filter(|_| !is_in_trouble) {
             Some((cause, delay)) => {
                 let predicate = "has no usable standby";
@@ -87,9 +95,12 @@ pub(super) fn observe_standbys(store: &Store, now: Timestamp, found: &mut Observ
 fn standby_problem(store: &Store, standby: &Standby, now: Timestamp) -> Option<(String, Duration)> {
     let error = standby.errors.iter().next().map(|(job, error)| format!("{job} failed: {error}"));
     let problem = standby_node_problem(store, standby).or(error);
-    let lag = standby.snapshot.as_ref().and_then(|snapshot| {
-        let allowed = Duration::from_millis(snapshot.interval_ms).saturating_mul(MISSED_UPDATES_MAX);
-        Some(now.duration_since(snapshot.taken_at)).filter(|age| age.saturating_sub(LAG_MARGIN) > allowed)
+    let max_age = standby_policy(store, standby).and_then(|policy| policy.automatic_max_age).unwrap_or(Duration::MAX);
+    let lag = failover_copy(store, standby).and_then(|(node, snapshot)| {
+        let missed = Duration::from_millis(snapshot.interval_ms).saturating_mul(MISSED_UPDATES_MAX);
+        // A previous copy misses its updates for as long as the first copy to the new node takes.
+        let allowed = if node.id == standby.node { missed.saturating_add(LAG_MARGIN) } else { Duration::MAX };
+        Some(now.duration_since(snapshot.taken_at)).filter(|age| *age > allowed.min(max_age))
     });
     match lag {
         Some(age) => {

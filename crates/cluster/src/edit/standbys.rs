@@ -2,8 +2,8 @@
 
 use super::{not_found_error, precondition_error};
 use crate::standbys::{
-    AutomaticFailover, decide_automatic_failover, failover_obstacle, is_primary_lost, is_primary_ready, lost_time,
-    standby_records,
+    AutomaticFailover, decide_automatic_failover, failover_copy, failover_obstacle, is_primary_lost, is_primary_ready,
+    is_witness_away, lost_time, standby_records,
 };
 use crate::store::Store;
 use crate::store_command::{Object, ObjectKey, ObjectKind, Write};
@@ -34,13 +34,15 @@ fn find_unchanged_standby<'a>(store: &'a Store, seen: &Standby) -> Result<&'a St
     Ok(standby)
 }
 
-/// Begins a failover, which the leader then executes. Does nothing if one is in progress.
+/// Begins a failover, which the leader then executes. Does nothing if one is in progress, unless that waits
+/// for a witness that is away, and a user says that the primary node is off.
 ///
 /// # Errors
 /// The primary copy is not lost, or the standby cannot replace it.
 pub fn begin_failover(store: &Store, id: &str, cause: FailoverCause, now: Timestamp) -> Result<Vec<Write>> {
     let standby = store.standby(id).ok_or_else(|| not_found_error("standby", id))?;
-    if standby.failover.is_some() {
+    let gives_up_witness = cause == FailoverCause::Manual && is_witness_away(store, standby);
+    if standby.failover.is_some() && !gives_up_witness {
         return Ok(Vec::new());
     }
     let refusal = match cause {
@@ -59,6 +61,10 @@ pub fn begin_failover(store: &Store, id: &str, cause: FailoverCause, now: Timest
         return Err(precondition_error(format!("cannot fail over volume {names}: {reason}")));
     }
     update_standby(store, standby, &|standby| {
+        // The new epoch has no enforced lease, so this is a manual failover like any other without one.
+        if let Some(previous) = standby.previous.as_ref().filter(|_| gives_up_witness) {
+            standby.change_node(previous.node.clone());
+        }
         standby.failover = Some(cause);
         standby.errors.clear();
     })
@@ -91,7 +97,7 @@ pub fn complete_failover(
     if let Some(reason) = failover_obstacle(store, standby).or_else(|| running_task_reason(store, standby)) {
         return Err(Error::conflict(reason));
     }
-    let node = store.node(standby.node.as_str()).ok_or_else(|| not_found_error("node", standby.node.as_str()))?;
+    let (node, _) = failover_copy(store, standby).ok_or_else(|| not_found_error("node", standby.node.as_str()))?;
     let lost = lost_time(store, standby, promoted.taken_at, now);
     let key = ObjectKey::new(ObjectKind::Standby, standby.id.as_str());
     let mut writes = vec![Write::Remove { key, expected: standby.meta.version }];

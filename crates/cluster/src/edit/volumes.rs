@@ -10,7 +10,7 @@ use crate::version_compatibility;
 use crate::volumes::{
     VolumeAvailability, find_volume_move, find_volume_record_on_node, has_incoming_volume_move, has_volume_affinity,
     is_used_by_service_with_affinity, is_volume_copy_stale, node_has_current_copy, node_has_volume, set_current_copy,
-    slots_mounting_volume, task_volumes_on_node, update_record_from_node_report, volume_availability,
+    set_moved_copy, slots_mounting_volume, task_volumes_on_node, update_record_from_node_report, volume_availability,
     volumes_that_must_move_together,
 };
 use skep_model::feature_level::FeatureLevel;
@@ -194,7 +194,7 @@ fn make_moved_volume_copies_current(
     let records = store.volumes_of_node(from.id.as_str()).filter(|record| node_has_current_copy(record, from));
     for record in records.filter(|record| moving.volumes.contains(&record.name)) {
         let mut moved = Volume::clone(record);
-        set_current_copy(&mut moved, target, now);
+        set_moved_copy(&mut moved, target, now);
         moved.size_bytes = moved.size_bytes.or(record.size_bytes);
         writes.push(put_volume_record(moved));
     }

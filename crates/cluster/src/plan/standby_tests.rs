@@ -1,7 +1,12 @@
 //! Tests of the placement of standbys, and of the decisions in a failover.
 
+mod copies;
+mod promises;
+
 use crate::edit;
-use crate::standbys::{AutomaticFailover, decide_automatic_failover, should_replicate, unused_mirrors};
+use crate::standbys::{
+    AutomaticFailover, decide_automatic_failover, failover_copy, is_replaced, should_replicate, unused_mirrors,
+};
 use crate::testing::{TestCluster, replicated_spec};
 use crate::volume_test_helpers::{cluster_with_database, constrained_to_node, spec_with_label, spec_with_volumes};
 use crate::volumes::VolumeCopyStatus;
@@ -26,8 +31,9 @@ fn cluster_with_standby(failover: &str) -> (TestCluster, ServiceId) {
 
 impl TestCluster {
     fn standby(&self) -> Standby {
-        assert_eq!(self.store.standbys().count(), 1);
-        Standby::clone(self.store.standbys().next().unwrap())
+        let standbys: Vec<_> = self.store.standbys().filter(|standby| !is_replaced(&self.store, standby)).collect();
+        assert_eq!(standbys.len(), 1);
+        Standby::clone(standbys[0])
     }
 
     fn change_standby(&mut self, change: impl Fn(&mut Standby)) {
@@ -38,8 +44,10 @@ impl TestCluster {
     /// Does the work of the leader's background jobs: stores a snapshot, and sets up or releases the lease.
     fn complete_round(&mut self) {
         let taken_at = self.now;
+        let Standby { id, node, .. } = self.standby();
+        self.simulate_inventory_report(node.as_str(), |report| _ = report.mirrors.insert(id.0));
         self.change_standby(|standby| {
-            standby.snapshot = Some(StandbySnapshot { taken_at, ..StandbySnapshot::default() });
+            standby.record_round(StandbySnapshot { taken_at, interval_ms: 10_000, ..StandbySnapshot::default() });
             standby.lease = match standby.lease {
                 LeaseState::Requested | LeaseState::Enforced => LeaseState::Enforced,
                 LeaseState::Releasing | LeaseState::Absent => LeaseState::Absent,
@@ -54,10 +62,12 @@ impl TestCluster {
     }
 
     fn complete_failover(&mut self, seen: &Standby) -> Result<()> {
-        self.create_volumes(seen.node.as_str(), &["data", "wal"]);
-        let copies = &self.store.node(seen.node.as_str()).unwrap().copies;
+        let (node, taken_at) =
+            failover_copy(&self.store, seen).map(|(node, copy)| (node.id.clone(), copy.taken_at)).unwrap();
+        self.create_volumes(node.as_str(), &["data", "wal"]);
+        let copies = &self.store.node(node.as_str()).unwrap().copies;
         let volumes = copies.iter().map(|(name, copy)| (name.clone(), copy.created)).collect();
-        let promoted = PromotionResponse { volumes, taken_at: seen.snapshot.as_ref().unwrap().taken_at };
+        let promoted = PromotionResponse { volumes, taken_at };
         self.apply_writes(edit::complete_failover(&self.store, seen, &promoted, self.now)?).unwrap();
         Ok(())
     }
@@ -277,21 +287,6 @@ fn the_time_in_which_an_unreachable_task_still_ran_counts_as_lost() {
 }
 
 #[test]
-fn a_standby_outlives_abandoned_volumes_until_its_copy_is_kept_aside() {
-    let (mut world, _) = cluster_with_standby("manual");
-    let id = world.standby().id;
-    world.simulate_node_outage("n2");
-    for volume in ["data", "wal"] {
-        world.abandon_volume(volume).unwrap();
-    }
-    world.run_with_volumes_until_idle();
-    let kept = Standby::clone(world.store.standby(id.as_str()).expect("it is the newest copy"));
-    world.apply_writes(edit::update_standby(&world.store, &kept, &|standby| standby.snapshot = None).unwrap()).unwrap();
-    world.run_with_volumes_until_idle();
-    assert!(world.store.standby(id.as_str()).is_none());
-}
-
-#[test]
 fn a_standby_stays_usable_if_it_is_given_up_just_before_its_primary_is_marked_down() {
     let (mut world, service) = cluster_with_standby("manual");
     let id = world.standby().id;
@@ -305,5 +300,5 @@ fn a_standby_stays_usable_if_it_is_given_up_just_before_its_primary_is_marked_do
         world.abandon_volume(volume).unwrap();
     }
     world.run_with_volumes_until_idle();
-    assert!(world.store.standby(id.as_str()).is_some(), "it is the newest copy");
+    assert!(!world.store.standby(id.as_str()).unwrap().unwanted_since.is_set(), "it is the newest copy");
 }

@@ -166,7 +166,21 @@ pub(crate) fn set_current_copy(record: &mut Volume, node: &Node, now: Timestamp)
     record.node.clone_from(&node.id);
     record.copy = created;
     record.size_bytes = None;
+    record.last_failover = None;
+    record.moved.clear();
     update_record_from_node_report(record, node);
+}
+
+/// Like [`set_current_copy`], for a copy that a move has made, and that therefore has all the data of the previous one.
+pub(crate) fn set_moved_copy(record: &mut Volume, node: &Node, now: Timestamp) {
+    // A leader of version 0.4 changes the copy without updating the list.
+    let mut moved = if record.moved.last() == Some(&record.copy) { record.moved.clone() } else { vec![record.copy] };
+    let last_failover = record.last_failover.take();
+    set_current_copy(record, node, now);
+    moved.push(record.copy);
+    moved.drain(..moved.len().saturating_sub(SUPERSEDED_MAX));
+    record.moved = moved;
+    record.last_failover = last_failover;
 }
 
 /// Updates a volume record from what its node last reported about the volume.
@@ -184,6 +198,8 @@ pub(crate) fn update_record_from_node_report(record: &mut Volume, node: &Node) {
     if let Some(copy) = copy {
         record.copy = copy.created;
         record.backups_since = record.backups_since.max(copy.restored_at);
+        // A failover resets the copy's restore time, so this restore came later and has replaced its data.
+        record.last_failover.take_if(|_| copy.restored_at.is_set());
         record.size_bytes = copy.size_bytes.or(record.size_bytes);
     }
 }

@@ -1,15 +1,16 @@
 //! Requests about standbys and failovers.
 
 use super::ControlApi;
-use skep_cluster::standbys::{self, AutomaticFailover, StandbyPolicy};
+use skep_cluster::standbys::{self, AutomaticFailover, MirrorFate, StandbyPolicy};
+use skep_cluster::volumes::VolumeListEntry;
 use skep_cluster::{Store, edit, plan};
 use skep_model::Result;
 use skep_model::id::NodeId;
 use skep_model::service::Service;
-use skep_model::standby::{FailoverCause, Standby};
+use skep_model::standby::{FailoverCause, LeaseState, Standby, StandbySnapshot};
 use skep_model::task::Task;
-use skep_model::volume::Volume;
-use skep_model::volume_mirror::PromotionResponse;
+use skep_model::volume::{Volume, VolumeMove};
+use skep_model::volume_mirror::{MirrorStatus, NewerCopy, PromotionResponse};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,12 +23,18 @@ pub struct StandbyOverview {
     pub services: Vec<Arc<Service>>,
     pub policy: Option<StandbyPolicy>,
     pub is_primary_lost: bool,
+    /// The copy that a failover would use, with its node.
+    pub copy: Option<(NodeId, StandbySnapshot)>,
+    /// Whether a failover would wait until the lease has stopped the tasks.
+    pub has_lease: bool,
     /// The span of the writes that a failover would lose now.
     pub lost_time: Option<Duration>,
     /// Why no failover is possible.
     pub obstacle: Option<String>,
     /// The problem with the standby's node, and the errors of its background jobs.
     pub problems: Vec<String>,
+    /// See [`standbys::standby_risks`].
+    pub risks: Vec<String>,
 }
 
 /// A standby, with the facts that the leader's background jobs act on.
@@ -40,7 +47,12 @@ pub struct StandbyWork {
     pub is_primary_stopped: bool,
     /// Whether services use other copies of all its volumes now.
     pub is_replaced: bool,
-    pub must_be_kept_aside: bool,
+    /// The node of the copy that a failover would use.
+    pub failover_node: Option<NodeId>,
+    /// Why no failover is possible.
+    pub obstacle: Option<String>,
+    /// Why the tasks would not start after a failover.
+    pub run_obstacle: Option<String>,
     pub automatic_failover: AutomaticFailover,
     /// The tasks that a failover would start on the standby's node.
     pub tasks: Vec<Arc<Task>>,
@@ -83,6 +95,21 @@ impl ControlApi {
         standbys::unused_mirrors(&self.store_snapshot())
     }
 
+    /// See [`standbys::decide_mirror_fate`].
+    pub fn decide_mirror_fate(&self, node: &NodeId, id: &str, status: &MirrorStatus) -> MirrorFate {
+        standbys::decide_mirror_fate(&self.store_snapshot(), node, id, status)
+    }
+
+    /// See [`standbys::find_copy_kept_by_move`].
+    pub fn find_copy_kept_by_move(&self, from: &NodeId, moving: &VolumeMove, volume: &str) -> Option<NewerCopy> {
+        standbys::find_copy_kept_by_move(&self.store_snapshot(), from, moving, volume)
+    }
+
+    /// See [`standbys::is_old_copy`].
+    pub fn is_old_copy(&self, copy: &VolumeListEntry) -> bool {
+        standbys::is_old_copy(&self.store_snapshot(), copy)
+    }
+
     /// See [`edit::update_standby`].
     pub async fn update_standby(&self, seen: &Standby, change: &(dyn Fn(&mut Standby) + Sync)) -> Result<()> {
         if edit::update_standby(&self.store_snapshot(), seen, change)?.is_empty() {
@@ -104,13 +131,17 @@ impl ControlApi {
 
 fn build_overview(store: &Store, standby: &Arc<Standby>) -> StandbyOverview {
     let errors = standby.errors.iter().map(|(job, error)| format!("{job} failed: {error}"));
-    let snapshot_at = standby.snapshot.as_ref().map(|snapshot| snapshot.taken_at);
+    let copy = standbys::failover_copy(store, standby);
+    let snapshot_at = copy.map(|(_, snapshot)| snapshot.taken_at);
     StandbyOverview {
         standby: Arc::clone(standby),
         records: standbys::standby_records(store, standby).into_iter().cloned().collect(),
         services: standbys::standby_services(store, standby).into_iter().cloned().collect(),
         policy: standbys::standby_policy(store, standby),
         is_primary_lost: standbys::is_primary_lost(store, standby),
+        copy: copy.map(|(node, snapshot)| (node.id.clone(), snapshot.clone())),
+        has_lease: standby.lease == LeaseState::Enforced && !standbys::is_witness_away(store, standby),
+        risks: standbys::standby_risks(store, standby),
         lost_time: snapshot_at.map(|at| standbys::lost_time(store, standby, at, skep_os::now())),
         obstacle: standbys::failover_obstacle(store, standby),
         problems: plan::standby_node_problem(store, standby).into_iter().chain(errors).collect(),
@@ -122,8 +153,10 @@ fn build_work(store: &Store, standby: &Arc<Standby>) -> StandbyWork {
         standby: Arc::clone(standby),
         policy: standbys::standby_policy(store, standby),
         should_replicate: standbys::should_replicate(store, standby),
-        is_replaced: standbys::standby_records(store, standby).is_empty(),
-        must_be_kept_aside: standbys::must_be_kept_aside(store, standby),
+        is_replaced: standbys::is_replaced(store, standby),
+        failover_node: standbys::failover_copy(store, standby).map(|(node, _)| node.id.clone()),
+        obstacle: standbys::failover_obstacle(store, standby),
+        run_obstacle: standbys::run_obstacle(store, standby),
         is_primary_ready: standbys::is_primary_ready(store, standby),
         is_primary_stopped: standbys::is_primary_stopped(store, standby),
         automatic_failover: standbys::decide_automatic_failover(store, standby, skep_os::now()),

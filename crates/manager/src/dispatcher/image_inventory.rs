@@ -91,7 +91,9 @@ pub(super) fn authorise_image_request(
 
 /// Lists the tasks that a failover would start on a node.
 fn tasks_kept_ready<'a>(store: &'a Store, node: &'a NodeId) -> impl Iterator<Item = &'a Arc<Task>> {
-    let standbys = store.standbys().filter(move |standby| standby.node == *node);
+    let standbys = store.standbys().filter(move |standby| {
+        standby.node == *node || standby.previous.as_ref().is_some_and(|previous| previous.node == *node)
+    });
     standbys.flat_map(|standby| standby_tasks(store, standby))
 }
 

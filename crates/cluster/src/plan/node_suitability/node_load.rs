@@ -94,7 +94,7 @@ impl NodeLoads {
 }
 
 impl NodeLoad {
-    fn for_node(store: &Store, node: &Arc<Node>) -> Self {
+    pub(crate) fn for_node(store: &Store, node: &Arc<Node>) -> Self {
         let description = &node.description;
         let mut load = Self {
             node: Arc::clone(node),

@@ -1,7 +1,7 @@
 //! Warnings about what a new or updated service will do with existing volumes.
 
 use super::placement::{VolumePlacement, decide_volume_placement, volume_records_of_slot};
-use super::standby_diagnostics::{local_backups_warning, too_few_nodes_warning};
+use super::standby_diagnostics::{local_backups_warning, single_point_warning, too_few_nodes_warning};
 use crate::placement_constraint;
 use crate::plan::node_suitability::node_display_name;
 use crate::store::Store;
@@ -55,8 +55,9 @@ fn service_volume_warnings(store: &Store, service: &Service) -> BTreeSet<String>
     };
     let slots = slots.into_iter().take(usize::try_from(count.clamp(1, SLOTS_CHECKED_MAX)).unwrap_or(1));
     let of_slots = slots.flat_map(|slot| slot_volume_warnings(store, service, &Task { slot, ..first.clone() }));
-    let of_standby = too_few_nodes_warning(store, service).into_iter().chain(local_backups_warning(service));
-    of_slots.chain(untracked_volume_warnings(service)).chain(of_standby).collect()
+    let of_standby =
+        [too_few_nodes_warning(store, service), single_point_warning(store, service), local_backups_warning(service)];
+    of_slots.chain(untracked_volume_warnings(service)).chain(of_standby.into_iter().flatten()).collect()
 }
 
 /// Returns warnings about volumes that the swarm cannot track, because their templated names are known only once the

@@ -1,12 +1,14 @@
 //! The lines of `service why` about standbys and failovers.
 
-use super::standbys::standby_node_problem;
+use super::placement::{VolumePlacement, decide_volume_placement};
+use super::standby_nodes::standby_node_problem;
 use super::volume_moves::hypothetical_next_task;
 use crate::plan::node_suitability::{SchedulerFilters, node_display_name};
 use crate::service_label_parsing::parse_backup_plan;
 use crate::standbys::{
-    AutomaticFailover, decide_automatic_failover, failover_obstacle, find_standby_of_record, format_seconds,
-    is_primary_lost, lost_time, service_policy, standby_records, standbys_of_service,
+    AutomaticFailover, FAILOVER_JOB, automatic_failover_obstacle, decide_automatic_failover, failover_copy,
+    failover_obstacle, find_standby_of_record, format_seconds, is_needed_for_quorum, is_primary_lost, is_witness_away,
+    lost_time, service_policy, standby_records, standby_risks, standbys_of_service,
 };
 use crate::store::Store;
 use skep_model::Timestamp;
@@ -40,6 +42,35 @@ pub(super) fn too_few_nodes_warning(store: &Store, service: &Service) -> Option<
     })
 }
 
+/// Warns if the loss of one node would stop a service with automatic failover.
+pub(super) fn single_point_warning(store: &Store, service: &Service) -> Option<String> {
+    service_policy(service)?.automatic_max_age?;
+    let task = hypothetical_next_task(service, 1);
+    let filters = SchedulerFilters::for_task(store, &task);
+    let eligible = store.nodes().filter(|node| filters.is_node_eligible(node));
+    let (needed, others): (Vec<_>, Vec<_>) = eligible.partition(|node| is_needed_for_quorum(store, node));
+    let name = &service.spec.name;
+    let host = node_display_name(needed.first().filter(|_| needed.len() + others.len() >= 2)?);
+    if others.len() < 2 {
+        return Some(format!(
+            "node {host} is a single point of failure for service {name}: the swarm has no leader without it, so while \
+             it is away the task is frozen or does not fail over. Run three managers or two workers, or set --failover \
+             manual."
+        ));
+    }
+    let (host, when) = match decide_volume_placement(store, service, &task) {
+        VolumePlacement::At { node, .. } if is_needed_for_quorum(store, &node) => {
+            (node_display_name(&node).to_owned(), "because it has the volumes")
+        }
+        VolumePlacement::Anywhere { .. } => (host.to_owned(), "if the task starts there"),
+        _ => return None,
+    };
+    Some(format!(
+        "node {host} is a single point of failure for service {name} {when}: the swarm has no leader without it, so \
+         nothing fails over. Run three managers, or add the constraint node.role==worker."
+    ))
+}
+
 /// Warns that backups in a directory do not fail over with their service.
 pub(super) fn local_backups_warning(service: &Service) -> Option<String> {
     service_policy(service)?;
@@ -54,7 +85,8 @@ pub(super) fn local_backups_warning(service: &Service) -> Option<String> {
 /// Whether a failover of this volume is in progress, or will begin without a user.
 pub(super) fn is_failover_expected(store: &Store, record: &Volume, now: Timestamp) -> bool {
     find_standby_of_record(store, record).is_some_and(|standby| {
-        standby.failover.is_some() || decide_automatic_failover(store, standby, now) == AutomaticFailover::Allowed
+        let is_allowed = decide_automatic_failover(store, standby, now) == AutomaticFailover::Allowed;
+        (standby.failover.is_some() || is_allowed) && !standby.errors.contains_key(FAILOVER_JOB)
     })
 }
 
@@ -72,7 +104,11 @@ fn explain_standby(store: &Store, service: &Service, standby: &Standby, now: Tim
         None => format!("standby of {names}"),
     };
     let mut facts: Vec<String> = describe_copy(store, standby, now).into_iter().collect();
+    if let Some(node) = store.node(standby.node.as_str()).filter(|_| standby.snapshot.is_none()) {
+        facts.push(format!("the first copy to node {} is not complete", node_display_name(node)));
+    }
     facts.extend(standby_node_problem(store, standby));
+    facts.extend(standby_risks(store, standby));
     facts.extend(standby.errors.iter().map(|(job, error)| format!("{job} failed: {error}")));
     let mut lines: Vec<String> = facts.into_iter().map(|fact| format!("{subject}: {fact}")).collect();
     if let Some(last) = standby_records(store, standby).into_iter().find_map(|record| record.last_failover.as_ref()) {
@@ -84,7 +120,15 @@ fn explain_standby(store: &Store, service: &Service, standby: &Standby, now: Tim
             format_seconds(Duration::from_millis(last.lost_ms))
         ));
     }
-    if standby.failover.is_some() {
+    if standby.failover.is_some() && is_witness_away(store, standby) {
+        lines.push(format!(
+            "{subject}: the failover waits for the node that renews the lease. If the volumes' node is off: skep volume \
+             failover {}",
+            service.spec.name
+        ));
+    } else if standby.failover.is_some() && standby.errors.contains_key(FAILOVER_JOB) {
+        lines.push(format!("{subject}: the failover is retried until it completes or the volumes' node returns"));
+    } else if standby.failover.is_some() {
         lines.push(format!("{subject}: a failover is in progress, and needs no action"));
     } else if is_primary_lost(store, standby) {
         lines.extend(explain_lost_primary(store, service, standby, now));
@@ -93,31 +137,44 @@ fn explain_standby(store: &Store, service: &Service, standby: &Standby, now: Tim
 }
 
 fn describe_copy(store: &Store, standby: &Standby, now: Timestamp) -> Option<String> {
-    let host = node_display_name(store.node(standby.node.as_str())?);
-    let Some(snapshot) = &standby.snapshot else {
-        return Some(format!("the first copy to node {host} is not complete"));
-    };
-    let failover = match standby.lease {
-        _ if standby.failover.is_none() && failover_obstacle(store, standby).is_some() => "not possible now",
-        LeaseState::Enforced => "automatic",
-        LeaseState::Requested => "manual until the lease is set up",
-        LeaseState::Absent | LeaseState::Releasing => "manual",
-    };
+    let (node, snapshot) = failover_copy(store, standby)?;
+    let host = node_display_name(node);
+    let age = format_seconds(now.duration_since(snapshot.taken_at));
+    let failover = describe_failover_mode(store, standby, now);
+    if node.id != standby.node || snapshot.interval_ms == 0 {
+        return Some(format!("on node {host}, {age} old, not updated there now; failover is {failover}"));
+    }
     Some(format!(
-        "on node {host}, {} old, updated every {} with a pause of {} ms; failover is {failover}",
-        format_seconds(now.duration_since(snapshot.taken_at)),
+        "on node {host}, {age} old, updated every {} with a pause of {} ms; failover is {failover}",
         format_seconds(Duration::from_millis(snapshot.interval_ms)),
         snapshot.pause_ms
     ))
 }
 
+fn describe_failover_mode(store: &Store, standby: &Standby, now: Timestamp) -> String {
+    if standby.failover.is_some() {
+        return "in progress".into();
+    }
+    match (standby.lease, automatic_failover_obstacle(store, standby, now)) {
+        _ if failover_obstacle(store, standby).is_some() => "not possible now".into(),
+        (LeaseState::Absent | LeaseState::Releasing, _) => "manual".into(),
+        (LeaseState::Requested, _) => "manual until the lease is set up".into(),
+        (LeaseState::Enforced, Some(reason)) => format!("manual, because {reason}"),
+        (LeaseState::Enforced, None) if standby.awaits_image => "delayed until the node has the image".into(),
+        (LeaseState::Enforced, None) => "automatic".into(),
+    }
+}
+
 fn explain_lost_primary(store: &Store, service: &Service, standby: &Standby, now: Timestamp) -> Vec<String> {
-    let (None, Some(snapshot)) = (failover_obstacle(store, standby), &standby.snapshot) else {
+    let (None, Some((_, snapshot))) = (failover_obstacle(store, standby), failover_copy(store, standby)) else {
         return failover_obstacle(store, standby).map(|reason| format!("no failover: {reason}")).into_iter().collect();
     };
     let automatic = match decide_automatic_failover(store, standby, now) {
         AutomaticFailover::NotNeeded => None,
         AutomaticFailover::Refused(reason) => Some(format!("no automatic failover: {reason}")),
+        AutomaticFailover::Allowed if standby.errors.contains_key(FAILOVER_JOB) => {
+            Some("the automatic failover has not begun, and is tried again".into())
+        }
         AutomaticFailover::Allowed if standby.runs_until <= now => {
             return vec!["the automatic failover is about to begin, and needs no action".into()];
         }

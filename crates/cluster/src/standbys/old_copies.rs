@@ -1,0 +1,29 @@
+//! The copies that failovers and standbys leave behind. skep never deletes them, but shows users how to.
+
+use crate::store::Store;
+use crate::volumes::{
+    VolumeAvailability, VolumeCopyStatus, VolumeListEntry, is_volume_copy_stale, volume_availability,
+};
+
+/// Whether skep has left this copy behind or kept it aside. That is never said while the volume that services use
+/// instead is lost, because the copy may then be the last one.
+pub fn is_old_copy(store: &Store, copy: &VolumeListEntry) -> bool {
+    let is_superseded =
+        store.node(copy.node_id.as_str()).is_some_and(|node| is_volume_copy_stale(store, node, &copy.name));
+    let original = match copy.status {
+        VolumeCopyStatus::Stale if is_superseded && copy.moving.is_none() => Some(copy.name.as_str()),
+        VolumeCopyStatus::Unused => original_name_of_kept_volume(&copy.name),
+        _ => None,
+    };
+    let Some(original) = original else { return false };
+    let records: Vec<_> = store.volumes_by_name(original).filter(|record| record.is_binding).collect();
+    !records.is_empty()
+        && records.iter().all(|record| volume_availability(store, record) == VolumeAvailability::Present)
+}
+
+/// Returns NAME for a volume named `NAME-stale-TIME` or `NAME-standby-TIME`, where TIME is like `20260314T092653Z`.
+fn original_name_of_kept_volume(name: &str) -> Option<&str> {
+    let is_time = |text: &str| text.replace(|digit: char| digit.is_ascii_digit(), "0").starts_with("00000000T000000Z");
+    let mut splits = ["-stale-", "-standby-"].into_iter().filter_map(|reason| name.rsplit_once(reason));
+    splits.find(|(_, time)| is_time(time)).map(|(original, _)| original)
+}
