@@ -1,14 +1,16 @@
 //! The agent's part in standbys and moves: connections to other nodes, leases, and the images that a failover needs.
 
+use crate::container_spec::build_container_spec;
 use crate::image_sharing::ImageSharing;
 use crate::lease_supervisor::describe_task_container;
 use crate::task_images::TaskImageFetcher;
+use crate::template::NodeTemplateFields;
 use skep_engine::Engine;
 use skep_engine::image::PeerConnection;
 use skep_lease::control::Command;
 use skep_model::lease::{LeaseTerms, WitnessStatus, WitnessTerms};
 use skep_model::task::Task;
-use skep_model::volume_mirror::RoundRequest;
+use skep_model::volume_mirror::{RoundRequest, TaskCheck};
 use skep_model::{Error, Result};
 use std::io;
 use std::sync::Arc;
@@ -20,13 +22,14 @@ pub struct StandbyHost {
     engine: Engine,
     sharing: Arc<ImageSharing>,
     images: TaskImageFetcher,
+    node: NodeTemplateFields,
 }
 
 impl StandbyHost {
-    pub(crate) fn new(engine: Engine, sharing: Arc<ImageSharing>) -> Self {
+    pub(crate) fn new(engine: Engine, sharing: Arc<ImageSharing>, node: NodeTemplateFields) -> Self {
         let mut images = TaskImageFetcher::new(engine.clone());
         images.sharing = Some(Arc::clone(&sharing));
-        Self { engine, sharing, images }
+        Self { engine, sharing, images, node }
     }
 
     /// Connects to the node that receives a round. Returns `relay`, which passes through the leader, if that node
@@ -88,6 +91,19 @@ impl StandbyHost {
             self.sharing.leases.send(Command::Remove { id: id.to_owned(), epoch }).await?;
         }
         Ok(())
+    }
+
+    /// Checks whether a task could start on this node. Changes nothing.
+    pub async fn check_task(&self, task: &Task) -> TaskCheck {
+        let checked = async {
+            self.engine.check_host_requirements(build_container_spec(task, &self.node, None, Vec::new())?).await
+        };
+        let container = &task.spec.container;
+        let lacks_image = match &container.image_pin {
+            Some(pin) => self.images.find_pinned_image_locally(pin).is_none(),
+            None => self.engine.images().resolve(&container.image).is_err(),
+        };
+        TaskCheck { rejection: checked.await.err().map(|error| error.message), lacks_image }
     }
 
     /// Brings the images of a task to this node.

@@ -80,6 +80,8 @@ wire! {
         /// If the node that holds this copy is being drained, the reason why the volume cannot be moved to another
         /// node.
         drain_obstacle: Option<String>,
+        /// Whether this is a copy that skep has left behind or kept aside, while services use a volume that is there.
+        is_old_copy: bool,
         standby: Option<Standby>,
         last_failover: Option<LastFailover>,
     }
@@ -98,6 +100,9 @@ wire! {
         is_primary_lost: bool,
         /// The hostname of the node that keeps the standby; empty if none can.
         node: String,
+        /// The hostname of the node to which the standby is being copied. `node` keeps it until that is complete.
+        #[serde(skip_serializing_if = "is_default")]
+        next_node: Option<String>,
         /// Absent until the first copy is complete.
         snapshot: Option<StandbySnapshot>,
         /// Whether the tasks run under a lease, which automatic failover needs.
@@ -106,6 +111,20 @@ wire! {
         /// Why no failover is possible now.
         obstacle: Option<String>,
         problems: Vec<String>,
+        /// The ways in which it protects less than its settings promise, such as a single point of failure.
+        risks: Vec<String>,
+    }
+}
+
+wire! {
+    /// An entry of `GET /skep/local-standbys`: a standby on the disk of the node that responds.
+    pub LocalStandby {
+        #[serde(rename = "ID")]
+        id: String,
+        volumes: Vec<String>,
+        /// The instant that it shows.
+        taken_at: String,
+        size: u64,
     }
 }
 

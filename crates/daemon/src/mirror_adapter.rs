@@ -7,7 +7,7 @@ use skep_engine::image::PeerConnection;
 use skep_model::Result;
 use skep_model::lease::{LeaseTerms, WitnessStatus, WitnessTerms};
 use skep_model::task::Task;
-use skep_model::volume_mirror::RoundRequest;
+use skep_model::volume_mirror::{RoundRequest, TaskCheck};
 use tokio::io::DuplexStream;
 
 pub(crate) struct MirrorAdapter(pub(crate) StandbyHost);
@@ -32,6 +32,10 @@ impl MirrorHost for MirrorAdapter {
 
     async fn remove_lease(&self, id: &str, epoch: u64) -> Result<()> {
         self.0.remove_lease(id, epoch).await
+    }
+
+    async fn check_task(&self, task: &Task) -> TaskCheck {
+        self.0.check_task(task).await
     }
 
     async fn fetch_images(&self, task: &Task) -> Result<()> {

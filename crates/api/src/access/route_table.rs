@@ -166,6 +166,8 @@ const FOR_ADMINISTRATORS: &[&str] = &[
     "/skep/access/login",
     "/skep/alerts/test",
     "/skep/certificates/{name}/renew",
+    "/skep/local-standbys",
+    "/skep/local-standbys/{name}/extract",
     "/skep/repository/backups",
     "/skep/repository/restore",
     "/skep/standbys/{name}/failover",

@@ -60,6 +60,7 @@ fn volume_on_node_json(control: &ControlApi, copy: &VolumeListEntry, standbys: &
         "Size": copy.size_bytes,
         "BackedUpAt": record.and_then(|record| time(record.backed_up_at)),
         "Move": moving,
+        "IsOldCopy": control.is_old_copy(copy),
         "Standby": standbys.iter().find(covers).map(|overview| standby_json(control, overview)),
         "LastFailover": record.and_then(|record| record.last_failover.as_ref()).map(last_failover_json),
         "DrainObstacle": record.and_then(|record| control.drain_blocked_reason(record)),

@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 use skep_engine::image::PeerConnection;
 use skep_model::lease::{LeaseTerms, WitnessStatus, WitnessTerms};
 use skep_model::task::Task;
-use skep_model::volume_mirror::{RoundRequest, SnapshotRequest};
+use skep_model::volume_mirror::{RoundRequest, SnapshotRequest, TaskCheck};
 use skep_model::{Error, Result};
 use skep_operations::mirror_relay::{Outcome, serve_relay};
 use std::sync::Arc;
@@ -36,6 +36,8 @@ pub trait MirrorHost: Send + Sync + 'static {
     async fn witness_lease(&self, id: &str, terms: WitnessTerms) -> Result<WitnessStatus>;
     /// Removes a lease unless its epoch is later than `epoch`. If it is enforced, its tasks are killed.
     async fn remove_lease(&self, id: &str, epoch: u64) -> Result<()>;
+    /// Checks whether a task could start on this node.
+    async fn check_task(&self, task: &Task) -> TaskCheck;
     /// Brings the images of a task to this node.
     async fn fetch_images(&self, task: &Task) -> Result<()>;
 }
@@ -52,16 +54,30 @@ pub(crate) fn routes(host: Arc<dyn MirrorHost>) -> Router<ApiBackend> {
         .route("/skep/mirrors/{name}/lease", put(hold_lease).delete(remove_lease))
         .route("/skep/mirrors/{name}/witness", put(witness_lease))
         .route("/skep/mirrors/{name}/images", post(fetch_images))
+        .route("/skep/mirrors/{name}/check", post(check_task))
+        .route("/skep/mirrors/{name}/confirm", post(confirm_copy))
         .layer(Extension(host))
 }
 
-async fn get_status(State(backend): State<ApiBackend>, NameParam(id): NameParam) -> HandlerResult {
-    ok_json(&backend.engine.mirror_status(&id)?)
+async fn get_status(State(backend): State<ApiBackend>, NameParam(id): NameParam, query: QueryParams) -> HandlerResult {
+    match query.get_bool("content") {
+        true => ok_json(&backend.engine.describe_mirror(&id).await?),
+        false => ok_json(&backend.engine.mirror_status(&id)?),
+    }
 }
 
-async fn remove_copy(State(backend): State<ApiBackend>, NameParam(id): NameParam) -> HandlerResult {
-    backend.engine.remove_mirror(&id).await?;
+async fn remove_copy(State(backend): State<ApiBackend>, NameParam(id): NameParam, body: Body) -> HandlerResult {
+    let reason: Option<String> = read_request(body).await?;
+    backend.engine.remove_mirror(&id, reason.as_deref().unwrap_or("a leader of version 0.4 asks for it")).await?;
     no_content_response()
+}
+
+async fn confirm_copy(State(backend): State<ApiBackend>, NameParam(id): NameParam, body: Body) -> HandlerResult {
+    ok_json(&backend.engine.confirm_copy(&id, read_request(body).await?).await?)
+}
+
+async fn check_task(Extension(host): Host, body: Body) -> HandlerResult {
+    ok_json(&host.check_task(&read_request(body).await?).await)
 }
 
 async fn make_snapshot(State(backend): State<ApiBackend>, NameParam(id): NameParam, body: Body) -> HandlerResult {
@@ -81,7 +97,7 @@ async fn send_round(
 ) -> HandlerResult {
     let round: RoundRequest = parse_request(query.get("round").as_bytes())?;
     upgrade_to_relay(request, async move |relay| {
-        backend.engine.send_mirror_round(&id, round.round, host.connect_to_target(&round, relay).await?).await
+        backend.engine.send_mirror_round(&id, &round, host.connect_to_target(&round, relay).await?).await
     })
 }
 

@@ -32,6 +32,12 @@ pub(super) async fn ensure_bind_sources_exist(mount_requests: &[MountRequest]) -
     Ok(())
 }
 
+/// Like [`ensure_bind_sources_exist`], but creates nothing.
+pub(super) async fn check_required_bind_sources(mut mount_requests: Vec<MountRequest>) -> Result<()> {
+    mount_requests.retain(|request| !request.create_source);
+    ensure_bind_sources_exist(&mount_requests).await
+}
+
 /// Checks that the sources of a container's mounts still exist. This is checked before mounting, so that the user gets
 /// an error that names the missing path.
 pub(super) async fn check_mount_sources_exist(points: &[MountPoint], subpaths: &VolumeSubpathMounts) -> Result<()> {

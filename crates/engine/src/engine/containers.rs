@@ -23,6 +23,11 @@ impl Engine {
         })
     }
 
+    /// Checks that this host has what a container needs: devices, mount sources, ports and limits. Changes nothing.
+    pub async fn check_host_requirements(&self, spec: ContainerSpec) -> Result<()> {
+        self.containers.check_host_requirements(spec).await
+    }
+
     /// Starts a container. Fails with `NotModified` if it is already running.
     pub async fn start_container(&self, name: &str) -> Result<()> {
         let containers = self.containers.clone();

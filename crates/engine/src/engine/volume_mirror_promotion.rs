@@ -28,26 +28,50 @@ impl Engine {
         .await
     }
 
+    /// Makes volumes of the mirror `id` at a user's request, and returns their names. Replaces no volume.
+    pub async fn extract_mirror(&self, id: &str, names: PromotionNames) -> Result<Vec<String>> {
+        let content = self.describe_mirror(id).await?.content.unwrap_or_default();
+        if !content.is_complete || content.is_promoted {
+            return Err(Error::not_found(format!(
+                "this node has no complete standby {id}: see skep volume standby ls"
+            )));
+        }
+        let is_taken = |name: &&String| names == PromotionNames::Own && self.find_volume_on_this_host(name).is_some();
+        if let Some(name) = content.volumes.keys().find(is_taken) {
+            return Err(Error::conflict(format!(
+                "this node has a volume {name} already: remove it, or leave out --original-names"
+            )));
+        }
+        let suffix = if names == PromotionNames::Own { "extracted" } else { "aside" };
+        let request = PromotionRequest { id: format!("{id}-{suffix}"), volumes: content.volumes, names };
+        let promoted = self.promote_mirror(id, request).await?;
+        self.remove_mirror(id, "a user has made it into volumes").await?;
+        Ok(promoted.volumes.into_keys().collect())
+    }
+
     fn promote_stored_mirror(
         &self,
         mirror: &mut StoredMirror,
         request: &PromotionRequest,
     ) -> Result<PromotionResponse> {
         let status = mirror.status();
-        if request.id.is_empty() || !(status.promotion.is_empty() || status.promotion == request.id) {
+        let is_of_another = !status.promotion.is_empty() && status.promotion != request.id;
+        // What another promotion has left unfinished can still be kept aside.
+        if request.id.is_empty() || (is_of_another && (mirror.is_promoted() || request.names == PromotionNames::Own)) {
             return Err(Error::conflict("the copy has been made a volume already: see skep volume ls --swarm"));
         }
         let new_name = |name: &str| match request.names {
             PromotionNames::Own => name.to_owned(),
             PromotionNames::Dated => format!("{name}-standby-{}", status.taken_at.to_chrono().format("%Y%m%dT%H%M%SZ")),
         };
-        let new_names: Vec<String> = request.volumes.keys().map(|name| new_name(name)).collect();
+        let mut wanted = request.volumes.clone();
+        // A volume that exists shares its files with the mirror, and must not share them with a second volume.
+        wanted.retain(|name, _| !is_of_another || !self.is_installed(name, &status.promotion));
+        let new_names: Vec<String> = wanted.keys().map(|name| new_name(name)).collect();
         if !mirror.is_promoted() {
             let mut volumes = mirror.read_volumes().map_err(|error| Error::conflict(error.to_string()))?;
-            volumes.retain(|(header, _)| request.volumes.get(&header.name) == Some(&header.created));
-            if let Some(name) =
-                request.volumes.keys().find(|name| volumes.iter().all(|(header, _)| header.name != **name))
-            {
+            volumes.retain(|(header, _)| wanted.get(&header.name) == Some(&header.created));
+            if let Some(name) = wanted.keys().find(|name| volumes.iter().all(|(header, _)| header.name != **name)) {
                 return Err(Error::conflict(format!("this node has no complete copy of volume {name}")));
             }
             // A refusal at this point leaves the mirror usable.
@@ -72,6 +96,11 @@ impl Engine {
             volumes.insert(volume.name, volume.created);
         }
         Ok(PromotionResponse { volumes, taken_at: status.taken_at })
+    }
+
+    fn is_installed(&self, name: &str, promotion: &str) -> bool {
+        let volume = self.find_volume_on_this_host(name).filter(|volume| is_from_promotion(volume, promotion));
+        volume.is_some_and(|volume| !is_dir_empty(Path::new(&volume.mountpoint)))
     }
 
     /// Returns this node's volume `name`, if there is one. Fails if its content cannot be replaced.

@@ -5,10 +5,12 @@ use crate::dedicated_thread;
 use crate::image::PeerConnection;
 use crate::timeout_stream::BlockingTimeoutStream;
 use crate::volume::VolumeManager;
+use crate::volume::disk_usage::size_on_disk;
 use crate::volume::mirror::source::MirrorSource;
 use crate::volume::mirror::{MirrorLock, StoredMirror, VolumeHeader, target};
 use skep_model::volume_mirror::{
-    MirrorStatus, RoundRequest, SnapshotMode, SnapshotRequest, SnapshotResponse, VolumeCopies,
+    ConfirmationRequest, MirrorContent, MirrorStatus, RoundRequest, SnapshotMode, SnapshotRequest, SnapshotResponse,
+    VolumeCopies,
 };
 use skep_model::{Error, ErrorKind, Result};
 use std::collections::BTreeSet;
@@ -71,7 +73,12 @@ impl Engine {
         let is_consistent = request.mode != SnapshotMode::Running;
         let (mut lock, round) = on_thread(lock, move |source| source.settle(is_consistent)).await?;
         lock.source.iter_mut().for_each(|source| source.begun_at = requested_at);
+        let manager = self.volumes.clone();
+        let id = id.to_owned();
+        let target = request.target.clone();
+        let read = move || Ok(manager.mirrors.sent.latest_possible(&id, &target)?);
         Ok(SnapshotResponse {
+            last_sent_at: dedicated_thread::spawn_and_wait("snapshot", read).await?,
             round,
             delay_ms: (taken_at - requested_at).as_millis() as u64,
             pause_ms: pause.as_millis() as u64,
@@ -120,13 +127,22 @@ impl Engine {
 
     /// Sends a snapshot to the node at the other end of `peer`, which runs [`Engine::receive_mirror_round`]. Returns
     /// the number of bytes sent. Dropping the future aborts the transfer.
-    pub async fn send_mirror_round(&self, id: &str, round: u64, peer: Box<dyn PeerConnection>) -> Result<u64> {
+    pub async fn send_mirror_round(
+        &self,
+        id: &str,
+        request: &RoundRequest,
+        peer: Box<dyn PeerConnection>,
+    ) -> Result<u64> {
         let mut lock = self.volumes.mirrors.lock(id).await?;
         let mut stream = BlockingTimeoutStream::new(peer);
         stream.cancel = lock.superseded.clone();
         let _abort_on_drop = stream.cancel.clone().drop_guard();
+        let manager = self.volumes.clone();
+        let own_id = id.to_owned();
+        let RoundRequest { round, taken_at, peer: target, .. } = request.clone();
         let sent = dedicated_thread::spawn_and_wait("mirror", move || {
             let source = lock.source.as_mut().ok_or_else(missing_snapshot_error)?;
+            manager.mirrors.sent.record(&own_id, &target, taken_at).map_err(transfer_error)?;
             let sent_bytes = source.send(round, stream, |stream| stream.idle_timeout = COMMIT_TIMEOUT);
             Ok((sent_bytes.map_err(transfer_error)?, source.begun_at))
         });
@@ -173,8 +189,47 @@ impl Engine {
         }
     }
 
-    /// Removes all that this node has of a mirror. Volumes that were made from it stay.
-    pub async fn remove_mirror(&self, id: &str) -> Result<()> {
+    /// Like [`Self::mirror_status`], with the content of the last round.
+    pub async fn describe_mirror(&self, id: &str) -> Result<MirrorStatus> {
+        let status = self.mirror_status(id)?;
+        if !status.taken_at.is_set() {
+            return Ok(MirrorStatus { content: Some(MirrorContent::default()), ..status });
+        }
+        let directory = self.volumes.mirrors.mirror_dir(id)?;
+        dedicated_thread::spawn_and_wait("mirror", move || {
+            let mirror = StoredMirror::open(&directory)?;
+            Ok(MirrorStatus { content: Some(mirror.content()?), ..mirror.status() })
+        })
+        .await
+    }
+
+    /// Returns the disk usage of a mirror that this node keeps.
+    pub async fn mirror_size_on_disk(&self, id: &str) -> Result<u64> {
+        let directory = self.volumes.mirrors.mirror_dir(id)?;
+        dedicated_thread::spawn_and_wait("mirror", move || Ok(size_on_disk(&directory)?)).await
+    }
+
+    /// Whether this node has a copy of a volume that is at least as new as the mirror `id` on another node.
+    pub async fn confirm_copy(&self, id: &str, request: ConfirmationRequest) -> Result<bool> {
+        let ConfirmationRequest { copy, target } = request;
+        let volume = self.find_volume_on_this_host(&copy.name);
+        let Some(volume) = volume.filter(|volume| volume.created == copy.created) else { return Ok(false) };
+        let manager = self.volumes.clone();
+        let id = id.to_owned();
+        dedicated_thread::spawn_and_wait("mirror", move || {
+            let has_directory = std::path::Path::new(&volume.mountpoint).is_dir();
+            Ok(has_directory && manager.mirrors.sent.last_sent_to(&id, &target)? >= copy.sent_since)
+        })
+        .await
+    }
+
+    /// Removes all that this node has of a mirror, and logs `reason` if that includes a round. Volumes that were made
+    /// from it stay.
+    pub async fn remove_mirror(&self, id: &str, reason: &str) -> Result<()> {
+        let taken_at = self.mirror_status(id)?.taken_at;
+        if taken_at.is_set() {
+            tracing::info!(id, taken_at = taken_at.to_rfc3339(), reason, "deleting the mirror of a standby or a move");
+        }
         let directory = self.volumes.mirrors.mirror_dir(id)?;
         let mut source = self.volumes.mirrors.lock_for_removal(id).await;
         let volumes = self.volumes.clone();

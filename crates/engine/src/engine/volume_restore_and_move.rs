@@ -231,6 +231,10 @@ impl Engine {
         dedicated_thread::spawn_and_wait("volume", discard).await?;
         match self.require_local_volume(name).await {
             Ok(volume) if volume.labels.get(MOVE_LABEL).is_some_and(|by| by == id) => {
+                tracing::info!(
+                    volume = name,
+                    "deleting the copy that a failed move has made, because the original stays"
+                );
                 self.volume_remove(name, false).await
             }
             _ => Ok(()),

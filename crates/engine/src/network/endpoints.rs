@@ -13,7 +13,7 @@ use crate::network::{
 };
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
-use skep_model::container::{ContainerInfo, EndpointInfo};
+use skep_model::container::{ContainerInfo, EndpointInfo, HostConfig};
 use skep_model::id::NetworkId;
 use skep_model::network::{PortAndProtocol, PortBinding, Protocol, mac_from_ip};
 use skep_model::network_state::{ConnectContainerRequest, DesiredEndpoint, DesiredPortForward, ResolverConfig};
@@ -382,6 +382,20 @@ pub(crate) fn parse_mac(text: &str) -> Option<[u8; 6]> {
         *byte = u8::from_str_radix(parts.next()?, 16).ok()?;
     }
     parts.next().is_none().then_some(mac)
+}
+
+/// Checks that the fixed host ports of a container could be published now. netd listens on every published port.
+pub(crate) fn check_host_ports_free(host: &HostConfig) -> Result<()> {
+    // Two probes of one port would see each other.
+    static PROBING: std::sync::Mutex<()> = std::sync::Mutex::new(());
+    let _probing = crate::mutex::lock_ignoring_poison(&PROBING);
+    for (key, bindings) in &host.port_bindings {
+        let mut ports = bindings.iter().map(|binding| binding.host_port).filter(|port| *port != 0);
+        if let Some(port) = ports.find(|port| !is_host_port_free(*port, key.protocol)) {
+            return Err(Error::conflict(format!("port {port} is in use")));
+        }
+    }
+    Ok(())
 }
 
 /// Whether a port can be bound on the host, meaning that no other process listens on it.

@@ -14,6 +14,7 @@ use crate::container::{
 use crate::dir_cleanup::remove_dir_best_effort;
 use crate::id::generate_id;
 use crate::network::endpoint_config::{network_mode_has_endpoints, requested_endpoints};
+use crate::network::endpoints::check_host_ports_free;
 use crate::network::{check_linked_containers_exist, has_legacy_links};
 use crate::sys::detached_mounts::{RootfsHandle, proc_fd_path};
 use crate::volume::driver::FindOrCreateVolumeRequest;
@@ -57,6 +58,19 @@ impl ContainerLifecycle {
             ErrorKind::NotFound => Error::invalid(error.message),
             _ => error,
         })
+    }
+
+    /// Makes those checks of a container's creation and start whose result depends on the host.
+    pub(crate) async fn check_host_requirements(&self, spec: ContainerSpec) -> Result<()> {
+        let ContainerSpec { config, mut host, .. } = spec;
+        self.config.defaults.apply_to_host_config(&mut host);
+        let host = self.apply_host_config_defaults(host)?;
+        self.validate_config(&config, &host)?;
+        apparmor::choose_profile(&host, &self.kernel)?;
+        let mut mount_requests = mounts::collect_mount_requests(&config, &host)?;
+        mount_requests.retain(|request| self.substitute_docker_path(&request.source).is_none());
+        mount_sources::check_required_bind_sources(mount_requests).await?;
+        check_host_ports_free(&host)
     }
 
     async fn create_from_image(

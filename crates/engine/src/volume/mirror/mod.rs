@@ -5,6 +5,7 @@
 
 mod protocol;
 mod resync;
+mod sent_rounds;
 pub(crate) mod source;
 mod stored_mirror;
 pub(crate) mod target;
@@ -13,6 +14,7 @@ mod tests;
 
 use crate::mutex::lock_ignoring_poison;
 pub(crate) use protocol::VolumeHeader;
+use sent_rounds::SentRounds;
 use skep_model::{Error, Result};
 use source::MirrorSource;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,6 +32,7 @@ const DIRECTORY: &str = ".mirrors";
 /// The mirrors that this node sends or keeps.
 pub(crate) struct Mirrors {
     directory: PathBuf,
+    pub(crate) sent: SentRounds,
     slots: Mutex<BTreeMap<String, Slot>>,
     /// For each mirror that this node sends: when it began the last snapshot that the target has confirmed, if any.
     confirmed: watch::Sender<BTreeMap<String, Option<Instant>>>,
@@ -57,7 +60,12 @@ pub(crate) struct MirrorLock {
 
 impl Mirrors {
     pub(super) fn new(volumes: &Path) -> Self {
-        Self { directory: volumes.join(DIRECTORY), slots: Mutex::default(), confirmed: watch::Sender::default() }
+        Self {
+            directory: volumes.join(DIRECTORY),
+            sent: SentRounds::new(volumes),
+            slots: Mutex::default(),
+            confirmed: watch::Sender::default(),
+        }
     }
 
     /// Returns the directory in which the mirror `id` is stored, if this node is its target.

@@ -17,7 +17,7 @@ use crate::volume::snapshot::file_content::punch_hole;
 use crate::volume::snapshot::listing::{Kind, Listing};
 use serde::{Deserialize, Serialize};
 use skep_model::Timestamp;
-use skep_model::volume_mirror::MirrorStatus;
+use skep_model::volume_mirror::{MirrorContent, MirrorStatus};
 use std::collections::HashSet;
 use std::fs::{self, File};
 use std::io::{self, BufReader};
@@ -69,7 +69,19 @@ impl StoredMirror {
     }
 
     pub(crate) fn status(&self) -> MirrorStatus {
-        MirrorStatus { taken_at: self.state.taken_at, promotion: self.state.promotion.clone() }
+        MirrorStatus { taken_at: self.state.taken_at, promotion: self.state.promotion.clone(), content: None }
+    }
+
+    pub(crate) fn content(&self) -> io::Result<MirrorContent> {
+        let State { is_consistent: is_complete, is_promoted, .. } = self.state;
+        let mut content = MirrorContent { is_complete, is_promoted, ..MirrorContent::default() };
+        self.for_each_listing_record(|record| {
+            if let Record::Volume(header) = record {
+                content.volumes.insert(header.name, header.created);
+            }
+            Ok(())
+        })?;
+        Ok(content)
     }
 
     pub(crate) fn is_promoted(&self) -> bool {
