@@ -4,13 +4,12 @@
 //! snapshot, it sends whole files through the leader instead.
 
 use crate::job_context::{JobContext, TICK, path_with_query};
-use crate::mirror::{Mirror, remove_mirror_files};
+use crate::mirror::{Mirror, confirm_copy, remove_mirror_files};
 use crate::node_requests::{self, read_json};
 use axum::body::Body;
 use http::Method;
 use serde::Deserialize;
 use skep_engine::sys::disk_space::DiskSpace;
-use skep_manager::volumes::VolumeCopyStatus;
 use skep_manager::{ControlApi, volumes};
 use skep_model::feature_level::FeatureLevel;
 use skep_model::id::NodeId;
@@ -50,7 +49,7 @@ pub(crate) async fn run_move_phase(context: &JobContext, from: &NodeId, id: &str
             finish_move(control, from, &moving).await.map(|()| Some(VolumeMovePhase::Removing))
         }
         VolumeMovePhase::Removing => {
-            let removed = remove_volume_copies(control, from, &moving, (Method::POST, "moved")).await;
+            let removed = remove_leftover_copies(control, from, &moving).await;
             // Wait until the node reports the removal, so that the removed copy is not mistaken for a live one. A copy
             // that stays listed is in use again.
             let is_reported = || Ok(control.node(from.as_str())?.volumes.is_disjoint(&removed));
@@ -63,7 +62,7 @@ pub(crate) async fn run_move_phase(context: &JobContext, from: &NodeId, id: &str
             Ok(None)
         }
         VolumeMovePhase::Failed => {
-            remove_volume_copies(control, &moving.to, &moving, (Method::DELETE, "pass")).await;
+            remove_leftover_copies(control, from, &moving).await;
             return std::future::pending().await;
         }
     };
@@ -116,12 +115,18 @@ fn find_mirror<'a>(control: &'a ControlApi, from: &NodeId, moving: &VolumeMove) 
 /// Sends one round, and returns its size. Returns `None` if the source cannot make a snapshot.
 async fn send_round(mirror: &Mirror<'_>, moving: &VolumeMove, mode: SnapshotMode) -> Result<Option<u64>> {
     match mirror.make_snapshot(mode, true).await {
-        Ok(snapshot) => mirror.send(&snapshot).await.map(Some),
+        Ok(snapshot) => {
+            if snapshot.is_behind(&mirror.status().await?) {
+                mirror.keep_newer_round_aside().await?;
+            }
+            mirror.send(&snapshot).await.map(Some)
+        }
         Err(error) if matches!(error.kind, ErrorKind::Unavailable | ErrorKind::Conflict) => Err(error),
         Err(reason) => {
             tracing::warn!(volumes = ?moving.volumes, %reason, "a move has no snapshot, and sends whole files");
             if mirror.id == moving.id {
-                remove_mirror_files(mirror.control, &mirror.target, &mirror.id).await?;
+                let reason = "its move sends whole files instead";
+                remove_mirror_files(mirror.control, &mirror.target, &mirror.id, reason).await?;
             }
             Ok(None)
         }
@@ -275,34 +280,65 @@ async fn with_retries<T, F: Future<Output = Result<T>>>(step: impl Fn() -> F) ->
     }
 }
 
-fn has_current_volume_copy(control: &ControlApi, node: &NodeId, volume: &str) -> bool {
-    let mut copies = control.list_volume_copies().into_iter();
-    copies.any(|copy| copy.status == VolumeCopyStatus::Current && copy.node_id == *node && copy.name == volume)
-}
-
-/// Tells `node` to remove the volume copies that a move left behind on it, retrying while the node is unreachable. The
-/// request is `method` on `/skep/volumes/NAME/VERB`, where VERB is `verb`. Returns the volumes for which the removal
-/// did not fail.
-async fn remove_volume_copies(
-    control: &ControlApi,
-    node: &NodeId,
-    moving: &VolumeMove,
-    (method, verb): (Method, &str),
-) -> BTreeSet<String> {
-    let mut removed = moving.volumes.clone();
+/// Removes the copies that a move has left behind: on the source after a success, and on the target after a failure.
+/// Retries while a node is unreachable. Returns the volumes whose copy was removed.
+async fn remove_leftover_copies(control: &ControlApi, from: &NodeId, moving: &VolumeMove) -> BTreeSet<String> {
+    let node = if moving.phase == VolumeMovePhase::Failed { &moving.to } else { from };
+    let mut removed = BTreeSet::new();
     for volume in &moving.volumes {
-        let path = path_with_query(&format!("/skep/volumes/{volume}/{verb}"), &[("move", &moving.id)]);
-        // While the node was unreachable, a user may have made this copy the current one.
-        while !has_current_volume_copy(control, node, volume)
-            && let Err(error) = call_node_api(control, node, method.clone(), &path, Body::empty()).await
-        {
-            if error.kind != ErrorKind::Unavailable || control.node(node.as_str()).is_err() {
-                tracing::warn!(volume, %node, %error, "cannot remove a copy that a volume move left behind");
-                removed.remove(volume);
-                break;
+        loop {
+            match Box::pin(remove_leftover_copy(control, from, moving, (node, volume))).await {
+                Ok(is_removed) => removed.extend(is_removed.then(|| volume.clone())),
+                Err(error) if error.kind == ErrorKind::Unavailable && control.node(node.as_str()).is_ok() => {
+                    tokio::time::sleep(CLEANUP_RETRY_DELAY).await;
+                    continue;
+                }
+                Err(error) => tracing::warn!(volume, %node, %error, "cannot remove a copy that a move left behind"),
             }
-            tokio::time::sleep(CLEANUP_RETRY_DELAY).await;
+            break;
         }
     }
     removed
+}
+
+/// Removes the copy of `volume` on `node` if the other node of the move confirms its own. Returns whether it did.
+async fn remove_leftover_copy(
+    control: &ControlApi,
+    from: &NodeId,
+    moving: &VolumeMove,
+    (node, volume): (&NodeId, &str),
+) -> Result<bool> {
+    let has_failed = moving.phase == VolumeMovePhase::Failed;
+    let request = async |method, verb: &str, move_id: &str| {
+        let path = path_with_query(&format!("/skep/volumes/{volume}/{verb}"), &[("move", move_id)]);
+        call_node_api(control, node, method, &path, Body::empty()).await.map(drop)
+    };
+    if has_failed {
+        // Under an id that no move has, the node discards only what it has received of an incomplete volume.
+        request(Method::DELETE, "pass", "incomplete").await?;
+    }
+    let is_confirmed = match control.find_copy_kept_by_move(from, moving, volume) {
+        Some(kept) => confirm_copy(control, &kept, &moving.id, node).await?,
+        None => false,
+    };
+    let has_copy = control.node(node.as_str())?.volumes.contains(volume);
+    let host = node_requests::node_hostname(control, node);
+    if !is_confirmed {
+        if has_copy {
+            tracing::warn!(volume, node = host, "a move leaves a copy behind, because no newer one is confirmed");
+        }
+        return Ok(false);
+    }
+    if has_failed {
+        // The node deletes its volume, and logs that, only if this move has created it.
+        request(Method::DELETE, "pass", &moving.id).await?;
+    } else {
+        request(Method::POST, "moved", &moving.id).await?;
+        tracing::info!(
+            volume,
+            node = host,
+            "the old copy of a moved volume is deleted, because the new one is confirmed"
+        );
+    }
+    Ok(true)
 }

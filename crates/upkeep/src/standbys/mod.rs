@@ -3,39 +3,37 @@
 mod failover;
 mod leases;
 mod pause_budget;
+mod readiness;
 mod replication;
+mod unused_mirrors;
 
 use crate::job_context::TROUBLE_LENGTH_MAX;
-use crate::mirror::{Mirror, instruct_node, remove_mirror_files};
-use http::Method;
+use crate::mirror::Mirror;
 use skep_identity::Identity;
 use skep_manager::ControlApi;
 use skep_manager::control::StandbyWork;
-use skep_manager::control::standbys::AutomaticFailover;
+use skep_manager::control::standbys::{AutomaticFailover, StandbyPolicy};
 use skep_model::Result;
 use skep_model::id::{NodeId, TaskId};
-use skep_model::standby::{LeaseState, Standby};
+use skep_model::standby::{FailoverStep, LeaseState, Standby};
 use std::time::Duration;
-
-/// Delay before a node is asked again to remove a mirror that it still reports.
-const REMOVAL_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum StandbyJob {
     /// A duty for the standby with this id. The job starts again in each epoch.
     Duty { id: String, epoch: u64, duty: Duty },
-    /// Removes what a node keeps of a standby or a move that no longer needs it.
-    Remove(NodeId, String),
+    /// Deals with what a node keeps of a standby or a move that no longer needs it there.
+    Dispose(NodeId, String),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Duty {
-    /// Updates the standby at this interval.
-    Replicate(Duration),
+    /// Updates the standby with these settings.
+    Replicate(StandbyPolicy),
     /// Takes the place of `Replicate` once a primary node that is shutting down has stopped its tasks.
     ReplicateLast(Duration),
-    /// Brings the images of these tasks to the standby's node.
-    FetchImages(Vec<TaskId>),
+    /// Asks the standby's nodes whether they could run these tasks, and brings it their images.
+    KeepReady(Vec<TaskId>),
     RenewLease,
     SetUpLease,
     CheckLease,
@@ -46,12 +44,11 @@ pub(crate) enum Duty {
     AwaitSilence,
     FailOver,
     CancelFailover,
-    KeepAside,
 }
 
 pub(crate) fn desired_jobs(control: &ControlApi) -> Vec<StandbyJob> {
     let mut jobs: Vec<_> =
-        control.unused_mirrors().into_iter().map(|(node, id)| StandbyJob::Remove(node, id)).collect();
+        control.unused_mirrors().into_iter().map(|(node, id)| StandbyJob::Dispose(node, id)).collect();
     for work in control.all_standby_work() {
         let job = |duty| StandbyJob::Duty { id: work.standby.id.0.clone(), epoch: work.standby.epoch, duty };
         jobs.extend(duties(&work).into_iter().map(job));
@@ -62,16 +59,24 @@ pub(crate) fn desired_jobs(control: &ControlApi) -> Vec<StandbyJob> {
 fn duties(work: &StandbyWork) -> Vec<Duty> {
     let standby = &work.standby;
     if work.is_replaced {
-        return work.must_be_kept_aside.then_some(Duty::KeepAside).into_iter().collect();
+        return Vec::new();
     }
-    if standby.failover.is_some() {
-        return vec![if work.is_primary_ready { Duty::CancelFailover } else { Duty::FailOver }];
+    match standby.failover_step(work.is_primary_ready) {
+        Some(FailoverStep::Cancel) => return vec![Duty::CancelFailover],
+        Some(FailoverStep::Execute) => return vec![Duty::FailOver],
+        None => {}
     }
     let mut duties = Vec::new();
     if let Some(policy) = work.policy.filter(|_| work.should_replicate) {
-        let replicate = if work.is_primary_stopped { Duty::ReplicateLast } else { Duty::Replicate };
-        duties.push(replicate(policy.interval));
-        duties.push(Duty::FetchImages(work.tasks.iter().map(|task| task.id.clone()).collect()));
+        duties.push(if work.is_primary_stopped {
+            Duty::ReplicateLast(policy.interval)
+        } else {
+            Duty::Replicate(policy)
+        });
+    }
+    // This goes on while the primary node is lost, because the failover may be waiting for a repair.
+    if work.policy.is_some() && !standby.node.is_empty() {
+        duties.push(Duty::KeepReady(work.tasks.iter().map(|task| task.id.clone()).collect()));
     }
     duties.extend(standby.may_renew_lease().then_some(Duty::RenewLease));
     duties.extend(match standby.lease {
@@ -87,7 +92,7 @@ fn duties(work: &StandbyWork) -> Vec<Duty> {
 
 pub(crate) async fn run_job(control: &ControlApi, identity: &Identity, job: StandbyJob) {
     let (standby, duty) = match job {
-        StandbyJob::Remove(node, id) => return remove_from_node(control, &node, &id).await,
+        StandbyJob::Dispose(node, id) => return unused_mirrors::dispose(control, &node, &id).await,
         StandbyJob::Duty { id, epoch, duty } => match control.standby(&id) {
             Some(standby) if standby.epoch == epoch => (standby, duty),
             _ => return,
@@ -95,14 +100,13 @@ pub(crate) async fn run_job(control: &ControlApi, identity: &Identity, job: Stan
     };
     let context = StandbyContext { control, identity, standby: &standby };
     match duty {
-        Duty::Replicate(interval) => replication::keep_updated(&context, interval).await,
+        Duty::Replicate(policy) => replication::keep_updated(&context, policy).await,
         Duty::ReplicateLast(interval) => replication::update_before_shutdown(&context, interval).await,
-        Duty::FetchImages(_) => replication::keep_images_ready(&context).await,
+        Duty::KeepReady(_) => readiness::keep_ready(&context).await,
         Duty::RenewLease => leases::keep_renewed(&context).await,
         Duty::SetUpLease => leases::set_up(&context).await,
         Duty::CheckLease => leases::keep_checked(&context).await,
         Duty::ObserveLease => leases::keep_observed(&context).await,
-        Duty::KeepAside => failover::keep_aside(&context).await,
         Duty::ReleaseLease => leases::release(&context).await,
         Duty::AwaitSilence => failover::begin_when_primary_is_silent(&context).await,
         Duty::FailOver => failover::execute(&context).await,
@@ -110,15 +114,9 @@ pub(crate) async fn run_job(control: &ControlApi, identity: &Identity, job: Stan
     }
 }
 
-async fn remove_from_node(control: &ControlApi, node: &NodeId, id: &str) {
-    let removed = async {
-        instruct_node(control, node, (Method::DELETE, id, "lease"), &u64::MAX).await?;
-        remove_mirror_files(control, node, id).await
-    };
-    if let Err(error) = removed.await {
-        tracing::debug!(%node, id, %error, "cannot remove an unused mirror yet");
-    }
-    tokio::time::sleep(REMOVAL_RETRY_DELAY).await;
+/// Cuts a node's message to the length that the store keeps.
+fn shortened(message: &str) -> String {
+    message.chars().take(TROUBLE_LENGTH_MAX).collect()
 }
 
 /// What every duty works with.
@@ -154,8 +152,7 @@ impl StandbyContext<'_> {
 
     /// Logs a job's error and stores it where users see it. If the job succeeded, removes the stored error instead.
     async fn record_outcome<T>(&self, job: &str, outcome: &Result<T>) {
-        let reason =
-            outcome.as_ref().err().map(|error| error.message.chars().take(TROUBLE_LENGTH_MAX).collect::<String>());
+        let reason = outcome.as_ref().err().map(|error| shortened(&error.message));
         let is_new =
             |reason: &&String| self.control.standby(self.id()).is_some_and(|now| now.errors.get(job) != Some(*reason));
         if let Some(reason) = reason.as_ref().filter(is_new) {

@@ -1,5 +1,6 @@
-//! Spaces snapshots so that their pauses take at most 2 % of the time.
+//! Spaces snapshots so that their pauses take at most 2 % of the time, as far as `failover-max-age` allows.
 
+use skep_manager::control::standbys::StandbyPolicy;
 use std::time::Duration;
 
 /// Each pause must be made up for by this multiple of its duration.
@@ -18,10 +19,13 @@ impl PauseBudget {
         Self { saved: if was_stretched { Duration::ZERO } else { SAVED_MAX } }
     }
 
-    /// Accounts for a snapshot's pause, and returns the time until the next one, which is at least `interval`.
-    pub(super) fn next_interval(&mut self, interval: Duration, pause: Duration) -> Duration {
+    /// Accounts for a snapshot's pause, and returns the time until the next one, which is at least the policy's
+    /// interval.
+    pub(super) fn next_interval(&mut self, policy: StandbyPolicy, pause: Duration) -> Duration {
         let cost = pause.saturating_mul(PAUSE_SHARE);
-        let next = interval.max(cost.saturating_sub(self.saved));
+        // However short the maximum age is, the tasks run for half of the time.
+        let interval_max = policy.interval_max().max(pause.saturating_mul(2));
+        let next = policy.interval.max(cost.saturating_sub(self.saved)).min(interval_max);
         self.saved = self.saved.saturating_add(next).saturating_sub(cost).min(SAVED_MAX);
         next
     }
@@ -31,9 +35,20 @@ impl PauseBudget {
 mod tests {
     use super::*;
 
-    fn intervals_s(mut budget: PauseBudget, pauses_ms: &[u64]) -> Vec<u64> {
-        let next = |pause: &u64| budget.next_interval(Duration::from_secs(10), Duration::from_millis(*pause)).as_secs();
-        pauses_ms.iter().map(next).collect()
+    fn intervals_s(budget: PauseBudget, pauses_ms: &[u64]) -> Vec<u64> {
+        intervals_with_max_age_s(budget, None, pauses_ms)
+    }
+
+    fn intervals_with_max_age_s(mut budget: PauseBudget, max_age_s: Option<u64>, pauses_ms: &[u64]) -> Vec<u64> {
+        let automatic_max_age = max_age_s.map(Duration::from_secs);
+        let policy = StandbyPolicy { interval: Duration::from_secs(10), automatic_max_age };
+        pauses_ms.iter().map(|pause| budget.next_interval(policy, Duration::from_millis(*pause)).as_secs()).collect()
+    }
+
+    #[test]
+    fn the_interval_stays_well_below_the_maximum_age() {
+        assert_eq!(intervals_with_max_age_s(PauseBudget::new(false), Some(300), &[12_600, 20]), [140, 10]);
+        assert_eq!(intervals_with_max_age_s(PauseBudget::new(true), Some(60), &[2000, 12_600]), [20, 25]);
     }
 
     #[test]

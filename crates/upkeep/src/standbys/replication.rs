@@ -1,38 +1,29 @@
-//! Keeps a standby ready for a failover: with a recent snapshot, and with the images of its tasks.
+//! Keeps a standby's snapshot recent.
 
 use super::StandbyContext;
 use super::pause_budget::PauseBudget;
-use crate::mirror::{instruct_node, remove_mirror_files};
-use http::Method;
+use crate::mirror::keep_mirror_aside;
+use skep_manager::control::standbys::{FAILOVER_JOB, StandbyPolicy};
 use skep_model::Result;
-use skep_model::container::MountKind;
-use skep_model::service::{TaskContainerSpec, TaskSpec};
 use skep_model::standby::{Standby, StandbySnapshot};
-use skep_model::task::Task;
 use skep_model::volume_mirror::SnapshotMode;
 use skep_recurring::Backoff;
-use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 
 const UPDATE_JOB: &str = "the update";
-const IMAGES_JOB: &str = "fetching the image";
 const LAST_UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
-/// How often the standby's node is asked again to have the images, which a user may have removed.
-const IMAGE_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
-/// An attempt that has not failed after this time is taken to be transferring the image.
-const SLOW_FETCH: Duration = Duration::from_secs(10);
 
 fn to_ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-pub(super) async fn keep_updated(context: &StandbyContext<'_>, interval: Duration) {
+pub(super) async fn keep_updated(context: &StandbyContext<'_>, policy: StandbyPolicy) {
+    let interval = policy.interval;
     let mut budget = PauseBudget::new(false);
     if let Some(last) = &context.standby.snapshot {
-        let stretched = PauseBudget::new(true).next_interval(interval, Duration::from_millis(last.pause_ms));
+        let stretched = PauseBudget::new(true).next_interval(policy, Duration::from_millis(last.pause_ms));
         let next = stretched.min(Duration::from_millis(last.interval_ms)).max(interval);
         budget = PauseBudget::new(next > interval);
         sleep(next.saturating_sub(skep_os::now().duration_since(last.taken_at))).await;
@@ -42,7 +33,7 @@ pub(super) async fn keep_updated(context: &StandbyContext<'_>, interval: Duratio
         let began = Instant::now();
         let mut next = interval;
         let schedule = |pause| {
-            next = budget.next_interval(interval, pause);
+            next = budget.next_interval(policy, pause);
             next
         };
         let outcome = Box::pin(update_once(context, schedule)).await;
@@ -73,15 +64,19 @@ async fn update_once(context: &StandbyContext<'_>, schedule: impl FnOnce(Duratio
     if !status.taken_at.is_set() || !status.promotion.is_empty() {
         context.update(|standby| standby.snapshot = None).await?;
     }
-    // A failover or a move has used the copy up, and has then failed or been cancelled.
-    if !status.promotion.is_empty() {
-        remove_mirror_files(context.control, &mirror.target, &mirror.id).await?;
-    }
     let snapshot = mirror.make_snapshot(SnapshotMode::Paused, false).await?;
     let interval = schedule(snapshot.pause);
+    if !status.promotion.is_empty() {
+        let reason = "a failover, a move or a user has begun to make volumes of it";
+        keep_mirror_aside(context.control, (&mirror.target, &mirror.id), &mirror.volumes, reason).await?;
+    } else if snapshot.is_behind(&status) {
+        context.update(|standby| standby.snapshot = None).await?;
+        mirror.keep_newer_round_aside().await?;
+    }
     let sent_bytes = mirror.send(&snapshot).await?;
     // The first copy says nothing about the duration of later rounds.
-    let duration = if status.taken_at.is_set() { began.elapsed() } else { Duration::ZERO };
+    let is_first = !status.taken_at.is_set() || !status.promotion.is_empty() || snapshot.is_behind(&status);
+    let duration = if is_first { Duration::ZERO } else { began.elapsed() };
     let stored = StandbySnapshot {
         taken_at: snapshot.taken_at,
         pause_ms: to_ms(snapshot.pause),
@@ -90,46 +85,9 @@ async fn update_once(context: &StandbyContext<'_>, schedule: impl FnOnce(Duratio
         ..StandbySnapshot::default()
     };
     let store = |standby: &mut Standby| {
-        standby.snapshot = Some(stored.clone());
-        super::failover::clear_error(standby);
+        standby.record_round(stored.clone());
+        // The primary node is in use again.
+        standby.errors.remove(FAILOVER_JOB);
     };
     context.update(store).await
-}
-
-/// The lost node may be the only one that has an image, and a pull would lengthen the outage.
-pub(super) async fn keep_images_ready(context: &StandbyContext<'_>) {
-    let mut backoff = RETRY_BACKOFF;
-    loop {
-        let fetched = async {
-            for task in context.control.standby_work(context.id()).into_iter().flat_map(|work| work.tasks) {
-                let call = (Method::POST, context.id(), "images");
-                instruct_node(context.control, &context.standby.node, call, &images_only(&task)).await?;
-            }
-            Ok(())
-        };
-        let mut fetched = pin!(fetched);
-        let outcome: Result<()> = match timeout(SLOW_FETCH, &mut fetched).await {
-            Ok(outcome) => outcome,
-            Err(_still_running) => {
-                // An earlier attempt's error no longer describes the situation.
-                context.record_outcome(IMAGES_JOB, &Ok(())).await;
-                fetched.await
-            }
-        };
-        context.record_outcome(IMAGES_JOB, &outcome).await;
-        sleep(if outcome.is_ok() { IMAGE_CHECK_INTERVAL } else { backoff.next_delay() }).await;
-    }
-}
-
-/// Leaves out all that the standby's node need not know until it runs the task, such as the environment.
-fn images_only(task: &Task) -> Task {
-    let own = &task.spec.container;
-    let container = TaskContainerSpec {
-        image: own.image.clone(),
-        image_pin: own.image_pin.clone(),
-        pull_auth: own.pull_auth.clone(),
-        mounts: own.mounts.iter().filter(|mount| mount.kind == MountKind::Image).cloned().collect(),
-        ..TaskContainerSpec::default()
-    };
-    Task { id: task.id.clone(), spec: Arc::new(TaskSpec { container, ..TaskSpec::default() }), ..Task::default() }
 }
