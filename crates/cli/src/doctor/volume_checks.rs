@@ -7,7 +7,11 @@ use serde_json::Value;
 pub(super) fn run_volume_checks(services: &Value, volumes: &Value) -> Vec<Finding> {
     let risks = services.as_array().into_iter().flatten().filter_map(check_concurrent_writers);
     let copies = volumes.as_array().into_iter().flatten();
-    risks.chain(copies.filter_map(|copy| check_volume_copy(copy).or_else(|| check_standby(copy)))).collect()
+    risks
+        .chain(copies.filter_map(|copy| {
+            check_volume_copy(copy).or_else(|| check_standby(copy)).or_else(|| check_old_copy(copy))
+        }))
+        .collect()
 }
 
 fn check_standby(copy: &Value) -> Option<Finding> {
@@ -15,9 +19,23 @@ fn check_standby(copy: &Value) -> Option<Finding> {
     Some(Finding::failed(
         Severity::Warning,
         &format!("standby of volume {}", format_cell(&copy["Name"])),
-        format_cell(copy["Standby"]["Problems"].get(0)?),
-        "the loss of the volume's node would cost more data or time than planned",
+        format_cell(copy["Standby"]["Problems"].get(0).or_else(|| copy["Standby"]["Risks"].get(0))?),
+        "the loss of one node would cost more data or time than planned",
         format!("skep service why {service}"),
+    ))
+}
+
+fn check_old_copy(copy: &Value) -> Option<Finding> {
+    copy["IsOldCopy"].as_bool().filter(|is_old| *is_old)?;
+    let name = format_cell(&copy["Name"]);
+    let node = format_cell(&copy["Node"]);
+    let size = copy["Size"].as_f64().map_or_else(|| "space".to_owned(), skep_units::size::format_decimal);
+    Some(Finding::failed(
+        Severity::Warning,
+        &format!("old copy {name}"),
+        format!("takes {size} on node {node}"),
+        "skep never deletes it, because it may hold writes that the current volume lacks",
+        format!("if you need nothing of it, on node {node}: skep volume rm {name}"),
     ))
 }
 
@@ -75,9 +93,14 @@ mod tests {
             {"Name": "forgotten", "Node": "two", "Copy": "missing", "Services": []},
             {"Name": "fine", "Node": "one", "Copy": "current", "NodeState": "ready", "Services": ["web"]},
             {"Name": "alone", "Copy": "current", "Services": ["db"], "Standby": {"Problems": ["the disk is full"]}},
+            {"Name": "risky", "Copy": "current", "Services": ["db"], "Standby": {"Problems": [], "Risks": ["slow"]}},
+            {"Name": "left", "Node": "two", "Copy": "stale", "Services": [], "IsOldCopy": true, "Size": 5000},
         ]);
         let subjects: Vec<String> =
             run_volume_checks(&services, &volumes).into_iter().map(|finding| finding.subject).collect();
-        assert_eq!(subjects, ["service old", "volume lost", "standby of volume alone"]);
+        assert_eq!(
+            subjects,
+            ["service old", "volume lost", "standby of volume alone", "standby of volume risky", "old copy left"]
+        );
     }
 }

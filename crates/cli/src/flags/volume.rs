@@ -29,10 +29,41 @@ pub(crate) enum VolumeCommand {
     /// Remove volumes
     #[command(visible_alias = "remove")]
     Rm(RemoveFlags),
+    /// Use the standbys on this node's disk, also without a manager
+    #[command(subcommand)]
+    Standby(VolumeStandbyCommand),
     /// Update a cluster volume (not supported)
     Update(VolumeUpdateFlags),
     /// Choose which node's copy of a volume services use
     Use(VolumeUseFlags),
+}
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum VolumeStandbyCommand {
+    /// Turn a standby on this node into volumes named NAME-standby-TIME
+    Extract(StandbyExtractFlags),
+    /// List the standbys on this node
+    #[command(visible_alias = "list")]
+    Ls(StandbyListFlags),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct StandbyListFlags {
+    /// Format the output with a Go template, or as json
+    #[arg(long, default_value = "")]
+    pub(crate) format: String,
+    /// Only show IDs
+    #[arg(short, long)]
+    pub(crate) quiet: bool,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct StandbyExtractFlags {
+    /// Give the volumes their original names, which must be free on this node
+    #[arg(long)]
+    pub(crate) original_names: bool,
+    /// ID of the standby, or the name of one of its volumes
+    pub(crate) standby: String,
 }
 
 #[derive(Args, Debug)]

@@ -10,9 +10,11 @@ use serde_json::Value;
 use skep_api_types::service::Service;
 use skep_api_types::volume::{Standby, VolumeCopy};
 use skep_model::service::STOPPED_REPLICAS_LABEL;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long the command waits for a failover whose attempts fail.
+const FAILING_WAIT_MAX: Duration = Duration::from_secs(60);
 
 pub(super) async fn fail_over(client: &Client, flags: &VolumeFailoverFlags) -> CommandResult {
     let service: Service = client.get_decoded(&format!("/services/{}", encode_path_segment(&flags.service))).await?;
@@ -96,8 +98,10 @@ fn describe_consequences(standby: &Standby) -> String {
             "Nothing stops the task on node {primary}: make sure that this node is off. What it wrote after it was marked Down is lost too."
         ),
     };
+    let problems: String =
+        standby.problems.iter().map(|problem| format!("\nThe standby has a problem: {problem}")).collect();
     format!(
-        "The data of {} continues on node {node} as it was at {}. Later writes are lost: {}.\n{fencing}",
+        "The data of {} continues on node {node} as it was at {}. Later writes are lost: {}.\n{fencing}{problems}",
         standby.volumes.join(", "),
         format_time(&snapshot.taken_at),
         format_loss(snapshot.lost_seconds)
@@ -108,7 +112,7 @@ fn format_loss(seconds: f64) -> String {
     format!("those of up to {:.0} seconds", seconds.ceil())
 }
 
-fn format_time(rfc3339: &str) -> String {
+pub(super) fn format_time(rfc3339: &str) -> String {
     let time = chrono::DateTime::parse_from_rfc3339(rfc3339);
     time.map_or_else(|_| rfc3339.to_owned(), |time| time.to_utc().format("%Y-%m-%d %H:%M:%S UTC").to_string())
 }
@@ -119,6 +123,7 @@ async fn wait_for_failover(client: &Client, service: &str, started: &Standby) ->
         eprintln!("waiting for the lease of node {} to expire", started.primary);
     }
     let mut shown = Vec::new();
+    let mut failing_since = None;
     while let Some(standby) = list_standbys(client).await?.into_iter().find(|standby| standby.id == started.id) {
         if !standby.is_failing_over {
             let reason = match standby.is_primary_lost {
@@ -128,18 +133,27 @@ async fn wait_for_failover(client: &Client, service: &str, started: &Standby) ->
             return Err(anyhow!("the failover of volume {volumes} was cancelled: {reason}").into());
         }
         standby.problems.iter().filter(|problem| !shown.contains(*problem)).for_each(|problem| eprintln!("{problem}"));
+        if let Some(problem) = standby.problems.iter().find(|problem| problem.starts_with("the failover failed"))
+            && failing_since.get_or_insert_with(Instant::now).elapsed() > FAILING_WAIT_MAX
+        {
+            return Err(
+                anyhow!("volume {volumes}: {problem}; the swarm keeps trying: see skep service why {service}").into()
+            );
+        }
         shown = standby.problems;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     // A standby also disappears if its volumes are restored or abandoned.
     let copies: Vec<VolumeCopy> = client.get_decoded("/skep/volumes").await?;
-    let is_promoted = |copy: &VolumeCopy| copy.node == started.node && started.volumes.contains(&copy.name);
-    let completed = copies.into_iter().filter(is_promoted).find_map(|copy| copy.last_failover);
-    let completed =
+    let is_promoted = |copy: &VolumeCopy| {
+        started.volumes.contains(&copy.name)
+            && copy.last_failover.as_ref().is_some_and(|last| last.from == started.primary)
+    };
+    let completed = copies.into_iter().filter(is_promoted).find_map(|copy| Some((copy.node, copy.last_failover?)));
+    let (node, completed) =
         completed.ok_or_else(|| anyhow!("the failover did not complete: see skep service why {service}"))?;
     println!(
-        "The data of {volumes} is now on node {}. The writes after {} are lost: {}.",
-        started.node,
+        "The data of {volumes} is now on node {node}. The writes after {} are lost: {}.",
         format_time(&completed.snapshot_at),
         format_loss(completed.lost_seconds)
     );

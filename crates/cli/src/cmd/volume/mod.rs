@@ -3,6 +3,7 @@
 mod backup;
 pub(crate) mod data_loss_warnings;
 mod failover;
+mod local_standbys;
 pub(crate) mod swarm_volumes;
 
 use super::inspect::{VOLUME, inspect_objects_of_kind};
@@ -37,6 +38,7 @@ pub(crate) async fn dispatch(client: &Client, verb: VolumeCommand) -> CommandRes
             data_loss_warnings::confirm_volume_removal(client, &flags).await?;
             remove_named_objects(client, &flags, "volumes").await
         }
+        VolumeCommand::Standby(verb) => local_standbys::dispatch(client, verb).await,
         VolumeCommand::Update(flags) => {
             let to = flags.availability.map(|availability| format!(" to {availability}")).unwrap_or_default();
             Err(anyhow!("cannot change {}{to}: only cluster volumes (CSI) can change, and there are none", flags.name)

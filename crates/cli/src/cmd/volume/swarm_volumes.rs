@@ -15,6 +15,8 @@ use skep_units::size;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a volume's status names its last failover.
+const FAILOVER_SHOWN_FOR: chrono::TimeDelta = chrono::TimeDelta::days(1);
 
 /// One node's copy of a named volume, as a row of `volume ls --swarm`.
 #[derive(Debug, Clone)]
@@ -118,6 +120,9 @@ impl VolumeCopyRow {
             (Some("down"), ..) => "its node is down".to_owned(),
             _ if self.is_missing() => "see skep service why".to_owned(),
             (_, Some(obstacle), _) => format!("stays on its drained node: {obstacle}"),
+            (_, None, None) if self.0.is_old_copy => {
+                format!("old copy; to free its space, on {}: skep volume rm {}", self.0.node, self.0.name)
+            }
             (_, None, None) => self.format_standby_status(),
             (_, None, Some(moving)) => format_move_state(moving),
         }
@@ -129,7 +134,13 @@ impl VolumeCopyRow {
         match &standby.snapshot {
             Some(snapshot) => {
                 let age = format_seconds(snapshot.age_seconds);
-                format!("{}, {age} old (every {})", standby.node, format_seconds(snapshot.interval_seconds))
+                match &standby.next_node {
+                    Some(next) => format!("{}, {age} old (copying to {next})", standby.node),
+                    None if snapshot.interval_seconds == 0.0 => format!("{}, {age} old", standby.node),
+                    None => {
+                        format!("{}, {age} old (every {})", standby.node, format_seconds(snapshot.interval_seconds))
+                    }
+                }
             }
             None if standby.node.is_empty() => "none".to_owned(),
             None => format!("{}, incomplete", standby.node),
@@ -144,7 +155,11 @@ impl VolumeCopyRow {
             let when = humanize::format_time_ago(&last.at, chrono::Utc::now()).to_lowercase();
             format!("failed over from {} {when}", last.from)
         };
-        self.0.last_failover.as_ref().map(describe).unwrap_or_default()
+        let is_recent = |last: &&LastFailover| {
+            let at = chrono::DateTime::parse_from_rfc3339(&last.at);
+            at.is_ok_and(|at| chrono::Utc::now() - at.to_utc() < FAILOVER_SHOWN_FOR)
+        };
+        self.0.last_failover.as_ref().filter(is_recent).map(describe).unwrap_or_default()
     }
 }
 
