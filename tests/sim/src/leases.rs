@@ -2,17 +2,22 @@
 //!
 //! Messages are lost, delayed and reordered, links are cut, clocks drift, nodes restart, and deposed leaders go on with
 //! their jobs after long pauses. A failover may begin at any moment, as if the primary node were wrongly taken for dead.
-//! The old task must never write after a failover is complete.
+//! The old task must never write after a failover is complete. And once the primary node is lost for good, the failover
+//! must complete when the faults end, however often it was interrupted.
 
 use crate::dice::Dice;
 use skep_model::id::NodeId;
 use skep_model::lease::{EXPIRY_WAIT, HeldLease, LeaseTerms, RENEWAL_INTERVAL, WitnessTerms, WitnessedLease};
-use skep_model::standby::{FailoverCause, LeaseState, Standby};
+use skep_model::standby::{FailoverCause, FailoverStep, LeaseState, Standby};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 const STEP: Duration = Duration::from_millis(100);
 const STEPS: u32 = 6000;
+/// How long faults go on after the primary node is lost for good, and how long the failover may take afterwards. That
+/// covers the longest pause of a leader, and the expiry of the leases.
+const STEPS_WITH_FAULTS: u32 = 300;
+const STEPS_TO_COMPLETE: u32 = 900;
 /// The protocol assumes that the holder stops its task within a second.
 const FREEZE_DELAY: Duration = Duration::from_secs(1);
 /// The protocol assumes that the rates of clocks differ by 5 % at most.
@@ -35,9 +40,12 @@ pub enum LeaseBug {
     HolderAcceptsOldTerms,
     TrustLeaseOfOldEpoch,
     ClocksDriftTooFar,
+    /// Harms only the completion of a failover: see [`run_with_lost_primary`].
+    CancelAfterError,
 }
 
 impl LeaseBug {
+    /// The bugs that let the old task write.
     pub const ALL: [Self; 10] = [
         Self::CountFromArrival,
         Self::LeaderReadsOldStore,
@@ -104,6 +112,7 @@ struct World {
     witnesses: [Option<WitnessedLease>; WITNESSES.len()],
     leaders: [Leader; LEADERS],
     has_faults: bool,
+    is_primary_lost: bool,
 }
 
 /// Runs one seed, and returns whether a failover was completed.
@@ -141,6 +150,37 @@ pub fn run_with_one_grantor(seed: u64) -> Result<(), String> {
     if world.store.lease == LeaseState::Enforced { Ok(()) } else { Err(format!("seed {seed}: there is no lease")) }
 }
 
+/// Loses the primary node for good while its lease is enforced, and interrupts the failover. Returns whether the lease
+/// was ever enforced, without which no failover is promised.
+///
+/// # Errors
+/// The failover is not complete although the faults have ended.
+pub fn run_with_lost_primary(seed: u64, bug: Option<LeaseBug>) -> Result<bool, String> {
+    let mut world = World::new(seed, bug);
+    for _ in 0..STEPS {
+        if world.store.lease == LeaseState::Enforced {
+            world.is_primary_lost = true;
+            break;
+        }
+        world.inject_faults();
+        world.step();
+    }
+    if !world.is_primary_lost {
+        return Ok(false);
+    }
+    for step in 0..STEPS_WITH_FAULTS + STEPS_TO_COMPLETE {
+        world.has_faults = step < STEPS_WITH_FAULTS;
+        if world.store.lease == LeaseState::Enforced {
+            world.store.failover = Some(FailoverCause::Automatic);
+        }
+        if world.has_faults {
+            world.inject_faults();
+        }
+        world.step();
+    }
+    if world.is_promoted { Ok(true) } else { Err(format!("seed {seed}: the failover has not completed")) }
+}
+
 impl World {
     fn new(seed: u64, bug: Option<LeaseBug>) -> Self {
         let mut dice = Dice::new(seed, "leases");
@@ -159,6 +199,7 @@ impl World {
             witnesses: Default::default(),
             leaders: Default::default(),
             has_faults: true,
+            is_primary_lost: false,
         }
     }
 
@@ -206,8 +247,8 @@ impl World {
             70..72 if self.has(LeaseBug::HolderForgetsLease) => self.holder = HeldLease::default(),
             70..72 => self.holder.valid_until = Duration::ZERO,
             _ if self.is_promoted => {}
-            72..82 if self.store.failover.is_some() => self.store.cancel_failover(),
-            _ if self.store.failover.is_some() => {}
+            72..82 if self.store.failover.is_some() => self.interrupt_failover(),
+            _ if self.store.failover.is_some() || self.is_primary_lost => {}
             82..100 if self.store.lease == LeaseState::Enforced => self.store.failover = Some(FailoverCause::Automatic),
             100..115 => {
                 let lease = self.store.lease;
@@ -221,6 +262,16 @@ impl World {
         }
     }
 
+    /// The primary node returns if it can. Otherwise an attempt fails, as when the standby's node reboots.
+    fn interrupt_failover(&mut self) {
+        match self.store.failover_step(!self.is_primary_lost) {
+            Some(FailoverStep::Execute) if !self.has(LeaseBug::CancelAfterError) => {
+                self.leaders.iter_mut().for_each(|leader| leader.witness_lease_ends = None);
+            }
+            _ => self.store.cancel_failover(),
+        }
+    }
+
     fn step(&mut self) {
         self.now += STEP;
         while let Some(due) = self.in_flight.first_entry().filter(|entry| entry.key().0 <= self.now) {
@@ -229,7 +280,7 @@ impl World {
         }
         let is_due = self.now.as_millis().is_multiple_of(RENEWAL_INTERVAL.as_millis());
         for grantor in (0..GRANTORS).filter(|_| is_due) {
-            if !self.is_cut[grantor] {
+            if !self.is_cut[grantor] && !self.is_primary_lost {
                 self.send(Message::Challenge { grantor, at: self.clock(GRANTORS) });
             }
         }
@@ -267,6 +318,7 @@ impl World {
 
     fn deliver(&mut self, message: Message) {
         match message {
+            Message::Grant { .. } | Message::Terms(_) if self.is_primary_lost => {}
             Message::Challenge { grantor, at } => {
                 if self.decide_grant(grantor) {
                     self.send(Message::Grant { grantor, at });

@@ -1,6 +1,6 @@
 //! The simulation of the lease protocol as a test.
 
-use skep_sim::leases::{LeaseBug, run, run_with_one_grantor};
+use skep_sim::leases::{LeaseBug, run, run_with_lost_primary, run_with_one_grantor};
 
 const SEEDS: u64 = 1000;
 
@@ -8,6 +8,13 @@ const SEEDS: u64 = 1000;
 fn the_old_task_never_writes_after_a_failover() {
     let failovers = (1..=SEEDS).filter(|seed| run(*seed, None).unwrap()).count();
     assert!(failovers as u64 > SEEDS / 2, "only {failovers} seeds reach a failover");
+}
+
+#[test]
+fn an_interrupted_failover_completes_once_the_faults_end() {
+    let failovers = (1..=SEEDS).filter(|seed| run_with_lost_primary(*seed, None).unwrap()).count();
+    assert!(failovers as u64 > SEEDS / 2, "only {failovers} seeds reach a failover");
+    assert!((1..=SEEDS).any(|seed| run_with_lost_primary(seed, Some(LeaseBug::CancelAfterError)).is_err()));
 }
 
 #[test]

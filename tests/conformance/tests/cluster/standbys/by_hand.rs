@@ -8,10 +8,11 @@ use crate::swarm::{all_ready, settled};
 use anyhow::{Result, ensure};
 use skep_conformance::{Lab, Node, wait};
 
-const VOLUMES: &str = "/var/lib/skep/volumes";
-const SERVICE: &str = "--standby 1 --standby-interval 1s --mount src=data,dst=/data --mount src=log,dst=/log";
+pub(super) const VOLUMES: &str = "/var/lib/skep/volumes";
+pub(super) const SERVICE: &str =
+    "--standby 1 --standby-interval 1s --mount src=data,dst=/data --mount src=log,dst=/log";
 
-fn in_task(manager: &Node, script: &str) -> Result<String> {
+pub(super) fn in_task(manager: &Node, script: &str) -> Result<String> {
     own(manager).ok(&["exec", "db.1", "sh", "-ec", script])
 }
 
@@ -19,7 +20,7 @@ fn content(manager: &Node) -> Result<String> {
     in_task(manager, "cd /; md5sum data/* log/*; stat -c '%n %u %a %h %Y' data data/* log/*")
 }
 
-fn runs_on(manager: &Node, node: &str) -> Result<()> {
+pub(super) fn runs_on(manager: &Node, node: &str) -> Result<()> {
     becomes(node, || Ok(settled(manager, "db", 1)?.remove(0).node)).map(drop)
 }
 

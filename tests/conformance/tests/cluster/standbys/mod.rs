@@ -2,7 +2,9 @@
 
 mod by_hand;
 mod databases;
+mod last_copy;
 mod leases;
+mod promises;
 mod recorder;
 
 use crate::Scenario;
@@ -80,6 +82,42 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         name: "standby_through_the_leader_and_beside_mistakes",
         options: || Options::for_test(2),
         run: |lab| by_hand::relayed(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "standby_outlives_a_restore_of_the_swarm",
+        options: || Options::for_test(2),
+        run: |lab| last_copy::swarm_restore(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "standby_takes_over_during_its_drain",
+        options: || Options::for_test(4),
+        run: |lab| last_copy::drain(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "standby_outlives_its_swarm",
+        options: || Options::for_test(3),
+        run: |lab| last_copy::without_its_swarm(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "standby_outlives_a_restored_disk",
+        options: || Options::for_test(2),
+        run: |lab| last_copy::restored_disk(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "standby_fails_over_after_its_reboot",
+        options: || Options::for_test(3),
+        run: |lab| promises::interrupted(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "standby_waits_until_its_node_can_run_the_task",
+        options: || Options::for_test(3),
+        run: |lab| promises::missing_bind_source(lab),
         every_client: false,
     },
 ];
