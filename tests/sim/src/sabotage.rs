@@ -75,10 +75,12 @@ pub enum Sabotage {
     StopWhenDown,
     /// A stranded task is neither kept nor replaced when its node returns.
     StayStranded,
+    /// A mirror is deleted as soon as the store does not assign it to its node.
+    DeleteUnmentioned,
 }
 
 impl Sabotage {
-    pub const ALL: [Self; 31] = [
+    pub const ALL: [Self; 32] = [
         Self::FillTwice,
         Self::AnyNode,
         Self::ShareAddress,
@@ -110,6 +112,7 @@ impl Sabotage {
         Self::IgnoreSpace,
         Self::StopWhenDown,
         Self::StayStranded,
+        Self::DeleteUnmentioned,
     ];
 
     /// Returns the workload in which the bug shows.
@@ -122,7 +125,8 @@ impl Sabotage {
             | Self::NoLastPass
             | Self::IgnoreSpace
             | Self::StopWhenDown
-            | Self::StayStranded => Workload::Databases,
+            | Self::StayStranded
+            | Self::DeleteUnmentioned => Workload::Databases,
             _ => Workload::General,
         }
     }
@@ -197,6 +201,7 @@ impl Sabotage {
             Self::OverlapWriters
             | Self::TrustTheName
             | Self::NoLastPass
+            | Self::DeleteUnmentioned
             | Self::UpdateAll
             | Self::ForgetWake
             | Self::AnswerEarly

@@ -65,6 +65,7 @@ fn planted_bugs_are_found() {
                 failure.starts_with("updates end as prescribed:") || failure.ends_with("is still being updated")
             }
             Sabotage::StopWhenDown => failure.starts_with("healthy tasks run on:"),
+            Sabotage::DeleteUnmentioned => failure.starts_with("volumes: the last copy"),
             Sabotage::StayStranded => failure.starts_with("no rest"),
             _ => sabotage.workload() == Workload::General || failure.starts_with("volumes:"),
         };

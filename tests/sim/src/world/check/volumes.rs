@@ -1,5 +1,5 @@
-//! A volume has one writer, no task starts on a copy that lacks acknowledged rows, and moves take whole units to nodes
-//! that have room.
+//! A volume has one writer, no task starts on a copy that lacks acknowledged rows, the last copy of a row is never deleted
+//! unasked, and moves take whole units to nodes that have room.
 
 use super::{Check, Verdict};
 use crate::world::World;

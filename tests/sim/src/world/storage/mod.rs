@@ -5,12 +5,14 @@
 //! apart.
 
 pub mod operator;
+mod standbys;
 
 use crate::dice::Dice;
 use crate::net::Host;
 use crate::raft::Origin;
 use crate::sabotage::Sabotage;
 use crate::world::World;
+use skep_cluster::standbys::find_copy_kept_by_move;
 use skep_cluster::store::Store;
 use skep_cluster::{edit, volumes};
 use skep_model::Timestamp;
@@ -38,16 +40,31 @@ pub struct Copy {
     stale_since: Timestamp,
     /// Id of the move that brought it.
     moved_by: String,
+    /// The creation time of the empty volume from which its rows descend.
+    origin: Timestamp,
+}
+
+impl Copy {
+    fn take_rows_of(&mut self, other: &Self) {
+        self.last_row = other.last_row;
+        self.origin = other.origin;
+    }
 }
 
 pub struct Storage {
     /// By the number of the node.
     pub disks: Vec<BTreeMap<String, Copy>>,
+    /// By the number of the node, and the id of the standby.
+    mirrors: Vec<BTreeMap<String, standbys::Mirror>>,
+    /// Copies that have become volumes under other names.
+    kept_aside: Vec<Copy>,
+    /// The origins of the copies that the operator has removed.
+    removed_by_user: BTreeSet<Timestamp>,
     /// The last row that was acknowledged, by the volume's name.
     pub acknowledged: BTreeMap<String, u64>,
     /// Volumes whose rows the operator has given up.
     pub given_up: BTreeSet<String>,
-    /// A task has written to a volume that lacked acknowledged rows.
+    /// A task has written to a volume that lacked acknowledged rows, or the last copy of some rows was deleted.
     pub loss: Option<String>,
     /// A node that has no room for a volume that is moved.
     pub full_node: Option<usize>,
@@ -60,6 +77,9 @@ impl Storage {
         let mut dice = Dice::new(seed, "storage");
         Self {
             disks: vec![BTreeMap::new(); nodes],
+            mirrors: vec![BTreeMap::new(); nodes],
+            kept_aside: Vec::new(),
+            removed_by_user: BTreeSet::new(),
             acknowledged: BTreeMap::new(),
             given_up: BTreeSet::new(),
             loss: None,
@@ -73,7 +93,7 @@ impl Storage {
     pub fn ensure(&mut self, node: usize, name: &str) -> &mut Copy {
         self.counter += 1;
         let created = Timestamp(self.counter as i64);
-        self.disks[node].entry(name.to_owned()).or_insert_with(|| Copy { created, ..Copy::default() })
+        self.disks[node].entry(name.to_owned()).or_insert_with(|| Copy { created, origin: created, ..Copy::default() })
     }
 
     pub fn tick(&mut self, world: &mut World) {
@@ -95,6 +115,7 @@ impl Storage {
                 }
             }
         }
+        self.run_standby_jobs(world, leader, &store);
         for mark in volumes::pending_volume_stale_flag_updates(&store) {
             let node = number_of(world, mark.node.as_str());
             let copy = self.disks[node].get_mut(&mark.volume).filter(|copy| copy.created == mark.created);
@@ -177,6 +198,7 @@ impl Storage {
         let report = NodeImagesAndVolumes {
             volumes: self.disks[node].keys().cloned().collect(),
             copies: self.disks[node].iter().filter(|_| has_details).map(describe).collect(),
+            mirrors: self.mirrors[node].keys().cloned().collect(),
             volume_space_bytes: Some(if self.full_node == Some(node) { VOLUME_BYTES / 2 } else { 100 * VOLUME_BYTES }),
             ..NodeImagesAndVolumes::default()
         };
@@ -215,11 +237,16 @@ impl Storage {
                     return;
                 }
             }
+            VolumeMovePhase::Failed => return self.remove_leftovers(world, leader, store, from, moving),
             VolumeMovePhase::Removing => {
-                return self.remove_unused(world, leader, source, &|name, _| moving.volumes.contains(name));
-            }
-            VolumeMovePhase::Failed => {
-                return self.remove_unused(world, leader, target, &|_, copy| copy.moved_by == moving.id);
+                self.remove_leftovers(world, leader, store, from, moving);
+                // A copy that is still there has no confirmed successor, and stays.
+                let stays = |name: &String| self.disks[source].contains_key(name) && !is_mounted(world, source, name);
+                if are_reachable && moving.volumes.iter().any(stays) {
+                    let ended = edit::advance_volume_move(store, &from.id, moving, (None, ""), world.clock(leader));
+                    ended.into_iter().for_each(|writes| world.propose(leader, writes, false, Origin::Fact));
+                }
+                return;
             }
         };
         let now = world.clock(leader);
@@ -234,9 +261,9 @@ impl Storage {
             let is_in_the_way = self.disks[target].get(name).is_some_and(|copy| copy.moved_by != moving.id);
             let is_expected = |copy: &&Copy| from.copies.get(name).is_none_or(|listed| listed.created == copy.created);
             let original = self.disks[source].get(name).filter(is_expected).filter(|_| !is_in_the_way);
-            let Some(last_row) = original.map(|copy| copy.last_row) else { return false };
+            let Some(original) = original.cloned() else { return false };
             let copy = self.ensure(target, name);
-            copy.last_row = last_row;
+            copy.take_rows_of(&original);
             copy.moved_by.clone_from(&moving.id);
         }
         true
@@ -250,7 +277,25 @@ impl Storage {
         })
     }
 
-    /// Removes the chosen volumes of a node, but those that a container has.
+    /// Removes the copies that a move which has ended no longer needs, as far as the other node confirms its own.
+    fn remove_leftovers(&mut self, world: &World, leader: usize, store: &Store, from: &Node, moving: &VolumeMove) {
+        let has_failed = moving.phase == VolumeMovePhase::Failed;
+        let node = number_of(world, if has_failed { moving.to.as_str() } else { from.id.as_str() });
+        for name in moving.volumes.iter().filter(|name| !is_mounted(world, node, name)) {
+            let kept = find_copy_kept_by_move(store, &from.id, moving, name);
+            let is_confirmed = kept.is_some_and(|kept| self.confirm(world, leader, &kept) == Some(true));
+            let is_leftover = self.disks[node].get(name).is_some_and(|copy| !has_failed || copy.moved_by == moving.id);
+            if is_confirmed
+                && is_leftover
+                && is_reachable(world, leader, node)
+                && let Some(deleted) = self.disks[node].remove(name)
+            {
+                self.require_other_copy(name, &deleted);
+            }
+        }
+    }
+
+    /// Removes the chosen volumes of a node at the operator's request, but those that a container has.
     pub fn remove_unused(
         &mut self,
         world: &World,
@@ -259,7 +304,8 @@ impl Storage {
         is_chosen: &dyn Fn(&str, &Copy) -> bool,
     ) {
         if is_reachable(world, leader, node) {
-            self.disks[node].retain(|name, copy| !is_chosen(name, copy) || is_mounted(world, node, name));
+            let is_removed = |name: &String, copy: &mut Copy| is_chosen(name, copy) && !is_mounted(world, node, name);
+            self.removed_by_user.extend(self.disks[node].extract_if(.., is_removed).map(|(_, copy)| copy.origin));
         }
     }
 }

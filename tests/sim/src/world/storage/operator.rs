@@ -7,12 +7,14 @@ use crate::raft::Origin;
 use crate::sabotage::Sabotage;
 use crate::world::World;
 use skep_cluster::store::Store;
+use skep_cluster::store_command::{ObjectKey, ObjectKind};
 use skep_cluster::volumes::{self, VolumeCopyStatus};
 use skep_cluster::{Object, Write, edit};
 use skep_model::Result;
 use skep_model::container::{Mount, MountKind};
 use skep_model::node::{Availability, NodeSpec, NodeState};
 use skep_model::service::{FailureAction, Service, ServiceMode, ServiceSpec, UpdateConfig, UpdateOrder};
+use skep_model::standby::FailoverCause;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,11 +28,14 @@ pub struct Operator {
     may_lack_service: bool,
     /// A volume was removed by mistake. Its service stays, so that the swarm must remember it.
     has_destroyed: bool,
+    /// Whether the services get standbys.
+    has_standbys: bool,
 }
 
 impl Operator {
     pub fn new(seed: u64) -> Self {
-        Self { dice: Dice::new(seed, "operator"), may_lack_service: true, has_destroyed: false }
+        let has_standbys = Dice::new(seed, "standbys").chance(500);
+        Self { dice: Dice::new(seed, "operator"), may_lack_service: true, has_destroyed: false, has_standbys }
     }
 
     pub fn tick(&mut self, world: &mut World, storage: &mut Storage) {
@@ -62,7 +67,7 @@ impl Operator {
         let now = world.clock(leader);
         let node = self.dice.below(world.nodes.len());
         let mut spec = service.spec.clone();
-        let choice = self.dice.below(14);
+        let choice = self.dice.below(if self.has_standbys { 19 } else { 14 });
         world.note(format_args!("operator: action {choice} on {} and node {node}", service.spec.name));
         match choice {
             0..=2 => {
@@ -97,9 +102,34 @@ impl Operator {
                 return None;
             }
             12 => return self.destroy(world, storage, leader, store),
+            14..=18 => return self.act_on_standby(world, leader, store, choice),
             _ => return give_up(world, storage, leader, store, &mut self.dice),
         }
         Some(edit::update_service(store, &service.id, service.meta.version, spec, false, now))
+    }
+
+    fn act_on_standby(
+        &mut self,
+        world: &World,
+        leader: usize,
+        store: &Store,
+        choice: usize,
+    ) -> Option<Result<Vec<Write>>> {
+        let standbys: Vec<_> = store.standbys().collect();
+        let standby = self.dice.pick(&standbys)?;
+        Some(match choice {
+            14 => {
+                let node = store.node(standby.node.as_str())?;
+                let spec = NodeSpec { availability: Availability::Drain, ..node.spec.clone() };
+                edit::update_node(store, &node.id, node.meta.version, spec)
+            }
+            // A swarm that is restored from an older backup does not know the standby.
+            15 => {
+                let key = ObjectKey::new(ObjectKind::Standby, standby.id.as_str());
+                Ok(vec![Write::Remove { key, expected: standby.meta.version }])
+            }
+            _ => edit::begin_failover(store, standby.id.as_str(), FailoverCause::Manual, world.clock(leader)),
+        })
     }
 
     fn update_config(&mut self) -> UpdateConfig {
@@ -122,6 +152,9 @@ impl Operator {
         spec.task.container.mounts = volumes.iter().map(mount).collect();
         if world.sabotage == Some(Sabotage::OverlapWriters) {
             spec.labels.insert("skep.volumes".into(), "shared".into());
+        }
+        if self.has_standbys {
+            spec.labels.insert("skep.standby".into(), "1".into());
         }
         let now = world.clock(leader);
         let (_, mut writes) = edit::create_service(store, spec, now, &mut world.ids)?;
