@@ -28,28 +28,41 @@ pub(super) enum Action {
     LoseNode,
     FailOver,
     RestoreSwarm,
+    StopDaemon,
+    LeaveAndJoin,
+    DrainStandby,
+    FailOverToStandby,
 }
 
 impl Action {
-    pub(super) const ALL: &[Self] = &[
+    pub(super) const ON_ONE_MACHINE: &[Self] = &[
         Self::UpdateStopFirst,
         Self::UpdateStartFirst,
         Self::Rename,
         Self::StopAndStart,
-        Self::ScaleUpAndDown,
         Self::Redeploy,
-        Self::Constrain,
-        Self::Drain,
-        Self::Move,
-        Self::MoveStopped,
         Self::Backup,
         Self::Restore,
         Self::Prune,
         Self::PruneStopped,
         Self::LoseNode,
-        Self::FailOver,
         Self::RestoreSwarm,
+        Self::StopDaemon,
     ];
+    pub(super) const ON_SEVERAL_MACHINES: &[Self] = &[
+        Self::ScaleUpAndDown,
+        Self::Constrain,
+        Self::Drain,
+        Self::Move,
+        Self::MoveStopped,
+        Self::FailOver,
+        Self::LeaveAndJoin,
+    ];
+    pub(super) const WITH_STANDBYS: &[Self] = &[Self::DrainStandby, Self::FailOverToStandby, Self::FailOverToStandby];
+
+    pub(super) fn may_restart_tasks(self) -> bool {
+        !matches!(self, Self::Backup | Self::Prune | Self::StopDaemon)
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,7 +94,7 @@ struct Step<'s, 'a> {
 pub(super) fn perform(shop: &mut Shop<'_>, dice: &mut Dice, action: Action, fault: Fault) -> Result<()> {
     let lab = shop.lab;
     let database = dice.pick(&[Database::Postgres, Database::Postgres, Database::Sqlite]);
-    let manager = lab.node(dice.below(3) + 1);
+    let manager = lab.node(dice.below(shop.managers) + 1);
     let client = if dice.below(2) == 0 { own(manager) } else { Cli::clone(manager) };
     let home = shop.node_of(database)?;
     let mut step = Step { shop, lab, dice, database, home, client, skep: own(manager), fault };
@@ -129,12 +142,25 @@ impl<'a> Step<'_, 'a> {
             Action::LoseNode => self.lose_node(false),
             Action::FailOver => self.lose_node(true),
             Action::RestoreSwarm => self.restore_swarm(),
+            Action::StopDaemon => {
+                self.home.stop_daemon()?;
+                self.await_down(self.home)?;
+                self.home.start_daemon()?;
+                self.all_ready()
+            }
+            Action::LeaveAndJoin => self.leave_and_join(),
+            Action::DrainStandby => self.drain_standby(),
+            Action::FailOverToStandby => self.fail_over_to_standby(),
         }
     }
 
     /// Injects the step's fault, at most once, and recovers from it.
     fn strike(&mut self) -> Result<()> {
-        let victim = if self.dice.below(2) == 0 { self.home } else { self.lab.node(self.dice.below(3) + 1) };
+        let victim = if self.dice.below(2) == 0 {
+            self.home
+        } else {
+            self.lab.node(self.dice.below(self.lab.nodes().len()) + 1)
+        };
         match std::mem::replace(&mut self.fault, Fault::None) {
             Fault::None => return Ok(()),
             Fault::KillDaemon => {
@@ -147,11 +173,21 @@ impl<'a> Step<'_, 'a> {
                 self.lab.mend(&[victim.number()])?;
             }
         }
-        all_ready(self.lab, 3)
+        self.all_ready()
     }
 
+    fn all_ready(&self) -> Result<()> {
+        all_ready(self.lab, self.shop.managers)
+    }
+
+    /// Returns a manager other than `lost`, unless that is the only one.
+    fn other_manager(&self, lost: &Node) -> Option<&'a Node> {
+        self.lab.nodes()[..self.shop.managers].iter().find(|manager| manager.number() != lost.number())
+    }
+
+    /// Returns at once for the only manager, which no node can mark as down.
     fn await_down(&self, lost: &Node) -> Result<()> {
-        let other = self.lab.node(lost.number() % 3 + 1);
+        let Some(other) = self.other_manager(lost) else { return Ok(()) };
         wait::within(Duration::from_secs(120), "the node to be down", || {
             let rows = nodes(other)?;
             ensure!(rows.iter().any(|row| row.starts_with(&format!("{} Down", lost.name()))), "{rows:?}");
@@ -221,7 +257,8 @@ impl<'a> Step<'_, 'a> {
     }
 
     fn other_node(&mut self) -> &'a Node {
-        self.lab.node((self.home.number() + self.dice.below(2)) % 3 + 1)
+        let machines = self.lab.nodes().len();
+        self.lab.node((self.home.number() + self.dice.below(machines - 1)) % machines + 1)
     }
 
     /// Returns another node that can take the database's volumes.
@@ -278,15 +315,15 @@ impl<'a> Step<'_, 'a> {
     /// Restores the last backup on `node`, which gives up the rows that it does not have. No task may be writing.
     fn restore(&mut self, node: &Node) -> Result<()> {
         let owed = self.shop.ledger.owed(self.lab, self.database)?;
-        self.restore_files(node)?;
+        self.restore_files(self.lab.node(1), node)?;
         let lost = owed.difference(&self.shop.backups[&self.database].rows).cloned().collect();
         self.shop.ledger.give_up(lost);
         Ok(())
     }
 
-    fn restore_files(&self, node: &Node) -> Result<()> {
+    fn restore_files(&self, manager: &Node, node: &Node) -> Result<()> {
         for (volume, file) in self.shop.volumes(self.database).iter().zip(&self.shop.backups[&self.database].files) {
-            Self::command(&own(node), &format!("volume restore --force --node {} {volume} {file}", node.name()))?;
+            Self::command(&own(manager), &format!("volume restore --force --node {} {volume} {file}", node.name()))?;
         }
         Ok(())
     }
@@ -313,6 +350,12 @@ impl<'a> Step<'_, 'a> {
     /// The node of the database loses power. With `fails_over`, the operator restores a backup elsewhere before it
     /// returns with its old copy.
     fn lose_node(&mut self, fails_over: bool) -> Result<()> {
+        let Some(manager) = self.other_manager(self.home) else {
+            self.home.power_off()?;
+            self.home.power_on()?;
+            self.home.start_daemon()?;
+            return self.all_ready();
+        };
         if fails_over {
             self.ensure_backup()?;
             self.release_constraints()?;
@@ -323,10 +366,10 @@ impl<'a> Step<'_, 'a> {
         let owed_before = self.shop.ledger.owed(self.lab, self.database)?;
         self.home.power_off()?;
         self.await_down(self.home)?;
-        becomes("which is down", || run(&own(other), &format!("service why {service}")))?;
+        becomes("which is down", || run(&own(manager), &format!("service why {service}")))?;
         if fails_over {
-            self.restore_files(other)?;
-            settled(other, &service, 1)?;
+            self.restore_files(manager, other)?;
+            settled(manager, &service, 1)?;
         }
         self.home.power_on()?;
         if fails_over {
@@ -336,12 +379,59 @@ impl<'a> Step<'_, 'a> {
             self.shop.ledger.give_up(lost.difference(&self.shop.backups[&self.database].rows).cloned().collect());
         }
         self.home.start_daemon()?;
-        all_ready(self.lab, 3)
+        self.all_ready()
+    }
+
+    /// The last machine leaves the swarm, and joins it as a new node.
+    fn leave_and_join(&mut self) -> Result<()> {
+        let manager = self.lab.node(1);
+        let node = self.lab.nodes().last().context("no machine")?;
+        if node.number() <= self.shop.managers {
+            Self::command(manager, &format!("node demote {}", node.name()))?;
+        }
+        Self::command(node, "swarm leave")?;
+        Self::command(manager, &format!("node rm {}", node.name()))?;
+        self.join(node, manager)?;
+        self.all_ready()
+    }
+
+    fn join(&self, node: &Node, manager: &Node) -> Result<()> {
+        let role = if node.number() <= self.shop.managers { "manager" } else { "worker" };
+        let token = Self::command(manager, &format!("swarm join-token --quiet {role}"))?;
+        run(node, &format!("swarm join --token {token} {}:2377", manager.address())).map(drop)
+    }
+
+    fn drain_standby(&mut self) -> Result<()> {
+        self.release_constraints()?;
+        self.remove_stale_copies()?;
+        let name = self.shop.updated_standby(self.database)?.name();
+        Self::command(&self.client, &format!("node update --availability drain {name}"))?;
+        self.strike()?;
+        self.shop.updated_standby(self.database)?;
+        Self::command(&self.client, &format!("node update --availability active {name}")).map(drop)
+    }
+
+    /// The node of the database loses power, and the operator gives up the rows that its standby may lack.
+    fn fail_over_to_standby(&mut self) -> Result<()> {
+        let Some(manager) = self.other_manager(self.home) else { return self.lose_node(false) };
+        self.release_constraints()?;
+        self.remove_stale_copies()?;
+        let safe = self.shop.ledger.owed(self.lab, self.database)?;
+        self.shop.updated_standby(self.database)?;
+        self.home.power_off()?;
+        self.await_down(self.home)?;
+        let service = self.shop.service(self.database);
+        Self::command(&own(manager), &format!("volume failover --force {service}"))?;
+        settled(manager, &service, 1)?;
+        self.home.power_on()?;
+        self.shop.ledger.give_up(noted_on(self.home, self.database)?.difference(&safe).cloned().collect());
+        self.home.start_daemon()?;
+        self.all_ready()
     }
 
     /// Loses all managers and restores the swarm from a backup on one of them. The others rejoin.
     fn restore_swarm(&mut self) -> Result<()> {
-        let first = self.lab.node(self.dice.below(3) + 1);
+        let first = self.lab.node(self.dice.below(self.shop.managers) + 1);
         let key = first.scratch().join("backup.key").display().to_string();
         let file = first.scratch().join("swarm.backup").display().to_string();
         std::fs::write(&key, "a passphrase that is long enough")?;
@@ -350,10 +440,10 @@ impl<'a> Step<'_, 'a> {
         let address = first.address();
         run(&own(first), &format!("swarm restore --passphrase-file {key} --advertise-addr {address} {file}"))?;
         std::fs::remove_file(&file)?;
-        let token = run(first, "swarm join-token --quiet manager")?;
         for node in self.lab.nodes().iter().filter(|node| node.number() != first.number()) {
-            run(node, &format!("swarm join --token {token} {address}:2377"))?;
+            self.join(node, first)?;
         }
-        all_ready(self.lab, 3)
+        Self::command(&own(first), "swarm backup --resume")?;
+        self.all_ready()
     }
 }

@@ -3,7 +3,8 @@
 //! Each task notes every row that its database has acknowledged in a file of its node, outside the volumes. After each
 //! step all those rows must be in the running database, except those that the operator gave up by restoring a backup.
 //!
-//! `SKEP_TEST_SEED=7 SKEP_TEST_ROUNDS=20` runs 20 seeds from 7 on.
+//! `SKEP_TEST_SEED=7 SKEP_TEST_ROUNDS=20` runs 20 seeds from 7 on. The seed also selects the number of managers and
+//! workers, and whether the databases have standbys.
 
 mod actions;
 mod cases;
@@ -14,12 +15,14 @@ mod upgraded;
 
 use crate::{Scenario, rounds, say};
 use actions::{Action, Fault};
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use shop::Shop;
 use skep_conformance::{Lab, Options};
 use std::time::Instant;
 
 const STEPS: usize = 6;
+/// The numbers of machines and of managers, which consecutive seeds use in turn.
+const LAYOUTS: [(usize, usize); 5] = [(3, 3), (3, 1), (2, 1), (3, 3), (1, 1)];
 /// Steps of the run that every change gets.
 const SHORT_RUN: [Action; 4] = [Action::UpdateStartFirst, Action::Rename, Action::Backup, Action::Constrain];
 
@@ -32,7 +35,8 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "databases_under_random_operations",
-        options: || Options::for_test(3),
+        // Each seed has a lab of its own.
+        options: || Options::for_test(1),
         run: |lab| seeded(lab),
         every_client: false,
     },
@@ -74,27 +78,43 @@ impl Dice {
 
 fn short(lab: &Lab) -> Result<()> {
     shop::prepare(lab)?;
-    run(lab, 1, &mut Dice(1), &SHORT_RUN.map(|action| (action, Fault::None)))
+    let mut shop = Shop::open(lab, 1)?;
+    run(&mut shop, 1, &mut Dice(1), &SHORT_RUN.map(|action| (action, Fault::None)))?;
+    shop.close()
 }
 
-fn seeded(lab: &Lab) -> Result<()> {
-    shop::prepare(lab)?;
+fn seeded(first_lab: &Lab) -> Result<()> {
     let first: u64 = std::env::var("SKEP_TEST_SEED").map_or(Ok(1), |seed| seed.parse())?;
     for seed in (first..).take(rounds(1)) {
-        let mut dice = Dice(seed);
-        let steps: Vec<_> = (0..STEPS).map(|_| (dice.pick(Action::ALL), dice.pick(Fault::ALL))).collect();
-        run(lab, seed, &mut dice, &steps)?;
+        let (machines, managers) = LAYOUTS[usize::try_from(seed)? % LAYOUTS.len()];
+        let lab = Lab::up(&Options::for_test(machines).client(first_lab.node(1).client()))?;
+        run_seed(&lab, managers, seed).with_context(|| format!("the daemons' logs:\n{}\n", lab.logs()))?;
     }
     Ok(())
 }
 
-fn run(lab: &Lab, seed: u64, dice: &mut Dice, steps: &[(Action, Fault)]) -> Result<()> {
+fn run_seed(lab: &Lab, managers: usize, seed: u64) -> Result<()> {
+    let mut dice = Dice(seed);
+    let machines = lab.nodes().len();
+    let has_standbys = machines > 1 && dice.below(3) > 0;
+    say(&format!("seed {seed}: {machines} machines, {managers} managers, standbys: {has_standbys}"));
+    shop::prepare_with_managers(lab, managers)?;
+    let mut shop = Shop::open_with(lab, seed, managers, has_standbys)?;
+    let mut actions = Action::ON_ONE_MACHINE.to_vec();
+    actions.extend(Action::ON_SEVERAL_MACHINES.iter().filter(|_| machines > 1));
+    actions.extend(Action::WITH_STANDBYS.iter().filter(|_| has_standbys));
+    let steps: Vec<_> = (0..STEPS).map(|_| (dice.pick(&actions), dice.pick(Fault::ALL))).collect();
+    run(&mut shop, seed, &mut dice, &steps)
+}
+
+fn run(shop: &mut Shop<'_>, seed: u64, dice: &mut Dice, steps: &[(Action, Fault)]) -> Result<()> {
     let began = Instant::now();
-    let mut shop = Shop::open(lab, seed)?;
     for (number, (action, fault)) in steps.iter().enumerate() {
         let step = || format!("seed {seed}, step {number} of {steps:?}");
-        actions::perform(&mut shop, dice, *action, *fault).with_context(step)?;
+        let tasks = shop.task_ids()?;
+        actions::perform(shop, dice, *action, *fault).with_context(step)?;
         shop.check_rows().with_context(step)?;
+        ensure!(action.may_restart_tasks() || shop.task_ids()? == tasks, "{}: a healthy task was replaced", step());
     }
     let ledger = &shop.ledger;
     say(&format!(
@@ -104,5 +124,5 @@ fn run(lab: &Lab, seed: u64, dice: &mut Dice, steps: &[(Action, Fault)]) -> Resu
         shop.backups_verified,
         began.elapsed().as_secs()
     ));
-    shop.close()
+    Ok(())
 }

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use skep_conformance::client::environment;
 use skep_conformance::{Cli, Lab, Node, wait};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::time::Duration;
 
@@ -17,8 +17,12 @@ const BACKUPS: &str = "/var/lib/backups";
 
 /// Forms a swarm of three managers, with both images on each.
 pub(crate) fn prepare(lab: &Lab) -> Result<()> {
-    lab.form_swarm(3, &["--dispatcher-heartbeat", "2s"])?;
-    all_ready(lab, 3)?;
+    prepare_with_managers(lab, 3)
+}
+
+pub(super) fn prepare_with_managers(lab: &Lab, managers: usize) -> Result<()> {
+    lab.form_swarm(managers, &["--dispatcher-heartbeat", "2s"])?;
+    all_ready(lab, managers)?;
     let skep = own(lab.node(1));
     let images = [
         ("postgres", "SKEP_TEST_POSTGRESQL_TAR", "postgresql-base", include_str!("postgres.Dockerfile")),
@@ -46,6 +50,9 @@ pub(super) struct Backup {
 
 pub(super) struct Shop<'a> {
     pub(super) lab: &'a Lab,
+    /// The first machines are the managers.
+    pub(super) managers: usize,
+    has_standbys: bool,
     stack: String,
     pub(super) ledger: Ledger,
     /// Incremented to trigger an update.
@@ -61,11 +68,17 @@ pub(super) struct Shop<'a> {
 
 impl<'a> Shop<'a> {
     pub(super) fn open(lab: &'a Lab, seed: u64) -> Result<Self> {
+        Self::open_with(lab, seed, 3, false)
+    }
+
+    pub(super) fn open_with(lab: &'a Lab, seed: u64, managers: usize, has_standbys: bool) -> Result<Self> {
         for node in lab.nodes() {
             shell(node, &format!("rm -rf {DIRECTORY} {BACKUPS}; mkdir -m 777 {DIRECTORY} {BACKUPS}"))?;
         }
         let mut shop = Self {
             lab,
+            managers,
+            has_standbys,
             stack: format!("shop{seed}"),
             ledger: Ledger::default(),
             release: 0,
@@ -116,11 +129,16 @@ impl<'a> Shop<'a> {
         mounts.push(format!("{DIRECTORY}:/acknowledged"));
         let constraints: Vec<String> =
             self.constraints.get(&database).iter().map(|node| format!("node.hostname=={node}")).collect();
+        let mut labels = json!({"skep.backup": "@yearly", "skep.backup-to": BACKUPS, "skep.backup-keep": "1"});
+        if self.has_standbys {
+            labels["skep.standby"] = "1".into();
+            labels["skep.standby-interval"] = "3s".into();
+        }
         json!({
             "image": database.image(), "volumes": mounts, "networks": ["back"], "stop_grace_period": "2s",
             "environment": {"RELEASE": self.release.to_string(), "SLOT": "{{.Task.Slot}}"},
             "deploy": {
-                "labels": {"skep.backup": "@yearly", "skep.backup-to": BACKUPS, "skep.backup-keep": "1"},
+                "labels": labels,
                 "update_config": {"order": self.order, "monitor": "1s", "failure_action": "continue"},
                 "restart_policy": {"delay": "500ms"},
                 "placement": {"constraints": constraints, "max_replicas_per_node": 1},
@@ -155,6 +173,29 @@ impl<'a> Shop<'a> {
             self.lab.by_name(&task.node)
         });
         found.with_context(|| run(&own(manager), &format!("service why {service}")).unwrap_or_default())
+    }
+
+    pub(super) fn task_ids(&self) -> Result<Vec<String>> {
+        let id = |database| Ok(settled(self.lab.node(1), &self.service(database), 1)?.remove(0).id);
+        Database::BOTH.into_iter().map(id).collect()
+    }
+
+    /// Waits until a database's standby has all rows that were acknowledged before this call. Returns its node.
+    pub(super) fn updated_standby(&self, database: Database) -> Result<&'a Node> {
+        let volume = self.volumes(database).remove(0);
+        let home = self.node_of(database)?;
+        let mut snapshots = BTreeSet::new();
+        wait::within(SETTLE_MAX, "three snapshots in the standby", || {
+            let all = self.lab.node(1).get("/skep/standbys")?;
+            let is_it = |standby: &&Value| {
+                standby["Volumes"].to_string().contains(&format!("\"{volume}\"")) && standby["Primary"] == home.name()
+            };
+            let standby = all.as_array().into_iter().flatten().find(is_it).with_context(|| format!("{all:#}"))?;
+            snapshots.extend(standby["Snapshot"]["TakenAt"].as_str().map(str::to_owned));
+            // The second one may have been under way already.
+            ensure!(snapshots.len() >= 3, "{standby:#}");
+            self.lab.by_name(standby["Node"].as_str().unwrap_or_default())
+        })
     }
 
     /// Checks that both databases accept new rows and still hold all acknowledged ones.
