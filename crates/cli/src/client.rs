@@ -264,6 +264,10 @@ impl Client {
     /// Replaces object IDs in an error message with the objects' names, where those can be looked up. IDs that occur in
     /// `typed`, the text of the user's request, are kept.
     async fn replace_ids_with_names(&self, mut message: String, typed: &str) -> String {
+        // Such a message lists ids because their objects have the same name.
+        if message.contains(" is ambiguous (") {
+            return message;
+        }
         for (id, path) in error_hints::find_object_ids(&message, typed) {
             let Ok(object) = self.get(&path).await else { continue };
             let names = [&object["Spec"]["Name"], &object["Name"], &object["Description"]["Hostname"]];

@@ -3,6 +3,7 @@
 
 mod address_change;
 mod announce_leader_address;
+mod greet_workers;
 mod init;
 mod join;
 mod leave_raft;
@@ -426,6 +427,7 @@ impl MembershipController {
             self.deps.acme.clone(),
             supervisor.watch_state(),
         ));
+        tokio::spawn(greet_workers::greet_workers(supervisor.watch_state()));
         tokio::spawn(announce_leader_address::send_address_to_disconnected_workers(
             settings.clone(),
             identity.clone(),

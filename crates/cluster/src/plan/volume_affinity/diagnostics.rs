@@ -14,7 +14,7 @@ use crate::volumes::{
 use skep_model::Timestamp;
 use skep_model::node::{Node, NodeState};
 use skep_model::service::{Service, ServiceMode};
-use skep_model::task::TaskState;
+use skep_model::task::{Task, TaskState};
 use skep_model::volume::Volume;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,8 +37,13 @@ pub(crate) fn explain_volume_problems(store: &Store, service: &Service, now: Tim
         );
     }
     let tasks = store.tasks_of_service(service.id.as_str());
+    // After a restore from a disk snapshot, a task may also be frozen or running on a copy that is in doubt.
+    let is_in_doubt = |task: &Task| {
+        last_restore(store).is_some()
+            && volume_records_of_slot(store, service, task).iter().any(|record| explain_doubt(store, record).is_some())
+    };
     let waiting =
-        tasks.filter(|task| task.is_active() && (task.status.state < TaskState::Assigned || task.status.is_frozen()));
+        tasks.filter(|task| task.is_active() && (task.status.state < TaskState::Assigned || is_in_doubt(task)));
     let awaited: Vec<_> = waiting.map(|task| volume_records_of_slot(store, service, task)).collect();
     for (replaced, kept) in awaited.iter().filter_map(|records| find_out_of_sync_volume_pair(records)).take(LISTED_MAX)
     {
