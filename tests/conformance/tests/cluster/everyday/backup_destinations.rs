@@ -2,7 +2,8 @@
 
 use super::backup_repositories::create_secret;
 use super::backups::{VOLUMES, database, put_volumes_on};
-use super::common::{form, own, refused, run, shell, warnings};
+use super::common::{form, own, refused, restart_with, run, shell, warnings};
+use crate::swarm::all_ready;
 use anyhow::{Result, ensure};
 use skep_conformance::{Lab, wait};
 
@@ -82,4 +83,35 @@ pub(super) fn lack_of_room(lab: &Lab) -> Result<()> {
     run(&skep, "service update -d --backup-pause long db")?;
     run(&skep, "service backup db")?;
     refused(&skep, "service restore db latest", "db is neither stopped nor restored")
+}
+
+/// An older node creates no repository in place of a missing one. After its upgrade, a dead lock has a way out.
+pub(super) fn beside_0_4(lab: &Lab) -> Result<()> {
+    let manager = lab.node(1);
+    let home = lab.node(2);
+    let skep = own(manager);
+    restart_with(home, "SKEP_TEST_RELEASED_0_4")?;
+    form(lab, 1)?;
+    create_secret(manager, "key", "password-of-the-service")?;
+    shell(home, &format!("mkdir {DISK}"))?;
+    database(manager, home, &["--backup-to", DISK, "--backup-password-secret", "key", "--backup-check", "off"])?;
+    run(&skep, "service backup db")?;
+    shell(home, &format!("mv {DISK}/db /var/lib/aside"))?;
+    refused(&skep, "service backup db", "although backups were written to it")?;
+    shell(home, &format!("mv -T /var/lib/aside {DISK}/db"))?;
+    run(&skep, "service backup db")?;
+    run(&skep, "service restore db latest")?;
+    refused(&skep, "service backup --unlock db", "upgrade it")?;
+
+    restart_with(home, "SKEP_TEST_SKEP")?;
+    all_ready(lab, 1)?;
+    wait::until("a backup on the upgraded node", || run(&skep, "service backup --prune db"))?;
+    // Restic locks the repository, and then blocks on this index file.
+    let index = format!("{DISK}/db/index/{}", "0".repeat(64));
+    let restic = format!("RESTIC_PASSWORD=password-of-the-service restic --no-cache -q -r {DISK}/db check");
+    let is_locked = format!("timeout 60 sh -c 'until ls {DISK}/db/locks | grep -qv tmp; do sleep 0.1; done'");
+    shell(home, &format!("mkfifo {index}; {restic} >/dev/null 2>&1 & {is_locked}; kill -9 $!; rm {index}"))?;
+    ensure!(warnings(manager, &["service", "restore", "db", "latest"])?.contains("the repository is locked"));
+    refused(&skep, "service backup db", "skep service backup --unlock db")?;
+    run(&skep, "service backup --unlock db").map(drop)
 }

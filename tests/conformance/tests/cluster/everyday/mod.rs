@@ -80,6 +80,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     ),
     scenario("everyday_destination_is_recognised", || Options::for_test(1), |lab| backup_destinations::identity(lab)),
     scenario("everyday_destination_is_full", || Options::for_test(1), |lab| backup_destinations::lack_of_room(lab)),
+    scenario("everyday_destination_beside_0_4", || Options::for_test(2), |lab| backup_destinations::beside_0_4(lab)),
     scenario("everyday_backups_beside_0_3", || Options::for_test(3), |lab| backups::beside_version_0_3(lab)),
     scenario("everyday_jobs", || Options::for_test(3).images(256), |lab| jobs::by_the_clock(lab)),
     scenario("everyday_host_access", || Options::for_test(2), |lab| jobs::host_access(lab)),
