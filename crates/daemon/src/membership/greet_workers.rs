@@ -14,7 +14,6 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-const LEADER_WAIT_MAX: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const CONCURRENT_CALLS_MAX: usize = 128;
 
@@ -22,10 +21,8 @@ const CONCURRENT_CALLS_MAX: usize = 128;
 pub(super) async fn greet_workers(mut manager: watch::Receiver<LocalManagerStatus>) {
     let started = manager.wait_for(|manager| manager.control.is_some() || !manager.wanted);
     let Some(control) = started.await.ok().and_then(|manager| manager.control.clone()) else { return };
-    // The store is complete only once the log has been applied.
-    if timeout(LEADER_WAIT_MAX, control.catch_up_for_read()).await.is_err() {
-        return;
-    }
+    // Until the log has been applied, the store may lack workers. If that takes too long, the known ones are greeted.
+    let _freshness = control.catch_up_for_read().await;
     let nodes = control.nodes();
     drop(control);
     if nodes.iter().filter(|node| node.role == Role::Manager).count() > 1 {
