@@ -422,16 +422,17 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
         let request = request.into_inner();
         let session = self.inner.find_caller_session(&node, &caller, &request.session_id)?;
         let store = self.inner.replicator.store().snapshot();
-        if request.generation > generation(&store) {
+        if request.generation <= generation(&store) {
+            let index = index_of_generation(&store, request.generation);
+            self.inner.routes.record_network_state_applied(&node, &session, index);
+        }
+        if store.node(node.as_str()).is_some_and(|node| node.feature_level() < Some(store_history::LEVEL)) {
             // An agent before 0.5 reports its generation only here. It cancels this call when it refuses its assignments.
             let inner = self.inner.clone();
             let checked = self.inner.streams.spawn(self.inner.stop.clone().run_until_cancelled_owned(async move {
                 check_generation(&inner, &node, &node_name_by_id(&store, &node), request.generation).await
             }));
             checked.await.ok().flatten().ok_or_else(shutting_down_status)?.map_err(error_to_grpc_status)?;
-        } else {
-            let index = index_of_generation(&store, request.generation);
-            self.inner.routes.record_network_state_applied(&node, &session, index);
         }
         Ok(Response::new(ReportNetworkResponse {}))
     }

@@ -9,11 +9,11 @@ use skep_model::feature_level::FeatureLevel;
 use skep_model::id::NodeId;
 use skep_model::node::NodeState;
 use skep_model::{Error, Result};
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use tokio::sync::Mutex;
 
-/// The first level whose leaders apply the offset of the generation.
-const LEVEL: FeatureLevel = FeatureLevel(0, 5);
+/// The first level whose agents report their generation with a session, and whose leaders apply its offset.
+pub(super) const LEVEL: FeatureLevel = FeatureLevel(0, 5);
 /// Each restore ends all sessions, so a faulty node must not be able to claim one again and again.
 const RESTORES_PER_TERM_MAX: u32 = 3;
 /// No swarm has been this far ahead, not even after `swarm restore`, which continues at the time in milliseconds.
@@ -27,8 +27,8 @@ struct Term {
     number: u64,
     /// No earlier leader of this log has sent a later generation.
     first_generation: u64,
-    /// The nodes that may have got a generation in this term.
-    served: BTreeSet<NodeId>,
+    /// The earliest generation that each node may have got in this term.
+    served_from: BTreeMap<NodeId, u64>,
     restores: u32,
 }
 
@@ -43,8 +43,8 @@ pub(super) async fn check_generation(inner: &DispatcherInner, node: &NodeId, hos
     };
     let present = generation(&replicator.store().snapshot());
     // This term's writes may have made up for the lost ones, so the present generation proves nothing.
-    let known = if term.served.contains(node) { present } else { term.first_generation };
-    if seen > known && seen.saturating_sub(present) < LEAD_MAX {
+    let is_of_this_term = term.served_from.get(node).is_some_and(|from| (*from..=present).contains(&seen));
+    if seen > term.first_generation && !is_of_this_term && seen.saturating_sub(present) < LEAD_MAX {
         if term.restores == 0 || (seen > present && term.restores < RESTORES_PER_TERM_MAX) {
             continue_after_restore(inner, term, hostname, seen).await?;
         }
@@ -52,7 +52,7 @@ pub(super) async fn check_generation(inner: &DispatcherInner, node: &NodeId, hos
             commit_as_leader(replicator, |store, _, _| Ok(((), record_unknown_host(store, hostname)))).await?;
         }
     }
-    term.served.insert(node.clone());
+    term.served_from.entry(node.clone()).or_insert(present);
     Ok(())
 }
 
@@ -67,7 +67,10 @@ async fn begin_term(inner: &DispatcherInner) -> Result<Term> {
         let workers: Vec<NodeId> = workers.map(|node| node.id.clone()).collect();
         heartbeat::set_state_of_sessionless_nodes(replicator, &inner.sessions, &workers, NodeState::Unknown, "").await;
     }
-    Ok(Term { number, first_generation: generation(&store), served: BTreeSet::new(), restores: 0 })
+    // A session can outlast a quick re-election.
+    let connected = store.nodes().filter(|node| inner.sessions.has_open_session(&node.id));
+    let served_from = connected.map(|node| (node.id.clone(), 0)).collect();
+    Ok(Term { number, first_generation: generation(&store), served_from, restores: 0 })
 }
 
 async fn continue_after_restore(inner: &DispatcherInner, term: &mut Term, hostname: &str, seen: u64) -> Result<()> {
