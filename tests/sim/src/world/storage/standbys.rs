@@ -19,8 +19,8 @@ const JOB_PER_MILLE: u32 = 150;
 
 /// The last complete round of a standby on a node.
 #[derive(Debug, Clone, Default)]
-pub struct Mirror {
-    pub volumes: BTreeMap<String, Copy>,
+pub(super) struct Mirror {
+    volumes: BTreeMap<String, Copy>,
     taken_at: Timestamp,
     /// The volumes that a failover has made of it.
     promoted: Option<VolumeCopies>,
