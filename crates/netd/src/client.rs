@@ -20,8 +20,11 @@ use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
-/// Timeout for a single call.
-const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for a call that only reads.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for a call that changes the kernel. A slow netd must fail no start, and the daemon replaces one that hangs
+/// before this time, which ends the call.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a call keeps retrying while netd is being restarted by its supervisor.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for a ping, which waits for no other work.
@@ -178,25 +181,33 @@ impl NetdClient {
 
     pub async fn status(&self) -> Result<NetdStatus> {
         let caller = || Caller { version: env!("CARGO_PKG_VERSION").to_owned() };
-        let response = self.call_with_retry(|mut rpc| async move { rpc.status(caller()).await }).await?;
+        let response = self.query(|mut rpc| async move { rpc.status(caller()).await }).await?;
         codec::decode(&response.into_inner().body).map_err(|error| Error::internal(error.to_string()))
     }
 
     /// Compares the desired state with the kernel, and returns one line per difference.
     pub async fn verify_kernel_state(&self) -> Result<Vec<String>> {
-        let response = self.call_with_retry(|mut rpc| async move { rpc.verify(Empty {}).await }).await?;
+        let response = self.query(|mut rpc| async move { rpc.verify(Empty {}).await }).await?;
         Ok(response.into_inner().lines)
     }
 
     /// Traces the path of a service's packets on this node. `service` is an id or name.
     pub async fn trace_service(&self, service: &str) -> Result<ServicePathTrace> {
         let response = self
-            .call_with_retry(|mut rpc| {
+            .query(|mut rpc| {
                 let id = ObjectId { id: service.to_owned() };
                 async move { rpc.trace(id).await }
             })
             .await?;
         codec::decode(&response.into_inner().body).map_err(|error| Error::internal(error.to_string()))
+    }
+
+    async fn query<T, F>(&self, attempt: impl Fn(Rpc<Channel>) -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
+        let call = Box::pin(self.call_with_retry(attempt));
+        tokio::time::timeout(QUERY_TIMEOUT, call).await.unwrap_or_else(|_| Err(timeout_error()))
     }
 
     /// Makes a call, retrying if the connection is lost. This is safe because netd's operations are idempotent.
@@ -209,7 +220,7 @@ impl NetdClient {
             let rpc = Rpc::new(self.channel())
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)
                 .max_encoding_message_size(MESSAGE_BYTES_MAX);
-            let status = match tokio::time::timeout(CALL_TIMEOUT, attempt(rpc)).await {
+            let status = match tokio::time::timeout(CHANGE_TIMEOUT, attempt(rpc)).await {
                 Ok(Ok(value)) => return Ok(value),
                 Ok(Err(status)) => status,
                 Err(_) => return Err(timeout_error()),

@@ -42,8 +42,11 @@ const BURST_END_DELAY: Duration = Duration::from_millis(500);
 /// After checking the kernel for external changes, netd pauses for this multiple of the check's duration, so that
 /// checks take at most about a tenth of the time.
 const CHECK_PAUSE_FACTOR: u32 = 10;
-/// Maximum pause between checks, however long a check takes.
+/// That pause is cut to this time, so that repairs are quick.
 const CHECK_PAUSE_MAX: Duration = Duration::from_secs(3);
+/// But it is never less than this multiple of the check's duration. On a starved machine, checks would otherwise leave
+/// no time for requests.
+const CHECK_PAUSE_FACTOR_MIN: u32 = 4;
 
 /// Which network namespaces a reconciliation covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -234,7 +237,8 @@ impl ReconcileWorker {
     }
 
     fn pause_between_drift_checks(&self) -> Duration {
-        (self.last_check_took * CHECK_PAUSE_FACTOR).min(CHECK_PAUSE_MAX)
+        let least = (self.last_check_took * CHECK_PAUSE_FACTOR_MIN).min(FULL_CHECK_INTERVAL * 2);
+        (self.last_check_took * CHECK_PAUSE_FACTOR).min(CHECK_PAUSE_MAX).max(least)
     }
 
     /// Executes a command and returns whether it may have changed the kernel.
