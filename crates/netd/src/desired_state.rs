@@ -2,7 +2,6 @@
 //! agent. It is validated and persisted, so that netd can resume on its own after being killed.
 
 use crate::backend_health::BackendHealth;
-use crate::kernel::netns::ContainerNamespace;
 use crate::kernel_state::SysctlChanges;
 use crate::kernel_state::{FORWARDING_IPV4, FORWARDING_IPV6};
 use crate::nft::expression::IpFamily;
@@ -71,15 +70,10 @@ pub struct Ipv6RelayPort {
     pub relay_port: u16,
 }
 
-/// Returns the network namespace of an endpoint's container.
-pub fn endpoint_namespace(endpoint: &DesiredEndpoint) -> ContainerNamespace {
-    ContainerNamespace { path: endpoint.netns.clone(), start_ticks: endpoint.netns_start_ticks }
-}
-
 impl DesiredState {
-    /// Finds the namespace of the connected container that has this path.
-    pub fn container_namespace(&self, path: &Path) -> Option<ContainerNamespace> {
-        self.local.endpoints.iter().find(|endpoint| endpoint.netns == path).map(endpoint_namespace)
+    /// Finds an endpoint of the container whose namespace has this path.
+    pub fn endpoint_in_namespace(&self, path: &Path) -> Option<&DesiredEndpoint> {
+        self.local.endpoints.iter().find(|endpoint| endpoint.netns == path)
     }
 
     /// Returns the endpoint through which the routing mesh reaches a container.

@@ -3,8 +3,9 @@
 //! netd listens on a free port of the task's IPv6 address and relays to its IPv4 address. That port takes the place of
 //! the target port in the IPv6 rules, so the load balancers and other nodes need not know about the relay.
 
-use crate::desired_state::{DesiredState, Ipv6RelayPort, endpoint_namespace};
+use crate::desired_state::{DesiredState, Ipv6RelayPort};
 use crate::kernel::listening_sockets::has_listener_in_current_namespace;
+use crate::kernel::netns::ContainerNamespace;
 use crate::nft::expression::IpFamily;
 use crate::rules::first_address_in_family;
 use crate::socket_helpers::bind_exclusive;
@@ -102,7 +103,7 @@ impl Ipv6Relays {
         let Some(endpoint) = desired.gateway_bridge_endpoint(container) else { return Ok(None) };
         let addresses = [IpFamily::V4, IpFamily::V6].map(|family| first_address_in_family(&endpoint.addresses, family));
         let [Some(ipv4), Some(ipv6)] = addresses else { return Ok(None) };
-        let Some(namespace) = endpoint_namespace(endpoint).open()? else { return Ok(None) };
+        let Some(namespace) = ContainerNamespace::of(endpoint).open()? else { return Ok(None) };
         let protocol = port.protocol;
         let listens = |family| {
             namespace.run_inside_netns(|| Ok(has_listener_in_current_namespace(protocol, family, target_port)))

@@ -5,11 +5,12 @@ use crate::NetdConfig;
 use crate::desired_kernel_state::{
     HALF_CLOSED_TIMEOUT_DEFAULT_S, HALF_CLOSED_TIMEOUT_S, HostNetworkProperties, UnderlayLink,
 };
+use crate::desired_state::DesiredState;
 use crate::desired_state::state_files::StateFiles;
-use crate::desired_state::{DesiredState, endpoint_namespace};
 use crate::dns::DnsResolvers;
 use crate::ipv6_relays::Ipv6Relays;
 use crate::kernel::apply_ops::KernelNetworkHandle;
+use crate::kernel::netns::ContainerNamespace;
 use crate::kernel::{sysctl, xfrm};
 use crate::kernel_state::{FlowDestinations, HALF_CLOSED_TIMEOUT_KEY, NamespaceId};
 use crate::load_balancer::LoadBalancer;
@@ -305,7 +306,7 @@ impl ReconcileWorker {
     /// Must be called after endpoints were added. Removed ones may stay, since their links still have to be deleted.
     fn update_container_namespaces(&mut self) {
         let desired = self.desired.read().unwrap_or_else(PoisonError::into_inner);
-        self.kernel.set_container_namespaces(desired.local.endpoints.iter().map(endpoint_namespace));
+        self.kernel.set_container_namespaces(desired.local.endpoints.iter().map(ContainerNamespace::of));
     }
 
     fn put_network(&mut self, network: DesiredNetwork) -> Result<()> {
@@ -383,7 +384,8 @@ impl ReconcileWorker {
         if !is_wanted || self.resolvers.is_running_in_namespace(path) {
             return Ok(());
         }
-        let namespace = self.with_desired_state(|desired| desired.container_namespace(path));
+        let namespace =
+            self.with_desired_state(|desired| desired.endpoint_in_namespace(path).map(ContainerNamespace::of));
         let taken = self.resolvers.start_in_namespace(&namespace.ok_or(std::io::ErrorKind::NotFound)?, port)?;
         if port != Some(taken) {
             self.with_desired_state_mut(|desired| desired.resolver_ports.insert(path.clone(), taken));

@@ -4,6 +4,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
 use procfs::FromRead;
 use procfs::process::Stat;
+use skep_model::network_state::DesiredEndpoint;
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
@@ -110,6 +111,11 @@ pub struct ContainerNamespace {
 }
 
 impl ContainerNamespace {
+    /// Returns the namespace of an endpoint's container.
+    pub fn of(endpoint: &DesiredEndpoint) -> Self {
+        Self { path: endpoint.netns.clone(), start_ticks: endpoint.netns_start_ticks }
+    }
+
     /// Opens the namespace, or returns `None` if the process has ended.
     ///
     /// # Errors

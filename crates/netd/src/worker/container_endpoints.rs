@@ -2,10 +2,11 @@
 
 use super::{ReconcileCause, ReconcileScope, ReconcileWorker};
 use crate::desired_kernel_state::{self, HostNftAndIpvsRules};
-use crate::desired_state::{DesiredState, endpoint_namespace};
+use crate::desired_state::DesiredState;
 use crate::ipv6_relays::Ipv6Relays;
 use crate::ipvs::table::IpvsServices;
 use crate::kernel::conntrack::StaleFlowFilter;
+use crate::kernel::netns::ContainerNamespace;
 use crate::kernel_state::{self, DesiredNamespace, FlowDestinations, NamespaceId, ObservedNamespace};
 use crate::kernel_state_diff::{self, KernelOp};
 use crate::nft::table::{self, TableFamily};
@@ -61,7 +62,7 @@ impl ReconcileWorker {
     /// otherwise be created in the new container, since both have the same path.
     fn disconnect_previous_holders_of_pid(&mut self, request: &ConnectContainerRequest) -> Result<()> {
         let Some(new) = request.endpoints.first() else { return Ok(()) };
-        if endpoint_namespace(new).open()?.is_none() {
+        if ContainerNamespace::of(new).open()?.is_none() {
             return Err(missing_namespace_error(&new.netns));
         }
         self.disconnect_endpoints_where(|old| {

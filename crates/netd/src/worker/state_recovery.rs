@@ -7,6 +7,7 @@
 use super::ReconcileWorker;
 use crate::backend_health::backend_task_ids_for_endpoints;
 use crate::desired_state::DesiredState;
+use crate::kernel::netns::ContainerNamespace;
 use skep_model::network_state::DesiredEndpoint;
 use std::path::{Path, PathBuf};
 
@@ -36,7 +37,8 @@ fn has_swarm_endpoints(desired: &DesiredState) -> bool {
 /// Removes endpoints whose network namespace is gone. After a reboot, a stored path may refer to another process's
 /// namespace or to none.
 pub(super) fn drop_endpoints_without_netns(desired: &mut DesiredState) {
-    let inode_of = |path: &Path| desired.container_namespace(path)?.open().ok()??.inode().ok();
+    let inode_of =
+        |path: &Path| ContainerNamespace::of(desired.endpoint_in_namespace(path)?).open().ok()??.inode().ok();
     let alive = desired.namespaces.iter().filter(|(path, inode)| inode_of(path) == Some(**inode));
     let alive: Vec<PathBuf> = alive.map(|(path, _)| path.clone()).collect();
     let removed = desired.remove_endpoints_where(|endpoint| !alive.contains(&endpoint.netns));
