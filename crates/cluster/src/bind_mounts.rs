@@ -7,6 +7,7 @@ use crate::service_label_parsing::{parse_bind_mount_policy, parse_volume_policy}
 use crate::standby_labels::parse_standby_policy;
 use crate::store::Store;
 use skep_model::bind_mounts::{BIND_MOUNTS_LABEL, BindMountHome, BindMountHomes, DataDirectories};
+use skep_model::container::MountKind;
 use skep_model::feature_level::FeatureLevel;
 use skep_model::node::{Node, Role};
 use skep_model::service::{Placement, Service, ServiceSpec, TaskSpec};
@@ -19,11 +20,14 @@ pub(crate) fn is_task_pinned(store: &Store, task: &Task) -> bool {
 }
 
 /// Whether the tasks of a service stay on the node of their bind mounts. Those of a service with a standby must be free
-/// to fail over.
+/// to fail over, so they follow their volumes, which [`reason_against_volume_move`] keeps in place.
 pub(crate) fn stays_with_bind_mounts(spec: &ServiceSpec) -> bool {
+    is_tied(spec) && !has_standby(spec)
+}
+
+fn is_tied(spec: &ServiceSpec) -> bool {
     parse_bind_mount_policy(&spec.labels) == Ok(Some(true))
         && !may_run_anywhere(spec)
-        && !has_standby(spec)
         && data_directories(&spec.task).all().next().is_some()
 }
 
@@ -70,14 +74,18 @@ pub(crate) fn names_one_node(placement: &Placement) -> bool {
 
 /// Explains why the named volumes of `task` must not move to the node `to`, if its bind mounts would stay behind.
 pub(crate) fn reason_against_volume_move(store: &Store, task: &Task, to: &Node) -> Option<String> {
-    let service = store.service(task.service_id.as_str()).filter(|service| stays_with_bind_mounts(&service.spec))?;
-    let home = find_home(store, task).filter(|home| home.node != to.id)?;
+    let service = store.service(task.service_id.as_str()).filter(|service| is_tied(&service.spec))?;
     let placement = &task.spec.placement;
     if names_one_node(placement) && node_satisfies_placement(placement, to) {
         return None;
     }
-    let directory = home.directories.all().next()?;
     let name = &service.spec.name;
+    if has_standby(&service.spec) {
+        let directory = data_directories(&task.spec).written.pop_first()?;
+        return Some(format!("service {name} also mounts {directory} of its node: {}", how_to_move(name)));
+    }
+    let home = find_home(store, task).filter(|home| home.node != to.id)?;
+    let directory = home.directories.all().next()?;
     Some(format!("service {name} also mounts {directory} of node {}: {}", home.hostname, how_to_move(name)))
 }
 
@@ -115,5 +123,7 @@ pub(crate) fn data_loss_warning(store: &Store, spec: &ServiceSpec) -> Option<Str
 /// Returns [`data_loss_warning`] for a request, unless it only scales the service `before`.
 pub fn bind_mount_warning(store: &Store, spec: &ServiceSpec, before: Option<&Service>) -> Option<String> {
     let only_scales = before.is_some_and(|before| before.spec.task == spec.task && before.spec.mode != spec.mode);
-    data_loss_warning(store, spec).filter(|_| !only_scales)
+    // The API warns of volumes with `o=bind`, because it also knows those that exist on the node.
+    let has_bind_mount = spec.task.container.mounts.iter().any(|mount| mount.kind == MountKind::Bind);
+    data_loss_warning(store, spec).filter(|_| has_bind_mount && !only_scales)
 }

@@ -16,6 +16,7 @@ pub mod id_source;
 mod job_runs;
 mod label_lookup;
 pub mod node_assignments;
+pub mod node_status;
 mod overlay_network;
 mod placement_constraint;
 pub mod plan;

@@ -2,7 +2,7 @@
 
 mod starting_tasks_dns;
 
-use crate::edit::NODE_LEFT_MESSAGE;
+use crate::node_status::NODE_LEFT_MESSAGE;
 use crate::overlay_network::{IpFamily, is_overlay};
 use crate::store::{AddressOwner, Store};
 use ipnet::IpNet;

@@ -253,7 +253,12 @@ impl NodeAndRollingUpdateLogger {
         match (before, state) {
             (_, NodeState::Down) => {
                 let reason = &node.status.message;
-                tracing::warn!(node = name, address, reason, "a node is down: its tasks are started on others");
+                tracing::warn!(
+                    node = name,
+                    address,
+                    reason,
+                    "a node is down: its tasks are replaced where other nodes can run them"
+                );
             }
             (_, NodeState::Disconnected) => {
                 if self.away.record_failure(&node.id, "", Instant::now()).is_some() {

@@ -75,8 +75,14 @@ pub struct BindMountHome {
 impl DataDirectories {
     pub fn of_mounts(mounts: &[Mount]) -> Self {
         let mut directories = Self::default();
-        for mount in mounts.iter().filter(|mount| mount.kind == MountKind::Bind) {
-            directories.add(&mount.source, mount.readonly);
+        for mount in mounts {
+            let source = match mount.kind {
+                MountKind::Bind => Some(mount.source.as_str()),
+                _ => directory_of_bind_volume(&mount.volume_driver, &mount.volume_options),
+            };
+            if let Some(source) = source {
+                directories.add(source, mount.readonly);
+            }
         }
         directories
     }
@@ -105,6 +111,12 @@ impl DataDirectories {
         let read = self.read.iter().filter(|own| other.written.iter().any(|theirs| are_nested(own, theirs)));
         written.chain(read).map(String::as_str)
     }
+}
+
+/// Returns the directory of the node that a volume with `o=bind` stands for.
+pub fn directory_of_bind_volume<'a>(driver: &str, options: &'a BTreeMap<String, String>) -> Option<&'a str> {
+    let is_bind = options.get("o")?.split(',').any(|option| matches!(option.trim(), "bind" | "rbind"));
+    options.get("device").map(String::as_str).filter(|_| is_bind && matches!(driver, "" | "local"))
 }
 
 fn are_nested(first: &str, second: &str) -> bool {

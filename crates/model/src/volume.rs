@@ -141,6 +141,9 @@ pub struct VolumeMove {
     /// When the leader noticed that moving the volumes to the other node had failed.
     #[stored(sparse)]
     pub failed_at: Timestamp,
+    /// The creation times that identify the copies on the source when the move began. Empty before version 0.5.
+    #[stored(sparse)]
+    pub source_copies: BTreeMap<String, Timestamp>,
     pub unknown: UnknownFields,
 }
 

@@ -2,6 +2,7 @@
 
 use crate::backend::ApiBackend;
 use skep_manager::ControlApi;
+use skep_model::bind_mounts::{BIND_MOUNTS_LABEL, directory_of_bind_volume};
 use skep_model::container::{Mount, MountKind};
 use skep_model::node_images_and_volumes::{ImagesByNode, has_registry_host};
 use skep_model::service::{ServiceSpec, TaskContainerSpec};
@@ -36,7 +37,10 @@ pub(super) async fn collect_data_loss_warnings(
     let volumes = find_image_volume_paths(backend, control, container, listed, may_ask_registry).await;
     let mut warnings = unmounted_volume_warnings(spec, &volumes.unwrap_or_default());
     if !spec.mode.is_one_task_per_node() && !control.is_constrained_to_one_node(&spec.task.placement) {
-        let bound = container.mounts.iter().filter(|mount| is_host_directory_volume(backend, mount));
+        // The scheduler sees only the options in the spec, and not those of a volume that exists on a node.
+        let is_decided =
+            |mount: &Mount| spec.labels.contains_key(BIND_MOUNTS_LABEL) && !mount.volume_options.is_empty();
+        let bound = container.mounts.iter().filter(|it| !is_decided(it) && is_host_directory_volume(backend, it));
         warnings.extend(bound.map(|mount| host_directory_warning(&spec.name, &mount.source)));
     }
     warnings
@@ -130,8 +134,7 @@ fn is_host_directory_volume(backend: &ApiBackend, mount: &Mount) -> bool {
 }
 
 fn is_bind_volume(driver: &str, options: &BTreeMap<String, String>) -> bool {
-    let mut flags = options.get("o").into_iter().flat_map(|flags| flags.split(','));
-    matches!(driver, "" | "local") && flags.any(|flag| matches!(flag.trim(), "bind" | "rbind"))
+    directory_of_bind_volume(driver, options).is_some()
 }
 
 fn host_directory_warning(service: &str, volume: &str) -> String {
@@ -165,7 +168,9 @@ mod tests {
 
     #[test]
     fn only_the_bind_option_of_the_local_driver_is_a_host_directory() {
-        let is = |driver, flags: &str| is_bind_volume(driver, &[("o".to_owned(), flags.to_owned())].into());
+        let is = |driver, flags: &str| {
+            is_bind_volume(driver, &[("o".into(), flags.into()), ("device".into(), "/srv".into())].into())
+        };
         assert!(is("", "bind") && is("local", "ro,rbind"));
         assert!(!is("local", "addr=bind.example") && !is("plugin", "bind"));
     }

@@ -27,9 +27,7 @@ pub use node::{
     update_node,
 };
 pub use node_blocklist::{blocklist_removed_node, is_node_blocklisted};
-pub use node_reports::{
-    NODE_LEFT_MESSAGE, add_joining_node, mark_node_ready, record_peer_problems, record_task_statuses, set_node_state,
-};
+pub use node_reports::{add_joining_node, mark_node_ready, record_peer_problems, record_task_statuses, set_node_state};
 pub use secret::{create_config, create_secret, remove_config, remove_secret};
 pub use secret_update::{update_config, update_secret};
 pub use service::{create_service, remove_service, run_job_now, update_service};

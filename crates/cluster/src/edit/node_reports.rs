@@ -13,8 +13,6 @@ use skep_model::{Error, Result};
 use std::sync::Arc;
 
 const TUNNEL_PROBLEMS_PER_NODE_MAX: usize = 8;
-/// The status message of a node that is down because it has left the swarm, and has removed its tasks.
-pub const NODE_LEFT_MESSAGE: &str = "the node has left the swarm";
 
 /// Maximum number of nodes whose reports of tunnel problems are stored. The limit is needed because a blocked port on a
 /// single node makes every other node report a problem.

@@ -1,9 +1,9 @@
 //! Store writes for standbys: the results of the leader's background jobs, and failovers.
 
 use super::{not_found_error, precondition_error};
+use crate::plan::{AutomaticFailover, decide_automatic_failover};
 use crate::standbys::{
-    AutomaticFailover, decide_automatic_failover, failover_copy, failover_obstacle, is_primary_lost, is_primary_ready,
-    is_witness_away, lost_time, standby_records,
+    failover_copy, failover_obstacle, is_primary_lost, is_primary_ready, is_witness_away, lost_time, standby_records,
 };
 use crate::store::Store;
 use crate::store_command::{Object, ObjectKey, ObjectKind, Write};

@@ -9,9 +9,9 @@ use crate::store_command::{Object, ObjectKey, ObjectKind, Write};
 use crate::version_compatibility;
 use crate::volumes::{
     VolumeAvailability, find_volume_move, find_volume_record_on_node, has_incoming_volume_move, has_volume_affinity,
-    is_used_by_service_with_affinity, is_volume_copy_stale, node_has_current_copy, node_has_volume, set_current_copy,
-    set_moved_copy, slots_mounting_volume, task_volumes_on_node, update_record_from_node_report, volume_availability,
-    volumes_that_must_move_together,
+    identify_copies, is_used_by_service_with_affinity, is_volume_copy_stale, node_has_current_copy, node_has_volume,
+    set_current_copy, set_moved_copy, slots_mounting_volume, task_volumes_on_node, update_record_from_node_report,
+    volume_availability, volumes_that_must_move_together,
 };
 use skep_model::feature_level::FeatureLevel;
 use skep_model::id::{NodeId, VolumeId};
@@ -128,6 +128,7 @@ pub fn start_volume_move(
     }
     let moving = VolumeMove {
         id: ids.next_object_id(),
+        source_copies: identify_copies(&node, &volumes),
         volumes,
         to: to.clone(),
         phase: VolumeMovePhase::Copying,

@@ -36,7 +36,6 @@ pub(crate) use allocate::{
     has_subnet_of_family, is_network_allocated, next_free_address, parse_requested_vni, record_last_allocated_address,
     validate_static_address,
 };
-pub(crate) use node_suitability::node_display_name;
 pub(crate) use overlay_key_rotation::supports_encryption;
 pub(crate) use predefined_networks::{PREDEFINED, build_predefined_network};
 pub use rebalance::{RebalancePlan, TaskMove, plan_rebalance};
@@ -44,9 +43,9 @@ pub use recent_failures::most_recent_failures_of_a_replica;
 pub use service_diagnosis::{ServiceDiagnosis, TaskDiagnosis, diagnose_service};
 pub use task_slots::is_task_up_to_date;
 pub(crate) use volume_affinity::manual_move_rejection_reason as move_refusal;
-pub(crate) use volume_affinity::task_rejection_on_standby_node;
 pub use volume_affinity::{
-    create_missing_volume_records, drain_blocked_reason, standby_node_problem, volume_reuse_warnings,
+    AutomaticFailover, create_missing_volume_records, decide_automatic_failover, drain_blocked_reason, run_obstacle,
+    standby_node_problem, volume_reuse_warnings,
 };
 
 use crate::id_source::IdSource;

@@ -4,9 +4,8 @@ mod copies;
 mod promises;
 
 use crate::edit;
-use crate::standbys::{
-    AutomaticFailover, decide_automatic_failover, failover_copy, is_replaced, should_replicate, unused_mirrors,
-};
+use crate::plan::{AutomaticFailover, decide_automatic_failover};
+use crate::standbys::{failover_copy, is_replaced, should_replicate, unused_mirrors};
 use crate::testing::{TestCluster, replicated_spec};
 use crate::volume_test_helpers::{cluster_with_database, constrained_to_node, spec_with_label, spec_with_volumes};
 use crate::volumes::VolumeCopyStatus;

@@ -7,7 +7,7 @@ use super::draft_plan::DraftPlan;
 use super::task_slots::{SlotTasks, active_tasks, completed_in_current_iteration, is_returning, tasks_by_slot};
 use super::volume_affinity::uses_superseded_volume_copy;
 use super::waiting_tasks::WaitingTasks;
-use crate::edit::NODE_LEFT_MESSAGE;
+use crate::node_status::NODE_LEFT_MESSAGE;
 use crate::store::Store;
 use crate::version_compatibility::swarm_feature_level;
 use crate::volumes::{is_volume_copy_stale, task_volumes_on_node};

@@ -2,6 +2,7 @@
 
 use crate::edit;
 use crate::node_assignments::derive_assignments;
+use crate::node_status::NODE_LEFT_MESSAGE;
 use crate::testing::{TestCluster, replicated_spec};
 use crate::volume_test_helpers::{constrained_to_node, spec_with_volumes};
 use skep_model::id::{ServiceId, TaskId};
@@ -164,7 +165,7 @@ fn a_task_is_given_up_with_its_volume() {
 fn no_task_is_kept_on_a_machine_that_cannot_be_probed() {
     let events: [fn(&mut TestCluster); 3] = [
         |world| {
-            let left = edit::set_node_state(&world.store, &"n2".into(), NodeState::Down, edit::NODE_LEFT_MESSAGE);
+            let left = edit::set_node_state(&world.store, &"n2".into(), NodeState::Down, NODE_LEFT_MESSAGE);
             world.apply_writes(left.unwrap()).unwrap();
         },
         |world| set_address(world, "n3", "192.0.2.2"),

@@ -153,8 +153,7 @@ pub fn find_copy_kept_by_move(store: &Store, from: &NodeId, moving: &VolumeMove,
     let other = store.node(other.as_str())?;
     let is_other_current =
         store.volumes_by_node_and_name(other.id.as_str(), volume).any(|record| node_has_current_copy(record, other));
-    let is_recreated =
-        store.volumes_by_node_and_name(keeper.as_str(), volume).any(|record| !node_has_current_copy(record, node));
+    let is_recreated = is_recreated_since_move(store, moving, (node, other), volume);
     let is_stale = reported.is_some_and(|copy| copy.stale_since.is_set());
     (node.volumes.contains(volume) && !is_other_current && !is_recreated && !is_stale).then(|| NewerCopy {
         node: keeper.clone(),
@@ -162,4 +161,17 @@ pub fn find_copy_kept_by_move(store: &Store, from: &NodeId, moving: &VolumeMove,
         created: reported.map_or(Timestamp::NEVER, |copy| copy.created),
         sent_since: Timestamp::NEVER,
     })
+}
+
+/// Whether the copy of `volume` on `keeper` was removed and made again, so that it has the name but not the data.
+fn is_recreated_since_move(store: &Store, moving: &VolumeMove, (keeper, other): (&Node, &Node), volume: &str) -> bool {
+    let created_on = |node: &Node| node.copies.get(volume).map(|copy| copy.created);
+    let records = || store.volumes_by_node_and_name(keeper.id.as_str(), volume);
+    let has_other_data = match moving.phase {
+        VolumeMovePhase::Failed => {
+            moving.source_copies.get(volume).is_some_and(|moved| created_on(keeper) != Some(*moved))
+        }
+        _ => created_on(other).is_some_and(|old| records().any(|record| record.superseded.last() != Some(&old))),
+    };
+    has_other_data || records().any(|record| !node_has_current_copy(record, keeper))
 }

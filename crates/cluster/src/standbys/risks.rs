@@ -1,7 +1,7 @@
 //! Weaknesses of a standby that works: a single point of failure, or updates that are rarer than was asked for.
 
 use super::{format_seconds, standby_policy};
-use crate::plan::node_display_name;
+use crate::node_status::node_display_name;
 use crate::store::Store;
 use skep_model::node::Node;
 use skep_model::standby::Standby;

@@ -21,7 +21,7 @@ pub use volume_listing::{
 pub(crate) use volume_listing::{is_used_by_service_with_affinity, service_has_slot};
 pub use volume_records::disk_restore;
 pub(crate) use volume_records::{
-    VolumeAvailability, find_volume_record_on_node, is_volume_copy_stale, is_volume_pair_out_of_sync,
+    VolumeAvailability, find_volume_record_on_node, identify_copies, is_volume_copy_stale, is_volume_pair_out_of_sync,
     is_volume_used_by_slot, node_has_current_copy, set_current_copy, set_moved_copy, slots_mounting_volume,
     update_record_from_node_report, volume_availability, volumes_that_must_move_together,
 };

@@ -8,6 +8,7 @@ use skep_model::Timestamp;
 use skep_model::node::{Node, NodeState};
 use skep_model::service::Service;
 use skep_model::volume::{Volume, VolumeState};
+use skep_model::volume_mirror::VolumeCopies;
 use skep_model::volume_mounts::SlotVolumeMounts;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -71,6 +72,11 @@ pub(crate) fn is_volume_copy_stale(store: &Store, node: &Node, name: &str) -> bo
     }
     let Some(copy) = node.copies.get(name) else { return !node_has_volume(node, name) };
     copy.stale_since.is_set() || store.volumes_by_name(name).any(|record| record.superseded.contains(&copy.created))
+}
+
+/// Returns the creation times of those of the volumes `names` that `node` has reported.
+pub(crate) fn identify_copies(node: &Node, names: &BTreeSet<String>) -> VolumeCopies {
+    names.iter().filter_map(|name| Some((name.clone(), node.copies.get(name)?.created))).collect()
 }
 
 fn volume_stale_since(node: &Node, name: &str) -> Timestamp {

@@ -45,6 +45,7 @@ pub use internal_secrets::{InternalSecretChange, SecretLookup};
 pub use object_changes::{ChangedObjects, ObjectChangeReceiver};
 pub use service_operations::{RebalanceReport, ServiceDiagnosis, TaskDiagnosis, TaskMove};
 pub use skep_cluster::access::{is_image_id, missing_backup_labels};
+pub use skep_cluster::plan::AutomaticFailover;
 pub use skep_cluster::plan::most_recent_failures_of_a_replica;
 pub use skep_cluster::service_label_parsing::{
     VolumeBackupPlan, ineffective_label_warnings as labels_without_effect, parse_backup_plan as backup_plan,

@@ -1,7 +1,8 @@
 //! Requests about standbys and failovers.
 
 use super::ControlApi;
-use skep_cluster::standbys::{self, AutomaticFailover, MirrorFate, StandbyPolicy};
+use skep_cluster::plan::{AutomaticFailover, decide_automatic_failover, run_obstacle};
+use skep_cluster::standbys::{self, MirrorFate, StandbyPolicy};
 use skep_cluster::volumes::VolumeListEntry;
 use skep_cluster::{Store, edit, plan};
 use skep_model::Result;
@@ -156,10 +157,10 @@ fn build_work(store: &Store, standby: &Arc<Standby>) -> StandbyWork {
         is_replaced: standbys::is_replaced(store, standby),
         failover_node: standbys::failover_copy(store, standby).map(|(node, _)| node.id.clone()),
         obstacle: standbys::failover_obstacle(store, standby),
-        run_obstacle: standbys::run_obstacle(store, standby),
+        run_obstacle: run_obstacle(store, standby),
         is_primary_ready: standbys::is_primary_ready(store, standby),
         is_primary_stopped: standbys::is_primary_stopped(store, standby),
-        automatic_failover: standbys::decide_automatic_failover(store, standby, skep_os::now()),
+        automatic_failover: decide_automatic_failover(store, standby, skep_os::now()),
         tasks: standbys::standby_tasks(store, standby).into_iter().cloned().collect(),
     }
 }

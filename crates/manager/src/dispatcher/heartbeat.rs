@@ -25,7 +25,7 @@ const PAUSE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// A check that is late by less than this is no pause.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const DOWN_MESSAGE: &str = "heartbeat failure";
-pub(super) const LEFT_MESSAGE: &str = skep_cluster::edit::NODE_LEFT_MESSAGE;
+pub(super) const LEFT_MESSAGE: &str = skep_cluster::node_status::NODE_LEFT_MESSAGE;
 
 enum HeartbeatLoopEvent {
     Leadership(bool),

@@ -14,6 +14,9 @@ use skep_operations::backup::repository::{self, BucketFiles, JobReport, Reposito
 use skep_operations::node_client::open_upgraded_connection;
 use skep_restic::{RepositoryError, RetentionPolicy};
 
+/// The repository of the swarm's own backups. No service can have this name.
+pub(super) const SWARM_REPOSITORY_NAME: &str = "_swarm";
+
 /// A repository and what opens it. It has no `Debug`, because it holds secrets.
 pub(super) struct RepositoryAccess {
     /// A directory or a URL.
@@ -227,7 +230,7 @@ impl RepositoryAccess {
     fn backup_command(&self, flag: &str) -> String {
         match &self.service {
             Some(service) => format!("skep service backup {flag} {service}"),
-            None if self.location.ends_with(super::swarm::REPOSITORY_NAME) => format!("skep swarm backup {flag}"),
+            None if self.location.ends_with(SWARM_REPOSITORY_NAME) => format!("skep swarm backup {flag}"),
             None => format!("skep service backup {flag} SERVICE"),
         }
     }

@@ -28,6 +28,10 @@ pub(super) async fn begin_when_primary_is_silent(context: &StandbyContext<'_>) {
     let control = context.control;
     let begun = async {
         while !observe_lease(context).await?.is_zero() {
+            // The witness responds, so an earlier error is over.
+            if control.standby(context.id()).is_some_and(|standby| standby.errors.contains_key(FAILOVER_JOB)) {
+                context.record_outcome(FAILOVER_JOB, &Ok(())).await;
+            }
             sleep(SILENCE_POLL_INTERVAL).await;
         }
         require_tasks_can_run(context, &find_target(context)?).await?;

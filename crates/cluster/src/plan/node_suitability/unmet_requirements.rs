@@ -3,6 +3,7 @@
 
 use super::node_load::{NodeLoad, NodeLoads};
 use super::scheduler_filters::{FailedFilter, SchedulerFilters};
+use crate::node_status::node_display_name;
 use crate::placement_constraint::Constraint;
 use crate::store::Store;
 use skep_model::node::{Availability, Node, NodeState};
@@ -182,11 +183,6 @@ pub(crate) fn find_replacement<'a>(store: &'a Store, node: &Node) -> Option<&'a 
 fn format_resource_amount(amount: f64) -> String {
     let text = if amount < 1.0 { format!("{amount:.2}") } else { format!("{amount:.1}") };
     if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.').to_owned() } else { text }
-}
-
-/// Returns the node's host name, or its id if it has none.
-pub(crate) fn node_display_name(node: &Node) -> &str {
-    if node.description.hostname.is_empty() { node.id.as_str() } else { &node.description.hostname }
 }
 
 pub(crate) fn format_node_names<'n>(nodes: impl Iterator<Item = &'n Node>) -> String {

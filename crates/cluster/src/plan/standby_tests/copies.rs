@@ -2,9 +2,8 @@
 
 use super::cluster_with_standby;
 use crate::edit;
-use crate::standbys::{
-    AutomaticFailover, MirrorFate, decide_mirror_fate, find_copy_kept_by_move, is_old_copy, unused_mirrors,
-};
+use crate::plan::AutomaticFailover;
+use crate::standbys::{MirrorFate, decide_mirror_fate, find_copy_kept_by_move, is_old_copy, unused_mirrors};
 use crate::testing::TestCluster;
 use crate::volume_test_helpers::cluster_with_database;
 use crate::volumes::list_volume_copies;
@@ -194,6 +193,22 @@ fn a_move_deletes_one_copy_only_while_the_other_one_is_there() {
     assert_eq!(kept_on(&world, &moving, VolumeMovePhase::Removing).as_deref(), Some("n3"));
     world.set_node_state("n3", NodeState::Down);
     assert_eq!(kept_on(&world, &moving, VolumeMovePhase::Removing), None);
+}
+
+#[test]
+fn an_empty_replacement_does_not_justify_deleting_what_a_move_has_left() {
+    for (phase, keeper) in [(VolumeMovePhase::Failed, "n2"), (VolumeMovePhase::Removing, "n3")] {
+        let (mut world, id) = cluster_with_database();
+        start_move(&mut world, "n3");
+        world.advance_volume_move("n2", VolumeMovePhase::Stopping);
+        world.create_volumes("n3", &["data", "wal"]);
+        let moving = VolumeMove { phase, ..world.advance_volume_move("n2", phase) };
+        world.scale_service(&id, 0);
+        world.remove_volumes(keeper, &["data"]);
+        world.create_volumes(keeper, &["data"]);
+        world.set_current_volume_copy("data", keeper).unwrap();
+        assert_eq!(find_copy_kept_by_move(&world.store, &"n2".into(), &moving, "data"), None, "{phase:?}");
+    }
 }
 
 #[test]

@@ -3,8 +3,9 @@
 use super::cluster_with_standby;
 use crate::alerts;
 use crate::edit;
+use crate::plan::AutomaticFailover;
 use crate::plan::volume_reuse_warnings;
-use crate::standbys::{AutomaticFailover, IMAGES_JOB};
+use crate::standbys::IMAGES_JOB;
 use crate::testing::{TestCluster, replicated_spec};
 use crate::volume_test_helpers::{constrained_to_node, spec_with_label, spec_with_volumes};
 use skep_model::node::Availability;

@@ -87,6 +87,7 @@ fn suggest_volume_mismatch_fixes(store: &Store, replaced: &Volume, kept: &Volume
 fn suggest_recovery_commands(store: &Store, service: &Service, record: &Volume) -> Vec<String> {
     let name = &record.name;
     let host = &record.hostname;
+    let may_still_run = store.tasks_of_node(record.node.as_str()).any(|it| it.stranded && it.service_id == service.id);
     let first = match volume_availability(store, record) {
         VolumeAvailability::NotCreated | VolumeAvailability::Present | VolumeAvailability::Unmarking => {
             return Vec::new();
@@ -98,6 +99,12 @@ fn suggest_recovery_commands(store: &Store, service: &Service, record: &Volume) 
                  ({}) does not have that copy",
                     record.node, new.id
                 ),
+                None if may_still_run => {
+                    format!(
+                        "volume {name} is on node {host}, which is down: start that node to keep all data. If only its \
+                         daemon is down, the task still runs and writes there"
+                    )
+                }
                 None => format!("volume {name} is on node {host}, which is down: start that node to keep all data"),
             }
         }

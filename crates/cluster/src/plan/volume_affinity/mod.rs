@@ -4,6 +4,7 @@
 //! node on which a task may run, and [`volume_moves`] moves volumes away from a node that their tasks must leave.
 //! [`standbys`] creates and removes standbys, and [`standby_nodes`] chooses their nodes.
 
+mod automatic_failover;
 mod diagnostics;
 mod disk_restore;
 mod placement;
@@ -14,12 +15,12 @@ mod standbys;
 mod volume_moves;
 mod volume_records;
 
+pub use automatic_failover::{AutomaticFailover, decide_automatic_failover, run_obstacle};
 pub(super) use diagnostics::explain_volume_problems;
 pub(super) use disk_restore::follow_volumes_after_disk_restore;
 pub(super) use placement::{VolumePlacement, decide_volume_placement, has_conflicting_volume_on_node};
 pub use reuse_warnings::volume_reuse_warnings;
 pub use standby_nodes::standby_node_problem;
-pub(crate) use standby_nodes::task_rejection_on_standby_node;
 pub(super) use standbys::reconcile_standbys;
 pub use volume_moves::drain_blocked_reason;
 pub(crate) use volume_moves::manual_move_rejection_reason;

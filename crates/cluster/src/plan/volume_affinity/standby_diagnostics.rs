@@ -1,14 +1,14 @@
 //! The lines of `service why` about standbys and failovers.
 
+use super::automatic_failover::{AutomaticFailover, automatic_failover_obstacle, decide_automatic_failover};
 use super::placement::{VolumePlacement, decide_volume_placement};
 use super::standby_nodes::standby_node_problem;
 use super::volume_moves::hypothetical_next_task;
 use crate::plan::node_suitability::{SchedulerFilters, node_display_name};
 use crate::service_label_parsing::parse_backup_plan;
 use crate::standbys::{
-    AutomaticFailover, FAILOVER_JOB, automatic_failover_obstacle, decide_automatic_failover, failover_copy,
-    failover_obstacle, find_standby_of_record, format_seconds, is_needed_for_quorum, is_primary_lost, is_witness_away,
-    lost_time, service_policy, standby_records, standby_risks, standbys_of_service,
+    FAILOVER_JOB, failover_copy, failover_obstacle, find_standby_of_record, format_seconds, is_needed_for_quorum,
+    is_primary_lost, is_witness_away, lost_time, service_policy, standby_records, standby_risks, standbys_of_service,
 };
 use crate::store::Store;
 use skep_model::Timestamp;

@@ -86,6 +86,7 @@ pub(crate) fn ensure_volume_move_started(
     let is_earlier_try = |moving: &VolumeMove| moving.to == to.id && !moving.volumes.is_disjoint(&volumes);
     let moving = VolumeMove {
         id: draft.generate_id(),
+        source_copies: crate::volumes::identify_copies(&from, &volumes),
         volumes: volumes.clone(),
         to: to.id.clone(),
         phase: VolumeMovePhase::Copying,

@@ -15,7 +15,8 @@ const FILE: &str = ".sent-rounds.json";
 /// The entries that were not updated for longest are dropped. Their mirrors are then kept instead of deleted.
 const ENTRIES_MAX: usize = 1000;
 
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
 struct Entry {
     id: String,
     target: NodeId,

@@ -10,7 +10,7 @@ use super::known_destinations::{
     add_destination, ensure_not_paused, knows_destinations, new_beginning_warning, own_swarm_tag,
 };
 use super::remedies::{ACCEPTED, describe_prune, describe_unlock};
-use super::repository_access::{RepositoryAccess, retention_policy};
+use super::repository_access::{RepositoryAccess, SWARM_REPOSITORY_NAME, retention_policy};
 use crate::job_context::{JobContext, TICK, TROUBLE_LENGTH_MAX, supported_services};
 use local_repository::LocalRepository;
 pub use restore::fetch_swarm_backup;
@@ -31,8 +31,6 @@ use std::time::Duration;
 /// The key of the swarm's failed backup among the background job errors of each service that has backups. Their backups
 /// cannot be opened without the passwords in it.
 pub(super) const SWARM_TOPIC: &str = "backup of the swarm";
-/// No service can have this name.
-pub(super) const REPOSITORY_NAME: &str = "_swarm";
 /// What a backup has in place of a replica and a volume.
 const REPLICA: &str = "managers";
 const VOLUME: &str = "swarm";
@@ -122,7 +120,7 @@ async fn wait_for_creation_by_leader(control: &ControlApi, plan: &VolumeBackupPl
 }
 
 fn repository_location(plan: &VolumeBackupPlan) -> String {
-    format!("{}/{REPOSITORY_NAME}", plan.to.trim_end_matches('/'))
+    format!("{}/{SWARM_REPOSITORY_NAME}", plan.to.trim_end_matches('/'))
 }
 
 fn image_file_name(id: &str) -> String {

@@ -1,7 +1,8 @@
 //! Reads a backup from the swarm's repository, on a machine that has no swarm yet.
 
 use super::local_repository::LocalRepository;
-use super::{IMAGE_FILE_PREFIX, REPLICA, REPOSITORY_NAME, STATE_FILE, TAGS_FILE, VOLUME, image_file_name};
+use super::{IMAGE_FILE_PREFIX, REPLICA, STATE_FILE, TAGS_FILE, VOLUME, image_file_name};
+use crate::backups::repository_access::SWARM_REPOSITORY_NAME;
 use crate::backups::repository_access::{RepositoryAccess, validate_location};
 use skep_engine::Engine;
 use skep_model::id::NodeId;
@@ -36,7 +37,7 @@ pub async fn fetch_swarm_backup(engine: Engine, request: SwarmBackupRequest) -> 
     let read = move |repository: &Repository| {
         let list = repository.list()?;
         if list.damaged.is_empty() && list.backups.iter().all(|backup| backup.replica != REPLICA) {
-            let reason = format!("it has no backup of a swarm: give the one whose name is {REPOSITORY_NAME}");
+            let reason = format!("it has no backup of a swarm: give the one whose name is {SWARM_REPOSITORY_NAME}");
             return Err(RepositoryError::Selection(reason));
         }
         let backup = list.select(&selector, VOLUME, REPLICA)?;

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use skep_api_types::mount::Mount;
 use skep_api_types::service::ServiceSpec;
 use skep_compose::StackService;
-use skep_model::bind_mounts::{ANYWHERE, BIND_MOUNTS_LABEL, DataDirectories, STAY};
+use skep_model::bind_mounts::{ANYWHERE, BIND_MOUNTS_LABEL, DataDirectories, STAY, directory_of_bind_volume};
 use skep_model::rollback::{describe_kept_settings, keep_data_protection};
 use std::collections::BTreeMap;
 
@@ -75,8 +75,7 @@ pub(super) fn tie_services_to_bind_mounts(
 /// Whether nothing in the spec says yet if the service's tasks may change nodes.
 fn is_undecided(spec: &ServiceSpec) -> bool {
     let is_global = spec.mode.global.is_some() || spec.mode.global_job.is_some();
-    let has_standby = spec.labels.get("skep.standby").is_some_and(|value| value == "1");
-    !is_global && !has_standby && !has_volumes_anywhere(spec) && !spec.labels.contains_key(BIND_MOUNTS_LABEL)
+    !is_global && !has_volumes_anywhere(spec) && !spec.labels.contains_key(BIND_MOUNTS_LABEL)
 }
 
 fn has_volumes_anywhere(spec: &ServiceSpec) -> bool {
@@ -89,8 +88,15 @@ fn mounts(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
 
 fn data_directories(spec: &ServiceSpec) -> DataDirectories {
     let mut directories = DataDirectories::default();
-    for mount in mounts(spec).filter(|mount| mount.kind == "bind") {
-        directories.add(&mount.source, mount.read_only);
+    for mount in mounts(spec) {
+        let driver = mount.volume_options.as_ref().and_then(|options| options.driver_config.as_ref());
+        let source = match mount.kind.as_str() {
+            "bind" => Some(mount.source.as_str()),
+            _ => driver.and_then(|driver| directory_of_bind_volume(&driver.name, &driver.options)),
+        };
+        if let Some(source) = source {
+            directories.add(source, mount.read_only);
+        }
     }
     directories
 }
@@ -110,7 +116,8 @@ mod tests {
         let name = |spec: &Value| spec["Name"].as_str().unwrap().to_owned();
         let service = |spec: &Value| StackService { name: name(spec), spec: spec.clone(), ..StackService::default() };
         let mut services: Vec<StackService> = specs.iter().map(service).collect();
-        let deployed = deployed.iter().map(|spec| (name(spec), decode_test_json(json!({"Spec": spec})))).collect();
+        let deployed =
+            deployed.iter().map(|spec| (name(spec), DeployedService::decode(json!({"Spec": spec})).unwrap())).collect();
         let lines = tie_services_to_bind_mounts(&mut services, &deployed).unwrap();
         services.retain(|service| service.spec["Labels"][BIND_MOUNTS_LABEL] == STAY);
         (services.into_iter().map(|service| service.name).collect(), lines)
@@ -122,6 +129,9 @@ mod tests {
         cache["Labels"]["skep.volumes"] = "anywhere".into();
         let mut agent = spec("agent", "bind", "/srv/agent", false);
         agent["Mode"] = json!({"Global": {}});
+        let mut files = spec("files", "volume", "files", false);
+        files["TaskTemplate"]["ContainerSpec"]["Mounts"][0]["VolumeOptions"] =
+            json!({"DriverConfig": {"Options": {"type": "none", "o": "bind", "device": "/srv/files"}}});
         let specs = [
             spec("app", "bind", "/srv/media", false),
             spec("front", "bind", "/srv/media/public", true),
@@ -129,8 +139,9 @@ mod tests {
             spec("proxy", "bind", "/var/run/docker.sock", false),
             cache,
             agent,
+            files,
         ];
-        assert_eq!(tied(&specs, &[]).0, ["app", "front"]);
+        assert_eq!(tied(&specs, &[]).0, ["app", "front", "files"]);
     }
 
     #[test]

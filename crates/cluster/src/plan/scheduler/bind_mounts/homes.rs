@@ -1,5 +1,6 @@
 //! Records on which node each replica has used its bind mounts, and explains that in `service why`.
 
+use super::placement::find_namesake;
 use crate::bind_mounts::{
     data_directories, data_loss_warning, find_home, homes_of_service, how_to_move, replica_key, stack_of,
     stays_with_bind_mounts,
@@ -7,7 +8,7 @@ use crate::bind_mounts::{
 use crate::plan::draft_plan::DraftPlan;
 use crate::plan::task_slots::task_age_sort_key;
 use crate::store::Store;
-use skep_model::bind_mounts::{BIND_MOUNTS_LABEL, BindMountHome, BindMountHomes};
+use skep_model::bind_mounts::{BIND_MOUNTS_LABEL, BindMountHome, BindMountHomes, directory_of_bind_volume};
 use skep_model::node::Availability;
 use skep_model::service::Service;
 use skep_model::task::{Task, TaskState};
@@ -41,6 +42,8 @@ pub(in crate::plan) fn record_bind_mount_homes(draft: &mut DraftPlan<'_>, servic
 fn homes_of_present_tasks(store: &Store, service: &Service) -> BTreeMap<String, BindMountHome> {
     // A node that lacks the directory rejects the task, and must not become its home.
     let has_mounted = |task: &&Arc<Task>| match task.status.state {
+        // The directory of a volume is only looked for when the container starts.
+        TaskState::Ready | TaskState::Starting | TaskState::Failed if has_bind_volume(task) => false,
         TaskState::Ready | TaskState::Starting | TaskState::Running => task.is_active(),
         TaskState::Complete | TaskState::Failed => task.desired_state <= TaskState::Complete,
         _ => false,
@@ -58,6 +61,11 @@ fn homes_of_present_tasks(store: &Store, service: &Service) -> BTreeMap<String, 
         homes.insert(replica_key(service, task), home);
     }
     homes
+}
+
+fn has_bind_volume(task: &Task) -> bool {
+    let mut mounts = task.spec.container.mounts.iter();
+    mounts.any(|mount| directory_of_bind_volume(&mount.volume_driver, &mount.volume_options).is_some())
 }
 
 fn services_to_forget(store: &Store) -> Vec<String> {
@@ -78,7 +86,18 @@ pub(in crate::plan) fn explain_bind_mounts(store: &Store, service: &Service) -> 
     let mut is_held = false;
     for task in store.tasks_of_service(service.id.as_str()).filter(|task| task.is_active()) {
         is_held |= task.status.state == TaskState::Pending;
-        let Some(home) = find_home(store, task).filter(|home| home.node == task.node_id) else { continue };
+        let Some(home) = find_home(store, task) else { continue };
+        if task.status.state == TaskState::Pending && find_namesake(store, home).is_some() {
+            let host = &home.hostname;
+            lines.push(format!(
+                "node {host} has joined under a new id. If it still has the directories of {}: skep service update \
+                 --constraint-add node.hostname=={host} {name}",
+                task.slot_name()
+            ));
+        }
+        if home.node != task.node_id {
+            continue;
+        }
         if store.node(home.node.as_str()).is_some_and(|node| node.spec.availability == Availability::Drain) {
             lines.push(format!("{} stays on drained node {} with its bind mounts", task.slot_name(), home.hostname));
             is_held = true;

@@ -2,6 +2,7 @@
 
 use crate::bind_mounts::{data_directories, find_home, names_one_node, stack_of, stays_with_bind_mounts};
 use crate::placement_constraint::node_satisfies_placement;
+use crate::plan::node_suitability::find_replacement;
 use crate::store::Store;
 use skep_model::bind_mounts::{BindMountHome, DataDirectories};
 use skep_model::id::NodeId;
@@ -28,8 +29,10 @@ pub(in crate::plan::scheduler) fn decide_bind_mount_placement(
 ) -> BindMountPlacement {
     let directories = data_directories(&task.spec);
     if names_one_node(&task.spec.placement) {
-        let is_named =
-            |home: &&BindMountHome| is_allowed(store, task, &home.node) && store.node(home.node.as_str()).is_some();
+        let is_named = |home: &&BindMountHome| {
+            is_allowed(store, task, &home.node)
+                && store.node(home.node.as_str()).is_some_and(|node| find_replacement(store, node).is_none())
+        };
         if find_home(store, task).filter(is_named).is_none() {
             return BindMountPlacement::Unused { preferred: Vec::new() };
         }
@@ -50,8 +53,18 @@ fn is_allowed(store: &Store, task: &Task, node: &NodeId) -> bool {
     store.node(node.as_str()).is_none_or(|node| node_satisfies_placement(&task.spec.placement, node))
 }
 
+/// Finds the node that has taken the name of a home's node. It may be the same machine after it has joined again, or a
+/// new one with an empty disk. Only the user knows.
+pub(super) fn find_namesake<'a>(store: &'a Store, home: &BindMountHome) -> Option<&'a Node> {
+    match store.node(home.node.as_str()) {
+        Some(old) => find_replacement(store, old),
+        None => store.nodes().map(AsRef::as_ref).find(|node| node.description.hostname == home.hostname),
+    }
+}
+
 fn place_at_home(store: &Store, task: &Task, home: &BindMountHome, directory: &str) -> BindMountPlacement {
     let problem = match store.node(home.node.as_str()) {
+        None if find_namesake(store, home).is_some() => "which was removed, and another node has its name now",
         None => "which is not in the swarm",
         Some(_) if !is_allowed(store, task, &home.node) => "which the constraints exclude",
         Some(node) => return BindMountPlacement::At { node: Arc::clone(node), directory: directory.to_owned() },

@@ -131,6 +131,39 @@ fn a_drain_does_not_move_a_volume_away_from_the_bind_mount() {
 }
 
 #[test]
+fn a_drain_does_not_move_a_service_with_a_standby_away_from_its_bind_mount() {
+    let spec = staying(spec_with_volumes("db", 1, &["data"]), &["/srv/wal"]);
+    let (mut world, id) = cluster_with(spec_with_label(spec, "skep.standby", "1"));
+    world.set_availability("n2", Availability::Drain);
+    assert_eq!(world.run_and_get_slot_nodes(&id), ["n2"]);
+    assert_eq!(world.store.node("n2").unwrap().moves, []);
+}
+
+#[test]
+fn a_volume_that_binds_a_directory_ties_the_task_too() {
+    let mut spec = staying(spec_with_volumes("db", 1, &["data"]), &[]);
+    let options = [("type", "none"), ("o", "bind"), ("device", "/srv/data")];
+    spec.task.container.mounts[0].volume_options.extend(options.map(|(key, value)| (key.into(), value.into())));
+    let (mut world, id) = cluster_with(spec);
+    world.set_availability("n2", Availability::Drain);
+    assert_eq!(world.run_and_get_slot_nodes(&id), ["n2"]);
+}
+
+#[test]
+fn a_node_that_has_taken_the_name_gets_the_task_only_on_request() {
+    let (mut world, id) = cluster_with(app("db", &["/srv/data"]));
+    let name = world.store.node("n2").unwrap().description.hostname.clone();
+    world.set_node_state("n2", NodeState::Down);
+    world.change_node_description("n3", |description| description.hostname.clone_from(&name));
+    world.run_with_volumes_until_idle();
+    let constraint = format!("node.hostname=={name}");
+    assert!(world.diagnose_service(&id).contains(&format!("--constraint-add {constraint} db")));
+    assert!(world.running_tasks(&id).iter().all(|task| task.node_id.as_str() != "n3"));
+    world.update_service(&id, |spec| spec.task.placement.constraints.push(constraint));
+    assert_eq!(world.run_and_get_slot_nodes(&id), ["n3"]);
+}
+
+#[test]
 fn a_socket_ties_no_task_to_its_node() {
     let (mut world, id) = cluster_with(app("proxy", &["/var/run/docker.sock"]));
     world.set_availability("n2", Availability::Drain);
