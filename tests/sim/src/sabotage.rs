@@ -124,8 +124,6 @@ impl Sabotage {
             | Self::SplitUnit
             | Self::NoLastPass
             | Self::IgnoreSpace
-            | Self::StopWhenDown
-            | Self::StayStranded
             | Self::DeleteUnmentioned => Workload::Databases,
             _ => Workload::General,
         }

@@ -290,7 +290,7 @@ impl Storage {
                 && is_reachable(world, leader, node)
                 && let Some(deleted) = self.disks[node].remove(name)
             {
-                self.require_other_copy(name, &deleted);
+                self.require_other_copy(world, name, &deleted);
             }
         }
     }

@@ -6,6 +6,7 @@ use crate::dice::Dice;
 use crate::raft::Origin;
 use crate::sabotage::Sabotage;
 use crate::world::World;
+use skep_cluster::standbys::is_primary_lost;
 use skep_cluster::store::Store;
 use skep_cluster::store_command::{ObjectKey, ObjectKind};
 use skep_cluster::volumes::{self, VolumeCopyStatus};
@@ -14,11 +15,13 @@ use skep_model::Result;
 use skep_model::container::{Mount, MountKind};
 use skep_model::node::{Availability, NodeSpec, NodeState};
 use skep_model::service::{FailureAction, Service, ServiceMode, ServiceSpec, UpdateConfig, UpdateOrder};
-use skep_model::standby::FailoverCause;
+use skep_model::standby::{FailoverCause, Standby};
 use std::sync::Arc;
 use std::time::Duration;
 
 const REQUEST_PER_MILLE: u32 = 70;
+/// A standby needs a database that is left alone for a while.
+const CALM_REQUEST_PER_MILLE: u32 = 25;
 /// The kinds of services, with their volumes. At most one service of a kind exists, under changing names.
 const KINDS: [(&str, &[&str]); 2] = [("db", &["data", "wal"]), ("parts", &["part-{{.Task.Slot}}"])];
 
@@ -40,12 +43,16 @@ impl Operator {
 
     pub fn tick(&mut self, world: &mut World, storage: &mut Storage) {
         let Some(leader) = world.raft.leader.filter(|leader| world.managers[*leader].leading) else { return };
-        if !self.dice.chance(REQUEST_PER_MILLE) {
+        let store = world.managers[leader].store.clone();
+        let is_calm = self.has_standbys && !world.healed;
+        let lost = store.standbys().find(|standby| is_calm && is_primary_lost(&store, standby));
+        let is_alarmed = lost.is_some() && self.dice.chance(REQUEST_PER_MILLE);
+        if !is_alarmed && !self.dice.chance(if is_calm { CALM_REQUEST_PER_MILLE } else { REQUEST_PER_MILLE }) {
             return;
         }
-        let store = world.managers[leader].store.clone();
         let writes = match world.healed {
             true => repair(world, storage, leader, &store),
+            false if is_alarmed => lost.and_then(|standby| self.act_on_standby(world, leader, &store, standby)),
             false => self.act(world, storage, leader, &store),
         };
         match writes {
@@ -67,7 +74,7 @@ impl Operator {
         let now = world.clock(leader);
         let node = self.dice.below(world.nodes.len());
         let mut spec = service.spec.clone();
-        let choice = self.dice.below(if self.has_standbys { 19 } else { 14 });
+        let choice = self.dice.below(if self.has_standbys { 18 } else { 14 });
         world.note(format_args!("operator: action {choice} on {} and node {node}", service.spec.name));
         match choice {
             0..=2 => {
@@ -102,7 +109,11 @@ impl Operator {
                 return None;
             }
             12 => return self.destroy(world, storage, leader, store),
-            14..=18 => return self.act_on_standby(world, leader, store, choice),
+            14..=17 => {
+                let standbys: Vec<_> = store.standbys().collect();
+                let standby = self.dice.pick(&standbys)?;
+                return self.act_on_standby(world, leader, store, standby);
+            }
             _ => return give_up(world, storage, leader, store, &mut self.dice),
         }
         Some(edit::update_service(store, &service.id, service.meta.version, spec, false, now))
@@ -113,18 +124,16 @@ impl Operator {
         world: &World,
         leader: usize,
         store: &Store,
-        choice: usize,
+        standby: &Standby,
     ) -> Option<Result<Vec<Write>>> {
-        let standbys: Vec<_> = store.standbys().collect();
-        let standby = self.dice.pick(&standbys)?;
-        Some(match choice {
-            14 => {
+        Some(match self.dice.below(4) {
+            0 => {
                 let node = store.node(standby.node.as_str())?;
                 let spec = NodeSpec { availability: Availability::Drain, ..node.spec.clone() };
                 edit::update_node(store, &node.id, node.meta.version, spec)
             }
             // A swarm that is restored from an older backup does not know the standby.
-            15 => {
+            1 => {
                 let key = ObjectKey::new(ObjectKind::Standby, standby.id.as_str());
                 Ok(vec![Write::Remove { key, expected: standby.meta.version }])
             }

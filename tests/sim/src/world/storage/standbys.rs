@@ -147,7 +147,7 @@ impl Storage {
             if !is_deleted {
                 self.kept_aside.push(copy);
             } else if !(self.removed_by_user.contains(&copy.origin) && (is_unwanted || mirror.promoted.is_some())) {
-                self.require_other_copy(&name, &copy);
+                self.require_other_copy(world, &name, &copy);
             }
         }
         None
@@ -160,15 +160,17 @@ impl Storage {
         is_reachable(world, leader, node).then(|| self.disks[node].get(&copy.name).is_some_and(is_it))
     }
 
-    /// Records a loss unless some disk still has all rows of a copy that the swarm has just deleted by itself.
-    pub(super) fn require_other_copy(&mut self, name: &str, deleted: &Copy) {
-        let volumes = self.disks.iter().flat_map(BTreeMap::values);
-        let mirrored = self.mirrors.iter().flat_map(BTreeMap::values).flat_map(|mirror| mirror.volumes.values());
+    /// Records a loss unless a node that is up still has all rows of a copy that the swarm has just deleted by itself.
+    pub(super) fn require_other_copy(&mut self, world: &World, name: &str, deleted: &Copy) {
+        let up = || (0..world.nodes.len()).filter(|node| world.nodes[*node].up);
+        let volumes = up().flat_map(|node| self.disks[node].values());
+        let mirrored = up().flat_map(|node| self.mirrors[node].values()).flat_map(|mirror| mirror.volumes.values());
         let mut others = volumes.chain(mirrored).chain(&self.kept_aside);
         if deleted.last_row > 0
             && !others.any(|copy| copy.origin == deleted.origin && copy.last_row >= deleted.last_row)
         {
-            self.loss.get_or_insert(format!("the last copy of {name} up to row {} is deleted", deleted.last_row));
+            self.loss
+                .get_or_insert_with(|| format!("the last copy of {name} up to row {} is deleted", deleted.last_row));
         }
     }
 }
