@@ -6,7 +6,7 @@ use std::fs;
 use std::path::PathBuf;
 
 /// Versions that the scenarios `upgraded_from_VERSION_...` start from, with their commits.
-pub(crate) const RELEASES: [(&str, &str); 2] = [("0_1", "ee048f4"), ("0_3", "e5882266")];
+pub(crate) const RELEASES: [(&str, &str); 3] = [("0_1", "ee048f4"), ("0_3", "e5882266"), ("0_4", "d47f1557")];
 
 /// Returns the skep binary of a commit, building it if it is missing.
 pub(crate) fn program(commit: &str) -> Result<PathBuf> {

@@ -31,11 +31,12 @@ const SCENARIOS: &str = "skep-conformance";
 /// The name suffixes of the two upgrade scenarios of each released version.
 const UPGRADE_ORDERS: [&str; 2] = ["leader_first", "leader_last"];
 const BROWSER_SCENARIO: &str = "docker_20_10::console_in_chromium";
-/// Further scenarios that need version 0.3.
-const BESIDE_0_3: [&str; 4] = [
+/// Further scenarios that need the released version in their name.
+const BESIDE_RELEASES: [&str; 5] = [
     "docker_20_10::dead_node_beside_0_3",
     "docker_20_10::everyday_backups_beside_0_3",
     "docker_20_10::everyday_certificates_from_0_3",
+    "docker_20_10::everyday_destination_beside_0_4",
     "docker_20_10::upgraded_from_0_3_with_volumes",
 ];
 const TRAEFIK_SCENARIO: &str = "skep::tools_real_traefik";
@@ -146,7 +147,7 @@ pub(crate) fn clusters(filter: Option<&str>, all: bool) -> Result<()> {
     for (version, commit) in released::RELEASES {
         let is_upgraded =
             UPGRADE_ORDERS.iter().any(|order| is_run(&format!("docker_20_10::upgraded_from_{version}_{order}")));
-        if is_upgraded || (version == "0_3" && BESIDE_0_3.into_iter().any(is_run)) {
+        if is_upgraded || BESIDE_RELEASES.into_iter().any(|name| name.contains(version) && is_run(name)) {
             more.push((format!("SKEP_TEST_RELEASED_{version}"), released::program(commit)?.display().to_string()));
         }
     }

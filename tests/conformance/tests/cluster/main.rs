@@ -145,6 +145,8 @@ const LONG: &[&str] = &[
     "upgraded_from_0_3_leader_first",
     "upgraded_from_0_3_leader_last",
     "upgraded_from_0_3_with_volumes",
+    "upgraded_from_0_4_leader_first",
+    "upgraded_from_0_4_leader_last",
 ];
 
 /// A scenario: a name, the machines it wants, and what to do on them.

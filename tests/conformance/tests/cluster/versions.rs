@@ -35,6 +35,18 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         run: |lab| upgrade(lab, "0.3", false),
         every_client: false,
     },
+    Scenario {
+        name: "upgraded_from_0_4_leader_first",
+        options: || Options::for_test(5),
+        run: |lab| upgrade(lab, "0.4", true),
+        every_client: false,
+    },
+    Scenario {
+        name: "upgraded_from_0_4_leader_last",
+        options: || Options::for_test(5),
+        run: |lab| upgrade(lab, "0.4", false),
+        every_client: false,
+    },
 ];
 
 /// The only released version that lacks the feature of [`MODERN`].
