@@ -3,6 +3,7 @@
 use crate::id::NodeId;
 use crate::stored::{Stored, UnknownFields};
 use crate::time::Timestamp;
+use std::collections::BTreeMap;
 
 /// The places to which a plan has written, so that a missing disk or another repository is noticed.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
@@ -63,6 +64,9 @@ pub struct SwarmBackupStatus {
     pub resumed_at: Timestamp,
     /// Those of the swarm's own plan.
     pub destinations: KnownDestinations,
+    /// Those of removed services, by name, until a service of that name has backups again.
+    #[stored(sparse)]
+    pub of_removed_services: BTreeMap<String, KnownDestinations>,
     pub unknown: UnknownFields,
 }
 
