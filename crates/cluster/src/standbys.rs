@@ -232,6 +232,11 @@ pub fn failover_obstacle(store: &Store, standby: &Standby) -> Option<String> {
     if node.status.state == NodeState::Down {
         return Some(format!("the standby's node {host} is down"));
     }
+    // A store that was restored can name a standby that has taken over or was deleted since.
+    let is_superseded = |record: &&Arc<Volume>| volume_availability(store, record) == VolumeAvailability::Superseded;
+    if !node.mirrors.contains(standby.id.as_str()) && standby_records(store, standby).iter().any(is_superseded) {
+        return Some(format!("node {host} no longer has this standby"));
+    }
     if standby_records(store, standby).len() < standby.volumes.len() {
         return Some("some of its volumes were replaced since the standby was made".into());
     }

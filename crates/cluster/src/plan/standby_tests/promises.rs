@@ -114,3 +114,14 @@ fn a_stretched_interval_raises_an_alert_and_does_not_hide_the_age() {
     assert!(alert_keys(&world).contains(&"standby-unusable/replica db.1".to_owned()));
     assert!(!world.diagnose_service(&id).contains("failover is automatic"));
 }
+
+#[test]
+fn failover_is_not_called_automatic_when_the_volume_is_gone_from_a_node_that_is_up() {
+    let (mut world, id) = cluster_with_standby("auto");
+    let (primary, until) = (world.standby().primary, world.now.saturating_add(std::time::Duration::from_secs(60)));
+    world.change_standby(|standby| standby.runs_until = until);
+    world.remove_volumes(primary.as_str(), &["data"]);
+    let explanation = world.diagnose_service(&id);
+    assert!(explanation.contains("failover is manual, because the volumes' node is up"), "{explanation}");
+    assert!(!explanation.contains("its task runs"), "{explanation}");
+}

@@ -3,8 +3,8 @@
 use super::standby_nodes::task_rejection_on_standby_node;
 use crate::node_status::node_display_name;
 use crate::standbys::{
-    IMAGES_JOB, failover_copy, failover_obstacle, format_seconds, is_witness_away, lost_time, standby_policy,
-    standby_tasks,
+    IMAGES_JOB, failover_copy, failover_obstacle, format_seconds, is_primary_lost, is_witness_away, lost_time,
+    standby_policy, standby_tasks,
 };
 use crate::store::Store;
 use skep_model::Timestamp;
@@ -24,6 +24,10 @@ pub(super) fn automatic_failover_obstacle(store: &Store, standby: &Standby, now:
     let max_age = standby_policy(store, standby)?.automatic_max_age?;
     if let Some(reason) = failover_obstacle(store, standby) {
         return Some(reason);
+    }
+    let is_up = store.node(standby.primary.as_str()).is_some_and(|node| node.status.state == NodeState::Ready);
+    if is_up && is_primary_lost(store, standby) {
+        return Some("the volumes' node is up, and a volume was removed or replaced there".into());
     }
     let lost = lost_time(store, standby, failover_copy(store, standby)?.1.taken_at, now);
     if standby.lease != LeaseState::Enforced {

@@ -175,7 +175,7 @@ fn has_alternative_volume_copy(store: &Store, record: &Volume, node: &Node) -> b
 
 fn describe_volume_copy(store: &Store, node: &Node, name: &str) -> String {
     let mut facts = Vec::new();
-    if is_volume_copy_stale(store, node, name) {
+    if is_volume_copy_stale(store, node, name) || node.copies.get(name).is_some_and(|copy| copy.stale_since.is_set()) {
         facts.push("stale".to_owned());
     }
     match node.copies.get(name) {

@@ -12,6 +12,7 @@ use crate::standbys::{
 };
 use crate::store::Store;
 use skep_model::Timestamp;
+use skep_model::node::NodeState;
 use skep_model::service::{Service, ServiceMode};
 use skep_model::standby::{LeaseState, Standby};
 use skep_model::volume::Volume;
@@ -186,7 +187,8 @@ fn explain_lost_primary(store: &Store, service: &Service, standby: &Standby, now
         format_seconds(lost_time(store, standby, snapshot.taken_at, now)),
         service.spec.name
     );
-    let is_running = standby.runs_until > now;
+    let is_down = store.node(standby.primary.as_str()).is_none_or(|node| node.status.state == NodeState::Down);
+    let is_running = is_down && standby.runs_until > now;
     let running = is_running.then(|| {
         "the standby's node still reaches the machine, so its task runs: start skep there, or repair its connection \
          to the managers, to keep all data"
