@@ -101,6 +101,14 @@ impl TestCluster {
         panic!("nodes and leader never rest");
     }
 
+    pub(crate) fn make_n1_the_only_manager(&mut self) {
+        let writes = edit::admit_manager_to_raft(&self.store, &"n1".into(), 1, "192.0.2.1:2377").unwrap();
+        self.apply_writes(writes).unwrap();
+        let mut node = skep_model::node::Node::clone(self.store.node("n1").unwrap());
+        node.manager_status.as_mut().unwrap().learner = false;
+        self.apply_writes(vec![crate::Write::put(crate::Object::Node(node.into()))]).unwrap();
+    }
+
     /// Runs until idle, and returns the node of each of a service's slots.
     pub(crate) fn run_and_get_slot_nodes(&mut self, id: &ServiceId) -> Vec<String> {
         self.run_with_volumes_until_idle();

@@ -3,26 +3,32 @@
 
 use super::draft_plan::DraftPlan;
 use crate::service_label_parsing::parse_backup_plan;
+use skep_model::backup_status::KnownDestinations;
 use skep_model::service::Service;
 
 /// For how many removed services the destinations are kept.
 const REMOVED_SERVICES_MAX: usize = 500;
 
-pub(super) fn hand_over_backup_destinations(draft: &mut DraftPlan<'_>, service: &Service) {
-    let Some(own) = service.backup.as_ref().and_then(|status| status.destinations.as_ref()) else { return };
+/// Keeps the destinations of a service that is being removed.
+pub(super) fn keep_backup_destinations(draft: &mut DraftPlan<'_>, service: &Service) {
+    let Some(own) = own_destinations(service).filter(|own| !own.places.is_empty()) else { return };
     let name = &service.spec.name;
-    if service.pending_delete {
-        if !own.places.is_empty() {
-            draft.edit_cluster(|cluster| {
-                let removed = &mut cluster.backups.of_removed_services;
-                if removed.len() >= REMOVED_SERVICES_MAX && !removed.contains_key(name) {
-                    removed.pop_first();
-                }
-                removed.insert(name.clone(), own.clone());
-            });
+    draft.edit_cluster(|cluster| {
+        let removed = &mut cluster.backups.of_removed_services;
+        if removed.len() >= REMOVED_SERVICES_MAX && !removed.contains_key(name) {
+            removed.pop_first();
         }
-        return;
-    }
+        removed.insert(name.clone(), own.clone());
+    });
+}
+
+fn own_destinations(service: &Service) -> Option<&KnownDestinations> {
+    service.backup.as_ref()?.destinations.as_ref()
+}
+
+pub(super) fn inherit_backup_destinations(draft: &mut DraftPlan<'_>, service: &Service) {
+    let Some(own) = own_destinations(service) else { return };
+    let name = &service.spec.name;
     let earlier = draft.store.cluster().and_then(|cluster| cluster.backups.of_removed_services.get(name)).cloned();
     let Some(mut earlier) = earlier else { return };
     let Ok(Some(plan)) = parse_backup_plan(&service.spec.labels) else { return };

@@ -156,7 +156,7 @@ fn orchestrate_service(draft: &mut DraftPlan<'_>, scope: &mut PlanScope, service
         scope.postponed.insert(service.id.0.clone());
         return;
     }
-    backup_destinations::hand_over_backup_destinations(draft, service);
+    backup_destinations::inherit_backup_destinations(draft, service);
     volume_affinity::record_service_volumes(draft, service);
     scheduler::bind_mounts::record_bind_mount_homes(draft, service);
     eviction::evict_or_replace_service_tasks(draft, service);

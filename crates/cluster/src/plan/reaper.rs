@@ -1,5 +1,6 @@
 //! The reaper, which deletes removed tasks, old task history, and services and networks marked for removal.
 
+use super::backup_destinations::keep_backup_destinations;
 use super::draft_plan::DraftPlan;
 use super::required_history::{tasks_retained_for_restart_decision, tasks_retained_for_update_progress};
 use super::task_slots::{SlotTasks, completed_in_current_iteration, may_still_be_running, tasks_by_slot};
@@ -27,6 +28,7 @@ pub(super) fn reap_service(draft: &mut DraftPlan<'_>, id: &str) {
         return;
     }
     // Tasks on nodes that are down keep their addresses, but must not block ports and names.
+    keep_backup_destinations(draft, &service);
     draft.add_action_to_report(|| format!("service {} is removed", service.spec.name));
     draft.remove_object(ObjectKey::new(ObjectKind::Service, id));
 }

@@ -282,7 +282,7 @@ fn the_time_in_which_an_unreachable_task_still_ran_counts_as_lost() {
     let runs_until = world.now.saturating_add(std::time::Duration::from_secs(10));
     world.change_standby(|standby| standby.runs_until = runs_until);
     assert!(matches!(world.automatic_failover(), AutomaticFailover::Refused(reason) if reason.contains("was 1h1m")));
-    assert!(world.diagnose_service(&id).contains("so its task runs"));
+    assert!(world.diagnose_service(&id).contains("so its task may run"));
 }
 
 #[test]

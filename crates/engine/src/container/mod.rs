@@ -61,6 +61,7 @@ pub(crate) use shim_launcher::ShimLauncher;
 pub use spec::{MASKED_PATHS, READONLY_PATHS};
 pub(crate) use stats::read_container_stats;
 pub use stats::{BlockIoCounters, ContainerResourceUsage, CpuCounters, InterfaceCounters, MemoryCounters};
+pub(crate) use thaw_watchdog::WatchdogStatus;
 pub use thaw_watchdog::{THAW_WATCHDOG_ROLE, run_thaw_watchdog};
 pub(crate) use top::list_container_processes;
 pub(crate) use wait::wait_for_container;

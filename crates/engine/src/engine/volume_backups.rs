@@ -9,7 +9,7 @@ pub use held_volumes::HeldVolumes;
 pub use staged_files::StagedFiles;
 
 use super::Engine;
-use crate::container::BackupPauseHandle;
+use crate::container::{BackupPauseHandle, WatchdogStatus};
 use crate::dedicated_thread;
 use crate::image::archive_stream::{self, ArchiveStream};
 use crate::image::{ImageError, ImageResult};
@@ -67,6 +67,8 @@ struct RunningBackup {
     /// Cancellation tokens for the events that could change the volumes during the backup and so make it inconsistent.
     /// Each is paired with the error message to report if it is cancelled.
     hazards: Vec<(CancellationToken, String)>,
+    /// Those of the paused containers.
+    watchdogs: Vec<WatchdogStatus>,
     /// If this is set, `sources` lie in it, and the volumes themselves are neither locked nor read.
     snapshot: Option<Snapshot>,
 }
@@ -222,7 +224,7 @@ impl Engine {
         let hazards = vec![(stalled.clone(), "the backup was not read for a minute".to_owned())];
         let (progress, written) = watch::channel(());
         let sources = self.resolve_volumes_to_back_up(volumes).await?;
-        let mut backup = RunningBackup { sources, progress, hazards, snapshot: None };
+        let mut backup = RunningBackup { sources, progress, hazards, watchdogs: Vec::new(), snapshot: None };
         let mut pauses = Vec::new();
         let paused = self.pause_containers_using_volumes(&to_pause, &mut backup, &mut pauses).await;
         tokio::spawn(self.clone().unpause_and_unlock_after_backup(lock, pauses, written, stalled));
@@ -315,6 +317,7 @@ impl Engine {
             if let Some(pause) = pause.map_err(|error| error.context(format!("cannot pause container {name}")))? {
                 let description = format!("container {name} was unpaused or stopped during the backup");
                 backup.hazards.push((pause.interrupted.clone(), description));
+                backup.watchdogs.push(pause.watchdog.clone());
                 pauses.push(pause);
             }
         }
@@ -385,7 +388,13 @@ impl RunningBackup {
         };
         let source = |(number, name)| VolumeToBackUp::new(name, snapshot.volume_dir(number));
         let sources = names.into_iter().enumerate().map(source).collect::<Result<_>>()?;
-        Ok(Ok(Self { sources, progress: watch::Sender::default(), hazards: Vec::new(), snapshot: Some(snapshot) }))
+        Ok(Ok(Self {
+            sources,
+            progress: watch::Sender::default(),
+            hazards: Vec::new(),
+            watchdogs: Vec::new(),
+            snapshot: Some(snapshot),
+        }))
     }
 
     fn ensure_volumes_unchanged(&self) -> Result<()> {
@@ -398,6 +407,9 @@ impl RunningBackup {
     fn ensure_volume_unchanged(&self, source: &VolumeToBackUp) -> io::Result<()> {
         if let Some((_, description)) = self.hazards.iter().find(|(event, _)| event.is_cancelled()) {
             return Err(io::Error::other(format!("{description}: run the backup again")));
+        }
+        if self.watchdogs.iter().any(WatchdogStatus::has_given_up) {
+            return Err(io::Error::other("its containers were resumed while the daemon hung: run the backup again"));
         }
         // A removal renames the directory before it deletes any file.
         match source.directory.metadata() {

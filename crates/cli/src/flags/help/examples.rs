@@ -68,6 +68,8 @@ pub(super) const EXAMPLES: &[(&[&str], &str)] = &[
     (&["network verify"], "--all-nodes"),
     (&["volume abandon"], "data"),
     (&["volume failover"], "db"),
+    (&["volume standby extract"], "data"),
+    (&["volume standby ls"], ""),
     (&["volume use"], "data three"),
     (&["volume backup"], "data data.tar.zst"),
     (&["volume move"], "data two"),

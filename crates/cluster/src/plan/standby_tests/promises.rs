@@ -2,7 +2,6 @@
 
 use super::cluster_with_standby;
 use crate::alerts;
-use crate::edit;
 use crate::plan::AutomaticFailover;
 use crate::plan::volume_reuse_warnings;
 use crate::standbys::IMAGES_JOB;
@@ -13,14 +12,6 @@ use skep_model::service::ServiceSpec;
 use std::collections::BTreeSet;
 
 const SINGLE_POINT: &str = "node n1 is a single point of failure";
-
-fn make_n1_the_only_manager(world: &mut TestCluster) {
-    let writes = edit::admit_manager_to_raft(&world.store, &"n1".into(), 1, "192.0.2.1:2377").unwrap();
-    world.apply_writes(writes).unwrap();
-    let mut node = skep_model::node::Node::clone(world.store.node("n1").unwrap());
-    node.manager_status.as_mut().unwrap().learner = false;
-    world.apply_writes(vec![crate::Write::put(crate::Object::Node(node.into()))]).unwrap();
-}
 
 fn automatic_spec() -> ServiceSpec {
     spec_with_label(
@@ -37,7 +28,7 @@ fn alert_keys(world: &TestCluster) -> Vec<String> {
 #[test]
 fn the_witness_avoids_the_only_manager_and_leaves_it_for_a_worker() {
     let mut world = TestCluster::with_current_version_nodes(3);
-    make_n1_the_only_manager(&mut world);
+    world.make_n1_the_only_manager();
     world.create_volumes("n2", &["data"]);
     world.create_service(constrained_to_node(replicated_spec("web", 1), "n3"));
     assert!(!volume_reuse_warnings(&world.store, &automatic_spec(), None).concat().contains(SINGLE_POINT));
@@ -59,7 +50,7 @@ fn the_witness_avoids_the_only_manager_and_leaves_it_for_a_worker() {
 fn two_servers_have_a_single_point_of_failure_wherever_the_task_runs() {
     for primary in ["n1", "n2"] {
         let mut world = TestCluster::with_current_version_nodes(2);
-        make_n1_the_only_manager(&mut world);
+        world.make_n1_the_only_manager();
         world.create_volumes(primary, &["data"]);
         assert!(volume_reuse_warnings(&world.store, &automatic_spec(), None).concat().contains(SINGLE_POINT));
         let id = world.create_service(automatic_spec());
@@ -123,5 +114,5 @@ fn failover_is_not_called_automatic_when_the_volume_is_gone_from_a_node_that_is_
     world.remove_volumes(primary.as_str(), &["data"]);
     let explanation = world.diagnose_service(&id);
     assert!(explanation.contains("failover is manual, because the volumes' node is up"), "{explanation}");
-    assert!(!explanation.contains("its task runs"), "{explanation}");
+    assert!(!explanation.contains("still reaches the machine"), "{explanation}");
 }

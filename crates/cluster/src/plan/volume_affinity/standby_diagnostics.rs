@@ -8,7 +8,8 @@ use crate::plan::node_suitability::{SchedulerFilters, node_display_name};
 use crate::service_label_parsing::parse_backup_plan;
 use crate::standbys::{
     FAILOVER_JOB, failover_copy, failover_obstacle, find_standby_of_record, format_seconds, is_needed_for_quorum,
-    is_primary_lost, is_witness_away, lost_time, service_policy, standby_records, standby_risks, standbys_of_service,
+    is_primary_lost, is_witness_away, lost_time, service_policy, standby_policy, standby_records, standby_risks,
+    standbys_of_service,
 };
 use crate::store::Store;
 use skep_model::Timestamp;
@@ -158,6 +159,8 @@ fn describe_failover_mode(store: &Store, standby: &Standby, now: Timestamp) -> S
     }
     match (standby.lease, automatic_failover_obstacle(store, standby, now)) {
         _ if failover_obstacle(store, standby).is_some() => "not possible now".into(),
+        // The lease stays as it is while the volumes' node is down, whatever the settings say.
+        _ if standby_policy(store, standby).is_none_or(|policy| policy.automatic_max_age.is_none()) => "manual".into(),
         (LeaseState::Absent | LeaseState::Releasing, _) => "manual".into(),
         (LeaseState::Requested, _) => "manual until the lease is set up".into(),
         (LeaseState::Enforced, Some(reason)) => format!("manual, because {reason}"),
@@ -190,7 +193,7 @@ fn explain_lost_primary(store: &Store, service: &Service, standby: &Standby, now
     let is_down = store.node(standby.primary.as_str()).is_none_or(|node| node.status.state == NodeState::Down);
     let is_running = is_down && standby.runs_until > now;
     let running = is_running.then(|| {
-        "the standby's node still reaches the machine, so its task runs: start skep there, or repair its connection \
+        "the standby's node still reaches the machine, so its task may run: start skep there, or repair its connection \
          to the managers, to keep all data"
             .to_owned()
     });

@@ -12,6 +12,7 @@ use skep_model::volume::VolumeCopy;
 /// Runs `db` on `node` of three nodes, of which n1 is the manager.
 fn database_on(node: &str) -> (TestCluster, ServiceId) {
     let mut world = TestCluster::with_current_version_nodes(3);
+    world.make_n1_the_only_manager();
     world.create_volumes(node, &["data"]);
     let id = world.create_service(spec_with_volumes("db", 1, &["data"]));
     assert_eq!(world.run_and_get_slot_nodes(&id), [node]);

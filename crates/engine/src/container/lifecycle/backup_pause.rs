@@ -3,7 +3,7 @@
 
 use super::ContainerLifecycle;
 use crate::container::index::Container;
-use crate::container::thaw_watchdog::ThawWatchdog;
+use crate::container::thaw_watchdog::{ThawWatchdog, WatchdogStatus};
 use crate::mutex::lock_ignoring_poison;
 use crate::volume::locks::{VolumeLock, VolumeLockPurpose};
 use skep_model::container::{ContainerInfo, ContainerStatus};
@@ -40,6 +40,7 @@ pub(crate) struct BackupPauseHandle {
     /// Cancelled if the container is about to be unpaused while this backup is still running, which makes the backup
     /// fail.
     pub(crate) interrupted: CancellationToken,
+    pub(crate) watchdog: WatchdogStatus,
 }
 
 impl ContainerLifecycle {
@@ -62,6 +63,7 @@ impl ContainerLifecycle {
             ContainerStatus::Running if self.record_backup_pause_and_freeze(&container).await? => {}
             _ => return Ok(None),
         }
+        let watchdog = lock_ignoring_poison(&self.thaw_watchdogs).get(info.id.as_str()).map(ThawWatchdog::status);
         let mut pauses = lock_ignoring_poison(&self.backup_pauses);
         let count = pauses.entry(info.id.clone()).or_insert_with(|| BackupPauseState {
             backups: 0,
@@ -69,7 +71,11 @@ impl ContainerLifecycle {
             interrupted: CancellationToken::new(),
         });
         count.backups += 1;
-        Ok(Some(BackupPauseHandle { container, interrupted: count.interrupted.clone() }))
+        Ok(Some(BackupPauseHandle {
+            container,
+            interrupted: count.interrupted.clone(),
+            watchdog: watchdog.unwrap_or_default(),
+        }))
     }
 
     async fn record_backup_pause_and_freeze(&self, container: &Container) -> Result<bool> {
