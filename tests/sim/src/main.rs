@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-const USAGE: &str = "usage: skep-sim [--seeds N] [--from N] [--seed N [--show] [--databases]] [--planted]";
+const USAGE: &str = "usage: skep-sim [--seeds N] [--from N] [--seed N [--show] [--databases]] [--planted [--bug NAME]]";
 /// Every planted bug must show within so many seeds.
 const PLANTED_SEEDS: u64 = 50;
 
@@ -17,13 +17,15 @@ struct Options {
     seed: Option<u64>,
     show: bool,
     planted: bool,
+    /// The only planted bug to look for.
+    bug: Option<String>,
     databases: bool,
 }
 
 fn main() -> anyhow::Result<()> {
     let options = parse()?;
     if options.planted {
-        return planted();
+        return planted(options.bug.as_deref());
     }
     if let Some(seed) = options.seed {
         return one(if options.databases { Workload::Databases } else { Workload::General }, seed, options.show);
@@ -46,6 +48,7 @@ fn parse() -> anyhow::Result<Options> {
             "--show" => options.show = true,
             "--databases" => options.databases = true,
             "--planted" => options.planted = true,
+            "--bug" => options.bug = words.next(),
             _ => bail!("unknown word {word}\n{USAGE}"),
         }
     }
@@ -103,9 +106,12 @@ fn many(from: u64, seeds: u64) -> anyhow::Result<()> {
 }
 
 #[allow(clippy::print_stdout, reason = "this is a program for people")]
-fn planted() -> anyhow::Result<()> {
+fn planted(only: Option<&str>) -> anyhow::Result<()> {
     let mut missed = Vec::new();
-    for sabotage in Sabotage::ALL {
+    let mut bugs = Sabotage::ALL.to_vec();
+    bugs.retain(|bug| only.is_none_or(|name| name == format!("{bug:?}")));
+    anyhow::ensure!(!bugs.is_empty(), "no planted bug has that name; there are: {:?}", Sabotage::ALL);
+    for sabotage in bugs {
         let found = (1..=PLANTED_SEEDS).find_map(|seed| Some((seed, run(seed, Some(sabotage), false).failure?)));
         match found {
             Some((seed, failure)) => println!("{sabotage:?}: found by seed {seed}: {failure}"),

@@ -15,6 +15,7 @@ use futures_util::future::BoxFuture;
 use skep_cluster::id_source::IdSource;
 use skep_cluster::plan::create_missing_volume_records;
 use skep_cluster::swarm_backup_plan::pause_backups;
+use skep_cluster::volumes::disk_restore::record_restore_from_backup;
 use skep_identity::{CertificateRequest, Identity, StoredIdentity};
 use skep_model::id::NodeId;
 use skep_model::node::{Node, Role};
@@ -70,6 +71,10 @@ impl Manager {
                 .await?;
                 commit_with_conflict_retry(&manager.replicator, |store, now, _| {
                     Ok(((), replace_managers_with_this_node(store, &node, now)))
+                })
+                .await?;
+                commit_with_conflict_retry(&manager.replicator, |store, now, _| {
+                    Ok(((), record_restore_from_backup(store, &node, now)))
                 })
                 .await
             };

@@ -22,7 +22,7 @@ impl Repository {
         let _lock = self.lock(LockKind::Exclusive)?;
         self.forget(&policy.expired(&self.list()?.into_intact()?, written), policy)?;
         // The library would repack only a tenth at a time, which in a small repository is less than one pack.
-        self.prune(LimitOption::Unlimited)
+        self.prune(PruneOptions::default().max_repack(LimitOption::Unlimited))
     }
 
     /// Makes room after a failed backup. It removes what that backup has left unindexed, and the backups of `swarm`
@@ -44,9 +44,9 @@ impl Repository {
         let backups = self.list()?.into_intact()?;
         let expired = policy.exceeding(&backups, swarm);
         self.forget(&expired, policy)?;
-        // Repacking needs room, so the packs that are wholly unused go first.
-        self.prune(LimitOption::Percentage(0))?;
-        self.prune(LimitOption::Unlimited)?;
+        // Repacking needs room, so the packs that are wholly unused go first, and none is rewritten for its size alone.
+        self.prune(PruneOptions::default().max_repack(LimitOption::Percentage(0)))?;
+        self.prune(PruneOptions::default().max_repack(LimitOption::Unlimited).no_resize(true))?;
         Ok(expired.len())
     }
 
@@ -99,9 +99,9 @@ impl Repository {
     }
 
     /// Removes the data that no backup needs. The caller must hold the exclusive lock.
-    fn prune(&self, repack_limit: LimitOption) -> Result<()> {
+    fn prune(&self, options: PruneOptions) -> Result<()> {
         // By default the library only marks packs, in a way that restic does not know. The lock makes that needless.
-        let options = PruneOptions::default().instant_delete(true).max_repack(repack_limit);
+        let options = options.instant_delete(true);
         self.run(|| self.library.prune(&options, self.library.prune_plan(&options)?))
     }
 }

@@ -124,9 +124,7 @@ fn suggest_recovery_commands(store: &Store, service: &Service, record: &Volume) 
         VolumeAvailability::Superseded => match explain_doubt(store, record) {
             // The doubt may end by itself, and not all copies are known yet.
             Some(_) if last_restore(store).is_some_and(|restore| restore.is_collecting) => return Vec::new(),
-            Some(doubt) => format!(
-                "the swarm was restored from a disk snapshot, and volume {name} on node {host} may be stale: {doubt}"
-            ),
+            Some(doubt) => format!("the swarm was restored, and volume {name} on node {host} may be stale: {doubt}"),
             None => format!(
                 "volume {name} on node {host} was replaced by another copy after the swarm's backup was made: choose \
                  the newer copy, once its node is in the swarm"

@@ -145,7 +145,7 @@ fn volume_unavailable_reason(store: &Store, record: &Volume) -> Option<String> {
         VolumeAvailability::Missing => Some(format!("volume {name} is gone from node {host}: see skep service why")),
         VolumeAvailability::Unmarking => Some(format!("volume {name} is being made current on node {host}")),
         VolumeAvailability::Superseded => Some(match explain_doubt(store, record) {
-            Some(doubt) => format!("volume {name} waits after a restore from a disk snapshot: {doubt}"),
+            Some(doubt) => format!("volume {name} waits after a restore of the swarm: {doubt}"),
             None => format!("volume {name} on node {host} is stale: see skep service why"),
         }),
     }

@@ -1,4 +1,4 @@
-//! Keeps a store that was restored from a disk snapshot from using volumes that have been replaced since.
+//! Keeps a store that was restored from a disk snapshot or a backup from using volumes that have been replaced since.
 //!
 //! Only the workers can tell that the store is old, and where the volumes went. So no task starts on an existing volume
 //! until they have reconnected, and afterwards none on a volume of which there may be a newer copy.
@@ -54,6 +54,20 @@ pub fn record_restore(store: &Store, seen: u64, now: Timestamp) -> Vec<Write> {
         writes.push(Write::put(Object::Node(Arc::new(Node { moves: Vec::new(), ..Node::clone(node) }))));
     }
     writes
+}
+
+/// Returns the writes for a store that `swarm restore` has just given the manager `own`. Its disk is not from the
+/// backup, so it reports like a worker, and its former id will never report.
+pub fn record_restore_from_backup(store: &Store, own: &Node, now: Timestamp) -> Vec<Write> {
+    let may_report = |node: &&Arc<Node>| node.id == own.id || node.description.hostname != own.description.hostname;
+    edit_restore(store, |restore| {
+        *restore = DiskRestore {
+            at: now,
+            generation_offset: restore.generation_offset,
+            unheard: store.nodes().filter(may_report).map(|node| node.id.clone()).collect(),
+            ..DiskRestore::default()
+        };
+    })
 }
 
 /// Returns the writes that note a worker which the restored store does not know.

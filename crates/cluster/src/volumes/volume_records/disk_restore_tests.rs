@@ -133,6 +133,24 @@ fn a_worker_that_missed_a_failover_gets_neither_a_task_nor_a_lease() {
 }
 
 #[test]
+fn a_backup_that_is_restored_where_the_standby_took_over_starts_no_old_copy() {
+    for has_taken_over in [true, false] {
+        let (mut world, id) = database_on("n2");
+        world.advance_clock(60);
+        let own = world.store.node("n1").unwrap().clone();
+        world.apply_writes(record_restore_from_backup(&world.store, &own, world.now)).unwrap();
+        fail_task(&mut world, &id);
+        report(&mut world, "n2", |_| {});
+        if has_taken_over {
+            report_new_copy(&mut world, "n1", "db.1");
+            assert!(world.waiting_reason(&id).contains("node n1 has a copy that may be newer"));
+        } else {
+            assert_eq!(world.run_and_get_slot_nodes(&id), ["n2"]);
+        }
+    }
+}
+
+#[test]
 fn a_restored_volume_does_not_replace_its_newer_standby() {
     let (mut world, id) = database_on("n1");
     let standby = add_standby(&mut world, &id);

@@ -44,6 +44,10 @@ impl Operator {
     pub fn tick(&mut self, world: &mut World, storage: &mut Storage) {
         let Some(leader) = world.raft.leader.filter(|leader| world.managers[*leader].leading) else { return };
         let store = world.managers[leader].store.clone();
+        if let Some(sabotage) = world.sabotage {
+            // Each planted bug needs either standbys or a busy operator.
+            self.has_standbys = sabotage == Sabotage::DeleteUnmentioned;
+        }
         let is_calm = self.has_standbys && !world.healed;
         let lost = store.standbys().find(|standby| is_calm && is_primary_lost(&store, standby));
         let is_alarmed = lost.is_some() && self.dice.chance(REQUEST_PER_MILLE);
