@@ -139,10 +139,12 @@ fn a_backup_that_is_restored_where_the_standby_took_over_starts_no_old_copy() {
         world.advance_clock(60);
         let own = world.store.node("n1").unwrap().clone();
         world.apply_writes(record_restore_from_backup(&world.store, &own, world.now)).unwrap();
-        fail_task(&mut world, &id);
         report(&mut world, "n2", |_| {});
         if has_taken_over {
             report_new_copy(&mut world, "n1", "db.1");
+        }
+        fail_task(&mut world, &id);
+        if has_taken_over {
             assert!(world.waiting_reason(&id).contains("node n1 has a copy that may be newer"));
         } else {
             assert_eq!(world.run_and_get_slot_nodes(&id), ["n2"]);
