@@ -88,7 +88,7 @@ pub(crate) fn sync_backup_status(service: &mut Service, before: Option<&ServiceS
     };
     let status = service.backup.get_or_insert_with(|| BackupStatus { tried_at: now, ..BackupStatus::default() });
     let before = before.and_then(backup_plan_from_spec);
-    // Whoever names another destination expects other content there.
+    // A user who names another destination expects other content there.
     if before.as_ref().is_none_or(|before| !before.has_same_destination(&plan)) {
         status.destinations = Some(KnownDestinations::default());
     }

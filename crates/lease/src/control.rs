@@ -115,15 +115,15 @@ pub async fn call(mut process: UnixStream, request: &Request) -> io::Result<Resp
     read_message(&mut process).await
 }
 
-/// Like [`call`], but kills the process if it has not responded within `patience`. Its successor continues from its
+/// Like [`call`], but kills the process if it has not responded within `limit`. Its successor continues from its
 /// files, and the kernel closes the gates on time meanwhile.
 ///
 /// # Errors
 /// The process has ended, or was killed.
-pub async fn call_or_kill(process: UnixStream, request: &Request, patience: Duration) -> io::Result<Response> {
+pub async fn call_or_kill(process: UnixStream, request: &Request, limit: Duration) -> io::Result<Response> {
     let pid = process.peer_cred()?.pid().filter(|pid| *pid > 0);
     let mut response = Box::pin(call(process, request));
-    if let Ok(response) = timeout(patience, &mut response).await {
+    if let Ok(response) = timeout(limit, &mut response).await {
         return response;
     }
     // The connection is still open, so the pid is still that of the process.

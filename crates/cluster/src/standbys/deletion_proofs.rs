@@ -142,12 +142,12 @@ fn awaits_first_standby(store: &Store, copy: &NewerCopy, node: &NodeId) -> bool 
 /// Finds the copy of `volume` that stays after a move from the node `from` has ended: the new one after a success, and
 /// the old one after a failure. The other copy may be deleted once this one is confirmed, and stays otherwise.
 pub fn find_copy_kept_by_move(store: &Store, from: &NodeId, moving: &VolumeMove, volume: &str) -> Option<NewerCopy> {
-    let (keeper, other) = match moving.phase {
+    let (kept_on, other) = match moving.phase {
         VolumeMovePhase::Removing => (&moving.to, from),
         VolumeMovePhase::Failed => (from, &moving.to),
         VolumeMovePhase::Copying | VolumeMovePhase::Stopping => return None,
     };
-    let node = store.node(keeper.as_str()).filter(|node| node.status.state != NodeState::Down)?;
+    let node = store.node(kept_on.as_str()).filter(|node| node.status.state != NodeState::Down)?;
     let reported = node.copies.get(volume);
     // A user may have made the other copy the current one meanwhile.
     let other = store.node(other.as_str())?;
@@ -156,22 +156,22 @@ pub fn find_copy_kept_by_move(store: &Store, from: &NodeId, moving: &VolumeMove,
     let is_recreated = is_recreated_since_move(store, moving, (node, other), volume);
     let is_stale = reported.is_some_and(|copy| copy.stale_since.is_set());
     (node.volumes.contains(volume) && !is_other_current && !is_recreated && !is_stale).then(|| NewerCopy {
-        node: keeper.clone(),
+        node: kept_on.clone(),
         name: volume.to_owned(),
         created: reported.map_or(Timestamp::NEVER, |copy| copy.created),
         sent_since: Timestamp::NEVER,
     })
 }
 
-/// Whether the copy of `volume` on `keeper` was removed and made again, so that it has the name but not the data.
-fn is_recreated_since_move(store: &Store, moving: &VolumeMove, (keeper, other): (&Node, &Node), volume: &str) -> bool {
+/// Whether the copy of `volume` on `kept_on` was removed and made again, so that it has the name but not the data.
+fn is_recreated_since_move(store: &Store, moving: &VolumeMove, (kept_on, other): (&Node, &Node), volume: &str) -> bool {
     let created_on = |node: &Node| node.copies.get(volume).map(|copy| copy.created);
-    let records = || store.volumes_by_node_and_name(keeper.id.as_str(), volume);
+    let records = || store.volumes_by_node_and_name(kept_on.id.as_str(), volume);
     let has_other_data = match moving.phase {
         VolumeMovePhase::Failed => {
-            moving.source_copies.get(volume).is_some_and(|moved| created_on(keeper) != Some(*moved))
+            moving.source_copies.get(volume).is_some_and(|moved| created_on(kept_on) != Some(*moved))
         }
         _ => created_on(other).is_some_and(|old| records().any(|record| record.superseded.last() != Some(&old))),
     };
-    has_other_data || records().any(|record| !node_has_current_copy(record, keeper))
+    has_other_data || records().any(|record| !node_has_current_copy(record, kept_on))
 }

@@ -64,7 +64,7 @@ pub(super) async fn record_destination(
     context.control.update_service_status(&service.id, &record).await
 }
 
-/// Warns that backups begin anew in a place, as they do on another node after a failover.
+/// Warns that backups start over in a place, as they do on another node after a failover.
 pub(super) fn new_beginning_warning(control: &ControlApi, location: &str, node: &NodeId) -> String {
     if node.is_empty() {
         return format!("{location} had none of the earlier backups: find out who has removed them");

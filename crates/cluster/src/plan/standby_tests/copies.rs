@@ -197,16 +197,16 @@ fn a_move_deletes_one_copy_only_while_the_other_one_is_there() {
 
 #[test]
 fn an_empty_replacement_does_not_justify_deleting_what_a_move_has_left() {
-    for (phase, keeper) in [(VolumeMovePhase::Failed, "n2"), (VolumeMovePhase::Removing, "n3")] {
+    for (phase, kept_on) in [(VolumeMovePhase::Failed, "n2"), (VolumeMovePhase::Removing, "n3")] {
         let (mut world, id) = cluster_with_database();
         start_move(&mut world, "n3");
         world.advance_volume_move("n2", VolumeMovePhase::Stopping);
         world.create_volumes("n3", &["data", "wal"]);
         let moving = VolumeMove { phase, ..world.advance_volume_move("n2", phase) };
         world.scale_service(&id, 0);
-        world.remove_volumes(keeper, &["data"]);
-        world.create_volumes(keeper, &["data"]);
-        world.set_current_volume_copy("data", keeper).unwrap();
+        world.remove_volumes(kept_on, &["data"]);
+        world.create_volumes(kept_on, &["data"]);
+        world.set_current_volume_copy("data", kept_on).unwrap();
         assert_eq!(find_copy_kept_by_move(&world.store, &"n2".into(), &moving, "data"), None, "{phase:?}");
     }
 }
