@@ -15,4 +15,4 @@ pub mod world;
 
 pub use sabotage::Sabotage;
 pub use workload::Workload;
-pub use world::{Outcome, run, run_with};
+pub use world::{Outcome, StorageSteps, run, run_with};

@@ -67,11 +67,20 @@ pub struct SimNode {
     report_at_ms: u64,
 }
 
+/// How often a run has reached the steps that its checks are about. A workload that stops reaching one proves nothing.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct StorageSteps {
+    pub standby_rounds: u64,
+    pub disposed_mirrors: u64,
+    pub promotions: u64,
+}
+
 /// The result of a run.
 pub struct Outcome {
     pub failure: Option<String>,
     pub events: u64,
     pub hash: u64,
+    pub storage_steps: StorageSteps,
 }
 
 pub struct World {
@@ -103,7 +112,8 @@ pub fn run(seed: u64, sabotage: Option<Sabotage>, show: bool) -> Outcome {
 pub fn run_with(workload: Workload, seed: u64, sabotage: Option<Sabotage>, show: bool) -> Outcome {
     let mut world = World::new(workload, seed, sabotage, show);
     world.run();
-    Outcome { failure: world.failure, events: world.trace.events, hash: world.trace.hash() }
+    let storage_steps = world.storage.as_ref().map(|storage| storage.steps).unwrap_or_default();
+    Outcome { failure: world.failure, events: world.trace.events, hash: world.trace.hash(), storage_steps }
 }
 
 impl World {

@@ -53,7 +53,17 @@ fn fresh_seeds_pass() {
 #[test]
 fn databases_lose_no_row() {
     let seeds: Vec<u64> = (1..=2 * FRESH_SEEDS).collect();
-    assert_eq!(on_all_cores(&seeds, database_failure), Vec::<String>::new());
+    let steps = Mutex::new(Vec::new());
+    let failures = on_all_cores(&seeds, |seed| {
+        let outcome = run_with(Workload::Databases, *seed, None, false);
+        steps.lock().unwrap().push(outcome.storage_steps);
+        Some(format!("seed {seed} with --databases: {}", outcome.failure?))
+    });
+    assert_eq!(failures, Vec::<String>::new());
+    let steps = steps.into_inner().unwrap();
+    assert!(steps.iter().any(|run| run.standby_rounds > 0), "no seed updates a standby");
+    assert!(steps.iter().any(|run| run.disposed_mirrors > 0), "no seed disposes of a mirror");
+    assert!(steps.iter().any(|run| run.promotions > 0), "no seed fails over");
 }
 
 #[test]

@@ -11,7 +11,7 @@ use crate::dice::Dice;
 use crate::net::Host;
 use crate::raft::Origin;
 use crate::sabotage::Sabotage;
-use crate::world::World;
+use crate::world::{StorageSteps, World};
 use skep_cluster::standbys::find_copy_kept_by_move;
 use skep_cluster::store::Store;
 use skep_cluster::{edit, volumes};
@@ -68,6 +68,7 @@ pub struct Storage {
     pub loss: Option<String>,
     /// A node that has no room for a volume that is moved.
     pub full_node: Option<usize>,
+    pub steps: StorageSteps,
     counter: u64,
     dice: Dice,
 }
@@ -84,6 +85,7 @@ impl Storage {
             given_up: BTreeSet::new(),
             loss: None,
             full_node: dice.chance(400).then(|| dice.below(nodes)),
+            steps: StorageSteps::default(),
             counter: 0,
             dice,
         }

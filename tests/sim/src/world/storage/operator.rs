@@ -172,7 +172,9 @@ impl Operator {
         let now = world.clock(leader);
         let (_, mut writes) = edit::create_service(store, spec, now, &mut world.ids)?;
         // Of two requests that are under way at once, only one can take effect.
-        writes.extend(store.cluster().map(|cluster| Write::put(Object::Cluster(Arc::clone(cluster)))));
+        if !writes.iter().any(|write| matches!(write, Write::Put { object: Object::Cluster(_), .. })) {
+            writes.extend(store.cluster().map(|cluster| Write::put(Object::Cluster(Arc::clone(cluster)))));
+        }
         self.may_lack_service &= kind != 0;
         Ok(writes)
     }

@@ -79,6 +79,7 @@ impl Storage {
             volumes.insert(name.clone(), self.disks[source].get(name).filter(|copy| copy.created == *created)?.clone());
         }
         let taken_at = world.clock(leader);
+        self.steps.standby_rounds += 1;
         self.mirrors[target].insert(standby.id.0.clone(), Mirror { volumes, taken_at, promoted: None });
         let snapshot = StandbySnapshot { taken_at, ..StandbySnapshot::default() };
         Some(edit::update_standby(store, standby, &|standby| standby.record_round(snapshot.clone())))
@@ -107,6 +108,7 @@ impl Storage {
                 made.insert(name.clone(), copy.created);
             }
             mirror.promoted = Some(made);
+            self.steps.promotions += 1;
             self.mirrors[target].insert(standby.id.0.clone(), mirror.clone());
         }
         self.given_up.extend(standby.volumes.keys().cloned());
@@ -142,6 +144,7 @@ impl Storage {
             }
         };
         let mirror = self.mirrors[node].remove(id)?;
+        self.steps.disposed_mirrors += 1;
         let is_unwanted = store.standby(id).is_some_and(|standby| standby.unwanted_since.is_set());
         for (name, copy) in mirror.volumes {
             if !is_deleted {
