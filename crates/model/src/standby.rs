@@ -126,8 +126,7 @@ impl Standby {
         self.lease != LeaseState::Absent && self.failover.is_none()
     }
 
-    /// Returns the next step of the failover in progress. Only the primary node's return cancels one: a cancellation
-    /// begins an epoch that this node must confirm, so without it no second failover could be automatic.
+    /// Returns the next step of the failover in progress. Only the primary node's return cancels one.
     pub fn failover_step(&self, is_primary_ready: bool) -> Option<FailoverStep> {
         self.failover.map(|_| if is_primary_ready { FailoverStep::Cancel } else { FailoverStep::Execute })
     }
@@ -152,6 +151,13 @@ impl Standby {
         self.previous = Some(PreviousCopy { node, snapshot, ..PreviousCopy::default() });
     }
 
+    /// Records that the standby's node has a later snapshot than the store knew, as after a restore of the swarm.
+    pub fn advance_snapshot(&mut self, taken_at: Timestamp) {
+        if let Some(snapshot) = &mut self.snapshot {
+            snapshot.taken_at = snapshot.taken_at.max(taken_at);
+        }
+    }
+
     /// Records that the standby's node has stored a snapshot, which supersedes every other copy.
     pub fn record_round(&mut self, snapshot: StandbySnapshot) {
         self.snapshot = Some(snapshot);
@@ -159,9 +165,12 @@ impl Standby {
     }
 
     /// Ends a failover without a switch to the standby. The new epoch lets the standby's node renew the lease again.
+    ///
+    /// An enforced lease stays so, because the primary node's terms do not change and are never relaxed in this epoch.
+    /// The next failover can thus be automatic even if that node was back for only a moment.
     pub fn cancel_failover(&mut self) {
         self.failover = None;
-        self.begin_epoch();
+        self.epoch += 1;
     }
 
     pub fn lease_terms(&self, is_enforced: bool) -> LeaseTerms {

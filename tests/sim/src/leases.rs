@@ -41,7 +41,7 @@ pub enum LeaseBug {
     TrustLeaseOfOldEpoch,
     ClocksDriftTooFar,
     /// Harms only the completion of a failover: see [`run_with_lost_primary`].
-    CancelAfterError,
+    CancelEndsLease,
 }
 
 impl LeaseBug {
@@ -262,13 +262,16 @@ impl World {
         }
     }
 
-    /// The primary node returns if it can. Otherwise an attempt fails, as when the standby's node reboots.
+    /// The primary node returns, a lost one for only a moment. Or an attempt fails, as when the standby's node reboots.
     fn interrupt_failover(&mut self) {
-        match self.store.failover_step(!self.is_primary_lost) {
-            Some(FailoverStep::Execute) if !self.has(LeaseBug::CancelAfterError) => {
-                self.leaders.iter_mut().for_each(|leader| leader.witness_lease_ends = None);
-            }
-            _ => self.store.cancel_failover(),
+        let is_back = !self.is_primary_lost || self.dice.chance(500);
+        if self.store.failover_step(is_back) == Some(FailoverStep::Execute) {
+            self.leaders.iter_mut().for_each(|leader| leader.witness_lease_ends = None);
+            return;
+        }
+        self.store.cancel_failover();
+        if self.has(LeaseBug::CancelEndsLease) {
+            self.store.begin_epoch();
         }
     }
 
@@ -303,6 +306,9 @@ impl World {
             let seen = leader.seen.clone();
             if seen.lease == LeaseState::Requested && seen.failover.is_none() && !self.is_cut[number] {
                 self.send(Message::Terms(seen.lease_terms(false)));
+                self.send(Message::Terms(seen.lease_terms(true)));
+            }
+            if seen.lease == LeaseState::Enforced && seen.failover.is_none() && !self.is_cut[number] {
                 self.send(Message::Terms(seen.lease_terms(true)));
             }
             if let Some(witness) = WITNESSES.iter().position(|name| seen.node.as_str() == *name) {

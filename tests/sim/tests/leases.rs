@@ -14,7 +14,7 @@ fn the_old_task_never_writes_after_a_failover() {
 fn an_interrupted_failover_completes_once_the_faults_end() {
     let failovers = (1..=SEEDS).filter(|seed| run_with_lost_primary(*seed, None).unwrap()).count();
     assert!(failovers as u64 > SEEDS / 2, "only {failovers} seeds reach a failover");
-    assert!((1..=SEEDS).any(|seed| run_with_lost_primary(seed, Some(LeaseBug::CancelAfterError)).is_err()));
+    assert!((1..=SEEDS).any(|seed| run_with_lost_primary(seed, Some(LeaseBug::CancelEndsLease)).is_err()));
 }
 
 #[test]

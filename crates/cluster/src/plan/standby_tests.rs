@@ -113,6 +113,7 @@ fn a_node_that_returns_during_a_failover_runs_no_task_until_that_is_cancelled() 
     assert_eq!(world.run_and_get_slot_nodes(&id), ["n2"]);
     world.simulate_node_outage("n2");
     assert!(world.complete_failover(&seen).is_err(), "a deposed leader must not finish the cancelled failover");
+    assert_eq!(world.automatic_failover(), AutomaticFailover::Allowed, "the node was back for only a moment");
 }
 
 #[test]

@@ -104,8 +104,11 @@ pub(super) async fn keep_checked(context: &StandbyContext<'_>) {
             let grantors = "its task is frozen, because the standby's node cannot renew the lease, and the leader";
             return Err(unreachable_error(context, grantors, ""));
         }
-        if !renewed?.is_some_and(|held| held.epoch == context.standby.epoch && held.is_enforced) {
-            return Err(Error::conflict("the node has lost the terms of its lease"));
+        let held = renewed?.filter(|held| held.is_enforced && held.epoch <= context.standby.epoch);
+        let held = held.ok_or_else(|| Error::conflict("the node has lost the terms of its lease"))?;
+        // A failover was cancelled since.
+        if held.epoch < context.standby.epoch {
+            set_holder_terms(context, true).await?;
         }
         require_witness_renews(context).await
     };

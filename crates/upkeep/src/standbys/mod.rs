@@ -35,6 +35,8 @@ pub(crate) enum Duty {
     ReplicateLast(Duration),
     /// Asks the standby's nodes whether they could run these tasks, and brings it their images.
     KeepReady(Vec<TaskId>),
+    /// Asks for the time of the last snapshot, by which a user decides on a failover.
+    ReadSnapshot,
     RenewLease,
     SetUpLease,
     CheckLease,
@@ -79,6 +81,7 @@ fn duties(work: &StandbyWork) -> Vec<Duty> {
     if work.policy.is_some() && !standby.node.is_empty() {
         duties.push(Duty::KeepReady(work.tasks.iter().map(|task| task.id.clone()).collect()));
     }
+    duties.extend((!work.is_primary_ready && standby.snapshot.is_some()).then_some(Duty::ReadSnapshot));
     duties.extend(standby.may_renew_lease().then_some(Duty::RenewLease));
     duties.extend(match standby.lease {
         LeaseState::Requested if work.should_replicate => Some(Duty::SetUpLease),
@@ -104,6 +107,7 @@ pub(crate) async fn run_job(control: &ControlApi, identity: &Identity, job: Stan
         Duty::Replicate(policy) => replication::keep_updated(&context, policy).await,
         Duty::ReplicateLast(interval) => replication::update_before_shutdown(&context, interval).await,
         Duty::KeepReady(_) => readiness::keep_ready(&context).await,
+        Duty::ReadSnapshot => readiness::read_snapshot_time(&context).await,
         Duty::RenewLease => leases::keep_renewed(&context).await,
         Duty::SetUpLease => leases::set_up(&context).await,
         Duty::CheckLease => leases::keep_checked(&context).await,

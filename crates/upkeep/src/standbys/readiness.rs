@@ -1,7 +1,7 @@
-//! Finds out whether a standby's node could run the tasks, and brings their images there.
+//! Finds out what a standby's node has and whether it could run the tasks, and brings their images there.
 
 use super::StandbyContext;
-use crate::mirror::{call_mirror_api, has_mirror_checks, instruct_node};
+use crate::mirror::{call_mirror_api, describe_mirror, has_mirror_checks, instruct_node};
 use crate::node_requests::read_json;
 use http::Method;
 use skep_manager::control::standbys::IMAGES_JOB;
@@ -29,6 +29,27 @@ const SLOW_FETCH: Duration = Duration::from_secs(3);
 /// Keeps the store's facts about the standby's nodes current.
 pub(super) async fn keep_ready(context: &StandbyContext<'_>) {
     tokio::join!(Box::pin(keep_nodes_checked(context)), Box::pin(keep_images_fetched(context)));
+}
+
+/// Stores the time of the node's last snapshot. A store that was restored has one from long before.
+pub(super) async fn read_snapshot_time(context: &StandbyContext<'_>) {
+    let mut backoff = RETRY_BACKOFF;
+    while let Err(error) = try_read_snapshot_time(context).await {
+        tracing::debug!(%error, "cannot ask a standby's node for the time of its snapshot");
+        sleep(backoff.next_delay()).await;
+    }
+    // No snapshot arrives while the primary node is lost, and this job is stopped when it returns.
+    std::future::pending().await
+}
+
+async fn try_read_snapshot_time(context: &StandbyContext<'_>) -> Result<()> {
+    let standby = context.standby;
+    let status = describe_mirror(context.control, &standby.node, context.id()).await?;
+    let Some(content) = status.content.filter(|content| content.is_complete) else { return Ok(()) };
+    if standby.volumes.iter().all(|(name, created)| content.volumes.get(name) == Some(created)) {
+        context.update(|standby| standby.advance_snapshot(status.taken_at)).await?;
+    }
+    Ok(())
 }
 
 /// Checks the nodes that have a copy, and those that have rejected the tasks, which may have been repaired.
