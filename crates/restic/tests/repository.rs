@@ -358,3 +358,17 @@ fn a_full_storage_loses_the_packs_of_failed_backups_and_no_others() {
     let verified = repository.begin_reading().unwrap().verify_presence(&newer);
     assert!(matches!(verified, Err(RepositoryError::Damaged(_))), "{verified:?}");
 }
+
+#[test]
+fn making_room_rewrites_no_pack_that_is_fully_used() {
+    let fixture = Fixture::new();
+    let (repository, _running) = fixture.open();
+    for number in 0..3 {
+        fixture.shell(&format!("head -c 2000000 /dev/urandom >wal/{number}"));
+        fixture.back_up(&repository);
+    }
+    let (full, _running) = fixture.open_refusing("data/").unwrap();
+    let policy = RetentionPolicy { last: 3, ..RetentionPolicy::default() };
+    assert_eq!(full.free_space(&policy, "own", true), Ok(0));
+    repository.check().unwrap();
+}

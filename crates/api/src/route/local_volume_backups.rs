@@ -152,7 +152,7 @@ fn write_and_rotate_backups(engine: &Engine, backup: &NodeBackupRequest) -> Resu
     if was_empty && backup.directory_id.as_ref().is_some_and(|id| *id != directory_id) {
         let service = backup.container_prefix.split('.').next().unwrap_or_default();
         return Err(Error::conflict(format!(
-            "{} is not the directory of the earlier backups, and has none of them: mount its disk, or begin anew there \
+            "{} is not the directory of the earlier backups, and has none of them: mount its disk, or start over there \
              with skep service backup --accept-destination {service}",
             directory.display()
         )));

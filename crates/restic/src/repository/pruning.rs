@@ -51,7 +51,7 @@ impl Repository {
     }
 
     /// Removes the packs that failed backups have left. It takes no lock, because a full storage accepts none. It needs
-    /// none either: whoever wrote a listed pack had a lock then, so if no lock exists afterwards, the index is final.
+    /// none either: the writer of a listed pack had a lock then, so if no lock exists afterwards, the index is final.
     ///
     /// # Errors
     /// Another process has a lock, or the repository is damaged or cannot be read or written.

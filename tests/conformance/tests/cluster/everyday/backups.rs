@@ -132,12 +132,22 @@ pub(super) fn beside_containers(lab: &Lab) -> Result<()> {
     ensure!(status("user")? == "paused");
     run(node, "unpause user")?;
 
-    // The daemon dies while a backup has the container paused.
+    // The daemon hangs, and then dies, while a backup has the container paused.
     node.ok(&["exec", "--detach", "user", "sh", "-c", "while :; do touch /data/alive; usleep 50000; done"])?;
+    let await_sign_of_life = || {
+        shell(node, &format!("rm -f {VOLUMES}/data/_data/alive"))?;
+        wait::until("the container to run without a daemon", || shell(node, &format!("ls {VOLUMES}/data/_data/alive")))
+    };
+    let backup = stalled_backup(node)?;
+    node.suspend_daemon_and_netd()?;
+    await_sign_of_life()?;
+    node.resume_daemon_and_netd()?;
+    ensure!(!finish(backup)?, "a backup succeeded although its container ran");
+    becomes("running", || status("user"))?;
+
     let _backup = stalled_backup(node)?;
-    shell(node, &format!("rm -f {VOLUMES}/data/_data/alive"))?;
     node.kill_daemon()?;
-    wait::until("the container to run without a daemon", || shell(node, &format!("ls {VOLUMES}/data/_data/alive")))?;
+    await_sign_of_life()?;
     node.start_daemon()?;
     ensure!(status("user")? == "running");
     let file = node.scratch().join("data.tar.zst").display().to_string();
