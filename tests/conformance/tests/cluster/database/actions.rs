@@ -429,18 +429,19 @@ impl<'a> Step<'_, 'a> {
         self.all_ready()
     }
 
-    /// Loses all managers and restores the swarm from a backup on one of them. The others rejoin.
+    /// Loses all managers and restores the swarm from a backup on one of them. The other managers rejoin.
     fn restore_swarm(&mut self) -> Result<()> {
         let first = self.lab.node(self.dice.below(self.shop.managers) + 1);
         let key = first.scratch().join("backup.key").display().to_string();
         let file = first.scratch().join("swarm.backup").display().to_string();
         std::fs::write(&key, "a passphrase that is long enough")?;
         Self::command(&own(first), &format!("swarm backup --passphrase-file {key} {file}"))?;
-        self.lab.nodes().iter().try_for_each(|node| run(node, "swarm leave --force").map(drop))?;
+        let managers = &self.lab.nodes()[..self.shop.managers];
+        managers.iter().try_for_each(|node| run(node, "swarm leave --force").map(drop))?;
         let address = first.address();
         run(&own(first), &format!("swarm restore --passphrase-file {key} --advertise-addr {address} {file}"))?;
         std::fs::remove_file(&file)?;
-        for node in self.lab.nodes().iter().filter(|node| node.number() != first.number()) {
+        for node in managers.iter().filter(|node| node.number() != first.number()) {
             self.join(node, first)?;
         }
         Self::command(&own(first), "swarm backup --resume")?;

@@ -15,7 +15,7 @@ mod upgraded;
 
 use crate::{Scenario, rounds, say};
 use actions::{Action, Fault};
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use shop::Shop;
 use skep_conformance::{Lab, Options};
 use std::time::Instant;
@@ -88,7 +88,7 @@ fn seeded(first_lab: &Lab) -> Result<()> {
     for seed in (first..).take(rounds(1)) {
         let (machines, managers) = LAYOUTS[usize::try_from(seed)? % LAYOUTS.len()];
         let lab = Lab::up(&Options::for_test(machines).client(first_lab.node(1).client()))?;
-        run_seed(&lab, managers, seed).with_context(|| format!("the daemons' logs:\n{}\n", lab.logs()))?;
+        run_seed(&lab, managers, seed).map_err(|error| anyhow!("{error:#}\n\nthe daemons' logs:\n{}", lab.logs()))?;
     }
     Ok(())
 }

@@ -218,7 +218,7 @@ impl<'a> Shop<'a> {
     /// Takes the files of a backup that has reported success, and checks that a database can start from them and has
     /// the rows that it `owed` when the backup began.
     pub(super) fn verify_backup(&mut self, database: Database, node: &Node, owed: &Rows) -> Result<()> {
-        let skep = own(node);
+        let skep = own(self.lab.node(1));
         let mut files = Vec::new();
         let mut mounts = String::new();
         for (volume, target) in self.volumes(database).iter().zip(database.volumes()) {
