@@ -24,6 +24,7 @@ fuzz_target!(|bytes: &[u8]| {
     message::<dispatcher::ReportNetworkRequest>(bytes);
     message::<dispatcher::AwaitNetworkRequest>(bytes);
     message::<dispatcher::AttachContainersRequest>(bytes);
+    message::<dispatcher::SuccessionNotice>(bytes);
     message::<dispatcher::TunnelRequestsRequest>(bytes);
     message::<dispatcher::TunnelPiece>(bytes);
     message::<ca::IssueNodeCertificateRequest>(bytes);

@@ -98,6 +98,8 @@ wire! {
         primary: String,
         /// Whether that node is down, or has lost one of the volumes.
         is_primary_lost: bool,
+        /// Whether that node is connected, so that the swarm knows which of its tasks run.
+        is_primary_connected: bool,
         /// The hostname of the node that keeps the standby; empty if none can.
         node: String,
         /// The hostname of the node to which the standby is being copied. `node` keeps it until that is complete.

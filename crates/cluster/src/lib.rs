@@ -11,6 +11,7 @@ mod autoscale_labels;
 pub mod autoscaling;
 pub mod bind_mounts;
 pub mod edit;
+pub mod former_managers;
 pub mod https_routing_table;
 pub mod id_source;
 mod job_runs;

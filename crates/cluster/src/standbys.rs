@@ -8,6 +8,7 @@ use crate::standby_labels::{FAILOVER, STANDBY};
 pub use crate::standby_labels::{StandbyPolicy, parse_standby_policy};
 use crate::store::Store;
 use crate::unfinished_restore;
+use crate::volumes::disk_restore::is_from_before_restore;
 use crate::volumes::{
     VolumeAvailability, find_volume_move, has_volume_affinity, service_has_slot, slots_mounting_volume,
     spec_has_volume_affinity, volume_availability,
@@ -165,7 +166,8 @@ pub fn is_primary_stopped(store: &Store, standby: &Standby) -> bool {
         && !store.tasks_of_node(standby.primary.as_str()).any(is_started)
 }
 
-fn ready_node<'a>(store: &'a Store, id: &NodeId) -> Option<&'a Arc<Node>> {
+/// Returns the node if it is connected.
+pub fn ready_node<'a>(store: &'a Store, id: &NodeId) -> Option<&'a Arc<Node>> {
     store.node(id.as_str()).filter(|node| node.status.state == NodeState::Ready)
 }
 
@@ -233,8 +235,12 @@ pub fn failover_obstacle(store: &Store, standby: &Standby) -> Option<String> {
         return Some(format!("the standby's node {host} is down"));
     }
     // A store that was restored can name a standby that has taken over or was deleted since.
-    let is_superseded = |record: &&Arc<Volume>| volume_availability(store, record) == VolumeAvailability::Superseded;
-    if !node.mirrors.contains(standby.id.as_str()) && standby_records(store, standby).iter().any(is_superseded) {
+    let is_from_old_store = |record: &&Arc<Volume>| match volume_availability(store, record) {
+        VolumeAvailability::Superseded => true,
+        VolumeAvailability::Missing => is_from_before_restore(store, record),
+        _ => false,
+    };
+    if !node.mirrors.contains(standby.id.as_str()) && standby_records(store, standby).iter().any(is_from_old_store) {
         return Some(format!("node {host} no longer has this standby"));
     }
     if standby_records(store, standby).len() < standby.volumes.len() {

@@ -225,8 +225,10 @@ async fn wait_for_stop_reason(
     renewed: &mut watch::Receiver<u64>,
     stop: &CancellationToken,
 ) -> ManagerStopReason {
+    let mut notices = Box::pin(manager.notify_former_managers(params.moved_from.as_deref()));
     loop {
         tokio::select! {
+            never = &mut notices => match never {},
             error = manager.wait_for_failure() => return ManagerStopReason::Failed(error),
             error = manager.wait_until_dismissed() => return ManagerStopReason::Dismissed(error),
             () = stop.cancelled() => return ManagerStopReason::Stop,

@@ -212,6 +212,9 @@ pub struct Cluster {
     pub removed_nodes: BTreeMap<NodeId, Timestamp>,
     #[stored(sparse)]
     pub disk_restore: Option<DiskRestore>,
+    /// The addresses at which a manager with an older state of this swarm may come back, each with the time since when.
+    #[stored(sparse)]
+    pub former_managers: BTreeMap<String, Timestamp>,
     /// The oldest `major.minor` version of skep that supports every feature this swarm has ever used. A manager with an
     /// older version could not read the Raft log.
     #[stored(sparse)]

@@ -79,6 +79,7 @@ pub(super) fn standby_json(control: &ControlApi, overview: &StandbyOverview) -> 
         services: overview.services.iter().map(|service| service.spec.name.clone()).collect(),
         primary: overview.records.first().map(|record| record.hostname.clone()).unwrap_or_default(),
         is_primary_lost: overview.is_primary_lost,
+        is_primary_connected: overview.is_primary_connected,
         node: hostname(node).unwrap_or_default(),
         next_node: hostname(&standby.node).filter(|_| *node != standby.node && !overview.is_primary_lost),
         snapshot,

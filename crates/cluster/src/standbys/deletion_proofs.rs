@@ -6,6 +6,7 @@
 
 use super::{failover_copy, is_copying, is_primary_lost, is_replaced};
 use crate::store::Store;
+use crate::volumes::disk_restore::possible_successors;
 use crate::volumes::{node_has_current_copy, pending_volume_stale_flag_updates};
 use skep_model::Timestamp;
 use skep_model::id::NodeId;
@@ -83,6 +84,7 @@ pub fn decide_mirror_fate(store: &Store, node: &NodeId, id: &str, status: &Mirro
     let newer = volumes.iter().map(|(name, created)| find_newer_copy(store, name, *created, status.taken_at));
     match newer.collect::<Option<Vec<_>>>() {
         None => MirrorFate::KeepAside,
+        Some(copies) if copies.iter().any(|copy| awaits_choice(store, copy)) => MirrorFate::Wait,
         Some(copies) if copies.iter().any(|copy| awaits_first_standby(store, copy, node)) => MirrorFate::Wait,
         Some(copies) => MirrorFate::DeleteOnceConfirmed(copies),
     }
@@ -127,6 +129,14 @@ fn find_newer_copy(store: &Store, name: &str, created: Timestamp, taken_at: Time
     let node = nodes.find(|node| node.copies.get(name).is_some_and(|copy| copy.created == newest))?;
     let sent_since = if newest == created { taken_at } else { Timestamp::NEVER };
     Some(NewerCopy { node: node.id.clone(), name: name.to_owned(), created: newest, sent_since })
+}
+
+/// Whether services may yet switch to `copy`, which the restored store does not know. It has no standby until then.
+fn awaits_choice(store: &Store, copy: &NewerCopy) -> bool {
+    store.volumes_by_name(&copy.name).any(|record| {
+        let mut successors = possible_successors(store, record).into_iter();
+        successors.any(|(node, successor)| node.id == copy.node && successor.created == copy.created)
+    })
 }
 
 /// Whether the first copy of a standby of `copy` is under way. If that fails on `node`, it may need the space.

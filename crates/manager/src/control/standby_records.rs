@@ -24,6 +24,7 @@ pub struct StandbyOverview {
     pub services: Vec<Arc<Service>>,
     pub policy: Option<StandbyPolicy>,
     pub is_primary_lost: bool,
+    pub is_primary_connected: bool,
     /// The copy that a failover would use, with its node.
     pub copy: Option<(NodeId, StandbySnapshot)>,
     /// Whether a failover would wait until the lease has stopped the tasks.
@@ -140,6 +141,7 @@ fn build_overview(store: &Store, standby: &Arc<Standby>) -> StandbyOverview {
         services: standbys::standby_services(store, standby).into_iter().cloned().collect(),
         policy: standbys::standby_policy(store, standby),
         is_primary_lost: standbys::is_primary_lost(store, standby),
+        is_primary_connected: standbys::ready_node(store, &standby.primary).is_some(),
         copy: copy.map(|(node, snapshot)| (node.id.clone(), snapshot.clone())),
         has_lease: standby.lease == LeaseState::Enforced && !standbys::is_witness_away(store, standby),
         risks: standbys::standby_risks(store, standby),

@@ -12,6 +12,7 @@ mod secret_config_stream;
 mod session_registry;
 mod session_stream;
 mod store_history;
+mod succession;
 mod task_status_batching;
 
 use crate::admission_control::RejectionLog;
@@ -43,7 +44,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use store_history::{StoreHistory, check_generation};
 use task_status_batching::TaskStatusReport;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -76,6 +77,10 @@ struct DispatcherInner {
     sessions: SessionRegistry,
     machines: NodeMachines,
     history: StoreHistory,
+    /// Tells this manager from a copy of it.
+    instance: u64,
+    /// Why this manager must stop, once a successor has said so.
+    superseded: watch::Sender<Option<Error>>,
     tunnels: NodeTunnels,
     routes: AgentChangeNotifier,
     reports: mpsc::Sender<TaskStatusReport>,
@@ -107,6 +112,8 @@ pub(crate) fn new_dispatcher(
         sessions: SessionRegistry::default(),
         machines: NodeMachines::default(),
         history: StoreHistory::default(),
+        instance: rand::random(),
+        superseded: watch::Sender::new(None),
         tunnels,
         routes: AgentChangeNotifier::default(),
         reports: sender,

@@ -50,6 +50,7 @@ pub(crate) const METHODS: &[(&str, AllowedCallers)] = &[
     ("/skep.dispatcher.v1.Inventories/ReleaseCopy", AllowedCallers::Node),
     ("/skep.dispatcher.v1.Inventories/Fetch", AllowedCallers::Node),
     ("/skep.dispatcher.v1.Inventories/List", AllowedCallers::PresentManager),
+    ("/skep.dispatcher.v1.Succession/Notify", AllowedCallers::PresentManager),
     ("/skep.raft.v1.Raft/AppendEntries", AllowedCallers::Manager),
     ("/skep.raft.v1.Raft/Vote", AllowedCallers::Manager),
     ("/skep.raft.v1.Raft/PreVote", AllowedCallers::Manager),

@@ -14,6 +14,7 @@ use skep_proto::ca::ca_server::CaServer;
 use skep_proto::ca::node_ca_server::NodeCaServer;
 use skep_proto::dispatcher::dispatcher_server::DispatcherServer;
 use skep_proto::dispatcher::inventories_server::InventoriesServer;
+use skep_proto::dispatcher::succession_server::SuccessionServer;
 use skep_proto::raft::raft_server::RaftServer;
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,6 +63,7 @@ pub(crate) async fn serve_grpc(
         .http2_max_header_list_size(HEADER_BYTES_MAX)
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
+        .add_service(SuccessionServer::new(dispatcher.clone()).max_decoding_message_size(DISPATCHER_MESSAGE_BYTES_MAX))
         .add_service(DispatcherServer::new(dispatcher).max_decoding_message_size(DISPATCHER_MESSAGE_BYTES_MAX))
         .add_service(InventoriesServer::new(inventories).max_decoding_message_size(DISPATCHER_MESSAGE_BYTES_MAX))
         .add_service(CaServer::new(ca.clone()).max_decoding_message_size(CA_MESSAGE_BYTES_MAX))

@@ -1,6 +1,8 @@
 //! The manager's lifecycle: starts its components in order, reports the first loop that dies, and stops them in reverse
 //! order.
 
+mod cluster_port;
+mod loop_supervision;
 mod restore_backup;
 
 use crate::admission_control::RejectionLog;
@@ -9,7 +11,7 @@ use crate::ca::external_ca::ExternalCaClient;
 use crate::ca::{root_rotation, self_renewal};
 use crate::config::{ManagerConfig, SwarmInitOptions};
 use crate::control::ControlApi;
-use crate::dispatcher::{self, ImageAndVolumeService, NodeTunnels};
+use crate::dispatcher::{self, Dispatcher, ImageAndVolumeService, NodeTunnels};
 use crate::grpc_server::{self, GrpcServices};
 use crate::new_swarm::NewSwarmCredentials;
 use crate::raft::member_id::{FIRST_RAFT_ID, JOINED_FILE};
@@ -18,15 +20,19 @@ use crate::raft::{
 };
 use crate::random_ids::RandomIdSource;
 use crate::{autolock, event_log, leader_loop, raft_member_reconciler};
+pub(crate) use cluster_port::bind_cluster_port;
 use futures_util::future::BoxFuture;
+use loop_supervision::{run_until_cancelled, supervise_loops};
 use skep_cluster::edit::{bootstrap_swarm, demote_other_managers};
 use skep_cluster::id_source::IdSource;
+use skep_cluster::volumes::disk_restore::record_recovery;
 use skep_identity::Identity;
 use skep_identity::tokio_or_simulated_tcp::TcpListener;
 use skep_model::node::Role;
 use skep_model::{Error, Result};
 use skep_os::{AtomicFile, now};
-use std::net::{IpAddr, SocketAddr};
+use std::convert::Infallible;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,6 +47,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Manager {
     pub(crate) replicator: RaftNode,
     identity: Identity,
+    dispatcher: Dispatcher,
     inventories: ImageAndVolumeService,
     address: SocketAddr,
     advertise_addr: String,
@@ -139,11 +146,16 @@ impl Manager {
             replicator.elect_self_if_only_voter().await?;
             let manager = Self::start(&config, replicator, identity, listener, address, advertise_addr);
             let node_id = manager.identity.node_id();
-            let demoted = commit_with_conflict_retry(&manager.replicator, |store, _, _| {
-                Ok(((), demote_other_managers(store, &node_id)))
-            })
-            .await;
-            match demoted {
+            let changed = async {
+                // The others may have gone on while this manager was cut off.
+                commit_with_conflict_retry(&manager.replicator, |store, now, _| Ok(((), record_recovery(store, now))))
+                    .await?;
+                commit_with_conflict_retry(&manager.replicator, |store, _, _| {
+                    Ok(((), demote_other_managers(store, &node_id)))
+                })
+                .await
+            };
+            match changed.await {
                 Ok(()) => Ok(manager),
                 Err(error) => {
                     manager.shutdown().await;
@@ -249,7 +261,7 @@ impl Manager {
             stop.clone(),
         );
         let services = GrpcServices {
-            dispatcher,
+            dispatcher: dispatcher.clone(),
             inventories: inventories.clone(),
             ca: CaService::new(replicator.clone(), refusals.clone(), ExternalCaClient::new(identity.clone())),
             raft: replicator.grpc_service(),
@@ -302,7 +314,18 @@ impl Manager {
         let raft_failed = async move { raft.wait_for_failure().await };
         let supervisor = tokio::spawn(supervise_loops(loops, raft_failed, stop.clone(), failed));
         tracing::info!(node = %identity.node_id(), %address, "manager started");
-        Self { replicator, identity, address, advertise_addr, stop, failure, locks, inventories, supervisor }
+        Self {
+            replicator,
+            identity,
+            address,
+            advertise_addr,
+            stop,
+            failure,
+            locks,
+            dispatcher,
+            inventories,
+            supervisor,
+        }
     }
 
     /// Dumps the Raft files of a stopped manager as JSON lines, without secrets. If autolock is on, the unlock key must
@@ -355,10 +378,19 @@ impl Manager {
         }
     }
 
-    /// Resolves when another manager has responded that the swarm has gone on without this one, which must then be shut
-    /// down and not started again.
+    /// Resolves when another manager has said that the swarm has gone on without this one, which must then be shut down
+    /// and not started again.
     pub async fn wait_until_dismissed(&self) -> Error {
-        self.replicator.wait_until_dismissed().await
+        tokio::select! {
+            error = self.replicator.wait_until_dismissed() => error,
+            error = self.dispatcher.wait_until_superseded() => error,
+        }
+    }
+
+    /// Keeps telling the managers that a restore has replaced that the swarm has gone on without them. This manager
+    /// may be a copy, so its previous address `moved_from` is told too.
+    pub async fn notify_former_managers(&self, moved_from: Option<&str>) -> Infallible {
+        self.dispatcher.notify_former_managers(&self.identity, moved_from).await
     }
 
     /// Whether `failure`, an error from [`Self::wait_for_failure`], means that the manager stopped itself because its
@@ -418,50 +450,6 @@ async fn archive_unusable_raft_state(
     )))
 }
 
-/// Runs the future `work`, and drops it as soon as `stop` is cancelled. Waiting for `work` to finish could hang,
-/// because it might be waiting for a Raft write that will never be committed.
-fn run_until_cancelled(
-    stop: CancellationToken,
-    work: impl Future<Output = Result<()>> + Send + 'static,
-) -> BoxFuture<'static, Result<()>> {
-    Box::pin(async move {
-        tokio::select! {
-            ended = work => ended,
-            () = stop.cancelled() => Ok(()),
-        }
-    })
-}
-
-/// Waits for the first of the manager's background loops to exit. Unless `stop` was cancelled, this is reported as a
-/// failure and the other loops are stopped.
-async fn supervise_loops(
-    mut loops: JoinSet<Result<()>>,
-    raft_failed: impl Future<Output = Error>,
-    stop: CancellationToken,
-    failed: watch::Sender<Option<Error>>,
-) {
-    let reason = tokio::select! {
-        ended = loops.join_next() => match ended {
-            Some(Ok(Ok(()))) | None => Error::internal("a loop of the manager ended"),
-            Some(Ok(Err(error))) => error,
-            Some(Err(panic)) => Error::internal(format!("a loop of the manager panicked: {panic}")),
-        },
-        error = raft_failed => error,
-        () = stop.cancelled() => {
-            while loops.join_next().await.is_some() {}
-            return;
-        }
-    };
-    if !stop.is_cancelled() {
-        if !Manager::is_raft_rejoin_error(&reason) {
-            tracing::error!(error = %reason, "the manager has failed");
-        }
-        failed.send_replace(Some(reason));
-        stop.cancel();
-    }
-    while loops.join_next().await.is_some() {}
-}
-
 /// Opens the Raft log, and only then binds the cluster port. `new_raft_id` is used if the log is new.
 ///
 /// Replaying the log can take seconds. The port stays closed meanwhile, so that agents, including this node's own, are
@@ -478,35 +466,6 @@ async fn open_raft_then_listen(
             replicator.shutdown().await;
             Err(error)
         }
-    }
-}
-
-pub(crate) async fn bind_cluster_port(config: &ManagerConfig) -> Result<(TcpListener, SocketAddr, String)> {
-    let failed = |e: std::io::Error| Error::internal(format!("cannot listen on {}: {e}", config.listen_addr));
-    let listener = TcpListener::bind(config.listen_addr).await.map_err(failed)?;
-    let address = listener.local_addr().map_err(failed)?;
-    let advertise_addr = resolve_advertise_addr(&config.advertise_addr, address)?;
-    Ok((listener, address, advertise_addr))
-}
-
-/// Returns the address to advertise: the configured one, with the listening port if it has none.
-fn resolve_advertise_addr(configured: &str, address: SocketAddr) -> Result<String> {
-    if configured.is_empty() {
-        if address.ip().is_unspecified() {
-            return Err(Error::invalid(
-                "could not choose an IP address to advertise: specify one with --advertise-addr",
-            ));
-        }
-        return Ok(address.to_string());
-    }
-    if let Ok(ip) = configured.parse::<IpAddr>() {
-        return Ok(SocketAddr::new(ip, address.port()).to_string());
-    }
-    match configured.rsplit_once(':') {
-        Some((host, "0")) => Ok(format!("{host}:{}", address.port())),
-        Some((_, port)) if port.parse::<u16>().is_ok() => Ok(configured.to_owned()),
-        Some(_) => Err(Error::invalid(format!("invalid advertise address {configured:?}"))),
-        None => Ok(format!("{configured}:{}", address.port())),
     }
 }
 
@@ -528,46 +487,6 @@ pub(crate) fn remove_dir(dir: &Path) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_advertised_address_gets_the_port_listened_on() {
-        let check = |configured: &str, listen: &str, expect: Option<&str>| {
-            let got = resolve_advertise_addr(configured, listen.parse().unwrap());
-            assert_eq!(got.ok().as_deref(), expect, "{configured}");
-        };
-        check("", "10.0.0.1:2377", Some("10.0.0.1:2377"));
-        check("", "0.0.0.0:2377", None);
-        check("10.0.0.2", "0.0.0.0:2377", Some("10.0.0.2:2377"));
-        check("10.0.0.2:0", "0.0.0.0:2377", Some("10.0.0.2:2377"));
-        check("10.0.0.2:99", "0.0.0.0:2377", Some("10.0.0.2:99"));
-        check("fd00::1", "[::]:2377", Some("[fd00::1]:2377"));
-        check("node1", "0.0.0.0:2377", Some("node1:2377"));
-        check("node1:x", "0.0.0.0:2377", None);
-    }
-
-    #[tokio::test]
-    async fn a_dead_loop_is_reported_and_ends_the_others() {
-        type Loop = std::pin::Pin<Box<dyn Future<Output = Result<()>> + Send>>;
-        let deaths: [(Loop, &str); 3] = [
-            (Box::pin(async { panic!("a bug") }), "a loop of the manager panicked"),
-            (Box::pin(async { Err(Error::internal("no disk")) }), "no disk"),
-            (Box::pin(async { Ok(()) }), "a loop of the manager ended"),
-        ];
-        for (death, expect) in deaths {
-            let (failed, failure) = watch::channel(None);
-            let stop = CancellationToken::new();
-            let mut loops = JoinSet::new();
-            let other = stop.clone();
-            loops.spawn(async move {
-                other.cancelled().await;
-                Ok(())
-            });
-            loops.spawn(death);
-            supervise_loops(loops, std::future::pending(), stop, failed).await;
-            let reason: Option<Error> = failure.borrow().clone();
-            assert!(reason.unwrap().message.starts_with(expect), "{expect}");
-        }
-    }
 
     fn config(dir: &Path) -> ManagerConfig {
         let listen_addr = (std::net::Ipv4Addr::LOCALHOST, 0).into();

@@ -12,10 +12,11 @@ use crate::raft::{RaftMember, RaftNode, commit_with_conflict_retry};
 use crate::random_ids::RandomIdSource;
 use crate::recovery::{backup_file, replace_managers_with_this_node};
 use futures_util::future::BoxFuture;
+use skep_cluster::former_managers::record_replaced_managers;
 use skep_cluster::id_source::IdSource;
 use skep_cluster::plan::create_missing_volume_records;
 use skep_cluster::swarm_backup_plan::pause_backups;
-use skep_cluster::volumes::disk_restore::record_restore_from_backup;
+use skep_cluster::volumes::disk_restore::record_recovery;
 use skep_identity::{CertificateRequest, Identity, StoredIdentity};
 use skep_model::id::NodeId;
 use skep_model::node::{Node, Role};
@@ -70,13 +71,15 @@ impl Manager {
                 })
                 .await?;
                 commit_with_conflict_retry(&manager.replicator, |store, now, _| {
-                    Ok(((), replace_managers_with_this_node(store, &node, now)))
+                    Ok(((), record_replaced_managers(store, now)))
                 })
                 .await?;
                 commit_with_conflict_retry(&manager.replicator, |store, now, _| {
-                    Ok(((), record_restore_from_backup(store, &node, now)))
+                    Ok(((), replace_managers_with_this_node(store, &node, now)))
                 })
-                .await
+                .await?;
+                commit_with_conflict_retry(&manager.replicator, |store, now, _| Ok(((), record_recovery(store, now))))
+                    .await
             };
             // Saved last, since having an identity implies having a swarm.
             match changed.await.and_then(|()| Ok(certificates.save(&stored)?)) {

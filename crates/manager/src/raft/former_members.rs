@@ -1,7 +1,7 @@
 //! Notices that the swarm has gone on without this manager. Such managers may still have a quorum among themselves,
 //! and would lead a second swarm with the old state.
 //!
-//! The swarm's present managers never call those that they have given up. So the side that is refused is the old one.
+//! The swarm's present managers send no Raft messages to those that they have given up. So the side that is refused is the old one.
 
 use super::RaftNode;
 use crate::node_name::node_name_by_id;
@@ -19,6 +19,14 @@ pub(super) fn is_dismissal(status: &Status) -> bool {
     [REMOVED, RECREATED].contains(&status.message())
 }
 
+/// Returns the reason why a manager stays down, which the manager `name` at `address` has given.
+pub(crate) fn dismissal_error(name: &str, address: &str) -> Error {
+    Error::unavailable(format!(
+        "the swarm has gone on without this manager, says {name} at {address}: run skep swarm leave --force here and \
+         join again, or if that machine is the wrong one, switch it off and restart skep here"
+    ))
+}
+
 impl RaftNode {
     /// Resolves when a voter has responded that this manager is no longer a member.
     pub(crate) async fn wait_until_dismissed(&self) -> Error {
@@ -28,11 +36,7 @@ impl RaftNode {
             let voter = dismissals.borrow_and_update().iter().find_map(|id| members.voters.get(id));
             if let Some(voter) = voter {
                 let name = node_name_by_id(&self.store().snapshot(), &voter.node_id);
-                return Error::unavailable(format!(
-                    "the swarm has gone on without this manager, says {name} at {}: run skep swarm leave --force here \
-                     and join again, or if that machine is the wrong one, switch it off and restart skep here",
-                    voter.address
-                ));
+                return dismissal_error(&name, &voter.address);
             }
             dismissals.changed().await.expect("the transport owns the sender");
         }

@@ -68,7 +68,7 @@ use type_config::{LogEntryApplyResult, Proposal};
 pub use diagnostics::RaftStatusSummary;
 pub use dump::DumpSummary;
 pub(crate) use dump::dump_raft_dir;
-pub(crate) use former_members::REMOVED;
+pub(crate) use former_members::{REMOVED, dismissal_error};
 pub(crate) use leadership::LeadershipState;
 pub(crate) use membership::MembershipError;
 pub(crate) use optimistic_write::{commit_as_leader, commit_with_conflict_retry};

@@ -9,13 +9,20 @@ use skep_model::node::{Node, Role};
 use std::sync::Arc;
 
 /// Returns the writes that add this node as a manager, and remove and blocklist the managers in the backup. Those must
-/// not return, because their Raft logs differ from the restored one.
+/// not return, because their Raft logs differ from the restored one. The node that this machine was is removed too, and
+/// passes its labels on.
 pub(crate) fn replace_managers_with_this_node(store: &Store, own: &Node, now: Timestamp) -> Vec<Write> {
     let is_manager = |node: &Node| node.role == Role::Manager || node.spec.role == Role::Manager;
-    let previous_managers: Vec<&Node> = store.nodes().map(AsRef::as_ref).filter(|node| is_manager(node)).collect();
+    let is_this_machine = |node: &Node| {
+        node.description.hostname == own.description.hostname && node.status.address == own.status.address
+    };
+    let mut successor = own.clone();
     let mut removed: Option<Cluster> = None;
     let mut writes = Vec::new();
-    for node in previous_managers {
+    for node in store.nodes().filter(|node| is_manager(node) || is_this_machine(node)) {
+        if is_this_machine(node) {
+            successor.spec.labels.extend(node.spec.labels.clone());
+        }
         for write in blocklist_removed_node(store, &node.id, now) {
             if let Write::Put { object: Object::Cluster(cluster), .. } = write {
                 let all = removed.get_or_insert_with(|| cluster.as_ref().clone());
@@ -26,6 +33,6 @@ pub(crate) fn replace_managers_with_this_node(store: &Store, own: &Node, now: Ti
         writes.push(Write::Remove { key, expected: node.meta.version });
     }
     writes.extend(removed.map(|cluster| Write::put(Object::Cluster(cluster.into()))));
-    writes.push(Write::put(Object::Node(Arc::new(own.clone()))));
+    writes.push(Write::put(Object::Node(Arc::new(successor))));
     writes
 }

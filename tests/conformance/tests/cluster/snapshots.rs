@@ -20,6 +20,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "snapshot_of_the_only_manager_stops_its_original",
+        options: || Options::for_test(3),
+        run: |lab| returning_original(lab),
+        every_client: false,
+    },
+    Scenario {
         name: "former_managers_lead_no_second_swarm",
         options: || Options::for_test(3),
         run: |lab| former_managers(lab),
@@ -46,11 +52,11 @@ pub(crate) fn boot_from_snapshot(node: &Node, archive: &str) -> Result<()> {
 }
 
 /// Returns the doctor's report, whether or not it finds problems.
-fn doctor(node: &Node) -> Result<String> {
+pub(crate) fn doctor(node: &Node) -> Result<String> {
     Ok(String::from_utf8(own(node).command(&["system", "doctor"]).output()?.stdout)?)
 }
 
-fn containers(node: &Node) -> Result<String> {
+pub(crate) fn containers(node: &Node) -> Result<String> {
     run(&own(node), "ps --quiet")
 }
 
@@ -126,6 +132,7 @@ fn cloned_worker(lab: &Lab) -> Result<()> {
     ensure!(warning.contains(&original.address()) && warning.contains(&copy.address()), "{warning}");
     becomes(&format!("h3 at {} has the identity of h2 at {}", copy.address(), original.address()), || doctor(manager))?;
     becomes("is a copy of node h2", || doctor(copy))?;
+    becomes("is a copy of node h2", || run(&own(copy), "info"))?;
 
     // The copy does not take the place of an original whose daemon is away.
     original.stop_daemon()?;
@@ -155,6 +162,25 @@ fn cloned_worker(lab: &Lab) -> Result<()> {
     all_ready(lab, 1)?;
     ensure!(running(manager, "web")?[0].id == before[0].id);
     Ok(())
+}
+
+fn returning_original(lab: &Lab) -> Result<()> {
+    let [original, worker, copy] = [1, 2, 3].map(|number| lab.node(number));
+    run(&own(original), "swarm init --advertise-addr eth0 --dispatcher-heartbeat 2s")?;
+    let token = run(&own(original), "swarm join-token --quiet worker")?;
+    run(&own(worker), &format!("swarm join --token {token} {}", original.address()))?;
+    let snapshot = take_snapshot(original)?;
+    original.power_off()?;
+    boot_from_snapshot(copy, &snapshot)?;
+    copy.start_daemon()?;
+    nodes_become(copy, &["h2 Ready Active", "h3 Ready Active Leader"])?;
+
+    original.power_on()?;
+    original.start_daemon()?;
+    becomes(&format!("the swarm has gone on without this manager, says h3 at {}", copy.address()), || {
+        doctor(original)
+    })?;
+    nodes_become(copy, &["h2 Ready Active", "h3 Ready Active Leader"]).map(drop)
 }
 
 fn former_managers(lab: &Lab) -> Result<()> {

@@ -139,6 +139,9 @@ fn add_client_info(mut info: Value) -> Value {
 
 fn print_swarm_section(swarm: &SwarmInfo) {
     println!(" Swarm: {}", swarm.local_node_state);
+    if !swarm.error.is_empty() {
+        println!("  Error: {}", swarm.error);
+    }
     if swarm.local_node_state != "active" {
         return;
     }

@@ -93,6 +93,7 @@ fn describe_consequences(standby: &Standby) -> String {
     let Standby { primary, node, .. } = standby;
     let snapshot = standby.snapshot.clone().unwrap_or_default();
     let fencing = match standby.has_lease {
+        _ if standby.is_primary_connected => format!("What is left on node {primary} is kept as an old copy."),
         true => format!("The task on node {primary} stops when its lease expires."),
         false => format!(
             "Nothing stops the task on node {primary}: make sure that this node is off. What it wrote after it was marked Down is lost too."

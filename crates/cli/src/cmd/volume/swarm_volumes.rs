@@ -120,6 +120,9 @@ impl VolumeCopyRow {
             (Some("down"), ..) => "its node is down".to_owned(),
             _ if self.is_missing() => "see skep service why".to_owned(),
             (_, Some(obstacle), _) => format!("stays on its drained node: {obstacle}"),
+            (_, None, None) if self.0.is_old_copy && self.0.name.contains("-standby-") => {
+                format!("former standby, may be newer; if unneeded, on {}: skep volume rm {}", self.0.node, self.0.name)
+            }
             (_, None, None) if self.0.is_old_copy => {
                 format!("old copy; to free its space, on {}: skep volume rm {}", self.0.node, self.0.name)
             }

@@ -137,7 +137,9 @@ fn suggest_recovery_commands(store: &Store, service: &Service, record: &Volume) 
     lines.extend(others.take(LISTED_MAX).map(|node| {
         let other = &node.description.hostname;
         let copy = describe_volume_copy(store, node, name);
-        format!("to go on with the copy on node {other} ({copy}): skep volume use{from} {name} {other}")
+        let is_ambiguous = store.nodes().filter(|node| node.description.hostname == *other).count() > 1;
+        let target = if is_ambiguous { node.id.as_str() } else { other };
+        format!("to go on with the copy on node {other} ({copy}): skep volume use{from} {name} {target}")
     }));
     let plan = parse_backup_plan(&service.spec.labels).ok().flatten();
     let service_name = &service.spec.name;

@@ -49,25 +49,30 @@ pub fn record_restore(store: &Store, seen: u64, now: Timestamp) -> Vec<Write> {
         restore.is_collecting = true;
         restore.unheard = workers.iter().map(|node| node.id.clone()).collect();
     });
-    // A move has probably ended since, and repeating its steps would replace or remove the copy that is in use.
-    for node in store.nodes().filter(|node| !node.moves.is_empty()) {
-        writes.push(Write::put(Object::Node(Arc::new(Node { moves: Vec::new(), ..Node::clone(node) }))));
-    }
+    writes.extend(drop_moves(store));
     writes
 }
 
-/// Returns the writes for a store that `swarm restore` has just given the manager `own`. Its disk is not from the
-/// backup, so it reports like a worker, and its former id will never report.
-pub fn record_restore_from_backup(store: &Store, own: &Node, now: Timestamp) -> Vec<Write> {
-    let may_report = |node: &&Arc<Node>| node.id == own.id || node.description.hostname != own.description.hostname;
-    edit_restore(store, |restore| {
+/// Returns the writes for a store with which one manager goes on alone, after `swarm restore` or
+/// `--force-new-cluster`. The store may have missed changes, but its disk is not set back, so it reports like a
+/// worker.
+pub fn record_recovery(store: &Store, now: Timestamp) -> Vec<Write> {
+    let mut writes = edit_restore(store, |restore| {
         *restore = DiskRestore {
             at: now,
             generation_offset: restore.generation_offset,
-            unheard: store.nodes().filter(may_report).map(|node| node.id.clone()).collect(),
+            unheard: store.nodes().map(|node| node.id.clone()).collect(),
             ..DiskRestore::default()
         };
-    })
+    });
+    writes.extend(drop_moves(store));
+    writes
+}
+
+/// A move has probably ended since, and repeating its steps would replace or remove the copy that is in use.
+fn drop_moves(store: &Store) -> Vec<Write> {
+    let moving = store.nodes().filter(|node| !node.moves.is_empty());
+    moving.map(|node| Write::put(Object::Node(Arc::new(Node { moves: Vec::new(), ..Node::clone(node) })))).collect()
 }
 
 /// Returns the writes that note a worker which the restored store does not know.
@@ -86,11 +91,16 @@ pub fn record_first_report(store: &Store, id: &NodeId, report: &NodeImagesAndVol
         return Vec::new();
     }
     let mut found = Vec::new();
-    for (name, copy) in report.copies.iter().filter(|(_, copy)| copy.has_content && !copy.stale_since.is_set()) {
+    for (name, copy) in report.copies.iter().filter(|(_, copy)| !copy.stale_since.is_set()) {
         let used_by = report.volume_users.get(name).cloned();
+        let was_used = used_by.as_ref().is_some_and(|user| !user.is_empty());
+        // A replica's empty volume has gone along with its others. Any other empty copy was made by mistake.
+        if !copy.has_content && !was_used {
+            continue;
+        }
         let was_known =
             node.copies.get(name).is_some_and(|old| old.created == copy.created && !old.stale_since.is_set());
-        let may_have_changed = !was_known || used_by.as_ref().is_some_and(|user| !user.is_empty());
+        let may_have_changed = !was_known || was_used;
         let is_other_copy = |record: &Arc<Volume>| record.node != *id || record.copy != copy.created;
         if may_have_changed
             && store.volumes_by_name(name).next().is_some()
@@ -145,7 +155,7 @@ pub(crate) fn explain_doubt(store: &Store, record: &Volume) -> Option<String> {
     let is_on_restored_disk = restore.managers.contains(&record.node);
     let standby = store.standbys().find(|standby| is_standby_of(standby, record));
     // The mark on a worker's copy is up to date, unless that worker has missed a failover.
-    let may_know = |id: &&NodeId| is_on_restored_disk || standby.is_some_and(|standby| standby.node == **id);
+    let may_know = |id: &&NodeId| is_on_restored_disk || standby.is_some_and(|standby| may_keep(store, id, standby));
     if let Some(node) = restore.unheard.iter().filter(may_know).find_map(|id| store.node(id.as_str())) {
         let host = &node.description.hostname;
         return Some(format!("node {host}, which may have a newer copy, has not reported since"));
@@ -159,6 +169,17 @@ pub(crate) fn explain_doubt(store: &Store, record: &Volume) -> Option<String> {
     let standby = standby.filter(|standby| standby.snapshot.is_some() && !restore.managers.contains(&standby.node))?;
     let node = store.node(standby.node.as_str()).filter(|node| node.mirrors.contains(standby.id.as_str()))?;
     Some(format!("its standby on node {} is newer", node.description.hostname))
+}
+
+/// Whether `node` is the standby's. The machine on which a backup is restored becomes the manager, under a new id.
+fn may_keep(store: &Store, node: &NodeId, standby: &Standby) -> bool {
+    let is_removed = !standby.node.is_empty() && store.node(standby.node.as_str()).is_none();
+    standby.node == *node || (is_removed && store.managers().any(|manager| manager.id == *node))
+}
+
+/// Whether `record` comes from a restored store, and nobody has chosen a copy since.
+pub(crate) fn is_from_before_restore(store: &Store, record: &Volume) -> bool {
+    last_restore(store).is_some_and(|restore| is_from_before(restore, record))
 }
 
 fn is_from_before(restore: &DiskRestore, record: &Volume) -> bool {

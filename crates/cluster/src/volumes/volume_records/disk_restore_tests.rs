@@ -1,6 +1,6 @@
 use super::*;
 use crate::edit;
-use crate::standbys::should_replicate;
+use crate::standbys::{MirrorFate, decide_mirror_fate, failover_obstacle, should_replicate};
 use crate::testing::TestCluster;
 use crate::volume_test_helpers::{spec_with_label, spec_with_volumes};
 use crate::volumes::VolumeCopyStatus;
@@ -8,6 +8,7 @@ use skep_model::id::ServiceId;
 use skep_model::standby::StandbySnapshot;
 use skep_model::task::TaskState;
 use skep_model::volume::VolumeCopy;
+use skep_model::volume_mirror::{MirrorContent, MirrorStatus};
 
 /// Runs `db` on `node` of three nodes, of which n1 is the manager.
 fn database_on(node: &str) -> (TestCluster, ServiceId) {
@@ -137,8 +138,7 @@ fn a_backup_that_is_restored_where_the_standby_took_over_starts_no_old_copy() {
     for has_taken_over in [true, false] {
         let (mut world, id) = database_on("n2");
         world.advance_clock(60);
-        let own = world.store.node("n1").unwrap().clone();
-        world.apply_writes(record_restore_from_backup(&world.store, &own, world.now)).unwrap();
+        world.apply_writes(record_recovery(&world.store, world.now)).unwrap();
         report(&mut world, "n2", |_| {});
         if has_taken_over {
             report_new_copy(&mut world, "n1", "db.1");
@@ -164,4 +164,42 @@ fn a_restored_volume_does_not_replace_its_newer_standby() {
     }
     assert!(world.waiting_reason(&id).contains("its standby on node"));
     assert!(!should_replicate(&world.store, &standby));
+}
+
+#[test]
+fn a_store_that_missed_a_move_offers_no_standby_that_is_gone_and_keeps_the_new_one() {
+    let (mut world, id) = database_on("n2");
+    let standby = add_standby(&mut world, &id);
+    world.advance_clock(60);
+    world.apply_writes(record_recovery(&world.store, world.now)).unwrap();
+    report_new_copy(&mut world, "n3", "db.1");
+    report(&mut world, "n2", |disk| disk.copies.clear());
+    assert!(failover_obstacle(&world.store, &standby).unwrap().contains("no longer has this standby"));
+
+    let content = MirrorContent { volumes: [("data".into(), world.now)].into(), is_complete: true, is_promoted: false };
+    let status = MirrorStatus { taken_at: world.now, promotion: String::new(), content: Some(content) };
+    assert_eq!(decide_mirror_fate(&world.store, &"n2".into(), "later", &status), MirrorFate::Wait);
+
+    fail_task(&mut world, &id);
+    report(&mut world, "n1", |_| {});
+    assert_eq!(world.run_and_get_slot_nodes(&id), ["n3"]);
+}
+
+#[test]
+fn an_empty_copy_is_followed_only_if_the_replica_has_used_it() {
+    for used_by in ["db.1", ""] {
+        let (mut world, id) = database_on("n2");
+        restore(&mut world, &id);
+        let empty = VolumeCopy { created: world.now, ..VolumeCopy::default() };
+        report(&mut world, "n3", |disk| {
+            disk.copies.insert("data".into(), empty);
+            disk.volume_users.insert("data".into(), used_by.into());
+        });
+        report(&mut world, "n2", |disk| disk.copies.clear());
+        if used_by.is_empty() {
+            assert!(world.waiting_reason(&id).contains("volume data"));
+        } else {
+            assert_eq!(world.run_and_get_slot_nodes(&id), ["n3"]);
+        }
+    }
 }

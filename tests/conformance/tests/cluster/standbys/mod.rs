@@ -6,6 +6,7 @@ mod last_copy;
 mod leases;
 mod promises;
 mod recorder;
+mod recoveries;
 
 use crate::Scenario;
 use crate::everyday::common::{own, run, shell};
@@ -112,6 +113,36 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         name: "standby_fails_over_after_its_reboot",
         options: || Options::for_test(3),
         run: |lab| promises::interrupted(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "standby_fails_over_after_its_primary_flaps",
+        options: || Options::for_test(3),
+        run: |lab| promises::flapping(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "standby_is_not_promoted_by_a_former_manager",
+        options: || Options::for_test(4),
+        run: |lab| recoveries::former_manager(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "standby_that_took_over_is_newer_than_a_backup",
+        options: || Options::for_test(3),
+        run: |lab| recoveries::backup_before_failover(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "standby_follows_a_move_that_a_survivor_missed",
+        options: || Options::for_test(3),
+        run: |lab| recoveries::missed_move(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "standby_shows_its_own_time_after_a_snapshot",
+        options: || Options::for_test(2),
+        run: |lab| recoveries::time_after_snapshot(lab),
         every_client: false,
     },
     Scenario {

@@ -33,6 +33,29 @@ pub(super) fn interrupted(lab: &Lab) -> Result<()> {
     require_row_on_h3(manager)
 }
 
+/// The primary node returns during the failover, and is lost again at once.
+pub(super) fn flapping(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let manager = lab.node(1);
+    let witness = lab.node(3);
+    let is_failing_over = || anyhow::Ok(standby(manager)?["IsFailingOver"] == true);
+    run(lab.node(2), "volume create data")?;
+    create(&own(manager), "db", &format!("{SERVICE} {AUTOMATIC} busybox sleep 100000"))?;
+    runs_on(manager, "h2")?;
+    in_task(manager, "echo row >/data/table")?;
+    armed_standby(manager)?;
+
+    lab.cut(&[2])?;
+    wait::within(FAILOVER_MAX, "the failover to begin", || holds(is_failing_over()?))?;
+    // Without the witness, neither can the failover complete, nor a new lease be set up.
+    witness.stop_daemon()?;
+    lab.mend(&[2])?;
+    wait::within(FAILOVER_MAX, "the failover to be cancelled", || holds(!is_failing_over()?))?;
+    lab.cut(&[2])?;
+    witness.start_daemon()?;
+    require_row_on_h3(manager)
+}
+
 pub(super) fn missing_bind_source(lab: &Lab) -> Result<()> {
     form(lab, 1)?;
     let manager = lab.node(1);
