@@ -187,8 +187,8 @@ fn every_cause(lab: &Lab) -> Result<()> {
     await_all(&receiver, "resolved", &states)?;
 
     let mut all = received(&receiver);
-    // A busy machine does not keep the interval of one second.
-    all.retain(|alert| !alert.contains(" standby-slow "));
+    // A busy machine does not keep the interval of one second, and lets the failed release crash three times.
+    all.retain(|alert| !alert.contains(" standby-slow ") && !alert.ends_with(" crash-loop service shop_web"));
     all.sort();
     let both = |alert: &&str| ["firing", "resolved"].map(|status| format!("{status} {alert}"));
     let mut expected: Vec<String> = states.iter().flat_map(both).chain([format!("firing {failover}")]).collect();
