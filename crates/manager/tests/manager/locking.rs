@@ -146,7 +146,10 @@ async fn a_swarm_comes_back_from_its_backup_on_another_machine() {
     first.shutdown().await;
 
     let restore = |backup: Vec<u8>, secret: &str| {
-        Manager::restore_from_backup(config(dirs[1].path()), SwarmInitOptions::default(), backup, secret.to_owned())
+        // With the worker's name and address, this would be the worker's machine.
+        let mut init = SwarmInitOptions::default();
+        init.description.hostname = "another".into();
+        Manager::restore_from_backup(config(dirs[1].path()), init, backup, secret.to_owned())
     };
     assert_eq!(restore(backup.clone(), "wrong horse").await.err().unwrap().kind, ErrorKind::Unauthenticated);
     assert_eq!(restore(b"junk".to_vec(), "correct horse").await.err().unwrap().kind, ErrorKind::InvalidArgument);
