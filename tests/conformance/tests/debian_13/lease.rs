@@ -2,7 +2,7 @@
 
 use crate::{World, docker, docker_sh};
 use anyhow::{Result, ensure};
-use skep_conformance::wait;
+use skep_conformance::{Guest, wait};
 use std::time::Duration;
 
 /// The lab multiplies this for the emulator.
@@ -25,8 +25,8 @@ pub(crate) fn run(world: &mut World) -> Result<()> {
             Ok(())
         })
     };
-    let address = guest.ok(&["info", "--format", "{{.Swarm.NodeAddr}}"])?;
-    let responds = || lab.outside_ok(&["curl", "-sSf", "--max-time", "5", &format!("http://{address}:7000/")]).is_ok();
+    let url = format!("http://{}:7000/", Guest::ADDRESS);
+    let responds = || lab.outside_ok(&["curl", "-sSf", "--max-time", "5", &url]).is_ok();
     let is_frozen =
         || Ok(guest.run("find /sys/fs/cgroup -name cgroup.events -exec cat {} + || true")?.contains("frozen 1"));
     let lease_process = || guest.run("pgrep -f '^skep lease'");
