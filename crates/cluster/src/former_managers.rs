@@ -4,11 +4,11 @@
 //! among themselves and know no address of their successor. But a backup that is restored as a drill makes the same
 //! claim. The workers tell the two apart: the swarm is where they are.
 
+use crate::cluster_object::edit_cluster;
 use crate::node_status::NODE_LEFT_MESSAGE;
 use crate::store::Store;
-use crate::store_command::{Object, Write};
+use crate::store_command::Write;
 use skep_model::Timestamp;
-use skep_model::cluster::Cluster;
 use skep_model::id::NodeId;
 use skep_model::node::{Node, NodeState, Role};
 use std::collections::BTreeSet;
@@ -52,13 +52,6 @@ pub fn record_move(store: &Store, previous: &str, present: &str, now: Timestamp)
             addresses.remove(&oldest.clone());
         }
     })
-}
-
-fn edit_cluster(store: &Store, change: impl FnOnce(&mut Cluster)) -> Vec<Write> {
-    let Some(before) = store.cluster() else { return Vec::new() };
-    let mut cluster = Cluster::clone(before);
-    change(&mut cluster);
-    if cluster == **before { Vec::new() } else { vec![Write::put(Object::Cluster(cluster.into()))] }
 }
 
 /// Lists the addresses at which a former manager may lead a second swarm.

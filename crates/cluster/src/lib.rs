@@ -10,6 +10,7 @@ pub mod alerts;
 mod autoscale_labels;
 pub mod autoscaling;
 pub mod bind_mounts;
+mod cluster_object;
 pub mod edit;
 pub mod former_managers;
 pub mod https_routing_table;

@@ -1,14 +1,14 @@
 //! Validates the swarm's own backup plan, and pauses all plans after a restore. The swarm's plan has the labels of a
 //! service's plan, set on the swarm by `swarm update`.
 
+use crate::cluster_object::edit_cluster;
 use crate::cron_schedule::CronSchedule;
 use crate::service_label_parsing::{
     BACKUP, BACKUP_CHECK, find_referenced_secret, non_empty_label, parse_backup_plan, referenced_secret_names,
 };
 use crate::store::Store;
-use crate::store_command::{Object, Write};
+use crate::store_command::Write;
 use skep_model::backup_status::SwarmBackupStatus;
-use skep_model::cluster::Cluster;
 use skep_model::secret::Secret;
 use skep_model::service::Service;
 use std::collections::BTreeMap;
@@ -78,10 +78,7 @@ pub fn pause_backups(store: &Store) -> Vec<Write> {
 
 /// Returns the write that applies `change`, unless that changes nothing.
 pub fn update_swarm_backup_status(store: &Store, change: impl FnOnce(&mut SwarmBackupStatus)) -> Vec<Write> {
-    let Some(present) = store.cluster() else { return Vec::new() };
-    let mut cluster = Cluster::clone(present);
-    change(&mut cluster.backups);
-    if cluster.backups == present.backups { Vec::new() } else { vec![Write::put(Object::Cluster(cluster.into()))] }
+    edit_cluster(store, |cluster| change(&mut cluster.backups))
 }
 
 #[cfg(test)]

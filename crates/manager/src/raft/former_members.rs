@@ -1,7 +1,8 @@
 //! Notices that the swarm has gone on without this manager. Such managers may still have a quorum among themselves,
 //! and would lead a second swarm with the old state.
 //!
-//! The swarm's present managers send no Raft messages to those that they have given up. So the side that is refused is the old one.
+//! The swarm's present managers send no Raft messages to those that they have given up. So the side that is refused
+//! is the old one.
 
 use super::RaftNode;
 use crate::node_name::node_name_by_id;

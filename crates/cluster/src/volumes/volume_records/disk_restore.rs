@@ -4,10 +4,11 @@
 //! until they have reconnected, and afterwards none on a volume of which there may be a newer copy.
 
 use super::{find_volume_record_on_node, is_volume_used_by_slot, node_has_current_copy};
+use crate::cluster_object::edit_cluster;
 use crate::store::Store;
 use crate::store_command::{Object, Write};
 use skep_model::Timestamp;
-use skep_model::cluster::{Cluster, DiskRestore, UnknownCopy};
+use skep_model::cluster::{DiskRestore, UnknownCopy};
 use skep_model::id::NodeId;
 use skep_model::node::{Node, NodeState};
 use skep_model::node_images_and_volumes::NodeImagesAndVolumes;
@@ -126,10 +127,7 @@ pub fn record_first_report(store: &Store, id: &NodeId, report: &NodeImagesAndVol
 }
 
 fn edit_restore(store: &Store, change: impl FnOnce(&mut DiskRestore)) -> Vec<Write> {
-    let Some(before) = store.cluster() else { return Vec::new() };
-    let mut cluster = Cluster::clone(before);
-    change(cluster.disk_restore.get_or_insert_default());
-    if cluster == **before { Vec::new() } else { vec![Write::put(Object::Cluster(cluster.into()))] }
+    edit_cluster(store, |cluster| change(cluster.disk_restore.get_or_insert_default()))
 }
 
 /// Finds a worker that has not reconnected since the only manager started, and could know that its store is old.
