@@ -9,7 +9,7 @@ use crate::lease_supervisor::{LeaseCommand, LeaseSupervisor};
 use crate::network_inspect::describe_overlay_network;
 use crate::proxy_supervisor::{ProxyCommand, ProxySupervisor};
 use crate::standby_host::StandbyHost;
-use crate::start_limit::{StartLimit, StartTurn};
+use crate::start_limit::{SchedulingDelay, StartLimit, StartTurn};
 use crate::task_images::TaskImageFetcher;
 use crate::task_readiness::{self, ReadinessChange, StartedProcess};
 use crate::task_state_machine::StartedContainer;
@@ -65,6 +65,7 @@ impl EngineExecutor {
         let images = TaskImageFetcher::new(engine.clone());
         let proxy = ProxySupervisor::new(engine.clone(), proxy);
         let dns_entries = watch::Sender::default();
+        let delay = SchedulingDelay::default();
         Self {
             engine,
             netd,
@@ -73,8 +74,8 @@ impl EngineExecutor {
             dns_entries,
             images,
             proxy,
-            creations: StartLimit::for_this_machine(),
-            starts: StartLimit::for_this_machine(),
+            creations: StartLimit::for_this_machine(delay.clone()),
+            starts: StartLimit::for_this_machine(delay),
             description: None,
         }
     }
