@@ -82,6 +82,8 @@ wire! {
         drain_obstacle: Option<String>,
         /// Whether this is a copy that skep has left behind or kept aside, while services use a volume that is there.
         is_old_copy: bool,
+        /// Whether skep has made this volume from a standby, which may have had newer data than the current copy.
+        is_former_standby: bool,
         standby: Option<Standby>,
         last_failover: Option<LastFailover>,
     }

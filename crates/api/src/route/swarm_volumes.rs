@@ -13,6 +13,7 @@ use axum::routing::{get, post};
 use serde_json::{Value, json};
 use skep_manager::ControlApi;
 use skep_manager::control::StandbyOverview;
+use skep_manager::control::standbys::is_former_standby;
 use skep_manager::volumes::{VolumeCopyStatus, VolumeListEntry};
 use skep_model::Timestamp;
 
@@ -61,6 +62,7 @@ fn volume_on_node_json(control: &ControlApi, copy: &VolumeListEntry, standbys: &
         "BackedUpAt": record.and_then(|record| time(record.backed_up_at)),
         "Move": moving,
         "IsOldCopy": control.is_old_copy(copy),
+        "IsFormerStandby": is_former_standby(&copy.name),
         "Standby": standbys.iter().find(covers).map(|overview| standby_json(control, overview)),
         "LastFailover": record.and_then(|record| record.last_failover.as_ref()).map(last_failover_json),
         "DrainObstacle": record.and_then(|record| control.drain_blocked_reason(record)),

@@ -21,9 +21,30 @@ pub fn is_old_copy(store: &Store, copy: &VolumeListEntry) -> bool {
         && records.iter().all(|record| volume_availability(store, record) == VolumeAvailability::Present)
 }
 
-/// Returns NAME for a volume named `NAME-stale-TIME` or `NAME-standby-TIME`, where TIME is like `20260314T092653Z`.
+/// Whether the name is that of a volume into which skep has turned a standby.
+pub fn is_former_standby(name: &str) -> bool {
+    name_before_time(name, "-standby-").is_some()
+}
+
+/// Returns NAME for a volume named `NAME-stale-TIME` or `NAME-standby-TIME`.
 fn original_name_of_kept_volume(name: &str) -> Option<&str> {
-    let is_time = |text: &str| text.replace(|digit: char| digit.is_ascii_digit(), "0").starts_with("00000000T000000Z");
-    let mut splits = ["-stale-", "-standby-"].into_iter().filter_map(|reason| name.rsplit_once(reason));
-    splits.find(|(_, time)| is_time(time)).map(|(original, _)| original)
+    name_before_time(name, "-stale-").or_else(|| name_before_time(name, "-standby-"))
+}
+
+/// Returns what precedes `separator`, if a time like `20260314T092653Z` follows it.
+fn name_before_time<'a>(name: &'a str, separator: &str) -> Option<&'a str> {
+    let (original, time) = name.rsplit_once(separator)?;
+    time.replace(|digit: char| digit.is_ascii_digit(), "0").starts_with("00000000T000000Z").then_some(original)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_word_standby_in_a_name_makes_no_former_standby() {
+        assert!(is_former_standby("data-standby-20260314T092653Z"));
+        assert!(!is_former_standby("pg-standby-data"));
+        assert!(!is_former_standby("pg-standby-data-stale-20260314T092653Z"));
+    }
 }

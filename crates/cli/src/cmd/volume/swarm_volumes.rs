@@ -120,7 +120,7 @@ impl VolumeCopyRow {
             (Some("down"), ..) => "its node is down".to_owned(),
             _ if self.is_missing() => "see skep service why".to_owned(),
             (_, Some(obstacle), _) => format!("stays on its drained node: {obstacle}"),
-            (_, None, None) if self.0.is_old_copy && self.0.name.contains("-standby-") => {
+            (_, None, None) if self.0.is_old_copy && self.0.is_former_standby => {
                 format!("former standby, may be newer; if unneeded, on {}: skep volume rm {}", self.0.node, self.0.name)
             }
             (_, None, None) if self.0.is_old_copy => {
