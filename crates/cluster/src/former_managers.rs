@@ -1,7 +1,7 @@
 //! Decides whom a leader tells that the swarm has gone on without them, and whether a leader that is told so stops.
 //!
 //! After `swarm restore`, or when a copy of the only manager has taken over, the former managers still have a quorum
-//! among themselves and know no address of their successor. But a backup that is restored as a drill makes the same
+//! among themselves and know no address of their successor. But a backup that is restored as a test makes the same
 //! claim. The workers tell the two apart: the swarm is where they are.
 
 use crate::cluster_object::edit_cluster;
@@ -28,6 +28,16 @@ pub struct Successor {
     pub address: String,
     /// The nodes that have a session with it.
     pub followers: BTreeSet<NodeId>,
+}
+
+/// What a successor's notice means for the leader that gets it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    Stays,
+    /// The successor has more workers, but those that are connected to neither leader can change that. They may be
+    /// about to reconnect, as after a restart or a partition.
+    DependsOnAbsentWorkers,
+    Dismissed,
 }
 
 /// Returns the writes that note the addresses of the store's managers, which are about to be replaced.
@@ -69,11 +79,11 @@ fn belongs_to_member(store: &Store, address: &str) -> bool {
     })
 }
 
-/// Whether more of the workers of the leader `own` are with `successor` than are `connected` to itself.
-pub fn is_superseded(store: &Store, own: &NodeId, connected: &BTreeSet<NodeId>, successor: &Successor) -> bool {
+/// Compares the workers of the leader `own` that are `connected` to it with those that follow `successor`.
+pub fn count_workers(store: &Store, own: &NodeId, connected: &BTreeSet<NodeId>, successor: &Successor) -> Verdict {
     // That is a deposed leader of this very swarm, whose sessions are out of date.
     if successor.id != *own && store.node(successor.id.as_str()).is_some() {
-        return false;
+        return Verdict::Stays;
     }
     // A worker gets a new id when a backup is restored on it.
     let has_become_successor = |node: &Node| {
@@ -85,7 +95,15 @@ pub fn is_superseded(store: &Store, own: &NodeId, connected: &BTreeSet<NodeId>, 
     let workers = store.nodes().filter(|node| node.role == Role::Worker);
     let (kept, away): (Vec<_>, Vec<_>) = workers.partition(|node| connected.contains(&node.id));
     let taken = away.iter().filter(|node| successor.followers.contains(&node.id) || has_become_successor(node));
-    taken.count() > kept.len()
+    let taken = taken.count();
+    let absent = away.len() - taken;
+    if taken > kept.len() + absent {
+        Verdict::Dismissed
+    } else if taken > kept.len() {
+        Verdict::DependsOnAbsentWorkers
+    } else {
+        Verdict::Stays
+    }
 }
 
 #[cfg(test)]
@@ -108,19 +126,19 @@ mod tests {
     fn a_leader_stops_only_if_more_workers_are_with_the_other() {
         let world = swarm();
         for (id, followers, connected, expected) in [
-            ("restored", &["n2"][..], &["n1"][..], true),
-            ("n1", &["n1", "n2", "n3"], &["n1"], true),
-            // A drill, also while the workers are away, or with one of them.
-            ("restored", &["restored"], &["n1", "n2", "n3"], false),
-            ("restored", &["restored"], &["n1"], false),
-            ("restored", &["n2"], &["n1", "n3"], false),
+            ("restored", &["n2"][..], &["n1"][..], Verdict::DependsOnAbsentWorkers),
+            ("n1", &["n1", "n2", "n3"], &["n1"], Verdict::Dismissed),
+            // A test restore, also while the workers are away, or with one of them.
+            ("restored", &["restored"], &["n1", "n2", "n3"], Verdict::Stays),
+            ("restored", &["restored"], &["n1"], Verdict::Stays),
+            ("restored", &["n2"], &["n1", "n3"], Verdict::Stays),
             // The leader has reached itself at its previous address.
-            ("n1", &["n1", "n2"], &["n1", "n2"], false),
-            ("n3", &["n2", "n3"], &["n1"], false),
+            ("n1", &["n1", "n2"], &["n1", "n2"], Verdict::Stays),
+            ("n3", &["n2", "n3"], &["n1"], Verdict::Stays),
         ] {
             let successor = Successor { id: id.into(), followers: ids(followers), ..Successor::default() };
-            let is_superseded = is_superseded(&world.store, &"n1".into(), &ids(connected), &successor);
-            assert_eq!(is_superseded, expected, "{id} with {followers:?}, against {connected:?}");
+            let verdict = count_workers(&world.store, &"n1".into(), &ids(connected), &successor);
+            assert_eq!(verdict, expected, "{id} with {followers:?}, against {connected:?}");
         }
     }
 
@@ -132,12 +150,13 @@ mod tests {
             id: "restored".into(),
             hostname: worker.description.hostname,
             address: worker.status.address,
-            followers: ids(&["restored"]),
+            followers: ids(&["restored", "n3"]),
         };
-        assert!(is_superseded(&world.store, &"n1".into(), &ids(&["n1"]), &successor));
+        assert_eq!(count_workers(&world.store, &"n1".into(), &ids(&["n1"]), &successor), Verdict::Dismissed);
         let left = set_node_state(&world.store, &worker.id, NodeState::Down, NODE_LEFT_MESSAGE);
         world.apply_writes(left.unwrap()).unwrap();
-        assert!(!is_superseded(&world.store, &"n1".into(), &ids(&["n1"]), &successor));
+        let verdict = count_workers(&world.store, &"n1".into(), &ids(&["n1"]), &successor);
+        assert_eq!(verdict, Verdict::DependsOnAbsentWorkers);
     }
 
     #[test]

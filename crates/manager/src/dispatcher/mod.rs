@@ -43,6 +43,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use store_history::{StoreHistory, check_generation};
+use succession::AbsentWorkerWaits;
 use task_status_batching::TaskStatusReport;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
@@ -80,7 +81,8 @@ struct DispatcherInner {
     /// Tells this manager from a copy of it.
     instance: u64,
     /// Why this manager must stop, once a successor has said so.
-    superseded: watch::Sender<Option<Error>>,
+    dismissal: watch::Sender<Option<Error>>,
+    absent_workers: AbsentWorkerWaits,
     tunnels: NodeTunnels,
     routes: AgentChangeNotifier,
     reports: mpsc::Sender<TaskStatusReport>,
@@ -113,7 +115,8 @@ pub(crate) fn new_dispatcher(
         machines: NodeMachines::default(),
         history: StoreHistory::default(),
         instance: rand::random(),
-        superseded: watch::Sender::new(None),
+        dismissal: watch::Sender::new(None),
+        absent_workers: AbsentWorkerWaits::default(),
         tunnels,
         routes: AgentChangeNotifier::default(),
         reports: sender,

@@ -1,11 +1,12 @@
 //! Tells former managers that the swarm has gone on without them, and hears that from a successor. The rules are in
 //! [`skep_cluster::former_managers`].
 
+use super::heartbeat::configured_heartbeat_period;
 use super::{Dispatcher, DispatcherInner, authenticated_caller, effective_node_address};
 use crate::node_name::node_name_by_id;
 use crate::raft::{commit_as_leader, dismissal_error};
 use futures_util::future::join_all;
-use skep_cluster::former_managers::{Successor, addresses_to_notify, is_superseded, record_move};
+use skep_cluster::former_managers::{Successor, Verdict, addresses_to_notify, count_workers, record_move};
 use skep_identity::Identity;
 use skep_model::Error;
 use skep_model::id::NodeId;
@@ -13,16 +14,22 @@ use skep_proto::dispatcher::succession_client::SuccessionClient;
 use skep_proto::dispatcher::succession_server::Succession;
 use skep_proto::dispatcher::{SuccessionNotice, SuccessionResponse};
 use skep_recurring::KeyedLogLimiter;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::time::{Duration, Instant};
-use tokio::time::{sleep, timeout};
+use std::ops::Range;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
 use tonic::{Request, Response, Status};
 
 /// A manager that has just started waits 30 s for its workers before it uses a volume or fails over. It must be told
 /// within that time.
 const NOTICE_INTERVAL: Duration = Duration::from_secs(5);
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Notices that are further apart show that the connection was interrupted.
+const NOTICE_GAP_MAX: Duration = Duration::from_secs(20);
+/// Well above the time that an agent needs to find a leader that has come back.
+const ABSENT_WORKERS_WAIT: Duration = Duration::from_secs(30);
 
 impl Dispatcher {
     /// Keeps calling the former managers while this one leads. `moved_from` is its own previous address.
@@ -51,14 +58,14 @@ impl Dispatcher {
         }
     }
 
-    /// Resolves when most of this manager's workers have turned out to follow a successor.
-    pub(crate) async fn wait_until_superseded(&self) -> Error {
-        let mut superseded = self.inner.superseded.subscribe();
+    /// Resolves when more of this manager's workers have turned out to follow a successor than this manager.
+    pub(crate) async fn wait_until_dismissed(&self) -> Error {
+        let mut dismissal = self.inner.dismissal.subscribe();
         loop {
-            if let Some(error) = superseded.borrow_and_update().clone() {
+            if let Some(error) = dismissal.borrow_and_update().clone() {
                 return error;
             }
-            superseded.changed().await.expect("the dispatcher owns the sender");
+            dismissal.changed().await.expect("the dispatcher owns the sender");
         }
     }
 }
@@ -90,10 +97,10 @@ async fn notify(inner: &DispatcherInner, identity: &Identity, address: &str, riv
             "a former manager is back, and stops managing: run skep swarm leave --force there, and join again"
         ),
         Ok(Ok(_)) => {
-            if rivals.record_failure(&address.to_owned(), "it leads", Instant::now()).is_some() {
+            if rivals.record_failure(&address.to_owned(), "it leads", Instant::now().into_std()).is_some() {
                 tracing::warn!(
                     address,
-                    "a former manager leads a second swarm with the same services: unless this one is a drill, run \
+                    "a former manager leads a second swarm with the same services: unless this one is a test, run \
                      skep swarm leave --force there"
                 );
             }
@@ -123,14 +130,79 @@ impl Succession for Dispatcher {
         let own = inner.replicator.node_id();
         let connected = connected_nodes(inner);
         let store = inner.replicator.store().snapshot();
-        let stops = is_superseded(&store, &own, &connected, &successor);
-        if stops {
-            inner.superseded.send_replace(Some(dismissal_error(&successor.hostname, &successor.address)));
-        } else {
-            let name = &successor.hostname;
-            let reason = format_args!("{name} leads a restored copy of this swarm, but not most of its workers");
-            inner.refusals.log_rejection(caller.address.ip(), reason);
+        let verdict = count_workers(&store, &own, &connected, &successor);
+        let now = Instant::now();
+        match inner.absent_workers.decide(&successor.id, verdict, now) {
+            Verdict::Dismissed => {
+                inner.dismissal.send_replace(Some(dismissal_error(&successor.hostname, &successor.address)));
+                Ok(Response::new(SuccessionResponse { stops: true }))
+            }
+            Verdict::DependsOnAbsentWorkers => {
+                // A manager that may be dismissed must not mark the successor's nodes as down and fail over.
+                inner.sessions.postpone_deadlines(NOTICE_GAP_MAX, configured_heartbeat_period(&inner.replicator), now);
+                Err(Status::unavailable("this manager is waiting for its workers to reconnect"))
+            }
+            Verdict::Stays => {
+                let name = &successor.hostname;
+                let reason = format_args!(
+                    "{name} leads a restored copy of this swarm, with no more of its workers than this manager has"
+                );
+                inner.refusals.log_rejection(caller.address.ip(), reason);
+                Ok(Response::new(SuccessionResponse { stops: false }))
+            }
         }
-        Ok(Response::new(SuccessionResponse { stops }))
+    }
+}
+
+/// For each successor, the time from its first to its latest notice whose verdict depended on absent workers.
+#[derive(Default)]
+pub(super) struct AbsentWorkerWaits(Mutex<BTreeMap<NodeId, Range<Instant>>>);
+
+impl AbsentWorkerWaits {
+    /// Returns `verdict`, or a dismissal once the absent workers have had [`ABSENT_WORKERS_WAIT`] to reconnect.
+    fn decide(&self, successor: &NodeId, verdict: Verdict, now: Instant) -> Verdict {
+        let mut waits = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        // While the successor could not reach this manager, the workers may not have been able to either.
+        waits.retain(|_, wait| now.duration_since(wait.end) <= NOTICE_GAP_MAX);
+        if verdict != Verdict::DependsOnAbsentWorkers {
+            waits.remove(successor);
+            return verdict;
+        }
+        let wait = waits.entry(successor.clone()).or_insert_with(|| {
+            tracing::warn!(%successor, "a restored copy of this swarm has more workers: this manager stops unless its absent workers reconnect");
+            now..now
+        });
+        wait.end = now;
+        if now.duration_since(wait.start) >= ABSENT_WORKERS_WAIT { Verdict::Dismissed } else { verdict }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use Verdict::{DependsOnAbsentWorkers as Depends, Dismissed, Stays};
+
+    /// Returns the decision on the last of `notices`, which are verdicts with their time in seconds.
+    fn decision_after(notices: &[(u64, Verdict)]) -> Option<Verdict> {
+        let waits = AbsentWorkerWaits::default();
+        let start = Instant::now();
+        let mut decision = None;
+        for (seconds, verdict) in notices {
+            decision = Some(waits.decide(&"restored".into(), *verdict, start + Duration::from_secs(*seconds)));
+        }
+        decision
+    }
+
+    #[test]
+    fn absent_workers_get_a_limited_time_to_reconnect() {
+        assert_eq!(decision_after(&[(0, Depends), (15, Depends), (29, Depends)]), Some(Depends));
+        assert_eq!(decision_after(&[(0, Depends), (15, Depends), (30, Depends)]), Some(Dismissed));
+        assert_eq!(decision_after(&[(0, Dismissed)]), Some(Dismissed));
+    }
+
+    #[test]
+    fn the_time_starts_again_after_a_reconnection_or_a_partition() {
+        assert_eq!(decision_after(&[(0, Depends), (10, Stays), (15, Depends), (30, Depends)]), Some(Depends));
+        assert_eq!(decision_after(&[(0, Depends), (60, Depends)]), Some(Depends));
     }
 }

@@ -383,7 +383,7 @@ impl Manager {
     pub async fn wait_until_dismissed(&self) -> Error {
         tokio::select! {
             error = self.replicator.wait_until_dismissed() => error,
-            error = self.dispatcher.wait_until_superseded() => error,
+            error = self.dispatcher.wait_until_dismissed() => error,
         }
     }
 

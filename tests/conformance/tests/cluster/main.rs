@@ -131,6 +131,7 @@ const LONG: &[&str] = &[
     "standby_follows_a_move_that_a_survivor_missed",
     "standby_has_a_restore_when_it_ends",
     "standby_is_not_promoted_by_a_former_manager",
+    "standby_keeps_its_manager_beside_a_test_restore",
     "standby_lease_is_not_renewed_by_a_restored_manager",
     "standby_lease_outlives_a_closed_port_and_hung_processes",
     "standby_lease_outlives_daemons",

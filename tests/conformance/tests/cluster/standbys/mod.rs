@@ -122,6 +122,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "standby_keeps_its_manager_beside_a_test_restore",
+        options: || Options::for_test(4),
+        run: |lab| recoveries::test_restore_with_a_worker(lab),
+        every_client: false,
+    },
+    Scenario {
         name: "standby_is_not_promoted_by_a_former_manager",
         options: || Options::for_test(4),
         run: |lab| recoveries::former_manager(lab),

@@ -47,7 +47,7 @@ pub(super) fn former_manager(lab: &Lab) -> Result<()> {
     armed_standby(former)?;
     let backup = back_up(former)?;
 
-    // So far the restore is a drill, which must not disturb the swarm.
+    // So far the restore is a test, which must not disturb the swarm.
     restore(successor, &backup)?;
     logged(successor, "a former manager leads a second swarm")?;
     logged(former, "h4 leads a restored copy of this swarm")?;
@@ -65,6 +65,36 @@ pub(super) fn former_manager(lab: &Lab) -> Result<()> {
     ensure!(run(&own(former), "info")?.contains(&reason));
     ensure!(containers(former)?.is_empty() && run(former, "volume ls --quiet")?.is_empty());
     require_row(successor, "first")
+}
+
+/// A test restore has taken one of two workers. The real manager restarts, and hears of that before the other is back.
+pub(super) fn test_restore_with_a_worker(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let [manager, primary, taken, restored] = [1, 2, 3, 4].map(|number| lab.node(number));
+    run(&own(restored), "swarm leave")?;
+    wait::until("the node's removal", || run(&own(manager), "node rm h4"))?;
+    start_database(lab, "--constraint node.hostname!=h3", "h1")?;
+    let before = containers(primary)?;
+    restore(restored, &back_up(manager)?)?;
+
+    primary.stop_daemon()?;
+    manager.stop_daemon()?;
+    run(&own(taken), &format!("swarm address --manager {}", restored.address()))?;
+    becomes("h3 Ready", || Ok(nodes(restored)?.join("\n")))?;
+    manager.start_daemon()?;
+    logged(manager, "this manager stops unless its absent workers reconnect")?;
+    primary.start_daemon()?;
+    // No node is marked as down while the manager waits for its workers.
+    wait::within(FAILOVER_MAX, "the taken worker to be down", || {
+        holds(nodes(manager)?.join("\n").contains("h3 Down"))
+    })?;
+    require_row(manager, "first")?;
+    ensure!(containers(primary)? == before, "the database was restarted");
+
+    primary.power_off()?;
+    wait::within(FAILOVER_MAX, "the manager without workers to stop", || {
+        holds(run(&own(manager), "info")?.contains("the swarm has gone on without this manager"))
+    })
 }
 
 /// A backup from before a failover is restored on the node that took over.
