@@ -39,7 +39,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
 const BLOG_PASSWORD: &str = "password-of-the-blog";
 
 /// A person or job on the outside machine, with a key or with the files for Docker's client.
-struct User<'a> {
+pub(crate) struct User<'a> {
     lab: &'a Lab,
     client: Client,
     variables: Vec<(&'static str, String)>,
@@ -47,7 +47,7 @@ struct User<'a> {
 }
 
 impl<'a> User<'a> {
-    fn with_key(lab: &'a Lab, name: &str, flags: &str) -> Result<Self> {
+    pub(crate) fn with_key(lab: &'a Lab, name: &str, flags: &str) -> Result<Self> {
         let key = run(&own(lab.node(1)), &format!("access create {name} {flags}"))?;
         let directory = lab.node(1).scratch().join(name);
         fs::create_dir(&directory)?;
@@ -78,7 +78,7 @@ impl<'a> User<'a> {
         self.lab.thread_outside(move || Ok(command.output()?))?.join().unwrap()
     }
 
-    fn ok(&self, line: &str) -> Result<String> {
+    pub(crate) fn ok(&self, line: &str) -> Result<String> {
         client::success(&self.output(line)?).with_context(|| line.to_owned())
     }
 

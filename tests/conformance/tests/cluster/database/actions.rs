@@ -2,12 +2,14 @@
 
 use super::Dice;
 use super::ledger::{Database, noted_on};
-use super::shop::Shop;
-use crate::everyday::common::{becomes, own, run};
+use super::shop::{BACKUPS, Shop};
+use crate::access::User;
+use crate::everyday::common::{becomes, holds, own, run, shell};
 use crate::swarm::{all_ready, nodes, running, settled};
 use anyhow::{Context, Result, ensure};
 use skep_conformance::{Cli, Lab, Node, wait};
 use std::time::Duration;
+use tempfile::TempDir;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
@@ -28,6 +30,10 @@ pub(super) enum Action {
     LoseNode,
     FailOver,
     RestoreSwarm,
+    RestoreSwarmFromBeforeMove,
+    RollBack,
+    BackupAsIdentity,
+    RemoveAsIdentity,
     StopDaemon,
     LeaveAndJoin,
     DrainStandby,
@@ -48,6 +54,9 @@ impl Action {
         Self::LoseNode,
         Self::RestoreSwarm,
         Self::StopDaemon,
+        Self::RollBack,
+        Self::BackupAsIdentity,
+        Self::RemoveAsIdentity,
     ];
     pub(super) const ON_SEVERAL_MACHINES: &[Self] = &[
         Self::ScaleUpAndDown,
@@ -57,11 +66,12 @@ impl Action {
         Self::MoveStopped,
         Self::FailOver,
         Self::LeaveAndJoin,
+        Self::RestoreSwarmFromBeforeMove,
     ];
     pub(super) const WITH_STANDBYS: &[Self] = &[Self::DrainStandby, Self::FailOverToStandby, Self::FailOverToStandby];
 
     pub(super) fn may_restart_tasks(self) -> bool {
-        !matches!(self, Self::Backup | Self::Prune | Self::StopDaemon)
+        !matches!(self, Self::Backup | Self::BackupAsIdentity | Self::Prune | Self::StopDaemon)
     }
 }
 
@@ -141,7 +151,15 @@ impl<'a> Step<'_, 'a> {
             Action::PruneStopped => self.prune_stopped(),
             Action::LoseNode => self.lose_node(false),
             Action::FailOver => self.lose_node(true),
-            Action::RestoreSwarm => self.restore_swarm(),
+            Action::RestoreSwarm => self.restore_swarm(&self.back_up_swarm()?),
+            Action::RestoreSwarmFromBeforeMove => self.restore_swarm_from_before_move(),
+            Action::RollBack => self.roll_back(),
+            Action::BackupAsIdentity => self.back_up_as_identity(),
+            Action::RemoveAsIdentity => {
+                let team = self.new_identity()?;
+                wait::until("the stack to be removed", || team.ok(&format!("stack rm {}", self.shop.stack)))?;
+                self.shop.deploy(&self.client)
+            }
             Action::StopDaemon => {
                 self.home.stop_daemon()?;
                 self.await_down(self.home)?;
@@ -204,6 +222,16 @@ impl<'a> Step<'_, 'a> {
         self.shop.order = order;
         self.shop.release += 1;
         self.shop.deploy(&self.client)
+    }
+
+    fn roll_back(&mut self) -> Result<()> {
+        self.update(self.shop.order)?;
+        self.strike()?;
+        self.shop.release -= 1;
+        for database in Database::BOTH {
+            Self::command(&self.client, &format!("service rollback --detach {}", self.shop.service(database)))?;
+        }
+        Ok(())
     }
 
     fn scale(&self, replicas: u32) -> Result<()> {
@@ -306,6 +334,25 @@ impl<'a> Step<'_, 'a> {
         }
         let node = self.shop.node_of(self.database)?;
         self.shop.verify_backup(self.database, node, &owed)
+    }
+
+    /// The plan keeps one backup, which those of an identity must not push out.
+    fn back_up_as_identity(&mut self) -> Result<()> {
+        self.back_up()?;
+        let list = || shell(self.home, &format!("ls {BACKUPS}"));
+        let before = list()?;
+        let team = self.new_identity()?;
+        let line = format!("service backup {}", self.shop.service(self.database));
+        wait::until(&line, || team.ok(&line))?;
+        let after = list()?;
+        let mut of_plan = before.lines().filter(|file| !file.contains("=identity@"));
+        ensure!(after != before && of_plan.all(|file| after.contains(file)), "{before}\nbecame\n{after}");
+        Ok(())
+    }
+
+    fn new_identity(&mut self) -> Result<User<'a>> {
+        let name = format!("team{}", self.dice.below(1_000_000));
+        User::with_key(self.lab, &name, &format!("--role deploy --stack {}", self.shop.stack))
     }
 
     fn ensure_backup(&mut self) -> Result<()> {
@@ -429,18 +476,48 @@ impl<'a> Step<'_, 'a> {
         self.all_ready()
     }
 
+    /// The restored store names the node that the volumes have left. No task may start there, on empty volumes.
+    fn restore_swarm_from_before_move(&mut self) -> Result<()> {
+        self.release_constraints()?;
+        self.shop.check_rows()?;
+        let backup = self.back_up_swarm()?;
+        self.begin_move()?;
+        self.shop.check_rows()?;
+        let target = self.shop.node_of(self.database)?.name();
+        self.restore_swarm(&backup)?;
+        let service = self.shop.service(self.database);
+        wait::within(Duration::from_secs(120), "the task to run on the moved volumes", || {
+            let why = run(&self.skep, &format!("service why {service}"))?;
+            for volume in self.shop.volumes(self.database) {
+                let advice = format!("volume use {volume} {target}");
+                if why.contains(&advice) {
+                    run(&self.skep, &advice)?;
+                }
+            }
+            holds(running(self.lab.node(1), &service)?.iter().any(|task| task.node == target)).context(why)
+        })
+    }
+
+    /// Returns the directory with the backup and its key.
+    fn back_up_swarm(&self) -> Result<TempDir> {
+        let backup = TempDir::new_in(self.lab.node(1).scratch())?;
+        std::fs::write(backup.path().join("key"), "a passphrase that is long enough")?;
+        let directory = backup.path().display();
+        Self::command(&self.skep, &format!("swarm backup --passphrase-file {directory}/key {directory}/swarm"))?;
+        Ok(backup)
+    }
+
     /// Loses all managers and restores the swarm from a backup on one of them. The other managers rejoin.
-    fn restore_swarm(&mut self) -> Result<()> {
+    fn restore_swarm(&mut self, backup: &TempDir) -> Result<()> {
         let first = self.lab.node(self.dice.below(self.shop.managers) + 1);
-        let key = first.scratch().join("backup.key").display().to_string();
-        let file = first.scratch().join("swarm.backup").display().to_string();
-        std::fs::write(&key, "a passphrase that is long enough")?;
-        Self::command(&own(first), &format!("swarm backup --passphrase-file {key} {file}"))?;
+        let directory = backup.path().display();
         let managers = &self.lab.nodes()[..self.shop.managers];
         managers.iter().try_for_each(|node| run(node, "swarm leave --force").map(drop))?;
         let address = first.address();
-        run(&own(first), &format!("swarm restore --passphrase-file {key} --advertise-addr {address} {file}"))?;
-        std::fs::remove_file(&file)?;
+        run(
+            &own(first),
+            &format!("swarm restore --passphrase-file {directory}/key --advertise-addr {address} {directory}/swarm"),
+        )?;
         for node in managers.iter().filter(|node| node.number() != first.number()) {
             self.join(node, first)?;
         }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// A move that a fault has broken off is tried again after half a minute, and a new database needs time to be made.
 const SETTLE_MAX: Duration = Duration::from_secs(180);
-const BACKUPS: &str = "/var/lib/backups";
+pub(super) const BACKUPS: &str = "/var/lib/backups";
 
 /// Forms a swarm of three managers, with both images on each.
 pub(crate) fn prepare(lab: &Lab) -> Result<()> {
@@ -53,7 +53,7 @@ pub(super) struct Shop<'a> {
     /// The first machines are the managers.
     pub(super) managers: usize,
     has_standbys: bool,
-    stack: String,
+    pub(super) stack: String,
     pub(super) ledger: Ledger,
     /// Incremented to trigger an update.
     pub(super) release: u32,
