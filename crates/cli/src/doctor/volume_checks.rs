@@ -66,6 +66,11 @@ fn check_volume_copy(copy: &Value) -> Option<Finding> {
             &remedy,
         ));
     }
+    if copy["Copy"] == "unknown" {
+        let found = format!("on node {node} may be stale since the swarm was recovered");
+        let effect = format!("service {service} waits, or runs on old data");
+        return Some(Finding::failed(Severity::Problem, &subject, found, &effect, &remedy));
+    }
     if copy["NodeState"] == "down" {
         return Some(Finding::failed(
             Severity::Warning,
@@ -90,6 +95,7 @@ mod tests {
         let services = json!([{"Spec": {"Name": "old"}, "Skep": {"VolumeRisk": "text"}}, {"Spec": {"Name": "new"}}]);
         let volumes = json!([
             {"Name": "lost", "Node": "two", "Copy": "missing", "Services": ["db"]},
+            {"Name": "doubted", "Node": "two", "Copy": "unknown", "Services": ["db"]},
             {"Name": "forgotten", "Node": "two", "Copy": "missing", "Services": []},
             {"Name": "fine", "Node": "one", "Copy": "current", "NodeState": "ready", "Services": ["web"]},
             {"Name": "alone", "Copy": "current", "Services": ["db"], "Standby": {"Problems": ["the disk is full"]}},
@@ -100,7 +106,14 @@ mod tests {
             run_volume_checks(&services, &volumes).into_iter().map(|finding| finding.subject).collect();
         assert_eq!(
             subjects,
-            ["service old", "volume lost", "standby of volume alone", "standby of volume risky", "old copy left"]
+            [
+                "service old",
+                "volume lost",
+                "volume doubted",
+                "standby of volume alone",
+                "standby of volume risky",
+                "old copy left"
+            ]
         );
     }
 }

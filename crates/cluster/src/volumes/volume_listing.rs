@@ -105,6 +105,7 @@ fn build_list_entry(store: &Store, node: &Node, name: &str) -> VolumeListEntry {
     let is_superseded =
         named.is_some_and(|record| volume_availability(store, record) == VolumeAvailability::Superseded);
     let record = named.filter(|_| !is_superseded);
+    let doubted = named.filter(|record| explain_doubt(store, record).is_some());
     let binding = || store.volumes_by_name(name).filter(|other| other.is_binding);
     let is_lost = |other: &Arc<Volume>| {
         matches!(
@@ -115,7 +116,7 @@ fn build_list_entry(store: &Store, node: &Node, name: &str) -> VolumeListEntry {
     let status = match record {
         Some(_) => VolumeCopyStatus::Current,
         None if has_incoming_volume_move(store, node, &names) => VolumeCopyStatus::Arriving,
-        None if named.is_some_and(|record| explain_doubt(store, record).is_some()) => VolumeCopyStatus::Unknown,
+        None if doubted.is_some() => VolumeCopyStatus::Unknown,
         None if is_volume_copy_stale(store, node, name) || is_superseded => VolumeCopyStatus::Stale,
         // It may be the volume itself, moved after the backup from which the swarm was restored.
         None if binding().any(is_lost) => VolumeCopyStatus::Unknown,
@@ -129,7 +130,7 @@ fn build_list_entry(store: &Store, node: &Node, name: &str) -> VolumeListEntry {
         hostname: node.description.hostname.clone(),
         node_state: Some(node.status.state),
         record: record.cloned(),
-        services: record.map(|record| services_using_volume(store, record)).unwrap_or_default(),
+        services: record.or(doubted).map(|record| services_using_volume(store, record)).unwrap_or_default(),
         size_bytes: node.copies.get(name).and_then(|copy| copy.size_bytes).or_else(|| record?.size_bytes),
         // A failed move is not retried once its copy is stale.
         moving: find_volume_move(node, &names)

@@ -1,12 +1,13 @@
 //! Tests that a standby does what its settings promise, or says why it does not.
 
 use super::cluster_with_standby;
-use crate::alerts;
 use crate::plan::AutomaticFailover;
 use crate::plan::volume_reuse_warnings;
 use crate::standbys::IMAGES_JOB;
 use crate::testing::{TestCluster, replicated_spec};
 use crate::volume_test_helpers::{constrained_to_node, spec_with_label, spec_with_volumes};
+use crate::volumes::disk_restore::record_recovery;
+use crate::{alerts, edit};
 use skep_model::node::Availability;
 use skep_model::service::ServiceSpec;
 use std::collections::BTreeSet;
@@ -115,4 +116,28 @@ fn failover_is_not_called_automatic_when_the_volume_is_gone_from_a_node_that_is_
     let explanation = world.diagnose_service(&id);
     assert!(explanation.contains("failover is manual, because the volumes' node is up"), "{explanation}");
     assert!(!explanation.contains("still reaches the machine"), "{explanation}");
+}
+
+#[test]
+fn a_node_that_may_follow_the_former_managers_fails_over_only_after_its_removal() {
+    let (mut world, id) = cluster_with_standby("auto");
+    world.advance_clock(10);
+    world.apply_writes(record_recovery(&world.store, world.now)).unwrap();
+    world.simulate_node_outage("n2");
+    assert!(matches!(world.automatic_failover(), AutomaticFailover::Refused(_)));
+    assert!(world.diagnose_service(&id).contains("skep node rm --force n2"));
+    world.apply_writes(edit::remove_node(&world.store, &"n2".into(), true).unwrap()).unwrap();
+    world.run_with_volumes_until_idle();
+    assert_eq!(world.automatic_failover(), AutomaticFailover::Allowed);
+}
+
+#[test]
+fn the_advice_for_a_copy_in_doubt_has_every_step() {
+    let (mut world, id) = cluster_with_standby("auto");
+    world.advance_clock(10);
+    world.apply_writes(record_recovery(&world.store, world.now)).unwrap();
+    let why = world.diagnose_service(&id);
+    assert!(why.contains("skep node rm") && why.contains("skep service stop db"), "{why}");
+    let copies = crate::volumes::list_volume_copies(&world.store);
+    assert!(copies.iter().any(|copy| copy.status.as_str() == "unknown" && copy.services.contains("db")), "{copies:?}");
 }

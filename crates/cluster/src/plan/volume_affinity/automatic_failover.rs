@@ -7,6 +7,7 @@ use crate::standbys::{
     standby_policy, standby_tasks,
 };
 use crate::store::Store;
+use crate::volumes::disk_restore::last_restore;
 use skep_model::Timestamp;
 use skep_model::node::NodeState;
 use skep_model::standby::{LeaseState, Standby};
@@ -32,6 +33,17 @@ pub(super) fn automatic_failover_obstacle(store: &Store, standby: &Standby, now:
     let lost = lost_time(store, standby, failover_copy(store, standby)?.1.taken_at, now);
     if standby.lease != LeaseState::Enforced {
         return Some("the node had no lease on the present terms, so its task may still run".into());
+    }
+    // Only this swarm's leader and witness can be fenced.
+    if last_restore(store).is_some_and(|restore| restore.unheard.contains(&standby.primary))
+        && let Some(node) = store.node(standby.primary.as_str())
+    {
+        return Some(format!(
+            "node {} has not reported since the swarm was recovered, and the former managers may still renew its \
+             lease; if it is off for good, run skep node rm --force {}",
+            node_display_name(node),
+            node.id
+        ));
     }
     if is_witness_away(store, standby) {
         let witness = store.node(standby.node.as_str()).map_or(standby.node.as_str(), |node| node_display_name(node));

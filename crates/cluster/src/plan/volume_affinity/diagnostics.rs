@@ -133,6 +133,15 @@ fn suggest_recovery_commands(store: &Store, service: &Service, record: &Volume) 
     };
     let from = cli_flag_selecting_volume(store, record);
     let mut lines = vec![first];
+    let service_name = &service.spec.name;
+    let is_user =
+        |task: &Arc<Task>| task.service_id == service.id && task.is_active() && task.status.state == TaskState::Running;
+    if explain_doubt(store, record).is_some() && store.tasks_of_node(record.node.as_str()).any(is_user) {
+        lines.push(format!(
+            "a task uses that copy: run skep service stop {service_name} before one of the next commands, and skep \
+             service start {service_name} after it"
+        ));
+    }
     let others = store.nodes().filter(|node| has_alternative_volume_copy(store, record, node));
     lines.extend(others.take(LISTED_MAX).map(|node| {
         let other = &node.description.hostname;
@@ -142,7 +151,6 @@ fn suggest_recovery_commands(store: &Store, service: &Service, record: &Volume) 
         format!("to go on with the copy on node {other} ({copy}): skep volume use{from} {name} {target}")
     }));
     let plan = parse_backup_plan(&service.spec.labels).ok().flatten();
-    let service_name = &service.spec.name;
     let restore = match plan.and_then(|plan| plan.repository) {
         Some(_) if service.spec.mode == (ServiceMode::Replicated { replicas: 1 }) => {
             format!("service restore --node NODE {service_name} latest")

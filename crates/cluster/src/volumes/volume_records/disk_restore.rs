@@ -156,7 +156,9 @@ pub(crate) fn explain_doubt(store: &Store, record: &Volume) -> Option<String> {
     let may_know = |id: &&NodeId| is_on_restored_disk || standby.is_some_and(|standby| may_keep(store, id, standby));
     if let Some(node) = restore.unheard.iter().filter(may_know).find_map(|id| store.node(id.as_str())) {
         let host = &node.description.hostname;
-        return Some(format!("node {host}, which may have a newer copy, has not reported since"));
+        return Some(format!(
+            "node {host}, which may have a newer copy, has not reported since: start it, or use skep node rm"
+        ));
     }
     if !is_on_restored_disk {
         return None;
