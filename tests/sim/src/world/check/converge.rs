@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 /// Returns the first convergence condition that is not met.
 pub fn unmet(world: &World) -> Option<String> {
-    let leader = world.raft.leader?;
+    let Some(leader) = world.raft.leader else { return Some("there is no leader".into()) };
     let store = &world.managers[leader].store;
     let lagging = world.managers.iter().position(|manager| manager.store.applied_index() != store.applied_index());
     if let Some(manager) = lagging {
