@@ -42,6 +42,8 @@ pub enum LeaseBug {
     ClocksDriftTooFar,
     /// Harms only the completion of a failover: see [`run_with_lost_primary`].
     CancelEndsLease,
+    /// Only freezes a healthy task: see [`run_with_one_grantor`].
+    OnlyLeadersRenew,
 }
 
 impl LeaseBug {
@@ -135,8 +137,8 @@ pub fn run(seed: u64, bug: Option<LeaseBug>) -> Result<bool, String> {
 ///
 /// # Errors
 /// The lease was not set up, or the task was frozen.
-pub fn run_with_one_grantor(seed: u64) -> Result<(), String> {
-    let mut world = World { has_faults: false, ..World::new(seed, None) };
+pub fn run_with_one_grantor(seed: u64, bug: Option<LeaseBug>) -> Result<(), String> {
+    let mut world = World { has_faults: false, ..World::new(seed, bug) };
     for step in 0..STEPS {
         world.step();
         if world.store.lease == LeaseState::Enforced {
@@ -356,6 +358,7 @@ impl World {
     fn decide_grant(&mut self, grantor: usize) -> bool {
         let clock = self.clock(grantor);
         match grantor.checked_sub(LEADERS) {
+            Some(_) if self.has(LeaseBug::OnlyLeadersRenew) => false,
             Some(witness) => self.witnesses[witness].as_mut().is_some_and(|lease| lease.try_grant(clock)),
             None if self.has(LeaseBug::LeaderReadsOldStore) => self.leaders[grantor].seen.may_renew_lease(),
             None => self.leaders[grantor].paused_until <= self.now && self.store.may_renew_lease(),

@@ -19,7 +19,8 @@ fn an_interrupted_failover_completes_once_the_faults_end() {
 
 #[test]
 fn one_grantor_keeps_the_task_running() {
-    (1..=20).try_for_each(run_with_one_grantor).unwrap();
+    (1..=20).try_for_each(|seed| run_with_one_grantor(seed, None)).unwrap();
+    assert!(run_with_one_grantor(1, Some(LeaseBug::OnlyLeadersRenew)).unwrap_err().contains("frozen"));
 }
 
 #[test]
