@@ -88,9 +88,16 @@ pub fn record_unknown_host(store: &Store, hostname: &str) -> Vec<Write> {
 pub fn record_first_report(store: &Store, id: &NodeId, report: &NodeImagesAndVolumes) -> Vec<Write> {
     let (Some(restore), Some(node)) = (last_restore(store), store.node(id.as_str())) else { return Vec::new() };
     let hostname = &node.description.hostname;
-    if !restore.unheard.contains(id) && !restore.unknown_hosts.contains(hostname) {
+    // The former managers, and workers that the backup does not know, come back as new nodes.
+    let has_just_joined =
+        node.meta.created_at >= restore.at && node.volumes.is_empty() && node.volume_space_bytes.is_none();
+    if !has_just_joined && !restore.unheard.contains(id) && !restore.unknown_hosts.contains(hostname) {
         return Vec::new();
     }
+    // A machine that has joined again also reports for the nodes that it was before.
+    let is_this_machine = |other: &NodeId| {
+        store.node(other.as_str()).is_some_and(|other| other.id == *id || is_earlier_node_of_machine(other, node))
+    };
     let mut found = Vec::new();
     for (name, copy) in report.copies.iter().filter(|(_, copy)| !copy.stale_since.is_set()) {
         let used_by = report.volume_users.get(name).cloned();
@@ -102,7 +109,7 @@ pub fn record_first_report(store: &Store, id: &NodeId, report: &NodeImagesAndVol
         let was_known =
             node.copies.get(name).is_some_and(|old| old.created == copy.created && !old.stale_since.is_set());
         let may_have_changed = !was_known || was_used;
-        let is_other_copy = |record: &Arc<Volume>| record.node != *id || record.copy != copy.created;
+        let is_other_copy = |record: &Arc<Volume>| !is_this_machine(&record.node) || record.copy != copy.created;
         if may_have_changed
             && store.volumes_by_name(name).next().is_some()
             && store.volumes_by_name(name).all(is_other_copy)
@@ -119,11 +126,19 @@ pub fn record_first_report(store: &Store, id: &NodeId, report: &NodeImagesAndVol
     }
     found.truncate(UNKNOWN_COPIES_PER_NODE_MAX);
     edit_restore(store, |restore| {
-        restore.unheard.remove(id);
+        restore.unheard.retain(|other| !is_this_machine(other));
         restore.unknown_hosts.remove(hostname);
-        restore.unknown_copies.retain(|known| known.node != *id || found.iter().all(|new| new.name != known.name));
+        restore
+            .unknown_copies
+            .retain(|known| !is_this_machine(&known.node) || found.iter().all(|new| new.name != known.name));
         restore.unknown_copies.extend(found);
     })
+}
+
+fn is_earlier_node_of_machine(earlier: &Node, node: &Node) -> bool {
+    earlier.meta.created_at < node.meta.created_at
+        && earlier.description.hostname == node.description.hostname
+        && earlier.status.address == node.status.address
 }
 
 fn edit_restore(store: &Store, change: impl FnOnce(&mut DiskRestore)) -> Vec<Write> {
@@ -206,7 +221,9 @@ pub(crate) fn possible_successors<'a>(store: &'a Store, record: &Volume) -> Vec<
                 !record.users.contains_key(service) || is_volume_used_by_slot(record, service, slot)
             }),
         };
-        if exists && !is_taken && may_be_newer {
+        // The record may have followed this very copy to its machine's new id.
+        let is_itself = copy.created == record.copy && node.description.hostname == record.hostname;
+        if exists && !is_taken && !is_itself && may_be_newer {
             found.push((node, copy));
         }
     }

@@ -152,6 +152,61 @@ fn a_backup_that_is_restored_where_the_standby_took_over_starts_no_old_copy() {
     }
 }
 
+/// Adds the node `id`, on the machine named `hostname`.
+fn join(world: &mut TestCluster, id: &str, hostname: &str) {
+    let node = Node { id: id.into(), ..Node::default() };
+    world.apply_writes(edit::add_joining_node(&world.store, node).unwrap()).unwrap();
+    let description = world.store.node("n1").unwrap().description.clone();
+    world.change_node_description(id, |own| {
+        *own = description;
+        own.hostname = hostname.into();
+    });
+}
+
+#[test]
+fn a_newer_copy_is_noticed_on_a_machine_that_joins_after_the_restore() {
+    let (mut world, id) = database_on("n2");
+    world.advance_clock(60);
+    world.apply_writes(record_recovery(&world.store, world.now)).unwrap();
+    join(&mut world, "n4", "former-manager");
+    report_new_copy(&mut world, "n4", "db.1");
+    fail_task(&mut world, &id);
+    assert!(world.waiting_reason(&id).contains("node former-manager has a copy that may be newer"));
+}
+
+#[test]
+fn a_machine_that_joins_again_reports_for_its_earlier_node() {
+    let (mut world, id) = database_on("n2");
+    let standby = add_standby(&mut world, &id);
+    world.advance_clock(60);
+    world.apply_writes(record_recovery(&world.store, world.now)).unwrap();
+    world.set_node_state(standby.node.as_str(), NodeState::Down);
+    fail_task(&mut world, &id);
+    join(&mut world, "n4", "another");
+    report(&mut world, "n4", |_| {});
+    assert!(world.waiting_reason(&id).contains("has not reported since"));
+    join(&mut world, "n5", standby.node.as_str());
+    report(&mut world, "n5", |_| {});
+    assert_eq!(world.run_and_get_slot_nodes(&id), ["n2"]);
+}
+
+#[test]
+fn a_copy_does_not_succeed_itself_when_its_machine_joins_again() {
+    let (mut world, id) = database_on("n2");
+    let copies = world.store.node("n2").unwrap().copies.clone();
+    world.advance_clock(60);
+    world.apply_writes(edit::remove_node(&world.store, &"n2".into(), true).unwrap()).unwrap();
+    world.apply_writes(record_recovery(&world.store, world.now)).unwrap();
+    for node in ["n4", "n5"] {
+        join(&mut world, node, "n2");
+        report(&mut world, node, |disk| disk.copies = copies.clone());
+        world.plan_until_idle();
+        world.advance_clock(60);
+        assert_eq!(world.run_and_get_slot_nodes(&id), [node]);
+        world.set_node_state(node, NodeState::Down);
+    }
+}
+
 #[test]
 fn a_restored_volume_does_not_replace_its_newer_standby() {
     let (mut world, id) = database_on("n1");
