@@ -302,3 +302,15 @@ fn a_standby_stays_usable_if_it_is_given_up_just_before_its_primary_is_marked_do
     world.run_with_volumes_until_idle();
     assert!(!world.store.standby(id.as_str()).unwrap().unwanted_since.is_set(), "it is the newest copy");
 }
+
+#[test]
+fn a_drain_moves_volumes_to_a_full_node_only_if_its_standby_is_complete() {
+    for (snapshot, target) in [(Some(StandbySnapshot::default()), "n1"), (None, "n3")] {
+        let (mut world, _) = cluster_with_standby("manual");
+        world.change_standby(|standby| standby.snapshot = snapshot.clone());
+        world.simulate_inventory_report("n1", |disk| disk.volume_space_bytes = Some(1));
+        world.set_availability("n2", Availability::Drain);
+        world.plan_until_idle();
+        assert_eq!(world.store.node("n2").unwrap().moves[0].to.as_str(), target);
+    }
+}

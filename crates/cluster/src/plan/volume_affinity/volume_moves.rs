@@ -274,7 +274,7 @@ impl<'a> MoveTargetRequirements<'a> {
                 record.last_user
             ));
         }
-        // A standby's promotion keeps a stale copy under another name, and needs no more space.
+        // A standby's promotion keeps a stale copy under another name.
         let has_standby = self.has_standby_on(store, to);
         let is_stale = |name: &&String| to.volumes.contains(*name) && is_volume_copy_stale(store, to, name);
         if let Some(name) = self.volumes.iter().find(is_stale).filter(|_| !has_standby) {
@@ -291,7 +291,9 @@ impl<'a> MoveTargetRequirements<'a> {
                 node_display_name(to)
             ));
         }
-        self.lack_of_space(store, to).filter(|_| !has_standby)
+        // A complete standby has taken its space already.
+        let standby = find_standby_on_node(store, &self.from.id, self.volumes, &to.id);
+        self.lack_of_space(store, to).filter(|_| standby.is_none_or(|standby| standby.snapshot.is_none()))
     }
 
     /// Returns the reason why `to` cannot keep a standby of the volumes. Its free capacity counts only if it does not
