@@ -7,6 +7,7 @@ use crate::plan::move_refusal;
 use crate::store::Store;
 use crate::store_command::{Object, ObjectKey, ObjectKind, Write};
 use crate::version_compatibility;
+use crate::volumes::disk_restore::reason_against_move;
 use crate::volumes::{
     VolumeAvailability, find_volume_move, find_volume_record_on_node, has_incoming_volume_move, has_volume_affinity,
     identify_copies, is_used_by_service_with_affinity, is_volume_copy_stale, node_has_current_copy, node_has_volume,
@@ -194,6 +195,9 @@ fn make_moved_volume_copies_current(
     let mut writes = Vec::new();
     let records = store.volumes_of_node(from.id.as_str()).filter(|record| node_has_current_copy(record, from));
     for record in records.filter(|record| moving.volumes.contains(&record.name)) {
+        if let Some(reason) = reason_against_move(store, record) {
+            return Err(reason);
+        }
         let mut moved = Volume::clone(record);
         set_moved_copy(&mut moved, target, now);
         moved.size_bytes = moved.size_bytes.or(record.size_bytes);

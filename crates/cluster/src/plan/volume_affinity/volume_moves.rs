@@ -7,6 +7,7 @@ use crate::plan::draft_plan::DraftPlan;
 use crate::plan::node_suitability::{NodeLoads, SchedulerFilters, format_failed_filter, node_display_name};
 use crate::standbys::find_standby_on_node;
 use crate::store::Store;
+use crate::volumes::disk_restore::reason_against_move;
 use crate::volumes::{
     find_volume_move, has_incoming_volume_move, has_volume_affinity, is_volume_copy_stale, node_has_current_copy,
     slots_mounting_volume, task_volumes_on_node, volumes_pinning_task_to_node, volumes_that_must_move_together,
@@ -248,6 +249,11 @@ impl<'a> MoveTargetRequirements<'a> {
         }
         if let Some(volume) = self.volumes.iter().find(|volume| !self.from.volumes.contains(*volume)) {
             return Some(format!("node {} has not created volume {volume} yet", node_display_name(self.from)));
+        }
+        let records = store.volumes_of_node(self.from.id.as_str());
+        let mut moved = records.filter(|record| self.volumes.contains(&record.name));
+        if let Some(reason) = moved.find_map(|record| reason_against_move(store, record)) {
+            return Some(reason);
         }
         for (task, _) in &self.users {
             if let Some(reason) = crate::bind_mounts::reason_against_volume_move(store, task, to) {

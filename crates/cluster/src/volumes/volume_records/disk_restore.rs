@@ -3,7 +3,9 @@
 //! Only the workers can tell that the store is old, and where the volumes went. So no task starts on an existing volume
 //! until they have reconnected, and afterwards none on a volume of which there may be a newer copy.
 
-use super::{find_volume_record_on_node, is_volume_used_by_slot, node_has_current_copy};
+use super::{
+    VolumeAvailability, find_volume_record_on_node, is_volume_used_by_slot, node_has_current_copy, volume_availability,
+};
 use crate::cluster_object::edit_cluster;
 use crate::store::Store;
 use crate::store_command::{Object, Write};
@@ -184,6 +186,16 @@ pub(crate) fn explain_doubt(store: &Store, record: &Volume) -> Option<String> {
     let standby = standby.filter(|standby| standby.snapshot.is_some() && !restore.managers.contains(&standby.node))?;
     let node = store.node(standby.node.as_str()).filter(|node| node.mirrors.contains(standby.id.as_str()))?;
     Some(format!("its standby on node {} is newer", node.description.hostname))
+}
+
+/// Refuses to move a copy that may be outdated. The moved copy would count as chosen, although no user has chosen it.
+pub(crate) fn reason_against_move(store: &Store, record: &Volume) -> Option<String> {
+    (volume_availability(store, record) == VolumeAvailability::Superseded).then(|| {
+        format!(
+            "volume {} may be stale after a restore of the swarm: first choose a copy with skep volume use",
+            record.name
+        )
+    })
 }
 
 /// Whether `node` is the standby's. The machine on which a backup is restored becomes the manager, under a new id.

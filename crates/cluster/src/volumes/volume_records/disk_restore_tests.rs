@@ -7,7 +7,7 @@ use crate::volumes::VolumeCopyStatus;
 use skep_model::id::ServiceId;
 use skep_model::standby::StandbySnapshot;
 use skep_model::task::TaskState;
-use skep_model::volume::VolumeCopy;
+use skep_model::volume::{VolumeCopy, VolumeMovePhase};
 use skep_model::volume_mirror::{MirrorContent, MirrorStatus};
 
 /// Runs `db` on `node` of three nodes, of which n1 is the manager.
@@ -257,4 +257,23 @@ fn an_empty_copy_is_followed_only_if_the_replica_has_used_it() {
             assert_eq!(world.run_and_get_slot_nodes(&id), ["n3"]);
         }
     }
+}
+
+#[test]
+fn a_move_does_not_end_the_doubt_about_a_copy() {
+    let (mut world, _) = database_on("n2");
+    world.advance_clock(60);
+    world.apply_writes(record_recovery(&world.store, world.now)).unwrap();
+    let start = |world: &mut TestCluster| {
+        edit::start_volume_move(&world.store, "data", &"n2".into(), &"n1".into(), &mut world.ids)
+    };
+    let (_, writes) = start(&mut world).unwrap();
+    world.apply_writes(writes).unwrap();
+    report_new_copy(&mut world, "n3", "db.1");
+    world.advance_volume_move("n2", VolumeMovePhase::Stopping);
+    world.run_with_volumes_until_idle();
+    world.create_volumes("n1", &["data"]);
+    world.advance_volume_move("n2", VolumeMovePhase::Removing);
+    assert_eq!(world.store.volumes_by_name("data").next().unwrap().node.as_str(), "n2");
+    assert!(start(&mut world).unwrap_err().message.contains("may be stale"));
 }
