@@ -43,8 +43,14 @@ fn find_proven_successor(store: &Store, record: &Volume) -> Option<Arc<Node>> {
     let old = store.node(record.node.as_str())?;
     let is_given_up = !node_has_current_copy(record, old)
         || old.copies.get(&record.name).is_some_and(|copy| copy.stale_since > record.chosen_at);
+    // A task of the restored store may have made the volume again, and written to it.
+    let has_other_data = old
+        .copies
+        .get(&record.name)
+        .is_some_and(|copy| old.id != node.id && copy.has_content && !copy.stale_since.is_set());
     let is_in_use = store.tasks_of_node(old.id.as_str()).any(|task| {
         !task.status.state.is_terminal() && SlotVolumeMounts::for_task(task).volume_names().contains(&record.name)
     });
-    (is_given_up && !is_in_use && is_volume_used_by_slot(record, service, slot)).then(|| Arc::clone(node))
+    (is_given_up && !has_other_data && !is_in_use && is_volume_used_by_slot(record, service, slot))
+        .then(|| Arc::clone(node))
 }

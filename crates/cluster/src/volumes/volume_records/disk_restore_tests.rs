@@ -277,3 +277,13 @@ fn a_move_does_not_end_the_doubt_about_a_copy() {
     assert_eq!(world.store.volumes_by_name("data").next().unwrap().node.as_str(), "n2");
     assert!(start(&mut world).unwrap_err().message.contains("may be stale"));
 }
+
+#[test]
+fn a_volume_is_not_followed_if_its_old_node_has_new_data_under_that_name() {
+    let (mut world, id) = database_on("n2");
+    restore(&mut world, &id);
+    report(&mut world, "n2", |disk| disk.copies.clear());
+    world.create_volumes("n2", &["data"]);
+    report_new_copy(&mut world, "n3", "db.1");
+    assert!(world.waiting_reason(&id).contains("volume data is gone"));
+}
