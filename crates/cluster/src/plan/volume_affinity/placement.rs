@@ -16,7 +16,7 @@ use skep_model::id::NodeId;
 use skep_model::node::{Availability, Node, NodeState};
 use skep_model::service::{Service, ServiceMode};
 use skep_model::task::Task;
-use skep_model::volume::Volume;
+use skep_model::volume::{Volume, VolumeState};
 use skep_model::volume_mounts::SlotVolumeMounts;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -101,8 +101,11 @@ pub(crate) fn has_conflicting_volume_on_node(store: &Store, node: &Node, name: &
                 VolumeAvailability::Missing | VolumeAvailability::Superseded
             )
     };
+    let is_marked_stale = node.copies.get(name).is_some_and(|copy| copy.stale_since.is_set());
     match find_volume_record_on_node(store, node, name) {
         Some(record) if is_lost(record) => true,
+        // The node has reported its stale copy only after the reservation, and would reject every task.
+        Some(record) if record.state == VolumeState::Reserved && is_marked_stale => true,
         // A global service gets a record for whichever copy its node has, even a stale one.
         Some(record) if node_has_current_copy(record, node) => {
             !record.is_binding

@@ -287,3 +287,19 @@ fn a_volume_is_not_followed_if_its_old_node_has_new_data_under_that_name() {
     report_new_copy(&mut world, "n3", "db.1");
     assert!(world.waiting_reason(&id).contains("volume data is gone"));
 }
+
+#[test]
+fn a_new_volume_goes_elsewhere_if_its_node_turns_out_to_have_a_stale_copy() {
+    let mut world = TestCluster::with_current_version_nodes(2);
+    let id = world.create_service(spec_with_volumes("db", 1, &["data"]));
+    world.plan_until_idle();
+    let first = world.service_tasks(&id)[0].clone();
+    let stale = VolumeCopy { created: world.now, stale_since: world.now, ..VolumeCopy::default() };
+    report(&mut world, first.node_id.as_str(), |disk| _ = disk.copies.insert("data".into(), stale));
+    world.report_task_state(&first, TaskState::Rejected);
+    for _ in 0..2 {
+        world.plan_until_idle();
+        world.advance_clock(60);
+    }
+    assert_ne!(world.run_and_get_slot_nodes(&id)[0], first.node_id.as_str());
+}
