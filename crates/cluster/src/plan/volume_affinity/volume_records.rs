@@ -7,6 +7,7 @@ use crate::plan::task_slots::{may_still_be_running, task_age_sort_key};
 use crate::store::Store;
 use crate::store_command::{ObjectKey, ObjectKind, Write};
 use crate::version_compatibility;
+use crate::volumes::disk_restore::is_from_before_restore;
 use crate::volumes::{
     VolumeAvailability, find_volume_record_on_node, has_volume_affinity, is_volume_copy_stale, is_volume_used_by_slot,
     node_has_current_copy, node_has_volume, set_current_copy, slots_mounting_volume, task_volumes_on_node,
@@ -326,7 +327,11 @@ pub(crate) fn relink_volumes_of_rejoined_nodes(draft: &mut DraftPlan<'_>, change
     }
     let store = &draft.store;
     let mut found = Vec::new();
-    for record in store.volumes().filter(|record| record.is_binding && record.state == VolumeState::Created) {
+    // A volume that a backup knows only as reserved may have been created since.
+    let may_exist = |record: &Volume| {
+        record.state == VolumeState::Created || (!record.node.is_empty() && is_from_before_restore(store, record))
+    };
+    for record in store.volumes().filter(|record| record.is_binding && may_exist(record)) {
         let old = store.node(record.node.as_str());
         if old.is_some_and(|old| old.status.state != NodeState::Down) {
             continue;
@@ -335,10 +340,11 @@ pub(crate) fn relink_volumes_of_rejoined_nodes(draft: &mut DraftPlan<'_>, change
             let has_same_name = node.description.hostname == record.hostname;
             let has_copy = match node.copies.get(&record.name) {
                 Some(copy) if record.copy.is_set() => copy.created == record.copy && (old.is_none() || has_same_name),
-                // The record is from a node before level 0.4.
+                // The record is a reservation, or from a node before level 0.4.
                 _ => has_same_name && node_has_volume(node, &record.name),
             };
             has_copy
+                && (record.state == VolumeState::Created || !is_volume_copy_stale(store, node, &record.name))
                 && node.status.state == NodeState::Ready
                 && find_volume_record_on_node(store, node, &record.name).is_none()
         };

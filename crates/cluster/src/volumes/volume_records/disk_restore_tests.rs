@@ -303,3 +303,19 @@ fn a_new_volume_goes_elsewhere_if_its_node_turns_out_to_have_a_stale_copy() {
     }
     assert_ne!(world.run_and_get_slot_nodes(&id)[0], first.node_id.as_str());
 }
+
+#[test]
+fn a_volume_that_the_backup_has_only_reserved_is_found_on_its_machine() {
+    let mut world = TestCluster::with_current_version_nodes(2);
+    let id = world.create_service(spec_with_volumes("db", 1, &["data"]));
+    world.plan_until_idle();
+    let reserved = world.store.volumes().next().unwrap().clone();
+    world.advance_clock(60);
+    world.apply_writes(record_recovery(&world.store, world.now)).unwrap();
+    world.remove_service(&id);
+    join(&mut world, "n3", &reserved.hostname);
+    report_new_copy(&mut world, "n3", "db.1");
+    world.set_node_state(reserved.node.as_str(), NodeState::Down);
+    world.plan_until_idle();
+    assert_eq!(world.store.volume(reserved.id.as_str()).unwrap().node.as_str(), "n3");
+}
