@@ -38,6 +38,8 @@ pub trait Agent {
     /// Returns the status reports that the managers have not stored yet.
     fn reports(&mut self) -> Vec<(String, TaskStatus)>;
     fn stored(&mut self, reports: &[(String, TaskState)]);
+    /// Reports all statuses again, as the agent does when the leader turns out to lack them.
+    fn resend_statuses(&mut self);
     /// Simulates a crash of the agent process; containers keep running. Unless `keep_records` is set, its stored state
     /// is lost.
     fn crash(&mut self, keep_records: bool);
@@ -162,6 +164,10 @@ impl Agent for SmallAgent {
                 local.stored = Some(*state);
             }
         }
+    }
+
+    fn resend_statuses(&mut self) {
+        self.tasks.values_mut().for_each(|local| local.stored = None);
     }
 
     fn crash(&mut self, keep_records: bool) {

@@ -9,10 +9,12 @@ pub mod leases;
 pub mod net;
 pub mod raft;
 pub mod sabotage;
+pub mod step;
 pub mod trace;
 pub mod workload;
 pub mod world;
 
 pub use sabotage::Sabotage;
+pub use step::Step;
 pub use workload::Workload;
-pub use world::{Outcome, StorageSteps, run, run_with};
+pub use world::{Outcome, run, run_with};

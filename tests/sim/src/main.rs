@@ -6,7 +6,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-const USAGE: &str = "usage: skep-sim [--seeds N] [--from N] [--seed N [--show] [--databases]] [--planted [--bug NAME]]";
+const USAGE: &str = "usage: skep-sim [--seeds N] [--from N] [--seed N [--show]] [--general | --databases | --recovery] \
+                     [--planted] [--bug NAME]";
 /// Every planted bug must show within so many seeds.
 const PLANTED_SEEDS: u64 = 50;
 
@@ -17,20 +18,22 @@ struct Options {
     seed: Option<u64>,
     show: bool,
     planted: bool,
-    /// The only planted bug to look for.
-    bug: Option<String>,
-    databases: bool,
+    /// The only planted bug to look for, or the one to plant in a single seed.
+    bug: Option<Sabotage>,
+    /// The only workload to run.
+    workload: Option<Workload>,
 }
 
 fn main() -> anyhow::Result<()> {
     let options = parse()?;
     if options.planted {
-        return planted(options.bug.as_deref());
+        return planted(options.bug);
     }
     if let Some(seed) = options.seed {
-        return one(if options.databases { Workload::Databases } else { Workload::General }, seed, options.show);
+        return one(options.workload.unwrap_or(Workload::General), seed, options.bug, options.show);
     }
-    many(options.from, options.seeds)
+    let workloads = options.workload.map_or_else(|| Workload::ALL.to_vec(), |only| vec![only]);
+    many(&workloads, options.from, options.seeds)
 }
 
 fn parse() -> anyhow::Result<Options> {
@@ -46,18 +49,26 @@ fn parse() -> anyhow::Result<Options> {
             "--from" => options.from = number()?,
             "--seed" => options.seed = Some(number()?),
             "--show" => options.show = true,
-            "--databases" => options.databases = true,
+            "--general" => options.workload = Some(Workload::General),
+            "--databases" => options.workload = Some(Workload::Databases),
+            "--recovery" => options.workload = Some(Workload::Recovery),
             "--planted" => options.planted = true,
-            "--bug" => options.bug = words.next(),
+            "--bug" => options.bug = Some(find_bug(&words.next().unwrap_or_default())?),
             _ => bail!("unknown word {word}\n{USAGE}"),
         }
     }
     Ok(options)
 }
 
+fn find_bug(name: &str) -> anyhow::Result<Sabotage> {
+    let found = Sabotage::ALL.into_iter().find(|bug| name == format!("{bug:?}"));
+    found.with_context(|| format!("no planted bug has that name; there are: {:?}", Sabotage::ALL))
+}
+
 #[allow(clippy::print_stdout, reason = "this is a program for people")]
-fn one(workload: Workload, seed: u64, show: bool) -> anyhow::Result<()> {
-    let outcome = run_with(workload, seed, None, show);
+fn one(workload: Workload, seed: u64, bug: Option<Sabotage>, show: bool) -> anyhow::Result<()> {
+    let outcome = run_with(workload, seed, bug, show);
+    println!("seed {seed}: managers and nodes {:?}, reached {:?}", outcome.layout, outcome.steps);
     match outcome.failure {
         None => println!("seed {seed}: passed, {} events, trace {:016x}", outcome.events, outcome.hash),
         Some(failure) => bail!("seed {seed}: {failure}"),
@@ -66,7 +77,7 @@ fn one(workload: Workload, seed: u64, show: bool) -> anyhow::Result<()> {
 }
 
 #[allow(clippy::print_stdout, reason = "this is a program for people")]
-fn many(from: u64, seeds: u64) -> anyhow::Result<()> {
+fn many(workloads: &[Workload], from: u64, seeds: u64) -> anyhow::Result<()> {
     let started = Instant::now();
     let next = AtomicU64::new(from);
     let events = AtomicU64::new(0);
@@ -80,7 +91,8 @@ fn many(from: u64, seeds: u64) -> anyhow::Result<()> {
                     if seed >= from + seeds {
                         return;
                     }
-                    for (workload, flag) in [(Workload::General, ""), (Workload::Databases, " --databases")] {
+                    for &workload in workloads {
+                        let flag = workload.flag();
                         let outcome = run_with(workload, seed, None, false);
                         events.fetch_add(outcome.events, Ordering::Relaxed);
                         if let Some(failure) = outcome.failure {
@@ -94,7 +106,7 @@ fn many(from: u64, seeds: u64) -> anyhow::Result<()> {
     let mut failures = failures.into_inner().expect("all threads have ended");
     failures.sort();
     for (seed, flag, failure) in &failures {
-        println!("seed {seed}: {failure}\n  repeat with: skep-sim --seed {seed}{flag} --show");
+        println!("seed {seed}: {failure}\n  repeat with: skep-sim --seed {seed} {flag} --show");
     }
     let count = failures.len();
     let took = started.elapsed().as_secs_f64();
@@ -106,14 +118,12 @@ fn many(from: u64, seeds: u64) -> anyhow::Result<()> {
 }
 
 #[allow(clippy::print_stdout, reason = "this is a program for people")]
-fn planted(only: Option<&str>) -> anyhow::Result<()> {
+fn planted(only: Option<Sabotage>) -> anyhow::Result<()> {
     let mut missed = Vec::new();
-    let mut bugs = Sabotage::ALL.to_vec();
-    bugs.retain(|bug| only.is_none_or(|name| name == format!("{bug:?}")));
-    anyhow::ensure!(!bugs.is_empty(), "no planted bug has that name; there are: {:?}", Sabotage::ALL);
-    for sabotage in bugs {
-        let found = (1..=PLANTED_SEEDS).find_map(|seed| Some((seed, run(seed, Some(sabotage), false).failure?)));
-        match found {
+    for sabotage in only.map_or_else(|| Sabotage::ALL.to_vec(), |bug| vec![bug]) {
+        let mut failures =
+            (1..=PLANTED_SEEDS).filter_map(|seed| Some((seed, run(seed, Some(sabotage), false).failure?)));
+        match failures.find(|(_, failure)| sabotage.is_shown_by(failure)) {
             Some((seed, failure)) => println!("{sabotage:?}: found by seed {seed}: {failure}"),
             None => missed.push(sabotage),
         }

@@ -94,6 +94,11 @@ impl Net {
         arrived.into_values().filter(|envelope| !self.blocked.contains(&(envelope.from, envelope.to))).collect()
     }
 
+    /// Drops the messages that are on their way from or to a host.
+    pub fn close_connections(&mut self, host: Host) {
+        self.queue.retain(|_, envelope| envelope.from != host && envelope.to != host);
+    }
+
     pub fn block(&mut self, from: Host, to: Host) {
         self.blocked.insert((from, to));
     }

@@ -144,6 +144,15 @@ impl Raft {
         }
     }
 
+    /// Goes on from a restored store, at an index above all earlier ones. The log so far no longer leads to the store.
+    pub fn restart_from(&mut self, mut store: Store) {
+        store.advance_applied_index(self.log.len() as u64);
+        self.truth = store;
+        self.tail.clear();
+        self.leader = None;
+        self.quorum_lost_at_ms = None;
+    }
+
     /// Gives up the leader as if it had crashed.
     pub fn shake(&mut self, now_ms: u64) -> Vec<Committed> {
         if self.leader.is_some() { self.depose(now_ms) } else { Vec::new() }

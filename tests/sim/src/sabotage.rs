@@ -77,10 +77,24 @@ pub enum Sabotage {
     StayStranded,
     /// A mirror is deleted as soon as the store does not assign it to its node.
     DeleteUnmentioned,
+    /// A restored swarm deletes the mirrors that its store does not assign to their nodes.
+    DeleteAfterRestore,
+    /// A restored swarm does not look for copies that are newer than its store.
+    TrustTheBackup,
+    /// The volumes of a machine that joins again are not recognised.
+    NeverRelink,
+    /// A restored swarm goes on with its backups.
+    NoBackupPause,
+    /// A rollback also undoes the backup settings.
+    RollBackEverything,
+    /// A deploy drops the mark of an unfinished restore.
+    DropRestoreMark,
+    /// The writes of a limited identity are not checked.
+    SkipAuthorization,
 }
 
 impl Sabotage {
-    pub const ALL: [Self; 32] = [
+    pub const ALL: [Self; 39] = [
         Self::FillTwice,
         Self::AnyNode,
         Self::ShareAddress,
@@ -113,6 +127,13 @@ impl Sabotage {
         Self::StopWhenDown,
         Self::StayStranded,
         Self::DeleteUnmentioned,
+        Self::DeleteAfterRestore,
+        Self::TrustTheBackup,
+        Self::NeverRelink,
+        Self::NoBackupPause,
+        Self::RollBackEverything,
+        Self::DropRestoreMark,
+        Self::SkipAuthorization,
     ];
 
     /// Returns the workload in which the bug shows.
@@ -125,7 +146,31 @@ impl Sabotage {
             | Self::NoLastPass
             | Self::IgnoreSpace
             | Self::DeleteUnmentioned => Workload::Databases,
+            Self::DeleteAfterRestore
+            | Self::TrustTheBackup
+            | Self::NeverRelink
+            | Self::NoBackupPause
+            | Self::RollBackEverything
+            | Self::DropRestoreMark
+            | Self::SkipAuthorization => Workload::Recovery,
             _ => Workload::General,
+        }
+    }
+
+    /// Whether a failure comes from the check that this bug is to prove, and not from a side effect.
+    pub fn is_shown_by(self, failure: &str) -> bool {
+        match self {
+            Self::ForgetFailures | Self::NeverPause => {
+                failure.starts_with("updates end as prescribed:") || failure.ends_with("is still being updated")
+            }
+            Self::StopWhenDown => failure.starts_with("healthy tasks run on:"),
+            Self::DeleteUnmentioned | Self::DeleteAfterRestore => failure.starts_with("volumes: the last copy"),
+            Self::StayStranded | Self::NeverRelink => failure.starts_with("no rest"),
+            Self::NoBackupPause | Self::RollBackEverything | Self::DropRestoreMark => {
+                failure.starts_with("data stays protected:")
+            }
+            Self::SkipAuthorization => failure.starts_with("limited access:"),
+            _ => self.workload() == Workload::General || failure.starts_with("volumes:"),
         }
     }
 
@@ -181,6 +226,7 @@ impl Sabotage {
                 }
             }),
             Self::StayStranded => writes.into_iter().filter(|write| !keeps_stranded_task(write, store)).collect(),
+            Self::NeverRelink => never_relink(writes, store),
             Self::RepeatTime => repeat_time(writes, store),
             Self::ForgetFailures => beside_others(writes, remove_restarted_failures(store)),
             Self::NeverPause => never_pause(writes),
@@ -200,6 +246,12 @@ impl Sabotage {
             | Self::TrustTheName
             | Self::NoLastPass
             | Self::DeleteUnmentioned
+            | Self::DeleteAfterRestore
+            | Self::TrustTheBackup
+            | Self::NoBackupPause
+            | Self::RollBackEverything
+            | Self::DropRestoreMark
+            | Self::SkipAuthorization
             | Self::UpdateAll
             | Self::ForgetWake
             | Self::AnswerEarly
@@ -231,6 +283,16 @@ fn each_new_move(mut writes: Vec<Write>, store: &Store, change: impl Fn(&mut Vol
         }
     }
     writes
+}
+
+fn never_relink(writes: Vec<Write>, store: &Store) -> Vec<Write> {
+    let relinks = |write: &Write| {
+        let Write::Put { object: Object::Volume(record), .. } = write else { return false };
+        let before = store.volume(record.id.as_str());
+        before.is_some_and(|before| before.copy.is_set() && before.copy == record.copy && before.node != record.node)
+    };
+    // The rest of such a plan builds on the new link.
+    if writes.iter().any(relinks) { Vec::new() } else { writes }
 }
 
 fn repeat_time(mut writes: Vec<Write>, store: &Store) -> Vec<Write> {

@@ -6,4 +6,19 @@ pub enum Workload {
     General,
     /// Databases on volumes.
     Databases,
+    /// Databases with backups and a limited identity, in a swarm that machines leave and that is restored.
+    Recovery,
+}
+
+impl Workload {
+    pub const ALL: [Self; 3] = [Self::General, Self::Databases, Self::Recovery];
+
+    /// Returns the option of `skep-sim` that selects the workload.
+    pub fn flag(self) -> &'static str {
+        match self {
+            Self::General => "--general",
+            Self::Databases => "--databases",
+            Self::Recovery => "--recovery",
+        }
+    }
 }

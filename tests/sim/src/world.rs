@@ -4,6 +4,7 @@
 pub mod check;
 pub mod faults;
 pub mod load;
+mod membership;
 pub mod sim_manager;
 pub mod storage;
 mod update_state;
@@ -14,6 +15,7 @@ use crate::kernel::Kernel;
 use crate::net::{Body, Host, Net};
 use crate::raft::Raft;
 use crate::sabotage::Sabotage;
+use crate::step::Step;
 use crate::trace::Trace;
 use crate::workload::Workload;
 use check::Check;
@@ -27,11 +29,13 @@ use skep_model::Timestamp;
 use skep_model::cluster::Cluster;
 use skep_model::feature_level::FeatureLevel;
 use skep_model::id::NodeId;
-use skep_model::node::{Node, NodeDescription, Platform, Role};
-use std::collections::BTreeMap;
+use skep_model::node::{NodeDescription, Platform, Role};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Arguments;
 use storage::Storage;
+use storage::deploys::Deploys;
 use storage::operator::Operator;
+use storage::recovery::Recovery;
 
 pub const TICK_MS: u64 = 250;
 /// Number of ticks during which faults and user requests are generated.
@@ -46,6 +50,8 @@ const REPORT_MS: u64 = 1_000;
 const RESPONSE_TIMEOUT_MS: u64 = 4_000;
 /// The task history limits, which consecutive seeds use in turn.
 const HISTORY_LIMITS: [i64; 3] = [0, 1, 5];
+/// The numbers of managers and of all nodes, which consecutive seeds of the recovery workload use in turn.
+const LAYOUTS: [(usize, usize); 5] = [(1, 1), (1, 2), (1, 3), (3, 3), (3, 5)];
 /// 2027-01-15, in nanoseconds.
 const EPOCH: i64 = 1_800_000_000_000_000_000;
 
@@ -58,7 +64,7 @@ pub struct SimNode {
     pub conditions: Conditions,
     /// Whether the agent process is running.
     pub up: bool,
-    /// Whether the node was permanently removed from the swarm.
+    /// Whether the machine has left the swarm, or was lost with its manager.
     pub removed: bool,
     target: usize,
     in_session: bool,
@@ -67,24 +73,19 @@ pub struct SimNode {
     report_at_ms: u64,
 }
 
-/// How often a run has reached the steps that its checks are about. A workload that stops reaching one proves nothing.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct StorageSteps {
-    pub standby_rounds: u64,
-    pub disposed_mirrors: u64,
-    pub promotions: u64,
-}
-
 /// The result of a run.
 pub struct Outcome {
     pub failure: Option<String>,
     pub events: u64,
     pub hash: u64,
-    pub storage_steps: StorageSteps,
+    /// The numbers of managers and of all nodes at the start.
+    pub layout: (usize, usize),
+    pub steps: BTreeSet<Step>,
 }
 
 pub struct World {
     pub seed: u64,
+    workload: Workload,
     pub now_ms: u64,
     pub managers: Vec<SimManager>,
     pub raft: Raft,
@@ -94,6 +95,9 @@ pub struct World {
     pub load: Option<Load>,
     pub storage: Option<Storage>,
     operator: Option<Operator>,
+    recovery: Option<Recovery>,
+    deploys: Option<Deploys>,
+    steps: BTreeSet<Step>,
     pub ids: Dice,
     pub dice: Dice,
     pub sabotage: Option<Sabotage>,
@@ -111,20 +115,25 @@ pub fn run(seed: u64, sabotage: Option<Sabotage>, show: bool) -> Outcome {
 
 pub fn run_with(workload: Workload, seed: u64, sabotage: Option<Sabotage>, show: bool) -> Outcome {
     let mut world = World::new(workload, seed, sabotage, show);
+    let layout = (world.managers.len(), world.nodes.len());
     world.run();
-    let storage_steps = world.storage.as_ref().map(|storage| storage.steps).unwrap_or_default();
-    Outcome { failure: world.failure, events: world.trace.events, hash: world.trace.hash(), storage_steps }
+    Outcome { failure: world.failure, events: world.trace.events, hash: world.trace.hash(), layout, steps: world.steps }
 }
 
 impl World {
     fn new(workload: Workload, seed: u64, sabotage: Option<Sabotage>, show: bool) -> Self {
         let mut dice = Dice::new(seed, "world");
-        let managers = [1, 3, 3, 3, 5][dice.below(5)];
-        let nodes = managers.min(3) + dice.below(4);
+        let (managers, nodes) = if workload == Workload::Recovery {
+            LAYOUTS[seed as usize % LAYOUTS.len()]
+        } else {
+            let managers = [1, 3, 3, 3, 5][dice.below(5)];
+            (managers, managers.min(3) + dice.below(4))
+        };
         let mut world = Self {
             seed,
+            workload,
             now_ms: 0,
-            managers: (0..managers).map(|_| SimManager::default()).collect(),
+            managers: (0..managers).map(SimManager::on_node).collect(),
             raft: Raft::new(seed),
             nodes: Vec::new(),
             net: Net::new(seed),
@@ -132,6 +141,9 @@ impl World {
             load: None,
             storage: None,
             operator: None,
+            recovery: (workload == Workload::Recovery).then(|| Recovery::new(seed)),
+            deploys: (workload == Workload::Recovery).then(|| Deploys::new(seed)),
+            steps: BTreeSet::new(),
             ids: Dice::new(seed, "ids"),
             dice,
             sabotage,
@@ -144,14 +156,9 @@ impl World {
         world.faults = Some(Faults::new(seed, &mut world.net, &mut world.managers, &mut world.nodes));
         match workload {
             Workload::General => world.load = Some(Load::new(seed)),
-            Workload::Databases => {
+            Workload::Databases | Workload::Recovery => {
                 world.storage = Some(Storage::new(seed, nodes));
-                world.operator = Some(Operator::new(seed));
-                // Only nodes of a known version move volumes.
-                world
-                    .nodes
-                    .iter_mut()
-                    .for_each(|node| node.description.engine_version = format!("{}.0", FeatureLevel::OWN));
+                world.operator = Some(Operator::new(seed, workload, sabotage));
             }
         }
         world
@@ -167,12 +174,13 @@ impl World {
         self.managers[0].lead(0);
         let mut cluster = Cluster::default();
         cluster.spec.task_history_retention_limit = HISTORY_LIMITS[self.seed as usize % HISTORY_LIMITS.len()];
-        let facts = edit::SwarmInitParams { cluster, node: stored_node(&self.nodes[0], true) };
+        let facts = edit::SwarmInitParams { cluster, node: self.new_stored_node(0, Role::Manager) };
         let now = self.clock(0);
         let first = edit::bootstrap_swarm(facts, now, &mut self.ids);
         self.append("bootstrap", first, now);
         for number in 1..nodes {
-            let node = stored_node(&self.nodes[number], number < self.managers.len());
+            let role = if number < self.managers.len() { Role::Manager } else { Role::Worker };
+            let node = self.new_stored_node(number, role);
             let writes = edit::add_joining_node(&self.raft.truth, node).expect("ids are fresh");
             self.append(&format!("join-{number}"), writes, now);
         }
@@ -182,7 +190,7 @@ impl World {
         let mut agent = SmallAgent::new(self.seed, number);
         agent.takes_stale_sets = self.sabotage == Some(Sabotage::StaleSets);
         agent.reports_once = self.sabotage == Some(Sabotage::ReportOnce);
-        let description = NodeDescription {
+        let mut description = NodeDescription {
             hostname: format!("host{number}"),
             platform: Platform { architecture: "x86_64".into(), os: "linux".into(), unknown: Default::default() },
             nano_cpus: 4_000_000_000,
@@ -191,6 +199,10 @@ impl World {
             named_resources: BTreeMap::from([("card".to_owned(), ["red".to_owned(), "blue".to_owned()].into())]),
             ..NodeDescription::default()
         };
+        if self.workload != Workload::General {
+            // Only nodes of a known version move volumes.
+            description.engine_version = format!("{}.0", FeatureLevel::OWN);
+        }
         SimNode {
             id: NodeId(self.ids.next_object_id()),
             description,
@@ -207,7 +219,7 @@ impl World {
         }
     }
 
-    /// Commits a setup command directly, before any faults.
+    /// Commits a command directly, while a swarm is being set up or restored.
     fn append(&mut self, id: &str, writes: Vec<Write>, at: Timestamp) {
         let command = Command { id: id.into(), at, writes, independent: false, unknown: Default::default() };
         self.raft.log.push(std::sync::Arc::new(command.clone()));
@@ -322,6 +334,14 @@ impl World {
             self.load = Some(load);
         }
         if let Some((mut storage, mut operator)) = self.storage.take().zip(self.operator.take()) {
+            if let Some(mut recovery) = self.recovery.take() {
+                recovery.tick(self, &mut storage);
+                self.recovery = Some(recovery);
+            }
+            if let Some(mut deploys) = self.deploys.take() {
+                deploys.tick(self);
+                self.deploys = Some(deploys);
+            }
             operator.tick(self, &mut storage);
             storage.tick(self);
             self.storage = Some(storage);
@@ -365,6 +385,11 @@ impl World {
             // A refused command is as much part of the log as any other.
             let _outcome = own.apply(own.applied_index() + 1, &command);
         }
+    }
+
+    /// Returns the leader, once it knows that it leads.
+    fn acting_leader(&self) -> Option<usize> {
+        self.raft.leader.filter(|leader| self.managers[*leader].leading)
     }
 
     pub fn managers_connected(&self, a: usize, b: usize) -> bool {
@@ -454,6 +479,9 @@ impl World {
     }
 
     pub fn check_plan(&mut self, snapshot: &Store, writes: &[Write], now: Timestamp) {
+        if let Some(storage) = &mut self.storage {
+            storage.excuse_blind_assignments(snapshot, writes);
+        }
         let mut checks = std::mem::take(&mut self.checks);
         let results: Vec<_> =
             checks.iter_mut().map(|check| (check.name(), check.planned(snapshot, writes, now))).collect();
@@ -468,11 +496,4 @@ impl World {
             }
         }
     }
-}
-
-fn stored_node(node: &SimNode, manager: bool) -> Node {
-    let role = if manager { Role::Manager } else { Role::Worker };
-    let mut stored = Node { id: node.id.clone(), role, ..Node::default() };
-    stored.spec.role = role;
-    stored
 }

@@ -1,6 +1,7 @@
 //! The simulation as a test: old failures, fresh seeds, planted bugs, determinism.
 
-use skep_sim::{Sabotage, Workload, run, run_with};
+use skep_sim::{Outcome, Sabotage, Step, Workload, run, run_with};
+use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -26,13 +27,23 @@ fn on_all_cores<T: Sync>(jobs: &[T], job: impl Fn(&T) -> Option<String> + Sync) 
     failures.into_inner().expect("all threads have ended")
 }
 
-fn failure(seed: &u64) -> Option<String> {
-    let failure = run(*seed, None, false).failure?;
-    Some(format!("seed {seed}: {failure}; repeat with: cargo run --release -p skep-sim -- --seed {seed} --show"))
+/// Runs seeds that must all pass.
+fn run_seeds(workload: Workload, seeds: impl IntoIterator<Item = u64>) -> Vec<Outcome> {
+    let outcomes = Mutex::new(Vec::new());
+    let failures = on_all_cores(&Vec::from_iter(seeds), |seed| {
+        let outcome = run_with(workload, *seed, None, false);
+        let failure = outcome.failure.clone();
+        outcomes.lock().expect("no run panics while holding it").push(outcome);
+        let command = format!("cargo run --release -p skep-sim -- --seed {seed} {} --show", workload.flag());
+        Some(format!("seed {seed}: {}; repeat with: {command}", failure?))
+    });
+    assert_eq!(failures, Vec::<String>::new());
+    outcomes.into_inner().expect("all threads have ended")
 }
 
-fn database_failure(seed: &u64) -> Option<String> {
-    Some(format!("seed {seed} with --databases: {}", run_with(Workload::Databases, *seed, None, false).failure?))
+fn assert_reached(outcomes: &[Outcome], steps: &[Step]) {
+    let missed: Vec<_> = steps.iter().filter(|step| outcomes.iter().all(|run| !run.steps.contains(step))).collect();
+    assert!(missed.is_empty(), "no seed reaches {missed:?}");
 }
 
 #[test]
@@ -40,45 +51,35 @@ fn old_failures_stay_fixed() {
     let lines = include_str!("../regressions.txt").lines().filter(|line| !line.starts_with('#'));
     let seeds: Vec<u64> = lines.filter_map(|line| line.split_whitespace().next()?.parse().ok()).collect();
     assert!(!seeds.is_empty());
-    assert_eq!(on_all_cores(&seeds, failure), Vec::<String>::new());
-    assert_eq!(on_all_cores(&seeds, database_failure), Vec::<String>::new());
+    for workload in Workload::ALL {
+        run_seeds(workload, seeds.clone());
+    }
 }
 
 #[test]
 fn fresh_seeds_pass() {
-    let seeds: Vec<u64> = (1000..1000 + FRESH_SEEDS).collect();
-    assert_eq!(on_all_cores(&seeds, failure), Vec::<String>::new());
+    run_seeds(Workload::General, 1000..1000 + FRESH_SEEDS);
 }
 
 #[test]
 fn databases_lose_no_row() {
-    let seeds: Vec<u64> = (1..=2 * FRESH_SEEDS).collect();
-    let steps = Mutex::new(Vec::new());
-    let failures = on_all_cores(&seeds, |seed| {
-        let outcome = run_with(Workload::Databases, *seed, None, false);
-        steps.lock().unwrap().push(outcome.storage_steps);
-        Some(format!("seed {seed} with --databases: {}", outcome.failure?))
-    });
-    assert_eq!(failures, Vec::<String>::new());
-    let steps = steps.into_inner().unwrap();
-    assert!(steps.iter().any(|run| run.standby_rounds > 0), "no seed updates a standby");
-    assert!(steps.iter().any(|run| run.disposed_mirrors > 0), "no seed disposes of a mirror");
-    assert!(steps.iter().any(|run| run.promotions > 0), "no seed fails over");
+    let outcomes = run_seeds(Workload::Databases, 1..=8);
+    assert_reached(&outcomes, &[Step::StandbyRound]);
+}
+
+#[test]
+fn databases_survive_restores_in_every_layout() {
+    let outcomes = run_seeds(Workload::Recovery, 1..=FRESH_SEEDS);
+    assert_reached(&outcomes, &Step::ALL);
+    let restored = outcomes.iter().filter(|run| run.steps.contains(&Step::Restore));
+    let layouts: BTreeSet<_> = restored.map(|run| run.layout).collect();
+    assert_eq!(layouts, [(1, 1), (1, 2), (1, 3), (3, 3), (3, 5)].into());
 }
 
 #[test]
 fn planted_bugs_are_found() {
     let missed = on_all_cores(&Sabotage::ALL, |sabotage| {
-        // The bugs with volumes and updates must be found by their own checker, not by a side effect.
-        let is_shown = |failure: String| match sabotage {
-            Sabotage::ForgetFailures | Sabotage::NeverPause => {
-                failure.starts_with("updates end as prescribed:") || failure.ends_with("is still being updated")
-            }
-            Sabotage::StopWhenDown => failure.starts_with("healthy tasks run on:"),
-            Sabotage::DeleteUnmentioned => failure.starts_with("volumes: the last copy"),
-            Sabotage::StayStranded => failure.starts_with("no rest"),
-            _ => sabotage.workload() == Workload::General || failure.starts_with("volumes:"),
-        };
+        let is_shown = |failure: String| sabotage.is_shown_by(&failure);
         let found = (1..=SEEDS).any(|seed| run(seed, Some(*sabotage), false).failure.is_some_and(is_shown));
         (!found).then(|| format!("{sabotage:?} is not found within {SEEDS} seeds"))
     });
@@ -87,9 +88,9 @@ fn planted_bugs_are_found() {
 
 #[test]
 fn a_seed_decides_everything() {
-    for seed in [3, 7] {
-        let first = run(seed, None, false);
-        let second = run(seed, None, false);
+    for (workload, seed) in [(Workload::General, 3), (Workload::Recovery, 7)] {
+        let first = run_with(workload, seed, None, false);
+        let second = run_with(workload, seed, None, false);
         assert_eq!((first.hash, first.events), (second.hash, second.events), "seed {seed}");
     }
 }

@@ -33,7 +33,7 @@ enum Kind {
     LostMachine,
 }
 
-/// Faults of a whole machine. Manager `n` runs on node `n`.
+/// Faults of a whole machine.
 const OF_MACHINES: [Kind; 2] = [Kind::StoppedDaemon, Kind::LostMachine];
 
 const ALL: [Kind; 19] = [
@@ -153,9 +153,9 @@ impl Faults {
             Kind::StoppedDaemon | Kind::LostMachine => {
                 let until = world.now_ms + self.dice.between(15_000, 60_000);
                 self.stop_node(world, node, true, kind == Kind::LostMachine, until);
-                if node < world.managers.len() {
-                    world.managers[node].crash();
-                    self.cures.push((until, Cure::StartManager(node)));
+                if let Some(manager) = world.manager_on(node) {
+                    world.managers[manager].crash();
+                    self.cures.push((until, Cure::StartManager(manager)));
                 }
             }
             Kind::NodeCut | Kind::NodeCutOneWay => {
@@ -225,7 +225,9 @@ fn cut(world: &mut World, host: Host, out: bool, back: bool) {
 
 fn apply(world: &mut World, cure: Cure) {
     match cure {
-        Cure::StartManager(manager) if !world.managers[manager].up => world.managers[manager].start(),
+        Cure::StartManager(manager) if world.managers.get(manager).is_some_and(|manager| !manager.up) => {
+            world.managers[manager].start()
+        }
         Cure::StartManager(_) => {}
         Cure::StartNode(node) => world.nodes[node].up = true,
         Cure::Unblock(host) => world.net.unblock(host),

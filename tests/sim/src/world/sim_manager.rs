@@ -4,10 +4,11 @@ use crate::net::{Body, Host};
 use crate::raft::{Committed, Origin};
 use crate::sabotage::Sabotage;
 use crate::world::World;
+use crate::world::membership::address_of;
 use skep_cluster::node_assignments::{Assignments, derive_assignments};
 use skep_cluster::store::Store;
 use skep_cluster::store_command::{ObjectKey, WRITES_PER_COMMAND_MAX};
-use skep_cluster::{Command, Write, edit, plan};
+use skep_cluster::{Command, Write, access, edit, plan};
 use skep_model::Timestamp;
 use skep_model::node::NodeState;
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,6 +34,8 @@ pub struct Session {
 
 #[derive(Default)]
 pub struct SimManager {
+    /// The number of the node on whose machine it runs, if there is such a node.
+    pub node: usize,
     pub up: bool,
     pub store: Store,
     snapshot: Vec<u8>,
@@ -53,10 +56,22 @@ pub struct SimManager {
 }
 
 impl SimManager {
+    pub fn on_node(node: usize) -> Self {
+        Self { node, ..Self::default() }
+    }
+
+    /// Starts anew on the machine of `node`, with a restored store.
+    pub fn restart_from(&mut self, node: usize, store: &Store) {
+        self.crash();
+        self.node = node;
+        self.snapshot = store.to_bytes();
+        self.start();
+    }
+
     /// Everything in memory is lost; the log and the last snapshot are not.
     pub fn crash(&mut self) {
         let snapshot = std::mem::take(&mut self.snapshot);
-        *self = Self { snapshot, skew_ms: self.skew_ms, commands: self.commands, ..Self::default() };
+        *self = Self { node: self.node, snapshot, skew_ms: self.skew_ms, commands: self.commands, ..Self::default() };
     }
 
     pub fn start(&mut self) {
@@ -202,6 +217,22 @@ impl World {
         );
     }
 
+    /// Proposes the result of an edit, or notes why the request of `who` is refused. Returns whether it has proposed.
+    pub fn propose_edit(&mut self, manager: usize, who: &str, edit: skep_model::Result<Vec<Write>>) -> bool {
+        match edit {
+            Ok(writes) if writes.is_empty() => false,
+            Ok(mut writes) => {
+                access::record_owners(&self.managers[manager].store, &mut writes);
+                self.propose(manager, writes, false, Origin::Fact);
+                true
+            }
+            Err(error) => {
+                self.note(format_args!("{who}: {error}"));
+                false
+            }
+        }
+    }
+
     /// A message from a node.
     pub fn manager_receives(&mut self, manager: usize, node: usize, body: Body) {
         if !self.managers[manager].up {
@@ -232,7 +263,7 @@ impl World {
     fn register(&mut self, manager: usize, node: usize) {
         let sim_node = &self.nodes[node];
         let store = &self.managers[manager].store;
-        let address = format!("192.0.2.{}", node + 1);
+        let address = address_of(node);
         let description = sim_node.description.clone();
         let Ok(writes) = edit::mark_node_ready(store, &sim_node.id, description, &address, &address) else { return };
         if !writes.is_empty() {
@@ -263,9 +294,11 @@ impl World {
             let state = self.managers[manager].store.node(id).map(|node| node.status.state);
             !self.managers[manager].sessions.contains_key(node) && state.is_some_and(|state| state != NodeState::Down)
         };
-        for node in (0..self.nodes.len()).filter(away).collect::<Vec<_>>() {
+        let silent = (0..self.nodes.len()).filter(away).map(|node| &self.nodes[node].id);
+        let not_down = self.managers[manager].store.nodes().filter(|node| node.status.state != NodeState::Down);
+        let former = not_down.map(|node| &node.id).filter(|id| self.number_of(id).is_none());
+        for id in &silent.chain(former).cloned().collect::<Vec<_>>() {
             let store = &self.managers[manager].store;
-            let id = &self.nodes[node].id;
             if let Ok(writes) = edit::set_node_state(store, id, NodeState::Down, "heartbeat failure") {
                 self.propose(manager, writes, false, Origin::Fact);
             }
@@ -447,6 +480,14 @@ fn shown(write: &Write, dropped: &[ObjectKey]) -> String {
                 record.name, record.state, record.copy.0, record.users
             )
         }
+        Write::Put { object: Object::Standby(standby), .. } => format!(
+            "= standby {} of {:.6} on {:.6}, complete {}, failover {:?}",
+            standby.id,
+            standby.primary.as_str(),
+            standby.node.as_str(),
+            standby.snapshot.is_some(),
+            standby.failover
+        ),
         Write::Put { object, .. } => format!("= {:?}", object.key()),
     };
     text + fate

@@ -14,6 +14,11 @@ impl Check for Forward {
         "tasks only move forward"
     }
 
+    fn restored(&mut self, store: &Store) -> Verdict {
+        self.before = store.clone();
+        Ok(())
+    }
+
     fn tick(&mut self, world: &World) -> Verdict {
         let now = &world.raft.truth;
         if now.applied_index() == self.before.applied_index() {

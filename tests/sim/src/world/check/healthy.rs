@@ -1,6 +1,7 @@
 //! A running task is told to stop only if a user has asked for that, or another task has replaced it.
 
 use super::{Check, Verdict};
+use skep_cluster::node_status::NODE_LEFT_MESSAGE;
 use skep_cluster::store::Store;
 use skep_cluster::store_command::{Object, Write};
 use skep_model::Timestamp;
@@ -44,6 +45,14 @@ fn is_requested(store: &Store, task: &Task) -> bool {
         return true;
     };
     let Some(node) = store.node(task.node_id.as_str()) else { return true };
+    // `swarm leave` has removed the machine's tasks.
+    let has_joined_again =
+        |other: &Node| other.id != node.id && other.description.hostname == node.description.hostname;
+    if node.status.state == NodeState::Down
+        && (node.status.message == NODE_LEFT_MESSAGE || store.nodes().any(|other| has_joined_again(other)))
+    {
+        return true;
+    }
     let is_earlier_run = task.job_iteration != service.job_status.as_ref().map(|status| status.iteration);
     // An update or a drain does not take effect while the node is down, since no new task can follow there.
     let is_reachable = node.status.state != NodeState::Down;

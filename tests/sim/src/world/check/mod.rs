@@ -14,6 +14,7 @@ mod held;
 mod jobs;
 mod pace;
 mod placement;
+mod protection;
 mod release;
 mod relief;
 mod secrets;
@@ -42,6 +43,11 @@ pub trait Check {
         Ok(())
     }
 
+    /// Called when `swarm restore` has replaced the store by an older one.
+    fn restored(&mut self, _store: &Store) -> Verdict {
+        Ok(())
+    }
+
     /// Called once the swarm has converged.
     fn finish(&mut self, _world: &World) -> Verdict {
         Ok(())
@@ -52,6 +58,7 @@ pub fn all() -> Vec<Box<dyn Check>> {
     vec![
         Box::new(volumes::Volumes),
         Box::new(healthy::Healthy),
+        Box::new(protection::Protection::default()),
         Box::new(acceptable::Acceptable),
         Box::new(forward::Forward::default()),
         Box::new(slots::Slots::default()),

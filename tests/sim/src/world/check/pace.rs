@@ -3,8 +3,9 @@
 use super::{Check, Verdict};
 use skep_cluster::store::Store;
 use skep_cluster::store_command::{Object, Write};
+use skep_cluster::volumes::are_volumes_leaving_node;
 use skep_model::Timestamp;
-use skep_model::node::{Availability, NodeState};
+use skep_model::node::{Availability, Node, NodeState};
 use skep_model::service::{Service, ServiceMode, UpdateState};
 use skep_model::task::{Task, TaskState};
 use std::collections::{BTreeMap, BTreeSet};
@@ -95,8 +96,7 @@ fn begins_update(snapshot: &Store, task: &Task) -> bool {
         || !service.spec.task.placement.constraints.is_empty();
     let stays = |old: &&Arc<Task>| {
         let node = snapshot.node(old.node_id.as_str());
-        let kept =
-            node.is_some_and(|n| n.status.state != NodeState::Down && n.spec.availability == Availability::Active);
+        let kept = node.is_some_and(|node| can_stay_on(node, old));
         slot(old) == slot(task)
             && old.is_active()
             && old.status.err.is_empty()
@@ -134,8 +134,7 @@ fn taken_by_update(snapshot: &Store, task: &Task) -> bool {
     let told = task.desired_state == TaskState::Shutdown
         && before.is_some_and(|before| before.is_active() && before.status.state == TaskState::Running);
     let node = snapshot.node(task.node_id.as_str());
-    let kept =
-        node.is_some_and(|node| node.status.state != NodeState::Down && node.spec.availability == Availability::Active);
+    let kept = node.is_some_and(|node| can_stay_on(node, task));
     let global = matches!(service.spec.mode, ServiceMode::Global);
     let moved = task.spec.placement != service.spec.task.placement || !task.spec.placement.constraints.is_empty();
     let beside = snapshot.tasks_of_service(service.id.as_str()).any(|other| {
@@ -143,6 +142,12 @@ fn taken_by_update(snapshot: &Store, task: &Task) -> bool {
         same && other.id != task.id && other.is_active()
     });
     told && kept && !beside && !(global && moved) && *task.spec != service.spec.task && task.status.err.is_empty()
+}
+
+fn can_stay_on(node: &Node, task: &Task) -> bool {
+    node.status.state != NodeState::Down
+        && node.spec.availability == Availability::Active
+        && !are_volumes_leaving_node(task, node)
 }
 
 fn parallelism(service: &Service) -> u64 {

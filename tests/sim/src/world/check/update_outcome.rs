@@ -24,6 +24,11 @@ impl Check for UpdateOutcome {
         "updates end as prescribed"
     }
 
+    fn restored(&mut self, _store: &Store) -> Verdict {
+        self.removed.clear();
+        Ok(())
+    }
+
     fn planned(&mut self, snapshot: &Store, writes: &[Write], now: Timestamp) -> Verdict {
         let mut after = None;
         for write in writes {

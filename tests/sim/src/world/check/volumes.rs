@@ -4,6 +4,7 @@
 use super::{Check, Verdict};
 use crate::world::World;
 use crate::world::storage::VOLUME_BYTES;
+use skep_cluster::standbys::find_standby_on_node;
 use skep_cluster::store::Store;
 use skep_cluster::store_command::{Object, Write};
 use skep_model::Timestamp;
@@ -55,7 +56,10 @@ fn check_move(store: &Store, from: &Node, moving: &VolumeMove) -> Verdict {
         return Err(format!("a move takes only {:?} of a database's volumes", moving.volumes));
     }
     let space = store.node(moving.to.as_str()).and_then(|to| to.volume_space_bytes);
-    if space.is_some_and(|space| space < VOLUME_BYTES) && !from.copies.is_empty() {
+    // A complete standby becomes the volumes, and needs no more room.
+    let standby = find_standby_on_node(store, &from.id, &moving.volumes, &moving.to);
+    let needs_room = standby.is_none_or(|standby| standby.snapshot.is_none());
+    if needs_room && space.is_some_and(|space| space < VOLUME_BYTES) && !from.copies.is_empty() {
         return Err(format!("a move goes to node {}, which has no room", moving.to));
     }
     Ok(())

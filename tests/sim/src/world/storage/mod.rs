@@ -2,23 +2,30 @@
 //! that report, move and mark volumes. A world has either this with its [`operator`], or the general load.
 //!
 //! The simulated agent does not wait for stopping tasks as the real one does, so the planner alone must keep writers
-//! apart.
+//! apart. The exception is a task that a restored store does not know.
 
+pub mod deploys;
+mod lost_volumes;
+mod missed_rows;
 pub mod operator;
+pub mod recovery;
 mod standbys;
 
 use crate::dice::Dice;
 use crate::net::Host;
 use crate::raft::Origin;
 use crate::sabotage::Sabotage;
-use crate::world::{StorageSteps, World};
+use crate::step::Step;
+use crate::workload::Workload;
+use crate::world::World;
 use skep_cluster::standbys::find_copy_kept_by_move;
 use skep_cluster::store::Store;
 use skep_cluster::{edit, volumes};
 use skep_model::Timestamp;
+use skep_model::id::NodeId;
 use skep_model::node::Node;
 use skep_model::node_images_and_volumes::NodeImagesAndVolumes;
-use skep_model::task::Task;
+use skep_model::task::{Task, TaskState};
 use skep_model::volume::{VolumeCopy, VolumeMove, VolumeMovePhase};
 use skep_model::volume_mounts::SlotVolumeMounts;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,6 +47,8 @@ pub struct Copy {
     stale_since: Timestamp,
     /// Id of the move that brought it.
     moved_by: String,
+    /// The replica that has mounted it last.
+    used_by: String,
     /// The creation time of the empty volume from which its rows descend.
     origin: Timestamp,
 }
@@ -68,7 +77,11 @@ pub struct Storage {
     pub loss: Option<String>,
     /// A node that has no room for a volume that is moved.
     pub full_node: Option<usize>,
-    pub steps: StorageSteps,
+    /// Volumes whose last rows are in another copy than the one that the restored store names.
+    missed_by_backup: BTreeSet<String>,
+    /// A service was removed or the swarm restored, and no database was created since. A volume that is removed
+    /// meanwhile is given up.
+    may_lack_service: bool,
     counter: u64,
     dice: Dice,
 }
@@ -85,7 +98,8 @@ impl Storage {
             given_up: BTreeSet::new(),
             loss: None,
             full_node: dice.chance(400).then(|| dice.below(nodes)),
-            steps: StorageSteps::default(),
+            missed_by_backup: BTreeSet::new(),
+            may_lack_service: true,
             counter: 0,
             dice,
         }
@@ -103,7 +117,7 @@ impl Storage {
             self.run_containers(world, node);
             self.check_copies(world, node);
         }
-        let Some(leader) = world.raft.leader.filter(|leader| world.managers[*leader].leading) else { return };
+        let Some(leader) = world.acting_leader() else { return };
         let store = world.managers[leader].store.clone();
         for node in 0..world.nodes.len() {
             if is_reachable(world, leader, node) && (world.healed || self.dice.chance(REPORT_PER_MILLE)) {
@@ -119,9 +133,9 @@ impl Storage {
         }
         self.run_standby_jobs(world, leader, &store);
         for mark in volumes::pending_volume_stale_flag_updates(&store) {
-            let node = number_of(world, mark.node.as_str());
+            let Some(node) = reach(world, leader, &mark.node) else { continue };
             let copy = self.disks[node].get_mut(&mark.volume).filter(|copy| copy.created == mark.created);
-            if let Some(copy) = copy.filter(|_| is_reachable(world, leader, node)) {
+            if let Some(copy) = copy {
                 copy.stale_since = mark.stale_since;
             }
         }
@@ -136,7 +150,9 @@ impl Storage {
                 continue;
             }
             for name in SlotVolumeMounts::for_task(task).volume_names() {
-                let last_row = self.ensure(node, &name).last_row;
+                let copy = self.ensure(node, &name);
+                copy.used_by = task.slot_name();
+                let last_row = copy.last_row;
                 if container.running {
                     self.write_row(world, task, (node, &name), last_row);
                 }
@@ -146,6 +162,15 @@ impl Storage {
 
     fn write_row(&mut self, world: &World, task: &Task, (node, name): (usize, &str), last_row: u64) {
         let acknowledged = self.acknowledged.get(name).copied().unwrap_or(0);
+        // A task that was given up before it ever ran gets no requests, even if its node still starts it.
+        let is_withdrawn = |task: &Arc<Task>| task.desired_state >= TaskState::Shutdown;
+        let store = &world.raft.truth;
+        if last_row == 0
+            && store.task(task.id.as_str()).is_none_or(is_withdrawn)
+            && store.volumes_by_name(name).all(|record| record.node != task.node_id)
+        {
+            return;
+        }
         if last_row != acknowledged {
             // A replaced task gets no more requests, even if it has not been told to stop yet.
             if !world.raft.truth.task(task.id.as_str()).is_some_and(|task| task.is_active()) {
@@ -175,7 +200,9 @@ impl Storage {
                 let is_other = chosen.is_set() && copy.is_none_or(|copy| copy.created != *chosen);
                 if is_other || copy.is_some_and(|copy| copy.stale_since.is_set()) {
                     refused.insert(task.id.0.clone());
-                } else if !chosen.is_set() && !stored.is_some_and(|stored| stored.volumes.contains(name)) {
+                } else if (!chosen.is_set() && !stored.is_some_and(|stored| stored.volumes.contains(name)))
+                    || has_forgotten_writer(world, node, name)
+                {
                     delayed.insert(task.id.0.clone());
                 }
             }
@@ -186,6 +213,12 @@ impl Storage {
     }
 
     fn report(&self, world: &mut World, leader: usize, store: &Store, node: usize) {
+        // A node's first session begins only when its description is stored.
+        let is_described =
+            store.node(world.nodes[node].id.as_str()).is_some_and(|node| !node.description.hostname.is_empty());
+        if world.workload == Workload::Recovery && !is_described {
+            return;
+        }
         let describe = |(name, copy): (&String, &Copy)| {
             let copy = VolumeCopy {
                 created: copy.created,
@@ -200,11 +233,14 @@ impl Storage {
         let report = NodeImagesAndVolumes {
             volumes: self.disks[node].keys().cloned().collect(),
             copies: self.disks[node].iter().filter(|_| has_details).map(describe).collect(),
+            volume_users: self.disks[node].iter().map(|(name, copy)| (name.clone(), copy.used_by.clone())).collect(),
             mirrors: self.mirrors[node].keys().cloned().collect(),
             volume_space_bytes: Some(if self.full_node == Some(node) { VOLUME_BYTES / 2 } else { 100 * VOLUME_BYTES }),
             ..NodeImagesAndVolumes::default()
         };
-        let writes = edit::record_node_volumes(store, &world.nodes[node].id, &report).unwrap_or_default();
+        let id = &world.nodes[node].id;
+        let mut writes = edit::record_node_volumes(store, id, &report).unwrap_or_default();
+        writes.extend(volumes::disk_restore::record_first_report(store, id, &report));
         if !writes.is_empty() {
             world.propose(leader, writes, false, Origin::Fact);
         }
@@ -212,23 +248,23 @@ impl Storage {
 
     /// Does the leader's work for the present phase of a move.
     fn advance(&mut self, world: &mut World, leader: usize, store: &Store, from: &Arc<Node>, moving: &VolumeMove) {
-        let source = number_of(world, from.id.as_str());
-        let target = number_of(world, moving.to.as_str());
-        let are_reachable = is_reachable(world, leader, source) && is_reachable(world, leader, target);
-        let fails = !are_reachable || (!world.healed && self.dice.chance(MOVE_FAILS_PER_MILLE));
-        let next = match moving.phase {
-            VolumeMovePhase::Copying | VolumeMovePhase::Stopping if fails => VolumeMovePhase::Failed,
-            VolumeMovePhase::Copying => {
+        let ends = reach(world, leader, &from.id).zip(reach(world, leader, &moving.to));
+        let working_ends = ends.filter(|_| world.healed || !self.dice.chance(MOVE_FAILS_PER_MILLE));
+        let next = match (moving.phase, working_ends) {
+            (VolumeMovePhase::Copying | VolumeMovePhase::Stopping, None) => VolumeMovePhase::Failed,
+            (VolumeMovePhase::Copying, Some((source, target))) => {
                 if world.sabotage == Some(Sabotage::NoLastPass) {
                     self.copy(moving, from, source, target);
                 }
                 VolumeMovePhase::Stopping
             }
-            VolumeMovePhase::Stopping => {
+            (VolumeMovePhase::Stopping, Some((source, target))) => {
                 let is_running = |task: &Arc<Task>| {
                     !task.status.state.is_terminal() && volumes::are_volumes_leaving_node(task, from)
                 };
-                if store.tasks_of_node(from.id.as_str()).any(is_running) {
+                if store.tasks_of_node(from.id.as_str()).any(is_running)
+                    || moving.volumes.iter().any(|name| has_forgotten_writer(world, source, name))
+                {
                     return;
                 }
                 if world.sabotage != Some(Sabotage::NoLastPass) && !self.copy(moving, from, source, target) {
@@ -239,12 +275,13 @@ impl Storage {
                     return;
                 }
             }
-            VolumeMovePhase::Failed => return self.remove_leftovers(world, leader, store, from, moving),
-            VolumeMovePhase::Removing => {
+            (VolumeMovePhase::Failed, _) => return self.remove_leftovers(world, leader, store, from, moving),
+            (VolumeMovePhase::Removing, _) => {
                 self.remove_leftovers(world, leader, store, from, moving);
+                let Some((source, _)) = ends else { return };
                 // A copy that is still there has no confirmed successor, and stays.
                 let stays = |name: &String| self.disks[source].contains_key(name) && !is_mounted(world, source, name);
-                if are_reachable && moving.volumes.iter().any(stays) {
+                if moving.volumes.iter().any(stays) {
                     let ended = edit::advance_volume_move(store, &from.id, moving, (None, ""), world.clock(leader));
                     ended.into_iter().for_each(|writes| world.propose(leader, writes, false, Origin::Fact));
                 }
@@ -282,14 +319,13 @@ impl Storage {
     /// Removes the copies that a move which has ended no longer needs, as far as the other node confirms its own.
     fn remove_leftovers(&mut self, world: &World, leader: usize, store: &Store, from: &Node, moving: &VolumeMove) {
         let has_failed = moving.phase == VolumeMovePhase::Failed;
-        let node = number_of(world, if has_failed { moving.to.as_str() } else { from.id.as_str() });
+        let Some(node) = reach(world, leader, if has_failed { &moving.to } else { &from.id }) else { return };
         for name in moving.volumes.iter().filter(|name| !is_mounted(world, node, name)) {
             let kept = find_copy_kept_by_move(store, &from.id, moving, name);
             let is_confirmed = kept.is_some_and(|kept| self.confirm(world, leader, &kept) == Some(true));
             let is_leftover = self.disks[node].get(name).is_some_and(|copy| !has_failed || copy.moved_by == moving.id);
             if is_confirmed
                 && is_leftover
-                && is_reachable(world, leader, node)
                 && let Some(deleted) = self.disks[node].remove(name)
             {
                 self.require_other_copy(world, name, &deleted);
@@ -312,14 +348,25 @@ impl Storage {
     }
 }
 
-fn number_of(world: &World, id: &str) -> usize {
-    world.nodes.iter().position(|node| node.id.as_str() == id).expect("no node leaves this world")
+/// Returns the number of the node `id`, if the leader can reach it.
+fn reach(world: &World, leader: usize, id: &NodeId) -> Option<usize> {
+    world.number_of(id).filter(|node| is_reachable(world, leader, *node))
 }
 
 fn is_reachable(world: &World, leader: usize, node: usize) -> bool {
     world.nodes[node].up
         && world.managers[leader].sessions.contains_key(&node)
         && world.net.connected(Host::Manager(leader), Host::Node(node))
+}
+
+/// Whether a task that the restored store does not know still has the volume.
+fn has_forgotten_writer(world: &World, node: usize, name: &str) -> bool {
+    let is_forgotten_writer = |task: &Task| {
+        world.raft.truth.task(task.id.as_str()).is_none()
+            && SlotVolumeMounts::for_task(task).volume_names().contains(name)
+    };
+    world.steps.contains(&Step::Restore)
+        && world.nodes[node].agent.containers().iter().any(|container| is_forgotten_writer(&container.task))
 }
 
 fn is_mounted(world: &World, node: usize, name: &str) -> bool {

@@ -1,11 +1,12 @@
 //! The operator of the databases: updates, renames, scales, constrains, drains and moves, makes mistakes with volumes,
 //! and gives up data only when a service waits for it.
 
-use super::{Storage, is_mounted, number_of};
+use super::{Storage, deploys, is_mounted, lost_volumes};
 use crate::dice::Dice;
-use crate::raft::Origin;
 use crate::sabotage::Sabotage;
-use crate::world::World;
+use crate::step::Step;
+use crate::workload::Workload;
+use crate::world::{TICK_MS, World};
 use skep_cluster::standbys::is_primary_lost;
 use skep_cluster::store::Store;
 use skep_cluster::store_command::{ObjectKey, ObjectKind};
@@ -22,13 +23,13 @@ use std::time::Duration;
 const REQUEST_PER_MILLE: u32 = 70;
 /// A standby needs a database that is left alone for a while.
 const CALM_REQUEST_PER_MILLE: u32 = 25;
+/// A backup of the swarm needs a database from the start.
+const FIRST_DATABASE_AT_MS: u64 = TICK_MS;
 /// The kinds of services, with their volumes. At most one service of a kind exists, under changing names.
 const KINDS: [(&str, &[&str]); 2] = [("db", &["data", "wal"]), ("parts", &["part-{{.Task.Slot}}"])];
 
 pub struct Operator {
     dice: Dice,
-    /// A service was removed, and no other was created since. A volume that is removed meanwhile is given up.
-    may_lack_service: bool,
     /// A volume was removed by mistake. Its service stays, so that the swarm must remember it.
     has_destroyed: bool,
     /// Whether the services get standbys.
@@ -36,17 +37,24 @@ pub struct Operator {
 }
 
 impl Operator {
-    pub fn new(seed: u64) -> Self {
-        let has_standbys = Dice::new(seed, "standbys").chance(500);
-        Self { dice: Dice::new(seed, "operator"), may_lack_service: true, has_destroyed: false, has_standbys }
+    pub fn new(seed: u64, workload: Workload, sabotage: Option<Sabotage>) -> Self {
+        let mut dice = Dice::new(seed, "standbys");
+        let has_standbys = match (workload, sabotage) {
+            (Workload::Recovery, _) => dice.chance(750),
+            // Each planted bug needs either standbys or a busy operator.
+            (_, Some(sabotage)) => sabotage == Sabotage::DeleteUnmentioned,
+            (_, None) => dice.chance(500),
+        };
+        Self { dice: Dice::new(seed, "operator"), has_destroyed: false, has_standbys }
     }
 
     pub fn tick(&mut self, world: &mut World, storage: &mut Storage) {
-        let Some(leader) = world.raft.leader.filter(|leader| world.managers[*leader].leading) else { return };
+        let Some(leader) = world.acting_leader() else { return };
         let store = world.managers[leader].store.clone();
-        if let Some(sabotage) = world.sabotage {
-            // Each planted bug needs either standbys or a busy operator.
-            self.has_standbys = sabotage == Sabotage::DeleteUnmentioned;
+        if world.workload == Workload::Recovery && world.now_ms == FIRST_DATABASE_AT_MS {
+            let writes = self.create(world, storage, leader, &store, 0);
+            world.propose_edit(leader, "operator: refused", writes);
+            return;
         }
         let is_calm = self.has_standbys && !world.healed;
         let lost = store.standbys().find(|standby| is_calm && is_primary_lost(&store, standby));
@@ -59,10 +67,8 @@ impl Operator {
             false if is_alarmed => lost.and_then(|standby| self.act_on_standby(world, leader, &store, standby)),
             false => self.act(world, storage, leader, &store),
         };
-        match writes {
-            Some(Ok(writes)) if !writes.is_empty() => world.propose(leader, writes, false, Origin::Fact),
-            Some(Err(error)) => world.note(format_args!("operator: refused: {error}")),
-            Some(Ok(_)) | None => {}
+        if let Some(writes) = writes {
+            world.propose_edit(leader, "operator: refused", writes);
         }
     }
 
@@ -74,7 +80,9 @@ impl Operator {
         store: &Store,
     ) -> Option<Result<Vec<Write>>> {
         let kind = self.dice.below(3) / 2;
-        let Some(service) = service_of(store, kind) else { return Some(self.create(world, leader, store, kind)) };
+        let Some(service) = service_of(store, kind) else {
+            return Some(self.create(world, storage, leader, store, kind));
+        };
         let now = world.clock(leader);
         let node = self.dice.below(world.nodes.len());
         let mut spec = service.spec.clone();
@@ -86,7 +94,7 @@ impl Operator {
                 spec.update = Some(self.update_config());
             }
             3 | 4 if !self.has_destroyed => {
-                self.may_lack_service = true;
+                storage.may_lack_service = true;
                 return Some(edit::remove_service(store, &service.id, now));
             }
             5 => spec.mode = ServiceMode::Replicated { replicas: self.dice.between(0, 1 + 2 * kind as u64) },
@@ -125,7 +133,7 @@ impl Operator {
 
     fn act_on_standby(
         &mut self,
-        world: &World,
+        world: &mut World,
         leader: usize,
         store: &Store,
         standby: &Standby,
@@ -133,11 +141,12 @@ impl Operator {
         Some(match self.dice.below(4) {
             0 => {
                 let node = store.node(standby.node.as_str())?;
+                world.steps.insert(Step::DrainOfStandby);
                 let spec = NodeSpec { availability: Availability::Drain, ..node.spec.clone() };
                 edit::update_node(store, &node.id, node.meta.version, spec)
             }
             // A swarm that is restored from an older backup does not know the standby.
-            1 => {
+            1 if world.workload == Workload::Databases => {
                 let key = ObjectKey::new(ObjectKind::Standby, standby.id.as_str());
                 Ok(vec![Write::Remove { key, expected: standby.meta.version }])
             }
@@ -150,7 +159,14 @@ impl Operator {
         UpdateConfig { order, failure_action: FailureAction::Continue, ..UpdateConfig::default() }
     }
 
-    fn create(&mut self, world: &mut World, leader: usize, store: &Store, kind: usize) -> Result<Vec<Write>> {
+    fn create(
+        &mut self,
+        world: &mut World,
+        storage: &mut Storage,
+        leader: usize,
+        store: &Store,
+        kind: usize,
+    ) -> Result<Vec<Write>> {
         let (prefix, volumes) = KINDS[kind];
         let mut spec = ServiceSpec { name: format!("{prefix}{}", self.dice.below(3)), ..ServiceSpec::default() };
         spec.task.container.image = "good".into();
@@ -166,6 +182,9 @@ impl Operator {
         if world.sabotage == Some(Sabotage::OverlapWriters) {
             spec.labels.insert("skep.volumes".into(), "shared".into());
         }
+        if world.workload == Workload::Recovery && kind == 0 {
+            deploys::add_to_granted_stack(&mut spec);
+        }
         if self.has_standbys {
             spec.labels.insert("skep.standby".into(), "1".into());
         }
@@ -175,7 +194,7 @@ impl Operator {
         if !writes.iter().any(|write| matches!(write, Write::Put { object: Object::Cluster(_), .. })) {
             writes.extend(store.cluster().map(|cluster| Write::put(Object::Cluster(Arc::clone(cluster)))));
         }
-        self.may_lack_service &= kind != 0;
+        storage.may_lack_service &= kind != 0;
         Ok(writes)
     }
 
@@ -188,8 +207,8 @@ impl Operator {
         store: &Store,
     ) -> Option<Result<Vec<Write>>> {
         let record = store.volumes_by_name("data").find(|record| !record.node.is_empty())?;
-        let node = number_of(world, record.node.as_str());
-        if self.may_lack_service || is_mounted(world, node, "data") {
+        let node = world.number_of(&record.node)?;
+        if storage.may_lack_service || is_mounted(world, node, "data") {
             return None;
         }
         self.has_destroyed = true;
@@ -244,9 +263,17 @@ fn repair(world: &mut World, storage: &mut Storage, leader: usize, store: &Store
         spec.task.placement.constraints.clear();
         return Some(edit::update_service(store, &service.id, service.meta.version, spec, false, now));
     }
+    if let Some(recovery) = &world.recovery {
+        if !recovery.has_settled(world) {
+            return None;
+        }
+        if let Some(writes) = lost_volumes::recover(world, storage, leader, store) {
+            return Some(writes);
+        }
+    }
     let copies = volumes::list_volume_copies(store);
     for stale in copies.iter().filter(|copy| copy.status == VolumeCopyStatus::Stale) {
-        let node = number_of(world, stale.node_id.as_str());
+        let Some(node) = world.number_of(&stale.node_id) else { continue };
         storage.remove_unused(world, leader, node, &|name, _| name == stale.name);
     }
     let is_split =

@@ -1,9 +1,9 @@
 //! Standbys of the databases: the mirrors on the nodes' disks, and the leader's jobs that update, promote and dispose of
 //! them. Failovers are manual here; [`crate::leases`] simulates the automatic ones.
 
-use super::{Copy, Storage, is_reachable, number_of};
-use crate::raft::Origin;
+use super::{Copy, Storage, reach};
 use crate::sabotage::Sabotage;
+use crate::step::Step;
 use crate::world::World;
 use skep_cluster::standbys::{self, MirrorFate};
 use skep_cluster::store::Store;
@@ -27,6 +27,14 @@ pub(super) struct Mirror {
 }
 
 impl Mirror {
+    /// Whether it has all volumes of `standby`, and has not been used up.
+    pub(super) fn can_replace(&self, standby: &Standby) -> bool {
+        let has = |(name, created): (&String, &Timestamp)| {
+            self.volumes.get(name).is_some_and(|copy| copy.created == *created)
+        };
+        self.promoted.is_none() && standby.volumes.iter().all(has)
+    }
+
     fn status(&self, id: &str) -> MirrorStatus {
         let content = MirrorContent {
             volumes: self.volumes.iter().map(|(name, copy)| (name.clone(), copy.created)).collect(),
@@ -49,13 +57,15 @@ impl Storage {
                 Some(FailoverStep::Cancel) => Some(edit::update_standby(store, standby, &Standby::cancel_failover)),
                 Some(FailoverStep::Execute) => self.fail_over(world, leader, store, standby),
                 None if standbys::should_replicate(store, standby) => self.replicate(world, leader, store, standby),
+                None if world.steps.contains(&Step::Restore) => self.read_snapshot_time(world, leader, store, standby),
                 None => None,
             };
             propose(world, leader, writes);
         }
         for (node, id) in standbys::unused_mirrors(store) {
-            let node = number_of(world, node.as_str());
-            if is_reachable(world, leader, node) && self.dice.chance(JOB_PER_MILLE) {
+            if let Some(node) = reach(world, leader, &node)
+                && self.dice.chance(JOB_PER_MILLE)
+            {
                 let writes = self.dispose(world, leader, store, (node, &id));
                 propose(world, leader, writes);
             }
@@ -64,51 +74,63 @@ impl Storage {
 
     fn replicate(
         &mut self,
-        world: &World,
+        world: &mut World,
         leader: usize,
         store: &Store,
         standby: &Standby,
     ) -> Option<Result<Vec<Write>>> {
-        let source = number_of(world, standby.primary.as_str());
-        let target = number_of(world, standby.node.as_str());
-        if !is_reachable(world, leader, source) || !is_reachable(world, leader, target) {
-            return None;
-        }
+        let source = reach(world, leader, &standby.primary)?;
+        let target = reach(world, leader, &standby.node)?;
         let mut volumes = BTreeMap::new();
         for (name, created) in &standby.volumes {
             volumes.insert(name.clone(), self.disks[source].get(name).filter(|copy| copy.created == *created)?.clone());
         }
         let taken_at = world.clock(leader);
-        self.steps.standby_rounds += 1;
+        world.steps.insert(Step::StandbyRound);
         self.mirrors[target].insert(standby.id.0.clone(), Mirror { volumes, taken_at, promoted: None });
         let snapshot = StandbySnapshot { taken_at, ..StandbySnapshot::default() };
         Some(edit::update_standby(store, standby, &|standby| standby.record_round(snapshot.clone())))
     }
 
-    fn fail_over(
-        &mut self,
+    /// Stores the time of the mirror's last round while the primary is lost. A restored store has an earlier one.
+    fn read_snapshot_time(
+        &self,
         world: &World,
         leader: usize,
         store: &Store,
         standby: &Standby,
     ) -> Option<Result<Vec<Write>>> {
+        let node = reach(world, leader, &standby.node).filter(|_| standbys::is_primary_lost(store, standby))?;
+        let mirror = self.mirrors[node].get(standby.id.as_str()).filter(|mirror| mirror.can_replace(standby))?;
+        Some(edit::update_standby(store, standby, &|standby| standby.advance_snapshot(mirror.taken_at)))
+    }
+
+    fn fail_over(
+        &mut self,
+        world: &mut World,
+        leader: usize,
+        store: &Store,
+        standby: &Standby,
+    ) -> Option<Result<Vec<Write>>> {
         let (node, _) = standbys::failover_copy(store, standby)?;
-        let target = number_of(world, node.id.as_str());
-        if !is_reachable(world, leader, target) || standbys::failover_obstacle(store, standby).is_some() {
+        let target = reach(world, leader, &node.id)?;
+        if standbys::failover_obstacle(store, standby).is_some() {
             return None;
         }
         let mut mirror = self.mirrors[target].get(standby.id.as_str())?.clone();
         if mirror.promoted.is_none() {
             let mut made = VolumeCopies::new();
-            for (name, content) in &mirror.volumes {
+            for (name, content) in &mut mirror.volumes {
                 let in_the_way = self.disks[target].remove(name);
                 self.kept_aside.extend(in_the_way);
                 let copy = self.ensure(target, name);
                 copy.take_rows_of(content);
+                // The files are moved, not copied.
+                content.last_row = 0;
                 made.insert(name.clone(), copy.created);
             }
             mirror.promoted = Some(made);
-            self.steps.promotions += 1;
+            world.steps.insert(Step::Promotion);
             self.mirrors[target].insert(standby.id.0.clone(), mirror.clone());
         }
         self.given_up.extend(standby.volumes.keys().cloned());
@@ -127,12 +149,16 @@ impl Storage {
         let node_id = world.nodes[node].id.clone();
         let fate = match world.sabotage {
             Some(Sabotage::DeleteUnmentioned) => MirrorFate::Delete("the store does not mention it"),
+            Some(Sabotage::DeleteAfterRestore) if world.steps.contains(&Step::Restore) => {
+                MirrorFate::Delete("the backup does not mention it")
+            }
             _ => standbys::decide_mirror_fate(store, &node_id, id, &status),
         };
         world.note(format_args!("mirror {id} on node {node}: {fate:?}"));
         let is_deleted = match fate {
             MirrorFate::Wait => return None,
             MirrorFate::Adopt => {
+                world.steps.insert(Step::AdoptedMirror);
                 let adopt = |standby: &mut Standby| standby.adopt_copy(node_id.clone(), status.taken_at);
                 return Some(edit::update_standby(store, store.standby(id)?, &adopt));
             }
@@ -144,12 +170,12 @@ impl Storage {
             }
         };
         let mirror = self.mirrors[node].remove(id)?;
-        self.steps.disposed_mirrors += 1;
+        world.steps.insert(Step::DisposedMirror);
         let is_unwanted = store.standby(id).is_some_and(|standby| standby.unwanted_since.is_set());
         for (name, copy) in mirror.volumes {
             if !is_deleted {
                 self.kept_aside.push(copy);
-            } else if !(self.removed_by_user.contains(&copy.origin) && (is_unwanted || mirror.promoted.is_some())) {
+            } else if !(self.removed_by_user.contains(&copy.origin) && is_unwanted) {
                 self.require_other_copy(world, &name, &copy);
             }
         }
@@ -158,14 +184,14 @@ impl Storage {
 
     /// Asks a node whether it has a copy. Returns `None` if it does not respond.
     pub(super) fn confirm(&self, world: &World, leader: usize, copy: &NewerCopy) -> Option<bool> {
-        let node = number_of(world, copy.node.as_str());
+        let node = reach(world, leader, &copy.node)?;
         let is_it = |found: &Copy| found.created == copy.created || !copy.created.is_set();
-        is_reachable(world, leader, node).then(|| self.disks[node].get(&copy.name).is_some_and(is_it))
+        Some(self.disks[node].get(&copy.name).is_some_and(is_it))
     }
 
     /// Records a loss unless a node that is up still has all rows of a copy that the swarm has just deleted by itself.
     pub(super) fn require_other_copy(&mut self, world: &World, name: &str, deleted: &Copy) {
-        let up = || (0..world.nodes.len()).filter(|node| world.nodes[*node].up);
+        let up = || (0..world.nodes.len()).filter(|node| world.nodes[*node].up && !world.nodes[*node].removed);
         let volumes = up().flat_map(|node| self.disks[node].values());
         let mirrored = up().flat_map(|node| self.mirrors[node].values()).flat_map(|mirror| mirror.volumes.values());
         let mut others = volumes.chain(mirrored).chain(&self.kept_aside);
@@ -179,9 +205,7 @@ impl Storage {
 }
 
 fn propose(world: &mut World, leader: usize, writes: Option<Result<Vec<Write>>>) {
-    match writes {
-        Some(Ok(writes)) if !writes.is_empty() => world.propose(leader, writes, false, Origin::Fact),
-        Some(Err(error)) => world.note(format_args!("standby: {error}")),
-        Some(Ok(_)) | None => {}
+    if let Some(writes) = writes {
+        world.propose_edit(leader, "standby", writes);
     }
 }
