@@ -23,6 +23,7 @@ mod overlay_network;
 mod placement_constraint;
 pub mod plan;
 pub mod proxy_settings;
+pub mod restored_managers;
 pub mod rollback;
 mod route_label_parsing;
 mod route_references;

@@ -1,19 +1,15 @@
 //! What `swarm leave`, `swarm join` and `swarm restore` do to the simulated machines. A machine keeps its number, name,
 //! address and disk, and gets a new node id each time.
 
-// This step of a restore is pure too, but belongs to a crate that the simulation does not depend on.
-#[path = "../../../../crates/manager/src/recovery/restored_state.rs"]
-mod restored_state;
-
 use super::{SimNode, World};
 use crate::net::Host;
 use crate::sabotage::Sabotage;
 use crate::step::Step;
 use crate::workload::Workload;
-use restored_state::replace_managers_with_this_node;
 use skep_cluster::former_managers::record_replaced_managers;
 use skep_cluster::node_status::NODE_LEFT_MESSAGE;
 use skep_cluster::plan::create_missing_volume_records;
+use skep_cluster::restored_managers::replace_managers_with_this_node;
 use skep_cluster::swarm_backup_plan::pause_backups;
 use skep_cluster::volumes::disk_restore::record_recovery;
 use skep_cluster::{Store, Write, edit};

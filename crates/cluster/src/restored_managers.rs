@@ -1,8 +1,8 @@
 //! Adapts the state from a backup to the manager that restores it.
 
-use skep_cluster::Store;
-use skep_cluster::edit::blocklist_removed_node;
-use skep_cluster::store_command::{Object, ObjectKey, ObjectKind, Write};
+use crate::edit::blocklist_removed_node;
+use crate::store::Store;
+use crate::store_command::{Object, ObjectKey, ObjectKind, Write};
 use skep_model::Timestamp;
 use skep_model::cluster::Cluster;
 use skep_model::node::{Node, Role};
@@ -11,7 +11,7 @@ use std::sync::Arc;
 /// Returns the writes that add this node as a manager, and remove and blocklist the managers in the backup. Those must
 /// not return, because their Raft logs differ from the restored one. The node that this machine was is removed too, and
 /// passes its labels on.
-pub(crate) fn replace_managers_with_this_node(store: &Store, own: &Node, now: Timestamp) -> Vec<Write> {
+pub fn replace_managers_with_this_node(store: &Store, own: &Node, now: Timestamp) -> Vec<Write> {
     let is_manager = |node: &Node| node.role == Role::Manager || node.spec.role == Role::Manager;
     let is_this_machine = |node: &Node| {
         node.description.hostname == own.description.hostname && node.status.address == own.status.address
