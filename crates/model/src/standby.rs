@@ -153,9 +153,8 @@ impl Standby {
 
     /// Records that the standby's node has a later snapshot than the store knew, as after a restore of the swarm.
     pub fn advance_snapshot(&mut self, taken_at: Timestamp) {
-        if let Some(snapshot) = &mut self.snapshot {
-            snapshot.taken_at = snapshot.taken_at.max(taken_at);
-        }
+        let snapshot = self.snapshot.get_or_insert_default();
+        snapshot.taken_at = snapshot.taken_at.max(taken_at);
     }
 
     /// Records that the standby's node has stored a snapshot, which supersedes every other copy.

@@ -81,7 +81,7 @@ fn duties(work: &StandbyWork) -> Vec<Duty> {
     if work.policy.is_some() && !standby.node.is_empty() {
         duties.push(Duty::KeepReady(work.tasks.iter().map(|task| task.id.clone()).collect()));
     }
-    duties.extend((!work.is_primary_ready && standby.snapshot.is_some()).then_some(Duty::ReadSnapshot));
+    duties.extend((!work.is_primary_ready && !standby.node.is_empty()).then_some(Duty::ReadSnapshot));
     duties.extend(standby.may_renew_lease().then_some(Duty::RenewLease));
     duties.extend(match standby.lease {
         LeaseState::Requested if work.should_replicate => Some(Duty::SetUpLease),

@@ -31,7 +31,7 @@ pub(super) async fn keep_ready(context: &StandbyContext<'_>) {
     tokio::join!(Box::pin(keep_nodes_checked(context)), Box::pin(keep_images_fetched(context)));
 }
 
-/// Stores the time of the node's last snapshot. A store that was restored has one from long before.
+/// Stores the time of the node's last snapshot. A store that was restored has one from long before, or none.
 pub(super) async fn read_snapshot_time(context: &StandbyContext<'_>) {
     let mut backoff = RETRY_BACKOFF;
     while let Err(error) = try_read_snapshot_time(context).await {

@@ -9,7 +9,7 @@ use skep_cluster::{Store, Write, edit};
 use skep_model::Result;
 use skep_model::node::NodeState;
 use skep_model::service::{ServiceMode, ServiceSpec};
-use skep_model::standby::{FailoverCause, Standby};
+use skep_model::standby::FailoverCause;
 use skep_model::volume::{Volume, VolumeState};
 
 /// Returns the operator's next request, which is empty while it is the swarm's turn, or `None` if nothing is left to do.
@@ -52,9 +52,7 @@ fn replace_copy(
         if world.number_of(&record.node).is_none() || is_beyond_doubt {
             return Ok(Vec::new());
         }
-    } else if let Some(standby) = find_standby_of_record(store, record)
-        && !has_missed_first_round(world, standby)
-    {
+    } else if let Some(standby) = find_standby_of_record(store, record) {
         let mut mirrors = storage.mirrors.iter().filter_map(|mirrors| mirrors.get(standby.id.as_str()));
         let is_found = failover_copy(store, standby).is_some_and(|(node, _)| node.status.state == NodeState::Ready);
         if mirrors.any(|mirror| mirror.can_replace(standby))
@@ -70,12 +68,6 @@ fn replace_copy(
         let spec = ServiceSpec { mode: ServiceMode::Replicated { replicas: 0 }, ..service.spec.clone() };
         edit::update_service(store, &service.id, service.meta.version, spec, false, world.clock(leader))
     })
-}
-
-/// A known gap: [`Standby::advance_snapshot`] ignores a mirror whose first round the store has missed, so the swarm
-/// offers no failover to it.
-fn has_missed_first_round(world: &World, standby: &Standby) -> bool {
-    standby.snapshot.is_none() && world.number_of(&standby.node).is_some()
 }
 
 /// Chooses the copy with the latest row, or abandons a volume that has no copy.
