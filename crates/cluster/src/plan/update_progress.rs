@@ -4,7 +4,7 @@
 use super::draft_plan::DraftPlan;
 use super::task_slots::{
     SlotKey, SlotRestartDecision, SlotTasks, active_tasks, decide_slot_restart, has_exited_on_its_own,
-    is_eligible_for_global_task, is_task_up_to_date,
+    is_eligible_for_global_task, is_returning, is_task_up_to_date,
 };
 use crate::volumes;
 use skep_model::Timestamp;
@@ -82,6 +82,11 @@ pub(super) fn compute_update_progress<'a>(
             }
             None => {}
         }
+        // An outdated task whose node is back is about to be the slot's active one again, and must still be replaced.
+        let is_old_task_returning = slot
+            .iter()
+            .any(|task| is_returning(&draft.store, task) && !is_task_up_to_date(&draft.store, service, task));
+        progress.unsettled += usize::from(is_old_task_returning && !replacing);
         progress.total += usize::from(takes_part);
         if outdated && !replacing {
             progress.outdated.push((key, slot));
