@@ -28,7 +28,7 @@ pub(super) fn automatic_failover_obstacle(store: &Store, standby: &Standby, now:
     }
     let is_up = store.node(standby.primary.as_str()).is_some_and(|node| node.status.state == NodeState::Ready);
     if is_up && is_primary_lost(store, standby) {
-        return Some("the volumes' node is up, and a volume was removed or replaced there".into());
+        return Some("the volumes' node is up, and a volume there is missing or may be stale".into());
     }
     let lost = lost_time(store, standby, failover_copy(store, standby)?.1.taken_at, now);
     if standby.lease != LeaseState::Enforced {

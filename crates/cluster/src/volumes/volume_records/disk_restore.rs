@@ -44,8 +44,12 @@ pub(crate) fn last_restore(store: &Store) -> Option<&DiskRestore> {
 /// Returns the writes for a store that is older than the generation `seen`, which a node has reported.
 pub fn record_restore(store: &Store, seen: u64, now: Timestamp) -> Vec<Write> {
     let (managers, workers): (Vec<_>, Vec<_>) = store.nodes().partition(|node| node.manager_status.is_some());
+    // Of the copies that an earlier restore found, those that were decided against are known to be older.
+    let undecided: Vec<&UnknownCopy> =
+        store.volumes().flat_map(|record| possible_successors(store, record)).map(|(_, copy)| copy).collect();
     let mut writes = edit_restore(store, |restore| {
         restore.at = now;
+        restore.unknown_copies.retain(|copy| undecided.contains(&copy));
         restore.generation_offset =
             seen.max(generation(store)).saturating_add(GENERATION_MARGIN) - store.applied_index();
         restore.managers = managers.iter().map(|node| node.id.clone()).collect();

@@ -319,3 +319,19 @@ fn a_volume_that_the_backup_has_only_reserved_is_found_on_its_machine() {
     world.plan_until_idle();
     assert_eq!(world.store.volume(reserved.id.as_str()).unwrap().node.as_str(), "n3");
 }
+
+#[test]
+fn a_second_restore_keeps_only_the_doubts_that_are_still_open() {
+    for is_decided in [false, true] {
+        let (mut world, id) = database_on("n2");
+        restore(&mut world, &id);
+        report_new_copy(&mut world, "n3", "db.1");
+        if is_decided {
+            world.set_current_volume_copy("data", "n2").unwrap();
+        }
+        world.advance_clock(60);
+        world.apply_writes(record_restore(&world.store, 5000, world.now)).unwrap();
+        let record = world.store.volumes_by_name("data").next().unwrap();
+        assert_eq!(possible_successors(&world.store, record).is_empty(), is_decided);
+    }
+}
