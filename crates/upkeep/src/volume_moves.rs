@@ -10,12 +10,13 @@ use axum::body::Body;
 use http::Method;
 use serde::Deserialize;
 use skep_engine::sys::disk_space::DiskSpace;
-use skep_manager::{ControlApi, volumes};
+use skep_manager::ControlApi;
 use skep_model::feature_level::FeatureLevel;
 use skep_model::id::NodeId;
 use skep_model::node::NodeState;
 use skep_model::volume::{VolumeMove, VolumeMovePhase};
 use skep_model::volume_mirror::{PromotionNames, SnapshotMode};
+use skep_model::volume_mounts::SlotVolumeMounts;
 use skep_model::{Error, ErrorKind, Result};
 use skep_operations::node_client::call_node_api;
 use skep_units::size::format_binary;
@@ -188,21 +189,16 @@ async fn check_target_disk_space(control: &ControlApi, from: &NodeId, moving: &V
 }
 
 async fn finish_move(control: &ControlApi, from: &NodeId, moving: &VolumeMove) -> Result<()> {
-    let have_stopped = || {
-        let node = control.node(from.as_str())?;
-        Ok(!control
-            .tasks_of_node(from)
-            .iter()
-            .any(|task| !task.status.state.is_terminal() && volumes::are_volumes_leaving_node(task, &node)))
-    };
+    // Other moves may be stopping other tasks of the node at the same time.
     let users = || {
-        let node = control.node(from.as_str())?;
-        let tasks =
-            control.tasks_of_node(from).into_iter().filter(|task| volumes::are_volumes_leaving_node(task, &node));
-        Ok::<BTreeSet<_>, Error>(tasks.map(|task| task.id.clone()).collect())
+        let mut tasks = control.tasks_of_node(from);
+        tasks.retain(|task| !SlotVolumeMounts::for_task(task).volume_names().is_disjoint(&moving.volumes));
+        tasks
     };
+    let have_stopped = || Ok(users().iter().all(|task| task.status.state.is_terminal()));
     wait_for_store_condition(control, &[from, &moving.to], have_stopped).await?;
-    let stopped = users()?;
+    let stopped: BTreeSet<_> =
+        users().iter().filter(|task| task.status.state.is_terminal()).map(|task| task.id.clone()).collect();
     let is_mirrored = match find_mirror(control, from, moving) {
         Some(mirror) => with_retries(|| finish_mirror(&mirror, moving)).await?,
         None => false,
@@ -216,7 +212,7 @@ async fn finish_move(control: &ControlApi, from: &NodeId, moving: &VolumeMove) -
     })
     .await?;
     // A scheduling plan computed before this phase began may have been committed afterwards.
-    if users()?.is_subset(&stopped) {
+    if users().iter().all(|task| stopped.contains(&task.id)) {
         Ok(())
     } else {
         Err(Error::conflict("a task started while the rest was being copied"))

@@ -10,6 +10,7 @@ mod actions;
 mod cases;
 mod ledger;
 mod mistakes;
+mod moves;
 pub(crate) mod shop;
 mod upgraded;
 
@@ -50,6 +51,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         name: "volumes_are_never_silently_empty",
         options: || Options::for_test(3),
         run: |lab| cases::never_empty(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "volumes_move_beside_a_slow_move",
+        options: || Options::for_test(2),
+        run: |lab| moves::beside_a_slow_one(lab),
         every_client: false,
     },
     Scenario {
