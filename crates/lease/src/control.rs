@@ -14,10 +14,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// The line that the process prints when its socket accepts connections.
 pub const READY: &str = "ready";
+/// A process that uses this much CPU time after its response was due is in an endless loop.
+const OVERDUE_CPU_TIME_MAX: Duration = Duration::from_millis(500);
+const STATE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 pub fn socket_path(run_dir: &Path) -> PathBuf {
     run_dir.join("lease.sock")
@@ -116,7 +119,8 @@ pub async fn call(mut process: UnixStream, request: &Request) -> io::Result<Resp
 }
 
 /// Like [`call`], but kills the process if it has not responded within `limit`. Its successor continues from its
-/// files, and the kernel closes the gates on time meanwhile.
+/// files, and the kernel closes the gates on time meanwhile. A process that only waits for a CPU gets more time,
+/// because a successor would need much longer to start.
 ///
 /// # Errors
 /// The process has ended, or was killed.
@@ -128,11 +132,35 @@ pub async fn call_or_kill(process: UnixStream, request: &Request, limit: Duratio
     }
     // The connection is still open, so the pid is still that of the process.
     if let Some(pid) = pid {
+        tokio::select! {
+            biased;
+            response = &mut response => return response,
+            () = wait_while_short_of_cpu(|| cpu_time_if_runnable(pid)) => {}
+        }
         tracing::warn!(pid, "the lease process does not respond, and is replaced");
         kill(Pid::from_raw(pid), Signal::SIGKILL)?;
     }
     // Its socket must be closed before the next one starts.
     response.await
+}
+
+/// Resolves once a process is blocked or stopped, or has had enough CPU time to respond.
+async fn wait_while_short_of_cpu(cpu_time_if_runnable: impl Fn() -> Option<Duration>) {
+    let mut first = None;
+    loop {
+        let used = cpu_time_if_runnable().map(|total| total.saturating_sub(*first.get_or_insert(total)));
+        // The process may be idle because it has just responded, and its response then arrives in this time.
+        sleep(STATE_CHECK_INTERVAL).await;
+        if used.is_none_or(|used| used >= OVERDUE_CPU_TIME_MAX) {
+            return;
+        }
+    }
+}
+
+fn cpu_time_if_runnable(pid: i32) -> Option<Duration> {
+    // This fails only if the process has ended.
+    let stat = procfs::process::Process::new(pid).and_then(|process| process.stat()).ok()?;
+    (stat.state == 'R').then(|| Duration::from_millis((stat.utime + stat.stime) * 1000 / procfs::ticks_per_second()))
 }
 
 /// Passes one renewal between the leader and the process.
@@ -142,4 +170,20 @@ pub async fn call_or_kill(process: UnixStream, request: &Request, limit: Duratio
 pub async fn relay_renewal(mut process: UnixStream, mut leader: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
     write_message(&mut process, &Request::Renewal).await?;
     timeout(crate::renewal::TIMEOUT, tokio::io::copy_bidirectional(&mut process, &mut leader)).await?.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::time::Instant;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_process_is_spared_only_while_it_waits_for_a_cpu() {
+        for (cpu_percent, is_spared) in [(None, false), (Some(100), false), (Some(1), true)] {
+            let began = Instant::now();
+            let cpu_time = || cpu_percent.map(|percent| Duration::from_secs(60) + began.elapsed() * percent / 100);
+            let waited = timeout(Duration::from_secs(2), wait_while_short_of_cpu(cpu_time)).await;
+            assert_eq!(waited.is_err(), is_spared, "{cpu_percent:?}");
+        }
+    }
 }

@@ -59,6 +59,8 @@ type Shared = Rc<RefCell<Process>>;
 /// # Errors
 /// The files cannot be read, or the socket cannot be created.
 pub fn main(promises_file: &Path, run_dir: &Path) -> io::Result<()> {
+    // A late renewal freezes a healthy task, so this process must not wait behind container work.
+    skep_netd::kernel::thread_priority::raise_thread_priority();
     // This waits for a predecessor that is exiting.
     let lock = File::create(run_dir.join("lock"))?;
     lock.lock()?;
