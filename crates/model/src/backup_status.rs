@@ -20,6 +20,9 @@ pub struct KnownDestination {
     pub node: NodeId,
     /// The ID of the repository, or of the directory with the tars. Empty if only its existence is known.
     pub id: String,
+    /// The name of `node`, by which its machine is recognised under a new id.
+    #[stored(sparse)]
+    pub hostname: String,
     pub unknown: UnknownFields,
 }
 
@@ -28,6 +31,21 @@ impl KnownDestinations {
     pub fn id_at(&self, location: &str, node: &NodeId) -> Option<&str> {
         let place = self.places.iter().find(|place| place.location == location && place.node == *node)?;
         Some(&place.id)
+    }
+
+    /// Passes the places of a node that is down or removed to the node that now has its name. A machine keeps its disks
+    /// but gets a new id when it joins again, or when the swarm is restored on it.
+    /// `hostnames` has the nodes that are not down.
+    pub fn follow_machines(&mut self, hostnames: &BTreeMap<NodeId, String>) {
+        let before = self.clone();
+        for place in self.places.iter_mut().filter(|place| !place.node.is_empty()) {
+            let mut namesakes = hostnames.iter().filter(|(_, hostname)| **hostname == place.hostname);
+            let successor = namesakes.find(|(node, _)| before.id_at(&place.location, node).is_none());
+            if let Some((node, hostname)) = hostnames.get_key_value(&place.node).or(successor) {
+                place.node = node.clone();
+                place.hostname = hostname.clone();
+            }
+        }
     }
 
     /// Records a destination. An empty ID does not replace one that is known.

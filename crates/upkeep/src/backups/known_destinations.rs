@@ -6,8 +6,10 @@ use skep_manager::ControlApi;
 use skep_model::backup_status::{KnownDestination, KnownDestinations};
 use skep_model::feature_level::FeatureLevel;
 use skep_model::id::NodeId;
+use skep_model::node::NodeState;
 use skep_model::service::Service;
 use skep_model::{Error, Result};
+use std::collections::BTreeMap;
 
 /// The place to which one replica was backed up.
 pub(super) struct WrittenDestination {
@@ -33,8 +35,21 @@ pub(super) fn own_swarm_tag(control: &ControlApi) -> Result<String> {
     Ok(skep_restic::swarm_tag(cluster.id.as_str(), cluster.backups.resumed_at))
 }
 
-pub(super) fn destinations_of_service(service: &Service) -> KnownDestinations {
-    service.backup.as_ref().and_then(|status| status.destinations.clone()).unwrap_or_default()
+pub(super) fn destinations_of_service(control: &ControlApi, service: &Service) -> KnownDestinations {
+    let mut known = service.backup.as_ref().and_then(|status| status.destinations.clone()).unwrap_or_default();
+    known.follow_machines(&hostnames_of_live_nodes(control));
+    known
+}
+
+pub(super) fn destinations_of_swarm(control: &ControlApi) -> KnownDestinations {
+    let mut known = control.swarm_backup_status().destinations;
+    known.follow_machines(&hostnames_of_live_nodes(control));
+    known
+}
+
+fn hostnames_of_live_nodes(control: &ControlApi) -> BTreeMap<NodeId, String> {
+    let live = control.nodes().into_iter().filter(|node| node.status.state != NodeState::Down);
+    live.map(|node| (node.id.clone(), node.description.hostname.clone())).collect()
 }
 
 /// Whether the service has made backups since its destination was set or accepted.
@@ -47,8 +62,9 @@ pub(super) fn has_earlier_backups(service: &Service) -> bool {
 
 /// Adds `place`, and forgets the directories of the nodes that have left the swarm.
 pub(super) fn add_destination(control: &ControlApi, known: &mut KnownDestinations, place: &KnownDestination) {
-    known.places.retain(|old| old.node.is_empty() || control.node(old.node.as_str()).is_ok());
     known.record(place.clone());
+    known.follow_machines(&hostnames_of_live_nodes(control));
+    known.places.retain(|old| old.node.is_empty() || control.node(old.node.as_str()).is_ok());
 }
 
 pub(super) async fn record_destination(

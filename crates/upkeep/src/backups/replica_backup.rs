@@ -126,7 +126,7 @@ async fn back_up_to_directory(
     mut backup: NodeBackupRequest,
 ) -> Result<WrittenBackup> {
     let location = format!("{}/{}", plan.to.trim_end_matches('/'), unit.slot_name);
-    backup.directory_id = destinations_of_service(service).id_at(&location, &unit.node).map(str::to_owned);
+    backup.directory_id = destinations_of_service(control, service).id_at(&location, &unit.node).map(str::to_owned);
     let response = post_backup_request(control, &unit.node, "/skep/backups/store", &backup).await?;
     let StoredBackupResponse { rotation_error, directory_id, was_empty } = read_json(response).await?;
     let place = KnownDestination { location, node: unit.node.clone(), id: directory_id, ..Default::default() };
@@ -147,7 +147,7 @@ async fn back_up_to_known_bucket(
     let bucket = open_bucket(context, service, plan, RetryBudget::Backup).await?;
     let first = backup.series.first().ok_or_else(|| Error::internal("a backup needs a volume"))?;
     let location = format!("{}/{}", plan.to.trim_end_matches('/'), first.name);
-    let is_known = destinations_of_service(service).id_at(&location, &NodeId::default()).is_some();
+    let is_known = destinations_of_service(control, service).id_at(&location, &NodeId::default()).is_some();
     if is_known && bucket.lacks_backups(first).await? {
         return Err(Error::conflict(format!(
             "the bucket has lost all backups of {}: put them back, or go on without them with skep service backup \

@@ -85,7 +85,7 @@ impl RepositoryAccess {
             password: read_password(&password)?,
             password_secret: Some(password.name),
             bucket_keys,
-            known: service.map(destinations_of_service).unwrap_or_default(),
+            known: service.map(|service| destinations_of_service(control, service)).unwrap_or_default(),
             service: service.map(|service| service.spec.name.clone()),
         })
     }

@@ -7,7 +7,7 @@ mod restore;
 
 use super::RETRY;
 use super::known_destinations::{
-    add_destination, ensure_not_paused, knows_destinations, new_beginning_warning, own_swarm_tag,
+    add_destination, destinations_of_swarm, ensure_not_paused, knows_destinations, new_beginning_warning, own_swarm_tag,
 };
 use super::remedies::{ACCEPTED, describe_prune, describe_unlock};
 use super::repository_access::{RepositoryAccess, SWARM_REPOSITORY_NAME, retention_policy};
@@ -189,7 +189,7 @@ impl SwarmRepository {
         let mut access =
             RepositoryAccess::new(control, repository_location(plan), password_secret, &plan.secret, None)?;
         if !accepts {
-            access.known = control.swarm_backup_status().destinations;
+            access.known = destinations_of_swarm(control);
         }
         let known_id = access.known_id(control.node_id()).map(str::to_owned);
         let open = move |connection: Connection, password: &str| match known_id {

@@ -3,7 +3,8 @@
 use super::backup_repositories::create_secret;
 use super::backups::{VOLUMES, database, put_volumes_on};
 use super::common::{form, own, refused, restart_with, run, shell, warnings};
-use crate::swarm::all_ready;
+use crate::standbys::recoveries::{back_up, restore};
+use crate::swarm::{all_ready, settled};
 use anyhow::{Result, ensure};
 use skep_conformance::{Lab, wait};
 
@@ -48,7 +49,18 @@ pub(super) fn identity(lab: &Lab) -> Result<()> {
     }
     ensure!(warnings(node, &["service", "backups", "db"])?.contains("it is not the repository"));
     run(&skep, &format!("service backup {ACCEPT} --unlock db"))?;
-    run(&skep, "service backups --check db").map(drop)
+    run(&skep, "service backups --check db")?;
+
+    // The machine becomes a new node.
+    let backup = back_up(node)?;
+    run(&skep, "swarm leave --force")?;
+    restore(node, &backup)?;
+    settled(node, "db", 1)?;
+    run(&skep, "swarm backup --resume")?;
+    unmount()?;
+    refused(&skep, "service backup db", "mount its disk")?;
+    mount()?;
+    run(&skep, "service backup db").map(drop)
 }
 
 pub(super) fn lack_of_room(lab: &Lab) -> Result<()> {

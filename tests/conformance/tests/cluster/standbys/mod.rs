@@ -6,7 +6,7 @@ mod last_copy;
 mod leases;
 mod promises;
 mod recorder;
-mod recoveries;
+pub(crate) mod recoveries;
 
 use crate::Scenario;
 use crate::everyday::common::{own, run, shell};

@@ -20,7 +20,7 @@ fn start_database(lab: &Lab, options: &str, witness: &str) -> Result<()> {
 }
 
 /// Backs the swarm up, and returns the arguments with which `swarm restore` reads the backup.
-fn back_up(manager: &Node) -> Result<String> {
+pub(crate) fn back_up(manager: &Node) -> Result<String> {
     let key = manager.scratch().join("backup.key").display().to_string();
     let file = manager.scratch().join("swarm.backup").display().to_string();
     std::fs::write(&key, "a passphrase that is long enough")?;
@@ -29,7 +29,7 @@ fn back_up(manager: &Node) -> Result<String> {
     Ok(arguments)
 }
 
-fn restore(node: &Node, backup: &str) -> Result<()> {
+pub(crate) fn restore(node: &Node, backup: &str) -> Result<()> {
     run(&own(node), &format!("swarm restore --advertise-addr {} {backup}", node.address())).map(drop)
 }
 
