@@ -14,7 +14,7 @@ use crate::volumes::{
     spec_has_volume_affinity, volume_availability,
 };
 pub use deletion_proofs::{MirrorFate, decide_mirror_fate, find_copy_kept_by_move, unused_mirrors};
-pub use old_copies::{is_former_standby, is_old_copy};
+pub use old_copies::{is_old_copy, original_of_former_standby};
 pub use risks::standby_risks;
 pub(crate) use risks::{is_needed_for_quorum, slow_interval_risk};
 use skep_model::Timestamp;

@@ -88,6 +88,10 @@ fn diagnose_unresponsive_peer(
             "give all nodes addresses of one family: skep swarm address --advertise-addr ADDRESS".to_owned(),
         );
     }
+    if peer.node.is_some_and(|node| node.status.state == NodeState::Down) {
+        let cause = format!("{peer_name} is down, and learns of no new node or task even if its machine runs");
+        return (cause, format!("start skep on {peer_name}"));
+    }
     if problem.other_networks_work && problem.only_encrypted {
         let cause = "unencrypted networks work, so a firewall probably blocks ESP".to_owned();
         return (cause, format!("allow IP protocol 50 between {own_name} and {peer_name}"));

@@ -13,7 +13,7 @@ use axum::routing::{get, post};
 use serde_json::{Value, json};
 use skep_manager::ControlApi;
 use skep_manager::control::StandbyOverview;
-use skep_manager::control::standbys::is_former_standby;
+use skep_manager::control::standbys::original_of_former_standby;
 use skep_manager::volumes::{VolumeCopyStatus, VolumeListEntry};
 use skep_model::Timestamp;
 
@@ -44,7 +44,11 @@ fn volume_on_node_json(control: &ControlApi, copy: &VolumeListEntry, standbys: &
     });
     let record = copy.record.as_ref();
     let covers = |overview: &&StandbyOverview| {
-        overview.records.iter().any(|own| Some(&own.id) == record.map(|record| &record.id))
+        overview.records.iter().any(|own| match record {
+            Some(record) => own.id == record.id,
+            // A copy that is in doubt after a restore is listed without its record.
+            None => !copy.services.is_empty() && own.node == copy.node_id && own.name == copy.name,
+        })
     };
     let time = |at: Timestamp| at.is_set().then(|| at.to_rfc3339());
     json!({
@@ -62,7 +66,7 @@ fn volume_on_node_json(control: &ControlApi, copy: &VolumeListEntry, standbys: &
         "BackedUpAt": record.and_then(|record| time(record.backed_up_at)),
         "Move": moving,
         "IsOldCopy": control.is_old_copy(copy),
-        "IsFormerStandby": is_former_standby(&copy.name),
+        "IsFormerStandby": original_of_former_standby(&copy.name).is_some(),
         "Standby": standbys.iter().find(covers).map(|overview| standby_json(control, overview)),
         "LastFailover": record.and_then(|record| record.last_failover.as_ref()).map(last_failover_json),
         "DrainObstacle": record.and_then(|record| control.drain_blocked_reason(record)),

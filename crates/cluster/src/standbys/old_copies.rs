@@ -21,14 +21,14 @@ pub fn is_old_copy(store: &Store, copy: &VolumeListEntry) -> bool {
         && records.iter().all(|record| volume_availability(store, record) == VolumeAvailability::Present)
 }
 
-/// Whether the name is that of a volume into which skep has turned a standby.
-pub fn is_former_standby(name: &str) -> bool {
-    name_before_time(name, "-standby-").is_some()
+/// If skep has made the volume `name` from a standby, returns the name of the volume that it was a copy of.
+pub fn original_of_former_standby(name: &str) -> Option<&str> {
+    name_before_time(name, "-standby-")
 }
 
 /// Returns NAME for a volume named `NAME-stale-TIME` or `NAME-standby-TIME`.
 fn original_name_of_kept_volume(name: &str) -> Option<&str> {
-    name_before_time(name, "-stale-").or_else(|| name_before_time(name, "-standby-"))
+    name_before_time(name, "-stale-").or_else(|| original_of_former_standby(name))
 }
 
 /// Returns what precedes `separator`, if a time like `20260314T092653Z` follows it.
@@ -43,8 +43,8 @@ mod tests {
 
     #[test]
     fn the_word_standby_in_a_name_makes_no_former_standby() {
-        assert!(is_former_standby("data-standby-20260314T092653Z"));
-        assert!(!is_former_standby("pg-standby-data"));
-        assert!(!is_former_standby("pg-standby-data-stale-20260314T092653Z"));
+        assert_eq!(original_of_former_standby("data-standby-20260314T092653Z"), Some("data"));
+        assert_eq!(original_of_former_standby("pg-standby-data"), None);
+        assert_eq!(original_of_former_standby("pg-standby-data-stale-20260314T092653Z"), None);
     }
 }

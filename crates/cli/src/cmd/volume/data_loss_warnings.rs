@@ -77,7 +77,7 @@ async fn list_unused_service_volumes(client: &Client, labels: &[String]) -> Comm
 
 fn describe_volume_copy(copy: &VolumeCopyRow) -> String {
     if !copy.is_current() {
-        return "the current copy is missing, so this may be the newest".to_owned();
+        return "the current copy is missing or in doubt, so this may be the newest".to_owned();
     }
     let facts = [
         copy.format_used_by_services().replace(['(', ')'], ""),

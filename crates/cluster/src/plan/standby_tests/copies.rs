@@ -243,3 +243,11 @@ fn old_copies_are_named_only_while_the_current_one_is_there() {
     world.set_current_volume_copy("data", "n2").unwrap();
     assert!(world.store.volumes_by_name("data").all(|record| record.last_failover.is_none()));
 }
+
+#[test]
+fn the_newest_former_standby_is_offered_for_a_lost_volume() {
+    let (mut world, id) = cluster_with_standby("manual");
+    world.create_volumes("n3", &["data-standby-20260314T092653Z", "data-standby-20260315T092653Z"]);
+    world.simulate_node_outage("n2");
+    assert!(world.diagnose_service(&id).contains("skep volume backup --node n3 data-standby-20260315T092653Z FILE"));
+}

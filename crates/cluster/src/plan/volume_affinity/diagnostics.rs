@@ -5,6 +5,7 @@ use super::reuse_warnings::other_service_writes_volume_warning;
 use super::standby_diagnostics::{explain_standbys, is_failover_expected};
 use crate::plan::node_suitability::find_replacement;
 use crate::service_label_parsing::parse_backup_plan;
+use crate::standbys::original_of_former_standby;
 use crate::store::Store;
 use crate::volumes::disk_restore::{explain_doubt, last_restore};
 use crate::volumes::{
@@ -150,6 +151,7 @@ fn suggest_recovery_commands(store: &Store, service: &Service, record: &Volume) 
         let target = if is_ambiguous { node.id.as_str() } else { other };
         format!("to go on with the copy on node {other} ({copy}): skep volume use{from} {name} {target}")
     }));
+    lines.extend(suggest_former_standby(store, record));
     let plan = parse_backup_plan(&service.spec.labels).ok().flatten();
     let restore = match plan.and_then(|plan| plan.repository) {
         Some(_) if service.spec.mode == (ServiceMode::Replicated { replicas: 1 }) => {
@@ -165,6 +167,19 @@ fn suggest_recovery_commands(store: &Store, service: &Service, record: &Volume) 
     lines.push(format!("to go on from a backup: skep {restore}"));
     lines.push(format!("to give up its data and start empty: skep volume abandon{from} {name}"));
     lines
+}
+
+/// Suggests the newest volume that was made from a standby of `record`.
+fn suggest_former_standby(store: &Store, record: &Volume) -> Option<String> {
+    let name = &record.name;
+    let nodes = store.nodes().filter(|node| node.status.state != NodeState::Down);
+    let volumes = nodes.flat_map(|node| node.volumes.iter().map(|volume| (volume, &node.description.hostname)));
+    let (volume, host) = volumes.filter(|(volume, _)| original_of_former_standby(volume) == Some(name)).max()?;
+    let from = cli_flag_selecting_volume(store, record);
+    Some(format!(
+        "to go on with its former standby: skep volume backup --node {host} {volume} FILE, then skep volume restore \
+         --node {host}{from} {name} FILE"
+    ))
 }
 
 /// Returns the `--from` flag that selects `record` in a command, or nothing if no other volume has its name.
