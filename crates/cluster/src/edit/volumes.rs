@@ -7,7 +7,7 @@ use crate::plan::move_refusal;
 use crate::store::Store;
 use crate::store_command::{Object, ObjectKey, ObjectKind, Write};
 use crate::version_compatibility;
-use crate::volumes::disk_restore::reason_against_move;
+use crate::volumes::disk_restore::{explain_doubt, reason_against_move};
 use crate::volumes::{
     VolumeAvailability, find_volume_move, find_volume_record_on_node, has_incoming_volume_move, has_volume_affinity,
     identify_copies, is_used_by_service_with_affinity, is_volume_copy_stale, node_has_current_copy, node_has_volume,
@@ -257,6 +257,10 @@ pub fn set_current_volume_copy(
             let last_use = store.volumes_by_name(volume).map(|other| other.idle_since).max().unwrap_or_default();
             let idle_since = now.max(Timestamp(last_use.0 + 1));
             return Ok(vec![put_volume_record(Volume { idle_since, ..Volume::clone(record) })]);
+        }
+        // Confirming a copy that is in doubt changes nothing for the tasks that use it.
+        Some(record) if node_has_current_copy(record, &node) && explain_doubt(store, record).is_some() => {
+            Volume::clone(record)
         }
         Some(record) => {
             require_volume_unused(store, record)?;

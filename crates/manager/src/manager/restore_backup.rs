@@ -75,12 +75,12 @@ impl Manager {
                     Ok(((), record_replaced_managers(store, now)))
                 })
                 .await?;
+                commit_with_conflict_retry(&manager.replicator, |store, now, _| Ok(((), record_recovery(store, now))))
+                    .await?;
                 commit_with_conflict_retry(&manager.replicator, |store, now, _| {
                     Ok(((), replace_managers_with_this_node(store, &node, now)))
                 })
-                .await?;
-                commit_with_conflict_retry(&manager.replicator, |store, now, _| Ok(((), record_recovery(store, now))))
-                    .await
+                .await
             };
             // Saved last, since having an identity implies having a swarm.
             match changed.await.and_then(|()| Ok(certificates.save(&stored)?)) {

@@ -3,7 +3,7 @@
 use crate::id::NodeId;
 use crate::stored::{Stored, UnknownFields};
 use crate::time::Timestamp;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The last time that the store turned out to be older than what the workers had seen.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
@@ -21,6 +21,9 @@ pub struct DiskRestore {
     /// The host names of workers that joined after the snapshot, until they have joined again and reported.
     pub unknown_hosts: BTreeSet<String>,
     pub unknown_copies: Vec<UnknownCopy>,
+    /// By a volume's id, the host that kept its standby and that `swarm restore` has removed, until it reports again.
+    #[stored(sparse)]
+    pub standby_hosts: BTreeMap<String, String>,
     pub unknown: UnknownFields,
 }
 

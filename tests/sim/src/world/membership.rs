@@ -88,10 +88,10 @@ impl World {
         let records = create_missing_volume_records(&self.raft.truth, now, &mut self.ids);
         self.commit_restore_step(records);
         self.commit_restore_step(record_replaced_managers(&self.raft.truth, now));
-        self.commit_restore_step(replace_managers_with_this_node(&self.raft.truth, &own, now));
         if self.sabotage != Some(Sabotage::TrustTheBackup) {
             self.commit_restore_step(record_recovery(&self.raft.truth, now));
         }
+        self.commit_restore_step(replace_managers_with_this_node(&self.raft.truth, &own, now));
         let store = &self.raft.truth;
         let mark = |id| edit::set_node_state(store, id, NodeState::Unknown, "").expect("the node is in the store");
         self.commit_restore_step(store.nodes().flat_map(|node| mark(&node.id)).collect());

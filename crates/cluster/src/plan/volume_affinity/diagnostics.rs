@@ -139,8 +139,8 @@ fn suggest_recovery_commands(store: &Store, service: &Service, record: &Volume) 
         |task: &Arc<Task>| task.service_id == service.id && task.is_active() && task.status.state == TaskState::Running;
     if explain_doubt(store, record).is_some() && store.tasks_of_node(record.node.as_str()).any(is_user) {
         lines.push(format!(
-            "a task uses that copy: run skep service stop {service_name} before one of the next commands, and skep \
-             service start {service_name} after it"
+            "a task uses that copy: to go on with any other, run skep service stop {service_name} first, and skep \
+             service start {service_name} afterwards"
         ));
     }
     let others = store.nodes().filter(|node| has_alternative_volume_copy(store, record, node));

@@ -16,6 +16,7 @@ use skep_model::node::{Node, NodeState};
 use skep_model::node_images_and_volumes::NodeImagesAndVolumes;
 use skep_model::standby::Standby;
 use skep_model::volume::Volume;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// How far the generation jumps beyond the one that a node has reported. Other nodes may have seen later ones.
@@ -49,6 +50,7 @@ pub fn record_restore(store: &Store, seen: u64, now: Timestamp) -> Vec<Write> {
         store.volumes().flat_map(|record| possible_successors(store, record)).map(|(_, copy)| copy).collect();
     let mut writes = edit_restore(store, |restore| {
         restore.at = now;
+        restore.standby_hosts = undecided_standby_hosts(store);
         restore.unknown_copies.retain(|copy| undecided.contains(&copy));
         restore.generation_offset =
             seen.max(generation(store)).saturating_add(GENERATION_MARGIN) - store.applied_index();
@@ -69,11 +71,19 @@ pub fn record_recovery(store: &Store, now: Timestamp) -> Vec<Write> {
             at: now,
             generation_offset: restore.generation_offset,
             unheard: store.nodes().map(|node| node.id.clone()).collect(),
+            standby_hosts: undecided_standby_hosts(store),
             ..DiskRestore::default()
         };
     });
     writes.extend(drop_moves(store));
     writes
+}
+
+/// Returns the standby hosts of an earlier restore for which volumes still wait.
+fn undecided_standby_hosts(store: &Store) -> BTreeMap<String, String> {
+    let mut hosts = last_restore(store).map(|restore| restore.standby_hosts.clone()).unwrap_or_default();
+    hosts.retain(|id, _| store.volume(id).is_some_and(|record| is_from_before_restore(store, record)));
+    hosts
 }
 
 /// A move has probably ended since, and repeating its steps would replace or remove the copy that is in use.
@@ -134,6 +144,7 @@ pub fn record_first_report(store: &Store, id: &NodeId, report: &NodeImagesAndVol
     edit_restore(store, |restore| {
         restore.unheard.retain(|other| !is_this_machine(other));
         restore.unknown_hosts.remove(hostname);
+        restore.standby_hosts.retain(|_, host| host != hostname);
         restore
             .unknown_copies
             .retain(|known| !is_this_machine(&known.node) || found.iter().all(|new| new.name != known.name));
@@ -171,10 +182,15 @@ pub(crate) fn explain_doubt(store: &Store, record: &Volume) -> Option<String> {
     if let Some((node, _)) = possible_successors(store, record).first() {
         return Some(format!("node {} has a copy that may be newer", node.description.hostname));
     }
+    if let Some(host) = restore.standby_hosts.get(record.id.as_str()) {
+        return Some(format!(
+            "its standby on the former node {host} may have taken over: let that machine join, or choose a copy"
+        ));
+    }
     let is_on_restored_disk = restore.managers.contains(&record.node);
     let standby = store.standbys().find(|standby| is_standby_of(standby, record));
     // The mark on a worker's copy is up to date, unless that worker has missed a failover.
-    let may_know = |id: &&NodeId| is_on_restored_disk || standby.is_some_and(|standby| may_keep(store, id, standby));
+    let may_know = |id: &&NodeId| is_on_restored_disk || standby.is_some_and(|standby| standby.node == **id);
     if let Some(node) = restore.unheard.iter().filter(may_know).find_map(|id| store.node(id.as_str())) {
         let host = &node.description.hostname;
         return Some(format!(
@@ -200,12 +216,6 @@ pub(crate) fn reason_against_move(store: &Store, record: &Volume) -> Option<Stri
             record.name
         )
     })
-}
-
-/// Whether `node` is the standby's. The machine on which a backup is restored becomes the manager, under a new id.
-fn may_keep(store: &Store, node: &NodeId, standby: &Standby) -> bool {
-    let is_removed = !standby.node.is_empty() && store.node(standby.node.as_str()).is_none();
-    standby.node == *node || (is_removed && store.managers().any(|manager| manager.id == *node))
 }
 
 /// Whether `record` comes from a restored store, and nobody has chosen a copy since.

@@ -1,5 +1,6 @@
 use super::*;
 use crate::edit;
+use crate::restored_managers::replace_managers_with_this_node;
 use crate::standbys::{MirrorFate, decide_mirror_fate, failover_obstacle, should_replicate};
 use crate::testing::TestCluster;
 use crate::volume_test_helpers::{spec_with_label, spec_with_volumes};
@@ -333,5 +334,31 @@ fn a_second_restore_keeps_only_the_doubts_that_are_still_open() {
         world.apply_writes(record_restore(&world.store, 5000, world.now)).unwrap();
         let record = world.store.volumes_by_name("data").next().unwrap();
         assert_eq!(possible_successors(&world.store, record).is_empty(), is_decided);
+    }
+}
+
+#[test]
+fn a_volume_whose_standby_was_on_a_replaced_manager_waits_for_that_machine_or_a_user() {
+    for does_machine_join in [true, false] {
+        let (mut world, id) = database_on("n2");
+        assert_eq!(add_standby(&mut world, &id).node.as_str(), "n1");
+        world.advance_clock(60);
+        world.apply_writes(record_recovery(&world.store, world.now)).unwrap();
+        let mut own =
+            Node { id: "n4".into(), meta: Default::default(), ..Node::clone(world.store.node("n1").unwrap()) };
+        own.description.hostname = "new".into();
+        world.apply_writes(replace_managers_with_this_node(&world.store, &own, world.now)).unwrap();
+        for node in ["n2", "n3", "n4"] {
+            report(&mut world, node, |_| {});
+        }
+        fail_task(&mut world, &id);
+        assert!(world.waiting_reason(&id).contains("the former node n1 may have taken over"));
+        if does_machine_join {
+            join(&mut world, "n5", "n1");
+            report(&mut world, "n5", |_| {});
+        } else {
+            world.set_current_volume_copy("data", "n2").unwrap();
+        }
+        assert_eq!(world.run_and_get_slot_nodes(&id), ["n2"]);
     }
 }

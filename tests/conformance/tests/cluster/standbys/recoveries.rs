@@ -64,7 +64,16 @@ pub(super) fn former_manager(lab: &Lab) -> Result<()> {
     becomes(&reason, || doctor(former))?;
     ensure!(run(&own(former), "info")?.contains(&reason));
     ensure!(containers(former)?.is_empty() && run(former, "volume ls --quiet")?.is_empty());
-    require_row(successor, "first")
+
+    // The backup cannot tell whether the standby took over before its machine went off.
+    let before = containers(primary)?;
+    becomes("the former node h1 may have taken over", || why(successor, "db"))?;
+    becomes("may be stale", || doctor(successor))?;
+    for volume in ["data", "log"] {
+        run(&own(successor), &format!("volume use {volume} h2"))?;
+    }
+    require_row(successor, "first")?;
+    holds(containers(primary)? == before)
 }
 
 /// A test restore has taken one of two workers. The real manager restarts, and hears of that before the other is back.
