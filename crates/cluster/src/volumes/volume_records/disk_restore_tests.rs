@@ -157,7 +157,7 @@ fn a_backup_that_is_restored_where_the_standby_took_over_starts_no_old_copy() {
 fn join(world: &mut TestCluster, id: &str, hostname: &str) {
     let node = Node { id: id.into(), ..Node::default() };
     world.apply_writes(edit::add_joining_node(&world.store, node).unwrap()).unwrap();
-    let description = world.store.node("n1").unwrap().description.clone();
+    let description = world.store.node("n3").unwrap().description.clone();
     world.change_node_description(id, |own| {
         *own = description;
         own.hostname = hostname.into();
