@@ -259,9 +259,12 @@ impl<'a> Step<'_, 'a> {
         let second =
             tasks.iter().find(|task| task.node != self.home.name()).context("both replicas are on one node")?;
         self.scale(1)?;
-        let volumes = self.shop.volumes(self.database).join(" ");
         ensure!(self.shop.node_of(self.database)?.name() == self.home.name(), "the first replica was removed");
-        Self::command(&self.skep, &format!("volume abandon --from {} {volumes}", second.node)).map(drop)
+        // One command for all could succeed in part while the task stops, and then never as a whole.
+        for volume in self.shop.volumes(self.database) {
+            Self::command(&self.skep, &format!("volume abandon --from {} {volume}", second.node))?;
+        }
+        Ok(())
     }
 
     fn release_constraints(&mut self) -> Result<()> {
