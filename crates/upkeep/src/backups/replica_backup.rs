@@ -7,7 +7,7 @@ use super::known_destinations::{
 use super::node_connection::wait_for_node_connection;
 use super::remedies::free_space_after_failure;
 use super::replica_volumes::{ReplicaVolumes, Requester, was_backed_up};
-use super::repository_access::{RepositoryAccess, repository_location, retention_policy};
+use super::repository_access::{RepositoryAccess, mentions_lack_of_room, repository_location, retention_policy};
 use crate::bucket::{MultipartUpload, RetryBudget, S3Bucket};
 use crate::job_context::{JobContext, path_with_query};
 use crate::node_requests::{self, read_json};
@@ -127,7 +127,13 @@ async fn back_up_to_directory(
 ) -> Result<WrittenBackup> {
     let location = format!("{}/{}", plan.to.trim_end_matches('/'), unit.slot_name);
     backup.directory_id = destinations_of_service(control, service).id_at(&location, &unit.node).map(str::to_owned);
-    let response = post_backup_request(control, &unit.node, "/skep/backups/store", &backup).await?;
+    let response = post_backup_request(control, &unit.node, "/skep/backups/store", &backup).await;
+    let response = response.map_err(|mut error| {
+        if mentions_lack_of_room(&error.message) {
+            error.message += &format!("; if {} is full, make room there or lower --backup-keep", plan.to);
+        }
+        error
+    })?;
     let StoredBackupResponse { rotation_error, directory_id, was_empty } = read_json(response).await?;
     let place = KnownDestination { location, node: unit.node.clone(), id: directory_id, ..Default::default() };
     let destination = (!place.id.is_empty()).then_some(WrittenDestination { place, was_empty });

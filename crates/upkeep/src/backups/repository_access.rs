@@ -214,7 +214,7 @@ impl RepositoryAccess {
             }
             RepositoryError::Failed(reason) if mentions_lack_of_room(reason) => {
                 let command = self.backup_command("--prune");
-                (ErrorKind::Internal, format!("; make room, or lower --backup-keep and run {command}"))
+                (ErrorKind::Internal, format!("; make room, or free a little, lower --backup-keep and run {command}"))
             }
             RepositoryError::Selection(_) => (ErrorKind::Conflict, String::new()),
             RepositoryError::DamagedBackup(_) | RepositoryError::Failed(_) => (ErrorKind::Internal, String::new()),
@@ -237,7 +237,7 @@ impl RepositoryAccess {
 }
 
 /// The errors of disks and of object stores have no common code for this.
-fn mentions_lack_of_room(reason: &str) -> bool {
+pub(super) fn mentions_lack_of_room(reason: &str) -> bool {
     let reason = reason.to_ascii_lowercase();
     ["no space", "quota", "almost full", "storagefull"].iter().any(|words| reason.contains(words))
 }
