@@ -6,7 +6,7 @@ use crate::placement_constraint::{is_constrained_to_one_node, node_satisfies_pla
 use crate::service_label_parsing::{parse_bind_mount_policy, parse_volume_policy};
 use crate::standby_labels::parse_standby_policy;
 use crate::store::Store;
-use skep_model::bind_mounts::{BIND_MOUNTS_LABEL, BindMountHome, BindMountHomes, DataDirectories};
+use skep_model::bind_mounts::{BIND_MOUNTS_LABEL, BindMountHome, BindMountHomes, DataDirectories, names_a_node};
 use skep_model::container::MountKind;
 use skep_model::feature_level::FeatureLevel;
 use skep_model::node::{Node, Role};
@@ -68,8 +68,7 @@ pub(crate) fn find_home<'a>(store: &'a Store, task: &Task) -> Option<&'a BindMou
 /// Whether the constraints name one node. That is how a user moves a replica. Any other constraint may exclude a node
 /// because its labels or role have changed, which moves no data.
 pub(crate) fn names_one_node(placement: &Placement) -> bool {
-    let keys = placement.constraints.iter().filter_map(|constraint| constraint.split_once("=="));
-    keys.map(|(key, _)| key.trim().to_ascii_lowercase()).any(|key| key == "node.hostname" || key == "node.id")
+    placement.constraints.iter().any(|constraint| names_a_node(constraint))
 }
 
 /// Explains why the named volumes of `task` must not move to the node `to`, if its bind mounts would stay behind.

@@ -4,8 +4,8 @@ use crate::standbys::validate_standby_settings;
 use crate::store::Store;
 use crate::volume_backup_plan::sync_backup_status;
 use skep_model::Timestamp;
-use skep_model::rollback::keep_data_protection;
-use skep_model::service::{Service, ServiceSpec, UNFINISHED_RESTORE_LABEL};
+use skep_model::rollback::{keep_data_protection, returns_to_earlier_node};
+use skep_model::service::{Service, ServiceSpec, UNFINISHED_RESTORE_LABEL, UpdateState};
 
 /// Returns the service's previous spec with its present backups and standby, and the names of the settings that
 /// therefore do not go back. Returns `None` if it has no previous spec.
@@ -16,6 +16,15 @@ pub fn spec_to_restore(store: &Store, service: &Service) -> Option<(ServiceSpec,
     if validate_standby_settings(store, &spec).is_err() {
         spec.labels.clone_from(&previous.labels);
         kept = keep_data_protection(&mut spec.labels, &service.spec.labels, false);
+    }
+    // A move that has not succeeded is undone like any other change.
+    let state = service.update_status.as_ref().map(|status| status.state);
+    let constraints = &service.spec.task.placement.constraints;
+    if !matches!(state, Some(UpdateState::Updating | UpdateState::Paused))
+        && returns_to_earlier_node(&spec.task.placement.constraints, &service.spec.labels, constraints)
+    {
+        spec.task.placement.constraints.clone_from(constraints);
+        kept.push("constraints");
     }
     // The label describes the volumes, which a rollback leaves as they are.
     spec.labels.remove(UNFINISHED_RESTORE_LABEL);

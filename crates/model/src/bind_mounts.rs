@@ -129,6 +129,12 @@ fn may_hold_data(path: &Path) -> bool {
     !is_of_host && HOST_PATHS.iter().all(|own| path != Path::new(own)) && !EXTENSIONS_WITHOUT_DATA.contains(&extension)
 }
 
+/// Whether a placement constraint selects a node by its name or id.
+pub fn names_a_node(constraint: &str) -> bool {
+    let key = constraint.split_once("==").map(|(key, _)| key.trim().to_ascii_lowercase());
+    matches!(key.as_deref(), Some("node.hostname" | "node.id"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

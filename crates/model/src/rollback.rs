@@ -1,6 +1,6 @@
 //! The settings that protect a service's data. A rollback leaves the data as it is, so it leaves these too.
 
-use crate::bind_mounts::{BIND_MOUNTS_LABEL, STAY};
+use crate::bind_mounts::{BIND_MOUNTS_LABEL, STAY, names_a_node};
 use std::collections::BTreeMap;
 
 type Labels = BTreeMap<String, String>;
@@ -39,6 +39,13 @@ fn copy_labels(to: &mut Labels, from: &Labels, prefixes: &[&str]) -> bool {
         to.insert(key.clone(), value.clone());
     }
     *to != before
+}
+
+/// Whether the `restored` constraints could take a service that stays with its bind mounts back to an earlier node,
+/// whose directories lack what it has written since. `labels` and `constraints` are its present ones.
+pub fn returns_to_earlier_node(restored: &[String], labels: &Labels, constraints: &[String]) -> bool {
+    labels.get(BIND_MOUNTS_LABEL).is_some_and(|value| value.trim() == STAY)
+        && restored.iter().any(|constraint| names_a_node(constraint) && !constraints.contains(constraint))
 }
 
 /// Tells the user which settings a rollback of `service` has left as they were.

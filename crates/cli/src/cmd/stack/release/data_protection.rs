@@ -8,7 +8,7 @@ use skep_api_types::mount::Mount;
 use skep_api_types::service::ServiceSpec;
 use skep_compose::StackService;
 use skep_model::bind_mounts::{ANYWHERE, BIND_MOUNTS_LABEL, DataDirectories, STAY, directory_of_bind_volume};
-use skep_model::rollback::{describe_kept_settings, keep_data_protection};
+use skep_model::rollback::{describe_kept_settings, keep_data_protection, returns_to_earlier_node};
 use std::collections::BTreeMap;
 
 /// Gives the `restored` spec of a rollback the backups and the standby that the service has at `present`. Returns a
@@ -21,6 +21,27 @@ pub(super) fn keep_present_protection(restored: &mut Value, present: &ServiceSpe
         restored["Labels"] = json!(labels);
     }
     Ok(describe_kept_settings(&present.name, &kept))
+}
+
+/// Keeps the `restored` spec of a rollback from undoing a successful move to another node's bind mounts. Returns a
+/// warning if there was a move.
+pub(super) fn keep_present_node(restored: &mut Value, present: &DeployedService) -> CommandResult<Option<String>> {
+    let own = constraints(&present.spec);
+    if !returns_to_earlier_node(constraints(&decode(restored)?), &present.spec.labels, own) {
+        return Ok(None);
+    }
+    let name = &present.spec.name;
+    if matches!(present.update_state(), "updating" | "paused") {
+        return Ok(Some(format!(
+            "service {name} returns to its earlier node, and to the data in its bind mounts there"
+        )));
+    }
+    restored["TaskTemplate"]["Placement"]["Constraints"] = json!(own);
+    Ok(describe_kept_settings(name, &["constraints"]))
+}
+
+fn constraints(spec: &ServiceSpec) -> &[String] {
+    spec.task_template.placement.as_ref().map_or(&[], |placement| &placement.constraints)
 }
 
 /// Whether the managers accept the standby of `present` for `spec`.
@@ -62,7 +83,7 @@ pub(super) fn tie_services_to_bind_mounts(
         } else if !predates_ties {
             service.spec["Labels"][BIND_MOUNTS_LABEL] = STAY.into();
             lines.push(format!("Service {name} stays on the node on which it first mounts {directory}"));
-        } else if spec.task_template.placement.as_ref().is_none_or(|placement| placement.constraints.is_empty()) {
+        } else if constraints(spec).is_empty() {
             lines.push(format!(
                 "WARNING: service {name} may start on another node, without the data in {directory}: set x-skep: \
                  {{bind-mounts: {STAY}}}, or {ANYWHERE} if all nodes share that directory"
@@ -152,6 +173,21 @@ mod tests {
         let mut old = specs[0].clone();
         old["Labels"][BIND_MOUNTS_LABEL] = STAY.into();
         assert_eq!(tied(&specs, &[old]), (vec!["app".to_owned()], Vec::new()));
+    }
+
+    #[test]
+    fn a_rollback_undoes_only_a_move_that_has_not_succeeded() {
+        let on = |node: &str| {
+            let placement = json!({"Constraints": [format!("node.hostname=={node}")]});
+            json!({"Labels": {BIND_MOUNTS_LABEL: STAY}, "TaskTemplate": {"Placement": placement}})
+        };
+        for (state, expected) in [("completed", "new"), ("paused", "old")] {
+            let present =
+                DeployedService::decode(json!({"Spec": on("new"), "UpdateStatus": {"State": state}})).unwrap();
+            let mut restored = on("old");
+            assert!(keep_present_node(&mut restored, &present).unwrap().is_some());
+            assert_eq!(restored, on(expected));
+        }
     }
 
     #[test]

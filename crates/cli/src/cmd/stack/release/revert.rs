@@ -97,6 +97,7 @@ async fn restore_spec(client: &Client, old: &DeployedService) -> CommandResult {
     let present = client.get_decoded_with_raw_json::<Service>(&path).await?;
     let mut spec = old.spec_json().clone();
     let warning = data_protection::keep_present_protection(&mut spec, &present.spec)?;
+    print_warnings(data_protection::keep_present_node(&mut spec, &present)?.as_slice());
     let is_restored = spec_comparison::specs_are_equal(present.spec_json(), &spec)
         && present.pinned_image_id() == old.pinned_image_id();
     // Only a rollback restores the image that a tag meant before. If the managers have already rolled back, sending the

@@ -24,6 +24,7 @@ pub(in crate::cmd::stack) async fn roll_back(client: &Client, flags: &RollbackFl
     for service in &mut stack.services {
         let Some(present) = deployed.get(&service.name) else { continue };
         print_warnings(data_protection::keep_present_protection(&mut service.spec, &present.spec)?.as_slice());
+        print_warnings(data_protection::keep_present_node(&mut service.spec, present)?.as_slice());
     }
     let mut to_remove = services_added_since(&history, target);
     to_remove.retain(|name| deployed.contains_key(name));

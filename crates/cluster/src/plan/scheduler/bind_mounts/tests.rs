@@ -1,5 +1,6 @@
 use crate::bind_mounts::bind_mount_warning;
 use crate::plan::plan_rebalance;
+use crate::rollback::spec_to_restore;
 use crate::testing::{TestCluster, replicated_spec};
 use crate::volume_test_helpers::{constrained_to_node, spec_with_label, spec_with_volumes};
 use skep_model::bind_mounts::BIND_MOUNTS_LABEL;
@@ -182,4 +183,20 @@ fn a_service_that_may_leave_its_data_behind_gets_a_warning() {
     assert!(!is_warned(spec_with_label(writer(), "skep.volumes", "anywhere")));
     assert!(!is_warned(ServiceSpec { mode: ServiceMode::Global, ..writer() }));
     assert!(!is_warned(with_bind_mounts(replicated_spec("web", 1), &["/srv/site:ro", "/run/docker.sock"])));
+}
+
+#[test]
+fn a_rollback_undoes_only_a_move_that_has_not_succeeded() {
+    for (target, expected) in [("node.hostname==n3", "n3"), ("node.hostname==typo", "n2")] {
+        let mut world = TestCluster::with_current_version_nodes(3);
+        let id = world.create_service(constrained_to_node(app("db", &["/srv/data"]), "n2"));
+        world.run_with_volumes_until_idle();
+        world.update_service(&id, |spec| spec.task.placement.constraints = vec![target.into()]);
+        world.run_with_volumes_until_idle();
+        world.advance_clock(60);
+        world.run_with_volumes_until_idle();
+        let (restored, _) = spec_to_restore(&world.store, world.store.service(id.as_str()).unwrap()).unwrap();
+        world.update_service(&id, |spec| *spec = restored);
+        assert_eq!(world.run_and_get_slot_nodes(&id), [expected]);
+    }
 }
