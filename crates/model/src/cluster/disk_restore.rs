@@ -24,6 +24,9 @@ pub struct DiskRestore {
     /// By a volume's id, the host that kept its standby and that `swarm restore` has removed, until it reports again.
     #[stored(sparse)]
     pub standby_hosts: BTreeMap<String, String>,
+    /// The nodes that have reported a lease or a mirror of a standby which the store does not know.
+    #[stored(sparse)]
+    pub with_unknown_standbys: BTreeSet<NodeId>,
     pub unknown: UnknownFields,
 }
 

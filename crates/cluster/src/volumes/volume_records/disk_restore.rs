@@ -144,6 +144,9 @@ pub fn record_first_report(store: &Store, id: &NodeId, report: &NodeImagesAndVol
     edit_restore(store, |restore| {
         restore.unheard.retain(|other| !is_this_machine(other));
         restore.unknown_hosts.remove(hostname);
+        if report.mirrors.iter().any(|standby| store.standby(standby).is_none()) {
+            restore.with_unknown_standbys.insert(id.clone());
+        }
         restore.standby_hosts.retain(|_, host| host != hostname);
         restore
             .unknown_copies
@@ -190,7 +193,9 @@ pub(crate) fn explain_doubt(store: &Store, record: &Volume) -> Option<String> {
     let is_on_restored_disk = restore.managers.contains(&record.node);
     let standby = store.standbys().find(|standby| is_standby_of(standby, record));
     // The mark on a worker's copy is up to date, unless that worker has missed a failover.
-    let may_know = |id: &&NodeId| is_on_restored_disk || standby.is_some_and(|standby| standby.node == **id);
+    // A standby that was made after the backup may have been on any node.
+    let may_be_anywhere = is_on_restored_disk || restore.with_unknown_standbys.contains(&record.node);
+    let may_know = |id: &&NodeId| may_be_anywhere || standby.is_some_and(|standby| standby.node == **id);
     if let Some(node) = restore.unheard.iter().filter(may_know).find_map(|id| store.node(id.as_str())) {
         let host = &node.description.hostname;
         return Some(format!(

@@ -362,3 +362,18 @@ fn a_volume_whose_standby_was_on_a_replaced_manager_waits_for_that_machine_or_a_
         assert_eq!(world.run_and_get_slot_nodes(&id), ["n2"]);
     }
 }
+
+#[test]
+fn a_lease_that_the_backup_does_not_know_makes_its_node_wait_for_all_others() {
+    let (mut world, id) = database_on("n2");
+    world.advance_clock(60);
+    world.apply_writes(record_recovery(&world.store, world.now)).unwrap();
+    report(&mut world, "n1", |_| {});
+    report(&mut world, "n2", |disk| _ = disk.mirrors.insert("later".into()));
+    world.set_node_state("n3", NodeState::Down);
+    fail_task(&mut world, &id);
+    assert!(world.waiting_reason(&id).contains("node n3, which may have a newer copy"));
+    world.set_node_state("n3", NodeState::Ready);
+    report(&mut world, "n3", |_| {});
+    assert_eq!(world.run_and_get_slot_nodes(&id), ["n2"]);
+}
