@@ -8,7 +8,9 @@ use crate::bind_mounts::{
 use crate::plan::draft_plan::DraftPlan;
 use crate::plan::task_slots::task_age_sort_key;
 use crate::store::Store;
-use skep_model::bind_mounts::{BIND_MOUNTS_LABEL, BindMountHome, BindMountHomes, directory_of_bind_volume};
+use skep_model::bind_mounts::{
+    BIND_MOUNTS_LABEL, BindMountHome, BindMountHomes, DataDirectories, directory_of_bind_volume,
+};
 use skep_model::node::Availability;
 use skep_model::service::Service;
 use skep_model::task::{Task, TaskState};
@@ -22,11 +24,15 @@ const REMOVED_SERVICES_MAX: usize = 500;
 pub(in crate::plan) fn record_bind_mount_homes(draft: &mut DraftPlan<'_>, service: &Service) {
     let name = &service.spec.name;
     let known = homes_of_service(&draft.store, name);
-    let mut homes = BindMountHomes::default();
+    let mut homes = known.cloned().unwrap_or_default();
     if stays_with_bind_mounts(&service.spec) {
-        homes = known.cloned().unwrap_or_default();
         homes.stack = stack_of(&service.spec).to_owned();
-        homes.replicas.extend(homes_of_present_tasks(&draft.store, service));
+        for (replica, home) in homes_of_present_tasks(&draft.store, service) {
+            set_home(&mut homes, replica, home);
+        }
+    } else {
+        // The service may now write to its directories anywhere. A rollback needs the homes of those that it has dropped.
+        homes.replicas.retain(|_, home| !has_any_of(home, &data_directories(&service.spec.task)));
     }
     let homes = Some(homes).filter(|homes| !homes.replicas.is_empty());
     if homes.as_ref() == known {
@@ -37,6 +43,20 @@ pub(in crate::plan) fn record_bind_mount_homes(draft: &mut DraftPlan<'_>, servic
         cluster.bind_mount_homes.retain(|other, _| other != name && !forgotten.contains(other));
         cluster.bind_mount_homes.extend(homes.map(|homes| (name.clone(), homes)));
     });
+}
+
+/// If the replica has changed to other directories, their previous home is kept for a rollback.
+fn set_home(homes: &mut BindMountHomes, replica: String, home: BindMountHome) {
+    let previous_key = format!("{replica} previous");
+    let earlier = [homes.replicas.remove(&replica), homes.replicas.remove(&previous_key)];
+    if let Some(previous) = earlier.into_iter().flatten().find(|earlier| !has_any_of(earlier, &home.directories)) {
+        homes.replicas.insert(previous_key, previous);
+    }
+    homes.replicas.insert(replica, home);
+}
+
+fn has_any_of(home: &BindMountHome, directories: &DataDirectories) -> bool {
+    directories.all().any(|directory| home.directories.overlaps(directory))
 }
 
 fn homes_of_present_tasks(store: &Store, service: &Service) -> BTreeMap<String, BindMountHome> {

@@ -200,3 +200,14 @@ fn a_rollback_undoes_only_a_move_that_has_not_succeeded() {
         assert_eq!(world.run_and_get_slot_nodes(&id), [expected]);
     }
 }
+
+#[test]
+fn a_service_finds_its_directory_again_after_a_release_without_it() {
+    for between in [spec_with_volumes("db", 1, &["data"]), app("db", &["/srv/other"])] {
+        let (mut world, id) = cluster_with(app("db", &["/srv/data"]));
+        world.update_service(&id, |spec| *spec = constrained_to_node(between, "n3"));
+        assert_eq!(world.run_and_get_slot_nodes(&id), ["n3"]);
+        world.update_service(&id, |spec| *spec = app("db", &["/srv/data"]));
+        assert_eq!(world.run_and_get_slot_nodes(&id), ["n2"]);
+    }
+}
