@@ -195,7 +195,7 @@ pub(crate) fn explain_doubt(store: &Store, record: &Volume) -> Option<String> {
     // The mark on a worker's copy is up to date, unless that worker has missed a failover.
     // A standby that was made after the backup may have been on any node.
     let may_be_anywhere = is_on_restored_disk || restore.with_unknown_standbys.contains(&record.node);
-    let may_know = |id: &&NodeId| may_be_anywhere || standby.is_some_and(|standby| standby.node == **id);
+    let may_know = |id: &&NodeId| may_be_anywhere || keeps_standby(store, id, record);
     if let Some(node) = restore.unheard.iter().filter(may_know).find_map(|id| store.node(id.as_str())) {
         let host = &node.description.hostname;
         return Some(format!(
@@ -221,6 +221,11 @@ pub(crate) fn reason_against_move(store: &Store, record: &Volume) -> Option<Stri
             record.name
         )
     })
+}
+
+/// Compares copies and not nodes, because the volume's machine may have got a new id since the standby was made.
+fn keeps_standby(store: &Store, node: &NodeId, record: &Volume) -> bool {
+    store.standbys().any(|standby| standby.node == *node && standby.volumes.get(&record.name) == Some(&record.copy))
 }
 
 /// Whether `record` comes from a restored store, and nobody has chosen a copy since.

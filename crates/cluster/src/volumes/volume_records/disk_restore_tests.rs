@@ -377,3 +377,20 @@ fn a_lease_that_the_backup_does_not_know_makes_its_node_wait_for_all_others() {
     report(&mut world, "n3", |_| {});
     assert_eq!(world.run_and_get_slot_nodes(&id), ["n2"]);
 }
+
+#[test]
+fn a_volume_whose_machine_has_a_new_id_still_waits_for_the_node_of_its_standby() {
+    let (mut world, id) = database_on("n2");
+    let standby = add_standby(&mut world, &id);
+    report(&mut world, standby.node.as_str(), |disk| _ = disk.mirrors.insert(standby.id.0.clone()));
+    let copies = world.store.node("n2").unwrap().copies.clone();
+    world.advance_clock(60);
+    world.apply_writes(record_recovery(&world.store, world.now)).unwrap();
+    world.apply_writes(edit::remove_node(&world.store, &"n2".into(), true).unwrap()).unwrap();
+    world.set_node_state(standby.node.as_str(), NodeState::Down);
+    join(&mut world, "n4", "n2");
+    report(&mut world, "n4", |disk| disk.copies = copies);
+    world.plan_until_idle();
+    world.advance_clock(60);
+    assert!(world.waiting_reason(&id).contains("which may have a newer copy, has not reported"));
+}
