@@ -58,7 +58,7 @@ pub struct DataDirectories {
 pub struct BindMountHomes {
     /// The service's stack. Empty if it has none.
     pub stack: String,
-    /// By replica number.
+    /// By replica number. `NUMBER previous` is the home of that replica's earlier directories.
     pub replicas: BTreeMap<String, BindMountHome>,
     pub unknown: UnknownFields,
 }

@@ -169,7 +169,10 @@ impl AbsentWorkerWaits {
             return verdict;
         }
         let wait = waits.entry(successor.clone()).or_insert_with(|| {
-            tracing::warn!(%successor, "a restored copy of this swarm has more workers: this manager stops unless its absent workers reconnect");
+            tracing::warn!(
+                %successor,
+                "a restored copy of this swarm has more workers: this manager stops unless its absent workers reconnect"
+            );
             now..now
         });
         wait.end = now;

@@ -154,6 +154,7 @@ const LONG: &[&str] = &[
     "upgraded_from_0_3_with_volumes",
     "upgraded_from_0_4_leader_first",
     "upgraded_from_0_4_leader_last",
+    "volumes_move_beside_a_slow_move",
 ];
 
 /// A scenario: a name, the machines it wants, and what to do on them.

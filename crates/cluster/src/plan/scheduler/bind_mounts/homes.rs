@@ -31,7 +31,7 @@ pub(in crate::plan) fn record_bind_mount_homes(draft: &mut DraftPlan<'_>, servic
             set_home(&mut homes, replica, home);
         }
     } else {
-        // The service may now write to its directories anywhere. A rollback needs the homes of those that it has dropped.
+        // The service may now write to its directories anywhere. A rollback needs the homes of earlier ones.
         homes.replicas.retain(|_, home| !has_any_of(home, &data_directories(&service.spec.task)));
     }
     let homes = Some(homes).filter(|homes| !homes.replicas.is_empty());
