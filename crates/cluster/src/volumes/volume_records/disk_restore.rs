@@ -7,6 +7,7 @@ use super::{
     VolumeAvailability, find_volume_record_on_node, is_volume_used_by_slot, node_has_current_copy, volume_availability,
 };
 use crate::cluster_object::edit_cluster;
+use crate::node_status::node_display_name;
 use crate::store::Store;
 use crate::store_command::{Object, Write};
 use skep_model::Timestamp;
@@ -197,7 +198,7 @@ pub(crate) fn explain_doubt(store: &Store, record: &Volume) -> Option<String> {
     let may_be_anywhere = is_on_restored_disk || restore.with_unknown_standbys.contains(&record.node);
     let may_know = |id: &&NodeId| may_be_anywhere || keeps_standby(store, id, record);
     if let Some(node) = restore.unheard.iter().filter(may_know).find_map(|id| store.node(id.as_str())) {
-        let host = &node.description.hostname;
+        let host = node_display_name(node);
         return Some(format!(
             "node {host}, which may have a newer copy, has not reported since: start it, or use skep node rm"
         ));

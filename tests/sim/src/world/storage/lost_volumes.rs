@@ -12,13 +12,18 @@ use skep_model::service::{ServiceMode, ServiceSpec};
 use skep_model::standby::FailoverCause;
 use skep_model::volume::{Volume, VolumeState};
 
-/// Returns the operator's next request, which is empty while it is the swarm's turn, or `None` if nothing is left to do.
+/// Returns the operator's next request, which is empty while it is the swarm's turn, or `None` if nothing is left.
 pub(super) fn recover(
     world: &mut World,
     storage: &mut Storage,
     leader: usize,
     store: &Store,
 ) -> Option<Result<Vec<Write>>> {
+    // A node that had only just joined when the backup was made has no name by which its machine could be recognised.
+    let mut former_nodes = store.nodes().filter(|node| world.number_of(&node.id).is_none());
+    if let Some(nameless) = former_nodes.find(|node| node.description.hostname.is_empty()) {
+        return Some(edit::remove_node(store, &nameless.id, false));
+    }
     let listed = list_volume_copies(store);
     let is_usable = |record: &Volume| {
         let mut own = listed.iter().filter(|copy| copy.name == record.name && copy.node_id == record.node);
