@@ -60,7 +60,7 @@ impl SimManager {
         Self { node, ..Self::default() }
     }
 
-    /// Starts anew on the machine of `node`, with a restored store.
+    /// Starts again on the machine of `node`, with a restored store.
     pub fn restart_from(&mut self, node: usize, store: &Store) {
         self.crash();
         self.node = node;

@@ -147,7 +147,10 @@ pub(super) fn missed_move(lab: &Lab) -> Result<()> {
     start_database(lab, "--constraint node.hostname!=h1", "h3")?;
     becomes("busybox", || run(target, "images"))?;
     lab.cut(&[1])?;
-    becomes("h1 Down", || Ok(nodes(source)?.join("\n")))?;
+    // The agents may need longer to find the new leader than it needs to mark h1 as down.
+    for state in ["h1 Down", "h2 Ready", "h3 Ready"] {
+        becomes(state, || Ok(nodes(source)?.join("\n")))?;
+    }
     run(&own(source), "volume move data h3")?;
     runs_on(source, "h3")?;
     in_task(source, "echo second >/data/table")?;
