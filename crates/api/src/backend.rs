@@ -2,6 +2,7 @@
 
 use async_trait::async_trait;
 use ipnet::IpNet;
+use skep_backup::{FetchedSwarmBackup, ServiceBackupOperations, SwarmBackupRequest};
 use skep_engine::Engine;
 use skep_manager::ControlApi;
 use skep_model::access::Grant;
@@ -13,7 +14,6 @@ use skep_model::network_state::NetdStatus;
 use skep_model::node::{AttachmentRequest, Availability};
 use skep_model::packet_path_trace::ServicePathTrace;
 use skep_model::{Error, Result};
-use skep_operations::backup::{FetchedSwarmBackup, ServiceBackupOperations, SwarmBackupRequest};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;

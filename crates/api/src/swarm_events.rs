@@ -3,10 +3,10 @@
 use crate::json::event::{
     SwarmObjectSnapshot, event_from_snapshot_diff, snapshot_named_object, snapshot_node, snapshot_service,
 };
+use skep_alerts::records::is_alert_state;
 use skep_engine::Engine;
 use skep_manager::ControlApi;
 use skep_manager::control::{ChangedObjects, ObjectKind};
-use skep_operations::alerts::records::is_alert_state;
 use skep_os::now;
 use std::collections::BTreeMap;
 use std::convert::Infallible;

@@ -68,7 +68,7 @@ pub(crate) struct Config {
     pub(crate) metrics_addr: Option<String>,
     pub(crate) console: Option<String>,
     pub(crate) console_cert: Option<PathBuf>,
-    pub(crate) acme: skep_upkeep::AcmeSettings,
+    pub(crate) acme: skep_certificates::AcmeSettings,
     pub(crate) swarm_default_advertise_addr: String,
     pub(crate) bridge_address: Option<IpNet>,
     pub(crate) defaults: EngineDefaults,

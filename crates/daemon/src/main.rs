@@ -13,6 +13,7 @@ mod host_info;
 mod host_shutdown;
 #[cfg(test)]
 mod identity_tests;
+mod leader_jobs;
 mod logging;
 mod manager_supervisor;
 mod membership;

@@ -192,7 +192,7 @@ async fn stay_down(
 pub(crate) async fn run_manager_background_jobs(
     engine: Engine,
     identity: Identity,
-    acme: skep_upkeep::AcmeSettings,
+    acme: skep_certificates::AcmeSettings,
     mut state: watch::Receiver<LocalManagerStatus>,
 ) {
     loop {
@@ -200,7 +200,7 @@ pub(crate) async fn run_manager_background_jobs(
         let background = async {
             match &control {
                 Some(control) => {
-                    let upkeep = Box::pin(skep_upkeep::run_leader_jobs(
+                    let upkeep = Box::pin(crate::leader_jobs::run_leader_jobs(
                         engine.clone(),
                         control.clone(),
                         identity.clone(),

@@ -61,7 +61,7 @@ pub(crate) struct AgentAndManagerDependencies {
     pub(crate) default_advertise_addr: String,
     pub(crate) proxy: ProxyCommand,
     pub(crate) lease: LeaseCommand,
-    pub(crate) acme: skep_upkeep::AcmeSettings,
+    pub(crate) acme: skep_certificates::AcmeSettings,
     /// The manager's dedicated runtime, so that no other work in the daemon delays it.
     pub(crate) manager_runtime: Handle,
     /// See [`AgentConfig::session_runtime`].

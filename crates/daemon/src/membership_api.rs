@@ -8,11 +8,11 @@ use skep_api::backend::{
     AddressChangeRequest, LocalNodeState, SwarmInitRequest, SwarmJoinRequest, SwarmLifecycle, SwarmNetworkAttachment,
     SwarmStatus,
 };
+use skep_backup::{FetchedSwarmBackup, ServiceBackupOperations, SwarmBackupRequest};
 use skep_manager::ControlApi;
 use skep_model::id::NodeId;
 use skep_model::node::AttachmentRequest;
 use skep_model::{Error, Result};
-use skep_operations::backup::{FetchedSwarmBackup, ServiceBackupOperations, SwarmBackupRequest};
 
 #[async_trait]
 impl SwarmLifecycle for SwarmMembership {
@@ -72,16 +72,12 @@ impl SwarmLifecycle for SwarmMembership {
     }
 
     async fn fetch_swarm_backup(&self, request: SwarmBackupRequest) -> Result<FetchedSwarmBackup> {
-        skep_upkeep::fetch_swarm_backup(self.shared.deps.engine.clone(), request).await
+        skep_backup::fetch_swarm_backup(self.shared.deps.engine.clone(), request).await
     }
 
     fn backup_plans(&self) -> Result<Box<dyn ServiceBackupOperations>> {
         let deps = &self.shared.deps;
-        Ok(Box::new(skep_upkeep::BackupRequestHandler::new(
-            deps.engine.clone(),
-            SwarmLifecycle::manager_handle(self)?,
-            deps.acme.clone(),
-        )))
+        Ok(Box::new(skep_backup::BackupRequestHandler::new(deps.engine.clone(), SwarmLifecycle::manager_handle(self)?)))
     }
 
     fn manager_handle(&self) -> Result<ControlApi> {

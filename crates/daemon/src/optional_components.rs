@@ -29,7 +29,8 @@ pub(crate) fn start_enabled_components(
         let swarm = backend.swarm.clone();
         // Until the node has resumed its swarm role, nothing protects the last copy of an image from pruning.
         let is_guarded = move || matches!(swarm.status().state, LocalNodeState::Inactive | LocalNodeState::Active);
-        extras.spawn(async move { skep_upkeep::auto_prune_images(engine, &data_root, percent, is_guarded).await });
+        extras
+            .spawn(async move { skep_swarm_images::auto_prune_images(engine, &data_root, percent, is_guarded).await });
     }
     if let Some(address) = &config.metrics_addr {
         extras.spawn(skep_metrics::serve(address.clone(), backend.clone()));

@@ -2,6 +2,7 @@
 
 use crate::prometheus_page::MetricsPage;
 use serde_json::json;
+use skep_certificates::hosts::{certificate_secret, list_hosts};
 use skep_identity::leaf_certificate_validity;
 use skep_manager::control::{StandbyOverview, most_recent_failures_of_a_replica};
 use skep_manager::{ControlApi, timing_metrics};
@@ -10,7 +11,6 @@ use skep_model::job_schedule::ScheduledRunResult;
 use skep_model::node::{Node, NodeState};
 use skep_model::service::{PublishMode, Service, UpdateState};
 use skep_model::standby::LeaseState;
-use skep_operations::certificates::hosts::{certificate_secret, list_hosts};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -2,11 +2,11 @@
 
 use crate::backend::{ApiBackend, SwarmInitRequest, SwarmJoinRequest, SwarmLifecycle, SwarmStatus};
 use async_trait::async_trait;
+use skep_backup::ServiceBackupOperations;
 use skep_manager::ControlApi;
 use skep_model::access::Grant;
 use skep_model::id::NodeId;
 use skep_model::{Error, Result};
-use skep_operations::backup::ServiceBackupOperations;
 use std::sync::Arc;
 
 pub(super) fn limit_backend(backend: &ApiBackend, grant: &Arc<Grant>) -> ApiBackend {

@@ -3,10 +3,10 @@
 
 use super::connection::Connection;
 use super::http_connection::{HANDSHAKE_TIMEOUT, serve_connection};
+use crate::access::authority::{AccessAuthority, credential_digest};
 use crate::backend::ApiBackend;
 use skep_model::access::ACCESS_PORT;
 use skep_model::{Error, Result};
-use skep_operations::access_authority::{AccessAuthority, credential_digest};
 use skep_recurring::LogLimiter;
 use std::collections::BTreeSet;
 use std::io;

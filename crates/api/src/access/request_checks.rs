@@ -19,7 +19,7 @@ use skep_manager::ControlApi;
 use skep_model::access::{AccessRole, Grant};
 use skep_model::release::RELEASE_PREFIX;
 use skep_model::{Error, Result};
-use skep_operations::releases::list_releases;
+use skep_releases::list_releases;
 
 pub(super) async fn check_request(
     backend: &ApiBackend,

@@ -12,7 +12,7 @@ use hyper_util::rt::TokioIo;
 use skep_manager::ControlApi;
 use skep_model::id::NodeId;
 use skep_model::{Error, Result};
-use skep_operations::node_client::send_raw_request;
+use skep_node_client::NodeClient;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
 /// Forwards a request to `node`. The request's path must have no version prefix.
@@ -26,7 +26,7 @@ pub(crate) async fn forward_request_to_node(
     *request.uri_mut() = format!("/v{version}{path}").parse().map_err(|_| Error::invalid("malformed request path"))?;
     let upgrade = request.extensions_mut().remove::<OnUpgrade>().filter(|_| is_hijack_request(request.headers()));
     request.headers_mut().insert(header::HOST, HeaderValue::from_static("node"));
-    let mut response = send_raw_request(control, node, request).await?;
+    let mut response = NodeClient::new(control, node).forward(request).await?;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let there = hyper::upgrade::on(&mut response);
         let here = upgrade.ok_or_else(|| {
@@ -45,7 +45,7 @@ pub(crate) async fn forward_request_to_node(
 /// Sends a GET request to `node`. `path` must include the version prefix.
 pub(crate) async fn http_get_from_node(control: &ControlApi, node: &NodeId, path: &str) -> Result<Response> {
     let request = Request::get(path).header(header::HOST, "node").body(Body::empty());
-    send_raw_request(control, node, request.map_err(|_| Error::invalid("malformed request path"))?).await
+    NodeClient::new(control, node).forward(request.map_err(|_| Error::invalid("malformed request path"))?).await
 }
 
 /// Relays bytes in both directions between the client (`here`) and another node (`there`) until the node stops sending.

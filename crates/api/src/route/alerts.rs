@@ -6,13 +6,13 @@ use crate::extractors::{JsonBody, QueryParams};
 use axum::Router;
 use axum::extract::State;
 use axum::routing::{get, post};
+use skep_alerts::disks::DiskUsages;
+use skep_alerts::observe;
+use skep_alerts::records::{read_ledger, read_status, run_test, update_status};
+use skep_alerts::settings::{AlertSettings, origin};
 use skep_api_types::alert as wire;
 use skep_manager::ControlApi;
 use skep_model::Error;
-use skep_operations::alerts::disks::DiskUsages;
-use skep_operations::alerts::observe;
-use skep_operations::alerts::records::{read_ledger, read_status, run_test, update_status};
-use skep_operations::alerts::settings::{AlertSettings, origin};
 
 pub(crate) fn routes() -> Router<ApiBackend> {
     Router::new()

@@ -7,9 +7,9 @@ use axum::Router;
 use axum::extract::State;
 use axum::routing::{get, post};
 use skep_api_types::certificate::Certificate;
+use skep_certificates::renewal_request::renew_now;
+use skep_certificates::status::{CertificateStatus, list_certificates};
 use skep_model::{Error, Timestamp};
-use skep_operations::certificates::renewal_request::renew_now;
-use skep_operations::certificates::status::{CertificateStatus, list_certificates};
 
 const FILTERS: [&str; 3] = ["host", "service", "state"];
 

@@ -6,7 +6,7 @@ use skep_model::bind_mounts::{BIND_MOUNTS_LABEL, directory_of_bind_volume};
 use skep_model::container::{Mount, MountKind};
 use skep_model::node_images_and_volumes::{ImagesByNode, has_registry_host};
 use skep_model::service::{ServiceSpec, TaskContainerSpec};
-use skep_operations::node_built_images::pull_credentials_to_registry_auth;
+use skep_swarm_images::node_built::pull_credentials_to_registry_auth;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;

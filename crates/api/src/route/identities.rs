@@ -1,5 +1,6 @@
 //! `/skep/access`: identities and the audit log.
 
+use crate::access::authority::{AccessAuthority, credential_digest};
 use crate::backend::ApiBackend;
 use crate::error::{HandlerResult, json_reply, no_content_response, ok_json, ok_json_list};
 use crate::extractors::{JsonBody, NameParam, QueryParams};
@@ -10,7 +11,6 @@ use http::StatusCode;
 use skep_api_types::access::{self as wire, IDENTITIES_PATH, LOG_PATH, LOGIN_PATH};
 use skep_model::access::{AccessRole, AuditEntry, Grant};
 use skep_model::{Error, Result, Timestamp};
-use skep_operations::access_authority::{AccessAuthority, credential_digest};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 

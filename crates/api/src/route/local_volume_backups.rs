@@ -12,12 +12,10 @@ use http::{StatusCode, header};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use serde_json::json;
+use skep_backup::{NODE_IMAGE_PATH, NodeBackupRequest, StoredBackupResponse, VolumeBackupSeries, repository};
 use skep_engine::image::ContentAllowedForPeer;
 use skep_engine::{Engine, dedicated_thread};
 use skep_model::{Error, Result, Timestamp};
-use skep_operations::backup::{
-    NODE_IMAGE_PATH, NodeBackupRequest, StoredBackupResponse, VolumeBackupSeries, repository,
-};
 use std::fs::{self, File};
 use std::io::{self, Cursor};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};

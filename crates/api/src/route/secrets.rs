@@ -1,5 +1,6 @@
 //! `/secrets` and `/configs`, which have the same endpoints.
 
+use crate::access::authority::AUTHORITY_SECRET;
 use crate::backend::ApiBackend;
 use crate::error::{HandlerResult, json_reply, no_content_response, ok_json};
 use crate::extractors::{JsonBody, NameParam, QueryParams};
@@ -9,9 +10,8 @@ use axum::response::IntoResponse;
 use axum::routing::{get, post};
 use axum::{Extension, Router};
 use http::StatusCode;
-use skep_operations::access_authority::AUTHORITY_SECRET;
-use skep_operations::alerts::records::is_alert_state;
-use skep_operations::certificates::{records, validation};
+use skep_alerts::records::is_alert_state;
+use skep_certificates::{records, validation};
 
 /// Whether a request is about secrets or configs.
 #[derive(Debug, Clone, Copy)]

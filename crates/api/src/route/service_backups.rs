@@ -6,11 +6,11 @@ use crate::error::{HandlerResult, ok_json};
 use crate::extractors::{JsonBody, NameParam, QueryParams};
 use axum::extract::State;
 use skep_api_types::service as wire;
+use skep_backup::repository::{Backup, RepositoryReference, RestoreRequest};
+use skep_backup::{BackupRemedies, BackupReport};
 use skep_manager::backup_plan;
 use skep_model::Error;
 use skep_model::service::ServiceSpec;
-use skep_operations::backup::repository::{Backup, RepositoryReference, RestoreRequest};
-use skep_operations::backup::{BackupRemedies, BackupReport};
 
 /// Runs a service's backup now, and responds when it has finished.
 pub(crate) async fn run_backup_now(

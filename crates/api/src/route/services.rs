@@ -15,6 +15,7 @@ use axum::extract::State;
 use axum::response::IntoResponse;
 use http::{HeaderMap, StatusCode};
 use serde_json::json;
+use skep_certificates::validation;
 use skep_engine::image::RegistryAuth;
 use skep_manager::ControlApi;
 use skep_manager::control::autoscaling::ignored_count_warning;
@@ -26,8 +27,7 @@ use skep_model::service::{ClusterNetwork, PullCredentials, Service as Model, Ser
 use skep_model::stored::UnknownFields;
 use skep_model::task::Task as TaskModel;
 use skep_model::{Error, Result};
-use skep_operations::certificates::validation;
-use skep_operations::node_built_images::{
+use skep_swarm_images::node_built::{
     ImageLookupReason, NodeBuiltImageLookupResult, is_build_newer_than_tasks, resolve_built_image_with_inventory,
     resolve_node_built_image,
 };

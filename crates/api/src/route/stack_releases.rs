@@ -10,7 +10,7 @@ use axum::routing::{get, post};
 use http::StatusCode;
 use skep_api_types::release::{FAILED, ROLLED_BACK, Release, ReleasedService, SUCCEEDED, SecretComparison, UNFINISHED};
 use skep_model::Error;
-use skep_operations::releases::{self, StoredRelease};
+use skep_releases::{self as releases, StoredRelease};
 
 pub(crate) fn routes() -> Router<ApiBackend> {
     Router::new()

@@ -9,8 +9,8 @@ use axum::extract::State;
 use axum::response::IntoResponse;
 use http::StatusCode;
 use serde_json::json;
+use skep_certificates::validation::check_default_certificate;
 use skep_manager::control::CredentialsToRotate;
-use skep_operations::certificates::validation::check_default_certificate;
 
 pub(crate) async fn init(State(backend): State<ApiBackend>, JsonBody(body): JsonBody<InitBody>) -> HandlerResult {
     ok_json(&backend.swarm.init(body.into_model()?).await?)

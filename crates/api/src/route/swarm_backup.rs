@@ -12,8 +12,8 @@ use base64::engine::general_purpose::STANDARD;
 use http::{HeaderMap, header};
 use http_body_util::{BodyExt, Limited};
 use skep_api_types::service as wire;
+use skep_backup::{BackupReport, SwarmBackupRequest};
 use skep_model::{Error, Result};
-use skep_operations::backup::{BackupReport, SwarmBackupRequest};
 
 /// Header with the base64-encoded passphrase or unlock key.
 const SECRET_HEADER: &str = "X-Skep-Secret";

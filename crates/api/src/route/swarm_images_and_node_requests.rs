@@ -13,7 +13,7 @@ use skep_model::Error;
 use skep_model::feature_level::FeatureLevel;
 use skep_model::id::NodeId;
 use skep_model::service::{ServiceSpec, TaskContainerSpec};
-use skep_operations::node_built_images::{
+use skep_swarm_images::node_built::{
     ImageLookupReason, NodeBuiltImageLookupResult, is_build_newer_than_tasks, resolve_node_built_image,
 };
 

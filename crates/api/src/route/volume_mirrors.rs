@@ -19,7 +19,7 @@ use skep_model::lease::{LeaseTerms, WitnessStatus, WitnessTerms};
 use skep_model::task::Task;
 use skep_model::volume_mirror::{RoundRequest, SnapshotRequest, TaskCheck};
 use skep_model::{Error, Result};
-use skep_operations::mirror_relay::{Outcome, serve_relay};
+use skep_replication::mirror_relay::{Outcome, serve_relay};
 use std::sync::Arc;
 use tokio::io::DuplexStream;
 

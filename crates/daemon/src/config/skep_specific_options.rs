@@ -2,9 +2,9 @@
 //! ACME certificates.
 
 use anyhow::{Context, Result, bail, ensure};
+use skep_certificates::pacing::{ORDER_LIMIT_DEFAULT, ORDER_LIMIT_MIN};
+use skep_certificates::{AcmeSettings, ExternalAccount};
 use skep_model::host_privileges::GRANT_KEYWORDS;
-use skep_operations::certificates::pacing::{ORDER_LIMIT_DEFAULT, ORDER_LIMIT_MIN};
-use skep_upkeep::{AcmeSettings, ExternalAccount};
 use std::collections::BTreeSet;
 
 const ACME_DIRECTORY: &str = "https://acme-v02.api.letsencrypt.org/directory";

@@ -1,0 +1,59 @@
+//! Reports the swarm's problems to a webhook, and sends heartbeats. Runs on the leader while either is set.
+
+mod delivery;
+mod messages;
+mod requests;
+
+use crate::disks::DiskUsages;
+use crate::observe;
+use crate::records::{read_ledger, update_ledger};
+use crate::settings::AlertSettings;
+use skep_manager::control::alerts::{Alert, AlertTimes};
+use skep_manager::{ControlApi, ReadFreshness};
+use skep_os::now;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+/// Problems that begin within one interval share a message.
+const OBSERVATION_INTERVAL: Duration = Duration::from_secs(5);
+const DISK_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Runs until the future is dropped. The four loops are separate, so that a slow receiver or node delays no other work.
+pub async fn run(control: &ControlApi) {
+    let disks = watch::Sender::default();
+    tokio::join!(
+        Box::pin(measure_disks(control, &disks)),
+        Box::pin(queue_notifications(control, &disks)),
+        Box::pin(delivery::deliver_notifications(control)),
+        Box::pin(delivery::send_heartbeats(control)),
+    );
+}
+
+async fn measure_disks(control: &ControlApi, disks: &watch::Sender<DiskUsages>) {
+    loop {
+        disks.send_replace(DiskUsages::measure(control).await);
+        sleep(DISK_INTERVAL).await;
+    }
+}
+
+async fn queue_notifications(control: &ControlApi, disks: &watch::Sender<DiskUsages>) {
+    let mut times = AlertTimes::default();
+    loop {
+        if !AlertSettings::read(control).webhook.is_empty() && is_current(control).await {
+            let at = now();
+            let seen = observe(control, &disks.borrow().clone(), at);
+            let (raised, resolved) = times.advance(&read_ledger(control), &seen, at);
+            let raised: Vec<Alert> = raised.into_iter().map(|alert| control.explain_alert(alert, at)).collect();
+            if let Err(error) = update_ledger(control, |ledger| ledger.record(&raised, &resolved, at)).await {
+                tracing::debug!(%error, "cannot queue notifications yet");
+            }
+        }
+        sleep(OBSERVATION_INTERVAL).await;
+    }
+}
+
+/// Whether a quorum confirms this manager's store. A new leader may not have applied what its predecessor has sent.
+async fn is_current(control: &ControlApi) -> bool {
+    control.catch_up_for_read().await == ReadFreshness::Current && control.is_leader()
+}

@@ -1,0 +1,122 @@
+//! Finds the swarm's problems, including those that the store alone does not show.
+
+use crate::disks::DiskUsages;
+use crate::records;
+use skep_certificates::details::CertificateDetails;
+use skep_certificates::format_time;
+use skep_certificates::status::{CertificateState, CertificateStatus, list_certificates};
+use skep_manager::ControlApi;
+use skep_manager::control::alerts::{Alert, AlertKind, Observation};
+use skep_model::Timestamp;
+use skep_model::task::{Task, TaskState};
+use skep_releases::{STACK_LABEL, newest_releases};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+const DAY: Duration = Duration::from_secs(24 * 3600);
+const CERTIFICATE_LEFT_MIN: Duration = DAY.saturating_mul(14);
+const ROOT_LEFT_MIN: Duration = DAY.saturating_mul(30);
+/// An ordered certificate is renewed with a third of its lifetime left. With less than this share, that has failed.
+const ORDERED_LEFT_MIN: f64 = 0.2;
+/// The first order for a host often fails until its DNS record is visible.
+const FIRST_ORDER_DELAY: Duration = Duration::from_secs(600);
+/// How long after its start a release's failures are reported for its stack, and not for each service.
+const RELEASE_DURATION_MAX: Duration = Duration::from_secs(3600);
+const RETRY_DELAY: Duration = Duration::from_secs(30);
+
+/// Returns all problems that exist now.
+pub fn observe(control: &ControlApi, disks: &DiskUsages, now: Timestamp) -> Observation {
+    let mut of_stacks = Observation::default();
+    let releasing = observe_releases(control, now, &mut of_stacks);
+    let mut found = control.observe_problems(&releasing, now);
+    found.alerts.append(&mut of_stacks.alerts);
+    found.undecided.append(&mut of_stacks.undecided);
+    disks.observe(control, &mut found);
+    list_certificates(control, now)
+        .into_iter()
+        .filter_map(|one| certificate_alert(one, now))
+        .for_each(|one| found.add(one));
+    root_certificate_alert(control, now).into_iter().for_each(|alert| found.add(alert));
+    let cause = records::read_status(control).swarm_backup_error;
+    if !cause.is_empty() {
+        let command = "skep swarm backup".into();
+        let alert = Alert::new(AlertKind::BackupFailed, "the swarm".into(), "has a failing backup", cause, command);
+        found.add(Alert { delay: RETRY_DELAY, ..alert });
+    }
+    found
+}
+
+/// Returns the stacks whose newest release is in progress or has failed.
+fn observe_releases(control: &ControlApi, now: Timestamp, found: &mut Observation) -> BTreeSet<String> {
+    let mut releasing = BTreeSet::new();
+    for (stack, release) in newest_releases(control) {
+        let subject = format!("stack {stack}");
+        let outcome = match release.status.as_str() {
+            "succeeded" => continue,
+            "rolled back" => "was rolled back",
+            "unfinished" if now.duration_since(release.created_at) < RELEASE_DURATION_MAX => {
+                found.leave_undecided(AlertKind::DeployFailed, &subject);
+                releasing.insert(stack);
+                continue;
+            }
+            "unfinished" => "was never finished, so the stack may run parts of two",
+            _ => "has failed, and was not rolled back",
+        };
+        let cause = format!("release {} {outcome}", release.number);
+        let (cause, command) = match describe_failed_task(control, &stack, release.created_at) {
+            Some(failure) => (format!("{cause}: {failure}"), format!("skep stack ps {stack}")),
+            None => {
+                (format!("{cause}; the output of its deploy has the reason"), format!("skep stack history {stack}"))
+            }
+        };
+        let alert = Alert::new(AlertKind::DeployFailed, subject, "failed to deploy", cause, command);
+        found.add(Alert { occurred_at: release.created_at, ..alert });
+        releasing.insert(stack);
+    }
+    releasing
+}
+
+/// Describes the first task of a stack that was created after `since` and has failed.
+fn describe_failed_task(control: &ControlApi, stack: &str, since: Timestamp) -> Option<String> {
+    let has_failed = |task: &Task| matches!(task.status.state, TaskState::Failed | TaskState::Rejected);
+    let is_of_stack = |task: &Task| task.spec.container.labels.get(STACK_LABEL).is_some_and(|label| label == stack);
+    let failed = control.tasks().into_iter().filter(|task| task.meta.created_at >= since && has_failed(task));
+    let first = failed.filter(|task| is_of_stack(task)).min_by_key(|task| task.meta.created_at)?;
+    Some(format!("{} failed: {}", first.slot_name(), first.status.err))
+}
+
+fn certificate_alert(status: CertificateStatus, now: Timestamp) -> Option<Alert> {
+    let is_users = status.source.starts_with("secret ");
+    let expiry = status.certificate.as_ref().and_then(|details| {
+        let of_lifetime = details.not_after.duration_since(details.not_before).mul_f64(ORDERED_LEFT_MIN);
+        let left_min = if is_users { CERTIFICATE_LEFT_MIN } else { CERTIFICATE_LEFT_MIN.min(of_lifetime) };
+        let is_close = details.not_after.duration_since(now) < left_min;
+        is_close.then(|| format!("it is valid until {}", format_time(details.not_after)))
+    });
+    let delay = match status.state {
+        // The wildcard has its own entry.
+        _ if status.source.starts_with("*.") => return None,
+        CertificateState::Unused => return None,
+        CertificateState::Valid | CertificateState::Renewing if expiry.is_none() => return None,
+        CertificateState::Pending | CertificateState::Failed => FIRST_ORDER_DELAY,
+        _ => Duration::ZERO,
+    };
+    let command = match status.source.strip_prefix("secret ") {
+        Some(secret) => format!("skep secret update {secret} FILE"),
+        None => format!("skep certificate renew '{}'", status.host),
+    };
+    let cause = expiry.into_iter().chain(status.problem).collect::<Vec<_>>().join("; ");
+    let cause = if cause.is_empty() { "none has been issued yet".into() } else { cause };
+    let subject = format!("host {}", status.host);
+    Some(Alert { delay, ..Alert::new(AlertKind::Certificate, subject, "needs a new certificate", cause, command) })
+}
+
+fn root_certificate_alert(control: &ControlApi, now: Timestamp) -> Option<Alert> {
+    let root = control.redacted_cluster().ok()?.root_ca.cert_pem.clone();
+    let end = CertificateDetails::from_chain(root.as_bytes()).ok()?.not_after;
+    (end.duration_since(now) < ROOT_LEFT_MIN).then(|| {
+        let cause = format!("it is valid until {}", format_time(end));
+        let command = "skep swarm ca --rotate".into();
+        Alert::new(AlertKind::Certificate, "the swarm".into(), "needs a new root certificate", cause, command)
+    })
+}

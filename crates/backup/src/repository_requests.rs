@@ -1,0 +1,126 @@
+//! Handles API requests to list, check and restore the backups in a restic repository. This runs on any manager.
+
+use crate::CHECK_TOPIC;
+use crate::context::BackupContext;
+use crate::known_destinations::{knows_destinations, own_swarm_tag};
+use crate::repository::{BackupListing, RepositoryAction, RepositoryReference, RestoreReport, RestoreRequest};
+use crate::repository_access::{RepositoryAccess, repository_location, validate_location};
+use crate::repository_check::nodes_that_read;
+use skep_jobs::record_job_outcome;
+use skep_manager::{ControlApi, backup_plan};
+use skep_model::service::Service;
+use skep_model::{Error, Result};
+use skep_restic::BackupSelector;
+use std::sync::Arc;
+
+pub(crate) async fn list_backups(
+    context: &BackupContext,
+    reference: &RepositoryReference,
+    verifies: bool,
+) -> Result<BackupListing> {
+    let control = &context.control;
+    let (access, service) = resolve(control, reference)?;
+    let nodes = match reference.node.as_str() {
+        "" => nodes_that_read(context, &access, service.as_deref()),
+        name => [control.node(name)?.id.clone()].into(),
+    };
+    let action = if verifies { RepositoryAction::Check } else { RepositoryAction::List };
+    let mut backups = Vec::new();
+    let mut warnings = Vec::new();
+    let mut failures = Vec::new();
+    for node in &nodes {
+        match access.run(control, node, action.clone()).await {
+            Ok(report) => {
+                backups.extend(report.backups);
+                warnings.extend(report.warnings);
+            }
+            Err(error) => failures.push(error),
+        }
+    }
+    let has_failed = if verifies { !failures.is_empty() } else { failures.len() == nodes.len() };
+    let outcome = failures.first().filter(|_| has_failed).cloned().map_or(Ok(()), Err);
+    // Only a check with the service's own settings says something about its backups.
+    let is_as_scheduled = [&reference.node, &reference.password_secret, &reference.bucket_secret].map(String::is_empty);
+    if let Some(service) = service.filter(|_| verifies && is_as_scheduled == [true; 3]) {
+        record_job_outcome(&context.control, &service.id, CHECK_TOPIC, &outcome).await;
+    }
+    outcome?;
+    // Nodes that mount the same directory list the same backups.
+    backups.sort_by(|a, b| (a.time, &a.id).cmp(&(b.time, &b.id)));
+    backups.dedup();
+    warnings.dedup();
+    warnings.extend(failures.into_iter().map(|error| error.message));
+    let is_complete = warnings.is_empty();
+    let own = own_swarm_tag(control)?;
+    let foreign: Vec<_> = backups.iter().filter(|it| it.swarm.is_some() && !it.belongs_to_swarm(&own)).collect();
+    if let Some(newest) = foreign.last() {
+        let count = foreign.len();
+        warnings.push(format!("{count} of these backups are of another swarm; the newest is {:.8}", newest.id));
+    }
+    Ok(BackupListing { backups, warnings, is_complete })
+}
+
+pub(crate) async fn prepare_restore(
+    control: &ControlApi,
+    reference: &RepositoryReference,
+    backup: &str,
+) -> Result<Vec<String>> {
+    let (access, Some(service)) = resolve(control, reference)? else {
+        return Err(Error::invalid(
+            "only the restore of a service can be prepared: give its name as Repository.Source",
+        ));
+    };
+    let node = control.node(&reference.node)?;
+    let action = match knows_destinations(control, &node.id) {
+        true => RepositoryAction::PrepareRestore {
+            backup: backup.to_owned(),
+            container_prefix: format!("{}.", service.spec.name),
+        },
+        false => RepositoryAction::List,
+    };
+    Ok(access.run(control, &node.id, action).await?.warnings)
+}
+
+pub(crate) async fn restore_backup(
+    control: &ControlApi,
+    reference: &RepositoryReference,
+    request: RestoreRequest,
+) -> Result<RestoreReport> {
+    request.backup.parse::<BackupSelector>().map_err(|error| Error::invalid(error.to_string()))?;
+    if reference.node.is_empty() {
+        return Err(Error::invalid("a restore needs the node on which to write the volume: give Repository.Node"));
+    }
+    let (access, _) = resolve(control, reference)?;
+    let node = control.node(&reference.node)?;
+    let mut report = access.run(control, &node.id, RepositoryAction::Restore(request)).await?;
+    let backup = report.backups.pop().ok_or_else(|| Error::internal("the node has not said what it has restored"))?;
+    Ok(RestoreReport { backup, replaced_volume: report.replaced_volume })
+}
+
+/// Also returns the service, if `reference` names one.
+fn resolve(control: &ControlApi, reference: &RepositoryReference) -> Result<(RepositoryAccess, Option<Arc<Service>>)> {
+    let RepositoryReference { source, password_secret, bucket_secret, .. } = reference;
+    if !source.contains('/') {
+        let service = control.service(source)?;
+        let plan = backup_plan(&service.spec.labels).map_err(Error::invalid)?;
+        let Some((own_password, plan)) = plan.as_ref().and_then(|plan| Some((plan.password_secret()?, plan))) else {
+            return Err(Error::invalid(format!(
+                "service {source} has no backup repository: restore a tar without --backup, give the directory or URL \
+                 of a repository, or set --backup-password-secret for future backups"
+            )));
+        };
+        let password_secret = if password_secret.is_empty() { own_password } else { password_secret };
+        let bucket_secret = if bucket_secret.is_empty() { &plan.secret } else { bucket_secret };
+        let location = repository_location(&service, plan);
+        let access = RepositoryAccess::new(control, location, password_secret, bucket_secret, Some(&service))?;
+        return Ok((access, Some(service)));
+    }
+    validate_location(source)?;
+    if password_secret.is_empty() {
+        return Err(Error::invalid(format!("repository {source} needs its password: give --backup-password-secret")));
+    }
+    if !source.starts_with('/') && bucket_secret.is_empty() {
+        return Err(Error::invalid(format!("repository {source} needs the keys of its bucket: give --backup-secret")));
+    }
+    Ok((RepositoryAccess::new(control, source.clone(), password_secret, bucket_secret, None)?, None))
+}

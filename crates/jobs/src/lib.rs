@@ -1,0 +1,24 @@
+//! What the leader's background jobs share. The jobs are in the crates of their subjects, and the daemon runs them.
+
+mod http_client;
+mod outcomes;
+pub mod secret_records;
+
+pub use http_client::build_http_client;
+pub use outcomes::{TROUBLE_LENGTH_MAX, record_job_outcome};
+
+use skep_manager::ControlApi;
+use skep_model::feature_level::FeatureLevel;
+use skep_model::service::Service;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Polling interval of a job that waits for a point in time or for a change in the store.
+pub const TICK: Duration = Duration::from_secs(1);
+
+/// Lists the services whose labels this version understands and has validated.
+pub fn supported_services(control: &ControlApi) -> Vec<Arc<Service>> {
+    let mut services = control.services();
+    services.retain(|service| (FeatureLevel::INVENTORIES..=FeatureLevel::OWN).contains(&service.level));
+    services
+}

@@ -1,0 +1,12 @@
+//! The leader's part in copying volumes between nodes: standbys, failover and moves. `skep_cluster` decides what is
+//! copied where, and the nodes' engines send the blocks.
+
+mod mirror;
+pub mod mirror_relay;
+mod older_nodes;
+mod stale_volume_copies;
+pub mod standbys;
+mod volume_moves;
+
+pub use stale_volume_copies::update_volume_stale_flag;
+pub use volume_moves::run_move_phase;
