@@ -114,7 +114,7 @@ impl Tasks {
         manager.ok(&[&create[..], &["direct", "--constraint", "node.hostname==h2", "whoami"]].concat())?;
         let container = |node: &Node, name: &str| {
             wait::until("the task", || {
-                let task = node.ok(&["ps", "-q", "--filter", &format!("name={name}.1")])?;
+                let task = node.ok(&["ps", "-q", "--filter", &format!("name=^{name}.1")])?;
                 ensure!(!task.is_empty(), "no container");
                 Ok(task)
             })

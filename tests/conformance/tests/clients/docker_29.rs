@@ -86,7 +86,7 @@ fn services(host: &Host) -> Result<()> {
     let limits = "--limit-memory 64m --memory-swap 32m --memory-swappiness 10";
     run(host, &format!("service create --detach --no-resolve-image --name swapper {limits} busybox sleep 9999"))?;
     let container = wait::until("the task with swap", || {
-        let container = run(host, "ps --quiet --filter name=swapper")?;
+        let container = run(host, "ps --quiet --filter name=^swapper")?;
         ensure!(!container.is_empty(), "no container");
         Ok(container)
     })?;

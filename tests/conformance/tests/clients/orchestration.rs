@@ -133,11 +133,11 @@ fn why_rebalance_and_renew(host: &mut Host) -> Result<()> {
     let told = host.ok(&["service", "why", "db"])?;
     ensure!(told.contains("db: 1 of 1 tasks run") && told.contains("nothing is waited for"), "{told}");
     ensure!(host.ok(&["service", "rebalance", "--dry-run", "--all"])? == "nothing to move");
-    let before = host.ok(&["ps", "-q", "--filter", "name=db.1"])?;
+    let before = host.ok(&["ps", "-q", "--filter", "name=^db.1"])?;
     std::fs::write(&secret, "new")?;
     ensure!(host.ok(&["secret", "update", "pass", &path])? == "pass");
     wait::until("the new content in a new task", || {
-        let id = host.ok(&["ps", "-q", "--filter", "name=db.1"])?;
+        let id = host.ok(&["ps", "-q", "--filter", "name=^db.1"])?;
         ensure!(!id.is_empty() && id != before, "{id}");
         let content = host.ok(&["exec", &id, "cat", "/run/secrets/pass"])?;
         ensure!(content == "new", "{content}");

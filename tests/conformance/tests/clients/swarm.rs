@@ -94,7 +94,7 @@ fn a_killed_task_is_replaced(host: &mut Host) -> Result<()> {
     host.build_whoami()?;
     init(host)?;
     host.ok(&["service", "create", "--name", "web", "--replicas", "2", "--restart-delay", "100ms", "whoami"])?;
-    let victim = host.ok(&["ps", "-q", "--filter", "name=web.1"])?;
+    let victim = host.ok(&["ps", "-q", "--filter", "name=^web.1"])?;
     let pid = host.inspect(&["inspect", &victim])?["State"]["Pid"].as_u64().context("pid")?;
     host.inside_ok(&["kill", "-9", &pid.to_string()])?;
     wait::until("a replacement", || {
@@ -136,7 +136,7 @@ fn service_to_service_by_vip(host: &mut Host) -> Result<()> {
         .to_owned();
     let vip = vip.split('/').next().unwrap_or_default().to_owned();
     let client = wait::until("the client", || {
-        let id = host.ok(&["ps", "-q", "--filter", "name=client.1"])?;
+        let id = host.ok(&["ps", "-q", "--filter", "name=^client.1"])?;
         ensure!(!id.is_empty());
         Ok(id)
     })?;

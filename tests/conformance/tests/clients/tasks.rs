@@ -83,7 +83,7 @@ fn service_logs_have_details_and_skip_removed_containers(host: &mut Host) -> Res
     let create = ["service", "create", "--name", "talk", "--replicas", "2", "-e", "COLOUR=blue"];
     let logging = ["--log-driver", "json-file", "--log-opt", "env=COLOUR"];
     host.ok(&[&create[..], &logging, &["busybox", "sh", "-c", "echo hello; sleep 10000"]].concat())?;
-    host.ok(&["rm", "-f", &host.ok(&["ps", "-q", "--filter", "name=talk.1"])?])?;
+    host.ok(&["rm", "-f", &host.ok(&["ps", "-q", "--filter", "name=^talk.1"])?])?;
     wait::until("the other task's line", || {
         let output = host.command(&["service", "logs", "--details", "talk"]).output()?;
         ensure!(success(&output)?.contains("COLOUR=blue hello") && output.stderr.is_empty(), "{output:?}");
@@ -330,7 +330,7 @@ fn nodes_pull_with_the_credentials_of_a_service(host: &mut Host) -> Result<()> {
     // An update without credentials keeps those that the service has.
     host.ok(&["service", "scale", "--detach", "with=0"])?;
     wait::until("the task to go", || {
-        ensure!(host.ok(&["ps", "-aq", "--filter", "name=with"])?.is_empty());
+        ensure!(host.ok(&["ps", "-aq", "--filter", "name=^with"])?.is_empty());
         Ok(())
     })?;
     host.ok(&["rmi", &image]).ok();

@@ -51,7 +51,7 @@ fn virtual_address(manager: &Node, service: &str) -> Result<String> {
 /// Checks service names and the virtual IP from a task on the node.
 fn names_and_virtual_address(node: &Node, vip: &str) -> Result<()> {
     let found = wait::until("the client to be here", || {
-        let found = node.ok(&["ps", "-q", "--filter", "name=client"])?;
+        let found = node.ok(&["ps", "-q", "--filter", "name=^client"])?;
         ensure!(!found.is_empty(), "none");
         Ok(found)
     })?;

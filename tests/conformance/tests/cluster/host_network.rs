@@ -54,7 +54,7 @@ fn an_internal_overlay_has_no_way_out(lab: &mut Lab) -> Result<()> {
     ensure!(page(lab, worker, 8081).is_err(), "a port is published in host mode");
     let leaves = |container: &str, to: &str| worker.ok(&["exec", container, "ping", "-c", "1", "-W", "1", to]).is_ok();
     for service in ["published", "idle"] {
-        let task = worker.ok(&["ps", "-q", "--filter", &format!("name={service}.")])?;
+        let task = worker.ok(&["ps", "-q", "--filter", &format!("name=^{service}.")])?;
         wait::until("the neighbour", || worker.ok(&["exec", &task, "sh", "-c", &http_get("app", 80)]))?;
         ensure!(!leaves(&task, OUTSIDE_ADDRESS) && !leaves(&task, &worker.address()), "{service} has a way out");
     }

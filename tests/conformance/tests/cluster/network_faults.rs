@@ -87,7 +87,7 @@ fn forges_addresses(lab: &Lab, store: &Store) -> Result<()> {
     let victims =
         [address_on(store, "web", "h2")?, address_on(store, "web", "h1")?, address_on(store, "client", "h2")?];
     let other = address_on(store, "client", "h1")?;
-    let container = node.ok(&["ps", "-q", "--filter", "name=hostile."])?;
+    let container = node.ok(&["ps", "-q", "--filter", "name=^hostile."])?;
     let before = forged(node)?;
     for victim in &victims {
         let victim_mac = mac_of(victim);

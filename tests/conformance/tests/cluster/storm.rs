@@ -185,7 +185,7 @@ impl Storm<'_> {
 
     fn kill_task(&mut self, node: &Node) -> Result<()> {
         let name = SERVICES[self.dice.below(SERVICES.len())].0;
-        let ids = node.ok(&["ps", "-q", "--filter", &format!("name={name}.")])?;
+        let ids = node.ok(&["ps", "-q", "--filter", &format!("name=^{name}.")])?;
         let ids: Vec<&str> = ids.lines().collect();
         if ids.is_empty() {
             return Ok(());

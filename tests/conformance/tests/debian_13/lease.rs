@@ -53,10 +53,10 @@ pub(crate) fn run(world: &mut World) -> Result<()> {
 
     guest.run(ISOLATE)?;
     becomes("the task to be frozen again", &is_frozen)?;
-    let container = docker(guest, "ps -q --filter name=leased")?;
+    let container = docker(guest, "ps -q --filter name=^leased")?;
     docker(guest, &format!("stop --time 1 {container}"))?;
-    ensure!(docker(guest, "ps -q --filter name=leased")?.is_empty(), "the frozen task was not killed");
+    ensure!(docker(guest, "ps -q --filter name=^leased")?.is_empty(), "the frozen task was not killed");
     docker(manager, "service rm leased")?;
     guest.run(RECONNECT)?;
-    becomes("the task to be removed", &|| Ok(docker(guest, "ps -aq --filter name=leased")?.is_empty()))
+    becomes("the task to be removed", &|| Ok(docker(guest, "ps -aq --filter name=^leased")?.is_empty()))
 }

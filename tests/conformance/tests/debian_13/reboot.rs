@@ -131,7 +131,7 @@ fn database_is_intact(world: &World) -> Result<()> {
     let kept = wait::until("the database after the boot", || query(manager, &sql))?;
     ensure!(kept == last.to_string(), "{kept} of {last} acknowledged rows are left");
 
-    let container = docker(guest, "ps -q --filter name=db.1")?;
+    let container = docker(guest, "ps -q --filter name=^db.1")?;
     // PostgreSQL logs to its standard error.
     let log = String::from_utf8_lossy(&guest.command(&["logs", &container]).output()?.stderr).into_owned();
     let is_clean = log.contains("database system was shut down at") && !log.contains("recovery");

@@ -65,7 +65,7 @@ impl Service {
         let vips = endpoint.as_array().context("no virtual addresses")?;
         let on_app = vips.iter().find(|vip| vip["NetworkID"] == network.as_str()).context("none on app")?;
         let vip = on_app["Addr"].as_str().and_then(|text| text.split('/').next()).context("no address")?.to_owned();
-        let container = host.ok(&["ps", "-q", "--filter", "name=web.1"])?;
+        let container = host.ok(&["ps", "-q", "--filter", "name=^web.1"])?;
         let pid = host.ok(&["inspect", "--format", "{{.State.Pid}}", &container])?;
         Ok(Self { vip, network, pid })
     }

@@ -37,7 +37,7 @@ pub(super) fn networks(lab: &mut Lab) -> Result<()> {
 
 /// Returns the shell command prefix that executes in a task's container on its machine.
 fn exec(task: &str) -> String {
-    format!("docker container exec $(docker container ls -q --filter name={task})")
+    format!("docker container exec $(docker container ls -q --filter name=^{task})")
 }
 
 /// A link as `ip a` shows it, without its neighbours.
@@ -94,7 +94,7 @@ fn overlay(course: &Course) -> Result<()> {
         }
         addresses.push(task_links(&course.on(worker, &format!("{} ip a", exec("test.")))?)?);
         let logs = wait::until("an answer of the internet", || {
-            let logs = course.on(worker, "docker container logs $(docker container ls -q --filter name=test.)")?;
+            let logs = course.on(worker, "docker container logs $(docker container ls -q --filter name=^test.)")?;
             ensure!(logs.contains("64 bytes from 8.8.8.8"), "{logs}");
             Ok(logs)
         })?;

@@ -244,7 +244,7 @@ impl<'a> Step<'_, 'a> {
         self.scale(0)?;
         let service = self.shop.service(self.database);
         wait::until("its containers to be gone", || {
-            let left = run(self.home, &format!("ps --all --quiet --filter name={service}."))?;
+            let left = run(self.home, &format!("ps --all --quiet --filter name=^{service}."))?;
             ensure!(left.is_empty(), "{left}");
             Ok(())
         })

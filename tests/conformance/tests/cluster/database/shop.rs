@@ -232,7 +232,7 @@ impl<'a> Shop<'a> {
             mounts.push_str(&format!(" -v trial-{target}:/{target}"));
             files.push(file);
         }
-        let image = run(node, &format!("ps --filter name={}.1 --format {{{{.ID}}}}", self.service(database)))?;
+        let image = run(node, &format!("ps --filter name=^{}.1 --format {{{{.ID}}}}", self.service(database)))?;
         let image = run(node, &format!("inspect --format {{{{.Image}}}} {image}"))?;
         let found = run(node, &format!("run --rm --network none {mounts} {image} recover"))?;
         let rows: Rows = found.lines().map(str::to_owned).collect();

@@ -32,7 +32,7 @@ pub(super) fn vanished_node_and_ended_task(lab: &Lab) -> Result<()> {
     lab.mend(&[1])?;
     wait_until_workers_use(ALL).context("after the manager's machine returned without its daemon")?;
     for service in [WEB.name, DNSRR] {
-        let container = lab.node(2).ok(&["ps", "--quiet", "--filter", &format!("name={service}.")])?;
+        let container = lab.node(2).ok(&["ps", "--quiet", "--filter", &format!("name=^{service}.")])?;
         lab.node(2).ok(&["kill", &container])?;
     }
     wait_until_workers_use(&[1, 3]).context("after the tasks on h2 ended without a leader")?;

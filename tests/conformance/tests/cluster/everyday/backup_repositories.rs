@@ -97,7 +97,7 @@ fn stop_waits_for_the_exit(manager: &Node, home: &Node) -> Result<()> {
             run(&skep, &format!("service create -d --name {name} {flags} busybox sleep 1000"))?;
             settled(manager, name, 1)?;
             run(&skep, stop)?;
-            ensure!(run(home, &format!("ps --quiet --filter name={name}"))?.is_empty(), "a task runs after {stop}");
+            ensure!(run(home, &format!("ps --quiet --filter name=^{name}"))?.is_empty(), "a task runs after {stop}");
             Ok(())
         };
         let threads = stops.map(|stop| scope.spawn(move || check(stop)));

@@ -89,7 +89,7 @@ pub(super) fn by_the_clock(lab: &Lab) -> Result<()> {
     run(&skep, "system prune --all-nodes --force")?;
     ensure!(run(&skep, "service runs --logs 1 report")? == "broken");
     on_all(lab, |node| {
-        let containers = run(node, "ps -aq --filter name=report")?;
+        let containers = run(node, "ps -aq --filter name=^report")?;
         containers.lines().try_for_each(|id| run(node, &format!("rm {id}")).map(drop))
     })?;
     refused(&skep, "service runs --logs 1 report", "cannot get all output of run 1")?;

@@ -97,7 +97,7 @@ pub(super) fn through_faults(lab: &Lab) -> Result<()> {
     create(&asked, "once", &format!("--mode replicated-job --constraint node.hostname=={} busybox true", home.name()))?;
     becomes("busybox", || run(home, "images"))?;
     run(&asked, "service rm once")?;
-    becomes("[]", || Ok(format!("[{}]", run(home, "ps -aq --filter name=once")?)))?;
+    becomes("[]", || Ok(format!("[{}]", run(home, "ps -aq --filter name=^once")?)))?;
     fill_disk(home, 0)?;
     logged(home, "removed an unused image")?;
     ensure!(settled(others[0], "web", 1)?[0].id == task.id);
