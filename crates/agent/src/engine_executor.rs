@@ -1,5 +1,6 @@
 //! The executor that carries out task actions on this node's engine and network.
 
+use crate::bind_mount_uses::BindMountUses;
 use crate::container_spec::{TASK_ID_LABEL, TASK_LABEL, build_container_spec, needs_gateway_bridge};
 use crate::executor::{ContainerWaitOutcome, Executor};
 use crate::failure_reasons::out_of_memory_reason;
@@ -90,10 +91,11 @@ impl EngineExecutor {
         address: IpAddr,
         description: watch::Receiver<NodeDescription>,
         lease_command: LeaseCommand,
+        bind_mount_uses: BindMountUses,
     ) -> (Self, StandbyHost) {
         let leases = Arc::new(LeaseSupervisor::new(lease_command, identity.clone(), address));
         self.engine.set_container_start_guard(Arc::<LeaseSupervisor>::downgrade(&leases));
-        let sharing = ImageSharing::start(self.engine.clone(), identity, address, leases);
+        let sharing = ImageSharing::start(self.engine.clone(), identity, address, leases, bind_mount_uses);
         let standbys = StandbyHost::new(self.engine.clone(), Arc::clone(&sharing), self.node.clone());
         self.images.sharing = Some(sharing);
         (Self { description: Some(description), ..self }, standbys)
@@ -251,6 +253,9 @@ impl Executor for EngineExecutor {
             }
             ignore_error_kinds(self.engine.start_container(info.id.as_str()).await, &[ErrorKind::NotModified])?;
         }
+        if let Some(sharing) = &self.images.sharing {
+            sharing.bind_mount_uses.record_start(task).await;
+        }
         let info = self.engine.inspect_container(info.id.as_str())?;
         let may_serve = matches!(container_health(&info), HealthStatus::None | HealthStatus::Healthy);
         let healthy = may_serve && task_readiness::wait_briefly_until_listening(task, info.state.pid).await;
@@ -301,6 +306,12 @@ impl Executor for EngineExecutor {
     async fn stop(&self, task: &Task) -> Result<Option<TaskContainerStatus>> {
         let Some(info) = self.find_task_container(task) else { return Ok(None) };
         if info.state.status.is_running() {
+            // The agent stops an unhealthy task by itself, which says nothing about a move.
+            if let Some(sharing) = &self.images.sharing
+                && container_health(&info) != HealthStatus::Unhealthy
+            {
+                sharing.bind_mount_uses.record_stop(task).await;
+            }
             self.proxy.wait_until_task_drained(&task.id, task_readiness::drain_timeout(task)).await;
         }
         let stopped = self.engine.stop_container(info.id.as_str(), None, None).await;

@@ -6,6 +6,7 @@
 //! reads the replicated store.
 
 mod backoff;
+mod bind_mount_uses;
 mod certificate_renewal;
 mod closed_ports;
 mod container_spec;
@@ -46,6 +47,7 @@ mod template;
 #[cfg(test)]
 mod testing;
 
+pub use bind_mount_uses::BindMountUses;
 pub use closed_ports::PortProblem;
 pub use container_spec::{TASK_ID_LABEL, TASK_LABEL};
 pub use engine_executor::EngineExecutor;

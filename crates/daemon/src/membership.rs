@@ -22,7 +22,7 @@ use ipnet::IpNet;
 use leave_raft::{leave_raft, wait_for_demotion};
 use preconditions::check_may_leave;
 use skep_agent::{
-    Agent, AgentConfig, EngineExecutor, Executor, HostShutdownHandle, LastKnownSwarmState, LeaseCommand,
+    Agent, AgentConfig, BindMountUses, EngineExecutor, Executor, HostShutdownHandle, LastKnownSwarmState, LeaseCommand,
     NetworkAttachments, NodeTemplateFields, ProxyCommand, StandbyHost,
 };
 use skep_api::backend::SystemInfo;
@@ -61,6 +61,8 @@ pub(crate) struct AgentAndManagerDependencies {
     pub(crate) default_advertise_addr: String,
     pub(crate) proxy: ProxyCommand,
     pub(crate) lease: LeaseCommand,
+    /// Lies outside `store`, which is emptied when the node leaves its swarm.
+    pub(crate) bind_mount_uses_file: PathBuf,
     pub(crate) acme: skep_upkeep::AcmeSettings,
     /// The manager's dedicated runtime, so that no other work in the daemon delays it.
     pub(crate) manager_runtime: Handle,
@@ -388,6 +390,7 @@ impl MembershipController {
             settings.bind_address().ip(),
             description.clone(),
             self.deps.lease.clone(),
+            BindMountUses::load(self.deps.bind_mount_uses_file.clone()),
         );
         let started = Agent::start(AgentConfig {
             state_dir: self.deps.store.directory().join(WORKER_DIR),

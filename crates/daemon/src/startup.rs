@@ -151,6 +151,7 @@ async fn serve_until_shutdown(
         default_advertise_addr: config.swarm_default_advertise_addr.clone(),
         proxy,
         lease: lease_command(config, program.clone()),
+        bind_mount_uses_file: config.data_root.join("bind-mount-uses"),
         acme: config.acme.clone(),
         manager_runtime: runtimes.manager,
         session_runtime: runtimes.session,

@@ -2,7 +2,10 @@
 
 use crate::container::{Mount, MountKind};
 use crate::id::NodeId;
+use crate::service::Placement;
 use crate::stored::{Stored, UnknownFields};
+use crate::task::Task;
+use crate::time::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
@@ -69,7 +72,58 @@ pub struct BindMountHome {
     /// Host name of `node`, kept for when that node is gone.
     pub hostname: String,
     pub directories: DataDirectories,
+    /// When a task that has run there was created. The replica has run on no other node since.
+    #[stored(sparse)]
+    pub since: Timestamp,
+    /// The service's constraints that named the node while the replica ran there.
+    #[stored(sparse)]
+    pub named_by: BTreeSet<String>,
     pub unknown: UnknownFields,
+}
+
+/// A node's own record of the last task with which a replica has used some of its directories.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
+pub struct BindMountUse {
+    pub service: String,
+    /// A key of [`BindMountHomes::replicas`].
+    pub replica: String,
+    pub home: BindMountHome,
+    /// When the leader had that task stopped. Unset if it runs, or has ended in another way.
+    pub stopped_at: Timestamp,
+    pub unknown: UnknownFields,
+}
+
+impl BindMountHome {
+    /// Leaves `hostname` empty.
+    pub fn of_task(task: &Task) -> Self {
+        Self {
+            node: task.node_id.clone(),
+            directories: DataDirectories::of_mounts(&task.spec.container.mounts),
+            since: task.meta.created_at,
+            named_by: constraints_that_name_a_node(&task.spec.placement),
+            ..Self::default()
+        }
+    }
+}
+
+impl BindMountUse {
+    pub const PER_NODE_MAX: usize = 500;
+
+    /// Returns `None` unless the task stays with its bind mounts.
+    pub fn of_task(task: &Task) -> Option<Self> {
+        task.service_labels.get(BIND_MOUNTS_LABEL).filter(|value| value.trim() == STAY)?;
+        let home = BindMountHome::of_task(task);
+        home.directories.all().next()?;
+        let replica = if task.job_iteration.is_some() { 1 } else { task.slot };
+        Some(Self { service: task.service_name.clone(), replica: replica.to_string(), home, ..Self::default() })
+    }
+
+    /// Whether this is a use of one of `directories` by that replica.
+    pub fn is_of(&self, service: &str, replica: &str, directories: &DataDirectories) -> bool {
+        self.service == service
+            && self.replica == replica
+            && directories.all().any(|directory| self.home.directories.overlaps(directory))
+    }
 }
 
 impl DataDirectories {
@@ -127,6 +181,10 @@ fn may_hold_data(path: &Path) -> bool {
     let is_of_host = HOST_TREES.iter().any(|tree| path.starts_with(tree)) && !path.starts_with(MEDIA_TREE);
     let extension = path.extension().and_then(|extension| extension.to_str()).unwrap_or_default();
     !is_of_host && HOST_PATHS.iter().all(|own| path != Path::new(own)) && !EXTENSIONS_WITHOUT_DATA.contains(&extension)
+}
+
+pub fn constraints_that_name_a_node(placement: &Placement) -> BTreeSet<String> {
+    placement.constraints.iter().filter(|constraint| names_a_node(constraint)).cloned().collect()
 }
 
 /// Whether a placement constraint selects a node by its name or id.

@@ -1,5 +1,6 @@
 //! Inventories of the images and volumes on each node, and the messages for fetching an image from another node.
 
+use crate::bind_mounts::BindMountUse;
 use crate::id::{NodeId, TaskId};
 use crate::image::ImageReference;
 use crate::stored::{Stored, UnknownFields};
@@ -29,6 +30,8 @@ pub struct NodeImagesAndVolumes {
     /// See [`crate::node::Node::mirrors`].
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub mirrors: BTreeSet<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub bind_mount_uses: Vec<BindMountUse>,
 }
 
 /// The first eight bytes of a layer's chain id, enough to find a node that has the layer. The receiver verifies the

@@ -6,6 +6,7 @@ mod fetch_image;
 mod layer_source;
 mod volume_inventory;
 
+use crate::bind_mount_uses::BindMountUses;
 use crate::last_known_swarm_state::LastKnownSwarmState;
 use crate::lease_supervisor::LeaseSupervisor;
 use async_trait::async_trait;
@@ -54,6 +55,7 @@ pub(crate) struct ImageSharing {
     pub(crate) direct_listener: ImageTransferListener,
     /// The leases are part of this node's inventory.
     pub(crate) leases: Arc<LeaseSupervisor>,
+    pub(crate) bind_mount_uses: BindMountUses,
     view: OnceLock<watch::Receiver<LastKnownSwarmState>>,
     /// The last report of this node's images and volumes that the leader accepted in full, with the number of the
     /// session in which it was sent. The mutex is held while reporting, so that an older report cannot overtake a newer
@@ -75,6 +77,7 @@ impl ImageSharing {
         identity: Identity,
         address: IpAddr,
         leases: Arc<LeaseSupervisor>,
+        bind_mount_uses: BindMountUses,
     ) -> Arc<Self> {
         let direct_listener = ImageTransferListener::new(identity.clone(), address);
         let sharing = Arc::new(Self {
@@ -82,6 +85,7 @@ impl ImageSharing {
             identity,
             direct_listener,
             leases,
+            bind_mount_uses,
             view: OnceLock::new(),
             reported: Default::default(),
             fetches: Mutex::default(),
@@ -163,9 +167,19 @@ impl ImageSharing {
         let layers = self.engine.images().list_short_layer_chain_ids().into_iter().take(LAYERS_MAX).collect();
         let mirrors = self.engine.mirror_ids().into_iter().chain(self.leases.ids()).collect();
         let volume_users = volume_inventory::last_users(&self.engine);
+        let bind_mount_uses = self.bind_mount_uses.list().await;
         let present = (
             session,
-            NodeImagesAndVolumes { images, volumes, copies, volume_users, volume_space_bytes, layers, mirrors },
+            NodeImagesAndVolumes {
+                images,
+                volumes,
+                copies,
+                volume_users,
+                volume_space_bytes,
+                layers,
+                mirrors,
+                bind_mount_uses,
+            },
         );
         if reported.as_ref() == Some(&present) {
             return Ok(());

@@ -1,6 +1,7 @@
 //! Queries on the swarm's volume records, and updates shared by edits and planners.
 
 pub mod disk_restore;
+mod reported_bind_mounts;
 
 use super::{has_volume_affinity, node_has_volume, task_volumes_on_node};
 use crate::store::Store;

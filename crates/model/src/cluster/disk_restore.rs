@@ -1,5 +1,6 @@
 //! What the swarm knows after its managers were restored from a snapshot of their disks.
 
+use crate::bind_mounts::BindMountUse;
 use crate::id::NodeId;
 use crate::stored::{Stored, UnknownFields};
 use crate::time::Timestamp;
@@ -27,6 +28,9 @@ pub struct DiskRestore {
     /// The nodes that have reported a lease or a mirror of a standby which the store does not know.
     #[stored(sparse)]
     pub with_unknown_standbys: BTreeSet<NodeId>,
+    /// From each node's first report since.
+    #[stored(sparse)]
+    pub bind_mount_uses: Vec<BindMountUse>,
     pub unknown: UnknownFields,
 }
 

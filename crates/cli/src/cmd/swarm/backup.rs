@@ -114,8 +114,7 @@ fn print_restore_message(id: &str) -> CommandResult {
     println!("Swarm restored: current node ({id}) is its only manager.");
     println!("Other managers of before are not members any more: let them leave, and join again.");
     eprintln!("Any backup plans are paused: if this swarm replaces the original, run skep swarm backup --resume.");
-    eprintln!("A service that was moved with its bind mounts after the backup returns to its earlier node and data.");
-    eprintln!("Volumes that may be stale wait for you: run skep doctor once the workers have reconnected.");
+    eprintln!("Services whose data may be stale wait for you: run skep doctor once the workers have reconnected.");
     Ok(())
 }
 

@@ -3,6 +3,7 @@
 //! Only the workers can tell that the store is old, and where the volumes went. So no task starts on an existing volume
 //! until they have reconnected, and afterwards none on a volume of which there may be a newer copy.
 
+use super::reported_bind_mounts::record_bind_mount_uses;
 use super::{
     VolumeAvailability, find_volume_record_on_node, is_volume_used_by_slot, node_has_current_copy, volume_availability,
 };
@@ -142,7 +143,9 @@ pub fn record_first_report(store: &Store, id: &NodeId, report: &NodeImagesAndVol
         }
     }
     found.truncate(UNKNOWN_COPIES_PER_NODE_MAX);
-    edit_restore(store, |restore| {
+    edit_cluster(store, |cluster| {
+        record_bind_mount_uses(store, cluster, node, &report.bind_mount_uses);
+        let restore = cluster.disk_restore.get_or_insert_default();
         restore.unheard.retain(|other| !is_this_machine(other));
         restore.unknown_hosts.remove(hostname);
         if report.mirrors.iter().any(|standby| store.standby(standby).is_none()) {

@@ -1,9 +1,9 @@
-//! What releases and rollbacks do to backups, standbys and bind mounts.
+//! What releases, rollbacks and restores do to backups, standbys and bind mounts.
 
 use super::Project;
 use crate::everyday::common::{form, shell};
 use anyhow::{Result, ensure};
-use skep_conformance::Lab;
+use skep_conformance::{Lab, wait};
 
 const COMMON: &str = "image: busybox, stop_grace_period: 100ms, deploy: {update_config: {monitor: 1s}}";
 
@@ -45,4 +45,41 @@ pub(super) fn through_rollbacks_and_drains(lab: &Lab) -> Result<()> {
     project.succeeds("service why shop_web", &["stays on drained node", "--constraint-add node.hostname==NODE"])?;
     let create = "service create -d --name other --mount type=bind,src=/var/lib/media,dst=/media busybox sleep 1000";
     project.succeeds(create, &["a task on another node starts without that data"]).map(drop)
+}
+
+/// Each task appends a line to the file of its directory, which shows where tasks have started.
+pub(super) fn bind_mounts_through_a_restore(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let manager = lab.node(1);
+    let mut compose = "name: shop\nservices:\n".to_owned();
+    for (name, node) in [("db", lab.node(2)), ("wiki", manager)] {
+        shell(node, &format!("mkdir /var/lib/{name}"))?;
+        compose.push_str(&format!(
+            "  {name}: {{image: busybox, stop_grace_period: 100ms, volumes: [/var/lib/{name}:/data], \
+             command: sh -c 'echo start >>/data/log; sleep 1000', x-skep: {{bind-mounts: stay}}, \
+             deploy: {{update_config: {{monitor: 1s}}, placement: {{constraints: [node.hostname=={}]}}}}}}\n",
+            node.name()
+        ));
+    }
+    let project = Project::new(manager, &[("compose.yaml", &compose), ("key", "a long passphrase")])?;
+    project.succeeds("deploy", &[])?;
+    project.succeeds("swarm backup --passphrase-file key swarm.backup", &[])?;
+    shell(lab.node(3), "mkdir /var/lib/db")?;
+    let move_db = "service update --constraint-rm node.hostname==h2 --constraint-add node.hostname==h3 shop_db";
+    project.succeeds(move_db, &[])?;
+
+    project.succeeds("swarm leave --force", &[])?;
+    let restore = format!("swarm restore --passphrase-file key --advertise-addr {} swarm.backup", manager.address());
+    project.succeeds(&restore, &[])?;
+    let advice = ["it has run on h3 since", "--constraint-add node.hostname==h3 shop_db"];
+    wait::until("the moved service to wait", || project.succeeds("service why shop_db", &advice))?;
+    project.succeeds(move_db, &[])?;
+    for (number, name, expected) in [(1, "wiki", 2), (3, "db", 2), (2, "db", 1)] {
+        wait::until(&format!("{expected} starts of {name} on machine {number}"), || {
+            let log = shell(lab.node(number), &format!("cat /var/lib/{name}/log"))?;
+            ensure!(log.lines().count() == expected, "{log}");
+            Ok(())
+        })?;
+    }
+    Ok(())
 }

@@ -28,6 +28,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "deploy_with_bind_mounts_through_a_restore",
+        options: || Options::for_test(3),
+        run: |lab| data_protection::bind_mounts_through_a_restore(lab),
+        every_client: false,
+    },
+    Scenario {
         name: "deploy_keeps_ten_releases",
         options: || Options::for_test(2),
         run: |lab| releases::ten_are_kept(lab),

@@ -1,15 +1,19 @@
 //! Records on which node each replica has used its bind mounts, and explains that in `service why`.
 
+use super::after_restore::{describe_choices, explain_doubt};
 use super::placement::find_namesake;
 use crate::bind_mounts::{
     data_directories, data_loss_warning, find_home, homes_of_service, how_to_move, replica_key, stack_of,
     stays_with_bind_mounts,
 };
+use crate::placement_constraint::node_satisfies_placement;
 use crate::plan::draft_plan::DraftPlan;
 use crate::plan::task_slots::task_age_sort_key;
 use crate::store::Store;
+use crate::volumes::disk_restore::last_restore;
 use skep_model::bind_mounts::{
-    BIND_MOUNTS_LABEL, BindMountHome, BindMountHomes, DataDirectories, directory_of_bind_volume,
+    BIND_MOUNTS_LABEL, BindMountHome, BindMountHomes, DataDirectories, constraints_that_name_a_node,
+    directory_of_bind_volume,
 };
 use skep_model::node::Availability;
 use skep_model::service::Service;
@@ -27,7 +31,12 @@ pub(in crate::plan) fn record_bind_mount_homes(draft: &mut DraftPlan<'_>, servic
     let mut homes = known.cloned().unwrap_or_default();
     if stays_with_bind_mounts(&service.spec) {
         homes.stack = stack_of(&service.spec).to_owned();
-        for (replica, home) in homes_of_present_tasks(&draft.store, service) {
+        for (replica, mut home) in homes_of_present_tasks(&draft.store, service) {
+            if let Some(earlier) = homes.replicas.get(&replica)
+                && is_same_stay(&draft.store, earlier, &home)
+            {
+                home.since = earlier.since;
+            }
             set_home(&mut homes, replica, home);
         }
     } else {
@@ -43,6 +52,14 @@ pub(in crate::plan) fn record_bind_mount_homes(draft: &mut DraftPlan<'_>, servic
         cluster.bind_mount_homes.retain(|other, _| other != name && !forgotten.contains(other));
         cluster.bind_mount_homes.extend(homes.map(|homes| (name.clone(), homes)));
     });
+}
+
+/// A restart must not change the record, because that has all services planned again. The first task after a restore
+/// does, since it confirms the home.
+fn is_same_stay(store: &Store, earlier: &BindMountHome, home: &BindMountHome) -> bool {
+    let is_first_after_restore =
+        last_restore(store).is_some_and(|restore| earlier.since < restore.at && restore.at <= home.since);
+    earlier.node == home.node && earlier.directories == home.directories && !is_first_after_restore
 }
 
 /// If the replica has changed to other directories, their previous home is kept for a rollback.
@@ -72,12 +89,15 @@ fn homes_of_present_tasks(store: &Store, service: &Service) -> BTreeMap<String, 
     tasks.sort_by(|a, b| task_age_sort_key(a).cmp(&task_age_sort_key(b)));
     let mut homes = BTreeMap::new();
     for task in tasks {
-        let directories = data_directories(&task.spec);
-        let Some(node) = store.node(task.node_id.as_str()).filter(|_| directories.all().next().is_some()) else {
+        let mut home = BindMountHome::of_task(task);
+        let Some(node) = store.node(task.node_id.as_str()).filter(|_| home.directories.all().next().is_some()) else {
             continue;
         };
-        let hostname = node.description.hostname.clone();
-        let home = BindMountHome { node: node.id.clone(), hostname, directories, ..BindMountHome::default() };
+        home.hostname = node.description.hostname.clone();
+        // A task is not replaced for new constraints that its node satisfies.
+        if node_satisfies_placement(&service.spec.task.placement, node) {
+            home.named_by = constraints_that_name_a_node(&service.spec.task.placement);
+        }
         homes.insert(replica_key(service, task), home);
     }
     homes
@@ -107,7 +127,13 @@ pub(in crate::plan) fn explain_bind_mounts(store: &Store, service: &Service) -> 
     for task in store.tasks_of_service(service.id.as_str()).filter(|task| task.is_active()) {
         is_held |= task.status.state == TaskState::Pending;
         let Some(home) = find_home(store, task) else { continue };
-        if task.status.state == TaskState::Pending && find_namesake(store, home).is_some() {
+        if let Some(doubt) = explain_doubt(store, service, task) {
+            // A pending task shows it as its error.
+            if task.status.state != TaskState::Pending {
+                lines.push(doubt);
+            }
+            lines.extend(describe_choices(store, service, task));
+        } else if task.status.state == TaskState::Pending && find_namesake(store, home).is_some() {
             let host = &home.hostname;
             lines.push(format!(
                 "node {host} has joined under a new id. If it still has the directories of {}: skep service update \

@@ -1,5 +1,6 @@
 //! Places tasks by their bind mounts; see [`crate::bind_mounts`].
 
+mod after_restore;
 mod homes;
 mod placement;
 #[cfg(test)]

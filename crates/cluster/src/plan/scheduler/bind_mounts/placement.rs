@@ -1,5 +1,6 @@
 //! Decides on which node a task finds the data of its bind mounts.
 
+use super::after_restore::{explain_doubt, explain_wait_for_workers};
 use crate::bind_mounts::{data_directories, find_home, names_one_node, stack_of, stays_with_bind_mounts};
 use crate::placement_constraint::node_satisfies_placement;
 use crate::plan::node_suitability::find_replacement;
@@ -27,6 +28,12 @@ pub(in crate::plan::scheduler) fn decide_bind_mount_placement(
     service: &Service,
     task: &Task,
 ) -> BindMountPlacement {
+    if let Some(reason) = explain_doubt(store, service, task) {
+        return BindMountPlacement::Unavailable(format!("{reason}: see skep service why"));
+    }
+    if let Some(reason) = explain_wait_for_workers(store, task) {
+        return BindMountPlacement::Unavailable(reason);
+    }
     let directories = data_directories(&task.spec);
     if names_one_node(&task.spec.placement) {
         let is_named = |home: &&BindMountHome| {

@@ -3,10 +3,12 @@ use crate::plan::plan_rebalance;
 use crate::rollback::spec_to_restore;
 use crate::testing::{TestCluster, replicated_spec};
 use crate::volume_test_helpers::{constrained_to_node, spec_with_label, spec_with_volumes};
-use skep_model::bind_mounts::BIND_MOUNTS_LABEL;
+use crate::volumes::disk_restore::{record_first_report, record_recovery};
+use skep_model::bind_mounts::{BIND_MOUNTS_LABEL, BindMountUse};
 use skep_model::container::{Mount, MountKind};
 use skep_model::id::ServiceId;
 use skep_model::node::{Availability, NodeState};
+use skep_model::node_images_and_volumes::NodeImagesAndVolumes;
 use skep_model::service::{ServiceMode, ServiceSpec};
 use skep_model::task::TaskState;
 
@@ -210,4 +212,73 @@ fn a_service_finds_its_directory_again_after_a_release_without_it() {
         world.update_service(&id, |spec| *spec = app("db", &["/srv/data"]));
         assert_eq!(world.run_and_get_slot_nodes(&id), ["n2"]);
     }
+}
+
+/// Restores the swarm, whose task has ended meanwhile. Returns a use of its directories by a later task.
+fn restore(world: &mut TestCluster, id: &ServiceId) -> BindMountUse {
+    let task = world.running_tasks(id)[0].clone();
+    let mut later = BindMountUse::of_task(&task).unwrap();
+    world.advance_clock(60);
+    later.home.since = world.now;
+    world.advance_clock(60);
+    world.apply_writes(record_recovery(&world.store, world.now)).unwrap();
+    world.report_task_state(&task, TaskState::Failed);
+    world.plan_until_idle();
+    world.advance_clock(30);
+    assert!(world.waiting_reason(id).contains("has not reported yet"));
+    later
+}
+
+/// Lets n1 and n2 report, one of which has `used` the directories. n3 stays down.
+fn report_use(world: &mut TestCluster, user: &str, used: &BindMountUse) {
+    for node in ["n1", "n2"] {
+        let bind_mount_uses = if node == user { vec![used.clone()] } else { Vec::new() };
+        let report = NodeImagesAndVolumes { bind_mount_uses, ..NodeImagesAndVolumes::default() };
+        world.apply_writes(record_first_report(&world.store, &node.into(), &report)).unwrap();
+    }
+    world.set_node_state("n3", NodeState::Down);
+}
+
+#[test]
+fn after_a_restore_a_replica_that_has_not_moved_starts_by_itself() {
+    let (mut world, id) = cluster_with(app("db", &["/srv/data"]));
+    let later = restore(&mut world, &id);
+    report_use(&mut world, "n2", &later);
+    assert_eq!(world.run_and_get_slot_nodes(&id), ["n2"]);
+}
+
+#[test]
+fn after_a_restore_a_moved_replica_waits_until_a_new_constraint_names_a_node() {
+    for (choice, node) in [("node.hostname==n1", "n1"), ("node.id==n2", "n2")] {
+        let (mut world, id) = cluster_with(app("db", &["/srv/data"]));
+        world.update_service(&id, |spec| spec.task.placement.constraints = vec!["node.hostname==n2".into()]);
+        world.run_with_volumes_until_idle();
+        let later = restore(&mut world, &id);
+        report_use(&mut world, "n1", &later);
+        restart(&mut world, &id);
+        assert!(world.waiting_reason(&id).contains("it has run on n1 since"));
+        let why = world.diagnose_service(&id);
+        assert!(why.contains(&format!("--constraint-rm 'node.hostname==n2' --constraint-add {choice} db")), "{why}");
+        world.update_service(&id, |spec| spec.task.placement.constraints = vec![choice.into()]);
+        assert_eq!(world.run_and_get_slot_nodes(&id), [node]);
+        world.update_service(&id, |spec| spec.task.placement.constraints.clear());
+        assert_eq!(restart(&mut world, &id), [node]);
+    }
+}
+
+#[test]
+fn after_a_restore_a_replica_that_has_left_for_an_absent_node_waits() {
+    let (mut world, id) = cluster_with(app("db", &["/srv/data"]));
+    let later = restore(&mut world, &id);
+    report_use(&mut world, "n2", &BindMountUse { stopped_at: later.home.since, ..later });
+    assert!(world.waiting_reason(&id).contains("may have moved"));
+}
+
+#[test]
+fn a_service_that_the_backup_lacks_finds_its_directory() {
+    let (mut world, id) = cluster_with(app("db", &["/srv/data"]));
+    let later = restore(&mut world, &id);
+    report_use(&mut world, "n2", &BindMountUse { service: "wiki".into(), ..later });
+    let wiki = world.create_service(spec_with_label(app("wiki", &["/srv/data"]), "com.docker.stack.namespace", "wiki"));
+    assert_eq!(world.run_and_get_slot_nodes(&wiki), ["n2"]);
 }
