@@ -3,6 +3,7 @@
 use crate::container::{Mount, MountKind};
 use crate::id::NodeId;
 use crate::stored::{Stored, UnknownFields};
+use crate::time::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
@@ -69,7 +70,36 @@ pub struct BindMountHome {
     /// Host name of `node`, kept for when that node is gone.
     pub hostname: String,
     pub directories: DataDirectories,
+    /// When a task that has run there was created. The replica has run on no other node since.
+    #[stored(sparse)]
+    pub since: Timestamp,
+    /// The service's constraints that named the node while the replica ran there.
+    #[stored(sparse)]
+    pub named_by: BTreeSet<String>,
     pub unknown: UnknownFields,
+}
+
+/// A node's own record of the last task with which a replica has used some of its directories.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
+pub struct BindMountUse {
+    pub service: String,
+    /// A key of [`BindMountHomes::replicas`].
+    pub replica: String,
+    pub home: BindMountHome,
+    /// When the leader had that task stopped. Unset if it runs, or has ended in another way.
+    pub stopped_at: Timestamp,
+    pub unknown: UnknownFields,
+}
+
+impl BindMountUse {
+    pub const PER_NODE_MAX: usize = 500;
+
+    /// Whether this is a use of one of `directories` by that replica.
+    pub fn is_of(&self, service: &str, replica: &str, directories: &DataDirectories) -> bool {
+        self.service == service
+            && self.replica == replica
+            && directories.all().any(|directory| self.home.directories.overlaps(directory))
+    }
 }
 
 impl DataDirectories {

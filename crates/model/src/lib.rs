@@ -42,6 +42,7 @@ pub mod standby;
 pub mod stored;
 pub mod syslog;
 pub mod task;
+pub mod task_bind_mounts;
 pub mod task_template;
 pub mod time;
 pub mod tunnel_problem;
