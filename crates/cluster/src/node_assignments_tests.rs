@@ -164,7 +164,7 @@ fn on_a_network_with_ipv6_everybody_has_an_address_of_each_family() {
 }
 
 #[test]
-fn on_the_mesh_a_node_knows_who_serves_and_who_serves_knows_all() {
+fn only_a_node_with_a_backend_gets_all_peers_of_the_mesh() {
     let mut world = TestCluster::with_nodes(4);
     let mut web = replicated_spec("web", 1);
     web.endpoint.ports.push(PortConfig { target_port: 80, ..PortConfig::default() });

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_life_begins_beyond_all_lives_before() {
+    fn a_restarted_log_begins_above_every_earlier_index() {
         let at = |secs: i64| Timestamp((1_800_000_000 + secs) * 1_000_000_000);
         let backup = 500;
         let first = first_index_of_new_epoch(backup, at(0));
