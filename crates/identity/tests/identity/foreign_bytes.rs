@@ -1,7 +1,5 @@
 //! Malformed input gives an error, never a panic.
 
-#![allow(clippy::unwrap_used)]
-
 use proptest::prelude::*;
 use skep_identity::{
     CertStore, CertificateAuthority, CertificateIssuer, CertificateRequest, DataKeyStore, Identity, JoinToken,

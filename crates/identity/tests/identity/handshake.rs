@@ -1,7 +1,5 @@
 //! Tests of authentication with real TLS over loopback.
 
-#![allow(clippy::unwrap_used)]
-
 use skep_identity::{
     CertificateAuthority, CertificateRequest, Identity, JoinToken, NodeCertificateSubject, PeerIdentity, StoredIdentity,
 };
