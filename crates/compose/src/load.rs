@@ -12,6 +12,7 @@ use crate::long_syntax::{
 use crate::merge::{merge, remove_reset_entries};
 use crate::project::{Project, SingleHostSettings};
 use crate::schema_types::DeploymentTarget;
+use crate::service_env::EnvironmentMode;
 use crate::yaml::{self, FILE_BYTES_MAX};
 use crate::yaml_tree::Node;
 use crate::{dependency_order, dotenv, project_name, schema, service_env};
@@ -166,8 +167,12 @@ fn resolve_and_validate_project(project: &mut Project, request: &LoadRequest, fi
     // Without interpolation, `env_file` entries stay unresolved too.
     if request.interpolate || request.local.is_none() {
         let outside = project.environment().clone();
-        let taken = request.local.as_ref().map(|local| !local.keep_env_files);
-        project.try_for_each_service(|service| service_env::resolve_environment(service, files, &outside, taken))?;
+        let mode = match &request.local {
+            None => EnvironmentMode::Stack,
+            Some(local) if local.keep_env_files => EnvironmentMode::SingleHostKeepingFiles,
+            Some(_) => EnvironmentMode::SingleHost,
+        };
+        project.try_for_each_service(|service| service_env::resolve_environment(service, files, &outside, mode))?;
     }
     project.validate_stack_services()?;
     dependency_order::check_no_dependency_cycle(project)

@@ -40,11 +40,19 @@ pub(crate) fn merge_label_files(service: &mut Node, files: &dyn FileReader) -> R
 /// Environment variables, each with the position that defined it.
 type EnvVarsWithPositions = BTreeMap<String, (SourcePosition, Option<String>)>;
 
+/// The rules by which a service's variables are resolved.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum EnvironmentMode {
+    /// Those of `docker stack`.
+    Stack,
+    /// Those of `docker compose`.
+    SingleHost,
+    /// Those of `docker compose`, but `env_file` stays in the service and its files are not read.
+    SingleHostKeepingFiles,
+}
+
 /// Merges a service's `env_file` files into its `environment`. A variable listed without a value gets its value from
 /// `outside`, the caller's environment.
-///
-/// `taken` is `None` for a swarm stack. For a single-host project, it is `Some(true)` to read the env files and
-/// `Some(false)` to leave them unread.
 ///
 /// # Errors
 /// A file cannot be read or parsed.
@@ -52,12 +60,12 @@ pub(crate) fn resolve_environment(
     service: &mut Node,
     files: &dyn FileReader,
     outside: &BTreeMap<String, String>,
-    taken: Option<bool>,
+    mode: EnvironmentMode,
 ) -> Result<()> {
-    let local = taken.is_some();
-    let taken = taken.unwrap_or(true);
+    let local = mode != EnvironmentMode::Stack;
+    let reads_files = mode != EnvironmentMode::SingleHostKeepingFiles;
     let mut all = EnvVarsWithPositions::new();
-    for file in service.get("env_file").filter(|_| taken).map_or(&[][..], Node::list_items) {
+    for file in service.get("env_file").filter(|_| reads_files).map_or(&[][..], Node::list_items) {
         let found = read_env_file(service, file, files, outside, local, &all)?;
         all.extend(found);
     }
@@ -74,7 +82,7 @@ pub(crate) fn resolve_environment(
     let filled: Map = all.into_iter().map(fill).collect();
     let at = service.at.clone();
     if let Some(map) = service.as_map_mut() {
-        if taken {
+        if reads_files {
             map.remove("env_file");
         }
         if !filled.is_empty() {
