@@ -1,0 +1,34 @@
+//! The table, with one file for each subject.
+
+pub(crate) mod autoscaling;
+pub(crate) mod backups;
+pub(crate) mod host_access;
+pub(crate) mod image_tags;
+pub(crate) mod jobs;
+pub(crate) mod networks;
+pub(crate) mod routes;
+pub(crate) mod standbys;
+pub(crate) mod state;
+pub(crate) mod volumes;
+
+use crate::setting::Section;
+
+/// All settings by subject. Warnings and the manual have this order.
+pub const SECTIONS: &[Section] = &[
+    Section { title: "Jobs", page: Some("jobs.md"), settings: jobs::JOB_SETTINGS },
+    Section { title: "HTTPS routes", page: Some("routes.md"), settings: routes::ROUTE_SETTINGS },
+    Section { title: "Networks", page: Some("networks.md#published-ports"), settings: networks::NETWORK_SETTINGS },
+    Section { title: "Autoscaling", page: Some("autoscaling.md"), settings: autoscaling::AUTOSCALING_SETTINGS },
+    Section { title: "Backups", page: Some("backups.md"), settings: backups::BACKUP_SETTINGS },
+    Section {
+        title: "Backup repositories",
+        page: Some("backup-repositories.md"),
+        settings: backups::REPOSITORY_SETTINGS,
+    },
+    Section { title: "Access to the host", page: Some("host-access.md"), settings: host_access::HOST_ACCESS_SETTINGS },
+    Section { title: "Following a tag", page: Some("upkeep.md"), settings: image_tags::IMAGE_TAG_SETTINGS },
+    Section { title: "Volumes", page: Some("volumes.md"), settings: volumes::VOLUME_SETTINGS },
+    Section { title: "Bind mounts", page: Some("deploy.md#bind-mounts"), settings: volumes::BIND_MOUNT_SETTINGS },
+    Section { title: "Standbys and failover", page: Some("standbys.md"), settings: standbys::STANDBY_SETTINGS },
+    Section { title: "Labels that commands set", page: None, settings: state::STATE_SETTINGS },
+];

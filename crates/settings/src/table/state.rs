@@ -1,0 +1,35 @@
+//! The labels in which commands of the CLI keep their state.
+
+use crate::setting::{Access, Flag, Setting, ValueType};
+
+pub const STOPPED_REPLICAS: &str = "skep.stopped-replicas";
+pub const UNFINISHED_RESTORE: &str = "skep.unfinished-restore";
+pub const IMPORT: &str = "skep.import";
+
+pub const STATE_SETTINGS: &[Setting] = &[
+    Setting {
+        label: STOPPED_REPLICAS,
+        value_type: ValueType::Number,
+        help: "Replicas that the service had before \"service stop\"",
+        flag: Flag::None,
+        is_in_x_skep: false,
+        access: Access::Deploy,
+        ..Setting::BASE
+    },
+    Setting {
+        label: UNFINISHED_RESTORE,
+        value_type: ValueType::Text,
+        help: "ID of the backup from which \"service restore\" is replacing the volumes",
+        flag: Flag::None,
+        is_in_x_skep: false,
+        ..Setting::BASE
+    },
+    Setting {
+        label: IMPORT,
+        value_type: ValueType::Text,
+        help: "Marks the temporary service with which \"import\" reads secrets",
+        flag: Flag::None,
+        is_in_x_skep: false,
+        ..Setting::BASE
+    },
+];
