@@ -1,18 +1,13 @@
 //! Parses the labels that ask for autoscaling.
 
-use crate::label_lookup::{non_empty_label, parse_label};
+use crate::label_lookup::{non_empty_label, parse_label, parse_label_or_default};
+use skep_settings::{
+    AUTOSCALE_CPU, AUTOSCALE_DELAY, AUTOSCALE_MAX, AUTOSCALE_MIN, AUTOSCALE_REQUESTS, AUTOSCALING_SETTINGS,
+};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-const MIN: &str = "skep.autoscale-min";
-const MAX: &str = "skep.autoscale-max";
-const CPU: &str = "skep.autoscale-cpu";
-const REQUESTS: &str = "skep.autoscale-requests";
-const DELAY: &str = "skep.autoscale-delay";
-pub(crate) const LABELS: [&str; 5] = [MIN, MAX, CPU, REQUESTS, DELAY];
-
 const REPLICAS_MAX: u64 = 10_000;
-const DELAY_DEFAULT: Duration = Duration::from_secs(300);
 const DELAY_MIN: Duration = Duration::from_secs(5);
 const DELAY_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
@@ -44,30 +39,36 @@ impl AutoscalePolicy {
 /// # Errors
 /// A label is malformed or missing, or the labels contradict each other.
 pub(crate) fn parse_policy(labels: &BTreeMap<String, String>) -> Result<Option<AutoscalePolicy>, String> {
-    if LABELS.iter().all(|key| non_empty_label(labels, key).is_none()) {
+    if AUTOSCALING_SETTINGS.iter().all(|setting| non_empty_label(labels, setting.label).is_none()) {
         return Ok(None);
     }
     let count = |key, least: u64| {
         let parse = |value: &str| value.parse().ok().filter(|count| (least..=REPLICAS_MAX).contains(count));
-        parse_label(labels, key, &format!("a whole number from {least} to {REPLICAS_MAX}"), parse)
+        parse_label_or_default(labels, key, &format!("a whole number from {least} to {REPLICAS_MAX}"), parse)
     };
+    let optional_count = |key| non_empty_label(labels, key).map(|_| count(key, 1)).transpose();
     let percent = |value: &str| value.trim_end_matches('%').trim().parse().ok().filter(|it| (1..=100).contains(it));
     let duration = |value: &str| skep_units::duration::parse(value).filter(|it| (DELAY_MIN..=DELAY_MAX).contains(it));
-    let min = count(MIN, 0)?.unwrap_or(1);
-    let cpu_percent = parse_label(labels, CPU, "a percentage from 1% to 100%", percent)?;
-    let requests = count(REQUESTS, 1)?;
-    let delay = parse_label(labels, DELAY, "a time from 5s to 168h, such as 10m", duration)?.unwrap_or(DELAY_DEFAULT);
+    let min = count(AUTOSCALE_MIN, 0)?;
+    let cpu_percent = parse_label(labels, AUTOSCALE_CPU, "a percentage from 1% to 100%", percent)?;
+    let requests = optional_count(AUTOSCALE_REQUESTS)?;
+    let delay = parse_label_or_default(labels, AUTOSCALE_DELAY, "a time from 5s to 168h, such as 10m", duration)?;
     let has_target = cpu_percent.is_some() || requests.is_some();
-    let max = match count(MAX, 1)? {
+    let max = match optional_count(AUTOSCALE_MAX)? {
         Some(max) => max,
         None if min == 0 && !has_target => 1,
-        None => return Err(format!("label {MAX} is missing: give the most replicas that the service may have")),
+        None => {
+            return Err(format!("label {AUTOSCALE_MAX} is missing: give the most replicas that the service may have"));
+        }
     };
     if min > max {
-        return Err(format!("label {MIN}: {min} is more than the {MAX} of {max}"));
+        return Err(format!("label {AUTOSCALE_MIN}: {min} is more than the {AUTOSCALE_MAX} of {max}"));
     }
     if max > min.max(1) && !has_target {
-        return Err(format!("label {MAX} needs a target: set {CPU}, such as 70%, or {REQUESTS}, such as 20"));
+        return Err(format!(
+            "label {AUTOSCALE_MAX} needs a target: set {AUTOSCALE_CPU}, such as 70%, or {AUTOSCALE_REQUESTS}, \
+             such as 20"
+        ));
     }
     Ok(Some(AutoscalePolicy { min, max, cpu_percent, requests, delay }))
 }

@@ -5,15 +5,18 @@ use skep_model::https_routing::ROUTES_LABEL;
 use skep_model::route_labels::setting_labels;
 use skep_model::secret::{Config, Secret};
 use skep_model::service::Service;
+pub(crate) use skep_settings::STACK_LABEL;
 use std::collections::BTreeMap;
 
 type Labels = BTreeMap<String, String>;
 
-/// The label that names the stack of a service.
-pub(crate) const STACK_LABEL: &str = "com.docker.stack.namespace";
-
 pub(crate) fn non_empty_label<'a>(labels: &'a Labels, key: &str) -> Option<&'a str> {
     labels.get(key).map(|value| value.trim()).filter(|value| !value.is_empty())
+}
+
+/// Returns the value of a label, or else the default in the table of settings, or else an empty string.
+pub(crate) fn label_or_default<'a>(labels: &'a Labels, key: &str) -> &'a str {
+    non_empty_label(labels, key).or_else(|| skep_settings::find(key)?.default).unwrap_or_default()
 }
 
 /// Lists the values of one route setting for all places, unless the service has no routes.
@@ -49,16 +52,37 @@ pub(crate) fn parse_label<T>(
     expected: &str,
     parse: impl Fn(&str) -> Option<T>,
 ) -> Result<Option<T>, String> {
-    let wrong = |value: &str| format!("label {key}: {value:?} is not {expected}");
-    non_empty_label(labels, key).map(|value| parse(value).ok_or_else(|| wrong(value))).transpose()
+    if non_empty_label(labels, key).is_none() {
+        return Ok(None);
+    }
+    parse_label_or_default(labels, key, expected, parse).map(Some)
+}
+
+/// Like [`parse_label`], for a setting that has a default.
+pub(crate) fn parse_label_or_default<T>(
+    labels: &Labels,
+    key: &str,
+    expected: &str,
+    parse: impl Fn(&str) -> Option<T>,
+) -> Result<T, String> {
+    let value = label_or_default(labels, key);
+    parse(value).ok_or_else(|| format!("label {key}: {value:?} is not {expected}"))
 }
 
 pub(crate) fn parse_choice_label<T: Copy>(
-    labels: &BTreeMap<String, String>,
+    labels: &Labels,
     key: &str,
     choices: &[(&str, T)],
 ) -> Result<Option<T>, String> {
+    if non_empty_label(labels, key).is_none() {
+        return Ok(None);
+    }
+    parse_choice_or_default(labels, key, choices).map(Some)
+}
+
+/// Like [`parse_choice_label`], for a setting that has a default.
+pub(crate) fn parse_choice_or_default<T: Copy>(labels: &Labels, key: &str, choices: &[(&str, T)]) -> Result<T, String> {
     let words: Vec<&str> = choices.iter().map(|(word, _)| *word).collect();
     let find = |value: &str| choices.iter().find(|(word, _)| word.eq_ignore_ascii_case(value)).map(|(_, it)| *it);
-    parse_label(labels, key, &words.join(" or "), find)
+    parse_label_or_default(labels, key, &words.join(" or "), find)
 }

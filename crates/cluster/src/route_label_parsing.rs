@@ -12,7 +12,6 @@ use std::time::Duration;
 
 type Labels = BTreeMap<String, String>;
 
-const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
 const HSTS_SECONDS_DEFAULT: u64 = 365 * 24 * 3600;
 const STICKY_COOKIE_DEFAULT: &str = "skep-task";
 /// Limits of one list of headers, which must fit into a request beside the client's own.
@@ -66,10 +65,10 @@ pub(crate) struct AuthEndpoint<'a> {
 /// A label is malformed, or its place has no route.
 pub(crate) fn validate_route_labels(labels: &Labels) -> Result<(), String> {
     let routes = HttpsRoute::from_labels(labels).map_err(|error| error.message)?;
-    for label in setting_labels(labels).filter(|label| names::SETTINGS.contains(&label.name)) {
+    for label in setting_labels(labels).filter(|label| skep_settings::find(label.key).is_some()) {
         validate_place(&label, &routes)?;
         if !label.is_off() {
-            apply_label(&mut ParsedRoute::default(), &label)?;
+            apply_label(&mut ParsedRoute::default(), label.key, label.value)?;
         }
     }
     routes.iter().try_for_each(|route| validate_combination(labels, route, &routes))
@@ -166,10 +165,15 @@ pub(crate) fn parse_routes(labels: &Labels, routes: Vec<HttpsRoute>) -> Vec<(Htt
 /// # Errors
 /// A label is malformed.
 pub(crate) fn parse_route<'a>(labels: &'a Labels, route: &HttpsRoute) -> Result<ParsedRoute<'a>, String> {
-    let mut parsed = ParsedRoute { timeout: TIMEOUT_DEFAULT, ..ParsedRoute::default() };
+    let mut parsed = ParsedRoute::default();
+    for setting in skep_settings::ROUTE_SETTINGS {
+        if let Some(default) = setting.default {
+            apply_label(&mut parsed, setting.label, default)?;
+        }
+    }
     let given = setting_labels(labels).filter(|label| find_setting(labels, route, label.name) == Some(*label));
     for label in given {
-        apply_label(&mut parsed, &label)?;
+        apply_label(&mut parsed, label.key, label.value)?;
     }
     if parsed.auth_endpoint.is_some() && parsed.auth_headers.is_empty() {
         parsed.auth_headers = AUTH_HEADERS_DEFAULT.map(str::to_owned).into();
@@ -177,14 +181,13 @@ pub(crate) fn parse_route<'a>(labels: &'a Labels, route: &HttpsRoute) -> Result<
     Ok(parsed)
 }
 
-fn apply_label<'a>(parsed: &mut ParsedRoute<'a>, label: &SettingLabel<'a>) -> Result<(), String> {
-    let SettingLabel { key, value, .. } = *label;
+fn apply_label<'a>(parsed: &mut ParsedRoute<'a>, key: &str, value: &'a str) -> Result<(), String> {
     let wrong = |expected: &str| format!("label {key}: {value:?} is not {expected}");
     let explained = |reason: String| format!("label {key}: {reason}");
     let switch = || parse_switch(value).ok_or_else(|| wrong("true or false"));
     let settings = &mut parsed.settings;
-    match label.name {
-        names::ACCESS_LOG => {
+    match skep_settings::without_place(key) {
+        skep_settings::HTTPS_ACCESS_LOG => {
             settings.access_log = match (parse_switch(value), value) {
                 (Some(true), _) => AccessLogging::Path,
                 (Some(false), _) => AccessLogging::Off,
@@ -192,32 +195,34 @@ fn apply_label<'a>(parsed: &mut ParsedRoute<'a>, label: &SettingLabel<'a>) -> Re
                 _ => return Err(wrong("true, false or query")),
             };
         }
-        names::ALLOW => settings.allow = parse_address_ranges(value).map_err(explained)?,
+        skep_settings::HTTPS_ALLOW => settings.allow = parse_address_ranges(value).map_err(explained)?,
         // The value is not quoted, because it may be a user and a password.
-        names::BASIC_AUTH if value.contains([':', '$']) => {
+        skep_settings::HTTPS_BASIC_AUTH if value.contains([':', '$']) => {
             return Err(explained("give the name of a secret that holds the htpasswd file".into()));
         }
-        names::BASIC_AUTH => parsed.basic_auth_secret = Some(value),
-        names::CHALLENGE if !["http", "tls-alpn", "none"].contains(&value) => {
+        skep_settings::HTTPS_BASIC_AUTH => parsed.basic_auth_secret = Some(value),
+        skep_settings::HTTPS_CHALLENGE if !["http", "tls-alpn", "none"].contains(&value) => {
             return Err(wrong("http, tls-alpn or none; for the DNS challenge, set https-dns"));
         }
-        names::COMPRESS => settings.compress = switch()?,
-        names::ERROR_PAGE => parsed.error_page_config = Some(value),
-        names::FORWARD_AUTH => {
+        skep_settings::HTTPS_COMPRESS => settings.compress = switch()?,
+        skep_settings::HTTPS_ERROR_PAGE => parsed.error_page_config = Some(value),
+        skep_settings::HTTPS_FORWARD_AUTH => {
             let advice = || explained("give a service of this swarm, as in http://authelia:9091/api/verify".into());
             parsed.auth_endpoint = Some(parse_auth_endpoint(value).ok_or_else(advice)?);
         }
-        names::FORWARD_AUTH_HEADERS => parsed.auth_headers = parse_auth_headers(value).map_err(explained)?,
-        names::HSTS => {
+        skep_settings::HTTPS_FORWARD_AUTH_HEADERS => {
+            parsed.auth_headers = parse_auth_headers(value).map_err(explained)?
+        }
+        skep_settings::HTTPS_HSTS => {
             let expected = "true, or a time such as 180d with optional ,subdomains and ,preload";
             settings.hsts = parse_hsts(value).ok_or_else(|| wrong(expected))?;
         }
-        names::MAINTENANCE => settings.maintenance = switch()?,
-        names::MAX_BODY => {
+        skep_settings::HTTPS_MAINTENANCE => settings.maintenance = switch()?,
+        skep_settings::HTTPS_MAX_BODY => {
             let bytes = skep_units::size::parse(value).and_then(|bytes| u64::try_from(bytes).ok());
             parsed.body_bytes_max = bytes.ok_or_else(|| wrong("a size such as 256m"))?;
         }
-        names::PLAIN => {
+        skep_settings::HTTPS_PLAIN => {
             settings.plain = match value {
                 "redirect" => PlainHttp::Redirect,
                 "also" => PlainHttp::Also,
@@ -225,13 +230,17 @@ fn apply_label<'a>(parsed: &mut ParsedRoute<'a>, label: &SettingLabel<'a>) -> Re
                 _ => return Err(wrong("redirect, also or only")),
             };
         }
-        names::REDIRECT => {
+        skep_settings::HTTPS_REDIRECT => {
             let expected = "a URL such as https://example.com, after an optional 301, 302, 303 or 307";
             settings.redirect = Some(parse_redirect(value).ok_or_else(|| wrong(expected))?);
         }
-        names::REQUEST_HEADERS => settings.request_headers = parse_header_rules(value).map_err(explained)?,
-        names::RESPONSE_HEADERS => settings.response_headers = parse_header_rules(value).map_err(explained)?,
-        names::STICKY_COOKIE => {
+        skep_settings::HTTPS_REQUEST_HEADERS => {
+            settings.request_headers = parse_header_rules(value).map_err(explained)?
+        }
+        skep_settings::HTTPS_RESPONSE_HEADERS => {
+            settings.response_headers = parse_header_rules(value).map_err(explained)?
+        }
+        skep_settings::HTTPS_STICKY_COOKIE => {
             settings.sticky_cookie = match parse_switch(value) {
                 Some(true) => STICKY_COOKIE_DEFAULT.into(),
                 Some(false) => String::new(),
@@ -239,8 +248,8 @@ fn apply_label<'a>(parsed: &mut ParsedRoute<'a>, label: &SettingLabel<'a>) -> Re
                 None => return Err(wrong("true, false or the name of a cookie")),
             };
         }
-        names::STRIP_PREFIX => settings.strip_prefix = switch()?,
-        names::TASK_PROTOCOL => {
+        skep_settings::HTTPS_STRIP_PREFIX => settings.strip_prefix = switch()?,
+        skep_settings::HTTPS_TASK_PROTOCOL => {
             settings.task_protocol = match value {
                 "http" => TaskProtocol::Http,
                 "h2c" => TaskProtocol::H2c,
@@ -248,7 +257,7 @@ fn apply_label<'a>(parsed: &mut ParsedRoute<'a>, label: &SettingLabel<'a>) -> Re
                 _ => return Err(wrong("http, h2c or https")),
             };
         }
-        names::TIMEOUT => {
+        skep_settings::HTTPS_TIMEOUT => {
             let span = skep_units::duration::parse(value).filter(|span| !span.is_zero());
             parsed.timeout = span.ok_or_else(|| wrong("a time such as 90s"))?;
         }
@@ -437,10 +446,14 @@ mod tests {
         assert!(open_way_warnings(&labels("a.test/admin:80,a.test/api:81", &settings)).is_empty());
     }
 
+    fn setting_names() -> Vec<&'static str> {
+        skep_settings::all().filter_map(|setting| setting.label.strip_prefix(names::SETTING_PREFIX)).collect()
+    }
+
     proptest::proptest! {
         #[test]
         fn a_valid_label_holds_only_text_that_fits_into_a_header(
-            name in proptest::sample::select(&names::SETTINGS[..]),
+            name in proptest::sample::select(setting_names()),
             value in r"(30[0-9] |https?://|[a-z]{1,3}|[0-9]{1,22}d?|[ :/,.@#?é\r\n\x00]){1,8}",
         ) {
             let labels = labels("a.test:80", &[(name, &value)]);

@@ -4,77 +4,32 @@
 use crate::cron_schedule::CronSchedule;
 pub use crate::label_lookup::find_referenced_secret;
 pub(crate) use crate::label_lookup::{STACK_LABEL, non_empty_label};
-use crate::label_lookup::{parse_choice_label, parse_label, setting_values};
+use crate::label_lookup::{
+    label_or_default, parse_choice_label, parse_choice_or_default, parse_label, parse_label_or_default, setting_values,
+};
 use crate::route_label_parsing::{open_way_warnings, validate_route_labels};
-use skep_model::bind_mounts::{ANYWHERE, BIND_MOUNTS_LABEL, STAY};
+use skep_model::bind_mounts::{ANYWHERE, STAY};
 use skep_model::container::DeviceMapping;
 use skep_model::host_privileges::HostPrivileges;
-use skep_model::https_routing::ROUTES_LABEL;
 use skep_model::id::NodeId;
 use skep_model::job_schedule::{JobSchedule, RunOverlapPolicy};
-use skep_model::route_labels::{self, SETTING_PREFIX, setting_labels, split_setting_key};
-use skep_model::service::{AFFINITY_LABEL, STOPPED_REPLICAS_LABEL, ServiceSpec, UNFINISHED_RESTORE_LABEL};
+use skep_model::route_labels::{setting_labels, split_setting_key};
+use skep_model::service::ServiceSpec;
 use skep_model::stored::UnknownFields;
+pub(crate) use skep_settings::{BACKUP, BACKUP_CHECK, SCHEDULE, SCHEDULE_ZONE as ZONE};
+use skep_settings::{
+    BACKUP_COMMAND, BACKUP_KEEP, BACKUP_KEEP_DAILY, BACKUP_KEEP_MONTHLY, BACKUP_KEEP_WEEKLY, BACKUP_PASSWORD_SECRET,
+    BACKUP_PAUSE, BACKUP_SECRET, BACKUP_TO, BIND_MOUNTS, DEVICES, FOLLOW_TAG, FOLLOW_TAG_NODES, GPUS, HTTPS, IPC, PID,
+    PREFIX, PRIVILEGED, SCHEDULE_MISSED, SCHEDULE_OVERLAP, SECURITY_OPT, SHM_SIZE, VOLUMES, ValueType,
+};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 type Labels = BTreeMap<String, String>;
 
-pub(crate) const SCHEDULE: &str = "skep.schedule";
-pub(crate) const ZONE: &str = "skep.schedule-zone";
-const MISSED: &str = "skep.schedule-missed";
-const OVERLAP: &str = "skep.schedule-overlap";
-const PRIVILEGED: &str = "skep.privileged";
-const DEVICES: &str = "skep.devices";
-const GPUS: &str = "skep.gpus";
-const SHM_SIZE: &str = "skep.shm-size";
-const IPC: &str = "skep.ipc";
-const PID: &str = "skep.pid";
-const SECURITY_OPT: &str = "skep.security-opt";
-const FOLLOW_TAG: &str = "skep.follow-tag";
-const FOLLOW_TAG_NODES: &str = "skep.follow-tag-nodes";
-const VOLUMES: &str = "skep.volumes";
-pub(crate) const BACKUP: &str = "skep.backup";
-const BACKUP_TO: &str = "skep.backup-to";
-const BACKUP_KEEP: &str = "skep.backup-keep";
-const BACKUP_COMMAND: &str = "skep.backup-command";
-const BACKUP_PAUSE: &str = "skep.backup-pause";
-const BACKUP_SECRET: &str = "skep.backup-secret";
-const BACKUP_PASSWORD_SECRET: &str = "skep.backup-password-secret";
-const BACKUP_KEEP_DAILY: &str = "skep.backup-keep-daily";
-const BACKUP_KEEP_WEEKLY: &str = "skep.backup-keep-weekly";
-const BACKUP_KEEP_MONTHLY: &str = "skep.backup-keep-monthly";
-pub(crate) const BACKUP_CHECK: &str = "skep.backup-check";
-const REPOSITORY_OPTIONS: [&str; 4] = [BACKUP_KEEP_DAILY, BACKUP_KEEP_WEEKLY, BACKUP_KEEP_MONTHLY, BACKUP_CHECK];
 /// Prefix of swarm-cronjob's labels.
 pub(crate) const CRONJOB: &str = "swarm.cronjob.";
 
-/// The service labels that need skep 0.3 or later on all nodes. Each entry pairs a main label with the labels that set
-/// its options and have no effect without it.
-const GROUPS: [(&str, &[&str]); 12] = [
-    (SCHEDULE, &[MISSED, OVERLAP]),
-    (ROUTES_LABEL, &[]),
-    (BACKUP, &[BACKUP_TO, BACKUP_KEEP, BACKUP_COMMAND, BACKUP_PAUSE, BACKUP_SECRET, BACKUP_PASSWORD_SECRET]),
-    (BACKUP_PASSWORD_SECRET, &REPOSITORY_OPTIONS),
-    (PRIVILEGED, &[]),
-    (DEVICES, &[]),
-    (GPUS, &[]),
-    (SHM_SIZE, &[]),
-    (IPC, &[]),
-    (PID, &[]),
-    (SECURITY_OPT, &[]),
-    (FOLLOW_TAG, &[FOLLOW_TAG_NODES]),
-];
-
-/// The other labels that skep reads or sets on a service. The CLI sets the last ones.
-const UNGROUPED: [&str; 7] =
-    [ZONE, VOLUMES, BIND_MOUNTS_LABEL, AFFINITY_LABEL, STOPPED_REPLICAS_LABEL, UNFINISHED_RESTORE_LABEL, "skep.import"];
-const PREFIX: &str = "skep.";
-/// Maximum number of edits between an unknown label and the known one that is suggested for it.
-const TYPO_DISTANCE_MAX: usize = 3;
-
-const BACKUPS_KEPT_DEFAULT: usize = 7;
-const BACKUP_CHECK_DEFAULT: &str = "@weekly";
 const FOLLOW_PERIOD_MIN: Duration = Duration::from_secs(1);
 
 fn parse_size_label(labels: &Labels, key: &str) -> Result<u64, String> {
@@ -88,24 +43,6 @@ fn split_list_label<'a>(labels: &'a Labels, key: &str) -> impl Iterator<Item = &
         .flat_map(|value| value.split(','))
         .map(str::trim)
         .filter(|part| !part.is_empty())
-}
-
-/// Returns the first label that needs skep 0.3 or later on all nodes.
-pub(crate) fn first_label_requiring_v0_3(labels: &Labels) -> Option<&'static str> {
-    GROUPS.into_iter().map(|(key, _)| key).find(|key| non_empty_label(labels, key).is_some())
-}
-
-/// Names the first route or route setting that needs skep 0.4 or later on all nodes.
-pub(crate) fn first_route_setting_requiring_v0_4(labels: &Labels) -> Option<String> {
-    if let Some(name) = referenced_secret_names(labels).find(|name| name.starts_with('/')) {
-        return Some(format!("the slash in the secret's name {name}"));
-    }
-    if non_empty_label(labels, ROUTES_LABEL)?.contains('*') {
-        return Some("a wildcard host name".into());
-    }
-    let mut known = setting_labels(labels).filter(|label| route_labels::SETTINGS.contains(&label.name));
-    let label = known.find(|label| label.place.is_some() || !route_labels::SETTINGS_OF_V0_3.contains(&label.name))?;
-    Some(format!("the label {}", label.key))
 }
 
 /// Validates those `skep.*` service labels that are not converted into fields of the service spec.
@@ -122,7 +59,7 @@ pub(crate) fn validate_labels(labels: &Labels) -> Result<(), String> {
 
 /// Returns whether the service's tasks stay on the node of their bind mounts, or `None` if the label does not say.
 pub(crate) fn parse_bind_mount_policy(labels: &Labels) -> Result<Option<bool>, String> {
-    parse_choice_label(labels, BIND_MOUNTS_LABEL, &[(STAY, true), (ANYWHERE, false)])
+    parse_choice_label(labels, BIND_MOUNTS, &[(STAY, true), (ANYWHERE, false)])
 }
 
 /// Returns a warning for each `skep.*` label of a service that has no effect: it is unknown, it is set on the
@@ -141,40 +78,40 @@ pub fn ineffective_label_warnings(spec: &ServiceSpec) -> Vec<String> {
         .collect()
 }
 
-fn label_groups() -> impl Iterator<Item = (&'static str, &'static [&'static str])> {
-    GROUPS.into_iter().chain(crate::standby_labels::GROUPS)
-}
-
+#[cfg(any(test, fuzzing))]
 pub(crate) fn known_labels() -> impl Iterator<Item = String> {
-    let plain = label_groups().flat_map(|(key, options)| options.iter().copied().chain([key])).chain(UNGROUPED);
-    let plain = plain.chain(crate::autoscale_labels::LABELS);
-    plain.map(str::to_owned).chain(route_labels::SETTINGS.map(|name| format!("{SETTING_PREFIX}{name}")))
+    skep_settings::all().map(|setting| setting.label.to_owned())
 }
 
-pub(crate) fn is_known_label(key: &str) -> bool {
-    match split_setting_key(key) {
-        Some((name, _)) => route_labels::SETTINGS.contains(&name),
-        None => key.starts_with(PREFIX) && known_labels().any(|known| known == key),
-    }
+fn is_known_label(key: &str) -> bool {
+    skep_settings::find(key).is_some()
 }
 
 pub(crate) fn unknown_label_warning(key: &str) -> String {
-    let without_place = key.split('@').next().unwrap_or(key);
-    let closest = known_labels().map(|known| (strsim::damerau_levenshtein(without_place, &known), known)).min();
-    match closest.filter(|(distance, _)| (1..=TYPO_DISTANCE_MAX).contains(distance)) {
-        Some((_, known)) => format!("label {key} is unknown and has no effect: did you mean {known}?"),
-        None => format!("label {key} is unknown and has no effect"),
+    let label = skep_settings::without_place(key);
+    match skep_settings::closest_name(label, skep_settings::all().map(|setting| setting.label)) {
+        Some(known) if known != label => format!("label {key} is unknown and has no effect: did you mean {known}?"),
+        _ => format!("label {key} is unknown and has no effect"),
     }
 }
 
 fn incomplete_label_warnings(labels: &Labels) -> Vec<String> {
-    let unused = label_groups().filter(|(key, _)| non_empty_label(labels, key).is_none());
-    let pairs = unused.flat_map(|(key, others)| others.iter().map(move |other| (key, *other)));
-    let given = pairs.filter(|(_, other)| non_empty_label(labels, other).is_some());
-    let without_routes = setting_labels(labels)
-        .filter(|label| is_known_label(label.key) && non_empty_label(labels, ROUTES_LABEL).is_none())
-        .map(|label| (ROUTES_LABEL, label.key));
-    given.chain(without_routes).map(|(key, other)| format!("label {other} has no effect without {key}")).collect()
+    let is_set = |key| non_empty_label(labels, key).is_some();
+    let mut warnings = Vec::new();
+    for setting in skep_settings::all().filter(|setting| !setting.is_per_route()) {
+        if let Some(needed) = setting.needs
+            && is_set(setting.label)
+            && !is_set(needed)
+        {
+            warnings.push(format!("label {} has no effect without {needed}", setting.label));
+        }
+    }
+    for label in setting_labels(labels) {
+        if !is_set(HTTPS) && is_known_label(label.key) {
+            warnings.push(format!("label {} has no effect without {HTTPS}", label.key));
+        }
+    }
+    warnings
 }
 
 pub(crate) fn parse_host_privileges(labels: &Labels) -> Result<HostPrivileges, String> {
@@ -240,8 +177,8 @@ pub(crate) fn parse_schedule(labels: &Labels) -> Result<Option<JobSchedule>, Str
     Ok(Some(JobSchedule {
         pattern: pattern.to_owned(),
         zone: non_empty_label(labels, ZONE).unwrap_or_default().to_owned(),
-        skips_missed: parse_choice_label(labels, MISSED, &[("run", false), ("skip", true)])?.unwrap_or(false),
-        overlap: parse_choice_label(labels, OVERLAP, &overlaps)?.unwrap_or_default(),
+        skips_missed: parse_choice_or_default(labels, SCHEDULE_MISSED, &[("run", false), ("skip", true)])?,
+        overlap: parse_choice_or_default(labels, SCHEDULE_OVERLAP, &overlaps)?,
         ..JobSchedule::default()
     }))
 }
@@ -381,17 +318,15 @@ pub fn parse_backup_plan(labels: &Labels) -> Result<Option<VolumeBackupPlan>, St
     if is_url && secret.is_empty() {
         return Err(format!("label {BACKUP_SECRET}: name the secret with the keys of the bucket"));
     }
-    let keep =
-        parse_label(labels, BACKUP_KEEP, "a number above 0", |value| value.parse().ok().filter(|count| *count > 0))?;
-    let keep = keep.unwrap_or(BACKUPS_KEPT_DEFAULT);
+    let positive = |value: &str| value.parse().ok().filter(|count| *count > 0);
+    let keep = parse_label_or_default(labels, BACKUP_KEEP, "a number above 0", positive)?;
     Ok(Some(VolumeBackupPlan {
         schedule: pattern.to_owned(),
         timetable,
         to,
         keep,
         command: text(BACKUP_COMMAND),
-        allows_long_pause: parse_choice_label(labels, BACKUP_PAUSE, &[("short", false), ("long", true)])?
-            .unwrap_or(false),
+        allows_long_pause: parse_choice_or_default(labels, BACKUP_PAUSE, &[("short", false), ("long", true)])?,
         secret,
         repository: parse_repository_plan(labels)?,
     }))
@@ -405,7 +340,7 @@ fn parse_repository_plan(labels: &Labels) -> Result<Option<RepositoryPlan>, Stri
     }
     let count = |key| parse_label(labels, key, "a number", |value| value.parse().ok()).map(Option::unwrap_or_default);
     let zone = non_empty_label(labels, ZONE).unwrap_or_default();
-    let pattern = Some(non_empty_label(labels, BACKUP_CHECK).unwrap_or(BACKUP_CHECK_DEFAULT));
+    let pattern = Some(label_or_default(labels, BACKUP_CHECK));
     let check = pattern.filter(|pattern| *pattern != "off").map(|pattern| CronSchedule::parse(pattern, zone));
     Ok(Some(RepositoryPlan {
         password_secret: password_secret.to_owned(),
@@ -416,21 +351,33 @@ fn parse_repository_plan(labels: &Labels) -> Result<Option<RepositoryPlan>, Stri
     }))
 }
 
-/// Names the label that sends a service's backups to a restic repository. Version 0.3 would write tars in the clear.
-pub(crate) fn backup_label_requiring_v0_4(labels: &Labels) -> Option<&'static str> {
-    non_empty_label(labels, BACKUP_PASSWORD_SECRET).map(|_| BACKUP_PASSWORD_SECRET)
-}
-
 /// Lists the names of the secrets that a service's labels refer to, as written there and without looking them up.
 pub(crate) fn referenced_secret_names(labels: &Labels) -> impl Iterator<Item = &str> {
-    let of_routes = route_labels::SECRET_SETTINGS.into_iter().flat_map(|name| setting_values(labels, name));
-    let of_backups = non_empty_label(labels, BACKUP).into_iter().flat_map(|_| [BACKUP_SECRET, BACKUP_PASSWORD_SECRET]);
-    of_routes.chain(of_backups.filter_map(|key| non_empty_label(labels, key)))
+    let mut names = Vec::new();
+    for setting in skep_settings::all().filter(|setting| setting.value_type == ValueType::Secret) {
+        if setting.needs.is_some_and(|needed| non_empty_label(labels, needed).is_none()) {
+            continue;
+        }
+        match split_setting_key(setting.label) {
+            Some((route_setting, _)) => names.extend(setting_values(labels, route_setting)),
+            None => names.extend(non_empty_label(labels, setting.label)),
+        }
+    }
+    names.into_iter()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_labels_that_the_model_reads_are_in_the_table() {
+        assert_eq!(skep_model::bind_mounts::BIND_MOUNTS_LABEL, BIND_MOUNTS);
+        assert_eq!(skep_model::https_routing::ROUTES_LABEL, HTTPS);
+        assert_eq!(skep_model::service::AFFINITY_LABEL, skep_settings::SESSION_AFFINITY);
+        assert_eq!(skep_model::service::STOPPED_REPLICAS_LABEL, skep_settings::STOPPED_REPLICAS);
+        assert_eq!(skep_model::service::UNFINISHED_RESTORE_LABEL, skep_settings::UNFINISHED_RESTORE);
+    }
 
     #[test]
     fn labels_without_effect_get_a_warning() {

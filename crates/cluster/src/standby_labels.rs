@@ -1,20 +1,12 @@
 //! Parses the labels that ask for a standby and for automatic failover.
 
-use crate::label_lookup::{non_empty_label, parse_choice_label, parse_label};
+use crate::label_lookup::{non_empty_label, parse_choice_label, parse_choice_or_default, parse_label_or_default};
+pub(crate) use skep_settings::{FAILOVER, STANDBY};
+use skep_settings::{FAILOVER_MAX_AGE, STANDBY_INTERVAL};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-pub(crate) const STANDBY: &str = "skep.standby";
-const INTERVAL: &str = "skep.standby-interval";
-pub(crate) const FAILOVER: &str = "skep.failover";
-const MAX_AGE: &str = "skep.failover-max-age";
-
-/// Each main label, with the labels that have no effect without it.
-pub(crate) const GROUPS: [(&str, &[&str]); 2] = [(STANDBY, &[INTERVAL]), (FAILOVER, &[MAX_AGE])];
-
-const INTERVAL_DEFAULT: Duration = Duration::from_secs(10);
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
-const MAX_AGE_DEFAULT: Duration = Duration::from_secs(300);
 /// The age of a standby includes the time in which the swarm notices the loss of a node, 15 s by default.
 const DETECTION_ALLOWANCE: Duration = Duration::from_secs(20);
 
@@ -45,7 +37,7 @@ pub fn parse_standby_policy(labels: &BTreeMap<String, String>) -> Result<Option<
         return Ok(None);
     }
     let has_standby = parse_choice_label(labels, STANDBY, &[("1", true), ("0", false)])?.unwrap_or(false);
-    let is_automatic = parse_choice_label(labels, FAILOVER, &[("auto", true), ("manual", false)])?.unwrap_or(false);
+    let is_automatic = parse_choice_or_default(labels, FAILOVER, &[("auto", true), ("manual", false)])?;
     if is_automatic && !has_standby {
         return Err(format!(
             "label {FAILOVER}: automatic failover needs a standby: set {STANDBY}=1, or {FAILOVER}=manual"
@@ -53,15 +45,15 @@ pub fn parse_standby_policy(labels: &BTreeMap<String, String>) -> Result<Option<
     }
     let duration = |key| {
         let parse = |value: &str| skep_units::duration::parse(value).filter(|duration| *duration >= INTERVAL_MIN);
-        parse_label(labels, key, "a time of 1s or more, such as 30s or 5m", parse)
+        parse_label_or_default(labels, key, "a time of 1s or more, such as 30s or 5m", parse)
     };
-    let interval = duration(INTERVAL)?.unwrap_or(INTERVAL_DEFAULT);
-    let max_age = duration(MAX_AGE)?.unwrap_or(MAX_AGE_DEFAULT);
+    let interval = duration(STANDBY_INTERVAL)?;
+    let max_age = duration(FAILOVER_MAX_AGE)?;
     let usual_age = interval.saturating_add(DETECTION_ALLOWANCE);
     if is_automatic && max_age < usual_age {
         return Err(format!(
-            "label {MAX_AGE}: {}s would prevent failovers to a healthy standby: set at least {}s, which is the \
-             interval plus the time to notice a lost node",
+            "label {FAILOVER_MAX_AGE}: {}s would prevent failovers to a healthy standby: set at least {}s, which is \
+             the interval plus the time to notice a lost node",
             max_age.as_secs(),
             usual_age.as_secs()
         ));

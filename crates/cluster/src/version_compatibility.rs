@@ -2,7 +2,8 @@
 //! *feature level* is the `major.minor` part of its version.
 
 use crate::cron_schedule::CronSchedule;
-use crate::service_label_parsing;
+use crate::label_lookup::non_empty_label;
+use crate::service_label_parsing::referenced_secret_names;
 use crate::standby_labels::parse_standby_policy;
 use crate::store::Store;
 use crate::store_command::{Object, Write};
@@ -10,52 +11,84 @@ use skep_model::cluster::Cluster;
 use skep_model::container::MountKind;
 use skep_model::feature_level::FeatureLevel;
 use skep_model::node::Node;
+use skep_model::route_labels::setting_labels;
 use skep_model::service::Service;
 use skep_model::stored::Stored;
+use skep_settings::{AUTOSCALE_MAX, BACKUP, HTTPS, Level, STANDBY, SWARM_BACKUP_FLAGS};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Maximum number of nodes listed in one message.
 const NODES_NAMED_MAX: usize = 10;
 
+/// The name of a setting in messages, and the feature level that it needs.
+type Requirement = (String, FeatureLevel);
+
 /// Among a service's settings that older skep versions cannot read or would ignore, finds the one that needs the newest
 /// version. Returns the setting's name and that `major.minor` version (its feature level).
-fn setting_requiring_highest_feature_level(service: &Service) -> Option<(String, FeatureLevel)> {
-    if let Some(name) = service_label_parsing::first_route_setting_requiring_v0_4(&service.spec.labels) {
-        return Some((name, FeatureLevel::ROUTE_SETTINGS));
+fn setting_requiring_highest_feature_level(service: &Service) -> Option<Requirement> {
+    let labels = &service.spec.labels;
+    let mut all = Vec::new();
+    if let Some(name) = referenced_secret_names(labels).find(|name| name.starts_with('/')) {
+        all.push((format!("the slash in the secret's name {name}"), FeatureLevel::ROUTE_SETTINGS));
     }
-    if parse_standby_policy(&service.spec.labels).is_ok_and(|policy| policy.is_some()) {
-        return Some(("a standby".into(), FeatureLevel::STANDBYS));
+    all.extend(route_requirements(labels));
+    if parse_standby_policy(labels).is_ok_and(|policy| policy.is_some()) {
+        all.push(("a standby".into(), level_of_label(STANDBY)));
     }
-    if crate::autoscale_labels::parse_policy(&service.spec.labels).is_ok_and(|policy| policy.is_some()) {
-        return Some(("autoscaling".into(), FeatureLevel::AUTOSCALING));
+    if crate::autoscale_labels::parse_policy(labels).is_ok_and(|policy| policy.is_some()) {
+        all.push(("autoscaling".into(), level_of_label(AUTOSCALE_MAX)));
     }
-    if let Some(label) = service_label_parsing::backup_label_requiring_v0_4(&service.spec.labels) {
-        return Some((format!("the label {label}"), FeatureLevel(0, 4)));
+    for setting in skep_settings::all() {
+        if let Level::WhenSet(major, minor) = setting.level
+            && !setting.is_per_route()
+            && non_empty_label(labels, setting.label).is_some()
+        {
+            all.push((format!("the label {}", setting.label), FeatureLevel(major, minor)));
+        }
     }
     let resources = &service.spec.task.resources;
     if resources.swap_bytes.is_some() || resources.memory_swappiness.is_some() {
-        return Some(("a setting for swap".into(), FeatureLevel(0, 4)));
+        all.push(("a setting for swap".into(), FeatureLevel(0, 4)));
     }
     let schedule = service.schedule.as_ref().map(|schedule| schedule.pattern.as_str());
-    let mut patterns = schedule
-        .into_iter()
-        .chain(service_label_parsing::non_empty_label(&service.spec.labels, service_label_parsing::BACKUP));
-    if let Some(pattern) =
-        patterns.find(|pattern| CronSchedule::min_version_for_pattern(pattern) > FeatureLevel::INVENTORIES)
-    {
-        return Some((
-            format!("the notation of the schedule {pattern:?}"),
-            CronSchedule::min_version_for_pattern(pattern),
-        ));
-    }
-    if let Some(label) = service_label_parsing::first_label_requiring_v0_3(&service.spec.labels) {
-        return Some((format!("the label {label}"), FeatureLevel(0, 3)));
+    for pattern in schedule.into_iter().chain(non_empty_label(labels, BACKUP)) {
+        let level = CronSchedule::min_version_for_pattern(pattern);
+        if level > FeatureLevel::INVENTORIES {
+            all.push((format!("the notation of the schedule {pattern:?}"), level));
+        }
     }
     if service.schedule.is_some() {
-        return Some(("a schedule".into(), FeatureLevel(0, 3)));
+        all.push(("a schedule".into(), FeatureLevel(0, 3)));
     }
-    let mut mounts = service.spec.task.container.mounts.iter();
-    mounts.any(|mount| mount.kind == MountKind::Image).then(|| ("an image mount".into(), FeatureLevel(0, 2)))
+    if service.spec.task.container.mounts.iter().any(|mount| mount.kind == MountKind::Image) {
+        all.push(("an image mount".into(), FeatureLevel(0, 2)));
+    }
+    first_with_highest_level(all)
+}
+
+fn route_requirements(labels: &BTreeMap<String, String>) -> Vec<Requirement> {
+    let mut all = Vec::new();
+    let Some(routes) = non_empty_label(labels, HTTPS) else { return all };
+    if routes.contains('*') {
+        all.push(("a wildcard host name".into(), FeatureLevel::ROUTE_SETTINGS));
+    }
+    for label in setting_labels(labels).filter(|label| skep_settings::find(label.key).is_some()) {
+        let of_place = if label.place.is_some() { FeatureLevel::ROUTE_SETTINGS } else { FeatureLevel::FIRST };
+        all.push((format!("the label {}", label.key), level_of_label(label.key).max(of_place)));
+    }
+    all
+}
+
+/// Returns the feature level that the table of settings gives a label.
+fn level_of_label(key: &str) -> FeatureLevel {
+    let version = skep_settings::find(key).and_then(|setting| setting.level.version());
+    version.map_or(FeatureLevel::FIRST, |(major, minor)| FeatureLevel(major, minor))
+}
+
+fn first_with_highest_level(all: Vec<Requirement>) -> Option<Requirement> {
+    all.into_iter().min_by_key(|(_, level)| Reverse(*level))
 }
 
 /// Returns the swarm's feature level, which is the lowest `major.minor` version among its nodes, whether up or down.
@@ -97,12 +130,21 @@ pub(crate) fn begin_to_use_feature(store: &Store, name: &str, since: FeatureLeve
 /// # Errors
 /// Some nodes run an older version.
 pub(crate) fn set_level_required_by_swarm_settings(store: &Store, cluster: &mut Cluster) -> Result<(), String> {
-    let since = FeatureLevel::ROUTE_SETTINGS;
-    let setting = crate::proxy_settings::first_proxy_setting(&cluster.spec.labels);
-    let setting = setting.or_else(|| service_label_parsing::backup_label_requiring_v0_4(&cluster.spec.labels));
-    let Some(label) = setting.filter(|_| cluster.level_in_use < since) else { return Ok(()) };
+    let mut all = Vec::new();
+    if let Some(label) = crate::proxy_settings::first_proxy_setting(&cluster.spec.labels) {
+        all.push((format!("the label {label}"), FeatureLevel::ROUTE_SETTINGS));
+    }
+    for (label, _) in SWARM_BACKUP_FLAGS {
+        let level = level_of_label(label);
+        // Version 0.3 reads its labels of backups only on services.
+        if level > FeatureLevel::INVENTORIES && non_empty_label(&cluster.spec.labels, label).is_some() {
+            all.push((format!("the label {label}"), level));
+        }
+    }
+    all.retain(|(_, level)| cluster.level_in_use < *level);
+    let Some((name, since)) = first_with_highest_level(all) else { return Ok(()) };
     if let Some(old) = format_nodes_older_than(store, since) {
-        return Err(format!("the label {label} needs skep {since} on every node: upgrade or remove {old}"));
+        return Err(format!("{name} needs skep {since} on every node: upgrade or remove {old}"));
     }
     cluster.level_in_use = since;
     Ok(())
@@ -171,6 +213,13 @@ mod tests {
         let mount = Mount { kind: MountKind::Image, source: "tools".into(), target: "/t".into(), ..Mount::default() };
         spec.task.container.mounts.push(mount);
         spec
+    }
+
+    #[test]
+    fn the_levels_of_the_table_agree_with_those_of_the_model() {
+        assert!(skep_settings::all().all(|setting| level_of_label(setting.label) <= FeatureLevel::OWN));
+        assert_eq!(level_of_label(STANDBY), FeatureLevel::STANDBYS);
+        assert_eq!(level_of_label(AUTOSCALE_MAX), FeatureLevel::AUTOSCALING);
     }
 
     #[test]

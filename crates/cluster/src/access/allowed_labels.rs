@@ -3,60 +3,16 @@
 use super::names::stack_of_name;
 use crate::label_lookup::{find_referenced_config, find_referenced_secret, full_names, non_empty_label};
 use crate::route_label_parsing::parse_auth_endpoint;
-use crate::service_label_parsing::{BACKUP, is_known_label, unknown_label_warning};
+use crate::service_label_parsing::unknown_label_warning;
 use crate::store::Store;
 use skep_model::access::Grant;
-use skep_model::https_routing::{HttpsRoute, ROUTES_LABEL};
+use skep_model::https_routing::HttpsRoute;
 use skep_model::route_labels::{self as route, split_setting_key};
 use skep_model::service::ServiceSpec;
+use skep_settings::{Access, BACKUP, HTTPS, PREFIX, Setting, ValueType};
 use std::collections::BTreeMap;
 
 type Labels = BTreeMap<String, String>;
-
-/// The labels without their prefix `skep.`. Those of backups are missing, because they name directories on the nodes
-/// and addresses that the leader connects to.
-const ALLOWED: [&str; 20] = [
-    "autoscale-cpu",
-    "autoscale-delay",
-    "autoscale-max",
-    "autoscale-min",
-    "autoscale-requests",
-    "bind-mounts",
-    "failover",
-    "failover-max-age",
-    "follow-tag",
-    "schedule",
-    "schedule-missed",
-    "schedule-overlap",
-    "schedule-zone",
-    // Its values are checked with the task's other privileges.
-    "security-opt",
-    "session-affinity",
-    "shm-size",
-    "standby",
-    "standby-interval",
-    "stopped-replicas",
-    "volumes",
-];
-/// The settings of routes that name no object.
-const ALLOWED_ROUTE_SETTINGS: [&str; 16] = [
-    route::ACCESS_LOG,
-    route::ALLOW,
-    route::CHALLENGE,
-    route::COMPRESS,
-    route::FORWARD_AUTH_HEADERS,
-    route::HSTS,
-    route::MAINTENANCE,
-    route::MAX_BODY,
-    route::PLAIN,
-    route::REDIRECT,
-    route::REQUEST_HEADERS,
-    route::RESPONSE_HEADERS,
-    route::STICKY_COOKIE,
-    route::STRIP_PREFIX,
-    route::TASK_PROTOCOL,
-    route::TIMEOUT,
-];
 
 /// Checks a service's labels. A label may also keep a value that it has in one of the `earlier` specs, so that what an
 /// administrator has set does not stop a deploy. The present spec is the first of those.
@@ -72,15 +28,24 @@ pub(super) fn check_labels(
         Some(present) => present.labels.get(key) == labels.get(key),
         None => earlier.iter().any(|spec| spec.labels.get(key) == labels.get(key)),
     };
-    for key in labels.keys().filter(|key| !is_kept(key)) {
-        let (Some(name), Some(value)) = (key.strip_prefix("skep."), non_empty_label(labels, key)) else { continue };
-        match split_setting_key(key) {
-            Some(_) if value == route::OFF && !key.contains(route::SECRET) => {}
-            Some((setting, _)) => check_route_setting(store, grant, labels, setting, value)?,
-            None if key == ROUTES_LABEL => check_hosts(grant, labels, earlier)?,
-            None if ALLOWED.contains(&name) => {}
-            None if !is_known_label(key) => return Err(unknown_label_warning(key)),
-            None => return Err(format!("only an administrator may set or change the label {key}")),
+    for key in labels.keys().filter(|key| key.starts_with(PREFIX) && !is_kept(key)) {
+        let Some(value) = non_empty_label(labels, key) else { continue };
+        let is_of_routes = split_setting_key(key).is_some();
+        if is_of_routes && value == route::OFF && !key.contains(route::SECRET) {
+            continue;
+        }
+        match skep_settings::find(key) {
+            Some(setting) if setting.access == Access::Deploy => {
+                check_named_object(store, grant, labels, setting, value)?
+            }
+            None if !is_of_routes => return Err(unknown_label_warning(key)),
+            _ => {
+                let label = skep_settings::without_place(key);
+                return Err(format!("only an administrator may set or change the label {label}"));
+            }
+        }
+        if key == HTTPS {
+            check_hosts(grant, labels, earlier)?;
         }
     }
     Ok(())
@@ -97,29 +62,37 @@ fn check_hosts(grant: &Grant, labels: &Labels, earlier: &[&ServiceSpec]) -> Resu
     }
 }
 
-fn check_route_setting(
+/// Refuses a value that names a secret, config or service of another stack.
+fn check_named_object(
     store: &Store,
     grant: &Grant,
     labels: &Labels,
-    setting: &str,
+    setting: &Setting,
     value: &str,
 ) -> Result<(), String> {
-    let is_own = match setting {
-        route::SECRET | route::BASIC_AUTH => {
+    let is_own = match setting.value_type {
+        ValueType::Secret => {
             find_referenced_secret(store, labels, value).is_none_or(|secret| grant.sees(&secret.meta.owner))
         }
-        route::ERROR_PAGE => find_referenced_config(store, labels, value).is_none_or(|it| grant.sees(&it.meta.owner)),
+        ValueType::Config => find_referenced_config(store, labels, value).is_none_or(|it| grant.sees(&it.meta.owner)),
         // The service may be created or removed later, so no name that the label can stand for may be another's.
-        route::FORWARD_AUTH => parse_auth_endpoint(value).is_none_or(|endpoint| {
+        ValueType::ServiceUrl => parse_auth_endpoint(value).is_none_or(|endpoint| {
             full_names(labels, endpoint.service).all(|name| match store.service_by_name(&name) {
                 Some(service) => grant.sees(&service.meta.owner),
                 None => stack_of_name(store, &name).is_none_or(|stack| grant.sees(stack)),
             })
         }),
-        _ if ALLOWED_ROUTE_SETTINGS.contains(&setting) => true,
-        _ => return Err(format!("only an administrator may set or change the label skep.https-{setting}")),
+        ValueType::Text
+        | ValueType::Choice
+        | ValueType::Switch
+        | ValueType::Number
+        | ValueType::Size
+        | ValueType::Duration
+        | ValueType::Schedule
+        | ValueType::List
+        | ValueType::Headers => true,
     };
-    if is_own { Ok(()) } else { Err(format!("the label skep.https-{setting} names {value}, which is not the stack's")) }
+    if is_own { Ok(()) } else { Err(format!("the label {} names {value}, which is not the stack's", setting.label)) }
 }
 
 /// Lists the backup settings of `present` that `spec` lacks. They are an administrator's, and an identity's update must

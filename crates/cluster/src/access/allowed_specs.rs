@@ -15,6 +15,7 @@ use skep_model::network::NetworkSpec;
 use skep_model::service::{NetworkAttachmentConfig, PortConfig, Service, ServiceSpec, TaskContainerSpec, TaskSpec};
 use skep_model::task::ONE_OFF_LABEL;
 use skep_model::{Error, Result};
+use skep_settings::PREFIX;
 use std::collections::BTreeMap;
 
 /// The default capabilities that may be added again after `cap_drop: [ALL]`.
@@ -245,7 +246,7 @@ impl SpecChecker<'_> {
                 "ulimits but nofile, nproc and stack",
             ),
             (*oom_score_adj < 0, "a negative oom_score_adj"),
-            (labels.keys().any(|key| key.starts_with("skep.") && key != ONE_OFF_LABEL), "skep.* labels on containers"),
+            (labels.keys().any(|key| key.starts_with(PREFIX) && key != ONE_OFF_LABEL), "skep.* labels on containers"),
         ])?;
         check_security_options(security_opt)?;
         check_privileges(host_access)?;
@@ -293,7 +294,7 @@ impl SpecChecker<'_> {
                 !matches!(volume_driver.as_str(), "" | "local") || !volume_options.is_empty(),
                 "volume drivers and options",
             ),
-            (volume_labels.keys().any(|key| key.starts_with("skep.")), "skep.* labels on volumes"),
+            (volume_labels.keys().any(|key| key.starts_with(PREFIX)), "skep.* labels on volumes"),
             (
                 tmpfs_options.iter().any(|option| !matches!(option.as_str(), "exec" | "noexec")),
                 "tmpfs options but exec",

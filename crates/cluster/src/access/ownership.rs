@@ -11,13 +11,11 @@ use skep_model::cluster::Cluster;
 use skep_model::image::ImageReference;
 use skep_model::service::{PullCredentials, Service};
 use skep_model::{Error, Result};
+use skep_settings::STACK_IMAGE_LABEL;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 type Labels = BTreeMap<String, String>;
-
-/// The label in which a stack's service has its image as the compose file names it.
-const IMAGE_LABEL: &str = "com.docker.stack.image";
 
 /// Checks the writes that a request of a limited identity results in, and records the owners of its new objects.
 ///
@@ -154,7 +152,7 @@ fn claim_names_of_service(store: &Store, service: &Service, claims: &mut NewClai
     let running = repository_of(&service.spec.task.container.image);
     // `skep deploy` runs a build under the service's name, and also tags it with the name in the compose file.
     let is_built = running == service.spec.name.to_lowercase();
-    let written = non_empty_label(&service.spec.labels, IMAGE_LABEL).map(repository_of);
+    let written = non_empty_label(&service.spec.labels, STACK_IMAGE_LABEL).map(repository_of);
     for repository in written.into_iter().chain([running]) {
         let runs_it = |other: &Arc<Service>| repository_of(&other.spec.task.container.image) == repository;
         let is_for_stack = match stack_of_repository(store, &repository) {
