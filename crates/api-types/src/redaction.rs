@@ -23,11 +23,7 @@ pub fn redact_secrets(value: &mut Value) {
                     ("Data", data @ Value::String(_)) => *data = "".into(),
                     ("Options" | "DriverOpts", options) => redact_all_map_values(options),
                     ("LogConfig", log) => log.get_mut("Config").into_iter().for_each(redact_all_map_values),
-                    ("Labels", labels) => {
-                        let all = labels.as_object_mut().into_iter().flatten();
-                        let headers = all.filter(|(key, _)| key.starts_with("skep.https-request-headers"));
-                        headers.for_each(|(_, value)| *value = HIDDEN.into());
-                    }
+                    ("Labels", labels) => redact_confidential_settings(labels),
                     (_, inner) => redact_secrets(inner),
                 }
             }
@@ -40,6 +36,14 @@ fn redact_all_map_values(map: &mut Value) {
     map.as_object_mut().into_iter().flatten().for_each(|(_, value)| *value = HIDDEN.into());
 }
 
+fn redact_confidential_settings(labels: &mut Value) {
+    for (key, value) in labels.as_object_mut().into_iter().flatten() {
+        if skep_settings::all().any(|setting| setting.is_confidential && key.starts_with(setting.label)) {
+            *value = HIDDEN.into();
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -50,6 +54,7 @@ mod tests {
         let mut all = json!([{
             "PreviousSpec": {"Env": ["KEY=s3cret=1"], "Mounts": [{"DriverConfig": {"Options": {"o": "password=s3cret"}}}]},
             "LogConfig": {"Type": "gelf", "Config": {"token": "s3cret"}}, "Spec": {"Data": "s3cret", "Labels": {"Data": "shown"}},
+            "Labels": {"skep.https-request-headers@a.test": "Authorization: s3cret"},
         }]);
         redact_secrets(&mut all);
         let text = all.to_string();

@@ -31,7 +31,7 @@ mod yaml_writer;
 
 pub use convert::{
     BuildSpec, FileToCopy, IMAGE_LABEL, LifecycleHook, LocalService, NAMESPACE_LABEL, SecretOrConfigSpec,
-    SingleHostNetwork, SingleHostProject, SingleHostVolume, Stack, StackService, WatchAction, WatchRule, X_SKEP_KEYS,
+    SingleHostNetwork, SingleHostProject, SingleHostVolume, Stack, StackService, WatchAction, WatchRule,
 };
 pub use dotenv::parse_dotenv;
 pub use error::{Error, Result, SourcePosition};

@@ -7,6 +7,7 @@ use anyhow::Context;
 use clap::CommandFactory;
 use skep_api_types::node::Node;
 use skep_api_types::service::Service;
+use skep_settings::STACK_LABEL;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -16,7 +17,6 @@ pub(crate) const VERB: &str = "__complete";
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Marks the word under the cursor while the line is parsed.
 const CURSOR: &str = "\u{1}";
-const STACK_LABEL: &str = "com.docker.stack.namespace";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum NameKind {

@@ -24,7 +24,6 @@ pub(crate) mod manifest;
 pub(crate) mod network;
 pub(crate) mod plugin;
 pub(crate) mod service;
-mod service_route_settings;
 pub(crate) mod service_settings;
 pub(crate) mod service_skep_labels;
 pub(crate) mod service_update;

@@ -1,163 +1,153 @@
-//! skep-specific service flags. Each sets the label `skep.FLAG`, and an empty value removes the label.
+//! The service flags that derive from the table of settings. `--NAME VALUE` sets the label `skep.NAME`, and an empty
+//! value removes it. For a setting of routes, `--NAME @PLACE=VALUE` sets the label `skep.NAME@PLACE`.
 
-use super::service_route_settings::RouteSettingFlags;
-use clap::Args;
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, value_parser};
+use skep_settings::{BACKUP, Setting, ValueType};
+use std::collections::BTreeMap;
 
-#[derive(Args, Debug, Default)]
+#[derive(Debug, Default)]
 pub(crate) struct SkepLabelFlags {
-    /// Run a job at these times (cron's five fields, @daily, @every 2h)
-    #[arg(long)]
-    schedule: Option<String>,
-    /// Time zone for job and backup schedules (default UTC)
-    #[arg(long)]
-    schedule_zone: Option<String>,
-    /// What to do if a scheduled run was missed while the swarm had no leader: run once (default), or skip
-    #[arg(long)]
-    schedule_missed: Option<String>,
-    /// What to do if a run is due while another is active: skip (default), queue or replace
-    #[arg(long)]
-    schedule_overlap: Option<String>,
-    #[command(flatten)]
-    routes: RouteSettingFlags,
-    /// Fewest replicas under autoscaling (default 1); with 0, an idle service stops until its next HTTPS request
-    #[arg(long)]
-    autoscale_min: Option<String>,
-    /// Most replicas under autoscaling
-    #[arg(long)]
-    autoscale_max: Option<String>,
-    /// Add replicas above this CPU usage per replica, such as 70%
-    #[arg(long)]
-    autoscale_cpu: Option<String>,
-    /// Add replicas above this number of concurrent HTTPS requests per replica
-    #[arg(long)]
-    autoscale_requests: Option<String>,
-    /// Time for which the load must stay low before replicas are removed (default 5m)
-    #[arg(long)]
-    autoscale_delay: Option<String>,
-    /// GPUs for each task, or "all"
-    #[arg(long)]
-    gpus: Option<String>,
-    /// Size of /dev/shm
-    #[arg(long)]
-    shm_size: Option<String>,
-    /// IPC namespace (host, private, shareable, none)
-    #[arg(long)]
-    ipc: Option<String>,
-    /// PID namespace (host)
-    #[arg(long)]
-    pid: Option<String>,
-    /// Check the image's tag at this interval, and roll out a new image if it changed
-    #[arg(long)]
-    follow_tag: Option<String>,
-    /// Worker nodes whose locally built images --follow-tag may deploy (comma-separated hostnames or IDs)
-    #[arg(long)]
-    follow_tag_nodes: Option<String>,
-    /// Keep tasks with their named volumes (stay, the default) or not (anywhere); allow two writers during
-    /// start-first updates (shared) or not (exclusive, the default)
-    #[arg(long)]
-    volumes: Option<String>,
-    /// Keep tasks on the node of their bind mounts (stay), or not (anywhere)
-    #[arg(long)]
-    bind_mounts: Option<String>,
-    /// Keep a standby copy of the service's volumes on another node (1), or none (0)
-    #[arg(long)]
-    standby: Option<String>,
-    /// Time between updates of the standby (default 10s)
-    #[arg(long)]
-    standby_interval: Option<String>,
-    /// Switch to the standby when the node is lost (auto), or wait for "skep volume failover" (manual, the default)
-    #[arg(long)]
-    failover: Option<String>,
-    /// Do not fail over automatically to a standby that is older than this (default 5m)
-    #[arg(long)]
-    failover_max_age: Option<String>,
-    /// Back up the service's volumes on this schedule
-    #[arg(long)]
-    backup: Option<String>,
-    /// Backup destination: a directory on the volumes' node, or https://HOST/BUCKET[/DIRECTORY]
-    #[arg(long)]
-    backup_to: Option<String>,
-    /// Number of backups to keep of each volume, or in a repository of each replica (default 7)
-    #[arg(long)]
-    backup_keep: Option<String>,
-    /// Command to run in the container before a backup, instead of pausing it
-    #[arg(long)]
-    backup_command: Option<String>,
-    /// If no snapshot can be made, fail the backup (short, the default), or pause the tasks until it is written (long)
-    #[arg(long)]
-    backup_pause: Option<String>,
-    /// Secret with the access keys of the backup bucket
-    #[arg(long)]
-    backup_secret: Option<String>,
-    /// Secret with a password; backups then go to an encrypted restic repository instead of tars
-    #[arg(long)]
-    backup_password_secret: Option<String>,
-    /// Number of days whose last backup stays in the repository
-    #[arg(long)]
-    backup_keep_daily: Option<String>,
-    /// Number of weeks whose last backup stays in the repository
-    #[arg(long)]
-    backup_keep_weekly: Option<String>,
-    /// Number of months whose last backup stays in the repository
-    #[arg(long)]
-    backup_keep_monthly: Option<String>,
-    /// Schedule on which the repository is read back and verified, or off (default @weekly)
-    #[arg(long)]
-    backup_check: Option<String>,
-    /// Give the containers all capabilities and devices, on nodes that allow it
-    #[arg(long)]
-    privileged: Option<bool>,
-    /// Add a host device by path or CDI name (repeatable; replaces the list)
-    #[arg(long)]
-    device: Vec<String>,
-    /// Security option (repeatable; replaces the list)
-    #[arg(long)]
-    security_opt: Vec<String>,
+    /// The labels of the flags that were given.
+    pub(crate) labels: BTreeMap<String, String>,
 }
 
-impl SkepLabelFlags {
-    /// Converts the flags that were given to service labels, as `(skep.FLAG, value)` pairs.
-    pub(crate) fn to_labels(&self) -> impl Iterator<Item = (String, String)> {
-        let list = |given: &[String]| (!given.is_empty()).then(|| given.join(","));
-        let all = [
-            ("schedule", self.schedule.clone()),
-            ("schedule-zone", self.schedule_zone.clone()),
-            ("schedule-missed", self.schedule_missed.clone()),
-            ("schedule-overlap", self.schedule_overlap.clone()),
-            ("autoscale-min", self.autoscale_min.clone()),
-            ("autoscale-max", self.autoscale_max.clone()),
-            ("autoscale-cpu", self.autoscale_cpu.clone()),
-            ("autoscale-requests", self.autoscale_requests.clone()),
-            ("autoscale-delay", self.autoscale_delay.clone()),
-            ("gpus", self.gpus.clone()),
-            ("shm-size", self.shm_size.clone()),
-            ("ipc", self.ipc.clone()),
-            ("pid", self.pid.clone()),
-            ("follow-tag", self.follow_tag.clone()),
-            ("follow-tag-nodes", self.follow_tag_nodes.clone()),
-            ("volumes", self.volumes.clone()),
-            ("bind-mounts", self.bind_mounts.clone()),
-            ("standby", self.standby.clone()),
-            ("standby-interval", self.standby_interval.clone()),
-            ("failover", self.failover.clone()),
-            ("failover-max-age", self.failover_max_age.clone()),
-            ("backup", self.backup.clone()),
-            ("backup-to", self.backup_to.clone()),
-            ("backup-keep", self.backup_keep.clone()),
-            ("backup-command", self.backup_command.clone()),
-            ("backup-pause", self.backup_pause.clone()),
-            ("backup-secret", self.backup_secret.clone()),
-            ("backup-password-secret", self.backup_password_secret.clone()),
-            ("backup-keep-daily", self.backup_keep_daily.clone()),
-            ("backup-keep-weekly", self.backup_keep_weekly.clone()),
-            ("backup-keep-monthly", self.backup_keep_monthly.clone()),
-            ("backup-check", self.backup_check.clone()),
-            ("privileged", self.privileged.map(|is_on| if is_on { "true" } else { "" }.to_owned())),
-            ("devices", list(&self.device)),
-            ("security-opt", list(&self.security_opt)),
-        ];
-        all.into_iter()
-            .filter_map(|(name, value)| Some((format!("skep.{name}"), value?)))
-            .chain(self.routes.to_labels())
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FlagSyntax {
+    /// One value; the last one wins.
+    Single,
+    Switch,
+    /// Repeatable, with the separator that joins the values.
+    List(&'static str),
+    /// Repeatable, and each value may begin with a place.
+    PerRoute,
+}
+
+impl Args for SkepLabelFlags {
+    fn augment_args(mut command: Command) -> Command {
+        let mut settings: Vec<&Setting> = skep_settings::all().collect();
+        settings.sort_by_key(|setting| rank_in_help(setting));
+        for setting in settings {
+            let Some(name) = setting.flag_name() else { continue };
+            let flag = label_flag(setting.label, name, setting.help);
+            command = command.arg(match flag_syntax(setting) {
+                FlagSyntax::Single => flag,
+                FlagSyntax::Switch => flag.value_parser(value_parser!(bool)),
+                FlagSyntax::List(_) | FlagSyntax::PerRoute => flag.action(ArgAction::Append),
+            });
+        }
+        command
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+impl FromArgMatches for SkepLabelFlags {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let mut labels = BTreeMap::new();
+        for setting in skep_settings::all() {
+            if setting.flag_name().is_some() && matches.contains_id(setting.label) {
+                add_labels(&mut labels, setting, matches);
+            }
+        }
+        Ok(Self { labels })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        self.labels.extend(Self::from_arg_matches(matches)?.labels);
+        Ok(())
+    }
+}
+
+/// The help has the order of the table, except that it ends with the backups, and then the switches and lists.
+fn rank_in_help(setting: &Setting) -> u8 {
+    match flag_syntax(setting) {
+        _ if setting.label.starts_with(BACKUP) => 1,
+        FlagSyntax::Single | FlagSyntax::PerRoute => 0,
+        FlagSyntax::Switch | FlagSyntax::List(_) => 2,
+    }
+}
+
+fn flag_syntax(setting: &Setting) -> FlagSyntax {
+    match setting.value_type {
+        _ if setting.is_per_route() => FlagSyntax::PerRoute,
+        ValueType::Switch => FlagSyntax::Switch,
+        other => other.separator().map_or(FlagSyntax::Single, FlagSyntax::List),
+    }
+}
+
+/// Returns the flag `--NAME VALUE`, with `label` as its id.
+pub(super) fn label_flag(label: &'static str, name: &'static str, help: &'static str) -> Arg {
+    Arg::new(label).long(name).value_name(name.replace('-', "_").to_ascii_uppercase()).help(help).action(ArgAction::Set)
+}
+
+/// Adds the labels for a flag that was given.
+fn add_labels(labels: &mut BTreeMap<String, String>, setting: &Setting, matches: &ArgMatches) {
+    let values = || matches.get_many::<String>(setting.label).unwrap_or_default().map(String::as_str);
+    let value = match flag_syntax(setting) {
+        FlagSyntax::Single => values().collect(),
+        FlagSyntax::Switch if matches.get_flag(setting.label) => "true".to_owned(),
+        FlagSyntax::Switch => String::new(),
+        FlagSyntax::List(separator) => values().collect::<Vec<_>>().join(separator),
+        FlagSyntax::PerRoute => return add_route_labels(labels, setting, values()),
+    };
+    labels.insert(setting.label.to_owned(), value);
+}
+
+fn add_route_labels<'a>(
+    labels: &mut BTreeMap<String, String>,
+    setting: &Setting,
+    values: impl Iterator<Item = &'a str>,
+) {
+    for given in values {
+        let (place, value) = given.split_once('=').filter(|_| given.starts_with('@')).unwrap_or(("", given));
+        let label = labels.entry(format!("{}{place}", setting.label)).or_default();
+        match setting.value_type.separator() {
+            Some(separator) if !label.is_empty() => label.extend([separator, value]),
+            _ => value.clone_into(label),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::flags::docker_flag_syntax::enable_docker_flag_syntax;
+
+    fn labels(flags: &[&str]) -> Vec<String> {
+        let command = SkepLabelFlags::augment_args(Command::new("create").no_binary_name(true));
+        let matches = enable_docker_flag_syntax(command).try_get_matches_from(flags).unwrap();
+        let labels = SkepLabelFlags::from_arg_matches(&matches).unwrap().labels;
+        labels.iter().map(|(key, value)| format!("{key}={value}")).collect()
+    }
+
+    #[test]
+    fn every_flag_sets_only_its_label() {
+        for setting in skep_settings::all() {
+            let Some(name) = setting.flag_name() else { continue };
+            assert_eq!(labels(&[&format!("--{name}=true")]), [format!("{}=true", setting.label)]);
+        }
+    }
+
+    #[test]
+    fn the_last_value_wins_except_in_a_list() {
+        assert_eq!(labels(&["--gpus=1", "--gpus=2"]), ["skep.gpus=2"]);
+        assert_eq!(labels(&["--privileged", "--privileged=false"]), ["skep.privileged="]);
+        assert_eq!(labels(&["--https-timeout=1s", "--https-timeout=2s"]), ["skep.https-timeout=2s"]);
+        assert_eq!(labels(&["--device=/a", "--device=/b"]), ["skep.devices=/a,/b"]);
+        assert_eq!(
+            labels(&["--https-request-headers=A: b=c", "--https-request-headers=D:"]),
+            ["skep.https-request-headers=A: b=c\nD:"]
+        );
+    }
+
+    #[test]
+    fn a_place_goes_into_the_key() {
+        let flags = ["10.0.0.1", "@a.test/x=10.0.0.2", "10.0.0.3", "@b.test="].map(|value| ["--https-allow", value]);
+        assert_eq!(
+            labels(flags.as_flattened()),
+            ["skep.https-allow=10.0.0.1,10.0.0.3", "skep.https-allow@a.test/x=10.0.0.2", "skep.https-allow@b.test="]
+        );
     }
 }

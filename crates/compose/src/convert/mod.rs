@@ -8,8 +8,6 @@ mod secrets_and_configs;
 mod service;
 mod skep_extensions;
 
-pub use skep_extensions::KEYS as X_SKEP_KEYS;
-
 use crate::dependency_order;
 use crate::error::Result;
 use crate::file_reader::FileReader;
@@ -19,12 +17,8 @@ pub use local::{
     WatchAction, WatchRule,
 };
 use serde_json::{Map, Value as Json};
+pub use skep_settings::{STACK_IMAGE_LABEL as IMAGE_LABEL, STACK_LABEL as NAMESPACE_LABEL};
 use std::fmt;
-
-/// The label that names the stack an object belongs to.
-pub const NAMESPACE_LABEL: &str = "com.docker.stack.namespace";
-/// The service label that holds the image name as written in the file.
-pub const IMAGE_LABEL: &str = "com.docker.stack.image";
 
 /// The objects of a stack, under their full names including the stack prefix.
 #[derive(Debug)]

@@ -10,6 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value as Json;
 use serde_json::{Map, json};
+use skep_settings::ValueType;
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -50,15 +51,14 @@ pub(super) fn resolve_names_in_labels(
     labels: &mut Map<String, Json>,
 ) -> Result<()> {
     for (label, value) in labels {
-        // Version 0.3 knows the labels of the first kind, but not a leading slash.
-        let (kind, allows_slash) = match label.split_once('@').map_or(label.as_str(), |(name, _)| name) {
-            "skep.backup-secret" | "skep.https-secret" => (SecretOrConfigKind::Secret, label.contains('@')),
-            "skep.backup-password-secret" | "skep.https-basic-auth" | "skep.https-dns" => {
-                (SecretOrConfigKind::Secret, true)
-            }
-            "skep.https-error-page" => (SecretOrConfigKind::Config, true),
+        let Some(setting) = skep_settings::find(skep_settings::without_place(label)) else { continue };
+        let kind = match setting.value_type {
+            ValueType::Secret => SecretOrConfigKind::Secret,
+            ValueType::Config => SecretOrConfigKind::Config,
             _ => continue,
         };
+        // Version 0.3 does not know a leading slash, so only a label that needs a later version gets one.
+        let allows_slash = label.contains('@') || setting.level.version() > Some((0, 3));
         let key = value.as_str().unwrap_or_default().trim();
         let Some(node) = project.find_definition(kind.section_name(), key) else { continue };
         let name = secret_or_config_name(node, key, namespace);

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 /// The label on the temporary service that reads secrets in Docker's swarm. If an import is killed, the next import
 /// finds the leftover service by this label and removes it.
-const LABEL: &str = "skep.import";
+const LABEL: &str = skep_settings::IMPORT;
 /// Timeout for starting the temporary task that reads the secrets, which may include pulling its image.
 const START_TIMEOUT: Duration = Duration::from_secs(180);
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);

@@ -45,5 +45,5 @@ pub(crate) fn service_mode_name(mode: &Mode) -> &'static str {
 /// Whether the daemon decides on the replica count of a service with this spec, unless the service is stopped.
 pub(crate) fn is_autoscaled(spec: &Value) -> bool {
     let is_set = |key: &str| spec["Labels"][key].as_str().is_some_and(|value| !value.trim().is_empty());
-    is_set("skep.autoscale-min") || is_set("skep.autoscale-max")
+    is_set(skep_settings::AUTOSCALE_MIN) || is_set(skep_settings::AUTOSCALE_MAX)
 }

@@ -15,7 +15,9 @@ pub(super) fn is_https_route(published: &str) -> bool {
 }
 
 pub(super) fn apply_skep_label_flags(spec: &mut Value, flags: &SkepLabelFlags) {
-    flags.to_labels().for_each(|(label, value)| set_label(spec, &label, value));
+    for (label, value) in &flags.labels {
+        set_label(spec, label, value.clone());
+    }
 }
 
 /// Sets a label in the spec of a service or swarm. An empty value removes it.

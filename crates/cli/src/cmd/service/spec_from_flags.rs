@@ -48,7 +48,7 @@ pub(crate) fn build_spec(flags: &ServiceCreateFlags) -> Result<Value> {
     super::skep_label_flags::update_https_routes(&mut spec, &flags.publish, &[])?;
     // A schedule implies job mode.
     if let (true, Some(replicas)) =
-        (spec["Labels"]["skep.schedule"].is_string(), spec["Mode"]["Replicated"].get("Replicas"))
+        (spec["Labels"][skep_settings::SCHEDULE].is_string(), spec["Mode"]["Replicated"].get("Replicas"))
     {
         spec["Mode"] = json!({"ReplicatedJob": {"TotalCompletions": replicas, "MaxConcurrent": replicas}});
     }

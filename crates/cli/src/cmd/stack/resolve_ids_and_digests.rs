@@ -14,8 +14,6 @@ use skep_api_types::secret::SecretOrConfig;
 use skep_compose::{IMAGE_LABEL, SecretOrConfigSpec, StackService};
 use std::collections::BTreeMap;
 
-const BACKUP_LABEL_PREFIX: &str = "skep.backup";
-
 /// Returns a service's spec with the IDs of its secrets and configs and the image digest filled in. `to_come` lists
 /// secrets and configs that the deployment has yet to create, so their absence is not an error.
 pub(super) async fn resolve_spec(
@@ -53,7 +51,7 @@ pub(super) async fn resolve_references(
 
 /// The daemon keeps a service's backup settings when a limited identity leaves them out, so that is no change.
 async fn keep_administrators_backups(client: &Client, old: &DeployedService, spec: &mut Value) -> CommandResult {
-    let is_missing = |key: &str| key.starts_with(BACKUP_LABEL_PREFIX) && spec["Labels"][key].is_null();
+    let is_missing = |key: &str| key.starts_with(skep_settings::BACKUP) && spec["Labels"][key].is_null();
     let missing: Vec<_> = old.spec.labels.iter().filter(|(key, _)| is_missing(key)).collect();
     if !missing.is_empty() && client.get_decoded::<CallerInfo>("/info").await?.skep_limited_role.is_some() {
         for (key, value) in missing {

@@ -73,7 +73,8 @@ fn find_shared_writable_volume(old: &ServiceSpec, new: &ServiceSpec) -> Option<S
         || written_repository(old).is_some_and(|repository| written_repository(new) == Some(repository))
         || image_id_in_tag(&before.image).is_some_and(|id| image_id_in_tag(&after.image) == Some(id));
     let is_same_program = is_same_image && before.command == after.command && before.args == after.args;
-    let is_shared = |spec: &ServiceSpec| spec.labels.get("skep.volumes").is_some_and(|value| value.contains("shared"));
+    let is_shared =
+        |spec: &ServiceSpec| spec.labels.get(skep_settings::VOLUMES).is_some_and(|value| value.contains("shared"));
     let is_stopped = old.mode.replicated.as_ref().is_some_and(|replicated| replicated.replicas == Some(0));
     if !is_same_program || is_shared(old) || is_shared(new) || is_stopped {
         return None;

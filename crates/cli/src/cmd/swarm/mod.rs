@@ -177,10 +177,13 @@ async fn try_update(client: &Client, flags: &SwarmUpdateFlags) -> CommandResult 
         (FRONTS_LABEL, fronts),
         (INGRESS_LABEL, flags.https_ingress.clone()),
     ];
-    for (label, value) in proxy_labels.into_iter().chain(flags.backups.to_labels()) {
+    for (label, value) in proxy_labels {
         if let Some(value) = value {
             set_label(&mut spec, label, value);
         }
+    }
+    for (label, value) in &flags.backups.labels {
+        set_label(&mut spec, label, value.clone());
     }
     let version = swarm.meta.version.index.to_string();
     client.post(&format!("/swarm/update{}", build_query_string(&[("version", &version)])), spec).await?;

@@ -5,19 +5,6 @@ use serde_json::{Value, json};
 use skep_compose::NAMESPACE_LABEL;
 use skep_model::task::ONE_OFF_LABEL;
 
-/// The service labels that describe the container. The others, such as routes, schedules and backups, belong to the
-/// service alone.
-const INHERITED_LABELS: [&str; 8] = [
-    NAMESPACE_LABEL,
-    "skep.devices",
-    "skep.gpus",
-    "skep.ipc",
-    "skep.pid",
-    "skep.privileged",
-    "skep.security-opt",
-    "skep.shm-size",
-];
-
 /// Returns the spec of a job `name` that runs once with the settings of `service`, and the targets of the mounts that
 /// it does not get. `env` has additional variables as `KEY=value`.
 pub(super) fn one_off_spec(service: &Value, name: &str, flags: &StackRunFlags, env: &[String]) -> (Value, Vec<String>) {
@@ -51,12 +38,15 @@ pub(super) fn one_off_spec(service: &Value, name: &str, flags: &StackRunFlags, e
         container["Mounts"].as_array().into_iter().flatten().cloned().partition(holds_service_data);
     container["Mounts"] = mounts.into();
     let labels = service["Labels"].as_object().into_iter().flatten();
-    let labels: Value = labels
-        .filter(|(key, _)| INHERITED_LABELS.contains(&key.as_str()))
-        .map(|(key, value)| (key.clone(), value.clone()))
-        .collect();
+    let labels: Value =
+        labels.filter(|(key, _)| is_inherited_label(key)).map(|(key, value)| (key.clone(), value.clone())).collect();
     let spec = json!({"Name": name, "Labels": labels, "TaskTemplate": task, "Mode": {"ReplicatedJob": {}}});
     (spec, left_out.iter().filter_map(|mount| mount["Target"].as_str()).map(str::to_owned).collect())
+}
+
+/// Whether the job gets a label of the service. Routes, schedules and backups belong to the service alone.
+fn is_inherited_label(key: &str) -> bool {
+    key == NAMESPACE_LABEL || skep_settings::find(key).is_some_and(|setting| setting.describes_container)
 }
 
 /// Whether a mount holds data of the service. On the service's node the job would be a second writer, and on any other

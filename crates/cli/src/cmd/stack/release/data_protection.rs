@@ -52,7 +52,7 @@ fn can_have_standby(spec: &ServiceSpec, present: &ServiceSpec) -> bool {
         mount.kind == "volume" && !mount.source.is_empty() && is_plain
     };
     let is_on_host = spec.task_template.networks.iter().any(|network| network.target == "host");
-    let is_automatic = present.labels.get("skep.failover").is_some_and(|value| value == "auto");
+    let is_automatic = present.labels.get(skep_settings::FAILOVER).is_some_and(|value| value == "auto");
     mounts(spec).any(is_on_disk) && !has_volumes_anywhere(spec) && !(is_on_host && is_automatic)
 }
 
@@ -100,7 +100,7 @@ fn is_undecided(spec: &ServiceSpec) -> bool {
 }
 
 fn has_volumes_anywhere(spec: &ServiceSpec) -> bool {
-    spec.labels.get("skep.volumes").is_some_and(|value| value.to_ascii_lowercase().contains(ANYWHERE))
+    spec.labels.get(skep_settings::VOLUMES).is_some_and(|value| value.to_ascii_lowercase().contains(ANYWHERE))
 }
 
 fn mounts(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {

@@ -69,7 +69,8 @@ pub(super) fn can_run_beside_old_task(spec: &ServiceSpec) -> bool {
     let mut ports = spec.endpoint_spec.iter().flat_map(|endpoint| &endpoint.ports);
     let has_host_ports =
         ports.any(|port| port.publish_mode == "host") || task.networks.iter().any(|network| network.target == "host");
-    let has_devices = ["skep.devices", "skep.gpus"].iter().any(|label| spec.labels.contains_key(*label));
+    let has_devices =
+        [skep_settings::DEVICES, skep_settings::GPUS].iter().any(|label| spec.labels.contains_key(*label));
     // The new task would wait for ever if every node has its share.
     let is_limited_per_node = task.placement.as_ref().is_some_and(|placement| placement.max_replicas > 0);
     !(needs_single_writer || has_host_ports || has_devices || is_limited_per_node)
@@ -81,7 +82,7 @@ pub(super) fn single_writer_volumes(spec: &ServiceSpec) -> impl Iterator<Item = 
 }
 
 fn single_writer_mounts(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
-    let is_shared = spec.labels.get("skep.volumes").is_some_and(|value| value.contains("shared"));
+    let is_shared = spec.labels.get(skep_settings::VOLUMES).is_some_and(|value| value.contains("shared"));
     let mounts = spec.task_template.container_spec.iter().flat_map(|container| &container.mounts);
     mounts.filter(move |mount| {
         !is_shared && matches!(mount.kind.as_str(), "volume" | "bind") && !mount.source.is_empty() && !mount.read_only

@@ -9,11 +9,10 @@ use serde_json::Value;
 use skep_api_types::release::SecretComparison;
 use skep_api_types::secret::{self, SecretOrConfig};
 use skep_compose::{SecretOrConfigSpec, Stack};
-use skep_model::route_labels::{ERROR_PAGE, SECRET_SETTINGS, split_setting_key};
+use skep_settings::ValueType;
 
 /// Label on the second and later versions, with the name that the compose file gives the secret or config.
 pub(super) const VERSION_OF_LABEL: &str = "skep.version-of";
-const BACKUP_SECRET_LABELS: [&str; 2] = ["skep.backup-secret", "skep.backup-password-secret"];
 /// A name has 64 characters at most. This leaves room for `.v` and five digits.
 const VERSIONED_NAME_LENGTH_MAX: usize = 57;
 
@@ -48,13 +47,11 @@ impl FileKind {
 
     /// Whether the value of the service label `key` is the name of a file of this kind.
     fn is_named_in_label(self, key: &str) -> bool {
-        let setting = split_setting_key(key).map(|(name, _)| name);
-        match self {
-            Self::Secret => {
-                BACKUP_SECRET_LABELS.contains(&key) || setting.is_some_and(|name| SECRET_SETTINGS.contains(&name))
-            }
-            Self::Config => setting == Some(ERROR_PAGE),
-        }
+        let value_type = match self {
+            Self::Secret => ValueType::Secret,
+            Self::Config => ValueType::Config,
+        };
+        skep_settings::find(key).is_some_and(|setting| setting.value_type == value_type)
     }
 
     /// Whether the service `spec` of `stack` refers to the secret or config `name`.

@@ -63,7 +63,7 @@ async fn resolve_named_image(client: &Client, service: &mut StackService, image:
     service::pin_image_digest(client, &mut service.spec).await?;
     let has_digest =
         service.spec["TaskTemplate"]["ContainerSpec"]["Image"].as_str().is_some_and(|name| name.contains('@'));
-    if has_digest || !service.spec["Labels"]["skep.follow-tag"].is_null() {
+    if has_digest || !service.spec["Labels"][skep_settings::FOLLOW_TAG].is_null() {
         return Ok(());
     }
     let found = service::find_swarm_built_image(client, image, "").await?;

@@ -172,7 +172,7 @@ fn names_of_one_shot_services(services: &[StackService]) -> BTreeSet<String> {
     let awaited = run_once::awaited_service_keys(services);
     let is_one_shot = |service: &&StackService| {
         awaited.contains(&service.key)
-            || (run_once::is_job_spec(&service.spec) && service.spec["Labels"]["skep.schedule"].is_null())
+            || (run_once::is_job_spec(&service.spec) && service.spec["Labels"][skep_settings::SCHEDULE].is_null())
     };
     services.iter().filter(is_one_shot).map(|service| service.name.clone()).collect()
 }

@@ -105,7 +105,8 @@ pub(super) async fn print_summary(
         // A replaced task may still be finishing its requests.
         let running = counts.running_tasks.min(counts.desired_tasks);
         let word = if wanted.has_health_check { "healthy" } else { "running" };
-        let starts_on_demand = service.spec.labels.get("skep.autoscale-min").is_some_and(|min| min.trim() == "0");
+        let starts_on_demand =
+            service.spec.labels.get(skep_settings::AUTOSCALE_MIN).is_some_and(|min| min.trim() == "0");
         let state = match counts.desired_tasks {
             0 if starts_on_demand => format!("release {number}, idle until the next request"),
             desired => format!("release {number}, {running} of {desired} {word}"),
