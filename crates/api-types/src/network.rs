@@ -98,5 +98,18 @@ wire! {
         differences: Vec<String>,
         failing: Vec<String>,
         tunnel_problems: Vec<crate::node::TunnelProblem>,
+        host_findings: Vec<HostFinding>,
+    }
+}
+
+wire! {
+    /// A conflict between skep and the host's network setup.
+    pub HostFinding {
+        subject: String,
+        /// `note`, `warning` or `problem`.
+        level: String,
+        found: String,
+        cost: String,
+        remedy: String,
     }
 }

@@ -104,3 +104,24 @@ wire! {
         addr: String,
     }
 }
+
+wire! {
+    /// Response of `GET /skep/nodes/health`.
+    pub SwarmHealth {
+        /// Whether the manager that responds is in contact with a leader; `None` if that is unknown.
+        leader: Option<bool>,
+        nodes: Vec<NodeHealth>,
+    }
+}
+
+wire! {
+    pub NodeHealth {
+        #[serde(rename = "ID")]
+        id: String,
+        hostname: String,
+        /// How far the node's clock is ahead of the manager's; `None` if the node does not respond.
+        clock_ahead_seconds: Option<i64>,
+        /// In RFC 3339.
+        certificate_expiry: Option<String>,
+    }
+}

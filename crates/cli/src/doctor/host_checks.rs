@@ -5,7 +5,6 @@ use super::host_facts::{CgroupLayout, HostFacts};
 use super::kernel_features::{FEATURES, FeatureAvailability};
 use super::{network_checks, swarm_checks, tunnel_checks};
 use crate::client::FORBIDDEN;
-use crate::table_cell::format_cell;
 use chrono::{TimeZone, Utc};
 use skep_units::size;
 
@@ -54,9 +53,9 @@ pub(super) fn run_all_checks(facts: &HostFacts) -> Vec<Finding> {
     found.extend(check_ports(facts));
     found.extend(network_checks::run_network_checks(facts));
     if let Ok(info) = &facts.daemon {
-        found.extend(swarm_checks::run_swarm_checks(&info["Swarm"], facts.swarm.as_ref(), facts.now));
-        let nodes = facts.swarm.as_ref().and_then(|swarm| swarm.nodes.as_array()).map_or(&[][..], Vec::as_slice);
-        found.extend(tunnel_checks::run_tunnel_checks(&facts.network, nodes, &info["Swarm"]["NodeID"]));
+        found.extend(swarm_checks::run_swarm_checks(&info.swarm, facts.swarm.as_ref(), facts.now));
+        let nodes = facts.swarm.as_ref().map_or(&[][..], |swarm| &swarm.nodes);
+        found.extend(tunnel_checks::run_tunnel_checks(&facts.network, nodes, &info.swarm.node_id));
     }
     found.push(check_clock(facts));
     found.extend(check_disk(facts));
@@ -78,8 +77,8 @@ fn check_daemon(facts: &HostFacts) -> Finding {
         Ok(info) => {
             let own = env!("CARGO_PKG_VERSION");
             // skep's version follows the Docker version that the daemon reports.
-            let shown = format_cell(&info["ServerVersion"]);
-            let theirs = shown.rsplit_once("skep-").map_or(shown.as_str(), |(_, version)| version);
+            let shown = info.server_version.as_str();
+            let theirs = shown.rsplit_once("skep-").map_or(shown, |(_, version)| version);
             if theirs == own {
                 return Finding::ok("daemon", format!("running, version {theirs}"));
             }
@@ -186,19 +185,19 @@ fn check_cgroups(facts: &HostFacts) -> Vec<Finding> {
 /// Checks the AppArmor status. Returns `None` if the kernel does not use AppArmor.
 fn check_apparmor(facts: &HostFacts) -> Option<Finding> {
     let info = facts.daemon.as_ref().ok()?;
-    let texts = |key: &str| info[key].as_array().into_iter().flatten().filter_map(|value| value.as_str());
-    if let Some(reason) = texts("Warnings").find_map(|warning| warning.strip_prefix("WARNING: AppArmor: ")) {
+    let mut warnings = info.warnings.iter().flatten();
+    if let Some(reason) = warnings.find_map(|warning| warning.strip_prefix("WARNING: AppArmor: ")) {
         let cost =
             "containers run unconfined, so the host's profiles apply to their programs by path and may break them";
         let remedy = "install the package apparmor, then restart the daemon and the containers";
         return Some(Finding::failed(Severity::Warning, "apparmor", reason, cost, remedy));
     }
-    let confines = texts("SecurityOptions").any(|option| option == "name=apparmor");
+    let confines = info.security_options.iter().any(|option| option == "name=apparmor");
     confines.then(|| Finding::ok("apparmor", "new containers get the profile docker-default"))
 }
 
 fn check_ports(facts: &HostFacts) -> Vec<Finding> {
-    let swarm = facts.daemon.as_ref().map(|info| format_cell(&info["Swarm"]["LocalNodeState"])).unwrap_or_default();
+    let swarm = facts.daemon.as_ref().map(|info| info.swarm.local_node_state.clone()).unwrap_or_default();
     // On a swarm member, skep itself holds these ports.
     if matches!(swarm.as_str(), "active" | "locked" | "pending") {
         return vec![Finding::ok("ports", "in use by this node's swarm")];
@@ -346,6 +345,7 @@ fn check_docker_conflicts(facts: &HostFacts) -> Vec<Finding> {
 mod tests {
     use super::super::kernel_features::{KernelInfo, parse_kernel_config};
     use super::*;
+    use crate::response::decode_test_json;
     use serde_json::json;
     use std::collections::BTreeSet;
 
@@ -360,9 +360,11 @@ mod tests {
             },
             cgroups: CgroupLayout::V2,
             controllers: ["memory", "cpu", "pids", "cpuset", "io"].map(str::to_owned).into(),
-            daemon: Ok(json!({"ServerVersion": env!("CARGO_PKG_VERSION"), "Swarm": {"LocalNodeState": "inactive"}})),
+            daemon: Ok(decode_test_json(
+                json!({"ServerVersion": env!("CARGO_PKG_VERSION"), "Swarm": {"LocalNodeState": "inactive"}}),
+            )),
             swarm: None,
-            network: json!({}),
+            network: decode_test_json(json!({})),
             ports: BTreeSet::new(),
             network_drivers: [("eth0".into(), "virtio_net".into())].into(),
             now: Utc.with_ymd_and_hms(2026, 11, 24, 12, 0, 0).unwrap(),
@@ -440,8 +442,9 @@ mod tests {
         check(
             |facts| {
                 taken(facts);
-                facts.daemon =
-                    Ok(json!({"ServerVersion": env!("CARGO_PKG_VERSION"), "Swarm": {"LocalNodeState": "active"}}));
+                facts.daemon = Ok(decode_test_json(
+                    json!({"ServerVersion": env!("CARGO_PKG_VERSION"), "Swarm": {"LocalNodeState": "active"}}),
+                ));
             },
             &[],
         );
@@ -452,7 +455,7 @@ mod tests {
         let warning = "WARNING: network: the firewall's table inet firewalld refuses packets of containers, and only its \
                        program may change it: set NftablesTableOwner=no, then type: firewall-cmd --reload";
         let mut facts = healthy();
-        facts.daemon = Ok(json!({"Warnings": [warning]}));
+        facts.daemon = Ok(decode_test_json(json!({"Warnings": [warning]})));
         let found = network_checks::run_network_checks(&facts);
         assert_eq!((found.len(), found[0].level), (1, Severity::Problem));
         assert_eq!(found[0].remedy, "set NftablesTableOwner=no, then type: firewall-cmd --reload");
@@ -461,7 +464,7 @@ mod tests {
     #[test]
     fn a_default_profile_that_cannot_be_loaded_is_a_warning() {
         let warning = "WARNING: AppArmor: the default profile cannot be loaded: apparmor_parser is not installed";
-        check(|facts| facts.daemon.as_mut().unwrap()["Warnings"] = json!([warning]), &["warning apparmor"]);
+        check(|facts| facts.daemon.as_mut().unwrap().warnings = Some(vec![warning.into()]), &["warning apparmor"]);
     }
 
     #[test]

@@ -7,7 +7,8 @@ use chrono::{DateTime, Utc};
 use flate2::read::GzDecoder;
 use procfs_core::process::MountInfo;
 use procfs_core::{FromRead, Meminfo};
-use serde_json::Value;
+use skep_api_types::network::NetworkVerifyResponse;
+use skep_api_types::system::Info;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::Read;
@@ -38,11 +39,11 @@ pub(super) struct HostFacts {
     pub(super) cgroups: CgroupLayout,
     pub(super) controllers: BTreeSet<String>,
     /// The response of `/info`, or the error.
-    pub(super) daemon: Result<Value, String>,
+    pub(super) daemon: Result<Info, String>,
     /// The swarm's state, if this node is a manager.
     pub(super) swarm: Option<SwarmFacts>,
-    /// The response of `/skep/networks/verify`, or null if it is unavailable.
-    pub(super) network: Value,
+    /// The response of `/skep/networks/verify`, or an empty one if it is unavailable.
+    pub(super) network: NetworkVerifyResponse,
     /// Ports in use with their protocol: `(2377, "tcp")`.
     pub(super) ports: BTreeSet<(u16, &'static str)>,
     /// The driver of each network card, by interface name.
@@ -77,9 +78,9 @@ pub(super) struct HostFacts {
 pub(super) fn collect_facts(
     root: &Path,
     data_root: &Path,
-    daemon: Result<Value, String>,
+    daemon: Result<Info, String>,
     swarm: Option<SwarmFacts>,
-    network: Value,
+    network: NetworkVerifyResponse,
 ) -> anyhow::Result<HostFacts> {
     let read = |path: &str| read_or_empty(&root.join(path));
     let existing = data_root.ancestors().find(|directory| directory.exists()).unwrap_or_else(|| Path::new("/"));

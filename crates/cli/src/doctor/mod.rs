@@ -15,11 +15,12 @@ mod volume_checks;
 
 use crate::client::ssh::SshAddress;
 use crate::flags::system::DoctorFlags;
-use crate::table_cell::format_cell;
+use crate::response::decode;
 use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
 use finding::{Finding, Severity};
 use serde_json::{Value, json};
+use skep_api_types::system::Info;
 use std::path::PathBuf;
 use swarm_checks::SwarmFacts;
 
@@ -31,24 +32,24 @@ pub(crate) async fn run_doctor(client: &Client, flags: &DoctorFlags) -> CommandR
         return Err(anyhow!("unknown format \"{}\": text or json", flags.format).into());
     }
     // An unreachable daemon is reported as a finding, not as an error.
-    let info = client.get("/info").await;
+    let info = client.get_decoded::<Info>("/info").await;
     if let Some(ssh) = client.endpoint().ssh_address() {
         return run_doctor_on_server(client.host(), ssh, flags).await;
     }
     let data_root = match (&flags.data_root, &info) {
         (Some(given), _) => PathBuf::from(given),
-        (None, Ok(info)) if info["DockerRootDir"].is_string() => PathBuf::from(format_cell(&info["DockerRootDir"])),
+        (None, Ok(info)) if !info.docker_root_dir.is_empty() => PathBuf::from(&info.docker_root_dir),
         (None, _) => PathBuf::from(DATA_ROOT),
     };
     let daemon = info.as_ref().map_or_else(|failure| Err(failure.to_string()), |info| Ok(info.clone()));
     let swarm = match &info {
-        Ok(info) if info["Swarm"]["ControlAvailable"] == true => Some(fetch_swarm_facts(client).await),
+        Ok(info) if info.swarm.control_available => Some(fetch_swarm_facts(client).await?),
         _ => None,
     };
     // Ignore errors: an unreachable daemon is a separate finding, and Docker has no such endpoint.
     let network =
         if info.is_ok() { client.get("/skep/networks/verify").await.unwrap_or_default() } else { Value::Null };
-    let facts = host_facts::collect_facts(&PathBuf::from("/"), &data_root, daemon, swarm, network)?;
+    let facts = host_facts::collect_facts(&PathBuf::from("/"), &data_root, daemon, swarm, decode(&network)?)?;
     let found = host_checks::run_all_checks(&facts);
     if flags.format == "json" {
         println!("{}", serde_json::to_string_pretty(&found.iter().map(finding_to_json).collect::<Vec<_>>())?);
@@ -74,17 +75,19 @@ async fn run_doctor_on_server(host: &str, ssh: &SshAddress, flags: &DoctorFlags)
     if output.status.success() { Ok(()) } else { Err(CommandError::Code(1)) }
 }
 
-/// Fetches from a manager the API responses that the swarm checks need. A response is JSON `null` if the manager is too
+/// Fetches from a manager the API responses that the swarm checks need. A response is empty if the manager is too
 /// old to have that endpoint.
-async fn fetch_swarm_facts(client: &Client) -> SwarmFacts {
+async fn fetch_swarm_facts(client: &Client) -> CommandResult<SwarmFacts> {
     let ask = async |path: &str| client.get(path).await.unwrap_or_default();
-    let health = ask("/skep/nodes/health").await;
-    let services = ask("/services").await;
-    let volumes = ask("/skep/volumes?all=1").await;
-    let alerts = ask("/skep/alerts").await;
-    let alert_settings = ask("/skep/alerts/settings").await;
-    let nodes = ask("/nodes").await;
-    SwarmFacts { nodes, health, swarm: ask("/swarm").await, services, volumes, alerts, alert_settings }
+    Ok(SwarmFacts {
+        health: decode(&ask("/skep/nodes/health").await)?,
+        services: decode(&ask("/services").await)?,
+        volumes: decode(&ask("/skep/volumes?all=1").await)?,
+        alerts: decode(&ask("/skep/alerts").await)?,
+        alert_settings: decode(&ask("/skep/alerts/settings").await)?,
+        nodes: decode(&ask("/nodes").await)?,
+        swarm: decode(&ask("/swarm").await)?,
+    })
 }
 
 fn finding_to_json(finding: &Finding) -> Value {

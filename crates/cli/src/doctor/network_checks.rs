@@ -3,8 +3,7 @@
 
 use super::finding::{Finding, Severity};
 use super::host_facts::HostFacts;
-use crate::table_cell::format_cell;
-use serde_json::Value;
+use skep_api_types::network::HostFinding;
 
 /// The prefix of those warnings in the `/info` response that come from skep's network daemon.
 const NETD_WARNING_PREFIX: &str = "WARNING: network: ";
@@ -20,13 +19,13 @@ const FIREWALL_REFUSES: [&str; 2] = [" refuses packets of containers", " refuses
 const OWNED_TABLE_SEPARATOR: &str = "only its program may change it: ";
 
 pub(super) fn run_network_checks(facts: &HostFacts) -> Vec<Finding> {
-    let warnings = facts.daemon.iter().filter_map(|info| info["Warnings"].as_array()).flatten();
-    let failures = warnings.filter_map(Value::as_str).filter_map(|warning| {
+    let warnings = facts.daemon.iter().filter_map(|info| info.warnings.as_ref()).flatten();
+    let failures = warnings.filter_map(|warning| {
         let silent = warning.strip_prefix(NETD_SILENT_PREFIX).map(silent_netd_finding);
         silent.or_else(|| warning.strip_prefix(NETD_WARNING_PREFIX).map(network_error_line_to_finding))
     });
     let cards = facts.network_drivers.iter().filter(|(_, driver)| *driver == "vmxnet3");
-    let conflicts = facts.network["HostFindings"].as_array().into_iter().flatten().map(conflict_to_finding);
+    let conflicts = facts.network.host_findings.iter().map(conflict_to_finding);
     failures.chain(conflicts).chain(cards.map(|(card, _)| vmware_nic_finding(card))).collect()
 }
 
@@ -47,15 +46,15 @@ fn network_error_line_to_finding(line: &str) -> Finding {
     Finding::failed(Severity::Warning, "network", found, "connections to or from containers may fail", remedy)
 }
 
-fn conflict_to_finding(finding: &Value) -> Finding {
-    let subject = format_cell(&finding["Subject"]);
-    let found = format_cell(&finding["Found"]);
-    let level = match finding["Level"].as_str() {
-        Some("note") => return Finding::ok(&subject, format!("{found}; {}", format_cell(&finding["Remedy"]))),
-        Some("problem") => Severity::Problem,
+fn conflict_to_finding(finding: &HostFinding) -> Finding {
+    let subject = &finding.subject;
+    let found = &finding.found;
+    let level = match finding.level.as_str() {
+        "note" => return Finding::ok(subject, format!("{found}; {}", finding.remedy)),
+        "problem" => Severity::Problem,
         _ => Severity::Warning,
     };
-    Finding::failed(level, &subject, found, &format_cell(&finding["Cost"]), format_cell(&finding["Remedy"]))
+    Finding::failed(level, subject, found, &finding.cost, &finding.remedy)
 }
 
 fn vmware_nic_finding(card: &str) -> Finding {

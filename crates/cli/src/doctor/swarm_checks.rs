@@ -2,9 +2,13 @@
 //! I/O.
 
 use super::finding::{Finding, Severity};
-use crate::table_cell::format_cell;
 use chrono::{DateTime, Utc};
-use serde_json::Value;
+use skep_api_types::alert::{Alert, AlertSettings};
+use skep_api_types::node::{Node, SwarmHealth};
+use skep_api_types::service::Service;
+use skep_api_types::swarm::ClusterInfo;
+use skep_api_types::system::SwarmInfo;
+use skep_api_types::volume::VolumeCopy;
 
 /// Maximum clock skew between nodes. More makes the timestamps in logs and events misleading.
 const CLOCK_SKEW_SECONDS_MAX: i64 = 5;
@@ -18,27 +22,27 @@ const CERT_LIFETIME_SECONDS: f64 = 90.0 * 24.0 * 3600.0;
 #[derive(Debug, Clone, Default)]
 pub(super) struct SwarmFacts {
     /// The response of `GET /nodes`.
-    pub(super) nodes: Value,
+    pub(super) nodes: Vec<Node>,
     /// The response of `GET /skep/nodes/health`.
-    pub(super) health: Value,
+    pub(super) health: SwarmHealth,
     /// The response of `GET /swarm`.
-    pub(super) swarm: Value,
+    pub(super) swarm: ClusterInfo,
     /// The response of `GET /services`.
-    pub(super) services: Value,
+    pub(super) services: Vec<Service>,
     /// The response of `GET /skep/volumes?all=1`.
-    pub(super) volumes: Value,
+    pub(super) volumes: Vec<VolumeCopy>,
     /// The responses of `GET /skep/alerts` and `GET /skep/alerts/settings`.
-    pub(super) alerts: Value,
-    pub(super) alert_settings: Value,
+    pub(super) alerts: Vec<Alert>,
+    pub(super) alert_settings: AlertSettings,
 }
 
 /// Runs the swarm checks of `skep doctor`. `section` is the `Swarm` object of `/info`, and `facts` is available only on
 /// a manager.
 ///
 /// Returns nothing for a node outside a swarm, and only the membership state for a worker.
-pub(super) fn run_swarm_checks(section: &Value, facts: Option<&SwarmFacts>, now: DateTime<Utc>) -> Vec<Finding> {
-    let state = format_cell(&section["LocalNodeState"]);
-    let error = format_cell(&section["Error"]);
+pub(super) fn run_swarm_checks(section: &SwarmInfo, facts: Option<&SwarmFacts>, now: DateTime<Utc>) -> Vec<Finding> {
+    let state = &section.local_node_state;
+    let error = &section.error;
     match (state.as_str(), facts) {
         ("" | "inactive", _) if error.is_empty() => Vec::new(),
         ("locked", _) => {
@@ -46,7 +50,7 @@ pub(super) fn run_swarm_checks(section: &Value, facts: Option<&SwarmFacts>, now:
             vec![Finding::failed(Severity::Problem, "swarm", "locked", cost, "skep swarm unlock")]
         }
         // A lost quorum also sets `Error`, which does not name the unreachable managers.
-        (_, Some(facts)) if !error.is_empty() && facts.health["Leader"] == false => check_managers(facts),
+        (_, Some(facts)) if !error.is_empty() && facts.health.leader == Some(false) => check_managers(facts),
         (_, _) if !error.is_empty() => {
             let cost = "this node gets no tasks";
             vec![Finding::failed(Severity::Problem, "swarm", error, cost, "see the daemon's log")]
@@ -66,35 +70,42 @@ pub(super) fn run_swarm_checks(section: &Value, facts: Option<&SwarmFacts>, now:
     }
 }
 
-fn array_items(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
+fn node_name(node: &Node) -> &str {
+    hostname_or_id(&node.description.hostname, &node.id)
 }
 
-fn node_name(node: &Value) -> String {
-    let host =
-        format_cell(if node["Hostname"].is_null() { &node["Description"]["Hostname"] } else { &node["Hostname"] });
-    if host.is_empty() { format_cell(&node["ID"]) } else { host }
+fn hostname_or_id<'a>(hostname: &'a str, id: &'a str) -> &'a str {
+    if hostname.is_empty() { id } else { hostname }
+}
+
+/// Returns whether other managers reach `node`, or an empty string if it is no member of Raft.
+fn reachability(node: &Node) -> &str {
+    node.manager_status.as_ref().map_or("", |status| &status.reachability)
+}
+
+fn manager_address(node: &Node) -> &str {
+    node.manager_status.as_ref().map_or("", |status| &status.addr)
 }
 
 /// Returns what selects a node in a command: its name, or its id if another node has that name too.
-fn unique_name(facts: &SwarmFacts, node: &Value) -> String {
-    let namesakes = array_items(&facts.nodes).filter(|other| node_name(other) == node_name(node));
-    if namesakes.count() > 1 { format_cell(&node["ID"]) } else { node_name(node) }
+fn unique_name<'a>(facts: &SwarmFacts, node: &'a Node) -> &'a str {
+    let namesakes = facts.nodes.iter().filter(|other| node_name(other) == node_name(node));
+    if namesakes.count() > 1 { &node.id } else { node_name(node) }
 }
 
 /// If `node` is down, finds a ready node with its name.
-fn find_replacement<'a>(facts: &'a SwarmFacts, node: &Value) -> Option<&'a Value> {
-    let is_namesake = |new: &&Value| new["Status"]["State"] == "ready" && node_name(new) == node_name(node);
-    array_items(&facts.nodes).find(is_namesake).filter(|_| node["Status"]["State"] == "down")
+fn find_replacement<'a>(facts: &'a SwarmFacts, node: &Node) -> Option<&'a Node> {
+    let is_namesake = |new: &&Node| new.status.state == "ready" && node_name(new) == node_name(node);
+    facts.nodes.iter().find(is_namesake).filter(|_| node.status.state == "down")
 }
 
-fn replaced_node_finding(subject: &str, old: &Value, new: &Value) -> Finding {
-    let old_id = format_cell(&old["ID"]);
-    let new_id = format_cell(&new["ID"]);
+fn replaced_node_finding(subject: &str, old: &Node, new: &Node) -> Finding {
+    let old_id = &old.id;
+    let new_id = &new.id;
     let mut flags = String::new();
-    for (key, value) in old["Spec"]["Labels"].as_object().into_iter().flatten() {
-        if new["Spec"]["Labels"][key].is_null() {
-            flags.push_str(&format!(" --label-add {key}={}", format_cell(value)));
+    for (key, value) in &old.spec.labels {
+        if !new.spec.labels.contains_key(key) {
+            flags.push_str(&format!(" --label-add {key}={value}"));
         }
     }
     let labels = if flags.is_empty() { flags } else { format!("skep node update{flags} {new_id}; ") };
@@ -108,11 +119,9 @@ fn replaced_node_finding(subject: &str, old: &Value, new: &Value) -> Finding {
 }
 
 fn check_managers(facts: &SwarmFacts) -> Vec<Finding> {
-    let managers =
-        array_items(&facts.nodes).filter(|node| node["ManagerStatus"].is_object() || node["Spec"]["Role"] == "manager");
-    let votes =
-        |node: &&Value| matches!(node["ManagerStatus"]["Reachability"].as_str(), Some("reachable" | "unreachable"));
-    let (voters, joining): (Vec<&Value>, Vec<&Value>) = managers.partition(votes);
+    let managers = facts.nodes.iter().filter(|node| node.manager_status.is_some() || node.spec.role == "manager");
+    let votes = |node: &&Node| matches!(reachability(node), "reachable" | "unreachable");
+    let (voters, joining): (Vec<&Node>, Vec<&Node>) = managers.partition(votes);
     let mut found = check_quorum(facts, &voters);
     found.extend(joining.into_iter().map(|node| {
         Finding::failed(
@@ -127,18 +136,18 @@ fn check_managers(facts: &SwarmFacts) -> Vec<Finding> {
 }
 
 /// Checks that the voting `managers` have a Raft quorum, and how many more of them can fail before it is lost.
-fn check_quorum(facts: &SwarmFacts, managers: &[&Value]) -> Vec<Finding> {
-    let is_away = |node: &&&Value| node["ManagerStatus"]["Reachability"] != "reachable";
+fn check_quorum(facts: &SwarmFacts, managers: &[&Node]) -> Vec<Finding> {
+    let is_away = |node: &&&Node| reachability(node) != "reachable";
     let away: Vec<String> = managers
         .iter()
         .filter(is_away)
-        .map(|node| format!("{} ({})", unique_name(facts, node), format_cell(&node["ManagerStatus"]["Addr"])))
+        .map(|node| format!("{} ({})", unique_name(facts, node), manager_address(node)))
         .collect();
     let all = managers.len();
     let reachable = managers.len() - away.len();
     let count = if all == 1 { "1 manager".to_owned() } else { format!("{all} managers") };
     let missing = if away.is_empty() { String::new() } else { format!("; {} cannot be reached", away.join(", ")) };
-    if facts.health["Leader"] == false && reachable > all / 2 {
+    if facts.health.leader == Some(false) && reachable > all / 2 {
         return vec![Finding::failed(
             Severity::Problem,
             "managers",
@@ -149,7 +158,7 @@ fn check_quorum(facts: &SwarmFacts, managers: &[&Value]) -> Vec<Finding> {
             "if this lasts, check that the other managers can reach this one at its advertised address on 2377/tcp",
         )];
     }
-    if facts.health["Leader"] == false {
+    if facts.health.leader == Some(false) {
         return vec![Finding::failed(
             Severity::Problem,
             "managers",
@@ -165,7 +174,7 @@ fn check_quorum(facts: &SwarmFacts, managers: &[&Value]) -> Vec<Finding> {
         spare => format!("{spare} more may fail without losing the quorum"),
     };
     if !away.is_empty() {
-        let names: Vec<String> = managers.iter().filter(is_away).map(|node| unique_name(facts, node)).collect();
+        let names: Vec<&str> = managers.iter().filter(is_away).map(|node| unique_name(facts, node)).collect();
         let remedy = format!(
             "start skep there and open 2377/tcp; if the node is permanently lost: skep node rm --force {}",
             names.join(" ")
@@ -188,10 +197,10 @@ fn check_quorum(facts: &SwarmFacts, managers: &[&Value]) -> Vec<Finding> {
 fn check_nodes(facts: &SwarmFacts) -> Vec<Finding> {
     let mut all = 0;
     let mut found = Vec::new();
-    for node in array_items(&facts.nodes) {
+    for node in facts.nodes.iter() {
         all += 1;
-        let state = format_cell(&node["Status"]["State"]);
-        let message = format_cell(&node["Status"]["Message"]);
+        let state = &node.status.state;
+        let message = &node.status.message;
         let subject = format!("node {}", node_name(node));
         let name = unique_name(facts, node);
         if state == "ready" {
@@ -211,7 +220,7 @@ fn check_nodes(facts: &SwarmFacts) -> Vec<Finding> {
             found.push(replaced_node_finding(&subject, node, new));
             continue;
         }
-        let reason = if message.is_empty() { message } else { format!(" ({message})") };
+        let reason = if message.is_empty() { String::new() } else { format!(" ({message})") };
         found.push(Finding::failed(
             Severity::Warning,
             &subject,
@@ -229,12 +238,12 @@ fn check_nodes(facts: &SwarmFacts) -> Vec<Finding> {
 /// Reports nodes whose clock differs too much from this manager's. The check cannot tell which of the two clocks is
 /// wrong.
 fn check_clock_skew(facts: &SwarmFacts) -> Vec<Finding> {
-    let apart = array_items(&facts.health["Nodes"]).filter_map(|node| {
-        let ahead = node["ClockAheadSeconds"].as_i64().filter(|ahead| ahead.abs() > CLOCK_SKEW_SECONDS_MAX)?;
+    let apart = facts.health.nodes.iter().filter_map(|node| {
+        let ahead = node.clock_ahead_seconds.filter(|ahead| ahead.abs() > CLOCK_SKEW_SECONDS_MAX)?;
         let way = if ahead > 0 { "ahead of" } else { "behind" };
         Some(Finding::failed(
             Severity::Warning,
-            &format!("clock of {}", node_name(node)),
+            &format!("clock of {}", hostname_or_id(&node.hostname, &node.id)),
             format!("{} s {way} this manager's", ahead.abs()),
             "timestamps in logs and events are misleading; with an hour of skew, certificates are rejected",
             "set the wrong clock, and enable time synchronisation",
@@ -244,10 +253,10 @@ fn check_clock_skew(facts: &SwarmFacts) -> Vec<Finding> {
 }
 
 fn check_certificates(facts: &SwarmFacts, now: DateTime<Utc>) -> Vec<Finding> {
-    let life = facts.swarm["Spec"]["CAConfig"]["NodeCertExpiry"].as_f64().filter(|life| *life > 0.0);
-    let life = life.map_or(CERT_LIFETIME_SECONDS, |nanoseconds| nanoseconds / 1e9);
-    let ending = array_items(&facts.health["Nodes"]).filter_map(|node| {
-        let until = DateTime::parse_from_rfc3339(node["CertificateExpiry"].as_str()?).ok()?.with_timezone(&Utc);
+    let life_ns = facts.swarm.spec.ca_config.node_cert_expiry;
+    let life = if life_ns > 0 { life_ns as f64 / 1e9 } else { CERT_LIFETIME_SECONDS };
+    let ending = facts.health.nodes.iter().filter_map(|node| {
+        let until = DateTime::parse_from_rfc3339(node.certificate_expiry.as_ref()?).ok()?.with_timezone(&Utc);
         let left = (until - now).num_seconds();
         if left as f64 > life * CERT_LIFETIME_LEFT_MIN {
             return None;
@@ -258,7 +267,7 @@ fn check_certificates(facts: &SwarmFacts, now: DateTime<Utc>) -> Vec<Finding> {
         };
         Some(Finding::failed(
             Severity::Warning,
-            &format!("certificate of {}", node_name(node)),
+            &format!("certificate of {}", hostname_or_id(&node.hostname, &node.id)),
             found,
             "a node with an expired certificate cannot connect to the swarm",
             "check that the node reaches a manager and restart its daemon; after expiry, run skep swarm leave there and rejoin",
@@ -270,6 +279,7 @@ fn check_certificates(facts: &SwarmFacts, now: DateTime<Utc>) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::response::decode_test_json;
     use serde_json::json;
 
     fn facts() -> SwarmFacts {
@@ -279,9 +289,9 @@ mod tests {
         };
         let health = |name: &str| json!({"ID": name, "Hostname": name, "ClockAheadSeconds": 0, "CertificateExpiry": "2027-03-01T00:00:00Z"});
         SwarmFacts {
-            nodes: json!([node("n1", "reachable"), node("n2", "reachable"), node("n3", "reachable")]),
-            health: json!({"Leader": true, "Nodes": [health("n1"), health("n2"), health("n3")]}),
-            swarm: json!({"Spec": {"CAConfig": {"NodeCertExpiry": 7_776_000_000_000_000_u64}}}),
+            nodes: decode_test_json(json!([node("n1", "reachable"), node("n2", "reachable"), node("n3", "reachable")])),
+            health: decode_test_json(json!({"Leader": true, "Nodes": [health("n1"), health("n2"), health("n3")]})),
+            swarm: decode_test_json(json!({"Spec": {"CAConfig": {"NodeCertExpiry": 7_776_000_000_000_000_u64}}})),
             ..SwarmFacts::default()
         }
     }
@@ -291,7 +301,7 @@ mod tests {
         let mut facts = facts();
         change(&mut facts);
         let now = "2026-12-24T00:00:00Z".parse().unwrap();
-        let found = run_swarm_checks(&json!({"LocalNodeState": "active"}), Some(&facts), now);
+        let found = run_swarm_checks(&decode_test_json(json!({"LocalNodeState": "active"})), Some(&facts), now);
         let bad: Vec<String> = found
             .iter()
             .filter(|finding| finding.level != Severity::Ok)
@@ -304,44 +314,44 @@ mod tests {
     #[test]
     fn a_whole_swarm_has_nothing_to_say() {
         check(|_| {}, &[]);
-        assert_eq!(run_swarm_checks(&json!({"LocalNodeState": "inactive"}), None, Utc::now()), []);
+        assert_eq!(run_swarm_checks(&decode_test_json(json!({"LocalNodeState": "inactive"})), None, Utc::now()), []);
     }
 
     #[test]
     fn managers_and_nodes_that_are_away_are_named() {
         let away = |facts: &mut SwarmFacts, at: usize| {
-            facts.nodes[at]["ManagerStatus"]["Reachability"] = "unreachable".into();
+            facts.nodes[at].manager_status.as_mut().unwrap().reachability = "unreachable".into();
         };
         check(|facts| away(facts, 2), &["warning managers: n3 (10.0.0.1:2377) of 3 managers cannot be reached"]);
         check(
             |facts| {
                 away(facts, 1);
                 away(facts, 2);
-                facts.health["Leader"] = false.into();
+                facts.health.leader = Some(false);
             },
             &[
                 "problem managers: no majority: 1 of 3 answers; n2 (10.0.0.1:2377), n3 (10.0.0.1:2377) cannot be reached",
             ],
         );
         check(
-            |facts| facts.health["Leader"] = false.into(),
+            |facts| facts.health.leader = Some(false),
             &["problem managers: this manager has no contact with a leader, although 3 of 3 managers respond"],
         );
         check(
-            |facts| facts.nodes[1]["Status"] = json!({"State": "down", "Message": "heartbeat failure"}),
+            |facts| facts.nodes[1].status = decode_test_json(json!({"State": "down", "Message": "heartbeat failure"})),
             &["warning node n2: down (heartbeat failure)"],
         );
-        check(|facts| facts.nodes = json!([facts.nodes[0], facts.nodes[1]]), &["warning managers: 2 managers"]);
+        check(|facts| facts.nodes.truncate(2), &["warning managers: 2 managers"]);
     }
 
     #[test]
     fn a_replaced_node_is_named_by_its_id_and_its_labels_are_offered() {
         let mut facts = facts();
-        facts.nodes[1]["Description"]["Hostname"] = "n3".into();
-        facts.nodes[2]["ID"] = "old".into();
-        facts.nodes[2]["Status"]["State"] = "down".into();
-        facts.nodes[2]["Spec"] = json!({"Labels": {"disk": "ssd"}});
-        facts.nodes[2]["ManagerStatus"]["Reachability"] = "unreachable".into();
+        facts.nodes[1].description.hostname = "n3".into();
+        facts.nodes[2].id = "old".into();
+        facts.nodes[2].status.state = "down".into();
+        facts.nodes[2].spec = decode_test_json(json!({"Labels": {"disk": "ssd"}}));
+        facts.nodes[2].manager_status.as_mut().unwrap().reachability = "unreachable".into();
         assert!(check_managers(&facts)[0].remedy.ends_with("node rm --force old"));
         let found = &check_nodes(&facts)[0];
         assert_eq!(found.found, "old is down, and seems to have been replaced by n2");
@@ -350,19 +360,16 @@ mod tests {
 
     #[test]
     fn the_leaders_warning_about_a_ready_node_is_shown() {
-        check(
-            |facts| facts.nodes[1]["Status"]["Message"] = "it has a copy".into(),
-            &["warning node n2: it has a copy"],
-        );
+        check(|facts| facts.nodes[1].status.message = "it has a copy".into(), &["warning node n2: it has a copy"]);
     }
 
     #[test]
     fn only_voters_count_as_managers() {
-        for status in [Value::Null, json!({"Reachability": "unknown"})] {
+        for status in [None, decode_test_json(json!({"Reachability": "unknown"}))] {
             check(
                 |facts| {
-                    facts.nodes[2]["Spec"] = json!({"Role": "manager"});
-                    facts.nodes[2]["ManagerStatus"] = status;
+                    facts.nodes[2].spec = decode_test_json(json!({"Role": "manager"}));
+                    facts.nodes[2].manager_status = status;
                 },
                 &["warning managers: 2 managers", "warning managers: n3 is promoted, but does not vote yet"],
             );
@@ -372,11 +379,11 @@ mod tests {
     #[test]
     fn clocks_and_certificates_are_looked_at() {
         check(
-            |facts| facts.health["Nodes"][1]["ClockAheadSeconds"] = json!(-93),
+            |facts| facts.health.nodes[1].clock_ahead_seconds = Some(-93),
             &["warning clock of n2: 93 s behind this manager's"],
         );
         check(
-            |facts| facts.health["Nodes"][0]["CertificateExpiry"] = "2026-12-30T00:00:00Z".into(),
+            |facts| facts.health.nodes[0].certificate_expiry = Some("2026-12-30T00:00:00Z".into()),
             &["warning certificate of n1: ends 2026-12-30 00:00 UTC and is not renewed"],
         );
     }
@@ -384,9 +391,9 @@ mod tests {
     #[test]
     fn a_lost_quorum_names_the_unreachable_managers_despite_a_swarm_error() {
         let mut facts = facts();
-        facts.health["Leader"] = json!(false);
-        facts.nodes[2]["ManagerStatus"]["Reachability"] = json!("unreachable");
-        let section = json!({"LocalNodeState": "active", "Error": "no leader"});
+        facts.health.leader = Some(false);
+        facts.nodes[2].manager_status.as_mut().unwrap().reachability = "unreachable".into();
+        let section = decode_test_json(json!({"LocalNodeState": "active", "Error": "no leader"}));
         let found = run_swarm_checks(&section, Some(&facts), Utc::now());
         assert!(found[0].found.contains("n3 (10.0.0.1:2377) cannot be reached"), "{found:?}");
     }

@@ -1,12 +1,12 @@
 //! The checks of `skep doctor` for the volumes of swarm services, based on a manager's API responses. Does no I/O.
 
 use super::finding::{Finding, Severity};
-use crate::table_cell::format_cell;
-use serde_json::Value;
+use skep_api_types::service::Service;
+use skep_api_types::volume::VolumeCopy;
 
-pub(super) fn run_volume_checks(services: &Value, volumes: &Value) -> Vec<Finding> {
-    let risks = services.as_array().into_iter().flatten().filter_map(check_concurrent_writers);
-    let copies = volumes.as_array().into_iter().flatten();
+pub(super) fn run_volume_checks(services: &[Service], volumes: &[VolumeCopy]) -> Vec<Finding> {
+    let risks = services.iter().filter_map(check_concurrent_writers);
+    let copies = volumes.iter();
     risks
         .chain(copies.filter_map(|copy| {
             check_volume_copy(copy).or_else(|| check_standby(copy)).or_else(|| check_old_copy(copy))
@@ -14,22 +14,25 @@ pub(super) fn run_volume_checks(services: &Value, volumes: &Value) -> Vec<Findin
         .collect()
 }
 
-fn check_standby(copy: &Value) -> Option<Finding> {
-    let service = format_cell(copy["Services"].get(0)?);
+fn check_standby(copy: &VolumeCopy) -> Option<Finding> {
+    let service = copy.services.first()?;
+    let standby = copy.standby.as_ref()?;
     Some(Finding::failed(
         Severity::Warning,
-        &format!("standby of volume {}", format_cell(&copy["Name"])),
-        format_cell(copy["Standby"]["Problems"].get(0).or_else(|| copy["Standby"]["Risks"].get(0))?),
+        &format!("standby of volume {}", copy.name),
+        standby.problems.first().or_else(|| standby.risks.first())?,
         "the loss of one node would cost more data or time than planned",
         format!("skep service why {service}"),
     ))
 }
 
-fn check_old_copy(copy: &Value) -> Option<Finding> {
-    copy["IsOldCopy"].as_bool().filter(|is_old| *is_old)?;
-    let name = format_cell(&copy["Name"]);
-    let node = format_cell(&copy["Node"]);
-    let size = copy["Size"].as_f64().map_or_else(|| "space".to_owned(), skep_units::size::format_decimal);
+fn check_old_copy(copy: &VolumeCopy) -> Option<Finding> {
+    if !copy.is_old_copy {
+        return None;
+    }
+    let name = &copy.name;
+    let node = &copy.node;
+    let size = copy.size.map_or_else(|| "space".to_owned(), skep_units::size::format_decimal);
     Some(Finding::failed(
         Severity::Warning,
         &format!("old copy {name}"),
@@ -39,9 +42,9 @@ fn check_old_copy(copy: &Value) -> Option<Finding> {
     ))
 }
 
-fn check_concurrent_writers(service: &Value) -> Option<Finding> {
-    service["Skep"].get("VolumeRisk")?;
-    let name = format_cell(&service["Spec"]["Name"]);
+fn check_concurrent_writers(service: &Service) -> Option<Finding> {
+    service.extensions.as_ref()?.volume_risk.as_ref()?;
+    let name = &service.spec.name;
     Some(Finding::failed(
         Severity::Warning,
         &format!("service {name}"),
@@ -51,13 +54,13 @@ fn check_concurrent_writers(service: &Value) -> Option<Finding> {
     ))
 }
 
-fn check_volume_copy(copy: &Value) -> Option<Finding> {
-    let service = format_cell(copy["Services"].get(0)?);
-    let subject = format!("volume {}", format_cell(&copy["Name"]));
-    let node = format_cell(&copy["Node"]);
+fn check_volume_copy(copy: &VolumeCopy) -> Option<Finding> {
+    let service = copy.services.first()?;
+    let subject = format!("volume {}", copy.name);
+    let node = &copy.node;
     let remedy = format!("skep service why {service}");
     let waits = format!("service {service} has no access to its data");
-    if copy["Copy"] == "missing" {
+    if copy.state == "missing" {
         return Some(Finding::failed(
             Severity::Problem,
             &subject,
@@ -66,12 +69,12 @@ fn check_volume_copy(copy: &Value) -> Option<Finding> {
             &remedy,
         ));
     }
-    if copy["Copy"] == "unknown" {
+    if copy.state == "unknown" {
         let found = format!("on node {node} may be stale since the swarm was recovered");
         let effect = format!("service {service} waits, or runs on old data");
         return Some(Finding::failed(Severity::Problem, &subject, found, &effect, &remedy));
     }
-    if copy["NodeState"] == "down" {
+    if copy.node_state.as_deref() == Some("down") {
         return Some(Finding::failed(
             Severity::Warning,
             &subject,
@@ -80,7 +83,7 @@ fn check_volume_copy(copy: &Value) -> Option<Finding> {
             &remedy,
         ));
     }
-    let found = format!("stays on drained node {node}: {}", copy["DrainObstacle"].as_str()?);
+    let found = format!("stays on drained node {node}: {}", copy.drain_obstacle.as_ref()?);
     let remedy = format!("let another node take it, or skep service stop {service} before the node goes down");
     Some(Finding::failed(Severity::Warning, &subject, found, "its tasks keep running there", &remedy))
 }
@@ -88,12 +91,15 @@ fn check_volume_copy(copy: &Value) -> Option<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::response::decode_test_json;
     use serde_json::json;
 
     #[test]
     fn only_volumes_that_a_service_needs_are_reported() {
-        let services = json!([{"Spec": {"Name": "old"}, "Skep": {"VolumeRisk": "text"}}, {"Spec": {"Name": "new"}}]);
-        let volumes = json!([
+        let services: Vec<Service> = decode_test_json(
+            json!([{"Spec": {"Name": "old"}, "Skep": {"VolumeRisk": "text"}}, {"Spec": {"Name": "new"}}]),
+        );
+        let volumes: Vec<VolumeCopy> = decode_test_json(json!([
             {"Name": "lost", "Node": "two", "Copy": "missing", "Services": ["db"]},
             {"Name": "doubted", "Node": "two", "Copy": "unknown", "Services": ["db"]},
             {"Name": "forgotten", "Node": "two", "Copy": "missing", "Services": []},
@@ -101,7 +107,7 @@ mod tests {
             {"Name": "alone", "Copy": "current", "Services": ["db"], "Standby": {"Problems": ["the disk is full"]}},
             {"Name": "risky", "Copy": "current", "Services": ["db"], "Standby": {"Problems": [], "Risks": ["slow"]}},
             {"Name": "left", "Node": "two", "Copy": "stale", "Services": [], "IsOldCopy": true, "Size": 5000},
-        ]);
+        ]));
         let subjects: Vec<String> =
             run_volume_checks(&services, &volumes).into_iter().map(|finding| finding.subject).collect();
         assert_eq!(
