@@ -106,3 +106,26 @@ wire! {
         services: Vec<String>,
     }
 }
+
+wire! {
+    /// The field `aux` of a line in the progress of `skep build`. One of `name`, `log`, `transfer` and `finished` is
+    /// set, and says what has happened. Times are in RFC 3339.
+    pub BuildStepEvent {
+        /// `None` in a line that is about no step.
+        step: Option<u64>,
+        name: Option<String>,
+        started: String,
+        /// Output of the step, in Base64.
+        log: Option<String>,
+        at: String,
+        /// The layer that is being transferred.
+        transfer: Option<String>,
+        what: String,
+        /// In bytes, as is `total`, which is 0 if only the layer's status has changed.
+        current: u64,
+        total: u64,
+        finished: Option<String>,
+        cached: bool,
+        error: String,
+    }
+}

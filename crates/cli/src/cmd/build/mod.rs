@@ -154,8 +154,8 @@ pub(crate) async fn build_image(client: &Client, mut flags: ImageBuildFlags) -> 
                 held.extend(line["stream"].as_str().map(str::to_owned));
                 held.drain(..held.len().saturating_sub(HELD_MESSAGES_MAX));
             }
-            ProgressDisplay::Plain(plain) => print!("{}", plain.format_event(&line["aux"])),
-            ProgressDisplay::Live(live) => live.show_event(&line["aux"]),
+            ProgressDisplay::Plain(plain) => print!("{}", plain.format_event(&progress::step_event(&line))),
+            ProgressDisplay::Live(live) => live.show_event(&progress::step_event(&line)),
         }
         Ok(())
     })
