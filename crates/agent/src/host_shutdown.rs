@@ -12,7 +12,6 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 /// How long a host shutdown waits for the load balancers to drain this node's tasks. The limit is needed because no
 /// manager responds when the whole swarm goes down at once.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
-const STANDBY_LABEL: &str = "skep.standby";
 
 /// Handle for draining and stopping this node's tasks when the host shuts down. Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -53,8 +52,10 @@ impl HostShutdownHandle {
     }
 
     pub(crate) fn record_stopped_task(&self, task: &Task) {
-        self.has_standby
-            .fetch_or(task.service_labels.get(STANDBY_LABEL).is_some_and(|count| count == "1"), Ordering::SeqCst);
+        self.has_standby.fetch_or(
+            task.service_labels.get(skep_settings::STANDBY).is_some_and(|count| count == "1"),
+            Ordering::SeqCst,
+        );
     }
 
     pub(crate) fn register_task_loop(&self) -> ShutdownPhaseTokens {

@@ -9,7 +9,8 @@ use skep_manager::ControlApi;
 use skep_manager::control::alerts::{Alert, AlertKind, Observation};
 use skep_model::Timestamp;
 use skep_model::task::{Task, TaskState};
-use skep_releases::{STACK_LABEL, newest_releases};
+use skep_releases::newest_releases;
+use skep_settings::STACK_LABEL;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

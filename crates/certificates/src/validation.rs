@@ -13,7 +13,7 @@ use skep_model::route_labels::{AcmeChallenge, CertificateSource};
 use skep_model::secret::SecretSpec;
 use skep_model::service::ServiceSpec;
 use skep_model::{Error, Result, Timestamp};
-use skep_releases::STACK_LABEL;
+use skep_settings::STACK_LABEL;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

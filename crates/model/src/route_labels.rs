@@ -11,57 +11,15 @@ pub const SETTING_PREFIX: &str = "skep.https-";
 /// The value that turns a setting off for the routes of a longer place. An empty label is the same as none.
 pub const OFF: &str = "off";
 
-/// The settings that skep 0.3 knows, and only without a place.
-pub const SETTINGS_OF_V0_3: [&str; 3] = [SECRET, MAX_BODY, TIMEOUT];
-
 pub const ACCESS_LOG: &str = "access-log";
 pub const ALLOW: &str = "allow";
 pub const BASIC_AUTH: &str = "basic-auth";
 pub const CHALLENGE: &str = "challenge";
-pub const COMPRESS: &str = "compress";
 pub const DNS: &str = "dns";
 pub const ERROR_PAGE: &str = "error-page";
 pub const FORWARD_AUTH: &str = "forward-auth";
-pub const FORWARD_AUTH_HEADERS: &str = "forward-auth-headers";
-pub const HSTS: &str = "hsts";
-pub const MAINTENANCE: &str = "maintenance";
-pub const MAX_BODY: &str = "max-body";
 pub const PLAIN: &str = "plain";
-pub const REDIRECT: &str = "redirect";
-pub const REQUEST_HEADERS: &str = "request-headers";
-pub const RESPONSE_HEADERS: &str = "response-headers";
 pub const SECRET: &str = "secret";
-pub const STICKY_COOKIE: &str = "sticky-cookie";
-pub const STRIP_PREFIX: &str = "strip-prefix";
-pub const TASK_PROTOCOL: &str = "task-protocol";
-pub const TIMEOUT: &str = "timeout";
-
-pub const SETTINGS: [&str; 21] = [
-    ACCESS_LOG,
-    ALLOW,
-    BASIC_AUTH,
-    CHALLENGE,
-    COMPRESS,
-    DNS,
-    ERROR_PAGE,
-    FORWARD_AUTH,
-    FORWARD_AUTH_HEADERS,
-    HSTS,
-    MAINTENANCE,
-    MAX_BODY,
-    PLAIN,
-    REDIRECT,
-    REQUEST_HEADERS,
-    RESPONSE_HEADERS,
-    SECRET,
-    STICKY_COOKIE,
-    STRIP_PREFIX,
-    TASK_PROTOCOL,
-    TIMEOUT,
-];
-
-/// The settings whose value is the name of a secret.
-pub const SECRET_SETTINGS: [&str; 3] = [BASIC_AUTH, DNS, SECRET];
 
 /// The settings that say where a host's certificate comes from.
 pub const CERTIFICATE_SETTINGS: [&str; 3] = [CHALLENGE, DNS, SECRET];

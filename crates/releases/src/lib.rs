@@ -5,10 +5,9 @@ use skep_manager::ControlApi;
 use skep_model::release::{RELEASE_IMAGES_LABEL, RELEASE_PREFIX, is_release};
 use skep_model::secret::{Secret, SecretSpec};
 use skep_model::{Error, Result, Timestamp};
+use skep_settings::STACK_LABEL;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The label that names the stack that an object belongs to.
-pub const STACK_LABEL: &str = "com.docker.stack.namespace";
 const STATUS_LABEL: &str = "skep.release-status";
 /// How many releases of a stack are kept.
 const RELEASES_KEPT: usize = 10;

@@ -2,8 +2,8 @@
 //! any backup schedule or HTTPS routes that were added with `service update`.
 
 use skep_model::service::{STOPPED_REPLICAS_LABEL, ServiceSpec, UNFINISHED_RESTORE_LABEL};
+use skep_settings::STACK_LABEL;
 
-const STACK_LABEL: &str = "com.docker.stack.namespace";
 const SETTING_PREFIX: &str = "skep.";
 /// These labels are not a user's settings, so an update that removes one causes no warning.
 const STATE_LABELS: [&str; 2] = [STOPPED_REPLICAS_LABEL, UNFINISHED_RESTORE_LABEL];

@@ -23,7 +23,7 @@ use skep_model::id::{ServiceId, TaskId};
 use skep_model::service::Service;
 use skep_model::task::Task;
 use skep_model::{Error, ErrorKind, Result, Timestamp};
-use skep_releases::STACK_LABEL;
+use skep_settings::STACK_LABEL;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
