@@ -1,11 +1,11 @@
 //! Determines which nodes a command affects, so that only their assignments are recomputed. It must account for every
 //! input of [`crate::node_assignments`], or a node would miss a change.
 
-use crate::https_routing_table::has_https_routes;
 use crate::node_assignments::{
     accepts_new_connections, container_aliases, has_ingress_port, is_started_but_not_listening, may_task_hold_addresses,
 };
-use crate::route_references::is_auth_service;
+use crate::routes::references::is_auth_service;
+use crate::routes::table::has_https_routes;
 use crate::store::Store;
 use crate::store_command::{Command, ObjectKey, ObjectKind};
 use skep_model::https_routing::SECRETS_PREFIX;

@@ -1,10 +1,10 @@
 //! Keeps tasks on the node of their bind mounts, if their service has the label for it. The swarm cannot see or copy
 //! those directories, so it only remembers where each replica has run: its *home*.
 
-use crate::label_lookup::STACK_LABEL;
+use crate::labels::lookup::STACK_LABEL;
+use crate::labels::service::{parse_bind_mount_policy, parse_volume_policy};
+use crate::labels::standbys::parse_standby_policy;
 use crate::placement_constraint::{is_constrained_to_one_node, node_satisfies_placement};
-use crate::service_label_parsing::{parse_bind_mount_policy, parse_volume_policy};
-use crate::standby_labels::parse_standby_policy;
 use crate::store::Store;
 use skep_model::bind_mounts::{BIND_MOUNTS_LABEL, BindMountHome, BindMountHomes, DataDirectories, names_a_node};
 use skep_model::container::MountKind;

@@ -1,10 +1,10 @@
 //! The entry point for the fuzzer of a service's settings. A limited identity chooses them, so no value may make the
 //! leader panic.
 
-use crate::service_label_parsing::known_labels;
+use crate::labels::service::known_labels;
 use crate::testing::TestCluster;
 use crate::volume_test_helpers::spec_with_volumes;
-use crate::{alerts, https_routing_table, plan};
+use crate::{alerts, plan, routes};
 use skep_model::service::ServiceMode;
 use std::collections::BTreeSet;
 
@@ -41,7 +41,7 @@ pub fn fuzz_service_settings(base: u8, settings: &[(u8, &str)]) {
     world.advance_clock(3600);
     world.plan_until_idle();
     plan::diagnose_service(&world.store, &service(&world), world.now);
-    https_routing_table::route_problems(&world.store, &service(&world));
+    routes::table::route_problems(&world.store, &service(&world));
     alerts::observe(&world.store, &BTreeSet::new(), world.now);
 }
 

@@ -64,7 +64,7 @@ pub fn derive_assignments(store: &Store, node: &NodeId) -> Assignments {
     }
     if let Some(node) = store.node(node.as_str()) {
         assignments.network = derive_network_state(store, node);
-        assignments.proxy = crate::https_routing_table::build_proxy_table(store, node, |task| {
+        assignments.proxy = crate::routes::table::build_proxy_table(store, node, |task| {
             task.status.state == TaskState::Running && !is_on_down_node(store, task) && accepts_new_connections(task)
         });
     }

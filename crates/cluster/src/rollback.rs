@@ -1,8 +1,8 @@
 //! Decides which spec a rollback of a service restores.
 
+use crate::backups::volume_plan::sync_backup_status;
 use crate::standbys::validate_standby_settings;
 use crate::store::Store;
-use crate::volume_backup_plan::sync_backup_status;
 use skep_model::Timestamp;
 use skep_model::rollback::{keep_data_protection, returns_to_earlier_node};
 use skep_model::service::{Service, ServiceSpec, UNFINISHED_RESTORE_LABEL, UpdateState};

@@ -2,9 +2,9 @@
 //! *feature level* is the `major.minor` part of its version.
 
 use crate::cron_schedule::CronSchedule;
-use crate::label_lookup::non_empty_label;
-use crate::service_label_parsing::referenced_secret_names;
-use crate::standby_labels::parse_standby_policy;
+use crate::labels::lookup::non_empty_label;
+use crate::labels::service::referenced_secret_names;
+use crate::labels::standbys::parse_standby_policy;
 use crate::store::Store;
 use crate::store_command::{Object, Write};
 use skep_model::cluster::Cluster;
@@ -37,7 +37,7 @@ fn setting_requiring_highest_feature_level(service: &Service) -> Option<Requirem
     if parse_standby_policy(labels).is_ok_and(|policy| policy.is_some()) {
         all.push(("a standby".into(), level_of_label(STANDBY)));
     }
-    if crate::autoscale_labels::parse_policy(labels).is_ok_and(|policy| policy.is_some()) {
+    if crate::labels::autoscaling::parse_policy(labels).is_ok_and(|policy| policy.is_some()) {
         all.push(("autoscaling".into(), level_of_label(AUTOSCALE_MAX)));
     }
     for setting in skep_settings::all() {
@@ -131,7 +131,7 @@ pub(crate) fn begin_to_use_feature(store: &Store, name: &str, since: FeatureLeve
 /// Some nodes run an older version.
 pub(crate) fn set_level_required_by_swarm_settings(store: &Store, cluster: &mut Cluster) -> Result<(), String> {
     let mut all = Vec::new();
-    if let Some(label) = crate::proxy_settings::first_proxy_setting(&cluster.spec.labels) {
+    if let Some(label) = crate::labels::proxy::first_proxy_setting(&cluster.spec.labels) {
         all.push((format!("the label {label}"), FeatureLevel::ROUTE_SETTINGS));
     }
     for (label, _) in SWARM_BACKUP_FLAGS {

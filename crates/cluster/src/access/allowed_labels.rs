@@ -1,9 +1,9 @@
 //! The `skep.*` service labels that the role `deploy` may set, and the objects that they may name.
 
 use super::names::stack_of_name;
-use crate::label_lookup::{find_referenced_config, find_referenced_secret, full_names, non_empty_label};
-use crate::route_label_parsing::parse_auth_endpoint;
-use crate::service_label_parsing::unknown_label_warning;
+use crate::labels::lookup::{find_referenced_config, find_referenced_secret, full_names, non_empty_label};
+use crate::labels::routes::parse_auth_endpoint;
+use crate::labels::service::unknown_label_warning;
 use crate::store::Store;
 use skep_model::access::Grant;
 use skep_model::https_routing::HttpsRoute;

@@ -4,8 +4,8 @@
 
 use super::allowed_labels::check_labels;
 use super::names::{NewClaims, choose_owner, require_name_in_stack, require_usable_image, require_usable_volume};
-use crate::label_lookup::{STACK_LABEL, non_empty_label};
-use crate::service_label_parsing::parse_host_privileges;
+use crate::labels::lookup::{STACK_LABEL, non_empty_label};
+use crate::labels::service::parse_host_privileges;
 use crate::store::Store;
 use skep_model::access::Grant;
 use skep_model::cluster::ObjectMeta;

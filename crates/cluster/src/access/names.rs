@@ -2,7 +2,7 @@
 //!
 //! A name's prefix never grants access. It only keeps a stack from taking a name that another one will need.
 
-use crate::label_lookup::{STACK_LABEL, non_empty_label};
+use crate::labels::lookup::{STACK_LABEL, non_empty_label};
 use crate::store::Store;
 use crate::store_command::{Object, Write};
 use skep_model::access::{Claim, Grant};

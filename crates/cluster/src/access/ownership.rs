@@ -3,7 +3,7 @@
 use super::allowed_labels::missing_backup_labels;
 use super::allowed_specs::{check_service, require_allowed_network};
 use super::names::{NewClaims, choose_owner, named_volumes, repository_of, stack_of_repository};
-use crate::label_lookup::{STACK_LABEL, non_empty_label};
+use crate::labels::lookup::{STACK_LABEL, non_empty_label};
 use crate::store::Store;
 use crate::store_command::{Object, Write};
 use skep_model::access::{AccessRole, Grant};

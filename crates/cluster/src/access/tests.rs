@@ -1,6 +1,6 @@
 use super::*;
 use crate::edit;
-use crate::label_lookup::STACK_LABEL;
+use crate::labels::lookup::STACK_LABEL;
 use crate::store_command::Write;
 use crate::testing::{TestCluster, replicated_spec};
 use skep_model::Result;

@@ -1,10 +1,10 @@
 //! Alerts about the updates and tasks of services, and about the runs of jobs.
 
 use super::{Alert, AlertKind, Observation, format_time};
+use crate::backups;
+use crate::labels::service::STACK_LABEL;
 use crate::plan::most_recent_failures_of_a_replica;
-use crate::service_label_parsing::STACK_LABEL;
 use crate::store::Store;
-use crate::unfinished_restore;
 use skep_model::Timestamp;
 use skep_model::job_schedule::ScheduledRunResult;
 use skep_model::node::NodeState;
@@ -57,7 +57,7 @@ pub(super) fn observe_service(
         let cause = format!("{serving} of {wanted} serve");
         let alert = diagnosed_alert(AlertKind::BelowReplicas, service, "lacks replicas", cause, "why");
         found.add(Alert { delay: REPLICAS_DELAY, ..alert });
-    } else if let Some(cause) = unfinished_restore::explain(&service.spec) {
+    } else if let Some(cause) = backups::unfinished_restore::explain(&service.spec) {
         let alert = diagnosed_alert(AlertKind::BelowReplicas, service, "is stopped for a restore", cause, "why");
         found.add(Alert { delay: UPDATE_DURATION_MAX, ..alert });
     }

@@ -2,13 +2,13 @@
 
 use super::services::subject;
 use super::{Alert, AlertKind, Observation, format_time};
+use crate::backups::volume_plan::{CHECK_TOPIC, DESTINATION_TOPIC, FAILURE_TOPIC};
+use crate::labels::service::parse_backup_plan;
 use crate::plan::standby_node_problem;
-use crate::service_label_parsing::parse_backup_plan;
 use crate::standbys::{
     failover_copy, format_seconds, is_primary_lost, slow_interval_risk, standby_policy, standby_records,
 };
 use crate::store::Store;
-use crate::volume_backup_plan::{CHECK_TOPIC, DESTINATION_TOPIC, FAILURE_TOPIC};
 use skep_model::Timestamp;
 use skep_model::service::Service;
 use skep_model::standby::Standby;

@@ -11,8 +11,8 @@ mod simulation_tests;
 mod tests;
 mod validation;
 
-pub use crate::autoscale_labels::AutoscalePolicy;
-use crate::autoscale_labels::parse_policy;
+pub use crate::labels::autoscaling::AutoscalePolicy;
+use crate::labels::autoscaling::parse_policy;
 use crate::store::Store;
 use crate::store_command::{Object, Write};
 use demand::DemandHistory;

@@ -1,7 +1,7 @@
 //! Refuses autoscaling for services that it cannot work for.
 
-use crate::autoscale_labels::parse_policy;
-use crate::label_lookup::non_empty_label;
+use crate::labels::autoscaling::parse_policy;
+use crate::labels::lookup::non_empty_label;
 use crate::volumes::exclusively_written_volume;
 use skep_model::https_routing::ROUTES_LABEL;
 use skep_model::service::{ServiceMode, ServiceSpec};

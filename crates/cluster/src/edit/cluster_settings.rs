@@ -1,12 +1,12 @@
 //! Creation and update of the cluster object.
 
 use super::{not_found_error, require_current_version};
+use crate::backups::swarm_plan::validate_swarm_backup_plan;
 use crate::id_source::IdSource;
+use crate::labels::proxy::validate_proxy_settings;
 use crate::plan::{PREDEFINED, VNI_MIN, build_predefined_network};
-use crate::proxy_settings::validate_proxy_settings;
 use crate::store::Store;
 use crate::store_command::{Object, Write};
-use crate::swarm_backup_plan::validate_swarm_backup_plan;
 use crate::version_compatibility::set_level_required_by_swarm_settings;
 use ipnet::{IpNet, Ipv4Net};
 use skep_model::cluster::{Cluster, ClusterSpec, ObjectMeta};

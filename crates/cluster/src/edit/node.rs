@@ -33,7 +33,7 @@ pub fn update_node(store: &Store, id: &NodeId, version: u64, spec: NodeSpec) -> 
     }
     let mut node = (**present).clone();
     node.spec = NodeSpec { unknown: node.spec.unknown, ..spec };
-    let is_ingress = |node: &Node| crate::proxy_settings::is_ingress_node(store, node);
+    let is_ingress = |node: &Node| crate::labels::proxy::is_ingress_node(store, node);
     if is_ingress(present) && !is_ingress(&node) && !store.nodes().any(|other| other.id != *id && is_ingress(other)) {
         return Err(precondition_error(format!(
             "node {} is the last ingress node, so no HTTPS route would be served: first make another node one, or \

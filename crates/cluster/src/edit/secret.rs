@@ -44,8 +44,8 @@ pub fn remove_secret(store: &Store, id: &SecretId) -> Result<Vec<Write>> {
     require_unused_by_services(store, "secret", &secret.spec.name, uses)?;
     let names_it = |service: &&std::sync::Arc<skep_model::service::Service>| {
         let given = &service.spec.labels;
-        let mut named = crate::service_label_parsing::referenced_secret_names(given)
-            .filter_map(|name| crate::service_label_parsing::find_referenced_secret(store, given, name));
+        let mut named = crate::labels::service::referenced_secret_names(given)
+            .filter_map(|name| crate::labels::service::find_referenced_secret(store, given, name));
         !service.pending_delete && named.any(|named| named.id == *id)
     };
     if let Some(service) = store.services().find(names_it) {
@@ -55,13 +55,13 @@ pub fn remove_secret(store: &Store, id: &SecretId) -> Result<Vec<Write>> {
             "secret '{name}' is in use by the following service: {user}"
         )));
     }
-    if crate::proxy_settings::default_certificate(store).is_some_and(|default| default.id == *id) {
+    if crate::labels::proxy::default_certificate(store).is_some_and(|default| default.id == *id) {
         return Err(invalid_argument_error(format!(
             "secret '{}' is the swarm's default certificate: first run swarm update --https-default-secret ''",
             secret.spec.name
         )));
     }
-    if crate::swarm_backup_plan::swarm_backup_uses_secret(store, secret) {
+    if crate::backups::swarm_plan::swarm_backup_uses_secret(store, secret) {
         return Err(invalid_argument_error(format!(
             "secret '{}' is in use by the backup of the swarm: first run swarm update --backup ''",
             secret.spec.name
@@ -98,7 +98,7 @@ pub fn remove_config(store: &Store, id: &ConfigId) -> Result<Vec<Write>> {
     let uses =
         |spec: &TaskSpec| SecretOrConfigKind::Config.is_referenced_by_container(store, &spec.container, id.as_str());
     require_unused_by_services(store, "config", &config.spec.name, uses)?;
-    if let Some(service) = crate::route_references::service_with_error_page(store, config) {
+    if let Some(service) = crate::routes::references::service_with_error_page(store, config) {
         return Err(invalid_argument_error(format!(
             "config '{}' is in use by the following service: {}",
             config.spec.name, service.spec.name

@@ -3,7 +3,7 @@
 
 use super::secret::{CONFIG_BYTES_LIMIT, SECRET_BYTES_LIMIT, validate_data_size};
 use super::{invalid_argument_error, not_found_error, require_current_version};
-use crate::route_references::{require_error_page, service_with_error_page, validate_new_secret_content};
+use crate::routes::references::{require_error_page, service_with_error_page, validate_new_secret_content};
 use crate::secret_config_history::{
     SecretOrConfigKind, archive_config_version, archive_secret_version, force_update_referencing_services,
 };

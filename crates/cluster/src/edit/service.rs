@@ -4,13 +4,13 @@ use super::service_labels;
 use super::service_templates::validate_new_templates;
 use super::service_validation::{reject_immutable_changes, validate_service_spec};
 use super::{already_exists_error, invalid_argument_error, precondition_error, require_current_spec_version};
+use crate::backups;
 use crate::id_source::IdSource;
 use crate::rollback::spec_to_restore;
 use crate::secret_config_history::spec_for_rollback;
 use crate::store::Store;
 use crate::store_command::{Object, Write};
-use crate::unfinished_restore;
-use crate::{autoscaling, job_runs, service_label_parsing, version_compatibility, volume_backup_plan, volumes};
+use crate::{autoscaling, backups, job_runs, labels, version_compatibility, volumes};
 use skep_model::cluster::ObjectMeta;
 use skep_model::id::{NetworkId, ServiceId};
 use skep_model::job_schedule::RunOverlapPolicy;
@@ -36,7 +36,7 @@ pub fn create_service(
     let spec = service_labels::fill_spec_from_labels(store, spec, None)?;
     validate_service_spec(store, &spec)?;
     validate_new_templates(&spec, None)?;
-    volume_backup_plan::validate_new_backup_plan(&spec, None)?;
+    backups::volume_plan::validate_new_backup_plan(&spec, None)?;
     let mut spec = resolve_network_names(store, spec)?;
     spec.mode = autoscaling::mode_to_store(&spec, None);
     reject_ingress_on_host_network(store, &spec)?;
@@ -92,7 +92,7 @@ pub fn update_service(
         validate_service_spec(store, &spec)?;
         reject_immutable_changes(&before, &spec)?;
         validate_new_templates(&spec, Some(&before))?;
-        volume_backup_plan::validate_new_backup_plan(&spec, Some(&before))?;
+        backups::volume_plan::validate_new_backup_plan(&spec, Some(&before))?;
         service.spec = resolve_network_names(store, spec)?;
         // A service that already has such a port can still be updated.
         if reject_ingress_on_host_network(store, &before).is_ok() {
@@ -101,7 +101,7 @@ pub fn update_service(
         service.update_status = None;
     }
     service.spec.mode = autoscaling::mode_to_store(&service.spec, Some(present));
-    unfinished_restore::apply_update(&before, &mut service.spec)?;
+    backups::unfinished_restore::apply_update(&before, &mut service.spec)?;
     reject_port_conflicts(store, &service.spec.endpoint, Some(id))?;
     require_ingress_network(store, &service.spec.endpoint)?;
     if service.spec.task != before.task || before.mode.is_job() {
@@ -112,9 +112,7 @@ pub fn update_service(
     if service.schedule.is_some() {
         // `--force` is the stock client's only way to ask for a run now.
         let is_forced = service.spec.task.force_update > before.task.force_update && !rollback;
-        if is_forced
-            && service_label_parsing::non_empty_label(&service.spec.labels, service_label_parsing::SCHEDULE).is_some()
-        {
+        if is_forced && labels::service::non_empty_label(&service.spec.labels, labels::service::SCHEDULE).is_some() {
             job_runs::trigger_job_run(&mut service, now, now);
         }
     } else if let Some(job) = &mut service.job_status {
@@ -125,7 +123,8 @@ pub fn update_service(
     // A rollback after `service start` or a restore must not stop the service again.
     let keeps_previous = autoscaling::is_stopped(&before)
         && service.spec.task == before.task
-        && (!autoscaling::is_stopped(&service.spec) || unfinished_restore::covers_update(&before, &service.spec));
+        && (!autoscaling::is_stopped(&service.spec)
+            || backups::unfinished_restore::covers_update(&before, &service.spec));
     if rollback {
         service.previous_spec = Some(Box::new(before));
     } else if !keeps_previous || service.previous_spec.is_none() {
@@ -177,7 +176,7 @@ fn validate_and_apply_label_settings(
     now: Timestamp,
 ) -> Result<()> {
     service_labels::validate_secrets_and_routes(store, service)?;
-    volume_backup_plan::sync_backup_status(service, before, now);
+    backups::volume_plan::sync_backup_status(service, before, now);
     service_labels::set_schedule_from_labels(service, now)
 }
 

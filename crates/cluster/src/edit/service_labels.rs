@@ -3,9 +3,9 @@
 use super::invalid_argument_error;
 use super::service_schedules::{should_honour_cronjob_labels, validate_cron_patterns};
 use crate::cron_schedule::CronSchedule;
-use crate::route_references::validate_route_references;
+use crate::routes::references::validate_route_references;
 use crate::store::Store;
-use crate::{https_routing_table, service_label_parsing};
+use crate::{labels, routes};
 use skep_model::host_privileges::GPU_RESOURCE;
 use skep_model::https_routing::{HTTP_PORT, HTTPS_PORT, HttpsRoute};
 use skep_model::job_schedule::{JobSchedule, SENT_AS_SERVICE};
@@ -20,23 +20,23 @@ pub(super) fn fill_spec_from_labels(
     mut spec: ServiceSpec,
     present: Option<&Service>,
 ) -> Result<ServiceSpec> {
-    service_label_parsing::validate_labels(&spec.labels).map_err(invalid_argument_error)?;
+    labels::service::validate_labels(&spec.labels).map_err(invalid_argument_error)?;
     crate::standbys::validate_standby_settings(store, &spec).map_err(invalid_argument_error)?;
     crate::autoscaling::validate_autoscaling(&spec).map_err(invalid_argument_error)?;
-    let access = service_label_parsing::parse_host_privileges(&spec.labels).map_err(invalid_argument_error)?;
+    let access = labels::service::parse_host_privileges(&spec.labels).map_err(invalid_argument_error)?;
     let reserved = &mut spec.task.resources.reserve_generic;
     reserved.remove(GPU_RESOURCE);
     reserved.extend((access.gpus > 0).then(|| (GPU_RESOURCE.to_owned(), access.gpus)));
     spec.task.container.host_access = access;
     let before = present.map(|present| &present.spec);
-    spec.followed_nodes = service_label_parsing::resolve_follow_tag_node_ids(store, &spec.labels, before)
-        .map_err(invalid_argument_error)?;
+    spec.followed_nodes =
+        labels::service::resolve_follow_tag_node_ids(store, &spec.labels, before).map_err(invalid_argument_error)?;
     validate_cron_patterns(&spec, before).map_err(invalid_argument_error)?;
 
-    let is_scheduled = service_label_parsing::non_empty_label(&spec.labels, service_label_parsing::SCHEDULE).is_some();
+    let is_scheduled = labels::service::non_empty_label(&spec.labels, labels::service::SCHEDULE).is_some();
     if should_honour_cronjob_labels(store, &spec, present) {
         if let ServiceMode::Replicated { .. } = spec.mode {
-            let replicas = service_label_parsing::parse_cronjob_labels(&spec.labels).1;
+            let replicas = labels::service::parse_cronjob_labels(&spec.labels).1;
             spec.mode = ServiceMode::ReplicatedJob { max_concurrent: replicas, total_completions: replicas };
         }
         spec.update = None;
@@ -45,7 +45,7 @@ pub(super) fn fill_spec_from_labels(
     } else if !is_scheduled {
         return Ok(spec);
     } else if !spec.mode.is_job() {
-        let label = service_label_parsing::SCHEDULE;
+        let label = labels::service::SCHEDULE;
         return Err(invalid_argument_error(format!(
             "label {label}: only jobs have a schedule: use the mode replicated-job or global-job"
         )));
@@ -61,9 +61,8 @@ pub(super) fn fill_spec_from_labels(
 pub(super) fn set_schedule_from_labels(service: &mut Service, now: Timestamp) -> Result<()> {
     let spec = &service.spec;
     let of_cronjob =
-        || spec.left_out.contains(SENT_AS_SERVICE).then(|| service_label_parsing::parse_cronjob_labels(&spec.labels).0);
-    let wanted =
-        service_label_parsing::parse_schedule(&spec.labels).map_err(invalid_argument_error)?.or_else(of_cronjob);
+        || spec.left_out.contains(SENT_AS_SERVICE).then(|| labels::service::parse_cronjob_labels(&spec.labels).0);
+    let wanted = labels::service::parse_schedule(&spec.labels).map_err(invalid_argument_error)?.or_else(of_cronjob);
     let (Some(wanted), before) = (wanted, service.schedule.take().unwrap_or_default()) else { return Ok(()) };
     let wrong = |reason: String| invalid_argument_error(format!("schedule of service {}: {reason}", spec.name));
     let next = if (&wanted.pattern, &wanted.zone) == (&before.pattern, &before.zone) {
@@ -84,13 +83,13 @@ pub(super) fn set_schedule_from_labels(service: &mut Service, now: Timestamp) ->
 /// conflicts with it over the HTTPS proxy's ports.
 pub(super) fn validate_secrets_and_routes(store: &Store, service: &Service) -> Result<()> {
     let given = &service.spec.labels;
-    if let Some(name) = service_label_parsing::referenced_secret_names(given)
-        .find(|name| service_label_parsing::find_referenced_secret(store, given, name).is_none())
+    if let Some(name) = labels::service::referenced_secret_names(given)
+        .find(|name| labels::service::find_referenced_secret(store, given, name).is_none())
     {
         return Err(invalid_argument_error(format!("secret not found: {name}")));
     }
     if let Some(cluster) = store.cluster() {
-        crate::swarm_backup_plan::require_own_password(store, &cluster.spec.labels, service)
+        crate::backups::swarm_plan::require_own_password(store, &cluster.spec.labels, service)
             .map_err(invalid_argument_error)?;
     }
     let routes = HttpsRoute::from_labels(given).map_err(invalid_argument_error)?;
@@ -106,9 +105,8 @@ pub(super) fn validate_secrets_and_routes(store: &Store, service: &Service) -> R
     let others =
         || store.services().filter(|other| other.id != service.id && !other.pending_delete).map(|other| &**other);
     for other in others() {
-        if let Some(HttpsRoute { host, path, .. }) = https_routing_table::service_https_routes(other)
-            .iter()
-            .find(|route| places.contains(&(&route.host, &route.path)))
+        if let Some(HttpsRoute { host, path, .. }) =
+            routes::table::service_https_routes(other).iter().find(|route| places.contains(&(&route.host, &route.path)))
         {
             return Err(invalid_argument_error(format!(
                 "HTTPS route {host}{path} is already in use by service '{}'",
@@ -116,11 +114,8 @@ pub(super) fn validate_secrets_and_routes(store: &Store, service: &Service) -> R
             )));
         }
     }
-    let routed = if routes.is_empty() {
-        others().find(|other| https_routing_table::has_https_routes(other))
-    } else {
-        Some(service)
-    };
+    let routed =
+        if routes.is_empty() { others().find(|other| routes::table::has_https_routes(other)) } else { Some(service) };
     match (
         routed,
         others().chain([service]).find_map(|service| Some((service, port_conflicting_with_https_proxy(service)?))),

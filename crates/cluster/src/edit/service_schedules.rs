@@ -1,7 +1,8 @@
 //! Validates the schedules in a service's labels, and decides whether swarm-cronjob's labels apply.
 
 use crate::cron_schedule::CronSchedule;
-use crate::service_label_parsing::{self, BACKUP, BACKUP_CHECK, CRONJOB, SCHEDULE, ZONE};
+use crate::labels;
+use crate::labels::service::{BACKUP, BACKUP_CHECK, CRONJOB, SCHEDULE, ZONE};
 use crate::store::Store;
 use crate::version_compatibility;
 use skep_model::job_schedule::SENT_AS_SERVICE;
@@ -16,15 +17,15 @@ const BOOLEANS: [&str; 12] = ["1", "t", "T", "true", "True", "TRUE", "0", "f", "
 /// # Errors
 /// A pattern is malformed, or would run at other times than it appears to.
 pub(super) fn validate_cron_patterns(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), String> {
-    let zone = service_label_parsing::non_empty_label(&spec.labels, ZONE).unwrap_or_default();
+    let zone = labels::service::non_empty_label(&spec.labels, ZONE).unwrap_or_default();
     let of_cronjob = format!("{CRONJOB}schedule");
     let counts = has_cronjob_labels(spec) || before.is_some_and(|before| before.left_out.contains(SENT_AS_SERVICE));
-    let check = service_label_parsing::non_empty_label(&spec.labels, BACKUP_CHECK).filter(|pattern| *pattern != "off");
+    let check = labels::service::non_empty_label(&spec.labels, BACKUP_CHECK).filter(|pattern| *pattern != "off");
     let keys =
         [SCHEDULE, BACKUP].into_iter().chain(check.map(|_| BACKUP_CHECK)).chain(counts.then_some(of_cronjob.as_str()));
     for key in keys {
-        let Some(pattern) = service_label_parsing::non_empty_label(&spec.labels, key) else { continue };
-        let same = before.filter(|before| service_label_parsing::non_empty_label(&before.labels, key) == Some(pattern));
+        let Some(pattern) = labels::service::non_empty_label(&spec.labels, key) else { continue };
+        let same = before.filter(|before| labels::service::non_empty_label(&before.labels, key) == Some(pattern));
         // A pattern that was disabled may never have been validated.
         let is_enabled_now = key == of_cronjob && has_cronjob_labels(spec) && !same.is_some_and(has_cronjob_labels);
         if same.is_none() || (is_enabled_now && CronSchedule::parse(pattern, zone).is_err()) {
@@ -36,7 +37,7 @@ pub(super) fn validate_cron_patterns(spec: &ServiceSpec, before: Option<&Service
 
 /// Whether the service has labels for the third-party scheduler swarm-cronjob that enable it and give a cron pattern.
 fn has_cronjob_labels(spec: &ServiceSpec) -> bool {
-    !service_label_parsing::parse_cronjob_labels(&spec.labels).0.pattern.is_empty()
+    !labels::service::parse_cronjob_labels(&spec.labels).0.pattern.is_empty()
 }
 
 /// Whether skep itself should run a service on the schedule in its `swarm.cronjob.*` labels, which are meant for the
@@ -55,7 +56,7 @@ pub(super) fn should_honour_cronjob_labels(store: &Store, spec: &ServiceSpec, pr
 /// Explains why skep cannot schedule a new service that has enabled labels for the swarm-cronjob tool, and how to fix
 /// that. Returns `None` if it can.
 fn cronjob_unsupported_reason(store: &Store, spec: &ServiceSpec) -> Option<String> {
-    let (schedule, _) = service_label_parsing::parse_cronjob_labels(&spec.labels);
+    let (schedule, _) = labels::service::parse_cronjob_labels(&spec.labels);
     if let Err(reason) = CronSchedule::parse(&schedule.pattern, &schedule.zone) {
         return Some(format!("they cannot be read: {reason}"));
     }
@@ -78,7 +79,7 @@ fn cronjob_unsupported_reason(store: &Store, spec: &ServiceSpec) -> Option<Strin
 /// Returns warnings about swarm-cronjob labels that skep will ignore. `present` is the service being updated, if any.
 pub fn cronjob_warnings(store: &Store, spec: &ServiceSpec, present: Option<&Service>) -> Vec<String> {
     let name = &spec.name;
-    let value = |key: &str| service_label_parsing::non_empty_label(&spec.labels, &format!("{CRONJOB}{key}"));
+    let value = |key: &str| labels::service::non_empty_label(&spec.labels, &format!("{CRONJOB}{key}"));
     let mut warnings = Vec::new();
     for key in ["enable", "skip-running"] {
         if let Some(text) = value(key).filter(|text| !BOOLEANS.contains(text)) {
@@ -90,7 +91,7 @@ pub fn cronjob_warnings(store: &Store, spec: &ServiceSpec, present: Option<&Serv
             .push(format!("service {name}: label {CRONJOB}replicas is {text:?}, which counts as 1: write a number."));
     }
     let is_on = value("enable").is_some_and(|text| BOOLEANS[..6].contains(&text));
-    if !is_on || service_label_parsing::non_empty_label(&spec.labels, SCHEDULE).is_some() {
+    if !is_on || labels::service::non_empty_label(&spec.labels, SCHEDULE).is_some() {
         return warnings;
     }
     if !has_cronjob_labels(spec) {

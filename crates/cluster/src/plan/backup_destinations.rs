@@ -2,7 +2,7 @@
 //! and deploying a stack would accept the mount point of a missing disk.
 
 use super::draft_plan::DraftPlan;
-use crate::service_label_parsing::parse_backup_plan;
+use crate::labels::service::parse_backup_plan;
 use skep_model::backup_status::KnownDestinations;
 use skep_model::service::Service;
 

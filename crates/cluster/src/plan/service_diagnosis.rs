@@ -8,10 +8,10 @@ use super::task_slots::{
 };
 use super::{ReconcilePlan, run_planners, volume_affinity};
 use crate::autoscaling;
+use crate::backups;
 use crate::id_source::IdSource;
 use crate::store::Store;
 use crate::store_command::{ObjectKey, ObjectKind};
-use crate::unfinished_restore;
 use skep_model::Timestamp;
 use skep_model::node::NodeState;
 use skep_model::service::{RestartCondition, Service, ServiceMode, UpdateState};
@@ -109,7 +109,7 @@ fn format_task_count_summary(service: &Service, tasks: &[&Arc<Task>]) -> String 
     };
     if service.pending_delete {
         text.push_str("; it is being removed");
-    } else if let Some(reason) = unfinished_restore::explain(&service.spec) {
+    } else if let Some(reason) = backups::unfinished_restore::explain(&service.spec) {
         text.push_str(&format!("; {reason}"));
     } else if autoscaling::is_stopped(&service.spec) {
         text.push_str(&format!("; it is stopped: start it with 'skep service start {}'", service.spec.name));

@@ -1,7 +1,7 @@
 //! Keeps a task from starting on a volume while the task that it replaces still writes to it.
 
 use crate::store::Store;
-use crate::{service_label_parsing, version_compatibility};
+use crate::{labels, version_compatibility};
 use skep_model::feature_level::FeatureLevel;
 use skep_model::service::{Service, ServiceMode, ServiceSpec, UpdateOrder};
 use skep_model::task::{Task, TaskState};
@@ -36,7 +36,7 @@ pub(crate) fn must_update_stop_first(service: &Service, old: &Task) -> bool {
 
 /// Whether the user has said that several tasks may write to the service's volumes at once.
 pub(crate) fn allows_concurrent_writers(spec: &ServiceSpec) -> bool {
-    service_label_parsing::parse_volume_policy(&spec.labels).is_ok_and(|policy| policy.is_shared == Some(true))
+    labels::service::parse_volume_policy(&spec.labels).is_ok_and(|policy| policy.is_shared == Some(true))
 }
 
 /// Returns a volume that the service writes to, unless several of its tasks may do so at once.
@@ -45,7 +45,7 @@ pub(crate) fn exclusively_written_volume(spec: &ServiceSpec) -> Option<String> {
 }
 
 fn requires_exclusive_writer(spec: &ServiceSpec, has_single_writer: bool) -> bool {
-    let is_shared = service_label_parsing::parse_volume_policy(&spec.labels).ok().and_then(|policy| policy.is_shared);
+    let is_shared = labels::service::parse_volume_policy(&spec.labels).ok().and_then(|policy| policy.is_shared);
     is_shared.map_or(has_single_writer, |is_shared| !is_shared)
 }
 
@@ -139,7 +139,7 @@ pub fn concurrent_write_risk_warning(service: &Service) -> Option<String> {
 
 fn describe_concurrent_write_risk(spec: &ServiceSpec, volume: &str) -> Option<String> {
     let is_undecided =
-        service_label_parsing::parse_volume_policy(&spec.labels).is_ok_and(|policy| policy.is_shared.is_none());
+        labels::service::parse_volume_policy(&spec.labels).is_ok_and(|policy| policy.is_shared.is_none());
     is_undecided.then(|| {
         format!(
             "service {} is updated start-first, so two tasks write to volume {volume} at once, which corrupts a \

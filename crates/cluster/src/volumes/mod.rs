@@ -26,7 +26,7 @@ pub(crate) use volume_records::{
     update_record_from_node_report, volume_availability, volumes_that_must_move_together,
 };
 
-use crate::service_label_parsing;
+use crate::labels;
 use crate::store::Store;
 use skep_model::node::Node;
 use skep_model::service::{Service, ServiceSpec};
@@ -61,7 +61,7 @@ pub(crate) fn has_volume_affinity(service: &Service) -> bool {
 pub(crate) fn spec_has_volume_affinity(spec: &ServiceSpec) -> bool {
     !spec.mode.is_one_task_per_node()
         && has_named_volume(&spec.task)
-        && !service_label_parsing::parse_volume_policy(&spec.labels).is_ok_and(|policy| policy.runs_anywhere)
+        && !labels::service::parse_volume_policy(&spec.labels).is_ok_and(|policy| policy.runs_anywhere)
 }
 
 /// Lists the volumes that bind a task to its node.

@@ -1,7 +1,7 @@
 //! Requests about images and job runs, and writes by the leader's maintenance jobs.
 
 use super::ControlApi;
-use skep_cluster::{edit, plan, service_label_parsing};
+use skep_cluster::{edit, labels, plan};
 use skep_model::id::{NodeId, ServiceId};
 use skep_model::node_images_and_volumes::{ImagesByNode, PinnedImageRef};
 use skep_model::secret::{Secret, SecretSpec};
@@ -29,7 +29,7 @@ impl ControlApi {
         spec: &ServiceSpec,
         before: Option<&ServiceSpec>,
     ) -> Result<BTreeMap<String, NodeId>> {
-        service_label_parsing::resolve_follow_tag_node_ids(&self.store_snapshot(), &spec.labels, before)
+        labels::service::resolve_follow_tag_node_ids(&self.store_snapshot(), &spec.labels, before)
             .map_err(Error::invalid)
     }
 
@@ -44,9 +44,9 @@ impl ControlApi {
     }
 
     /// Lists the nodes likely to hold a service's volumes; see
-    /// [`skep_cluster::volume_backup_plan::candidate_nodes_for_volumes`].
+    /// [`skep_cluster::backups::volume_plan::candidate_nodes_for_volumes`].
     pub fn candidate_nodes_for_backup(&self, spec: &ServiceSpec) -> Vec<NodeId> {
-        skep_cluster::volume_backup_plan::candidate_nodes_for_volumes(&self.store_snapshot(), spec)
+        skep_cluster::backups::volume_plan::candidate_nodes_for_volumes(&self.store_snapshot(), spec)
     }
 
     /// Fails unless the swarm has a leader that can commit a write.
@@ -118,7 +118,7 @@ impl ControlApi {
     /// service given as `of`.
     pub fn unredacted_secret(&self, name: &str, of: Option<&Service>) -> Option<Secret> {
         let none = Default::default();
-        service_label_parsing::find_referenced_secret(
+        labels::service::find_referenced_secret(
             &self.store_snapshot(),
             of.map_or(&none, |service| &service.spec.labels),
             name,

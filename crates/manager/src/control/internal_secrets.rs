@@ -1,7 +1,7 @@
 //! Atomic changes to several of the secrets that the managers keep for their own use.
 
 use super::ControlApi;
-use skep_cluster::{edit, service_label_parsing};
+use skep_cluster::{edit, labels};
 use skep_model::Result;
 use skep_model::secret::{Secret, SecretSpec};
 use std::collections::BTreeMap;
@@ -48,6 +48,6 @@ impl ControlApi {
     /// Returns the secret that one of a service's `labels` calls `name`, with its content, which must never reach a
     /// client.
     pub fn unredacted_secret_of_labels(&self, labels: &BTreeMap<String, String>, name: &str) -> Option<Secret> {
-        service_label_parsing::find_referenced_secret(&self.store_snapshot(), labels, name).cloned()
+        labels::service::find_referenced_secret(&self.store_snapshot(), labels, name).cloned()
     }
 }

@@ -45,15 +45,15 @@ pub use internal_secrets::{InternalSecretChange, SecretLookup};
 pub use object_changes::{ChangedObjects, ObjectChangeReceiver};
 pub use service_operations::{RebalanceReport, ServiceDiagnosis, TaskDiagnosis, TaskMove};
 pub use skep_cluster::access::{is_image_id, missing_backup_labels};
-pub use skep_cluster::plan::AutomaticFailover;
-pub use skep_cluster::plan::most_recent_failures_of_a_replica;
-pub use skep_cluster::service_label_parsing::{
+pub use skep_cluster::backups::volume_plan::{CHECK_TOPIC, DESTINATION_TOPIC, FAILURE_TOPIC};
+pub use skep_cluster::labels::service::{
     VolumeBackupPlan, ineffective_label_warnings as labels_without_effect, parse_backup_plan as backup_plan,
     parse_tag_poll_interval,
 };
+pub use skep_cluster::plan::AutomaticFailover;
+pub use skep_cluster::plan::most_recent_failures_of_a_replica;
 pub use skep_cluster::store_command::ObjectKind;
-pub use skep_cluster::volume_backup_plan::{CHECK_TOPIC, DESTINATION_TOPIC, FAILURE_TOPIC};
-pub use skep_cluster::{alerts, autoscaling, https_routing_table::service_https_routes, standbys, volumes};
+pub use skep_cluster::{alerts, autoscaling, routes::table::service_https_routes, standbys, volumes};
 pub use standby_records::{StandbyOverview, StandbyWork};
 pub use swarm_settings::{CredentialsToRotate, JoinTokens};
 

@@ -2,7 +2,7 @@
 
 use super::ControlApi;
 use skep_cluster::volumes::{self, MarkVolumeStaleRequest, SlotVolumesToBackUp, VolumeListEntry};
-use skep_cluster::{bind_mounts, edit, plan, rollback, swarm_backup_plan, unfinished_restore};
+use skep_cluster::{backups, bind_mounts, edit, plan, rollback};
 use skep_model::backup_status::SwarmBackupStatus;
 use skep_model::id::{NodeId, ServiceId, VolumeId};
 use skep_model::service::{Service, ServiceSpec};
@@ -38,7 +38,7 @@ impl ControlApi {
 
     /// Explains why the volumes of a service may be from different times, if a restore of it has not finished.
     pub fn unfinished_restore(&self, service: &ServiceId) -> Option<String> {
-        unfinished_restore::explain(&self.store_snapshot().service(service.as_str())?.spec)
+        backups::unfinished_restore::explain(&self.store_snapshot().service(service.as_str())?.spec)
     }
 
     pub fn swarm_backup_status(&self) -> SwarmBackupStatus {
@@ -47,7 +47,7 @@ impl ControlApi {
 
     /// After a version conflict, `change` is called again with the newer status.
     pub async fn update_swarm_backup_status(&self, change: &(dyn Fn(&mut SwarmBackupStatus) + Sync)) -> Result<()> {
-        self.commit_user_request(|store, _, _| Ok(((), swarm_backup_plan::update_swarm_backup_status(store, change))))
+        self.commit_user_request(|store, _, _| Ok(((), backups::swarm_plan::update_swarm_backup_status(store, change))))
             .await
     }
 

@@ -3,7 +3,7 @@
 
 use super::{DispatcherInner, heartbeat};
 use crate::raft::commit_as_leader;
-use skep_cluster::swarm_backup_plan::pause_backups;
+use skep_cluster::backups::swarm_plan::pause_backups;
 use skep_cluster::volumes::disk_restore::{generation, record_restore, record_unknown_host};
 use skep_model::feature_level::FeatureLevel;
 use skep_model::id::NodeId;

@@ -1,12 +1,12 @@
 //! Tells former managers that the swarm has gone on without them, and hears that from a successor. The rules are in
-//! [`skep_cluster::former_managers`].
+//! [`skep_cluster::recovery::former_managers`].
 
 use super::heartbeat::configured_heartbeat_period;
 use super::{Dispatcher, DispatcherInner, authenticated_caller, effective_node_address};
 use crate::node_name::node_name_by_id;
 use crate::raft::{commit_as_leader, dismissal_error};
 use futures_util::future::join_all;
-use skep_cluster::former_managers::{Successor, Verdict, addresses_to_notify, count_workers, record_move};
+use skep_cluster::recovery::former_managers::{Successor, Verdict, addresses_to_notify, count_workers, record_move};
 use skep_identity::Identity;
 use skep_model::Error;
 use skep_model::id::NodeId;

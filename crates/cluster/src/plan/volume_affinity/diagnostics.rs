@@ -3,8 +3,8 @@
 use super::placement::{find_out_of_sync_volume_pair, volume_records_of_slot};
 use super::reuse_warnings::other_service_writes_volume_warning;
 use super::standby_diagnostics::{explain_standbys, is_failover_expected};
+use crate::labels::service::parse_backup_plan;
 use crate::plan::node_suitability::find_replacement;
-use crate::service_label_parsing::parse_backup_plan;
 use crate::standbys::original_of_former_standby;
 use crate::store::Store;
 use crate::volumes::disk_restore::{explain_doubt, last_restore};

@@ -1,8 +1,8 @@
 //! Decides which volumes belong to a slot, and thus on which node its task may run.
 
+use crate::labels::service::STACK_LABEL;
 use crate::placement_constraint;
 use crate::plan::node_suitability::{format_node_names, node_display_name};
-use crate::service_label_parsing::STACK_LABEL;
 use crate::standbys::find_standby_of_record;
 use crate::store::Store;
 use crate::volumes::disk_restore::{explain_doubt, find_awaited_worker};

@@ -4,8 +4,8 @@ use super::automatic_failover::{AutomaticFailover, automatic_failover_obstacle, 
 use super::placement::{VolumePlacement, decide_volume_placement};
 use super::standby_nodes::standby_node_problem;
 use super::volume_moves::hypothetical_next_task;
+use crate::labels::service::parse_backup_plan;
 use crate::plan::node_suitability::{SchedulerFilters, node_display_name};
-use crate::service_label_parsing::parse_backup_plan;
 use crate::standbys::{
     FAILOVER_JOB, failover_copy, failover_obstacle, find_standby_of_record, format_seconds, is_needed_for_quorum,
     is_primary_lost, is_witness_away, lost_time, service_policy, standby_policy, standby_records, standby_risks,

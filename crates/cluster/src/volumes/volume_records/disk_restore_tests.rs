@@ -1,6 +1,6 @@
 use super::*;
 use crate::edit;
-use crate::restored_managers::replace_managers_with_this_node;
+use crate::recovery::restored_managers::replace_managers_with_this_node;
 use crate::standbys::{MirrorFate, decide_mirror_fate, failover_obstacle, should_replicate};
 use crate::testing::TestCluster;
 use crate::volume_test_helpers::{spec_with_label, spec_with_volumes};

@@ -3,9 +3,9 @@
 use crate::world::World;
 use crate::world::load::is_bad;
 use crate::world::update_state::{has_unscheduled_task, is_update_able_to_advance};
+use skep_cluster::backups;
 use skep_cluster::node_assignments::derive_assignments;
 use skep_cluster::store::Store;
-use skep_cluster::unfinished_restore;
 use skep_model::node::{Availability, NodeState};
 use skep_model::service::{RestartCondition, Service, ServiceMode, UpdateState};
 use skep_model::task::{Task, TaskState};
@@ -26,7 +26,7 @@ pub fn unmet(world: &World) -> Option<String> {
     if world.recovery.as_ref().is_some_and(|recovery| !recovery.has_settled(world)) {
         return Some("machines are still joining".into());
     }
-    if let Some(reason) = store.services().find_map(|service| unfinished_restore::explain(&service.spec)) {
+    if let Some(reason) = store.services().find_map(|service| backups::unfinished_restore::explain(&service.spec)) {
         return Some(reason);
     }
     for (number, node) in world.nodes.iter().enumerate() {

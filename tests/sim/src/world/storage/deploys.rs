@@ -5,7 +5,7 @@ use crate::dice::Dice;
 use crate::sabotage::Sabotage;
 use crate::step::Step;
 use crate::world::World;
-use skep_cluster::swarm_backup_plan::update_swarm_backup_status;
+use skep_cluster::backups::swarm_plan::update_swarm_backup_status;
 use skep_cluster::{Object, Store, Write, access, edit};
 use skep_model::Result;
 use skep_model::access::{AccessRole, Grant};

@@ -3,7 +3,7 @@
 
 use crate::cluster_object::edit_cluster;
 use crate::cron_schedule::CronSchedule;
-use crate::service_label_parsing::{
+use crate::labels::service::{
     BACKUP, BACKUP_CHECK, find_referenced_secret, non_empty_label, parse_backup_plan, referenced_secret_names,
 };
 use crate::store::Store;

@@ -1,7 +1,8 @@
 //! Validates a service's volume backup settings, and keeps its backup status consistent with them.
 
+use crate::labels;
+use crate::labels::service::VolumeBackupPlan;
 use crate::plan::meets_constraints;
-use crate::service_label_parsing::{self, VolumeBackupPlan};
 use crate::{Store, volumes};
 use skep_model::backup_status::KnownDestinations;
 use skep_model::id::NodeId;
@@ -62,7 +63,7 @@ impl VolumeBackupPlan {
 }
 
 fn backup_plan_from_spec(spec: &ServiceSpec) -> Option<VolumeBackupPlan> {
-    service_label_parsing::parse_backup_plan(&spec.labels).ok().flatten()
+    labels::service::parse_backup_plan(&spec.labels).ok().flatten()
 }
 
 /// Rejects a backup plan that can never work. A destination that the previous spec, `before`, already has is accepted,

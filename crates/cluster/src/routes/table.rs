@@ -1,10 +1,10 @@
 //! Derives the routing table of a node's HTTPS proxy from the services that have HTTPS routes.
 
 use crate::autoscaling::active_policy;
-use crate::label_lookup::{find_referenced_config, find_referenced_service};
-use crate::proxy_settings::{default_certificate, is_ingress_node, trusted_fronts};
-use crate::route_label_parsing::{AuthEndpoint, parse_route, parse_routes};
-use crate::service_label_parsing;
+use crate::labels;
+use crate::labels::lookup::{find_referenced_config, find_referenced_service};
+use crate::labels::proxy::{default_certificate, is_ingress_node, trusted_fronts};
+use crate::labels::routes::{AuthEndpoint, parse_route, parse_routes};
 use crate::store::Store;
 use skep_model::cluster::SecretBytes;
 use skep_model::feature_level::FeatureLevel;
@@ -27,7 +27,7 @@ use std::time::Duration;
 pub(crate) fn has_https_routes(service: &Service) -> bool {
     service.level >= FeatureLevel::INVENTORIES
         && !service.pending_delete
-        && service_label_parsing::non_empty_label(&service.spec.labels, ROUTES_LABEL).is_some()
+        && labels::service::non_empty_label(&service.spec.labels, ROUTES_LABEL).is_some()
 }
 
 pub fn service_https_routes(service: &Service) -> Vec<HttpsRoute> {
@@ -64,7 +64,7 @@ pub(crate) fn build_proxy_table(
                 add_certificates(store, labels, &route, &mut table);
                 parsed.settings.basic_auth = parsed
                     .basic_auth_secret
-                    .map(|name| secret_content(service_label_parsing::find_referenced_secret(store, labels, name)));
+                    .map(|name| secret_content(labels::service::find_referenced_secret(store, labels, name)));
             }
             if let Some(page) = parsed.error_page_config.and_then(|name| find_referenced_config(store, labels, name)) {
                 parsed.settings.error_page = String::from_utf8_lossy(&page.spec.data).into_owned();
@@ -126,7 +126,7 @@ fn add_certificates(
     let internal = |name: String| store.secret_by_name(&name).map(|secret| SecretBytes(secret.spec.data.clone()));
     match CertificateSource::of_route(labels, route) {
         CertificateSource::Secret(name) => {
-            if let Some(own) = service_label_parsing::find_referenced_secret(store, labels, name) {
+            if let Some(own) = labels::service::find_referenced_secret(store, labels, name) {
                 table.certificates.insert(host.clone(), secret_content(Some(own)));
             }
         }

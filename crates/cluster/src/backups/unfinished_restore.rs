@@ -1,6 +1,6 @@
 //! Keeps a service stopped while a restore has replaced only some of its volumes.
 
-use crate::label_lookup::non_empty_label;
+use crate::labels::lookup::non_empty_label;
 use skep_model::service::{ServiceMode, ServiceSpec, UNFINISHED_RESTORE_LABEL};
 use skep_model::{Error, Result};
 

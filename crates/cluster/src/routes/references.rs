@@ -1,7 +1,7 @@
 //! Checks the objects that the settings of HTTPS routes name: htpasswd files, error pages and authentication services.
 
-use crate::label_lookup::{find_referenced_config, find_referenced_secret, find_referenced_service, setting_values};
-use crate::route_label_parsing::parse_auth_endpoint;
+use crate::labels::lookup::{find_referenced_config, find_referenced_secret, find_referenced_service, setting_values};
+use crate::labels::routes::parse_auth_endpoint;
 use crate::store::Store;
 use skep_model::feature_level::FeatureLevel;
 use skep_model::route_labels::{BASIC_AUTH, ERROR_PAGE, FORWARD_AUTH, SECRET};
@@ -31,7 +31,7 @@ pub(crate) fn is_auth_service(store: &Store, service: &Service) -> bool {
 pub(crate) fn validate_route_references(store: &Store, labels: &Labels) -> Result<(), String> {
     let secrets = |setting| setting_values(labels, setting).filter_map(|it| find_referenced_secret(store, labels, it));
     for secret in secrets(SECRET) {
-        crate::proxy_settings::require_certificate_and_key(&secret.spec.name, &secret.spec.data)?;
+        crate::labels::proxy::require_certificate_and_key(&secret.spec.name, &secret.spec.data)?;
     }
     for secret in secrets(BASIC_AUTH) {
         require_htpasswd(&secret.spec.name, &secret.spec.data)?;
@@ -52,8 +52,8 @@ pub(crate) fn validate_new_secret_content(store: &Store, secret: &Secret, data: 
     if store.services().any(|service| !service.pending_delete && names_it(&service.spec.labels)) {
         require_htpasswd(&secret.spec.name, data)?;
     }
-    if crate::proxy_settings::default_certificate(store).is_some_and(|default| default.id == secret.id) {
-        crate::proxy_settings::require_certificate_and_key(&secret.spec.name, data)?;
+    if crate::labels::proxy::default_certificate(store).is_some_and(|default| default.id == secret.id) {
+        crate::labels::proxy::require_certificate_and_key(&secret.spec.name, data)?;
     }
     Ok(())
 }

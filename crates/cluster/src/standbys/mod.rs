@@ -4,10 +4,10 @@ mod deletion_proofs;
 mod old_copies;
 mod risks;
 
-use crate::standby_labels::{FAILOVER, STANDBY};
-pub use crate::standby_labels::{StandbyPolicy, parse_standby_policy};
+use crate::backups;
+use crate::labels::standbys::{FAILOVER, STANDBY};
+pub use crate::labels::standbys::{StandbyPolicy, parse_standby_policy};
 use crate::store::Store;
-use crate::unfinished_restore;
 use crate::volumes::disk_restore::is_from_before_restore;
 use crate::volumes::{
     VolumeAvailability, find_volume_move, has_volume_affinity, service_has_slot, slots_mounting_volume,
@@ -184,7 +184,7 @@ fn is_copying(moving: &VolumeMove) -> bool {
 /// Whether the leader should update a standby now. A move to the standby's node does that itself.
 pub fn should_replicate(store: &Store, standby: &Standby) -> bool {
     // During a restore the volumes may be from different times, and must not replace a consistent standby.
-    let is_restoring = |service: &&Arc<Service>| unfinished_restore::explain(&service.spec).is_some();
+    let is_restoring = |service: &&Arc<Service>| backups::unfinished_restore::explain(&service.spec).is_some();
     standby.failover.is_none()
         && !standby_services(store, standby).iter().any(is_restoring)
         && !standby.unwanted_since.is_set()

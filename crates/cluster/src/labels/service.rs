@@ -2,12 +2,12 @@
 //! but do preserve labels in `service update`. An empty value is the same as no label.
 
 use crate::cron_schedule::CronSchedule;
-pub use crate::label_lookup::find_referenced_secret;
-pub(crate) use crate::label_lookup::{STACK_LABEL, non_empty_label};
-use crate::label_lookup::{
+pub use crate::labels::lookup::find_referenced_secret;
+pub(crate) use crate::labels::lookup::{STACK_LABEL, non_empty_label};
+use crate::labels::lookup::{
     label_or_default, parse_choice_label, parse_choice_or_default, parse_label, parse_label_or_default, setting_values,
 };
-use crate::route_label_parsing::{open_way_warnings, validate_route_labels};
+use crate::labels::routes::{open_way_warnings, validate_route_labels};
 use skep_model::bind_mounts::{ANYWHERE, STAY};
 use skep_model::container::DeviceMapping;
 use skep_model::host_privileges::HostPrivileges;

@@ -1,6 +1,6 @@
 //! Parses the labels that ask for a standby and for automatic failover.
 
-use crate::label_lookup::{non_empty_label, parse_choice_label, parse_choice_or_default, parse_label_or_default};
+use crate::labels::lookup::{non_empty_label, parse_choice_label, parse_choice_or_default, parse_label_or_default};
 pub(crate) use skep_settings::{FAILOVER, STANDBY};
 use skep_settings::{FAILOVER_MAX_AGE, STANDBY_INTERVAL};
 use std::collections::BTreeMap;

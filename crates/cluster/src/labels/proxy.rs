@@ -1,8 +1,8 @@
 //! The settings that all proxies of a swarm share. They are labels of the swarm, set by `swarm update`.
 
-use crate::label_lookup::non_empty_label;
+use crate::labels::lookup::non_empty_label;
+use crate::labels::routes::parse_address_ranges;
 use crate::placement_constraint::{node_satisfies_placement, parse_constraints};
-use crate::route_label_parsing::parse_address_ranges;
 use crate::store::Store;
 use ipnet::IpNet;
 use skep_model::https_routing::{DEFAULT_SECRET_LABEL, FRONTS_LABEL, INGRESS_LABEL};

@@ -1,6 +1,6 @@
 //! Parses the labels that ask for autoscaling.
 
-use crate::label_lookup::{non_empty_label, parse_label, parse_label_or_default};
+use crate::labels::lookup::{non_empty_label, parse_label, parse_label_or_default};
 use skep_settings::{
     AUTOSCALE_CPU, AUTOSCALE_DELAY, AUTOSCALE_MAX, AUTOSCALE_MIN, AUTOSCALE_REQUESTS, AUTOSCALING_SETTINGS,
 };

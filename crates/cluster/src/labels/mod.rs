@@ -1,0 +1,8 @@
+//! Parses the `skep.*` labels of services and of the swarm. `skep_settings` has the table of the settings.
+
+pub(crate) mod autoscaling;
+pub(crate) mod lookup;
+pub mod proxy;
+pub(crate) mod routes;
+pub mod service;
+pub mod standbys;
