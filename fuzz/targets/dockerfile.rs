@@ -4,4 +4,4 @@
 
 use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(|text: &str| skep_engine::fuzzing::fuzz_dockerfile(text));
+fuzz_target!(|text: &str| skep_build::fuzzing::fuzz_dockerfile(text));

@@ -4,4 +4,4 @@
 
 use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(|bytes: &[u8]| skep_engine::fuzzing::fuzz_image_json(bytes));
+fuzz_target!(|bytes: &[u8]| skep_image::fuzzing::fuzz_image_json(bytes));

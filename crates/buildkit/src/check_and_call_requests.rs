@@ -6,8 +6,8 @@ use crate::solve::fetch_dockerfile;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
-use skep_engine::build::{BuildTarget, LintResult, lint_dockerfile, list_build_targets};
-use skep_engine::image::ImageStore;
+use skep_build::{BuildTarget, LintResult, lint_dockerfile, list_build_targets};
+use skep_image::ImageStore;
 use skep_model::{Error, Result};
 use std::collections::{BTreeMap, HashMap};
 

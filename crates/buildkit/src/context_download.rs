@@ -66,7 +66,7 @@ pub(crate) async fn download_as_tar(session: &Session, wanted: ClientFilesToFetc
         }
     });
     let bridge = SyncIoBridge::new(writer);
-    skep_engine::dedicated_thread::spawn("build-context", move || {
+    skep_fs::dedicated_thread::spawn("build-context", move || {
         if let Err(error) = write_tar(bridge, to_write) {
             // Fails only if the build has stopped reading, or already has an error to report.
             let _ = failed.try_send(Error::from(error));

@@ -1,7 +1,7 @@
 //! Build requests, parsed from the attributes of BuildKit's Dockerfile frontend. Pure.
 
 use serde::Deserialize;
-use skep_engine::build::{BuildOptions, DockerfileDialect, OutputStyle};
+use skep_build::{BuildOptions, DockerfileDialect, OutputStyle};
 use skep_model::container::Ulimit;
 use skep_model::stored::UnknownFields;
 use skep_model::{Error, Result};

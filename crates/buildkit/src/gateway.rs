@@ -15,7 +15,7 @@ use crate::proto::gateway::{
 };
 use crate::shared_server_state::BuildKitServer;
 use crate::status_log::BuildStatusLog;
-use skep_engine::build::BuiltImages;
+use skep_build::BuiltImages;
 use skep_model::{Error, Result};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};

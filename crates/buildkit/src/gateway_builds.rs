@@ -3,7 +3,7 @@
 use crate::proto::gateway::Result as BuildResult;
 use crate::proto::gateway::result::Result as Reference;
 use crate::status_log::BuildStatusLog;
-use skep_engine::build::BuiltImages;
+use skep_build::BuiltImages;
 use skep_model::{Error, Result};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

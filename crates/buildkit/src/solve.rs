@@ -5,11 +5,11 @@ use crate::frontend_attributes::BuildKitRequest;
 use crate::session::Session;
 use crate::session_client::{self, SessionClient};
 use crate::shared_server_state::BuildKitServer;
-use skep_engine::build::{
+use skep_build::{
     BuildClient, BuildContextSource, BuildEvent, BuildInput, BuiltImages, NamedBuildContext,
     StaticCredentialsBuildClient, build_image, parse_dockerignore,
 };
-use skep_engine::progress::{Progress, ProgressSender};
+use skep_image::progress::{Progress, ProgressSender};
 use skep_model::{Error, Result};
 use skep_os::now;
 use std::collections::BTreeMap;

@@ -3,7 +3,7 @@
 use crate::proto::control::{StatusResponse, Timestamp as WireTimestamp, Vertex, VertexLog, VertexStatus};
 use prost::Message;
 use sha2::{Digest, Sha256};
-use skep_engine::build::BuildEvent;
+use skep_build::BuildEvent;
 use skep_model::Timestamp;
 use std::collections::BTreeMap;
 

@@ -1,6 +1,7 @@
 //! Paths of containers and plugins below the data root, the exec root and the parent cgroup.
 
 use crate::config::EngineConfig;
+use skep_fs::normalize_absolute_path;
 use skep_model::container::ContainerInfo;
 use skep_model::id::ContainerId;
 use std::path::PathBuf;
@@ -70,19 +71,4 @@ impl EnginePaths {
     pub(crate) fn plugin_run_dir(&self, id: &str) -> PathBuf {
         self.plugin_run_dirs_parent().join(id.get(..RUN_DIR_ID_LENGTH).unwrap_or(id))
     }
-}
-
-/// Normalizes a path lexically to an absolute one without `.`, `..` or repeated slashes.
-pub(crate) fn normalize_absolute_path(path: &str) -> String {
-    let mut parts: Vec<&str> = Vec::new();
-    for part in path.split('/') {
-        match part {
-            "" | "." => {}
-            ".." => {
-                parts.pop();
-            }
-            part => parts.push(part),
-        }
-    }
-    format!("/{}", parts.join("/"))
 }

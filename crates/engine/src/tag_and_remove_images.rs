@@ -2,8 +2,9 @@
 
 use crate::container::{ContainerIndex, containers_using_image};
 use crate::events::EventBus;
-use crate::image::{ContainersUsingImageFn, ImageStore, UntaggedOrDeletedImage};
 use crate::shared_engine_context::SharedEngineContext;
+use skep_build::ImageCatalog;
+use skep_image::{ContainersUsingImageFn, ImageStore, UntaggedOrDeletedImage};
 use skep_model::Result;
 use skep_model::image::{ImageInfo, ImageReference};
 use std::collections::BTreeSet;
@@ -70,6 +71,25 @@ impl ImageManager {
             }
         }
         Ok(removed)
+    }
+}
+
+impl ImageCatalog for ImageManager {
+    fn emit_create_event(&self, id: &str) {
+        self.emit_event("create", id, id);
+    }
+
+    fn tag_image(&self, id: &str, name: &str) -> Result<()> {
+        self.tag(id, name)
+    }
+
+    fn remove_if_unused(&self, id: &str, needed: &BTreeSet<String>) -> bool {
+        if self.registry.list_excluding_plugins().iter().any(|container| container.image_id == id) {
+            return false;
+        }
+        // An image that others are based on stays; that is not an error.
+        self.remove_and_emit_events(|images, in_use| images.remove(id, false, &treat_images_as_in_use(needed, in_use)))
+            .is_ok()
     }
 }
 

@@ -1,15 +1,17 @@
-//! Operating system helpers: the wall clock, atomic file replacement, in-memory files, and safely opening a path inside
-//! an untrusted directory. Crates that must be free of I/O may not depend on this one.
+//! Operating system helpers: the wall clock, atomic file replacement, in-memory files, locking, and safely opening a
+//! path inside an untrusted directory. Crates that must be free of I/O may not depend on this one.
 
 mod atomic_file;
 #[cfg(target_os = "linux")]
 mod memfd;
+mod mutex;
 #[cfg(target_os = "linux")]
 mod safe_subpath;
 
 pub use atomic_file::{AtomicFile, Durability};
 #[cfg(target_os = "linux")]
 pub use memfd::{create_executable_memfd, create_sealed_memfd};
+pub use mutex::lock_ignoring_poison;
 #[cfg(target_os = "linux")]
 pub use safe_subpath::open_subpath;
 use skep_model::Timestamp;

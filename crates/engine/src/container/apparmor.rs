@@ -55,7 +55,7 @@ impl AppArmorProfiles {
     }
 
     pub(crate) fn status(&self) -> AppArmorStatus {
-        crate::mutex::lock_ignoring_poison(&self.status).clone()
+        skep_os::lock_ignoring_poison(&self.status).clone()
     }
 
     /// Returns the AppArmor profile to apply to a container configured with `profile`, or `None` to run unconfined.
@@ -106,7 +106,7 @@ impl AppArmorProfiles {
         if let AppArmorStatus::Unavailable(reason) = &status {
             tracing::warn!(reason, "cannot load the default AppArmor profile: containers run unconfined");
         }
-        *crate::mutex::lock_ignoring_poison(&self.status) = status;
+        *skep_os::lock_ignoring_poison(&self.status) = status;
     }
 }
 

@@ -7,13 +7,13 @@ use crate::container::{
     OutputStreamKind, shim_client,
 };
 use crate::events::EventBus;
-use crate::mutex::lock_ignoring_poison;
 use crate::paths::EnginePaths;
 use crate::shared_engine_context::SharedEngineContext;
 use bytes::{Bytes, BytesMut};
 use skep_model::container::ContainerStatus;
 use skep_model::shim_protocol::{ShimReply, ShimRequest};
 use skep_model::{Error, Result};
+use skep_os::lock_ignoring_poison;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

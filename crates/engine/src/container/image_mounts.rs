@@ -2,8 +2,8 @@
 //! its own mount namespace, below its run directory. That directory is then bind-mounted into the container.
 
 use crate::container::mounts::MountRequest;
-use crate::image::ImageStore;
-use crate::sys::detached_mounts::RootfsHandle;
+use skep_fs::detached_mounts::RootfsHandle;
+use skep_image::ImageStore;
 use skep_model::container::{ContainerInfo, ImageMountSource, MountKind, MountPoint};
 use skep_model::shim_protocol::ImageMount;
 use skep_model::stored::UnknownFields;

@@ -1,12 +1,12 @@
 //! The in-memory index of this host's containers, by ID and by name.
 
 use crate::container::attach_channels::PendingStdioClient;
-use crate::mutex::lock_ignoring_poison;
 use crate::volume::VolumeUsageLookup;
 use skep_model::container::{ContainerInfo, InjectedFile, MountKind};
 use skep_model::id::ContainerId;
 use skep_model::shim_protocol::ProcessStartRecord;
 use skep_model::{Error, Result};
+use skep_os::lock_ignoring_poison;
 use skep_recurring::Backoff;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -3,8 +3,8 @@
 
 use crate::container::spec::HostBindMount;
 use crate::container::{user, volume_subpaths};
-use crate::paths::normalize_absolute_path;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use skep_fs::normalize_absolute_path;
 use skep_model::container::InjectedFile;
 use skep_model::{Error, Result};
 use std::fs::{OpenOptions, Permissions};

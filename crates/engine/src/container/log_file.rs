@@ -1,9 +1,9 @@
 //! Reads a container's json-file log, including rotated files, with support for `--tail` and `--follow`.
 
 use crate::container::{LogLine, LogOptions, OutputStreamKind};
-use crate::dedicated_thread;
 use bytes::Bytes;
 use serde::Deserialize;
+use skep_fs::dedicated_thread;
 use skep_model::Timestamp;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Seek, SeekFrom};

@@ -39,7 +39,6 @@ mod userns;
 mod volume_subpaths;
 mod wait;
 
-pub use crate::image::archive_stream::ArchiveStream;
 pub(crate) use apparmor::AppArmorProfiles;
 pub use apparmor::AppArmorStatus;
 pub(crate) use archive::ContainerFileOperations;
@@ -58,6 +57,7 @@ pub(crate) use log_shipping::LogShipper;
 pub(crate) use logs::ContainerLogReader;
 pub(crate) use overlay_rootfs::ContainerRootfsProvider;
 pub(crate) use shim_launcher::ShimLauncher;
+pub use skep_image::archive_stream::ArchiveStream;
 pub use spec::{MASKED_PATHS, READONLY_PATHS};
 pub(crate) use stats::read_container_stats;
 pub use stats::{BlockIoCounters, ContainerResourceUsage, CpuCounters, InterfaceCounters, MemoryCounters};

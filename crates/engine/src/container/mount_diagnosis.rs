@@ -1,7 +1,7 @@
 //! Finds out why a container's mounts could not be made. libcontainer reports neither the mount nor the reason.
 
-use crate::sys::detached_mounts::RootfsHandle;
 use rustix::fs::{FileType, OFlags};
+use skep_fs::detached_mounts::RootfsHandle;
 use skep_model::container::{ContainerInfo, MountPoint};
 use std::io::ErrorKind;
 use std::path::Path;

@@ -3,7 +3,7 @@
 
 use super::mounts::MountRequest;
 use super::volume_subpaths::VolumeSubpathMounts;
-use crate::dedicated_thread;
+use skep_fs::dedicated_thread;
 use skep_model::container::{MountKind, MountPoint};
 use skep_model::{Error, Result};
 use std::path::PathBuf;

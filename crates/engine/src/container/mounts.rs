@@ -1,7 +1,7 @@
 //! Parses and validates requested mounts, without side effects.
 
-use crate::paths::normalize_absolute_path;
 use crate::volume::driver::check_volume_name;
+use skep_fs::normalize_absolute_path;
 use skep_model::container::{BindRecursion, ContainerConfig, HostConfig, Mount, MountKind};
 use skep_model::{Error, Result};
 use std::collections::{BTreeMap, BTreeSet};

@@ -3,10 +3,10 @@
 use crate::config::EngineConfig;
 use crate::container::user::{self, ProcessUser};
 use crate::container::{image_mounts, shim_client, spec};
-use crate::image::ImageStore;
 use crate::paths::EnginePaths;
 use crate::shared_engine_context::SharedEngineContext;
-use crate::sys::detached_mounts::RootfsHandle;
+use skep_fs::detached_mounts::RootfsHandle;
+use skep_image::ImageStore;
 use skep_model::Result;
 use skep_model::container::ContainerInfo;
 use skep_model::shim_protocol::{ImageMount, OverlayMount};

@@ -1,8 +1,8 @@
 //! The engine's side of the shim protocol.
 
-use crate::state_file::{self, UnreadableFileError};
-use crate::sys::detached_mounts::RootfsHandle;
 use crate::sys::process::{self, ShimBinary};
+use skep_fs::detached_mounts::RootfsHandle;
+use skep_fs::state_file::{self, UnreadableFileError};
 use skep_model::container::ContainerInfo;
 use skep_model::shim_protocol::{
     EngineToShimStartupMessage, ExitRecord, ProcessStartRecord, ShimConfig, ShimReply, ShimRequest,

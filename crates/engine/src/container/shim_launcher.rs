@@ -9,13 +9,14 @@ use crate::container::{
     AppArmorProfiles, ContainerIndex, ContainerRootfsProvider, image_mounts, injected_files, log_driver, shim_client,
     sysctls,
 };
+use crate::data_dir_permissions;
 use crate::network::endpoints::ContainerNetworkSetup;
 use crate::network::env_for_all_links;
 use crate::paths::EnginePaths;
 use crate::shared_engine_context::SharedEngineContext;
 use crate::sys::kernel_features::KernelFeatures;
 use crate::sys::process::ShimBinary;
-use crate::{data_dir_permissions, dedicated_thread};
+use skep_fs::dedicated_thread;
 use skep_model::container::ContainerInfo;
 use skep_model::shim_protocol::{
     ProcessStartRecord, SeccompProfile, ShimConfig, ShimLogConfig, ShimProcessKind, UserNamespaceConfig,

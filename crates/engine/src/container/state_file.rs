@@ -1,6 +1,6 @@
 //! Saves and loads a container's record, the JSON file with its configuration and state.
 
-use crate::state_file::{self, UnreadableFileError};
+use skep_fs::state_file::{self, UnreadableFileError};
 use skep_model::container::{ContainerInfo, ContainerStatus};
 use skep_model::{Error, Result};
 use skep_os::Durability;

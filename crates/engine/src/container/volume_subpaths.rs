@@ -4,8 +4,8 @@
 //! is therefore never opened. Instead, each use resolves the subpath without leaving the volume, and works on the
 //! resulting file descriptor.
 
-use crate::dedicated_thread;
 use crate::volume::VolumeManager;
+use skep_fs::dedicated_thread;
 use skep_model::container::{ContainerInfo, MountKind, MountPoint};
 use skep_model::shim_protocol::SubpathMount;
 use skep_model::{Error, Result};
@@ -36,8 +36,7 @@ impl VolumeMountSource {
     /// The recorded source is outside the volume.
     pub(crate) fn from_mount_point(volumes: &VolumeManager, info: &ContainerInfo, point: &MountPoint) -> Result<Self> {
         let mut requested = info.host.mounts.iter().filter(|mount| mount.kind == MountKind::Volume);
-        let requested =
-            requested.find(|mount| crate::paths::normalize_absolute_path(&mount.target) == point.destination);
+        let requested = requested.find(|mount| skep_fs::normalize_absolute_path(&mount.target) == point.destination);
         let whole = Self { root: point.source.clone().into(), subpath: PathBuf::new() };
         let root = volumes.content_dir(&point.name);
         match requested {

@@ -1,14 +1,14 @@
 //! The engine's image operations that involve containers or events.
 
 use super::Engine;
-use crate::build::{self, PruneOptions, PruneReport};
-use crate::dedicated_thread;
-use crate::image::{ContainersUsingImageFn, ImageStore, NewImage, UntaggedOrDeletedImage};
-use crate::mutex::lock_ignoring_poison;
 use crate::tag_and_remove_images::treat_images_as_in_use;
 use async_trait::async_trait;
+use skep_build::{PruneOptions, PruneReport};
+use skep_fs::dedicated_thread;
+use skep_image::{ContainersUsingImageFn, ImageStore, NewImage, UntaggedOrDeletedImage};
 use skep_model::Result;
 use skep_model::image::ImageInfo;
+use skep_os::lock_ignoring_poison;
 use std::collections::BTreeSet;
 use std::sync::Weak;
 
@@ -52,7 +52,7 @@ impl Engine {
         let mut unnamed = self.images().list();
         unnamed.retain(|image| options.all && image.repo_tags.is_empty());
         let needed = self.images_to_keep_in_prune(&unnamed).await;
-        let pruned = build::prune_build_cache(self.image_builder().clone(), options, needed).await?;
+        let pruned = skep_build::prune_build_cache(self.image_builder().clone(), options, needed).await?;
         self.emit_prune_event("builder", pruned.bytes);
         Ok(pruned)
     }

@@ -14,14 +14,13 @@ mod volume_mirrors;
 mod volume_restore_and_move;
 mod volumes;
 
-use crate::build::ImageBuilder;
+use crate::build_step_containers::BuildStepContainers;
 use crate::config::EngineConfig;
 use crate::container::{
     AppArmorProfiles, AppArmorStatus, ContainerFileOperations, ContainerIndex, ContainerLifecycle, ContainerLogReader,
     ContainerStdio, ExecRunner, LogShipper,
 };
 use crate::events::EventBus;
-use crate::image::ImageStore;
 use crate::netd::Netd;
 use crate::network::NetworkManager;
 use crate::plugin::InstalledPlugins;
@@ -32,6 +31,8 @@ use crate::tag_and_remove_images::ImageManager;
 use crate::volume::VolumeManager;
 use futures_util::future::BoxFuture;
 pub use images::ImageRetentionPolicy;
+use skep_build::ImageBuilder;
+use skep_image::ImageStore;
 use skep_model::Result;
 use skep_model::container::ContainerInfo;
 use std::sync::{Arc, Mutex, Weak};
@@ -55,6 +56,7 @@ pub struct Engine {
     shipper: Arc<LogShipper>,
     plugins: Arc<PluginManager>,
     builds: Arc<ImageBuilder>,
+    build_steps: Arc<BuildStepContainers>,
     apparmor: Arc<AppArmorProfiles>,
     guard: Arc<Mutex<Option<Weak<dyn ImageRetentionPolicy>>>>,
     volume_watcher: Arc<Mutex<Option<Weak<dyn VolumeWatcher>>>>,

@@ -1,9 +1,9 @@
 //! The engine's operations on managed plugins. `name` is a name, an ID or a unique ID prefix.
 
 use super::Engine;
-use crate::image::RegistryAuth;
 use crate::plugin::{PluginInfo, Privilege};
-use crate::progress::ProgressSender;
+use skep_image::RegistryAuth;
+use skep_image::progress::ProgressSender;
 use skep_model::Result;
 use tokio::io::AsyncRead;
 

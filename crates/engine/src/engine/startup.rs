@@ -1,14 +1,13 @@
 //! Wires up the engine's components and recovers the state left by the previous daemon.
 
 use super::Engine;
-use crate::build::{self, BuildStepContainers, ImageBuilder};
+use crate::build_step_containers::BuildStepContainers;
 use crate::config::EngineConfig;
 use crate::container::{
     ContainerFileOperations, ContainerIndex, ContainerLifecycle, ContainerLogReader, ContainerRootfsProvider,
     ContainerStdio, ExecRunner, LifecycleDependencies, LogShipper, ShimLauncher,
 };
 use crate::data_dir_permissions;
-use crate::image::ImageStore;
 use crate::netd::Netd;
 use crate::network::{self, NetworkManager};
 use crate::plugin::InstalledPlugins;
@@ -16,7 +15,10 @@ use crate::plugin_manager::PluginManager;
 use crate::shared_engine_context::SharedEngineContext;
 use crate::tag_and_remove_images::ImageManager;
 use crate::volume::VolumeManager;
+use skep_build::ImageBuilder;
+use skep_image::ImageStore;
 use skep_model::Result;
+use skep_registry::RegistrySettings;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
@@ -26,7 +28,13 @@ impl Engine {
     pub(super) async fn create_components(config: EngineConfig, netd: Arc<dyn Netd>) -> Result<Self> {
         data_dir_permissions::create_data_and_exec_roots(&config.data_root, &config.exec_root)?;
         network::repair_networks_file(&config.data_root)?;
-        let store = ImageStore::open(&config).await?;
+        let registries = RegistrySettings {
+            insecure: config.insecure_registries.clone(),
+            mirrors: config.registry_mirrors.clone(),
+            certificates: config.registry_certificates.clone(),
+            transfers: config.transfers,
+        };
+        let store = ImageStore::open(&config.data_root, registries).await?;
         let shared = Arc::new(SharedEngineContext::new(config));
         let networks = Arc::new(NetworkManager::open(&shared, netd)?);
         let installed = Arc::new(InstalledPlugins::open(&shared)?);
@@ -51,7 +59,7 @@ impl Engine {
             processes,
         ));
 
-        let images = Arc::new(ImageManager::new(&shared, store, registry.clone()));
+        let images = Arc::new(ImageManager::new(&shared, store.clone(), registry.clone()));
         let plugins = Arc::new(PluginManager::new(
             &shared,
             installed.clone(),
@@ -61,8 +69,20 @@ impl Engine {
             images.clone(),
             volumes.clone(),
         ));
-        let steps = Arc::new(BuildStepContainers::new(&shared, registry.clone(), containers.clone(), stdio.clone()));
-        let builds = Arc::new(ImageBuilder::open(&shared, images.clone(), steps));
+        let build_steps = Arc::new(BuildStepContainers::new(
+            &shared,
+            registry.clone(),
+            containers.clone(),
+            stdio.clone(),
+            store.clone(),
+        ));
+        let builds = Arc::new(ImageBuilder::open(
+            &shared.config.data_root,
+            store,
+            images.clone(),
+            build_steps.clone(),
+            shared.tasks.runtime().clone(),
+        ));
         Ok(Self {
             shared,
             registry,
@@ -78,6 +98,7 @@ impl Engine {
             shipper,
             plugins,
             builds,
+            build_steps,
             apparmor,
             guard: Arc::default(),
             volume_watcher: Arc::default(),
@@ -102,7 +123,7 @@ impl Engine {
         let plugins_ready = CancellationToken::new();
         self.plugins.start_enabled_plugins(plugins_ready.clone());
         self.containers.apply_restart_and_autoremove(plugins_ready).await;
-        build::remove_leftover_containers(&self.builds).await;
+        self.build_steps.remove_leftover_containers().await;
         Ok(())
     }
 }

@@ -10,15 +10,15 @@ pub use staged_files::StagedFiles;
 
 use super::Engine;
 use crate::container::{BackupPauseHandle, WatchdogStatus};
-use crate::dedicated_thread;
-use crate::image::archive_stream::{self, ArchiveStream};
-use crate::image::{ImageError, ImageResult};
-use crate::sys::disk_space::{DiskSpace, FreeSpaceGuard};
-use crate::timeout_stream::IDLE_TIMEOUT;
 use crate::volume::archive;
 use crate::volume::backup_stream_framing::FrameWriter;
 use crate::volume::locks::{VolumeLock, VolumeLockPurpose};
 use crate::volume::snapshot::{Snapshot, SnapshotBuilder};
+use skep_fs::dedicated_thread;
+use skep_fs::disk_space::{DiskSpace, FreeSpaceGuard};
+use skep_fs::timeout_stream::IDLE_TIMEOUT;
+use skep_image::archive_stream::{self, ArchiveStream};
+use skep_image::{ImageError, ImageResult};
 use skep_model::container::{ContainerInfo, ContainerStatus};
 use skep_model::volume::VolumeInfo;
 use skep_model::{Error, Result};
@@ -285,7 +285,7 @@ impl Engine {
             Ok(Err(error)) => Err(error.context(what)),
             Ok(Ok(0)) => Ok(()),
             Ok(Ok(code)) => {
-                let output = String::from_utf8_lossy(&crate::mutex::lock_ignoring_poison(&output)).trim().to_owned();
+                let output = String::from_utf8_lossy(&skep_os::lock_ignoring_poison(&output)).trim().to_owned();
                 let output = if output.is_empty() { "it printed nothing" } else { &output };
                 Err(Error::conflict(format!("{what} ended with exit code {code}: {output}")))
             }

@@ -2,11 +2,11 @@
 
 use super::Engine;
 use super::volume_restore_and_move::{MOVE_LABEL, REPLACED_LABEL, block_on, is_dir_empty};
-use crate::dedicated_thread;
 use crate::volume::driver::check_volume_name;
 use crate::volume::locks::VolumeLockPurpose;
 use crate::volume::mirror::{StoredMirror, VolumeHeader};
 use crate::volume::snapshot::listing::Listing;
+use skep_fs::dedicated_thread;
 use skep_model::volume::VolumeInfo;
 use skep_model::volume_mirror::{PromotionNames, PromotionRequest, PromotionResponse, VolumeCopies};
 use skep_model::{Error, ErrorKind, Result, Timestamp};

@@ -1,13 +1,13 @@
 //! The engine's operations on mirrors, the copies of volumes on another node that standbys and moves are made of.
 
 use super::Engine;
-use crate::dedicated_thread;
-use crate::image::PeerConnection;
-use crate::timeout_stream::BlockingTimeoutStream;
 use crate::volume::VolumeManager;
 use crate::volume::disk_usage::size_on_disk;
 use crate::volume::mirror::source::MirrorSource;
 use crate::volume::mirror::{MirrorLock, StoredMirror, VolumeHeader, target};
+use skep_fs::dedicated_thread;
+use skep_fs::timeout_stream::BlockingTimeoutStream;
+use skep_image::PeerConnection;
 use skep_model::volume_mirror::{
     ConfirmationRequest, MirrorContent, MirrorStatus, RoundRequest, SnapshotMode, SnapshotRequest, SnapshotResponse,
     VolumeCopies,
@@ -289,7 +289,7 @@ async fn free_snapshot_on_full_disk(volumes: Arc<VolumeManager>, id: String) {
 /// Runs one step of a snapshot on a dedicated thread; see [`with_source`].
 async fn on_thread<T: Send + 'static>(
     lock: MirrorLock,
-    step: impl FnOnce(&mut MirrorSource) -> crate::image::ImageResult<T> + Send + 'static,
+    step: impl FnOnce(&mut MirrorSource) -> skep_image::ImageResult<T> + Send + 'static,
 ) -> Result<(MirrorLock, T)> {
     dedicated_thread::spawn_and_wait("snapshot", move || with_source(lock, step)).await
 }
@@ -297,7 +297,7 @@ async fn on_thread<T: Send + 'static>(
 /// Runs one step of a snapshot. If it fails, the snapshot's state is unknown, so the next round starts with a new one.
 fn with_source<T>(
     mut lock: MirrorLock,
-    step: impl FnOnce(&mut MirrorSource) -> crate::image::ImageResult<T>,
+    step: impl FnOnce(&mut MirrorSource) -> skep_image::ImageResult<T>,
 ) -> Result<(MirrorLock, T)> {
     match step(lock.source.as_mut().ok_or_else(missing_snapshot_error)?) {
         Ok(value) => Ok((lock, value)),

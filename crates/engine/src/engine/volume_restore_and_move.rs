@@ -2,14 +2,14 @@
 //! receiving a volume that moves between nodes.
 
 use super::Engine;
-use crate::dedicated_thread;
-use crate::image::archive_stream::{self, ArchiveStream};
-use crate::sys::disk_space::DiskSpace;
-use crate::timeout_stream::BlockingTimeoutStream;
 use crate::volume::archive::{VolumeMoveHeader, VolumeTransferOptions};
 use crate::volume::disk_usage::size_on_disk;
 use crate::volume::driver::check_volume_name;
 use crate::volume::locks::VolumeLockPurpose;
+use skep_fs::dedicated_thread;
+use skep_fs::disk_space::DiskSpace;
+use skep_fs::timeout_stream::BlockingTimeoutStream;
+use skep_image::archive_stream::{self, ArchiveStream};
 use skep_model::volume::VolumeInfo;
 use skep_model::{Error, ErrorKind, Result, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};

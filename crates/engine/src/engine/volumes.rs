@@ -2,13 +2,13 @@
 
 use super::Engine;
 use crate::container::{ContainerHandles, ContainerStartGuard, RemoveOptions};
-use crate::mutex::lock_ignoring_poison;
 use crate::volume::locks::VolumeLockPurpose;
 use async_trait::async_trait;
 use skep_model::container::{ContainerInfo, ContainerStatus};
 use skep_model::task::SERVICE_ID_LABEL;
 use skep_model::volume::VolumeInfo;
 use skep_model::{Result, Timestamp};
+use skep_os::lock_ignoring_poison;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 

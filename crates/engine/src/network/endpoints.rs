@@ -388,7 +388,7 @@ pub(crate) fn parse_mac(text: &str) -> Option<[u8; 6]> {
 pub(crate) fn check_host_ports_free(host: &HostConfig) -> Result<()> {
     // Two probes of one port would see each other.
     static PROBING: std::sync::Mutex<()> = std::sync::Mutex::new(());
-    let _probing = crate::mutex::lock_ignoring_poison(&PROBING);
+    let _probing = skep_os::lock_ignoring_poison(&PROBING);
     for (key, bindings) in &host.port_bindings {
         let mut ports = bindings.iter().map(|binding| binding.host_port).filter(|port| *port != 0);
         if let Some(port) = ports.find(|port| !is_host_port_free(*port, key.protocol)) {

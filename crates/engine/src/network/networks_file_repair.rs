@@ -1,6 +1,6 @@
 //! Recovers from a damaged list of networks.
 
-use crate::state_file;
+use skep_fs::state_file;
 use skep_model::network::NetworkInfo;
 use skep_model::{Error, Result};
 use skep_os::Durability;

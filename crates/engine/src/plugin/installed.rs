@@ -5,15 +5,15 @@
 use super::client::{PluginAddress, PluginClient};
 use super::config::{self, PluginConfig, PluginSettings};
 use crate::dir_cleanup::{has_removal_suffix, list_subdirectories, remove_dir_tree};
-use crate::mutex::lock_ignoring_poison;
 use crate::paths::EnginePaths;
 use crate::shared_engine_context::SharedEngineContext;
-use crate::state_file::{self, UnreadableFileError};
 use serde::{Deserialize, Serialize};
+use skep_fs::state_file::{self, UnreadableFileError};
 use skep_model::id::ContainerId;
 use skep_model::image::ImageReference;
 use skep_model::{Error, Result};
 use skep_os::Durability;
+use skep_os::lock_ignoring_poison;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};

@@ -1,10 +1,10 @@
 //! The changes in a writable layer, as `docker diff` lists them.
 
-use crate::image::dir_walk;
-use crate::image::{ImageError, ImageResult, is_opaque_dir};
 use rustix::fd::{AsFd, OwnedFd};
 use rustix::fs::{AtFlags, FileType};
 use rustix::io::Errno;
+use skep_image::dir_walk;
+use skep_image::{ImageError, ImageResult, is_opaque_dir};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};

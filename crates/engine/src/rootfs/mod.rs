@@ -4,22 +4,16 @@
 //! Layout below `<data root>/overlay/<container id>`: `diff/` (upper), `work/`, `merged/`.
 
 mod changes;
-mod mount;
 pub(crate) mod mount_points;
 
 pub use changes::{ChangeKind, ChangedPath};
-pub(crate) use mount::OverlayOptions;
-pub use mount::{DetachedMount, mount_layers};
 
-use crate::image::dir_walk;
-pub use crate::image::dir_walk::total_file_size;
+use skep_fs::overlay_mount::{self, path_error, reject_dir_on_overlayfs};
+use skep_image::dir_walk::{self, total_file_size};
 use skep_model::shim_protocol::OverlayMount;
 use skep_model::{Error, Result};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-
-/// The `statfs` magic number of overlayfs.
-const OVERLAYFS_MAGIC: i64 = 0x794c_7630;
 
 /// The paths of one container's writable layer. Constructing this does no I/O.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,7 +60,7 @@ impl OverlayDirs {
     /// Removes a container's overlay directories and any mount left by a crash. Succeeds if they are already gone.
     /// Blocking.
     pub fn remove(data_root: &Path, container_id: &str) -> Result<()> {
-        mount::unmount_lazily(&Self::for_container(data_root, container_id).merged)?;
+        overlay_mount::unmount_lazily(&Self::for_container(data_root, container_id).merged)?;
         dir_walk::remove_path_recursively(&container_overlay_dir(data_root, container_id)).map_err(Error::from)
     }
 
@@ -81,7 +75,7 @@ impl OverlayDirs {
     /// Do not use this for a running container, whose own mount holds the upper directory; use `/proc/<pid>/root`
     /// instead. Blocking.
     pub fn with_mounted_rootfs<T>(&self, lower: &[PathBuf], work: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
-        let mounted = mount::mount_overlay(&self.to_overlay_mount(lower.to_vec()), &self.merged)?;
+        let mounted = overlay_mount::mount_overlay(&self.to_overlay_mount(lower.to_vec()), &self.merged)?;
         work(mounted.path())
     }
 
@@ -98,22 +92,6 @@ impl OverlayDirs {
 
 fn container_overlay_dir(data_root: &Path, container_id: &str) -> PathBuf {
     data_root.join("overlay").join(container_id)
-}
-
-fn reject_dir_on_overlayfs(directory: &Path) -> Result<()> {
-    let stat = rustix::fs::statfs(directory).map_err(|e| path_error("looking at", directory, &e.into()))?;
-    if stat.f_type == OVERLAYFS_MAGIC {
-        return Err(Error::internal(format!(
-            "{} is on overlayfs, which cannot hold the writable layers of containers: \
-             put the data root on another file system, such as ext4, xfs or tmpfs",
-            directory.display()
-        )));
-    }
-    Ok(())
-}
-
-fn path_error(what: &str, path: &Path, error: &std::io::Error) -> Error {
-    Error::internal(format!("{what} {}: {error}", path.display()))
 }
 
 #[cfg(test)]

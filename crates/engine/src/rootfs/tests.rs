@@ -1,6 +1,7 @@
 use super::*;
 use rustix::fs::FileType;
 use rustix::fs::Mode;
+use skep_fs::overlay_mount::mount_layers;
 
 fn write(path: PathBuf, content: &str) {
     std::fs::create_dir_all(path.parent().unwrap()).unwrap();

@@ -1,9 +1,10 @@
 //! Process helpers: running the shim without exposing our binary to containers, and handling PID reuse.
 
-use super::{detached_mounts, old_kernel_overlayfs};
 use procfs::FromRead;
 use procfs::process::Stat;
 use rustix::mount::{MountFlags, OpenTreeFlags, mount_bind, mount_remount, open_tree};
+use skep_fs::detached_mounts;
+use skep_fs::old_kernel_overlayfs;
 use std::fs;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::path::{Path, PathBuf};

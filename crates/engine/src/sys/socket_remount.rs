@@ -1,10 +1,10 @@
 //! Replaces the mount of a socket inside a running container.
 
-use super::detached_mounts::{RootfsHandle, has_mount_setattr, is_mount_point, set_mount_readonly};
 use super::stopped_container_rootfs::attach_mount;
 use rustix::fs::{CWD, FileType, Mode, OFlags};
 use rustix::mount::{OpenTreeFlags, UnmountFlags, open_tree, unmount};
 use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space};
+use skep_fs::detached_mounts::{RootfsHandle, has_mount_setattr, is_mount_point, set_mount_readonly};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::path::Path;

@@ -1,10 +1,10 @@
 //! Assembles a stopped container's file system, including its mounts, as its processes would see it. A thread mounts
 //! everything in a private namespace and clones the result into a detached tree.
 
-use super::detached_mounts::{RootfsHandle, mount_overlay_with_fsconfig, set_mount_readonly};
-use super::old_kernel_overlayfs;
 use rustix::fs::{Mode, OFlags};
 use rustix::mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
+use skep_fs::detached_mounts::{RootfsHandle, mount_overlay_with_fsconfig, set_mount_readonly};
+use skep_fs::old_kernel_overlayfs;
 use skep_model::container::BindRecursion;
 use skep_model::shim_protocol::{OverlayMount, supports_lowerdir_append};
 use std::io;

@@ -6,15 +6,15 @@
 
 use super::change_times;
 use super::disk_usage::size_on_disk;
-pub(crate) use crate::image::tar_packer::VolumePackOptions;
-use crate::image::tar_packer::pack_volume;
-use crate::image::unpack::{UnpackSummary, unpack_volume};
-use crate::image::unpack_volume::clarify_disk_full_error;
-use crate::image::{ImageError, ImageResult, decompress, dir_walk, length_prefixed_frames};
-use crate::mutex::lock_ignoring_poison;
-use crate::sys::disk_space::DiskSpace;
 use rustix::fs::{CWD, FileType, RenameFlags, Stat};
 use serde::{Deserialize, Serialize};
+use skep_fs::disk_space::DiskSpace;
+pub(crate) use skep_image::tar_packer::VolumePackOptions;
+use skep_image::tar_packer::pack_volume;
+use skep_image::unpack::{UnpackSummary, unpack_volume};
+use skep_image::unpack_volume::clarify_disk_full_error;
+use skep_image::{ImageError, ImageResult, decompress, dir_walk, length_prefixed_frames};
+use skep_os::lock_ignoring_poison;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::io::{self, BufReader, BufWriter, Read, Write};

@@ -1,6 +1,6 @@
 //! Measures a volume's disk usage.
 
-use crate::image::{ImageError, ImageResult, dir_walk};
+use skep_image::{ImageError, ImageResult, dir_walk};
 use std::collections::HashSet;
 use std::os::fd::AsFd;
 use std::path::Path;

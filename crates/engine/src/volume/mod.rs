@@ -4,7 +4,6 @@
 pub(crate) mod archive;
 pub mod backup_stream_framing;
 mod change_times;
-pub(crate) mod copy_dir_tree;
 pub(crate) mod disk_usage;
 pub(crate) mod driver;
 mod local_driver_mount;

@@ -1,8 +1,8 @@
 //! Mount points of volumes below the exec root, and the containers that use each.
 
-use crate::mutex::lock_ignoring_poison;
 use skep_model::Result;
 use skep_model::id::ContainerId;
+use skep_os::lock_ignoring_poison;
 use std::collections::HashMap;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;

@@ -8,11 +8,11 @@
 use super::VolumeManager;
 use super::driver::VolumeDriver;
 use super::records::VolumeRecordStore;
-use crate::dedicated_thread;
 use crate::plugin::volume_driver;
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use rustix::fs::{AtFlags, StatxAttributes, StatxFlags};
+use skep_fs::dedicated_thread;
 use skep_model::container::ContainerInfo;
 use skep_model::id::ContainerId;
 use skep_model::volume::VolumeInfo;

@@ -1,7 +1,7 @@
 //! End-to-end build tests on a real data root. Requires root. Builds that run containers are in `build_run.rs`.
 
 use crate::build_lab::{Lab, normal, options};
-use skep_engine::build::{BuildOptions, OutputStyle};
+use skep_build::{BuildOptions, OutputStyle};
 use skep_model::ErrorKind;
 
 const WHOLE: &str = "\

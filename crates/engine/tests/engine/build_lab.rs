@@ -1,9 +1,9 @@
 //! Fixtures of the build tests: an engine on a data root of its own, and contexts as tars.
 
-use skep_engine::build::{BuildInput, BuildOptions, StaticCredentialsBuildClient, build_image};
+use skep_build::{BuildInput, BuildOptions, StaticCredentialsBuildClient, build_image};
 use skep_engine::netd::NoopNetd;
-use skep_engine::progress::Progress;
 use skep_engine::{Engine, EngineConfig};
+use skep_image::progress::Progress;
 use skep_model::Error;
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,10 +1,8 @@
 //! Tests of `RUN --mount`, concurrent stages, cache sources and pruning, using the host's shell.
 
 use crate::build_lab::{Lab, context, input, options};
-use skep_engine::build::{
-    BuildEvent, BuildOptions, OutputStyle, PruneOptions, StaticCredentialsBuildClient, build_image,
-};
-use skep_engine::progress::Progress;
+use skep_build::{BuildEvent, BuildOptions, OutputStyle, PruneOptions, StaticCredentialsBuildClient, build_image};
+use skep_image::progress::Progress;
 use std::process::{Command, Stdio};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;

@@ -1,8 +1,8 @@
 //! Tests of builds that run containers, using the host's shell.
 
 use crate::build_lab::{Lab, context, input, normal, options};
-use skep_engine::build::{BuildOptions, StaticCredentialsBuildClient, build_image};
-use skep_engine::progress::Progress;
+use skep_build::{BuildOptions, StaticCredentialsBuildClient, build_image};
+use skep_image::progress::Progress;
 use skep_model::container::{ContainerConfig, ContainerSpec, HostConfig};
 use std::process::Command;
 use tokio::sync::mpsc;

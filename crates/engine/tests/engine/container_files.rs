@@ -2,7 +2,7 @@
 
 use crate::machine::{Machine, shell, spec, until};
 use skep_engine::container::{ExtractOptions, FileChange, FileChangeKind};
-use skep_engine::image::NewImage;
+use skep_image::NewImage;
 use skep_model::container::{Mount, MountKind};
 use skep_model::{ErrorKind, Timestamp};
 use std::collections::BTreeMap;

@@ -2,7 +2,7 @@
 
 use crate::fake_registry::{Fake, Request, Response, respond, sha256};
 use crate::store_support::{listen, open, tar_of};
-use skep_engine::image::RegistryAuth;
+use skep_image::RegistryAuth;
 use skep_model::ErrorKind;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};

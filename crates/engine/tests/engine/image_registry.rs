@@ -1,8 +1,8 @@
 //! Push and pull against a real registry: Debian's `docker-registry` on loopback.
 
 use crate::store_support::{import, listen, open, tar_of};
-use skep_engine::image::{NewImage, UntaggedOrDeletedImage};
 use skep_engine::rootfs::OverlayDirs;
+use skep_image::{NewImage, UntaggedOrDeletedImage};
 use skep_model::container::ContainerConfig;
 use skep_model::{ErrorKind, Timestamp};
 use std::net::{Ipv4Addr, SocketAddr};

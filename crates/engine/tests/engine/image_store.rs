@@ -1,8 +1,8 @@
 //! Tests of the image store's public API: import, commit, names and archives.
 
-use crate::store_support::{config, import, tar_of};
-use skep_engine::image::{ImageStore, NewImage};
+use crate::store_support::{import, open, tar_of};
 use skep_engine::rootfs::OverlayDirs;
+use skep_image::NewImage;
 use skep_model::Timestamp;
 use skep_model::container::ContainerConfig;
 
@@ -22,7 +22,7 @@ fn new_image(parent: &str) -> NewImage {
 #[tokio::test]
 async fn a_container_change_becomes_an_image_that_shows_it() {
     let dir = tempfile::tempdir().unwrap();
-    let store = ImageStore::open(&config(dir.path())).await.unwrap();
+    let store = open(dir.path()).await;
     let base = import(&store, tar_of(&[("etc/keep", "1"), ("etc/gone", "2")]), "base:1").await;
     let rootfs = OverlayDirs::create(dir.path(), "c").unwrap();
     rootfs
@@ -39,7 +39,7 @@ async fn a_container_change_becomes_an_image_that_shows_it() {
     store.tag(&id, "child").unwrap();
 
     // Reopen the store to check that everything was persisted.
-    let store = ImageStore::open(&config(dir.path())).await.unwrap();
+    let store = open(dir.path()).await;
     let image = store.resolve("child").unwrap();
     assert_eq!((image.id.as_str(), image.parent.as_str()), (id.as_str(), base.as_str()));
     assert_eq!((image.author.as_str(), image.comment.as_str(), image.size), ("me", "a comment", 5));
@@ -59,7 +59,7 @@ async fn a_container_change_becomes_an_image_that_shows_it() {
 #[tokio::test]
 async fn an_image_without_layers_still_has_a_root() {
     let dir = tempfile::tempdir().unwrap();
-    let store = ImageStore::open(&config(dir.path())).await.unwrap();
+    let store = open(dir.path()).await;
     let image = NewImage { parent: None, ..new_image("") };
     let id = store.commit_image(image).await.unwrap();
     let dirs = store.layer_dirs(&id).unwrap();
@@ -70,7 +70,7 @@ async fn an_image_without_layers_still_has_a_root() {
 #[tokio::test]
 async fn compressed_tars_are_imported_as_they_are() {
     let dir = tempfile::tempdir().unwrap();
-    let store = ImageStore::open(&config(dir.path())).await.unwrap();
+    let store = open(dir.path()).await;
     let tar = tar_of(&[("a", "b")]);
     let plain = import(&store, tar.clone(), "plain").await;
     let zstd = import(&store, zstd::encode_all(&tar[..], 1).unwrap(), "zstd").await;
@@ -90,7 +90,7 @@ async fn compressed_tars_are_imported_as_they_are() {
 #[tokio::test]
 async fn tags_with_digests_and_unknown_images_are_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let store = ImageStore::open(&config(dir.path())).await.unwrap();
+    let store = open(dir.path()).await;
     import(&store, tar_of(&[]), "a").await;
     let digest = format!("x@sha256:{}", "0".repeat(64));
     assert_eq!(store.tag("a", &digest).unwrap_err().message, "refusing to create a tag with a digest reference");
@@ -114,7 +114,7 @@ fn without(archive: &[u8], name: &str) -> Vec<u8> {
 #[tokio::test]
 async fn saved_images_load_elsewhere_in_both_formats() {
     let dir = tempfile::tempdir().unwrap();
-    let store = ImageStore::open(&config(dir.path())).await.unwrap();
+    let store = open(dir.path()).await;
     let base = import(&store, tar_of(&[("etc/gone", "2")]), "base:1").await;
     let rootfs = OverlayDirs::create(dir.path(), "c").unwrap();
     let lower = store.layer_dirs("base:1").unwrap();
@@ -132,7 +132,7 @@ async fn saved_images_load_elsewhere_in_both_formats() {
 
     for other in ["index.json", "manifest.json"] {
         let dir = tempfile::tempdir().unwrap();
-        let store = ImageStore::open(&config(dir.path())).await.unwrap();
+        let store = open(dir.path()).await;
         let (progress, mut lines) = tokio::sync::mpsc::channel(100);
         let archive = std::io::Cursor::new(without(&archive, other));
         let mut loaded = store.load(archive, progress).await.unwrap();
@@ -144,7 +144,7 @@ async fn saved_images_load_elsewhere_in_both_formats() {
         while let Some(line) = lines.recv().await {
             reported.push(line);
         }
-        let line = skep_engine::progress::Progress::Stream("Loaded image: base:1\n".into());
+        let line = skep_image::progress::Progress::Stream("Loaded image: base:1\n".into());
         assert!(reported.contains(&line), "{reported:?}");
         let rootfs = OverlayDirs::create(dir.path(), "c").unwrap();
         let exists =

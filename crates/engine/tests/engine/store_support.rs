@@ -1,34 +1,21 @@
 //! Shared by the image tests.
 
-use skep_engine::config::EngineConfig;
-use skep_engine::image::ImageStore;
-use skep_engine::progress::{Progress, ProgressSender};
+use skep_image::ImageStore;
+use skep_image::progress::{Progress, ProgressSender};
 use skep_model::Timestamp;
 use skep_model::container::ContainerConfig;
+use skep_registry::RegistrySettings;
 use std::path::Path;
 use tokio::task::JoinHandle;
 
-pub(crate) fn config(data_root: &Path) -> EngineConfig {
-    EngineConfig {
-        data_root: data_root.to_owned(),
-        exec_root: data_root.join("exec"),
-        program: "/proc/self/exe".into(),
-        monitor: &[],
-        insecure_registries: Vec::new(),
-        registry_mirrors: Vec::new(),
-        transfers: Default::default(),
-        registry_certificates: data_root.join("certs.d"),
-        cgroup_parent: "/skep".into(),
-        dns: Vec::new(),
-        dns_search: Vec::new(),
-        dns_options: Vec::new(),
-        bridge_address: None,
-        defaults: skep_engine::EngineDefaults::default(),
-    }
-}
-
 pub(crate) async fn open(data_root: &Path) -> ImageStore {
-    ImageStore::open(&config(data_root)).await.unwrap()
+    let registries = RegistrySettings {
+        insecure: Vec::new(),
+        mirrors: Vec::new(),
+        certificates: data_root.join("certs.d"),
+        transfers: Default::default(),
+    };
+    ImageStore::open(data_root, registries).await.unwrap()
 }
 
 pub(crate) fn tar_of(files: &[(&str, &str)]) -> Vec<u8> {

@@ -1,14 +1,14 @@
 //! Unpacks an archive into a container for `cp`. Existing mounts stay in place and read-only paths are not modified.
 
 use super::open_filesystem::OpenContainerFilesystem;
-use crate::image::sparse_tar_reader::SparseFile;
-use crate::image::tar_attributes::{
+use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, StatVfsMountFlags, StatxFlags, Uid};
+use skep_fs::detached_mounts::{RootfsHandle, RootfsSubdir, is_mount_point, proc_fd_path};
+use skep_image::sparse_tar_reader::SparseFile;
+use skep_image::tar_attributes::{
     TarEntryAttributes, apply_attributes, mtime_to_timestamps, parse_attributes, set_file_times,
 };
-use crate::image::tar_metadata_limit::TarHeaderLimitedReader;
-use crate::image::{decompress, dir_walk};
-use crate::sys::detached_mounts::{RootfsHandle, RootfsSubdir, is_mount_point, proc_fd_path};
-use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, StatVfsMountFlags, StatxFlags, Uid};
+use skep_image::tar_metadata_limit::TarHeaderLimitedReader;
+use skep_image::{decompress, dir_walk};
 use skep_model::{Error, Result};
 use std::ffi::OsStr;
 use std::fs::File;
@@ -186,7 +186,7 @@ fn contains_mount_point(parent: BorrowedFd<'_>, name: &Path, is_directory: bool)
     let mut found = false;
     let walked = dir_walk::walk_tree(
         root.as_fd(),
-        |_, _| Ok::<bool, crate::image::ImageError>(true),
+        |_, _| Ok::<bool, skep_image::ImageError>(true),
         |node| {
             found |= is_mount_point(node.parent, Path::new(node.name)).unwrap_or(false);
             Ok(())

@@ -6,21 +6,19 @@ mod open_filesystem;
 
 use crate::config::EngineConfig;
 use crate::container::{ContainerIndex, ContainerRootfsProvider};
-use crate::dedicated_thread;
 use crate::events::EventBus;
-use crate::image::archive_stream::{ArchiveStream, stream_archive_from_thread};
-use crate::image::dir_walk;
-use crate::image::tar_packer::{
-    ContainerPackOptions, is_on_pseudo_filesystem, pack_container_dir, pack_container_file,
-};
-use crate::paths::normalize_absolute_path;
 use crate::rootfs::mount_points;
 use crate::shared_engine_context::SharedEngineContext;
-use crate::sys::detached_mounts::{RootfsHandle, is_mount_point};
 use crate::volume::VolumeManager;
 pub use extract::ExtractOptions;
 use extract::ExtractTarget;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat};
+use skep_fs::dedicated_thread;
+use skep_fs::detached_mounts::{RootfsHandle, is_mount_point};
+use skep_fs::normalize_absolute_path;
+use skep_image::archive_stream::{ArchiveStream, stream_archive_from_thread};
+use skep_image::dir_walk;
+use skep_image::tar_packer::{ContainerPackOptions, is_on_pseudo_filesystem, pack_container_dir, pack_container_file};
 use skep_model::container::ContainerInfo;
 use skep_model::{Error, Result, Timestamp};
 use std::fs::File;

@@ -4,10 +4,10 @@
 use crate::container::index::{Container, LockedContainerState};
 use crate::container::volume_subpaths::{VolumeMountSource, VolumeSubpathMounts};
 use crate::container::{ContainerFileOperations, mount_sources, shim_client};
-use crate::dedicated_thread;
-use crate::sys::detached_mounts::RootfsHandle;
 use crate::sys::stopped_container_rootfs::{self, BindMount};
 use crate::volume::VolumeManager;
+use skep_fs::dedicated_thread;
+use skep_fs::detached_mounts::RootfsHandle;
 use skep_model::container::{BindRecursion, ContainerInfo, MountKind};
 use skep_model::shim_protocol::UserNamespaceIdRange;
 use skep_model::{Error, Result};

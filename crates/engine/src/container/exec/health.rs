@@ -2,10 +2,10 @@
 
 use crate::container::ExecRunner;
 use crate::container::index::Container;
-use crate::mutex::lock_ignoring_poison;
 use skep_model::container::{ContainerConfig, HealthProbe, HealthStatus};
 use skep_model::stored::UnknownFields;
 use skep_model::task::SERVICE_ID_LABEL;
+use skep_os::lock_ignoring_poison;
 use skep_os::now;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -11,7 +11,6 @@ use crate::container::{AttachOptions, AttachedStreams, ContainerIndex, ShimLaunc
 use crate::dir_cleanup::remove_dir_best_effort;
 use crate::events::EventBus;
 use crate::id::generate_id;
-use crate::mutex::lock_ignoring_poison;
 use crate::network::env_for_all_links;
 use crate::paths::EnginePaths;
 use crate::shared_engine_context::SharedEngineContext;
@@ -22,6 +21,7 @@ use skep_model::container::{ContainerInfo, ContainerStatus, ExecConfig, ExecInfo
 use skep_model::id::ContainerId;
 use skep_model::shim_protocol::{ExitRecord, ShimConfig, ShimProcessKind};
 use skep_model::{Error, Result};
+use skep_os::lock_ignoring_poison;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex};

@@ -3,12 +3,12 @@
 
 use super::ContainerLifecycle;
 use crate::container::shim_client;
-use crate::dedicated_thread;
-use crate::mutex::lock_ignoring_poison;
 use crate::sys::socket_remount::{ContainerMountNamespace, replace_socket_mount};
 use futures_util::future::join_all;
+use skep_fs::dedicated_thread;
 use skep_model::Result;
 use skep_model::container::{ContainerInfo, MountKind};
+use skep_os::lock_ignoring_poison;
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};

@@ -4,11 +4,11 @@
 use super::ContainerLifecycle;
 use crate::container::index::Container;
 use crate::container::thaw_watchdog::{ThawWatchdog, WatchdogStatus};
-use crate::mutex::lock_ignoring_poison;
 use crate::volume::locks::{VolumeLock, VolumeLockPurpose};
 use skep_model::container::{ContainerInfo, ContainerStatus};
 use skep_model::id::ContainerId;
 use skep_model::{Error, Result};
+use skep_os::lock_ignoring_poison;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;

@@ -16,8 +16,8 @@ use crate::id::generate_id;
 use crate::network::endpoint_config::{network_mode_has_endpoints, requested_endpoints};
 use crate::network::endpoints::check_host_ports_free;
 use crate::network::{check_linked_containers_exist, has_legacy_links};
-use crate::sys::detached_mounts::{RootfsHandle, proc_fd_path};
 use crate::volume::driver::FindOrCreateVolumeRequest;
+use skep_fs::detached_mounts::{RootfsHandle, proc_fd_path};
 use skep_model::container::{
     BindRecursion, ContainerConfig, ContainerInfo, ContainerSpec, ContainerState, HostConfig, MountKind, MountPoint,
     RestartMode,
@@ -435,7 +435,7 @@ fn populate_volume(volume: &OwnedFd, target: &str, layers: &[PathBuf]) -> Result
     let Ok(tree) = RootfsHandle::mount_layers(layers) else { return Ok(()) };
     let flags = rustix::fs::OFlags::RDONLY | rustix::fs::OFlags::DIRECTORY;
     match tree.open_in_root(target, flags) {
-        Ok(directory) => Ok(crate::volume::copy_dir_tree::copy_tree(&proc_fd_path(&directory), &volume)?),
+        Ok(directory) => Ok(skep_fs::copy_dir_tree::copy_tree(&proc_fd_path(&directory), &volume)?),
         // The image has no directory at that path.
         Err(_) => Ok(()),
     }

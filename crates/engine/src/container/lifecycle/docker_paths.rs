@@ -2,7 +2,7 @@
 //! of its data root, and get skep's instead.
 
 use super::ContainerLifecycle;
-use crate::mutex::lock_ignoring_poison;
+use skep_os::lock_ignoring_poison;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 

@@ -3,8 +3,8 @@
 use super::ContainerLifecycle;
 use crate::container::spec::resources;
 use crate::container::{freezer, mounts, state_file};
-use crate::image::NewImage;
 use crate::rootfs::mount_points;
+use skep_image::NewImage;
 use skep_model::container::{ContainerInfo, ContainerSpec, ContainerStatus, Resources, RestartMode, RestartPolicy};
 use skep_model::id::ContainerId;
 use skep_model::{Error, Result, name_validation};

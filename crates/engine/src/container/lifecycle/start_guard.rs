@@ -2,11 +2,11 @@
 
 use super::ContainerLifecycle;
 use crate::container::shim_client::{ShimAwaitingStart, read_main_pid_and_start_time};
-use crate::mutex::lock_ignoring_poison;
 use async_trait::async_trait;
 use skep_cgroup::Freezer;
 use skep_model::Result;
 use skep_model::container::{ContainerInfo, ContainerStatus};
+use skep_os::lock_ignoring_poison;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Weak;

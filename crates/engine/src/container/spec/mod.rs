@@ -322,7 +322,7 @@ fn user_requested_mounts(info: &ContainerInfo, covered_modes: &BTreeMap<String, 
         let propagation = if point.propagation.is_empty() { "rprivate" } else { &point.propagation };
         let mut options = vec![if point.reach == BindRecursion::Alone { "bind" } else { "rbind" }, propagation];
         options.push(if point.rw { "rw" } else { "ro" });
-        if !point.rw && point.reach == BindRecursion::Whole && crate::sys::detached_mounts::has_mount_setattr() {
+        if !point.rw && point.reach == BindRecursion::Whole && skep_fs::detached_mounts::has_mount_setattr() {
             // Otherwise submounts of the source would stay writable.
             options.push("rro");
         }

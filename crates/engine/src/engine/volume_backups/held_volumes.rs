@@ -1,7 +1,7 @@
 //! Lends the files of a backup to a caller that writes another format than tar.
 
 use super::{BackupRequest, Engine, RunningBackup};
-use crate::sys::disk_space::DiskSpace;
+use skep_fs::disk_space::DiskSpace;
 use skep_model::Result;
 use std::collections::BTreeMap;
 use std::fs::File;

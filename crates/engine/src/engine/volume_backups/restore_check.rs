@@ -1,7 +1,7 @@
 //! Finds out whether a node can restore a service's volumes, before the service is stopped for that.
 
 use super::Engine;
-use crate::dedicated_thread;
+use skep_fs::dedicated_thread;
 use skep_model::{Error, Result};
 use skep_units::size::format_binary;
 

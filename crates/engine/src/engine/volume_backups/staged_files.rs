@@ -1,9 +1,9 @@
 //! Temporary files for a backup of something else than volumes.
 
 use super::{Engine, FreeSpaceCheckingWriter};
-use crate::dedicated_thread;
-use crate::sys::disk_space::FreeSpaceGuard;
-use crate::timeout_stream::BlockingTimeoutStream;
+use skep_fs::dedicated_thread;
+use skep_fs::disk_space::FreeSpaceGuard;
+use skep_fs::timeout_stream::BlockingTimeoutStream;
 use skep_model::Result;
 use std::fs::{DirBuilder, File};
 use std::io;

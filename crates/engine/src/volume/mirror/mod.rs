@@ -12,10 +12,10 @@ pub(crate) mod target;
 #[cfg(test)]
 mod tests;
 
-use crate::mutex::lock_ignoring_poison;
 pub(crate) use protocol::VolumeHeader;
 use sent_rounds::SentRounds;
 use skep_model::{Error, Result};
+use skep_os::lock_ignoring_poison;
 use source::MirrorSource;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -8,10 +8,10 @@
 //!
 //! The target stores the same records in its journal and its listing, so their format is part of the data root.
 
-use crate::image::length_prefixed_frames::{read_frame, write_frame};
 use crate::volume::snapshot::listing::Entry;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use skep_image::length_prefixed_frames::{read_frame, write_frame};
 use skep_model::Timestamp;
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, Read, Write};

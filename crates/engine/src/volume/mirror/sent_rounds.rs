@@ -3,10 +3,10 @@
 //! The file lies beside the volumes, so a disk that is restored from a snapshot has an older one too. A mirror with a
 //! later round than the file knows of therefore has data that the volumes lack.
 
-use crate::mutex::lock_ignoring_poison;
 use serde::{Deserialize, Serialize};
 use skep_model::Timestamp;
 use skep_model::id::NodeId;
+use skep_os::lock_ignoring_poison;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;

@@ -5,12 +5,12 @@ use super::protocol::{
     write_message,
 };
 use super::resync;
-use crate::image::ImageResult;
 use crate::volume::snapshot::SnapshotBuilder;
 use crate::volume::snapshot::changed_blocks::RemoteFile;
 use crate::volume::snapshot::file_content::{for_each_data_range, next_data_offset, split_range};
 use crate::volume::snapshot::listing::{Entry, Kind};
 use rustix::fs::Advice;
+use skep_image::ImageResult;
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Write};

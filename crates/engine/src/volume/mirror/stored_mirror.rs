@@ -11,11 +11,11 @@
 //! any point, the mirror therefore shows exactly one round.
 
 use super::protocol::{BUFFER_BYTES, DATA_BYTES_MAX, Record, VolumeHeader, malformed, read_data, read_stored_record};
-use crate::image::dir_walk;
 use crate::volume::snapshot::create_private_dir;
 use crate::volume::snapshot::file_content::punch_hole;
 use crate::volume::snapshot::listing::{Kind, Listing};
 use serde::{Deserialize, Serialize};
+use skep_image::dir_walk;
 use skep_model::Timestamp;
 use skep_model::volume_mirror::{MirrorContent, MirrorStatus};
 use std::collections::HashSet;

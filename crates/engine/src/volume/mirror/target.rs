@@ -5,9 +5,9 @@ use super::protocol::{
 };
 use super::resync;
 use super::stored_mirror::{FilesToSync, State, StoredMirror};
-use crate::sys::disk_space::{DiskSpace, FreeSpaceGuard};
-use crate::sys::writeback::start_writeback;
 use crate::volume::snapshot::listing::{ENTRIES_MAX, Kind};
+use skep_fs::disk_space::{DiskSpace, FreeSpaceGuard};
+use skep_fs::writeback::start_writeback;
 use skep_model::Timestamp;
 use std::collections::HashSet;
 use std::fs::File;

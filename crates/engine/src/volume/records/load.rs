@@ -2,7 +2,7 @@
 
 use super::{DATA, RECORD, StoredVolume};
 use crate::dir_cleanup::{has_removal_suffix, list_subdirectories, remove_dir_best_effort};
-use crate::state_file::{self, UnreadableFileError, take_field_or_default};
+use skep_fs::state_file::{self, UnreadableFileError, take_field_or_default};
 use skep_model::volume::VolumeInfo;
 use skep_model::{Error, Result, Timestamp, name_validation};
 use skep_os::Durability;

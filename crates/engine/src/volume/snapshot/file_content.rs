@@ -1,9 +1,9 @@
 //! Makes a copy of a file equal to the original, by writing only the blocks that differ.
 
 use super::changed_blocks::{BLOCK_BYTES, ChangedBlocks};
-use crate::sys::disk_space::FreeSpaceGuard;
 use rustix::fs::{FallocateFlags, SeekFrom};
 use rustix::io::Errno;
+use skep_fs::disk_space::FreeSpaceGuard;
 use std::fs::File;
 use std::io;
 use std::ops::Range;

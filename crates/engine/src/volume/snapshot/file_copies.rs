@@ -5,11 +5,11 @@
 use super::changed_blocks::RemoteFile;
 use super::clone_changes;
 use super::file_content::ContentCopier;
-use crate::image::dir_walk::WalkEntry;
-use crate::sys::detached_mounts::reopen_if_regular_file;
 use crate::volume::change_times;
 use rustix::fs::{Mode, OFlags, Stat};
 use rustix::io::Errno;
+use skep_fs::detached_mounts::reopen_if_regular_file;
+use skep_image::dir_walk::WalkEntry;
 use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, File};
 use std::io;

@@ -1,12 +1,12 @@
 //! The names and attributes of a volume's files at one instant, from which a directory tree is built.
 
 use super::file_copies::{FileCopies, Xattrs, read_xattrs};
-use crate::image::dir_walk::{self, WalkEntry, open_dir_no_symlinks};
-use crate::image::{ImageError, ImageResult};
 use rustix::fd::{AsFd, BorrowedFd};
 use rustix::fs::{AtFlags, CWD, FileType, Gid, Mode, OFlags, Stat, Timespec, Timestamps, Uid};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
+use skep_image::dir_walk::{self, WalkEntry, open_dir_no_symlinks};
+use skep_image::{ImageError, ImageResult};
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io;

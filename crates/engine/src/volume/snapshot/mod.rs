@@ -18,13 +18,13 @@ pub(crate) mod listing;
 pub(super) mod tests;
 
 use super::disk_usage::size_on_disk;
-use crate::image::tar_attributes::DEFAULT_ACL_XATTR;
-use crate::image::{ImageError, ImageResult, dir_walk};
-use crate::sys::disk_space::DiskSpace;
 pub(super) use file_copies::FileCopies;
 use file_copies::Pass;
 use listing::Listing;
 use rustix::io::Errno;
+use skep_fs::disk_space::DiskSpace;
+use skep_image::tar_attributes::DEFAULT_ACL_XATTR;
+use skep_image::{ImageError, ImageResult, dir_walk};
 use skep_units::size::format_binary;
 use std::fs::DirBuilder;
 use std::io;

@@ -1,6 +1,6 @@
 use super::*;
-use crate::image::tar_packer::{VolumePackOptions, pack_volume};
 use crate::volume::change_times::let_files_age;
+use skep_image::tar_packer::{VolumePackOptions, pack_volume};
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::MetadataExt;
 use std::process::{Command, Stdio};

@@ -1,0 +1,206 @@
+//! Pulls images into the store and pushes them from it, with the client of [`skep_registry`].
+
+mod download;
+mod layers;
+pub(crate) mod plugin;
+mod pull;
+mod push;
+
+pub(crate) use pull::{ImagePull, pull_image};
+pub(crate) use push::{push_plugin, push_tag};
+
+use super::config::ImageConfig;
+use super::manifest::{self, ManifestOrList};
+use super::store::ContentStore;
+use super::{ImageStore, RegistryAuth, RegistryManifestSummary};
+use crate::progress::{Progress, ProgressSender};
+use futures_util::future::BoxFuture;
+use skep_fs::dedicated_thread;
+use skep_model::image::ImageReference;
+use skep_model::{Error, Result};
+use skep_registry::{
+    RegistryClient, RegistryError, RegistryResult, RegistrySettings, RequestedRepositoryScope, tag_or_digest,
+};
+use std::collections::BTreeSet;
+use tokio::sync::mpsc::error::TrySendError;
+
+impl ImageStore {
+    /// Returns a tag's digest in its registry. Uses HEAD, which registries do not count as a pull.
+    pub async fn fetch_tag_digest(&self, reference: &str, auth: Option<RegistryAuth>) -> Result<String> {
+        let registries = self.registry_config();
+        let reference = ImageReference::parse(reference)?.with_default_tag();
+        let ask = |client, wanted| Box::pin(query_manifest_digest(client, wanted)) as BoxFuture<'static, _>;
+        Box::pin(query_mirrors_then_registry(&registries, &reference, auth.as_ref(), ask)).await
+    }
+
+    /// Returns the paths of the `VOLUME` instructions of an image in its registry, without pulling its layers.
+    pub async fn fetch_image_volume_paths(
+        &self,
+        reference: &str,
+        auth: Option<RegistryAuth>,
+    ) -> Result<BTreeSet<String>> {
+        let registries = self.registry_config();
+        let reference = ImageReference::parse(reference)?.with_default_tag();
+        let ask = |client, wanted| Box::pin(query_image_volume_paths(client, wanted)) as BoxFuture<'static, _>;
+        Box::pin(query_mirrors_then_registry(&registries, &reference, auth.as_ref(), ask)).await
+    }
+}
+
+/// Fetches a reference's descriptor without pulling it.
+pub(crate) fn fetch_remote_descriptor<'a>(
+    registries: &'a RegistrySettings,
+    reference: &'a ImageReference,
+    auth: Option<&'a RegistryAuth>,
+) -> BoxFuture<'a, Result<RegistryManifestSummary>> {
+    Box::pin(query_mirrors_then_registry(registries, reference, auth, |client, wanted| {
+        Box::pin(query_descriptor(client, wanted))
+    }))
+}
+
+/// Runs the manifest query `ask` against the mirrors and then the registry itself. A pull uses the same order, so the
+/// query describes the image that a pull would get.
+async fn query_mirrors_then_registry<T>(
+    registries: &RegistrySettings,
+    reference: &ImageReference,
+    auth: Option<&RegistryAuth>,
+    ask: fn(RegistryClient, String) -> BoxFuture<'static, RegistryResult<T>>,
+) -> Result<T> {
+    for mirror in registries.mirror_endpoints(reference) {
+        // Credentials are for the registry, not for its mirrors.
+        let asked = async {
+            ask(
+                RegistryClient::open(&mirror, reference, None, RequestedRepositoryScope::Pull).await?,
+                tag_or_digest(reference),
+            )
+            .await
+        };
+        match asked.await {
+            Ok(found) => return Ok(found),
+            Err(failure) => tracing::warn!(mirror = mirror.place, %failure, "a request to a registry mirror failed"),
+        }
+    }
+    let origin = registries.endpoint_for_image(reference).await;
+    let asked = async {
+        ask(
+            RegistryClient::open(&origin, reference, auth, RequestedRepositoryScope::Pull).await?,
+            tag_or_digest(reference),
+        )
+        .await
+    };
+    asked.await.map_err(|failure| failure.into_pull_error(reference))
+}
+
+/// Lists a repository's tags in its registry.
+pub(crate) async fn list_remote_tags(
+    registries: &RegistrySettings,
+    reference: &ImageReference,
+    auth: Option<&RegistryAuth>,
+) -> Result<Vec<String>> {
+    let ask = |client: RegistryClient, _| Box::pin(async move { client.list_tags().await }) as BoxFuture<'static, _>;
+    Box::pin(query_mirrors_then_registry(registries, reference, auth, ask)).await
+}
+
+async fn query_manifest_digest(client: RegistryClient, wanted: String) -> RegistryResult<String> {
+    match client.fetch_manifest_digest(&wanted).await {
+        Ok(Some(digest)) => Ok(digest.to_string()),
+        Err(failure @ (RegistryError::Unreachable(_) | RegistryError::BadCredentials(_))) => Err(failure),
+        // Not every registry supports HEAD or states the digest, and only a failed GET has a body with the reason.
+        Ok(None) | Err(_) => Ok(client.fetch_manifest(&wanted).await?.digest.to_string()),
+    }
+}
+
+async fn query_descriptor(client: RegistryClient, wanted: String) -> RegistryResult<RegistryManifestSummary> {
+    let found = client.fetch_manifest(&wanted).await?;
+    let platforms = match manifest::parse_manifest_or_list(&found.body)? {
+        ManifestOrList::List(list) => list.manifests.into_iter().filter_map(|m| m.platform).collect(),
+        ManifestOrList::Image(image) => {
+            let config = ImageConfig::parse(&client.fetch_small_blob(&image.config.digest).await?)?;
+            vec![manifest::Platform { architecture: config.architecture, os: config.os, ..Default::default() }]
+        }
+    };
+    Ok(RegistryManifestSummary {
+        media_type: found.media_type,
+        digest: found.digest.to_string(),
+        size: found.body.len() as u64,
+        // Attestations appear in lists under the platform "unknown", which cannot be run.
+        platforms: platforms
+            .into_iter()
+            .filter(|platform| platform.os != "unknown")
+            .map(|platform| (platform.architecture, platform.os))
+            .collect(),
+    })
+}
+
+/// Returns an image's `VOLUME` paths for the host's platform, or for the first platform if the host's is missing.
+async fn query_image_volume_paths(client: RegistryClient, wanted: String) -> RegistryResult<BTreeSet<String>> {
+    let mut document = manifest::parse_manifest_or_list(&client.fetch_manifest(&wanted).await?.body)?;
+    if let ManifestOrList::List(list) = &document {
+        let platform = manifest::Platform::parse("")?;
+        let Some(chosen) = list.best_match_for_platform(&platform).or_else(|| list.manifests.first()) else {
+            return Ok(BTreeSet::new());
+        };
+        let digest = chosen.digest.to_string();
+        document = manifest::parse_manifest_or_list(&client.fetch_manifest(&digest).await?.body)?;
+    }
+    let ManifestOrList::Image(image) = document else {
+        return Err(RegistryError::Other(Error::invalid("manifest list inside a manifest list")));
+    };
+    Ok(ImageConfig::parse(&client.fetch_small_blob(&image.config.digest).await?)?.config.to_container_config().volumes)
+}
+
+/// Sends a progress report. Fails with `Cancelled` if the receiver was dropped.
+async fn report_progress(
+    progress: &ProgressSender,
+    id: Option<&str>,
+    status: &str,
+    current: u64,
+    total: u64,
+) -> RegistryResult<()> {
+    let status = Progress::Status { id: id.map(str::to_owned), status: status.to_owned(), current, total };
+    progress.send(status).await.map_err(|_| RegistryError::Cancelled)
+}
+
+/// Sends a progress report unless the channel is full, so that a slow client does not delay a transfer that other
+/// clients also wait for.
+fn try_report_progress(
+    progress: &ProgressSender,
+    id: &str,
+    status: &str,
+    current: u64,
+    total: u64,
+) -> RegistryResult<()> {
+    let status = Progress::Status { id: Some(id.to_owned()), status: status.to_owned(), current, total };
+    match progress.try_send(status) {
+        Ok(()) | Err(TrySendError::Full(_)) => Ok(()),
+        Err(TrySendError::Closed(_)) => Err(RegistryError::Cancelled),
+    }
+}
+
+/// Runs a blocking operation of the image store on Tokio's blocking thread pool.
+async fn run_on_blocking_pool<T: Send + 'static>(
+    work: impl FnOnce() -> super::ImageResult<T> + Send + 'static,
+) -> RegistryResult<T> {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(outcome) => outcome.map_err(RegistryError::from),
+        Err(e) => Err(RegistryError::Other(Error::internal(format!("an image store operation was interrupted: {e}")))),
+    }
+}
+
+/// Runs `work` on a dedicated thread. This is for work that reads from a registry and so may block for a long time.
+async fn run_on_dedicated_thread<T: Send + 'static>(
+    work: impl FnOnce() -> super::ImageResult<T> + Send + 'static,
+) -> RegistryResult<T> {
+    let running = dedicated_thread::spawn("layer", work).map_err(|error| RegistryError::Other(error.into()))?;
+    match running.await {
+        Ok(outcome) => outcome.map_err(RegistryError::from),
+        Err(_) => Err(RegistryError::Other(Error::internal("an image store operation was interrupted"))),
+    }
+}
+
+/// Garbage-collects what an unfinished transfer left in the store. A failure is only logged.
+async fn remove_transfer_leftovers(store: &std::sync::Arc<ContentStore>) {
+    let store = std::sync::Arc::clone(store);
+    if let Err(failure) = run_on_blocking_pool(move || store.collect_garbage()).await {
+        tracing::warn!(%failure, "leftovers of a transfer stay until the next start");
+    }
+}
