@@ -49,24 +49,24 @@ const OWN_PACKAGES: [(&str, &[(&str, &str)]); 3] = [
     ("docker_20_10::monitoring_by_prometheus", &[("prometheus", "/usr/bin/promtool")]),
 ];
 /// The script for the stock kernel. Tests containers on cgroup v2 and encryption, then with IPVS: netd on one and on
-/// several hosts, the takeover from Docker, and clusters. `$6` is the filter.
+/// several hosts, the takeover from Docker, and clusters. `$5` is the filter.
 const STOCK_KERNEL_SCRIPT: &str = "code=0
-\"$1\" ${6:+\"$6\"} || code=1
-\"$2\" --include-ignored --skip netd_process ${6:+\"$6\"} || code=1
+\"$1\" ${5:+\"$5\"} || code=1
+\"$2\" --include-ignored --skip netd_process ${5:+\"$5\"} || code=1
 export SKEP_TEST_BALANCER=ipvs
-\"$3\" --include-ignored --skip netd_process ${6:+\"$6\"} || code=1
-\"$4\" --include-ignored --skip netd_process ${6:+\"$6\"} || code=1
+other_modules='--skip bridge:: --skip dns:: --skip filters:: --skip host_network:: --skip repair::'
+\"$3\" --include-ignored --skip netd_process $other_modules ${5:+\"$5\"} || code=1
 modprobe -a veth vxlan br_netfilter
 export SKEP_TEST_TIMEOUT_FACTOR=8
 # Docker's ingress namespace inherits this from the first namespace, in which its daemon does not run here.
 echo 1 >/proc/sys/net/ipv4/ip_forward
-\"$1\" --ignored ${6:+\"$6\"} || code=1
+\"$1\" --ignored ${5:+\"$5\"} || code=1
 echo 0 >/proc/sys/net/ipv4/ip_forward
 scenarios='the_readme dual_stack course_8_networks open_connections twenty_services_of_ten_tasks
 dead_node_leaves_mesh_and_vip_and_resets_connections
 a_storm_leaves_no_difference a_cut_link_and_dead_managers_hurt_nobody_else a_hostile_container_hurts_nobody_else'
-for scenario in ${6:-$scenarios}; do
-  \"$5\" \"docker_20_10::$scenario\" || code=1
+for scenario in ${5:-$scenarios}; do
+  \"$4\" \"docker_20_10::$scenario\" || code=1
 done
 exit $code";
 
@@ -230,7 +230,7 @@ pub(crate) fn on_stock_kernel(filter: Option<&str>) -> Result<()> {
     let mut fixtures = with_skep(Build::Release)?;
     fixtures.push(("SKEP_TEST_SCRATCH", vm::SCRATCH.into()));
     let mut script: Vec<String> = ["sh", "-c", STOCK_KERNEL_SCRIPT, "sh"].map(str::to_owned).into();
-    for name in ["stock_kernel", "encrypted", "swarm", "hosts", "cluster"] {
+    for name in ["stock_kernel", "encrypted", "netd", "cluster"] {
         script.push(programs::build_test(name)?.executable.to_string_lossy().into_owned());
     }
     say("tests on Debian's stock kernel");

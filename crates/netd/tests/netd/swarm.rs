@@ -1,11 +1,7 @@
 //! Tests of the swarm section on one node: overlays, virtual IPs and the routing mesh.
 
-#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "tests")]
-
-mod common;
-
-use common::swarm::{attachments, container, gateway_bridge, overlay, overlay_id, service_id, spread};
-use common::{
+use crate::common::swarm::{attachments, container, gateway_bridge, overlay, overlay_id, service_id, spread};
+use crate::common::{
     HOST, Lab, Namespace, OUTSIDE, SteadySender, ask_udp, bridge_network, connect_request, endpoint, port, wait_for,
 };
 use skep_model::ErrorKind;
@@ -24,12 +20,6 @@ use std::time::Duration;
 const VIP: &str = "10.0.1.100";
 /// Last address bytes of the outside clients.
 const CLIENTS: std::ops::Range<u8> = 101..141;
-
-#[test]
-#[ignore = "is netd itself, started by the laboratory"]
-fn netd_process() {
-    common::netd_process();
-}
 
 fn state(generation: u64, backends: &[(u8, u16)]) -> ClusterNetState {
     let backend = |(last, weight): &(u8, u16)| ServiceBackend {
@@ -124,7 +114,7 @@ async fn a_virtual_address_spreads_evenly_drains_and_forgets() {
         stream.read_exact(&mut [0; 2]).unwrap();
     }
     // UDP flows of a draining backend move at once, except with IPVS, which uses one service for TCP and UDP.
-    if common::balancer() != LoadBalancerSetting::Ipvs {
+    if crate::common::balancer() != LoadBalancerSetting::Ipvs {
         wait_for("a backend that stays", || ask_udp(&socket, service).is_ok_and(|response| response != first));
     }
 
@@ -298,7 +288,7 @@ async fn a_backend_on_an_unknown_node_is_said_to_be_so() {
     let failing = lab.client.status().await.unwrap().failing;
     assert_eq!(failing, ["ingress 8080: task far is on a node that this one does not know as 10.99.0.9"]);
     let status = lab.client.status().await.unwrap();
-    let expect = if common::balancer() == LoadBalancerSetting::Ipvs { "ipvs" } else { "nftables" };
+    let expect = if crate::common::balancer() == LoadBalancerSetting::Ipvs { "ipvs" } else { "nftables" };
     assert_eq!(status.balancer, expect);
     assert_ne!(status.pid, 0);
 }

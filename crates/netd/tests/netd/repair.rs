@@ -1,10 +1,6 @@
 //! Tests that netd repairs external changes and that its own crash leaves the kernel untouched.
 
-#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "tests")]
-
-mod common;
-
-use common::{HOST, Lab, Namespace, OUTSIDE, bridge_network, connect_request, endpoint, port};
+use crate::common::{HOST, Lab, Namespace, OUTSIDE, bridge_network, connect_request, endpoint, port};
 use skep_model::network::Protocol;
 use skep_model::network_state::{DesiredEndpoint, LocalNetState};
 use std::io::{Read, Write};
@@ -13,12 +9,6 @@ use std::time::{Duration, Instant};
 
 /// The repair time promised to users.
 const REPAIR_TIME_MAX: Duration = Duration::from_secs(5);
-
-#[test]
-#[ignore = "is netd itself, started by the laboratory"]
-fn netd_process() {
-    common::netd_process();
-}
 
 /// A lab with one web container that publishes port 8080.
 async fn published(lab: &Lab) -> Namespace {

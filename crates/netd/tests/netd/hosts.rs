@@ -1,25 +1,15 @@
 //! Tests of swarm networking across hosts: tunnels, virtual IPs and the routing mesh. Each host is a network namespace
 //! with its own netd.
 
-#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "tests")]
-
-mod common;
-
-use common::cluster::{Cluster, Task, VIP, host_address, state, task};
-use common::swarm::{attachments, container, gateway_bridge, overlay_id, spread};
-use common::{Lab, Namespace, OUTSIDE, ask_udp, connect_request, wait_for};
+use crate::common::cluster::{Cluster, Task, VIP, host_address, state, task};
+use crate::common::swarm::{attachments, container, gateway_bridge, overlay_id, spread};
+use crate::common::{Lab, Namespace, OUTSIDE, ask_udp, connect_request, wait_for};
 use skep_model::network::mac_from_ip;
 use skep_model::network_state::Subnet;
 use skep_model::packet_path_trace::RouteToBackend;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
-
-#[test]
-#[ignore = "is netd itself, started by the laboratory"]
-fn netd_process() {
-    common::netd_process();
-}
 
 fn even(tasks: &[Task], count: usize) -> BTreeMap<String, usize> {
     tasks.iter().map(|task| (task.last.to_string(), count)).collect()

@@ -1,10 +1,6 @@
 //! Tests on hosts whose own firewall drops forwarded traffic.
 
-#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "tests")]
-
-mod common;
-
-use common::{HOST, Lab, Namespace, OUTSIDE, bridge_network, connect_request, endpoint, network_id, port};
+use crate::common::{HOST, Lab, Namespace, OUTSIDE, bridge_network, connect_request, endpoint, network_id, port};
 use skep_model::network::Protocol;
 use skep_model::network_state::LocalNetState;
 use std::time::{Duration, Instant};
@@ -44,12 +40,6 @@ const UFW: &str = "iptables-restore <<END
 -A FORWARD -j refuse
 COMMIT
 END";
-
-#[test]
-#[ignore = "is netd itself, started by the laboratory"]
-fn netd_process() {
-    common::netd_process();
-}
 
 /// A container that publishes port 8080.
 async fn published(lab: &Lab) -> Namespace {

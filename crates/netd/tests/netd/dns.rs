@@ -1,10 +1,6 @@
 //! Tests of the embedded DNS resolver from a container's point of view.
 
-#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "tests")]
-
-mod common;
-
-use common::{HOST, Lab, Namespace, OUTSIDE, bridge_network, connect_request, endpoint};
+use crate::common::{HOST, Lab, Namespace, OUTSIDE, bridge_network, connect_request, endpoint};
 use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE};
 use skep_model::network_state::ConnectContainerRequest;
@@ -13,12 +9,6 @@ use std::net::{TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
 
 const RESOLVER: &str = "127.0.0.11:53";
-
-#[test]
-#[ignore = "is netd itself, started by the laboratory"]
-fn netd_process() {
-    common::netd_process();
-}
 
 fn query(name: &str, kind: TYPE) -> Vec<u8> {
     let mut packet = Packet::new_query(99);

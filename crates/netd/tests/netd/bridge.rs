@@ -1,22 +1,12 @@
 //! Tests of bridge networks, container endpoints and published ports against the real kernel.
 
-#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "tests")]
-
-mod common;
-
-use common::{HOST, Lab, Namespace, OUTSIDE, bridge_network, connect_request, endpoint, network_id, port};
+use crate::common::{HOST, Lab, Namespace, OUTSIDE, bridge_network, connect_request, endpoint, network_id, port};
 use skep_model::ErrorKind;
 use skep_model::network::Protocol;
 use skep_model::network_state::Subnet;
 use std::io::Write;
 use std::net::TcpListener;
 use std::time::Instant;
-
-#[test]
-#[ignore = "is netd itself, started by the laboratory"]
-fn netd_process() {
-    common::netd_process();
-}
 
 #[tokio::test]
 async fn a_published_port_answers_from_everywhere() {

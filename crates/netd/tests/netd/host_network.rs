@@ -1,12 +1,8 @@
 //! Tests that skep coexists with the host's own links, rules and marks, and that containers stay isolated.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
-mod common;
-
-use common::cluster::{Cluster, Task, state, task};
-use common::swarm::{attachments, gateway_bridge};
-use common::{HOST, Lab, Namespace, OUTSIDE, bridge_network, connect_request, endpoint, port, wait_for};
+use crate::common::cluster::{Cluster, Task, state, task};
+use crate::common::swarm::{attachments, gateway_bridge};
+use crate::common::{HOST, Lab, Namespace, OUTSIDE, bridge_network, connect_request, endpoint, port, wait_for};
 use skep_model::network::Protocol;
 use skep_model::network_state::{
     ClusterNetState, ConflictSeverity, HostNetworkConflict, LocalNetState, NetworkKind, Subnet,
@@ -23,12 +19,6 @@ use std::time::{Duration, Instant};
 
 /// One task, on the second of two hosts.
 const REMOTE: [Task; 1] = [Task { last: 12, host: 2, draining: false }];
-
-#[test]
-#[ignore = "is netd itself, started by the laboratory"]
-fn netd_process() {
-    common::netd_process();
-}
 
 fn passes_mesh(cluster: &Cluster) -> bool {
     cluster.outside().get(HOST, 8080).is_ok_and(|page| page == format!("12 {OUTSIDE}"))
