@@ -292,20 +292,20 @@ mod tests {
         let target = "10.1.0.2:80".parse().unwrap();
         let to_ipv6 = PortOwner::Relay(id.clone(), "[fd00::2]:80".parse().unwrap());
         check(None, &["10.1.0.2/16", "fd00::2/64"], &[("0.0.0.0:8080", own.clone()), ("[::]:8080", to_ipv6)]);
-        let courtesy = PortOwner::BestEffortRelay(id.clone(), target);
-        check(None, &["10.1.0.2/16"], &[("0.0.0.0:8080", own.clone()), ("[::]:8080", courtesy)]);
+        let relay = PortOwner::BestEffortRelay(id.clone(), target);
+        check(None, &["10.1.0.2/16"], &[("0.0.0.0:8080", own.clone()), ("[::]:8080", relay)]);
         check(Some("127.0.0.1"), &["10.1.0.2/16"], &[("127.0.0.1:8080", own)]);
         check(Some("::1"), &["10.1.0.2/16"], &[("[::1]:8080", PortOwner::Relay(id, target))]);
     }
 
     #[tokio::test]
-    async fn a_courtesy_gives_way_to_other_programs() {
+    async fn a_best_effort_relay_is_skipped_if_another_program_has_its_port() {
         let program = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let taken = port(&program.local_addr().unwrap().to_string());
-        let courtesy = PortOwner::BestEffortRelay(EndpointId("e".into()), "127.0.0.1:1".parse().unwrap());
+        let relay = PortOwner::BestEffortRelay(EndpointId("e".into()), "127.0.0.1:1".parse().unwrap());
         let mut ports = ReservedPorts::new(Handle::current());
-        ports.reserve_all_or_none(&[(taken.clone(), courtesy.clone())]).unwrap();
-        assert!(ports.held.is_empty() && ports.reconcile(&[(taken, courtesy)]).is_empty());
+        ports.reserve_all_or_none(&[(taken.clone(), relay.clone())]).unwrap();
+        assert!(ports.held.is_empty() && ports.reconcile(&[(taken, relay)]).is_empty());
     }
 
     #[tokio::test]

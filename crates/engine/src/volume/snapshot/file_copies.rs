@@ -35,7 +35,7 @@ pub(super) enum Pass {
     Prepare,
     /// The containers run, and no capture follows.
     CopyAll,
-    /// Nothing writes to the volumes.
+    /// The containers are paused or stopped, so this pass records all files as they are at one moment.
     Capture,
 }
 
