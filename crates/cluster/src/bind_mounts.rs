@@ -6,12 +6,14 @@ use crate::labels::service::{parse_bind_mount_policy, parse_volume_policy};
 use crate::labels::standbys::parse_standby_policy;
 use crate::placement_constraint::{is_constrained_to_one_node, node_satisfies_placement};
 use crate::store::Store;
+use crate::volumes::disk_restore::last_restore;
 use skep_model::bind_mounts::{BIND_MOUNTS_LABEL, BindMountHome, BindMountHomes, DataDirectories, names_a_node};
 use skep_model::container::MountKind;
 use skep_model::feature_level::FeatureLevel;
 use skep_model::node::{Node, Role};
 use skep_model::service::{Placement, Service, ServiceSpec, TaskSpec};
 use skep_model::task::Task;
+use skep_model::task_bind_mounts::constraints_that_name_a_node;
 
 /// Whether a task must stay on its node because of its bind mounts.
 pub(crate) fn is_task_pinned(store: &Store, task: &Task) -> bool {
@@ -81,17 +83,52 @@ pub(crate) fn reason_against_volume_move(store: &Store, task: &Task, to: &Node) 
     let name = &service.spec.name;
     if has_standby(&service.spec) {
         let directory = data_directories(&task.spec).written.pop_first()?;
-        return Some(format!("service {name} also mounts {directory} of its node: {}", how_to_move(name)));
+        return Some(format!("service {name} also mounts {directory} of its node: {}", how_to_move(&service.spec)));
     }
     let home = find_home(store, task).filter(|home| home.node != to.id)?;
     let directory = home.directories.all().next()?;
-    Some(format!("service {name} also mounts {directory} of node {}: {}", home.hostname, how_to_move(name)))
+    Some(format!("service {name} also mounts {directory} of node {}: {}", home.hostname, how_to_move(&service.spec)))
 }
 
-pub(crate) fn how_to_move(service: &str) -> String {
-    format!(
-        "copy the directory to another node, and run skep service update --constraint-add node.hostname==NODE {service}"
-    )
+pub(crate) fn how_to_move(service: &ServiceSpec) -> String {
+    format!("copy the directory to another node, and run {}", command_to_name_node(service, "node.hostname==NODE"))
+}
+
+/// Returns the command that puts `constraint` in the place of those that name a node.
+pub(crate) fn command_to_name_node(service: &ServiceSpec, constraint: &str) -> String {
+    let mut command = "skep service update".to_owned();
+    for present in constraints_that_name_a_node(&service.task.placement) {
+        command.push_str(&format!(" --constraint-rm '{present}'"));
+    }
+    format!("{command} --constraint-add {constraint} {}", service.name)
+}
+
+/// Whether `spec` allows the node on which the service has run last before a restore of the swarm.
+pub(crate) fn allows_last_node_before_restore(store: &Store, spec: &ServiceSpec) -> bool {
+    let uses = last_restore(store).into_iter().flat_map(|restore| &restore.bind_mount_uses);
+    let last = uses.filter(|used| used.service == spec.name).max_by_key(|used| used.home.since);
+    let node = last.and_then(|used| store.node(used.home.node.as_str()));
+    node.is_some_and(|node| node_satisfies_placement(&spec.task.placement, node))
+}
+
+/// Warns if the constraints of `spec` take a replica away from a directory to which it has written.
+fn move_warning(store: &Store, spec: &ServiceSpec) -> Option<String> {
+    if !stays_with_bind_mounts(spec) || !names_one_node(&spec.task.placement) {
+        return None;
+    }
+    let home = homes_of_service(store, &spec.name)?.replicas.get("1")?;
+    let is_from_before_restore = last_restore(store).is_some_and(|restore| home.since < restore.at);
+    if node_satisfies_placement(&spec.task.placement, store.node(home.node.as_str())?)
+        || (is_from_before_restore && allows_last_node_before_restore(store, spec))
+    {
+        return None;
+    }
+    let directory = data_directories(&spec.task).written.into_iter().find(|it| home.directories.overlaps(it))?;
+    Some(format!(
+        "the constraints move service {} away from its data in {directory} on node {}, which skep does not copy: it \
+         goes on with what the other node has there",
+        spec.name, home.hostname
+    ))
 }
 
 /// Warns if a task of the service could start on another node without the data that it has written to a bind mount.
@@ -119,10 +156,10 @@ pub(crate) fn data_loss_warning(store: &Store, spec: &ServiceSpec) -> Option<Str
     ))
 }
 
-/// Returns [`data_loss_warning`] for a request, unless it only scales the service `before`.
+/// Returns [`data_loss_warning`] for a request, unless it only scales the service `before`, or else [`move_warning`].
 pub fn bind_mount_warning(store: &Store, spec: &ServiceSpec, before: Option<&Service>) -> Option<String> {
     let only_scales = before.is_some_and(|before| before.spec.task == spec.task && before.spec.mode != spec.mode);
     // The API warns of volumes with `o=bind`, because it also knows those that exist on the node.
     let has_bind_mount = spec.task.container.mounts.iter().any(|mount| mount.kind == MountKind::Bind);
-    data_loss_warning(store, spec).filter(|_| has_bind_mount && !only_scales)
+    data_loss_warning(store, spec).filter(|_| has_bind_mount && !only_scales).or_else(|| move_warning(store, spec))
 }

@@ -1,6 +1,7 @@
 //! Decides which spec a rollback of a service restores.
 
 use crate::backups::volume_plan::sync_backup_status;
+use crate::bind_mounts::allows_last_node_before_restore;
 use crate::standbys::validate_standby_settings;
 use crate::store::Store;
 use skep_model::Timestamp;
@@ -17,10 +18,11 @@ pub fn spec_to_restore(store: &Store, service: &Service) -> Option<(ServiceSpec,
         spec.labels.clone_from(&previous.labels);
         kept = keep_data_protection(&mut spec.labels, &service.spec.labels, false);
     }
-    // A move that has not succeeded is undone like any other change.
+    // A move that has not succeeded is undone like any other change, unless it has led to newer data.
     let state = service.update_status.as_ref().map(|status| status.state);
     let constraints = &service.spec.task.placement.constraints;
-    if !matches!(state, Some(UpdateState::Updating | UpdateState::Paused))
+    let has_succeeded = !matches!(state, Some(UpdateState::Updating | UpdateState::Paused));
+    if (has_succeeded || allows_last_node_before_restore(store, &service.spec))
         && returns_to_earlier_node(&spec.task.placement.constraints, &service.spec.labels, constraints)
     {
         spec.task.placement.constraints.clone_from(constraints);

@@ -10,6 +10,10 @@ pub(super) fn run_alert_checks(alerts: &[Alert], settings: &AlertSettings) -> Ve
         let cost = "a restore would lose more than planned";
         found.push(Finding::failed(Severity::Warning, &subject, &alert.cause, cost, &alert.command));
     }
+    for alert in alerts.iter().filter(|alert| alert.kind == "stale-directory") {
+        let cost = "it waits, or lacks what it has written on another node";
+        found.push(Finding::failed(Severity::Problem, &alert.subject, &alert.cause, cost, &alert.command));
+    }
     for (subject, error) in [("webhook", &settings.webhook_error), ("heartbeat", &settings.heartbeat_error)] {
         if !error.is_empty() {
             let cost = "nobody may hear of an outage";

@@ -35,6 +35,7 @@ pub enum AlertKind {
     StandbyUnusable,
     StandbySlow,
     Failover,
+    StaleDirectory,
     Certificate,
 }
 
@@ -54,6 +55,7 @@ impl AlertKind {
             Self::StandbyUnusable => "standby-unusable",
             Self::StandbySlow => "standby-slow",
             Self::Failover => "failover",
+            Self::StaleDirectory => "stale-directory",
             Self::Certificate => "certificate",
         }
     }
@@ -125,6 +127,7 @@ pub fn observe(store: &Store, releasing: &BTreeSet<String>, now: Timestamp) -> O
     nodes::observe_nodes(store, now, &mut found);
     for service in store.services().filter(|service| !service.pending_delete) {
         services::observe_service(store, service, releasing, now, &mut found);
+        volumes::observe_bind_mounts(store, service, &mut found);
         volumes::observe_backups(service, now, &mut found);
     }
     volumes::observe_standbys(store, now, &mut found);

@@ -1,10 +1,10 @@
-//! Alerts about backups, standbys and failovers.
+//! Alerts about backups, bind mounts, standbys and failovers.
 
 use super::services::subject;
 use super::{Alert, AlertKind, Observation, format_time};
 use crate::backups::volume_plan::{CHECK_TOPIC, DESTINATION_TOPIC, FAILURE_TOPIC};
 use crate::labels::service::parse_backup_plan;
-use crate::plan::standby_node_problem;
+use crate::plan::{find_stale_directory, standby_node_problem};
 use crate::standbys::{
     failover_copy, format_seconds, is_primary_lost, slow_interval_risk, standby_policy, standby_records,
 };
@@ -52,6 +52,13 @@ pub(super) fn observe_backups(service: &Service, now: Timestamp, found: &mut Obs
 fn without_command_output(reason: &str) -> &str {
     let exit = reason.find(" ended with exit code ");
     exit.and_then(|exit| Some(&reason[..exit + reason[exit..].find(':')?])).unwrap_or(reason)
+}
+
+pub(super) fn observe_bind_mounts(store: &Store, service: &Service, found: &mut Observation) {
+    let Some(cause) = find_stale_directory(store, service) else { return };
+    let command = format!("skep service why {}", service.spec.name);
+    let alert = Alert::new(AlertKind::StaleDirectory, subject(service), "may have stale data", cause, command);
+    found.add(Alert { delay: RETRY_DELAY, ..alert });
 }
 
 pub(super) fn observe_standbys(store: &Store, now: Timestamp, found: &mut Observation) {

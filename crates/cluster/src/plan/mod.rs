@@ -41,6 +41,7 @@ pub(crate) use overlay_key_rotation::supports_encryption;
 pub(crate) use predefined_networks::{PREDEFINED, build_predefined_network};
 pub use rebalance::{RebalancePlan, TaskMove, plan_rebalance};
 pub use recent_failures::most_recent_failures_of_a_replica;
+pub(crate) use scheduler::bind_mounts::find_stale_directory;
 pub use service_diagnosis::{ServiceDiagnosis, TaskDiagnosis, diagnose_service};
 pub use task_slots::is_task_up_to_date;
 pub(crate) use volume_affinity::manual_move_rejection_reason as move_refusal;

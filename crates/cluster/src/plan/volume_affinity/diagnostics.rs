@@ -7,7 +7,7 @@ use crate::labels::service::parse_backup_plan;
 use crate::plan::node_suitability::find_replacement;
 use crate::standbys::original_of_former_standby;
 use crate::store::Store;
-use crate::volumes::disk_restore::{explain_doubt, last_restore};
+use crate::volumes::disk_restore::{explain_doubt, is_from_before_restore, last_restore};
 use crate::volumes::{
     VolumeAvailability, concurrent_write_risk_warning, find_volume_record_on_node, has_volume_affinity,
     is_volume_copy_stale, node_has_current_copy, node_has_volume, volume_availability,
@@ -151,6 +151,11 @@ fn suggest_recovery_commands(store: &Store, service: &Service, record: &Volume) 
         let target = if is_ambiguous { node.id.as_str() } else { other };
         format!("to go on with the copy on node {other} ({copy}): skep volume use{from} {name} {target}")
     }));
+    if is_from_before_restore(store, record) {
+        lines.push(
+            "if it went to a node that joined after the backup: let that node leave the swarm and join again".into(),
+        );
+    }
     lines.extend(suggest_former_standby(store, record));
     let plan = parse_backup_plan(&service.spec.labels).ok().flatten();
     let restore = match plan.and_then(|plan| plan.repository) {

@@ -1,7 +1,7 @@
 //! Keeps a restored swarm from starting a replica on directories that it has left since the backup. Only the user
 //! knows what was copied where, so the task waits until a new constraint names a node.
 
-use crate::bind_mounts::{find_home, replica_key};
+use crate::bind_mounts::{command_to_name_node, find_home, replica_key, stays_with_bind_mounts};
 use crate::node_status::node_display_name;
 use crate::store::Store;
 use crate::volumes::disk_restore::{find_awaited_worker, last_restore};
@@ -9,8 +9,17 @@ use skep_model::bind_mounts::{BindMountHome, BindMountUse};
 use skep_model::cluster::DiskRestore;
 use skep_model::node::NodeState;
 use skep_model::service::Service;
-use skep_model::task::Task;
+use skep_model::task::{Task, TaskState};
 use skep_model::task_bind_mounts::constraints_that_name_a_node;
+
+/// Explains why a task of the service waits for a choice, or runs on directories that may be outdated.
+pub(crate) fn find_stale_directory(store: &Store, service: &Service) -> Option<String> {
+    if !stays_with_bind_mounts(&service.spec) {
+        return None;
+    }
+    let mut tasks = store.tasks_of_service(service.id.as_str()).filter(|task| task.is_active());
+    tasks.find_map(|task| explain_doubt(store, service, task))
+}
 
 /// Explains why the directories at the home of the task's replica may be outdated.
 pub(super) fn explain_doubt(store: &Store, service: &Service, task: &Task) -> Option<String> {
@@ -23,6 +32,7 @@ pub(super) fn explain_doubt(store: &Store, service: &Service, task: &Task) -> Op
     let reason = match uses.iter().max_by_key(|used| used.home.since).filter(|last| last.home.since >= home.since) {
         Some(last) if !is_same_machine(&last.home, home) => format!("it has run on {} since", last.home.hostname),
         Some(last) if last.stopped_at.is_set() => "it was stopped there since, and may have moved".to_owned(),
+        _ if task.status.state > TaskState::Pending => return None,
         _ => explain_missing_report(store, restore, service, home)?,
     };
     let directory = home.directories.all().next()?;
@@ -82,20 +92,17 @@ pub(super) fn describe_choices(store: &Store, service: &Service, task: &Task) ->
     let mut uses = uses_of_replica(restore, service, task, home);
     uses.retain(|used| used.home.since > home.since && !is_same_machine(&used.home, home));
     uses.sort_by_key(|used| std::cmp::Reverse(used.home.since));
-    let mut removals = String::new();
-    for constraint in constraints_that_name_a_node(&task.spec.placement) {
-        removals.push_str(&format!("--constraint-rm '{constraint}' "));
-    }
     let mut lines = Vec::new();
     for place in uses.iter().map(|used| &used.home).chain([home]) {
-        let mut constraint = format!("node.hostname=={}", place.hostname);
-        if home.named_by.contains(&constraint) {
-            constraint = format!("node.id=={}", place.node);
-        }
-        lines.push(format!(
-            "to go on with the directories of node {}: skep service update {removals}--constraint-add {constraint} {}",
-            place.hostname, service.spec.name
-        ));
+        let by_name = format!("node.hostname=={}", place.hostname);
+        let step = if store.node(place.node.as_str()).is_none() {
+            "let that machine leave its swarm, and join this one".to_owned()
+        } else if home.named_by.contains(&by_name) {
+            command_to_name_node(&service.spec, &format!("node.id=={}", place.node))
+        } else {
+            command_to_name_node(&service.spec, &by_name)
+        };
+        lines.push(format!("to go on with the directories of node {}: {step}", place.hostname));
     }
     lines
 }

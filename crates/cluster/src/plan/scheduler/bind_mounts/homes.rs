@@ -152,7 +152,7 @@ pub(in crate::plan) fn explain_bind_mounts(store: &Store, service: &Service) -> 
     }
     lines.dedup();
     if is_held {
-        lines.push(format!("to move a task with bind mounts: {}", how_to_move(name)));
+        lines.push(format!("to move a task with bind mounts: {}", how_to_move(&service.spec)));
         lines.push(format!(
             "if all nodes share its directories, or to start without their data: skep service update --label-add \
              {BIND_MOUNTS_LABEL}=anywhere {name}"

@@ -6,5 +6,6 @@ mod placement;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use after_restore::find_stale_directory;
 pub(in crate::plan) use homes::{explain_bind_mounts, record_bind_mount_homes};
 pub(super) use placement::{BindMountPlacement, decide_bind_mount_placement};

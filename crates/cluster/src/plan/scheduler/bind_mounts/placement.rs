@@ -72,7 +72,7 @@ pub(super) fn find_namesake<'a>(store: &'a Store, home: &BindMountHome) -> Optio
 fn place_at_home(store: &Store, task: &Task, home: &BindMountHome, directory: &str) -> BindMountPlacement {
     let problem = match store.node(home.node.as_str()) {
         None if find_namesake(store, home).is_some() => "which was removed, and another node has its name now",
-        None => "which is not in the swarm",
+        None => "which is not in the swarm, and must join again",
         Some(_) if !is_allowed(store, task, &home.node) => "which the constraints exclude",
         Some(node) => return BindMountPlacement::At { node: Arc::clone(node), directory: directory.to_owned() },
     };

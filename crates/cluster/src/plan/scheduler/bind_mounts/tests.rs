@@ -282,3 +282,20 @@ fn a_service_that_the_backup_lacks_finds_its_directory() {
     let wiki = world.create_service(spec_with_label(app("wiki", &["/srv/data"]), "com.docker.stack.namespace", "wiki"));
     assert_eq!(world.run_and_get_slot_nodes(&wiki), ["n2"]);
 }
+
+#[test]
+fn the_return_to_newer_data_is_not_rolled_back_and_leaving_it_gets_a_warning() {
+    let (mut world, id) = cluster_with(app("db", &["/srv/data"]));
+    let [newer, older] = ["n1", "n2"].map(|node| constrained_to_node(app("db", &["/srv/data"]), node));
+    world.update_service(&id, |spec| spec.task.placement = older.task.placement.clone());
+    world.run_with_volumes_until_idle();
+    let later = restore(&mut world, &id);
+    report_use(&mut world, "n1", &later);
+    assert_eq!(bind_mount_warning(&world.store, &newer, None), None);
+    world.update_service(&id, |spec| spec.task.placement = newer.task.placement.clone());
+    world.plan_until_idle();
+    let (restored, _) = spec_to_restore(&world.store, world.store.service(id.as_str()).unwrap()).unwrap();
+    assert_eq!(restored.task.placement, newer.task.placement);
+    world.run_with_volumes_until_idle();
+    assert!(bind_mount_warning(&world.store, &older, None).unwrap().contains("/srv/data on node n1"));
+}
