@@ -7,7 +7,7 @@ use crate::task_state_machine::StartedContainer;
 use crate::template::NodeTemplateFields;
 use async_trait::async_trait;
 use skep_engine::events::Event;
-use skep_engine::image::ContentAllowedForPeer;
+use skep_image::ContentAllowedForPeer;
 use skep_model::Result;
 use skep_model::container::{HealthProbe, InjectedFile};
 use skep_model::https_routing::ProxyRoutingTable;

@@ -5,7 +5,7 @@ use crate::executor::Executor;
 use crate::lease_supervisor::LeaseCommand;
 use crate::manager_dialer::ManagerDialer;
 use async_trait::async_trait;
-use skep_engine::image::ContentAllowedForPeer;
+use skep_image::ContentAllowedForPeer;
 use skep_model::Error;
 use skep_proto::dispatcher::dispatcher_client::DispatcherClient;
 use skep_proto::dispatcher::{TunnelPiece, TunnelRequest};

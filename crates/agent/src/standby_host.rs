@@ -6,7 +6,7 @@ use crate::lease_supervisor::describe_task_container;
 use crate::task_images::TaskImageFetcher;
 use crate::template::NodeTemplateFields;
 use skep_engine::Engine;
-use skep_engine::image::PeerConnection;
+use skep_image::PeerConnection;
 use skep_lease::control::Command;
 use skep_model::lease::{LeaseTerms, WitnessStatus, WitnessTerms};
 use skep_model::task::Task;

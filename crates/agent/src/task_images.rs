@@ -2,8 +2,8 @@
 
 use crate::image_sharing::{ImageFetchOutcome, ImageSharing, SwarmLayerSource};
 use skep_engine::Engine;
-use skep_engine::image::{PeerLayerSource, RegistryAuth};
-use skep_engine::progress::Progress;
+use skep_image::progress::Progress;
+use skep_image::{PeerLayerSource, RegistryAuth};
 use skep_model::container::MountKind;
 use skep_model::image::ImageReference;
 use skep_model::node_images_and_volumes::PinnedImageRef;

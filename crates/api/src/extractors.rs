@@ -15,7 +15,7 @@ use http::request::Parts;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use skep_engine::image::RegistryAuth;
+use skep_image::RegistryAuth;
 use skep_model::{Error, Result, Timestamp};
 use std::collections::BTreeMap;
 

@@ -14,7 +14,7 @@ use hyper::ext::ReasonPhrase;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use skep_engine::container::{AttachedStreams, LogLine, OutputChunk, OutputStreamKind as OutputStream};
-use skep_engine::progress::Progress;
+use skep_image::progress::Progress;
 use skep_model::{Error, Timestamp};
 use skep_units::size;
 use std::convert::Infallible;

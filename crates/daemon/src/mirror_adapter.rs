@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use skep_agent::StandbyHost;
 use skep_api::MirrorHost;
-use skep_engine::image::PeerConnection;
+use skep_image::PeerConnection;
 use skep_model::Result;
 use skep_model::lease::{LeaseTerms, WitnessStatus, WitnessTerms};
 use skep_model::task::Task;

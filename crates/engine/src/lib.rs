@@ -43,7 +43,3 @@ pub mod volume;
 pub use config::{AddressPool, DefaultBridgeConfig, EngineConfig, EngineDefaults, TransferLimits};
 pub use engine::{BackupRequest, Engine, HeldVolumes, ImageRetentionPolicy, StagedFiles, VolumeWatcher};
 pub use netd::Netd;
-pub use skep_build as build;
-pub use skep_fs::dedicated_thread;
-pub use skep_image as image;
-pub use skep_image::{binfmt_emulators, progress};

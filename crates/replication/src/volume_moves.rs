@@ -4,7 +4,7 @@
 //! snapshot, it sends whole files through the leader instead.
 
 use crate::mirror::{Mirror, confirm_copy};
-use skep_engine::sys::disk_space::DiskSpace;
+use skep_fs::disk_space::DiskSpace;
 use skep_jobs::TICK;
 use skep_manager::ControlApi;
 use skep_model::feature_level::FeatureLevel;

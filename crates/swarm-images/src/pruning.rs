@@ -1,7 +1,7 @@
 //! Removes unused images while the disk usage of the data root is above the configured threshold.
 
 use skep_engine::Engine;
-use skep_engine::image::UntaggedOrDeletedImage;
+use skep_image::UntaggedOrDeletedImage;
 use skep_model::Timestamp;
 use skep_model::image::ImageInfo;
 use std::convert::Infallible;

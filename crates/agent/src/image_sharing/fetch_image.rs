@@ -1,7 +1,7 @@
 //! Fetches an image from another node. The leader chooses the sending node, and chooses another if the transfer fails.
 
 use super::{ImageSharing, with_call_timeout};
-use skep_engine::image::{ImageConfigAndManifests, ImageOfferedByPeer, PeerConnection};
+use skep_image::{ImageConfigAndManifests, ImageOfferedByPeer, PeerConnection};
 use skep_model::node_images_and_volumes::{
     FindImageSourceRequest, FindImageSourceResponse, PinnedImageRef, normalise_image_name,
 };

@@ -3,7 +3,7 @@
 use super::ImageSharing;
 use super::fetch_image::{ImageFetchStream, SENDERS_MAX};
 use async_trait::async_trait;
-use skep_engine::image::{ImageConfigAndManifests, PeerLayerSource};
+use skep_image::{ImageConfigAndManifests, PeerLayerSource};
 use skep_model::node_images_and_volumes::FindImageSourceRequest;
 use skep_model::task::Task;
 use tokio::sync::Mutex;

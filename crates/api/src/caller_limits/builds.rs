@@ -2,7 +2,7 @@
 
 use crate::backend::ApiBackend;
 use crate::extractors::QueryParams;
-use skep_engine::build::{BuildConfinement, ImagePolicy};
+use skep_build::{BuildConfinement, ImagePolicy};
 use skep_manager::control::is_image_id;
 use skep_model::access::Grant;
 use skep_model::image::ImageReference;

@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
-use skep_engine::build::BuildEvent;
+use skep_build::BuildEvent;
 
 /// The `id` that distinguishes build step events from other lines in the stream.
 const ID: &str = "skep.build.step";

@@ -9,7 +9,7 @@ use regex::Regex;
 use serde::Serialize;
 use serde_json::{Value, json};
 use skep_api_types::image as shared;
-use skep_engine::image::{RegistryManifestSummary, UntaggedOrDeletedImage};
+use skep_image::{RegistryManifestSummary, UntaggedOrDeletedImage};
 use skep_model::image::{HistoryEntry, ImageInfo, ImageReference};
 use skep_model::{Error, Result, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};

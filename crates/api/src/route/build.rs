@@ -15,12 +15,12 @@ use base64::engine::general_purpose::STANDARD;
 use chrono::{DateTime, Utc};
 use http::HeaderMap;
 use serde_json::json;
-use skep_buildkit::BuildKitServer;
-use skep_engine::build::{
+use skep_build::{
     BuildContextSource, BuildInput, NamedBuildContext, OutputStyle, PruneOptions, StaticCredentialsBuildClient,
     build_image as run_build,
 };
-use skep_engine::progress::Progress;
+use skep_buildkit::BuildKitServer;
+use skep_image::progress::Progress;
 use skep_model::{Error, Result, Timestamp};
 use skep_units::duration;
 use std::collections::BTreeMap;
@@ -34,7 +34,7 @@ const AGENTS_PARAMETER: &str = "ssh";
 /// `folder:PATH` inside the main context, or a URL.
 const CONTEXTS_PARAMETER: &str = "contexts";
 /// Query parameter with the name under which the build context is cached. The body then has chunks instead of a tar
-/// stream; see [`skep_engine::build::ImageBuilder::assemble_context`].
+/// stream; see [`skep_build::ImageBuilder::assemble_context`].
 const CONTEXT_CACHE_PARAMETER: &str = "contextcache";
 
 pub(crate) async fn build_image(

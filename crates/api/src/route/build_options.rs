@@ -3,7 +3,7 @@
 use crate::extractors::QueryParams;
 use crate::json::host_config::validate_extra_host;
 use serde::de::DeserializeOwned;
-use skep_engine::build::{BuildOptions, DockerfileDialect, OutputStyle, validate_platforms};
+use skep_build::{BuildOptions, DockerfileDialect, OutputStyle, validate_platforms};
 use skep_model::container::Resources;
 use skep_model::{Error, Result};
 

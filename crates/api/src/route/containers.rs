@@ -18,7 +18,7 @@ use axum::response::IntoResponse;
 use http::StatusCode;
 use serde_json::json;
 use skep_engine::container::RemoveOptions;
-use skep_engine::image::matches_platform;
+use skep_image::matches_platform;
 use skep_model::container::{ContainerInfo, ContainerStatus};
 use skep_model::{Error, Result, Timestamp};
 use skep_os::now;
@@ -91,7 +91,7 @@ pub(crate) fn require_runnable_platform(platform: &str) -> Result<()> {
     let os = parts.next().unwrap_or_default();
     let architecture = parts.next().unwrap_or_default();
     if os == "linux"
-        && (architecture == std::env::consts::ARCH || skep_engine::binfmt_emulators::can_run_architecture(architecture))
+        && (architecture == std::env::consts::ARCH || skep_image::binfmt_emulators::can_run_architecture(architecture))
     {
         return Ok(());
     }

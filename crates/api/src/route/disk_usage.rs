@@ -12,7 +12,7 @@ use crate::version::ApiVersion;
 use axum::Extension;
 use axum::extract::State;
 use serde_json::{Value, json};
-use skep_engine::build::CacheMountInfo;
+use skep_build::CacheMountInfo;
 use skep_model::{Error, Result};
 use skep_os::now;
 use std::path::{Path, PathBuf};

@@ -2,7 +2,7 @@
 
 use crate::extractors::QueryParams;
 use serde::Deserialize;
-use skep_engine::image::ImageStore;
+use skep_image::ImageStore;
 use skep_model::image::ImageInfo;
 use skep_model::{Error, Result};
 

@@ -16,7 +16,7 @@ use axum::response::IntoResponse;
 use http::{HeaderMap, StatusCode};
 use serde_json::json;
 use skep_certificates::validation;
-use skep_engine::image::RegistryAuth;
+use skep_image::RegistryAuth;
 use skep_manager::ControlApi;
 use skep_manager::control::autoscaling::ignored_count_warning;
 use skep_manager::control::missing_backup_labels;

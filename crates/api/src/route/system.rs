@@ -11,7 +11,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::header;
 use skep_engine::container::AppArmorStatus;
-use skep_engine::image::RegistryAuth;
+use skep_image::RegistryAuth;
 use skep_model::container::ContainerStatus;
 use skep_model::service::PullCredentials;
 

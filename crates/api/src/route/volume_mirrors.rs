@@ -14,7 +14,7 @@ use http::{StatusCode, header};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use serde::de::DeserializeOwned;
-use skep_engine::image::PeerConnection;
+use skep_image::PeerConnection;
 use skep_model::lease::{LeaseTerms, WitnessStatus, WitnessTerms};
 use skep_model::task::Task;
 use skep_model::volume_mirror::{RoundRequest, SnapshotRequest, TaskCheck};

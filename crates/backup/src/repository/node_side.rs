@@ -3,7 +3,8 @@
 use super::messages::{FileReply, FileRequest, NodeMessage, read_frame, write_frame};
 use super::{RepositoryJob, node_jobs};
 use bytes::Bytes;
-use skep_engine::{Engine, dedicated_thread};
+use skep_engine::Engine;
+use skep_fs::dedicated_thread;
 use skep_restic::{Canceller, Connection, DirectoryStorage, RepositoryError, Storage, StoredFile};
 use std::convert::Infallible;
 use std::io;

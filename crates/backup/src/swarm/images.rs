@@ -4,7 +4,7 @@ use super::{TAGS_FILE, image_file_name};
 use crate::NODE_IMAGE_PATH;
 use crate::context::BackupContext;
 use skep_engine::StagedFiles;
-use skep_engine::image::ImageOfferedByPeer;
+use skep_image::ImageOfferedByPeer;
 use skep_model::id::NodeId;
 use skep_model::node::{NodeState, Role};
 use skep_model::node_images_and_volumes::{ImageOnNode, ImagesByNode, PinnedImageRef};

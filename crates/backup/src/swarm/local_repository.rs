@@ -4,7 +4,7 @@ use crate::bucket::S3Bucket;
 use crate::repository::BucketFiles;
 use crate::repository_access::RepositoryAccess;
 use bytes::Bytes;
-use skep_engine::dedicated_thread;
+use skep_fs::dedicated_thread;
 use skep_model::Result;
 use skep_model::id::NodeId;
 use skep_restic::{Canceller, Connection, DirectoryStorage, Repository, RepositoryError, Storage, StoredFile};

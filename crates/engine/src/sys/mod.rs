@@ -8,5 +8,3 @@ pub(crate) mod mount_propagation;
 pub(crate) mod process;
 pub(crate) mod socket_remount;
 pub(crate) mod stopped_container_rootfs;
-
-pub use skep_fs::disk_space;

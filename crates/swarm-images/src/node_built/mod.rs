@@ -8,7 +8,7 @@
 mod downgrade_check;
 
 use skep_engine::Engine;
-use skep_engine::image::RegistryAuth;
+use skep_image::RegistryAuth;
 use skep_manager::ControlApi;
 use skep_model::feature_level::FeatureLevel;
 use skep_model::id::NodeId;
