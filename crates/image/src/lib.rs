@@ -24,7 +24,6 @@ mod gzip;
 mod history;
 mod index;
 mod layer;
-pub mod length_prefixed_frames;
 mod load;
 mod manifest;
 mod merged_filesystem;

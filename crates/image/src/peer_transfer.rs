@@ -14,8 +14,9 @@ use super::index::{ImageIndex, LayerRecord, StoredImage, normalize_reference};
 use super::layer::OriginalTarStorageMode;
 use super::manifest::{self, ManifestOrList, Platform};
 use super::store::ContentStore;
-use super::{ImageStore, PLUGIN_COMMENT, decompress, length_prefixed_frames, run_on_dedicated_thread, save};
+use super::{ImageStore, PLUGIN_COMMENT, decompress, run_on_dedicated_thread, save};
 use async_trait::async_trait;
+use skep_framing::blocking as frames;
 use skep_fs::timeout_stream::BlockingTimeoutStream;
 use skep_model::image::{ImageReference, host_architecture};
 use skep_model::node_images_and_volumes::{ChainIdPrefix, ImageOnNode};
@@ -201,19 +202,15 @@ fn abbreviate_chain_id(chain_id: &Digest) -> ChainIdPrefix {
 
 fn write_config_and_manifests(stream: &mut impl Write, config: &[u8], manifests: &[Vec<u8>]) -> ImageResult<()> {
     let mut documents = [config].into_iter().chain(manifests.iter().take(MANIFESTS_MAX).map(Vec::as_slice));
-    let written = documents.try_for_each(|document| length_prefixed_frames::write_frame(stream, document));
-    written
-        .and_then(|()| length_prefixed_frames::write_frame(stream, &[]))
-        .and_then(|()| stream.flush())
-        .map_err(transfer_error)
+    let written = documents.try_for_each(|document| frames::write_frame(stream, document));
+    written.and_then(|()| frames::write_frame(stream, &[])).and_then(|()| stream.flush()).map_err(transfer_error)
 }
 
 /// Reads an image's config and manifests from another node. A manifest is dropped unless it refers to that config,
 /// directly or through another manifest.
 fn read_config_and_manifests(stream: &mut impl Read) -> ImageResult<(Vec<u8>, Vec<Vec<u8>>)> {
-    let config = length_prefixed_frames::read_frame(stream, JSON_BYTES_MAX).map_err(transfer_error)?;
-    let documents =
-        std::iter::repeat_with(|| length_prefixed_frames::read_frame(stream, JSON_BYTES_MAX).map_err(transfer_error));
+    let config = frames::read_frame(stream, JSON_BYTES_MAX).map_err(transfer_error)?;
+    let documents = std::iter::repeat_with(|| frames::read_frame(stream, JSON_BYTES_MAX).map_err(transfer_error));
     let documents = documents.take(MANIFESTS_MAX + 1).take_while(|read| !read.as_ref().is_ok_and(Vec::is_empty));
     let (all, id): (Vec<Vec<u8>>, _) = (documents.collect::<ImageResult<_>>()?, Digest::compute(&config));
     Ok((
@@ -255,15 +252,14 @@ fn send_layers_of_image(
 fn serve_layers(store: &ContentStore, chain: &[Digest], stream: &mut (impl Read + Write)) -> ImageResult<()> {
     let index = store.index();
     // The receiver closes the stream when it has all layers.
-    while let Ok(number) = length_prefixed_frames::read_u32(stream) {
+    while let Ok(number) = frames::read_u32(stream) {
         let layer = chain.get(number as usize).and_then(|chain_id| index.layer(chain_id));
         let layer = layer.ok_or_else(|| ImageError::Config(format!("there is no layer {number}")))?;
-        let mut out =
-            BufWriter::with_capacity(BUFFER_BYTES, length_prefixed_frames::LengthPrefixedWriter(&mut *stream));
+        let mut out = BufWriter::with_capacity(BUFFER_BYTES, frames::LengthPrefixedWriter(&mut *stream));
         write_layer(store, layer, &mut out)?;
         out.flush().map_err(transfer_error)?;
         drop(out);
-        length_prefixed_frames::write_frame(stream, &[]).and_then(|()| stream.flush()).map_err(transfer_error)?;
+        frames::write_frame(stream, &[]).and_then(|()| stream.flush()).map_err(transfer_error)?;
     }
     Ok(())
 }
@@ -333,7 +329,7 @@ fn fetch_missing_layers(
         }
         let asked = stream.write_all(&(number as u32).to_be_bytes());
         asked.and_then(|()| stream.flush()).map_err(transfer_error)?;
-        let mut layer = length_prefixed_frames::LengthPrefixedReader::new(&mut *stream);
+        let mut layer = frames::LengthPrefixedReader::new(&mut *stream);
         let (compression, compressed) = decompress::detect_compression(&mut layer)?;
         let below = number.checked_sub(1).map(|below| &chain[below]);
         store.add_layer_from_tar(

@@ -5,11 +5,12 @@
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use skep_framing::{read_frame, write_frame};
 use std::io;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite};
 
 /// Maximum message size, enough for thousands of hosts with their certificates.
-const MESSAGE_BYTES_MAX: u32 = 128 << 20;
+const MESSAGE_BYTES_MAX: u64 = 128 << 20;
 
 /// Writes one length-prefixed message.
 ///
@@ -17,8 +18,7 @@ const MESSAGE_BYTES_MAX: u32 = 128 << 20;
 /// The peer has disconnected.
 pub async fn write_message(to: &mut (impl AsyncWrite + Unpin), message: &(impl Serialize + Sync)) -> io::Result<()> {
     let bytes = rmp_serde::to_vec_named(message).map_err(io::Error::other)?;
-    to.write_u32(u32::try_from(bytes.len()).map_err(io::Error::other)?).await?;
-    to.write_all(&bytes).await
+    write_frame(to, &bytes).await
 }
 
 /// Reads one length-prefixed message.
@@ -26,11 +26,6 @@ pub async fn write_message(to: &mut (impl AsyncWrite + Unpin), message: &(impl S
 /// # Errors
 /// The peer has disconnected, or the message is malformed.
 pub async fn read_message<T: DeserializeOwned>(from: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
-    let length = from.read_u32().await?;
-    if length > MESSAGE_BYTES_MAX {
-        return Err(io::Error::other(format!("a message has more than {MESSAGE_BYTES_MAX} bytes")));
-    }
-    let mut bytes = vec![0; length as usize];
-    from.read_exact(&mut bytes).await?;
+    let bytes = read_frame(from, MESSAGE_BYTES_MAX).await?;
     skep_model::stored::decode_msgpack(&bytes).map_err(io::Error::other)
 }

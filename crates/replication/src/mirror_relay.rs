@@ -4,6 +4,7 @@
 //! The leader sends each node the other node's bytes as they are. A node sends its own in length-prefixed frames, then
 //! an empty frame, then its outcome as a frame of JSON. Closing the stream aborts the node's work.
 
+use skep_framing::{read_frame, write_frame};
 use skep_model::{Error, ErrorKind, Result};
 use std::io;
 use std::time::Duration;
@@ -94,9 +95,11 @@ async fn forward_until_outcome(
 ) -> std::result::Result<u64, (Side, Error)> {
     let forward = async {
         loop {
-            let frame = read_frame(&mut from).await?;
+            let frame = read_frame(&mut from, FRAME_BYTES_MAX as u64).await?;
             if frame.is_empty() {
-                return io::Result::<Outcome>::Ok(serde_json::from_slice(&read_frame(&mut from).await?)?);
+                return io::Result::<Outcome>::Ok(serde_json::from_slice(
+                    &read_frame(&mut from, FRAME_BYTES_MAX as u64).await?,
+                )?);
             }
             // The other direction reports that the other node is gone.
             if let Err(error) = async { to.write_all(&frame).await.and(to.flush().await) }.await {
@@ -106,22 +109,6 @@ async fn forward_until_outcome(
     };
     let broken = |error| Err(Error::unavailable(format!("the connection to the leader broke off: {error}")));
     forward.await.unwrap_or_else(broken).map_err(|error| (side, error))
-}
-
-async fn write_frame(to: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
-    to.write_u32(u32::try_from(bytes.len()).map_err(io::Error::other)?).await?;
-    to.write_all(bytes).await?;
-    to.flush().await
-}
-
-async fn read_frame(from: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
-    let length = from.read_u32().await? as usize;
-    if length > FRAME_BYTES_MAX {
-        return Err(io::Error::other("a frame is too large"));
-    }
-    let mut frame = vec![0; length];
-    from.read_exact(&mut frame).await?;
-    Ok(frame)
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Sends a job to a node, and serves it the files of a repository in a bucket. The node is not trusted.
 
-use super::messages::{FileReply, FileRequest, NodeMessage, read_frame, write_frame};
+use super::messages::{FileReply, FileRequest, NodeMessage, read_message, write_message};
 use super::{JobReport, RepositoryAction, RepositoryJob};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -39,12 +39,12 @@ pub async fn run_job(
     bucket: Option<&dyn BucketFiles>,
 ) -> io::Result<Result<JobReport, RepositoryError>> {
     let (input, mut output) = tokio::io::split(connection);
-    write_frame(&mut output, job, &[]).await?;
+    write_message(&mut output, job, &[]).await?;
     let may_change = matches!(job.action, RepositoryAction::BackUp { .. } | RepositoryAction::FreeSpace { .. });
     // The messages end with the result, because the node closes the connection after it.
     let messages = stream::try_unfold(Some(input), |input| async move {
         let Some(mut input) = input else { return Ok(None) };
-        let (message, content) = read_frame::<NodeMessage>(&mut input).await?;
+        let (message, content) = read_message::<NodeMessage>(&mut input).await?;
         let rest = matches!(message, NodeMessage::Request(_)).then_some(input);
         io::Result::Ok(Some(((message, content), rest)))
     });
@@ -52,7 +52,7 @@ pub async fn run_job(
     let mut steps = pin!(steps.try_buffered(REQUESTS_AT_ONCE_MAX));
     loop {
         match steps.try_next().await?.ok_or(io::ErrorKind::UnexpectedEof)? {
-            Step::Reply(reply, content) => write_frame(&mut output, &reply, &content).await?,
+            Step::Reply(reply, content) => write_message(&mut output, &reply, &content).await?,
             Step::Done(result) => return Ok(result),
         }
     }

@@ -1,16 +1,17 @@
 //! The messages of a job. The manager sends the job, the node sends any number of requests for files and at last its
 //! result, and the manager replies to the requests in their order.
 //!
-//! A frame has two parts, JSON and a file's content. Each follows its length, which is a big-endian `u32`.
+//! A message has two frames: JSON, and a file's content.
 
 use super::JobReport;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use skep_framing::{read_frame, write_frame};
 use skep_restic::{FILE_BYTES_MAX, RepositoryError, StoredFile};
 use std::io;
 use std::ops::Range;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite};
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum NodeMessage {
@@ -35,33 +36,20 @@ pub(super) enum FileReply {
     Failed(String),
 }
 
-pub(super) async fn write_frame(
+pub(super) async fn write_message(
     out: &mut (impl AsyncWrite + Unpin),
     message: &impl Serialize,
     content: &[u8],
 ) -> io::Result<()> {
-    let length = |part: &[u8]| u32::try_from(part.len()).map(u32::to_be_bytes).map_err(io::Error::other);
-    let json = serde_json::to_vec(message)?;
-    out.write_all(&[&length(&json)?[..], &json, &length(content)?].concat()).await?;
-    out.write_all(content).await?;
-    out.flush().await
+    write_frame(out, &serde_json::to_vec(message)?).await?;
+    write_frame(out, content).await
 }
 
-pub(super) async fn read_frame<T: DeserializeOwned>(input: &mut (impl AsyncRead + Unpin)) -> io::Result<(T, Bytes)> {
+pub(super) async fn read_message<T: DeserializeOwned>(input: &mut (impl AsyncRead + Unpin)) -> io::Result<(T, Bytes)> {
     // The parser's message could quote the password.
-    let message = serde_json::from_slice(&read_part(input).await?)
+    let message = serde_json::from_slice(&read_frame(input, FILE_BYTES_MAX).await?)
         .map_err(|_| io::Error::other("a message is malformed: run the same version of skep on both nodes"))?;
-    Ok((message, read_part(input).await?.into()))
-}
-
-async fn read_part(input: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
-    let length = input.read_u32().await?;
-    if u64::from(length) > FILE_BYTES_MAX {
-        return Err(io::Error::other(format!("a message has {length} bytes, and the limit is {FILE_BYTES_MAX}")));
-    }
-    let mut part = vec![0; length as usize];
-    input.read_exact(&mut part).await?;
-    Ok(part)
+    Ok((message, read_frame(input, FILE_BYTES_MAX).await?.into()))
 }
 
 #[cfg(test)]
@@ -74,10 +62,10 @@ mod tests {
             let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
             let message = NodeMessage::Request(FileRequest::Read("data/00".into(), 0..100));
             let mut frame = Vec::new();
-            runtime.block_on(write_frame(&mut frame, &message, &content)).unwrap();
+            runtime.block_on(write_message(&mut frame, &message, &content)).unwrap();
             let position = position % frame.len();
             frame[position] = byte;
-            if let Ok((_, read)) = runtime.block_on(read_frame::<NodeMessage>(&mut &frame[..])) {
+            if let Ok((_, read)) = runtime.block_on(read_message::<NodeMessage>(&mut &frame[..])) {
                 proptest::prop_assert!(read.len() <= content.len());
             }
         }
@@ -86,12 +74,12 @@ mod tests {
     #[tokio::test]
     async fn a_frame_is_read_whole_or_not_at_all() {
         let mut frame = Vec::new();
-        write_frame(&mut frame, &"message", b"content").await.unwrap();
-        assert_eq!(read_frame(&mut &frame[..]).await.unwrap(), ("message".to_owned(), "content".into()));
+        write_message(&mut frame, &"message", b"content").await.unwrap();
+        assert_eq!(read_message(&mut &frame[..]).await.unwrap(), ("message".to_owned(), "content".into()));
         for length in 0..frame.len() {
-            assert!(read_frame::<String>(&mut &frame[..length]).await.is_err());
+            assert!(read_message::<String>(&mut &frame[..length]).await.is_err());
         }
-        assert!(!read_frame::<u8>(&mut &frame[..]).await.unwrap_err().to_string().contains("\"message\""));
-        assert!(read_frame::<String>(&mut &[0xff; 4][..]).await.unwrap_err().to_string().contains("the limit is"));
+        assert!(!read_message::<u8>(&mut &frame[..]).await.unwrap_err().to_string().contains("\"message\""));
+        assert!(read_message::<String>(&mut &[0xff; 4][..]).await.unwrap_err().to_string().contains("has more than"));
     }
 }

@@ -1,6 +1,6 @@
 //! Receives a job from a manager, and passes the job's requests for files to that manager.
 
-use super::messages::{FileReply, FileRequest, NodeMessage, read_frame, write_frame};
+use super::messages::{FileReply, FileRequest, NodeMessage, read_message, write_message};
 use super::{RepositoryJob, node_jobs};
 use bytes::Bytes;
 use skep_engine::Engine;
@@ -27,7 +27,7 @@ struct RelayedStorage(mpsc::Sender<(FileRequest, Bytes, ReplySender)>);
 /// The connection breaks, which cancels the job.
 pub async fn serve_job(engine: Engine, connection: impl AsyncRead + AsyncWrite + Send) -> io::Result<()> {
     let (mut input, mut output) = tokio::io::split(connection);
-    let (job, _) = read_frame::<RepositoryJob>(&mut input).await?;
+    let (job, _) = read_message::<RepositoryJob>(&mut input).await?;
     let (requests, mut unsent) = mpsc::channel(REQUESTS_WAITING_MAX);
     let storage: Box<dyn Storage> = match &job.directory {
         Some(directory) => Box::new(DirectoryStorage::new(directory.clone())),
@@ -42,11 +42,11 @@ pub async fn serve_job(engine: Engine, connection: impl AsyncRead + AsyncWrite +
             tokio::select! {
                 Some((request, content, reply)) = unsent.recv() => {
                     sent.send(reply).await.map_err(|_| io::ErrorKind::BrokenPipe)?;
-                    write_frame(&mut output, &NodeMessage::Request(request), &content).await?;
+                    write_message(&mut output, &NodeMessage::Request(request), &content).await?;
                 }
                 result = &mut result => {
                     let panicked = |_| Err(RepositoryError::Failed("the job has crashed: see the node's log".into()));
-                    return write_frame(&mut output, &NodeMessage::Done(result.unwrap_or_else(panicked)), &[]).await;
+                    return write_message(&mut output, &NodeMessage::Done(result.unwrap_or_else(panicked)), &[]).await;
                 }
             }
         }
@@ -66,7 +66,7 @@ async fn receive_replies(
     unanswered: &mut mpsc::Receiver<ReplySender>,
 ) -> io::Result<Infallible> {
     loop {
-        let reply = read_frame(input).await?;
+        let reply = read_message(input).await?;
         let waiter = unanswered.try_recv().map_err(|_| io::Error::other("the manager has replied to no request"))?;
         if waiter.try_send(reply).is_err() {
             tracing::debug!("nothing waits for a file of a backup repository any more");

@@ -8,12 +8,13 @@ use super::change_times;
 use super::disk_usage::size_on_disk;
 use rustix::fs::{CWD, FileType, RenameFlags, Stat};
 use serde::{Deserialize, Serialize};
+use skep_framing::blocking as frames;
 use skep_fs::disk_space::DiskSpace;
 pub(crate) use skep_image::tar_packer::VolumePackOptions;
 use skep_image::tar_packer::pack_volume;
 use skep_image::unpack::{UnpackSummary, unpack_volume};
 use skep_image::unpack_volume::clarify_disk_full_error;
-use skep_image::{ImageError, ImageResult, decompress, dir_walk, length_prefixed_frames};
+use skep_image::{ImageError, ImageResult, decompress, dir_walk};
 use skep_os::lock_ignoring_poison;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -120,16 +121,10 @@ impl VolumeTransfers {
                 },
             )?;
         }
-        length_prefixed_frames::write_frame(
-            &mut out,
-            &serde_json::to_vec(preamble).map_err(io::Error::other).map_err(archive_error)?,
-        )
-        .map_err(archive_error)?;
-        let paths = kept.iter().map(|path| path.as_os_str().as_bytes()).chain([&[][..]]);
-        paths
-            .into_iter()
-            .try_for_each(|path| length_prefixed_frames::write_frame(&mut out, path))
+        frames::write_frame(&mut out, &serde_json::to_vec(preamble).map_err(io::Error::other).map_err(archive_error)?)
             .map_err(archive_error)?;
+        let paths = kept.iter().map(|path| path.as_os_str().as_bytes()).chain([&[][..]]);
+        paths.into_iter().try_for_each(|path| frames::write_frame(&mut out, path)).map_err(archive_error)?;
         if is_last {
             let skip = Box::new(move |path: &Path, _: &Stat| kept.contains(path));
             return write_volume_archive(data, VolumePackOptions { skip, sparse_bytes_max }, out);
@@ -152,12 +147,11 @@ impl VolumeTransfers {
     /// which keeps the unchanged files of the previous pass.
     pub(crate) fn receive_volume_copy_pass(&self, volume: &str, stream: impl Read) -> ImageResult<VolumeMoveHeader> {
         let mut stream = BufReader::with_capacity(BUFFER_BYTES, stream);
-        let preamble = serde_json::from_slice(
-            &length_prefixed_frames::read_frame(&mut stream, FRAME_BYTES_MAX).map_err(archive_error)?,
-        );
+        let preamble =
+            serde_json::from_slice(&frames::read_frame(&mut stream, FRAME_BYTES_MAX).map_err(archive_error)?);
         let mut kept = BTreeSet::new();
         loop {
-            match length_prefixed_frames::read_frame(&mut stream, FRAME_BYTES_MAX).map_err(archive_error)? {
+            match frames::read_frame(&mut stream, FRAME_BYTES_MAX).map_err(archive_error)? {
                 end if end.is_empty() => break,
                 path => kept.insert(PathBuf::from(OsStr::from_bytes(&path))),
             };

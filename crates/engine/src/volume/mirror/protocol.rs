@@ -11,7 +11,7 @@
 use crate::volume::snapshot::listing::Entry;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use skep_image::length_prefixed_frames::{read_frame, write_frame};
+use skep_framing::blocking::{read_frame, write_frame};
 use skep_model::Timestamp;
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, Read, Write};

@@ -299,7 +299,7 @@ proptest! {
         let (mut near, far) = UnixStream::pair().unwrap();
         super::protocol::write_message(&mut near, &0_u64).unwrap();
         let mut framed = Vec::new();
-        skep_image::length_prefixed_frames::write_frame(&mut framed, &records).unwrap();
+        skep_framing::blocking::write_frame(&mut framed, &records).unwrap();
         near.write_all(&zstd::encode_all(framed.as_slice(), 1).unwrap()).unwrap();
         let mirror = directory.path().join("mirror");
         prop_assert!(receive_round(&mirror, 1, Timestamp(1), far).is_err());

@@ -1,32 +1,27 @@
-//! Length-prefixed framing between nodes: a four-byte big-endian length, then the payload. A stream of unknown length
-//! is a series of frames that ends with an empty one.
+//! Frames on blocking streams. Content of unknown length is a series of frames that ends with an empty one.
 
+use crate::{buffer_for, length_prefix};
 use std::io::{self, Read, Write};
 
 pub fn write_frame(out: &mut impl Write, bytes: &[u8]) -> io::Result<()> {
-    let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
-    out.write_all(&length.to_be_bytes())?;
+    out.write_all(&length_prefix(bytes)?)?;
     out.write_all(bytes)
 }
 
 pub fn read_frame(from: &mut impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
-    let length = u64::from(read_u32(from)?);
-    if length > bytes_max {
-        return Err(io::Error::other(format!("a frame has more than {bytes_max} bytes")));
-    }
-    let mut bytes = vec![0; length as usize];
+    let mut bytes = buffer_for(read_u32(from)?, bytes_max)?;
     from.read_exact(&mut bytes)?;
     Ok(bytes)
 }
 
-pub(crate) fn read_u32(from: &mut impl Read) -> io::Result<u32> {
+pub fn read_u32(from: &mut impl Read) -> io::Result<u32> {
     let mut number = [0; 4];
     from.read_exact(&mut number)?;
     Ok(u32::from_be_bytes(number))
 }
 
 /// Writes each buffer as one frame. The caller writes the final empty frame.
-pub(crate) struct LengthPrefixedWriter<W>(pub(crate) W);
+pub struct LengthPrefixedWriter<W>(pub W);
 
 impl<W: Write> Write for LengthPrefixedWriter<W> {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
@@ -42,14 +37,14 @@ impl<W: Write> Write for LengthPrefixedWriter<W> {
 }
 
 /// Reads frames up to the final empty one. EOF before that frame is an error.
-pub(crate) struct LengthPrefixedReader<R> {
+pub struct LengthPrefixedReader<R> {
     from: R,
     /// Bytes left in the current frame; `None` after the final frame.
     left: Option<u32>,
 }
 
 impl<R> LengthPrefixedReader<R> {
-    pub(crate) fn new(from: R) -> Self {
+    pub fn new(from: R) -> Self {
         Self { from, left: Some(0) }
     }
 }
