@@ -10,7 +10,7 @@ use crate::rollback::spec_to_restore;
 use crate::secret_config_history::spec_for_rollback;
 use crate::store::Store;
 use crate::store_command::{Object, Write};
-use crate::{autoscaling, backups, job_runs, labels, version_compatibility, volumes};
+use crate::{autoscaling, job_runs, labels, version_compatibility, volumes};
 use skep_model::cluster::ObjectMeta;
 use skep_model::id::{NetworkId, ServiceId};
 use skep_model::job_schedule::RunOverlapPolicy;
