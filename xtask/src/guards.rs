@@ -12,11 +12,13 @@ type Guard = (&'static str, fn() -> Result<()>);
 const SPECIAL_BUILDS: [Guard; 2] =
     [("check_fuzzers", check_fuzzers), ("check_simulated_network", check_simulated_network)];
 /// The tests that follow [`DEBIAN_13`]. They run one at a time, because they have deadlines.
-const TESTS: [Guard; 6] = [
+const TESTS: [Guard; 8] = [
     ("sixty_replicas", || cluster("sixty_replicas_come_and_go")),
     ("second_vote", || cluster("another_managers_address_is_no_second_vote")),
     ("power_cut", || cluster("power_cuts_of_the_only_manager_lose_no_write")),
     ("nemesis", || cluster("nemesis")),
+    ("bucket", || test::clusters(Some("everyday_backups_in_a_bucket"), true)),
+    ("rebuild", || test::clusters(Some("everyday_repository_rebuilds_a_swarm"), true)),
     ("compare", || compare::run(&[COMPARED_SEEDS, "--fresh"])),
     ("regression_seeds", || programs::run_exactly(&programs::build_test("seeds")?, "old_failures_stay_fixed", &[])),
 ];

@@ -2,7 +2,7 @@
 
 use crate::sh::{self, cmd, say};
 use crate::{macos, setup, tidy, unpack};
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use std::path::PathBuf;
 
 /// Runs all checks. Writes nothing except build output.
@@ -27,7 +27,9 @@ pub(crate) fn run() -> Result<()> {
 fn check_dependencies() -> Result<()> {
     say("licences, bans and sources of dependencies");
     let Some(program) = find_cargo_deny()? else {
-        println!("SKIPPED: install cargo-deny, or micromamba to have it installed from conda-forge");
+        let remedy = "install cargo-deny, or micromamba to have it installed from conda-forge";
+        ensure!(std::env::var_os("SKEP_CI").is_none(), "CI must check the dependencies: {remedy}");
+        println!("SKIPPED: {remedy}");
         return Ok(());
     };
     let deny = |args: &[&str]| cmd(&program.to_string_lossy(), [&["--locked"], args].concat());
