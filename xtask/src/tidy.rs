@@ -8,7 +8,6 @@ mod imports;
 use crate::sh::{cmd, output, root};
 use anyhow::{Context, Result, bail};
 use serde::Deserialize;
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -16,92 +15,10 @@ use std::path::{Path, PathBuf};
 const FILE_LINES_MAX: usize = 500;
 
 /// Pure crates, which contain logic only and do no I/O.
-const PURE: [&str; 5] = ["skep-model", "skep-cluster", "skep-compose", "skep-gotemplate", "skep-units"];
-/// Helpers that need no entry in [`ALLOWED`]; a pure crate may use pure ones only.
-const HELPERS: [&str; 3] = ["skep-os", "skep-recurring", "skep-units"];
-
-/// The allowed dependencies between workspace crates. All others are rejected.
-const ALLOWED: &[(&str, &[&str])] = &[
-    ("skep-api-types", &[]),
-    ("skep-derive", &[]),
-    ("skep-os", &["skep-model"]),
-    ("skep-units", &[]),
-    ("base2histogram", &[]),
-    ("rust-criu", &[]),
-    ("skep-model", &["skep-derive", "skep-gotemplate"]),
-    ("skep-cluster", &["skep-model"]),
-    ("skep-proto", &["skep-model"]),
-    ("skep-identity", &["skep-model"]),
-    ("skep-records", &[]),
-    ("skep-recurring", &[]),
-    ("skep-cgroup", &[]),
-    ("skep-tls", &["skep-model"]),
-    ("skep-registry", &["skep-tls", "skep-model"]),
-    ("skep-engine", &["skep-cgroup", "skep-registry", "skep-tls", "skep-model"]),
-    ("skep-monitor", &["skep-cgroup", "skep-model"]),
-    ("skep-shim", &["skep-cgroup", "skep-monitor", "skep-model"]),
-    ("skep-netd", &["skep-proto", "skep-model"]),
-    ("skep-lease", &["skep-cgroup", "skep-identity", "skep-netd", "skep-model"]),
-    ("skep-proxy", &["skep-tls", "skep-model"]),
-    ("skep-restic", &["skep-model"]),
-    ("skep-operations", &["skep-engine", "skep-manager", "skep-restic", "skep-tls", "skep-model"]),
-    (
-        "skep-upkeep",
-        &[
-            "skep-operations",
-            "skep-engine",
-            "skep-identity",
-            "skep-lease",
-            "skep-manager",
-            "skep-restic",
-            "skep-tls",
-            "skep-model",
-        ],
-    ),
-    (
-        "skep-metrics",
-        &["skep-api", "skep-operations", "skep-engine", "skep-identity", "skep-manager", "skep-netd", "skep-model"],
-    ),
-    ("skep-manager", &["skep-cluster", "skep-identity", "skep-proto", "skep-records", "skep-model"]),
-    (
-        "skep-agent",
-        &[
-            "skep-engine",
-            "skep-gotemplate",
-            "skep-lease",
-            "skep-netd",
-            "skep-proxy",
-            "skep-identity",
-            "skep-proto",
-            "skep-records",
-            "skep-model",
-        ],
-    ),
-    ("skep-buildkit", &["skep-engine", "skep-model"]),
-    ("skep-api", &["skep-api-types", "skep-buildkit", "skep-operations", "skep-engine", "skep-manager", "skep-model"]),
-    ("skep-compose", &[]),
-    ("skep-gotemplate", &[]),
-    ("skep-console", &["skep-api-types", "skep-tls"]),
-    (
-        "skep-cli",
-        &[
-            "skep-api-types",
-            "skep-compose",
-            "skep-console",
-            "skep-gotemplate",
-            "skep-registry",
-            "skep-tls",
-            "skep-model",
-        ],
-    ),
-    ("skep-client", &["skep-cli"]),
-    ("skep-sim", &["skep-cluster", "skep-model"]),
-    ("skep-turmoil", &["skep-cluster", "skep-identity", "skep-manager", "skep-model", "skep-proto", "skep-sim"]),
-    ("skep-lab", &[]),
-    ("skep-conformance", &["skep-lab"]),
-    ("skep-compare", &["skep-lab"]),
-    ("xtask", &["skep-lab"]),
-];
+const PURE: [&str; 6] =
+    ["skep-settings", "skep-model", "skep-cluster", "skep-compose", "skep-gotemplate", "skep-units"];
+/// Helpers that need no entry in the tables of ARCHITECTURE.md; a pure crate may use pure ones only.
+const HELPERS: [&str; 5] = ["skep-framing", "skep-os", "skep-recurring", "skep-settings", "skep-units"];
 
 /// Words that pure crates must not contain, each with the reason shown in the error.
 const BANNED_IN_PURE: [(&str, &str); 7] = [
@@ -149,8 +66,9 @@ pub(crate) fn run() -> Result<()> {
     let ours: Vec<&Package> = metadata.packages.iter().collect();
 
     let mut problems = Vec::new();
-    problems.extend(crate_graph(&ours));
-    problems.extend(documented(&ours)?);
+    let architecture = fs::read_to_string(root().join("ARCHITECTURE.md"))?;
+    problems.extend(crate_graph(&ours, &architecture)?);
+    problems.extend(stale_paths(&architecture));
     for package in &ours {
         problems.extend(sources(package)?);
         problems.extend(circles::problems(&package.manifest_path.with_file_name("src"))?);
@@ -165,39 +83,38 @@ pub(crate) fn run() -> Result<()> {
     bail!("{} broken rules", problems.len())
 }
 
-fn crate_graph(ours: &[&Package]) -> Vec<String> {
-    let allowed: BTreeMap<&str, &[&str]> = ALLOWED.iter().copied().collect();
+fn crate_graph(ours: &[&Package], architecture: &str) -> Result<Vec<String>> {
     let mut problems = Vec::new();
     // `daemon` is the one crate that wires everything together.
     for package in ours.iter().filter(|p| p.name != "skep") {
-        let Some(may_use) = allowed.get(package.name.as_str()) else {
-            problems.push(format!("{}: not in the crate graph of xtask/src/tidy.rs", package.name));
+        let directory = package.manifest_path.parent().context("a manifest has a directory")?;
+        let Some(may_use) = allowed_crates(architecture, directory.strip_prefix(root())?) else {
+            problems.push(format!("{} has no row in ARCHITECTURE.md", package.name));
             continue;
         };
         let uses = package.dependencies.iter().filter(|d| d.kind.as_deref() != Some("dev"));
         for dependency in uses.filter(|d| ours.iter().any(|p| p.name == d.name)) {
             let name = dependency.name.as_str();
             let helps = HELPERS.contains(&name) && (PURE.contains(&name) || !PURE.contains(&package.name.as_str()));
-            if !helps && !may_use.contains(&name) {
+            if !helps && !may_use.contains(&name.trim_start_matches("skep-")) {
                 problems.push(format!("{} must not use {}", package.name, dependency.name));
             }
         }
     }
-    problems
+    Ok(problems)
 }
 
-fn documented(ours: &[&Package]) -> Result<Vec<String>> {
-    let text = fs::read_to_string(root().join("ARCHITECTURE.md"))?;
-    let missing = |package: &&&Package| {
-        let directory = package.manifest_path.parent().and_then(Path::file_name).and_then(|name| name.to_str());
-        !directory.is_some_and(|directory| {
-            text.contains(&format!("{directory}/")) || text.contains(&format!("`{directory}`"))
-        })
-    };
-    let crates = ours.iter().filter(missing).map(|p| format!("ARCHITECTURE.md does not mention {}", p.name));
-    let named = text.split('`').filter(|word| word.starts_with("crates/") && !word.contains(' '));
+/// Reads the last column in the row of the crate in `directory`.
+fn allowed_crates<'a>(architecture: &'a str, directory: &Path) -> Option<Vec<&'a str>> {
+    let start = format!("| `{}/` |", directory.display());
+    let row = architecture.lines().find(|line| line.starts_with(&start))?;
+    Some(row.rsplit('|').nth(1)?.split(',').map(str::trim).collect())
+}
+
+fn stale_paths(architecture: &str) -> Vec<String> {
+    let named = architecture.split('`').filter(|word| word.starts_with("crates/") && !word.contains(' '));
     let stale = named.filter(|path| !root().join(path).exists());
-    Ok(crates.chain(stale.map(|path| format!("ARCHITECTURE.md names {path}, which does not exist"))).collect())
+    stale.map(|path| format!("ARCHITECTURE.md names {path}, which does not exist")).collect()
 }
 
 fn sources(package: &Package) -> Result<Vec<String>> {
@@ -279,6 +196,13 @@ fn rust_files(directory: &Path) -> Result<Vec<PathBuf>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_crate_may_use_only_its_own_last_column() {
+        let table = "| `crates/api-types/` | JSON | model |\n| `crates/api/` | tls, routes | engine, manager |";
+        assert_eq!(allowed_crates(table, Path::new("crates/api")).unwrap(), ["engine", "manager"]);
+        assert_eq!(allowed_crates(table, Path::new("crates/new")), None);
+    }
 
     #[test]
     fn pure_crates_may_not_name_a_clock() {

@@ -296,7 +296,7 @@ impl World {
         }
     }
 
-    /// Does what the jobs in `skep_upkeep::standbys` do. They act on what the manager last read, which can be old.
+    /// Does what the jobs in `skep_replication::standbys` do. They act on what the manager last read, which can be old.
     fn run_leader_jobs(&mut self, number: usize, is_due: bool) {
         let clock = self.clock(number);
         let leader = &mut self.leaders[number];
