@@ -138,7 +138,7 @@ mod tests {
         fs::write(bottom.join("a/file"), "x").unwrap();
         symlink("a/b", top.join("link")).unwrap();
         rustix::fs::mknodat(CWD, top.join("gone"), FileType::CharacterDevice, Mode::empty(), 0).unwrap();
-        rustix::fs::setxattr(middle.join("a"), skep_image::whiteout::OPAQUE_XATTR, b"y", XattrFlags::empty()).unwrap();
+        rustix::fs::setxattr(middle.join("a"), "trusted.overlay.opaque", b"y", XattrFlags::empty()).unwrap();
         let layers = [top.clone(), middle.clone(), bottom.clone()];
         let stacked = |path: &str| find_in_layers(&layers, path);
         assert_eq!(stacked("/a/b").unwrap(), MergedLayerEntry::Directories(vec![top.join("a/b"), middle.join("a/b")]));

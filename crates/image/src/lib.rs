@@ -45,7 +45,7 @@ pub mod tar_packer;
 mod tar_split;
 pub mod unpack;
 pub mod unpack_volume;
-pub mod whiteout;
+mod whiteout;
 
 use crate::progress::ProgressSender;
 pub use error::{ImageError, ImageResult};
