@@ -6,7 +6,7 @@ use crate::exec_error_pipe::{SerializedLaunchError, read_launch_error, write_lau
 use crate::oci_bundle::{self, OciBundle};
 use crate::stdio::{self, ChildPipeEnds};
 use crate::user_namespace::UserNamespace;
-use crate::{container_init, executable_lookup, syscalls};
+use crate::{container_init, executable_lookup, old_kernel_mounts, syscalls};
 use libcontainer::container::builder::ContainerBuilder;
 use libcontainer::notify_socket::{NOTIFY_FILE, NotifySocket};
 use libcontainer::oci_spec::runtime::Spec;
@@ -65,7 +65,7 @@ pub(crate) fn create_container(
     };
     // Leave the container's cgroups first, so that this process is not killed along with the container.
     let left = bundle.leave_and_unmount_cgroups();
-    let (container, ends) = created?;
+    let (container, ends) = created.map_err(|error| old_kernel_mounts::take_hook_error(run_dir).unwrap_or(error))?;
     drop((status_write, init));
     let pid = container.pid().ok_or_else(|| LaunchError::runtime_failure("init has no pid"))?;
     let notify = NotifySocket::new(state_dir.join(NOTIFY_FILE));

@@ -16,9 +16,8 @@ mod exec_error_pipe;
 mod executable_lookup;
 mod inherited_process_state;
 mod launch;
-#[cfg(target_arch = "x86_64")]
-mod mount_setattr_fallback;
 mod oci_bundle;
+mod old_kernel_mounts;
 mod process_start_time;
 mod rootfs;
 mod seccomp;
@@ -36,7 +35,7 @@ pub static MONITOR: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/skep-monit
 
 /// Runs `skep shim <run directory>` and returns [the shim's exit status](skep_monitor::log_error_and_return_exit_code).
 pub fn main(run_dir: &Path) -> u8 {
-    #[cfg(target_arch = "x86_64")]
-    mount_setattr_fallback::enable_mount_setattr_fallback();
-    skep_monitor::log_error_and_return_exit_code(start::run_shim(run_dir))
+    let is_hook = std::env::var_os(old_kernel_mounts::HOOK_VARIABLE).is_some();
+    let outcome = if is_hook { old_kernel_mounts::run_hook(run_dir) } else { start::run_shim(run_dir) };
+    skep_monitor::log_error_and_return_exit_code(outcome)
 }

@@ -8,10 +8,12 @@
 //!   covers it with a temporary filesystem, which is unmounted before the process runs.
 
 use crate::error::{LaunchError, ShimError};
+use crate::old_kernel_mounts;
 use crate::user_namespace::UserNamespace;
 use libcontainer::oci_spec::runtime::{LinuxNamespaceBuilder, LinuxNamespaceType, Mount, MountBuilder, Spec};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use skep_cgroup::{Hierarchy, TemporarilyJoinedCgroups};
+use skep_fs::detached_mounts::has_mount_setattr;
 use skep_monitor::write_json_atomically;
 use std::collections::BTreeSet;
 use std::fs::Permissions;
@@ -77,6 +79,9 @@ impl OciBundle {
         }
         if let Some(process) = revised.process_mut() {
             process.set_apparmor_profile(apparmor_profile.map(str::to_owned));
+        }
+        if !has_mount_setattr() {
+            old_kernel_mounts::replace_mounts_with_hook(&mut revised, run_dir)?;
         }
         if revised != *spec {
             bundle.path = run_dir.join(REVISED);

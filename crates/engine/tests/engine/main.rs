@@ -17,6 +17,7 @@ mod image_store;
 mod machine;
 mod monitor;
 mod moved_root;
+mod old_kernel;
 mod records;
 mod store_support;
 mod volume_drivers;
