@@ -5,7 +5,7 @@ use quote::ToTokens;
 use syn::{Attribute, Fields, Item};
 
 /// The crates whose `Deserialize` types are written by skep itself.
-const STORING: [&str; 7] = ["model", "cluster", "manager", "agent", "daemon", "netd", "engine"];
+const STORING: [&str; 9] = ["model", "cluster", "manager", "agent", "daemon", "netd", "engine", "image", "build"];
 /// The fields that every version has written and that need no default, one type per line.
 const REQUIRED: &str = include_str!("required.txt");
 
