@@ -51,6 +51,14 @@ pub(crate) fn stack_of(spec: &ServiceSpec) -> &str {
     spec.labels.get(STACK_LABEL).map_or("", String::as_str)
 }
 
+/// Whether the replicas of `service` belong together with those of the service `name` of `stack`, if they share a
+/// directory. Replicas that are limited per node, or spread, each have their own.
+pub(crate) fn belongs_with(service: &Service, name: &str, stack: &str) -> bool {
+    let placement = &service.spec.task.placement;
+    let is_spread = placement.max_replicas_per_node > 0 || !placement.spread.is_empty();
+    !is_spread && (name == service.spec.name || (!stack.is_empty() && stack == stack_of(&service.spec)))
+}
+
 /// Returns the key of a task's replica in [`BindMountHomes::replicas`]. All tasks of a job count as one replica.
 pub(crate) fn replica_key(service: &Service, task: &Task) -> String {
     if service.spec.mode.is_job() { 1 } else { task.slot }.to_string()

@@ -70,7 +70,7 @@ pub struct BindMountHome {
     /// Host name of `node`, kept for when that node is gone.
     pub hostname: String,
     pub directories: DataDirectories,
-    /// When a task that has run there was created. The replica has run on no other node since.
+    /// When a task that has run there was created, or the user chose that node. Earlier uses elsewhere are outdated.
     #[stored(sparse)]
     pub since: Timestamp,
     /// The service's constraints that named the node while the replica ran there.

@@ -22,7 +22,7 @@ pub(super) fn record_bind_mount_uses(store: &Store, cluster: &mut Cluster, node:
         let home = homes.replicas.entry(used.replica.clone()).or_insert_with(|| used.home.clone());
         // The machine has a new node id, and the report shows that it still has its disk.
         let has_rejoined = store.node(home.node.as_str()).is_none() && home.hostname == used.home.hostname;
-        if has_rejoined && used.home.since >= home.since {
+        if has_rejoined && home.directories.all().any(|directory| used.home.directories.overlaps(directory)) {
             home.node = node.id.clone();
         }
         restore.bind_mount_uses.push(used);

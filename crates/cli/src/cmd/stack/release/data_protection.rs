@@ -31,7 +31,8 @@ pub(super) fn keep_present_node(restored: &mut Value, present: &DeployedService)
         return Ok(None);
     }
     let name = &present.spec.name;
-    if matches!(present.update_state(), "updating" | "paused") {
+    let is_last_update = present.previous_spec.as_ref().is_some_and(|previous| constraints(previous) != own);
+    if is_last_update && matches!(present.update_state(), "updating" | "paused") {
         return Ok(Some(format!(
             "service {name} returns to its earlier node, and to the data in its bind mounts there"
         )));
@@ -181,9 +182,13 @@ mod tests {
             let placement = json!({"Constraints": [format!("node.hostname=={node}")]});
             json!({"Labels": {BIND_MOUNTS_LABEL: STAY}, "TaskTemplate": {"Placement": placement}})
         };
-        for (state, expected) in [("completed", "new"), ("paused", "old")] {
-            let present =
-                DeployedService::decode(json!({"Spec": on("new"), "UpdateStatus": {"State": state}})).unwrap();
+        for (previous, state, expected) in
+            [("old", "completed", "new"), ("old", "paused", "old"), ("new", "paused", "new")]
+        {
+            let present = DeployedService::decode(
+                json!({"Spec": on("new"), "PreviousSpec": on(previous), "UpdateStatus": {"State": state}}),
+            )
+            .unwrap();
             let mut restored = on("old");
             assert!(keep_present_node(&mut restored, &present).unwrap().is_some());
             assert_eq!(restored, on(expected));

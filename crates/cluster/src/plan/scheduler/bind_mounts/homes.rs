@@ -11,6 +11,7 @@ use crate::plan::draft_plan::DraftPlan;
 use crate::plan::task_slots::task_age_sort_key;
 use crate::store::Store;
 use crate::volumes::disk_restore::last_restore;
+use skep_model::Timestamp;
 use skep_model::bind_mounts::{
     BIND_MOUNTS_LABEL, BindMountHome, BindMountHomes, DataDirectories, directory_of_bind_volume,
 };
@@ -32,10 +33,8 @@ pub(in crate::plan) fn record_bind_mount_homes(draft: &mut DraftPlan<'_>, servic
     if stays_with_bind_mounts(&service.spec) {
         homes.stack = stack_of(&service.spec).to_owned();
         for (replica, mut home) in homes_of_present_tasks(&draft.store, service) {
-            if let Some(earlier) = homes.replicas.get(&replica)
-                && is_same_stay(&draft.store, earlier, &home)
-            {
-                home.since = earlier.since;
+            if let Some(earlier) = homes.replicas.get(&replica) {
+                home.since = start_of_stay(draft, earlier, &home);
             }
             set_home(&mut homes, replica, home);
         }
@@ -54,12 +53,17 @@ pub(in crate::plan) fn record_bind_mount_homes(draft: &mut DraftPlan<'_>, servic
     });
 }
 
-/// A restart must not change the record, because that has all services planned again. The first task after a restore
-/// does, since it confirms the home.
-fn is_same_stay(store: &Store, earlier: &BindMountHome, home: &BindMountHome) -> bool {
-    let is_first_after_restore =
-        last_restore(store).is_some_and(|restore| earlier.since < restore.at && restore.at <= home.since);
-    earlier.node == home.node && earlier.directories == home.directories && !is_first_after_restore
+/// A restart must not change the record, because that has all services planned again. After a restore, the first new
+/// task or the user's choice does, since it confirms the home.
+fn start_of_stay(draft: &DraftPlan<'_>, earlier: &BindMountHome, home: &BindMountHome) -> Timestamp {
+    if earlier.node != home.node || earlier.directories != home.directories {
+        return home.since;
+    }
+    match last_restore(&draft.store).filter(|restore| earlier.since < restore.at) {
+        Some(restore) if restore.at <= home.since => home.since,
+        Some(_) if !home.named_by.is_subset(&earlier.named_by) => draft.now,
+        _ => earlier.since,
+    }
 }
 
 /// If the replica has changed to other directories, their previous home is kept for a rollback.
@@ -126,14 +130,16 @@ pub(in crate::plan) fn explain_bind_mounts(store: &Store, service: &Service) -> 
     let mut is_held = false;
     for task in store.tasks_of_service(service.id.as_str()).filter(|task| task.is_active()) {
         is_held |= task.status.state == TaskState::Pending;
-        let Some(home) = find_home(store, task) else { continue };
         if let Some(doubt) = explain_doubt(store, service, task) {
             // A pending task shows it as its error.
             if task.status.state != TaskState::Pending {
                 lines.push(doubt);
             }
             lines.extend(describe_choices(store, service, task));
-        } else if task.status.state == TaskState::Pending && find_namesake(store, home).is_some() {
+            continue;
+        }
+        let Some(home) = find_home(store, task) else { continue };
+        if task.status.state == TaskState::Pending && find_namesake(store, home).is_some() {
             let host = &home.hostname;
             lines.push(format!(
                 "node {host} has joined under a new id. If it still has the directories of {}: skep service update \

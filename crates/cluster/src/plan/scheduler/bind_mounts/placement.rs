@@ -1,7 +1,7 @@
 //! Decides on which node a task finds the data of its bind mounts.
 
 use super::after_restore::{explain_doubt, explain_wait_for_workers};
-use crate::bind_mounts::{data_directories, find_home, names_one_node, stack_of, stays_with_bind_mounts};
+use crate::bind_mounts::{belongs_with, data_directories, find_home, names_one_node, stack_of, stays_with_bind_mounts};
 use crate::placement_constraint::node_satisfies_placement;
 use crate::plan::node_suitability::find_replacement;
 use crate::store::Store;
@@ -78,14 +78,6 @@ fn place_at_home(store: &Store, task: &Task, home: &BindMountHome, directory: &s
     };
     let host = &home.hostname;
     BindMountPlacement::Unavailable(format!("directory {directory} is on node {host}, {problem}: see skep service why"))
-}
-
-/// Whether the replicas of `service` belong together with those of the service `name` of `stack`, if they share a
-/// directory. Replicas that are limited per node, or spread, each have their own.
-fn belongs_with(service: &Service, name: &str, stack: &str) -> bool {
-    let placement = &service.spec.task.placement;
-    let is_spread = placement.max_replicas_per_node > 0 || !placement.spread.is_empty();
-    !is_spread && (name == service.spec.name || (!stack.is_empty() && stack == stack_of(&service.spec)))
 }
 
 /// Lists the homes of the service and its stack that the task's constraints allow, and whether their service exists.

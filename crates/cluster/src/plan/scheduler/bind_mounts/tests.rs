@@ -299,3 +299,35 @@ fn the_return_to_newer_data_is_not_rolled_back_and_leaving_it_gets_a_warning() {
     world.run_with_volumes_until_idle();
     assert!(bind_mount_warning(&world.store, &older, None).unwrap().contains("/srv/data on node n1"));
 }
+
+#[test]
+fn a_new_replica_or_a_renamed_service_waits_like_the_one_that_it_follows() {
+    let (mut world, id) = cluster_with(app("db", &["/srv/data"]));
+    let later = restore(&mut world, &id);
+    report_use(&mut world, "n1", &later);
+    world.scale_service(&id, 2);
+    assert_eq!(world.running_tasks(&id), []);
+    world.remove_service(&id);
+    let renamed = world.create_service(app("renamed", &["/srv/data"]));
+    assert!(world.waiting_reason(&renamed).contains("it has run on n1 since"));
+    world.update_service(&renamed, |spec| spec.task.placement.constraints = vec!["node.hostname==n1".into()]);
+    assert_eq!(world.run_and_get_slot_nodes(&renamed), ["n1"]);
+    let reader = world.create_service(app("export", &["/srv/data:ro"]));
+    assert_eq!(world.run_and_get_slot_nodes(&reader), ["n1"]);
+}
+
+#[test]
+fn the_choice_of_a_running_task_holds_through_the_next_restore() {
+    let (mut world, id) = cluster_with(app("db", &["/srv/data"]));
+    let mut later = BindMountUse::of_task(&world.running_tasks(&id)[0]).unwrap();
+    world.advance_clock(60);
+    later.home.since = world.now;
+    for is_in_doubt in [true, false] {
+        world.advance_clock(60);
+        world.apply_writes(record_recovery(&world.store, world.now)).unwrap();
+        report_use(&mut world, "n1", &later);
+        assert_eq!(world.diagnose_service(&id).contains("it has run on n1 since"), is_in_doubt);
+        world.update_service(&id, |spec| spec.task.placement.constraints = vec!["node.hostname==n2".into()]);
+        world.run_with_volumes_until_idle();
+    }
+}
