@@ -13,6 +13,7 @@ use crate::store::Store;
 use crate::store_command::{Object, Write};
 use skep_model::Timestamp;
 use skep_model::cluster::{DiskRestore, UnknownCopy};
+use skep_model::feature_level::FeatureLevel;
 use skep_model::id::NodeId;
 use skep_model::node::{Node, NodeState};
 use skep_model::node_images_and_volumes::NodeImagesAndVolumes;
@@ -170,13 +171,23 @@ fn edit_restore(store: &Store, change: impl FnOnce(&mut DiskRestore)) -> Vec<Wri
 }
 
 /// Finds a worker that has not reconnected since the only manager started, and could know that its store is old.
+/// After a restore, a node has reconnected only once it has reported its data, which follows the start of its session.
 pub(crate) fn find_awaited_worker(store: &Store) -> Option<&Arc<Node>> {
+    if let Some(node) = unheard_nodes(store).find(|node| node.status.state != NodeState::Down) {
+        return Some(node);
+    }
     if store.managers().count() != 1 {
         return None;
     }
     store.nodes().find(|node| {
         node.status.state == NodeState::Unknown && node.manager_status.is_none() && node.feature_level().is_some()
     })
+}
+
+/// Lists the nodes that can report their data, and have not since the last restore.
+pub(crate) fn unheard_nodes(store: &Store) -> impl Iterator<Item = &Arc<Node>> {
+    let ids = last_restore(store).into_iter().flat_map(|restore| &restore.unheard);
+    ids.filter_map(|id| store.node(id.as_str())).filter(|node| node.feature_level() >= Some(FeatureLevel::INVENTORIES))
 }
 
 /// Explains why the copy that `record` names may have been replaced after the snapshot. The doubt ends when its cause

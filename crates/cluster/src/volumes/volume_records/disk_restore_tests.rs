@@ -53,6 +53,14 @@ fn report(world: &mut TestCluster, node: &str, change: impl FnOnce(&mut NodeImag
     world.apply_writes(writes).unwrap();
 }
 
+/// Lets the remaining nodes that are up report what the store has about them.
+fn report_unchanged(world: &mut TestCluster) {
+    let nodes: Vec<_> = unheard_nodes(&world.store).cloned().collect();
+    for node in nodes.iter().filter(|node| node.status.state == NodeState::Ready) {
+        report(world, node.id.as_str(), |_| {});
+    }
+}
+
 fn report_new_copy(world: &mut TestCluster, node: &str, used_by: &str) {
     let copy = VolumeCopy { created: world.now, has_content: true, ..VolumeCopy::default() };
     report(world, node, |disk| {
@@ -144,6 +152,7 @@ fn a_backup_that_is_restored_where_the_standby_took_over_starts_no_old_copy() {
         if has_taken_over {
             report_new_copy(&mut world, "n1", "db.1");
         }
+        report_unchanged(&mut world);
         fail_task(&mut world, &id);
         if has_taken_over {
             assert!(world.waiting_reason(&id).contains("node n1 has a copy that may be newer"));
@@ -188,6 +197,7 @@ fn a_machine_that_joins_again_reports_for_its_earlier_node() {
     assert!(world.waiting_reason(&id).contains("has not reported since"));
     join(&mut world, "n5", standby.node.as_str());
     report(&mut world, "n5", |_| {});
+    report_unchanged(&mut world);
     assert_eq!(world.run_and_get_slot_nodes(&id), ["n2"]);
 }
 
@@ -198,6 +208,7 @@ fn a_copy_does_not_succeed_itself_when_its_machine_joins_again() {
     world.advance_clock(60);
     world.apply_writes(edit::remove_node(&world.store, &"n2".into(), true).unwrap()).unwrap();
     world.apply_writes(record_recovery(&world.store, world.now)).unwrap();
+    report_unchanged(&mut world);
     for node in ["n4", "n5"] {
         join(&mut world, node, "n2");
         report(&mut world, node, |disk| disk.copies = copies.clone());
@@ -356,6 +367,7 @@ fn a_volume_whose_standby_was_on_a_replaced_manager_waits_for_that_machine_or_a_
         if does_machine_join {
             join(&mut world, "n5", "n1");
             report(&mut world, "n5", |_| {});
+            report_unchanged(&mut world);
         } else {
             world.set_current_volume_copy("data", "n2").unwrap();
         }
@@ -393,4 +405,17 @@ fn a_volume_whose_machine_has_a_new_id_still_waits_for_the_node_of_its_standby()
     world.plan_until_idle();
     world.advance_clock(60);
     assert!(world.waiting_reason(&id).contains("which may have a newer copy, has not reported"));
+}
+
+#[test]
+fn a_volume_waits_for_the_report_of_a_node_that_already_has_a_session() {
+    let (mut world, id) = database_on("n2");
+    world.advance_clock(60);
+    world.apply_writes(record_recovery(&world.store, world.now)).unwrap();
+    report(&mut world, "n1", |_| {});
+    report(&mut world, "n2", |_| {});
+    fail_task(&mut world, &id);
+    assert!(world.waiting_reason(&id).contains("once node n3 has reconnected"));
+    report_new_copy(&mut world, "n3", "db.1");
+    assert!(world.waiting_reason(&id).contains("node n3 has a copy that may be newer"));
 }

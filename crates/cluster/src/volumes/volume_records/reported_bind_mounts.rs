@@ -25,6 +25,16 @@ pub(super) fn record_bind_mount_uses(store: &Store, cluster: &mut Cluster, node:
         if has_rejoined && home.directories.all().any(|directory| used.home.directories.overlaps(directory)) {
             home.node = node.id.clone();
         }
+        // The replica has started at its old home while this node was away. That start must not count as a choice.
+        let at_home = restore.bind_mount_uses.iter().find(|known| {
+            known.home.node == home.node && known.is_of(&used.service, &used.replica, &used.home.directories)
+        });
+        if let Some(at_home) = at_home
+            && restore.at <= home.since
+            && (at_home.home.since..restore.at).contains(&used.home.since)
+        {
+            home.since = at_home.home.since;
+        }
         restore.bind_mount_uses.push(used);
     }
 }

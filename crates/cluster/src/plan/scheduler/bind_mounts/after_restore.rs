@@ -6,7 +6,7 @@ use crate::bind_mounts::{
 };
 use crate::node_status::node_display_name;
 use crate::store::Store;
-use crate::volumes::disk_restore::{find_awaited_worker, last_restore};
+use crate::volumes::disk_restore::{find_awaited_worker, last_restore, unheard_nodes};
 use skep_model::bind_mounts::{BindMountHome, BindMountUse};
 use skep_model::cluster::DiskRestore;
 use skep_model::node::NodeState;
@@ -45,9 +45,12 @@ struct RestoredHome<'a> {
 
 fn find_doubt<'a>(store: &'a Store, service: &Service, task: &Task) -> Option<(RestoredHome<'a>, String)> {
     let restore = last_restore(store)?;
+    // A task can be older than its service's constraints.
+    let named_by = &constraints_that_name_a_node(&task.spec.placement)
+        & &constraints_that_name_a_node(&service.spec.task.placement);
     for restored in unconfirmed_homes(store, restore, service, task) {
         let home = restored.home;
-        if !constraints_that_name_a_node(&task.spec.placement).is_subset(&home.named_by) {
+        if !named_by.is_subset(&home.named_by) {
             continue;
         }
         let (own, others): (Vec<&BindMountUse>, Vec<_>) =
@@ -132,7 +135,7 @@ fn explain_missing_report(
     }
     // Otherwise the home's node has seen the replica leave, and a dead node elsewhere need not hold it up.
     let needs_all_nodes = restore.managers.contains(&home.node) || service.spec.mode.is_job();
-    for node in restore.unheard.iter().filter_map(|id| store.node(id.as_str())) {
+    for node in unheard_nodes(store) {
         if needs_all_nodes || node.status.state != NodeState::Down {
             return Some(format!("node {} has not reported yet", node_display_name(node)));
         }

@@ -1,6 +1,6 @@
 //! Records on which node each replica has used its bind mounts, and explains that in `service why`.
 
-use super::after_restore::{describe_choices, explain_doubt};
+use super::after_restore::{describe_choices, explain_doubt, find_stale_directory};
 use super::placement::find_namesake;
 use crate::bind_mounts::{
     data_directories, data_loss_warning, find_home, homes_of_service, how_to_move, replica_key, stack_of,
@@ -34,7 +34,7 @@ pub(in crate::plan) fn record_bind_mount_homes(draft: &mut DraftPlan<'_>, servic
         homes.stack = stack_of(&service.spec).to_owned();
         for (replica, mut home) in homes_of_present_tasks(&draft.store, service) {
             if let Some(earlier) = homes.replicas.get(&replica) {
-                home.since = start_of_stay(draft, earlier, &home);
+                home.since = start_of_stay(draft, service, earlier, &home);
             }
             set_home(&mut homes, replica, home);
         }
@@ -55,13 +55,15 @@ pub(in crate::plan) fn record_bind_mount_homes(draft: &mut DraftPlan<'_>, servic
 
 /// A restart must not change the record, because that has all services planned again. After a restore, the first new
 /// task or the user's choice does, since it confirms the home.
-fn start_of_stay(draft: &DraftPlan<'_>, earlier: &BindMountHome, home: &BindMountHome) -> Timestamp {
+fn start_of_stay(draft: &DraftPlan<'_>, service: &Service, earlier: &BindMountHome, home: &BindMountHome) -> Timestamp {
     if earlier.node != home.node || earlier.directories != home.directories {
         return home.since;
     }
     match last_restore(&draft.store).filter(|restore| earlier.since < restore.at) {
-        Some(restore) if restore.at <= home.since => home.since,
         Some(_) if !home.named_by.is_subset(&earlier.named_by) => draft.now,
+        Some(restore) if restore.at <= home.since && find_stale_directory(&draft.store, service).is_none() => {
+            home.since
+        }
         _ => earlier.since,
     }
 }

@@ -331,3 +331,18 @@ fn the_choice_of_a_running_task_holds_through_the_next_restore() {
         world.run_with_volumes_until_idle();
     }
 }
+
+#[test]
+fn newer_data_on_a_node_that_returns_late_is_reported_and_stops_nothing() {
+    let (mut world, id) = cluster_with(app("db", &["/srv/data"]));
+    let earlier = BindMountUse::of_task(&world.running_tasks(&id)[0]).unwrap();
+    let later = restore(&mut world, &id);
+    report_use(&mut world, "n2", &earlier);
+    assert_eq!(world.run_and_get_slot_nodes(&id), ["n2"]);
+    let before = world.running_tasks(&id);
+    let report = NodeImagesAndVolumes { bind_mount_uses: vec![later], ..NodeImagesAndVolumes::default() };
+    world.apply_writes(record_first_report(&world.store, &"n3".into(), &report)).unwrap();
+    world.run_with_volumes_until_idle();
+    assert_eq!(world.running_tasks(&id), before);
+    assert!(world.diagnose_service(&id).contains("it has run on n3 since"));
+}
