@@ -7,6 +7,7 @@
 //! nodes.
 
 mod access;
+mod access_authority;
 pub mod backend;
 mod caller_limits;
 mod case_insensitive_json;

@@ -3,7 +3,7 @@
 
 use super::connection::Connection;
 use super::http_connection::{HANDSHAKE_TIMEOUT, serve_connection};
-use crate::access::authority::{AccessAuthority, credential_digest};
+use crate::access_authority::{AccessAuthority, credential_digest};
 use crate::backend::ApiBackend;
 use skep_model::access::ACCESS_PORT;
 use skep_model::{Error, Result};

@@ -4,7 +4,6 @@
 //! served by handlers whose view of the swarm is limited to the identity's stacks.
 
 mod audit;
-pub(crate) mod authority;
 pub(crate) mod connection;
 pub(crate) mod http_connection;
 mod limited_swarm;

@@ -1,6 +1,6 @@
 //! `/skep/access`: identities and the audit log.
 
-use crate::access::authority::{AccessAuthority, credential_digest};
+use crate::access_authority::{AccessAuthority, credential_digest};
 use crate::backend::ApiBackend;
 use crate::error::{HandlerResult, json_reply, no_content_response, ok_json, ok_json_list};
 use crate::extractors::{JsonBody, NameParam, QueryParams};

@@ -1,6 +1,6 @@
 //! `/secrets` and `/configs`, which have the same endpoints.
 
-use crate::access::authority::AUTHORITY_SECRET;
+use crate::access_authority::AUTHORITY_SECRET;
 use crate::backend::ApiBackend;
 use crate::error::{HandlerResult, json_reply, no_content_response, ok_json};
 use crate::extractors::{JsonBody, NameParam, QueryParams};
