@@ -160,7 +160,11 @@ pub(crate) fn summarise_events(events: &[Value]) -> Value {
         let verb = action.split(':').next().unwrap_or_default();
         let network = if event["Type"] == "network" { text(&attributes["name"]) } else { String::new() };
         let kind = format!("{} {verb} {network}", text(&event["Type"]));
-        kinds.entry(kind.trim_end()).or_insert_with(|| normalise("", event.clone(), false));
+        let example = kinds.entry(kind.trim_end()).or_insert_with(|| normalise("", event.clone(), false));
+        // Docker mounts a container's volumes in random order.
+        if verb == "mount" && text(&attributes["destination"]) < text(&example["Actor"]["Attributes"]["destination"]) {
+            *example = normalise("", event.clone(), false);
+        }
         if event["Type"] == "container" && ["create", "start", "die", "pause", "unpause", "destroy"].contains(&verb) {
             let name = text(&normalise("name", attributes["name"].clone(), false));
             *lifecycles.entry(name).or_default() += &format!("{verb} ");
