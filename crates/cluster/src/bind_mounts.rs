@@ -11,7 +11,7 @@ use skep_model::bind_mounts::{BIND_MOUNTS_LABEL, BindMountHome, BindMountHomes, 
 use skep_model::container::MountKind;
 use skep_model::feature_level::FeatureLevel;
 use skep_model::node::{Node, Role};
-use skep_model::service::{Placement, Service, ServiceSpec, TaskSpec};
+use skep_model::service::{Placement, Service, ServiceMode, ServiceSpec, TaskSpec};
 use skep_model::task::Task;
 use skep_model::task_bind_mounts::constraints_that_name_a_node;
 
@@ -124,11 +124,14 @@ fn move_warning(store: &Store, spec: &ServiceSpec) -> Option<String> {
     if !stays_with_bind_mounts(spec) || !names_one_node(&spec.task.placement) {
         return None;
     }
-    let home = homes_of_service(store, &spec.name)?.replicas.get("1")?;
+    let count = if let ServiceMode::Replicated { replicas } = spec.mode { replicas.max(1) } else { 1 };
+    let replicas = homes_of_service(store, &spec.name)?.replicas.iter();
+    let mut homes = replicas.filter(|(key, _)| key.parse().is_ok_and(|slot: u64| slot <= count)).map(|(_, home)| home);
+    let home = homes.find(|home| {
+        store.node(home.node.as_str()).is_some_and(|node| !node_satisfies_placement(&spec.task.placement, node))
+    })?;
     let is_from_before_restore = last_restore(store).is_some_and(|restore| home.since < restore.at);
-    if node_satisfies_placement(&spec.task.placement, store.node(home.node.as_str())?)
-        || (is_from_before_restore && allows_last_node_before_restore(store, spec))
-    {
+    if count == 1 && is_from_before_restore && allows_last_node_before_restore(store, spec) {
         return None;
     }
     let directory = data_directories(&spec.task).written.into_iter().find(|it| home.directories.overlaps(it))?;

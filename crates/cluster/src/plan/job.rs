@@ -4,8 +4,8 @@
 use super::draft_plan::DraftPlan;
 use super::task_slots::{
     SlotKey, SlotRestartDecision, SlotTasks, active_tasks, create_task_in_slot, current_job_iteration,
-    decide_slot_restart, is_eligible_for_global_task, is_slot_filled, is_task_stopping, node_accepts_new_tasks,
-    tasks_by_slot,
+    decide_slot_restart, is_eligible_for_global_task, is_slot_filled, is_task_stopping, is_task_up_to_date,
+    node_accepts_new_tasks, tasks_by_slot,
 };
 use skep_model::node::{Availability, Node};
 use skep_model::service::{Service, ServiceMode};
@@ -35,6 +35,7 @@ pub(super) struct JobProgress {
 
 pub(super) fn reconcile_job(draft: &mut DraftPlan<'_>, service: &Arc<Service>) -> JobProgress {
     clean_up_previous_job_runs(draft, service);
+    remove_outdated_pending_tasks(draft, service);
     match service.spec.mode {
         ServiceMode::ReplicatedJob { max_concurrent, total_completions } => {
             plan_replicated_job(draft, service, max_concurrent, total_completions)
@@ -52,6 +53,19 @@ fn clean_up_previous_job_runs(draft: &mut DraftPlan<'_>, service: &Service) {
     for task in tasks {
         let state = if task.status.state.is_terminal() { TaskState::Shutdown } else { TaskState::Remove };
         draft.advance_desired_state(task.id.as_str(), state);
+    }
+}
+
+/// An update leaves a scheduled job's run alone. But a task that no node can take would block all later runs, although
+/// the update may have removed the cause. Its slot gets a new task.
+fn remove_outdated_pending_tasks(draft: &mut DraftPlan<'_>, service: &Service) {
+    let pending = draft
+        .store
+        .tasks_of_service(service.id.as_str())
+        .filter(|task| task.is_active() && task.status.state <= TaskState::Pending);
+    let outdated: Vec<_> = pending.filter(|task| !is_task_up_to_date(&draft.store, service, task)).cloned().collect();
+    for task in outdated {
+        draft.advance_desired_state(task.id.as_str(), TaskState::Remove);
     }
 }
 

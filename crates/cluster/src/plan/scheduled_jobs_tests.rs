@@ -195,3 +195,14 @@ fn a_renewed_login_reaches_services_of_that_user_and_registry_and_replaces_no_ta
     assert_eq!((names, &after[0].id), (vec!["a".to_owned()], &before[0].id));
     assert_eq!(after[1].spec.container.pull_auth.password, "new");
 }
+
+#[test]
+fn a_run_that_waits_for_a_node_gets_the_updated_settings() {
+    let (mut world, id) = hourly(&[]);
+    world.update_service(&id, |spec| spec.task.placement.constraints.push("node.hostname==none".into()));
+    assert_eq!(after(&mut world, 3600, &id), [Running]);
+    world.update_service(&id, |spec| spec.task.placement.constraints.clear());
+    assert_eq!(after(&mut world, 10, &id), [Running]);
+    finish(&mut world, &id, TaskState::Complete);
+    assert_eq!(after(&mut world, 10, &id), [Complete]);
+}

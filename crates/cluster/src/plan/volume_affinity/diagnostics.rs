@@ -7,7 +7,7 @@ use crate::labels::service::parse_backup_plan;
 use crate::plan::node_suitability::find_replacement;
 use crate::standbys::original_of_former_standby;
 use crate::store::Store;
-use crate::volumes::disk_restore::{explain_doubt, is_from_before_restore, last_restore};
+use crate::volumes::disk_restore::{explain_doubt, is_from_before_restore, last_restore, possible_successors};
 use crate::volumes::{
     VolumeAvailability, concurrent_write_risk_warning, find_volume_record_on_node, has_volume_affinity,
     is_volume_copy_stale, node_has_current_copy, node_has_volume, volume_availability,
@@ -151,9 +151,22 @@ fn suggest_recovery_commands(store: &Store, service: &Service, record: &Volume) 
         let target = if is_ambiguous { node.id.as_str() } else { other };
         format!("to go on with the copy on node {other} ({copy}): skep volume use{from} {name} {target}")
     }));
+    for (node, _) in possible_successors(store, record) {
+        if let Some(other) =
+            find_volume_record_on_node(store, node, name).filter(|other| node_has_current_copy(other, node))
+        {
+            let host = &node.description.hostname;
+            lines.push(format!(
+                "to go on with the copy on node {host}, once {} is removed: skep volume use{from} {name} {host}",
+                other.last_user
+            ));
+        }
+    }
     if is_from_before_restore(store, record) {
         lines.push(
-            "if it went to a node that joined after the backup: let that node leave the swarm and join again".into(),
+            "if it went to a node that is away: start that node. A node that joined after the backup must leave \
+             the swarm and join again"
+                .into(),
         );
     }
     lines.extend(suggest_former_standby(store, record));

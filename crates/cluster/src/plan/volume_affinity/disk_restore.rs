@@ -3,7 +3,7 @@
 use crate::plan::draft_plan::DraftPlan;
 use crate::store::Store;
 use crate::volumes::disk_restore::{last_restore, last_user, possible_successors};
-use crate::volumes::{is_volume_used_by_slot, node_has_current_copy, set_current_copy};
+use crate::volumes::{find_volume_record_on_node, is_volume_used_by_slot, node_has_current_copy, set_current_copy};
 use skep_model::node::Node;
 use skep_model::volume::Volume;
 use skep_model::volume_mounts::SlotVolumeMounts;
@@ -39,6 +39,9 @@ pub(crate) fn follow_volumes_after_disk_restore(draft: &mut DraftPlan<'_>) {
 /// has a copy that the volume's replica has used. One worker's word must not be enough to take a volume over.
 fn find_proven_successor(store: &Store, record: &Volume) -> Option<Arc<Node>> {
     let [(node, copy)] = possible_successors(store, record)[..] else { return None };
+    if find_volume_record_on_node(store, node, &record.name).is_some_and(|other| node_has_current_copy(other, node)) {
+        return None;
+    }
     let (service, slot) = last_user(copy)?;
     let old = store.node(record.node.as_str())?;
     let is_given_up = !node_has_current_copy(record, old)

@@ -263,8 +263,10 @@ pub(crate) fn possible_successors<'a>(store: &'a Store, record: &Volume) -> Vec<
     for copy in restore.unknown_copies.iter().filter(|copy| copy.name == record.name) {
         let Some(node) = store.node(copy.node.as_str()) else { continue };
         let exists = node.copies.get(&copy.name).is_some_and(|present| present.created == copy.created);
-        let is_taken =
-            find_volume_record_on_node(store, node, &copy.name).is_some_and(|other| node_has_current_copy(other, node));
+        // A replica that has mounted the copy since the restore says nothing about whose data it has.
+        let is_taken = find_volume_record_on_node(store, node, &copy.name).is_some_and(|other| {
+            other.meta.created_at.is_set() && other.meta.created_at < restore.at && node_has_current_copy(other, node)
+        });
         let may_be_newer = match copy.used_by.as_deref() {
             // No task has written to it, so it is newer only than a copy that was set back.
             Some("") => restore.managers.contains(&record.node),

@@ -419,3 +419,21 @@ fn a_volume_waits_for_the_report_of_a_node_that_already_has_a_session() {
     report_new_copy(&mut world, "n3", "db.1");
     assert!(world.waiting_reason(&id).contains("node n3 has a copy that may be newer"));
 }
+
+#[test]
+fn a_new_replica_on_the_newer_copy_does_not_end_the_wait() {
+    let (mut world, id) = database_on("n2");
+    world.advance_clock(60);
+    world.apply_writes(record_recovery(&world.store, world.now)).unwrap();
+    report_new_copy(&mut world, "n3", "db.1");
+    report_unchanged(&mut world);
+    fail_task(&mut world, &id);
+    assert_eq!(world.scale_service(&id, 2), ["n3"]);
+    assert!(world.diagnose_service(&id).contains("once db.2 is removed: skep volume use --from n2 data n3"));
+    world.scale_service(&id, 1);
+    assert!(world.waiting_reason(&id).contains("node n3 has a copy that may be newer"));
+    let writes =
+        edit::set_current_volume_copy(&world.store, ("data", Some("n2")), &"n3".into(), world.now, &mut world.ids);
+    world.apply_writes(writes.unwrap()).unwrap();
+    assert_eq!(world.run_and_get_slot_nodes(&id), ["n3"]);
+}

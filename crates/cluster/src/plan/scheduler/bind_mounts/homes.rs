@@ -19,7 +19,7 @@ use skep_model::node::Availability;
 use skep_model::service::Service;
 use skep_model::task::{Task, TaskState};
 use skep_model::task_bind_mounts::constraints_that_name_a_node;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// For how many removed services the homes are kept.
@@ -129,6 +129,10 @@ pub(in crate::plan) fn explain_bind_mounts(store: &Store, service: &Service) -> 
         return lines;
     }
     let name = &service.spec.name;
+    let tasks = store.tasks_of_service(service.id.as_str()).filter(|task| task.is_active());
+    let nodes: BTreeSet<_> = tasks.filter_map(|task| find_home(store, task)).map(|home| &home.node).collect();
+    // A constraint that names a node would also move the other replicas.
+    let is_spread = nodes.len() > 1;
     let mut is_held = false;
     for task in store.tasks_of_service(service.id.as_str()).filter(|task| task.is_active()) {
         is_held |= task.status.state == TaskState::Pending;
@@ -137,11 +141,15 @@ pub(in crate::plan) fn explain_bind_mounts(store: &Store, service: &Service) -> 
             if task.status.state != TaskState::Pending {
                 lines.push(doubt);
             }
-            lines.extend(describe_choices(store, service, task));
+            if is_spread {
+                is_held = true;
+            } else {
+                lines.extend(describe_choices(store, service, task));
+            }
             continue;
         }
         let Some(home) = find_home(store, task) else { continue };
-        if task.status.state == TaskState::Pending && find_namesake(store, home).is_some() {
+        if !is_spread && task.status.state == TaskState::Pending && find_namesake(store, home).is_some() {
             let host = &home.hostname;
             lines.push(format!(
                 "node {host} has joined under a new id. If it still has the directories of {}: skep service update \
@@ -159,7 +167,13 @@ pub(in crate::plan) fn explain_bind_mounts(store: &Store, service: &Service) -> 
         lines.extend(describe_split_directory(store, service, home));
     }
     lines.dedup();
-    if is_held {
+    if is_held && is_spread {
+        lines.push(format!(
+            "to place one of several replicas: have its directory on the chosen node, exclude each other node that runs \
+             none of them with --constraint-add node.hostname!=NODE, and run skep service update --label-add \
+             {BIND_MOUNTS_LABEL}=anywhere {name}. Once it runs, set that label to stay again"
+        ));
+    } else if is_held {
         lines.push(format!("to move a task with bind mounts: {}", how_to_move(&service.spec)));
         lines.push(format!(
             "if all nodes share its directories, or to start without their data: skep service update --label-add \

@@ -346,3 +346,25 @@ fn newer_data_on_a_node_that_returns_late_is_reported_and_stops_nothing() {
     assert_eq!(world.running_tasks(&id), before);
     assert!(world.diagnose_service(&id).contains("it has run on n3 since"));
 }
+
+#[test]
+fn the_advice_for_one_lost_replica_leaves_the_others_running() {
+    let mut world = TestCluster::with_current_version_nodes(3);
+    let mut spec = staying(replicated_spec("db", 2), &["/srv/data"]);
+    spec.task.placement.max_replicas_per_node = 1;
+    let id = world.create_service(spec);
+    let lost = world.run_and_get_slot_nodes(&id).remove(1);
+    let healthy = world.running_tasks(&id).into_iter().find(|task| task.node_id.as_str() != lost).unwrap();
+    world.set_node_state(&lost, NodeState::Down);
+    world.run_with_volumes_until_idle();
+    let why = world.diagnose_service(&id);
+    assert!(why.contains("one of several replicas") && !why.contains("node.hostname=="), "{why}");
+    for value in ["anywhere", "stay"] {
+        world.update_service(&id, |spec| {
+            spec.task.placement.constraints = vec![format!("node.hostname!={lost}")];
+            spec.labels.insert(BIND_MOUNTS_LABEL.into(), value.into());
+        });
+        assert_eq!(world.run_and_get_slot_nodes(&id).iter().filter(|node| **node != lost).count(), 2);
+        assert!(world.running_tasks(&id).iter().any(|task| task.id == healthy.id));
+    }
+}
