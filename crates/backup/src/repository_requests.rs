@@ -2,15 +2,18 @@
 
 use crate::CHECK_TOPIC;
 use crate::context::BackupContext;
-use crate::known_destinations::{knows_destinations, own_swarm_tag};
-use crate::repository::{BackupListing, RepositoryAction, RepositoryReference, RestoreReport, RestoreRequest};
+use crate::known_destinations::{destinations_of_service, knows_destinations, own_swarm_tag};
+use crate::repository::{Backup, BackupListing, RepositoryAction, RepositoryReference, RestoreReport, RestoreRequest};
 use crate::repository_access::{RepositoryAccess, repository_location, validate_location};
 use crate::repository_check::nodes_that_read;
 use skep_jobs::record_job_outcome;
 use skep_manager::{ControlApi, backup_plan};
+use skep_model::id::NodeId;
+use skep_model::node::NodeState;
 use skep_model::service::Service;
 use skep_model::{Error, Result};
 use skep_restic::BackupSelector;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub(crate) async fn list_backups(
@@ -41,7 +44,7 @@ pub(crate) async fn list_backups(
     let outcome = failures.first().filter(|_| has_failed).cloned().map_or(Ok(()), Err);
     // Only a check with the service's own settings says something about its backups.
     let is_as_scheduled = [&reference.node, &reference.password_secret, &reference.bucket_secret].map(String::is_empty);
-    if let Some(service) = service.filter(|_| verifies && is_as_scheduled == [true; 3]) {
+    if let Some(service) = service.as_ref().filter(|_| verifies && is_as_scheduled == [true; 3]) {
         record_job_outcome(&context.control, &service.id, CHECK_TOPIC, &outcome).await;
     }
     outcome?;
@@ -50,6 +53,10 @@ pub(crate) async fn list_backups(
     backups.dedup();
     warnings.dedup();
     warnings.extend(failures.into_iter().map(|error| error.message));
+    if let Some(service) = service.filter(|_| reference.node.is_empty()) {
+        let newest = backups.last();
+        warnings.extend(Box::pin(describe_newer_backups(control, &service, &access, &nodes, newest)).await);
+    }
     let is_complete = warnings.is_empty();
     let own = own_swarm_tag(control)?;
     let foreign: Vec<_> = backups.iter().filter(|it| it.swarm.is_some() && !it.belongs_to_swarm(&own)).collect();
@@ -58,6 +65,36 @@ pub(crate) async fn list_backups(
         warnings.push(format!("{count} of these backups are of another swarm; the newest is {:.8}", newest.id));
     }
     Ok(BackupListing { backups, warnings, is_complete })
+}
+
+/// Names the backups that a move has left in the directory of another node, if they are later than `newest`.
+async fn describe_newer_backups(
+    control: &ControlApi,
+    service: &Service,
+    access: &RepositoryAccess,
+    listed: &BTreeSet<NodeId>,
+    newest: Option<&Backup>,
+) -> Vec<String> {
+    let mut found = Vec::new();
+    for place in destinations_of_service(control, service).places {
+        if place.location != access.location || place.node.is_empty() || listed.contains(&place.node) {
+            continue;
+        }
+        // A node that is gone must not hold up the restore after its loss.
+        let Ok(node) = control.node(place.node.as_str()) else { continue };
+        if node.status.state != NodeState::Ready {
+            continue;
+        }
+        let host = &node.description.hostname;
+        match access.run(control, &node.id, RepositoryAction::List).await {
+            Ok(report) if report.backups.iter().any(|backup| newest.is_none_or(|newest| backup.time > newest.time)) => {
+                found.push(format!("node {host} has a later backup: list or restore it with --node {host}"));
+            }
+            Ok(_) => {}
+            Err(error) => tracing::debug!(%error, "cannot list the backups on a service's earlier node"),
+        }
+    }
+    found
 }
 
 pub(crate) async fn prepare_restore(

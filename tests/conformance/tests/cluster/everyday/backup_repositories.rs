@@ -107,6 +107,27 @@ fn stop_waits_for_the_exit(manager: &Node, home: &Node) -> Result<()> {
     })
 }
 
+pub(super) fn latest_on_an_earlier_node(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let manager = lab.node(1);
+    let skep = own(manager);
+    create_secret(manager, "key", PASSWORD)?;
+    for node in lab.nodes() {
+        shell(node, "mkdir /var/lib/backups")?;
+    }
+    run(manager, "run --rm --volume data:/data busybox touch /data/row")?;
+    let plan = "--backup @yearly --backup-to /var/lib/backups --backup-password-secret key";
+    let flags = "--no-resolve-image --stop-grace-period 100ms --mount src=data,dst=/data";
+    run(&skep, &format!("service create -d --name db {flags} {plan} busybox sleep 1000"))?;
+    for next_node in ["h2", "h1"] {
+        settled(manager, "db", 1)?;
+        run(&skep, "service backup db")?;
+        run(&skep, &format!("volume move data {next_node}"))?;
+    }
+    refused(&skep, "service restore db latest", "node h2 has a later backup")?;
+    run(&skep, "service restore --node h2 db latest").map(drop)
+}
+
 pub(super) fn in_a_directory(lab: &Lab) -> Result<()> {
     let manager = lab.node(1);
     let home = lab.node(2);
