@@ -175,7 +175,8 @@ fn volume_conflict_reason(store: &Store, task: &str, suitable: &[&Node], stale: 
         let host = node_display_name(node);
         Some(format!(
             "node {host} has an old copy of volume {volume}: to start empty, remove it there with skep volume rm \
-             {volume}; to keep it, run skep volume use {volume} {host}"
+             {volume}; to keep it, run skep volume use {volume} {host}{}",
+            volume_affinity::warn_of_other_user(store, task, &volume)
         ))
     })
 }

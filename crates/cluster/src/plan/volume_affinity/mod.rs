@@ -18,7 +18,9 @@ mod volume_records;
 pub use automatic_failover::{AutomaticFailover, decide_automatic_failover, run_obstacle};
 pub(super) use diagnostics::explain_volume_problems;
 pub(super) use disk_restore::follow_volumes_after_disk_restore;
-pub(super) use placement::{VolumePlacement, decide_volume_placement, has_conflicting_volume_on_node};
+pub(super) use placement::{
+    VolumePlacement, decide_volume_placement, has_conflicting_volume_on_node, warn_of_other_user,
+};
 pub use reuse_warnings::volume_reuse_warnings;
 pub use standby_nodes::standby_node_problem;
 pub(super) use standbys::reconcile_standbys;

@@ -85,10 +85,25 @@ pub(crate) fn decide_volume_placement(store: &Store, service: &Service, task: &T
             let host = node_display_name(&node);
             VolumePlacement::Unavailable(format!(
                 "volume {volume} is on node {host}, which has an old copy of volume {old}: remove that copy there, or \
-                 keep it with skep volume use {old} {host}"
+                 keep it with skep volume use {old} {host}{}",
+                warn_of_other_user(store, task, &old)
             ))
         }
     }
+}
+
+/// Returns the sentence to add to the advice `volume use`, if that would also set another service back to an old copy.
+pub(crate) fn warn_of_other_user(store: &Store, task: &Task, volume: &str) -> String {
+    for record in store.volumes_by_name(volume) {
+        if let Some((user, _)) = slots_mounting_volume(store, record).find(|(user, _)| user.id != task.service_id) {
+            return format!(
+                ". But that would set service {} back to the old data: to look at the copy, mount it with skep run \
+                 on its node",
+                user.spec.name
+            );
+        }
+    }
+    String::new()
 }
 
 /// Whether a task that needs a new, empty volume `name` must not run on `node`. This is so if the node has an outdated

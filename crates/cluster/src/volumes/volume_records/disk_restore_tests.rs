@@ -3,7 +3,7 @@ use crate::edit;
 use crate::recovery::restored_managers::replace_managers_with_this_node;
 use crate::standbys::{MirrorFate, decide_mirror_fate, failover_obstacle, should_replicate};
 use crate::testing::TestCluster;
-use crate::volume_test_helpers::{spec_with_label, spec_with_volumes};
+use crate::volume_test_helpers::{constrained_to_node, spec_with_label, spec_with_volumes};
 use crate::volumes::VolumeCopyStatus;
 use skep_model::id::ServiceId;
 use skep_model::standby::StandbySnapshot;
@@ -436,4 +436,14 @@ fn a_new_replica_on_the_newer_copy_does_not_end_the_wait() {
         edit::set_current_volume_copy(&world.store, ("data", Some("n2")), &"n3".into(), world.now, &mut world.ids);
     world.apply_writes(writes.unwrap()).unwrap();
     assert_eq!(world.run_and_get_slot_nodes(&id), ["n3"]);
+}
+
+#[test]
+fn the_advice_to_use_an_old_copy_names_the_service_that_would_go_back_to_it() {
+    let (mut world, _) = database_on("n2");
+    let copy = VolumeCopy { created: world.now, stale_since: world.now, has_content: true, ..VolumeCopy::default() };
+    report(&mut world, "n3", |disk| _ = disk.copies.insert("data".into(), copy));
+    let other = world.create_service(constrained_to_node(spec_with_volumes("peek", 1, &["data"]), "n3"));
+    let reason = world.waiting_reason(&other);
+    assert!(reason.contains("would set service db back to the old data"), "{reason}");
 }
