@@ -7,6 +7,7 @@ use crate::fronts::{self, RemotePeer};
 use crate::headers::{HEADERS_MAX, PEER_HEADERS_MAX, normalize_host_name};
 use crate::proxy_state::ProxyState;
 use crate::worker_threads::WorkerThreads;
+use http::{HeaderValue, StatusCode, header};
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -32,6 +33,9 @@ const BACKLOG: i32 = 4096;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for reading an HTTP/1.1 request head, and idle time after which any connection is shut down gracefully.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Closing an HTTP/1.1 connection between two requests fails one that is on its way. So a replaced proxy waits this long
+/// for the next request, whose response tells the client to reconnect.
+const CLOSING_DELAY: Duration = Duration::from_secs(1);
 /// A client that reads nothing for this long is disconnected, which frees the backend connection that it holds.
 const STALLED_MAX_MS: u32 = 120_000;
 const HEAD_BYTES_MAX: usize = 64 * 1024;
@@ -185,7 +189,13 @@ async fn serve_http(
     let service = service_fn(move |request| {
         asked.store(true, Ordering::Relaxed);
         let state = shared.clone();
-        Box::pin(async move { Ok::<ProxyResponse, Infallible>(forward::handle_request(&state, caller, request).await) })
+        Box::pin(async move {
+            let mut response = forward::handle_request(&state, caller, request).await;
+            if !is_http2 && state.retired.is_cancelled() && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+                response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+            }
+            Ok::<ProxyResponse, Infallible>(response)
+        })
     });
     if is_http2 {
         let is_multiplexer =
@@ -216,11 +226,10 @@ async fn drive_connection<C: Future<Output = hyper::Result<()>>>(
 ) -> io::Result<()> {
     let mut connection = pin!(connection);
     let is_over = async {
-        // Give a new client time to send its request, even if the proxy is shutting down.
-        tokio::time::sleep(Duration::from_secs(1)).await;
         while state.retired.run_until_cancelled(tokio::time::sleep(IDLE_TIMEOUT)).await.is_some()
             && was_asked.swap(false, Ordering::Relaxed)
         {}
+        tokio::time::sleep(CLOSING_DELAY).await;
     };
     tokio::select! {
         ended = &mut connection => return ended.map_err(io::Error::other),
