@@ -86,7 +86,7 @@ pub(crate) fn decide_volume_placement(store: &Store, service: &Service, task: &T
             VolumePlacement::Unavailable(format!(
                 "volume {volume} is on node {host}, which has an old copy of volume {old}: remove that copy there, or \
                  keep it with skep volume use {old} {host}{}",
-                warn_of_other_user(store, task, &old)
+                warn_of_other_user(store, task, old)
             ))
         }
     }
