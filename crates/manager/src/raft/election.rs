@@ -6,6 +6,7 @@
 use super::adaptive_timeouts::AdaptiveTimeouts;
 use super::rpc_client::RaftTransport;
 use super::type_config::{RaftMember, TypeConfig, Vote};
+use super::wire_messages::WireVoteRequest;
 use super::{ELECTION_TIMEOUT_MAX, ELECTION_TIMEOUT_MIN, RaftNode};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -110,21 +111,23 @@ impl RaftNode {
     }
 
     /// Responds to a pre-vote request with how this manager would vote.
-    pub(super) async fn handle_pre_vote(
-        &self,
-        candidate: VoteRequest<TypeConfig>,
-    ) -> Result<VoteResponse<TypeConfig>, Error> {
+    pub(super) async fn handle_pre_vote(&self, candidate: WireVoteRequest) -> Result<VoteResponse<TypeConfig>, Error> {
         let (vote, last_log_id, _) = self.vote_and_last_log_id().await?;
         let grants = !self.has_leader() && candidate.last_log_id >= last_log_id && candidate.vote >= vote;
         tracing::debug!(candidate = %candidate.vote, granted = grants, "responding to a pre-vote request");
         Ok(VoteResponse::new(vote, last_log_id, grants))
     }
 
-    /// Marks a vote request as a leadership transfer if the leader's lease has expired according to this manager's
-    /// latency-adjusted timeout. openraft would otherwise refuse the vote until its own longer, fixed lease has
-    /// expired, but it skips that check for transfers.
-    pub(super) fn allow_vote_if_lease_expired(&self, candidate: VoteRequest<TypeConfig>) -> VoteRequest<TypeConfig> {
-        VoteRequest { leadership_transfer: candidate.leadership_transfer || !self.has_leader(), ..candidate }
+    /// Responds to a vote request. It counts as a leadership transfer also if the leader's lease has expired according
+    /// to this manager's latency-adjusted timeout. openraft would otherwise refuse the vote until its own longer, fixed
+    /// lease has expired, but it skips that check for transfers.
+    pub(super) async fn handle_vote(&self, candidate: WireVoteRequest) -> Result<VoteResponse<TypeConfig>, Error> {
+        let (own_vote, _, _) = self.vote_and_last_log_id().await?;
+        let mut request = VoteRequest::new(candidate.vote, candidate.last_log_id);
+        if candidate.leadership_transfer || !self.has_leader() {
+            request.leadership_transfer_from = Some(own_vote);
+        }
+        self.raft.vote(request).await.map_err(|_| raft_stopped_error())
     }
 
     async fn vote_and_last_log_id(&self) -> Result<(Vote, Option<super::type_config::LogId>, u64), Error> {

@@ -2,7 +2,6 @@
 
 mod adaptive_timeouts;
 mod address_announcer;
-mod async_runtime;
 mod chunked_transfer;
 mod cluster_epoch;
 mod compaction;
@@ -32,6 +31,7 @@ mod store_divergence;
 mod tests;
 mod type_config;
 pub(crate) mod unusable_state_recovery;
+mod wire_messages;
 
 use crate::random_ids::RandomIdSource;
 use crate::store_handle::StoreHandle;

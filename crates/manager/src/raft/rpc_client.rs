@@ -8,12 +8,13 @@ use super::log_store::estimate_entries_size;
 use super::member_addresses::MemberAddresses;
 use super::member_connections::{self, MemberConnections, TrafficClass};
 use super::type_config::{RaftMember, RaftMembers, Snapshot, SnapshotMeta, TypeConfig, Vote};
+use super::wire_messages::{WireAppendResponse, WireVoteRequest};
 use crate::blocking_work::run_blocking;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use serde::de::DeserializeOwned;
@@ -408,7 +409,9 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        let previous = rpc.prev_log_id;
+        let last = rpc.last_log_id();
         let lane = if rpc.entries.is_empty() { TrafficClass::Control } else { TrafficClass::Data };
         // Encode large entries on a blocking thread, so that heartbeats are not delayed.
         let request = if estimate_entries_size(&rpc.entries) > chunked_transfer::UNCHUNKED_BYTES_MAX {
@@ -417,15 +420,19 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         } else {
             self.network.encode_message(self.target, &rpc)
         };
-        if request.body.len() > chunked_transfer::UNCHUNKED_BYTES_MAX {
-            let moved = || self.network.record_chunk_ack(self.target);
-            return self
-                .call(lane, CHUNKED_TRANSFER_TIMEOUT, |client| {
+        let response: Result<WireAppendResponse, RPCError<TypeConfig>> =
+            if request.body.len() > chunked_transfer::UNCHUNKED_BYTES_MAX {
+                let moved = || self.network.record_chunk_ack(self.target);
+                self.call(lane, CHUNKED_TRANSFER_TIMEOUT, |client| {
                     chunked_transfer::send_append_entries(client, request, moved)
                 })
-                .await;
-        }
-        self.call(lane, RPC_TIMEOUT, |mut client| async move { client.append_entries(request).await }).await
+                .await
+            } else {
+                self.call(lane, RPC_TIMEOUT, |mut client| async move { client.append_entries(request).await }).await
+            };
+        response?
+            .into_result(previous, last)
+            .ok_or_else(|| unreachable_error("a conflict before the first entry").into())
     }
 
     async fn vote(
@@ -433,7 +440,7 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let request = self.network.encode_message(self.target, &rpc);
+        let request = self.network.encode_message(self.target, &WireVoteRequest::from(rpc));
         self.call(TrafficClass::Control, RPC_TIMEOUT, |mut client| async move { client.vote(request).await }).await
     }
 
@@ -442,7 +449,7 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let request = self.network.encode_message(self.target, &rpc);
+        let request = self.network.encode_message(self.target, &WireVoteRequest::from(rpc));
         self.call(TrafficClass::Control, RPC_TIMEOUT, |mut client| async move { client.pre_vote(request).await }).await
     }
 

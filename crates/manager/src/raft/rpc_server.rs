@@ -9,12 +9,13 @@ use super::former_members::is_dismissal;
 use super::membership::{JoinOrLeaveRequest, MembershipError};
 use super::rpc_client::{ANY_MEMBER, SnapshotHeader, verify_response_sender};
 use super::type_config::{LogEntryApplyResult, Proposal, RaftMember, Snapshot, TypeConfig};
+use super::wire_messages::{WireAppendResponse, WireVoteRequest};
 use super::{HEARTBEAT_INTERVAL, RaftNode};
 use crate::blocking_work::run_blocking;
 use chunk_receiver::ChunkResponseStream;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
+use openraft::raft::AppendEntriesRequest;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use skep_cluster::Command;
@@ -140,29 +141,28 @@ impl Raft for RaftService {
         if follows {
             self.record_leader_contact(is_heartbeat.then_some(vote.leader_id.term));
         }
+        let append = async { raft.append_entries(entries).await.map(WireAppendResponse::from) };
         let response = if follows && is_heartbeat {
             // Raft responds only when all earlier entries are durable, which is slow for large ones. A heartbeat only
             // asks whether this manager follows the leader, so confirm that after a timeout.
-            let response = tokio::time::timeout(HEARTBEAT_INTERVAL, raft.append_entries(entries)).await;
-            response.unwrap_or(Ok(AppendEntriesResponse::Success))
+            let response = tokio::time::timeout(HEARTBEAT_INTERVAL, append).await;
+            response.unwrap_or(Ok(WireAppendResponse::Success))
         } else {
-            raft.append_entries(entries).await
+            append.await
         };
-        if !follows && response.as_ref().is_ok_and(|response| !matches!(response, AppendEntriesResponse::HigherVote(_)))
-        {
+        if !follows && response.as_ref().is_ok_and(|response| !matches!(response, WireAppendResponse::HigherVote(_))) {
             self.record_leader_contact(None);
         }
         self.encode_response(response)
     }
 
     async fn vote(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
-        let candidate = self.replicator.allow_vote_if_lease_expired(self.validate_and_decode(request, false)?);
-        let response = self.replicator.raft.vote(candidate).await;
+        let response = self.replicator.handle_vote(self.validate_and_decode(request, false)?).await;
         self.encode_response(response)
     }
 
     async fn pre_vote(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
-        let candidate: VoteRequest<TypeConfig> = self.validate_and_decode(request, false)?;
+        let candidate: WireVoteRequest = self.validate_and_decode(request, false)?;
         if self.replicator.heard_leader_recently() {
             self.replicator.network.record_member_lost_leader_contact(candidate.vote.leader_id.node_id);
         }

@@ -14,7 +14,6 @@ openraft::declare_raft_types!(
         R = LogEntryApplyResult,
         NodeId = u64,
         Node = RaftMember,
-        AsyncRuntime = super::async_runtime::TokioRuntimeWithLongRpcTimeouts,
 );
 
 pub(crate) type Entry = openraft::alias::EntryOf<TypeConfig>;
