@@ -2,7 +2,7 @@
 
 use crate::sh::{output, run as run_command, target};
 use crate::times::Skipped;
-use crate::{images, setup, test, unpack};
+use crate::{images, programs, setup, unpack};
 use anyhow::Result;
 use std::process::Command;
 
@@ -16,7 +16,7 @@ pub(crate) fn run(words: &[&str]) -> Result<()> {
         return Err(Skipped("Debian no longer has Docker 28, for which the intended differences are listed").into());
     }
     let busybox = images::busybox_tar()?;
-    test::build_all()?;
+    programs::build_all()?;
     let mut command = Command::new(target().join("debug/skep-compare"));
     command.args(words).envs([
         ("SKEP_TEST_SKEP", target().join("debug/skep")),

@@ -1,31 +1,44 @@
 //! Static checks that do not run the product.
 
 use crate::sh::{self, cmd, say};
+use crate::times::{Check, Times};
 use crate::{macos, setup, tidy, unpack};
 use anyhow::{Result, ensure};
 use std::path::PathBuf;
 
+/// The checks that compile or download.
+pub(crate) const SLOW_CHECKS: [Check; 3] =
+    [("clippy", clippy), ("dependencies", check_dependencies), ("the client for macOS", macos::check_client)];
+
 /// Runs all checks. Writes nothing except build output.
 pub(crate) fn run() -> Result<()> {
+    check_sources()?;
+    let mut times = Times::default();
+    // The others wait for downloads, and use the CPU that clippy leaves idle on the long chain of skep's own crates.
+    let [clippy, others @ ..] = SLOW_CHECKS;
+    times.with_background(&others, &[clippy])?;
+    say(&times.finish()?);
+    Ok(())
+}
+
+/// Runs the checks that only read the sources.
+pub(crate) fn check_sources() -> Result<()> {
     setup::packages()?;
     say("formatting");
     sh::run(&mut cmd("cargo", ["fmt", "--all", "--check"]))?;
     say("rules of the tree");
-    tidy::run()?;
-    std::thread::scope(|scope| {
-        // These wait for downloads, and use the CPU that clippy leaves idle on the long chain of skep's own crates.
-        let others = scope.spawn(|| check_dependencies().and_then(|()| macos::check_client()));
-        say("clippy");
-        let args = ["clippy", "--workspace", "--all-targets", "--locked", "--quiet", "--", "-D", "warnings"];
-        let clippy = sh::run(&mut cmd("cargo", args));
-        let others = others.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-        clippy.and(others)
-    })
+    tidy::run()
+}
+
+fn clippy() -> Result<()> {
+    sh::run(&mut cmd(
+        "cargo",
+        ["clippy", "--workspace", "--all-targets", "--locked", "--quiet", "--", "-D", "warnings"],
+    ))
 }
 
 /// Runs `cargo deny` with the rules in deny.toml.
 fn check_dependencies() -> Result<()> {
-    say("licences, bans and sources of dependencies");
     let Some(program) = find_cargo_deny()? else {
         let remedy = "install cargo-deny, or micromamba to have it installed from conda-forge";
         ensure!(std::env::var_os("SKEP_CI").is_none(), "CI must check the dependencies: {remedy}");

@@ -1,6 +1,6 @@
 //! Checks that the client compiles for macOS. Without Apple's SDK, nothing can be linked or run.
 
-use crate::sh::{cmd, output, run, say, target};
+use crate::sh::{cmd, output, run, target};
 use crate::unpack;
 use anyhow::{Context, Result};
 
@@ -8,7 +8,6 @@ const TARGET: &str = "aarch64-apple-darwin";
 
 /// Runs `cargo check` on the client, with the compiler and the standard library of conda-forge.
 pub(crate) fn check_client() -> Result<()> {
-    say("the client for macOS");
     let Some(rustc) = unpack::rust_with_target(TARGET)? else {
         println!("SKIPPED: install micromamba to have the standard library installed from conda-forge");
         return Ok(());

@@ -29,6 +29,7 @@ mod test;
 mod tidy;
 mod times;
 mod unpack;
+mod verify;
 mod vm;
 
 use anyhow::Result;
@@ -97,7 +98,7 @@ enum Command {
     Lint,
     /// Check only the repository rules, without compiling
     Tidy,
-    /// Everything that CI checks: lint, test, then guards
+    /// Everything that CI checks: lint, test and guards
     Verify,
     /// Fix formatting and simple lints automatically
     Fix,
@@ -191,7 +192,7 @@ fn run(command: Command) -> Result<ExitCode> {
         Command::Tidy => tidy::run(),
         Command::Lint => lint::run(),
         Command::Release(options) => release::run_with(&options),
-        Command::Verify => lint::run().and_then(|()| test::run(None, false)).and_then(|()| guards::run(None)),
+        Command::Verify => verify::run(),
         Command::Fix => lint::fix(),
         Command::Sim { seeds } => test::simulation(1, seeds),
         Command::Nightly => nightly::run(),

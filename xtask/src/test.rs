@@ -3,12 +3,11 @@
 
 use crate::architecture::Architecture;
 use crate::fixtures::{self, Fixtures};
-use crate::sh::{cmd, output, say, target};
-use crate::times::Times;
+use crate::sh::{cmd, say, target};
+use crate::times::{Check, Times};
 use crate::{cross, guest, images, programs, release, released, sdk, setup, unpack, vm};
 use anyhow::{Context, Result, bail};
 use std::path::PathBuf;
-use std::process::Command;
 use std::time::Duration;
 
 /// Number of simulation seeds in a full run. A normal run uses only the seeds of the simulation's own tests.
@@ -26,8 +25,12 @@ const EMULATOR_TIMEOUT_FACTOR: &str = "4";
 const UNITS_AT_ONCE: usize = 2;
 /// Unit tests that run with `--all`, with `cargo xtask units`, or when a filter is given.
 const LONG_UNITS: [&str; 3] = ["old_failures_stay_fixed", "planted_bugs_are_found", "texts_that_try_to_take_long"];
-/// The package whose tests need a running daemon.
-const SCENARIOS: &str = "skep-conformance";
+/// The tests for every change.
+pub(crate) const SHORT_TESTS: [Check; 3] = [
+    ("units", || units(None, false, UNITS_AT_ONCE)),
+    ("clients", || clients(None, false)),
+    ("clusters", || clusters(None, false)),
+];
 /// The name suffixes of the two upgrade scenarios of each released version.
 const UPGRADE_ORDERS: [&str; 2] = ["leader_first", "leader_last"];
 const BROWSER_SCENARIO: &str = "docker_20_10::console_in_chromium";
@@ -74,32 +77,41 @@ exit $code";
 pub(crate) fn run(filter: Option<&str>, all: bool) -> Result<()> {
     let mut times = Times::default();
     if times.measure("build and fixtures", prepare)? {
-        times.measure("units", || units(filter, all, UNITS_AT_ONCE))?;
-        if filter.is_none() && all {
-            times.measure("simulation", || simulation(1, SIMULATION_SEEDS))?;
-            times.measure("simulated network", || {
-                turmoil(&["--seeds", TURMOIL_SEEDS])?;
-                turmoil(&["--twice", "--from", "500", "--seeds", TURMOIL_TWICE_SEEDS])
-            })?;
-        }
-        times.measure("clients", || clients(filter, all))?;
-        times.measure("clusters", || clusters(filter, all))?;
-        if all {
-            times.measure("stock kernel", || on_stock_kernel(filter))?;
-            times.measure("Debian 13", || debian_13(filter))?;
-            times.measure("arm64", || on_arm64(filter))?;
+        if filter.is_none() && !all {
+            times.measure_each(&SHORT_TESTS)?;
+        } else {
+            run_selection(&mut times, filter, all)?;
         }
     }
     say(&times.finish()?);
     Ok(())
 }
 
+fn run_selection(times: &mut Times, filter: Option<&str>, all: bool) -> Result<()> {
+    times.measure("units", || units(filter, all, UNITS_AT_ONCE))?;
+    if filter.is_none() {
+        times.measure("simulation", || simulation(1, SIMULATION_SEEDS))?;
+        times.measure("simulated network", || {
+            turmoil(&["--seeds", TURMOIL_SEEDS])?;
+            turmoil(&["--twice", "--from", "500", "--seeds", TURMOIL_TWICE_SEEDS])
+        })?;
+    }
+    times.measure("clients", || clients(filter, all))?;
+    times.measure("clusters", || clusters(filter, all))?;
+    if all {
+        times.measure("stock kernel", || on_stock_kernel(filter))?;
+        times.measure("Debian 13", || debian_13(filter))?;
+        times.measure("arm64", || on_arm64(filter))?;
+    }
+    Ok(())
+}
+
 /// Builds skep and the fixtures in parallel. The fixtures use one core and wait for downloads.
-fn prepare() -> Result<()> {
+pub(crate) fn prepare() -> Result<()> {
     setup::packages()?;
     say("building skep and all tests");
     std::thread::scope(|scope| {
-        let build = scope.spawn(build_all);
+        let build = scope.spawn(|| programs::build_all().map(drop));
         fixtures::prepare()?;
         build.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
@@ -108,24 +120,10 @@ fn prepare() -> Result<()> {
 /// Runs the tests that need no daemon, including the simulation's, with `at_once` binaries in parallel.
 pub(crate) fn units(filter: Option<&str>, all: bool, at_once: usize) -> Result<()> {
     setup::packages()?;
-    let names = ordinary_tests()?;
-    let arguments: Vec<&str> = names.iter().flat_map(|name| ["--test", name]).collect();
-    let programs = programs::build(&[&["--lib", "--bins"], arguments.as_slice()].concat())?;
+    let programs: Vec<_> = programs::build_all()?.iter().filter(|program| !program.has_scenarios()).collect();
     say("unit and integration tests");
     let skipped = LONG_UNITS.iter().filter(|_| !all && filter.is_none()).flat_map(|name| ["--skip", name]);
     programs::run(&programs, &filter.into_iter().chain(skipped).collect::<Vec<_>>(), at_once)
-}
-
-/// Returns the names of the test binaries that need no daemon. Like all test builds, they use `--workspace`: a
-/// different package selection would change dependency features and make cargo recompile them.
-fn ordinary_tests() -> Result<Vec<String>> {
-    let arguments = ["metadata", "--format-version", "1", "--locked", "--no-deps"];
-    let metadata: serde_json::Value = serde_json::from_str(&output(&mut cmd("cargo", arguments))?)?;
-    let packages = metadata["packages"].as_array().context("cargo metadata has no packages")?;
-    let ordinary = packages.iter().filter(|package| package["name"] != SCENARIOS);
-    let targets = ordinary.flat_map(|package| package["targets"].as_array().into_iter().flatten());
-    let tests = targets.filter(|target| target["kind"][0] == "test");
-    Ok(tests.filter_map(|target| target["name"].as_str().map(str::to_owned)).collect())
 }
 
 /// Runs the tests of stock clients against a running daemon.
@@ -191,10 +189,9 @@ fn conformance(
 ) -> Result<()> {
     let fixtures = with_skep(build)?;
     say(what);
-    let mut args = vec!["test", "--locked", "--quiet", "--workspace", "--test", test, "--"];
-    args.extend(all.then_some("--include-ignored"));
-    args.extend(filter);
-    crate::sh::run(cmd("cargo", &args).envs(fixtures).envs(more.iter().cloned()))
+    let mut command = programs::build_test(test)?.command();
+    command.args(all.then_some("--include-ignored")).args(filter);
+    crate::sh::run(command.envs(fixtures).envs(more.iter().cloned()))
 }
 
 /// Prepares the fixtures with the debug build of skep.
@@ -205,7 +202,7 @@ pub(crate) fn debug_fixtures() -> Result<Fixtures> {
 /// Prepares the fixtures, and adds the binary under test and its release packages.
 fn with_skep(build: Build) -> Result<Fixtures> {
     let mut fixtures = fixtures::prepare()?;
-    build_all()?;
+    programs::build_all()?;
     let skep = match (given_binary("SKEP_TEST_SKEP")?, build) {
         (Some(skep), _) => skep,
         (None, Build::Debug) => target().join("debug/skep"),
@@ -254,25 +251,16 @@ pub(crate) fn on_stock_kernel(filter: Option<&str>) -> Result<()> {
 
 /// Boots Debian 13 in the emulator and runs the checks, or those whose name contains `filter`.
 pub(crate) fn debian_13(filter: Option<&str>) -> Result<()> {
-    run_on_debian_13(debian_13_command(filter)?)
-}
-
-/// Builds everything that [`run_on_debian_13`] needs from cargo.
-pub(crate) fn debian_13_command(filter: Option<&str>) -> Result<Command> {
     let mut fixtures = debug_fixtures()?;
     fixtures.push(("SKEP_TEST_GUEST_BUSYBOX_TAR", images::busybox_tar()?));
     fixtures.push(("SKEP_TEST_GUEST_WHOAMI_CONTEXT", images::whoami_context()?));
-    guest_checks_command(filter, fixtures)
-}
-
-/// Makes the disk image unless it exists, and runs a command from [`debian_13_command`].
-pub(crate) fn run_on_debian_13(mut command: Command) -> Result<()> {
     // Making the image takes many downloads, and one of them may fail.
     let image = guest::image(Architecture::Amd64).or_else(|error| {
         println!("the image of Debian 13: {error:#}");
         guest::image(Architecture::Amd64)
     })?;
-    crate::sh::run(command.env("SKEP_TEST_GUEST", image))
+    fixtures.push(("SKEP_TEST_GUEST", image));
+    run_guest_checks(filter, fixtures)
 }
 
 /// Like [`debian_13`], but the emulated machine is an arm64 one with the release build.
@@ -286,18 +274,13 @@ pub(crate) fn on_arm64(filter: Option<&str>) -> Result<()> {
     fixtures.push(("SKEP_TEST_RELEASE", files));
     fixtures.push(("SKEP_TEST_GUEST_BUSYBOX_TAR", images::arm64_busybox_tar()?));
     fixtures.push(("SKEP_TEST_GUEST_WHOAMI_CONTEXT", images::arm64_whoami_context(&toolchain)?));
-    crate::sh::run(&mut guest_checks_command(filter, fixtures)?)
+    run_guest_checks(filter, fixtures)
 }
 
-fn guest_checks_command(filter: Option<&str>, fixtures: Fixtures) -> Result<Command> {
+fn run_guest_checks(filter: Option<&str>, fixtures: Fixtures) -> Result<()> {
     let mut command = programs::build_test("debian_13")?.command();
     command.args(filter).envs(fixtures).env("SKEP_TEST_TIMEOUT_FACTOR", EMULATOR_TIMEOUT_FACTOR);
-    Ok(command)
-}
-
-/// Builds skep and all tests once, for all test stages; see [`ordinary_tests`].
-pub(crate) fn build_all() -> Result<()> {
-    cargo(&["build", "--locked", "--quiet", "--workspace", "--all-targets"])
+    crate::sh::run(&mut command)
 }
 
 /// Runs the simulation with `seeds` seeds, starting at `first`. The simulation prints its own summary.

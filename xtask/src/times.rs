@@ -1,8 +1,14 @@
 //! Runs the stages of a command and reports the result, duration and CPU idle time of each. A stage with idle CPUs can
 //! be parallelized further; one without must do less work.
 
+use crate::sh::say;
 use anyhow::{Context, Result, ensure};
 use std::time::Instant;
+
+/// The name of a stage, and the function that runs it.
+pub(crate) type Check = (&'static str, fn() -> Result<()>);
+
+const LOWEST_PRIORITY: i32 = 19;
 
 /// The error of a stage that cannot run on this machine, with the reason.
 #[derive(Debug)]
@@ -48,13 +54,35 @@ impl Times {
         let passed = result.is_ok();
         let seconds = begin.elapsed().as_secs_f64();
         let idle_seconds = idle_seconds()? - idle;
-        self.0.push(Stage { name, result, seconds, idle_seconds });
+        let stage = Stage { name, result, seconds, idle_seconds };
+        println!("{name}: {} after {seconds:.0} s", stage.verdict());
+        self.0.push(stage);
         Ok(passed)
     }
 
-    /// Adds the stages that another thread has run.
-    pub(crate) fn append(&mut self, other: Self) {
-        self.0.extend(other.0);
+    /// Runs one check after the other.
+    pub(crate) fn measure_each(&mut self, checks: &[Check]) -> Result<()> {
+        for (name, check) in checks {
+            say(name);
+            self.measure(name, check)?;
+        }
+        Ok(())
+    }
+
+    /// Runs `foreground`, and beside it `background` with the CPU time that is left.
+    pub(crate) fn with_background(&mut self, background: &[Check], foreground: &[Check]) -> Result<()> {
+        let mut background_times = Self::default();
+        std::thread::scope(|scope| {
+            let thread = scope.spawn(|| {
+                // On Linux the priority belongs to the thread, and the processes that it starts inherit it.
+                rustix::process::setpriority_process(None, LOWEST_PRIORITY)?;
+                background_times.measure_each(background)
+            });
+            self.measure_each(foreground)?;
+            thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        })?;
+        self.0.extend(background_times.0);
+        Ok(())
     }
 
     /// Prints a line for each stage, and returns the summary.
@@ -62,12 +90,10 @@ impl Times {
     /// # Errors
     /// When a stage failed.
     pub(crate) fn finish(&self) -> Result<String> {
-        let line = |verdict: &str, seconds: f64, idle: f64, name: &str| {
-            println!("{verdict:<7} {seconds:>5.0} s  {:>3.0} % idle  {name}", 100.0 * idle / seconds);
-        };
-        self.0.iter().for_each(|stage| line(stage.verdict(), stage.seconds, stage.idle_seconds, stage.name));
-        let sum = |of: fn(&Stage) -> f64| self.0.iter().map(of).sum();
-        line("", sum(|stage| stage.seconds), sum(|stage| stage.idle_seconds), "sum of all stages");
+        for stage in &self.0 {
+            let idle_percent = 100.0 * stage.idle_seconds / stage.seconds;
+            println!("{:<7} {:>5.0} s  {idle_percent:>3.0} % idle  {}", stage.verdict(), stage.seconds, stage.name);
+        }
 
         let errors = self.0.iter().filter_map(|stage| Some((stage.name, stage.result.as_ref().err()?)));
         let (skipped, failed): (Vec<_>, Vec<_>) = errors.partition(|(_, error)| error.is::<Skipped>());
@@ -89,6 +115,13 @@ fn idle_seconds() -> Result<f64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_failure_in_the_background_fails_the_run() {
+        let mut times = Times::default();
+        times.with_background(&[("behind", || anyhow::bail!("broken"))], &[("ahead", || Ok(()))]).unwrap();
+        assert_eq!(times.finish().unwrap_err().to_string(), "1 of 2 stages failed\nbehind: broken");
+    }
 
     #[test]
     fn a_skipped_stage_neither_passes_nor_fails() {

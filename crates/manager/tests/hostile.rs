@@ -112,7 +112,8 @@ async fn ask(channel: Channel, csr_pem: &str, token: &str) -> Result<(), tonic::
         availability: String::new(),
         ..Default::default()
     };
-    NodeCaClient::new(channel).issue_node_certificate(request).await.map(drop)
+    let mut client = NodeCaClient::new(channel);
+    tokio::time::timeout(DEADLINE, client.issue_node_certificate(request)).await.expect("no response").map(drop)
 }
 
 /// Whether the other side closes the connection.
