@@ -1,34 +1,26 @@
 //! The planners, which compute the leader's next store writes from a snapshot of the store. They receive no events,
 //! only the keys of the objects that changed. They are idempotent and reach a fixed point: after their writes are
 //! applied, planning again writes nothing.
+//!
+//! Each folder plans one subject. `tasks` and `node_suitability` hold what several planners share, and `diagnosis`
+//! explains their decisions to users.
 
 mod allocate;
-mod backup_destinations;
+mod backups;
+mod diagnosis;
 mod draft_plan;
-mod eviction;
-mod failure_causes;
-mod global_services;
-mod job;
-mod node_roles;
+mod jobs;
+mod networks;
 mod node_suitability;
-mod overlay_key_rotation;
+mod nodes;
 mod plan_scope;
-mod predefined_networks;
 mod reaper;
-mod rebalance;
-mod recent_failures;
-mod replicated_services;
-mod required_history;
-mod restart;
-mod rolling_update;
-mod scheduled_jobs;
 mod scheduler;
-mod service_diagnosis;
-mod stranded_tasks;
-mod task_slots;
-mod update_progress;
-mod volume_affinity;
-mod waiting_tasks;
+mod services;
+mod standbys;
+mod tasks;
+mod updates;
+mod volumes;
 
 pub use crate::placement_constraint::is_constrained_to_one_node;
 pub(crate) use crate::placement_constraint::{node_satisfies_placement as meets_constraints, parse_constraints};
@@ -37,18 +29,18 @@ pub(crate) use allocate::{
     has_subnet_of_family, is_network_allocated, next_free_address, parse_requested_vni, record_last_allocated_address,
     validate_static_address,
 };
-pub(crate) use overlay_key_rotation::supports_encryption;
-pub(crate) use predefined_networks::{PREDEFINED, build_predefined_network};
-pub use rebalance::{RebalancePlan, TaskMove, plan_rebalance};
-pub use recent_failures::most_recent_failures_of_a_replica;
+pub use diagnosis::service::{ServiceDiagnosis, TaskDiagnosis, diagnose_service};
+pub use diagnosis::volume_reuse::volume_reuse_warnings;
+pub(crate) use networks::key_rotation::supports_encryption;
+pub(crate) use networks::predefined::{PREDEFINED, build_predefined_network};
 pub(crate) use scheduler::bind_mounts::find_stale_directory;
-pub use service_diagnosis::{ServiceDiagnosis, TaskDiagnosis, diagnose_service};
-pub use task_slots::is_task_up_to_date;
-pub(crate) use volume_affinity::manual_move_rejection_reason as move_refusal;
-pub use volume_affinity::{
-    AutomaticFailover, create_missing_volume_records, decide_automatic_failover, drain_blocked_reason, run_obstacle,
-    standby_node_problem, volume_reuse_warnings,
-};
+pub use scheduler::rebalance::{RebalancePlan, TaskMove, plan_rebalance};
+pub use standbys::automatic_failover::{AutomaticFailover, decide_automatic_failover, run_obstacle};
+pub use standbys::placement::standby_node_problem;
+pub use tasks::recent_failures::most_recent_failures_of_a_replica;
+pub use tasks::slots::is_task_up_to_date;
+pub(crate) use volumes::manual_move_rejection_reason as move_refusal;
+pub use volumes::{create_missing_volume_records, drain_blocked_reason};
 
 use crate::id_source::IdSource;
 use crate::store::Store;
@@ -110,13 +102,13 @@ pub fn run_planners(
 }
 
 fn run_planning_round(draft: &mut DraftPlan<'_>, scope: &mut PlanScope) {
-    node_roles::reconcile_node_roles(draft, &scope.nodes);
-    predefined_networks::create_predefined_networks(draft);
+    nodes::roles::reconcile_node_roles(draft, &scope.nodes);
+    networks::predefined::create_predefined_networks(draft);
     allocate::allocate_networks(draft);
-    overlay_key_rotation::rotate_overlay_keys(draft);
-    volume_affinity::follow_volumes_after_disk_restore(draft);
-    volume_affinity::relink_volumes_of_rejoined_nodes(draft, &scope.nodes);
-    eviction::evict_tasks_from_nodes(draft, &scope.nodes);
+    networks::key_rotation::rotate_overlay_keys(draft);
+    volumes::follow_volumes_after_disk_restore(draft);
+    volumes::relink_volumes_of_rejoined_nodes(draft, &scope.nodes);
+    nodes::eviction::evict_tasks_from_nodes(draft, &scope.nodes);
     scope.calm.clear();
     for id in scope.services.clone() {
         match draft.store.service(&id).cloned().filter(|service| !service.pending_delete) {
@@ -125,20 +117,20 @@ fn run_planning_round(draft: &mut DraftPlan<'_>, scope: &mut PlanScope) {
             Some(_) => {}
         }
     }
-    volume_affinity::reconcile_volume_moves(draft);
+    volumes::reconcile_volume_moves(draft);
     // Tasks waiting for addresses, ports or a node may be able to use what was just freed.
-    let (mut waiters, owners) = waiting_tasks::collect_waiting_tasks(&draft.store);
+    let (mut waiters, owners) = tasks::waiting::collect_waiting_tasks(&draft.store);
     scope.services.extend(owners);
     allocate::allocate_service_endpoints(draft, &scope.services);
     allocate::allocate_task_addresses(draft, &mut waiters);
-    stranded_tasks::withhold_replacements_of_returning_tasks(&draft.store, &mut waiters);
+    nodes::stranded_tasks::withhold_replacements_of_returning_tasks(&draft.store, &mut waiters);
     scheduler::schedule_pending_tasks(draft, waiters);
     for id in scope.services.iter().filter(|id| !scope.calm.contains(*id)) {
         reaper::reap_service(draft, id);
     }
     scope.balancers.append(&mut draft.touched_nodes);
-    volume_affinity::update_volume_records_of_nodes(draft, &scope.balancers);
-    volume_affinity::reconcile_standbys(draft);
+    volumes::update_volume_records_of_nodes(draft, &scope.balancers);
+    standbys::reconcile::reconcile_standbys(draft);
     if allocate::is_any_network_nearly_full(&draft.store) {
         scope.balancers.extend(draft.store.nodes().map(|node| node.id.0.clone()));
     }
@@ -153,39 +145,39 @@ fn orchestrate_service(draft: &mut DraftPlan<'_>, scope: &mut PlanScope, service
         scope.calm.insert(service.id.0.clone());
         return;
     }
-    if service.schedule.as_ref().is_some_and(|schedule| scheduled_jobs::start_due_run(draft, service, schedule)) {
+    if service.schedule.as_ref().is_some_and(|schedule| jobs::scheduled::start_due_run(draft, service, schedule)) {
         scope.postponed.insert(service.id.0.clone());
         return;
     }
-    backup_destinations::inherit_backup_destinations(draft, service);
-    volume_affinity::record_service_volumes(draft, service);
+    backups::destinations::inherit_backup_destinations(draft, service);
+    volumes::record_service_volumes(draft, service);
     scheduler::bind_mounts::record_bind_mount_homes(draft, service);
-    eviction::evict_or_replace_service_tasks(draft, service);
+    nodes::eviction::evict_or_replace_service_tasks(draft, service);
     if is_replicated_service_reconciled(draft, service) {
         scope.calm.insert(service.id.0.clone());
         return;
     }
-    stranded_tasks::reconcile_stranded_tasks(draft, service);
-    restart::restart_exited_tasks(draft, service);
+    nodes::stranded_tasks::reconcile_stranded_tasks(draft, service);
+    tasks::restart::restart_exited_tasks(draft, service);
     let Some(service) = draft.store.service(service.id.as_str()).cloned() else { return };
     match service.spec.mode {
         ServiceMode::Replicated { replicas } => {
             let is_new = draft.store.task_count_of_service(service.id.as_str()) == 0;
-            replicated_services::reconcile_replicated_service(draft, &service, replicas);
+            services::replicated::reconcile_replicated_service(draft, &service, replicas);
             // Newly created tasks need no update, release or reaping.
-            if is_new && !rolling_update::is_update_in_progress(&service) {
+            if is_new && !updates::rolling_update::is_update_in_progress(&service) {
                 scope.calm.insert(service.id.0.clone());
                 return;
             }
         }
-        ServiceMode::Global => global_services::reconcile_global_service(draft, &service),
+        ServiceMode::Global => services::global::reconcile_global_service(draft, &service),
         ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob => match &service.schedule {
-            Some(schedule) => scheduled_jobs::reconcile_scheduled_job(draft, &service, schedule),
-            None => _ = job::reconcile_job(draft, &service),
+            Some(schedule) => jobs::scheduled::reconcile_scheduled_job(draft, &service, schedule),
+            None => _ = jobs::runs::reconcile_job(draft, &service),
         },
     }
     if !service.spec.mode.is_job() {
-        rolling_update::reconcile_rolling_update(draft, &service);
+        updates::rolling_update::reconcile_rolling_update(draft, &service);
     }
     let after = draft.store.service(service.id.as_str());
     if after.is_some_and(|after| after.spec != service.spec) {
@@ -193,42 +185,16 @@ fn orchestrate_service(draft: &mut DraftPlan<'_>, scope: &mut PlanScope, service
         scope.postponed.insert(service.id.0.clone());
         return;
     }
-    restart::start_tasks_held_in_ready(draft, &service);
+    tasks::restart::start_tasks_held_in_ready(draft, &service);
 }
 
 /// Whether a replicated service already has exactly the tasks that it should have, as far as one quick pass over its
 /// tasks can tell.
 fn is_replicated_service_reconciled(draft: &DraftPlan<'_>, service: &Service) -> bool {
     let ServiceMode::Replicated { replicas } = service.spec.mode else { return false };
-    !rolling_update::is_update_in_progress(service)
-        && task_slots::are_all_replicas_up_to_date(&draft.store, service, replicas)
+    !updates::rolling_update::is_update_in_progress(service)
+        && tasks::slots::are_all_replicas_up_to_date(&draft.store, service, replicas)
 }
 
 #[cfg(test)]
-mod attempt_tests;
-#[cfg(test)]
-mod failure_causes_tests;
-#[cfg(test)]
-mod history_limit_tests;
-#[cfg(test)]
-mod identity_tests;
-#[cfg(test)]
-mod job_tests;
-#[cfg(test)]
-mod rebalance_tests;
-#[cfg(test)]
-mod schedule_tests;
-#[cfg(test)]
-mod scheduled_jobs_tests;
-#[cfg(test)]
-mod standby_tests;
-#[cfg(test)]
-mod stranded_tests;
-#[cfg(test)]
 mod tests;
-#[cfg(test)]
-mod update_tests;
-#[cfg(test)]
-mod volume_affinity_tests;
-#[cfg(test)]
-mod writers_tests;

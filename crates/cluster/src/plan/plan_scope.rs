@@ -1,8 +1,8 @@
 //! Selects the services and nodes that the planners must examine, given the objects that changed in the store.
 
-use super::eviction::has_reservations;
-use super::rolling_update::is_update_in_progress;
-use super::task_slots::{can_node_keep_tasks, placement_allows_node};
+use super::nodes::eviction::has_reservations;
+use super::tasks::slots::{can_node_keep_tasks, placement_allows_node};
+use super::updates::rolling_update::is_update_in_progress;
 use crate::store::Store;
 use crate::store_command::{ObjectKey, ObjectKind};
 use skep_model::node::NodeState;

@@ -3,7 +3,7 @@
 //!
 //! Several nodes may each have a *copy* of a volume with the same name, and they report these to the leader. The swarm
 //! keeps a record ([`Volume`]) of each volume that a service has used, which says which copy services must use. The
-//! planners in `plan::volume_affinity` place tasks by these records.
+//! planners in `plan::volumes` place tasks by these records.
 
 mod concurrent_writers;
 mod volume_listing;

@@ -6,7 +6,7 @@ use super::services::pending_allocation_reason;
 use crate::node_assignments::networks_used_by_node;
 use crate::overlay_network::{IpFamily, is_overlay, network_ip_families};
 use crate::plan::draft_plan::DraftPlan;
-use crate::plan::waiting_tasks::WaitingTasks;
+use crate::plan::tasks::waiting::WaitingTasks;
 use crate::store::Store;
 use ipnet::IpNet;
 use skep_model::id::NetworkId;

@@ -1,6 +1,6 @@
 //! The tasks, resources and host ports in use on each node.
 
-use crate::plan::recent_failures::{managers_support_task_failure_history, recent_failures};
+use crate::plan::tasks::recent_failures::{managers_support_task_failure_history, recent_failures};
 use crate::store::Store;
 use skep_model::Timestamp;
 use skep_model::network::Protocol;

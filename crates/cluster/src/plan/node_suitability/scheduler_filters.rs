@@ -3,7 +3,7 @@
 use super::node_load::{NodeLoad, TaskReservation};
 use crate::node_assignments::is_network_encrypted;
 use crate::placement_constraint::{self, Constraint};
-use crate::plan::task_slots::node_accepts_new_tasks;
+use crate::plan::tasks::slots::node_accepts_new_tasks;
 use crate::store::Store;
 use skep_model::feature_level::FeatureLevel;
 use skep_model::node::{Availability, ENCRYPTION_PLUGIN, Node, NodeState};

@@ -1,13 +1,14 @@
 //! The scheduler, which assigns PENDING tasks to nodes or records why no node is suitable.
 
 pub(super) mod bind_mounts;
+pub(super) mod rebalance;
 mod spread_tree;
 mod volume_bound_tasks;
 
 use super::draft_plan::DraftPlan;
 use super::node_suitability::{NodeLoad, NodeLoads, SchedulerFilters, no_suitable_node_message, node_display_name};
-use super::volume_affinity;
-use super::waiting_tasks::{WaitingTask, WaitingTasks};
+use super::tasks::waiting::{WaitingTask, WaitingTasks};
+use super::volumes::{has_conflicting_volume_on_node, warn_of_other_user};
 use crate::bind_mounts::stays_with_bind_mounts;
 use crate::store::Store;
 use crate::volumes;
@@ -171,12 +172,12 @@ fn volume_conflict_reason(store: &Store, task: &str, suitable: &[&Node], stale: 
         let volume = SlotVolumeMounts::for_task(task)
             .volume_names()
             .into_iter()
-            .find(|volume| volume_affinity::has_conflicting_volume_on_node(store, node, volume))?;
+            .find(|volume| has_conflicting_volume_on_node(store, node, volume))?;
         let host = node_display_name(node);
         Some(format!(
             "node {host} has an old copy of volume {volume}: to start empty, remove it there with skep volume rm \
              {volume}; to keep it, run skep volume use {volume} {host}{}",
-            volume_affinity::warn_of_other_user(store, task, &volume)
+            warn_of_other_user(store, task, &volume)
         ))
     })
 }
@@ -208,3 +209,8 @@ fn mark_unschedulable(draft: &mut DraftPlan<'_>, task: &str, reason: &str) {
     draft.record_wait_reason(|| format!("task {task}: {reason}"));
     draft.set_task_error_message(task, reason);
 }
+
+#[cfg(test)]
+mod rebalance_tests;
+#[cfg(test)]
+mod tests;

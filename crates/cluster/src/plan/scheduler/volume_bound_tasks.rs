@@ -5,8 +5,11 @@ use super::{assign_task_to_node, mark_unschedulable, reason_to_wait_for_volume_w
 use crate::placement_constraint;
 use crate::plan::draft_plan::DraftPlan;
 use crate::plan::node_suitability::{self, NodeLoads, SchedulerFilters, node_display_name};
-use crate::plan::task_slots::is_task_stopping;
-use crate::plan::volume_affinity::{self, VolumeMoveRequestOutcome, VolumePlacement};
+use crate::plan::tasks::slots::is_task_stopping;
+use crate::plan::volumes::{
+    VolumeMoveRequestOutcome, VolumePlacement, bind_task_to_volume_copies, decide_volume_placement,
+    ensure_volume_move_started,
+};
 use crate::store::Store;
 use crate::volumes::{self, find_volume_move, task_volumes_on_node};
 use skep_model::id::NodeId;
@@ -28,7 +31,7 @@ pub(super) fn schedule_volume_bound_tasks(
     let mut free = Vec::new();
     for id in tasks.iter().copied() {
         let Some(task) = draft.store.task(id).cloned() else { continue };
-        let waits = match volume_affinity::decide_volume_placement(&draft.store, service, &task) {
+        let waits = match decide_volume_placement(&draft.store, service, &task) {
             VolumePlacement::Anywhere { except } if except.is_empty() => {
                 free.push(id);
                 None
@@ -82,7 +85,7 @@ fn assign_by_bind_mounts(
     task: &Task,
 ) -> Option<String> {
     let of_volumes = match volumes::has_volume_affinity(service) {
-        true => volume_affinity::decide_volume_placement(&draft.store, service, task),
+        true => decide_volume_placement(&draft.store, service, task),
         false => VolumePlacement::Anywhere { except: BTreeSet::new() },
     };
     match (decide_bind_mount_placement(&draft.store, service, task), of_volumes) {
@@ -131,7 +134,7 @@ fn record_volumes_if_task_assigned(draft: &mut DraftPlan<'_>, service: &Service,
     if volumes::has_volume_affinity(service)
         && draft.store.task(id).is_some_and(|task| task.status.state == TaskState::Assigned)
     {
-        volume_affinity::bind_task_to_volume_copies(draft, service, id);
+        bind_task_to_volume_copies(draft, service, id);
     }
 }
 
@@ -213,11 +216,10 @@ fn move_volumes_off_excluded_node(
     volumes: BTreeSet<String>,
 ) -> String {
     let volume = volumes.first().cloned().unwrap_or_default();
-    let outcome =
-        match volume_affinity::ensure_volume_move_started(draft, node, volumes, Some((service, task.slot)), None) {
-            VolumeMoveRequestOutcome::Moving(to) => format!("and moves to {to}"),
-            VolumeMoveRequestOutcome::Blocked(reason) => format!("and cannot move: {reason}"),
-        };
+    let outcome = match ensure_volume_move_started(draft, node, volumes, Some((service, task.slot)), None) {
+        VolumeMoveRequestOutcome::Moving(to) => format!("and moves to {to}"),
+        VolumeMoveRequestOutcome::Blocked(reason) => format!("and cannot move: {reason}"),
+    };
     format!("volume {volume} is on node {}, which the constraints exclude, {outcome}", node_display_name(node))
 }
 
@@ -242,7 +244,7 @@ fn move_volumes_to_one_node(
     }
     // If the constraints exclude both nodes, the volumes move to a third.
     let only = placement_constraint::node_satisfies_placement(&task.spec.placement, to).then_some(to);
-    match volume_affinity::ensure_volume_move_started(draft, from, volumes, Some((service, task.slot)), only) {
+    match ensure_volume_move_started(draft, from, volumes, Some((service, task.slot)), only) {
         VolumeMoveRequestOutcome::Moving(to) => format!("volume {volume} is on node {here}, and moves to {to}"),
         VolumeMoveRequestOutcome::Blocked(reason) => {
             format!("volume {volume} is on node {here}, and cannot join the other volumes on node {there}: {reason}")

@@ -8,7 +8,7 @@ use crate::bind_mounts::{
 };
 use crate::placement_constraint::node_satisfies_placement;
 use crate::plan::draft_plan::DraftPlan;
-use crate::plan::task_slots::task_age_sort_key;
+use crate::plan::tasks::slots::task_age_sort_key;
 use crate::store::Store;
 use crate::volumes::disk_restore::last_restore;
 use skep_model::Timestamp;

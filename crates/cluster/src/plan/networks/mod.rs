@@ -1,0 +1,4 @@
+//! Predefined networks and the keys of encrypted overlays. `allocate` assigns subnets and addresses.
+
+pub(super) mod key_rotation;
+pub(super) mod predefined;
