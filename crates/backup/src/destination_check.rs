@@ -2,9 +2,9 @@
 
 use crate::bucket::RetryBudget;
 use crate::context::BackupContext;
+use crate::destination::open_bucket;
 use crate::known_destinations::ensure_not_paused;
 use crate::older_nodes;
-use crate::replica_backup::open_bucket;
 use crate::replica_volumes::list_replica_volumes;
 use crate::repository_access::RepositoryAccess;
 use futures_util::future::join_all;

@@ -1,6 +1,6 @@
 //! The backup requests that the leader sends to nodes, and their responses.
 
-use crate::retention::VolumeBackupSeries;
+use crate::series::VolumeBackupSeries;
 use serde::{Deserialize, Serialize};
 use skep_engine::{BackupRequest, Engine};
 use skep_model::Timestamp;
@@ -50,21 +50,6 @@ impl NodeBackupRequest {
         let Some(destination) = device(&self.directory) else { return false };
         let mut volumes = self.series.iter().filter_map(|series| engine.find_volume_on_this_host(&series.volume));
         volumes.any(|volume| device(Path::new(&volume.mountpoint)) == Some(destination))
-    }
-
-    /// Returns, for each volume, the time range in which old backups are allowed to be deleted. The range starts no
-    /// earlier than the volume's last restore, so backups from before the restore are kept.
-    ///
-    /// This is computed on the volume's node and not on the leader. The leader learns of a restore only from the node's
-    /// next report, and a backup could run before that.
-    #[must_use]
-    pub fn series_since_restore(&self, engine: &Engine) -> Vec<VolumeBackupSeries> {
-        let adjust = |series: &VolumeBackupSeries| {
-            let restored_at =
-                engine.find_volume_on_this_host(&series.volume).map_or(Timestamp::NEVER, |volume| volume.restored_at);
-            VolumeBackupSeries { since: series.since.max(restored_at), ..series.clone() }
-        };
-        self.series.iter().map(adjust).collect()
     }
 }
 

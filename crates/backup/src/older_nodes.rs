@@ -3,6 +3,7 @@
 use crate::bucket::MultipartUpload;
 use crate::messages::NodeBackupRequest;
 use crate::node_connection::backup_interrupted_error;
+use crate::replica_volumes::ReplicaVolumes;
 use futures_util::StreamExt;
 use skep_manager::ControlApi;
 use skep_model::Result;
@@ -12,6 +13,15 @@ use skep_node_client::{NodeClient, node_hostname};
 
 pub(crate) fn supports_multi_volume_backups(control: &ControlApi, node: &NodeId) -> bool {
     NodeClient::new(control, node).has_level(FeatureLevel::VOLUME_COPIES)
+}
+
+/// Warns if the backups of a replica's volumes may not match each other, because its node is too old.
+pub(crate) fn separate_instants_warning(control: &ControlApi, unit: &ReplicaVolumes) -> Option<String> {
+    if supports_multi_volume_backups(control, &unit.node) || unit.volumes.len() <= 1 {
+        return None;
+    }
+    let name = node_hostname(control, &unit.node);
+    Some(format!("node {name} backs up volumes one after the other, not at one instant: upgrade it"))
 }
 
 /// Backs up volumes to a directory on a node that runs skep 0.3. If the backup succeeds but expired backups cannot be

@@ -1,13 +1,12 @@
 //! The ways out of a locked or full repository of a service.
 
 use crate::BackupRemedies;
-use crate::CHECK_TOPIC;
 use crate::context::BackupContext;
 use crate::known_destinations::own_swarm_tag;
 use crate::repository::RepositoryAction;
 use crate::repository_access::RepositoryAccess;
 use crate::repository_check::nodes_that_read;
-use crate::retention::retention_policy;
+use crate::retention::{may_free_space_after_failure, retention_policy};
 use skep_manager::{ControlApi, VolumeBackupPlan};
 use skep_model::backup_status::KnownDestinations;
 use skep_model::id::NodeId;
@@ -69,8 +68,7 @@ pub(crate) async fn free_space_after_failure(
     access: &RepositoryAccess,
     node: &NodeId,
 ) {
-    // In a damaged repository, the oldest backups may be the only whole ones.
-    if service.troubles.contains_key(CHECK_TOPIC) {
+    if !may_free_space_after_failure(service) {
         return;
     }
     let freed = async { access.run(control, node, free_space_action(control, plan, false)?).await };

@@ -1,14 +1,15 @@
-//! Which backups expire: the policy for a repository, and the naming and rotation of tars.
+//! Decides which backups expire, for every source and destination. Nothing here deletes: the destinations do, after
+//! they have tried to write a backup. In a repository, `skep_restic` applies the [`RetentionPolicy`].
 
-use serde::{Deserialize, Serialize};
+use crate::CHECK_TOPIC;
+use crate::messages::NodeBackupRequest;
+use crate::series::{VolumeBackupSeries, format_backup_timestamp};
+use skep_engine::Engine;
 use skep_manager::VolumeBackupPlan;
 use skep_model::Timestamp;
+use skep_model::service::Service;
 use skep_restic::RetentionPolicy;
 use std::collections::BTreeSet;
-
-const EXTENSION: &str = ".tar.zst";
-/// The timestamp format in backup names, where `0` matches any digit. These timestamps sort lexicographically.
-const TIME_PATTERN: &str = "00000000T000000Z";
 
 /// Returns which backups a restic repository keeps.
 pub(crate) fn retention_policy(plan: &VolumeBackupPlan) -> RetentionPolicy {
@@ -17,37 +18,55 @@ pub(crate) fn retention_policy(plan: &VolumeBackupPlan) -> RetentionPolicy {
     RetentionPolicy { last: plan.keep, daily, weekly, monthly }
 }
 
-/// The successive backups of one volume of one service replica.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct VolumeBackupSeries {
-    pub volume: String,
-    /// The name that the backup files start with, made of the service, replica number and volume, such as `db.1.data`.
-    pub name: String,
-    /// The time at which this series of backups begins. Older backup files with the same name prefix hold a previous
-    /// volume's data, so they are neither deleted nor counted towards the number to keep. File names record only whole
-    /// seconds, so a backup from the same second as `since` counts as older.
-    pub since: Timestamp,
+/// Returns which backups of its series a repository keeps once `backup` is written. Limited identities have their own
+/// series, without daily, weekly or monthly backups.
+pub(crate) fn policy_after_volume_backup(plan: &VolumeBackupPlan, backup: &NodeBackupRequest) -> RetentionPolicy {
+    if backup.is_of_identity {
+        return RetentionPolicy { last: plan.keep, ..RetentionPolicy::default() };
+    }
+    retention_policy(plan)
+}
+
+/// Returns `None`, so that nothing expires, if the swarm's new backup lacks images. An earlier backup may be the only
+/// one that has them.
+pub(crate) fn policy_after_swarm_backup(
+    plan: &VolumeBackupPlan,
+    missing_image_warnings: &[String],
+) -> Option<RetentionPolicy> {
+    missing_image_warnings.is_empty().then(|| retention_policy(plan))
+}
+
+/// Whether a service's repository may be cleaned up after a failed backup. If its check has failed, the oldest backups
+/// may be the only whole ones.
+pub(crate) fn may_free_space_after_failure(service: &Service) -> bool {
+    !service.troubles.contains_key(CHECK_TOPIC)
+}
+
+/// Returns how many tars of each volume remain, counting that of `backup` even if it was not written. After a failure,
+/// only backups beyond a lowered limit go, which makes room in a full destination for the next attempt.
+#[must_use]
+pub fn tars_to_keep(backup: &NodeBackupRequest, is_written: bool) -> usize {
+    if is_written { backup.keep } else { backup.keep.saturating_add(1) }
+}
+
+impl NodeBackupRequest {
+    /// Returns, for each volume, the time range in which old backups are allowed to be deleted. The range starts no
+    /// earlier than the volume's last restore, so backups from before the restore are kept.
+    ///
+    /// This is computed on the volume's node and not on the leader. The leader learns of a restore only from the node's
+    /// next report, and a backup could run before that.
+    #[must_use]
+    pub fn series_since_restore(&self, engine: &Engine) -> Vec<VolumeBackupSeries> {
+        let adjust = |series: &VolumeBackupSeries| {
+            let restored_at =
+                engine.find_volume_on_this_host(&series.volume).map_or(Timestamp::NEVER, |volume| volume.restored_at);
+            VolumeBackupSeries { since: series.since.max(restored_at), ..series.clone() }
+        };
+        self.series.iter().map(adjust).collect()
+    }
 }
 
 impl VolumeBackupSeries {
-    /// Returns the prefix shared by all file names of the series.
-    #[must_use]
-    pub fn file_name_prefix(&self) -> String {
-        format!("{}@", self.name)
-    }
-
-    #[must_use]
-    pub fn file_name(&self, at: Timestamp) -> String {
-        format!("{}{}{EXTENSION}", self.file_name_prefix(), format_backup_timestamp(at))
-    }
-
-    /// Whether a file is a backup of this series.
-    #[must_use]
-    pub fn includes_file(&self, file_name: &str) -> bool {
-        self.timestamp_in_file_name(file_name).is_some()
-    }
-
     /// Selects the files to remove so that `keep` backups remain, including the one just written at time `at`.
     pub fn expired_files<'a>(
         &self,
@@ -62,22 +81,6 @@ impl VolumeBackupSeries {
         let others: BTreeSet<&str> = file_names.into_iter().filter(is_rotated).collect();
         others.into_iter().rev().skip(keep.saturating_sub(1)).collect()
     }
-
-    /// Whether a file is a backup of any volume of the replica whose names begin with `prefix`, such as `db.1.`.
-    #[must_use]
-    pub fn is_file_of_replica(file_name: &str, prefix: &str) -> bool {
-        file_name.starts_with(prefix) && file_name.ends_with(EXTENSION)
-    }
-
-    fn timestamp_in_file_name<'a>(&self, file_name: &'a str) -> Option<&'a str> {
-        let time = file_name.strip_prefix(&self.file_name_prefix())?.strip_suffix(EXTENSION)?;
-        let fits = |(byte, wanted): (u8, u8)| if wanted == b'0' { byte.is_ascii_digit() } else { byte == wanted };
-        (time.len() == TIME_PATTERN.len() && time.bytes().zip(TIME_PATTERN.bytes()).all(fits)).then_some(time)
-    }
-}
-
-fn format_backup_timestamp(at: Timestamp) -> String {
-    at.to_chrono().format("%Y%m%dT%H%M%SZ").to_string()
 }
 
 #[cfg(test)]
@@ -107,19 +110,5 @@ mod tests {
     #[test]
     fn the_backup_just_written_stays_also_when_the_clock_was_set_back() {
         assert_eq!(expired_days(Timestamp::NEVER, 1, 2), [2, 3, 4, 5]);
-    }
-
-    #[test]
-    fn only_names_that_a_backup_gets_belong_to_a_series() {
-        let series = VolumeBackupSeries { name: "db.1.data".into(), ..VolumeBackupSeries::default() };
-        assert_eq!(series.file_name(day(1)), "db.1.data@20270101T030000Z.tar.zst");
-        assert!(series.includes_file("db.1.data@20270101T030000Z.tar.zst"));
-        for other in [
-            "db.1.data@before-the-crash.tar.zst",
-            "db.1.data2@20270101T030000Z.tar.zst",
-            "db.1.data@20270101T030000Z.tar.zst.partial",
-        ] {
-            assert!(!series.includes_file(other), "{other}");
-        }
     }
 }

@@ -12,7 +12,9 @@ use http::{StatusCode, header};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use serde_json::json;
-use skep_backup::{NODE_IMAGE_PATH, NodeBackupRequest, StoredBackupResponse, VolumeBackupSeries, repository};
+use skep_backup::{
+    NODE_IMAGE_PATH, NodeBackupRequest, StoredBackupResponse, VolumeBackupSeries, repository, retention,
+};
 use skep_engine::Engine;
 use skep_fs::dedicated_thread;
 use skep_image::ContentAllowedForPeer;
@@ -158,8 +160,7 @@ fn write_and_rotate_backups(engine: &Engine, backup: &NodeBackupRequest) -> Resu
     }
     remove_partial_files(backup).map_err(failed)?;
     let written = write_backup(engine, backup);
-    // After a failure, only backups beyond a lowered limit go, which makes room on a full disk for the next attempt.
-    let keep = if written.is_ok() { backup.keep } else { backup.keep.saturating_add(1) };
+    let keep = retention::tars_to_keep(backup, written.is_ok());
     let rotation_error = rotate_backups(engine, backup, keep).err().map(|error| failed(error).message);
     written.map(|()| StoredBackupResponse { rotation_error, directory_id, was_empty })
 }

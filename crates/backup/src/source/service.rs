@@ -1,9 +1,12 @@
 //! Backs up a service's volumes, on a schedule or on request, to a directory on their node or to an S3 bucket.
 
+use super::replica::back_up_replica_volumes;
 use crate::context::BackupContext;
+use crate::driver::{self, Attempts, BackupTrigger, Source};
 use crate::replica_volumes::{Requester, list_replica_volumes, record_backup_time};
-use crate::{NOTE_TOPIC, RETRY, destination_check, known_destinations, replica_backup, repository_check};
-use skep_jobs::{TICK, TROUBLE_LENGTH_MAX, record_job_outcome};
+use crate::{NOTE_TOPIC, destination_check, repository_check};
+use async_trait::async_trait;
+use skep_jobs::{TROUBLE_LENGTH_MAX, record_job_outcome};
 use skep_manager::control::{DESTINATION_TOPIC, FAILURE_TOPIC};
 use skep_manager::{VolumeBackupPlan, backup_plan};
 use skep_model::id::{NodeId, ServiceId};
@@ -13,16 +16,22 @@ use skep_model::{Error, Result, Timestamp};
 use skep_os::now;
 use skep_recurring::Backoff;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const RECHECK: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(300));
 
-/// The reason why a backup is due.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum BackupTrigger {
-    Schedule,
-    Request,
-    Retry,
+/// Backs up a service's volumes whenever a backup is due, until the service or its backup settings are removed.
+pub async fn run_backup_schedule(context: &BackupContext, id: &ServiceId) {
+    let Ok(service) = context.control.service(id.as_str()) else { return };
+    driver::run(&context.control, ServiceSource { context, service, memory: BackupJobState::default() }).await;
+}
+
+struct ServiceSource<'a> {
+    context: &'a BackupContext,
+    /// The service as it was when its plan was last read.
+    service: Arc<Service>,
+    memory: BackupJobState,
 }
 
 /// The state that the leader keeps in memory while it runs one service's scheduled backups.
@@ -40,46 +49,77 @@ struct BackupJobState {
     repository_checked_at: Option<Timestamp>,
 }
 
-/// Backs up a service's volumes whenever a backup is due, until the service or its backup settings are removed. A
-/// backup is recorded only when it finishes, so a new leader repeats an interrupted one.
-pub async fn run_backup_schedule(context: &BackupContext, id: &ServiceId) {
-    let mut memory = BackupJobState::default();
-    let mut last_plan: Option<VolumeBackupPlan> = None;
-    while let Ok(service) = context.control.service(id.as_str()) {
-        let (Ok(Some(plan)), Some(status)) = (backup_plan(&service.spec.labels), &service.backup) else { return };
-        if last_plan.replace(plan.clone()).is_some_and(|last| !last.eq_ignoring_schedule(&plan)) {
-            memory = BackupJobState { repository_checked_at: Some(now()), ..BackupJobState::default() };
-        }
-        if let paused @ Err(_) = known_destinations::ensure_not_paused(&context.control) {
-            record_job_outcome(&context.control, id, DESTINATION_TOPIC, &paused).await;
-            memory.checked_nodes = None;
-            tokio::time::sleep(TICK).await;
-            continue;
-        }
-        Box::pin(repository_check::check_if_due(context, &service, &plan, &mut memory.repository_checked_at)).await;
+struct DueBackup {
+    at: Timestamp,
+    requester: Requester,
+    /// The sequence number of the requester's last request, which this backup serves along with all earlier ones.
+    requested: u64,
+}
+
+#[async_trait]
+impl Source for ServiceSource<'_> {
+    type Due = DueBackup;
+    /// A successful backup has warnings for the user.
+    type Finished = (DueBackup, Result<BTreeSet<String>>);
+
+    async fn read_plan(&mut self) -> Option<VolumeBackupPlan> {
+        self.service = self.context.control.service(self.service.id.as_str()).ok()?;
+        let plan = backup_plan(&self.service.spec.labels).ok()??;
+        self.service.backup.is_some().then_some(plan)
+    }
+
+    fn forget_earlier_plan(&mut self) {
+        self.memory = BackupJobState { repository_checked_at: Some(now()), ..BackupJobState::default() };
+    }
+
+    async fn pause(&mut self, reason: Error) {
+        record_job_outcome(&self.context.control, &self.service.id, DESTINATION_TOPIC, &Err(reason)).await;
+        self.memory.checked_nodes = None;
+    }
+
+    async fn prepare(&mut self, plan: &VolumeBackupPlan) -> Option<DueBackup> {
+        let Self { context, service, memory } = self;
+        let status = service.backup.as_ref()?;
+        Box::pin(repository_check::check_if_due(context, service, plan, &mut memory.repository_checked_at)).await;
         let at = now();
-        match due_backup_trigger(&plan, status, at) {
+        if let Some(trigger) = due_backup_trigger(plan, status, at) {
             // A backup from the first second of a series would never be rotated, so wait for the next one.
-            Some(_) if any_backup_series_starts_at(context, &service, at) => {}
-            Some(trigger) => {
-                if trigger != BackupTrigger::Retry {
-                    memory.backed_up.clear();
-                }
-                tracing::debug!(?trigger, "backup started");
-                let run = (at, Requester::Plan);
-                let outcome = Box::pin(back_up_service(context, &service, &plan, run, &mut memory.backed_up)).await;
-                tracing::debug!(succeeded = outcome.is_ok(), "backup finished");
-                Box::pin(record_backup_result(context, id, status.requested, at, outcome)).await;
+            if any_backup_series_starts_at(context, service, at) {
+                return None;
             }
-            None if is_due_for_identity(status, at) && !any_backup_series_starts_at(context, &service, at) => {
-                Box::pin(back_up_for_identity(context, &service, &plan, status.of_identities.requested, at)).await;
+            if trigger != BackupTrigger::Retry {
+                memory.backed_up.clear();
             }
-            None if status.failures == 0 => {
-                Box::pin(recheck_destination_if_needed(context, &service, &plan, &mut memory)).await
-            }
-            None => {}
+            tracing::debug!(?trigger, "backup started");
+            return Some(DueBackup { at, requester: Requester::Plan, requested: status.requested });
         }
-        tokio::time::sleep(TICK).await;
+        if is_due_for_identity(status, at) && !any_backup_series_starts_at(context, service, at) {
+            return Some(DueBackup { at, requester: Requester::Identity, requested: status.of_identities.requested });
+        }
+        if status.failures == 0 {
+            Box::pin(recheck_destination_if_needed(context, service, plan, memory)).await;
+        }
+        None
+    }
+
+    async fn back_up(&mut self, plan: &VolumeBackupPlan, due: DueBackup) -> Self::Finished {
+        let backed_up = match due.requester {
+            Requester::Plan => &mut self.memory.backed_up,
+            Requester::Identity => &mut BTreeSet::new(),
+        };
+        let outcome = back_up_service(self.context, &self.service, plan, (due.at, due.requester), backed_up).await;
+        tracing::debug!(succeeded = outcome.is_ok(), "backup finished");
+        (due, outcome)
+    }
+
+    async fn record(&mut self, finished: Self::Finished) {
+        let (DueBackup { at, requester, requested }, outcome) = finished;
+        match requester {
+            Requester::Plan => record_backup_result(self.context, &self.service.id, requested, at, outcome).await,
+            Requester::Identity => {
+                record_result_for_identity(self.context, &self.service, requested, at, outcome).await
+            }
+        }
     }
 }
 
@@ -96,42 +136,16 @@ fn due_backup_trigger(plan: &VolumeBackupPlan, status: &BackupStatus, now: Times
     if status.requested > status.served {
         return Some(BackupTrigger::Request);
     }
-    if plan.timetable.next_run_after(status.tried_at).is_some_and(|time| time <= now) {
-        return Some(BackupTrigger::Schedule);
-    }
-    let delay = RETRY.delay_after_failures(status.failures.checked_sub(1)?);
-    (status.tried_at.saturating_add(delay) <= now).then_some(BackupTrigger::Retry)
+    stored_attempts(status).due_trigger(plan, now)
+}
+
+fn stored_attempts(status: &BackupStatus) -> Attempts {
+    Attempts { last_at: status.tried_at, failures: status.failures }
 }
 
 fn is_due_for_identity(status: &BackupStatus, now: Timestamp) -> bool {
     let backups = &status.of_identities;
     backups.requested > backups.served && now.as_secs() != backups.began_at.as_secs()
-}
-
-/// Serves the requests of identities up to the number `requested`. A failure is reported to them, and is not retried.
-async fn back_up_for_identity(
-    context: &BackupContext,
-    service: &Service,
-    plan: &VolumeBackupPlan,
-    requested: u64,
-    at: Timestamp,
-) {
-    let outcome = back_up_service(context, service, plan, (at, Requester::Identity), &mut BTreeSet::new()).await;
-    let shorten = |text: &str| text.chars().take(TROUBLE_LENGTH_MAX).collect::<String>();
-    let (warning, error) = match outcome {
-        Ok(notes) => (shorten(&Vec::from_iter(notes).join("; ")), String::new()),
-        Err(error) => (String::new(), shorten(&error.message)),
-    };
-    let update = |service: &mut Service| {
-        let Some(backups) = service.backup.as_mut().map(|status| &mut status.of_identities) else { return };
-        backups.served = requested.min(backups.requested);
-        backups.began_at = at;
-        backups.warning.clone_from(&warning);
-        backups.error.clone_from(&error);
-    };
-    if let Err(error) = context.control.update_service_status(&service.id, &update).await {
-        tracing::warn!(service = service.spec.name, %error, "cannot record the end of a backup, so it will be repeated");
-    }
 }
 
 /// Backs up the volumes of each replica of a service, continuing after failures, and returns warnings for the user.
@@ -153,7 +167,7 @@ async fn back_up_service(
         if backed_up.contains(&unit.slot_name) {
             continue;
         }
-        match Box::pin(replica_backup::back_up_replica_volumes(context, service, plan, &unit, (at, requester))).await {
+        match Box::pin(back_up_replica_volumes(context, service, plan, &unit, (at, requester))).await {
             Ok(more) => {
                 record_backup_time(context, &unit, at).await;
                 notes.extend(more);
@@ -193,9 +207,10 @@ async fn record_backup_result(
     let ended_at = now();
     let update = |service: &mut Service| {
         let Some(status) = &mut service.backup else { return };
-        status.tried_at = ended_at;
+        let attempts = stored_attempts(status).with_result(ended_at, has_succeeded);
+        status.tried_at = attempts.last_at;
+        status.failures = attempts.failures;
         status.served = requested.min(status.requested);
-        status.failures = if has_succeeded { 0 } else { status.failures.saturating_add(1) };
         if has_succeeded {
             status.succeeded_at = at;
         }
@@ -203,6 +218,35 @@ async fn record_backup_result(
     if let Err(error) = context.control.update_service_status(id, &update).await {
         tracing::warn!(service = %id, %error, "cannot record the end of a backup, so it will be repeated");
     }
+}
+
+/// Marks the requests of identities up to the number `requested` as done. A failure is reported to them, and is not
+/// retried.
+async fn record_result_for_identity(
+    context: &BackupContext,
+    service: &Service,
+    requested: u64,
+    at: Timestamp,
+    outcome: Result<BTreeSet<String>>,
+) {
+    let (warning, error) = match outcome {
+        Ok(notes) => (shorten(&Vec::from_iter(notes).join("; ")), String::new()),
+        Err(error) => (String::new(), shorten(&error.message)),
+    };
+    let update = |service: &mut Service| {
+        let Some(backups) = service.backup.as_mut().map(|status| &mut status.of_identities) else { return };
+        backups.served = requested.min(backups.requested);
+        backups.began_at = at;
+        backups.warning.clone_from(&warning);
+        backups.error.clone_from(&error);
+    };
+    if let Err(error) = context.control.update_service_status(&service.id, &update).await {
+        tracing::warn!(service = service.spec.name, %error, "cannot record the end of a backup, so it will be repeated");
+    }
+}
+
+fn shorten(text: &str) -> String {
+    text.chars().take(TROUBLE_LENGTH_MAX).collect()
 }
 
 /// Tests a service's backup destination if its backup settings or the nodes that hold its volumes have changed since
