@@ -79,11 +79,15 @@ fn observe_releases(control: &ControlApi, now: Timestamp, found: &mut Observatio
 
 /// Describes the first task of a stack that was created after `since` and has failed.
 fn describe_failed_task(control: &ControlApi, stack: &str, since: Timestamp) -> Option<String> {
-    let has_failed = |task: &Task| matches!(task.status.state, TaskState::Failed | TaskState::Rejected);
-    let is_of_stack = |task: &Task| task.spec.container.labels.get(STACK_LABEL).is_some_and(|label| label == stack);
-    let failed = control.tasks().into_iter().filter(|task| task.meta.created_at >= since && has_failed(task));
-    let first = failed.filter(|task| is_of_stack(task)).min_by_key(|task| task.meta.created_at)?;
+    let mut failed = control.tasks();
+    failed.retain(|task| task.meta.created_at >= since && is_failed_task_of_stack(task, stack));
+    let first = failed.iter().min_by_key(|task| task.meta.created_at)?;
     Some(format!("{} failed: {}", first.slot_name(), first.status.err))
+}
+
+fn is_failed_task_of_stack(task: &Task, stack: &str) -> bool {
+    matches!(task.status.state, TaskState::Failed | TaskState::Rejected)
+        && task.spec.container.labels.get(STACK_LABEL).is_some_and(|label| label == stack)
 }
 
 fn certificate_alert(status: CertificateStatus, now: Timestamp) -> Option<Alert> {

@@ -49,14 +49,18 @@ impl Challenge {
 
 /// Lists the hosts of all routes of `services`, by name.
 pub fn list_hosts(services: &[Arc<Service>]) -> BTreeMap<String, Host> {
-    let routes: Vec<_> = services
-        .iter()
-        .flat_map(|service| service_https_routes(service).into_iter().map(move |route| (service, route)))
-        .collect();
-    let has_certificate = |(service, route): &&(&Arc<Service>, HttpsRoute)| {
-        route.is_wildcard() && CertificateSource::of_route(&service.spec.labels, route) != CertificateSource::None
-    };
-    let wildcards: Vec<&str> = routes.iter().filter(has_certificate).map(|(_, route)| route.host.as_str()).collect();
+    let mut routes = Vec::new();
+    for service in services {
+        for route in service_https_routes(service) {
+            routes.push((service, route));
+        }
+    }
+    let mut wildcards = Vec::new();
+    for (service, route) in &routes {
+        if route.is_wildcard() && CertificateSource::of_route(&service.spec.labels, route) != CertificateSource::None {
+            wildcards.push(route.host.as_str());
+        }
+    }
     let mut hosts = BTreeMap::new();
     for (service, route) in &routes {
         let source = source_of_route(service, route, &wildcards);

@@ -60,9 +60,9 @@ pub fn list_certificates(control: &ControlApi, now: Timestamp) -> Vec<Certificat
     let limits = read_limits(control);
     let mut all: Vec<_> = hosts.keys().filter_map(|name| host_status(control, &hosts, name, &limits, now)).collect();
     for secret in control.secrets() {
-        let is_used = |name: &String| hosts.get(name).is_some_and(|host| matches!(host.source, HostSource::Acme(_)));
-        let Some(host) = host_of_acme_certificate(&secret.spec).filter(|name| !is_used(name)) else { continue };
-        if all.iter().all(|listed| listed.host != host) {
+        let Some(host) = host_of_acme_certificate(&secret.spec) else { continue };
+        let is_used = hosts.get(&host).is_some_and(|routed| matches!(routed.source, HostSource::Acme(_)));
+        if !is_used && all.iter().all(|listed| listed.host != host) {
             let secret = control.unredacted_secret(&secret.spec.name, None);
             all.push(CertificateStatus {
                 host,

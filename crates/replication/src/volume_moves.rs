@@ -10,13 +10,15 @@ use skep_manager::ControlApi;
 use skep_model::feature_level::FeatureLevel;
 use skep_model::id::NodeId;
 use skep_model::node::NodeState;
+use skep_model::task::Task;
 use skep_model::volume::{VolumeMove, VolumeMovePhase};
 use skep_model::volume_mirror::{PromotionNames, SnapshotMode};
 use skep_model::volume_mounts::SlotVolumeMounts;
 use skep_model::{Error, ErrorKind, Result};
 use skep_node_client::{FilePass, FreeSpace, NodeClient, node_hostname};
 use skep_units::size::format_binary;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum number of attempts to copy a volume to the target node. The growing delays between them add up to more than
@@ -93,18 +95,22 @@ async fn begin_move(control: &ControlApi, from: &NodeId, moving: &VolumeMove) ->
 /// Returns the mirror for a move: the volumes' standby if it is on the target node, and otherwise one of its own.
 /// Returns `None` if one of the nodes has no mirrors.
 fn find_mirror<'a>(control: &'a ControlApi, from: &NodeId, moving: &VolumeMove) -> Option<Mirror<'a>> {
-    let with_mirrors = |id: &NodeId| {
-        control.node(id.as_str()).ok().filter(|node| node.feature_level() >= Some(FeatureLevel::STANDBYS))
-    };
-    let source = with_mirrors(&moving.to).and_then(|_| with_mirrors(from))?;
-    let copy = |name: &String| Some((name.clone(), source.copies.get(name)?.created));
+    let target = control.node(moving.to.as_str()).ok()?;
+    let source = control.node(from.as_str()).ok()?;
+    if source.feature_level().min(target.feature_level()) < Some(FeatureLevel::STANDBYS) {
+        return None;
+    }
+    let mut volumes = BTreeMap::new();
+    for name in &moving.volumes {
+        volumes.insert(name.clone(), source.copies.get(name)?.created);
+    }
     let standby = control.find_standby_on_node(from, &moving.volumes, &moving.to);
     Some(Mirror {
         control,
         id: standby.map_or_else(|| moving.id.clone(), |standby| standby.id.0.clone()),
         source: from.clone(),
         target: moving.to.clone(),
-        volumes: moving.volumes.iter().map(copy).collect::<Option<_>>()?,
+        volumes,
     })
 }
 
@@ -166,16 +172,15 @@ async fn check_target_disk_space(control: &ControlApi, from: &NodeId, moving: &V
 }
 
 async fn finish_move(control: &ControlApi, from: &NodeId, moving: &VolumeMove) -> Result<()> {
-    // Other moves may be stopping other tasks of the node at the same time.
-    let users = || {
-        let mut tasks = control.tasks_of_node(from);
-        tasks.retain(|task| !SlotVolumeMounts::for_task(task).volume_names().is_disjoint(&moving.volumes));
-        tasks
-    };
-    let have_stopped = || Ok(users().iter().all(|task| task.status.state.is_terminal()));
+    let have_stopped =
+        || Ok(tasks_using_volumes(control, from, moving).iter().all(|task| task.status.state.is_terminal()));
     wait_for_store_condition(control, &[from, &moving.to], have_stopped).await?;
-    let stopped: BTreeSet<_> =
-        users().iter().filter(|task| task.status.state.is_terminal()).map(|task| task.id.clone()).collect();
+    let mut stopped = BTreeSet::new();
+    for task in tasks_using_volumes(control, from, moving) {
+        if task.status.state.is_terminal() {
+            stopped.insert(task.id.clone());
+        }
+    }
     let is_mirrored = match find_mirror(control, from, moving) {
         Some(mirror) => with_retries(|| finish_mirror(&mirror, moving)).await?,
         None => false,
@@ -189,11 +194,18 @@ async fn finish_move(control: &ControlApi, from: &NodeId, moving: &VolumeMove) -
     })
     .await?;
     // A scheduling plan computed before this phase began may have been committed afterwards.
-    if users().iter().all(|task| stopped.contains(&task.id)) {
+    if tasks_using_volumes(control, from, moving).iter().all(|task| stopped.contains(&task.id)) {
         Ok(())
     } else {
         Err(Error::conflict("a task started while the rest was being copied"))
     }
+}
+
+/// Lists the tasks on `node` that mount a volume of this move. Other moves may be stopping its other tasks meanwhile.
+fn tasks_using_volumes(control: &ControlApi, node: &NodeId, moving: &VolumeMove) -> Vec<Arc<Task>> {
+    let mut tasks = control.tasks_of_node(node);
+    tasks.retain(|task| !SlotVolumeMounts::for_task(task).volume_names().is_disjoint(&moving.volumes));
+    tasks
 }
 
 /// Waits until `holds` returns `true`, rechecking on every store change. Fails if one of `nodes` is down.

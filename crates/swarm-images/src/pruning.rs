@@ -3,6 +3,7 @@
 use skep_engine::Engine;
 use skep_image::UntaggedOrDeletedImage;
 use skep_model::Timestamp;
+use skep_model::container::ContainerInfo;
 use skep_model::image::ImageInfo;
 use std::convert::Infallible;
 use std::path::Path;
@@ -99,21 +100,27 @@ fn unused_images(engine: &Engine) -> Vec<ImageInfo> {
     let all = engine.images().list();
     let containers = engine.list_containers();
     let now = skep_os::now();
-    let touched = |image: &ImageInfo| image_last_modified(image, engine.images().image_added_time(&image.id));
-    let is_needed = |image: &ImageInfo| {
-        let mounted =
-            containers.iter().flat_map(|info| &info.mounts).filter_map(|mount| Some(&mount.image.as_ref()?.id));
-        let mut ids =
-            containers.iter().map(|info| &info.image_id).chain(mounted).chain(all.iter().map(|child| &child.parent));
-        ids.any(|id| *id == image.id)
-    };
-    let mut unused: Vec<ImageInfo> = all
-        .iter()
-        .filter(|image| now.duration_since(touched(image)) >= PRUNE_AGE_MIN && !is_needed(image))
-        .cloned()
-        .collect();
-    unused.sort_by_cached_key(|image| touched(image).max(image.created));
+    let mut unused = Vec::new();
+    for image in &all {
+        let age = now.duration_since(last_touched(engine, image));
+        let is_parent = all.iter().any(|child| child.parent == image.id);
+        let is_used = containers.iter().any(|container| uses_image(container, image));
+        if age >= PRUNE_AGE_MIN && !is_parent && !is_used {
+            unused.push(image.clone());
+        }
+    }
+    unused.sort_by_cached_key(|image| last_touched(engine, image).max(image.created));
     unused
+}
+
+fn last_touched(engine: &Engine, image: &ImageInfo) -> Timestamp {
+    image_last_modified(image, engine.images().image_added_time(&image.id))
+}
+
+/// Whether the container runs or mounts the image.
+fn uses_image(container: &ContainerInfo, image: &ImageInfo) -> bool {
+    let mut mounted = container.mounts.iter().filter_map(|mount| mount.image.as_ref());
+    container.image_id == image.id || mounted.any(|mounted| mounted.id == image.id)
 }
 
 #[cfg(test)]

@@ -33,7 +33,10 @@ pub(super) async fn stage_images(context: &BackupContext, files: &StagedFiles) -
             Err(error) => warnings.push(missing_image_warning(&service, &error)),
         }
     }
-    for (service, pin) in builds.iter().filter(|(_, pin)| done.insert(pin.content.clone())) {
+    for (service, pin) in &builds {
+        if !done.insert(pin.content.clone()) {
+            continue;
+        }
         let container = &service.spec.task.container;
         let own = find_own_copy(context, pin);
         let id = match &own {
@@ -79,11 +82,17 @@ fn build_of_service(
     if container.image_pin.is_some() || name.contains('@') {
         return Ok(container.image_pin.clone());
     }
-    let all = || inventories.iter().flat_map(|(node, images)| images.iter().map(move |image| (node, image)));
-    if let Some((_, image)) = all().find(|(_, image)| image.id == *name) {
-        return Ok(Some(image.to_pinned_image_ref()));
+    let mut named = Vec::new();
+    for (node, images) in inventories {
+        for image in images {
+            if image.id == *name {
+                return Ok(Some(image.to_pinned_image_ref()));
+            }
+            if image.matches_task_image(name, None) {
+                named.push((node, image));
+            }
+        }
     }
-    let named: Vec<_> = all().filter(|(_, image)| image.matches_task_image(name, None)).collect();
     if named.is_empty() && !is_complete {
         return Err(Error::not_found(format!("no node that is up has {name}, and one that is down may have built it")));
     }
@@ -92,9 +101,12 @@ fn build_of_service(
     }
     // A restore names the image on a manager, whose builds every node trusts.
     let newest = named.iter().filter(|(node, _)| is_manager(node)).max_by_key(|(_, image)| image.tag_timestamp(name));
-    let missing =
-        || Error::not_found(format!("only workers have {name}: build or load it on a manager, and deploy again"));
-    newest.map(|(_, image)| Some(image.to_pinned_image_ref())).ok_or_else(missing)
+    match newest {
+        Some((_, image)) => Ok(Some(image.to_pinned_image_ref())),
+        None => {
+            Err(Error::not_found(format!("only workers have {name}: build or load it on a manager, and deploy again")))
+        }
+    }
 }
 
 /// Lists the image names that mean this build in every service that uses them.

@@ -9,7 +9,7 @@ use crate::repository_access::{RepositoryAccess, SWARM_REPOSITORY_NAME};
 use crate::retention::{policy_after_swarm_backup, retention_policy};
 use crate::{BackupRemedies, BackupReport};
 use skep_engine::StagedFiles;
-use skep_manager::VolumeBackupPlan;
+use skep_manager::{ControlApi, VolumeBackupPlan};
 use skep_model::backup_status::{KnownDestination, SwarmBackupStatus};
 use skep_model::{Result, Timestamp};
 use skep_os::now;
@@ -52,18 +52,7 @@ impl SwarmRepository {
             None => Repository::open_or_create(connection, password),
         };
         let repository = LocalRepository::open(&access, control.node_id().clone(), open).await?;
-        let node = access.node_of_location(control.node_id());
-        let place =
-            KnownDestination { location: access.location.clone(), node, id: repository.id(), ..Default::default() };
-        let is_other = |known: &KnownDestination| known.location == place.location && known.id != place.id;
-        let is_new_here = access.known_id(control.node_id()).is_none();
-        let warning = (is_new_here && access.known.places.iter().any(is_other))
-            .then(|| new_beginning_warning(control, &place.location, &place.node));
-        let record = |status: &mut SwarmBackupStatus| {
-            status.destinations.places.retain(|known| known.location == place.location);
-            add_destination(control, &mut status.destinations, &place);
-        };
-        control.update_swarm_backup_status(&record).await?;
+        let warning = record_destination(control, &access, repository.id()).await?;
         let series = own_swarm_tag(control)?;
         let backups = repository.run(&access, Repository::list).await?.backups;
         let own = backups.iter().filter(|backup| backup.series.as_ref() == Some(&series));
@@ -121,6 +110,22 @@ impl SwarmRepository {
             warnings,
         })
     }
+}
+
+/// Records that this manager writes to the repository with this ID. Returns a warning if other managers have written to
+/// another one at the same location.
+async fn record_destination(control: &ControlApi, access: &RepositoryAccess, id: String) -> Result<Option<String>> {
+    let node = access.node_of_location(control.node_id());
+    let place = KnownDestination { location: access.location.clone(), node, id, ..Default::default() };
+    let has_other = access.known.places.iter().any(|known| known.location == place.location && known.id != place.id);
+    let is_new_here = access.known_id(control.node_id()).is_none();
+    let warning = (is_new_here && has_other).then(|| new_beginning_warning(control, &place.location, &place.node));
+    let record = |status: &mut SwarmBackupStatus| {
+        status.destinations.places.retain(|known| known.location == place.location);
+        add_destination(control, &mut status.destinations, &place);
+    };
+    control.update_swarm_backup_status(&record).await?;
+    Ok(warning)
 }
 
 impl BackupSource for SwarmFiles {

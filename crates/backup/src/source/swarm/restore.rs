@@ -34,35 +34,41 @@ pub async fn fetch_swarm_backup(engine: Engine, request: SwarmBackupRequest) -> 
         SecretSpec { name: "--bucket-keys-file".into(), data: bucket_keys.into_bytes(), ..SecretSpec::default() };
     let access = RepositoryAccess::without_swarm(location, password, (!is_directory).then_some(keys));
     let repository = LocalRepository::open(&access, NodeId::default(), Repository::open).await?;
-    let read = move |repository: &Repository| {
-        let list = repository.list()?;
-        if list.damaged.is_empty() && list.backups.iter().all(|backup| backup.replica != REPLICA) {
-            let reason = format!("it has no backup of a swarm: give the one whose name is {SWARM_REPOSITORY_NAME}");
-            return Err(RepositoryError::Selection(reason));
-        }
-        let backup = list.select(&selector, VOLUME, REPLICA)?;
-        let reader = repository.begin_reading()?;
-        let mut state = Vec::new();
-        reader.export_file(backup, &Path::new(VOLUME).join(STATE_FILE), &mut state)?;
-        let mut tags = Vec::new();
-        reader.export_file(backup, &Path::new(VOLUME).join(TAGS_FILE), &mut tags)?;
-        let tags: BTreeMap<String, String> = serde_json::from_slice(&tags).map_err(io::Error::other)?;
-        let mut warnings = Vec::new();
-        for file in reader.file_names(backup, VOLUME)?.iter().filter(|name| name.starts_with(IMAGE_FILE_PREFIX)) {
-            let of_file = tags.iter().filter(|(_, id)| image_file_name(id) == *file);
-            match load_image(&engine, &reader, backup, file) {
-                Ok(()) => of_file.for_each(|(name, id)| tag_image(&engine, id, name)),
-                // An image can be built again, but the state holds the passwords of all other backups.
-                Err(RepositoryError::Damaged(reason)) => {
-                    let name = of_file.map(|(name, _)| name).next().unwrap_or(file);
-                    warnings.push(format!("image {name} is not restored ({reason}): build and deploy it again"));
-                }
-                Err(error) => return Err(error),
+    repository.run(&access, move |open| read_backup(&engine, open, &selector)).await
+}
+
+/// Reads the state from the selected backup, and loads its images into the engine.
+fn read_backup(
+    engine: &Engine,
+    repository: &Repository,
+    selector: &BackupSelector,
+) -> Result<FetchedSwarmBackup, RepositoryError> {
+    let list = repository.list()?;
+    if list.damaged.is_empty() && list.backups.iter().all(|backup| backup.replica != REPLICA) {
+        let reason = format!("it has no backup of a swarm: give the one whose name is {SWARM_REPOSITORY_NAME}");
+        return Err(RepositoryError::Selection(reason));
+    }
+    let backup = list.select(selector, VOLUME, REPLICA)?;
+    let reader = repository.begin_reading()?;
+    let mut state = Vec::new();
+    reader.export_file(backup, &Path::new(VOLUME).join(STATE_FILE), &mut state)?;
+    let mut tags = Vec::new();
+    reader.export_file(backup, &Path::new(VOLUME).join(TAGS_FILE), &mut tags)?;
+    let tags: BTreeMap<String, String> = serde_json::from_slice(&tags).map_err(io::Error::other)?;
+    let mut warnings = Vec::new();
+    for file in reader.file_names(backup, VOLUME)?.iter().filter(|name| name.starts_with(IMAGE_FILE_PREFIX)) {
+        let of_file = tags.iter().filter(|(_, id)| image_file_name(id) == *file);
+        match load_image(engine, &reader, backup, file) {
+            Ok(()) => of_file.for_each(|(name, id)| tag_image(engine, id, name)),
+            // An image can be built again, but the state holds the passwords of all other backups.
+            Err(RepositoryError::Damaged(reason)) => {
+                let name = of_file.map(|(name, _)| name).next().unwrap_or(file);
+                warnings.push(format!("image {name} is not restored ({reason}): build and deploy it again"));
             }
+            Err(error) => return Err(error),
         }
-        Ok(FetchedSwarmBackup { backup: backup.clone(), state, warnings })
-    };
-    repository.run(&access, read).await
+    }
+    Ok(FetchedSwarmBackup { backup: backup.clone(), state, warnings })
 }
 
 /// Services find their images without names, but a new service or a new deployment of a stack does not.
