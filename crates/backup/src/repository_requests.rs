@@ -9,10 +9,10 @@ use crate::repository_check::nodes_that_read;
 use skep_jobs::record_job_outcome;
 use skep_manager::{ControlApi, backup_plan};
 use skep_model::id::NodeId;
-use skep_model::node::NodeState;
+use skep_model::node::{Node, NodeState};
 use skep_model::service::Service;
 use skep_model::{Error, Result};
-use skep_restic::BackupSelector;
+use skep_restic::{BackupList, BackupSelector};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -54,8 +54,10 @@ pub(crate) async fn list_backups(
     warnings.dedup();
     warnings.extend(failures.into_iter().map(|error| error.message));
     if let Some(service) = service.filter(|_| reference.node.is_empty()) {
-        let newest = backups.last();
-        warnings.extend(Box::pin(describe_newer_backups(control, &service, &access, &nodes, newest)).await);
+        let others = other_nodes_with_backups(control, &service, &access, &nodes);
+        let newest_at = backups.last().map(|newest| newest.time);
+        let is_newer = |backup: &Backup| Some(backup.time) > newest_at;
+        warnings.extend(Box::pin(describe_newer_backups(control, &access, &others, is_newer)).await);
     }
     let is_complete = warnings.is_empty();
     let own = own_swarm_tag(control)?;
@@ -67,14 +69,13 @@ pub(crate) async fn list_backups(
     Ok(BackupListing { backups, warnings, is_complete })
 }
 
-/// Names the backups that a move has left in the directory of another node, if they are later than `newest`.
-async fn describe_newer_backups(
+/// Lists the nodes besides `listed` in whose directory a move may have left backups of the service.
+fn other_nodes_with_backups(
     control: &ControlApi,
     service: &Service,
     access: &RepositoryAccess,
     listed: &BTreeSet<NodeId>,
-    newest: Option<&Backup>,
-) -> Vec<String> {
+) -> Vec<Arc<Node>> {
     let mut found = Vec::new();
     for place in destinations_of_service(control, service).places {
         if place.location != access.location || place.node.is_empty() || listed.contains(&place.node) {
@@ -82,12 +83,25 @@ async fn describe_newer_backups(
         }
         // A node that is gone must not hold up the restore after its loss.
         let Ok(node) = control.node(place.node.as_str()) else { continue };
-        if node.status.state != NodeState::Ready {
-            continue;
+        if node.status.state == NodeState::Ready {
+            found.push(node);
         }
+    }
+    found
+}
+
+/// Returns a message for each of `nodes` that has a backup for which `is_newer` holds.
+async fn describe_newer_backups(
+    control: &ControlApi,
+    access: &RepositoryAccess,
+    nodes: &[Arc<Node>],
+    is_newer: impl Fn(&Backup) -> bool,
+) -> Vec<String> {
+    let mut found = Vec::new();
+    for node in nodes {
         let host = &node.description.hostname;
         match access.run(control, &node.id, RepositoryAction::List).await {
-            Ok(report) if report.backups.iter().any(|backup| newest.is_none_or(|newest| backup.time > newest.time)) => {
+            Ok(report) if report.backups.iter().any(&is_newer) => {
                 found.push(format!("node {host} has a later backup: list or restore it with --node {host}"));
             }
             Ok(_) => {}
@@ -123,15 +137,59 @@ pub(crate) async fn restore_backup(
     reference: &RepositoryReference,
     request: RestoreRequest,
 ) -> Result<RestoreReport> {
-    request.backup.parse::<BackupSelector>().map_err(|error| Error::invalid(error.to_string()))?;
+    let selector = request.backup.parse::<BackupSelector>().map_err(|error| Error::invalid(error.to_string()))?;
     if reference.node.is_empty() {
         return Err(Error::invalid("a restore needs the node on which to write the volume: give Repository.Node"));
     }
-    let (access, _) = resolve(control, reference)?;
+    let (access, service) = resolve(control, reference)?;
     let node = control.node(&reference.node)?;
+    if let Some(service) = service {
+        Box::pin(ensure_no_newer_backup(control, &service, &access, &node, &request, &selector)).await?;
+    }
     let mut report = access.run(control, &node.id, RepositoryAction::Restore(request)).await?;
     let backup = report.backups.pop().ok_or_else(|| Error::internal("the node has not said what it has restored"))?;
     Ok(RestoreReport { backup, replaced_volume: report.replaced_volume })
+}
+
+/// Fails if `selector` would choose a later backup of the volume, were the directories of all nodes one repository.
+async fn ensure_no_newer_backup(
+    control: &ControlApi,
+    service: &Service,
+    access: &RepositoryAccess,
+    node: &Node,
+    request: &RestoreRequest,
+    selector: &BackupSelector,
+) -> Result<()> {
+    let others = other_nodes_with_backups(control, service, access, &[node.id.clone()].into());
+    if others.is_empty() || matches!(selector, BackupSelector::IdPrefix(_)) {
+        return Ok(());
+    }
+    let backups = access.run(control, &node.id, RepositoryAction::List).await?.backups;
+    let list = BackupList { backups, ..BackupList::default() };
+    // The restore itself says why it cannot choose a backup.
+    let Ok(chosen) = list.select(selector, &request.source_volume, &request.replica) else { return Ok(()) };
+    let is_newer = |other: &Backup| is_better_choice(other, chosen, &request.source_volume, selector);
+    let newer = describe_newer_backups(control, access, &others, is_newer).await;
+    if newer.is_empty() {
+        return Ok(());
+    }
+    Err(Error::conflict(format!(
+        "{}; for the older one on node {}, give --backup {:.8}",
+        newer.join("; "),
+        node.description.hostname,
+        chosen.id
+    )))
+}
+
+/// Whether `other` is a later backup than `chosen` of the same replica's `volume`, and `selector` allows it.
+fn is_better_choice(other: &Backup, chosen: &Backup, volume: &str, selector: &BackupSelector) -> bool {
+    let is_allowed = match selector {
+        BackupSelector::Latest => true,
+        BackupSelector::NotAfter(second) => other.time.as_secs() <= *second,
+        BackupSelector::IdPrefix(_) => false,
+    };
+    let has_volume = other.replica == chosen.replica && other.volumes.iter().any(|name| name == volume);
+    is_allowed && has_volume && other.time > chosen.time
 }
 
 /// Also returns the service, if `reference` names one.
@@ -160,4 +218,31 @@ fn resolve(control: &ControlApi, reference: &RepositoryReference) -> Result<(Rep
         return Err(Error::invalid(format!("repository {source} needs the keys of its bucket: give --backup-secret")));
     }
     Ok((RepositoryAccess::new(control, source.clone(), password_secret, bucket_secret, None)?, None))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skep_model::Timestamp;
+
+    fn backup(replica: &str, volume: &str, day: u32) -> Backup {
+        let time = Timestamp::parse_rfc3339(&format!("2027-01-{day:02}T03:00:00Z")).unwrap();
+        Backup { time, replica: replica.into(), volumes: vec![volume.into()], ..Backup::default() }
+    }
+
+    fn stops_restore(other: &Backup, selector: &str) -> bool {
+        is_better_choice(other, &backup("db.1", "data", 2), "data", &selector.parse().unwrap())
+    }
+
+    #[test]
+    fn only_a_later_backup_that_the_user_may_mean_stops_a_restore() {
+        let later = backup("db.1", "data", 4);
+        assert!(stops_restore(&later, "latest"));
+        assert!(stops_restore(&later, "2027-01-04"));
+        assert!(!stops_restore(&later, "2027-01-03"));
+        assert!(!stops_restore(&later, "0123abcd"));
+        assert!(!stops_restore(&backup("db.1", "data", 2), "latest"), "nodes may mount the same directory");
+        assert!(!stops_restore(&backup("db.2", "data", 4), "latest"));
+        assert!(!stops_restore(&backup("db.1", "wal", 4), "latest"));
+    }
 }

@@ -125,6 +125,9 @@ pub(super) fn latest_on_an_earlier_node(lab: &Lab) -> Result<()> {
         run(&skep, &format!("volume move data {next_node}"))?;
     }
     refused(&skep, "service restore db latest", "node h2 has a later backup")?;
+    let restore_copy = "volume restore --backup latest --source-volume data";
+    refused(&skep, &format!("{restore_copy} copy db"), "node h2 has a later backup")?;
+    run(&skep, &format!("{restore_copy} --node h2 copy db"))?;
     run(&skep, "service restore --node h2 db latest").map(drop)
 }
 
