@@ -64,7 +64,7 @@ impl RaftNode {
         let named = |id: u64| membership.get_node(&id).map(|member| (id, member.clone()));
         RaftMembers {
             voters: membership.voter_ids().filter_map(named).collect(),
-            learners: membership.learner_ids().filter_map(named).collect(),
+            learners: membership.non_write_voter_ids().filter_map(named).collect(),
             leader: metrics.current_leader,
         }
     }
