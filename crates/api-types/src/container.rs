@@ -92,6 +92,17 @@ wire! {
     }
 }
 
+impl Healthcheck {
+    /// The check that turns off the image's own.
+    pub fn disabled() -> Self {
+        Self { test: vec!["NONE".into()], ..Self::default() }
+    }
+
+    pub fn is_disabled(&self) -> bool {
+        self.test.first().is_some_and(|first| first == "NONE")
+    }
+}
+
 wire! {
     pub Ulimit {
         name: String,

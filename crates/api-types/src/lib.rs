@@ -4,7 +4,7 @@
 //!
 //! Reading is lenient, because the CLI also talks to Docker and to other versions of skep. A field that is missing or
 //! `null` gets its zero value, as in Go, unknown fields are ignored, and states are plain strings. Unknown fields are
-//! therefore lost: a client that sends an object back must edit its raw JSON.
+//! therefore lost: a client that sends an object back must hold it in a [`Lossless`].
 
 // Lets `wire!` name this crate in the same way here and in other crates.
 extern crate self as skep_api_types;
@@ -14,6 +14,7 @@ pub mod alert;
 pub mod certificate;
 pub mod container;
 pub mod image;
+mod lossless;
 pub mod mount;
 pub mod network;
 pub mod network_endpoint;
@@ -30,6 +31,8 @@ pub mod swarm;
 pub mod system;
 pub mod task;
 pub mod volume;
+
+pub use lossless::Lossless;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

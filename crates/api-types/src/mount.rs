@@ -86,6 +86,13 @@ wire! {
     }
 }
 
+impl Driver {
+    /// A driver without options.
+    pub fn named(name: impl Into<String>) -> Self {
+        Self { name: name.into(), options: BTreeMap::new() }
+    }
+}
+
 wire! {
     /// A container's actual mount, as shown by `inspect` and `ps`.
     pub MountPoint {

@@ -113,3 +113,32 @@ wire! {
         remedy: String,
     }
 }
+
+wire! {
+    /// Request of `POST /networks/create`.
+    pub NetworkCreateRequest {
+        #[serde(skip_serializing_if = "is_default")]
+        name: String,
+        #[serde(skip_serializing_if = "is_default")]
+        check_duplicate: Option<bool>,
+        driver: String,
+        #[serde(skip_serializing_if = "is_default")]
+        scope: String,
+        #[serde(rename = "EnableIPv4", skip_serializing_if = "is_default")]
+        enable_ipv4: Option<bool>,
+        #[serde(rename = "EnableIPv6", skip_serializing_if = "is_default")]
+        enable_ipv6: Option<bool>,
+        #[serde(rename = "IPAM", skip_serializing_if = "is_default")]
+        ipam: Option<Ipam>,
+        internal: bool,
+        attachable: bool,
+        #[serde(skip_serializing_if = "is_default")]
+        ingress: bool,
+        #[serde(skip_serializing_if = "is_default")]
+        config_only: bool,
+        #[serde(skip_serializing_if = "is_default")]
+        config_from: Option<ConfigFrom>,
+        options: BTreeMap<String, String>,
+        labels: BTreeMap<String, String>,
+    }
+}

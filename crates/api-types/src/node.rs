@@ -1,6 +1,6 @@
 //! Nodes of the swarm.
 
-use crate::object_metadata::swarm_object;
+use crate::object_metadata::{HasSpec, swarm_object};
 use crate::swarm::TlsInfo;
 use crate::{is_default, wire};
 use serde_json::Value;
@@ -16,6 +16,14 @@ swarm_object! {
         manager_status: Option<ManagerStatus>,
         #[serde(skip_serializing_if = "is_default")]
         tunnel_problems: Vec<TunnelProblem>,
+    }
+}
+
+impl HasSpec for Node {
+    type Spec = NodeSpec;
+
+    fn spec(&self) -> &Self::Spec {
+        &self.spec
     }
 }
 

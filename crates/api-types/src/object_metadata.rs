@@ -27,6 +27,13 @@ wire! {
     }
 }
 
+/// A swarm object with a spec, which is the part that clients update.
+pub trait HasSpec {
+    type Spec: Clone;
+
+    fn spec(&self) -> &Self::Spec;
+}
+
 /// Declares the API struct of a swarm object. Works like `wire!`, and adds `ID` and the version and timestamps of
 /// [`Meta`] as the first fields.
 macro_rules! swarm_object {

@@ -60,6 +60,11 @@ wire! {
 }
 
 impl ReleasedService {
+    /// Returns the name of the service, with the prefix of its stack.
+    pub fn name(&self) -> &str {
+        self.spec["Name"].as_str().unwrap_or_default()
+    }
+
     /// Returns the image that the service runs in this release.
     pub fn image(&self) -> &str {
         self.spec["TaskTemplate"]["ContainerSpec"]["Image"].as_str().unwrap_or_default()

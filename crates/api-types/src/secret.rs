@@ -1,13 +1,21 @@
 //! Secrets and configs, which have the same JSON.
 
 use crate::mount::Driver;
-use crate::object_metadata::swarm_object;
+use crate::object_metadata::{HasSpec, swarm_object};
 use crate::{is_default, wire};
 use std::collections::BTreeMap;
 
 swarm_object! {
     pub SecretOrConfig {
         spec: SecretOrConfigSpec,
+    }
+}
+
+impl HasSpec for SecretOrConfig {
+    type Spec = SecretOrConfigSpec;
+
+    fn spec(&self) -> &Self::Spec {
+        &self.spec
     }
 }
 

@@ -1,7 +1,7 @@
 //! The swarm's settings, join tokens and trust root.
 
 use crate::mount::Driver;
-use crate::object_metadata::swarm_object;
+use crate::object_metadata::{HasSpec, swarm_object};
 use crate::{RedactedString, is_default, wire};
 use std::collections::BTreeMap;
 
@@ -18,6 +18,14 @@ swarm_object! {
         data_path_port: u16,
         #[serde(skip_serializing_if = "is_default")]
         join_tokens: Option<JoinTokens>,
+    }
+}
+
+impl HasSpec for ClusterInfo {
+    type Spec = SwarmSpec;
+
+    fn spec(&self) -> &Self::Spec {
+        &self.spec
     }
 }
 
@@ -90,7 +98,8 @@ wire! {
         external_cas: Vec<ExternalCa>,
         #[serde(rename = "SigningCACert", skip_serializing_if = "is_default")]
         signing_ca_cert: String,
-        #[serde(rename = "SigningCAKey", skip_serializing)]
+        /// Only requests have the key. A response must leave it empty.
+        #[serde(rename = "SigningCAKey", skip_serializing_if = "is_default")]
         signing_ca_key: RedactedString,
         #[serde(skip_serializing_if = "is_default")]
         force_rotate: u64,
@@ -126,5 +135,42 @@ wire! {
     /// Response of `GET /swarm/unlockkey`.
     pub UnlockKey {
         unlock_key: RedactedString,
+    }
+}
+
+wire! {
+    /// Request of `POST /swarm/init`.
+    pub InitRequest {
+        listen_addr: String,
+        advertise_addr: String,
+        data_path_addr: String,
+        data_path_port: u32,
+        force_new_cluster: bool,
+        spec: SwarmSpec,
+        auto_lock_managers: bool,
+        availability: String,
+        default_addr_pool: Vec<String>,
+        subnet_size: u32,
+    }
+}
+
+wire! {
+    /// Request of `POST /swarm/join`.
+    pub JoinRequest {
+        listen_addr: String,
+        advertise_addr: String,
+        data_path_addr: String,
+        remote_addrs: Vec<String>,
+        join_token: RedactedString,
+        availability: String,
+    }
+}
+
+wire! {
+    /// Request of `POST /swarm/address`.
+    pub AddressRequest {
+        advertise_addr: String,
+        data_path_addr: String,
+        manager_addr: String,
     }
 }

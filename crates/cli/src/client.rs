@@ -10,7 +10,7 @@ pub(crate) mod ssh;
 pub(crate) mod tls;
 
 use crate::long_query_string::{self, QueryRewritingConnection};
-use crate::response::{DecodedWithRawJson, decode};
+use crate::response::decode;
 use anyhow::{Context, anyhow};
 use bytes::Bytes;
 use daemon_address::Transport;
@@ -22,8 +22,10 @@ use hyper::body::{Frame, Incoming};
 use hyper::header::WARNING;
 use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use skep_api_types::Lossless;
 use skep_api_types::container::ContainerDetails;
 use skep_api_types::system::{Info, VersionInfo};
 use std::sync::Arc;
@@ -316,11 +318,11 @@ impl Client {
     }
 
     /// Like [`Self::get_decoded`], but also keeps the response's JSON.
-    pub(crate) async fn get_decoded_with_raw_json<T: DeserializeOwned + Default>(
+    pub(crate) async fn get_lossless<T: DeserializeOwned + Default + Clone>(
         &self,
         path: &str,
-    ) -> crate::CommandResult<DecodedWithRawJson<T>> {
-        DecodedWithRawJson::decode(self.get(path).await?)
+    ) -> crate::CommandResult<Lossless<T>> {
+        self.get_decoded(path).await
     }
 
     /// Fetches `/info`. The result is boxed because it is large, and callers hold it across `await`.
@@ -351,7 +353,8 @@ impl Client {
         Ok(response.into_body().collect().await.map_err(anyhow::Error::from)?.to_bytes())
     }
 
-    pub(crate) async fn post(&self, path: &str, body: Value) -> crate::CommandResult<Value> {
+    pub(crate) async fn post(&self, path: &str, body: impl Serialize) -> crate::CommandResult<Value> {
+        let body = serde_json::to_value(body)?;
         let payload = if body.is_null() { RequestPayload::Empty } else { RequestPayload::Json(body) };
         self.request_without_headers(Method::POST, path, payload).await
     }
@@ -360,7 +363,7 @@ impl Client {
     pub(crate) async fn post_decoded<T: DeserializeOwned + Default>(
         &self,
         path: &str,
-        body: Value,
+        body: impl Serialize,
     ) -> crate::CommandResult<T> {
         decode(&self.post(path, body).await?)
     }

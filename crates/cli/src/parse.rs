@@ -7,14 +7,22 @@ mod namespaces_and_dns;
 mod path;
 
 pub(crate) use constraint::validate_placement_constraint;
-pub(crate) use key_value::{collect_env_vars, key_values_to_json, merge_file_and_flag_values, parse_labels};
+pub(crate) use key_value::{collect_env_vars, merge_file_and_flag_values, parse_key_values, parse_labels};
 pub(crate) use mount::parse_mount_flag;
 pub(crate) use namespaces_and_dns::{check_namespace_modes, validate_search_domains};
 pub(crate) use path::resolve_mount_source;
 
 use anyhow::{Context, Result, anyhow, bail};
 use serde_json::{Value, json};
+use skep_api_types::container::Ulimit;
+use skep_api_types::service::PortConfig;
 use skep_units::{duration, size};
+use std::collections::BTreeMap;
+
+/// Parses each value of a repeatable flag.
+pub(crate) fn parse_each<T>(given: &[String], parse: fn(&str) -> Result<T>) -> Result<Vec<T>> {
+    given.iter().map(|text| parse(text)).collect()
+}
 
 /// Parses a size such as `64m`, `1.5g` or `512` into bytes, with binary units as in Docker.
 ///
@@ -68,11 +76,11 @@ pub(crate) fn parse_extra_host(text: &str) -> Result<(&str, &str)> {
 }
 
 /// Parses `--sysctl NAME=VALUE` flags. The daemon validates the names.
-pub(crate) fn parse_sysctls(given: &[String]) -> Result<Value> {
+pub(crate) fn parse_sysctls(given: &[String]) -> Result<BTreeMap<String, String>> {
     if let Some(bad) = given.iter().find(|text| !text.contains('=')) {
         bail!("sysctl '{bad}' is not allowed: give NAME=VALUE");
     }
-    Ok(key_values_to_json(given))
+    Ok(parse_key_values(given))
 }
 
 /// Checks that a MAC address is empty or six hexadecimal bytes separated by colons or dashes.
@@ -140,14 +148,10 @@ pub(crate) fn parse_port_mappings(text: &str) -> Result<Vec<PortMapping>> {
 
 /// Parses the long form that services use, such as `published=8080,target=80`.
 fn parse_long_port_syntax(text: &str) -> Result<Vec<PortMapping>> {
-    let port = |port: &Value| PortMapping {
+    let port = |port: &PortConfig| PortMapping {
         host_ip: String::new(),
-        host_port: port["PublishedPort"]
-            .as_u64()
-            .filter(|port| *port > 0)
-            .map(|port| port.to_string())
-            .unwrap_or_default(),
-        container: format!("{}/{}", port["TargetPort"], port["Protocol"].as_str().unwrap_or("tcp")),
+        host_port: if port.published_port == 0 { String::new() } else { port.published_port.to_string() },
+        container: format!("{}/{}", port.target_port, port.protocol),
     };
     Ok(parse_service_ports(text)?.iter().map(port).collect())
 }
@@ -164,7 +168,7 @@ fn parse_port_range(text: &str) -> Result<(u16, u16)> {
 }
 
 /// Parses a `-p` value of `service create`, in short or long form, into `PortConfig` objects.
-pub(crate) fn parse_service_ports(text: &str) -> Result<Vec<Value>> {
+pub(crate) fn parse_service_ports(text: &str) -> Result<Vec<PortConfig>> {
     if !text.contains('=') {
         let list = parse_port_mappings(text)?;
         if list.iter().any(|p| !p.host_ip.is_empty()) {
@@ -176,9 +180,7 @@ pub(crate) fn parse_service_ports(text: &str) -> Result<Vec<Value>> {
             let target: u16 = port.parse()?;
             // A range of published ports may map to one target port.
             let (first, last) = if p.host_port.is_empty() { (0, 0) } else { parse_port_range(&p.host_port)? };
-            ports.extend((first..=last).map(|published| {
-                json!({"Protocol": protocol, "TargetPort": target, "PublishedPort": published, "PublishMode": "ingress"})
-            }));
+            ports.extend((first..=last).map(|published| port_config(protocol, target, published, "ingress")));
         }
         return Ok(ports);
     }
@@ -198,7 +200,17 @@ pub(crate) fn parse_service_ports(text: &str) -> Result<Vec<Value>> {
         }
     }
     let target = target.ok_or_else(|| anyhow!("missing mandatory field \"target\""))?;
-    Ok(vec![json!({"Protocol": protocol, "TargetPort": target, "PublishedPort": published, "PublishMode": mode})])
+    Ok(vec![port_config(&protocol, target, published, &mode)])
+}
+
+fn port_config(protocol: &str, target: u16, published: u16, mode: &str) -> PortConfig {
+    PortConfig {
+        name: String::new(),
+        protocol: protocol.into(),
+        target_port: target.into(),
+        published_port: published.into(),
+        publish_mode: mode.into(),
+    }
 }
 
 /// Splits `a=b,c,d=e` into key-value pairs. Values that contain commas must be quoted.
@@ -239,11 +251,11 @@ pub(crate) fn parse_go_bool(text: &str) -> Result<bool> {
 ///
 /// # Errors
 /// The text has another format.
-pub fn parse_ulimit(text: &str) -> Result<Value> {
+pub fn parse_ulimit(text: &str) -> Result<Ulimit> {
     let (name, values) = text.split_once('=').ok_or_else(|| anyhow!("invalid ulimit argument: {text}"))?;
     let (soft, hard) = values.split_once(':').unwrap_or((values, values));
     let number = |text: &str| text.parse::<i64>().map_err(|_| anyhow!("invalid ulimit argument: {text}"));
-    Ok(json!({"Name": name, "Soft": number(soft)?, "Hard": number(hard)?}))
+    Ok(Ulimit { name: name.into(), soft: number(soft)?, hard: number(hard)? })
 }
 
 /// Parses `/dev/a[:/dev/b[:rwm]]` into a `DeviceMapping` object.
@@ -390,9 +402,9 @@ mod tests {
     #[test]
     fn service_ports() {
         let short = parse_service_ports("8080:80").unwrap();
-        assert_eq!(short[0]["PublishedPort"], 8080);
+        assert_eq!(short[0].published_port, 8080);
         let long = parse_service_ports("published=8080,target=80,mode=host,protocol=udp").unwrap();
-        assert_eq!((&long[0]["PublishMode"], &long[0]["Protocol"]), (&json!("host"), &json!("udp")));
+        assert_eq!([&long[0].publish_mode, &long[0].protocol], ["host", "udp"]);
         assert!(parse_service_ports("published=8080").is_err() && parse_service_ports("127.0.0.1:80:80").is_err());
     }
 

@@ -22,42 +22,16 @@ pub(crate) fn require_non_empty_id(id: String, kind: &str) -> anyhow::Result<Str
     Ok(id)
 }
 
-/// A decoded API object together with its JSON, which keeps the fields that this version does not know. Dereferences to
-/// the decoded object.
-pub(crate) struct DecodedWithRawJson<T> {
-    decoded: T,
-    json: Value,
-}
-
-impl<T: DeserializeOwned + Default> DecodedWithRawJson<T> {
-    /// Decodes `json` and keeps the original next to the result.
-    ///
-    /// # Errors
-    /// A field has a different JSON type than expected.
-    pub(crate) fn decode(json: Value) -> CommandResult<Self> {
-        Ok(Self { decoded: decode(&json)?, json })
-    }
-}
-
-impl<T> DecodedWithRawJson<T> {
-    /// The object as the daemon sent it.
-    pub(crate) fn json(&self) -> &Value {
-        &self.json
-    }
-
-    /// Returns a swarm object's spec as the daemon sent it. An update must edit this JSON rather than the decoded
-    /// struct, or it would erase the fields that this CLI version does not know.
-    pub(crate) fn spec_json(&self) -> &Value {
-        &self.json["Spec"]
-    }
-}
-
-impl<T> std::ops::Deref for DecodedWithRawJson<T> {
-    type Target = T;
-
-    fn deref(&self) -> &T {
-        &self.decoded
-    }
+/// Decodes a test's JSON literal, runs `edit` on the result, and writes the changes back.
+#[cfg(test)]
+pub(crate) fn edit_test_json<T, R>(json: &mut Value, edit: impl FnOnce(&mut T) -> R) -> R
+where
+    T: DeserializeOwned + serde::Serialize + Clone,
+{
+    let mut object: skep_api_types::Lossless<T> = decode_test_json(json.take());
+    let result = edit(&mut object);
+    *json = object.to_json();
+    result
 }
 
 /// Decodes a test's JSON literal.
@@ -70,6 +44,7 @@ pub(crate) fn decode_test_json<T: DeserializeOwned>(json: Value) -> T {
 mod tests {
     use super::*;
     use serde_json::json;
+    use skep_api_types::Lossless;
     use skep_api_types::node::Node;
 
     #[test]
@@ -81,7 +56,7 @@ mod tests {
     #[test]
     fn the_json_of_a_spec_keeps_unknown_fields() {
         let spec = json!({"Role": "worker", "Future": true});
-        let node = DecodedWithRawJson::<Node>::decode(json!({"Spec": spec})).unwrap();
-        assert_eq!((node.spec.role.as_str(), node.spec_json()), ("worker", &spec));
+        let node = decode::<Lossless<Node>>(&json!({"Spec": spec})).unwrap();
+        assert_eq!((node.spec.role.as_str(), &node.editable_spec().to_json()), ("worker", &spec));
     }
 }

@@ -5,7 +5,7 @@ mod spec;
 pub use spec::*;
 
 use crate::object_metadata::Version;
-use crate::object_metadata::swarm_object;
+use crate::object_metadata::{HasSpec, swarm_object};
 use crate::{is_default, wire};
 use std::collections::BTreeMap;
 
@@ -25,6 +25,14 @@ swarm_object! {
         /// skep-specific state that has no field in Docker's API.
         #[serde(rename = "Skep", serialize_with = "crate::serialize_with_sorted_keys", skip_serializing_if = "is_default")]
         extensions: Option<ServiceExtensions>,
+    }
+}
+
+impl HasSpec for Service {
+    type Spec = ServiceSpec;
+
+    fn spec(&self) -> &Self::Spec {
+        &self.spec
     }
 }
 

@@ -25,6 +25,18 @@ wire! {
     }
 }
 
+impl ServiceSpec {
+    /// Returns the container spec, after adding an empty one if there is none.
+    pub fn container_mut(&mut self) -> &mut ContainerSpec {
+        self.task_template.container_spec.get_or_insert_default()
+    }
+
+    /// Returns the placement, after adding an empty one if there is none.
+    pub fn placement_mut(&mut self) -> &mut Placement {
+        self.task_template.placement.get_or_insert_default()
+    }
+}
+
 wire! {
     pub Mode {
         #[serde(skip_serializing_if = "is_default")]
@@ -35,6 +47,30 @@ wire! {
         replicated_job: Option<ReplicatedJob>,
         #[serde(skip_serializing_if = "is_default")]
         global_job: Option<EmptyJsonObject>,
+    }
+}
+
+impl Mode {
+    /// Without a count, the daemon runs one replica.
+    pub fn replicated(replicas: Option<u64>) -> Self {
+        Self { replicated: Some(Replicated { replicas }), ..Self::default() }
+    }
+
+    pub fn global() -> Self {
+        Self { global: Some(EmptyJsonObject), ..Self::default() }
+    }
+
+    /// Without counts, the daemon runs one task once.
+    pub fn replicated_job(max_concurrent: Option<u64>, total_completions: Option<u64>) -> Self {
+        Self { replicated_job: Some(ReplicatedJob { max_concurrent, total_completions }), ..Self::default() }
+    }
+
+    pub fn global_job() -> Self {
+        Self { global_job: Some(EmptyJsonObject), ..Self::default() }
+    }
+
+    pub fn is_job(&self) -> bool {
+        self.replicated_job.is_some() || self.global_job.is_some()
     }
 }
 
@@ -122,6 +158,28 @@ impl TaskSpec {
         self.container_spec.as_ref().map_or("", |container| &container.image)
     }
 
+    pub fn mounts(&self) -> &[Mount] {
+        self.container_spec.as_ref().map_or(&[], |container| &container.mounts)
+    }
+
+    pub fn constraints(&self) -> &[String] {
+        self.placement.as_ref().map_or(&[], |placement| &placement.constraints)
+    }
+
+    pub fn platforms(&self) -> &[Platform] {
+        self.placement.as_ref().map_or(&[], |placement| &placement.platforms)
+    }
+
+    /// Returns the reservations, after adding empty ones if there are none.
+    pub fn reservations_mut(&mut self) -> &mut Reservations {
+        self.resources.get_or_insert_default().reservations.get_or_insert_default()
+    }
+
+    /// Returns the limits, after adding empty ones if there are none.
+    pub fn limits_mut(&mut self) -> &mut Limits {
+        self.resources.get_or_insert_default().limits.get_or_insert_default()
+    }
+
     /// Whether the task is a container with a terminal.
     pub fn has_tty(&self) -> bool {
         self.container_spec.as_ref().is_some_and(|container| container.tty)
@@ -172,6 +230,12 @@ wire! {
     }
 }
 
+impl GenericResource {
+    pub fn discrete(kind: String, value: i64) -> Self {
+        Self { named_resource_spec: None, discrete_resource_spec: Some(DiscreteResource { kind, value }) }
+    }
+}
+
 wire! {
     pub DiscreteResource {
         kind: String,
@@ -192,6 +256,13 @@ wire! {
     }
 }
 
+impl RestartPolicy {
+    /// The policy of a task that runs once.
+    pub fn never() -> Self {
+        Self { condition: "none".into(), ..Self::default() }
+    }
+}
+
 wire! {
     pub Placement {
         #[serde(skip_serializing_if = "is_default")]
@@ -209,6 +280,12 @@ wire! {
     pub PlacementPreference {
         #[serde(skip_serializing_if = "is_default")]
         spread: Option<Spread>,
+    }
+}
+
+impl PlacementPreference {
+    pub fn spread(spread_descriptor: String) -> Self {
+        Self { spread: Some(Spread { spread_descriptor }) }
     }
 }
 

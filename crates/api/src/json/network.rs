@@ -23,27 +23,7 @@ pub(crate) const PREDEFINED: [&str; 4] = ["bridge", "host", "none", "default"];
 /// The network option that shows an overlay's VXLAN IDs.
 const VXLAN_OPTION: &str = "com.docker.network.driver.overlay.vxlanid_list";
 
-wire!(
-    pub(crate) CreateBody {
-        name: String,
-        check_duplicate: Option<bool>,
-        driver: String,
-        scope: String,
-        #[serde(rename = "EnableIPv4")]
-        enable_ipv4: Option<bool>,
-        #[serde(rename = "EnableIPv6")]
-        enable_ipv6: Option<bool>,
-        #[serde(rename = "IPAM")]
-        ipam: Option<Ipam>,
-        internal: bool,
-        attachable: bool,
-        ingress: bool,
-        config_only: bool,
-        config_from: Option<ConfigFrom>,
-        options: BTreeMap<String, String>,
-        labels: BTreeMap<String, String>,
-    }
-);
+wrapper!(CreateBody(shared::NetworkCreateRequest));
 
 wrapper!(EndpointSettings(skep_api_types::network_endpoint::EndpointSettings));
 
@@ -67,8 +47,8 @@ impl CreateBody {
     /// A setting is malformed or unsupported.
     pub(crate) fn into_model(self) -> Result<(NetworkSpec, NetworkScope)> {
         self.validate()?;
-        let driver = if self.driver.is_empty() { "bridge".to_owned() } else { self.driver };
-        let scope = match (self.scope.as_str(), driver.as_str()) {
+        let driver = if self.0.driver.is_empty() { "bridge".to_owned() } else { self.0.driver };
+        let scope = match (self.0.scope.as_str(), driver.as_str()) {
             ("swarm", "overlay") | ("", "overlay") => NetworkScope::Swarm,
             ("local", "overlay") => {
                 return Err(Error::invalid("an overlay network belongs to the swarm: scope local is not possible"));
@@ -79,22 +59,22 @@ impl CreateBody {
             }
             (other, _) => return Err(Error::invalid(format!("invalid scope: {other:?}"))),
         };
-        if scope == NetworkScope::Local && self.ingress {
+        if scope == NetworkScope::Local && self.0.ingress {
             return Err(Error::invalid("Ingress network can only be of the overlay driver"));
         }
-        let ipam = self.ipam.unwrap_or_default();
+        let ipam = self.0.ipam.unwrap_or_default();
         let spec = NetworkSpec {
-            name: self.name,
-            labels: self.labels,
+            name: self.0.name,
+            labels: self.0.labels,
             driver,
-            options: self.options,
-            internal: self.internal,
-            attachable: self.attachable,
-            ingress: self.ingress,
-            enable_ipv6: self.enable_ipv6.unwrap_or_default(),
-            disable_ipv4: self.enable_ipv4 == Some(false),
-            config_only: self.config_only,
-            config_from: self.config_from.unwrap_or_default().network,
+            options: self.0.options,
+            internal: self.0.internal,
+            attachable: self.0.attachable,
+            ingress: self.0.ingress,
+            enable_ipv6: self.0.enable_ipv6.unwrap_or_default(),
+            disable_ipv4: self.0.enable_ipv4 == Some(false),
+            config_only: self.0.config_only,
+            config_from: self.0.config_from.unwrap_or_default().network,
             ipam_driver: ipam.driver,
             ipam_options: ipam.options.unwrap_or_default(),
             ipam: ipam.config.into_iter().map(IpamConfig::into_model).collect::<Result<_>>()?,
@@ -104,36 +84,36 @@ impl CreateBody {
     }
 
     fn validate(&self) -> Result<()> {
-        if self.name.trim().is_empty() {
+        if self.0.name.trim().is_empty() {
             return Err(Error::invalid("name is required"));
         }
-        skep_model::name_validation::validate_network_name(&self.name)?;
-        if PREDEFINED.contains(&self.name.as_str()) {
-            return Err(Error::forbidden(format!("operation is not permitted on predefined {} network", self.name)));
+        skep_model::name_validation::validate_network_name(&self.0.name)?;
+        if PREDEFINED.contains(&self.0.name.as_str()) {
+            return Err(Error::forbidden(format!("operation is not permitted on predefined {} network", self.0.name)));
         }
         let known = ["", "bridge", "overlay", "host", "null", "none", "macvlan", "ipvlan"];
-        if !known.contains(&self.driver.as_str()) {
+        if !known.contains(&self.0.driver.as_str()) {
             return Err(Error::not_found(format!(
                 "could not find plugin {} in v2 plugin registry: plugin not found",
-                self.driver
+                self.0.driver
             )));
         }
-        if matches!(self.driver.as_str(), "host" | "null" | "none") {
-            return Err(Error::forbidden(format!("only one instance of \"{}\" network is allowed", self.driver)));
+        if matches!(self.0.driver.as_str(), "host" | "null" | "none") {
+            return Err(Error::forbidden(format!("only one instance of \"{}\" network is allowed", self.0.driver)));
         }
-        if self.enable_ipv4 == Some(false) {
-            if self.driver == "overlay" {
+        if self.0.enable_ipv4 == Some(false) {
+            if self.0.driver == "overlay" {
                 return Err(Error::invalid("IPv4 cannot be disabled: overlay networks need it"));
             }
-            if self.enable_ipv6 != Some(true) {
+            if self.0.enable_ipv6 != Some(true) {
                 return Err(Error::invalid("IPv4 or IPv6 must be enabled"));
             }
         }
         let has_name = |from: &ConfigFrom| !from.network.is_empty();
-        let ipam_driver = self.ipam.as_ref().map_or("", |ipam| ipam.driver.as_str());
+        let ipam_driver = self.0.ipam.as_ref().map_or("", |ipam| ipam.driver.as_str());
         reject_unsupported_fields(&[
-            ("ConfigOnly in a swarm", self.driver == "overlay" && self.config_only),
-            ("ConfigFrom in a swarm", self.driver == "overlay" && self.config_from.as_ref().is_some_and(has_name)),
+            ("ConfigOnly in a swarm", self.0.driver == "overlay" && self.0.config_only),
+            ("ConfigFrom in a swarm", self.0.driver == "overlay" && self.0.config_from.as_ref().is_some_and(has_name)),
             ("another IPAM driver than \"default\"", !matches!(ipam_driver, "" | "default")),
         ])
     }

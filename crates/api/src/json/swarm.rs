@@ -158,20 +158,7 @@ fn set_if_nonzero<T: Default + PartialEq>(present: &mut T, wanted: T) {
     }
 }
 
-wire!(
-    pub(crate) InitBody {
-        listen_addr: String,
-        advertise_addr: String,
-        data_path_addr: String,
-        data_path_port: u32,
-        force_new_cluster: bool,
-        spec: SwarmSpec,
-        auto_lock_managers: bool,
-        availability: String,
-        default_addr_pool: Vec<String>,
-        subnet_size: u32,
-    }
-);
+wrapper!(InitBody(shared::InitRequest));
 
 impl InitBody {
     /// Converts to an init request.
@@ -179,48 +166,39 @@ impl InitBody {
     /// # Errors
     /// An address pool, port, subnet size or setting is malformed.
     pub(crate) fn into_model(self) -> Result<SwarmInitRequest> {
-        if self.data_path_port != 0 && !DATA_PATH_PORTS.contains(&self.data_path_port) {
+        if self.0.data_path_port != 0 && !DATA_PATH_PORTS.contains(&self.0.data_path_port) {
             return Err(Error::invalid(
                 "Datapath port number must be in valid range (>=1024 and <=49151) or can be 0 to use default port 4789",
             ));
         }
-        let pools = self.default_addr_pool.iter().map(|text| {
+        let pools = self.0.default_addr_pool.iter().map(|text| {
             text.parse().map_err(|_| Error::invalid(format!("invalid CIDR address in DefaultAddrPool: {text}")))
         });
-        let Ok(subnet_size) = u8::try_from(self.subnet_size) else {
-            return Err(Error::invalid(format!("subnet size {} is not a prefix length", self.subnet_size)));
+        let Ok(subnet_size) = u8::try_from(self.0.subnet_size) else {
+            return Err(Error::invalid(format!("subnet size {} is not a prefix length", self.0.subnet_size)));
         };
         if subnet_size != 0 && !(8..=29).contains(&subnet_size) {
             return Err(Error::invalid(format!("subnet size {subnet_size} must be between 8 and 29")));
         }
-        let auto_lock = self.auto_lock_managers || self.spec.encryption_config.auto_lock_managers;
-        let mut spec = self.spec.merge_into_cluster_spec(&ClusterSpec::default())?;
+        let auto_lock = self.0.auto_lock_managers || self.0.spec.encryption_config.auto_lock_managers;
+        let mut spec = SwarmSpec(self.0.spec).merge_into_cluster_spec(&ClusterSpec::default())?;
         spec.auto_lock_managers = auto_lock;
         Ok(SwarmInitRequest {
-            listen_addr: self.listen_addr,
-            advertise_addr: self.advertise_addr,
-            data_path_addr: self.data_path_addr,
-            data_path_port: u16::try_from(self.data_path_port).unwrap_or_default(),
+            listen_addr: self.0.listen_addr,
+            advertise_addr: self.0.advertise_addr,
+            data_path_addr: self.0.data_path_addr,
+            data_path_port: u16::try_from(self.0.data_path_port).unwrap_or_default(),
             default_addr_pool: pools.collect::<Result<_>>()?,
             subnet_size,
-            availability: parse_availability(&self.availability)?,
-            force_new_cluster: self.force_new_cluster,
+            availability: parse_availability(&self.0.availability)?,
+            force_new_cluster: self.0.force_new_cluster,
             spec,
             restore: None,
         })
     }
 }
 
-wire!(
-    pub(crate) JoinBody {
-        listen_addr: String,
-        advertise_addr: String,
-        data_path_addr: String,
-        remote_addrs: Vec<String>,
-        join_token: RedactedString,
-        availability: String,
-    }
-);
+wrapper!(JoinBody(shared::JoinRequest));
 
 impl JoinBody {
     /// Converts to a join request.
@@ -228,27 +206,27 @@ impl JoinBody {
     /// # Errors
     /// The manager address or join token is missing.
     pub(crate) fn into_model(self) -> Result<SwarmJoinRequest> {
-        if self.remote_addrs.is_empty() {
+        if self.0.remote_addrs.is_empty() {
             return Err(Error::invalid("at least 1 RemoteAddr is required to join"));
         }
-        if self.join_token.0.is_empty() {
+        if self.0.join_token.0.is_empty() {
             return Err(Error::invalid(
                 "a join token is necessary to join a swarm: 'skep swarm join-token worker' on a manager prints one",
             ));
         }
         Ok(SwarmJoinRequest {
-            listen_addr: self.listen_addr,
-            advertise_addr: self.advertise_addr,
-            data_path_addr: self.data_path_addr,
-            remote_addrs: self.remote_addrs,
-            join_token: self.join_token.0,
-            availability: parse_availability(&self.availability)?,
+            listen_addr: self.0.listen_addr,
+            advertise_addr: self.0.advertise_addr,
+            data_path_addr: self.0.data_path_addr,
+            remote_addrs: self.0.remote_addrs,
+            join_token: self.0.join_token.0,
+            availability: parse_availability(&self.0.availability)?,
         })
     }
 }
 
 wire!(pub(crate) UnlockBody { unlock_key: RedactedString });
-wire!(pub(crate) AddressBody { advertise_addr: String, data_path_addr: String, manager_addr: String });
+pub(crate) type AddressBody = shared::AddressRequest;
 
 /// Parses a node availability. Empty means `active`.
 ///

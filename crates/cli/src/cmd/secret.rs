@@ -13,9 +13,10 @@ use anyhow::{Context, anyhow};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chrono::Utc;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
+use skep_api_types::mount::Driver;
 use skep_api_types::object_metadata::ObjectId;
-use skep_api_types::secret::SecretOrConfig;
+use skep_api_types::secret::{SecretOrConfig, SecretOrConfigSpec};
 use std::io::Read;
 
 /// Maximum number of bytes read for a secret or config. It is above the daemon's size limit, so oversized content is
@@ -43,17 +44,19 @@ pub(crate) async fn dispatch_config(client: &Client, verb: ConfigCommand) -> Com
 }
 
 async fn create(client: &Client, flags: &SecretOrConfigCreateFlags, kind: &str) -> CommandResult {
-    let mut body = json!({"Name": flags.name, "Labels": parse::parse_labels(&flags.label)?});
+    let mut body = SecretOrConfigSpec {
+        name: flags.name.clone(),
+        labels: parse::parse_labels(&flags.label)?,
+        templating: flags.template_driver.as_ref().map(Driver::named),
+        ..SecretOrConfigSpec::default()
+    };
     match (&flags.driver, &flags.file) {
         (Some(_), Some(_)) => {
             return Err(anyhow!("When using secret driver secret data must be empty").into());
         }
-        (Some(driver), None) => body["Driver"] = json!({ "Name": driver }),
-        (None, Some(file)) => body["Data"] = STANDARD.encode(read_file_or_stdin(file)?).into(),
+        (Some(driver), None) => body.driver = Some(Driver::named(driver)),
+        (None, Some(file)) => body.data = Some(STANDARD.encode(read_file_or_stdin(file)?)),
         (None, None) => return Err(anyhow!("a file is needed, or - for standard input").into()),
-    }
-    if let Some(driver) = &flags.template_driver {
-        body["Templating"] = json!({ "Name": driver });
     }
     println!("{}", client.post_decoded::<ObjectId>(&format!("/{kind}/create"), body).await?.id);
     Ok(())
@@ -77,22 +80,19 @@ fn read_file_or_stdin(file: &str) -> anyhow::Result<Vec<u8>> {
 /// it cannot overwrite a concurrent change.
 async fn update(client: &Client, flags: &SecretOrConfigUpdateFlags, kind: &str) -> CommandResult {
     let object: SecretOrConfig = client.get_decoded(&format!("/{kind}/{}", encode_path_segment(&flags.name))).await?;
-    let mut labels =
-        object.spec.labels.into_iter().map(|(key, value)| (key, Value::from(value))).collect::<Map<_, _>>();
+    let mut labels = object.spec.labels;
     for key in &flags.label_rm {
         labels.remove(key);
     }
-    if let Value::Object(added) = parse::parse_labels(&flags.label_add)? {
-        labels.extend(added);
-    }
-    let mut body = json!({"Name": object.spec.name, "Labels": labels});
+    labels.extend(parse::parse_labels(&flags.label_add)?);
+    let mut body = SecretOrConfigSpec { name: object.spec.name, labels, ..SecretOrConfigSpec::default() };
     if let Some(file) = &flags.file {
         let data = read_file_or_stdin(file)?;
         if data.is_empty() {
             let word = kind.trim_end_matches('s');
             return Err(anyhow!("{word} data must be larger than 0: \"{file}\" is empty").into());
         }
-        body["Data"] = STANDARD.encode(data).into();
+        body.data = Some(STANDARD.encode(data));
     }
     let version = object.meta.version.index.to_string();
     let path =

@@ -1,24 +1,24 @@
 //! Parses `NAME=VALUE` options, labels and environment variables from flags and files.
 
 use anyhow::{Context, Result, anyhow, bail};
-use serde_json::Value;
+use std::collections::BTreeMap;
 
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// Converts `NAME=VALUE` flags to a JSON map. A bare name gets an empty value.
-pub(crate) fn key_values_to_json(given: &[String]) -> Value {
+/// Converts `NAME=VALUE` flags to a map. A bare name gets an empty value.
+pub(crate) fn parse_key_values(given: &[String]) -> BTreeMap<String, String> {
     let pair = |text: &String| {
         let (name, value) = text.split_once('=').unwrap_or((text, ""));
-        (name.to_owned(), Value::from(value))
+        (name.to_owned(), value.to_owned())
     };
-    Value::Object(given.iter().map(pair).collect())
+    given.iter().map(pair).collect()
 }
 
-/// Converts label flags to a JSON map.
+/// Converts label flags to a map.
 ///
 /// # Errors
 /// A label name is empty or contains whitespace. Such names are rejected because `--filter` could never match them.
-pub(crate) fn parse_labels(given: &[String]) -> Result<Value> {
+pub(crate) fn parse_labels(given: &[String]) -> Result<BTreeMap<String, String>> {
     for text in given {
         let name = text.split_once('=').map_or(text.as_str(), |(name, _)| name);
         if name.is_empty() {
@@ -28,7 +28,7 @@ pub(crate) fn parse_labels(given: &[String]) -> Result<Value> {
             bail!("label '{name}' contains whitespaces");
         }
     }
-    Ok(key_values_to_json(given))
+    Ok(parse_key_values(given))
 }
 
 /// Returns the lines of `files`, followed by the values in `given`.
@@ -113,8 +113,8 @@ mod tests {
     #[test]
     fn labels_and_variables_have_names() {
         let given = |text: &str| [text.to_owned()];
-        assert_eq!(parse_labels(&given("a=b=c")).unwrap(), serde_json::json!({"a": "b=c"}));
-        assert_eq!(parse_labels(&given("a")).unwrap(), serde_json::json!({"a": ""}));
+        assert_eq!(parse_labels(&given("a=b=c")).unwrap(), [("a".into(), "b=c".into())].into());
+        assert_eq!(parse_labels(&given("a")).unwrap(), [("a".into(), String::new())].into());
         for bad in ["", "=x", "a b=1"] {
             assert!(parse_labels(&given(bad)).is_err(), "{bad}");
         }

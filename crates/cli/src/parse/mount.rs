@@ -1,104 +1,57 @@
 //! Parses the long form of mounts (`--mount`).
 
-use super::{parse_byte_size, parse_go_bool, resolve_mount_source, split_key_value_fields};
+use super::{parse_byte_size, parse_go_bool, parse_key_values, resolve_mount_source, split_key_value_fields};
 use anyhow::{Context, Result, anyhow, bail};
-use serde_json::{Map, Value};
+use skep_api_types::mount::{Driver, Mount};
 
 /// Parses `--mount type=...,source=...,target=...` into a `Mount` object.
-pub(crate) fn parse_mount_flag(text: &str) -> Result<Value> {
+pub(crate) fn parse_mount_flag(text: &str) -> Result<Mount> {
     let flag = |value: &str| {
         let value = if value.is_empty() { Ok(true) } else { parse_go_bool(value) };
         value.with_context(|| format!("invalid argument \"{text}\" for \"--mount\" flag"))
     };
-    let mut object = Map::new();
-    object.insert("Type".into(), "volume".into());
-    let mut bind = Map::new();
-    let mut volume = Map::new();
-    let mut tmpfs = Map::new();
-    let mut image = Map::new();
+    let mut mount = Mount { kind: "volume".into(), ..Mount::default() };
+    let mut target = None;
     for (key, value) in split_key_value_fields(text)? {
         match key.as_str() {
-            "type" => {
-                object.insert("Type".into(), value.to_ascii_lowercase().into());
-            }
-            "source" | "src" => {
-                object.insert("Source".into(), resolve_mount_source(&value).into());
-            }
-            "target" | "dst" | "destination" => {
-                object.insert("Target".into(), value.into());
-            }
-            "readonly" | "ro" => {
-                object.insert("ReadOnly".into(), flag(&value)?.into());
-            }
+            "type" => mount.kind = value.to_ascii_lowercase(),
+            "source" | "src" => mount.source = resolve_mount_source(&value),
+            "target" | "dst" | "destination" => target = Some(value),
+            "readonly" | "ro" => mount.read_only = flag(&value)?,
             "consistency" => {}
-            "bind-propagation" => {
-                bind.insert("Propagation".into(), value.into());
-            }
-            "bind-nonrecursive" => {
-                bind.insert("NonRecursive".into(), flag(&value)?.into());
-            }
+            "bind-propagation" => mount.bind_options.get_or_insert_default().propagation = value,
+            "bind-nonrecursive" => mount.bind_options.get_or_insert_default().non_recursive = flag(&value)?,
             "bind-recursive" => match value.as_str() {
                 "enabled" => {}
-                "disabled" => {
-                    bind.insert("NonRecursive".into(), true.into());
-                }
-                "writable" => {
-                    bind.insert("ReadOnlyNonRecursive".into(), true.into());
-                }
-                "readonly" => {
-                    bind.insert("ReadOnlyForceRecursive".into(), true.into());
-                }
+                "disabled" => mount.bind_options.get_or_insert_default().non_recursive = true,
+                "writable" => mount.bind_options.get_or_insert_default().read_only_non_recursive = true,
+                "readonly" => mount.bind_options.get_or_insert_default().read_only_force_recursive = true,
                 _ => {
                     bail!("invalid value for bind-recursive: {value} (must be enabled, disabled, writable or readonly)")
                 }
             },
-            "volume-nocopy" => {
-                volume.insert("NoCopy".into(), flag(&value)?.into());
-            }
-            "volume-subpath" => {
-                volume.insert("Subpath".into(), value.into());
-            }
-            "volume-driver" => {
-                driver_config_mut(&mut volume).insert("Name".into(), value.into());
-            }
-            "volume-opt" => insert_key_value(driver_config_mut(&mut volume), "Options", &value)?,
-            "volume-label" => insert_key_value(&mut volume, "Labels", &value)?,
-            "image-subpath" => {
-                image.insert("Subpath".into(), value.into());
-            }
-            "tmpfs-size" => {
-                tmpfs.insert("SizeBytes".into(), parse_byte_size(&value)?.into());
-            }
+            "volume-nocopy" => mount.volume_options.get_or_insert_default().no_copy = flag(&value)?,
+            "volume-subpath" => mount.volume_options.get_or_insert_default().subpath = value,
+            "volume-driver" => driver_config_mut(&mut mount).name = value,
+            "volume-opt" => driver_config_mut(&mut mount).options.extend(parse_key_values(&[value])),
+            "volume-label" => mount.volume_options.get_or_insert_default().labels.extend(parse_key_values(&[value])),
+            "image-subpath" => mount.image_options.get_or_insert_default().subpath = value,
+            "tmpfs-size" => mount.tmpfs_options.get_or_insert_default().size_bytes = parse_byte_size(&value)?,
             "tmpfs-mode" => {
                 let mode =
                     u32::from_str_radix(&value, 8).map_err(|_| anyhow!("invalid value for tmpfs-mode: {value}"))?;
-                tmpfs.insert("Mode".into(), mode.into());
+                mount.tmpfs_options.get_or_insert_default().mode = mode;
             }
             _ => bail!("invalid argument \"{text}\" for \"--mount\" flag: unexpected key '{key}' in '{key}={value}'"),
         }
     }
-    if !object.contains_key("Target") {
-        bail!("invalid argument \"{text}\" for \"--mount\" flag: target is required");
-    }
-    let all = [("BindOptions", bind), ("VolumeOptions", volume), ("TmpfsOptions", tmpfs), ("ImageOptions", image)];
-    for (name, options) in all {
-        if !options.is_empty() {
-            object.insert(name.into(), Value::Object(options));
-        }
-    }
-    Ok(Value::Object(object))
+    mount.target =
+        target.ok_or_else(|| anyhow!("invalid argument \"{text}\" for \"--mount\" flag: target is required"))?;
+    Ok(mount)
 }
 
-fn driver_config_mut(volume: &mut Map<String, Value>) -> &mut Map<String, Value> {
-    let entry = volume.entry("DriverConfig").or_insert_with(|| Value::Object(Map::new()));
-    entry.as_object_mut().expect("it is only ever made an object")
-}
-
-fn insert_key_value(map: &mut Map<String, Value>, name: &str, text: &str) -> Result<()> {
-    let (key, value) = text.split_once('=').unwrap_or((text, ""));
-    let entry = map.entry(name).or_insert_with(|| Value::Object(Map::new()));
-    entry.as_object_mut().context("options are an object")?.insert(key.into(), value.into());
-    Ok(())
+fn driver_config_mut(mount: &mut Mount) -> &mut Driver {
+    mount.volume_options.get_or_insert_default().driver_config.get_or_insert_default()
 }
 
 #[cfg(test)]
@@ -108,6 +61,7 @@ mod tests {
 
     #[test]
     fn mounts() {
+        let parse_mount_flag = |text: &str| parse_mount_flag(text).map(|mount| json!(mount));
         let value = parse_mount_flag("type=bind,source=/a,target=/b,readonly").unwrap();
         assert_eq!(value, json!({"Type": "bind", "Source": "/a", "Target": "/b", "ReadOnly": true}));
         let value = parse_mount_flag("src=v,dst=/d,volume-opt=type=nfs,volume-opt=\"o=addr=1,rw\"").unwrap();

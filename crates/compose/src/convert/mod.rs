@@ -16,15 +16,20 @@ pub use local::{
     BuildSpec, FileToCopy, LifecycleHook, LocalService, SingleHostNetwork, SingleHostProject, SingleHostVolume,
     WatchAction, WatchRule,
 };
-use serde_json::{Map, Value as Json};
+use serde_json::Value as Json;
+use skep_api_types::Lossless;
+use skep_api_types::mount::Driver;
+use skep_api_types::network::NetworkCreateRequest;
+use skep_api_types::service::ServiceSpec;
 pub use skep_settings::{STACK_IMAGE_LABEL as IMAGE_LABEL, STACK_LABEL as NAMESPACE_LABEL};
+use std::collections::BTreeMap;
 use std::fmt;
 
 /// The objects of a stack, under their full names including the stack prefix.
 #[derive(Debug)]
 pub struct Stack {
     /// The networks to create if missing, each with its name and `/networks/create` body.
-    pub networks: Vec<(String, Json)>,
+    pub networks: Vec<(String, Lossless<NetworkCreateRequest>)>,
     /// External networks, which must already exist.
     pub external_networks: Vec<String>,
     pub secrets: Vec<SecretOrConfigSpec>,
@@ -36,7 +41,7 @@ pub struct Stack {
 /// A secret or config to create, with the body of `/secrets/create` or `/configs/create`.
 pub struct SecretOrConfigSpec {
     pub name: String,
-    pub body: Json,
+    pub body: skep_api_types::secret::SecretOrConfigSpec,
 }
 
 /// Formats the object without its request body, which may contain a secret.
@@ -56,10 +61,12 @@ pub struct StackService {
     pub image: String,
     /// The body of `/services/create`. `SecretID` and `ConfigID` must still be filled in from `SecretName` and
     /// `ConfigName`.
-    pub spec: Json,
+    pub spec: Lossless<ServiceSpec>,
     pub depends_on: Vec<Dependency>,
     /// Whether the file defines a health check for the service.
     pub has_health_check: bool,
+    /// Whether the file sets `healthcheck.start_interval`. The spec does not tell zero from unset.
+    pub has_start_interval: bool,
     /// Whether the file says `restart: "no"` and has no `deploy.restart_policy`. The spec then has no restart policy,
     /// because the meaning depends on whether the service is already deployed.
     pub has_restart_no: bool,
@@ -106,7 +113,7 @@ impl StackNamespace<'_> {
     }
 
     /// Returns the labels in `node` plus the stack's namespace label.
-    fn labels_with_namespace(&self, node: Option<&crate::yaml_tree::Node>) -> Map<String, Json> {
+    fn labels_with_namespace(&self, node: Option<&crate::yaml_tree::Node>) -> BTreeMap<String, String> {
         let mut labels = mapping_to_string_map(node);
         labels.insert(NAMESPACE_LABEL.into(), self.0.into());
         labels
@@ -114,9 +121,9 @@ impl StackNamespace<'_> {
 }
 
 /// Converts a mapping of scalars to a map of strings. Null becomes an empty string.
-fn mapping_to_string_map(node: Option<&crate::yaml_tree::Node>) -> Map<String, Json> {
+fn mapping_to_string_map(node: Option<&crate::yaml_tree::Node>) -> BTreeMap<String, String> {
     let entries = node.into_iter().flat_map(crate::yaml_tree::Node::entries);
-    entries.map(|(key, value)| (key.clone(), value.as_text().unwrap_or_default().into())).collect()
+    entries.map(|(key, value)| (key.clone(), value.as_text().unwrap_or_default())).collect()
 }
 
 /// Converts a list of scalars to strings.
@@ -125,6 +132,11 @@ fn list_to_strings(node: Option<&crate::yaml_tree::Node>) -> Vec<String> {
         .iter()
         .filter_map(crate::yaml_tree::Node::as_text)
         .collect()
+}
+
+/// Converts the `driver` of `node`, with the options under `options_key`.
+fn convert_driver(node: &crate::yaml_tree::Node, options_key: &str) -> Driver {
+    Driver { name: node.get_string_or_empty("driver"), options: mapping_to_string_map(node.get(options_key)) }
 }
 
 fn set_if_some(object: &mut Json, field: &str, value: Option<Json>) {

@@ -1,13 +1,12 @@
 //! Converts the mounts of a stack's service.
 
-use super::set_if_some;
-use super::{StackNamespace, list_to_strings, mapping_to_string_map};
+use super::{StackNamespace, convert_driver, list_to_strings, mapping_to_string_map};
 use crate::error::Result;
 use crate::project::Project;
 use crate::units;
 use crate::yaml_tree::Node;
-use serde_json::Value as Json;
 use serde_json::json;
+use skep_api_types::mount::{ImageOptions, Mount, TmpfsOptions, VolumeOptions};
 
 /// Converts a service's mounts.
 ///
@@ -17,7 +16,7 @@ pub(super) fn convert_service_mounts(
     project: &Project,
     service: &Node,
     namespace: &StackNamespace<'_>,
-) -> Result<Vec<Json>> {
+) -> Result<Vec<Mount>> {
     let mut mounts = Vec::new();
     for node in service.get("volumes").map_or(&[][..], Node::list_items) {
         mounts.push(convert_mount(project, node, namespace)?);
@@ -29,30 +28,26 @@ pub(super) fn convert_service_mounts(
 }
 
 /// Converts a tmpfs entry of the form `target[:option,key=value]`, with options as for `mount`.
-fn convert_tmpfs(service: &Node, text: &str) -> Result<Json> {
+fn convert_tmpfs(service: &Node, text: &str) -> Result<Mount> {
     let (target, options) = text.split_once(':').unwrap_or((text, ""));
-    let mut mount = json!({"Type": "tmpfs", "Target": target});
-    let mut wire = json!({});
-    let mut others = Vec::new();
+    let mut mount = Mount { kind: "tmpfs".into(), target: target.into(), ..Mount::default() };
     for option in options.split(',').filter(|option| !option.is_empty()) {
-        match option.split_once('=') {
-            Some(("size", size)) => {
-                wire["SizeBytes"] = units::parse_byte_size(&Node::new_string(&service.at, size))?.into()
-            }
-            Some(("mode", mode)) => wire["Mode"] = units::parse_file_mode(&Node::new_string(&service.at, mode))?.into(),
-            Some((key, value)) => others.push(json!([key, value])),
-            None if option == "ro" => mount["ReadOnly"] = true.into(),
-            None => others.push(json!([option])),
+        if option == "ro" {
+            mount.read_only = true;
+            continue;
         }
-    }
-    set_if_some(&mut wire, "Options", (!others.is_empty()).then(|| others.into()));
-    if wire != json!({}) {
-        mount["TmpfsOptions"] = wire;
+        let tmpfs = mount.tmpfs_options.get_or_insert_default();
+        match option.split_once('=') {
+            Some(("size", size)) => tmpfs.size_bytes = units::parse_byte_size(&Node::new_string(&service.at, size))?,
+            Some(("mode", mode)) => tmpfs.mode = units::parse_file_mode(&Node::new_string(&service.at, mode))?,
+            Some((key, value)) => tmpfs.options.push(vec![key.into(), value.into()]),
+            None => tmpfs.options.push(vec![option.into()]),
+        }
     }
     Ok(mount)
 }
 
-fn convert_mount(project: &Project, node: &Node, namespace: &StackNamespace<'_>) -> Result<Json> {
+fn convert_mount(project: &Project, node: &Node, namespace: &StackNamespace<'_>) -> Result<Mount> {
     let kind = match node.get_string_or_empty("type").as_str() {
         "" => "volume".to_owned(),
         known @ ("volume" | "bind" | "tmpfs" | "npipe" | "cluster" | "image") => known.to_owned(),
@@ -63,10 +58,14 @@ fn convert_mount(project: &Project, node: &Node, namespace: &StackNamespace<'_>)
             return Err(node.error_at_node(&format!("{options} options are incompatible with type {kind}")));
         }
     }
-    let mut mount = json!({
-        "Type": kind, "Target": node.get_string_or_empty("target"), "Source": node.get_string_or_empty("source"),
-        "ReadOnly": node.get_bool_or_false("read_only")?, "Consistency": node.get_string_or_empty("consistency"),
-    });
+    let mut mount = Mount {
+        kind: kind.clone(),
+        target: node.get_string_or_empty("target"),
+        source: node.get_string_or_empty("source"),
+        read_only: node.get_bool_or_false("read_only")?,
+        consistency: node.get_string_or_empty("consistency"),
+        ..Mount::default()
+    };
     match kind.as_str() {
         "volume" => apply_volume_options(project, node, namespace, &mut mount)?,
         "tmpfs" if !node.get_string_or_empty("source").is_empty() => {
@@ -74,31 +73,24 @@ fn convert_mount(project: &Project, node: &Node, namespace: &StackNamespace<'_>)
         }
         "tmpfs" => {
             if let Some(options) = node.get("tmpfs") {
-                let mut wire = json!({});
-                set_if_some(
-                    &mut wire,
-                    "SizeBytes",
-                    options.get("size").map(units::parse_byte_size).transpose()?.map(Json::from),
-                );
-                set_if_some(
-                    &mut wire,
-                    "Mode",
-                    options.get("mode").map(units::parse_file_mode).transpose()?.map(Json::from),
-                );
-                mount["TmpfsOptions"] = wire;
+                mount.tmpfs_options = Some(TmpfsOptions {
+                    size_bytes: options.get("size").map_or(Ok(0), units::parse_byte_size)?,
+                    mode: options.get("mode").map_or(Ok(0), units::parse_file_mode)?,
+                    options: Vec::new(),
+                });
             }
         }
         other if node.get_string_or_empty("source").is_empty() => {
             return Err(node.error_at_node(&format!("invalid {other} source, source cannot be empty")));
         }
-        "cluster" => mount["ClusterOptions"] = json!({}),
+        "cluster" => mount.cluster_options = Some(json!({})),
         "image" => {
             let subpath = node.get("image").map(|options| options.get_string_or_empty("subpath")).unwrap_or_default();
-            mount["ImageOptions"] = json!({ "Subpath": subpath });
+            mount.image_options = Some(ImageOptions { subpath });
         }
         _ => {
             if let Some(options) = node.get("bind") {
-                mount["BindOptions"] = json!({"Propagation": options.get_string_or_empty("propagation")});
+                mount.bind_options.get_or_insert_default().propagation = options.get_string_or_empty("propagation");
             }
         }
     }
@@ -109,7 +101,7 @@ fn apply_volume_options(
     project: &Project,
     node: &Node,
     namespace: &StackNamespace<'_>,
-    mount: &mut Json,
+    mount: &mut Mount,
 ) -> Result<()> {
     let source = node.get_string_or_empty("source");
     let options = node.get("volume");
@@ -120,21 +112,19 @@ fn apply_volume_options(
         return Err(node.error_at_node(&format!("undefined volume \"{source}\"")));
     };
     let name = defined.get_string_or_empty("name");
-    mount["Source"] = if name.is_empty() { namespace.prefixed_name(&source) } else { name }.into();
-    let mut wire = json!({});
+    mount.source = if name.is_empty() { namespace.prefixed_name(&source) } else { name };
+    let volume = mount.volume_options.insert(VolumeOptions::default());
     if let Some(options) = options {
-        wire["NoCopy"] = options.get_bool_or_false("nocopy")?.into();
-        set_if_some(&mut wire, "Subpath", options.get("subpath").and_then(Node::as_text).map(Json::from));
+        volume.no_copy = options.get_bool_or_false("nocopy")?;
+        volume.subpath = options.get_string_or_empty("subpath");
     }
     if !defined.get_bool_or_false("external")? {
         let mut labels = mapping_to_string_map(options.and_then(|options| options.get("labels")));
         labels.extend(namespace.labels_with_namespace(defined.get("labels")));
-        wire["Labels"] = Json::Object(labels);
+        volume.labels = labels;
         if defined.get("driver").is_some() || defined.get("driver_opts").is_some() {
-            let driver = json!({"Name": defined.get_string_or_empty("driver"), "Options": mapping_to_string_map(defined.get("driver_opts"))});
-            wire["DriverConfig"] = driver;
+            volume.driver_config = Some(convert_driver(defined, "driver_opts"));
         }
     }
-    mount["VolumeOptions"] = wire;
     Ok(())
 }

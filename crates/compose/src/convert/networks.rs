@@ -1,12 +1,12 @@
 //! Converts a stack's networks and its services' network attachments.
 
-use super::set_if_some;
 use super::{StackNamespace, list_to_strings, mapping_to_string_map};
 use crate::error::Result;
 use crate::project::Project;
 use crate::yaml_tree::Node;
-use serde_json::Value as Json;
-use serde_json::json;
+use skep_api_types::Lossless;
+use skep_api_types::network::{Ipam, IpamConfig, NetworkCreateRequest};
+use skep_api_types::service::NetworkAttachment;
 use std::collections::BTreeSet;
 
 /// The network for services that specify none.
@@ -15,7 +15,7 @@ const DEFAULT: &str = "default";
 const DEFAULT_DRIVER: &str = "overlay";
 
 /// Networks to create, as pairs of name and request body.
-pub(super) type NetworksToCreate = Vec<(String, Json)>;
+pub(super) type NetworksToCreate = Vec<(String, Lossless<NetworkCreateRequest>)>;
 
 /// Returns the networks to create, sorted by name, and the names of the external ones. Only networks that services use
 /// are included.
@@ -35,7 +35,7 @@ pub(super) fn convert_stack_networks(
         if node.map_or(Ok(false), |node| node.get_bool_or_false("external"))? {
             external.push(network_name(project, &key, namespace));
         } else {
-            made.push((network_name(project, &key, namespace), build_create_body(node, namespace)?));
+            made.push((network_name(project, &key, namespace), build_create_body(node, namespace)?.into()));
         }
     }
     made.sort_by(|a, b| a.0.cmp(&b.0));
@@ -51,8 +51,8 @@ pub(super) fn convert_network_attachments(
     key: &str,
     service: &Node,
     namespace: &StackNamespace<'_>,
-) -> Result<Vec<Json>> {
-    let mut all: Vec<(String, Json)> = Vec::new();
+) -> Result<Vec<NetworkAttachment>> {
+    let mut all = Vec::new();
     for name in service_network_keys(service) {
         if name != DEFAULT && project.find_definition("networks", &name).is_none() {
             return Err(service.error_at_node(&format!("service {key}: undefined network \"{name}\"")));
@@ -64,13 +64,11 @@ pub(super) fn convert_network_attachments(
         if !matches!(target.as_str(), "host" | "bridge" | "none" | "default") {
             aliases.push(key.to_owned());
         }
-        let mut wire = json!({"Target": target, "Aliases": aliases});
-        let options = given.and_then(|given| given.get("driver_opts"));
-        set_if_some(&mut wire, "DriverOpts", options.map(|options| mapping_to_string_map(Some(options)).into()));
-        all.push((target, wire));
+        let driver_opts = mapping_to_string_map(given.and_then(|given| given.get("driver_opts")));
+        all.push(NetworkAttachment { target, aliases, driver_opts });
     }
-    all.sort_by(|a, b| a.0.cmp(&b.0));
-    Ok(all.into_iter().map(|(_, wire)| wire).collect())
+    all.sort_by(|a, b| a.target.cmp(&b.target));
+    Ok(all)
 }
 
 fn service_network_keys(service: &Node) -> Vec<String> {
@@ -86,37 +84,36 @@ fn network_name(project: &Project, key: &str, namespace: &StackNamespace<'_>) ->
     if name.is_empty() { namespace.prefixed_name(key) } else { name }
 }
 
-fn build_create_body(node: Option<&Node>, namespace: &StackNamespace<'_>) -> Result<Json> {
+fn build_create_body(node: Option<&Node>, namespace: &StackNamespace<'_>) -> Result<NetworkCreateRequest> {
     let text = |key: &str| node.map(|node| node.get_string_or_empty(key)).unwrap_or_default();
     let flag = |key: &str| node.map_or(Ok(false), |node| node.get_bool_or_false(key));
     let driver = text("driver");
-    let mut body = json!({
-        "CheckDuplicate": true,
-        "Driver": if driver.is_empty() { DEFAULT_DRIVER } else { &driver },
-        "Labels": namespace.labels_with_namespace(node.and_then(|node| node.get("labels"))),
-        "Options": mapping_to_string_map(node.and_then(|node| node.get("driver_opts"))),
-        "Internal": flag("internal")?,
-        "Attachable": flag("attachable")?,
-        "EnableIPv6": flag("enable_ipv6")?,
-    });
-    set_if_some(&mut body, "IPAM", node.and_then(|node| node.get("ipam")).map(convert_ipam));
-    Ok(body)
+    Ok(NetworkCreateRequest {
+        check_duplicate: Some(true),
+        driver: if driver.is_empty() { DEFAULT_DRIVER.into() } else { driver },
+        labels: namespace.labels_with_namespace(node.and_then(|node| node.get("labels"))),
+        options: mapping_to_string_map(node.and_then(|node| node.get("driver_opts"))),
+        internal: flag("internal")?,
+        attachable: flag("attachable")?,
+        enable_ipv6: Some(flag("enable_ipv6")?),
+        ipam: node.and_then(|node| node.get("ipam")).map(convert_ipam),
+        ..NetworkCreateRequest::default()
+    })
 }
 
-pub(super) fn convert_ipam(ipam: &Node) -> Json {
-    let ranges: Vec<Json> =
-        ipam.get("config").map_or(&[][..], Node::list_items).iter().map(convert_ipam_pool).collect();
-    let mut wire = json!({"Driver": ipam.get_string_or_empty("driver"), "Config": ranges});
-    set_if_some(&mut wire, "Options", ipam.get("options").map(|options| mapping_to_string_map(Some(options)).into()));
-    wire
-}
-
-fn convert_ipam_pool(node: &Node) -> Json {
-    let mut wire = json!({"Subnet": node.get_string_or_empty("subnet")});
-    for (key, field) in [("gateway", "Gateway"), ("ip_range", "IPRange")] {
-        set_if_some(&mut wire, field, node.get(key).and_then(Node::as_text).map(Json::from));
+pub(super) fn convert_ipam(ipam: &Node) -> Ipam {
+    Ipam {
+        driver: ipam.get_string_or_empty("driver"),
+        options: ipam.get("options").map(|options| mapping_to_string_map(Some(options))),
+        config: ipam.get("config").map_or(&[][..], Node::list_items).iter().map(convert_ipam_pool).collect(),
     }
-    let reserved = node.get("aux_addresses").map(|reserved| mapping_to_string_map(Some(reserved)).into());
-    set_if_some(&mut wire, "AuxiliaryAddresses", reserved);
-    wire
+}
+
+fn convert_ipam_pool(node: &Node) -> IpamConfig {
+    IpamConfig {
+        subnet: node.get_string_or_empty("subnet"),
+        ip_range: node.get_string_or_empty("ip_range"),
+        gateway: node.get_string_or_empty("gateway"),
+        auxiliary: mapping_to_string_map(node.get("aux_addresses")),
+    }
 }

@@ -8,10 +8,11 @@ use crate::units;
 use crate::yaml_tree::Node;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::Value as Json;
-use serde_json::{Map, json};
+use skep_api_types::mount::Driver;
+use skep_api_types::secret;
+use skep_api_types::service::FileTarget;
 use skep_settings::ValueType;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// Maximum size of a secret or config that is sent to the daemon. The swarm enforces its own, lower limit.
@@ -48,7 +49,7 @@ impl SecretOrConfigKind {
 pub(super) fn resolve_names_in_labels(
     project: &Project,
     namespace: &StackNamespace<'_>,
-    labels: &mut Map<String, Json>,
+    labels: &mut BTreeMap<String, String>,
 ) -> Result<()> {
     for (label, value) in labels {
         let Some(setting) = skep_settings::find(skep_settings::without_place(label)) else { continue };
@@ -59,14 +60,14 @@ pub(super) fn resolve_names_in_labels(
         };
         // Version 0.3 does not know a leading slash, so only a label that needs a later version gets one.
         let allows_slash = label.contains('@') || setting.level.version() > Some((0, 3));
-        let key = value.as_str().unwrap_or_default().trim();
+        let key = value.trim();
         let Some(node) = project.find_definition(kind.section_name(), key) else { continue };
         let name = secret_or_config_name(node, key, namespace);
         if node.get_bool_or_false("external")? {
             // Without the slash, an object of that key from an earlier deploy of the stack would be preferred.
-            *value = if allows_slash { format!("/{name}") } else { name }.into();
+            *value = if allows_slash { format!("/{name}") } else { name };
         } else if !node.get_string_or_empty("name").is_empty() {
-            *value = name.into();
+            *value = name;
         }
     }
     Ok(())
@@ -88,7 +89,8 @@ pub(super) fn convert_secrets_or_configs(
             continue;
         }
         let name = secret_or_config_name(node, key, namespace);
-        let mut body = json!({"Name": name, "Labels": namespace.labels_with_namespace(node.get("labels"))});
+        let labels = namespace.labels_with_namespace(node.get("labels"));
+        let mut body = secret::SecretOrConfigSpec { name: name.clone(), labels, ..Default::default() };
         let driver = node.get_string_or_empty("driver");
         if driver.is_empty() {
             let content = read_content(project, kind, key, node, files)?;
@@ -99,17 +101,15 @@ pub(super) fn convert_secrets_or_configs(
                     kind.singular_name()
                 )));
             }
-            body["Data"] = STANDARD.encode(content).into();
+            body.data = Some(STANDARD.encode(content));
         } else if node.get("file").is_some() {
             let word = kind.singular_name();
             let message = format!("{word} {key}: {word}.driver and {word}.file conflict; only use {word}.driver");
             return Err(node.error_at_node(&message));
         } else {
-            body["Driver"] = json!({"Name": driver, "Options": super::mapping_to_string_map(node.get("driver_opts"))});
+            body.driver = Some(super::convert_driver(node, "driver_opts"));
         }
-        if let Some(template) = node.get("template_driver").and_then(Node::as_text) {
-            body["Templating"] = json!({ "Name": template });
-        }
+        body.templating = node.get("template_driver").and_then(Node::as_text).map(Driver::named);
         all.push(SecretOrConfigSpec { name, body });
     }
     Ok(all)
@@ -151,8 +151,7 @@ pub(super) fn read_inline_or_env_content(project: &Project, section: &str, key: 
     read_content(project, kind, key, node, &nothing)
 }
 
-/// Converts a service's secret or config references to the API's format, sorted by name. They contain only names, so
-/// the caller must look up and fill in the IDs.
+/// Returns the name and the file of each secret or config that a service refers to, sorted by name.
 ///
 /// # Errors
 /// A reference is undefined, or two have the same target.
@@ -161,8 +160,8 @@ pub(super) fn convert_secret_or_config_refs(
     kind: SecretOrConfigKind,
     service: &Node,
     namespace: &StackNamespace<'_>,
-) -> Result<Vec<Json>> {
-    let mut all: Vec<(String, Json)> = Vec::new();
+) -> Result<Vec<(String, FileTarget)>> {
+    let mut all = Vec::new();
     let mut targets = BTreeSet::new();
     for node in service.get(kind.section_name()).map_or(&[][..], Node::list_items) {
         let source = node.get_string_or_empty("source");
@@ -179,16 +178,11 @@ pub(super) fn convert_secret_or_config_refs(
             );
         }
         let mode = node.get("mode").map_or(Ok(MODE_DEFAULT), units::parse_file_mode)?;
-        let file = json!({"Name": target, "UID": or("uid", "0"), "GID": or("gid", "0"), "Mode": mode});
-        let name = secret_or_config_name(defined, &source, namespace);
-        let wire = match kind {
-            SecretOrConfigKind::Secret => json!({"File": file, "SecretID": "", "SecretName": name}),
-            SecretOrConfigKind::Config => json!({"File": file, "ConfigID": "", "ConfigName": name}),
-        };
-        all.push((name, wire));
+        let file = FileTarget { name: target, uid: or("uid", "0"), gid: or("gid", "0"), mode };
+        all.push((secret_or_config_name(defined, &source, namespace), file));
     }
     all.sort_by(|a, b| a.0.cmp(&b.0));
-    Ok(all.into_iter().map(|(_, wire)| wire).collect())
+    Ok(all)
 }
 
 fn secret_or_config_name(node: &Node, key: &str, namespace: &StackNamespace<'_>) -> String {

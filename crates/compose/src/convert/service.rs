@@ -1,14 +1,18 @@
 //! Converts a compose service to the API's `ServiceSpec`.
 
+use super::secrets_and_configs::{SecretOrConfigKind, convert_secret_or_config_refs};
 use super::{
-    IMAGE_LABEL, StackNamespace, StackService, deploy, list_to_strings, mapping_to_string_map, mounts, networks,
-    secrets_and_configs, set_if_some,
+    IMAGE_LABEL, StackNamespace, StackService, convert_driver, deploy, list_to_strings, mapping_to_string_map, mounts,
+    networks, secrets_and_configs,
 };
 use crate::error::Result;
 use crate::project::Project;
 use crate::units;
 use crate::yaml_tree::Node;
-use serde_json::{Map, Value as Json, json};
+use skep_api_types::container::{Healthcheck, Ulimit};
+use skep_api_types::service::{
+    ConfigReference, ContainerSpec, DnsConfig, EndpointSpec, PortConfig, SecretReference, ServiceSpec, TaskSpec,
+};
 
 /// Converts the service `key` for a stack.
 ///
@@ -24,45 +28,41 @@ pub(super) fn convert_service(project: &Project, key: &str, namespace: &StackNam
     let mut labels = namespace.labels_with_namespace(plan.and_then(|plan| plan.get("labels")));
     labels.extend(super::skep_extensions::convert_x_skep_to_labels(node)?);
     secrets_and_configs::resolve_names_in_labels(project, namespace, &mut labels)?;
-    labels.insert(IMAGE_LABEL.into(), image.clone().into());
+    labels.insert(IMAGE_LABEL.into(), image.clone());
 
     let health = node.get("healthcheck").map(convert_health_check).transpose()?;
     let has_health_check = has_health_test(health.as_ref());
-    let mut task = json!({
-        "ContainerSpec": build_container_spec(project, node, namespace, health)?,
-        "Resources": deploy::convert_resources(node)?,
-        "Placement": deploy::convert_placement(node)?,
-        "Networks": networks::convert_network_attachments(project, key, node, namespace)?,
-    });
-    set_if_some(&mut task, "RestartPolicy", deploy::convert_restart_policy(node)?);
-    set_if_some(
-        &mut task,
-        "LogDriver",
-        node.get("logging")
-            .map(|logging| json!({"Name": logging.get_string_or_empty("driver"), "Options": mapping_to_string_map(logging.get("options"))})),
-    );
-
-    let mut spec = json!({
-        "Name": namespace.prefixed_name(key),
-        "Labels": labels,
-        "TaskTemplate": task,
-        "Mode": deploy::convert_service_mode(node)?,
-        "EndpointSpec": {
-            "Mode": plan.map(|plan| plan.get_string_or_empty("endpoint_mode").to_lowercase()).unwrap_or_default(),
-            "Ports": convert_ports(node)?,
-        },
-    });
-    for (name, field) in [("update_config", "UpdateConfig"), ("rollback_config", "RollbackConfig")] {
-        let config = plan.and_then(|plan| plan.get(name));
-        set_if_some(&mut spec, field, config.map(deploy::convert_update_config).transpose()?);
-    }
+    let task_template = TaskSpec {
+        container_spec: Some(build_container_spec(project, node, namespace, health)?),
+        resources: Some(deploy::convert_resources(node)?),
+        placement: Some(deploy::convert_placement(node)?),
+        networks: networks::convert_network_attachments(project, key, node, namespace)?,
+        restart_policy: deploy::convert_restart_policy(node)?,
+        log_driver: node.get("logging").map(|logging| convert_driver(logging, "options")),
+        ..TaskSpec::default()
+    };
+    let update_config = |key: &str| plan.and_then(|plan| plan.get(key)).map(deploy::convert_update_config).transpose();
+    let spec = ServiceSpec {
+        name: namespace.prefixed_name(key),
+        labels,
+        task_template,
+        mode: deploy::convert_service_mode(node)?,
+        endpoint_spec: Some(EndpointSpec {
+            mode: plan.map(|plan| plan.get_string_or_empty("endpoint_mode").to_lowercase()).unwrap_or_default(),
+            ports: convert_ports(node)?,
+        }),
+        update_config: update_config("update_config")?,
+        rollback_config: update_config("rollback_config")?,
+        networks: Vec::new(),
+    };
     Ok(StackService {
         key: key.to_owned(),
         name: namespace.prefixed_name(key),
         image,
-        spec,
+        spec: spec.into(),
         depends_on: project.dependencies(key)?,
         has_health_check,
+        has_start_interval: node.get("healthcheck").is_some_and(|check| check.get("start_interval").is_some()),
         has_restart_no: deploy::has_restart_no(node),
     })
 }
@@ -71,51 +71,58 @@ fn build_container_spec(
     project: &Project,
     node: &Node,
     namespace: &StackNamespace<'_>,
-    health: Option<Json>,
-) -> Result<Json> {
-    let mut spec = json!({
-        "Image": node.get_string_or_empty("image"),
-        "Labels": namespace.labels_with_namespace(node.get("labels")),
-        "Command": list_to_strings(node.get("entrypoint")),
-        "Args": list_to_strings(node.get("command")),
-        "Hostname": node.get_string_or_empty("hostname"),
-        "Env": sorted_env_vars(node),
-        "Dir": node.get_string_or_empty("working_dir"),
-        "User": node.get_string_or_empty("user"),
-        "Groups": list_to_strings(node.get("group_add")),
-        "StopSignal": node.get_string_or_empty("stop_signal"),
-        "TTY": node.get_bool_or_false("tty")?,
-        "OpenStdin": node.get_bool_or_false("stdin_open")?,
-        "ReadOnly": node.get_bool_or_false("read_only")?,
-        "Mounts": mounts::convert_service_mounts(project, node, namespace)?,
-        "Hosts": convert_extra_hosts(node),
-        "Secrets": secrets_and_configs::convert_secret_or_config_refs(project, secrets_and_configs::SecretOrConfigKind::Secret, node, namespace)?,
-        "Configs": secrets_and_configs::convert_secret_or_config_refs(project, secrets_and_configs::SecretOrConfigKind::Config, node, namespace)?,
-        "Isolation": node.get_string_or_empty("isolation"),
-        "Sysctls": mapping_to_string_map(node.get("sysctls")),
-        "Ulimits": convert_ulimits(node)?,
-    });
-    let (add, drop) =
+    healthcheck: Option<Healthcheck>,
+) -> Result<ContainerSpec> {
+    let (capability_add, capability_drop) =
         normalize_capabilities(list_to_strings(node.get("cap_add")), list_to_strings(node.get("cap_drop")));
-    set_if_some(&mut spec, "CapabilityAdd", Some(add.into()));
-    set_if_some(&mut spec, "CapabilityDrop", Some(drop.into()));
-    set_if_some(&mut spec, "Init", node.get("init").map(Node::as_bool).transpose()?.map(Json::from));
-    set_if_some(&mut spec, "OomScoreAdj", node.get("oom_score_adj").map(Node::as_int).transpose()?.map(Json::from));
-    set_if_some(
-        &mut spec,
-        "StopGracePeriod",
-        node.get("stop_grace_period").map(units::parse_duration_ns).transpose()?.map(Json::from),
-    );
-    set_if_some(&mut spec, "Healthcheck", health);
-    let dns = [("Nameservers", "dns"), ("Search", "dns_search"), ("Options", "dns_opt")];
-    let dns: Map<String, Json> = dns
-        .into_iter()
-        .map(|(field, key)| (field.to_owned(), list_to_strings(node.get(key))))
-        .filter(|(_, list)| !list.is_empty())
-        .map(|(field, list)| (field, list.into()))
-        .collect();
-    set_if_some(&mut spec, "DNSConfig", (!dns.is_empty()).then_some(Json::Object(dns)));
+    let mut spec = ContainerSpec {
+        image: node.get_string_or_empty("image"),
+        labels: namespace.labels_with_namespace(node.get("labels")),
+        command: list_to_strings(node.get("entrypoint")),
+        args: list_to_strings(node.get("command")),
+        hostname: node.get_string_or_empty("hostname"),
+        env: sorted_env_vars(node),
+        dir: node.get_string_or_empty("working_dir"),
+        user: node.get_string_or_empty("user"),
+        groups: list_to_strings(node.get("group_add")),
+        stop_signal: node.get_string_or_empty("stop_signal"),
+        tty: node.get_bool_or_false("tty")?,
+        open_stdin: node.get_bool_or_false("stdin_open")?,
+        read_only: node.get_bool_or_false("read_only")?,
+        mounts: mounts::convert_service_mounts(project, node, namespace)?,
+        hosts: convert_extra_hosts(node),
+        isolation: node.get_string_or_empty("isolation"),
+        sysctls: mapping_to_string_map(node.get("sysctls")),
+        ulimits: convert_ulimits(node)?,
+        capability_add,
+        capability_drop,
+        init: node.get("init").map(Node::as_bool).transpose()?,
+        oom_score_adj: node.get("oom_score_adj").map_or(Ok(0), parse_oom_score)?,
+        stop_grace_period: node.get("stop_grace_period").map(units::parse_duration_ns).transpose()?,
+        healthcheck,
+        dns_config: convert_dns(node),
+        ..ContainerSpec::default()
+    };
+    for (secret_name, file) in convert_secret_or_config_refs(project, SecretOrConfigKind::Secret, node, namespace)? {
+        spec.secrets.push(SecretReference { secret_name, file: Some(file), ..SecretReference::default() });
+    }
+    for (config_name, file) in convert_secret_or_config_refs(project, SecretOrConfigKind::Config, node, namespace)? {
+        spec.configs.push(ConfigReference { config_name, file: Some(file), ..ConfigReference::default() });
+    }
     Ok(spec)
+}
+
+fn parse_oom_score(node: &Node) -> Result<i32> {
+    i32::try_from(node.as_int()?).map_err(|_| node.error_at_node("oom_score_adj is out of range"))
+}
+
+fn convert_dns(node: &Node) -> Option<DnsConfig> {
+    let dns = DnsConfig {
+        nameservers: list_to_strings(node.get("dns")),
+        search: list_to_strings(node.get("dns_search")),
+        options: list_to_strings(node.get("dns_opt")),
+    };
+    (dns != DnsConfig::default()).then_some(dns)
 }
 
 /// Returns a service's environment, sorted so that reordering it in the file causes no restart.
@@ -136,36 +143,33 @@ fn convert_extra_hosts(node: &Node) -> Vec<String> {
 }
 
 /// Whether a health check has a test to run.
-pub(super) fn has_health_test(health: Option<&Json>) -> bool {
-    let test = health.and_then(|health| health["Test"].as_array());
-    test.is_some_and(|test| test.first().is_some_and(|first| first != "NONE"))
+pub(super) fn has_health_test(health: Option<&Healthcheck>) -> bool {
+    health.is_some_and(|health| !health.test.is_empty() && !health.is_disabled())
 }
 
-pub(super) fn convert_health_check(node: &Node) -> Result<Json> {
+pub(super) fn convert_health_check(node: &Node) -> Result<Healthcheck> {
     let test = list_to_strings(node.get("test"));
     if node.get_bool_or_false("disable")? {
         if !test.is_empty() {
             return Err(node.error_at_node("test and disable can't be set at the same time"));
         }
-        return Ok(json!({"Test": ["NONE"]}));
+        return Ok(Healthcheck::disabled());
     }
-    let mut check = json!({ "Test": test });
-    for (key, field) in [
-        ("interval", "Interval"),
-        ("timeout", "Timeout"),
-        ("start_period", "StartPeriod"),
-        ("start_interval", "StartInterval"),
-    ] {
-        set_if_some(&mut check, field, node.get(key).map(units::parse_duration_ns).transpose()?.map(Json::from));
-    }
-    set_if_some(&mut check, "Retries", node.get("retries").map(Node::as_unsigned).transpose()?.map(Json::from));
-    Ok(check)
+    let duration = |key: &str| node.get(key).map_or(Ok(0), units::parse_duration_ns);
+    Ok(Healthcheck {
+        test,
+        interval: duration("interval")?,
+        timeout: duration("timeout")?,
+        start_period: duration("start_period")?,
+        start_interval: duration("start_interval")?,
+        retries: node.get("retries").map_or(Ok(0), Node::as_unsigned)?.try_into().unwrap_or(i64::MAX),
+    })
 }
 
-pub(super) fn convert_ulimits(node: &Node) -> Result<Vec<Json>> {
+pub(super) fn convert_ulimits(node: &Node) -> Result<Vec<Ulimit>> {
     let one = |(name, limit): (&String, &Node)| {
         let value = |key: &str| limit.get(key).map_or(Ok(0), Node::as_int);
-        Ok(json!({"Name": name, "Soft": value("soft")?, "Hard": value("hard")?}))
+        Ok(Ulimit { name: name.clone(), soft: value("soft")?, hard: value("hard")? })
     };
     node.get("ulimits").into_iter().flat_map(Node::entries).map(one).collect()
 }
@@ -192,7 +196,7 @@ fn normalize_capabilities(add: Vec<String>, drop: Vec<String>) -> (Vec<String>, 
 }
 
 /// Converts a service's ports, sorted by published port as Docker does.
-fn convert_ports(node: &Node) -> Result<Vec<Json>> {
+fn convert_ports(node: &Node) -> Result<Vec<PortConfig>> {
     let mut ports = Vec::new();
     for port in node
         .get("ports")
@@ -220,14 +224,15 @@ fn convert_ports(node: &Node) -> Result<Vec<Json>> {
                 "leave the address out, or the port: services of one network reach each other without published ports";
             return Err(port.error_at_node(&format!("hostip is not supported: {why}; {instead}")));
         }
-        let mut one = json!({"Protocol": protocol, "TargetPort": target, "PublishMode": mode});
-        set_if_some(&mut one, "PublishedPort", (published > 0).then(|| published.into()));
-        set_if_some(&mut one, "Name", port.get("name").and_then(Node::as_text).map(Json::from));
-        ports.push(one);
+        ports.push(PortConfig {
+            name: port.get_string_or_empty("name"),
+            protocol,
+            target_port: target.into(),
+            published_port: published.into(),
+            publish_mode: mode,
+        });
     }
-    ports.sort_by_key(|port| {
-        (port["PublishedPort"].as_u64(), port["TargetPort"].as_u64(), port["Protocol"].as_str().map(str::to_owned))
-    });
+    ports.sort_by_key(|port| (port.published_port, port.target_port, port.protocol.clone()));
     Ok(ports)
 }
 

@@ -3,7 +3,6 @@
 use super::list_to_strings;
 use crate::error::Result;
 use crate::yaml_tree::Node;
-use serde_json::{Map, Value as Json};
 use skep_settings::{HTTPS, PREFIX, Setting, ValueType};
 use std::collections::BTreeMap;
 
@@ -15,8 +14,8 @@ pub(super) fn is_https_route(port: &Node) -> bool {
 ///
 /// # Errors
 /// A key is unknown, or a value is neither a scalar nor a list of scalars.
-pub(super) fn convert_x_skep_to_labels(service: &Node) -> Result<Map<String, Json>> {
-    let mut labels = Map::new();
+pub(super) fn convert_x_skep_to_labels(service: &Node) -> Result<BTreeMap<String, String>> {
+    let mut labels = BTreeMap::new();
     let given = service.get("x-skep").filter(|own| !own.is_null());
     if let Some(own) = given.filter(|own| own.as_map().is_none()) {
         return Err(own.error_at_node("x-skep must be a mapping"));
@@ -49,7 +48,7 @@ pub(super) fn convert_x_skep_to_labels(service: &Node) -> Result<Map<String, Jso
         }
         let separator = setting.value_type.separator().unwrap_or(",");
         for (place, list) in lists {
-            labels.insert(format!("{}{place}", setting.label), list.join(separator).into());
+            labels.insert(format!("{}{place}", setting.label), list.join(separator));
         }
     }
     let ports = service.get("ports").map_or(&[][..], Node::list_items).iter().filter(|port| is_https_route(port));
@@ -57,8 +56,8 @@ pub(super) fn convert_x_skep_to_labels(service: &Node) -> Result<Map<String, Jso
         .map(|port| format!("{}:{}", port.get_string_or_empty("host_ip"), port.get_string_or_empty("target")))
         .collect();
     if !routes.is_empty() {
-        routes.extend(labels.get(HTTPS).and_then(Json::as_str).map(str::to_owned));
-        labels.insert(HTTPS.into(), routes.join(",").into());
+        routes.extend(labels.get(HTTPS).cloned());
+        labels.insert(HTTPS.into(), routes.join(","));
     }
     Ok(labels)
 }

@@ -25,7 +25,7 @@ fn a_stack_is_named_and_built_like_a_project_and_may_have_routes() {
     assert_eq!([&web.image, &build.context, &build.target], ["myshop-web", "/My Shop", "app"]);
     let stack = project.to_stack(project.name(), &Memory::new(&[])).unwrap();
     let web = stack.services.iter().find(|service| service.key == "Web").unwrap();
-    assert_eq!(web.spec["Labels"]["skep.https"], "shop.test:80");
+    assert_eq!(web.spec.labels["skep.https"], "shop.test:80");
 }
 
 #[test]
@@ -46,7 +46,7 @@ services:
       https-response-headers: ["A: b, c", D: e, F: ]
 "#;
     let stack = project(text).unwrap().to_stack("shop", &Memory::new(&[])).unwrap();
-    let label = |key: &str| &stack.services[0].spec["Labels"][format!("skep.https-{key}")];
+    let label = |key: &str| &stack.services[0].spec.labels[&format!("skep.https-{key}")];
     assert_eq!(label("basic-auth@/my_admin"), "staff");
     assert_eq!([label("allow"), label("allow@shop.test")], ["10.0.0.1,10.0.0.3", "10.0.0.2"]);
     assert_eq!(label("response-headers"), "A: b, c\nD: e\nF:");
@@ -60,6 +60,6 @@ secrets: {team: {external: true}, tls: {external: true, name: tls-2}}
 configs: {sorry: {content: hello, name: page}}
 ";
     let stack = project(text).unwrap().to_stack("shop", &Memory::new(&[])).unwrap();
-    let label = |key: &str| &stack.services[0].spec["Labels"][format!("skep.https-{key}")];
+    let label = |key: &str| &stack.services[0].spec.labels[&format!("skep.https-{key}")];
     assert_eq!(["basic-auth", "secret", "dns", "error-page"].map(label), ["/team", "tls-2", "other", "page"]);
 }

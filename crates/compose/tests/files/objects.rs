@@ -7,7 +7,7 @@ use skep_compose::DependsOnCondition;
 /// Returns the spec of a file's only service.
 fn spec(service: &str) -> Value {
     let text = format!("services:\n  web:\n    image: x\n{}", indent(service));
-    stack(&text).services.remove(0).spec
+    stack(&text).services.remove(0).spec.to_json()
 }
 
 fn refused(service: &str) -> String {
@@ -36,37 +36,44 @@ fn the_course_files() {
         "version: \"3.8\"\nservices:\n  flask:\n    image: f\n    build: .\n    environment:\n      - REDIS_HOST=redis-server\n      - REDIS_PASS=${TOKEN}\n    ports:\n      - 8080:5000\n  redis-server:\n    image: redis:latest\n    command: redis-server --requirepass ${TOKEN}\n",
     );
     assert_eq!(flask.networks.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>(), ["s_default"]);
-    assert_eq!(flask.networks[0].1["Driver"], "overlay");
-    assert_eq!(flask.networks[0].1["Labels"], json!({"com.docker.stack.namespace": "s"}));
+    assert_eq!(json!(flask.networks[0].1)["Driver"], "overlay");
+    assert_eq!(json!(flask.networks[0].1)["Labels"], json!({"com.docker.stack.namespace": "s"}));
     let [web, redis] = flask.services.as_slice() else { panic!("two services") };
     assert_eq!((web.name.as_str(), redis.name.as_str()), ("s_flask", "s_redis-server"));
     same(
-        &web.spec,
+        &web.spec.to_json(),
         &json!({
             "Labels": {"com.docker.stack.image": "f", "com.docker.stack.namespace": "s"},
-            "Mode": {"Replicated": {"Replicas": null}},
-            "EndpointSpec": {"Mode": "", "Ports": [
+            "Mode": {"Replicated": {}},
+            "EndpointSpec": {"Ports": [
                 {"Protocol": "tcp", "TargetPort": 5000, "PublishedPort": 8080, "PublishMode": "ingress"}]},
         }),
         "flask",
     );
-    same(&web.spec["TaskTemplate"], &json!({"Networks": [{"Target": "s_default", "Aliases": ["flask"]}]}), "flask");
-    let container = &web.spec["TaskTemplate"]["ContainerSpec"];
+    same(
+        &web.spec.to_json()["TaskTemplate"],
+        &json!({"Networks": [{"Target": "s_default", "Aliases": ["flask"]}]}),
+        "flask",
+    );
+    let container = &web.spec.to_json()["TaskTemplate"]["ContainerSpec"];
     assert_eq!(container["Env"], json!(["REDIS_HOST=redis-server", "REDIS_PASS=t0ken"]));
-    assert_eq!(redis.spec["TaskTemplate"]["ContainerSpec"]["Args"], json!(["redis-server", "--requirepass", "t0ken"]));
+    assert_eq!(
+        redis.spec.to_json()["TaskTemplate"]["ContainerSpec"]["Args"],
+        json!(["redis-server", "--requirepass", "t0ken"])
+    );
 
     let mysql = stack(
         "version: \"3.8\"\nservices:\n  db:\n    image: mysql:5.7\n    environment:\n      - MYSQL_ROOT_PASSWORD_FILE=/run/secrets/mysql_pass\n    secrets:\n      - mysql_pass\n    volumes:\n      - data:/var/lib/mysql\nvolumes:\n  data:\nsecrets:\n  mysql_pass:\n    file: pass.txt\n",
     );
     assert_eq!(mysql.secrets[0].name, "s_mysql_pass");
-    assert_eq!(mysql.secrets[0].body["Data"], "YWJjMTIzCg==");
+    assert_eq!(json!(mysql.secrets[0].body)["Data"], "YWJjMTIzCg==");
     assert!(!format!("{mysql:?}").contains("YWJj"), "a secret's content is never shown");
     same(
-        &mysql.services[0].spec["TaskTemplate"]["ContainerSpec"],
+        &mysql.services[0].spec.to_json()["TaskTemplate"]["ContainerSpec"],
         &json!({
             "Secrets": [{"SecretID": "", "SecretName": "s_mysql_pass",
                 "File": {"Name": "mysql_pass", "UID": "0", "GID": "0", "Mode": 0o444}}],
-            "Mounts": [{"Type": "volume", "Source": "s_data", "Target": "/var/lib/mysql", "ReadOnly": false, "Consistency": "",
+            "Mounts": [{"Type": "volume", "Source": "s_data", "Target": "/var/lib/mysql",
                 "VolumeOptions": {"Labels": {"com.docker.stack.namespace": "s"}}}],
         }),
         "db",
@@ -105,7 +112,7 @@ fn commands_environment_and_lists() {
     check("labels: [a=b, c]", json!({"Labels": {"a": "b", "c": "", "com.docker.stack.namespace": "s"}}));
     check(
         "tty: yes\nread_only: \"true\"\nstdin_open: false",
-        json!({"TTY": true, "ReadOnly": true, "OpenStdin": false}),
+        json!({"TTY": true, "ReadOnly": true, "OpenStdin": null}),
     );
 }
 
@@ -152,8 +159,8 @@ fn deploy_settings() {
         &spec,
         &json!({
             "Mode": {"Replicated": {"Replicas": 3}},
-            "UpdateConfig": {"Parallelism": 2, "Delay": 10_000_000_000_i64, "FailureAction": "rollback", "Monitor": 60_000_000_000_i64, "MaxFailureRatio": 0.3, "Order": "start-first"},
-            "RollbackConfig": {"Parallelism": 0, "FailureAction": "", "MaxFailureRatio": 0.0, "Order": ""},
+            "UpdateConfig": {"Parallelism": 2, "Delay": 10_000_000_000_i64, "FailureAction": "rollback", "Monitor": 60_000_000_000_i64, "MaxFailureRatio": 0.3_f32, "Order": "start-first"},
+            "RollbackConfig": {"Parallelism": 0, "MaxFailureRatio": 0.0, "Order": ""},
         }),
         "deploy",
     );
@@ -189,7 +196,7 @@ fn older_keys_say_the_same() {
         "older keys",
     );
     let unlimited = spec_of("pids_limit: -1");
-    assert_eq!(unlimited["TaskTemplate"]["Resources"]["Limits"]["Pids"], 0);
+    assert_eq!(unlimited["TaskTemplate"]["Resources"]["Limits"], json!({}));
     assert_eq!(spec_of("restart: no")["TaskTemplate"]["RestartPolicy"], Value::Null);
     assert_eq!(spec_of("restart: always")["TaskTemplate"]["RestartPolicy"]["Condition"], "any");
 }
@@ -200,25 +207,25 @@ fn mounts_of_every_kind() {
         "services:\n  a:\n    image: x\n    volumes:\n      - /anonymous\n      - v:/v:ro,nocopy\n      - ./here:/h:rslave\n      - ~/home:/home\n      - {type: tmpfs, target: /t, tmpfs: {size: 1m}}\n      - {type: volume, source: ext, target: /e}\n      - {type: volume, source: named, target: /n, volume: {subpath: s}}\n    tmpfs: ['/run:size=1k', '/a', '/b:ro,mode=0700,uid=5,exec']\nvolumes:\n  v: {driver: nfs, driver_opts: {o: rw}, labels: [l=1]}\n  ext: {external: true}\n  named: {name: real}\n",
     );
     let labels = json!({"com.docker.stack.namespace": "s"});
-    let base = |kind: &str, source: &str, target: &str| json!({"Type": kind, "Source": source, "Target": target, "ReadOnly": false, "Consistency": ""});
+    let base = |kind: &str, source: &str, target: &str| json!({"Type": kind, "Source": source, "Target": target});
     let with = |mut mount: Value, fields: Value| {
         mount.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
         mount
     };
     let expect = json!([
-        base("volume", "", "/anonymous"),
+        {"Type": "volume", "Target": "/anonymous"},
         with(base("volume", "s_v", "/v"), json!({"ReadOnly": true, "VolumeOptions": {"NoCopy": true,
             "Labels": {"l": "1", "com.docker.stack.namespace": "s"}, "DriverConfig": {"Name": "nfs", "Options": {"o": "rw"}}}})),
         with(base("bind", "/p/here", "/h"), json!({"BindOptions": {"Propagation": "rslave"}})),
         base("bind", "/home/u/home", "/home"),
-        with(base("tmpfs", "", "/t"), json!({"TmpfsOptions": {"SizeBytes": 1 << 20}})),
+        {"Type": "tmpfs", "Target": "/t", "TmpfsOptions": {"SizeBytes": 1 << 20}},
         with(base("volume", "ext", "/e"), json!({"VolumeOptions": {}})),
-        with(base("volume", "real", "/n"), json!({"VolumeOptions": {"NoCopy": false, "Subpath": "s", "Labels": labels}})),
+        with(base("volume", "real", "/n"), json!({"VolumeOptions": {"Subpath": "s", "Labels": labels}})),
         {"Type": "tmpfs", "Target": "/run", "TmpfsOptions": {"SizeBytes": 1024}},
         {"Type": "tmpfs", "Target": "/a"},
         {"Type": "tmpfs", "Target": "/b", "ReadOnly": true, "TmpfsOptions": {"Mode": 0o700, "Options": [["uid", "5"], ["exec"]]}},
     ]);
-    assert_eq!(stack.services[0].spec["TaskTemplate"]["ContainerSpec"]["Mounts"], expect);
+    assert_eq!(stack.services[0].spec.to_json()["TaskTemplate"]["ContainerSpec"]["Mounts"], expect);
     assert!(refused("volumes: [nowhere:/x]").contains("undefined volume \"nowhere\""));
     assert!(
         refused("volumes: [{type: bind, source: /a, target: /b, tmpfs: {size: 1}}]")
@@ -235,14 +242,14 @@ fn networks_made_and_external() {
     let [(name, body)] = stack.networks.as_slice() else { panic!("one network is made: {:?}", stack.networks) };
     assert_eq!(name, "s_front");
     same(
-        body,
+        &body.to_json(),
         &json!({"Attachable": true, "Internal": true, "Options": {"encrypted": ""},
-        "IPAM": {"Driver": "", "Config": [{"Subnet": "10.5.0.0/24", "Gateway": "10.5.0.1"}]}}),
+        "IPAM": {"Driver": "", "Options": null, "Config": [{"Subnet": "10.5.0.0/24", "Gateway": "10.5.0.1"}]}}),
         "front",
     );
     assert_eq!(
-        stack.services[0].spec["TaskTemplate"]["Networks"],
-        json!([{"Target": "host", "Aliases": []}, {"Target": "s_front", "Aliases": ["w", "a"]}])
+        stack.services[0].spec.to_json()["TaskTemplate"]["Networks"],
+        json!([{"Target": "host"}, {"Target": "s_front", "Aliases": ["w", "a"]}])
     );
     assert!(refused("networks: [nowhere]").contains("undefined network \"nowhere\""));
 }
@@ -252,7 +259,7 @@ fn secrets_and_configs() {
     let stack = stack(
         "services:\n  a:\n    image: x\n    secrets: [{source: pw, target: p, uid: '1', gid: '2', mode: 0400}, ext]\n    configs: [{source: c, target: /etc/c, mode: '0440'}]\nsecrets:\n  pw: {file: ./pass.txt, template_driver: golang}\n  ext: {external: true, name: other}\n  env: {environment: TOKEN}\n  drv: {driver: vault, driver_opts: {k: 1}}\nconfigs:\n  c: {content: 'hello $TOKEN', labels: {x: y}}\n",
     );
-    let container = &stack.services[0].spec["TaskTemplate"]["ContainerSpec"];
+    let container = &stack.services[0].spec.to_json()["TaskTemplate"]["ContainerSpec"];
     assert_eq!(
         container["Secrets"],
         json!([
@@ -263,10 +270,10 @@ fn secrets_and_configs() {
     assert_eq!(container["Configs"][0]["File"], json!({"Name": "/etc/c", "UID": "0", "GID": "0", "Mode": 0o440}));
     let names: Vec<&str> = stack.secrets.iter().map(|secret| secret.name.as_str()).collect();
     assert_eq!(names, ["s_drv", "s_env", "s_pw"]);
-    assert_eq!(stack.secrets[2].body["Templating"], json!({"Name": "golang"}));
-    assert_eq!(stack.secrets[0].body["Driver"], json!({"Name": "vault", "Options": {"k": "1"}}));
-    assert_eq!(stack.configs[0].body["Data"], "aGVsbG8gdDBrZW4=");
-    assert_eq!(stack.configs[0].body["Labels"], json!({"x": "y", "com.docker.stack.namespace": "s"}));
+    assert_eq!(json!(stack.secrets[2].body)["Templating"], json!({"Name": "golang"}));
+    assert_eq!(json!(stack.secrets[0].body)["Driver"], json!({"Name": "vault", "Options": {"k": "1"}}));
+    assert_eq!(json!(stack.configs[0].body)["Data"], "aGVsbG8gdDBrZW4=");
+    assert_eq!(json!(stack.configs[0].body)["Labels"], json!({"x": "y", "com.docker.stack.namespace": "s"}));
     assert!(refused("secrets: [nowhere]").contains("undefined secret \"nowhere\""));
     assert!(
         try_stack("services: {a: {image: x}}\nsecrets: {p: {file: none.txt}}")

@@ -8,7 +8,7 @@ fn container(files: &[(&str, &str)], inputs: &[&str], service: &str) -> Value {
     let project = project(files, inputs, &[("OUT", "outside")]).unwrap_or_else(|error| panic!("{error}"));
     let stack = project.to_stack("s", &Memory::new(files)).unwrap();
     let found = stack.services.into_iter().find(|s| s.key == service).expect("the service is there");
-    found.spec["TaskTemplate"]["ContainerSpec"].clone()
+    found.spec.to_json()["TaskTemplate"]["ContainerSpec"].clone()
 }
 
 fn refused(files: &[(&str, &str)]) -> String {

@@ -202,7 +202,11 @@ fn parse_default_ulimit(text: &str) -> Result<Ulimit> {
     }
     let (name, value) = parse_key_value(text, "default-ulimit")?;
     ensure!(LIMITS.contains(&name.as_str()), "invalid default-ulimit \"{text}\": there is no limit {name}");
-    let limit = if value.starts_with('{') { serde_json::from_str(&value)? } else { skep_cli::parse_ulimit(text)? };
+    let limit = if value.starts_with('{') {
+        serde_json::from_str(&value)?
+    } else {
+        serde_json::to_value(skep_cli::parse_ulimit(text)?)?
+    };
     let UlimitJson { soft, hard } = serde_json::from_value(limit)?;
     ensure!(hard == -1 || (soft != -1 && soft <= hard), "invalid default-ulimit \"{text}\": the soft limit is higher");
     Ok(Ulimit { name, soft, hard, unknown: UnknownFields::NONE })

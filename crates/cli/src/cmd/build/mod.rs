@@ -234,7 +234,7 @@ fn build_request_query(
     let mut options = build_query_string(&[
         ("dockerfile", dockerfile),
         ("buildargs", &Value::Object(arguments).to_string()),
-        ("labels", &parse::key_values_to_json(&flags.label).to_string()),
+        ("labels", &serde_json::to_string(&parse::parse_key_values(&flags.label))?),
         ("target", &flags.target),
         ("nocache", one(flags.no_cache || !flags.buildx.no_cache_filter.is_empty())),
         ("cachefrom", &json!(parse_cache_sources(&flags.cache_from)?).to_string()),

@@ -5,6 +5,8 @@ use crate::flags::container_limits::ResourceLimitFlags;
 use crate::parse;
 use anyhow::{Result, anyhow, bail};
 use serde_json::{Map, Value, json};
+use skep_api_types::container::Healthcheck;
+use std::collections::BTreeMap;
 
 /// Builds the body of `POST /containers/create`.
 pub(crate) fn build_create_body(flags: &ContainerConfigFlags, attach: bool, auto_remove: bool) -> Result<Value> {
@@ -49,8 +51,8 @@ pub(crate) fn build_create_body(flags: &ContainerConfigFlags, attach: bool, auto
     if !anonymous.is_empty() {
         config["Volumes"] = anonymous.into_iter().map(|v| (v.clone(), json!({}))).collect::<Map<_, _>>().into();
     }
-    if let Some(health) = apply_health_flags(&flags.health, Value::Null)? {
-        config["Healthcheck"] = health;
+    if let Some(health) = apply_health_flags(&flags.health, None)? {
+        config["Healthcheck"] = json!(health);
     }
     Ok(config)
 }
@@ -111,8 +113,8 @@ fn build_host_config(
         "DeviceRequests": flags.gpus.iter().map(|g| parse::parse_gpu_request(g)).collect::<Result<Vec<_>>>()?,
         "Links": flags.link,
         "VolumeDriver": flags.volume_driver,
-        "LogConfig": {"Type": flags.log_driver, "Config": parse::key_values_to_json(&flags.log_opt)},
-        "Annotations": parse::key_values_to_json(&flags.annotation),
+        "LogConfig": {"Type": flags.log_driver, "Config": parse::parse_key_values(&flags.log_opt)},
+        "Annotations": parse::parse_key_values(&flags.annotation),
         "StorageOpt": parse_storage_options(&flags.rare.storage_opt)?,
         "Isolation": flags.rare.isolation,
     });
@@ -160,11 +162,11 @@ fn parse_resource_limits(flags: &ResourceLimitFlags) -> Result<Value> {
     }))
 }
 
-fn parse_storage_options(given: &[String]) -> Result<Value> {
+fn parse_storage_options(given: &[String]) -> Result<BTreeMap<String, String>> {
     if let Some(bad) = given.iter().find(|text| !text.contains('=')) {
         bail!("invalid storage option: {bad}: give NAME=VALUE");
     }
-    Ok(parse::key_values_to_json(given))
+    Ok(parse::parse_key_values(given))
 }
 
 /// The security option that leaves `/proc` and `/sys` without masked or read-only paths.
@@ -300,12 +302,14 @@ fn parse_network(text: &str) -> Result<(String, Value)> {
 
 /// Applies the `--health-*` and `--no-healthcheck` flags to the health check `current`, and returns the result. Returns
 /// `None` if none of these flags was given.
-pub(crate) fn apply_health_flags(flags: &HealthFlags, mut current: Value) -> Result<Option<Value>> {
+pub(crate) fn apply_health_flags(flags: &HealthFlags, current: Option<Healthcheck>) -> Result<Option<Healthcheck>> {
+    // Setting health options re-enables a disabled check, with the image's command unless one is given.
+    let mut check = current.filter(|check| !check.is_disabled()).unwrap_or_default();
     let durations = [
-        ("Interval", &flags.health_interval),
-        ("Timeout", &flags.health_timeout),
-        ("StartPeriod", &flags.health_start_period),
-        ("StartInterval", &flags.health_start_interval),
+        (&mut check.interval, &flags.health_interval),
+        (&mut check.timeout, &flags.health_timeout),
+        (&mut check.start_period, &flags.health_start_period),
+        (&mut check.start_interval, &flags.health_start_interval),
     ];
     let others =
         flags.health_cmd.is_some() || flags.health_retries.is_some() || durations.iter().any(|(_, d)| d.is_some());
@@ -313,27 +317,23 @@ pub(crate) fn apply_health_flags(flags: &HealthFlags, mut current: Value) -> Res
         if others {
             bail!("--no-healthcheck conflicts with --health-* options");
         }
-        return Ok(Some(json!({"Test": ["NONE"]})));
+        return Ok(Some(Healthcheck::disabled()));
     }
     if !others {
         return Ok(None);
     }
-    if current["Test"][0] == "NONE" {
-        // Setting health options re-enables a disabled check, with the image's command unless one is given.
-        current = json!({});
-    }
     if let Some(command) = &flags.health_cmd {
-        current["Test"] = if command.is_empty() { json!([]) } else { json!(["CMD-SHELL", command]) };
+        check.test = if command.is_empty() { Vec::new() } else { vec!["CMD-SHELL".into(), command.clone()] };
     }
     if let Some(retries) = flags.health_retries {
-        current["Retries"] = retries.into();
+        check.retries = retries.into();
     }
-    for (name, duration) in durations {
+    for (field, duration) in durations {
         if let Some(text) = duration {
-            current[name] = parse::parse_duration_ns(text)?.into();
+            *field = parse::parse_duration_ns(text)?;
         }
     }
-    Ok(Some(current))
+    Ok(Some(check))
 }
 
 #[cfg(test)]

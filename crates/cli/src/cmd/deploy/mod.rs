@@ -48,8 +48,8 @@ pub(crate) async fn deploy_project(client: &Client, flags: &ProjectDeployFlags) 
 fn local_bind_mount_warnings(stack: &Stack, directory: &Path) -> Vec<String> {
     let mut warnings = Vec::new();
     for service in &stack.services {
-        let mounts = service.spec["TaskTemplate"]["ContainerSpec"]["Mounts"].as_array().into_iter().flatten();
-        let sources = mounts.filter(|mount| mount["Type"] == "bind").filter_map(|mount| mount["Source"].as_str());
+        let binds = service.spec.task_template.mounts().iter().filter(|mount| mount.kind == "bind");
+        let sources = binds.map(|mount| &mount.source);
         for source in sources.filter(|source| Path::new(source).starts_with(directory)) {
             warnings.push(format!(
                 "WARNING: service {} mounts {source} of the server, and not of this machine. For data, use a named \

@@ -12,7 +12,7 @@ fn made(plan: &ImportPlan) -> Vec<String> {
 fn shop() -> swarm_plan::SwarmInventory {
     let service = json!({"Spec": {"Name": "shop_web", "Labels": {"com.docker.stack.namespace": "shop"},
         "Mode": {"Replicated": {"Replicas": 2}},
-        "TaskTemplate": {"ForceUpdate": 3, "Networks": [{"Target": "n1"}],
+        "TaskTemplate": {"ForceUpdate": 3, "Networks": [{"Target": "n1", "Future": 1}],
             "ContainerSpec": {"Image": "web:1", "Secrets": [{"SecretID": "s1", "SecretName": "key"}],
                 "Mounts": [{"Type": "bind", "Source": "/srv"}, {"Type": "volume", "Source": "data"}]}}}});
     swarm_plan::SwarmInventory {
@@ -22,11 +22,13 @@ fn shop() -> swarm_plan::SwarmInventory {
              "IPAM": {"Config": [{"Subnet": "10.0.1.0/24"}]}},
             {"Id": "i", "Name": "ingress", "Scope": "swarm", "Driver": "overlay", "Ingress": true},
             {"Id": "b", "Name": "bridge", "Scope": "local", "Driver": "bridge"}])),
-        configs: json!([{"ID": "c1", "Spec": {"Name": "conf", "Data": "YQ=="}}]),
-        secrets: json!([
+        configs: decode_test_json(json!([{"ID": "c1", "Spec": {"Name": "conf", "Data": "YQ=="}}])),
+        secrets: decode_test_json(json!([
             {"ID": "s1", "Spec": {"Name": "key", "Labels": {"a": "b"}}},
-            {"ID": "s2", "Spec": {"Name": "template", "Templating": {"Name": "golang"}}}]),
-        services: json!([service, {"Spec": {"Name": "migrate", "Mode": {"ReplicatedJob": {"TotalCompletions": 1}}}}]),
+            {"ID": "s2", "Spec": {"Name": "template", "Templating": {"Name": "golang"}}}])),
+        services: decode_test_json(
+            json!([service, {"Spec": {"Name": "migrate", "Mode": {"ReplicatedJob": {"TotalCompletions": 1}}}}]),
+        ),
         nodes: decode_test_json(json!([
             {"ID": "d1", "Description": {"Hostname": "h1"}, "Spec": {"Labels": {"disk": "ssd"}}},
             {"ID": "d2", "Description": {"Hostname": "h2"}, "Spec": {"Labels": {"disk": "hdd"}}}])),
@@ -46,7 +48,7 @@ fn a_whole_swarm_is_made_in_the_order_in_which_it_is_needed() {
     assert_eq!(network["Options"], json!({"encrypted": ""}), "Docker's own identifier stays there");
     assert_eq!(network["IPAM"]["Config"][0]["Subnet"], "10.0.1.0/24");
     let task = &plan.steps[4].body["TaskTemplate"];
-    assert_eq!(task["Networks"], json!([{"Target": "back"}]));
+    assert_eq!(task["Networks"], json!([{"Target": "back", "Future": 1}]));
     assert_eq!(task["ContainerSpec"]["Secrets"], json!([{"SecretName": "key"}]), "ids are of one swarm");
     let left = plan.left.join("\n");
     for text in ["template", "labels of node h2", "/srv has to be there", "its volume data", "migrate"] {
@@ -58,12 +60,15 @@ fn a_whole_swarm_is_made_in_the_order_in_which_it_is_needed() {
 fn what_is_there_is_left_alone_and_named_where_it_differs() {
     let mut here = shop();
     here.networks[0].id = "other".into();
-    here.services[0]["Spec"]["TaskTemplate"]["Networks"][0]["Target"] = "other".into();
-    here.services[0]["Spec"]["TaskTemplate"]["ContainerSpec"]["Secrets"][0]["SecretID"] = "another".into();
+    let mut service = here.services[0].to_json();
+    service["Spec"]["TaskTemplate"]["Networks"][0]["Target"] = "other".into();
+    service["Spec"]["TaskTemplate"]["ContainerSpec"]["Secrets"][0]["SecretID"] = "another".into();
+    here.services[0] = decode_test_json(service.clone());
     let plan = swarm_plan::plan_swarm_import(&shop(), &here);
     assert_eq!((made(&plan), &plan.differing), (vec![], &vec![]), "other ids are no difference");
-    here.services[0]["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"] = "web:2".into();
-    here.configs[0]["Spec"]["Data"] = "Yg==".into();
+    service["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"] = "web:2".into();
+    here.services[0] = decode_test_json(service);
+    here.configs[0] = decode_test_json(json!({"Spec": {"Name": "conf", "Data": "Yg=="}}));
     let plan = swarm_plan::plan_swarm_import(&shop(), &here);
     assert_eq!(plan.differing, ["config conf: Data", "service shop_web: TaskTemplate.ContainerSpec.Image"]);
 }

@@ -1,13 +1,19 @@
 //! Reads the data of Docker's secrets, which its API never returns. A temporary service mounts all of them, and an exec
 //! in its task prints each one over the attached connection. The data never appears in a log, file or argument.
 
-use super::{HELPER_NAME, array_items, run_with_temporary_objects};
+use super::{HELPER_NAME, run_with_temporary_objects};
 use crate::client::{build_query_string, encode_filters, encode_path_segment};
 use crate::stream::FrameReader;
-use crate::table_cell::format_cell;
 use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
-use serde_json::{Value, json};
+use serde_json::json;
+use skep_api_types::container::{ExecState, IdResponse};
+use skep_api_types::mount::Driver;
+use skep_api_types::object_metadata::ObjectId;
+use skep_api_types::service::{
+    ContainerSpec, FileTarget, Mode, Placement, RestartPolicy, SecretReference, ServiceSpec, TaskSpec,
+};
+use skep_api_types::task::Task;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -34,22 +40,7 @@ pub(super) async fn read_secrets(
 ) -> CommandResult<BTreeMap<String, Vec<u8>>> {
     remove_secret_reader_services(docker).await?;
     let had_image = docker.get(&format!("/images/{}/json", encode_path_segment(image))).await.is_ok();
-    let references: Vec<Value> = secrets
-        .iter()
-        .enumerate()
-        .map(|(number, (id, name))| {
-            let file = json!({"Name": number.to_string(), "UID": "0", "GID": "0", "Mode": 0o400});
-            json!({"SecretID": id, "SecretName": name, "File": file})
-        })
-        .collect();
-    let container = json!({"Image": image, "Command": ["sleep", "3600"], "User": "0", "StopSignal": "SIGKILL", "Secrets": references});
-    let task = json!({
-        "ContainerSpec": container, "RestartPolicy": {"Condition": "none"}, "LogDriver": {"Name": "none"},
-        "Placement": {"Constraints": [format!("node.id=={node}")]},
-    });
-    let spec = json!({
-        "Name": HELPER_NAME, "Labels": {LABEL: "reader"}, "TaskTemplate": task, "Mode": {"Replicated": {"Replicas": 1}},
-    });
+    let spec = Box::new(build_reader_spec(node, image, secrets));
     let make = async { docker.post("/services/create", spec).await.map(drop) };
     let read = async {
         let container = wait_for_container(docker, image).await?;
@@ -69,20 +60,48 @@ pub(super) async fn read_secrets(
     .await
 }
 
+/// Returns a service that mounts each of the `secrets` under its position in that list.
+fn build_reader_spec(node: &str, image: &str, secrets: &[(String, String)]) -> ServiceSpec {
+    let mut container = ContainerSpec {
+        image: image.into(),
+        command: vec!["sleep".into(), "3600".into()],
+        user: "0".into(),
+        stop_signal: "SIGKILL".into(),
+        ..ContainerSpec::default()
+    };
+    for (number, (id, name)) in secrets.iter().enumerate() {
+        let file = FileTarget { name: number.to_string(), uid: "0".into(), gid: "0".into(), mode: 0o400 };
+        container.secrets.push(SecretReference { secret_id: id.clone(), secret_name: name.clone(), file: Some(file) });
+    }
+    ServiceSpec {
+        name: HELPER_NAME.into(),
+        labels: [(LABEL.into(), "reader".into())].into(),
+        task_template: TaskSpec {
+            container_spec: Some(container),
+            restart_policy: Some(RestartPolicy::never()),
+            log_driver: Some(Driver::named("none")),
+            placement: Some(Placement { constraints: vec![format!("node.id=={node}")], ..Placement::default() }),
+            ..TaskSpec::default()
+        },
+        mode: Mode::replicated(Some(1)),
+        ..ServiceSpec::default()
+    }
+}
+
 /// Removes the temporary services that read Docker's secrets, including those left by killed imports, and waits until
 /// their containers are gone.
 async fn remove_secret_reader_services(docker: &Client) -> CommandResult {
     let label = build_query_string(&[("filters", &encode_filters(&[format!("label={LABEL}")])?)]);
     let begin = Instant::now();
     loop {
-        let services = docker.get(&format!("/services{label}")).await?;
-        for service in array_items(&services) {
-            docker.delete(&format!("/services/{}", encode_path_segment(&format_cell(&service["ID"])))).await?;
+        let services: Vec<ObjectId> = docker.get_decoded(&format!("/services{label}")).await?;
+        for service in &services {
+            docker.delete(&format!("/services/{}", encode_path_segment(&service.id))).await?;
         }
         let given = [format!("label=com.docker.swarm.service.name={HELPER_NAME}")];
         let options = build_query_string(&[("all", "1"), ("filters", &encode_filters(&given)?)]);
-        let containers = docker.get(&format!("/containers/json{options}")).await?;
-        if array_items(&services).next().is_none() && array_items(&containers).next().is_none() {
+        let containers: Vec<IdResponse> = docker.get_decoded(&format!("/containers/json{options}")).await?;
+        if services.is_empty() && containers.is_empty() {
             return Ok(());
         }
         if begin.elapsed() > STOP_TIMEOUT {
@@ -106,15 +125,15 @@ async fn wait_for_container(docker: &Client, image: &str) -> CommandResult<Strin
     let options = build_query_string(&[("filters", &encode_filters(&[format!("service={HELPER_NAME}")])?)]);
     let begin = Instant::now();
     loop {
-        let tasks = docker.get(&format!("/tasks{options}")).await?;
-        let status = array_items(&tasks).next().map(|task| task["Status"].clone()).unwrap_or_default();
-        let state = format_cell(&status["State"]);
+        let tasks: Vec<Task> = docker.get_decoded(&format!("/tasks{options}")).await?;
+        let status = tasks.into_iter().next().unwrap_or_default().status;
+        let state = status.state;
         if state == "running" {
-            return Ok(format_cell(&status["ContainerStatus"]["ContainerID"]));
+            return Ok(status.container_status.unwrap_or_default().container_id);
         }
         let is_over = matches!(state.as_str(), "failed" | "rejected" | "complete" | "shutdown" | "orphaned");
         if is_over || begin.elapsed() > START_TIMEOUT {
-            let reason = format_cell(&status["Err"]);
+            let reason = status.err;
             return Err(anyhow!(
                 "the task that reads secrets on Docker's side is {state}: {reason}. It needs the image {image} on \
                  the node of that socket (--reader-image names another one with 'sleep' and 'cat'), and that node \
@@ -129,7 +148,7 @@ async fn wait_for_container(docker: &Client, image: &str) -> CommandResult<Strin
 /// Reads a file in a container by running `cat` in it.
 async fn read_container_file(docker: &Client, container: &str, path: &str) -> CommandResult<Vec<u8>> {
     let body = json!({"AttachStdout": true, "AttachStderr": true, "Cmd": ["cat", path]});
-    let exec = format_cell(&docker.post(&format!("/containers/{container}/exec"), body).await?["Id"]);
+    let exec = docker.post_decoded::<IdResponse>(&format!("/containers/{container}/exec"), body).await?.id;
     let (stream, _) =
         docker.post_and_hijack(&format!("/exec/{exec}/start"), json!({"Detach": false, "Tty": false})).await?;
     let mut frames = FrameReader::new(stream);
@@ -142,8 +161,8 @@ async fn read_container_file(docker: &Client, container: &str, path: &str) -> Co
             return Err(anyhow!("a secret of more than {SECRET_BYTES_MAX} bytes").into());
         }
     }
-    let ended = docker.get(&format!("/exec/{exec}/json")).await?;
-    if ended["ExitCode"] == 0 {
+    let ended: ExecState = docker.get_decoded(&format!("/exec/{exec}/json")).await?;
+    if ended.exit_code == Some(0) {
         return Ok(content);
     }
     let reason = String::from_utf8_lossy(&complaint);

@@ -1,21 +1,23 @@
 //! `swarm import`: imports the networks, configs, secrets, services and node labels of a running Docker swarm.
 
 use super::plan::{ImportPlan, ImportStep};
-use super::swarm_plan::{SwarmInventory, plan_swarm_import};
-use super::{array_items, confirm_plan, connect_to_docker, ensure_no_failed_steps, print_step_outcome, secret_reader};
+use super::swarm_plan::{AddedNodeLabels, SwarmInventory, plan_swarm_import};
+use super::{confirm_plan, connect_to_docker, ensure_no_failed_steps, print_step_outcome, secret_reader};
 use crate::client::{build_query_string, encode_path_segment};
 use crate::cmd::conflict_retry::retry_on_conflict;
 use crate::cmd::pull_push::encoded_registry_credentials;
 use crate::cmd::service::api_requests::post_service_spec;
 use crate::flags::swarm::ImportFlags;
-use crate::table_cell::format_cell;
+use crate::response::decode;
 use crate::{Client, CommandResult};
 use anyhow::anyhow;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use serde_json::Value;
+use skep_api_types::Lossless;
 use skep_api_types::node::Node;
 use skep_api_types::object_metadata::ObjectId;
+use skep_api_types::secret::SecretOrConfigSpec;
+use skep_api_types::service::ServiceSpec;
 use skep_api_types::system::SwarmInfo;
 use std::collections::BTreeMap;
 
@@ -63,9 +65,9 @@ async fn require_daemons_manage_different_swarms(
 async fn fetch_inventory(client: &Client) -> CommandResult<SwarmInventory> {
     Ok(SwarmInventory {
         networks: client.get_decoded("/networks").await?,
-        configs: client.get("/configs").await?,
-        secrets: client.get("/secrets").await?,
-        services: client.get("/services").await?,
+        configs: client.get_decoded("/configs").await?,
+        secrets: client.get_decoded("/secrets").await?,
+        services: client.get_decoded("/services").await?,
         nodes: client.get_decoded("/nodes").await?,
     })
 }
@@ -79,8 +81,10 @@ async fn read_secrets_to_import(
     plan: &ImportPlan,
 ) -> CommandResult<BTreeMap<String, Vec<u8>>> {
     let is_wanted = |name: &str| plan.steps.iter().any(|step| step.kind == "secret" && step.name == name);
-    let wanted: Vec<(String, String)> = array_items(&there.secrets)
-        .map(|secret| (format_cell(&secret["ID"]), format_cell(&secret["Spec"]["Name"])))
+    let wanted: Vec<(String, String)> = there
+        .secrets
+        .iter()
+        .map(|secret| (secret.id.clone(), secret.spec.name.clone()))
         .filter(|(_, name)| is_wanted(name))
         .collect();
     if wanted.is_empty() {
@@ -95,49 +99,51 @@ async fn execute_step(
     contents: &BTreeMap<String, Vec<u8>>,
     with_auth: bool,
 ) -> CommandResult {
-    let mut body = step.body.clone();
+    let body = &step.body;
     match step.kind {
         "network" => client.post("/networks/create", body).await.map(drop),
         "config" => client.post("/configs/create", body).await.map(drop),
         "secret" => {
             let content = contents.get(&step.name).ok_or_else(|| anyhow!("its content was not read"))?;
-            body["Data"] = BASE64.encode(content).into();
-            client.post("/secrets/create", body).await.map(drop)
+            let mut spec: Lossless<SecretOrConfigSpec> = decode(body)?;
+            spec.data = Some(BASE64.encode(content));
+            client.post("/secrets/create", spec).await.map(drop)
         }
         "service" => {
-            resolve_secret_and_config_ids(client, &mut body).await?;
-            let image = format_cell(&body["TaskTemplate"]["ContainerSpec"]["Image"]);
-            let auth = if with_auth { encoded_registry_credentials(&image) } else { None };
+            let mut spec = decode(body)?;
+            resolve_secret_and_config_ids(client, &mut spec).await?;
+            let auth = if with_auth { encoded_registry_credentials(spec.task_template.image()) } else { None };
             let headers: Vec<(&str, String)> = auth.into_iter().map(|auth| ("X-Registry-Auth", auth)).collect();
-            post_service_spec(client, "/services/create", &headers, body).await?;
+            post_service_spec(client, "/services/create", &headers, spec).await?;
             Ok(())
         }
-        _ => apply_node_labels(client, &body).await,
+        _ => apply_node_labels(client, &decode(body)?).await,
     }
 }
 
 /// Sets the IDs in a spec's secret and config references, by looking up their names in this swarm.
-async fn resolve_secret_and_config_ids(client: &Client, spec: &mut Value) -> CommandResult {
-    for (kind, path, id, name) in
-        [("Secrets", "secrets", "SecretID", "SecretName"), ("Configs", "configs", "ConfigID", "ConfigName")]
-    {
-        for reference in spec["TaskTemplate"]["ContainerSpec"][kind].as_array_mut().into_iter().flatten() {
-            let found: ObjectId =
-                client.get_decoded(&format!("/{path}/{}", encode_path_segment(&format_cell(&reference[name])))).await?;
-            reference[id] = found.id.into();
-        }
+async fn resolve_secret_and_config_ids(client: &Client, spec: &mut Lossless<ServiceSpec>) -> CommandResult {
+    let Some(mut container) = spec.task_template.container_spec.clone() else { return Ok(()) };
+    for secret in &mut container.secrets {
+        secret.secret_id = fetch_id(client, "secrets", &secret.secret_name).await?;
     }
+    for config in &mut container.configs {
+        config.config_id = fetch_id(client, "configs", &config.config_name).await?;
+    }
+    spec.edit_entries(|spec| *spec.container_mut() = container);
     Ok(())
 }
 
-async fn apply_node_labels(client: &Client, body: &Value) -> CommandResult {
+async fn fetch_id(client: &Client, kind: &str, name: &str) -> CommandResult<String> {
+    Ok(client.get_decoded::<ObjectId>(&format!("/{kind}/{}", encode_path_segment(name))).await?.id)
+}
+
+async fn apply_node_labels(client: &Client, added: &AddedNodeLabels) -> CommandResult {
     retry_on_conflict(|| async {
-        let path = format!("/nodes/{}", encode_path_segment(&format_cell(&body["ID"])));
-        let node = client.get_decoded_with_raw_json::<Node>(&path).await?;
-        let mut spec = node.spec_json().clone();
-        for (key, value) in body["Labels"].as_object().into_iter().flatten() {
-            spec["Labels"][key] = value.clone();
-        }
+        let path = format!("/nodes/{}", encode_path_segment(&added.node_id));
+        let node = client.get_lossless::<Node>(&path).await?;
+        let mut spec = node.editable_spec();
+        spec.labels.extend(added.labels.clone());
         let version = build_query_string(&[("version", &node.meta.version.index.to_string())]);
         client.post(&format!("{path}/update{version}"), spec).await.map(drop)
     })

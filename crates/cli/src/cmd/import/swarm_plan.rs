@@ -1,13 +1,15 @@
 //! Plans a swarm import by comparing the objects of two swarms. Does no I/O.
 
-use super::array_items;
 use super::plan::ImportPlan;
 use crate::cmd::stack::spec_comparison::{normalize_spec, without_empty_fields};
-use crate::table_cell::format_cell;
 use ipnet::IpNet;
 use serde_json::{Value, json};
-use skep_api_types::network::Network;
+use skep_api_types::Lossless;
+use skep_api_types::mount::Driver;
+use skep_api_types::network::{Ipam, Network, NetworkCreateRequest};
 use skep_api_types::node::Node;
+use skep_api_types::secret::SecretOrConfig;
+use skep_api_types::service::{Service, ServiceSpec};
 use std::collections::BTreeMap;
 
 /// The network option in which Docker reports an overlay's VXLAN ID.
@@ -19,10 +21,18 @@ const LOG_DRIVERS: [&str; 7] = ["json-file", "local", "syslog", "journald", "gel
 #[derive(Debug, Clone, Default)]
 pub(super) struct SwarmInventory {
     pub(super) networks: Vec<Network>,
-    pub(super) configs: Value,
-    pub(super) secrets: Value,
-    pub(super) services: Value,
+    pub(super) configs: Vec<Lossless<SecretOrConfig>>,
+    pub(super) secrets: Vec<Lossless<SecretOrConfig>>,
+    pub(super) services: Vec<Lossless<Service>>,
     pub(super) nodes: Vec<Node>,
+}
+
+skep_api_types::wire! {
+    /// The body of a step that adds labels to a node of this swarm.
+    pub(super) AddedNodeLabels {
+        node_id: String,
+        labels: BTreeMap<String, String>,
+    }
 }
 
 /// Plans which objects of Docker's swarm (`there`) to create in this swarm (`here`), dependencies first.
@@ -34,14 +44,6 @@ pub(super) fn plan_swarm_import(there: &SwarmInventory, here: &SwarmInventory) -
     plan_node_label_imports(&mut plan, there, here);
     plan_service_imports(&mut plan, there, here);
     plan
-}
-
-fn spec_name(object: &Value) -> String {
-    format_cell(&object["Spec"]["Name"])
-}
-
-fn index_by_name(objects: &Value) -> BTreeMap<String, &Value> {
-    array_items(objects).map(|object| (spec_name(object), object)).collect()
 }
 
 fn plan_network_imports(plan: &mut ImportPlan, there: &SwarmInventory, here: &SwarmInventory) {
@@ -56,21 +58,26 @@ fn plan_network_imports(plan: &mut ImportPlan, there: &SwarmInventory, here: &Sw
             continue;
         }
         if let Some(old) = present.get(&name) {
-            plan.record_comparison_with_existing_object("network", &name, &network_spec(old), &network_spec(network));
+            plan.record_comparison_with_existing_object(
+                "network",
+                &name,
+                &json!(network_spec(old)),
+                &json!(network_spec(network)),
+            );
             continue;
         }
         let mut body = network_spec(network);
-        body["Name"] = name.clone().into();
+        body.name.clone_from(&name);
         let overlaps = |subnet: &IpNet| taken.iter().any(|other| other.contains(subnet) || subnet.contains(other));
         let clash = network_subnets(network).into_iter().find(overlaps);
         let note = match clash {
             Some(subnet) => format!("{subnet} is in use here: it gets another subnet"),
             None => {
-                body["IPAM"] = json!({"Driver": "default", "Config": network.ipam.config});
+                body.ipam = Some(Ipam { driver: "default".into(), options: None, config: network.ipam.config.clone() });
                 String::new()
             }
         };
-        plan.add_create_step("network", &name, note, body);
+        plan.add_create_step("network", &name, note, json!(body));
     }
 }
 
@@ -79,28 +86,31 @@ fn network_subnets(network: &Network) -> Vec<IpNet> {
 }
 
 /// Returns a network's settings without its addresses, because those may differ between the two swarms.
-fn network_spec(network: &Network) -> Value {
+fn network_spec(network: &Network) -> NetworkCreateRequest {
     let mut options = network.options.clone().unwrap_or_default();
     options.remove(VXLAN_OPTION);
-    json!({
-        "Driver": network.driver, "Attachable": network.attachable, "Internal": network.internal,
-        "EnableIPv6": network.enable_ipv6, "Options": options,
-        "Labels": network.labels.clone().unwrap_or_default(),
-    })
+    NetworkCreateRequest {
+        driver: network.driver.clone(),
+        attachable: network.attachable,
+        internal: network.internal,
+        enable_ipv6: Some(network.enable_ipv6),
+        options,
+        labels: network.labels.clone().unwrap_or_default(),
+        ..NetworkCreateRequest::default()
+    }
 }
 
 fn plan_config_imports(plan: &mut ImportPlan, there: &SwarmInventory, here: &SwarmInventory) {
-    let present = index_by_name(&here.configs);
-    for config in array_items(&there.configs) {
-        let name = spec_name(config);
-        match present.get(&name) {
+    for config in &there.configs {
+        let name = config.spec.name.clone();
+        match here.configs.iter().find(|old| old.spec.name == name) {
             Some(old) => plan.record_comparison_with_existing_object(
                 "config",
                 &name,
-                &without_empty_fields(&old["Spec"]),
-                &without_empty_fields(&config["Spec"]),
+                &without_empty_fields(old.spec_json()),
+                &without_empty_fields(config.spec_json()),
             ),
-            None => plan.add_create_step("config", &name, "", config["Spec"].clone()),
+            None => plan.add_create_step("config", &name, "", config.spec_json().clone()),
         }
     }
 }
@@ -108,21 +118,19 @@ fn plan_config_imports(plan: &mut ImportPlan, there: &SwarmInventory, here: &Swa
 /// Plans which secrets to import. Their data cannot be compared, because neither API returns it. It is read later,
 /// through a temporary task that mounts the secrets.
 fn plan_secret_imports(plan: &mut ImportPlan, there: &SwarmInventory, here: &SwarmInventory) {
-    let present = index_by_name(&here.secrets);
-    for secret in array_items(&there.secrets) {
-        let name = spec_name(secret);
-        let spec = &secret["Spec"];
-        if let Some(old) = present.get(&name) {
+    for secret in &there.secrets {
+        let name = secret.spec.name.clone();
+        let spec = secret.spec_json();
+        if let Some(old) = here.secrets.iter().find(|old| old.spec.name == name) {
             plan.record_comparison_with_existing_object(
                 "secret",
                 &name,
-                &without_empty_fields(&old["Spec"]),
+                &without_empty_fields(old.spec_json()),
                 &without_empty_fields(spec),
             );
-        } else if !spec["Driver"].is_null() {
-            let driver = format_cell(&spec["Driver"]["Name"]);
+        } else if let Some(Driver { name: driver, .. }) = &secret.spec.driver {
             plan.left.push(format!("secret {name}: the driver {driver} keeps it, not Docker"));
-        } else if !spec["Templating"].is_null() {
+        } else if secret.spec.templating.is_some() {
             let how = format!("skep secret create --template-driver golang {name} FILE");
             plan.left
                 .push(format!("secret {name}: it is a template, and tasks can only read the rendered result: {how}"));
@@ -144,44 +152,45 @@ fn plan_node_label_imports(plan: &mut ImportPlan, there: &SwarmInventory, here: 
             continue;
         };
         let present = &own.spec.labels;
-        let missing: BTreeMap<_, _> = labels.iter().filter(|(key, _)| !present.contains_key(*key)).collect();
+        let mut missing = labels.clone();
+        missing.retain(|key, _| !present.contains_key(key));
         let kept: BTreeMap<_, _> = present.iter().filter(|(key, _)| labels.contains_key(*key)).collect();
         if missing.is_empty() {
             plan.record_comparison_with_existing_object("labels of node", name, &json!(kept), &json!(labels));
         } else {
-            plan.add_create_step("labels of node", name, shown.join(", "), json!({"ID": own.id, "Labels": missing}));
+            let added = AddedNodeLabels { node_id: own.id.clone(), labels: missing };
+            plan.add_create_step("labels of node", name, shown.join(", "), json!(added));
         }
     }
 }
 
 fn plan_service_imports(plan: &mut ImportPlan, there: &SwarmInventory, here: &SwarmInventory) {
-    let present = index_by_name(&here.services);
-    for service in array_items(&there.services) {
-        let name = spec_name(service);
-        let spec = without_swarm_specific_fields(&service["Spec"], &there.networks);
-        if !spec["TaskTemplate"]["PluginSpec"].is_null() {
+    for service in &there.services {
+        let name = service.spec.name.clone();
+        let spec = without_swarm_specific_fields(service.editable_spec(), &there.networks);
+        if service.spec.task_template.plugin_spec.is_some() {
             plan.left.push(format!("service {name}: it installs a plugin: skep plugin install"));
             continue;
         }
-        if !spec["Mode"]["ReplicatedJob"].is_null() || !spec["Mode"]["GlobalJob"].is_null() {
+        if service.spec.mode.is_job() {
             plan.left.push(format!("service {name}: it is a job, which would run again"));
             continue;
         }
-        match present.get(&name) {
+        match here.services.iter().find(|old| old.spec.name == name) {
             Some(old) => {
-                let old = normalize_spec(&without_swarm_specific_fields(&old["Spec"], &here.networks));
+                let old = normalize_spec(&without_swarm_specific_fields(old.editable_spec(), &here.networks));
                 plan.record_comparison_with_existing_object("service", &name, &old, &normalize_spec(&spec));
             }
             None => {
-                plan.left.extend(migration_notes(&name, &spec));
-                plan.add_create_step("service", &name, describe_task_count(&spec), spec);
+                plan.left.extend(migration_notes(&name, &service.spec));
+                plan.add_create_step("service", &name, describe_task_count(&service.spec), spec);
             }
         }
     }
 }
 
-fn describe_task_count(spec: &Value) -> String {
-    match spec["Mode"]["Replicated"]["Replicas"].as_u64() {
+fn describe_task_count(spec: &ServiceSpec) -> String {
+    match spec.mode.replicated.as_ref().and_then(|replicated| replicated.replicas) {
         Some(1) => "1 task".into(),
         Some(count) => format!("{count} tasks"),
         None => "a task on each node".into(),
@@ -189,63 +198,59 @@ fn describe_task_count(spec: &Value) -> String {
 }
 
 /// Makes a service spec portable between swarms: replaces object IDs with names and removes `ForceUpdate`.
-fn without_swarm_specific_fields(spec: &Value, networks: &[Network]) -> Value {
-    let mut spec = spec.clone();
-    let task = &mut spec["TaskTemplate"];
-    if let Some(task) = task.as_object_mut() {
-        task.remove("ForceUpdate");
-    }
+fn without_swarm_specific_fields(mut spec: Lossless<ServiceSpec>, networks: &[Network]) -> Value {
+    spec.task_template.force_update = 0;
     // Older services list their networks outside the task template.
-    if task["Networks"].is_null() && !spec["Networks"].is_null() {
-        spec["TaskTemplate"]["Networks"] = spec["Networks"].take();
+    let outer = std::mem::take(&mut spec.networks);
+    if spec.task_template.networks.is_empty() {
+        spec.task_template.networks = outer;
     }
-    if let Some(spec) = spec.as_object_mut() {
-        spec.remove("Networks");
-    }
-    let task = &mut spec["TaskTemplate"];
-    for network in task["Networks"].as_array_mut().into_iter().flatten() {
-        if let Some(found) = networks.iter().find(|found| network["Target"] == found.id) {
-            network["Target"] = found.name.clone().into();
+    spec.edit_entries(|spec| replace_ids_with_names(spec, networks));
+    without_empty_fields(&spec.to_json())
+}
+
+fn replace_ids_with_names(spec: &mut ServiceSpec, networks: &[Network]) {
+    for attachment in &mut spec.task_template.networks {
+        if let Some(network) = networks.iter().find(|network| network.id == attachment.target) {
+            attachment.target.clone_from(&network.name);
         }
     }
-    for (kind, id) in [("Secrets", "SecretID"), ("Configs", "ConfigID")] {
-        for reference in task["ContainerSpec"][kind].as_array_mut().into_iter().flatten() {
-            if let Some(reference) = reference.as_object_mut() {
-                reference.remove(id);
-            }
-        }
+    for secret in &mut spec.container_mut().secrets {
+        secret.secret_id.clear();
     }
-    // The mutable indexing above inserted null fields.
-    without_empty_fields(&spec)
+    for config in &mut spec.container_mut().configs {
+        config.config_id.clear();
+    }
 }
 
 /// Lists the settings of a service that depend on Docker or on the old swarm's machines, each with advice for the user.
-fn migration_notes(name: &str, spec: &Value) -> Vec<String> {
+fn migration_notes(name: &str, spec: &ServiceSpec) -> Vec<String> {
     let mut lines = Vec::new();
-    let task = &spec["TaskTemplate"];
-    for mount in array_items(&task["ContainerSpec"]["Mounts"]) {
-        let source = format_cell(&mount["Source"]);
-        let driver = format_cell(&mount["VolumeOptions"]["DriverConfig"]["Name"]);
-        match mount["Type"].as_str() {
-            Some("bind") => lines.push(format!("service {name}: {source} has to be there on the nodes")),
-            Some("volume") if !matches!(driver.as_str(), "" | "local") => {
+    let task = &spec.task_template;
+    for mount in task.mounts() {
+        let source = &mount.source;
+        let driver = mount.volume_options.as_ref().and_then(|options| options.driver_config.as_ref());
+        let driver = driver.map_or("", |driver| &driver.name);
+        match mount.kind.as_str() {
+            "bind" => lines.push(format!("service {name}: {source} has to be there on the nodes")),
+            "volume" if !matches!(driver, "" | "local") => {
                 lines.push(format!("service {name}: its volume {source} needs the plugin {driver} on the nodes"));
             }
-            Some("volume") if !source.is_empty() => {
+            "volume" if !source.is_empty() => {
                 let how = "'skep import-docker' copies it on each machine";
                 lines.push(format!("service {name}: the data of its volume {source}: {how}"));
             }
             _ => {}
         }
     }
-    for constraint in array_items(&task["Placement"]["Constraints"]).map(format_cell) {
+    for constraint in task.constraints() {
         if constraint.trim_start().to_ascii_lowercase().starts_with("node.id") {
             let how = format!("skep service update --constraint-rm \"{constraint}\" {name}");
             lines.push(format!("service {name}: the node of its constraint {constraint} has another id here: {how}"));
         }
     }
-    let log = format_cell(&task["LogDriver"]["Name"]);
-    if !log.is_empty() && !LOG_DRIVERS.contains(&log.as_str()) {
+    let log = task.log_driver.as_ref().map_or("", |driver| &driver.name);
+    if !log.is_empty() && !LOG_DRIVERS.contains(&log) {
         lines.push(format!("service {name}: there is no log driver {log}: skep service update --log-driver"));
     }
     lines

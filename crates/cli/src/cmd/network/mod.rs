@@ -11,8 +11,11 @@ use crate::flags::network::{ConnectFlags, NetworkCommand, NetworkCreateFlags, Ne
 use crate::format::{PrintableList, format_labels};
 use crate::{Client, CommandResult, humanize, list_format_templates, parse};
 use anyhow::anyhow;
-use serde_json::{Map, Value, json};
-use skep_api_types::network::{Network, NetworkCreated, NetworkVerifyResponse};
+use serde_json::{Value, json};
+use skep_api_types::network::{
+    ConfigFrom, Ipam, IpamConfig, Network, NetworkCreateRequest, NetworkCreated, NetworkVerifyResponse,
+};
+use skep_api_types::network_endpoint::{EndpointIpam, EndpointSettings};
 
 pub(crate) async fn dispatch(client: &Client, verb: NetworkCommand) -> CommandResult {
     match verb {
@@ -46,11 +49,10 @@ pub(crate) async fn dispatch(client: &Client, verb: NetworkCommand) -> CommandRe
 /// there are any.
 async fn verify_network_state(client: &Client, flags: &NetworkVerifyFlags) -> CommandResult {
     let options = build_query_string(&[("all", if flags.all_nodes { "1" } else { "" })]);
-    let verification =
-        client.get_decoded_with_raw_json::<NetworkVerifyResponse>(&format!("/skep/networks/verify{options}")).await?;
+    let verification = client.get_lossless::<NetworkVerifyResponse>(&format!("/skep/networks/verify{options}")).await?;
     let lines = format_network_verify_report(&verification);
     if flags.format == "json" {
-        println!("{}", verification.json());
+        println!("{}", verification.to_json());
     } else {
         lines.iter().for_each(|(line, _)| println!("{line}"));
     }
@@ -117,68 +119,78 @@ async fn create_network(client: &Client, flags: &NetworkCreateFlags) -> CommandR
     Ok(())
 }
 
-fn build_create_body(flags: &NetworkCreateFlags) -> anyhow::Result<Value> {
-    let contains = |subnet: &str, address: &str| {
-        let address = address.split('/').next().unwrap_or_default();
-        match (subnet.parse::<ipnet::IpNet>(), address.parse::<std::net::IpAddr>()) {
-            (Ok(net), Ok(address)) => net.contains(&address),
-            _ => false,
-        }
+fn build_create_body(flags: &NetworkCreateFlags) -> anyhow::Result<NetworkCreateRequest> {
+    let ipam = Ipam {
+        driver: flags.ipam_driver.clone(),
+        options: Some(parse::parse_key_values(&flags.ipam_opt)),
+        config: build_address_pools(flags)?,
     };
-    let mut config: Vec<Map<String, Value>> =
-        flags.subnet.iter().map(|s| Map::from_iter([("Subnet".to_owned(), s.clone().into())])).collect();
-    if config.is_empty() && (!flags.gateway.is_empty() || !flags.ip_range.is_empty()) {
+    Ok(NetworkCreateRequest {
+        name: flags.name.clone(),
+        check_duplicate: None,
+        driver: flags.driver.clone(),
+        scope: flags.scope.clone(),
+        enable_ipv4: Some(flags.ipv4),
+        enable_ipv6: Some(flags.ipv6),
+        ipam: Some(ipam),
+        internal: flags.internal,
+        attachable: flags.attachable,
+        ingress: flags.ingress,
+        config_only: flags.config_only,
+        config_from: (!flags.config_from.is_empty()).then(|| ConfigFrom { network: flags.config_from.clone() }),
+        options: parse::parse_key_values(&flags.opt),
+        labels: parse::parse_labels(&flags.label)?,
+    })
+}
+
+/// Returns one pool for each subnet, with the range and the addresses that lie in it.
+fn build_address_pools(flags: &NetworkCreateFlags) -> anyhow::Result<Vec<IpamConfig>> {
+    if flags.subnet.is_empty() && (!flags.gateway.is_empty() || !flags.ip_range.is_empty()) {
         return Err(anyhow!("every ip-range or gateway must have a corresponding subnet"));
     }
-    for (field, values) in [("IPRange", &flags.ip_range), ("Gateway", &flags.gateway)] {
-        for value in values {
-            let fits = |entry: &&mut Map<String, Value>| contains(entry["Subnet"].as_str().unwrap_or_default(), value);
-            let entry = config.iter_mut().find(fits).ok_or_else(|| {
-                anyhow!("no matching subnet for {} {value}", if field == "Gateway" { "gateway" } else { "range" })
-            })?;
-            entry.insert(field.into(), value.clone().into());
-        }
+    let mut pools = Vec::new();
+    for subnet in &flags.subnet {
+        pools.push(IpamConfig { subnet: subnet.clone(), ..IpamConfig::default() });
+    }
+    for range in &flags.ip_range {
+        find_pool(&mut pools, "range", range)?.ip_range.clone_from(range);
+    }
+    for gateway in &flags.gateway {
+        find_pool(&mut pools, "gateway", gateway)?.gateway.clone_from(gateway);
     }
     for text in &flags.aux_address {
         let (name, address) = text.split_once('=').ok_or_else(|| anyhow!("invalid aux-address: {text}"))?;
-        let entry = config
-            .iter_mut()
-            .find(|e| contains(e["Subnet"].as_str().unwrap_or_default(), address))
-            .ok_or_else(|| anyhow!("no matching subnet for aux-address {address}"))?;
-        entry.entry("AuxiliaryAddresses").or_insert_with(|| json!({}))[name] = address.into();
+        find_pool(&mut pools, "aux-address", address)?.auxiliary.insert(name.into(), address.into());
     }
-    let mut body = json!({
-        "Name": flags.name, "Driver": flags.driver, "Internal": flags.internal, "Attachable": flags.attachable,
-        "Ingress": flags.ingress, "EnableIPv4": flags.ipv4, "EnableIPv6": flags.ipv6, "Labels": parse::parse_labels(&flags.label)?, "Options": parse::key_values_to_json(&flags.opt),
-        "IPAM": {"Driver": flags.ipam_driver, "Options": parse::key_values_to_json(&flags.ipam_opt), "Config": config},
-    });
-    if flags.config_only {
-        body["ConfigOnly"] = true.into();
+    Ok(pools)
+}
+
+/// Finds the pool whose subnet contains `address`. `kind` names the address in the error.
+fn find_pool<'a>(pools: &'a mut [IpamConfig], kind: &str, address: &str) -> anyhow::Result<&'a mut IpamConfig> {
+    if let Ok(ip) = address.split('/').next().unwrap_or_default().parse::<std::net::IpAddr>() {
+        for pool in pools {
+            if pool.subnet.parse::<ipnet::IpNet>().is_ok_and(|subnet| subnet.contains(&ip)) {
+                return Ok(pool);
+            }
+        }
     }
-    if !flags.config_from.is_empty() {
-        body["ConfigFrom"] = json!({"Network": flags.config_from});
-    }
-    if !flags.scope.is_empty() {
-        body["Scope"] = flags.scope.clone().into();
-    }
-    Ok(body)
+    Err(anyhow!("no matching subnet for {kind} {address}"))
 }
 
 async fn connect_container(client: &Client, flags: &ConnectFlags) -> CommandResult {
-    let mut ipam = json!({});
-    if !flags.ip.is_empty() {
-        ipam["IPv4Address"] = flags.ip.clone().into();
-    }
-    if !flags.ip6.is_empty() {
-        ipam["IPv6Address"] = flags.ip6.clone().into();
-    }
-    if !flags.link_local_ip.is_empty() {
-        ipam["LinkLocalIPs"] = flags.link_local_ip.clone().into();
-    }
-    let endpoint = json!({
-        "GwPriority": flags.gw_priority,
-        "Aliases": flags.alias, "Links": flags.link, "DriverOpts": parse::key_values_to_json(&flags.driver_opt), "IPAMConfig": ipam,
-    });
+    let ipam = EndpointIpam {
+        ipv4_address: flags.ip.clone(),
+        ipv6_address: flags.ip6.clone(),
+        link_local_ips: flags.link_local_ip.clone(),
+    };
+    let endpoint = EndpointSettings {
+        gw_priority: flags.gw_priority,
+        aliases: Some(flags.alias.clone()),
+        links: Some(flags.link.clone()),
+        driver_opts: Some(parse::parse_key_values(&flags.driver_opt)),
+        ipam_config: Some(ipam),
+        ..EndpointSettings::default()
+    };
     let body = json!({"Container": flags.container, "EndpointConfig": endpoint});
     client.post(&format!("/networks/{}/connect", encode_path_segment(&flags.network)), body).await.map(drop)
 }

@@ -10,10 +10,9 @@ use std::fmt::Write as _;
 pub(crate) async fn trace_service_packets(client: &Client, flags: &PacketTraceFlags) -> CommandResult {
     let all = if flags.all_nodes { "1" } else { "" };
     let options = build_query_string(&[("service", flags.service.as_str()), ("all", all)]);
-    let trace =
-        client.get_decoded_with_raw_json::<NetworkTraceResponse>(&format!("/skep/networks/trace{options}")).await?;
+    let trace = client.get_lossless::<NetworkTraceResponse>(&format!("/skep/networks/trace{options}")).await?;
     if flags.format == "json" {
-        println!("{}", trace.json());
+        println!("{}", trace.to_json());
     } else {
         print!("{}", format_trace(&trace));
     }

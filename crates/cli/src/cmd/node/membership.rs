@@ -4,7 +4,7 @@ use super::server::Server;
 use crate::{Client, CommandError};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use serde_json::json;
-use skep_api_types::node::Node;
+use skep_api_types::node::{Node, NodeSpec};
 use skep_api_types::swarm::ClusterInfo;
 use skep_api_types::system::SwarmInfo;
 use std::time::{Duration, Instant};
@@ -98,8 +98,8 @@ pub(super) fn promotion_count(managers: usize, candidates: usize, wanted: usize)
 /// # Errors
 /// The swarm refuses, or the node does not become a reachable manager.
 pub(super) async fn promote(manager: &Client, node_id: &str) -> Result<()> {
-    let set_role = |spec: &mut serde_json::Value| {
-        spec["Role"] = "manager".into();
+    let set_role = |spec: &mut NodeSpec| {
+        spec.role = "manager".into();
         Ok(())
     };
     super::update_spec(manager, node_id, set_role).await.map_err(CommandError::into_anyhow)?;

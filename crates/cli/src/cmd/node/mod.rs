@@ -20,10 +20,10 @@ use crate::context::ConnectionSettings;
 use crate::flags::ListFlags;
 use crate::flags::swarm::{NodeCommand, NodePsFlags, NodeUpdateFlags};
 use crate::format::{PrintableList, effective_format};
-use crate::{Client, CommandResult, list_format_templates};
+use crate::{Client, CommandResult, list_format_templates, parse};
 use anyhow::{Result, anyhow};
 use serde_json::{Value, json};
-use skep_api_types::node::Node;
+use skep_api_types::node::{Node, NodeSpec};
 use skep_api_types::swarm::TlsInfo;
 
 /// The default format of `node ls`, which marks the current node with `*`.
@@ -165,11 +165,11 @@ async fn list_tasks(client: &Client, flags: NodePsFlags) -> CommandResult {
 }
 
 /// Updates a node's spec with a read-modify-write. Nothing is written if `edit` fails.
-async fn update_spec(client: &Client, name: &str, edit: impl Fn(&mut Value) -> Result<()>) -> CommandResult {
+async fn update_spec(client: &Client, name: &str, edit: impl Fn(&mut NodeSpec) -> Result<()>) -> CommandResult {
     let edit = &edit;
     retry_on_conflict(|| async move {
-        let node = client.get_decoded_with_raw_json::<Node>(&format!("/nodes/{}", encode_path_segment(name))).await?;
-        let mut spec = node.spec_json().clone();
+        let node = client.get_lossless::<Node>(&format!("/nodes/{}", encode_path_segment(name))).await?;
+        let mut spec = node.editable_spec();
         edit(&mut spec)?;
         let version = build_query_string(&[("version", &node.meta.version.index.to_string())]);
         client.post(&format!("/nodes/{}/update{version}", encode_path_segment(&node.id)), spec).await.map(drop)
@@ -183,7 +183,7 @@ async fn change_role(client: &Client, names: &[String], role: &str) -> CommandRe
             return Ok(Some(format!("Node {name} is already a {role}.")));
         }
         update_spec(client, name, |spec| {
-            spec["Role"] = role.into();
+            spec.role = role.into();
             Ok(())
         })
         .await?;
@@ -204,20 +204,16 @@ async fn update(client: &Client, flags: &NodeUpdateFlags) -> CommandResult {
     Ok(())
 }
 
-fn apply_update_flags(spec: &mut Value, flags: &NodeUpdateFlags) -> Result<()> {
+fn apply_update_flags(spec: &mut NodeSpec, flags: &NodeUpdateFlags) -> Result<()> {
     if let Some(availability) = &flags.availability {
-        spec["Availability"] = availability.clone().into();
+        spec.availability = availability.clone();
     }
     if let Some(role) = &flags.role {
-        spec["Role"] = role.clone().into();
+        spec.role = role.clone();
     }
-    for label in &flags.label_add {
-        let (key, value) = label.split_once('=').unwrap_or((label, ""));
-        spec["Labels"][key] = value.into();
-    }
+    spec.labels.extend(parse::parse_key_values(&flags.label_add));
     for key in &flags.label_rm {
-        let removed = spec["Labels"].as_object_mut().and_then(|labels| labels.remove(key));
-        removed.ok_or_else(|| anyhow!("key {key} doesn't exist in node's labels"))?;
+        spec.labels.remove(key).ok_or_else(|| anyhow!("key {key} doesn't exist in node's labels"))?;
     }
     Ok(())
 }
@@ -225,6 +221,7 @@ fn apply_update_flags(spec: &mut Value, flags: &NodeUpdateFlags) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::response::{decode_test_json, edit_test_json};
     use std::sync::atomic::Ordering::Relaxed;
 
     #[tokio::test]
@@ -251,9 +248,9 @@ mod tests {
             role: None,
             node: "n1".into(),
         };
-        let mut spec = json!({"Labels": {"a": "1"}, "Availability": "active"});
-        assert!(apply_update_flags(&mut spec.clone(), &flags("nosuch")).is_err());
-        apply_update_flags(&mut spec, &flags("a")).unwrap();
-        assert_eq!(spec, json!({"Labels": {"b": "2"}, "Availability": "drain"}));
+        let mut spec = json!({"Labels": {"a": "1"}, "Future": 1, "Availability": "active"});
+        assert!(apply_update_flags(&mut decode_test_json(spec.clone()), &flags("nosuch")).is_err());
+        edit_test_json(&mut spec, |spec| apply_update_flags(spec, &flags("a"))).unwrap();
+        assert_eq!(spec, json!({"Labels": {"b": "2"}, "Future": 1, "Availability": "drain"}));
     }
 }

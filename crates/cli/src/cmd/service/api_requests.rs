@@ -5,18 +5,18 @@ use crate::cmd::print_warnings;
 use crate::response::decode;
 use crate::{Client, CommandResult};
 use hyper::Method;
-use serde_json::Value;
-use skep_api_types::service::{Mode, Service, ServiceResponse};
+use skep_api_types::Lossless;
+use skep_api_types::service::{Mode, Service, ServiceResponse, ServiceSpec};
 
 /// Sends a spec to a service's create or update path, and prints the daemon's warnings.
 pub(crate) async fn post_service_spec(
     client: &Client,
     path: &str,
     headers: &[(&str, String)],
-    spec: Value,
+    spec: Lossless<ServiceSpec>,
 ) -> CommandResult<ServiceResponse> {
     let response: ServiceResponse =
-        decode(&client.request_json(Method::POST, path, headers, RequestPayload::Json(spec)).await?)?;
+        decode(&client.request_json(Method::POST, path, headers, RequestPayload::Json(spec.to_json())).await?)?;
     print_warnings(&response.warnings);
     Ok(response)
 }
@@ -27,10 +27,9 @@ pub(super) async fn fetch_service(client: &Client, name: &str) -> CommandResult<
 }
 
 /// Fetches a service's ID, version and spec.
-pub(super) async fn fetch_spec(client: &Client, name: &str) -> CommandResult<(String, String, Value)> {
-    let service =
-        client.get_decoded_with_raw_json::<Service>(&format!("/services/{}", encode_path_segment(name))).await?;
-    Ok((service.id.clone(), service.meta.version.index.to_string(), service.spec_json().clone()))
+pub(super) async fn fetch_spec(client: &Client, name: &str) -> CommandResult<(String, String, Lossless<ServiceSpec>)> {
+    let service = client.get_lossless::<Service>(&format!("/services/{}", encode_path_segment(name))).await?;
+    Ok((service.id.clone(), service.meta.version.index.to_string(), service.editable_spec()))
 }
 
 pub(crate) fn service_mode_name(mode: &Mode) -> &'static str {
@@ -43,7 +42,7 @@ pub(crate) fn service_mode_name(mode: &Mode) -> &'static str {
 }
 
 /// Whether the daemon decides on the replica count of a service with this spec, unless the service is stopped.
-pub(crate) fn is_autoscaled(spec: &Value) -> bool {
-    let is_set = |key: &str| spec["Labels"][key].as_str().is_some_and(|value| !value.trim().is_empty());
+pub(crate) fn is_autoscaled(spec: &ServiceSpec) -> bool {
+    let is_set = |key: &str| spec.labels.get(key).is_some_and(|value| !value.trim().is_empty());
     is_set(skep_settings::AUTOSCALE_MIN) || is_set(skep_settings::AUTOSCALE_MAX)
 }

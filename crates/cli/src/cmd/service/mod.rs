@@ -30,14 +30,14 @@ use crate::flags::service_settings::WaitForTasksFlags;
 use crate::flags::service_update::ServiceUpdateFlags;
 use crate::format::PrintableList;
 use crate::response::decode;
-use crate::table_cell::format_cell;
 use crate::{Client, CommandError, CommandResult, humanize, list_format_templates};
 pub(crate) use api_requests::is_autoscaled;
 use api_requests::{fetch_spec, post_service_spec, service_mode_name};
 use hyper::Method;
 use serde_json::{Value, json};
+use skep_api_types::Lossless;
 use skep_api_types::image::{BuiltImage, DistributionInspect, ImagePlatform};
-use skep_api_types::service::{PortConfig, Service, ServiceStatus};
+use skep_api_types::service::{Platform, PortConfig, Service, ServiceSpec, ServiceStatus};
 use wait_for_tasks::wait_until_converged;
 
 pub(crate) async fn dispatch(client: &Client, verb: ServiceCommand) -> CommandResult {
@@ -86,14 +86,9 @@ pub(crate) async fn dispatch(client: &Client, verb: ServiceCommand) -> CommandRe
 }
 
 async fn create(client: &Client, flags: &ServiceCreateFlags) -> CommandResult {
-    let mut spec = spec_from_flags::build_spec(flags)?;
-    for (kind, field, given) in [("secret", "Secrets", &flags.secret), ("config", "Configs", &flags.config)] {
-        let mut references = Vec::new();
-        for text in given {
-            references.push(spec_from_flags::resolve_secret_or_config(client, text, kind).await?);
-        }
-        spec["TaskTemplate"]["ContainerSpec"][field] = references.into();
-    }
+    let mut spec = Lossless::from(spec_from_flags::build_spec(flags)?);
+    spec.container_mut().secrets = spec_from_flags::resolve_secrets(client, &flags.secret).await?;
+    spec.container_mut().configs = spec_from_flags::resolve_configs(client, &flags.config).await?;
     if !flags.no_resolve_image {
         pin_image_digest(client, &mut spec).await?;
     }
@@ -103,32 +98,28 @@ async fn create(client: &Client, flags: &ServiceCreateFlags) -> CommandResult {
     wait_for_convergence(client, &id, &flags.convergence).await
 }
 
-fn spec_image_name(spec: &Value) -> String {
-    format_cell(&spec["TaskTemplate"]["ContainerSpec"]["Image"])
-}
-
 /// Returns the header with the credentials that nodes use to pull the image. Empty unless `wanted` is set.
-fn registry_auth_header(spec: &Value, wanted: bool) -> Vec<(&'static str, String)> {
-    if wanted { super::pull_push::auth_header(&spec_image_name(spec)) } else { Vec::new() }
+fn registry_auth_header(spec: &ServiceSpec, wanted: bool) -> Vec<(&'static str, String)> {
+    if wanted { super::pull_push::auth_header(spec.task_template.image()) } else { Vec::new() }
 }
 
 /// Pins the spec's image to its registry digest, so that all nodes run the same image.
-pub(crate) async fn pin_image_digest(client: &Client, spec: &mut Value) -> CommandResult {
-    let image = super::pull_push::with_default_tag(&spec_image_name(spec));
+pub(crate) async fn pin_image_digest(client: &Client, spec: &mut ServiceSpec) -> CommandResult {
+    let image = super::pull_push::with_default_tag(spec.task_template.image());
     if image.contains('@') {
         return Ok(());
     }
-    spec["TaskTemplate"]["ContainerSpec"]["Image"] = image.clone().into();
+    spec.container_mut().image = image.clone();
     let path =
         format!("/distribution/{}/json", image.split('/').map(encode_path_segment).collect::<Vec<_>>().join("/"));
     match client.request_json(Method::GET, &path, &super::pull_push::auth_header(&image), RequestPayload::Empty).await {
         Ok(response) => {
             let distribution: DistributionInspect = decode(&response)?;
             let digest = &distribution.descriptor.digest;
-            spec["TaskTemplate"]["ContainerSpec"]["Image"] = format!("{image}@{digest}").into();
+            spec.container_mut().image = format!("{image}@{digest}");
             let platforms = image_platforms(&distribution);
             if !platforms.is_empty() {
-                spec["TaskTemplate"]["Placement"]["Platforms"] = platforms.into();
+                spec.placement_mut().platforms = platforms;
             }
         }
         // The image was built on a node, so the managers pin it by its content.
@@ -160,12 +151,12 @@ pub(crate) async fn find_swarm_built_image(client: &Client, image: &str, service
 /// Returns the platforms that an image supports, for restricting which nodes its tasks can run on. As in Docker, the
 /// architecture `arm` is replaced by an empty string, which matches any node, because nodes name ARM variants
 /// inconsistently.
-fn image_platforms(distribution: &DistributionInspect) -> Vec<Value> {
-    let to_json = |platform: &ImagePlatform| {
+fn image_platforms(distribution: &DistributionInspect) -> Vec<Platform> {
+    let convert = |platform: &ImagePlatform| {
         let architecture = if platform.architecture == "arm" { "" } else { &platform.architecture };
-        json!({"Architecture": architecture, "OS": platform.os})
+        Platform { architecture: architecture.into(), os: platform.os.clone() }
     };
-    distribution.platforms.iter().map(to_json).collect()
+    distribution.platforms.iter().map(convert).collect()
 }
 
 async fn wait_for_convergence(client: &Client, id: &str, convergence: &WaitForTasksFlags) -> CommandResult {
@@ -317,12 +308,7 @@ mod tests {
     fn ports_in_a_row_are_shown_as_a_range() {
         let check = |published: &[&str], expect: &str| {
             let given: Vec<String> = published.iter().map(|&text| text.to_owned()).collect();
-            assert_eq!(
-                format_ingress_ports(&decode_test_json::<Vec<PortConfig>>(
-                    spec_from_flags::parse_published_ports(&given).unwrap().into()
-                )),
-                expect
-            );
+            assert_eq!(format_ingress_ports(&spec_from_flags::parse_published_ports(&given).unwrap()), expect);
         };
         check(&["8082:82", "8080-8081:80-81"], "*:8080-8082->80-82/tcp");
         check(&["80:80", "81:80", "82:81", "83:82/udp"], "*:80-81->80/tcp, *:82->81/tcp, *:83->82/udp");

@@ -43,9 +43,9 @@ fn format_task_moves(response: &RebalanceResponse) -> Vec<String> {
 
 pub(crate) async fn explain_service_state(client: &Client, flags: &ExplainServiceFlags) -> CommandResult {
     let name = encode_path_segment(&flags.name);
-    let why = match client.get_decoded_with_raw_json::<WhyResponse>(&format!("/services/{name}/why?proxies=1")).await {
+    let why = match client.get_lossless::<WhyResponse>(&format!("/services/{name}/why?proxies=1")).await {
         Err(CommandError::Api(error)) if error.status == 404 => {
-            match client.get_decoded_with_raw_json::<WhyResponse>(&format!("/tasks/{name}/why")).await {
+            match client.get_lossless::<WhyResponse>(&format!("/tasks/{name}/why")).await {
                 Err(CommandError::Api(error)) if error.status == 404 => {
                     return Err(anyhow!("no such service or task: {}", flags.name).into());
                 }
@@ -55,7 +55,7 @@ pub(crate) async fn explain_service_state(client: &Client, flags: &ExplainServic
         other => other?,
     };
     if flags.format == "json" {
-        println!("{}", why.json());
+        println!("{}", why.to_json());
         return Ok(());
     }
     format_explanation(&why).iter().for_each(|line| println!("{line}"));

@@ -182,7 +182,7 @@ async fn set_unfinished_restore(client: &Client, service: &str, backup: Option<&
         if backup.is_some() {
             scale_spec_to_zero(service, &mut spec)?;
         }
-        spec["Labels"][UNFINISHED_RESTORE_LABEL] = backup.unwrap_or_default().into();
+        spec.labels.insert(UNFINISHED_RESTORE_LABEL.into(), backup.unwrap_or_default().into());
         let path = format!("/services/{id}/update{}", build_query_string(&[("version", &version)]));
         post_service_spec(client, &path, &[], spec).await?;
         Ok(())

@@ -10,7 +10,7 @@ use crate::flags::service::{ScaleFlags, ServiceNamesFlags};
 use crate::flags::service_settings::WaitForTasksFlags;
 use crate::{Client, CommandResult};
 use anyhow::{Result, anyhow, bail};
-use serde_json::{Value, json};
+use skep_api_types::service::{Mode, ServiceSpec};
 use skep_model::service::STOPPED_REPLICAS_LABEL;
 use std::cell::RefCell;
 
@@ -70,7 +70,7 @@ async fn update_services(
     client: &Client,
     given: &[String],
     convergence: &WaitForTasksFlags,
-    edit: impl Fn(&str, &mut Value) -> Result<String>,
+    edit: impl Fn(&str, &mut ServiceSpec) -> Result<String>,
 ) -> CommandResult {
     let changed = RefCell::new(Vec::new());
     let list = &changed;
@@ -106,51 +106,50 @@ async fn update_services(
     all_changed.and(all_converged)
 }
 
-fn replica_count(name: &str, spec: &Value) -> Result<u64> {
-    if spec["Mode"]["Replicated"].is_null() {
+fn replica_count(name: &str, spec: &ServiceSpec) -> Result<u64> {
+    let Some(replicated) = &spec.mode.replicated else {
         bail!(
             "{name}: only replicated services can be stopped and started. A global service runs wherever its constraints let it: add one that no node meets, as in 'skep service update --constraint-add node.hostname==none {name}'. A job ends by itself"
         );
-    }
-    Ok(spec["Mode"]["Replicated"]["Replicas"].as_u64().unwrap_or(1))
+    };
+    Ok(replicated.replicas.unwrap_or(1))
 }
 
 /// Scales a spec to zero and stores the previous replica count in a label. An already stopped service is left
 /// unchanged.
-pub(super) fn scale_spec_to_zero(name: &str, spec: &mut Value) -> Result<()> {
+pub(super) fn scale_spec_to_zero(name: &str, spec: &mut ServiceSpec) -> Result<()> {
     let count = replica_count(name, spec)?;
     // An idle autoscaled service needs the label too, or the next request would start it.
-    if count > 0 || (is_autoscaled(spec) && spec["Labels"][STOPPED_REPLICAS_LABEL].is_null()) {
-        if !spec["Labels"].is_object() {
-            spec["Labels"] = json!({});
-        }
-        spec["Labels"][STOPPED_REPLICAS_LABEL] = count.max(1).to_string().into();
-        spec["Mode"]["Replicated"]["Replicas"] = 0.into();
+    if count > 0 || (is_autoscaled(spec) && !spec.labels.contains_key(STOPPED_REPLICAS_LABEL)) {
+        spec.labels.insert(STOPPED_REPLICAS_LABEL.into(), count.max(1).to_string());
+        spec.mode = Mode::replicated(Some(0));
     }
     Ok(())
 }
 
 /// Restores the replica count stored by `stop`, unless the service has been scaled up since.
-fn scale_spec_to_saved_replicas(name: &str, spec: &mut Value) -> Result<()> {
+fn scale_spec_to_saved_replicas(name: &str, spec: &mut ServiceSpec) -> Result<()> {
     let count = replica_count(name, spec)?;
-    let remembered = spec["Labels"].as_object_mut().and_then(|labels| labels.remove(STOPPED_REPLICAS_LABEL));
+    let remembered = spec.labels.remove(STOPPED_REPLICAS_LABEL);
     if count > 0 {
         return Ok(());
     }
-    let remembered = remembered.as_ref().and_then(Value::as_str).and_then(|text| text.parse::<u64>().ok());
+    let remembered = remembered.and_then(|text| text.parse::<u64>().ok());
     let Some(count) = remembered else {
         bail!(
             "{name}: 'skep service stop' did not stop it, so how many replicas it had is not known: use 'skep service scale {name}=N'"
         );
     };
-    spec["Mode"]["Replicated"]["Replicas"] = count.into();
+    spec.mode = Mode::replicated(Some(count));
     Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::response::decode_test_json;
     use crate::{CommandError, fake_daemon};
+    use serde_json::json;
 
     #[tokio::test]
     async fn a_service_that_is_missing_keeps_no_other_from_being_scaled() {
@@ -174,11 +173,13 @@ mod tests {
 
     #[test]
     fn a_stopped_service_starts_with_the_replicas_it_had() {
-        let before = json!({"Labels": {"a": "b"}, "Mode": {"Replicated": {"Replicas": 3}}});
+        let before: ServiceSpec =
+            decode_test_json(json!({"Labels": {"a": "b"}, "Mode": {"Replicated": {"Replicas": 3}}}));
         let mut spec = before.clone();
         scale_spec_to_zero("web", &mut spec).unwrap();
-        let expect =
-            json!({"Labels": {"a": "b", STOPPED_REPLICAS_LABEL: "3"}, "Mode": {"Replicated": {"Replicas": 0}}});
+        let expect = decode_test_json(
+            json!({"Labels": {"a": "b", STOPPED_REPLICAS_LABEL: "3"}, "Mode": {"Replicated": {"Replicas": 0}}}),
+        );
         assert_eq!(spec, expect);
         scale_spec_to_zero("web", &mut spec).unwrap();
         assert_eq!(spec, expect, "stopping twice forgets nothing");
@@ -191,9 +192,9 @@ mod tests {
     #[test]
     fn what_cannot_be_stopped_or_started_says_what_to_do() {
         let error = |result: Result<()>| result.unwrap_err().to_string();
-        let mut global = json!({"Mode": {"Global": {}}});
+        let mut global = decode_test_json(json!({"Mode": {"Global": {}}}));
         assert!(error(scale_spec_to_zero("agent", &mut global)).contains("--constraint-add"));
-        let mut empty = json!({"Labels": null, "Mode": {"Replicated": {"Replicas": 0}}});
+        let mut empty = decode_test_json(json!({"Labels": null, "Mode": {"Replicated": {"Replicas": 0}}}));
         assert!(error(scale_spec_to_saved_replicas("web", &mut empty)).contains("skep service scale web=N"));
     }
 }

@@ -5,61 +5,79 @@ use crate::client::encode_path_segment;
 use crate::cmd::container::create_request::apply_health_flags;
 use crate::flags::service::ServiceCreateFlags;
 use crate::flags::service_settings::CommonServiceFlags;
-use crate::table_cell::format_cell;
 use crate::{CommandResult, parse};
 use anyhow::{Result, anyhow, bail};
-use serde_json::{Value, json};
+use skep_api_types::mount::Driver;
+use skep_api_types::secret::SecretOrConfig;
+use skep_api_types::service::{
+    ConfigReference, ContainerSpec, DnsConfig, EndpointSpec, FileTarget, GenericResource, Mode, NetworkAttachment,
+    Placement, PlacementPreference, PortConfig, SecretReference, ServiceSpec, TaskSpec, UpdateConfig,
+};
+
+/// How long an update watches each new task unless a flag says otherwise.
+const MONITOR_DEFAULT_NS: i64 = 5_000_000_000;
 
 /// Builds the body of `POST /services/create`, without secrets and configs.
-pub(crate) fn build_spec(flags: &ServiceCreateFlags) -> Result<Value> {
+pub(crate) fn build_spec(flags: &ServiceCreateFlags) -> Result<ServiceSpec> {
     flags.constraint.iter().try_for_each(|text| parse::validate_placement_constraint(text))?;
-    let mut spec = json!({
-        "Name": flags.name,
-        "Labels": parse::parse_labels(&flags.label)?,
-        "TaskTemplate": {
-            "ContainerSpec": {
-                "Image": flags.words[0],
-                "Labels": parse::parse_labels(&flags.container_label)?,
-                "Env": parse::collect_env_vars(&flags.env, &flags.env_file)?,
-                "Hosts": flags.host.iter().map(|h| extra_host_to_hosts_line(h)).collect::<Result<Vec<_>>>()?,
-                "Groups": flags.group,
-                "Mounts": flags.mount.iter().map(|m| parse::parse_mount_flag(m)).collect::<Result<Vec<_>>>()?,
-                "DNSConfig": {"Nameservers": flags.dns, "Options": flags.dns_option, "Search": flags.dns_search},
-                "CapabilityAdd": flags.cap_add,
-                "CapabilityDrop": flags.cap_drop,
-                "Sysctls": parse::parse_sysctls(&flags.sysctl)?,
-                "Ulimits": flags.ulimit.iter().map(|u| parse::parse_ulimit(u)).collect::<Result<Vec<_>>>()?,
-            },
-            "Placement": {"Constraints": flags.constraint, "Preferences": parse_placement_preferences(&flags.placement_pref)?},
-            "Networks": flags.network.iter().map(|n| parse_network(n)).collect::<Result<Vec<_>>>()?,
-            "ForceUpdate": 0,
+    let mut spec = ServiceSpec {
+        name: flags.name.clone(),
+        labels: parse::parse_labels(&flags.label)?,
+        task_template: TaskSpec {
+            container_spec: Some(build_container_spec(flags)?),
+            placement: Some(Placement {
+                constraints: flags.constraint.clone(),
+                preferences: parse_placement_preferences(&flags.placement_pref)?,
+                ..Placement::default()
+            }),
+            networks: parse::parse_each(&flags.network, parse_network)?,
+            ..TaskSpec::default()
         },
-        "Mode": parse_service_mode(flags)?,
-        "EndpointSpec": {"Mode": "vip", "Ports": parse_published_ports(&flags.publish)?},
-    });
-    if flags.words.len() > 1 {
-        spec["TaskTemplate"]["ContainerSpec"]["Args"] = flags.words[1..].into();
-    }
-    let reserved = parse_generic_resources(&flags.generic_resource)?;
-    if !reserved.is_empty() {
-        spec["TaskTemplate"]["Resources"]["Reservations"]["GenericResources"] = reserved.into();
+        mode: parse_service_mode(flags)?,
+        endpoint_spec: Some(EndpointSpec { mode: "vip".into(), ports: parse_published_ports(&flags.publish)? }),
+        ..ServiceSpec::default()
+    };
+    if !flags.generic_resource.is_empty() {
+        spec.task_template.reservations_mut().generic_resources = parse_generic_resources(&flags.generic_resource)?;
     }
     apply_shared_create_update_flags(&mut spec, &flags.common)?;
     super::skep_label_flags::update_https_routes(&mut spec, &flags.publish, &[])?;
     // A schedule implies job mode.
-    if let (true, Some(replicas)) =
-        (spec["Labels"][skep_settings::SCHEDULE].is_string(), spec["Mode"]["Replicated"].get("Replicas"))
+    if spec.labels.contains_key(skep_settings::SCHEDULE)
+        && let Some(replicated) = &spec.mode.replicated
     {
-        spec["Mode"] = json!({"ReplicatedJob": {"TotalCompletions": replicas, "MaxConcurrent": replicas}});
+        spec.mode = Mode::replicated_job(replicated.replicas, replicated.replicas);
     }
-    if flags.mode.ends_with("-job") && !(spec["UpdateConfig"].is_null() && spec["RollbackConfig"].is_null()) {
+    if flags.mode.ends_with("-job") && (spec.update_config.is_some() || spec.rollback_config.is_some()) {
         bail!("update and rollback configuration is not supported for jobs");
     }
     Ok(spec)
 }
 
+fn build_container_spec(flags: &ServiceCreateFlags) -> Result<ContainerSpec> {
+    Ok(ContainerSpec {
+        image: flags.words[0].clone(),
+        args: flags.words[1..].to_vec(),
+        labels: parse::parse_labels(&flags.container_label)?,
+        env: parse::collect_env_vars(&flags.env, &flags.env_file)?,
+        hosts: parse::parse_each(&flags.host, extra_host_to_hosts_line)?,
+        groups: flags.group.clone(),
+        mounts: parse::parse_each(&flags.mount, parse::parse_mount_flag)?,
+        dns_config: Some(DnsConfig {
+            nameservers: flags.dns.clone(),
+            options: flags.dns_option.clone(),
+            search: flags.dns_search.clone(),
+        }),
+        capability_add: flags.cap_add.clone(),
+        capability_drop: flags.cap_drop.clone(),
+        sysctls: parse::parse_sysctls(&flags.sysctl)?,
+        ulimits: parse::parse_each(&flags.ulimit, parse::parse_ulimit)?,
+        ..ContainerSpec::default()
+    })
+}
+
 /// Parses generic resource reservations such as `gpu=2`.
-pub(crate) fn parse_generic_resources(given: &[String]) -> Result<Vec<Value>> {
+pub(crate) fn parse_generic_resources(given: &[String]) -> Result<Vec<GenericResource>> {
     let one = |text: &String| {
         let (kind, count) = text
             .split_once('=')
@@ -70,12 +88,12 @@ pub(crate) fn parse_generic_resources(given: &[String]) -> Result<Vec<Value>> {
                 "invalid generic-resource request `{text}`, Named Generic Resources is not supported for service create or update"
             )
         })?;
-        Ok(json!({"DiscreteResourceSpec": {"Kind": kind, "Value": count}}))
+        Ok(GenericResource::discrete(kind.into(), count.try_into()?))
     };
     given.iter().map(one).collect()
 }
 
-fn parse_service_mode(flags: &ServiceCreateFlags) -> Result<Value> {
+fn parse_service_mode(flags: &ServiceCreateFlags) -> Result<Mode> {
     let replicas = flags.replicas;
     if replicas.is_some() && matches!(flags.mode.as_str(), "global" | "global-job") {
         bail!("replicas can only be used with replicated or replicated-job mode");
@@ -89,13 +107,13 @@ fn parse_service_mode(flags: &ServiceCreateFlags) -> Result<Value> {
         bail!("max-concurrent can only be used with replicated-job mode");
     }
     Ok(match flags.mode.as_str() {
-        "replicated" => json!({"Replicated": {"Replicas": replicas.unwrap_or(1)}}),
-        "global" => json!({"Global": {}}),
+        "replicated" => Mode::replicated(replicas.or(Some(1))),
+        "global" => Mode::global(),
         "replicated-job" => {
             let total = replicas.unwrap_or(1);
-            json!({"ReplicatedJob": {"TotalCompletions": total, "MaxConcurrent": flags.max_concurrent.unwrap_or(total)}})
+            Mode::replicated_job(Some(flags.max_concurrent.unwrap_or(total)), Some(total))
         }
-        "global-job" => json!({"GlobalJob": {}}),
+        "global-job" => Mode::global_job(),
         other => bail!("Unknown mode: {other}, only replicated, global, replicated-job and global-job are supported"),
     })
 }
@@ -105,11 +123,11 @@ pub(crate) fn extra_host_to_hosts_line(text: &str) -> Result<String> {
     parse::parse_extra_host(text).map(|(name, ip)| format!("{ip} {name}"))
 }
 
-pub(crate) fn parse_placement_preferences(given: &[String]) -> Result<Vec<Value>> {
+pub(crate) fn parse_placement_preferences(given: &[String]) -> Result<Vec<PlacementPreference>> {
     given
         .iter()
         .map(|text| match text.split_once('=') {
-            Some(("spread", label)) => Ok(json!({"Spread": {"SpreadDescriptor": label}})),
+            Some(("spread", label)) => Ok(PlacementPreference::spread(label.into())),
             _ => bail!(
                 "placement preference must be of the format \"<strategy>=<arg>\" and only \"spread\" is known: {text}"
             ),
@@ -118,30 +136,23 @@ pub(crate) fn parse_placement_preferences(given: &[String]) -> Result<Vec<Value>
 }
 
 /// Parses a `--network` value: `name`, or `name=x,alias=y,driver-opt=k=v`.
-pub(crate) fn parse_network(text: &str) -> Result<Value> {
+pub(crate) fn parse_network(text: &str) -> Result<NetworkAttachment> {
     if !text.contains('=') {
-        return Ok(json!({"Target": text}));
+        return Ok(NetworkAttachment { target: text.into(), ..NetworkAttachment::default() });
     }
-    let mut network = json!({"Aliases": [], "DriverOpts": {}});
+    let mut network = NetworkAttachment::default();
     for (key, value) in parse::split_key_value_fields(text)? {
         match key.as_str() {
-            "name" => network["Target"] = value.into(),
-            "alias" => {
-                if let Value::Array(list) = &mut network["Aliases"] {
-                    list.push(value.into());
-                }
-            }
-            "driver-opt" => {
-                let (key, value) = value.split_once('=').unwrap_or((&value, ""));
-                network["DriverOpts"][key] = value.into();
-            }
+            "name" => network.target = value,
+            "alias" => network.aliases.push(value),
+            "driver-opt" => network.driver_opts.extend(parse::parse_key_values(&[value])),
             _ => bail!("invalid field key {key}"),
         }
     }
     Ok(network)
 }
 
-pub(crate) fn parse_published_ports(given: &[String]) -> Result<Vec<Value>> {
+pub(crate) fn parse_published_ports(given: &[String]) -> Result<Vec<PortConfig>> {
     let mut all = Vec::new();
     for text in given.iter().filter(|text| !super::skep_label_flags::is_https_route(text)) {
         let has_host_name = text
@@ -156,130 +167,154 @@ pub(crate) fn parse_published_ports(given: &[String]) -> Result<Vec<Value>> {
 }
 
 /// Applies the flags that `create` and `update` share.
-pub(crate) fn apply_shared_create_update_flags(spec: &mut Value, flags: &CommonServiceFlags) -> Result<()> {
+pub(crate) fn apply_shared_create_update_flags(spec: &mut ServiceSpec, flags: &CommonServiceFlags) -> Result<()> {
     super::skep_label_flags::apply_skep_label_flags(spec, &flags.own);
     if let Some(mode) = &flags.endpoint_mode {
-        spec["EndpointSpec"]["Mode"] = mode.clone().into();
+        spec.endpoint_spec.get_or_insert_default().mode = mode.clone();
     }
-    apply_container_flags(&mut spec["TaskTemplate"]["ContainerSpec"], flags)?;
-    let task = &mut spec["TaskTemplate"];
-    let cpus = |text: &Option<String>| text.as_deref().map(parse::parse_nano_cpus).transpose();
-    let bytes = |text: &Option<String>| text.as_deref().map(parse::parse_byte_size).transpose();
-    let span = |text: &Option<String>| text.as_deref().map(parse::parse_duration_ns).transpose();
-    for (section, field, value) in [
-        ("Limits", "NanoCPUs", cpus(&flags.limit_cpu)?),
-        ("Limits", "MemoryBytes", bytes(&flags.limit_memory)?),
-        ("Limits", "Pids", flags.limit_pids),
-        ("Reservations", "NanoCPUs", cpus(&flags.reserve_cpu)?),
-        ("Reservations", "MemoryBytes", bytes(&flags.reserve_memory)?),
+    apply_container_flags(spec.container_mut(), flags)?;
+    apply_resource_flags(&mut spec.task_template, flags)?;
+    apply_restart_flags(&mut spec.task_template, flags)?;
+    if let Some(limit) = flags.replicas_max_per_node {
+        spec.placement_mut().max_replicas = limit;
+    }
+    apply_log_flags(&mut spec.task_template, flags);
+    apply_update_config_flags(&mut spec.update_config, flags)?;
+    apply_rollback_config_flags(&mut spec.rollback_config, flags)
+}
+
+fn apply_container_flags(container: &mut ContainerSpec, flags: &CommonServiceFlags) -> Result<()> {
+    if let Some(entrypoint) = &flags.entrypoint {
+        container.command = split_shell_words(entrypoint);
+    }
+    for (field, value) in [
+        (&mut container.hostname, &flags.hostname),
+        (&mut container.user, &flags.user),
+        (&mut container.dir, &flags.workdir),
+        (&mut container.stop_signal, &flags.stop_signal),
     ] {
         if let Some(value) = value {
-            task["Resources"][section][field] = value.into();
+            field.clone_from(value);
         }
+    }
+    container.init = flags.init.or(container.init);
+    container.tty = flags.tty.unwrap_or(container.tty);
+    container.read_only = flags.read_only.unwrap_or(container.read_only);
+    container.oom_score_adj = flags.oom_score_adj.unwrap_or(container.oom_score_adj);
+    if let Some(period) = &flags.stop_grace_period {
+        container.stop_grace_period = Some(parse::parse_duration_ns(period)?);
+    }
+    if let Some(health) = apply_health_flags(&flags.health, container.healthcheck.clone())? {
+        container.healthcheck = Some(health);
+    }
+    Ok(())
+}
+
+fn apply_resource_flags(task: &mut TaskSpec, flags: &CommonServiceFlags) -> Result<()> {
+    if let Some(pids) = flags.limit_pids {
+        task.limits_mut().pids = pids;
+    }
+    if let Some(cpus) = &flags.limit_cpu {
+        task.limits_mut().nano_cpus = parse::parse_nano_cpus(cpus)?;
+    }
+    if let Some(memory) = &flags.limit_memory {
+        task.limits_mut().memory_bytes = parse::parse_byte_size(memory)?;
+    }
+    if let Some(cpus) = &flags.reserve_cpu {
+        task.reservations_mut().nano_cpus = parse::parse_nano_cpus(cpus)?;
+    }
+    if let Some(memory) = &flags.reserve_memory {
+        task.reservations_mut().memory_bytes = parse::parse_byte_size(memory)?;
     }
     if let Some(swap) = &flags.memory_swap {
-        task["Resources"]["SwapBytes"] = parse::parse_swap_limit(swap)?.into();
+        task.resources.get_or_insert_default().swap_bytes = Some(parse::parse_swap_limit(swap)?);
     }
     if let Some(swappiness) = flags.memory_swappiness {
-        task["Resources"]["MemorySwappiness"] = swappiness.into();
+        task.resources.get_or_insert_default().memory_swappiness = Some(swappiness);
     }
+    Ok(())
+}
+
+fn apply_restart_flags(task: &mut TaskSpec, flags: &CommonServiceFlags) -> Result<()> {
     if let Some(condition) = &flags.restart_condition {
-        task["RestartPolicy"]["Condition"] = condition.clone().into();
+        task.restart_policy.get_or_insert_default().condition = condition.clone();
     }
-    for (field, value) in [("Delay", span(&flags.restart_delay)?), ("Window", span(&flags.restart_window)?)] {
-        if let Some(value) = value {
-            task["RestartPolicy"][field] = value.into();
-        }
+    if let Some(delay) = &flags.restart_delay {
+        task.restart_policy.get_or_insert_default().delay = Some(parse::parse_duration_ns(delay)?);
+    }
+    if let Some(window) = &flags.restart_window {
+        task.restart_policy.get_or_insert_default().window = Some(parse::parse_duration_ns(window)?);
     }
     if let Some(attempts) = flags.restart_max_attempts {
-        task["RestartPolicy"]["MaxAttempts"] = attempts.into();
+        task.restart_policy.get_or_insert_default().max_attempts = Some(attempts);
     }
-    if let Some(limit) = flags.replicas_max_per_node {
-        task["Placement"]["MaxReplicas"] = limit.into();
-    }
-    apply_log_flags(task, flags);
-    set_rollout_config_fields(
-        spec,
-        "UpdateConfig",
-        &[
-            ("Parallelism", flags.update_parallelism.map(Value::from)),
-            ("Delay", span(&flags.update_delay)?.map(Value::from)),
-            ("FailureAction", flags.update_failure_action.clone().map(Value::from)),
-            ("Monitor", span(&flags.update_monitor)?.map(Value::from)),
-            ("MaxFailureRatio", flags.update_max_failure_ratio.map(Value::from)),
-            ("Order", flags.update_order.clone().map(Value::from)),
-        ],
-    );
-    set_rollout_config_fields(
-        spec,
-        "RollbackConfig",
-        &[
-            ("Parallelism", flags.rollback_parallelism.map(Value::from)),
-            ("Delay", span(&flags.rollback_delay)?.map(Value::from)),
-            ("FailureAction", flags.rollback_failure_action.clone().map(Value::from)),
-            ("Monitor", span(&flags.rollback_monitor)?.map(Value::from)),
-            ("MaxFailureRatio", flags.rollback_max_failure_ratio.map(Value::from)),
-            ("Order", flags.rollback_order.clone().map(Value::from)),
-        ],
-    );
     Ok(())
 }
 
 /// Applies `--log-driver` and `--log-opt` to a task spec. If a driver is given, the existing log options are discarded;
 /// otherwise the new options are merged into them.
-fn apply_log_flags(task: &mut Value, flags: &CommonServiceFlags) {
-    match &flags.log_driver {
-        Some(driver) => task["LogDriver"] = json!({"Name": driver, "Options": {}}),
-        None if flags.log_opt.is_empty() => return,
-        None if task["LogDriver"].is_null() => task["LogDriver"] = json!({"Name": "json-file", "Options": {}}),
-        None => {}
+fn apply_log_flags(task: &mut TaskSpec, flags: &CommonServiceFlags) {
+    if let Some(name) = &flags.log_driver {
+        task.log_driver = Some(Driver::named(name));
     }
-    edit_json_map(&mut task["LogDriver"]["Options"], &flags.log_opt, &[]);
-}
-
-fn set_rollout_config_fields(spec: &mut Value, name: &str, fields: &[(&str, Option<Value>)]) {
-    if fields.iter().all(|(_, value)| value.is_none()) {
-        return;
-    }
-    if spec[name].is_null() {
-        spec[name] = json!({"Parallelism": 1, "FailureAction": "pause", "Monitor": 5_000_000_000_i64, "MaxFailureRatio": 0, "Order": "stop-first"});
-    }
-    for (field, value) in fields {
-        if let Some(value) = value {
-            spec[name][*field] = value.clone();
-        }
+    if !flags.log_opt.is_empty() {
+        let driver = task.log_driver.get_or_insert_with(|| Driver::named("json-file"));
+        driver.options.extend(parse::parse_key_values(&flags.log_opt));
     }
 }
 
-fn apply_container_flags(container: &mut Value, flags: &CommonServiceFlags) -> Result<()> {
-    if let Some(entrypoint) = &flags.entrypoint {
-        container["Command"] = split_shell_words(entrypoint).into();
+fn apply_update_config_flags(config: &mut Option<UpdateConfig>, flags: &CommonServiceFlags) -> Result<()> {
+    if let Some(count) = flags.update_parallelism {
+        config_or_defaults(config).parallelism = count;
     }
-    for (field, value) in [
-        ("Hostname", &flags.hostname),
-        ("User", &flags.user),
-        ("Dir", &flags.workdir),
-        ("StopSignal", &flags.stop_signal),
-    ] {
-        if let Some(value) = value {
-            container[field] = value.clone().into();
-        }
+    if let Some(delay) = &flags.update_delay {
+        config_or_defaults(config).delay = parse::parse_duration_ns(delay)?;
     }
-    for (field, value) in [("Init", flags.init), ("TTY", flags.tty), ("ReadOnly", flags.read_only)] {
-        if let Some(value) = value {
-            container[field] = value.into();
-        }
+    if let Some(action) = &flags.update_failure_action {
+        config_or_defaults(config).failure_action = action.clone();
     }
-    if let Some(score) = flags.oom_score_adj {
-        container["OomScoreAdj"] = score.into();
+    if let Some(monitor) = &flags.update_monitor {
+        config_or_defaults(config).monitor = parse::parse_duration_ns(monitor)?;
     }
-    if let Some(period) = &flags.stop_grace_period {
-        container["StopGracePeriod"] = parse::parse_duration_ns(period)?.into();
+    if let Some(ratio) = flags.update_max_failure_ratio {
+        config_or_defaults(config).max_failure_ratio = ratio;
     }
-    if let Some(health) = apply_health_flags(&flags.health, container["Healthcheck"].clone())? {
-        container["Healthcheck"] = health;
+    if let Some(order) = &flags.update_order {
+        config_or_defaults(config).order = order.clone();
     }
     Ok(())
+}
+
+fn apply_rollback_config_flags(config: &mut Option<UpdateConfig>, flags: &CommonServiceFlags) -> Result<()> {
+    if let Some(count) = flags.rollback_parallelism {
+        config_or_defaults(config).parallelism = count;
+    }
+    if let Some(delay) = &flags.rollback_delay {
+        config_or_defaults(config).delay = parse::parse_duration_ns(delay)?;
+    }
+    if let Some(action) = &flags.rollback_failure_action {
+        config_or_defaults(config).failure_action = action.clone();
+    }
+    if let Some(monitor) = &flags.rollback_monitor {
+        config_or_defaults(config).monitor = parse::parse_duration_ns(monitor)?;
+    }
+    if let Some(ratio) = flags.rollback_max_failure_ratio {
+        config_or_defaults(config).max_failure_ratio = ratio;
+    }
+    if let Some(order) = &flags.rollback_order {
+        config_or_defaults(config).order = order.clone();
+    }
+    Ok(())
+}
+
+fn config_or_defaults(config: &mut Option<UpdateConfig>) -> &mut UpdateConfig {
+    config.get_or_insert_with(|| UpdateConfig {
+        parallelism: 1,
+        failure_action: "pause".into(),
+        monitor: MONITOR_DEFAULT_NS,
+        order: "stop-first".into(),
+        ..UpdateConfig::default()
+    })
 }
 
 /// Splits text into words like a shell, honouring quotes but without expansion.
@@ -310,9 +345,37 @@ pub(crate) fn split_shell_words(text: &str) -> Vec<String> {
     words
 }
 
-/// Parses a secret or config reference (`name`, or `source=x,target=y,uid=..,gid=..,mode=..`) and looks up the object's
-/// ID.
-pub(crate) async fn resolve_secret_or_config(client: &Client, given: &str, kind: &str) -> CommandResult<Value> {
+/// Parses `--secret` values, and looks up the secrets.
+pub(super) async fn resolve_secrets(client: &Client, given: &[String]) -> CommandResult<Vec<SecretReference>> {
+    let mut references = Vec::new();
+    for text in given {
+        let (found, file) = resolve_secret_or_config(client, text, "secret").await?;
+        references.push(SecretReference { secret_id: found.id, secret_name: found.spec.name, file: Some(file) });
+    }
+    Ok(references)
+}
+
+/// Parses `--config` values, and looks up the configs.
+pub(super) async fn resolve_configs(client: &Client, given: &[String]) -> CommandResult<Vec<ConfigReference>> {
+    let mut references = Vec::new();
+    for text in given {
+        let (found, file) = resolve_secret_or_config(client, text, "config").await?;
+        references.push(ConfigReference {
+            config_id: found.id,
+            config_name: found.spec.name,
+            file: Some(file),
+            runtime: None,
+        });
+    }
+    Ok(references)
+}
+
+/// Parses a secret or config reference (`name`, or `source=x,target=y,uid=..,gid=..,mode=..`) and looks up the object.
+async fn resolve_secret_or_config(
+    client: &Client,
+    given: &str,
+    kind: &str,
+) -> CommandResult<(SecretOrConfig, FileTarget)> {
     let mut source = given.to_owned();
     let mut target = String::new();
     let mut uid = "0".to_owned();
@@ -335,31 +398,8 @@ pub(crate) async fn resolve_secret_or_config(client: &Client, given: &str, kind:
     if target.is_empty() {
         target = if kind == "config" { format!("/{source}") } else { source.clone() };
     }
-    let object = client.get(&format!("/{kind}s/{}", encode_path_segment(&source))).await?;
-    let (id_field, name_field) = if kind == "config" { ("ConfigID", "ConfigName") } else { ("SecretID", "SecretName") };
-    Ok(json!({
-        id_field: format_cell(&object["ID"]), name_field: format_cell(&object["Spec"]["Name"]),
-        "File": {"Name": target, "UID": uid, "GID": gid, "Mode": mode},
-    }))
-}
-
-/// Removes the `remove` keys from a JSON map, then inserts the `KEY=value` pairs in `add`.
-pub(super) fn edit_json_map(map: &mut Value, add: &[String], remove: &[String]) {
-    if add.is_empty() && remove.is_empty() {
-        return;
-    }
-    if !map.is_object() {
-        *map = json!({});
-    }
-    if let Value::Object(map) = map {
-        for key in remove {
-            map.remove(key);
-        }
-        for text in add {
-            let (key, value) = text.split_once('=').unwrap_or((text, ""));
-            map.insert(key.to_owned(), value.into());
-        }
-    }
+    let object = client.get_decoded(&format!("/{kind}s/{}", encode_path_segment(&source))).await?;
+    Ok((object, FileTarget { name: target, uid, gid, mode }))
 }
 
 #[cfg(test)]
@@ -367,6 +407,8 @@ mod tests {
     use super::*;
     use crate::flags::service::ServiceCommand;
     use crate::flags::{SkepCli, TopLevelCommand};
+    use crate::response::edit_test_json;
+    use serde_json::{Value, json};
 
     #[test]
     fn words_split_like_a_shell() {
@@ -376,12 +418,13 @@ mod tests {
 
     #[test]
     fn update_flags_fill_the_other_defaults_in() {
-        let mut spec = json!({});
+        let mut spec = ServiceSpec::default();
         apply_shared_create_update_flags(
             &mut spec,
             &CommonServiceFlags { update_delay: Some("10s".into()), ..CommonServiceFlags::default() },
         )
         .unwrap();
+        let spec = json!(spec);
         assert_eq!(spec["UpdateConfig"]["Delay"], 10_000_000_000_i64);
         assert_eq!(spec["UpdateConfig"]["Parallelism"], 1);
         assert!(spec["RollbackConfig"].is_null());
@@ -395,7 +438,7 @@ mod tests {
             panic!("{flags:?}")
         };
         let mut spec = json!({ "TaskTemplate": task });
-        apply_shared_create_update_flags(&mut spec, &flags.common).unwrap();
+        edit_test_json(&mut spec, |spec| apply_shared_create_update_flags(spec, &flags.common)).unwrap();
         assert_eq!(&spec["TaskTemplate"], expect);
     }
 
@@ -420,7 +463,7 @@ mod tests {
 
     #[test]
     fn networks_with_aliases() {
-        assert_eq!(parse_network("app").unwrap(), json!({"Target": "app"}));
-        assert_eq!(parse_network("name=app,alias=db").unwrap()["Aliases"], json!(["db"]));
+        assert_eq!(json!(parse_network("app").unwrap()), json!({"Target": "app"}));
+        assert_eq!(parse_network("name=app,alias=db").unwrap().aliases, ["db"]);
     }
 }

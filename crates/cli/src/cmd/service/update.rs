@@ -1,115 +1,124 @@
 //! `service update`: applies the add and remove flags to an existing spec. Its only I/O is looking up objects by name.
 
 use super::spec_from_flags::{
-    apply_shared_create_update_flags, edit_json_map, extra_host_to_hosts_line, parse_generic_resources, parse_network,
-    parse_placement_preferences, parse_published_ports, resolve_secret_or_config, split_shell_words,
+    apply_shared_create_update_flags, extra_host_to_hosts_line, parse_generic_resources, parse_network,
+    parse_placement_preferences, parse_published_ports, resolve_configs, resolve_secrets, split_shell_words,
 };
 use crate::client::encode_path_segment;
 use crate::flags::service_update::ServiceUpdateFlags;
-use crate::table_cell::format_cell;
 use crate::{Client, CommandResult, parse};
 use anyhow::anyhow;
-use serde_json::Value;
+use skep_api_types::network::Network;
+use skep_api_types::service::{
+    ContainerSpec, DnsConfig, GenericResource, NetworkAttachment, Placement, PlacementPreference, PortConfig,
+    ServiceSpec,
+};
+use std::collections::BTreeMap;
 
 /// Applies all flags to `spec`.
 ///
 /// # Errors
 /// A value is malformed, or a named object does not exist.
-pub(crate) async fn apply_update_flags(client: &Client, spec: &mut Value, flags: &ServiceUpdateFlags) -> CommandResult {
+pub(crate) async fn apply_update_flags(
+    client: &Client,
+    spec: &mut ServiceSpec,
+    flags: &ServiceUpdateFlags,
+) -> CommandResult {
     apply_shared_create_update_flags(spec, &flags.common)?;
     if let Some(replicas) = flags.replicas {
         set_replicas(spec, replicas)
             .ok_or_else(|| anyhow!("replicas can only be used with replicated or replicated-job mode"))?;
     }
     if let Some(limit) = flags.max_concurrent {
-        if spec["Mode"]["ReplicatedJob"].is_null() {
+        let Some(job) = &mut spec.mode.replicated_job else {
             return Err(anyhow!("max-concurrent can only be used with replicated-job mode").into());
-        }
-        spec["Mode"]["ReplicatedJob"]["MaxConcurrent"] = limit.into();
+        };
+        job.max_concurrent = Some(limit);
     }
-    edit_json_map(&mut spec["Labels"], &flags.label_add, &flags.label_rm);
+    edit_map(&mut spec.labels, &flags.label_add, &flags.label_rm);
     super::skep_label_flags::update_https_routes(spec, &flags.publish_add, &flags.publish_rm)?;
     if flags.force {
         increment_force_update(spec);
     }
-    let task = &mut spec["TaskTemplate"];
-    if let Some(image) = &flags.image {
-        task["ContainerSpec"]["Image"] = image.clone().into();
-    }
-    if let Some(args) = &flags.args {
-        task["ContainerSpec"]["Args"] = split_shell_words(args).into();
-    }
-    update_container_spec(&mut task["ContainerSpec"], flags)?;
-    flags.constraint_add.iter().try_for_each(|text| parse::validate_placement_constraint(text))?;
-    edit_json_string_list(&mut task["Placement"]["Constraints"], &flags.constraint_add, &flags.constraint_rm);
-    let preference = |entry: &Value| format!("spread={}", format_cell(&entry["Spread"]["SpreadDescriptor"]));
-    edit_json_list_by_key(
-        &mut task["Placement"]["Preferences"],
-        parse_placement_preferences(&flags.placement_pref_add)?,
-        &flags.placement_pref_rm,
-        preference,
-    );
-    edit_json_list_by_key(
-        &mut task["Resources"]["Reservations"]["GenericResources"],
+    update_container_spec(spec.container_mut(), flags)?;
+    update_placement(spec.placement_mut(), flags)?;
+    let reserved = &mut spec.task_template.reservations_mut().generic_resources;
+    edit_list_by_key(
+        reserved,
         parse_generic_resources(&flags.generic_resource_add)?,
         &flags.generic_resource_rm,
-        |entry| format_cell(&entry["DiscreteResourceSpec"]["Kind"]),
+        resource_kind,
     );
-    for (kind, list, name, add, remove) in [
-        ("secret", "Secrets", "SecretName", &flags.secret_add, &flags.secret_rm),
-        ("config", "Configs", "ConfigName", &flags.config_add, &flags.config_rm),
-    ] {
-        let mut added = Vec::new();
-        for given in add {
-            added.push(resolve_secret_or_config(client, given, kind).await?);
-        }
-        edit_json_list_by_key(&mut task["ContainerSpec"][list], added, remove, |entry| format_cell(&entry[name]));
-    }
-    update_networks(client, &mut task["Networks"], flags).await?;
-    update_published_ports(&mut spec["EndpointSpec"]["Ports"], flags)?;
+    let container = spec.container_mut();
+    let secrets = resolve_secrets(client, &flags.secret_add).await?;
+    edit_list_by_key(&mut container.secrets, secrets, &flags.secret_rm, |secret| secret.secret_name.clone());
+    let configs = resolve_configs(client, &flags.config_add).await?;
+    edit_list_by_key(&mut container.configs, configs, &flags.config_rm, |config| config.config_name.clone());
+    update_networks(client, &mut spec.task_template.networks, flags).await?;
+    update_published_ports(&mut spec.endpoint_spec.get_or_insert_default().ports, flags)?;
     Ok(())
+}
+
+fn update_placement(placement: &mut Placement, flags: &ServiceUpdateFlags) -> anyhow::Result<()> {
+    flags.constraint_add.iter().try_for_each(|text| parse::validate_placement_constraint(text))?;
+    edit_string_list(&mut placement.constraints, &flags.constraint_add, &flags.constraint_rm);
+    let added = parse_placement_preferences(&flags.placement_pref_add)?;
+    edit_list_by_key(&mut placement.preferences, added, &flags.placement_pref_rm, format_preference);
+    Ok(())
+}
+
+fn format_preference(preference: &PlacementPreference) -> String {
+    format!("spread={}", preference.spread.as_ref().map_or("", |spread| &spread.spread_descriptor))
+}
+
+fn resource_kind(resource: &GenericResource) -> String {
+    resource.discrete_resource_spec.as_ref().map(|discrete| discrete.kind.clone()).unwrap_or_default()
 }
 
 /// Applies `--publish-add` and `--publish-rm` to a service's ports. One container port can be published several times,
 /// and `--publish-rm` removes all of its mappings.
-fn update_published_ports(list: &mut Value, flags: &ServiceUpdateFlags) -> anyhow::Result<()> {
-    let target = |port: &Value| format!("{}/{}", port["TargetPort"], format_cell(&port["Protocol"]));
+fn update_published_ports(list: &mut Vec<PortConfig>, flags: &ServiceUpdateFlags) -> anyhow::Result<()> {
+    let target = |port: &PortConfig| format!("{}/{}", port.target_port, port.protocol);
     let removed: Vec<String> = parse_published_ports(&flags.publish_rm)?.iter().map(target).collect();
-    edit_json_list_by_key(list, Vec::new(), &removed, target);
-    let whole =
-        |port: &Value| format!("{}:{}:{}", port["PublishedPort"], target(port), format_cell(&port["PublishMode"]));
-    edit_json_list_by_key(list, parse_published_ports(&flags.publish_add)?, &[], whole);
+    edit_list_by_key(list, Vec::new(), &removed, target);
+    let whole = |port: &PortConfig| format!("{}:{}:{}", port.published_port, target(port), port.publish_mode);
+    edit_list_by_key(list, parse_published_ports(&flags.publish_add)?, &[], whole);
     Ok(())
 }
 
 /// Applies the add and remove flags for the container spec's lists and maps.
-fn update_container_spec(spec: &mut Value, flags: &ServiceUpdateFlags) -> anyhow::Result<()> {
-    edit_json_map(&mut spec["Labels"], &flags.container_label_add, &flags.container_label_rm);
-    edit_json_map(&mut spec["Sysctls"], &flags.sysctl_add, &flags.sysctl_rm);
-    let environment = parse::collect_env_vars(&flags.env_add, &[])?.into_iter().map(Value::from).collect();
-    let variable = |entry: &Value| format_cell(entry).split('=').next().unwrap_or_default().to_owned();
-    edit_json_list_by_key(&mut spec["Env"], environment, &flags.env_rm, variable);
-    let mounts = flags.mount_add.iter().map(|m| parse::parse_mount_flag(m)).collect::<anyhow::Result<_>>()?;
-    edit_json_list_by_key(&mut spec["Mounts"], mounts, &flags.mount_rm, |mount| format_cell(&mount["Target"]));
-    let ulimits = flags.ulimit_add.iter().map(|u| parse::parse_ulimit(u)).collect::<anyhow::Result<_>>()?;
-    edit_json_list_by_key(&mut spec["Ulimits"], ulimits, &flags.ulimit_rm, |limit| format_cell(&limit["Name"]));
-    edit_json_string_list(&mut spec["Groups"], &flags.group_add, &flags.group_rm);
-    for (field, add, remove) in [
-        ("Nameservers", &flags.dns_add, &flags.dns_rm),
-        ("Options", &flags.dns_option_add, &flags.dns_option_rm),
-        ("Search", &flags.dns_search_add, &flags.dns_search_rm),
-    ] {
-        if !(add.is_empty() && remove.is_empty()) {
-            edit_json_string_list(&mut spec["DNSConfig"][field], add, remove);
-        }
+fn update_container_spec(spec: &mut ContainerSpec, flags: &ServiceUpdateFlags) -> anyhow::Result<()> {
+    if let Some(image) = &flags.image {
+        spec.image = image.clone();
+    }
+    if let Some(args) = &flags.args {
+        spec.args = split_shell_words(args);
+    }
+
+    edit_map(&mut spec.labels, &flags.container_label_add, &flags.container_label_rm);
+    edit_map(&mut spec.sysctls, &flags.sysctl_add, &flags.sysctl_rm);
+    let environment = parse::collect_env_vars(&flags.env_add, &[])?;
+    let variable = |entry: &String| entry.split('=').next().unwrap_or_default().to_owned();
+    edit_list_by_key(&mut spec.env, environment, &flags.env_rm, variable);
+    let mounts = parse::parse_each(&flags.mount_add, parse::parse_mount_flag)?;
+    edit_list_by_key(&mut spec.mounts, mounts, &flags.mount_rm, |mount| mount.target.clone());
+    let ulimits = parse::parse_each(&flags.ulimit_add, parse::parse_ulimit)?;
+    edit_list_by_key(&mut spec.ulimits, ulimits, &flags.ulimit_rm, |limit| limit.name.clone());
+    edit_string_list(&mut spec.groups, &flags.group_add, &flags.group_rm);
+    let mut dns = spec.dns_config.clone().unwrap_or_default();
+    edit_string_list(&mut dns.nameservers, &flags.dns_add, &flags.dns_rm);
+    edit_string_list(&mut dns.options, &flags.dns_option_add, &flags.dns_option_rm);
+    edit_string_list(&mut dns.search, &flags.dns_search_add, &flags.dns_search_rm);
+    if spec.dns_config.is_some() || dns != DnsConfig::default() {
+        spec.dns_config = Some(dns);
     }
     update_capabilities(spec, flags);
-    update_extra_hosts(&mut spec["Hosts"], flags)
+    update_extra_hosts(&mut spec.hosts, flags)
 }
 
 /// Applies `--cap-add` and `--cap-drop` to a container spec. Adding a capability removes it from the spec's drop list,
 /// and dropping one removes it from the add list. If both flags name the same capability, `--cap-add` wins.
-fn update_capabilities(spec: &mut Value, flags: &ServiceUpdateFlags) {
+fn update_capabilities(spec: &mut ContainerSpec, flags: &ServiceUpdateFlags) {
     let name = |given: &str| {
         let name = given.to_ascii_uppercase();
         if name == "ALL" || name.starts_with("CAP_") { name } else { format!("CAP_{name}") }
@@ -118,71 +127,71 @@ fn update_capabilities(spec: &mut Value, flags: &ServiceUpdateFlags) {
     let add = names(&flags.cap_add);
     let mut drop = names(&flags.cap_drop);
     drop.retain(|dropped| !add.contains(dropped));
-    for (field, add, remove) in [("CapabilityAdd", &add, &drop), ("CapabilityDrop", &drop, &add)] {
-        let add = add.iter().cloned().map(Value::from).collect();
-        edit_json_list_by_key(&mut spec[field], add, remove, |entry| name(&format_cell(entry)));
-    }
+    edit_list_by_key(&mut spec.capability_add, add.clone(), &drop, |entry| name(entry));
+    edit_list_by_key(&mut spec.capability_drop, drop, &add, |entry| name(entry));
 }
 
 /// Applies `--host-add` and `--host-rm`. Entries are stored as `IP name`, and removed by `name:IP` or by name alone.
-fn update_extra_hosts(list: &mut Value, flags: &ServiceUpdateFlags) -> anyhow::Result<()> {
+fn update_extra_hosts(list: &mut Vec<String>, flags: &ServiceUpdateFlags) -> anyhow::Result<()> {
     let is_removed = |entry: &String| {
         let (ip, name) = entry.split_once(' ').unwrap_or((entry, ""));
         flags.host_rm.iter().any(|given| given == name || *given == format!("{name}:{ip}"))
     };
-    let removed: Vec<String> = list.as_array().into_iter().flatten().map(format_cell).filter(is_removed).collect();
-    let added =
-        flags.host_add.iter().map(|given| extra_host_to_hosts_line(given)).collect::<anyhow::Result<Vec<_>>>()?;
-    edit_json_string_list(list, &added, &removed);
+    let removed: Vec<String> = list.iter().filter(|entry| is_removed(entry)).cloned().collect();
+    let added = parse::parse_each(&flags.host_add, extra_host_to_hosts_line)?;
+    edit_string_list(list, &added, &removed);
     Ok(())
 }
 
 /// Forces all tasks to be replaced, by incrementing `ForceUpdate`.
-pub(super) fn increment_force_update(spec: &mut Value) {
-    let forced = &mut spec["TaskTemplate"]["ForceUpdate"];
-    *forced = (forced.as_u64().unwrap_or(0) + 1).into();
+pub(super) fn increment_force_update(spec: &mut ServiceSpec) {
+    spec.task_template.force_update += 1;
 }
 
 /// Sets the number of replicas, or a job's total completions. Returns `None` for global modes.
-pub(crate) fn set_replicas(spec: &mut Value, count: u64) -> Option<()> {
-    for (mode, field) in [("Replicated", "Replicas"), ("ReplicatedJob", "TotalCompletions")] {
-        if !spec["Mode"][mode].is_null() {
-            spec["Mode"][mode][field] = count.into();
-            return Some(());
-        }
+pub(crate) fn set_replicas(spec: &mut ServiceSpec, count: u64) -> Option<()> {
+    match &mut spec.mode.replicated {
+        Some(replicated) => replicated.replicas = Some(count),
+        None => spec.mode.replicated_job.as_mut()?.total_completions = Some(count),
     }
-    None
+    Some(())
 }
 
-/// Adds and removes entries in a JSON list of strings.
-fn edit_json_string_list(list: &mut Value, add: &[String], remove: &[String]) {
-    edit_json_list_by_key(list, add.iter().cloned().map(Value::from).collect(), remove, format_cell);
+/// Removes the `remove` keys from a map, then inserts the `KEY=value` pairs in `add`.
+fn edit_map(map: &mut BTreeMap<String, String>, add: &[String], remove: &[String]) {
+    map.retain(|key, _| !remove.contains(key));
+    map.extend(parse::parse_key_values(add));
 }
 
-/// Edits a JSON list whose entries are identified by the function `key`. Deletes the entries whose key is in `remove`,
+/// Adds and removes entries in a list of strings.
+fn edit_string_list(list: &mut Vec<String>, add: &[String], remove: &[String]) {
+    edit_list_by_key(list, add.to_vec(), remove, String::clone);
+}
+
+/// Edits a list whose entries are identified by the function `key`. Deletes the entries whose key is in `remove`,
 /// then appends the entries in `add`, which replace any with the same key.
-fn edit_json_list_by_key(list: &mut Value, add: Vec<Value>, remove: &[String], key: impl Fn(&Value) -> String) {
-    if add.is_empty() && remove.is_empty() {
-        return;
-    }
-    let mut entries = list.as_array().cloned().unwrap_or_default();
-    entries.retain(|entry| {
+fn edit_list_by_key<T>(list: &mut Vec<T>, add: Vec<T>, remove: &[String], key: impl Fn(&T) -> String) {
+    list.retain(|entry| {
         let this = key(entry);
         !remove.contains(&this) && !add.iter().any(|new| key(new) == this)
     });
-    entries.extend(add);
-    *list = entries.into();
+    list.extend(add);
 }
 
-async fn update_networks(client: &Client, list: &mut Value, flags: &ServiceUpdateFlags) -> CommandResult {
+async fn update_networks(
+    client: &Client,
+    list: &mut Vec<NetworkAttachment>,
+    flags: &ServiceUpdateFlags,
+) -> CommandResult {
     let mut removed = Vec::new();
     for name in &flags.network_rm {
         // Stored targets are ids.
-        removed.push(format_cell(&client.get(&format!("/networks/{}", encode_path_segment(name))).await?["Id"]));
+        let network: Network = client.get_decoded(&format!("/networks/{}", encode_path_segment(name))).await?;
+        removed.push(network.id);
         removed.push(name.clone());
     }
-    let added = flags.network_add.iter().map(|n| parse_network(n)).collect::<anyhow::Result<_>>()?;
-    edit_json_list_by_key(list, added, &removed, |entry| format_cell(&entry["Target"]));
+    let added = parse::parse_each(&flags.network_add, parse_network)?;
+    edit_list_by_key(list, added, &removed, |entry| entry.target.clone());
     Ok(())
 }
 
@@ -191,14 +200,15 @@ mod tests {
     use super::*;
     use crate::flags::service::ServiceCommand;
     use crate::flags::{SkepCli, TopLevelCommand};
-    use serde_json::json;
+    use crate::response::edit_test_json;
+    use serde_json::{Value, json};
 
     #[test]
     fn lists_replace_by_key() {
-        let mut list = json!(["A=1", "B=2"]);
-        let key = |entry: &Value| format_cell(entry).split('=').next().unwrap_or_default().to_owned();
-        edit_json_list_by_key(&mut list, vec!["A=3".into()], &["B".to_owned()], key);
-        assert_eq!(list, json!(["A=3"]));
+        let mut list = vec!["A=1".to_owned(), "B=2".to_owned()];
+        let key = |entry: &String| entry.split('=').next().unwrap_or_default().to_owned();
+        edit_list_by_key(&mut list, vec!["A=3".into()], &["B".to_owned()], key);
+        assert_eq!(list, ["A=3"]);
     }
 
     /// Checks how flags change a container spec.
@@ -208,8 +218,7 @@ mod tests {
         else {
             panic!("{flags:?}")
         };
-        update_container_spec(&mut spec, &parsed).unwrap();
-        spec.as_object_mut().unwrap().retain(|_, value| !value.is_null());
+        edit_test_json(&mut spec, |spec| update_container_spec(spec, &parsed)).unwrap();
         assert_eq!(&spec, expect, "{flags:?}");
     }
 
@@ -223,7 +232,7 @@ mod tests {
         check(&["--sysctl-add=b=2", "--sysctl-rm=a"], json!({"Sysctls": {"a": "1"}}), &json!({"Sysctls": {"b": "2"}}));
         let limits = |soft: i64| json!({"Ulimits": [{"Name": "nofile", "Soft": soft, "Hard": 9}]});
         check(&["--ulimit-add=nofile=2:9"], limits(1), &limits(2));
-        check(&["--ulimit-rm=nofile"], limits(1), &json!({"Ulimits": []}));
+        check(&["--ulimit-rm=nofile"], limits(1), &json!({}));
     }
 
     #[test]
@@ -252,9 +261,9 @@ mod tests {
             else {
                 panic!("{flags:?}")
             };
-            let mut list = all(before).into();
+            let mut list = all(before);
             update_published_ports(&mut list, &parsed).unwrap();
-            assert_eq!(list, Value::from(all(expect)), "{flags:?}");
+            assert_eq!(list, all(expect), "{flags:?}");
         };
         check(&["--publish-add=81:80"], &["80:80"], &["80:80", "81:80"]);
         check(&["--publish-add=80:80"], &["80:80"], &["80:80"]);
@@ -264,9 +273,17 @@ mod tests {
 
     #[test]
     fn maps_add_and_remove() {
-        let mut map = Value::Null;
-        edit_json_map(&mut map, &["a=b".to_owned()], &[]);
-        edit_json_map(&mut map, &["c=d".to_owned()], &["a".to_owned()]);
-        assert_eq!(map, json!({"c": "d"}));
+        let mut map = BTreeMap::new();
+        edit_map(&mut map, &["a=b".to_owned()], &[]);
+        edit_map(&mut map, &["c=d".to_owned()], &["a".to_owned()]);
+        assert_eq!(json!(map), json!({"c": "d"}));
+    }
+
+    #[test]
+    fn unknown_fields_stay_except_in_a_replaced_entry() {
+        let kept = json!({"Target": "/a", "Future": 1});
+        let before = json!({"Future": 0, "Mounts": [kept, {"Target": "/b", "Future": 2}]});
+        let after = json!({"Future": 0, "Mounts": [kept, {"Type": "tmpfs", "Target": "/b"}]});
+        check(&["--mount-add=type=tmpfs,dst=/b"], before, &after);
     }
 }

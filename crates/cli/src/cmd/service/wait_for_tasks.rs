@@ -94,7 +94,8 @@ pub(in crate::cmd) async fn wait_until_exited(client: &Client, snapshot: &Servic
     if is_autoscaled(&spec) && !service.spec.labels.contains_key(STOPPED_REPLICAS_LABEL) {
         return Ok(());
     }
-    let grace = Duration::from_nanos(spec["TaskTemplate"]["ContainerSpec"]["StopGracePeriod"].as_u64().unwrap_or(0));
+    let grace_ns = spec.task_template.container_spec.as_ref().and_then(|container| container.stop_grace_period);
+    let grace = Duration::from_nanos(grace_ns.unwrap_or(0).try_into().unwrap_or(0));
     // The grace period applies twice: to the open requests, and then to the process.
     let timeout = grace * 2 + EXIT_MARGIN;
     let began = Instant::now();

@@ -47,7 +47,7 @@ pub(super) async fn wait_for_completions(
     limit: ProgressTimeoutFlag,
 ) -> CommandResult {
     // A scheduled job only runs when it is due.
-    for needed in deployed.iter().filter(|service| service.spec["Labels"][skep_settings::SCHEDULE].is_null()) {
+    for needed in deployed.iter().filter(|service| !service.spec.labels.contains_key(skep_settings::SCHEDULE)) {
         let awaits = |dependency: &&Dependency| {
             dependency.service == needed.key
                 && dependency.required

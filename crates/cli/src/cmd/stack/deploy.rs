@@ -12,15 +12,14 @@ use crate::cmd::service::progress::paused_or_rolled_back_message;
 use crate::cmd::service::route_ports;
 use crate::cmd::{print_warnings, pull_push};
 use crate::flags::stack::DeployFlags;
-use crate::table_cell::format_cell;
 use crate::{Client, CommandError, CommandResult, parse};
 use anyhow::anyhow;
 use http_body_util::BodyExt;
 use hyper::Method;
-use serde_json::Value;
+use skep_api_types::Lossless;
 use skep_api_types::network::Network;
 use skep_api_types::secret::SecretOrConfig;
-use skep_api_types::service::{Service as ApiService, ServiceResponse};
+use skep_api_types::service::{Service as ApiService, ServiceResponse, ServiceSpec};
 use skep_compose::{SecretOrConfigSpec, Stack, StackService};
 
 type HttpResponse = hyper::Response<hyper::body::Incoming>;
@@ -101,7 +100,7 @@ pub(super) async fn create_networks(client: &Client, name: &str, stack: &Stack) 
     for (network, body) in stack.networks.iter().filter(|(network, _)| !present.contains_key(network)) {
         println!("Creating network {network}");
         let mut body = body.clone();
-        body["Name"] = network.clone().into();
+        body.name.clone_from(network);
         let made = client.post("/networks/create", body).await;
         with_error_context(made, || format!("failed to create network {network}"))?;
     }
@@ -112,10 +111,10 @@ pub(super) async fn create_networks(client: &Client, name: &str, stack: &Stack) 
 async fn deploy_secrets_or_configs(client: &Client, kind: &str, wanted: &[SecretOrConfigSpec]) -> CommandResult {
     for object in wanted {
         let path = format!("/{kind}s/{}", encode_path_segment(&object.name));
-        match client.get_decoded_with_raw_json::<SecretOrConfig>(&path).await {
+        match client.get_lossless::<SecretOrConfig>(&path).await {
             Ok(present) if present.spec.name == object.name => {
                 let same = spec_comparison::without_empty_fields(present.spec_json())
-                    == spec_comparison::without_empty_fields(&object.body);
+                    == spec_comparison::without_empty_fields(&serde_json::to_value(&object.body)?);
                 // Always send secrets, because only the daemon can compare their data. If it differs, the services that
                 // use the secret are restarted.
                 if kind == "secret" || !same {
@@ -125,7 +124,7 @@ async fn deploy_secrets_or_configs(client: &Client, kind: &str, wanted: &[Secret
                     let version = present.meta.version.index.to_string();
                     let id = &present.id;
                     let path = format!("/{kind}s/{id}/update{}", build_query_string(&[("version", &version)]));
-                    let updated = client.post(&path, object.body.clone()).await;
+                    let updated = client.post(&path, &object.body).await;
                     with_error_context(updated, || format!("failed to update {kind} {}", object.name))?;
                 }
                 continue;
@@ -136,7 +135,7 @@ async fn deploy_secrets_or_configs(client: &Client, kind: &str, wanted: &[Secret
             Err(failure) => return Err(failure),
         }
         println!("Creating {kind} {}", object.name);
-        let made = client.post(&format!("/{kind}s/create"), object.body.clone()).await;
+        let made = client.post(&format!("/{kind}s/create"), &object.body).await;
         with_error_context(made, || format!("failed to create {kind} {}", object.name))?;
     }
     Ok(())
@@ -165,7 +164,7 @@ async fn deploy_services(client: &Client, flags: &DeployFlags, name: &str, stack
                 println!("Service {} (id: {}) is up to date", wanted.name, old.id);
                 continue;
             }
-            route_ports::force_update_for_changed_port(old.spec_json(), &mut spec);
+            route_ports::force_update_for_changed_port(&old.spec, &mut spec);
         }
         dependencies::wait_for_dependencies(client, wanted, &stack.services, flags.quiet, flags.timeout).await?;
         deploy_service(client, wanted, old, spec, auth).await?;
@@ -193,11 +192,11 @@ pub(super) async fn deploy_service(
     client: &Client,
     wanted: &StackService,
     old: Option<&DeployedService>,
-    spec: Value,
+    spec: Lossless<ServiceSpec>,
     auth: Option<String>,
 ) -> CommandResult {
-    for text in spec["TaskTemplate"]["Placement"]["Constraints"].as_array().into_iter().flatten().map(format_cell) {
-        if let Err(error) = parse::validate_placement_constraint(&text) {
+    for text in spec.task_template.constraints() {
+        if let Err(error) = parse::validate_placement_constraint(text) {
             eprintln!("WARNING: service {}: {error}", wanted.name);
         }
     }
@@ -210,7 +209,8 @@ pub(super) async fn deploy_service(
         }
         None => {
             println!("Creating service {}", wanted.name);
-            let sent = client.send(Method::POST, "/services/create", &headers, RequestPayload::Json(spec)).await;
+            let sent =
+                client.send(Method::POST, "/services/create", &headers, RequestPayload::Json(spec.to_json())).await;
             with_error_context(sent, || format!("failed to create service {}", wanted.name))?
         }
     };
@@ -226,25 +226,25 @@ pub(super) async fn deploy_service(
 async fn update_service_with_retry(
     client: &Client,
     old: &ApiService,
-    mut spec: Value,
+    mut spec: Lossless<ServiceSpec>,
     headers: &[(&str, String)],
 ) -> CommandResult<HttpResponse> {
     let id = &old.id;
     let mut version = old.meta.version.index.to_string();
     for _ in 1..UPDATE_ATTEMPTS {
         let path = format!("/services/{id}/update{}", build_query_string(&[("version", &version)]));
-        match client.send(Method::POST, &path, headers, RequestPayload::Json(spec.clone())).await {
+        match client.send(Method::POST, &path, headers, RequestPayload::Json(spec.to_json())).await {
             Err(CommandError::Api(error)) if error.message.contains(OUT_OF_SEQUENCE) => {
                 let present: ApiService = client.get_decoded(&format!("/services/{id}")).await?;
                 version = present.meta.version.index.to_string();
-                let forced = spec["TaskTemplate"]["ForceUpdate"].as_u64().unwrap_or_default();
-                spec["TaskTemplate"]["ForceUpdate"] = present.spec.task_template.force_update.max(forced).into();
+                let task = &mut spec.task_template;
+                task.force_update = task.force_update.max(present.spec.task_template.force_update);
             }
             other => return other,
         }
     }
     let path = format!("/services/{id}/update{}", build_query_string(&[("version", &version)]));
-    client.send(Method::POST, &path, headers, RequestPayload::Json(spec)).await
+    client.send(Method::POST, &path, headers, RequestPayload::Json(spec.to_json())).await
 }
 
 /// Prefixes a daemon error with the text that `doing` returns, which describes the failed operation.

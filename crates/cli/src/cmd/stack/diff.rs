@@ -7,8 +7,9 @@ use crate::cmd::service::progress::paused_or_rolled_back_message;
 use crate::flags::stack::DeployFlags;
 use crate::{Client, CommandError, CommandResult};
 use console::style;
-use serde_json::Value;
+use skep_api_types::Lossless;
 use skep_api_types::secret::SecretOrConfig;
+use skep_api_types::service::ServiceSpec;
 use skep_compose::{SecretOrConfigSpec, Stack};
 use std::collections::BTreeMap;
 
@@ -41,10 +42,10 @@ pub(super) async fn print_diff(client: &Client, flags: &DeployFlags, name: &str,
             print(format!("Service {} would be created", wanted.name), Vec::new());
             continue;
         };
-        let comparable = |spec: &Value| {
+        let comparable = |spec: &Lossless<ServiceSpec>| {
             spec_comparison::normalize_spec(&spec_comparison::replace_network_names_with_ids(spec, &names))
         };
-        let mut lines = json_diff::diff_fields(&comparable(old.spec_json()), &comparable(&spec));
+        let mut lines = json_diff::diff_fields(&comparable(&old.editable_spec()), &comparable(&spec));
         if flags.hide_values {
             hide_variable_values(&mut lines);
         }
@@ -105,9 +106,7 @@ async fn diff_secret_or_config(
 ) -> CommandResult<Option<(String, Vec<DiffLine>)>> {
     let name = &wanted.name;
     let title = |what: &str| format!("{}{} {name} {what}", kind[..1].to_uppercase(), &kind[1..]);
-    let present = match client
-        .get_decoded_with_raw_json::<SecretOrConfig>(&format!("/{kind}s/{}", encode_path_segment(name)))
-        .await
+    let present = match client.get_lossless::<SecretOrConfig>(&format!("/{kind}s/{}", encode_path_segment(name))).await
     {
         Ok(present) if present.spec.name == *name => present,
         // The name only matched a prefix of another object's ID.
@@ -118,7 +117,7 @@ async fn diff_secret_or_config(
         Err(failure) => return Err(failure),
     };
     let mut old = spec_comparison::without_empty_fields(present.spec_json());
-    let mut new = spec_comparison::without_empty_fields(&wanted.body);
+    let mut new = spec_comparison::without_empty_fields(&serde_json::to_value(&wanted.body)?);
     let data = [&mut old, &mut new].map(|spec| spec.as_object_mut().and_then(|fields| fields.remove("Data")));
     let [before, after] = data.map(Option::unwrap_or_default);
     let mut lines = json_diff::diff_fields(&old, &new);

@@ -1,10 +1,9 @@
 //! Lists the objects that have a stack's label.
 
 use crate::client::{build_query_string, encode_filters};
-use crate::response::DecodedWithRawJson;
 use crate::{Client, CommandResult};
 use serde::de::DeserializeOwned;
-use serde_json::Value;
+use skep_api_types::Lossless;
 use skep_api_types::network::Network;
 use skep_api_types::secret::SecretOrConfig;
 use skep_api_types::service::Service;
@@ -34,7 +33,7 @@ pub(super) async fn list_stack_objects<T: DeserializeOwned>(
 }
 
 /// A stack's service as the daemon has stored it.
-pub(super) type DeployedService = DecodedWithRawJson<Service>;
+pub(super) type DeployedService = Lossless<Service>;
 
 /// Fetches a stack's services, keyed by name. The jobs of `stack run` are left out.
 pub(super) async fn fetch_services_by_name(
@@ -42,8 +41,7 @@ pub(super) async fn fetch_services_by_name(
     stack: &str,
 ) -> CommandResult<BTreeMap<String, DeployedService>> {
     let mut services = BTreeMap::new();
-    for json in list_stack_objects::<Value>(client, "services", stack, &[]).await? {
-        let service = DeployedService::decode(json)?;
+    for service in list_stack_objects::<DeployedService>(client, "services", stack, &[]).await? {
         let container = service.spec.task_template.container_spec.as_ref();
         if !container.is_some_and(|container| container.labels.contains_key(skep_model::task::ONE_OFF_LABEL)) {
             services.insert(service.spec.name.clone(), service);

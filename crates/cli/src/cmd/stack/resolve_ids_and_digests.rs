@@ -1,16 +1,16 @@
 //! Completes a stack's service specs with the IDs and digests that only the daemon knows.
 
 use super::list_objects::DeployedService;
-use crate::client::encode_path_segment;
+use crate::client::{ApiError, encode_path_segment};
 use crate::cmd::{pull_push, service};
 use crate::flags::stack::DeployFlags;
-use crate::table_cell::format_cell;
 use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
-use serde_json::Value;
+use skep_api_types::Lossless;
 use skep_api_types::access::CallerInfo;
 use skep_api_types::network::Network;
 use skep_api_types::secret::SecretOrConfig;
+use skep_api_types::service::ServiceSpec;
 use skep_compose::{IMAGE_LABEL, SecretOrConfigSpec, StackService};
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ pub(super) async fn resolve_spec(
     wanted: &StackService,
     old: Option<&DeployedService>,
     to_come: &[&SecretOrConfigSpec],
-) -> CommandResult<Value> {
+) -> CommandResult<Lossless<ServiceSpec>> {
     let mut spec = resolve_references(client, wanted, old, to_come).await?;
     resolve_image(client, flags, wanted, old, &mut spec).await?;
     Ok(spec)
@@ -34,15 +34,14 @@ pub(super) async fn resolve_references(
     wanted: &StackService,
     old: Option<&DeployedService>,
     to_come: &[&SecretOrConfigSpec],
-) -> CommandResult<Value> {
+) -> CommandResult<Lossless<ServiceSpec>> {
     let mut spec = wanted.spec.clone();
-    resolve_secret_or_config_ids(client, &mut spec, "Secrets", "Secret", to_come).await?;
-    resolve_secret_or_config_ids(client, &mut spec, "Configs", "Config", to_come).await?;
+    resolve_secret_and_config_ids(client, &mut spec, to_come).await?;
     if let Some(old) = old {
-        spec["TaskTemplate"]["ForceUpdate"] = old.spec.task_template.force_update.into();
+        spec.task_template.force_update = old.spec.task_template.force_update;
         // The daemon keeps the count, so another one in the file is no change.
-        if service::is_autoscaled(&spec) && service::is_autoscaled(old.spec_json()) {
-            spec["Mode"] = old.spec_json()["Mode"].clone();
+        if service::is_autoscaled(&spec) && service::is_autoscaled(&old.spec) {
+            spec.mode = old.spec.mode.clone();
         }
         keep_administrators_backups(client, old, &mut spec).await?;
     }
@@ -50,12 +49,12 @@ pub(super) async fn resolve_references(
 }
 
 /// The daemon keeps a service's backup settings when a limited identity leaves them out, so that is no change.
-async fn keep_administrators_backups(client: &Client, old: &DeployedService, spec: &mut Value) -> CommandResult {
-    let is_missing = |key: &str| key.starts_with(skep_settings::BACKUP) && spec["Labels"][key].is_null();
+async fn keep_administrators_backups(client: &Client, old: &DeployedService, spec: &mut ServiceSpec) -> CommandResult {
+    let is_missing = |key: &str| key.starts_with(skep_settings::BACKUP) && !spec.labels.contains_key(key);
     let missing: Vec<_> = old.spec.labels.iter().filter(|(key, _)| is_missing(key)).collect();
     if !missing.is_empty() && client.get_decoded::<CallerInfo>("/info").await?.skep_limited_role.is_some() {
         for (key, value) in missing {
-            spec["Labels"][key] = value.as_str().into();
+            spec.labels.insert(key.clone(), value.clone());
         }
     }
     Ok(())
@@ -68,7 +67,7 @@ async fn resolve_image(
     flags: &DeployFlags,
     wanted: &StackService,
     old: Option<&DeployedService>,
-    spec: &mut Value,
+    spec: &mut ServiceSpec,
 ) -> CommandResult {
     let unchanged = old.filter(|old| old.spec.labels.get(IMAGE_LABEL) == Some(&wanted.image));
     match (flags.resolve_image.as_str(), unchanged) {
@@ -77,7 +76,7 @@ async fn resolve_image(
             Ok(())
         }
         ("never", None) => {
-            spec["TaskTemplate"]["ContainerSpec"]["Image"] = pull_push::with_default_tag(&wanted.image).into();
+            spec.container_mut().image = pull_push::with_default_tag(&wanted.image);
             Ok(())
         }
         _ => service::pin_image_digest(client, spec).await,
@@ -85,11 +84,11 @@ async fn resolve_image(
 }
 
 /// Gives `spec` the image of the deployed service `old`, with its digest and platforms.
-pub(super) fn keep_deployed_image(old: &DeployedService, spec: &mut Value) {
-    spec["TaskTemplate"]["ContainerSpec"]["Image"] = old.spec.task_template.image().into();
-    let platforms = &old.spec_json()["TaskTemplate"]["Placement"]["Platforms"];
-    if platforms.is_array() {
-        spec["TaskTemplate"]["Placement"]["Platforms"] = platforms.clone();
+pub(super) fn keep_deployed_image(old: &DeployedService, spec: &mut ServiceSpec) {
+    spec.container_mut().image = old.spec.task_template.image().into();
+    let platforms = old.spec.task_template.platforms();
+    if !platforms.is_empty() {
+        spec.placement_mut().platforms = platforms.to_vec();
     }
 }
 
@@ -102,7 +101,7 @@ pub(super) async fn find_newer_build_of_service_image(
     client: &Client,
     flags: &DeployFlags,
     old: &DeployedService,
-    spec: &Value,
+    spec: &ServiceSpec,
 ) -> CommandResult<Option<String>> {
     if flags.resolve_image == "always" { find_newer_build(client, old, spec).await } else { Ok(None) }
 }
@@ -111,45 +110,44 @@ pub(super) async fn find_newer_build_of_service_image(
 pub(super) async fn find_newer_build(
     client: &Client,
     old: &DeployedService,
-    spec: &Value,
+    spec: &ServiceSpec,
 ) -> CommandResult<Option<String>> {
-    let image = format_cell(&spec["TaskTemplate"]["ContainerSpec"]["Image"]);
+    let image = spec.task_template.image();
     if image.contains('@') {
         return Ok(None);
     }
     let present = old.pinned_image_id();
-    let built = service::find_swarm_built_image(client, &image, &old.id).await?;
+    let built = service::find_swarm_built_image(client, image, &old.id).await?;
     let is_new = built.image_id.as_deref() != present
         && (present.is_some() || built.worker.is_some() || built.is_newer_than_tasks);
     Ok(built.image_id.filter(|_| is_new))
 }
 
-/// Sets the IDs in a spec's secret or config references, by looking up their names.
-async fn resolve_secret_or_config_ids(
+/// Sets the IDs in a spec's secret and config references, by looking up their names.
+async fn resolve_secret_and_config_ids(
     client: &Client,
-    spec: &mut Value,
-    field: &str,
-    kind: &str,
+    spec: &mut Lossless<ServiceSpec>,
     to_come: &[&SecretOrConfigSpec],
 ) -> CommandResult {
-    let name_field = format!("{kind}Name");
-    let id_field = format!("{kind}ID");
-    let word = kind.to_lowercase();
-    let references = spec["TaskTemplate"]["ContainerSpec"][field].as_array_mut();
-    for reference in references.into_iter().flatten() {
-        let name = format_cell(&reference[&name_field]);
-        let found = client.get_decoded::<SecretOrConfig>(&format!("/{word}s/{}", encode_path_segment(&name))).await;
-        match found {
-            Ok(found) if found.spec.name == name => reference[&id_field] = found.id.into(),
-            Ok(_) | Err(CommandError::Api(_)) if to_come.iter().any(|object| object.name == name) => {}
-            Ok(_) => return Err(anyhow!("{word} not found: {name}").into()),
-            Err(CommandError::Api(error)) if error.status == 404 => {
-                return Err(anyhow!("{word} not found: {name}").into());
-            }
-            Err(failure) => return Err(failure),
-        }
+    let Some(mut container) = spec.task_template.container_spec.clone() else { return Ok(()) };
+    for secret in &mut container.secrets {
+        secret.secret_id = fetch_id(client, "secret", &secret.secret_name, to_come).await?;
     }
+    for config in &mut container.configs {
+        config.config_id = fetch_id(client, "config", &config.config_name, to_come).await?;
+    }
+    spec.edit_entries(|spec| *spec.container_mut() = container);
     Ok(())
+}
+
+/// Returns the ID of the secret or config `name`, or an empty one if it is still to come.
+async fn fetch_id(client: &Client, kind: &str, name: &str, to_come: &[&SecretOrConfigSpec]) -> CommandResult<String> {
+    match client.get_decoded::<SecretOrConfig>(&format!("/{kind}s/{}", encode_path_segment(name))).await {
+        Ok(found) if found.spec.name == name => Ok(found.id),
+        Ok(_) | Err(CommandError::Api(_)) if to_come.iter().any(|object| object.name == name) => Ok(String::new()),
+        Ok(_) | Err(CommandError::Api(ApiError { status: 404, .. })) => Err(anyhow!("{kind} not found: {name}").into()),
+        Err(failure) => Err(failure),
+    }
 }
 
 pub(super) async fn fetch_network_ids(client: &Client) -> CommandResult<BTreeMap<String, String>> {

@@ -11,7 +11,7 @@ use skep_model::https_routing::ROUTES_LABEL;
 /// # Errors
 /// A route fails every request although its tasks run.
 pub(super) async fn require_routes_served(client: &Client, services: &[StackService]) -> CommandResult {
-    for service in services.iter().filter(|service| service.spec["Labels"].get(ROUTES_LABEL).is_some()) {
+    for service in services.iter().filter(|service| service.spec.labels.contains_key(ROUTES_LABEL)) {
         let why: WhyResponse = match client.get_decoded(&format!("/services/{}/why", service.name)).await {
             // Docker has neither routes nor this endpoint.
             Err(CommandError::Api(error)) if error.status == 404 => continue,

@@ -5,8 +5,7 @@ use super::list_objects::DeployedService;
 use crate::client::{build_query_string, encode_filters};
 use crate::cmd::service::progress::UP_TO_DATE;
 use crate::{Client, CommandResult};
-use serde_json::{Value, json};
-use skep_api_types::service::Service;
+use skep_api_types::service::{Mode, RestartPolicy, Service, ServiceSpec, UpdateConfig};
 use skep_api_types::task::Task;
 use skep_compose::{DependsOnCondition, StackService};
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,8 +40,7 @@ pub(super) fn apply_restart_no(
         match old.filter(|old| !is_awaited && !never_restarts(old)) {
             None => disable_restarts(&mut service.spec),
             Some(old) => {
-                service.spec["TaskTemplate"]["RestartPolicy"] =
-                    old.spec_json()["TaskTemplate"]["RestartPolicy"].clone();
+                service.spec.task_template.restart_policy = old.spec.task_template.restart_policy.clone();
                 warnings.push(format!(
                     "WARNING: service {} keeps its restart policy in spite of restart: \"no\", because it is already \
                      deployed. To run it once, set deploy.restart_policy.condition to none; otherwise remove the key",
@@ -55,27 +53,23 @@ pub(super) fn apply_restart_no(
 }
 
 /// Turns the spec of a replicated service into that of a job with one completion for each replica.
-pub(super) fn convert_to_job(spec: &mut Value) {
-    if let Some(replicas) = spec["Mode"].get("Replicated").map(|mode| mode["Replicas"].clone()) {
-        spec["Mode"] = json!({"ReplicatedJob": {"MaxConcurrent": replicas, "TotalCompletions": replicas}});
+pub(super) fn convert_to_job(spec: &mut ServiceSpec) {
+    if let Some(replicated) = &spec.mode.replicated {
+        spec.mode = Mode::replicated_job(replicated.replicas, replicated.replicas);
         // The daemon refuses these for a job.
-        spec["UpdateConfig"] = Value::Null;
-        spec["RollbackConfig"] = Value::Null;
+        spec.update_config = None;
+        spec.rollback_config = None;
     }
 }
 
 /// Makes the tasks of `spec` run once.
-pub(super) fn disable_restarts(spec: &mut Value) {
-    spec["TaskTemplate"]["RestartPolicy"] = json!({"Condition": "none"});
+pub(super) fn disable_restarts(spec: &mut ServiceSpec) {
+    spec.task_template.restart_policy = Some(RestartPolicy::never());
     // A rolling update counts even a successful exit as a failure, and would pause.
-    if !is_job_spec(spec) && spec["UpdateConfig"].is_null() {
-        spec["UpdateConfig"] = json!({"Parallelism": 1, "FailureAction": "continue"});
+    if !spec.mode.is_job() && spec.update_config.is_none() {
+        spec.update_config =
+            Some(UpdateConfig { parallelism: 1, failure_action: "continue".into(), ..UpdateConfig::default() });
     }
-}
-
-/// Whether `spec` has one of the job modes.
-pub(super) fn is_job_spec(spec: &Value) -> bool {
-    ["ReplicatedJob", "GlobalJob"].into_iter().any(|mode| spec["Mode"][mode].is_object())
 }
 
 fn never_restarts(service: &Service) -> bool {
@@ -106,14 +100,15 @@ fn has_failed_slot(service: &Service, tasks: &[Task]) -> bool {
 }
 
 /// Makes an update with `spec` replace the tasks of `old`, even if nothing else differs.
-pub(super) fn force_new_run(spec: &mut Value, old: &Service) {
-    spec["TaskTemplate"]["ForceUpdate"] = (old.spec.task_template.force_update + 1).into();
+pub(super) fn force_new_run(spec: &mut ServiceSpec, old: &Service) {
+    spec.task_template.force_update = old.spec.task_template.force_update + 1;
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::response::decode_test_json;
+    use crate::response::{decode, decode_test_json};
+    use serde_json::{Value, json};
     use skep_compose::Dependency;
 
     /// Applies `restart: "no"` to the service `a`, and returns its spec and the number of warnings.
@@ -121,16 +116,16 @@ mod tests {
         let service = |key: &str| StackService {
             key: key.into(),
             name: key.into(),
-            spec: json!({"Mode": {"Replicated": {"Replicas": null}}}),
+            spec: ServiceSpec { mode: Mode::replicated(None), ..ServiceSpec::default() }.into(),
             has_restart_no: key == "a",
             ..StackService::default()
         };
         let mut services = [service("a"), service("b")];
         let condition = if is_awaited { DependsOnCondition::Completed } else { DependsOnCondition::Started };
         services[1].depends_on.push(Dependency { service: "a".into(), condition, restart: false, required: true });
-        let deployed = old.map(|spec| ("a".to_owned(), DeployedService::decode(json!({"Spec": spec})).unwrap()));
+        let deployed = old.map(|spec| ("a".to_owned(), decode::<DeployedService>(&json!({"Spec": spec})).unwrap()));
         let warnings = apply_restart_no(&mut services, &deployed.into_iter().collect());
-        (services[0].spec.clone(), warnings.len())
+        (services[0].spec.to_json(), warnings.len())
     }
 
     #[test]
@@ -151,7 +146,7 @@ mod tests {
     #[test]
     fn an_awaited_service_that_is_deployed_as_a_job_stays_one() {
         let (spec, _) = applied(true, Some(json!({"Mode": {"ReplicatedJob": {}}})));
-        assert!(is_job_spec(&spec) && spec["UpdateConfig"].is_null(), "{spec}");
+        assert!(spec["Mode"]["ReplicatedJob"].is_object() && spec["UpdateConfig"].is_null(), "{spec}");
     }
 
     #[test]

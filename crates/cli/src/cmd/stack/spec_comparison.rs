@@ -1,9 +1,12 @@
 //! Compares a stored spec with the spec that would be deployed. Does no I/O.
 //!
 //! The daemon omits empty fields and fills in defaults, so both specs are normalized first. In doubt they count as
-//! different: a redundant update is harmless, but a skipped one loses a change.
+//! different: a redundant update is harmless, but a skipped one loses a change. They are compared as JSON, so that
+//! fields that this version does not know count too.
 
 use serde_json::{Map, Value, json};
+use skep_api_types::Lossless;
+use skep_api_types::service::ServiceSpec;
 use std::collections::BTreeMap;
 
 /// Fields for which zero or `false` means something different from being absent.
@@ -15,15 +18,17 @@ pub(super) fn specs_are_equal(stored: &Value, wanted: &Value) -> bool {
     normalize_spec(stored) == normalize_spec(wanted)
 }
 
-/// Replaces the names of networks by their ids, as the daemon does.
-pub(super) fn replace_network_names_with_ids(spec: &Value, ids: &BTreeMap<String, String>) -> Value {
+/// Returns the JSON of `spec` with the names of networks replaced by their ids, as the daemon stores it.
+pub(super) fn replace_network_names_with_ids(spec: &Lossless<ServiceSpec>, ids: &BTreeMap<String, String>) -> Value {
     let mut spec = spec.clone();
-    for network in spec["TaskTemplate"]["Networks"].as_array_mut().into_iter().flatten() {
-        if let Some(id) = network["Target"].as_str().and_then(|name| ids.get(name)) {
-            network["Target"] = id.clone().into();
+    spec.edit_entries(|spec| {
+        for network in &mut spec.task_template.networks {
+            if let Some(id) = ids.get(&network.target) {
+                network.target.clone_from(id);
+            }
         }
-    }
-    spec
+    });
+    spec.to_json()
 }
 
 /// Recursively removes null, empty and zero fields from a JSON value.
@@ -126,6 +131,7 @@ fn insert_default_if_missing(map: &mut Map<String, Value>, name: &str, value: Va
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::response::decode_test_json;
 
     fn check(stored: Value, wanted: Value, expect: bool) {
         assert_eq!(specs_are_equal(&stored, &wanted), expect, "{stored} and {wanted}");
@@ -177,7 +183,7 @@ mod tests {
     fn networks_are_compared_by_id() {
         let ids = BTreeMap::from([("n".to_owned(), "i1".to_owned())]);
         let spec = json!({"TaskTemplate": {"Networks": [{"Target": "n"}, {"Target": "i2"}]}});
-        let found = replace_network_names_with_ids(&spec, &ids);
+        let found = replace_network_names_with_ids(&decode_test_json(spec), &ids);
         assert_eq!(found["TaskTemplate"]["Networks"], json!([{"Target": "i1"}, {"Target": "i2"}]));
     }
 }

@@ -3,21 +3,20 @@
 use super::image_tags::image_id_in_tag;
 use super::list_objects;
 use crate::client::{build_query_string, encode_filters};
-use crate::response::decode;
 use crate::{Client, CommandResult};
 use anyhow::anyhow;
 use skep_api_types::container::ContainerSummary;
 use skep_api_types::mount::Mount;
 use skep_api_types::service::{ContainerSpec, ServiceSpec};
-use skep_compose::{IMAGE_LABEL, Stack, StackService};
+use skep_compose::{IMAGE_LABEL, Stack};
 
 /// Rejects a stack whose volumes are in use by a compose project of the same name on this node.
 pub(super) async fn check_compose_volume_conflict(client: &Client, name: &str, stack: &Stack) -> CommandResult {
     let wanted = encode_filters(&[format!("label=com.docker.compose.project={name}")])?;
     let running: Vec<ContainerSummary> =
         client.get_decoded(&format!("/containers/json{}", build_query_string(&[("filters", &wanted)]))).await?;
-    let containers = stack.services.iter().filter_map(|service| decode_spec(service)?.task_template.container_spec);
-    let sources = containers.flat_map(|container| container.mounts).map(|mount| mount.source);
+    let mounts = stack.services.iter().flat_map(|service| service.spec.task_template.mounts());
+    let sources = mounts.map(|mount| mount.source.clone());
     let volumes: Vec<String> = sources.filter(|source| !source.is_empty()).collect();
     // Task containers inherit the project label from images built by compose, so skip them.
     let is_task = |container: &ContainerSummary| container.labels.contains_key(skep_model::task::SERVICE_ID_LABEL);
@@ -41,9 +40,8 @@ pub(super) async fn reject_renamed_service_sharing_volume(client: &Client, name:
     let present = list_objects::fetch_services_by_name(client, name).await?;
     let left_out = || present.iter().filter(|(name, _)| stack.services.iter().all(|service| service.name != **name));
     for new in stack.services.iter().filter(|service| !present.contains_key(&service.name)) {
-        let Some(new_spec) = decode_spec(new) else { continue };
         if let Some((old, volume)) =
-            left_out().find_map(|(old, service)| Some((old, find_shared_writable_volume(&service.spec, &new_spec)?)))
+            left_out().find_map(|(old, service)| Some((old, find_shared_writable_volume(&service.spec, &new.spec)?)))
         {
             return Err(anyhow!(
                 "service {} would write to volume {volume} beside service {old}, which is not in the file and runs the \
@@ -55,11 +53,6 @@ pub(super) async fn reject_renamed_service_sharing_volume(client: &Client, name:
         }
     }
     Ok(())
-}
-
-/// Decodes the spec of a service in the file. Returns `None` for a malformed spec, which the daemon will reject.
-fn decode_spec(service: &StackService) -> Option<ServiceSpec> {
-    decode(&service.spec).ok()
 }
 
 /// Returns a named volume that both services mount read-write at the same path, provided that they run the same image

@@ -5,10 +5,11 @@ use crate::flags::swarm::CaFlags;
 use crate::{Client, CommandResult, parse, terminal};
 use anyhow::{Context, anyhow};
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
-use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
+use skep_api_types::RedactedString;
 use skep_api_types::node::Node;
-use skep_api_types::swarm::{ClusterInfo, TlsInfo};
+use skep_api_types::swarm::{ClusterInfo, ExternalCa, TlsInfo};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
@@ -16,27 +17,29 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const CERT_BYTES_MAX: u64 = 1024 * 1024;
 
 pub(crate) async fn show_or_rotate_ca(client: &Client, flags: &CaFlags) -> CommandResult {
-    let swarm = client.get_decoded_with_raw_json::<ClusterInfo>("/swarm").await?;
+    let swarm = client.get_lossless::<ClusterInfo>("/swarm").await?;
     validate_ca_flags(flags)?;
     if !flags.rotate {
         return print_root_certificate(&swarm);
     }
-    let mut spec = swarm.spec_json().clone();
+    let mut spec = swarm.editable_spec();
     if let Some(expiry) = &flags.cert_expiry {
-        spec["CAConfig"]["NodeCertExpiry"] = parse::parse_duration_ns(expiry)?.into();
+        spec.ca_config.node_cert_expiry = parse::parse_duration_ns(expiry)?;
     }
     let cert = read_optional_file(flags.ca_cert.as_deref())?;
     let key = read_optional_file(flags.ca_key.as_deref())?;
     if !flags.external_ca.is_empty() {
         let mut externals = parse_external_cas(&flags.external_ca)?;
-        externals.iter_mut().for_each(|external| external["CACert"] = cert.clone().into());
-        spec["CAConfig"]["ExternalCAs"] = externals.into();
+        for external in &mut externals {
+            external.ca_cert.clone_from(&cert);
+        }
+        spec.ca_config.external_cas = externals;
     }
     if cert.is_empty() && key.is_empty() {
-        spec["CAConfig"]["ForceRotate"] = (swarm.spec.ca_config.force_rotate + 1).into();
+        spec.ca_config.force_rotate += 1;
     }
-    spec["CAConfig"]["SigningCACert"] = cert.into();
-    spec["CAConfig"]["SigningCAKey"] = key.into();
+    spec.ca_config.signing_ca_cert = cert;
+    spec.ca_config.signing_ca_key = RedactedString(key);
     let version = swarm.meta.version.index.to_string();
     client.post(&format!("/swarm/update{}", build_query_string(&[("version", &version)])), spec).await?;
     if flags.detach {
@@ -76,15 +79,15 @@ fn validate_ca_flags(flags: &CaFlags) -> anyhow::Result<()> {
 }
 
 /// Parses `--external-ca` values of the form `protocol=cfssl,url=https://host/sign[,cacert=FILE][,key=value]`.
-pub(crate) fn parse_external_cas(texts: &[String]) -> anyhow::Result<Vec<Value>> {
+pub(crate) fn parse_external_cas(texts: &[String]) -> anyhow::Result<Vec<ExternalCa>> {
     texts.iter().map(|text| parse_external_ca(text)).collect()
 }
 
-fn parse_external_ca(text: &str) -> anyhow::Result<Value> {
+fn parse_external_ca(text: &str) -> anyhow::Result<ExternalCa> {
     let mut protocol = String::new();
     let mut url = String::new();
     let mut cert = String::new();
-    let mut options = Map::new();
+    let mut options = BTreeMap::new();
     for field in text.split(',') {
         let (key, value) =
             field.split_once('=').ok_or_else(|| anyhow!("invalid field '{field}' must be a key=value pair"))?;
@@ -107,7 +110,7 @@ fn parse_external_ca(text: &str) -> anyhow::Result<Value> {
     if url.is_empty() {
         return Err(anyhow!("the external-ca option needs a url= parameter"));
     }
-    Ok(json!({"Protocol": protocol, "URL": url, "Options": options, "CACert": cert}))
+    Ok(ExternalCa { protocol, url, options, ca_cert: cert })
 }
 
 fn read_optional_file(path: Option<&Path>) -> anyhow::Result<String> {
@@ -228,7 +231,7 @@ impl Drop for CaRotationDisplay {
 mod tests {
     use super::*;
     use crate::response::decode_test_json;
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     #[test]
     fn a_rotation_is_done_when_all_nodes_have_moved_and_trust_the_new_root_alone() {
@@ -281,7 +284,7 @@ mod tests {
         let read = parse_external_ca("protocol=CFSSL,url=https://ca/sign,profile=node").unwrap();
         let wanted =
             json!({"Protocol": "cfssl", "URL": "https://ca/sign", "Options": {"profile": "node"}, "CACert": ""});
-        assert_eq!(read, wanted);
+        assert_eq!(json!(read), wanted);
         let check = |text: &str, expect: &str| {
             let error = parse_external_ca(text).unwrap_err().to_string();
             assert!(error.contains(expect), "{text}: {error}");

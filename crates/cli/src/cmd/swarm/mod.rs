@@ -12,8 +12,10 @@ use crate::flags::swarm::{
     SwarmUpdateFlags,
 };
 use crate::{Client, CommandResult, parse};
-use serde_json::{Value, json};
-use skep_api_types::swarm::ClusterInfo;
+use serde_json::Value;
+use skep_api_types::RedactedString;
+use skep_api_types::container::Warnings;
+use skep_api_types::swarm::{AddressRequest, ClusterInfo, InitRequest, JoinRequest, SwarmSpec};
 use skep_model::https_routing::{DEFAULT_SECRET_LABEL, FRONTS_LABEL, INGRESS_LABEL};
 
 pub(crate) async fn dispatch(client: &Client, verb: SwarmCommand) -> CommandResult {
@@ -34,21 +36,21 @@ pub(crate) async fn dispatch(client: &Client, verb: SwarmCommand) -> CommandResu
 }
 
 async fn init(client: &Client, flags: &InitFlags) -> CommandResult {
-    let mut spec = json!({});
+    let mut spec = SwarmSpec::default();
     apply_settings(&mut spec, &flags.settings)?;
-    spec["EncryptionConfig"]["AutoLockManagers"] = flags.autolock.into();
-    let body = json!({
-        "ListenAddr": flags.listen_addr,
-        "AdvertiseAddr": flags.advertise_addr,
-        "DataPathAddr": flags.data_path_addr,
-        "DataPathPort": flags.data_path_port,
-        "DefaultAddrPool": flags.default_addr_pool,
-        "SubnetSize": flags.default_addr_pool_mask_length,
-        "Availability": flags.availability,
-        "ForceNewCluster": flags.force_new_cluster,
-        "AutoLockManagers": flags.autolock,
-        "Spec": spec,
-    });
+    spec.encryption_config.auto_lock_managers = flags.autolock;
+    let body = InitRequest {
+        listen_addr: flags.listen_addr.clone(),
+        advertise_addr: flags.advertise_addr.clone(),
+        data_path_addr: flags.data_path_addr.clone(),
+        availability: flags.availability.clone(),
+        data_path_port: flags.data_path_port.into(),
+        default_addr_pool: flags.default_addr_pool.clone(),
+        subnet_size: flags.default_addr_pool_mask_length.into(),
+        force_new_cluster: flags.force_new_cluster,
+        auto_lock_managers: flags.autolock,
+        spec,
+    };
     let id: String = client.post_decoded("/swarm/init", body).await?;
     println!("Swarm initialized: current node ({id}) is now a manager.\n");
     print_join_command(client, "worker").await?;
@@ -59,24 +61,24 @@ async fn init(client: &Client, flags: &InitFlags) -> CommandResult {
     Ok(())
 }
 
-fn apply_settings(spec: &mut Value, settings: &SwarmSettingsFlags) -> anyhow::Result<()> {
+fn apply_settings(spec: &mut SwarmSpec, settings: &SwarmSettingsFlags) -> anyhow::Result<()> {
     if !settings.external_ca.is_empty() {
-        spec["CAConfig"]["ExternalCAs"] = ca::parse_external_cas(&settings.external_ca)?.into();
+        spec.ca_config.external_cas = ca::parse_external_cas(&settings.external_ca)?;
     }
     if let Some(expiry) = &settings.cert_expiry {
-        spec["CAConfig"]["NodeCertExpiry"] = parse::parse_duration_ns(expiry)?.into();
+        spec.ca_config.node_cert_expiry = parse::parse_duration_ns(expiry)?;
     }
     if let Some(period) = &settings.dispatcher_heartbeat {
-        spec["Dispatcher"]["HeartbeatPeriod"] = parse::parse_duration_ns(period)?.into();
+        spec.dispatcher.heartbeat_period = parse::parse_duration_ns(period)?;
     }
     if let Some(count) = settings.max_snapshots {
-        spec["Raft"]["KeepOldSnapshots"] = count.into();
+        spec.raft.keep_old_snapshots = Some(count);
     }
     if let Some(interval) = settings.snapshot_interval {
-        spec["Raft"]["SnapshotInterval"] = interval.into();
+        spec.raft.snapshot_interval = interval;
     }
     if let Some(limit) = settings.task_history_limit {
-        spec["Orchestration"]["TaskHistoryRetentionLimit"] = limit.into();
+        spec.orchestration.task_history_retention_limit = Some(limit);
     }
     Ok(())
 }
@@ -98,14 +100,14 @@ async fn fetch_join_token(client: &Client, role: &str) -> CommandResult<String> 
 }
 
 async fn join(client: &Client, flags: &JoinFlags) -> CommandResult {
-    let body = json!({
-        "ListenAddr": flags.listen_addr,
-        "AdvertiseAddr": flags.advertise_addr,
-        "DataPathAddr": flags.data_path_addr,
-        "RemoteAddrs": [flags.remote],
-        "JoinToken": flags.token,
-        "Availability": flags.availability,
-    });
+    let body = JoinRequest {
+        listen_addr: flags.listen_addr.clone(),
+        advertise_addr: flags.advertise_addr.clone(),
+        data_path_addr: flags.data_path_addr.clone(),
+        availability: flags.availability.clone(),
+        remote_addrs: vec![flags.remote.clone()],
+        join_token: RedactedString(flags.token.clone()),
+    };
     client.post("/swarm/join", body).await?;
     let role = if client.fetch_system_info().await?.swarm.control_available { "manager" } else { "worker" };
     println!("This node joined a swarm as a {role}.");
@@ -114,13 +116,13 @@ async fn join(client: &Client, flags: &JoinFlags) -> CommandResult {
 
 async fn show_or_rotate_join_token(client: &Client, flags: &JoinTokenFlags) -> CommandResult {
     if flags.rotate {
-        let swarm = client.get_decoded_with_raw_json::<ClusterInfo>("/swarm").await?;
+        let swarm = client.get_lossless::<ClusterInfo>("/swarm").await?;
         let version = swarm.meta.version.index.to_string();
         let rotate = if flags.role == "manager" { "rotateManagerToken" } else { "rotateWorkerToken" };
         client
             .post(
                 &format!("/swarm/update{}", build_query_string(&[("version", &version), (rotate, "true")])),
-                swarm.spec_json().clone(),
+                swarm.editable_spec(),
             )
             .await?;
         if !flags.quiet {
@@ -135,13 +137,13 @@ async fn show_or_rotate_join_token(client: &Client, flags: &JoinTokenFlags) -> C
 }
 
 async fn change_node_address(client: &Client, flags: ChangeAddressFlags) -> CommandResult {
-    let body = json!({
-        "AdvertiseAddr": flags.advertise_addr.unwrap_or_default(),
-        "DataPathAddr": flags.data_path_addr.unwrap_or_default(),
-        "ManagerAddr": flags.manager.unwrap_or_default(),
-    });
-    let response = client.post("/swarm/address", body).await?;
-    for warning in response["Warnings"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+    let body = AddressRequest {
+        advertise_addr: flags.advertise_addr.unwrap_or_default(),
+        data_path_addr: flags.data_path_addr.unwrap_or_default(),
+        manager_addr: flags.manager.unwrap_or_default(),
+    };
+    let response: Warnings = client.post_decoded("/swarm/address", body).await?;
+    for warning in response.warnings {
         eprintln!("WARNING: {warning}");
     }
     println!("Address updated. Tasks keep running.");
@@ -165,11 +167,11 @@ async fn update(client: &Client, flags: &SwarmUpdateFlags) -> CommandResult {
 }
 
 async fn try_update(client: &Client, flags: &SwarmUpdateFlags) -> CommandResult {
-    let swarm = client.get_decoded_with_raw_json::<ClusterInfo>("/swarm").await?;
-    let mut spec = swarm.spec_json().clone();
+    let swarm = client.get_lossless::<ClusterInfo>("/swarm").await?;
+    let mut spec = swarm.editable_spec();
     apply_settings(&mut spec, &flags.settings)?;
     if let Some(autolock) = flags.autolock {
-        spec["EncryptionConfig"]["AutoLockManagers"] = autolock.into();
+        spec.encryption_config.auto_lock_managers = autolock;
     }
     let fronts = (!flags.https_fronts.is_empty()).then(|| flags.https_fronts.join(","));
     let proxy_labels = [
@@ -179,11 +181,11 @@ async fn try_update(client: &Client, flags: &SwarmUpdateFlags) -> CommandResult 
     ];
     for (label, value) in proxy_labels {
         if let Some(value) = value {
-            set_label(&mut spec, label, value);
+            set_label(spec.labels.get_or_insert_default(), label, value);
         }
     }
     for (label, value) in &flags.backups.labels {
-        set_label(&mut spec, label, value.clone());
+        set_label(spec.labels.get_or_insert_default(), label, value.clone());
     }
     let version = swarm.meta.version.index.to_string();
     client.post(&format!("/swarm/update{}", build_query_string(&[("version", &version)])), spec).await?;
@@ -193,4 +195,21 @@ async fn try_update(client: &Client, flags: &SwarmUpdateFlags) -> CommandResult 
         unlock::print_unlock_key(&unlock::fetch_unlock_key(client).await?);
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::flags::{SkepCli, TopLevelCommand};
+    use crate::response::edit_test_json;
+    use serde_json::json;
+
+    #[test]
+    fn an_update_keeps_unknown_settings_and_sends_a_limit_of_zero() {
+        let parsed = SkepCli::parse_command_line(["skep", "swarm", "update", "--task-history-limit=0"]).unwrap();
+        let TopLevelCommand::Swarm(SwarmCommand::Update(flags)) = parsed.verb else { panic!("not an update") };
+        let mut spec = json!({"Orchestration": {"Future": 1}});
+        edit_test_json(&mut spec, |spec| apply_settings(spec, &flags.settings)).unwrap();
+        assert_eq!(spec, json!({"Orchestration": {"Future": 1, "TaskHistoryRetentionLimit": 0}}));
+    }
 }

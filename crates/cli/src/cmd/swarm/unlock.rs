@@ -26,7 +26,7 @@ pub(crate) async fn unlock_manager(client: &Client) -> CommandResult {
 
 pub(crate) async fn show_or_rotate_unlock_key(client: &Client, flags: &UnlockKeyFlags) -> CommandResult {
     if flags.rotate {
-        let swarm = client.get_decoded_with_raw_json::<ClusterInfo>("/swarm").await?;
+        let swarm = client.get_lossless::<ClusterInfo>("/swarm").await?;
         if !swarm.spec.encryption_config.auto_lock_managers {
             return Err(anyhow!("cannot rotate because autolock is not turned on").into());
         }
@@ -35,7 +35,7 @@ pub(crate) async fn show_or_rotate_unlock_key(client: &Client, flags: &UnlockKey
             "/swarm/update{}",
             build_query_string(&[("version", &version), ("rotateManagerUnlockKey", "true")])
         );
-        client.post(&path, swarm.spec_json().clone()).await?;
+        client.post(&path, swarm.editable_spec()).await?;
         if !flags.quiet {
             println!("Successfully rotated manager unlock key.\n");
         }

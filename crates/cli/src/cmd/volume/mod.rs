@@ -48,7 +48,7 @@ pub(crate) async fn dispatch(client: &Client, verb: VolumeCommand) -> CommandRes
 }
 
 async fn create_volume(client: &Client, flags: &VolumeCreateFlags) -> CommandResult {
-    let body = json!({"Name": flags.name, "Driver": flags.driver, "DriverOpts": parse::key_values_to_json(&flags.opt), "Labels": parse::parse_labels(&flags.label)?});
+    let body = json!({"Name": flags.name, "Driver": flags.driver, "DriverOpts": parse::parse_key_values(&flags.opt), "Labels": parse::parse_labels(&flags.label)?});
     println!("{}", client.post_decoded::<Volume>("/volumes/create", body).await?.name);
     Ok(())
 }

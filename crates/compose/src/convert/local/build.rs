@@ -7,7 +7,7 @@ use crate::long_syntax::is_remote_context;
 use crate::project::Project;
 use crate::units;
 use crate::yaml_tree::Node;
-use serde_json::Value as Json;
+use skep_api_types::container::Ulimit;
 use std::path::Path;
 
 /// The settings for building one image.
@@ -132,8 +132,7 @@ fn ssh_args(build: &Node) -> Vec<String> {
 }
 
 fn convert_ulimits(build: &Node) -> Result<Vec<String>> {
-    let one =
-        |limit: &Json| format!("{}={}:{}", limit["Name"].as_str().unwrap_or_default(), limit["Soft"], limit["Hard"]);
+    let one = |Ulimit { name, soft, hard }: &Ulimit| format!("{name}={soft}:{hard}");
     Ok(service::convert_ulimits(build)?.iter().map(one).collect())
 }
 

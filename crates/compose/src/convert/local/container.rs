@@ -11,6 +11,7 @@ use crate::short_syntax::parse_port_range;
 use crate::units;
 use crate::yaml_tree::Node;
 use serde_json::{Map, Value as Json, json};
+use skep_api_types::container::Healthcheck;
 use std::fmt;
 
 /// Maximum number of ports that one service may expose.
@@ -45,7 +46,7 @@ pub(super) fn build_create_body(
     key: &str,
     node: &Node,
     image: &str,
-    health: Option<Json>,
+    health: Option<Healthcheck>,
     files: &dyn FileReader,
 ) -> Result<Json> {
     let (network_mode, endpoints) = networks::convert_network_endpoints(project, key, node)?;
@@ -72,7 +73,7 @@ pub(super) fn build_create_body(
     for (name, field) in [("command", "Cmd"), ("entrypoint", "Entrypoint")] {
         set_if_some(&mut body, field, node.get(name).map(|words| list_to_strings(Some(words)).into()));
     }
-    set_if_some(&mut body, "Healthcheck", health);
+    set_if_some(&mut body, "Healthcheck", health.map(|health| json!(health)));
     set_if_some(
         &mut body,
         "StopTimeout",

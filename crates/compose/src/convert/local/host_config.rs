@@ -8,7 +8,7 @@ use crate::error::Result;
 use crate::file_reader::{FileReader, read_text};
 use crate::units;
 use crate::yaml_tree::{Node, Value};
-use serde_json::{Map, Value as Json, json};
+use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -272,7 +272,7 @@ fn convert_device_request(item: &Node, capabilities: &[&str]) -> Result<Json> {
         None if ids.is_empty() => ALL_DEVICES,
         None => 0,
     };
-    let options: Map<String, Json> = mapping_to_string_map(item.get("options"));
+    let options = mapping_to_string_map(item.get("options"));
     Ok(json!({
         "Driver": item.get_string_or_empty("driver"), "Count": count, "DeviceIDs": ids, "Capabilities": [wanted], "Options": options,
     }))

@@ -22,7 +22,7 @@ pub use build::BuildSpec;
 pub use container::FileToCopy;
 pub use hooks_and_watch::{LifecycleHook, WatchAction, WatchRule};
 use serde_json::Value as Json;
-use serde_json::json;
+use skep_api_types::container::Healthcheck;
 use std::collections::BTreeMap;
 
 /// The networks, volumes and services of a single-host project.
@@ -238,10 +238,10 @@ fn validate_and_fill_service(
 ///
 /// # Errors
 /// A value is invalid.
-fn convert_health_check(node: &Node) -> Result<Json> {
+fn convert_health_check(node: &Node) -> Result<Healthcheck> {
     let test = list_to_strings(node.get("test"));
     if node.get_bool_or_false("disable")? || test.first().is_some_and(|word| word == "NONE") {
-        return Ok(json!({"Test": ["NONE"]}));
+        return Ok(Healthcheck::disabled());
     }
     if test.first().is_some_and(|word| !matches!(word.as_str(), "CMD" | "CMD-SHELL")) {
         return Err(node.error_at_node(

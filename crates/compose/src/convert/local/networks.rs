@@ -42,7 +42,11 @@ fn build_create_body(node: Option<&Node>) -> Result<Json> {
     });
     let ipv4 = node.and_then(|node| node.get("enable_ipv4")).map(Node::as_bool).transpose()?;
     set_if_some(&mut body, "EnableIPv4", ipv4.map(Json::from));
-    set_if_some(&mut body, "IPAM", node.and_then(|node| node.get("ipam")).map(shared::convert_ipam));
+    set_if_some(
+        &mut body,
+        "IPAM",
+        node.and_then(|node| node.get("ipam")).map(|ipam| json!(shared::convert_ipam(ipam))),
+    );
     Ok(body)
 }
 
@@ -113,6 +117,6 @@ fn convert_endpoint(key: &str, service: &Node, given: Option<&Node>) -> Result<J
     let mac = text("mac_address").or_else(|| service.get("mac_address").and_then(Node::as_text));
     set_if_some(&mut wire, "MacAddress", mac.map(Json::from));
     let options = given.and_then(|given| given.get("driver_opts"));
-    set_if_some(&mut wire, "DriverOpts", options.map(|options| mapping_to_string_map(Some(options)).into()));
+    set_if_some(&mut wire, "DriverOpts", options.map(|options| json!(mapping_to_string_map(Some(options)))));
     Ok(wire)
 }

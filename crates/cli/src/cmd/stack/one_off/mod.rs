@@ -14,7 +14,9 @@ use crate::terminal::{self, RawModeGuard};
 use crate::{Client, CommandError, CommandResult, parse};
 use anyhow::anyhow;
 use serde_json::Value;
+use skep_api_types::Lossless;
 use skep_api_types::node::Node;
+use skep_api_types::service::ServiceSpec;
 use skep_api_types::task::Task;
 use skep_model::feature_level::FeatureLevel;
 use std::hash::{BuildHasher, Hasher};
@@ -61,16 +63,19 @@ pub(super) async fn run_one_off(client: &Client, flags: &StackRunFlags) -> Comma
     outcome
 }
 
-async fn prepare_spec(client: &Client, service: &DeployedService, flags: &StackRunFlags) -> CommandResult<Value> {
+async fn prepare_spec(
+    client: &Client,
+    service: &DeployedService,
+    flags: &StackRunFlags,
+) -> CommandResult<Lossless<ServiceSpec>> {
     let original = &service.spec.name;
     let prefix = original.get(..NAME_PREFIX_LENGTH_MAX).unwrap_or(original);
     let name = format!("{prefix}-run-{:06x}", std::hash::RandomState::new().build_hasher().finish() >> 40);
     let env = parse::collect_env_vars(&flags.env, &[])?;
-    let (mut spec, left_out) = spec::one_off_spec(service.spec_json(), &name, flags, &env);
+    let (mut spec, left_out) = spec::one_off_spec(&service.editable_spec(), &name, flags, &env);
     if !left_out.is_empty() {
         eprintln!("Not mounted: {}. To work on the service's data, use skep exec {original}.1", left_out.join(", "));
     }
-    let task = &mut spec["TaskTemplate"];
     let image = service.spec.task_template.image();
     // A new service gets the newest build of its tag, which need not be the one that this service runs.
     if let Some(id) = service.pinned_image_id()
@@ -81,13 +86,13 @@ async fn prepare_spec(client: &Client, service: &DeployedService, flags: &StackR
                 "service {original} runs a build of {image} that this manager does not have: use a manager that has it"
             )
         })?;
-        task["ContainerSpec"]["Image"] = fixed.name.into();
+        spec.container_mut().image = fixed.name;
     }
     let nodes: Vec<Node> = client.get_decoded("/nodes").await?;
     let is_old = |node: &&Node| FeatureLevel::parse(&node.description.engine.engine_version) < Some(WAITS_FOR_CLIENT);
-    let own = service.spec.task_template.placement.iter().flat_map(|placement| placement.constraints.clone());
-    task["Placement"]["Constraints"] =
-        own.chain(nodes.iter().filter(is_old).map(|node| format!("node.id!={}", node.id))).collect();
+    for node in nodes.iter().filter(is_old) {
+        spec.placement_mut().constraints.push(format!("node.id!={}", node.id));
+    }
     Ok(spec)
 }
 

@@ -4,9 +4,11 @@ use super::file_versions::{self, FileKind, VERSION_OF_LABEL};
 use super::records;
 use crate::client::encode_path_segment;
 use crate::cmd::stack::image_tags::fixed_image_name;
+use crate::response::decode;
 use crate::{Client, CommandError, CommandResult};
 use skep_api_types::image::ImageCopy;
 use skep_api_types::release::{Release, ReleasedService};
+use skep_api_types::service::ServiceSpec;
 use std::collections::BTreeSet;
 
 /// Cleans up if some of the releases `before` have expired. A failure is only a warning: it does not affect what runs,
@@ -30,11 +32,13 @@ pub(super) async fn remove_what_only_expired_releases_used(client: &Client, stac
 }
 
 async fn remove_unused_files(client: &Client, stack: &str, before: &[Release], kept: &[Release]) -> CommandResult {
+    let before = decode_specs(before)?;
+    let kept = decode_specs(kept)?;
     for kind in [FileKind::Secret, FileKind::Config] {
         for file in file_versions::list_files(client, stack, kind).await? {
             let is_used_in =
-                |releases| all_services(releases).any(|service| kind.is_used_by(&service.spec, stack, &file.spec.name));
-            if (file.spec.labels.contains_key(VERSION_OF_LABEL) || is_used_in(before)) && !is_used_in(kept) {
+                |specs: &[ServiceSpec]| specs.iter().any(|spec| kind.is_used_by(spec, stack, &file.spec.name));
+            if (file.spec.labels.contains_key(VERSION_OF_LABEL) || is_used_in(&before)) && !is_used_in(&kept) {
                 remove_unless_in_use(client, &format!("/{}s/{}", kind.word(), file.id)).await?;
             }
         }
@@ -45,7 +49,7 @@ async fn remove_unused_files(client: &Client, stack: &str, before: &[Release], k
 /// Lists the node ID and the name of each image that was tagged for one of the stack's services, and that neither a
 /// service nor a `kept` release uses.
 fn unused_image_names<'a>(copies: &'a [ImageCopy], before: &[Release], kept: &[Release]) -> Vec<(&'a str, &'a str)> {
-    let services: BTreeSet<&str> = all_services(before).filter_map(|service| service.spec["Name"].as_str()).collect();
+    let services: BTreeSet<&str> = all_services(before).map(ReleasedService::name).collect();
     let used: BTreeSet<&str> = all_services(kept).map(ReleasedService::image).collect();
     let mut unused = Vec::new();
     for copy in copies.iter().filter(|copy| copy.services.is_empty()) {
@@ -54,6 +58,10 @@ fn unused_image_names<'a>(copies: &'a [ImageCopy], before: &[Release], kept: &[R
         unused.extend(names.map(|name| (copy.node_id.as_str(), name)));
     }
     unused
+}
+
+fn decode_specs(releases: &[Release]) -> CommandResult<Vec<ServiceSpec>> {
+    all_services(releases).map(|service| decode(&service.spec)).collect()
 }
 
 fn all_services(releases: &[Release]) -> impl Iterator<Item = &ReleasedService> {

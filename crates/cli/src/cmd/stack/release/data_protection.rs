@@ -1,9 +1,6 @@
 //! The settings with which a release protects its services' data. Does no I/O.
 
-use crate::CommandResult;
 use crate::cmd::stack::list_objects::DeployedService;
-use crate::response::decode;
-use serde_json::{Value, json};
 use skep_api_types::mount::Mount;
 use skep_api_types::service::ServiceSpec;
 use skep_compose::StackService;
@@ -13,36 +10,31 @@ use std::collections::BTreeMap;
 
 /// Gives the `restored` spec of a rollback the backups and the standby that the service has at `present`. Returns a
 /// warning if that changes it.
-pub(super) fn keep_present_protection(restored: &mut Value, present: &ServiceSpec) -> CommandResult<Option<String>> {
-    let spec: ServiceSpec = decode(restored)?;
-    let mut labels = spec.labels.clone();
-    let kept = keep_data_protection(&mut labels, &present.labels, can_have_standby(&spec, present));
+pub(super) fn keep_present_protection(restored: &mut ServiceSpec, present: &ServiceSpec) -> Option<String> {
+    let allows_standby = can_have_standby(restored, present);
+    let mut labels = restored.labels.clone();
+    let kept = keep_data_protection(&mut labels, &present.labels, allows_standby);
     if !kept.is_empty() {
-        restored["Labels"] = json!(labels);
+        restored.labels = labels;
     }
-    Ok(describe_kept_settings(&present.name, &kept))
+    describe_kept_settings(&present.name, &kept)
 }
 
 /// Keeps the `restored` spec of a rollback from undoing a successful move to another node's bind mounts. Returns a
 /// warning if there was a move.
-pub(super) fn keep_present_node(restored: &mut Value, present: &DeployedService) -> CommandResult<Option<String>> {
-    let own = constraints(&present.spec);
-    if !returns_to_earlier_node(constraints(&decode(restored)?), &present.spec.labels, own) {
-        return Ok(None);
+pub(super) fn keep_present_node(restored: &mut ServiceSpec, present: &DeployedService) -> Option<String> {
+    let own = present.spec.task_template.constraints();
+    if !returns_to_earlier_node(restored.task_template.constraints(), &present.spec.labels, own) {
+        return None;
     }
     let name = &present.spec.name;
-    let is_last_update = present.previous_spec.as_ref().is_some_and(|previous| constraints(previous) != own);
+    let is_last_update =
+        present.previous_spec.as_ref().is_some_and(|previous| previous.task_template.constraints() != own);
     if is_last_update && matches!(present.update_state(), "updating" | "paused") {
-        return Ok(Some(format!(
-            "service {name} returns to its earlier node, and to the data in its bind mounts there"
-        )));
+        return Some(format!("service {name} returns to its earlier node, and to the data in its bind mounts there"));
     }
-    restored["TaskTemplate"]["Placement"]["Constraints"] = json!(own);
-    Ok(describe_kept_settings(name, &["constraints"]))
-}
-
-fn constraints(spec: &ServiceSpec) -> &[String] {
-    spec.task_template.placement.as_ref().map_or(&[], |placement| &placement.constraints)
+    restored.placement_mut().constraints = own.to_vec();
+    describe_kept_settings(name, &["constraints"])
 }
 
 /// Whether the managers accept the standby of `present` for `spec`.
@@ -54,7 +46,7 @@ fn can_have_standby(spec: &ServiceSpec, present: &ServiceSpec) -> bool {
     };
     let is_on_host = spec.task_template.networks.iter().any(|network| network.target == "host");
     let is_automatic = present.labels.get(skep_settings::FAILOVER).is_some_and(|value| value == "auto");
-    mounts(spec).any(is_on_disk) && !has_volumes_anywhere(spec) && !(is_on_host && is_automatic)
+    spec.task_template.mounts().iter().any(is_on_disk) && !has_volumes_anywhere(spec) && !(is_on_host && is_automatic)
 }
 
 /// Makes the services that write to a directory of their node, and those that read such a directory, stay on that node.
@@ -64,34 +56,33 @@ fn can_have_standby(spec: &ServiceSpec, present: &ServiceSpec) -> bool {
 pub(super) fn tie_services_to_bind_mounts(
     services: &mut [StackService],
     deployed: &BTreeMap<String, DeployedService>,
-) -> CommandResult<Vec<String>> {
+) -> Vec<String> {
     let is_tied = |spec: &ServiceSpec| spec.labels.get(BIND_MOUNTS_LABEL).is_some_and(|value| value == STAY);
     let is_untied = |spec: &ServiceSpec| is_undecided(spec) && !data_directories(spec).written.is_empty();
     let predates_ties = deployed.values().any(|old| is_untied(&old.spec));
-    let specs: Vec<ServiceSpec> = services.iter().map(|service| decode(&service.spec)).collect::<Result<_, _>>()?;
     let mut of_stack = DataDirectories::default();
-    for spec in specs.iter().filter(|spec| is_undecided(spec) || is_tied(spec)) {
+    for spec in services.iter().map(|service| &service.spec).filter(|spec| is_undecided(spec) || is_tied(spec)) {
         of_stack.written.append(&mut data_directories(spec).written);
     }
     let mut lines = Vec::new();
-    for (service, spec) in services.iter_mut().zip(&specs).filter(|(_, spec)| is_undecided(spec)) {
-        let own = data_directories(spec);
+    for service in services.iter_mut().filter(|service| is_undecided(&service.spec)) {
+        let own = data_directories(&service.spec);
         let Some(directory) = own.shared_with(&of_stack).next() else { continue };
         let name = &service.name;
         let old = deployed.get(name).map(|old| &old.spec);
         if old.is_some_and(is_tied) {
-            service.spec["Labels"][BIND_MOUNTS_LABEL] = STAY.into();
+            service.spec.labels.insert(BIND_MOUNTS_LABEL.into(), STAY.into());
         } else if !predates_ties {
-            service.spec["Labels"][BIND_MOUNTS_LABEL] = STAY.into();
+            service.spec.labels.insert(BIND_MOUNTS_LABEL.into(), STAY.into());
             lines.push(format!("Service {name} stays on the node on which it first mounts {directory}"));
-        } else if constraints(spec).is_empty() {
+        } else if service.spec.task_template.constraints().is_empty() {
             lines.push(format!(
                 "WARNING: service {name} may start on another node, without the data in {directory}: set x-skep: \
                  {{bind-mounts: {STAY}}}, or {ANYWHERE} if all nodes share that directory"
             ));
         }
     }
-    Ok(lines)
+    lines
 }
 
 /// Whether nothing in the spec says yet if the service's tasks may change nodes.
@@ -104,13 +95,9 @@ fn has_volumes_anywhere(spec: &ServiceSpec) -> bool {
     spec.labels.get(skep_settings::VOLUMES).is_some_and(|value| value.to_ascii_lowercase().contains(ANYWHERE))
 }
 
-fn mounts(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
-    spec.task_template.container_spec.iter().flat_map(|container| &container.mounts)
-}
-
 fn data_directories(spec: &ServiceSpec) -> DataDirectories {
     let mut directories = DataDirectories::default();
-    for mount in mounts(spec) {
+    for mount in spec.task_template.mounts() {
         let driver = mount.volume_options.as_ref().and_then(|options| options.driver_config.as_ref());
         let source = match mount.kind.as_str() {
             "bind" => Some(mount.source.as_str()),
@@ -126,7 +113,8 @@ fn data_directories(spec: &ServiceSpec) -> DataDirectories {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::response::decode_test_json;
+    use crate::response::{decode, decode_test_json, edit_test_json};
+    use serde_json::{Value, json};
 
     fn spec(name: &str, kind: &str, source: &str, is_read_only: bool) -> Value {
         let mounts = json!([{"Type": kind, "Source": source, "ReadOnly": is_read_only}]);
@@ -136,12 +124,18 @@ mod tests {
     /// Returns the names of the services that get the label, and the lines for the user.
     fn tied(specs: &[Value], deployed: &[Value]) -> (Vec<String>, Vec<String>) {
         let name = |spec: &Value| spec["Name"].as_str().unwrap().to_owned();
-        let service = |spec: &Value| StackService { name: name(spec), spec: spec.clone(), ..StackService::default() };
+        let service = |spec: &Value| StackService {
+            name: name(spec),
+            spec: decode_test_json(spec.clone()),
+            ..StackService::default()
+        };
         let mut services: Vec<StackService> = specs.iter().map(service).collect();
-        let deployed =
-            deployed.iter().map(|spec| (name(spec), DeployedService::decode(json!({"Spec": spec})).unwrap())).collect();
-        let lines = tie_services_to_bind_mounts(&mut services, &deployed).unwrap();
-        services.retain(|service| service.spec["Labels"][BIND_MOUNTS_LABEL] == STAY);
+        let deployed = deployed
+            .iter()
+            .map(|spec| (name(spec), decode::<DeployedService>(&json!({"Spec": spec})).unwrap()))
+            .collect();
+        let lines = tie_services_to_bind_mounts(&mut services, &deployed);
+        services.retain(|service| service.spec.to_json()["Labels"][BIND_MOUNTS_LABEL] == STAY);
         (services.into_iter().map(|service| service.name).collect(), lines)
     }
 
@@ -185,12 +179,12 @@ mod tests {
         for (previous, state, expected) in
             [("old", "completed", "new"), ("old", "paused", "old"), ("new", "paused", "new")]
         {
-            let present = DeployedService::decode(
-                json!({"Spec": on("new"), "PreviousSpec": on(previous), "UpdateStatus": {"State": state}}),
+            let present = decode::<DeployedService>(
+                &json!({"Spec": on("new"), "PreviousSpec": on(previous), "UpdateStatus": {"State": state}}),
             )
             .unwrap();
             let mut restored = on("old");
-            assert!(keep_present_node(&mut restored, &present).unwrap().is_some());
+            assert!(edit_test_json(&mut restored, |spec| keep_present_node(spec, &present)).is_some());
             assert_eq!(restored, on(expected));
         }
     }
@@ -199,7 +193,7 @@ mod tests {
     fn a_rollback_keeps_backups_and_a_standby_that_is_possible() {
         let present = decode_test_json(json!({"Labels": {"skep.backup": "@daily", "skep.standby": "1", "team": "a"}}));
         let labels = |mut restored: Value| {
-            assert!(keep_present_protection(&mut restored, &present).unwrap().is_some());
+            assert!(edit_test_json(&mut restored, |spec| keep_present_protection(spec, &present)).is_some());
             restored["Labels"].take()
         };
         assert_eq!(labels(spec("db", "volume", "data", false)), json!({"skep.backup": "@daily", "skep.standby": "1"}));

@@ -1,24 +1,21 @@
 //! The settings that `skep deploy` chooses where the compose file says nothing. Does no I/O.
 
-use crate::CommandResult;
 use crate::cmd::stack::list_objects::DeployedService;
 use crate::cmd::stack::run_once;
-use crate::response::decode;
-use serde_json::{Value, json};
 use skep_api_types::mount::Mount;
-use skep_api_types::service::ServiceSpec;
+use skep_api_types::service::{ServiceSpec, UpdateConfig};
 use skep_compose::StackService;
 use std::collections::BTreeMap;
 
 /// How often a starting task of the app is checked, in nanoseconds.
-const START_INTERVAL_NANOS: u64 = 500_000_000;
+const START_INTERVAL_NANOS: i64 = 500_000_000;
 
 /// Makes each service that is awaited with `service_completed_successfully` run once, as it would under compose. A new
 /// one becomes a job, so that it does not count as a service that lacks replicas after it has ended.
 pub(super) fn make_migrations_run_once(services: &mut [StackService], deployed: &BTreeMap<String, DeployedService>) {
     let awaited = run_once::awaited_service_keys(services);
     for service in services.iter_mut().filter(|service| awaited.contains(&service.key)) {
-        service.has_restart_no |= service.spec["TaskTemplate"]["RestartPolicy"].is_null();
+        service.has_restart_no |= service.spec.task_template.restart_policy.is_none();
         if !deployed.contains_key(&service.name) {
             run_once::convert_to_job(&mut service.spec);
         }
@@ -27,38 +24,37 @@ pub(super) fn make_migrations_run_once(services: &mut [StackService], deployed: 
 
 /// Makes an update of the service start each new task before it stops the old one, where both can run at once, and roll
 /// back if a task fails.
-pub(super) fn apply_update_defaults(spec: &mut Value) -> CommandResult {
-    if run_once::is_job_spec(spec) {
-        return Ok(());
+pub(super) fn apply_update_defaults(spec: &mut ServiceSpec) {
+    if spec.mode.is_job() {
+        return;
     }
-    let decoded: ServiceSpec = decode(spec)?;
-    let order = if can_run_beside_old_task(&decoded) { "start-first" } else { "stop-first" };
-    let set_default = |config: &mut Value, field: &str, value: &str| {
-        if config.is_null() {
-            *config = json!({"Parallelism": 1});
-        }
-        if config[field].as_str().is_none_or(str::is_empty) {
-            config[field] = value.into();
-        }
-    };
-    set_default(&mut spec["UpdateConfig"], "Order", order);
-    set_default(&mut spec["UpdateConfig"], "FailureAction", "rollback");
+    let order = if can_run_beside_old_task(spec) { "start-first" } else { "stop-first" };
+    let update = spec.update_config.get_or_insert_with(one_task_at_a_time);
+    set_if_empty(&mut update.order, order);
+    set_if_empty(&mut update.failure_action, "rollback");
     // A file that asks for stop-first has a reason that also holds for the way back.
-    let order = if spec["UpdateConfig"]["Order"] == "stop-first" { "stop-first" } else { order };
-    set_default(&mut spec["RollbackConfig"], "Order", order);
-    Ok(())
+    let order = if update.order == "stop-first" { "stop-first" } else { order };
+    set_if_empty(&mut spec.rollback_config.get_or_insert_with(one_task_at_a_time).order, order);
+}
+
+fn one_task_at_a_time() -> UpdateConfig {
+    UpdateConfig { parallelism: 1, ..UpdateConfig::default() }
+}
+
+fn set_if_empty(field: &mut String, default: &str) {
+    if field.is_empty() {
+        *field = default.to_owned();
+    }
 }
 
 /// Makes the tasks of a start-first service run their health check, if they have one, soon after they start. By default
 /// each replica would delay the update by a whole interval.
 ///
 /// This is not for databases: many pass their check for a moment while they initialise.
-pub(super) fn check_health_early(spec: &mut Value) {
-    if spec["UpdateConfig"]["Order"] == "start-first" {
-        let interval = &mut spec["TaskTemplate"]["ContainerSpec"]["Healthcheck"]["StartInterval"];
-        if interval.is_null() {
-            *interval = START_INTERVAL_NANOS.into();
-        }
+pub(super) fn check_health_early(service: &mut StackService) {
+    let starts_first = service.spec.update_config.as_ref().is_some_and(|update| update.order == "start-first");
+    if starts_first && !service.has_start_interval {
+        service.spec.container_mut().healthcheck.get_or_insert_default().start_interval = START_INTERVAL_NANOS;
     }
 }
 
@@ -92,10 +88,12 @@ fn single_writer_mounts(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::response::{decode_test_json, edit_test_json};
+    use serde_json::{Value, json};
 
     /// Returns the order of updates, their failure action, and the order of rollbacks.
     fn settings(mut spec: Value) -> String {
-        apply_update_defaults(&mut spec).unwrap();
+        edit_test_json(&mut spec, apply_update_defaults);
         let fields =
             [&spec["UpdateConfig"]["Order"], &spec["UpdateConfig"]["FailureAction"], &spec["RollbackConfig"]["Order"]];
         fields.map(|field| field.as_str().unwrap_or("-")).join(" ")
@@ -128,13 +126,17 @@ mod tests {
     #[test]
     fn only_start_first_services_are_checked_early_and_the_file_decides_how_often() {
         let interval = |order: &str, check: Value| {
-            let mut spec =
+            let spec =
                 json!({"UpdateConfig": {"Order": order}, "TaskTemplate": {"ContainerSpec": {"Healthcheck": check}}});
-            check_health_early(&mut spec);
-            spec["TaskTemplate"]["ContainerSpec"]["Healthcheck"]["StartInterval"].as_u64()
+            let has_start_interval = !check.is_null();
+            let mut service =
+                StackService { spec: decode_test_json(spec), has_start_interval, ..StackService::default() };
+            check_health_early(&mut service);
+            service.spec.to_json()["TaskTemplate"]["ContainerSpec"]["Healthcheck"]["StartInterval"].as_i64()
         };
         assert_eq!(interval("start-first", Value::Null), Some(START_INTERVAL_NANOS));
         assert_eq!(interval("start-first", json!({"StartInterval": 7})), Some(7));
+        assert_eq!(interval("start-first", json!({"StartInterval": 0})), Some(0));
         assert_eq!(interval("stop-first", Value::Null), None);
     }
 

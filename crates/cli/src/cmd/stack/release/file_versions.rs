@@ -3,11 +3,10 @@
 
 use crate::client::encode_path_segment;
 use crate::cmd::stack::list_objects;
-use crate::response::decode;
 use crate::{Client, CommandResult};
-use serde_json::Value;
 use skep_api_types::release::SecretComparison;
-use skep_api_types::secret::{self, SecretOrConfig};
+use skep_api_types::secret::SecretOrConfig;
+use skep_api_types::service::ServiceSpec;
 use skep_compose::{SecretOrConfigSpec, Stack};
 use skep_settings::ValueType;
 
@@ -37,14 +36,6 @@ impl FileKind {
         }
     }
 
-    /// The field of a container spec that lists references, and the field of a reference that holds the name.
-    const fn fields(self) -> (&'static str, &'static str) {
-        match self {
-            Self::Secret => ("Secrets", "SecretName"),
-            Self::Config => ("Configs", "ConfigName"),
-        }
-    }
-
     /// Whether the value of the service label `key` is the name of a file of this kind.
     fn is_named_in_label(self, key: &str) -> bool {
         let value_type = match self {
@@ -55,22 +46,32 @@ impl FileKind {
     }
 
     /// Whether the service `spec` of `stack` refers to the secret or config `name`.
-    pub(super) fn is_used_by(self, spec: &Value, stack: &str, name: &str) -> bool {
-        let (list, field) = self.fields();
-        let mut references = spec["TaskTemplate"]["ContainerSpec"][list].as_array().into_iter().flatten();
-        let mut labels = spec["Labels"].as_object().into_iter().flatten();
-        references.any(|reference| reference[field] == name)
-            || labels.any(|(key, value)| self.is_named_in_label(key) && is_named_by_label(value, stack, name))
+    pub(super) fn is_used_by(self, spec: &ServiceSpec, stack: &str, name: &str) -> bool {
+        let is_mounted = match (self, &spec.task_template.container_spec) {
+            (Self::Secret, Some(container)) => container.secrets.iter().any(|secret| secret.secret_name == name),
+            (Self::Config, Some(container)) => container.configs.iter().any(|config| config.config_name == name),
+            (_, None) => false,
+        };
+        is_mounted
+            || spec
+                .labels
+                .iter()
+                .any(|(key, value)| self.is_named_in_label(key) && is_named_by_label(value, stack, name))
     }
 
     /// Makes the service `spec` of `stack` refer to `version` wherever it refers to `name`.
-    fn use_version(self, spec: &mut Value, stack: &str, name: &str, version: &str) {
-        let (list, field) = self.fields();
-        let references = spec["TaskTemplate"]["ContainerSpec"][list].as_array_mut().into_iter().flatten();
-        for reference in references.filter(|reference| reference[field] == name) {
-            reference[field] = version.into();
+    fn use_version(self, spec: &mut ServiceSpec, stack: &str, name: &str, version: &str) {
+        let container = spec.container_mut();
+        let references: Vec<&mut String> = match self {
+            Self::Secret => container.secrets.iter_mut().map(|secret| &mut secret.secret_name).collect(),
+            Self::Config => container.configs.iter_mut().map(|config| &mut config.config_name).collect(),
+        };
+        for reference in references {
+            if reference == name {
+                *reference = version.into();
+            }
         }
-        for (key, value) in spec.get_mut("Labels").and_then(Value::as_object_mut).into_iter().flatten() {
+        for (key, value) in &mut spec.labels {
             if self.is_named_in_label(key) && is_named_by_label(value, stack, name) {
                 *value = version.into();
             }
@@ -78,8 +79,9 @@ impl FileKind {
     }
 }
 
-fn is_named_by_label(value: &Value, stack: &str, name: &str) -> bool {
-    value.as_str().map(str::trim).is_some_and(|value| value == name || format!("{stack}_{value}") == name)
+fn is_named_by_label(value: &str, stack: &str, name: &str) -> bool {
+    let value = value.trim();
+    value == name || format!("{stack}_{value}") == name
 }
 
 /// Takes the secrets and configs out of `stack`, and makes its services refer to the versions that have their content.
@@ -104,8 +106,8 @@ pub(super) async fn choose_versions(client: &Client, name: &str, stack: &mut Sta
                     .services
                     .iter_mut()
                     .for_each(|service| kind.use_version(&mut service.spec, name, &original, &version));
-                wanted.body["Labels"][VERSION_OF_LABEL] = original.into();
-                wanted.body["Name"] = version.clone().into();
+                wanted.body.labels.insert(VERSION_OF_LABEL.into(), original);
+                wanted.body.name.clone_from(&version);
                 wanted.name = version;
             }
             if equal.is_none() {
@@ -131,7 +133,7 @@ async fn find_equal_version(
     wanted: &SecretOrConfigSpec,
     versions: &[&SecretOrConfig],
 ) -> CommandResult<Option<String>> {
-    let spec: secret::SecretOrConfigSpec = decode(&wanted.body)?;
+    let spec = &wanted.body;
     for version in versions {
         let labels = version.spec.labels.iter().filter(|(key, _)| *key != VERSION_OF_LABEL);
         if !labels.eq(&spec.labels) {
@@ -142,7 +144,7 @@ async fn find_equal_version(
             // The API never returns a secret's content, and a hash in a label would give away a weak password.
             FileKind::Secret => {
                 let path = format!("/skep/secrets/{}/compare", encode_path_segment(&version.id));
-                client.post_decoded::<SecretComparison>(&path, wanted.body.clone()).await?.is_equal
+                client.post_decoded::<SecretComparison>(&path, spec).await?.is_equal
             }
         };
         if is_equal {
@@ -188,10 +190,10 @@ mod tests {
     fn references_and_labels_move_to_the_version_and_the_file_keeps_its_name() {
         let reference = |name: &str| json!([{"SecretName": name, "File": {"Name": "cert"}}]);
         let spec = |name: &str, label: &str| json!({"Labels": {"skep.https-secret": label}, "TaskTemplate": {"ContainerSpec": {"Secrets": reference(name)}}});
-        let mut changed = spec("shop_cert", "cert");
+        let mut changed: ServiceSpec = decode_test_json(spec("shop_cert", "cert"));
         assert!(!FileKind::Config.is_used_by(&changed, "shop", "shop_cert"));
         FileKind::Secret.use_version(&mut changed, "shop", "shop_cert", "shop_cert.v2");
-        assert_eq!(changed, spec("shop_cert.v2", "shop_cert.v2"));
+        assert_eq!(changed, decode_test_json(spec("shop_cert.v2", "shop_cert.v2")));
         assert!(!FileKind::Secret.is_used_by(&changed, "shop", "shop_cert"));
     }
 }

@@ -5,9 +5,10 @@ use crate::cmd::stack::image_tags::{self, FixedImage};
 use crate::cmd::stack::list_objects::DeployedService;
 use crate::cmd::stack::resolve_ids_and_digests::keep_deployed_image;
 use crate::cmd::{pull_push, service};
+use crate::response::decode;
 use crate::{Client, CommandResult};
 use anyhow::anyhow;
-use serde_json::{Value, json};
+use skep_api_types::service::{Platform, ServiceSpec};
 use skep_compose::{IMAGE_LABEL, StackService};
 use std::collections::BTreeMap;
 
@@ -50,9 +51,9 @@ async fn set_built_image(client: &Client, service: &mut StackService, built: &Se
             set_fixed_image(&mut service.spec, fixed);
         }
         ServiceImage::Released(released) => {
-            let task = &mut service.spec["TaskTemplate"];
-            task["ContainerSpec"]["Image"] = released.image().into();
-            task["Placement"]["Platforms"] = released.spec["TaskTemplate"]["Placement"]["Platforms"].clone();
+            let task = decode::<ServiceSpec>(&released.spec)?.task_template;
+            service.spec.container_mut().image = task.image().into();
+            service.spec.placement_mut().platforms = task.platforms().to_vec();
         }
     }
     Ok(())
@@ -61,9 +62,8 @@ async fn set_built_image(client: &Client, service: &mut StackService, built: &Se
 /// Pins `image` to its digest in a registry, or else to the build of that name on the connected manager.
 async fn resolve_named_image(client: &Client, service: &mut StackService, image: &str) -> CommandResult {
     service::pin_image_digest(client, &mut service.spec).await?;
-    let has_digest =
-        service.spec["TaskTemplate"]["ContainerSpec"]["Image"].as_str().is_some_and(|name| name.contains('@'));
-    if has_digest || !service.spec["Labels"][skep_settings::FOLLOW_TAG].is_null() {
+    let has_digest = service.spec.task_template.image().contains('@');
+    if has_digest || service.spec.labels.contains_key(skep_settings::FOLLOW_TAG) {
         return Ok(());
     }
     let found = service::find_swarm_built_image(client, image, "").await?;
@@ -83,8 +83,7 @@ async fn resolve_named_image(client: &Client, service: &mut StackService, image:
 }
 
 /// Makes `spec` run `image`, and only on the nodes of its platform.
-fn set_fixed_image(spec: &mut Value, FixedImage { name, identity }: FixedImage) {
-    spec["TaskTemplate"]["ContainerSpec"]["Image"] = name.into();
-    spec["TaskTemplate"]["Placement"]["Platforms"] =
-        json!([{"Architecture": identity.architecture, "OS": identity.os}]);
+fn set_fixed_image(spec: &mut ServiceSpec, FixedImage { name, identity }: FixedImage) {
+    spec.container_mut().image = name;
+    spec.placement_mut().platforms = vec![Platform { architecture: identity.architecture, os: identity.os }];
 }

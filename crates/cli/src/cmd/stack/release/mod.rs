@@ -22,12 +22,10 @@ use super::list_objects::{self, DeployedService};
 use super::run_once;
 use crate::cmd::print_warnings;
 use crate::flags::stack::{ProjectDeployFlags, RolloutFlags};
-use crate::response::decode;
 use crate::{Client, CommandResult};
 use anyhow::anyhow;
 use file_versions::NewFile;
 use skep_api_types::release::{BuildOrigin, Release, ReleasedService};
-use skep_api_types::service::ServiceSpec;
 use skep_compose::{Stack, StackService};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -93,12 +91,12 @@ pub(crate) async fn deploy_release(
     defaults::make_migrations_run_once(&mut stack.services, &deployed);
     print_warnings(&run_once::apply_restart_no(&mut stack.services, &deployed));
     for service in &mut stack.services {
-        defaults::apply_update_defaults(&mut service.spec)?;
+        defaults::apply_update_defaults(&mut service.spec);
         if images.contains_key(&service.key) {
-            defaults::check_health_early(&mut service.spec);
+            defaults::check_health_early(service);
         }
     }
-    for line in data_protection::tie_services_to_bind_mounts(&mut stack.services, &deployed)? {
+    for line in data_protection::tie_services_to_bind_mounts(&mut stack.services, &deployed) {
         eprintln!("{line}");
     }
     images::fix_images(client, &mut stack.services, &images, &deployed, flags.pull).await?;
@@ -150,13 +148,12 @@ fn refuse_mistakes(
     prunes: bool,
 ) -> CommandResult {
     for service in services {
-        let new: ServiceSpec = decode(&service.spec)?;
         let is_kept = |name: &str| !prunes && services.iter().all(|service| service.name != name);
         let find_mistake = |(name, old): (&String, &DeployedService)| {
             if *name == service.name {
-                mistakes::find_mistake_in_update(&old.spec, &new)
+                mistakes::find_mistake_in_update(&old.spec, &service.spec)
             } else {
-                mistakes::find_conflict_with_left_out(&old.spec, &new).filter(|_| is_kept(name))
+                mistakes::find_conflict_with_left_out(&old.spec, &service.spec).filter(|_| is_kept(name))
             }
         };
         if let Some(mistake) = deployed.iter().find_map(find_mistake) {
@@ -172,7 +169,7 @@ fn names_of_one_shot_services(services: &[StackService]) -> BTreeSet<String> {
     let awaited = run_once::awaited_service_keys(services);
     let is_one_shot = |service: &&StackService| {
         awaited.contains(&service.key)
-            || (run_once::is_job_spec(&service.spec) && service.spec["Labels"][skep_settings::SCHEDULE].is_null())
+            || (service.spec.mode.is_job() && !service.spec.labels.contains_key(skep_settings::SCHEDULE))
     };
     services.iter().filter(is_one_shot).map(|service| service.name.clone()).collect()
 }

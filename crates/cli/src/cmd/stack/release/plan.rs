@@ -5,9 +5,9 @@ use crate::cmd::stack::json_diff::{self, DiffLine};
 use crate::cmd::stack::list_objects::DeployedService;
 use crate::cmd::stack::resolve_ids_and_digests::{fetch_network_ids, find_newer_build, resolve_references};
 use crate::cmd::stack::{deploy, diff, run_once, spec_comparison};
-use crate::response::decode;
 use crate::{Client, CommandResult};
 use serde_json::Value;
+use skep_api_types::Lossless;
 use skep_api_types::service::ServiceSpec;
 use skep_compose::{SecretOrConfigSpec, StackService};
 use std::collections::BTreeMap;
@@ -44,7 +44,7 @@ pub(super) async fn make_and_print_plan<'a>(client: &Client, candidate: &'a Cand
         plan.services.push(service.clone());
         let old = candidate.deployed.get(&service.name);
         let spec = resolve_references(client, service, old, &to_come).await?;
-        let is_pulled = spec["TaskTemplate"]["ContainerSpec"]["Image"].as_str().is_some_and(|name| name.contains('@'));
+        let is_pulled = spec.task_template.image().contains('@');
         let sends_auth = candidate.flags.with_registry_auth && is_pulled;
         let auth = if sends_auth { deploy::registry_credentials(&service.image) } else { None };
         let Some(old) = old else {
@@ -52,7 +52,7 @@ pub(super) async fn make_and_print_plan<'a>(client: &Client, candidate: &'a Cand
             plan.steps.push(Step { service, old, is_rerun: false, auth });
             continue;
         };
-        let mut lines = diff_specs(old.spec_json(), &spec, &network_names);
+        let mut lines = diff_specs(&old.editable_spec(), &spec, &network_names);
         if lines.is_empty() {
             lines.extend(
                 find_newer_build(client, old, &spec).await?.map(|id| DiffLine::Added(format!("ImageID: {id}"))),
@@ -64,7 +64,7 @@ pub(super) async fn make_and_print_plan<'a>(client: &Client, candidate: &'a Cand
         } else if !lines.is_empty() || deploy::needs_forced_update(old, auth.is_some()) {
             println!("Update service {}", service.name);
             diff::print_diff_lines(&lines);
-            crate::cmd::print_warnings(&replaced_volume_warnings(&old.spec, &decode(&spec)?));
+            crate::cmd::print_warnings(&replaced_volume_warnings(&old.spec, &spec));
         } else {
             continue;
         }
@@ -81,7 +81,11 @@ pub(super) async fn make_and_print_plan<'a>(client: &Client, candidate: &'a Cand
 
 /// Lists the differences between two service specs. The values of environment variables are hidden, because every
 /// deploy prints this, also into the log of a CI job.
-fn diff_specs(old: &Value, new: &Value, network_names: &BTreeMap<String, String>) -> Vec<DiffLine> {
+fn diff_specs(
+    old: &Lossless<ServiceSpec>,
+    new: &Lossless<ServiceSpec>,
+    network_names: &BTreeMap<String, String>,
+) -> Vec<DiffLine> {
     let comparable = |spec| {
         let mut spec =
             spec_comparison::normalize_spec(&spec_comparison::replace_network_names_with_ids(spec, network_names));
@@ -134,6 +138,7 @@ fn replaced_volume_warnings(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String>
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::response::{decode, decode_test_json};
     use serde_json::json;
 
     #[test]
@@ -148,7 +153,7 @@ mod tests {
 
     #[test]
     fn durations_have_units() {
-        let spec = |nanos: u64| json!({"UpdateConfig": {"Delay": nanos}});
+        let spec = |nanos: u64| decode_test_json(json!({"UpdateConfig": {"Delay": nanos}}));
         let lines = diff_specs(&spec(500_000_000), &spec(90_000_000_000), &BTreeMap::new());
         let line = |duration: &str| format!("UpdateConfig.Delay: {duration}");
         assert_eq!(lines, [DiffLine::Removed(line("500ms")), DiffLine::Added(line("1m30s"))]);
@@ -156,8 +161,9 @@ mod tests {
 
     #[test]
     fn a_changed_variable_is_named_without_its_value() {
-        let spec =
-            |value: &str| json!({"TaskTemplate": {"ContainerSpec": {"Env": [format!("PASSWORD={value}"), "A=1"]}}});
+        let spec = |value: &str| {
+            decode_test_json(json!({"TaskTemplate": {"ContainerSpec": {"Env": [format!("PASSWORD={value}"), "A=1"]}}}))
+        };
         let line = "TaskTemplate.ContainerSpec.Env: PASSWORD=…".to_owned();
         let lines = diff_specs(&spec("old=secret"), &spec("new"), &BTreeMap::new());
         assert_eq!(lines, [DiffLine::Removed(line.clone()), DiffLine::Added(line)]);

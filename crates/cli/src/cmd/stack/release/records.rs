@@ -2,11 +2,14 @@
 
 use super::Candidate;
 use crate::client::{build_query_string, encode_path_segment};
-use crate::table_cell::format_cell;
+use crate::cmd::stack::spec_comparison::specs_are_equal;
+use crate::response::decode;
 use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
 use serde_json::Value;
+use skep_api_types::Lossless;
 use skep_api_types::release::{BuildOrigin, Release, ReleasedDependency, ReleasedService};
+use skep_api_types::service::ServiceSpec;
 use skep_compose::{Dependency, DependsOnCondition, IMAGE_LABEL, Stack, StackService};
 
 const CONDITIONS: [(DependsOnCondition, &str); 3] = [
@@ -42,11 +45,35 @@ pub(super) async fn create_release(client: &Client, candidate: &Candidate<'_>) -
         rollback_to: candidate.rollback_to,
         ..stack_to_release(&candidate.stack)
     };
+    reuse_recorded_specs(&mut release.services, &candidate.history);
     for service in &mut release.services {
         service.built = candidate.build_origins.get(&service.key).cloned().unwrap_or_default();
     }
-    let created: Release = client.post_decoded(&releases_path(candidate.name), serde_json::to_value(release)?).await?;
+    let created: Release = client.post_decoded(&releases_path(candidate.name), release).await?;
     Ok(created.number)
+}
+
+/// Whether `release` has exactly the services of `stack`.
+pub(super) fn has_services_of(release: &Release, stack: &Stack) -> CommandResult<bool> {
+    let mut services = stack_to_release(stack).services;
+    reuse_recorded_specs(&mut services, std::slice::from_ref(release));
+    Ok(services == stack_to_release(&release_to_stack(release)?).services)
+}
+
+/// Gives each unchanged service the JSON with which `history` has recorded it. Versions of skep differ in which empty
+/// fields they write, and the daemon lets a limited identity repeat an administrator's spec only if it is identical.
+fn reuse_recorded_specs(services: &mut [ReleasedService], history: &[Release]) {
+    for service in services {
+        let mut recorded = history.iter().rev().flat_map(|release| &release.services);
+        if let Some(old) = recorded.find(|old| old.key == service.key && is_same_spec(&old.spec, &service.spec)) {
+            service.spec = old.spec.clone();
+        }
+    }
+}
+
+fn is_same_spec(one: &Value, other: &Value) -> bool {
+    // The first comparison covers unknown fields, and the second those that the first leaves out.
+    specs_are_equal(one, other) && decode::<ServiceSpec>(one).ok() == decode(other).ok()
 }
 
 /// Returns `user@host` for whoever runs this command.
@@ -64,7 +91,7 @@ pub(super) async fn finish_release(client: &Client, stack: &str, number: u64, st
 }
 
 /// Returns a release that has only the services and networks of `stack`.
-pub(super) fn stack_to_release(stack: &Stack) -> Release {
+fn stack_to_release(stack: &Stack) -> Release {
     let dependency = |dependency: &Dependency| {
         let word = CONDITIONS.iter().find(|(condition, _)| *condition == dependency.condition).map(|(_, word)| *word);
         let condition = word.unwrap_or_default().to_owned();
@@ -72,43 +99,52 @@ pub(super) fn stack_to_release(stack: &Stack) -> Release {
     };
     let service = |service: &StackService| ReleasedService {
         key: service.key.clone(),
-        spec: service.spec.clone(),
+        spec: service.spec.to_json(),
         has_health_check: service.has_health_check,
         depends_on: service.depends_on.iter().map(dependency).collect(),
         built: BuildOrigin::default(),
     };
     Release {
         services: stack.services.iter().map(service).collect(),
-        networks: stack.networks.iter().cloned().collect(),
+        networks: stack.networks.iter().map(|(name, body)| (name.clone(), body.to_json())).collect(),
         external_networks: stack.external_networks.clone(),
         ..Release::default()
     }
 }
 
 /// Returns the services and networks of `release`.
-pub(super) fn release_to_stack(release: &Release) -> Stack {
+pub(super) fn release_to_stack(release: &Release) -> CommandResult<Stack> {
     let dependency = |dependency: &ReleasedDependency| {
         let known = CONDITIONS.iter().find(|(_, word)| *word == dependency.condition);
         let condition = known.map_or(DependsOnCondition::Started, |(condition, _)| *condition);
         Dependency { service: dependency.service.clone(), condition, restart: false, required: dependency.required }
     };
-    let service = |service: &ReleasedService| StackService {
-        key: service.key.clone(),
-        name: format_cell(&service.spec["Name"]),
-        image: format_cell(&service.spec["Labels"][IMAGE_LABEL]),
-        spec: service.spec.clone(),
-        depends_on: service.depends_on.iter().map(dependency).collect(),
-        has_health_check: service.has_health_check,
-        // The spec already has the restart policy that this stood for.
-        has_restart_no: false,
-    };
-    Stack {
-        networks: release.networks.clone().into_iter().collect(),
+    let mut services = Vec::new();
+    for service in &release.services {
+        let spec: Lossless<ServiceSpec> = decode(&service.spec)?;
+        services.push(StackService {
+            key: service.key.clone(),
+            name: spec.name.clone(),
+            image: spec.labels.get(IMAGE_LABEL).cloned().unwrap_or_default(),
+            spec,
+            depends_on: service.depends_on.iter().map(dependency).collect(),
+            has_health_check: service.has_health_check,
+            // The spec already has the settings that these stood for.
+            has_restart_no: false,
+            has_start_interval: false,
+        });
+    }
+    let mut networks = Vec::new();
+    for (name, body) in &release.networks {
+        networks.push((name.clone(), decode(body)?));
+    }
+    Ok(Stack {
+        networks,
         external_networks: release.external_networks.clone(),
         secrets: Vec::new(),
         configs: Vec::new(),
-        services: release.services.iter().map(service).collect(),
-    }
+        services,
+    })
 }
 
 #[cfg(test)]
@@ -120,12 +156,23 @@ mod tests {
     #[test]
     fn a_release_survives_the_conversion_to_a_stack() {
         let dependencies = CONDITIONS.map(|(_, word)| json!({"Service": "db", "Condition": word, "Required": true}));
-        let service =
-            json!({"Key": "web", "Spec": {"Name": "shop_web"}, "HasHealthCheck": true, "DependsOn": dependencies});
+        let service = json!({"Key": "web", "Spec": {"Name": "shop_web", "Future": 1, "UpdateConfig": null}, "HasHealthCheck": true, "DependsOn": dependencies});
         let release: Release = decode_test_json(
             json!({"Services": [service], "Networks": {"shop_default": {}}, "ExternalNetworks": ["x"]}),
         );
-        let stack = release_to_stack(&release);
+        let stack = release_to_stack(&release).unwrap();
         assert_eq!((stack.services[0].name.as_str(), stack_to_release(&stack)), ("shop_web", release));
+    }
+
+    #[test]
+    fn a_record_with_empty_fields_written_out_is_the_same_release() {
+        let container = json!({"Image": "x", "Env": [], "TTY": false, "Dir": ""});
+        let spec = json!({"Mode": {"Replicated": {"Replicas": null}}, "TaskTemplate": {"ContainerSpec": container}});
+        let release: Release = decode_test_json(json!({"Services": [{"Key": "web", "Spec": spec}]}));
+        let mut stack = release_to_stack(&release).unwrap();
+        stack.services[0].spec = decode_test_json::<ServiceSpec>(spec).into();
+        assert!(has_services_of(&release, &stack).unwrap());
+        stack.services[0].spec.container_mut().init = Some(false);
+        assert!(!has_services_of(&release, &stack).unwrap());
     }
 }

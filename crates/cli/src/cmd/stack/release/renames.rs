@@ -1,7 +1,7 @@
 //! Finds the services that a release must remove before another one can take their place. Does no I/O.
 
 use super::defaults::can_run_beside_old_task;
-use serde_json::Value;
+use skep_api_types::Lossless;
 use skep_api_types::service::ServiceSpec;
 use skep_model::https_routing::{HttpsRoute, ROUTES_LABEL};
 
@@ -31,12 +31,10 @@ fn addresses(spec: &ServiceSpec) -> Vec<String> {
 }
 
 /// Returns `spec` without its routes and ports, so that it can start while its predecessor still serves them.
-pub(super) fn without_addresses(spec: &Value) -> Value {
+pub(super) fn without_addresses(spec: &Lossless<ServiceSpec>) -> Lossless<ServiceSpec> {
     let mut spec = spec.clone();
-    spec["EndpointSpec"]["Ports"] = Value::Null;
-    if let Some(labels) = spec["Labels"].as_object_mut() {
-        labels.retain(|key, _| !key.starts_with(ROUTES_LABEL));
-    }
+    spec.endpoint_spec.get_or_insert_default().ports.clear();
+    spec.labels.retain(|key, _| !key.starts_with(ROUTES_LABEL));
     spec
 }
 
@@ -58,7 +56,7 @@ mod tests {
             (port(80), port(81), false),
             (writer.clone(), writer.clone(), true),
             (route("a.test:80"), writer, false),
-            (route("a.test:80"), without_addresses(&route("a.test:80")), false),
+            (route("a.test:80"), without_addresses(&decode_test_json(route("a.test:80"))).to_json(), false),
         ] {
             let found = is_predecessor(&decode_test_json(removed.clone()), &decode_test_json(new.clone()), true);
             assert_eq!(found, expected, "{removed} {new}");

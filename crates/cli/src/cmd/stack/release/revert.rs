@@ -79,7 +79,7 @@ async fn recreate_service(
     service: &StackService,
     old: &DeployedService,
 ) -> CommandResult {
-    deploy::deploy_service(client, service, None, old.spec_json().clone(), None).await?;
+    deploy::deploy_service(client, service, None, old.editable_spec(), None).await?;
     let services = std::slice::from_ref(service);
     let flags = candidate.flags;
     let waited =
@@ -94,15 +94,15 @@ async fn recreate_service(
 /// Gives a service the spec that it had in `old`, with its present backups and standby.
 async fn restore_spec(client: &Client, old: &DeployedService) -> CommandResult {
     let path = format!("/services/{}", encode_path_segment(&old.id));
-    let present = client.get_decoded_with_raw_json::<Service>(&path).await?;
-    let mut spec = old.spec_json().clone();
-    let warning = data_protection::keep_present_protection(&mut spec, &present.spec)?;
-    print_warnings(data_protection::keep_present_node(&mut spec, &present)?.as_slice());
-    let is_restored = spec_comparison::specs_are_equal(present.spec_json(), &spec)
+    let present = client.get_lossless::<Service>(&path).await?;
+    let mut spec = old.editable_spec();
+    let warning = data_protection::keep_present_protection(&mut spec, &present.spec);
+    print_warnings(data_protection::keep_present_node(&mut spec, &present).as_slice());
+    let is_restored = spec_comparison::specs_are_equal(present.spec_json(), &spec.to_json())
         && present.pinned_image_id() == old.pinned_image_id();
     // Only a rollback restores the image that a tag meant before. If the managers have already rolled back, sending the
     // same spec replaces no further task, and clears the status that reports the failed update.
-    let has_previous = spec_comparison::specs_are_equal(&present.json()["PreviousSpec"], old.spec_json());
+    let has_previous = spec_comparison::specs_are_equal(&present.to_json()["PreviousSpec"], old.spec_json());
     let rollback = if !is_restored && has_previous { "previous" } else { "" };
     let query = build_query_string(&[("version", &present.meta.version.index.to_string()), ("rollback", rollback)]);
     client.post(&format!("{path}/update{query}"), spec).await?;

@@ -18,15 +18,15 @@ pub(in crate::cmd::stack) async fn roll_back(client: &Client, flags: &RollbackFl
     let target = choose_target(&history, flags.release)
         .map_err(|reason| anyhow!("cannot roll back stack {name}: {reason}; see skep stack history {name}"))?;
     println!("Rolling back stack {name} to release {}", target.number);
-    let mut stack = records::release_to_stack(target);
+    let mut stack = records::release_to_stack(target)?;
     let deployed = list_objects::fetch_services_by_name(client, name).await?;
     check_images_exist(client, &stack, target, &deployed).await?;
     for service in &mut stack.services {
         let Some(present) = deployed.get(&service.name) else { continue };
-        print_warnings(data_protection::keep_present_protection(&mut service.spec, &present.spec)?.as_slice());
-        print_warnings(data_protection::keep_present_node(&mut service.spec, present)?.as_slice());
+        print_warnings(data_protection::keep_present_protection(&mut service.spec, &present.spec).as_slice());
+        print_warnings(data_protection::keep_present_node(&mut service.spec, present).as_slice());
     }
-    let mut to_remove = services_added_since(&history, target);
+    let mut to_remove = services_added_since(&history, target)?;
     to_remove.retain(|name| deployed.contains_key(name));
     let candidate = Candidate {
         name,
@@ -72,7 +72,7 @@ async fn check_images_exist(
 ) -> CommandResult {
     let one_shot = names_of_one_shot_services(&stack.services);
     for wanted in stack.services.iter().filter(|service| !one_shot.contains(&service.name)) {
-        let image = wanted.spec["TaskTemplate"]["ContainerSpec"]["Image"].as_str().unwrap_or_default();
+        let image = wanted.spec.task_template.image();
         let is_built = image_id_in_tag(image).is_some() && image != wanted.image;
         let is_in_use = deployed.get(&wanted.name).is_some_and(|old| old.spec.task_template.image() == image);
         if is_built && !is_in_use && service::find_swarm_built_image(client, image, "").await?.image_id.is_none() {
@@ -97,15 +97,15 @@ async fn check_images_exist(
 
 /// Returns the names of the services that later releases have and `target` has not. Migrations are left out: they run
 /// no more, and would run again in the next deploy if they were removed.
-fn services_added_since(history: &[Release], target: &Release) -> BTreeSet<String> {
+fn services_added_since(history: &[Release], target: &Release) -> CommandResult<BTreeSet<String>> {
     let mut added = BTreeSet::new();
     for release in history.iter().filter(|release| release.number > target.number) {
-        let services = records::release_to_stack(release).services;
+        let services = records::release_to_stack(release)?.services;
         let one_shot = names_of_one_shot_services(&services);
         let new = services.into_iter().filter(|service| target.services.iter().all(|old| old.key != service.key));
         added.extend(new.map(|service| service.name).filter(|name| !one_shot.contains(name)));
     }
-    added
+    Ok(added)
 }
 
 #[cfg(test)]
@@ -151,6 +151,6 @@ mod tests {
         let history: Vec<Release> = decode_test_json(
             json!([{"Number": 1, "Services": [service("web", "Replicated")]}, {"Number": 2, "Services": later}]),
         );
-        assert_eq!(services_added_since(&history, &history[0]), ["cache".to_owned()].into());
+        assert_eq!(services_added_since(&history, &history[0]).unwrap(), ["cache".to_owned()].into());
     }
 }

@@ -9,12 +9,11 @@ use crate::cmd::service::route_ports;
 use crate::cmd::stack::resolve_ids_and_digests::resolve_references;
 use crate::cmd::stack::route_check::require_routes_served;
 use crate::cmd::stack::{dependencies, deploy, remove, run_once, volume_conflicts, wait_for_tasks};
-use crate::response::decode;
 use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
 use skep_api_types::release::{FAILED, ROLLED_BACK, Release, SUCCEEDED};
-use skep_api_types::service::{Service, ServiceSpec};
-use skep_compose::{Stack, StackService};
+use skep_api_types::service::Service;
+use skep_compose::StackService;
 use std::collections::BTreeSet;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -61,13 +60,9 @@ pub(super) async fn roll_out(client: &Client, candidate: &Candidate<'_>) -> Comm
 
 async fn execute_plan(client: &Client, candidate: &Candidate<'_>, plan: &Plan<'_>, has_changes: bool) -> CommandResult {
     let name = candidate.name;
-    let recorded = |stack: &Stack| records::stack_to_release(stack).services;
-    let is_same = |running: &&Release| {
-        !has_changes && recorded(&records::release_to_stack(running)) == recorded(&candidate.stack)
-    };
-    let number = match running_release(&candidate.history).filter(is_same) {
-        Some(running) => running.number,
-        None => {
+    let number = match running_release(&candidate.history) {
+        Some(running) if !has_changes && records::has_services_of(running, &candidate.stack)? => running.number,
+        _ => {
             let number = records::create_release(client, candidate).await?;
             println!("Deploying release {number} of stack {name}");
             Box::pin(apply_or_revert(client, candidate, plan, number)).await?;
@@ -154,7 +149,7 @@ async fn apply(
     deploy::create_networks(client, candidate.name, &candidate.stack).await?;
     for file in &candidate.new_files {
         let word = file.kind.word();
-        let created = client.post(&format!("/{word}s/create"), file.spec.body.clone()).await;
+        let created = client.post(&format!("/{word}s/create"), &file.spec.body).await;
         deploy::with_error_context(created, || format!("failed to create {word} {}", file.spec.name))?;
     }
     for step in &plan.steps {
@@ -208,24 +203,23 @@ async fn apply_step(
     if let Some(old) = step.old.filter(|_| step.is_rerun) {
         run_once::force_new_run(&mut spec, old);
     }
-    let decoded: ServiceSpec = decode(&spec)?;
     let mut predecessors = &candidate.to_remove - &changes.removed;
     predecessors.retain(|name| {
-        candidate.deployed.get(name).is_some_and(|old| renames::is_predecessor(&old.spec, &decoded, step.old.is_none()))
+        candidate.deployed.get(name).is_some_and(|old| renames::is_predecessor(&old.spec, &spec, step.old.is_none()))
     });
     // Noted first, because a request whose response is lost may have taken effect.
     changes.sent.push(service.name.clone());
     let mut started = None;
-    if !predecessors.is_empty() && step.old.is_none() && defaults::can_run_beside_old_task(&decoded) {
+    if !predecessors.is_empty() && step.old.is_none() && defaults::can_run_beside_old_task(&spec) {
         // If the renamed service does not come up, its predecessor has never stopped serving.
         deploy::deploy_service(client, service, None, renames::without_addresses(&spec), auth.clone()).await?;
         wait_for_services(client, candidate, std::slice::from_ref(service)).await?;
-        started = Some(client.get_decoded_with_raw_json::<Service>(&format!("/services/{}", service.name)).await?);
+        started = Some(client.get_lossless::<Service>(&format!("/services/{}", service.name)).await?);
     }
     remove_services(client, candidate, &predecessors, changes).await?;
     let old = started.as_ref().or(step.old);
     if let Some(old) = old {
-        route_ports::force_update_for_new_port(old.spec_json(), &mut spec);
+        route_ports::force_update_for_new_port(&old.spec, &mut spec);
     }
     deploy::deploy_service(client, service, old, spec, auth.clone()).await
 }

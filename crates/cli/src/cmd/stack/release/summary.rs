@@ -59,8 +59,10 @@ pub(super) async fn warn_of_running_jobs(client: &Client, candidate: &Candidate<
     if candidate.rollback_to.is_none() {
         return Ok(());
     }
-    let releases = candidate.history.iter().map(super::records::release_to_stack);
-    let one_shot: BTreeSet<String> = releases.flat_map(|stack| names_of_one_shot_services(&stack.services)).collect();
+    let mut one_shot = BTreeSet::new();
+    for release in &candidate.history {
+        one_shot.extend(names_of_one_shot_services(&super::records::release_to_stack(release)?.services));
+    }
     for (name, service) in list_objects::fetch_services_by_name(client, candidate.name).await? {
         if one_shot.contains(&name) && service.status.as_ref().is_some_and(|counts| counts.running_tasks > 0) {
             eprintln!("WARNING: {name} of an earlier deploy still runs. To stop it: skep service rm {name}");
