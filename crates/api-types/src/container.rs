@@ -1,5 +1,10 @@
 //! Containers, and the settings that containers share with services.
 
+pub use crate::container_config::Healthcheck;
+pub use crate::host_config::{PortBinding, Ulimit};
+
+use crate::container_config::Config;
+use crate::host_config::{HostConfig, PortBindings};
 use crate::mount::MountPoint;
 use crate::network_endpoint::EndpointSettings;
 use crate::{is_default, wire};
@@ -75,43 +80,6 @@ wire! {
 }
 
 wire! {
-    /// A health check definition. Durations are in nanoseconds, and zero means inherit.
-    pub Healthcheck {
-        #[serde(skip_serializing_if = "is_default")]
-        test: Vec<String>,
-        #[serde(skip_serializing_if = "is_default")]
-        interval: i64,
-        #[serde(skip_serializing_if = "is_default")]
-        timeout: i64,
-        #[serde(skip_serializing_if = "is_default")]
-        start_period: i64,
-        #[serde(skip_serializing_if = "is_default")]
-        start_interval: i64,
-        #[serde(skip_serializing_if = "is_default")]
-        retries: i64,
-    }
-}
-
-impl Healthcheck {
-    /// The check that turns off the image's own.
-    pub fn disabled() -> Self {
-        Self { test: vec!["NONE".into()], ..Self::default() }
-    }
-
-    pub fn is_disabled(&self) -> bool {
-        self.test.first().is_some_and(|first| first == "NONE")
-    }
-}
-
-wire! {
-    pub Ulimit {
-        name: String,
-        hard: i64,
-        soft: i64,
-    }
-}
-
-wire! {
     /// Response of `GET /containers/NAME/top`.
     pub TopResponse {
         titles: Vec<String>,
@@ -124,30 +92,22 @@ wire! {
     pub ContainerDetails {
         id: String,
         state: ContainerState,
-        config: ConfigDetails,
-        host_config: HostConfigDetails,
+        name: String,
+        created: String,
+        /// The ID of the image.
+        image: String,
+        mounts: Vec<MountPoint>,
+        config: Box<Config>,
+        host_config: Box<HostConfig>,
         network_settings: NetworkDetails,
     }
 }
 
 wire! {
-    pub ConfigDetails {
-        tty: bool,
-        open_stdin: bool,
-        healthcheck: Option<Healthcheck>,
-    }
-}
-
-wire! {
-    pub HostConfigDetails {
-        auto_remove: bool,
-    }
-}
-
-wire! {
     pub NetworkDetails {
+        networks: BTreeMap<String, EndpointSettings>,
         /// The bindings of each exposed port, such as `80/tcp`.
-        ports: BTreeMap<String, Option<Vec<PortBinding>>>,
+        ports: PortBindings,
     }
 }
 
@@ -192,13 +152,6 @@ wire! {
     pub ContainerCreated {
         id: String,
         warnings: Vec<String>,
-    }
-}
-
-wire! {
-    pub PortBinding {
-        host_ip: String,
-        host_port: String,
     }
 }
 

@@ -129,3 +129,18 @@ wire! {
         error: String,
     }
 }
+
+wire! {
+    /// The parts of `GET /images/NAME/json` that compose reads.
+    pub ImageDetails {
+        id: String,
+        config: crate::container_config::Config,
+        metadata: ImageMetadata,
+    }
+}
+
+wire! {
+    pub ImageMetadata {
+        last_tag_time: String,
+    }
+}

@@ -13,6 +13,8 @@ pub mod access;
 pub mod alert;
 pub mod certificate;
 pub mod container;
+pub mod container_config;
+pub mod host_config;
 pub mod image;
 mod lossless;
 pub mod mount;

@@ -1,5 +1,7 @@
 //! Editing an API object through its type, without losing the fields that the type does not have.
 
+use crate::container::ContainerDetails;
+use crate::container_config::ContainerCreateRequest;
 use crate::object_metadata::HasSpec;
 use crate::service::ServiceSpec;
 use serde::de::DeserializeOwned;
@@ -9,8 +11,8 @@ use std::ops::{Deref, DerefMut};
 
 /// A decoded API object together with the JSON that it came from. Dereferences to the decoded object.
 ///
-/// It serializes as that JSON with only the edited fields changed, so the fields of Docker or of a newer skep survive an
-/// update. A changed list entry counts as a new one and inherits nothing, except in [`Self::edit_entries`].
+/// It serializes as that JSON with only the edited fields changed, so the fields of Docker or of a newer skep survive
+/// an update. A changed list entry counts as a new one and inherits nothing, except in [`Self::edit_entries`].
 #[derive(Debug, Clone, Default)]
 pub struct Lossless<T> {
     /// Boxed because specs are large, and callers hold them across `await`.
@@ -80,6 +82,20 @@ impl Lossless<ServiceSpec> {
         let mut original = encode(&spec);
         original["TaskTemplate"] = self.to_json()["TaskTemplate"].take();
         Self::new(spec, original)
+    }
+}
+
+impl Lossless<ContainerDetails> {
+    /// Returns a request with the settings that the daemon sent, including unknown ones, and without networks.
+    pub fn to_create_request(&self) -> Lossless<ContainerCreateRequest> {
+        let request = ContainerCreateRequest {
+            config: (*self.unedited.config).clone(),
+            host_config: (*self.unedited.host_config).clone(),
+            ..ContainerCreateRequest::default()
+        };
+        let mut original = self.original["Config"].as_object().cloned().unwrap_or_default();
+        original.insert("HostConfig".into(), self.original["HostConfig"].clone());
+        Lossless::new(request, original.into())
     }
 }
 

@@ -30,6 +30,13 @@ wire! {
     }
 }
 
+impl Mount {
+    /// A writable mount without options.
+    pub fn new(kind: &str, source: &str, target: &str) -> Self {
+        Self { kind: kind.into(), source: source.into(), target: target.into(), ..Self::default() }
+    }
+}
+
 wire! {
     pub BindOptions {
         #[serde(skip_serializing_if = "is_default")]

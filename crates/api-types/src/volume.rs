@@ -183,3 +183,14 @@ wire! {
         to_node_id: Option<String>,
     }
 }
+
+wire! {
+    /// Request of `POST /volumes/create`.
+    pub VolumeCreateRequest {
+        name: String,
+        driver: String,
+        driver_opts: BTreeMap<String, String>,
+        labels: BTreeMap<String, String>,
+        cluster_volume_spec: Option<serde_json::Value>,
+    }
+}

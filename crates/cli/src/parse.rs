@@ -15,6 +15,7 @@ pub(crate) use path::resolve_mount_source;
 use anyhow::{Context, Result, anyhow, bail};
 use serde_json::{Value, json};
 use skep_api_types::container::Ulimit;
+use skep_api_types::host_config::{ContainerRestartPolicy, DeviceMapping, DeviceRequest, ThrottleDevice};
 use skep_api_types::service::PortConfig;
 use skep_units::{duration, size};
 use std::collections::BTreeMap;
@@ -259,7 +260,7 @@ pub fn parse_ulimit(text: &str) -> Result<Ulimit> {
 }
 
 /// Parses `/dev/a[:/dev/b[:rwm]]` into a `DeviceMapping` object.
-pub(crate) fn parse_device_mapping(text: &str) -> Value {
+pub(crate) fn parse_device_mapping(text: &str) -> DeviceMapping {
     let mut parts = text.split(':');
     let host = parts.next().unwrap_or_default();
     let second = parts.next();
@@ -269,14 +270,18 @@ pub(crate) fn parse_device_mapping(text: &str) -> Value {
         (Some(permissions), None) => (host, permissions),
         (None, _) => (host, "rwm"),
     };
-    json!({"PathOnHost": host, "PathInContainer": inside, "CgroupPermissions": permissions})
+    DeviceMapping {
+        path_on_host: host.into(),
+        path_in_container: inside.into(),
+        cgroup_permissions: permissions.into(),
+    }
 }
 
 /// Parses `/dev/sda:1mb` into a `ThrottleDevice` object.
-pub(crate) fn parse_device_rate(text: &str) -> Result<Value> {
+pub(crate) fn parse_device_rate(text: &str) -> Result<ThrottleDevice> {
     let bad = || anyhow!("bad format for path {text:?}: use /dev/NAME:RATE");
     let (path, rate) = text.rsplit_once(':').filter(|(path, _)| path.starts_with("/dev/")).ok_or_else(bad)?;
-    Ok(json!({"Path": path, "Rate": parse_byte_size(rate).map_err(|_| bad())?}))
+    Ok(ThrottleDevice { path: path.into(), rate: parse_byte_size(rate).map_err(|_| bad())?.try_into()? })
 }
 
 /// Parses `/dev/sda:200` into a `WeightDevice` object.
@@ -288,21 +293,21 @@ pub(crate) fn parse_device_weight(text: &str) -> Result<Value> {
 }
 
 /// Parses a `--gpus` value (`all`, `2`, `device=0,1` or `count=2,driver=nvidia`) into a `DeviceRequest` object.
-pub(crate) fn parse_gpu_request(text: &str) -> Result<Value> {
-    let mut request = json!({"Driver": "", "Count": 0, "DeviceIDs": [], "Capabilities": [["gpu"]], "Options": {}});
+pub(crate) fn parse_gpu_request(text: &str) -> Result<DeviceRequest> {
+    let mut request = DeviceRequest::gpus(0);
     let count = |text: &str| match text {
         "all" => Ok(-1),
         text => text.parse::<i64>().map_err(|_| anyhow!("invalid value {text:?} for --gpus")),
     };
     if let Some((_, ids)) = text.split_once("device=") {
-        request["DeviceIDs"] = ids.trim_matches('"').split(',').collect::<Vec<_>>().into();
+        request.device_ids = Some(ids.trim_matches('"').split(',').map(str::to_owned).collect());
         return Ok(request);
     }
     for field in text.split(',') {
         match field.split_once('=') {
-            None => request["Count"] = count(field)?.into(),
-            Some(("count", value)) => request["Count"] = count(value)?.into(),
-            Some(("driver", value)) => request["Driver"] = value.into(),
+            None => request.count = count(field)?,
+            Some(("count", value)) => request.count = count(value)?,
+            Some(("driver", value)) => request.driver = value.into(),
             Some((name, _)) => bail!("unexpected key '{name}' in --gpus {text}"),
         }
     }
@@ -310,13 +315,16 @@ pub(crate) fn parse_gpu_request(text: &str) -> Result<Value> {
 }
 
 /// Parses a restart policy: `no`, `always`, `unless-stopped` or `on-failure[:N]`.
-pub(crate) fn parse_restart_policy(text: &str) -> Result<Value> {
+pub(crate) fn parse_restart_policy(text: &str) -> Result<ContainerRestartPolicy> {
     let (name, count) = text.split_once(':').unwrap_or((text, "0"));
     let count: u32 = count.parse().map_err(|_| anyhow!("maximum retry count must be an integer"))?;
     if count > 0 && name != "on-failure" {
         bail!("invalid restart policy: maximum retry count cannot be used with restart policy '{name}'");
     }
-    Ok(json!({"Name": if name.is_empty() { "no" } else { name }, "MaximumRetryCount": count}))
+    Ok(ContainerRestartPolicy {
+        name: if name.is_empty() { "no" } else { name }.into(),
+        maximum_retry_count: count.into(),
+    })
 }
 
 #[cfg(test)]
@@ -388,12 +396,12 @@ mod tests {
 
     #[test]
     fn graphics_cards_and_disk_rates() {
-        let all = parse_gpu_request("all").unwrap();
+        let all = json!(parse_gpu_request("all").unwrap());
         assert_eq!((&all["Count"], &all["Capabilities"]), (&json!(-1), &json!([["gpu"]])));
-        assert_eq!(parse_gpu_request("\"device=0,GPU-1\"").unwrap()["DeviceIDs"], json!(["0", "GPU-1"]));
-        assert_eq!(parse_gpu_request("count=2,driver=nvidia").unwrap()["Driver"], "nvidia");
+        assert_eq!(json!(parse_gpu_request("\"device=0,GPU-1\"").unwrap())["DeviceIDs"], json!(["0", "GPU-1"]));
+        assert_eq!(json!(parse_gpu_request("count=2,driver=nvidia").unwrap())["Driver"], "nvidia");
         assert!(parse_gpu_request("some").is_err() && parse_gpu_request("colour=red").is_err());
-        assert_eq!(parse_device_rate("/dev/sda:1mb").unwrap(), json!({"Path": "/dev/sda", "Rate": 1 << 20}));
+        assert_eq!(json!(parse_device_rate("/dev/sda:1mb").unwrap()), json!({"Path": "/dev/sda", "Rate": 1 << 20}));
         assert_eq!(parse_device_weight("/dev/sda:200").unwrap(), json!({"Path": "/dev/sda", "Weight": 200}));
         assert!(parse_device_weight("/dev/sda:5").is_err() && parse_device_weight("sda:20").is_err());
         assert!(parse_device_rate("sda:1").is_err() && parse_device_rate("/dev/sda").is_err());
@@ -411,7 +419,7 @@ mod tests {
     #[test]
     fn restart_policies() {
         assert_eq!(
-            parse_restart_policy("on-failure:3").unwrap(),
+            json!(parse_restart_policy("on-failure:3").unwrap()),
             json!({"Name": "on-failure", "MaximumRetryCount": 3})
         );
         assert!(parse_restart_policy("always:3").is_err());

@@ -5,12 +5,13 @@ pub(crate) use skep_api_types::container::ContainerCreated as Created;
 use super::container_config::Config;
 use super::host_config::{HostConfig, published_port_host_ips};
 use super::network::PREDEFINED;
-use super::wire;
+use super::wrapper;
 use super::{FromModel, IntoModel};
 use crate::version::ApiVersion;
 use serde::{Deserialize, Serialize};
 use skep_api_types::container::PortBinding;
 use skep_api_types::container::{ContainerState, Health, HealthProbe};
+use skep_api_types::host_config::{self as shared, ContainerRestartPolicy};
 use skep_api_types::mount::MountPoint;
 use skep_api_types::network_endpoint::EndpointSettings;
 use skep_engine::network::{ENDPOINT_OPTIONS, GATEWAY_NETWORK, link_parts};
@@ -27,24 +28,7 @@ const DEFAULT_NETWORK: &str = "bridge";
 /// The storage driver name reported to clients: Docker's name for overlay mounts.
 pub(crate) const STORAGE_DRIVER: &str = "overlayfs";
 
-/// Body of `POST /containers/create`: a flattened `Config` plus `HostConfig` and `NetworkingConfig`.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(crate) struct ContainerCreateBody {
-    #[serde(flatten)]
-    pub(crate) config: Config,
-    #[serde(rename = "HostConfig", deserialize_with = "super::deserialize_null_as_default")]
-    pub(crate) host_config: HostConfig,
-    #[serde(rename = "NetworkingConfig", deserialize_with = "super::deserialize_null_as_default")]
-    pub(crate) networking: NetworkingConfig,
-}
-
-wire!(
-    pub(crate) NetworkingConfig {
-        // A network's settings may be `null`.
-        endpoints_config: BTreeMap<String, Option<EndpointSettings>>,
-    }
-);
+wrapper!(ContainerCreateBody(skep_api_types::container_config::ContainerCreateRequest));
 
 type DriverOptions = BTreeMap<String, String>;
 
@@ -82,14 +66,14 @@ impl ContainerCreateBody {
             super::validate_object_name("container", name)?;
         }
         let links = self.host_config.links.clone().unwrap_or_default();
-        let config = self.config.into_model()?;
+        let config = Config(self.0.config).into_model()?;
         super::endpoint_settings::validate_mac_address(&config.mac_address)?;
         if config.image.is_empty() {
             return Err(Error::invalid("config cannot be empty in order to create a container: no image was given"));
         }
-        let host = self.host_config.into_model(&mut warnings)?;
+        let host = HostConfig(self.0.host_config).into_model(&mut warnings)?;
         let mut networks = BTreeMap::new();
-        for (network, settings) in self.networking.endpoints_config {
+        for (network, settings) in self.0.networking.endpoints_config {
             // Clients call the default bridge either "default" or "bridge".
             let network = if network == "default" { DEFAULT_NETWORK.to_owned() } else { network };
             networks.insert(network, settings.unwrap_or_default().into_model()?);
@@ -141,7 +125,7 @@ pub(crate) struct ContainerUpdateBody {
     #[serde(flatten)]
     limits: HostConfig,
     #[serde(rename = "RestartPolicy")]
-    restart: Option<super::host_config::RestartPolicy>,
+    restart: Option<ContainerRestartPolicy>,
 }
 
 impl ContainerUpdateBody {
@@ -153,7 +137,7 @@ impl ContainerUpdateBody {
         // An absent or unnamed policy leaves the container's policy unchanged.
         let restart = self.restart.take().filter(|policy| !policy.name.is_empty());
         let resources = self.limits.into_model(&mut Vec::new())?.resources;
-        Ok((resources, restart.map(super::host_config::RestartPolicy::into_model).transpose()?))
+        Ok((resources, restart.map(ContainerRestartPolicy::into_model).transpose()?))
     }
 }
 
@@ -255,7 +239,10 @@ impl ContainerInspect {
             process_label: "",
             app_armor_profile: String::new(),
             exec_ids: super::none_if_empty_list(info.exec_ids.clone()),
-            host_config: HostConfig { links: format_links(info), ..HostConfig::from_model(&info.host) },
+            host_config: HostConfig(shared::HostConfig {
+                links: format_links(info),
+                ..HostConfig::from_model(&info.host).0
+            }),
             graph_driver: graph_driver_json(info),
             size_rw: size.map(|(writable, _)| writable),
             size_root_fs: size.map(|(_, root)| root),

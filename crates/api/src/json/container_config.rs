@@ -1,60 +1,24 @@
 //! `Config`: the host-independent configuration of a container or image.
 
 use super::{
-    EmptyJsonObject, StringOrList, duration_from_nanos, duration_to_nanos, is_default, none_if_empty_list,
-    none_if_empty_map, wire,
+    EmptyJsonObject, StringOrList, duration_from_nanos, duration_to_nanos, none_if_empty_list, none_if_empty_map,
+    wrapper,
 };
 use super::{FromModel, IntoModel};
 use skep_api_types::container::Healthcheck;
+use skep_api_types::container_config as shared;
 use skep_model::container::{ContainerConfig, HealthConfig};
 use skep_model::network::PortAndProtocol;
 use skep_model::stored::UnknownFields;
 use skep_model::{Error, Result};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 /// Minimum for non-zero health check durations.
 const HEALTH_DURATION_MIN: Duration = Duration::from_millis(1);
 
-wire!(
-    /// The Docker API's `Config` object, used to create, inspect and commit containers and to inspect images.
-    pub(crate) Config {
-        hostname: String,
-        domainname: String,
-        user: String,
-        attach_stdin: bool,
-        attach_stdout: bool,
-        attach_stderr: bool,
-        #[serde(skip_serializing_if = "is_default")]
-        exposed_ports: BTreeMap<String, EmptyJsonObject>,
-        tty: bool,
-        open_stdin: bool,
-        stdin_once: bool,
-        env: Option<Vec<String>>,
-        cmd: Option<StringOrList>,
-        #[serde(skip_serializing_if = "is_default")]
-        healthcheck: Option<Healthcheck>,
-        #[serde(skip_serializing_if = "is_default")]
-        args_escaped: bool,
-        image: String,
-        volumes: Option<BTreeMap<String, EmptyJsonObject>>,
-        working_dir: String,
-        entrypoint: Option<StringOrList>,
-        #[serde(skip_serializing_if = "is_default")]
-        network_disabled: bool,
-        #[serde(skip_serializing_if = "is_default")]
-        mac_address: String,
-        on_build: Option<Vec<String>>,
-        labels: Option<BTreeMap<String, String>>,
-        #[serde(skip_serializing_if = "is_default")]
-        stop_signal: String,
-        #[serde(skip_serializing_if = "is_default")]
-        stop_timeout: Option<i64>,
-        #[serde(skip_serializing_if = "is_default")]
-        shell: Option<Vec<String>>,
-    }
-);
+wrapper!(Config(shared::Config));
 
 impl Config {
     /// Converts to the model type.
@@ -62,49 +26,49 @@ impl Config {
     /// # Errors
     /// The ports, environment or health check are malformed.
     pub(crate) fn into_model(self) -> Result<ContainerConfig> {
-        validate_env(self.env.as_deref().unwrap_or_default())?;
-        let exposed_ports = self.exposed_ports.keys().map(|key| parse_port(key)).collect::<Result<BTreeSet<_>>>()?;
-        if self.stop_timeout.is_some_and(|seconds| seconds < -1) {
+        validate_env(self.0.env.as_deref().unwrap_or_default())?;
+        let exposed_ports = self.0.exposed_ports.keys().map(|key| parse_port(key)).collect::<Result<BTreeSet<_>>>()?;
+        if self.0.stop_timeout.is_some_and(|seconds| seconds < -1) {
             return Err(Error::invalid("StopTimeout cannot be smaller than -1"));
         }
         Ok(ContainerConfig {
-            hostname: self.hostname,
-            domainname: self.domainname,
-            user: self.user,
-            attach_stdin: self.attach_stdin,
-            attach_stdout: self.attach_stdout,
-            attach_stderr: self.attach_stderr,
+            hostname: self.0.hostname,
+            domainname: self.0.domainname,
+            user: self.0.user,
+            attach_stdin: self.0.attach_stdin,
+            attach_stdout: self.0.attach_stdout,
+            attach_stderr: self.0.attach_stderr,
             exposed_ports,
-            tty: self.tty,
-            open_stdin: self.open_stdin,
-            stdin_once: self.stdin_once,
-            env: self.env.unwrap_or_default(),
-            cmd: self.cmd.map(|words| words.0),
-            entrypoint: self.entrypoint.map(|words| words.0),
-            image: self.image,
-            volumes: self.volumes.unwrap_or_default().into_keys().collect(),
-            working_dir: clean_path(&self.working_dir),
-            labels: self.labels.unwrap_or_default(),
-            stop_signal: self.stop_signal,
-            stop_timeout_s: self.stop_timeout,
-            healthcheck: self.healthcheck.map(Healthcheck::into_model).transpose()?,
-            shell: self.shell.filter(|shell| !shell.is_empty()),
-            on_build: self.on_build.unwrap_or_default(),
-            network_disabled: self.network_disabled,
-            mac_address: self.mac_address,
+            tty: self.0.tty,
+            open_stdin: self.0.open_stdin,
+            stdin_once: self.0.stdin_once,
+            env: self.0.env.unwrap_or_default(),
+            cmd: self.0.cmd.map(|words| words.0),
+            entrypoint: self.0.entrypoint.map(|words| words.0),
+            image: self.0.image,
+            volumes: self.0.volumes.unwrap_or_default().into_keys().collect(),
+            working_dir: clean_path(&self.0.working_dir),
+            labels: self.0.labels.unwrap_or_default(),
+            stop_signal: self.0.stop_signal,
+            stop_timeout_s: self.0.stop_timeout,
+            healthcheck: self.0.healthcheck.map(Healthcheck::into_model).transpose()?,
+            shell: self.0.shell.filter(|shell| !shell.is_empty()),
+            on_build: self.0.on_build.unwrap_or_default(),
+            network_disabled: self.0.network_disabled,
+            mac_address: self.0.mac_address,
             unknown: UnknownFields::NONE,
         })
     }
 
     /// Converts a container's config to the API type. Empty labels are serialized as `{}`.
     pub(crate) fn from_container_config(config: &ContainerConfig) -> Self {
-        Self { labels: Some(config.labels.clone()), ..Self::from_image_config(config) }
+        Self(shared::Config { labels: Some(config.labels.clone()), ..Self::from_image_config(config).0 })
     }
 
     /// Converts an image's config to the API type. Empty labels are serialized as `null`.
     pub(crate) fn from_image_config(config: &ContainerConfig) -> Self {
         let set = |names: &BTreeSet<String>| names.iter().map(|name| (name.clone(), EmptyJsonObject)).collect();
-        Self {
+        Self(shared::Config {
             hostname: config.hostname.clone(),
             domainname: config.domainname.clone(),
             user: config.user.clone(),
@@ -130,7 +94,7 @@ impl Config {
             stop_signal: config.stop_signal.clone(),
             stop_timeout: config.stop_timeout_s,
             shell: config.shell.clone(),
-        }
+        })
     }
 }
 

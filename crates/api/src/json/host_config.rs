@@ -6,12 +6,12 @@ mod validate;
 use super::container_config::parse_port;
 use super::mount::{mount_to_bind_string, should_create_bind_source};
 use super::{FromModel, IntoModel};
-use super::{is_default, reject_unsupported_fields, wire};
+use super::{reject_unsupported_fields, wrapper};
 pub(crate) use limits::parse_swappiness;
-use limits::{DeviceJson, DeviceRequest, ThrottleDevice, ThrottleDevices};
 use serde_json::Value;
 use skep_api_types::container::PortBinding;
 use skep_api_types::container::Ulimit;
+use skep_api_types::host_config::{self as shared, ContainerRestartPolicy, DeviceMapping, DeviceRequest, LogConfig};
 use skep_api_types::mount::Mount;
 use skep_engine::container::{MASKED_PATHS, READONLY_PATHS};
 use skep_engine::network::host_has_ipv6;
@@ -29,102 +29,7 @@ pub(crate) use validate::validate_extra_host;
 /// The default size of /dev/shm in bytes, as shown by `inspect`.
 const SHM_SIZE_DEFAULT: i64 = 64 << 20;
 
-/// A list of strings that may be `null`.
-type NullableStringList = Option<Vec<String>>;
-type NullableDeviceList = Option<Vec<Value>>;
-
-wire!(
-    pub(crate) HostConfig {
-        binds: NullableStringList,
-        #[serde(rename = "ContainerIDFile")]
-        container_id_file: String,
-        log_config: LogConfig,
-        network_mode: String,
-        port_bindings: BTreeMap<String, Option<Vec<PortBinding>>>,
-        restart_policy: RestartPolicy,
-        auto_remove: bool,
-        volume_driver: String,
-        volumes_from: NullableStringList,
-        console_size: Option<(u16, u16)>,
-        #[serde(skip_serializing_if = "is_default")]
-        annotations: BTreeMap<String, String>,
-        cap_add: NullableStringList,
-        cap_drop: NullableStringList,
-        cgroupns_mode: String,
-        dns: Vec<String>,
-        dns_options: Vec<String>,
-        dns_search: Vec<String>,
-        extra_hosts: NullableStringList,
-        group_add: NullableStringList,
-        ipc_mode: String,
-        cgroup: String,
-        links: NullableStringList,
-        oom_score_adj: i32,
-        pid_mode: String,
-        privileged: bool,
-        publish_all_ports: bool,
-        readonly_rootfs: bool,
-        security_opt: NullableStringList,
-        #[serde(skip_serializing_if = "is_default")]
-        storage_opt: BTreeMap<String, String>,
-        #[serde(skip_serializing_if = "is_default")]
-        tmpfs: BTreeMap<String, String>,
-        #[serde(rename = "UTSMode")]
-        uts_mode: String,
-        userns_mode: String,
-        shm_size: i64,
-        #[serde(skip_serializing_if = "is_default")]
-        sysctls: BTreeMap<String, String>,
-        runtime: String,
-        isolation: String,
-        cpu_shares: i64,
-        memory: i64,
-        nano_cpus: i64,
-        cgroup_parent: String,
-        blkio_weight: u16,
-        blkio_weight_device: NullableDeviceList,
-        blkio_device_read_bps: ThrottleDevices,
-        blkio_device_write_bps: ThrottleDevices,
-        #[serde(rename = "BlkioDeviceReadIOps")]
-        blkio_device_read_iops: ThrottleDevices,
-        #[serde(rename = "BlkioDeviceWriteIOps")]
-        blkio_device_write_iops: ThrottleDevices,
-        cpu_period: i64,
-        cpu_quota: i64,
-        cpu_realtime_period: i64,
-        cpu_realtime_runtime: i64,
-        cpuset_cpus: String,
-        cpuset_mems: String,
-        devices: Vec<DeviceJson>,
-        device_cgroup_rules: NullableStringList,
-        device_requests: Option<Vec<DeviceRequest>>,
-        #[serde(skip_serializing_if = "is_default")]
-        kernel_memory: i64,
-        #[serde(rename = "KernelMemoryTCP", skip_serializing_if = "is_default")]
-        kernel_memory_tcp: i64,
-        memory_reservation: i64,
-        memory_swap: i64,
-        memory_swappiness: Option<i64>,
-        oom_kill_disable: Option<bool>,
-        pids_limit: Option<i64>,
-        ulimits: Vec<Ulimit>,
-        cpu_count: i64,
-        cpu_percent: i64,
-        #[serde(rename = "IOMaximumIOps")]
-        io_maximum_iops: u64,
-        #[serde(rename = "IOMaximumBandwidth")]
-        io_maximum_bandwidth: u64,
-        #[serde(skip_serializing_if = "is_default")]
-        mounts: Vec<Mount>,
-        masked_paths: NullableStringList,
-        readonly_paths: NullableStringList,
-        #[serde(skip_serializing_if = "is_default")]
-        init: Option<bool>,
-    }
-);
-
-wire!(pub(crate) LogConfig { #[serde(rename = "Type")] kind: String, config: BTreeMap<String, String> });
-wire!(pub(crate) RestartPolicy { name: String, maximum_retry_count: i64 });
+wrapper!(HostConfig(shared::HostConfig));
 
 impl HostConfig {
     /// Converts to the model type, and appends a message to `warnings` for each field that is deliberately ignored.
@@ -135,81 +40,82 @@ impl HostConfig {
     pub(crate) fn into_model(self, warnings: &mut Vec<String>) -> Result<Model> {
         self.reject_unsupported_fields()?;
         validate::validate_host_config(&self)?;
-        if self.kernel_memory != 0 || self.kernel_memory_tcp != 0 {
+        if self.0.kernel_memory != 0 || self.0.kernel_memory_tcp != 0 {
             warnings.push("Kernel memory limits are obsolete and were discarded.".into());
         }
         let resources = self.to_resource_limits()?;
-        let restart_policy = self.restart_policy.into_model()?;
-        if self.auto_remove && restart_policy.mode != RestartMode::No {
+        let restart_policy = self.0.restart_policy.into_model()?;
+        if self.0.auto_remove && restart_policy.mode != RestartMode::No {
             return Err(Error::invalid("can't create 'AutoRemove' container with restart policy"));
         }
-        let mut binds = self.binds.unwrap_or_default();
+        let mut binds = self.0.binds.unwrap_or_default();
         let mut mounts = Vec::new();
-        for mount in self.mounts {
+        for mount in self.0.mounts {
             if should_create_bind_source(&mount) {
                 binds.push(mount_to_bind_string(mount)?);
             } else {
                 mounts.push(mount.into_model()?);
             }
         }
-        let Ok(shm_size) = u64::try_from(self.shm_size) else {
+        let Ok(shm_size) = u64::try_from(self.0.shm_size) else {
             return Err(Error::invalid("SHM size can not be less than 0"));
         };
         Ok(Model {
             binds,
             mounts,
             overlays: Vec::new(),
-            tmpfs: self.tmpfs,
-            network_mode: self.network_mode,
-            port_bindings: parse_port_bindings(self.port_bindings)?,
-            publish_all_ports: self.publish_all_ports,
+            tmpfs: self.0.tmpfs,
+            network_mode: self.0.network_mode,
+            port_bindings: parse_port_bindings(self.0.port_bindings)?,
+            publish_all_ports: self.0.publish_all_ports,
             restart_policy,
-            auto_remove: self.auto_remove,
-            privileged: self.privileged,
-            readonly_rootfs: self.readonly_rootfs,
-            cap_add: self.cap_add.unwrap_or_default(),
-            cap_drop: self.cap_drop.unwrap_or_default(),
-            group_add: self.group_add.unwrap_or_default(),
-            dns: parse_dns_servers(&self.dns)?,
-            dns_search: self.dns_search,
-            dns_options: self.dns_options,
-            extra_hosts: self.extra_hosts.unwrap_or_default(),
-            security_opt: self.security_opt.unwrap_or_default(),
+            auto_remove: self.0.auto_remove,
+            privileged: self.0.privileged,
+            readonly_rootfs: self.0.readonly_rootfs,
+            cap_add: self.0.cap_add.unwrap_or_default(),
+            cap_drop: self.0.cap_drop.unwrap_or_default(),
+            group_add: self.0.group_add.unwrap_or_default(),
+            dns: parse_dns_servers(&self.0.dns)?,
+            dns_search: self.0.dns_search,
+            dns_options: self.0.dns_options,
+            extra_hosts: self.0.extra_hosts.unwrap_or_default(),
+            security_opt: self.0.security_opt.unwrap_or_default(),
             shm_size,
-            sysctls: self.sysctls,
-            ulimits: self.ulimits.into_iter().map(ulimit_to_model).collect(),
-            init: self.init,
+            sysctls: self.0.sysctls,
+            ulimits: self.0.ulimits.into_iter().map(ulimit_to_model).collect(),
+            init: self.0.init,
             resources,
-            oom_score_adj: self.oom_score_adj,
-            pid_mode: self.pid_mode,
-            ipc_mode: self.ipc_mode,
-            uts_mode: self.uts_mode,
-            cgroupns_mode: self.cgroupns_mode,
-            userns_mode: self.userns_mode,
-            log_config: self.log_config.into_model(),
-            devices: self.devices.into_iter().map(DeviceJson::into_model).collect(),
-            device_cgroup_rules: self.device_cgroup_rules.unwrap_or_default(),
+            oom_score_adj: self.0.oom_score_adj,
+            pid_mode: self.0.pid_mode,
+            ipc_mode: self.0.ipc_mode,
+            uts_mode: self.0.uts_mode,
+            cgroupns_mode: self.0.cgroupns_mode,
+            userns_mode: self.0.userns_mode,
+            log_config: log_config_to_model(self.0.log_config),
+            devices: self.0.devices.into_iter().map(limits::device_to_model).collect(),
+            device_cgroup_rules: self.0.device_cgroup_rules.unwrap_or_default(),
             device_requests: self
+                .0
                 .device_requests
                 .unwrap_or_default()
                 .into_iter()
-                .map(DeviceRequest::into_model)
+                .map(limits::device_request_to_model)
                 .collect(),
-            cgroup_parent: self.cgroup_parent,
-            volumes_from: self.volumes_from.unwrap_or_default(),
-            volume_driver: self.volume_driver,
-            masked_paths: self.masked_paths,
-            readonly_paths: self.readonly_paths,
-            annotations: self.annotations,
-            runtime: self.runtime,
-            isolation: self.isolation,
-            console_size: self.console_size.unwrap_or_default(),
+            cgroup_parent: self.0.cgroup_parent,
+            volumes_from: self.0.volumes_from.unwrap_or_default(),
+            volume_driver: self.0.volume_driver,
+            masked_paths: self.0.masked_paths,
+            readonly_paths: self.0.readonly_paths,
+            annotations: self.0.annotations,
+            runtime: self.0.runtime,
+            isolation: self.0.isolation,
+            console_size: self.0.console_size.unwrap_or_default(),
             unknown: UnknownFields::NONE,
         })
     }
 
     fn reject_unsupported_fields(&self) -> Result<()> {
-        let some = |list: &NullableDeviceList| list.as_ref().is_some_and(|items| !items.is_empty());
+        let some = |list: &Option<Vec<Value>>| list.as_ref().is_some_and(|items| !items.is_empty());
         if !matches!(self.isolation.as_str(), "" | "default") {
             return Err(Error::invalid(format!("invalid isolation ({}): linux does not support it", self.isolation)));
         }
@@ -233,14 +139,14 @@ impl HostConfig {
     pub(crate) fn from_model(host: &Model) -> Self {
         let list = |items: &Vec<String>| (!items.is_empty()).then(|| items.clone());
         let resources = &host.resources;
-        let rates = |kind: BlockIoRateKind| Some(ThrottleDevice::from_rate_limits(&resources.device_rates, kind));
+        let rates = |kind: BlockIoRateKind| Some(limits::rate_limits_of_kind(&resources.device_rates, kind));
         let shm_size = i64::try_from(host.shm_size).unwrap_or(i64::MAX);
-        Self {
+        Self(shared::HostConfig {
             binds: list(&host.binds),
             log_config: LogConfig { kind: host.log_config.driver.clone(), config: host.log_config.options.clone() },
             network_mode: if host.network_mode.is_empty() { "default".into() } else { host.network_mode.clone() },
             port_bindings: port_bindings_json(&host.port_bindings).into_iter().map(|(k, v)| (k, Some(v))).collect(),
-            restart_policy: RestartPolicy::from_model(&host.restart_policy),
+            restart_policy: ContainerRestartPolicy::from_model(&host.restart_policy),
             auto_remove: host.auto_remove,
             volumes_from: list(&host.volumes_from),
             volume_driver: host.volume_driver.clone(),
@@ -284,7 +190,7 @@ impl HostConfig {
             cpu_quota: resources.cpu_quota_us,
             cpuset_cpus: resources.cpuset_cpus.clone(),
             cpuset_mems: resources.cpuset_mems.clone(),
-            devices: host.devices.iter().map(DeviceJson::from_model).collect(),
+            devices: host.devices.iter().map(DeviceMapping::from_model).collect(),
             device_cgroup_rules: list(&host.device_cgroup_rules),
             device_requests: (!host.device_requests.is_empty())
                 .then(|| host.device_requests.iter().map(DeviceRequest::from_model).collect()),
@@ -300,14 +206,14 @@ impl HostConfig {
             masked_paths: masked_or_readonly_paths(host.masked_paths.as_ref(), &MASKED_PATHS, host.privileged),
             readonly_paths: masked_or_readonly_paths(host.readonly_paths.as_ref(), &READONLY_PATHS, host.privileged),
             init: host.init,
-            ..Self::default()
-        }
+            ..Default::default()
+        })
     }
 }
 
 /// Returns the value of `MaskedPaths` or `ReadonlyPaths` for `inspect`. If the user set a list (`given`), that list is
 /// returned. Otherwise a privileged container gets no paths, and any other container gets the defaults in `usual`.
-fn masked_or_readonly_paths(given: Option<&Vec<String>>, usual: &[&str], is_privileged: bool) -> NullableStringList {
+fn masked_or_readonly_paths(given: Option<&Vec<String>>, usual: &[&str], is_privileged: bool) -> Option<Vec<String>> {
     let usual = (!is_privileged).then(|| usual.iter().map(|path| (*path).to_owned()).collect());
     given.cloned().or(usual)
 }
@@ -376,12 +282,14 @@ impl IntoModel for PortBinding {
     }
 }
 
-impl RestartPolicy {
+impl IntoModel for ContainerRestartPolicy {
+    type Model = ModelRestart;
+
     /// Converts to the model type.
     ///
     /// # Errors
     /// The mode is unknown, or the retry count is invalid for the mode.
-    pub(crate) fn into_model(self) -> Result<ModelRestart> {
+    fn into_model(self) -> Result<ModelRestart> {
         let mode = match self.name.as_str() {
             "" | "no" => RestartMode::No,
             "always" => RestartMode::Always,
@@ -404,6 +312,10 @@ impl RestartPolicy {
         }
         Ok(ModelRestart { mode, maximum_retry_count, unknown: UnknownFields::NONE })
     }
+}
+
+impl FromModel for ContainerRestartPolicy {
+    type Model = ModelRestart;
 
     fn from_model(policy: &ModelRestart) -> Self {
         let name = match policy.mode {
@@ -416,11 +328,9 @@ impl RestartPolicy {
     }
 }
 
-impl LogConfig {
-    fn into_model(self) -> ModelLog {
-        let driver = if self.kind.is_empty() { ModelLog::default().driver } else { self.kind };
-        ModelLog { driver, options: self.config, unknown: UnknownFields::NONE }
-    }
+fn log_config_to_model(log: LogConfig) -> ModelLog {
+    let driver = if log.kind.is_empty() { ModelLog::default().driver } else { log.kind };
+    ModelLog { driver, options: log.config, unknown: UnknownFields::NONE }
 }
 
 pub(crate) fn ulimit_to_model(limit: Ulimit) -> ModelUlimit {

@@ -32,9 +32,9 @@ pub(crate) mod task;
 pub(crate) mod task_rebalancing_and_diagnosis;
 pub(crate) mod volume;
 
-pub(crate) use skep_api_types::{EmptyJsonObject, RedactedString, deserialize_null_as_default, is_default, wire};
+pub(crate) use skep_api_types::container_config::StringOrList;
+pub(crate) use skep_api_types::{EmptyJsonObject, RedactedString, is_default, wire};
 
-use serde::{Deserialize, Deserializer, Serialize};
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -82,27 +82,6 @@ macro_rules! wrapper {
     };
 }
 pub(crate) use wrapper;
-
-/// A command line, given in JSON as an array of strings or as a single string.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
-#[serde(transparent)]
-pub(crate) struct StringOrList(pub(crate) Vec<String>);
-
-impl<'de> Deserialize<'de> for StringOrList {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        #[derive(Deserialize)]
-        #[serde(untagged)]
-        enum Either {
-            One(String),
-            Many(Vec<String>),
-        }
-        Ok(match Option::<Either>::deserialize(deserializer)? {
-            None => Self::default(),
-            Some(Either::One(word)) => Self(vec![word]),
-            Some(Either::Many(words)) => Self(words),
-        })
-    }
-}
 
 /// Maps an empty list to `None`, which serializes as `null` like a nil slice in Go.
 pub(crate) fn none_if_empty_list<T>(list: Vec<T>) -> Option<Vec<T>> {

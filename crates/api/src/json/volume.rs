@@ -2,26 +2,17 @@
 
 pub(crate) use skep_api_types::volume::VolumeUsageData;
 
-use super::{none_if_empty_map, reject_unsupported_fields, wire, wrapper};
+use super::{none_if_empty_map, reject_unsupported_fields, wrapper};
 use crate::filters::Filters;
 use serde::Serialize;
 use skep_api_types::volume::{self as shared, VolumeStatus};
 use skep_model::Result;
 use skep_model::volume::VolumeInfo;
-use std::collections::BTreeMap;
 
 pub(crate) const FILTERS: [&str; 4] = ["dangling", "driver", "label", "name"];
 pub(crate) const PRUNE_FILTERS: [&str; 3] = ["all", "label", "label!"];
 
-wire!(
-    pub(crate) CreateBody {
-        name: String,
-        driver: String,
-        driver_opts: BTreeMap<String, String>,
-        labels: BTreeMap<String, String>,
-        cluster_volume_spec: Option<serde_json::Value>,
-    }
-);
+wrapper!(CreateBody(shared::VolumeCreateRequest));
 
 impl CreateBody {
     /// Validates the request.

@@ -33,7 +33,8 @@ fn volumes_in_use(backend: &ApiBackend) -> Vec<String> {
 pub(crate) async fn create(State(backend): State<ApiBackend>, JsonBody(body): JsonBody<CreateBody>) -> HandlerResult {
     body.validate()?;
     let driver = if body.driver.is_empty() { "local" } else { &body.driver };
-    let volume = backend.engine.volume_create(&body.name, driver, body.driver_opts, body.labels).await?;
+    let volume =
+        backend.engine.volume_create(&body.name, driver, body.driver_opts.clone(), body.labels.clone()).await?;
     Ok(json_reply(StatusCode::CREATED, &Volume::from_model(&volume)))
 }
 

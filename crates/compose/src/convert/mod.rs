@@ -16,7 +16,6 @@ pub use local::{
     BuildSpec, FileToCopy, LifecycleHook, LocalService, SingleHostNetwork, SingleHostProject, SingleHostVolume,
     WatchAction, WatchRule,
 };
-use serde_json::Value as Json;
 use skep_api_types::Lossless;
 use skep_api_types::mount::Driver;
 use skep_api_types::network::NetworkCreateRequest;
@@ -137,10 +136,4 @@ fn list_to_strings(node: Option<&crate::yaml_tree::Node>) -> Vec<String> {
 /// Converts the `driver` of `node`, with the options under `options_key`.
 fn convert_driver(node: &crate::yaml_tree::Node, options_key: &str) -> Driver {
     Driver { name: node.get_string_or_empty("driver"), options: mapping_to_string_map(node.get(options_key)) }
-}
-
-fn set_if_some(object: &mut Json, field: &str, value: Option<Json>) {
-    if let Some(value) = value {
-        object[field] = value;
-    }
 }

@@ -112,7 +112,7 @@ fn build_container_spec(
     Ok(spec)
 }
 
-fn parse_oom_score(node: &Node) -> Result<i32> {
+pub(super) fn parse_oom_score(node: &Node) -> Result<i32> {
     i32::try_from(node.as_int()?).map_err(|_| node.error_at_node("oom_score_adj is out of range"))
 }
 

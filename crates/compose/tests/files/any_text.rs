@@ -34,7 +34,9 @@ fn read(text: &str, dotenv: &str) -> Option<String> {
         let begin = work();
         if let Ok(project) = load(&request(Some(local), interpolate), &files) {
             let shop = project.to_single_host(&files).expect("what is loaded can be listed");
-            assert!(shop.services.iter().all(|service| service.refused.is_some() == service.body.is_null()));
+            assert!(
+                shop.services.iter().all(|service| service.refused.is_some() == service.body.config.image.is_empty())
+            );
             drop(project.to_compose_config_yaml());
         }
         assert!(work() - begin < WORK_MAX, "{:?} for {} bytes", work() - begin, text.len());
@@ -171,8 +173,8 @@ proptest! {
             (project.to_single_host(&files).unwrap().services.remove(0).body, project.to_compose_config_yaml())
         };
         let (first, printed) = bodies(&json.to_string());
-        prop_assert_eq!(&first["Cmd"][1], &serde_json::json!(value.clone()));
-        prop_assert_eq!(&first["Env"][0], &serde_json::json!(format!("V={value}")));
+        prop_assert_eq!(&serde_json::json!(first)["Cmd"][1], &serde_json::json!(value.clone()));
+        prop_assert_eq!(&serde_json::json!(first)["Env"][0], &serde_json::json!(format!("V={value}")));
         prop_assert_eq!(bodies(&printed).0, first);
     }
 

@@ -40,7 +40,7 @@ pub(crate) fn check(service: &str, expect: Value) {
     let indented: String = service.lines().map(|line| format!("    {line}\n")).collect();
     let body =
         local(&format!("services:\n  web:\n    image: x\n{indented}volumes: {{data: }}\n")).services.remove(0).body;
-    contains(&body, &expect, service);
+    contains(&json!(body), &expect, service);
 }
 
 fn contains(found: &Value, expect: &Value, what: &str) {
@@ -65,7 +65,7 @@ fn names_are_those_of_docker_compose() {
     let build = web.build.as_ref().unwrap();
     assert_eq!((build.context.as_str(), build.tags[0].as_str()), ("/srv/shop/web", "shop-web"));
     contains(
-        &web.body,
+        &json!(web.body),
         &json!({
             "Image": "shop-web",
             "HostConfig": {"NetworkMode": "shop_default", "Binds": ["shop_data:/d:rw"]},
@@ -73,7 +73,7 @@ fn names_are_those_of_docker_compose() {
         }),
         "web",
     );
-    assert_eq!(web.body["Cmd"], Value::Null, "what the image says stays");
+    assert_eq!(json!(web.body)["Cmd"], Value::Null, "what the image says stays");
 }
 
 #[test]
@@ -96,9 +96,8 @@ fn what_a_swarm_ignores_counts_here() {
         json!({"HostConfig": {
             "Binds": ["/srv/shop/here:/there:ro"], "Tmpfs": {"/run": "size=1m"},
             "Mounts": [
-                {"Type": "volume", "Target": "/anonymous", "ReadOnly": false, "VolumeOptions": {"NoCopy": false}},
-                {"Type": "bind", "Source": "/a", "Target": "/b", "ReadOnly": false,
-                    "BindOptions": {"Propagation": "", "CreateMountpoint": false}}]}}),
+                {"Type": "volume", "Target": "/anonymous", "VolumeOptions": {}},
+                {"Type": "bind", "Source": "/a", "Target": "/b", "BindOptions": {}}]}}),
     );
     check(
         "deploy: {restart_policy: {condition: any}, resources: {limits: {cpus: '0.5', pids: 9}}}",
@@ -126,9 +125,9 @@ fn services_share_spaces_and_thereby_depend() {
         "services:\n  a: {image: x, network_mode: 'service:b', pid: 'service:c'}\n  b: {image: x}\n  c: {image: x}\n",
     );
     let a = shop.services.last().unwrap();
-    assert_eq!((a.key.as_str(), &a.body["HostConfig"]["NetworkMode"]), ("a", &json!("service:b")));
+    assert_eq!((a.key.as_str(), &json!(a.body)["HostConfig"]["NetworkMode"]), ("a", &json!("service:b")));
     assert_eq!(a.depends_on.iter().map(|d| d.service.as_str()).collect::<Vec<_>>(), ["b", "c"]);
-    assert_eq!(a.body["NetworkingConfig"]["EndpointsConfig"], json!({}));
+    assert_eq!(json!(a.body)["NetworkingConfig"]["EndpointsConfig"], json!({}));
 }
 
 #[test]
@@ -160,7 +159,7 @@ fn files_of_the_project_itself_are_placed_and_others_mounted() {
         placed,
         [("/run/secrets/token", 0o444, 0, b"t0ken".as_slice()), ("/etc/c", 0o400, 7, b"hello t0ken".as_slice())]
     );
-    let mount = &a.body["HostConfig"]["Mounts"][0];
+    let mount = &json!(a.body)["HostConfig"]["Mounts"][0];
     assert_eq!(
         (&mount["Source"], &mount["Target"], &mount["ReadOnly"]),
         (&json!("/srv/shop/f"), &json!("/etc/f"), &json!(true))
@@ -217,7 +216,7 @@ fn values_get_the_form_that_the_daemon_takes() {
 fn devices_of_bound_volumes_lie_below_the_project() {
     let device = |volume: &str| {
         let text = format!("services: {{a: {{image: x, volumes: ['v:/v']}}}}\nvolumes: {{v: {volume}}}\n");
-        local(&text).volumes.remove(0).body.unwrap()["DriverOpts"]["device"].clone()
+        local(&text).volumes.remove(0).body.unwrap().driver_opts["device"].clone()
     };
     assert_eq!(device("{driver: local, driver_opts: {type: none, o: bind, device: ./data}}"), "/srv/shop/data");
     assert_eq!(device("{driver: local, driver_opts: {type: nfs, o: addr=nas, device: ':/data'}}"), ":/data");
@@ -275,7 +274,7 @@ volumes: {v: , unused: }
         assert!(yaml.contains(line), "{line} in {yaml}");
     }
     let environment = json!(["A=a$b", "B=${HOME}", "F=.inf", "G=2020-01-01", "T=t0ken", "V=.NaN"]);
-    assert_eq!(bodies[1]["Env"], environment);
+    assert_eq!(json!(bodies[1])["Env"], environment);
     assert_eq!(printed(&yaml), (yaml, found.clone(), bodies.clone()));
     assert_eq!(printed(&found.to_string()).2, bodies, "JSON is YAML");
 }
@@ -323,7 +322,7 @@ fn entries_for_the_same_thing_count_once() {
             "HostConfig": {
                 "PortBindings": {"80/tcp": [{"HostIp": "", "HostPort": "9080"}]},
                 "Binds": ["/srv/shop/b:/x/:rw"],
-                "Mounts": [{"Type": "volume", "Target": "/y", "ReadOnly": false, "VolumeOptions": {"NoCopy": false}}],
+                "Mounts": [{"Type": "volume", "Target": "/y", "VolumeOptions": {}}],
             },
         }),
     );
@@ -332,7 +331,7 @@ fn entries_for_the_same_thing_count_once() {
 #[test]
 fn values_keep_all_that_they_say() {
     check("healthcheck: {disable: true, test: x}", json!({"Healthcheck": {"Test": ["NONE"]}}));
-    check("mem_limit: -1", json!({"HostConfig": {"Memory": null}}));
+    check("mem_limit: -1", json!({"HostConfig": {"Memory": 0}}));
     check("environment: {ID: 12345678901234567890}", json!({"Env": ["ID=12345678901234567890"]}));
     check(
         "volumes: ['./a:/b:z', './c:/d:ro,Z']",
@@ -395,7 +394,7 @@ fn of_several_files_of_variables_the_last_one_counts() {
     let project =
         requested(&files, &[], true, SingleHostLoadOptions { variables, ..SingleHostLoadOptions::default() }).unwrap();
     let shop = project.to_single_host(&Memory::new(&files)).unwrap();
-    assert_eq!(shop.services[0].body["Env"], json!(["R=two", "T=t0ken", "V=two"]));
+    assert_eq!(json!(shop.services[0].body)["Env"], json!(["R=two", "T=t0ken", "V=two"]));
     assert_eq!(project.environment()["V"], "two");
     assert_eq!(
         project.used_variables().map(|variable| variable.name.as_str()).collect::<Vec<_>>(),

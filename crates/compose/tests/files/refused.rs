@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 fn refused(service: &str, others: &str) -> String {
     let shop = local(&format!("services:\n  a: {service}\n  b: {{image: y}}\n{others}\n"));
     let [a, b] = shop.services.as_slice() else { panic!("two services") };
-    assert_eq!((b.key.as_str(), b.refused.as_deref(), &b.body["Image"]), ("b", None, &json!("y")), "{service}");
-    assert_eq!((a.key.as_str(), &a.body), ("a", &Value::Null), "{service}");
+    assert_eq!((b.key.as_str(), b.refused.as_deref(), &json!(b.body)["Image"]), ("b", None, &json!("y")), "{service}");
+    assert_eq!((a.key.as_str(), &a.body), ("a", &Box::default()), "{service}");
     a.refused.clone().unwrap_or_else(|| panic!("{service} must be refused"))
 }
 

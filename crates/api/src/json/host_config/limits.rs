@@ -1,29 +1,16 @@
 //! A container's resource limits and devices.
 
 use super::{HostConfig, default_if_empty};
-use crate::json::wire;
+use crate::json::FromModel;
+use skep_api_types::host_config::{DeviceMapping, DeviceRequest, ThrottleDevice};
 use skep_model::container::{
-    BlockIoRateKind, DeviceIoRateLimit, DeviceMapping, DeviceRequest as ModelRequest, Resources,
+    BlockIoRateKind, DeviceIoRateLimit, DeviceMapping as ModelDevice, DeviceRequest as ModelRequest, Resources,
 };
 use skep_model::stored::UnknownFields;
 use skep_model::{Error, Result};
-use std::collections::BTreeMap;
 
 /// The least memory a container can be limited to.
 const MEMORY_MIN: i64 = 6 << 20;
-
-pub(crate) type ThrottleDevices = Option<Vec<ThrottleDevice>>;
-
-wire!(pub(crate) DeviceRequest {
-    driver: String,
-    count: i64,
-    #[serde(rename = "DeviceIDs")]
-    device_ids: Option<Vec<String>>,
-    capabilities: Option<Vec<Vec<String>>>,
-    options: BTreeMap<String, String>,
-});
-wire!(pub(crate) ThrottleDevice { path: String, rate: u64 });
-wire!(pub(crate) DeviceJson { path_on_host: String, path_in_container: String, cgroup_permissions: String });
 
 impl HostConfig {
     /// Extracts the resource limits, which `update` can change.
@@ -80,7 +67,7 @@ impl HostConfig {
             (BlockIoRateKind::ReadOperations, &self.blkio_device_read_iops),
             (BlockIoRateKind::WriteOperations, &self.blkio_device_write_iops),
         ];
-        let of = |(kind, list): (BlockIoRateKind, &ThrottleDevices)| {
+        let of = |(kind, list): (BlockIoRateKind, &Option<Vec<ThrottleDevice>>)| {
             let list = list.clone().unwrap_or_default().into_iter();
             list.map(move |limit| DeviceIoRateLimit {
                 kind,
@@ -102,27 +89,27 @@ pub(crate) fn parse_swappiness(value: Option<i64>) -> Result<Option<u8>> {
     }
 }
 
-impl ThrottleDevice {
-    /// Returns the device rate limits of the given kind.
-    pub(crate) fn from_rate_limits(rates: &[DeviceIoRateLimit], kind: BlockIoRateKind) -> Vec<Self> {
-        let of_kind = rates.iter().filter(|limit| limit.kind == kind);
-        of_kind.map(|limit| Self { path: limit.path.clone(), rate: limit.rate }).collect()
+/// Returns the device rate limits of the given kind.
+pub(crate) fn rate_limits_of_kind(rates: &[DeviceIoRateLimit], kind: BlockIoRateKind) -> Vec<ThrottleDevice> {
+    let of_kind = rates.iter().filter(|limit| limit.kind == kind);
+    of_kind.map(|limit| ThrottleDevice { path: limit.path.clone(), rate: limit.rate }).collect()
+}
+
+pub(super) fn device_request_to_model(request: DeviceRequest) -> ModelRequest {
+    ModelRequest {
+        driver: request.driver,
+        count: request.count,
+        device_ids: request.device_ids.unwrap_or_default(),
+        capabilities: request.capabilities.unwrap_or_default(),
+        options: request.options,
+        unknown: UnknownFields::NONE,
     }
 }
 
-impl DeviceRequest {
-    pub(crate) fn into_model(self) -> ModelRequest {
-        ModelRequest {
-            driver: self.driver,
-            count: self.count,
-            device_ids: self.device_ids.unwrap_or_default(),
-            capabilities: self.capabilities.unwrap_or_default(),
-            options: self.options,
-            unknown: UnknownFields::NONE,
-        }
-    }
+impl FromModel for DeviceRequest {
+    type Model = ModelRequest;
 
-    pub(crate) fn from_model(request: &ModelRequest) -> Self {
+    fn from_model(request: &ModelRequest) -> Self {
         Self {
             driver: request.driver.clone(),
             count: request.count,
@@ -133,18 +120,20 @@ impl DeviceRequest {
     }
 }
 
-impl DeviceJson {
-    pub(crate) fn into_model(self) -> DeviceMapping {
-        let path_in_container = default_if_empty(&self.path_in_container, &self.path_on_host);
-        DeviceMapping {
-            path_in_container,
-            path_on_host: self.path_on_host,
-            cgroup_permissions: default_if_empty(&self.cgroup_permissions, "rwm"),
-            unknown: UnknownFields::NONE,
-        }
+pub(super) fn device_to_model(device: DeviceMapping) -> ModelDevice {
+    let path_in_container = default_if_empty(&device.path_in_container, &device.path_on_host);
+    ModelDevice {
+        path_in_container,
+        path_on_host: device.path_on_host,
+        cgroup_permissions: default_if_empty(&device.cgroup_permissions, "rwm"),
+        unknown: UnknownFields::NONE,
     }
+}
 
-    pub(crate) fn from_model(device: &DeviceMapping) -> Self {
+impl FromModel for DeviceMapping {
+    type Model = ModelDevice;
+
+    fn from_model(device: &ModelDevice) -> Self {
         Self {
             path_on_host: device.path_on_host.clone(),
             path_in_container: device.path_in_container.clone(),

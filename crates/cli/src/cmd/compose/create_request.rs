@@ -3,10 +3,12 @@
 
 use super::labels;
 use super::observed_containers::ProjectContainer;
-use super::shared_namespaces::{NAMESPACE_FIELDS, json_to_strings, normalize_path, text_before_colon};
-use crate::table_cell::format_cell;
+use super::shared_namespaces::{normalize_path, text_before_colon};
 use anyhow::{Result, anyhow};
-use serde_json::{Value, json};
+use skep_api_types::container::ContainerDetails;
+use skep_api_types::container_config::ContainerCreateRequest;
+use skep_api_types::host_config::HostConfig;
+use skep_api_types::mount::Mount;
 use skep_compose::LocalService;
 use std::collections::BTreeSet;
 
@@ -37,7 +39,7 @@ pub(super) fn build_create_body(
     purpose: ComposeContainerKind<'_>,
     image_id: &str,
     seen: &[ProjectContainer],
-) -> Result<Value> {
+) -> Result<Box<ContainerCreateRequest>> {
     let mut body = service.body.clone();
     let mut all = vec![
         (labels::PROJECT, origin.project.clone()),
@@ -62,13 +64,13 @@ pub(super) fn build_create_body(
     if !origin.variables.is_empty() {
         all.push((labels::VARIABLES, origin.variables.clone()));
     }
-    labels::add_labels_to_create_body(&mut body, &all);
+    labels::add_labels(body.config.labels.get_or_insert_default(), &all);
     resolve_service_references(&mut body, seen)?;
     Ok(body)
 }
 
 /// Replaces references to services in namespaces, `VolumesFrom` and links with their containers' IDs or names.
-fn resolve_service_references(body: &mut Value, seen: &[ProjectContainer]) -> Result<()> {
+fn resolve_service_references(body: &mut ContainerCreateRequest, seen: &[ProjectContainer]) -> Result<()> {
     let containers = |key: &str| {
         let all: Vec<&ProjectContainer> = seen.iter().filter(|one| one.service == key && !one.one_off).collect();
         if all.is_empty() {
@@ -77,15 +79,14 @@ fn resolve_service_references(body: &mut Value, seen: &[ProjectContainer]) -> Re
             Ok(all)
         }
     };
-    let host = &mut body["HostConfig"];
-    for field in NAMESPACE_FIELDS {
-        let mode = format_cell(&host[field]);
+    let host = &mut body.host_config;
+    for mode in host.namespace_modes_mut() {
         if let Some(key) = mode.strip_prefix("service:") {
-            host[field] = format!("container:{}", containers(key)?[0].id).into();
+            *mode = format!("container:{}", containers(key)?[0].id);
         }
     }
     let mut from = Vec::new();
-    for requested in json_to_strings(&host["VolumesFrom"]) {
+    for requested in host.volumes_from.iter().flatten() {
         let (source, mode) = match requested.strip_prefix("container:") {
             Some(rest) => {
                 from.push(rest.to_owned());
@@ -96,84 +97,92 @@ fn resolve_service_references(body: &mut Value, seen: &[ProjectContainer]) -> Re
         let mode = if mode.is_empty() { String::new() } else { format!(":{mode}") };
         from.extend(containers(source)?.iter().map(|one| format!("{}{mode}", one.id)));
     }
-    host["VolumesFrom"] = from.into();
+    host.volumes_from = Some(from);
     let mut links = Vec::new();
-    for requested in json_to_strings(&host["Links"]) {
-        let (key, alias) = requested.split_once(':').unwrap_or((&requested, &requested));
+    for requested in host.links.iter().flatten() {
+        let (key, alias) = requested.split_once(':').unwrap_or((requested, requested));
         links.extend(containers(key)?.iter().map(|one| format!("{}:{alias}", one.name)));
     }
-    host["Links"] = links.into();
+    host.links = Some(links);
     Ok(())
 }
 
 /// Returns the names of the other services whose namespaces or volumes the create request `body` uses.
-pub(super) fn referenced_services(body: &Value) -> BTreeSet<String> {
-    let host = &body["HostConfig"];
-    let spaces = NAMESPACE_FIELDS
-        .iter()
-        .filter_map(|field| format_cell(&host[*field]).strip_prefix("service:").map(str::to_owned));
-    let from =
-        json_to_strings(&host["VolumesFrom"]).into_iter().filter(|requested| !requested.starts_with("container:"));
-    spaces.chain(from.map(|requested| text_before_colon(&requested))).collect()
+pub(super) fn referenced_services(body: &ContainerCreateRequest) -> BTreeSet<String> {
+    let mut services = BTreeSet::new();
+    for mode in body.host_config.namespace_modes() {
+        services.extend(mode.strip_prefix("service:").map(str::to_owned));
+    }
+    for source in body.host_config.volumes_from.iter().flatten() {
+        if !source.starts_with("container:") {
+            services.insert(text_before_colon(source));
+        }
+    }
+    services
 }
 
 /// Returns the names of the services that the create request `body` links to.
-pub(super) fn linked_services(body: &Value) -> BTreeSet<String> {
-    json_to_strings(&body["HostConfig"]["Links"]).iter().map(|link| text_before_colon(link)).collect()
+pub(super) fn linked_services(body: &ContainerCreateRequest) -> BTreeSet<String> {
+    body.host_config.links.iter().flatten().map(|link| text_before_colon(link)).collect()
 }
 
 /// Returns the name and target path of each named volume in a create request.
-pub(super) fn named_volumes(body: &Value) -> Vec<(String, String)> {
-    let host = &body["HostConfig"];
-    let of_bind = |bind: String| {
-        let (source, rest) = bind.split_once(':')?;
-        (!source.starts_with('/')).then(|| (source.to_owned(), normalize_path(&text_before_colon(rest))))
-    };
-    let mounts = host["Mounts"].as_array().into_iter().flatten();
-    let mounts = mounts.filter(|mount| mount["Type"] == "volume" && mount.get("Source").is_some());
-    let binds = json_to_strings(&host["Binds"]).into_iter().filter_map(of_bind);
-    binds
-        .chain(mounts.map(|mount| (format_cell(&mount["Source"]), normalize_path(&format_cell(&mount["Target"])))))
-        .collect()
+pub(super) fn named_volumes(body: &ContainerCreateRequest) -> Vec<(String, String)> {
+    let mut volumes = Vec::new();
+    for bind in body.host_config.binds.iter().flatten() {
+        if let Some((source, rest)) = bind.split_once(':')
+            && !source.starts_with('/')
+        {
+            volumes.push((source.to_owned(), normalize_path(&text_before_colon(rest))));
+        }
+    }
+    for mount in &body.host_config.mounts {
+        if mount.kind == "volume" && !mount.source.is_empty() {
+            volumes.push((mount.source.clone(), normalize_path(&mount.target)));
+        }
+    }
+    volumes
 }
 
 /// Edits the create request `body` so that a replacement container reuses the anonymous volumes of the old container. A
 /// volume is reused if the request or the image still declares an anonymous volume at the same path.
 ///
-/// `old` is the old container's `inspect` output, and `of_image` is the `Volumes` object of the new container's image.
-pub(super) fn inherit_anonymous_volumes(body: &mut Value, old: &Value, of_image: &Value) {
-    let host = &body["HostConfig"];
-    let of_bind = |bind: String| bind.split(':').nth(1).unwrap_or_default().to_owned();
-    let mut taken: BTreeSet<String> = json_to_strings(&host["Binds"]).into_iter().map(of_bind).collect();
-    taken.extend(host["Tmpfs"].as_object().into_iter().flatten().map(|(target, _)| target.clone()));
-    let named = |mount: &&Value| mount["Type"] != "volume" || mount.get("Source").is_some();
-    let mounts = host["Mounts"].as_array().cloned().unwrap_or_default();
-    taken.extend(mounts.iter().filter(named).map(|mount| format_cell(&mount["Target"])));
-    let mut kept: Vec<Value> = mounts;
-    for mount in old["Mounts"].as_array().into_iter().flatten().filter(|mount| mount["Type"] == "volume") {
-        let name = format_cell(&mount["Name"]);
-        let target = format_cell(&mount["Destination"]);
-        if taken.contains(&target) || !is_anonymous_volume(&name) {
+/// `old` is the old container's `inspect` output, and `of_image` has the volume paths of the new container's image.
+pub(super) fn inherit_anonymous_volumes(
+    body: &mut ContainerCreateRequest,
+    old: &ContainerDetails,
+    of_image: &[String],
+) {
+    let taken = targets_of_other_mounts(&body.host_config);
+    let mounts = &mut body.host_config.mounts;
+    for mount in &old.mounts {
+        if mount.kind != "volume" || taken.contains(&mount.destination) || !is_anonymous_volume(&mount.name) {
             continue;
         }
-        match kept
-            .iter_mut()
-            .find(|requested| normalize_path(&format_cell(&requested["Target"])) == normalize_path(&target))
-        {
-            Some(requested) => requested["Source"] = name.into(),
-            None if of_image
-                .as_object()
-                .into_iter()
-                .flatten()
-                .any(|(place, _)| normalize_path(place) == normalize_path(&target)) =>
-            {
-                kept.push(json!({"Type": "volume", "Source": name, "Target": target, "ReadOnly": mount["RW"] == false}))
+        let target = normalize_path(&mount.destination);
+        match mounts.iter_mut().find(|requested| normalize_path(&requested.target) == target) {
+            Some(requested) => requested.source.clone_from(&mount.name),
+            None if of_image.iter().any(|path| normalize_path(path) == target) => {
+                mounts.push(Mount { read_only: !mount.rw, ..Mount::new("volume", &mount.name, &mount.destination) });
             }
             // Neither the service nor the image uses this volume any more.
             None => {}
         }
     }
-    body["HostConfig"]["Mounts"] = kept.into();
+}
+
+/// Returns the paths at which something other than an anonymous volume is mounted.
+fn targets_of_other_mounts(host: &HostConfig) -> BTreeSet<String> {
+    let mut targets: BTreeSet<String> = host.tmpfs.keys().cloned().collect();
+    for bind in host.binds.iter().flatten() {
+        targets.insert(bind.split(':').nth(1).unwrap_or_default().to_owned());
+    }
+    for mount in &host.mounts {
+        if mount.kind != "volume" || !mount.source.is_empty() {
+            targets.insert(mount.target.clone());
+        }
+    }
+    targets
 }
 
 /// Whether a volume name looks daemon-generated (64 hexadecimal digits).
@@ -185,6 +194,8 @@ pub(super) fn is_anonymous_volume(name: &str) -> bool {
 mod tests {
     use super::*;
     use crate::cmd::compose::shared_namespaces::containers_providing_namespaces_or_volumes;
+    use crate::response::{decode_test_json, edit_test_json};
+    use serde_json::json;
 
     #[test]
     fn shared_spaces_name_containers() {
@@ -196,13 +207,13 @@ mod tests {
             service: "db".into(),
             ..ProjectContainer::default()
         };
-        resolve_service_references(&mut body, std::slice::from_ref(&db)).unwrap();
+        edit_test_json(&mut body, |body| resolve_service_references(body, std::slice::from_ref(&db))).unwrap();
         assert_eq!(
             body["HostConfig"],
             json!({"NetworkMode": "container:77", "PidMode": "host", "VolumesFrom": ["77:ro", "x:rw"],
                 "Links": ["shop-db-1:store", "shop-db-1:db"]})
         );
-        let mut body = json!({"HostConfig": {"NetworkMode": "service:db"}});
+        let mut body = decode_test_json(json!({"HostConfig": {"NetworkMode": "service:db"}}));
         assert!(resolve_service_references(&mut body, &[]).is_err());
     }
 
@@ -213,12 +224,16 @@ mod tests {
             "VolumesFrom": ["db:ro", "container:y"], "Links": ["cache:store"],
             "Binds": ["/here:/there:rw", "shop_data:/data/:rw"],
             "Mounts": [{"Type": "volume", "Target": "/new"}, {"Type": "volume", "Source": "v", "Target": "/v"}]}});
+        let body = decode_test_json(body);
         assert_eq!((referenced_services(&body), linked_services(&body)), (set(&["gw", "db"]), set(&["cache"])));
         let named = |name: &str, target: &str| (name.to_owned(), target.to_owned());
         assert_eq!(named_volumes(&body), [named("shop_data", "/data"), named("v", "/v")]);
         let made =
             json!({"HostConfig": {"NetworkMode": "container:77", "IpcMode": "private", "VolumesFrom": ["88:ro"]}});
-        assert_eq!(containers_providing_namespaces_or_volumes(&made), set(&["77", "88"]));
+        assert_eq!(
+            containers_providing_namespaces_or_volumes(&decode_test_json(made["HostConfig"].clone())),
+            set(&["77", "88"])
+        );
     }
 
     #[test]
@@ -233,13 +248,14 @@ mod tests {
         ]});
         let mut body = json!({"HostConfig": {"Binds": ["/a:/bound:rw"],
             "Mounts": [{"Type": "volume", "Target": "/listed"}, {"Type": "bind", "Source": "/x", "Target": "/y"}]}});
-        inherit_anonymous_volumes(&mut body, &old, &json!({"/data/": {}, "/bound": {}}));
+        let of_image = ["/data/".into(), "/bound".into()];
+        edit_test_json(&mut body, |body| inherit_anonymous_volumes(body, &decode_test_json(old), &of_image));
         assert_eq!(
             body["HostConfig"]["Mounts"],
             json!([
                 {"Type": "volume", "Target": "/listed", "Source": anonymous},
                 {"Type": "bind", "Source": "/x", "Target": "/y"},
-                {"Type": "volume", "Source": anonymous, "Target": "/data", "ReadOnly": false},
+                {"Type": "volume", "Source": anonymous, "Target": "/data"},
             ])
         );
     }

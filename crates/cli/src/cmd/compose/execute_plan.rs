@@ -15,6 +15,7 @@ use futures_util::future::try_join_all;
 use hyper::Method;
 use serde_json::Value;
 use skep_api_types::container::ContainerCreated;
+use skep_api_types::container_config::ContainerCreateRequest;
 use skep_compose::{FileToCopy, LocalService};
 use std::io::Cursor;
 
@@ -102,11 +103,11 @@ async fn replace_container(
     let mut body = build_create_request(context, manner, number, seen)?;
     let previous = manner.previous.get(old);
     if !manner.renew_volumes {
-        let of_image = manner.image.map(|image| &image.volumes).unwrap_or(&Value::Null);
+        let of_image = manner.image.map(|image| image.volumes.as_slice()).unwrap_or_default();
         match previous {
             Some(previous) => create_request::inherit_anonymous_volumes(&mut body, previous, of_image),
             None => {
-                let present = context.client.get(&format!("/containers/{old}/json")).await?;
+                let present = context.client.inspect_container(old).await?;
                 create_request::inherit_anonymous_volumes(&mut body, &present, of_image);
             }
         }
@@ -132,7 +133,7 @@ fn build_create_request(
     manner: &ContainerStepOptions<'_>,
     number: u64,
     seen: &[ProjectContainer],
-) -> anyhow::Result<Value> {
+) -> anyhow::Result<Box<ContainerCreateRequest>> {
     let image_id = manner.image.map(|image| image.id.as_str()).unwrap_or_default();
     create_request::build_create_body(
         manner.service,
@@ -150,7 +151,7 @@ fn build_create_request(
 pub(super) async fn create_container(
     client: &Client,
     name: &str,
-    body: Value,
+    body: Box<ContainerCreateRequest>,
     service: &LocalService,
 ) -> CommandResult<String> {
     let path = format!("/containers/create{}", build_query_string(&[("name", name), ("platform", &service.platform)]));

@@ -7,11 +7,10 @@ use super::{ProjectContext, dependency_order};
 use crate::client::encode_path_segment;
 use crate::cmd::pull_push;
 use crate::flags::compose::{ComposeBuildFlags, ContainerCreationFlags, PullFlags, PushFlags};
-use crate::table_cell::format_cell;
 use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
 use chrono::{DateTime, Utc};
-use serde_json::Value;
+use skep_api_types::image::ImageDetails;
 use skep_compose::LocalService;
 use skep_units::duration;
 use std::collections::BTreeMap;
@@ -23,8 +22,8 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 #[derive(Debug, Clone, Default)]
 pub(super) struct LocalImage {
     pub(super) id: String,
-    /// The image's volumes, as a JSON object keyed by path.
-    pub(super) volumes: Value,
+    /// The paths of the image's volumes.
+    pub(super) volumes: Vec<String>,
     /// When the image was last pulled or built, if the daemon knows.
     tagged: Option<DateTime<Utc>>,
 }
@@ -129,11 +128,11 @@ fn parse_duration(text: &str) -> Option<Duration> {
 
 /// Inspects a local image. Returns `None` if it does not exist.
 async fn find_image(client: &Client, image: &str) -> CommandResult<Option<LocalImage>> {
-    match client.get(&format!("/images/{}/json", encode_path_segment(image))).await {
+    match client.get_decoded::<ImageDetails>(&format!("/images/{}/json", encode_path_segment(image))).await {
         Ok(found) => Ok(Some(LocalImage {
-            id: format_cell(&found["Id"]),
-            volumes: found["Config"]["Volumes"].clone(),
-            tagged: parse_last_tag_time(&format_cell(&found["Metadata"]["LastTagTime"])),
+            id: found.id,
+            volumes: found.config.volumes.unwrap_or_default().into_keys().collect(),
+            tagged: parse_last_tag_time(&found.metadata.last_tag_time),
         })),
         Err(CommandError::Api(error)) if error.status == 404 => Ok(None),
         Err(failure) => Err(failure),

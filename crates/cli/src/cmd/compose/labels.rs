@@ -1,8 +1,8 @@
 //! The docker compose labels, which both tools use to identify a project's objects.
 
-use serde_json::Value;
 use sha2::{Digest, Sha256};
 use skep_compose::{DependsOnCondition, LocalService};
+use std::collections::BTreeMap;
 
 pub(super) const PROJECT: &str = "com.docker.compose.project";
 pub(super) const SERVICE: &str = "com.docker.compose.service";
@@ -59,13 +59,10 @@ pub(super) fn parse_depends_on(label: &str) -> Vec<String> {
     label.split(',').map(key).filter(|key| !key.is_empty()).collect()
 }
 
-/// Adds labels to a create request, keeping the existing ones.
-pub(super) fn add_labels_to_create_body(body: &mut Value, labels: &[(&str, String)]) {
-    if !body["Labels"].is_object() {
-        body["Labels"] = serde_json::json!({});
-    }
-    for (name, value) in labels {
-        body["Labels"][*name] = value.clone().into();
+/// Adds `added` to the `labels` of a create request.
+pub(super) fn add_labels(labels: &mut BTreeMap<String, String>, added: &[(&str, String)]) {
+    for (name, value) in added {
+        labels.insert((*name).to_owned(), value.clone());
     }
 }
 
@@ -74,7 +71,6 @@ mod tests {
     use super::*;
     use crate::cmd::stack::compose_files::LocalFileReader;
     use skep_compose::{ComposeFileInput, LoadRequest, SingleHostLoadOptions};
-    use std::collections::BTreeMap;
 
     #[test]
     fn containers_of_the_first_releases_are_known() {

@@ -147,9 +147,7 @@ fn use_legacy_image_name(project: &str, service: &mut LocalService) {
     for tag in service.build.iter_mut().flat_map(|build| &mut build.tags).filter(|tag| **tag == service.image) {
         tag.clone_from(&name);
     }
-    if !service.body.is_null() {
-        service.body["Image"] = name.clone().into();
-    }
+    service.body.config.image.clone_from(&name);
     service.image = name;
 }
 
@@ -327,19 +325,21 @@ fn stop_timeout_query(timeout: Option<i64>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::response::decode_test_json;
+    use serde_json::json;
     use skep_compose::BuildSpec;
 
     #[test]
     fn only_images_without_a_name_of_their_own_are_renamed() {
         let renamed = |image: &str| {
             let build = Some(BuildSpec { tags: vec![image.to_owned(), "more".into()], ..BuildSpec::default() });
-            let body = serde_json::json!({ "Image": image });
+            let body = decode_test_json(json!({ "Image": image }));
             let mut service =
                 LocalService { key: "web".into(), image: image.into(), build, body, ..LocalService::default() };
             use_legacy_image_name("shop", &mut service);
-            (service.build.map(|build| build.tags.join(" ")).unwrap_or_default(), service.body["Image"].to_string())
+            (service.build.map(|build| build.tags.join(" ")).unwrap_or_default(), service.body.config.image)
         };
-        assert_eq!(renamed("shop-web"), ("shop_web more".into(), "\"shop_web\"".into()));
-        assert_eq!(renamed("own"), ("own more".into(), "\"own\"".into()));
+        assert_eq!(renamed("shop-web"), ("shop_web more".into(), "shop_web".into()));
+        assert_eq!(renamed("own"), ("own more".into(), "own".into()));
     }
 }

@@ -1,7 +1,6 @@
 //! Decides which networks and volumes to create, recreate or keep. Does no I/O.
 
 use super::{config_hash, labels};
-use crate::table_cell::format_cell;
 use anyhow::{Result, anyhow};
 use serde_json::Value;
 use skep_api_types::network::Network;
@@ -46,13 +45,12 @@ pub(super) fn choose_network_action(
         // Without a config hash, compare only the settings that the daemon does not fill with defaults.
         "" => {
             let has_subnet = |subnet: &str| found.ipam.config.iter().any(|pool| pool.subnet == subnet);
-            let mut subnets =
-                body["IPAM"]["Config"].as_array().into_iter().flatten().map(|pool| format_cell(&pool["Subnet"]));
-            format_cell(&body["Driver"]) == found.driver
-                && (body["Internal"] == true) == found.internal
-                && contains_all_entries(found.options.as_ref(), &body["Options"])
-                && contains_all_entries(found.labels.as_ref(), &body["Labels"])
-                && subnets.all(|subnet| subnet.is_empty() || has_subnet(&subnet))
+            let mut subnets = body.ipam.iter().flat_map(|ipam| &ipam.config).map(|pool| &pool.subnet);
+            body.driver == found.driver
+                && body.internal == found.internal
+                && contains_all_entries(found.options.as_ref(), &body.options)
+                && contains_all_entries(found.labels.as_ref(), &body.labels)
+                && subnets.all(|subnet| subnet.is_empty() || has_subnet(subnet))
         }
         hash => hash == config_hash::hash_network(definition),
     };
@@ -77,20 +75,16 @@ pub(super) fn choose_volume_action(
     };
     let hash = label_or_empty(found.labels.as_ref(), labels::HASH);
     let same = hash == config_hash::hash_volume(definition)
-        || format_cell(&body["Driver"]) == found.driver
-            && found.options.clone().unwrap_or_default() == json_to_string_map(&body["DriverOpts"])
+        || body.driver == found.driver
+            && found.options.clone().unwrap_or_default() == body.driver_opts
             // Without a config hash, differing labels do not justify recreating the volume.
-            && (hash.is_empty() || contains_all_entries(found.labels.as_ref(), &body["Labels"]));
+            && (hash.is_empty() || contains_all_entries(found.labels.as_ref(), &body.labels));
     Ok(if same { NetworkOrVolumeAction::Stays } else { NetworkOrVolumeAction::Changed })
 }
 
 /// Whether `map` contains all entries of `pairs`.
-fn contains_all_entries(map: Option<&BTreeMap<String, String>>, pairs: &Value) -> bool {
-    json_to_string_map(pairs).iter().all(|(key, value)| map.and_then(|map| map.get(key)) == Some(value))
-}
-
-fn json_to_string_map(object: &Value) -> BTreeMap<String, String> {
-    object.as_object().into_iter().flatten().map(|(key, value)| (key.clone(), format_cell(value))).collect()
+fn contains_all_entries(map: Option<&BTreeMap<String, String>>, pairs: &BTreeMap<String, String>) -> bool {
+    pairs.iter().all(|(key, value)| map.and_then(|map| map.get(key)) == Some(value))
 }
 
 /// Returns a label of a network or volume, or an empty string if it is not set.
@@ -107,7 +101,7 @@ mod tests {
     fn check_network(definition: Value, labels: Value, expect: NetworkOrVolumeAction) {
         let body = json!({"Driver": "bridge", "Labels": {"a": "1"}, "Options": {}, "Internal": false,
             "IPAM": {"Config": [{"Subnet": "10.0.0.0/24"}]}});
-        let spec = SingleHostNetwork { key: "n".into(), name: "x_n".into(), body: Some(body) };
+        let spec = SingleHostNetwork { key: "n".into(), name: "x_n".into(), body: Some(decode_test_json(body)) };
         let found = json!({"Driver": "bridge", "Labels": labels, "Options": {"more": "there"}, "Internal": false,
             "IPAM": {"Config": [{"Subnet": "10.0.0.0/24", "Gateway": "10.0.0.1"}]}});
         assert_eq!(
@@ -152,7 +146,7 @@ mod tests {
 
     fn check_volume(found_labels: Value, options: Value, expect: NetworkOrVolumeAction) {
         let body = json!({"Driver": "local", "DriverOpts": {"o": "size=1m"}, "Labels": {"a": "1"}});
-        let spec = SingleHostVolume { key: "v".into(), name: "x_v".into(), body: Some(body) };
+        let spec = SingleHostVolume { key: "v".into(), name: "x_v".into(), body: Some(decode_test_json(body)) };
         let definition = json!({"name": "x_v", "driver_opts": {"o": "size=1m"}, "labels": {"a": "1"}});
         let found = json!({"Driver": "local", "Labels": found_labels, "Options": options});
         assert_eq!(

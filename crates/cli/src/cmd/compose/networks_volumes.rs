@@ -7,7 +7,8 @@ use super::stop_and_remove::with_error_context;
 use super::{ProjectContext, config_hash, create_request, labels, progress, shutdown};
 use crate::client::{build_query_string, encode_path_segment};
 use crate::{CommandError, CommandResult};
-use serde_json::{Value, json};
+use serde_json::json;
+use skep_api_types::container::ContainerDetails;
 use skep_api_types::network::Network;
 use skep_api_types::volume::VolumeList;
 use skep_compose::{LocalService, SingleHostNetwork, SingleHostVolume};
@@ -96,7 +97,7 @@ async fn compare_networks_and_volumes<'a>(
     services: &[&LocalService],
 ) -> CommandResult<NetworkAndVolumePlan<'a>> {
     let is_used = |spec: &&SingleHostNetwork| {
-        services.iter().any(|service| service.body["NetworkingConfig"]["EndpointsConfig"].get(&spec.name).is_some())
+        services.iter().any(|service| service.body.networking.endpoints_config.contains_key(&spec.name))
     };
     let mounted: BTreeSet<String> = services
         .iter()
@@ -238,7 +239,7 @@ fn confirm_recreate_volume(name: &str) -> bool {
 }
 
 /// Inspect data, by ID, of containers that had to be removed before their replacements were created.
-pub(super) type RemovedContainerInspectData = BTreeMap<String, Value>;
+pub(super) type RemovedContainerInspectData = BTreeMap<String, ContainerDetails>;
 
 /// Creates missing networks and volumes, and recreates those whose definition has changed.
 ///
@@ -269,7 +270,7 @@ pub(super) async fn create_networks_and_volumes(
     shutdown::stop_containers(context, &down, timeout).await?;
     let mut previous = RemovedContainerInspectData::new();
     for one in down.iter().filter(|one| mounts(one)) {
-        previous.insert(one.id.clone(), context.client.get(&format!("/containers/{}/json", one.id)).await?);
+        previous.insert(one.id.clone(), context.client.get_decoded(&format!("/containers/{}/json", one.id)).await?);
         super::stop_and_remove::remove_container(context.client, &one.id, &one.name, false).await?;
     }
     for network in networks {
@@ -350,8 +351,8 @@ async fn disconnect_container(context: &ProjectContext<'_>, network: &str, one: 
 
 /// Connects a container to a network with the endpoint settings from the compose files.
 async fn connect_container(context: &ProjectContext<'_>, network: &str, one: &ProjectContainer) -> CommandResult {
-    let endpoints = context.service(&one.service).map(|service| &service.body["NetworkingConfig"]["EndpointsConfig"]);
-    let endpoint = endpoints.map(|endpoints| endpoints[network].clone()).unwrap_or_default();
+    let endpoints = context.service(&one.service).map(|service| &service.body.networking.endpoints_config);
+    let endpoint = endpoints.and_then(|endpoints| endpoints.get(network));
     let body = json!({"Container": one.id, "EndpointConfig": endpoint});
     let connected = context.client.post(&format!("/networks/{}/connect", encode_path_segment(network)), body).await;
     with_error_context(connected, || format!("failed to attach container {} to network {network}", one.name)).map(drop)
@@ -364,12 +365,9 @@ async fn create_network(
     let (Some(body), name) = (&network.spec.body, &network.spec.name) else { return Ok(()) };
     progress::report_status("Network", name, "Creating");
     let mut body = body.clone();
-    body["Name"] = name.clone().into();
-    body["CheckDuplicate"] = true.into();
-    labels::add_labels_to_create_body(
-        &mut body,
-        &ownership_labels(context, labels::NETWORK, &network.spec.key, &network.hash),
-    );
+    body.name.clone_from(name);
+    body.check_duplicate = Some(true);
+    labels::add_labels(&mut body.labels, &ownership_labels(context, labels::NETWORK, &network.spec.key, &network.hash));
     let made = context.client.post("/networks/create", body).await;
     with_error_context(made, || format!("failed to create network {name}"))?;
     progress::report_status("Network", name, "Created");
@@ -384,10 +382,7 @@ async fn create_volume(
     let shown = format!("\"{name}\"");
     progress::report_status("Volume", &shown, "Creating");
     let mut body = body.clone();
-    labels::add_labels_to_create_body(
-        &mut body,
-        &ownership_labels(context, labels::VOLUME, &volume.spec.key, &volume.hash),
-    );
+    labels::add_labels(&mut body.labels, &ownership_labels(context, labels::VOLUME, &volume.spec.key, &volume.hash));
     let made = context.client.post("/volumes/create", body).await;
     with_error_context(made, || format!("failed to create volume {name}"))?;
     progress::report_status("Volume", &shown, "Created");

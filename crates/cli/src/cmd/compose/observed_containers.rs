@@ -1,10 +1,10 @@
 //! A project's observed state: its containers, as the daemon lists them.
 
 use super::{labels, shared_namespaces};
-use crate::client::{build_query_string, encode_path_segment};
+use crate::client::build_query_string;
 use crate::{Client, CommandError, CommandResult};
-use serde_json::{Value, json};
-use skep_api_types::container::ContainerSummary;
+use serde_json::json;
+use skep_api_types::container::{ContainerDetails, ContainerSummary};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A container of a project.
@@ -63,7 +63,7 @@ pub(super) async fn fetch_namespace_and_volume_owners(
     let known: BTreeSet<String> = seen.iter().map(|one| one.id.clone()).collect();
     for one in seen.iter_mut().filter(|one| services.contains(&one.service)) {
         let Some(whole) = inspect_container(client, &one.id).await? else { continue };
-        for reference in shared_namespaces::containers_providing_namespaces_or_volumes(&whole) {
+        for reference in shared_namespaces::containers_providing_namespaces_or_volumes(&whole.host_config) {
             if !known.contains(&reference) {
                 // A container of another project, referenced by ID or name.
                 one.shares_missing_container |= inspect_container(client, &reference).await?.is_none();
@@ -74,8 +74,8 @@ pub(super) async fn fetch_namespace_and_volume_owners(
     Ok(())
 }
 
-async fn inspect_container(client: &Client, id: &str) -> CommandResult<Option<Value>> {
-    match client.get(&format!("/containers/{}/json", encode_path_segment(id))).await {
+async fn inspect_container(client: &Client, id: &str) -> CommandResult<Option<ContainerDetails>> {
+    match client.inspect_container(id).await {
         Ok(found) => Ok(Some(found)),
         Err(CommandError::Api(error)) if error.status == 404 => Ok(None),
         Err(failure) => Err(failure),

@@ -105,7 +105,7 @@ pub(super) async fn reconcile_project(
 
 /// Whether a service shares namespaces or volumes with a container outside the project.
 fn references_non_project_container(service: &LocalService) -> bool {
-    !shared_namespaces::containers_providing_namespaces_or_volumes(&service.body).is_empty()
+    !shared_namespaces::containers_providing_namespaces_or_volumes(&service.body.host_config).is_empty()
 }
 
 fn build_desired_service(
@@ -127,8 +127,8 @@ fn build_desired_service(
     follows.extend(
         service.depends_on.iter().filter(|dependency| dependency.restart).map(|dependency| dependency.service.clone()),
     );
-    let connected = service.body["NetworkingConfig"]["EndpointsConfig"].as_object().into_iter().flatten();
-    let networks = connected.filter_map(|(name, _)| Some((name.clone(), objects.planned_change_for_network(name)?)));
+    let connected = service.body.networking.endpoints_config.keys();
+    let networks = connected.filter_map(|name| Some((name.clone(), objects.planned_change_for_network(name)?)));
     DesiredService {
         project: context.project_name().to_owned(),
         service: service.key.clone(),

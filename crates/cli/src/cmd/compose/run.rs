@@ -3,14 +3,18 @@
 use super::create_request::{self, ComposeContainerKind};
 use super::dependency_order::{self, check_services_supported};
 use super::reconcile::{ReconcileOptions, reconcile_project};
-use super::{ProjectContext, execute_plan, images, labels, networks_volumes, progress, start_order};
+use super::{ProjectContext, execute_plan, images, networks_volumes, progress, start_order};
+use crate::cmd::container::create_request::publish_ports;
 use crate::cmd::container::run_and_attach;
 use crate::flags::compose::{AttachFlags, ContainerCreationFlags, ExecFlags, RunFlags};
 use crate::flags::container as container_flags;
 use crate::flags::container::ContainerConfigFlags;
 use crate::{CommandError, CommandResult, parse, terminal};
 use anyhow::{Context as _, anyhow};
-use serde_json::{Value, json};
+use serde_json::Value;
+use skep_api_types::container_config::{Config, ContainerCreateRequest, StringOrList};
+use skep_api_types::host_config::ContainerRestartPolicy;
+use skep_api_types::mount::Mount;
 use std::collections::BTreeSet;
 use std::io::Read;
 
@@ -124,87 +128,61 @@ async fn start_dependencies(context: &ProjectContext<'_>, key: &str, making: Con
 }
 
 /// Applies the `run` flags to the service's create request.
-fn apply_run_flags(body: &mut Value, flags: &RunFlags, tty: bool) -> anyhow::Result<()> {
-    let interactive = flags.interactive && !flags.detach;
-    let attached = !flags.detach;
-    for (field, value) in [
-        ("Tty", tty.into()),
-        ("OpenStdin", interactive.into()),
-        ("StdinOnce", interactive.into()),
-        ("AttachStdin", interactive.into()),
-        ("AttachStdout", attached.into()),
-        ("AttachStderr", attached.into()),
-    ] {
-        body[field] = value;
-    }
-    if let Some(entrypoint) = &flags.entrypoint {
-        body["Entrypoint"] = split_shell_words(entrypoint)?;
-        body["Cmd"] = json!([]);
-    }
-    if flags.words.len() > 1 {
-        body["Cmd"] = flags.words[1..].into();
-    }
-    if let Some(user) = &flags.user {
-        body["User"] = user.clone().into();
-    }
-    if let Some(directory) = &flags.workdir {
-        body["WorkingDir"] = directory.clone().into();
-    }
-    extend_json_array(&mut body["Env"], parse::collect_env_vars(&flags.env, &flags.env_from_file)?);
-    let given: Vec<(String, String)> = flags
-        .label
-        .iter()
-        .map(|label| label.split_once('=').unwrap_or((label, "")))
-        .map(|(key, value)| (key.to_owned(), value.to_owned()))
-        .collect();
-    let given: Vec<(&str, String)> = given.iter().map(|(key, value)| (key.as_str(), value.clone())).collect();
-    labels::add_labels_to_create_body(body, &given);
-    let host = &mut body["HostConfig"];
-    host["AutoRemove"] = flags.rm.into();
-    host["RestartPolicy"] = json!({"Name": "no"});
-    extend_json_array(&mut host["CapAdd"], flags.cap_add.clone());
-    extend_json_array(&mut host["CapDrop"], flags.cap_drop.clone());
+fn apply_run_flags(body: &mut ContainerCreateRequest, flags: &RunFlags, tty: bool) -> anyhow::Result<()> {
+    apply_process_flags(&mut body.config, flags, tty)?;
+    body.config.labels.get_or_insert_default().extend(parse::parse_key_values(&flags.label));
+    let host = &mut body.host_config;
+    host.auto_remove = flags.rm;
+    host.restart_policy = ContainerRestartPolicy::named("no");
+    host.cap_add.get_or_insert_default().extend_from_slice(&flags.cap_add);
+    host.cap_drop.get_or_insert_default().extend_from_slice(&flags.cap_drop);
     let (binds, anonymous): (Vec<String>, Vec<String>) =
         flags.volume.iter().cloned().partition(|text| text.contains(':'));
-    extend_json_array(&mut host["Binds"], resolve_bind_sources(binds)?);
+    host.binds.get_or_insert_default().extend(resolve_bind_sources(binds)?);
     for target in anonymous {
-        if let Value::Array(mounts) = &mut host["Mounts"] {
-            mounts.push(json!({"Type": "volume", "Target": target}));
-        }
+        host.mounts.push(Mount::new("volume", "", &target));
     }
-    apply_publish_flags(body, flags)?;
+    if !flags.service_ports {
+        host.port_bindings.clear();
+    }
+    publish_ports(body, &flags.publish)?;
     if !flags.use_aliases {
-        let endpoints = body["NetworkingConfig"]["EndpointsConfig"].as_object_mut();
-        for (_, endpoint) in endpoints.into_iter().flatten() {
-            endpoint["Aliases"] = json!([]);
+        for endpoint in body.networking.endpoints_config.values_mut().flatten() {
+            endpoint.aliases = Some(Vec::new());
         }
     }
     Ok(())
 }
 
-/// Adds the `--publish` ports to the request. The service's own ports are kept only with `--service-ports`.
-fn apply_publish_flags(body: &mut Value, flags: &RunFlags) -> anyhow::Result<()> {
-    if !flags.service_ports {
-        body["HostConfig"]["PortBindings"] = json!({});
+fn apply_process_flags(config: &mut Config, flags: &RunFlags, tty: bool) -> anyhow::Result<()> {
+    let interactive = flags.interactive && !flags.detach;
+    config.tty = tty;
+    config.open_stdin = interactive;
+    config.stdin_once = interactive;
+    config.attach_stdin = interactive;
+    config.attach_stdout = !flags.detach;
+    config.attach_stderr = !flags.detach;
+    if let Some(entrypoint) = &flags.entrypoint {
+        config.entrypoint = Some(split_shell_words(entrypoint)?);
+        config.cmd = Some(StringOrList::default());
     }
-    for text in &flags.publish {
-        for port in parse::parse_port_mappings(text)? {
-            let binding = json!({"HostIp": port.host_ip, "HostPort": port.host_port});
-            body["ExposedPorts"][&port.container] = json!({});
-            let bindings = &mut body["HostConfig"]["PortBindings"][&port.container];
-            match bindings {
-                Value::Array(list) => list.push(binding),
-                other => *other = json!([binding]),
-            }
-        }
+    if flags.words.len() > 1 {
+        config.cmd = Some(StringOrList(flags.words[1..].to_vec()));
     }
+    if let Some(user) = &flags.user {
+        config.user.clone_from(user);
+    }
+    if let Some(directory) = &flags.workdir {
+        config.working_dir.clone_from(directory);
+    }
+    config.env.get_or_insert_default().extend(parse::collect_env_vars(&flags.env, &flags.env_from_file)?);
     Ok(())
 }
 
 /// Splits a command line into words like a shell.
-fn split_shell_words(line: &str) -> anyhow::Result<Value> {
+fn split_shell_words(line: &str) -> anyhow::Result<StringOrList> {
     let words = shlex::split(line).ok_or_else(|| anyhow!("--entrypoint: a quote is opened and never closed"))?;
-    Ok(words.into())
+    Ok(StringOrList(words))
 }
 
 /// Resolves relative bind sources such as `./here:/there` against the working directory.
@@ -215,14 +193,6 @@ fn resolve_bind_sources(binds: Vec<String>) -> anyhow::Result<Vec<String>> {
         _ => bind,
     };
     Ok(binds.into_iter().map(one).collect())
-}
-
-fn extend_json_array(list: &mut Value, more: Vec<String>) {
-    let items = more.into_iter().map(Value::from);
-    match list {
-        Value::Array(list) => list.extend(items),
-        other => *other = items.collect(),
-    }
 }
 
 /// Generates the random suffix for a one-off container's name.
@@ -236,6 +206,8 @@ fn random_name_suffix() -> anyhow::Result<String> {
 mod tests {
     use super::*;
     use crate::flags::{SkepCli, TopLevelCommand, compose};
+    use crate::response::edit_test_json;
+    use serde_json::json;
 
     fn flags(words: &[&str]) -> RunFlags {
         let words = ["skep", "compose", "run"].iter().chain(words);
@@ -252,7 +224,7 @@ mod tests {
         let mut body = json!({"Cmd": ["serve"], "Entrypoint": ["/e"], "Env": ["A=b"], "HostConfig": {
             "PortBindings": {"80/tcp": [{"HostPort": "80"}]}, "RestartPolicy": {"Name": "always"}, "Mounts": []},
             "NetworkingConfig": {"EndpointsConfig": {"n": {"Aliases": ["web"]}}}});
-        apply_run_flags(&mut body, &flags(words), false).unwrap();
+        edit_test_json(&mut body, |body| apply_run_flags(body, &flags(words), false)).unwrap();
         body
     }
 

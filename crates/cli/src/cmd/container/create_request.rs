@@ -4,65 +4,62 @@ use crate::flags::container::{ContainerConfigFlags, HealthFlags};
 use crate::flags::container_limits::ResourceLimitFlags;
 use crate::parse;
 use anyhow::{Result, anyhow, bail};
-use serde_json::{Map, Value, json};
-use skep_api_types::container::Healthcheck;
+use serde_json::Value;
+use skep_api_types::EmptyJsonObject;
+use skep_api_types::container::{Healthcheck, PortBinding};
+use skep_api_types::container_config::{Config, ContainerCreateRequest, Endpoints, NetworkingConfig, StringOrList};
+use skep_api_types::host_config::{HostConfig, LogConfig};
+use skep_api_types::network_endpoint::{EndpointIpam, EndpointSettings};
 use std::collections::BTreeMap;
 
 /// Builds the body of `POST /containers/create`.
-pub(crate) fn build_create_body(flags: &ContainerConfigFlags, attach: bool, auto_remove: bool) -> Result<Value> {
-    let (exposed, bindings) = parse_ports(flags)?;
+pub(crate) fn build_create_body(
+    flags: &ContainerConfigFlags,
+    attach: bool,
+    auto_remove: bool,
+) -> Result<Box<ContainerCreateRequest>> {
     let (network_mode, endpoints) = parse_networks(flags)?;
     let streams =
         |name: &str| attach && (flags.attach.is_empty() || flags.attach.iter().any(|a| a.eq_ignore_ascii_case(name)));
     let stdin = streams("stdin") && flags.interactive;
     parse::validate_mac_address(&flags.mac_address)?;
     parse::check_namespace_modes(&flags.pid, &flags.uts, &flags.cgroupns, &flags.userns)?;
-    let mut config = json!({
-        "Image": flags.words[0],
-        "Hostname": flags.hostname,
-        "Domainname": flags.domainname,
-        "User": flags.user,
-        "AttachStdin": stdin,
-        "AttachStdout": streams("stdout"),
-        "AttachStderr": streams("stderr"),
-        "OpenStdin": flags.interactive,
-        "StdinOnce": stdin,
-        "Tty": flags.tty,
-        "Env": collect_container_env(flags)?,
-        "WorkingDir": flags.workdir,
-        "Labels": parse::parse_labels(&parse::merge_file_and_flag_values(&flags.label, &flags.label_file)?)?,
-        "ExposedPorts": exposed,
-        "StopSignal": flags.stop_signal,
-        "MacAddress": flags.mac_address,
-        "HostConfig": build_host_config(flags, bindings, network_mode, auto_remove)?,
-        "NetworkingConfig": {"EndpointsConfig": endpoints},
-    });
-    if flags.words.len() > 1 {
-        config["Cmd"] = flags.words[1..].into();
-    }
-    if let Some(entrypoint) = &flags.entrypoint {
+    let mut config = Config {
+        image: flags.words[0].clone(),
+        hostname: flags.hostname.clone(),
+        domainname: flags.domainname.clone(),
+        user: flags.user.clone(),
+        attach_stdin: stdin,
+        attach_stdout: streams("stdout"),
+        attach_stderr: streams("stderr"),
+        open_stdin: flags.interactive,
+        stdin_once: stdin,
+        tty: flags.tty,
+        env: Some(collect_container_env(flags)?),
+        working_dir: flags.workdir.clone(),
+        labels: Some(parse::parse_labels(&parse::merge_file_and_flag_values(&flags.label, &flags.label_file)?)?),
+        stop_signal: flags.stop_signal.clone(),
+        mac_address: flags.mac_address.clone(),
+        cmd: (flags.words.len() > 1).then(|| StringOrList(flags.words[1..].to_vec())),
         // An empty entrypoint resets the image's entrypoint.
-        config["Entrypoint"] = json!([entrypoint]);
+        entrypoint: flags.entrypoint.clone().map(|entrypoint| StringOrList(vec![entrypoint])),
+        stop_timeout: flags.stop_timeout,
+        healthcheck: apply_health_flags(&flags.health, None)?,
+        ..Config::default()
+    };
+    for anonymous in flags.volume.iter().filter(|volume| !volume.contains(':')) {
+        config.volumes.get_or_insert_default().insert(anonymous.clone(), EmptyJsonObject);
     }
-    if let Some(timeout) = flags.stop_timeout {
-        config["StopTimeout"] = timeout.into();
-    }
-    let anonymous: Vec<&String> = flags.volume.iter().filter(|v| !v.contains(':')).collect();
-    if !anonymous.is_empty() {
-        config["Volumes"] = anonymous.into_iter().map(|v| (v.clone(), json!({}))).collect::<Map<_, _>>().into();
-    }
-    if let Some(health) = apply_health_flags(&flags.health, None)? {
-        config["Healthcheck"] = json!(health);
-    }
-    Ok(config)
+    let mut body = Box::new(ContainerCreateRequest {
+        config,
+        host_config: build_host_config(flags, network_mode, auto_remove)?,
+        networking: NetworkingConfig { endpoints_config: endpoints },
+    });
+    add_ports(&mut body, flags)?;
+    Ok(body)
 }
 
-fn build_host_config(
-    flags: &ContainerConfigFlags,
-    bindings: Value,
-    network_mode: String,
-    auto_remove: bool,
-) -> Result<Value> {
+fn build_host_config(flags: &ContainerConfigFlags, network_mode: String, auto_remove: bool) -> Result<HostConfig> {
     let optional = |text: &Option<String>, parse: fn(&str) -> Result<i64>| text.as_deref().map_or(Ok(0), parse);
     let binds: Vec<String> = flags
         .volume
@@ -70,96 +67,87 @@ fn build_host_config(
         .filter_map(|volume| volume.split_once(':'))
         .map(|(source, rest)| format!("{}:{rest}", parse::resolve_mount_source(source)))
         .collect();
-    let tmpfs: Map<String, Value> = flags
+    let tmpfs = flags
         .tmpfs
         .iter()
         .map(|t| t.split_once(':').unwrap_or((t, "")))
         .map(|(k, v)| (k.to_owned(), v.into()))
         .collect();
-    let mut host = json!({
-        "Binds": binds,
-        "Mounts": flags.mount.iter().map(|m| parse::parse_mount_flag(m)).collect::<Result<Vec<_>>>()?,
-        "Tmpfs": tmpfs,
-        "NetworkMode": network_mode,
-        "PortBindings": bindings,
-        "PublishAllPorts": flags.publish_all,
-        "RestartPolicy": parse::parse_restart_policy(&flags.restart)?,
-        "AutoRemove": auto_remove,
-        "Privileged": flags.privileged,
-        "ReadonlyRootfs": flags.read_only,
-        "CapAdd": flags.cap_add,
-        "CapDrop": flags.cap_drop,
-        "GroupAdd": flags.group_add,
-        "Dns": flags.dns,
-        "DnsOptions": flags.dns_option,
-        "DnsSearch": parse::validate_search_domains(&flags.dns_search)?,
-        "ExtraHosts": parse_extra_hosts(&flags.add_host)?,
-        "SecurityOpt": parse_security_options(&flags.security_opt)?,
-        "ShmSize": optional(&flags.shm_size, parse::parse_byte_size)?,
-        "Sysctls": parse::parse_sysctls(&flags.sysctl)?,
-        "Ulimits": flags.limits.ulimit.iter().map(|u| parse::parse_ulimit(u)).collect::<Result<Vec<_>>>()?,
-        "OomScoreAdj": flags.limits.oom_score_adj,
-        "OomKillDisable": flags.limits.oom_kill_disable,
-        "PidMode": flags.pid,
-        "IpcMode": flags.ipc,
-        "UTSMode": flags.uts,
-        "CgroupnsMode": flags.cgroupns,
-        "UsernsMode": flags.userns,
-        "CgroupParent": flags.limits.cgroup_parent,
-        "Runtime": flags.runtime,
-        "VolumesFrom": flags.volumes_from,
-        "Devices": flags.device.iter().map(|d| parse::parse_device_mapping(d)).collect::<Vec<_>>(),
-        "DeviceCgroupRules": flags.device_cgroup_rule,
-        "DeviceRequests": flags.gpus.iter().map(|g| parse::parse_gpu_request(g)).collect::<Result<Vec<_>>>()?,
-        "Links": flags.link,
-        "VolumeDriver": flags.volume_driver,
-        "LogConfig": {"Type": flags.log_driver, "Config": parse::parse_key_values(&flags.log_opt)},
-        "Annotations": parse::parse_key_values(&flags.annotation),
-        "StorageOpt": parse_storage_options(&flags.rare.storage_opt)?,
-        "Isolation": flags.rare.isolation,
-    });
-    if let (Value::Object(host), Value::Object(limits)) = (&mut host, parse_resource_limits(&flags.limits)?) {
-        host.extend(limits);
-    }
-    if flags.security_opt.iter().any(|option| option == OPEN_SYSTEM_PATHS) {
-        host["MaskedPaths"] = json!([]);
-        host["ReadonlyPaths"] = json!([]);
-    }
-    if flags.init {
-        host["Init"] = true.into();
-    }
-    if let Some((height, width)) = crate::terminal::size() {
-        host["ConsoleSize"] = json!([height, width]);
-    }
-    Ok(host)
+    let opens_system_paths = flags.security_opt.iter().any(|option| option == OPEN_SYSTEM_PATHS);
+    Ok(HostConfig {
+        binds: Some(binds),
+        mounts: parse::parse_each(&flags.mount, parse::parse_mount_flag)?,
+        tmpfs,
+        network_mode,
+        publish_all_ports: flags.publish_all,
+        restart_policy: parse::parse_restart_policy(&flags.restart)?,
+        auto_remove,
+        privileged: flags.privileged,
+        readonly_rootfs: flags.read_only,
+        cap_add: Some(flags.cap_add.clone()),
+        cap_drop: Some(flags.cap_drop.clone()),
+        group_add: Some(flags.group_add.clone()),
+        dns: flags.dns.clone(),
+        dns_options: flags.dns_option.clone(),
+        dns_search: parse::validate_search_domains(&flags.dns_search)?,
+        extra_hosts: Some(parse_extra_hosts(&flags.add_host)?),
+        security_opt: Some(parse_security_options(&flags.security_opt)?),
+        shm_size: optional(&flags.shm_size, parse::parse_byte_size)?,
+        sysctls: parse::parse_sysctls(&flags.sysctl)?,
+        ulimits: parse::parse_each(&flags.limits.ulimit, parse::parse_ulimit)?,
+        oom_score_adj: flags.limits.oom_score_adj,
+        oom_kill_disable: Some(flags.limits.oom_kill_disable),
+        pid_mode: flags.pid.clone(),
+        ipc_mode: flags.ipc.clone(),
+        uts_mode: flags.uts.clone(),
+        cgroupns_mode: flags.cgroupns.clone(),
+        userns_mode: flags.userns.clone(),
+        cgroup_parent: flags.limits.cgroup_parent.clone(),
+        runtime: flags.runtime.clone(),
+        volumes_from: Some(flags.volumes_from.clone()),
+        devices: flags.device.iter().map(|d| parse::parse_device_mapping(d)).collect::<Vec<_>>(),
+        device_cgroup_rules: Some(flags.device_cgroup_rule.clone()),
+        device_requests: Some(parse::parse_each(&flags.gpus, parse::parse_gpu_request)?),
+        links: Some(flags.link.clone()),
+        volume_driver: flags.volume_driver.clone(),
+        log_config: LogConfig { kind: flags.log_driver.clone(), config: parse::parse_key_values(&flags.log_opt) },
+        annotations: parse::parse_key_values(&flags.annotation),
+        storage_opt: parse_storage_options(&flags.rare.storage_opt)?,
+        isolation: flags.rare.isolation.clone(),
+        masked_paths: opens_system_paths.then(Vec::new),
+        readonly_paths: opens_system_paths.then(Vec::new),
+        init: flags.init.then_some(true),
+        console_size: crate::terminal::size(),
+        ..parse_resource_limits(&flags.limits)?
+    })
 }
 
-fn parse_resource_limits(flags: &ResourceLimitFlags) -> Result<Value> {
+fn parse_resource_limits(flags: &ResourceLimitFlags) -> Result<HostConfig> {
     let optional = |text: &Option<String>, parse: fn(&str) -> Result<i64>| text.as_deref().map_or(Ok(0), parse);
-    let rates =
-        |given: &[String]| given.iter().map(|limit| parse::parse_device_rate(limit)).collect::<Result<Vec<_>>>();
-    Ok(json!({
-        "BlkioDeviceReadBps": rates(&flags.device_read_bps)?,
-        "BlkioDeviceReadIOps": rates(&flags.device_read_iops)?,
-        "BlkioDeviceWriteBps": rates(&flags.device_write_bps)?,
-        "BlkioDeviceWriteIOps": rates(&flags.device_write_iops)?,
-        "BlkioWeight": flags.blkio_weight,
-        "MemorySwappiness": flags.memory_swappiness,
-        "Memory": optional(&flags.memory, parse::parse_byte_size)?,
-        "MemoryReservation": optional(&flags.memory_reservation, parse::parse_byte_size)?,
-        "MemorySwap": optional(&flags.memory_swap, parse::parse_swap_limit)?,
-        "NanoCpus": optional(&flags.cpus, parse::parse_nano_cpus)?,
-        "CpuShares": flags.cpu_shares,
-        "CpuPeriod": flags.cpu_period,
-        "CpuQuota": flags.cpu_quota,
-        "CpusetCpus": flags.cpuset_cpus,
-        "CpusetMems": flags.cpuset_mems,
-        "PidsLimit": flags.pids_limit,
-        "BlkioWeightDevice": flags.blkio_weight_device.iter().map(|w| parse::parse_device_weight(w)).collect::<Result<Vec<_>>>()?,
-        "CpuRealtimePeriod": flags.cpu_rt_period,
-        "CpuRealtimeRuntime": flags.cpu_rt_runtime,
-        "KernelMemory": optional(&flags.kernel_memory, parse::parse_byte_size)?,
-    }))
+    let rates = |given: &[String]| parse::parse_each(given, parse::parse_device_rate);
+    Ok(HostConfig {
+        blkio_device_read_bps: Some(rates(&flags.device_read_bps)?),
+        blkio_device_read_iops: Some(rates(&flags.device_read_iops)?),
+        blkio_device_write_bps: Some(rates(&flags.device_write_bps)?),
+        blkio_device_write_iops: Some(rates(&flags.device_write_iops)?),
+        blkio_weight: flags.blkio_weight,
+        memory_swappiness: flags.memory_swappiness,
+        memory: optional(&flags.memory, parse::parse_byte_size)?,
+        memory_reservation: optional(&flags.memory_reservation, parse::parse_byte_size)?,
+        memory_swap: optional(&flags.memory_swap, parse::parse_swap_limit)?,
+        nano_cpus: optional(&flags.cpus, parse::parse_nano_cpus)?,
+        cpu_shares: flags.cpu_shares,
+        cpu_period: flags.cpu_period,
+        cpu_quota: flags.cpu_quota,
+        cpuset_cpus: flags.cpuset_cpus.clone(),
+        cpuset_mems: flags.cpuset_mems.clone(),
+        pids_limit: Some(flags.pids_limit),
+        blkio_weight_device: Some(parse::parse_each(&flags.blkio_weight_device, parse::parse_device_weight)?),
+        cpu_realtime_period: flags.cpu_rt_period,
+        cpu_realtime_runtime: flags.cpu_rt_runtime,
+        kernel_memory: optional(&flags.kernel_memory, parse::parse_byte_size)?,
+        ..HostConfig::default()
+    })
 }
 
 fn parse_storage_options(given: &[String]) -> Result<BTreeMap<String, String>> {
@@ -196,25 +184,24 @@ fn parse_security_options(given: &[String]) -> Result<Vec<String>> {
         .collect()
 }
 
-fn parse_ports(flags: &ContainerConfigFlags) -> Result<(Value, Value)> {
-    let mut exposed = Map::new();
-    let mut bindings: Map<String, Value> = Map::new();
-    for text in &flags.publish {
-        for port in parse::parse_port_mappings(text)? {
-            exposed.insert(port.container.clone(), json!({}));
-            let binding = json!({"HostIp": port.host_ip, "HostPort": port.host_port});
-            let list = bindings.entry(port.container).or_insert_with(|| json!([]));
-            if let Value::Array(list) = list {
-                list.push(binding);
-            }
-        }
-    }
+fn add_ports(body: &mut ContainerCreateRequest, flags: &ContainerConfigFlags) -> Result<()> {
+    publish_ports(body, &flags.publish)?;
     for text in &flags.expose {
         for port in parse::parse_port_mappings(text)? {
-            exposed.insert(port.container, json!({}));
+            body.config.exposed_ports.insert(port.container, EmptyJsonObject);
         }
     }
-    Ok((exposed.into(), bindings.into()))
+    Ok(())
+}
+
+/// Adds the values of `--publish` to a create request.
+pub(crate) fn publish_ports(body: &mut ContainerCreateRequest, given: &[String]) -> Result<()> {
+    for text in given {
+        for port in parse::parse_port_mappings(text)? {
+            body.publish(port.container, PortBinding { host_ip: port.host_ip, host_port: port.host_port });
+        }
+    }
+    Ok(())
 }
 
 /// A bare name that is not set here is sent as it is, which removes the image's value.
@@ -226,24 +213,22 @@ fn collect_container_env(flags: &ContainerConfigFlags) -> Result<Vec<String>> {
     Ok(env)
 }
 
-fn parse_networks(flags: &ContainerConfigFlags) -> Result<(String, Value)> {
-    let mut endpoints = Map::new();
+fn parse_networks(flags: &ContainerConfigFlags) -> Result<(String, Endpoints)> {
+    let mut endpoints = Endpoints::new();
     let mut mode = String::new();
     for (number, text) in flags.network.iter().enumerate() {
         let (name, mut endpoint) = parse_network(text)?;
         if number == 0 {
             mode.clone_from(&name);
-            let aliases = endpoint["Aliases"].as_array().cloned().unwrap_or_default();
-            endpoint["Aliases"] =
-                aliases.into_iter().chain(flags.network_alias.iter().map(|a| a.clone().into())).collect();
+            endpoint.aliases.get_or_insert_default().extend_from_slice(&flags.network_alias);
             if let Some(ip) = &flags.ip {
-                endpoint["IPAMConfig"]["IPv4Address"] = ip.clone().into();
+                endpoint.ipam_config.get_or_insert_default().ipv4_address = ip.clone();
             }
             if let Some(ip) = &flags.ip6 {
-                endpoint["IPAMConfig"]["IPv6Address"] = ip.clone().into();
+                endpoint.ipam_config.get_or_insert_default().ipv6_address = ip.clone();
             }
             if !flags.rare.link_local_ip.is_empty() {
-                endpoint["IPAMConfig"]["LinkLocalIPs"] = flags.rare.link_local_ip.clone().into();
+                endpoint.ipam_config.get_or_insert_default().link_local_ips = flags.rare.link_local_ip.clone();
             }
         }
         let is_exclusive = matches!(name.as_str(), "host" | "none") || name.starts_with("container:");
@@ -252,17 +237,17 @@ fn parse_networks(flags: &ContainerConfigFlags) -> Result<(String, Value)> {
             bail!("conflicting options: --network {name} cannot be combined with another network");
         }
         if !is_exclusive && (has_others || !matches!(name.as_str(), "bridge" | "default")) {
-            endpoints.insert(name, endpoint);
+            endpoints.insert(name, Some(endpoint));
         }
     }
     if flags.network.is_empty() && (!flags.network_alias.is_empty() || flags.ip.is_some() || flags.ip6.is_some()) {
         bail!("--network-alias, --ip and --ip6 need a --network of your own");
     }
-    Ok((if mode.is_empty() { "default".into() } else { mode }, endpoints.into()))
+    Ok((if mode.is_empty() { "default".into() } else { mode }, endpoints))
 }
 
-fn parse_network(text: &str) -> Result<(String, Value)> {
-    let mut endpoint = json!({"Aliases": [], "IPAMConfig": {}});
+fn parse_network(text: &str) -> Result<(String, EndpointSettings)> {
+    let mut endpoint = EndpointSettings { ipam_config: Some(EndpointIpam::default()), ..EndpointSettings::default() };
     if !text.contains('=') {
         return Ok((text.to_owned(), endpoint));
     }
@@ -270,27 +255,16 @@ fn parse_network(text: &str) -> Result<(String, Value)> {
     for (key, value) in parse::split_key_value_fields(text)? {
         match key.as_str() {
             "name" => name = value,
-            "alias" => {
-                if let Value::Array(list) = &mut endpoint["Aliases"] {
-                    list.push(value.into());
-                }
-            }
-            "ip" => endpoint["IPAMConfig"]["IPv4Address"] = value.into(),
-            "ip6" => endpoint["IPAMConfig"]["IPv6Address"] = value.into(),
-            "mac-address" => endpoint["MacAddress"] = value.into(),
-            "link-local-ip" => {
-                let addresses = &mut endpoint["IPAMConfig"]["LinkLocalIPs"];
-                let known = addresses.as_array().cloned().unwrap_or_default();
-                *addresses = known.into_iter().chain([value.into()]).collect();
-            }
+            "alias" => endpoint.aliases.get_or_insert_default().push(value),
+            "ip" => endpoint.ipam_config.get_or_insert_default().ipv4_address = value,
+            "ip6" => endpoint.ipam_config.get_or_insert_default().ipv6_address = value,
+            "mac-address" => endpoint.mac_address = value,
+            "link-local-ip" => endpoint.ipam_config.get_or_insert_default().link_local_ips.push(value),
             "gw-priority" => {
                 let number = value.parse::<i64>();
-                endpoint["GwPriority"] = number.map_err(|_| anyhow!("invalid gw-priority: {value}"))?.into();
+                endpoint.gw_priority = number.map_err(|_| anyhow!("invalid gw-priority: {value}"))?;
             }
-            "driver-opt" => {
-                let (key, value) = value.split_once('=').unwrap_or((&value, ""));
-                endpoint["DriverOpts"][key] = value.into();
-            }
+            "driver-opt" => endpoint.driver_opts.get_or_insert_default().extend(parse::parse_key_values(&[value])),
             _ => bail!("invalid field key {key}"),
         }
     }
@@ -339,6 +313,7 @@ pub(crate) fn apply_health_flags(flags: &HealthFlags, current: Option<Healthchec
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     fn flags() -> ContainerConfigFlags {
         ContainerConfigFlags {
@@ -362,7 +337,7 @@ mod tests {
 
     #[test]
     fn command_and_streams() {
-        let body = build_create_body(&flags(), true, true).unwrap();
+        let body = json!(build_create_body(&flags(), true, true).unwrap());
         assert_eq!(body["Cmd"], json!(["echo", "hi"]));
         assert_eq!((&body["AttachStdin"], &body["AttachStdout"]), (&json!(false), &json!(true)));
         assert_eq!(body["HostConfig"]["AutoRemove"], true);
@@ -376,7 +351,7 @@ mod tests {
             network_alias: vec!["www".into()],
             ..flags()
         };
-        let body = build_create_body(&flags, false, false).unwrap();
+        let body = json!(build_create_body(&flags, false, false).unwrap());
         assert_eq!(body["HostConfig"]["PortBindings"]["80/tcp"][0]["HostPort"], "8080");
         assert_eq!(body["ExposedPorts"]["80/tcp"], json!({}));
         assert_eq!(body["NetworkingConfig"]["EndpointsConfig"]["net1"]["Aliases"], json!(["www"]));
@@ -388,7 +363,7 @@ mod tests {
         let body = |names: [&str; 2]| {
             build_create_body(&ContainerConfigFlags { network: names.map(Into::into).into(), ..flags() }, false, false)
         };
-        assert!(body(["net1", "bridge"]).unwrap()["NetworkingConfig"]["EndpointsConfig"]["bridge"].is_object());
+        assert!(json!(body(["net1", "bridge"]).unwrap())["NetworkingConfig"]["EndpointsConfig"]["bridge"].is_object());
         assert!(body(["host", "net1"]).unwrap_err().to_string().contains("--network host cannot be combined"));
     }
 
@@ -401,8 +376,21 @@ mod tests {
     #[test]
     fn volumes_with_and_without_a_source() {
         let flags = ContainerConfigFlags { volume: vec!["/data".into(), "v:/d:ro".into()], ..flags() };
-        let body = build_create_body(&flags, false, false).unwrap();
+        let body = json!(build_create_body(&flags, false, false).unwrap());
         assert_eq!(body["Volumes"], json!({"/data": {}}));
         assert_eq!(body["HostConfig"]["Binds"], json!(["v:/d:ro"]));
+    }
+
+    #[test]
+    fn an_empty_or_zero_value_differs_from_an_absent_one() {
+        let sent = |flags| {
+            let body = json!(build_create_body(&flags, false, false).unwrap());
+            json!([body["Entrypoint"], body["StopTimeout"], body["HostConfig"]["MaskedPaths"]])
+        };
+        assert_eq!(sent(flags()), json!([null, null, null]));
+        let security_opt = vec![OPEN_SYSTEM_PATHS.into()];
+        let emptied =
+            ContainerConfigFlags { entrypoint: Some(String::new()), stop_timeout: Some(0), security_opt, ..flags() };
+        assert_eq!(sent(emptied), json!([[""], 0, []]));
     }
 }

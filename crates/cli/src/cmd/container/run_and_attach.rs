@@ -17,6 +17,7 @@ use http_body_util::BodyExt;
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use skep_api_types::container::{ContainerCreated, ExecState, IdResponse, WaitResponse};
+use skep_api_types::container_config::ContainerCreateRequest;
 
 /// Docker's exit code for a container that could not be started.
 const CANNOT_RUN: i32 = 125;
@@ -165,7 +166,11 @@ fn wait_response_to_command_result(wait: &WaitResponse) -> CommandResult {
     }
 }
 
-async fn create_container(client: &Client, flags: &ContainerConfigFlags, body: Value) -> CommandResult<String> {
+async fn create_container(
+    client: &Client,
+    flags: &ContainerConfigFlags,
+    body: Box<ContainerCreateRequest>,
+) -> CommandResult<String> {
     if !matches!(flags.pull.as_str(), "always" | "missing" | "never") {
         return Err(anyhow!(
             "invalid pull option: '{}': must be one of \"always\", \"missing\" or \"never\"",

@@ -149,7 +149,10 @@ fn build_update_body(flags: &UpdateFlags) -> anyhow::Result<Value> {
         ("MemoryReservation", size(&flags.memory_reservation)?.map(Value::from)),
         ("MemorySwap", flags.memory_swap.as_deref().map(parse::parse_swap_limit).transpose()?.map(Value::from)),
         ("PidsLimit", flags.pids_limit.map(Value::from)),
-        ("RestartPolicy", flags.restart.as_deref().map(parse::parse_restart_policy).transpose()?),
+        (
+            "RestartPolicy",
+            flags.restart.as_deref().map(parse::parse_restart_policy).transpose()?.map(|policy| json!(policy)),
+        ),
     ];
     let body: Map<String, Value> =
         fields.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();

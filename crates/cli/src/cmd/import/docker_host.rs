@@ -3,19 +3,23 @@
 use super::docker_host_plan::{HostInventory, plan_host_import};
 use super::plan::{ImportPlan, ImportStep};
 use super::{
-    HELPER_NAME, array_items, confirm_plan, connect_to_docker, ensure_no_failed_steps, print_step_outcome,
+    HELPER_NAME, confirm_plan, connect_to_docker, ensure_no_failed_steps, print_step_outcome,
     run_with_temporary_objects,
 };
 use crate::client::{RequestPayload, build_query_string, encode_path_segment};
 use crate::flags::system::ImportDockerFlags;
+use crate::response::decode;
 use crate::stream::{copy_body_to_writer, fail_if_progress_reports_error, for_each_json_line, get_streaming_response};
-use crate::table_cell::format_cell;
 use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
 use hyper::{Method, Response, body::Incoming};
-use serde_json::{Value, json};
+use serde_json::Value;
 use skep_api_types::container::{ContainerCreated, ContainerSummary};
+use skep_api_types::container_config::{ContainerCreateRequest, StringOrList};
+use skep_api_types::mount::{Mount, VolumeOptions};
+use skep_api_types::network::NetworkCreateRequest;
 use skep_api_types::system::DiskUsage;
+use skep_api_types::volume::VolumeCreateRequest;
 use std::cell::RefCell;
 use std::io::Cursor;
 
@@ -64,7 +68,7 @@ pub(crate) async fn import_docker_host(client: &Client, flags: &ImportDockerFlag
 async fn fetch_inventory(client: &Client) -> CommandResult<HostInventory> {
     let mut containers = Vec::new();
     for container in client.get_decoded::<Vec<ContainerSummary>>("/containers/json?all=1").await? {
-        match client.get(&format!("/containers/{}/json", encode_path_segment(&container.id))).await {
+        match client.get_lossless(&format!("/containers/{}/json", encode_path_segment(&container.id))).await {
             // The container was removed since the listing.
             Err(CommandError::Api(error)) if error.status == 404 => {}
             found => containers.push(found?),
@@ -102,13 +106,14 @@ async fn execute_step(
     let body = step.body.clone();
     match step.kind {
         "image" => {
-            let names: Vec<String> = array_items(&body["Names"])
-                .map(|name| build_query_string(&[("names", &format_cell(name))]).replacen('?', "", 1))
+            let names: Vec<String> = decode::<Vec<String>>(&body)?
+                .iter()
+                .map(|name| build_query_string(&[("names", name)]).replacen('?', "", 1))
                 .collect();
             let images = get_streaming_response(docker, &format!("/images/get?{}", names.join("&"))).await?;
             stream_tar_between_daemons(images, client, Method::POST, "/images/load?quiet=1").await
         }
-        "network" => import_network(client, body).await,
+        "network" => import_network(client, decode(&body)?).await,
         "data of volume" => {
             let copied = copy_volume_data(docker, client, &step.name).await;
             if copied.is_err() {
@@ -117,7 +122,7 @@ async fn execute_step(
             }
             copied
         }
-        "volume" => import_volume(docker, client, &step.name, body, copying).await,
+        "volume" => import_volume(docker, client, &step.name, decode(&body)?, copying).await,
         _ => {
             let options = build_query_string(&[("name", &step.name)]);
             let created: ContainerCreated = client.post_decoded(&format!("/containers/create{options}"), body).await?;
@@ -131,12 +136,12 @@ async fn execute_step(
 
 /// Creates a network with the same subnets as in Docker. If those are in use, new subnets are allocated instead. This
 /// happens when Docker runs on the same host, because Docker's bridge for that network still exists.
-async fn import_network(client: &Client, mut body: Value) -> CommandResult {
-    match client.post("/networks/create", body.clone()).await {
-        Err(CommandError::Api(error)) if !body["IPAM"].is_null() => {
-            body["IPAM"] = Value::Null;
-            client.post("/networks/create", body.clone()).await?;
-            eprintln!("network {} has other addresses: {}", format_cell(&body["Name"]), error.message);
+async fn import_network(client: &Client, mut body: NetworkCreateRequest) -> CommandResult {
+    match client.post("/networks/create", &body).await {
+        Err(CommandError::Api(error)) if body.ipam.is_some() => {
+            body.ipam = None;
+            client.post("/networks/create", &body).await?;
+            eprintln!("network {} has other addresses: {}", body.name, error.message);
             Ok(())
         }
         outcome => outcome.map(drop),
@@ -148,12 +153,12 @@ async fn import_volume(
     docker: &Client,
     client: &Client,
     name: &str,
-    body: Value,
+    body: VolumeCreateRequest,
     copying: &VolumeBeingCopied,
 ) -> CommandResult {
-    client.post("/volumes/create", body.clone()).await?;
+    client.post("/volumes/create", &body).await?;
     // A volume with driver options mounts external storage, which needs no copy.
-    if body["DriverOpts"].as_object().is_some_and(|options| !options.is_empty()) {
+    if !body.driver_opts.is_empty() {
         return Ok(());
     }
     *copying.borrow_mut() = Some(name.to_owned());
@@ -176,14 +181,14 @@ async fn remove_partial_volume(client: &Client, copying: &VolumeBeingCopied) -> 
 }
 
 async fn copy_volume_data(docker: &Client, client: &Client, name: &str) -> CommandResult {
-    let mount = json!({
-        "Type": "volume", "Source": name, "Target": "/volume", "VolumeOptions": {"NoCopy": true},
-    });
-    let container = json!({
-        "Image": EMPTY_IMAGE, "Cmd": ["none"], "HostConfig": {"Mounts": [mount], "NetworkMode": "none"},
-    });
+    let volume_options = Some(VolumeOptions { no_copy: true, ..VolumeOptions::default() });
+    let mut container = Box::<ContainerCreateRequest>::default();
+    container.config.image = EMPTY_IMAGE.into();
+    container.config.cmd = Some(StringOrList(vec!["none".into()]));
+    container.host_config.mounts = vec![Mount { volume_options, ..Mount::new("volume", name, "/volume") }];
+    container.host_config.network_mode = "none".into();
     for side in [docker, client] {
-        side.post(&format!("/containers/create?name={HELPER_NAME}"), container.clone()).await?;
+        side.post(&format!("/containers/create?name={HELPER_NAME}"), &container).await?;
     }
     let data = get_streaming_response(docker, &format!("/containers/{HELPER_NAME}/archive?path=/volume")).await?;
     stream_tar_between_daemons(data, client, Method::PUT, &format!("/containers/{HELPER_NAME}/archive?path=/")).await?;

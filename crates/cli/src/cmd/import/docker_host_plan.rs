@@ -1,13 +1,18 @@
 //! Plans a host import by comparing the objects of two engines. Does no I/O.
 
+use super::HELPER_NAME;
 use super::plan::ImportPlan;
-use super::{HELPER_NAME, array_items};
 use crate::cmd::stack::spec_comparison::without_empty_fields;
-use crate::table_cell::format_cell;
 use serde_json::{Map, Value, json};
+use skep_api_types::Lossless;
+use skep_api_types::container::ContainerDetails;
+use skep_api_types::container_config::ContainerCreateRequest;
+use skep_api_types::host_config::HostConfig;
 use skep_api_types::image::ImageSummary;
-use skep_api_types::network::Network;
-use skep_api_types::volume::Volume;
+use skep_api_types::mount::Mount;
+use skep_api_types::network::{Ipam, Network, NetworkCreateRequest};
+use skep_api_types::network_endpoint::EndpointSettings;
+use skep_api_types::volume::{Volume, VolumeCreateRequest};
 use skep_units::size;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +33,7 @@ pub(super) struct HostInventory {
     /// The volumes with their sizes.
     pub(super) volumes: Vec<Volume>,
     pub(super) networks: Vec<Network>,
-    pub(super) containers: Vec<Value>,
+    pub(super) containers: Vec<Lossless<ContainerDetails>>,
 }
 
 /// Plans which objects of the Docker host (`there`) to create in this daemon (`here`), dependencies first.
@@ -47,16 +52,15 @@ fn image_tags(image: &ImageSummary) -> Vec<String> {
 
 /// Yields the containers that do not belong to a swarm task. Task containers are skipped because importing their
 /// services recreates them.
-fn standalone_containers(listing: &HostInventory) -> impl Iterator<Item = &Value> {
-    listing.containers.iter().filter(|container| container["Config"]["Labels"][TASK_LABEL].is_null())
+fn standalone_containers(listing: &HostInventory) -> impl Iterator<Item = &Lossless<ContainerDetails>> {
+    listing.containers.iter().filter(|container| label(container, TASK_LABEL).is_none())
 }
 
 fn plan_image_imports(plan: &mut ImportPlan, there: &HostInventory, here: &HostInventory) {
     let ids: BTreeSet<String> = here.images.iter().map(|image| image.id.clone()).collect();
     let present: BTreeMap<String, String> =
         here.images.iter().flat_map(|image| image_tags(image).into_iter().map(|tag| (tag, image.id.clone()))).collect();
-    let used: BTreeSet<String> =
-        standalone_containers(there).map(|container| format_cell(&container["Image"])).collect();
+    let used: BTreeSet<String> = standalone_containers(there).map(|container| container.image.clone()).collect();
     for image in &there.images {
         let id = image.id.clone();
         let (old, new): (Vec<String>, Vec<String>) =
@@ -68,9 +72,9 @@ fn plan_image_imports(plan: &mut ImportPlan, there: &HostInventory, here: &HostI
         }
         let size = size::format_decimal(image.size as f64);
         if let Some(first) = new.first() {
-            plan.add_create_step("image", first, size, json!({ "Names": new }));
+            plan.add_create_step("image", first, size, json!(new));
         } else if old.is_empty() && used.contains(&id) && !ids.contains(&id) {
-            plan.add_create_step("image", &id, size, json!({ "Names": [id] }));
+            plan.add_create_step("image", &id, size, json!([id]));
         }
     }
 }
@@ -85,35 +89,38 @@ fn plan_network_imports(plan: &mut ImportPlan, there: &HostInventory, here: &Hos
             Some(old) => plan.record_comparison_with_existing_object(
                 "network",
                 &name,
-                &network_spec(old),
-                &network_spec(network),
+                &json!(network_spec(old)),
+                &json!(network_spec(network)),
             ),
             None => {
                 let mut body = network_spec(network);
-                body["Name"] = name.clone().into();
-                body["IPAM"] = json!({"Driver": "default", "Config": network.ipam.config});
-                plan.add_create_step("network", &name, "", body);
+                body.ipam = Some(Ipam { driver: "default".into(), options: None, config: network.ipam.config.clone() });
+                plan.add_create_step("network", &name, "", json!(body));
             }
         }
     }
 }
 
-fn network_spec(network: &Network) -> Value {
-    json!({
-        "Driver": network.driver, "Internal": network.internal, "EnableIPv6": network.enable_ipv6,
-        "Options": network.options.clone().unwrap_or_default(),
-        "Labels": network.labels.clone().unwrap_or_default(),
-    })
+fn network_spec(network: &Network) -> NetworkCreateRequest {
+    NetworkCreateRequest {
+        name: network.name.clone(),
+        driver: network.driver.clone(),
+        internal: network.internal,
+        enable_ipv6: Some(network.enable_ipv6),
+        options: network.options.clone().unwrap_or_default(),
+        labels: network.labels.clone().unwrap_or_default(),
+        ..NetworkCreateRequest::default()
+    }
 }
 
 fn plan_volume_imports(plan: &mut ImportPlan, there: &HostInventory, here: &HostInventory) {
     let present: BTreeMap<String, &Volume> = here.volumes.iter().map(|volume| (volume.name.clone(), volume)).collect();
-    let mounts = standalone_containers(there).flat_map(|container| array_items(&container["Mounts"]));
-    let used: BTreeSet<String> = mounts.map(|mount| format_cell(&mount["Name"])).collect();
+    let mounts = standalone_containers(there).flat_map(|container| &container.mounts);
+    let used: BTreeSet<String> = mounts.map(|mount| mount.name.clone()).collect();
     let running: BTreeSet<String> = standalone_containers(there)
-        .filter(|container| container["State"]["Running"] == true)
-        .flat_map(|container| array_items(&container["Mounts"]))
-        .map(|mount| format_cell(&mount["Name"]))
+        .filter(|container| container.state.running)
+        .flat_map(|container| &container.mounts)
+        .map(|mount| mount.name.clone())
         .collect();
     for volume in &there.volumes {
         let name = volume.name.clone();
@@ -136,9 +143,7 @@ fn plan_volume_imports(plan: &mut ImportPlan, there: &HostInventory, here: &Host
         } else if driver == "local" {
             let note =
                 if running.contains(&name) { "in use there: stop its containers for a consistent copy" } else { "" };
-            let mut body = volume_spec(volume);
-            body["Name"] = name.clone().into();
-            plan.add_create_step("volume", &name, note, body);
+            plan.add_create_step("volume", &name, note, volume_spec(volume));
         } else {
             plan.left.push(format!("volume {name}: it needs the plugin {driver}: skep plugin install {driver}"));
         }
@@ -146,21 +151,24 @@ fn plan_volume_imports(plan: &mut ImportPlan, there: &HostInventory, here: &Host
 }
 
 fn volume_spec(volume: &Volume) -> Value {
-    json!({
-        "Driver": volume.driver, "DriverOpts": volume.options.clone().unwrap_or_default(),
-        "Labels": volume.labels.clone().unwrap_or_default(),
+    json!(VolumeCreateRequest {
+        name: volume.name.clone(),
+        driver: volume.driver.clone(),
+        driver_opts: volume.options.clone().unwrap_or_default(),
+        labels: volume.labels.clone().unwrap_or_default(),
+        cluster_volume_spec: None
     })
 }
 
 fn plan_container_imports(plan: &mut ImportPlan, there: &HostInventory, here: &HostInventory) {
-    let name = |container: &Value| format_cell(&container["Name"]).trim_start_matches('/').to_owned();
-    let present: BTreeMap<String, &Value> =
+    let name = |container: &ContainerDetails| container.name.trim_start_matches('/').to_owned();
+    let present: BTreeMap<String, &Lossless<ContainerDetails>> =
         here.containers.iter().map(|container| (name(container), container)).collect();
     let names: BTreeMap<String, String> =
-        there.containers.iter().map(|container| (format_cell(&container["Id"]), name(container))).collect();
+        there.containers.iter().map(|container| (container.id.clone(), name(container))).collect();
     // Containers that share another's namespaces must be created after it.
-    let mut own: Vec<&Value> = standalone_containers(there).collect();
-    own.sort_by_key(|container| (depends_on_container(container), format_cell(&container["Created"])));
+    let mut own: Vec<&Lossless<ContainerDetails>> = standalone_containers(there).collect();
+    own.sort_by_key(|container| (depends_on_container(container), container.created.clone()));
     for container in own {
         let body = container_create_body(container, &names);
         let name = name(container);
@@ -173,7 +181,7 @@ fn plan_container_imports(plan: &mut ImportPlan, there: &HostInventory, here: &H
             );
             continue;
         }
-        let project = format_cell(&container["Config"]["Labels"]["com.docker.compose.project"]);
+        let project = label(container, "com.docker.compose.project").map_or("", String::as_str);
         let note = if project.is_empty() { String::new() } else { format!("of the project {project}") };
         plan.add_create_step("container", &name, note, body);
     }
@@ -183,67 +191,63 @@ fn plan_container_imports(plan: &mut ImportPlan, there: &HostInventory, here: &H
     }
 }
 
-fn depends_on_container(container: &Value) -> bool {
-    let host = &container["HostConfig"];
-    ["NetworkMode", "PidMode", "IpcMode"].iter().any(|mode| format_cell(&host[*mode]).starts_with("container:"))
-        || array_items(&host["VolumesFrom"]).chain(array_items(&host["Links"])).next().is_some()
+fn depends_on_container(container: &ContainerDetails) -> bool {
+    let host = &container.host_config;
+    host.namespace_modes().iter().any(|mode| mode.starts_with("container:"))
+        || host.volumes_from.iter().chain(&host.links).any(|list| !list.is_empty())
+}
+
+fn label<'a>(container: &'a ContainerDetails, name: &str) -> Option<&'a String> {
+    container.config.labels.as_ref()?.get(name)
 }
 
 /// Returns the create request that reproduces `container`, given as Docker's `inspect` output. `names` maps container
 /// IDs to names, for rewriting references to other containers.
-fn container_create_body(container: &Value, names: &BTreeMap<String, String>) -> Value {
-    let id = format_cell(&container["Id"]);
-    let short = &id[..id.len().min(SHORT_ID_LENGTH)];
-    let mut body = container["Config"].clone();
-    let mut host = container["HostConfig"].clone();
-    let shares_network = format_cell(&host["NetworkMode"]).starts_with("container:");
+fn container_create_body(container: &Lossless<ContainerDetails>, names: &BTreeMap<String, String>) -> Value {
+    let short = &container.id[..container.id.len().min(SHORT_ID_LENGTH)];
+    let mut body = container.to_create_request();
+    let ContainerCreateRequest { config, host_config: host, networking } = &mut *body;
+    let shares_network = host.network_mode.starts_with("container:");
     // A container that shares a namespace gets its hostname and ports from the owner.
-    if shares_network || !format_cell(&host["UTSMode"]).is_empty() || body["Hostname"] == *short {
-        body["Hostname"] = Value::Null;
+    if shares_network || !host.uts_mode.is_empty() || config.hostname == short {
+        config.hostname.clear();
     }
     if shares_network {
-        body["ExposedPorts"] = Value::Null;
+        config.exposed_ports.clear();
     }
-    for mode in ["NetworkMode", "PidMode", "IpcMode"] {
-        let other = format_cell(&host[mode]).strip_prefix("container:").and_then(|id| names.get(id)).cloned();
-        if let Some(other) = other {
-            host[mode] = format!("container:{other}").into();
+    for mode in host.namespace_modes_mut() {
+        if let Some(other) = mode.strip_prefix("container:").and_then(|id| names.get(id)) {
+            *mode = format!("container:{other}");
         }
     }
-    host["ContainerIDFile"] = Value::Null;
-    host["Runtime"] = Value::Null;
-    host["CgroupParent"] = Value::Null;
-    host["Mounts"] = mounts_including_anonymous_volumes(container, &host).into();
-    let endpoint = |(name, interface): (&String, &Value)| {
-        let aliases: Vec<String> =
-            array_items(&interface["Aliases"]).map(format_cell).filter(|alias| alias != short).collect();
-        (
-            name.clone(),
-            json!({"IPAMConfig": interface["IPAMConfig"], "Aliases": aliases, "DriverOpts": interface["DriverOpts"]}),
-        )
-    };
-    let endpoints: Map<String, Value> =
-        container["NetworkSettings"]["Networks"].as_object().into_iter().flatten().map(endpoint).collect();
-    body["HostConfig"] = host;
-    body["NetworkingConfig"] = json!({ "EndpointsConfig": endpoints });
-    without_empty_fields(&body)
+    host.container_id_file.clear();
+    host.runtime.clear();
+    host.cgroup_parent.clear();
+    add_anonymous_volumes(container, host);
+    for (name, interface) in &container.network_settings.networks {
+        let endpoint = EndpointSettings {
+            ipam_config: interface.ipam_config.clone(),
+            aliases: Some(interface.aliases.iter().flatten().filter(|alias| *alias != short).cloned().collect()),
+            driver_opts: interface.driver_opts.clone(),
+            ..EndpointSettings::default()
+        };
+        networking.endpoints_config.insert(name.clone(), Some(endpoint));
+    }
+    without_empty_fields(&body.to_json())
 }
 
-/// Returns the container's explicit mounts plus the anonymous volumes that its image defines. The anonymous volumes are
-/// mounted by their generated names, so that the imported container keeps their data.
-fn mounts_including_anonymous_volumes(container: &Value, host: &Value) -> Vec<Value> {
-    let mut mounts: Vec<Value> = array_items(&host["Mounts"]).cloned().collect();
-    let asked: BTreeSet<String> = mounts
-        .iter()
-        .map(|mount| format_cell(&mount["Target"]))
-        .chain(array_items(&host["Binds"]).filter_map(|bind| Some(format_cell(bind).split(':').nth(1)?.to_owned())))
-        .collect();
-    for mount in array_items(&container["Mounts"]).filter(|mount| mount["Type"] == "volume") {
-        if !asked.contains(&format_cell(&mount["Destination"])) {
-            mounts.push(json!({"Type": "volume", "Source": mount["Name"], "Target": mount["Destination"]}));
+/// Mounts the anonymous volumes that the container's image defines by their generated names, so that the imported
+/// container keeps their data.
+fn add_anonymous_volumes(container: &ContainerDetails, host: &mut HostConfig) {
+    let mut asked: BTreeSet<String> = host.mounts.iter().map(|mount| mount.target.clone()).collect();
+    for bind in host.binds.iter().flatten() {
+        asked.extend(bind.split(':').nth(1).map(str::to_owned));
+    }
+    for mount in &container.mounts {
+        if mount.kind == "volume" && !asked.contains(&mount.destination) {
+            host.mounts.push(Mount::new("volume", &mount.name, &mount.destination));
         }
     }
-    mounts
 }
 
 /// Extracts the settings that the user chose from a create request. Only these can be compared, because Docker and skep

@@ -19,7 +19,6 @@ pub(crate) use swarm::import_docker_swarm as import_swarm;
 use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
 use plan::ImportPlan;
-use serde_json::Value;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// The name given to the temporary objects, such as helper containers, that an import from Docker creates.
@@ -31,10 +30,6 @@ const INTERRUPTED: i32 = 128 + 2;
 async fn connect_to_docker(socket: &str) -> CommandResult<Client> {
     let host = if socket.contains("://") { socket.to_owned() } else { format!("unix://{socket}") };
     Client::new(Some(&host), None)?.negotiate_docker_version().await
-}
-
-fn array_items(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
 }
 
 /// Prints the plan and asks for confirmation. Returns `false` for an empty plan or a dry run, and fails if the user

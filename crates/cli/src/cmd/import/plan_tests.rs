@@ -86,13 +86,13 @@ fn machine() -> docker_host_plan::HostInventory {
     let container = |name: &str, more: Value| {
         let mut container = json!({"Id": id, "Name": format!("/{name}"), "Image": "sha256:1", "State": {"Running": true},
             "Config": {"Hostname": "0123456789ab", "Image": "web:1", "Labels": {"com.docker.compose.project": "shop"}},
-            "HostConfig": {"NetworkMode": "shop_default"},
+            "HostConfig": {"NetworkMode": "shop_default", "Future": 1},
             "Mounts": [{"Type": "volume", "Name": "data", "Destination": "/data"}],
             "NetworkSettings": {"Networks": {"shop_default": {"Aliases": ["web", "0123456789ab"]}}}});
         for (key, value) in more.as_object().unwrap() {
             container[key] = value.clone();
         }
-        container
+        decode_test_json(container)
     };
     docker_host_plan::HostInventory {
         images: decode_test_json(
@@ -119,6 +119,7 @@ fn a_machine_is_made_again_without_what_is_dockers_alone() {
     assert!(web["Hostname"].is_null(), "it was the old id: {web}");
     assert_eq!(web["HostConfig"]["Mounts"], json!([{"Type": "volume", "Source": "data", "Target": "/data"}]));
     assert_eq!(web["NetworkingConfig"]["EndpointsConfig"]["shop_default"]["Aliases"], json!(["web"]));
+    assert_eq!(web["HostConfig"]["Future"], 1);
     let shares = &plan.steps[4].body;
     assert_eq!((&shares["HostConfig"]["NetworkMode"], &shares["Hostname"]), (&json!("container:web"), &Value::Null));
     assert!(plan.left[0].contains("volume far"), "{:?}", plan.left);

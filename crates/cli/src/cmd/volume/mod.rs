@@ -15,7 +15,7 @@ use crate::format::{PrintableList, format_labels};
 use crate::{Client, CommandResult, list_format_templates, parse};
 use anyhow::anyhow;
 use serde_json::{Value, json};
-use skep_api_types::volume::{Volume, VolumeList};
+use skep_api_types::volume::{Volume, VolumeCreateRequest, VolumeList};
 use skep_units::size;
 
 pub(crate) async fn dispatch(client: &Client, verb: VolumeCommand) -> CommandResult {
@@ -48,7 +48,13 @@ pub(crate) async fn dispatch(client: &Client, verb: VolumeCommand) -> CommandRes
 }
 
 async fn create_volume(client: &Client, flags: &VolumeCreateFlags) -> CommandResult {
-    let body = json!({"Name": flags.name, "Driver": flags.driver, "DriverOpts": parse::parse_key_values(&flags.opt), "Labels": parse::parse_labels(&flags.label)?});
+    let body = VolumeCreateRequest {
+        name: flags.name.clone(),
+        driver: flags.driver.clone(),
+        driver_opts: parse::parse_key_values(&flags.opt),
+        labels: parse::parse_labels(&flags.label)?,
+        cluster_volume_spec: None,
+    };
     println!("{}", client.post_decoded::<Volume>("/volumes/create", body).await?.name);
     Ok(())
 }

@@ -2,7 +2,6 @@
 
 use super::{host_config, mounts, networks, parse_seconds, secrets_and_configs};
 use crate::convert::service::sorted_env_vars;
-use crate::convert::set_if_some;
 use crate::convert::{list_to_strings, mapping_to_string_map};
 use crate::error::Result;
 use crate::file_reader::FileReader;
@@ -10,8 +9,10 @@ use crate::project::Project;
 use crate::short_syntax::parse_port_range;
 use crate::units;
 use crate::yaml_tree::Node;
-use serde_json::{Map, Value as Json, json};
+use skep_api_types::EmptyJsonObject;
 use skep_api_types::container::Healthcheck;
+use skep_api_types::container_config::{Config, ContainerCreateRequest, NetworkingConfig, StringOrList};
+use std::collections::BTreeMap;
 use std::fmt;
 
 /// Maximum number of ports that one service may expose.
@@ -48,40 +49,37 @@ pub(super) fn build_create_body(
     image: &str,
     health: Option<Healthcheck>,
     files: &dyn FileReader,
-) -> Result<Json> {
+) -> Result<ContainerCreateRequest> {
     let (network_mode, endpoints) = networks::convert_network_endpoints(project, key, node)?;
     let ports = host_config::convert_port_bindings(node)?;
     let mounts = mounts::convert_service_mounts(project, node)?;
-    let mut exposed: Map<String, Json> = ports.keys().map(|port| (port.clone(), json!({}))).collect();
+    let mut exposed: BTreeMap<String, EmptyJsonObject> =
+        ports.keys().map(|port| (port.clone(), EmptyJsonObject)).collect();
     exposed.extend(exposed_ports(node)?);
-    let mut body = json!({
-        "Image": image,
-        "Hostname": node.get_string_or_empty("hostname"),
-        "Domainname": node.get_string_or_empty("domainname"),
-        "User": node.get_string_or_empty("user"),
-        "WorkingDir": node.get_string_or_empty("working_dir"),
-        "Env": environment_list(node),
-        "Labels": mapping_to_string_map(node.get("labels")),
-        "Tty": node.get_bool_or_false("tty")?,
-        "OpenStdin": node.get_bool_or_false("stdin_open")?,
-        "StopSignal": node.get_string_or_empty("stop_signal"),
-        "ExposedPorts": exposed,
-        "HostConfig": host_config::build_host_config(node, network_mode, ports, mounts, project.directory(), files)?,
-        "NetworkingConfig": {"EndpointsConfig": endpoints},
-    });
     // An empty list resets the image's value.
-    for (name, field) in [("command", "Cmd"), ("entrypoint", "Entrypoint")] {
-        set_if_some(&mut body, field, node.get(name).map(|words| list_to_strings(Some(words)).into()));
-    }
-    set_if_some(&mut body, "Healthcheck", health.map(|health| json!(health)));
-    set_if_some(
-        &mut body,
-        "StopTimeout",
-        node.get("stop_grace_period").map(parse_seconds).transpose()?.map(Json::from),
-    );
+    let words = |key: &str| node.get(key).map(|words| StringOrList(list_to_strings(Some(words))));
     let mac = node.get("mac_address").filter(|_| node.get("network_mode").is_some());
-    set_if_some(&mut body, "MacAddress", mac.and_then(Node::as_text).map(Json::from));
-    Ok(body)
+    let config = Config {
+        image: image.into(),
+        hostname: node.get_string_or_empty("hostname"),
+        domainname: node.get_string_or_empty("domainname"),
+        user: node.get_string_or_empty("user"),
+        working_dir: node.get_string_or_empty("working_dir"),
+        env: Some(environment_list(node)),
+        labels: Some(mapping_to_string_map(node.get("labels"))),
+        tty: node.get_bool_or_false("tty")?,
+        open_stdin: node.get_bool_or_false("stdin_open")?,
+        stop_signal: node.get_string_or_empty("stop_signal"),
+        exposed_ports: exposed,
+        cmd: words("command"),
+        entrypoint: words("entrypoint"),
+        healthcheck: health,
+        stop_timeout: node.get("stop_grace_period").map(parse_seconds).transpose()?,
+        mac_address: mac.and_then(Node::as_text).unwrap_or_default(),
+        ..Config::default()
+    };
+    let host_config = host_config::build_host_config(node, network_mode, ports, mounts, project.directory(), files)?;
+    Ok(ContainerCreateRequest { config, host_config, networking: NetworkingConfig { endpoints_config: endpoints } })
 }
 
 /// Returns the service's environment, dropping names that have no value.
@@ -93,8 +91,8 @@ fn environment_list(node: &Node) -> Vec<String> {
 ///
 /// # Errors
 /// A port is invalid, or there are too many.
-fn exposed_ports(node: &Node) -> Result<Map<String, Json>> {
-    let mut all = Map::new();
+fn exposed_ports(node: &Node) -> Result<BTreeMap<String, EmptyJsonObject>> {
+    let mut all = BTreeMap::new();
     let mut count = 0;
     for item in node.get("expose").map_or(&[][..], Node::list_items) {
         let text = item.as_text().unwrap_or_default();
@@ -106,7 +104,7 @@ fn exposed_ports(node: &Node) -> Result<Map<String, Json>> {
         if count > EXPOSED_MAX {
             return Err(item.error_at_node(&format!("expose: more than {EXPOSED_MAX} ports")));
         }
-        all.extend((first..=last).map(|port| (format!("{port}/{protocol}"), json!({}))));
+        all.extend((first..=last).map(|port| (format!("{port}/{protocol}"), EmptyJsonObject)));
     }
     Ok(all)
 }

@@ -1,24 +1,22 @@
 //! Builds a container's `HostConfig`: limits, privileges, namespaces and ports.
 
 use super::mounts::ContainerMounts;
-use crate::convert::service::{convert_ulimits, to_port_number};
-use crate::convert::set_if_some;
+use crate::convert::service::{convert_ulimits, parse_oom_score, to_port_number};
 use crate::convert::{list_to_strings, mapping_to_string_map};
 use crate::error::Result;
 use crate::file_reader::{FileReader, read_text};
 use crate::units;
 use crate::yaml_tree::{Node, Value};
-use serde_json::{Value as Json, json};
-use std::collections::BTreeMap;
+use skep_api_types::container::PortBinding;
+use skep_api_types::host_config::{
+    ContainerRestartPolicy, DeviceMapping, DeviceRequest, HostConfig, LogConfig, PortBindings, ThrottleDevice,
+};
 use std::path::Path;
 
 /// Maximum size of a seccomp profile in bytes.
 const PROFILE_BYTES_MAX: usize = 1 << 20;
 /// The `Count` value that requests all devices.
 const ALL_DEVICES: i64 = -1;
-
-/// Host bindings by container port, such as `80/tcp`.
-pub(super) type PortBindings = BTreeMap<String, Vec<Json>>;
 
 /// Converts a service's `ports` to port bindings.
 ///
@@ -36,8 +34,8 @@ pub(super) fn convert_port_bindings(node: &Node) -> Result<PortBindings> {
         };
         let published = port.get_string_or_empty("published");
         let published = if published == "0" { String::new() } else { published };
-        let binding = json!({"HostIp": port.get_string_or_empty("host_ip"), "HostPort": published});
-        all.entry(format!("{target}/{protocol}")).or_default().push(binding);
+        let binding = PortBinding { host_ip: port.get_string_or_empty("host_ip"), host_port: published };
+        all.entry(format!("{target}/{protocol}")).or_default().get_or_insert_default().push(binding);
     }
     Ok(all)
 }
@@ -53,47 +51,51 @@ pub(super) fn build_host_config(
     mounts: ContainerMounts,
     directory: &Path,
     files: &dyn FileReader,
-) -> Result<Json> {
+) -> Result<HostConfig> {
     let links: Vec<String> = list_to_strings(node.get("links"));
-    let mut host = json!({
-        "Binds": mounts.binds,
-        "Mounts": mounts.mounts,
-        "Tmpfs": mounts.tmpfs,
-        "NetworkMode": network_mode,
-        "PortBindings": ports,
-        "RestartPolicy": convert_restart_policy(node)?,
-        "Privileged": node.get_bool_or_false("privileged")?,
-        "ReadonlyRootfs": node.get_bool_or_false("read_only")?,
-        "CapAdd": list_to_strings(node.get("cap_add")),
-        "CapDrop": list_to_strings(node.get("cap_drop")),
-        "GroupAdd": list_to_strings(node.get("group_add")),
-        "Dns": list_to_strings(node.get("dns")),
-        "DnsOptions": list_to_strings(node.get("dns_opt")),
-        "DnsSearch": list_to_strings(node.get("dns_search")),
-        "ExtraHosts": list_to_strings(node.get("extra_hosts")),
-        "SecurityOpt": convert_security_options(node, directory, files)?,
-        "Sysctls": mapping_to_string_map(node.get("sysctls")),
-        "Ulimits": convert_ulimits(node)?,
-        "PidMode": node.get_string_or_empty("pid"),
-        "IpcMode": node.get_string_or_empty("ipc"),
-        "UTSMode": node.get_string_or_empty("uts"),
-        "UsernsMode": node.get_string_or_empty("userns_mode"),
-        "CgroupnsMode": first_non_empty_value(node, &["cgroup", "cgroupns_mode"]),
-        "CgroupParent": node.get_string_or_empty("cgroup_parent"),
-        "Runtime": node.get_string_or_empty("runtime"),
-        "Isolation": node.get_string_or_empty("isolation"),
-        "VolumesFrom": list_to_strings(node.get("volumes_from")),
-        "Devices": convert_devices(node),
-        "DeviceCgroupRules": list_to_strings(node.get("device_cgroup_rules")),
-        "Annotations": mapping_to_string_map(node.get("annotations")),
-        "Links": links,
-    });
+    let mut host = HostConfig {
+        binds: Some(mounts.binds),
+        mounts: mounts.mounts,
+        tmpfs: mounts.tmpfs,
+        network_mode,
+        port_bindings: ports,
+        restart_policy: convert_restart_policy(node)?,
+        privileged: node.get_bool_or_false("privileged")?,
+        readonly_rootfs: node.get_bool_or_false("read_only")?,
+        cap_add: Some(list_to_strings(node.get("cap_add"))),
+        cap_drop: Some(list_to_strings(node.get("cap_drop"))),
+        group_add: Some(list_to_strings(node.get("group_add"))),
+        dns: list_to_strings(node.get("dns")),
+        dns_options: list_to_strings(node.get("dns_opt")),
+        dns_search: list_to_strings(node.get("dns_search")),
+        extra_hosts: Some(list_to_strings(node.get("extra_hosts"))),
+        security_opt: Some(convert_security_options(node, directory, files)?),
+        sysctls: mapping_to_string_map(node.get("sysctls")),
+        ulimits: convert_ulimits(node)?,
+        pid_mode: node.get_string_or_empty("pid"),
+        ipc_mode: node.get_string_or_empty("ipc"),
+        uts_mode: node.get_string_or_empty("uts"),
+        userns_mode: node.get_string_or_empty("userns_mode"),
+        cgroupns_mode: first_non_empty_value(node, &["cgroup", "cgroupns_mode"]),
+        cgroup_parent: node.get_string_or_empty("cgroup_parent"),
+        runtime: node.get_string_or_empty("runtime"),
+        isolation: node.get_string_or_empty("isolation"),
+        volumes_from: Some(list_to_strings(node.get("volumes_from"))),
+        devices: convert_devices(node),
+        device_cgroup_rules: Some(list_to_strings(node.get("device_cgroup_rules"))),
+        annotations: mapping_to_string_map(node.get("annotations")),
+        links: Some(links),
+        init: node.get("init").map(Node::as_bool).transpose()?,
+        ..HostConfig::default()
+    };
     if let Some(logging) = node.get("logging") {
-        host["LogConfig"] = json!({"Type": logging.get_string_or_empty("driver"), "Config": mapping_to_string_map(logging.get("options"))});
+        host.log_config = LogConfig {
+            kind: logging.get_string_or_empty("driver"),
+            config: mapping_to_string_map(logging.get("options")),
+        };
     }
-    set_if_some(&mut host, "Init", node.get("init").map(Node::as_bool).transpose()?.map(Json::from));
     let requests = convert_device_requests(node)?;
-    set_if_some(&mut host, "DeviceRequests", (!requests.is_empty()).then(|| requests.into()));
+    host.device_requests = (!requests.is_empty()).then_some(requests);
     apply_resource_limits(node, &mut host)?;
     apply_block_io(node, &mut host)?;
     if let Some(options) = node.get("storage_opt") {
@@ -105,26 +107,28 @@ pub(super) fn build_host_config(
 }
 
 /// Converts `blkio_config`: the block IO weight and device rate limits.
-fn apply_block_io(node: &Node, host: &mut Json) -> Result<()> {
+fn apply_block_io(node: &Node, host: &mut HostConfig) -> Result<()> {
     let Some(blkio) = node.get("blkio_config") else { return Ok(()) };
-    set_if_some(host, "BlkioWeight", blkio.get("weight").map(Node::as_unsigned).transpose()?.map(Json::from));
+    if let Some(weight) = blkio.get("weight") {
+        host.blkio_weight =
+            weight.as_unsigned()?.try_into().map_err(|_| weight.error_at_node("weight is out of range"))?;
+    }
     if let Some(weights) = blkio.get("weight_device") {
         return Err(
             weights.error_at_node("weights of single devices are not supported: use weight, or device_write_bps")
         );
     }
     for (key, field) in [
-        ("device_read_bps", "BlkioDeviceReadBps"),
-        ("device_read_iops", "BlkioDeviceReadIOps"),
-        ("device_write_bps", "BlkioDeviceWriteBps"),
-        ("device_write_iops", "BlkioDeviceWriteIOps"),
+        ("device_read_bps", &mut host.blkio_device_read_bps),
+        ("device_read_iops", &mut host.blkio_device_read_iops),
+        ("device_write_bps", &mut host.blkio_device_write_bps),
+        ("device_write_iops", &mut host.blkio_device_write_iops),
     ] {
-        let mut rates = Vec::new();
         for rate in blkio.get(key).map_or(&[][..], Node::list_items) {
             let count = rate.get("rate").map_or(Ok(0), units::parse_byte_size)?;
-            rates.push(json!({"Path": rate.get_string_or_empty("path"), "Rate": count}));
+            let count = count.try_into().map_err(|_| rate.error_at_node("rate is out of range"))?;
+            field.get_or_insert_default().push(ThrottleDevice { path: rate.get_string_or_empty("path"), rate: count });
         }
-        set_if_some(host, field, (!rates.is_empty()).then(|| rates.into()));
     }
     Ok(())
 }
@@ -133,7 +137,7 @@ fn first_non_empty_value(node: &Node, keys: &[&str]) -> String {
     keys.iter().map(|key| node.get_string_or_empty(key)).find(|text| !text.is_empty()).unwrap_or_default()
 }
 
-fn apply_resource_limits(node: &Node, host: &mut Json) -> Result<()> {
+fn apply_resource_limits(node: &Node, host: &mut HostConfig) -> Result<()> {
     let group = |name: &str| node.get("deploy").and_then(|plan| plan.get("resources")).and_then(|all| all.get(name));
     let limits = group("limits");
     let reservations = group("reservations");
@@ -143,30 +147,23 @@ fn apply_resource_limits(node: &Node, host: &mut Json) -> Result<()> {
     };
     // -1 means unlimited.
     let is_limit = |value: &Node| value.as_text().is_none_or(|text| text != "-1");
-    let bytes = |value: Option<Node>| value.filter(is_limit).as_ref().map(units::parse_byte_size).transpose();
-    let int = |key: &str| node.get(key).map(Node::as_int).transpose();
-    set_if_some(host, "Memory", bytes(pick(limits, "memory", "mem_limit"))?.map(Json::from));
-    set_if_some(host, "MemoryReservation", bytes(pick(reservations, "memory", "mem_reservation"))?.map(Json::from));
-    let cpus = pick(limits, "cpus", "cpus").as_ref().map(units::parse_nano_cpus).transpose()?;
-    set_if_some(host, "NanoCpus", cpus.map(Json::from));
-    let pids = pick(limits, "pids", "pids_limit").as_ref().map(Node::as_int).transpose()?;
-    set_if_some(host, "PidsLimit", pids.map(Json::from));
-    let swap = match node.get("memswap_limit") {
-        Some(given) if given.as_text().as_deref() == Some("-1") => Some(-1),
-        given => given.map(units::parse_byte_size).transpose()?,
+    let bytes = |value: Option<Node>| value.filter(is_limit).as_ref().map_or(Ok(0), units::parse_byte_size);
+    host.memory = bytes(pick(limits, "memory", "mem_limit"))?;
+    host.memory_reservation = bytes(pick(reservations, "memory", "mem_reservation"))?;
+    host.nano_cpus = pick(limits, "cpus", "cpus").as_ref().map_or(Ok(0), units::parse_nano_cpus)?;
+    host.pids_limit = pick(limits, "pids", "pids_limit").as_ref().map(Node::as_int).transpose()?;
+    host.memory_swap = match node.get("memswap_limit") {
+        Some(given) if !is_limit(given) => -1,
+        given => given.map_or(Ok(0), units::parse_byte_size)?,
     };
-    set_if_some(host, "MemorySwap", swap.map(Json::from));
-    set_if_some(host, "ShmSize", node.get("shm_size").map(units::parse_byte_size).transpose()?.map(Json::from));
-    for (key, field) in
-        [("cpu_shares", "CpuShares"), ("mem_swappiness", "MemorySwappiness"), ("oom_score_adj", "OomScoreAdj")]
-    {
-        set_if_some(host, field, int(key)?.map(Json::from));
-    }
-    for (key, field) in [("cpu_period", "CpuPeriod"), ("cpu_quota", "CpuQuota")] {
-        set_if_some(host, field, node.get(key).map(parse_microseconds).transpose()?.map(Json::from));
-    }
-    set_if_some(host, "CpusetCpus", node.get("cpuset").and_then(Node::as_text).map(Json::from));
-    set_if_some(host, "OomKillDisable", node.get("oom_kill_disable").map(Node::as_bool).transpose()?.map(Json::from));
+    host.shm_size = node.get("shm_size").map_or(Ok(0), units::parse_byte_size)?;
+    host.cpu_shares = node.get("cpu_shares").map_or(Ok(0), Node::as_int)?;
+    host.oom_score_adj = node.get("oom_score_adj").map_or(Ok(0), parse_oom_score)?;
+    host.cpu_period = node.get("cpu_period").map_or(Ok(0), parse_microseconds)?;
+    host.cpu_quota = node.get("cpu_quota").map_or(Ok(0), parse_microseconds)?;
+    host.memory_swappiness = node.get("mem_swappiness").map(Node::as_int).transpose()?;
+    host.cpuset_cpus = node.get_string_or_empty("cpuset");
+    host.oom_kill_disable = node.get("oom_kill_disable").map(Node::as_bool).transpose()?;
     Ok(())
 }
 
@@ -176,7 +173,7 @@ fn parse_microseconds(node: &Node) -> Result<i64> {
 }
 
 /// Returns the restart policy from `deploy.restart_policy` if given, else from `restart`.
-fn convert_restart_policy(node: &Node) -> Result<Json> {
+fn convert_restart_policy(node: &Node) -> Result<ContainerRestartPolicy> {
     let plan = node.get("deploy").and_then(|plan| plan.get("restart_policy"));
     let (given, word, attempts) = match (plan, node.get("restart")) {
         (Some(plan), _) => {
@@ -190,14 +187,16 @@ fn convert_restart_policy(node: &Node) -> Result<Json> {
                 attempts.parse().map_err(|_| given.error_at_node("maximum retry count must be an integer"))?;
             (given, word.to_owned(), attempts)
         }
-        (None, None) => return Ok(json!({"Name": "no"})),
+        (None, None) => return Ok(ContainerRestartPolicy::named("no")),
     };
     Ok(match word.as_str() {
         // Some YAML tools turn an unquoted `no` into `false`, and a variable may be empty.
-        "" | "no" | "none" | "false" => json!({"Name": "no"}),
-        "any" | "always" => json!({"Name": "always"}),
-        "unless-stopped" => json!({"Name": "unless-stopped"}),
-        "on-failure" => json!({"Name": "on-failure", "MaximumRetryCount": attempts}),
+        "" | "no" | "none" | "false" => ContainerRestartPolicy::named("no"),
+        "any" | "always" => ContainerRestartPolicy::named("always"),
+        "unless-stopped" => ContainerRestartPolicy::named("unless-stopped"),
+        "on-failure" => {
+            ContainerRestartPolicy { name: word, maximum_retry_count: attempts.try_into().unwrap_or(i64::MAX) }
+        }
         other => {
             let known = "no, always, on-failure, on-failure:3 or unless-stopped";
             return Err(given.error_at_node(&format!("unknown restart policy: {other}: use {known}")));
@@ -226,19 +225,23 @@ fn convert_security_options(node: &Node, directory: &Path, files: &dyn FileReade
     Ok(all)
 }
 
-fn convert_devices(node: &Node) -> Vec<Json> {
+fn convert_devices(node: &Node) -> Vec<DeviceMapping> {
     let one = |item: &Node| {
         let source = item.get_string_or_empty("source");
         let or = |key: &str, otherwise: &str| {
             Some(item.get_string_or_empty(key)).filter(|t| !t.is_empty()).unwrap_or_else(|| otherwise.into())
         };
-        json!({"PathOnHost": source, "PathInContainer": or("target", &source), "CgroupPermissions": or("permissions", "rwm")})
+        DeviceMapping {
+            path_in_container: or("target", &source),
+            path_on_host: source,
+            cgroup_permissions: or("permissions", "rwm"),
+        }
     };
     node.get("devices").map_or(&[][..], Node::list_items).iter().map(one).collect()
 }
 
 /// Converts `gpus` and `deploy.resources.reservations.devices` to device requests.
-fn convert_device_requests(node: &Node) -> Result<Vec<Json>> {
+fn convert_device_requests(node: &Node) -> Result<Vec<DeviceRequest>> {
     let reserved = node
         .get("deploy")
         .and_then(|plan| plan.get("resources"))
@@ -250,7 +253,7 @@ fn convert_device_requests(node: &Node) -> Result<Vec<Json>> {
     }
     match node.get("gpus") {
         Some(gpus) if gpus.as_text().as_deref() == Some("all") => {
-            all.push(json!({"Count": ALL_DEVICES, "Capabilities": [["gpu"]]}));
+            all.push(DeviceRequest::gpus(ALL_DEVICES));
         }
         Some(gpus) => {
             for item in gpus.list_items() {
@@ -262,7 +265,7 @@ fn convert_device_requests(node: &Node) -> Result<Vec<Json>> {
     Ok(all)
 }
 
-fn convert_device_request(item: &Node, capabilities: &[&str]) -> Result<Json> {
+fn convert_device_request(item: &Node, capabilities: &[&str]) -> Result<DeviceRequest> {
     let mut wanted = list_to_strings(item.get("capabilities"));
     wanted.extend(capabilities.iter().map(|word| (*word).to_owned()));
     let ids = list_to_strings(item.get("device_ids"));
@@ -273,7 +276,11 @@ fn convert_device_request(item: &Node, capabilities: &[&str]) -> Result<Json> {
         None => 0,
     };
     let options = mapping_to_string_map(item.get("options"));
-    Ok(json!({
-        "Driver": item.get_string_or_empty("driver"), "Count": count, "DeviceIDs": ids, "Capabilities": [wanted], "Options": options,
-    }))
+    Ok(DeviceRequest {
+        driver: item.get_string_or_empty("driver"),
+        count,
+        device_ids: Some(ids),
+        capabilities: Some(vec![wanted]),
+        options,
+    })
 }

@@ -23,6 +23,9 @@ pub use container::FileToCopy;
 pub use hooks_and_watch::{LifecycleHook, WatchAction, WatchRule};
 use serde_json::Value as Json;
 use skep_api_types::container::Healthcheck;
+use skep_api_types::container_config::ContainerCreateRequest;
+use skep_api_types::network::NetworkCreateRequest;
+use skep_api_types::volume::VolumeCreateRequest;
 use std::collections::BTreeMap;
 
 /// The networks, volumes and services of a single-host project.
@@ -44,7 +47,7 @@ pub struct SingleHostNetwork {
     pub key: String,
     pub name: String,
     /// The body of `/networks/create`, or `None` for an external network.
-    pub body: Option<Json>,
+    pub body: Option<NetworkCreateRequest>,
 }
 
 /// A volume to create, or an external one that must exist.
@@ -54,7 +57,7 @@ pub struct SingleHostVolume {
     pub key: String,
     pub name: String,
     /// The body of `/volumes/create`, or `None` for an external volume.
-    pub body: Option<Json>,
+    pub body: Option<VolumeCreateRequest>,
 }
 
 /// A service of a single-host project. Its `Debug` output omits the create request, which may contain secrets.
@@ -74,8 +77,8 @@ pub struct LocalService {
     pub container_name: Option<String>,
     /// The body of `POST /containers/create`, without the compose project labels. Its namespace modes (`service:NAME`)
     /// and `VolumesFrom` still refer to other services by name, and the caller must replace those names with container
-    /// IDs.
-    pub body: Json,
+    /// IDs. It is empty if the service is refused.
+    pub body: Box<ContainerCreateRequest>,
     pub depends_on: Vec<Dependency>,
     pub has_health_check: bool,
     /// Secrets and configs whose content is inline or comes from the environment. They are copied into each container
@@ -177,7 +180,7 @@ fn convert_service(project: &Project, key: &str, files: &dyn FileReader) -> Loca
         ..LocalService::default()
     };
     if let Err(error) = validate_and_fill_service(project, node, files, &mut service) {
-        service.body = Json::Null;
+        *service.body = ContainerCreateRequest::default();
         service.refused = Some(error.to_string());
     }
     service
@@ -229,7 +232,7 @@ fn validate_and_fill_service(
     service.pre_stop = hooks_and_watch::convert_hooks(project, node, "pre_stop")?;
     service.watch = hooks_and_watch::convert_watch_rules(project, node)?;
     service.files = container::secrets_and_configs_to_copy(project, node)?;
-    service.body = container::build_create_body(project, key, node, &service.image, health, files)?;
+    *service.body = container::build_create_body(project, key, node, &service.image, health, files)?;
     Ok(())
 }
 

@@ -1,12 +1,14 @@
 //! Converts a project's volumes and its containers' mounts.
 
 use super::{SingleHostVolume, network_or_volume_name};
-use crate::convert::{list_to_strings, mapping_to_string_map, set_if_some};
+use crate::convert::{list_to_strings, mapping_to_string_map};
 use crate::error::Result;
 use crate::project::Project;
 use crate::units;
 use crate::yaml_tree::Node;
-use serde_json::{Map, Value as Json, json};
+use skep_api_types::mount::{BindOptions, ImageOptions, Mount, VolumeOptions};
+use skep_api_types::volume::VolumeCreateRequest;
+use std::collections::BTreeMap;
 
 /// The directory in which secrets are mounted.
 const SECRETS: &str = "/run/secrets";
@@ -30,10 +32,13 @@ pub(super) fn convert_volume(project: &Project, key: &str, user: &Node) -> Resul
     let driver = node.map(|node| node.get_string_or_empty("driver")).unwrap_or_default();
     let texts = |key: &str| mapping_to_string_map(node.and_then(|node| node.get(key)));
     let name = network_or_volume_name(project, node, key);
-    let body = json!({
-        "Name": name, "Driver": if driver.is_empty() { "local" } else { &driver },
-        "DriverOpts": texts("driver_opts"), "Labels": texts("labels"),
-    });
+    let body = VolumeCreateRequest {
+        name: name.clone(),
+        driver: if driver.is_empty() { "local".into() } else { driver },
+        driver_opts: texts("driver_opts"),
+        labels: texts("labels"),
+        cluster_volume_spec: None,
+    };
     let external = node.map_or(Ok(false), |node| node.get_bool_or_false("external"))?;
     Ok(SingleHostVolume { key: key.to_owned(), name, body: (!external).then_some(body) })
 }
@@ -47,8 +52,8 @@ fn is_volume_mount(node: &Node) -> bool {
 pub(super) struct ContainerMounts {
     /// Short-form mounts as `source:target:options`.
     pub(super) binds: Vec<String>,
-    pub(super) mounts: Vec<Json>,
-    pub(super) tmpfs: Map<String, Json>,
+    pub(super) mounts: Vec<Mount>,
+    pub(super) tmpfs: BTreeMap<String, String>,
 }
 
 /// Converts a service's mounts.
@@ -95,44 +100,37 @@ fn add_mount(project: &Project, node: &Node, all: &mut ContainerMounts) -> Resul
                 all.binds.push(format!("{source}:{target}:{}", words.join(",")));
                 return Ok(());
             }
-            let mut wire = json!({"Propagation": option("propagation"), "CreateMountpoint": create});
+            let mut bind =
+                BindOptions { propagation: option("propagation"), create_mountpoint: create, ..BindOptions::default() };
             match recursive.as_str() {
                 "" | "enabled" => {}
-                "disabled" => wire["NonRecursive"] = true.into(),
-                "writable" => wire["ReadOnlyNonRecursive"] = true.into(),
-                "readonly" => wire["ReadOnlyForceRecursive"] = true.into(),
+                "disabled" => bind.non_recursive = true,
+                "writable" => bind.read_only_non_recursive = true,
+                "readonly" => bind.read_only_force_recursive = true,
                 other => return Err(node.error_at_node(&format!("bind.recursive \"{other}\" is not known"))),
             }
-            all.mounts.push(build_mount_json("bind", &source, &target, read_only, "BindOptions", wire));
+            all.mounts.push(Mount { read_only, bind_options: Some(bind), ..Mount::new("bind", &source, &target) });
             Ok(())
         }
         "tmpfs" => {
-            let mut wire = json!({});
-            if let Some(options) = node.get("tmpfs") {
-                set_if_some(
-                    &mut wire,
-                    "SizeBytes",
-                    options.get("size").map(units::parse_byte_size).transpose()?.map(Json::from),
-                );
-                set_if_some(
-                    &mut wire,
-                    "Mode",
-                    options.get("mode").map(units::parse_file_mode).transpose()?.map(Json::from),
-                );
+            let mut mount = Mount { read_only, ..Mount::new("tmpfs", "", &target) };
+            let option = |key: &str| node.get("tmpfs").and_then(|options| options.get(key));
+            if let Some(size) = option("size") {
+                mount.tmpfs_options.get_or_insert_default().size_bytes = units::parse_byte_size(size)?;
             }
-            all.mounts.push(build_mount_json("tmpfs", "", &target, read_only, "TmpfsOptions", wire));
+            if let Some(mode) = option("mode") {
+                mount.tmpfs_options.get_or_insert_default().mode = units::parse_file_mode(mode)?;
+            }
+            all.mounts.push(mount);
             Ok(())
         }
         "image" => {
             let path = node.get("image").map(|options| options.get_string_or_empty("subpath")).unwrap_or_default();
-            all.mounts.push(build_mount_json(
-                "image",
-                &source,
-                &target,
+            all.mounts.push(Mount {
                 read_only,
-                "ImageOptions",
-                json!({ "Subpath": path }),
-            ));
+                image_options: Some(ImageOptions { subpath: path }),
+                ..Mount::new("image", &source, &target)
+            });
             Ok(())
         }
         other => {
@@ -154,21 +152,15 @@ fn convert_volume_mount(
     let options = node.get("volume");
     let no_copy = options.map_or(Ok(false), |options| options.get_bool_or_false("nocopy"))?;
     if source.is_empty() {
-        all.mounts.push(build_mount_json(
-            "volume",
-            "",
-            target,
-            read_only,
-            "VolumeOptions",
-            json!({ "NoCopy": no_copy }),
-        ));
+        let volume_options = Some(VolumeOptions { no_copy, ..VolumeOptions::default() });
+        all.mounts.push(Mount { read_only, volume_options, ..Mount::new("volume", "", target) });
         return Ok(());
     }
     let name = convert_volume(project, source, node)?.name;
     let path = options.map(|options| options.get_string_or_empty("subpath")).unwrap_or_default();
     if !path.is_empty() {
-        let wire = json!({"NoCopy": no_copy, "Subpath": path});
-        all.mounts.push(build_mount_json("volume", &name, target, read_only, "VolumeOptions", wire));
+        let volume_options = Some(VolumeOptions { no_copy, subpath: path, ..VolumeOptions::default() });
+        all.mounts.push(Mount { read_only, volume_options, ..Mount::new("volume", &name, target) });
         return Ok(());
     }
     let mode = if read_only { "ro" } else { "rw" };
@@ -176,20 +168,14 @@ fn convert_volume_mount(
     Ok(())
 }
 
-fn build_mount_json(kind: &str, source: &str, target: &str, read_only: bool, field: &str, options: Json) -> Json {
-    let mut wire = json!({"Type": kind, "Target": target, "ReadOnly": read_only});
-    if !source.is_empty() {
-        wire["Source"] = source.into();
-    }
-    if options.as_object().is_some_and(|options| !options.is_empty()) {
-        wire[field] = options;
-    }
-    wire
-}
-
 /// Returns the bind mount for a secret or config that comes from a file. Returns `None` if its content is inline or
 /// comes from the environment, because such content is copied into the container instead.
-fn secret_or_config_bind_mount(project: &Project, section: &str, directory: &str, node: &Node) -> Result<Option<Json>> {
+fn secret_or_config_bind_mount(
+    project: &Project,
+    section: &str,
+    directory: &str,
+    node: &Node,
+) -> Result<Option<Mount>> {
     let (source, Some(defined)) = find_definition(project, section, node)? else { return Ok(None) };
     if defined.get_bool_or_false("external")? {
         let word = section.trim_end_matches('s');
@@ -200,15 +186,12 @@ fn secret_or_config_bind_mount(project: &Project, section: &str, directory: &str
     if path.is_empty() {
         return Ok(None);
     }
-    let options = json!({"CreateMountpoint": false});
-    Ok(Some(build_mount_json(
-        "bind",
-        &path,
-        &secret_or_config_target_path(node, &source, directory),
-        true,
-        "BindOptions",
-        options,
-    )))
+    let target = secret_or_config_target_path(node, &source, directory);
+    Ok(Some(Mount {
+        read_only: true,
+        bind_options: Some(BindOptions::default()),
+        ..Mount::new("bind", &path, &target)
+    }))
 }
 
 /// Looks up the top-level definition of the secret or config that a service refers to in `node`.

@@ -1,11 +1,13 @@
 //! Networks of a project, and how its containers connect to them.
 
 use super::{SingleHostNetwork, network_or_volume_name};
-use crate::convert::{list_to_strings, mapping_to_string_map, networks as shared, set_if_some};
+use crate::convert::{list_to_strings, mapping_to_string_map, networks as shared};
 use crate::error::Result;
 use crate::project::Project;
 use crate::yaml_tree::Node;
-use serde_json::{Map, Value as Json, json};
+use skep_api_types::container_config::Endpoints;
+use skep_api_types::network::NetworkCreateRequest;
+use skep_api_types::network_endpoint::{EndpointIpam, EndpointSettings};
 
 /// The network for services that specify none.
 pub(super) const DEFAULT: &str = "default";
@@ -28,26 +30,21 @@ pub(super) fn convert_network(project: &Project, key: &str, user: &Node) -> Resu
     Ok(SingleHostNetwork { key: key.to_owned(), name: network_or_volume_name(project, node, key), body })
 }
 
-fn build_create_body(node: Option<&Node>) -> Result<Json> {
+fn build_create_body(node: Option<&Node>) -> Result<NetworkCreateRequest> {
     let text = |key: &str| node.map(|node| node.get_string_or_empty(key)).unwrap_or_default();
     let flag = |key: &str| node.map_or(Ok(false), |node| node.get_bool_or_false(key));
     let driver = text("driver");
-    let mut body = json!({
-        "Driver": if driver.is_empty() { DRIVER } else { &driver },
-        "Labels": mapping_to_string_map(node.and_then(|node| node.get("labels"))),
-        "Options": mapping_to_string_map(node.and_then(|node| node.get("driver_opts"))),
-        "Internal": flag("internal")?,
-        "Attachable": flag("attachable")?,
-        "EnableIPv6": flag("enable_ipv6")?,
-    });
-    let ipv4 = node.and_then(|node| node.get("enable_ipv4")).map(Node::as_bool).transpose()?;
-    set_if_some(&mut body, "EnableIPv4", ipv4.map(Json::from));
-    set_if_some(
-        &mut body,
-        "IPAM",
-        node.and_then(|node| node.get("ipam")).map(|ipam| json!(shared::convert_ipam(ipam))),
-    );
-    Ok(body)
+    Ok(NetworkCreateRequest {
+        driver: if driver.is_empty() { DRIVER.into() } else { driver },
+        labels: mapping_to_string_map(node.and_then(|node| node.get("labels"))),
+        options: mapping_to_string_map(node.and_then(|node| node.get("driver_opts"))),
+        internal: flag("internal")?,
+        attachable: flag("attachable")?,
+        enable_ipv6: Some(flag("enable_ipv6")?),
+        enable_ipv4: node.and_then(|node| node.get("enable_ipv4")).map(Node::as_bool).transpose()?,
+        ipam: node.and_then(|node| node.get("ipam")).map(shared::convert_ipam),
+        ..NetworkCreateRequest::default()
+    })
 }
 
 /// Returns the keys of the networks that a service joins. Empty if it sets `network_mode`.
@@ -66,11 +63,7 @@ pub(super) fn service_network_keys(service: &Node) -> Vec<String> {
 ///
 /// # Errors
 /// A network is undefined, or both `networks` and `network_mode` are set.
-pub(super) fn convert_network_endpoints(
-    project: &Project,
-    key: &str,
-    service: &Node,
-) -> Result<(String, Map<String, Json>)> {
+pub(super) fn convert_network_endpoints(project: &Project, key: &str, service: &Node) -> Result<(String, Endpoints)> {
     if let Some(mode) = service.get("network_mode") {
         if service.get("networks").is_some() {
             let message = format!("service {key} declares mutually exclusive `network_mode` and `networks`");
@@ -79,16 +72,17 @@ pub(super) fn convert_network_endpoints(
         let mode = mode.as_text().unwrap_or_default();
         // Of all network modes, only `bridge` supports links.
         let links = list_to_strings(service.get("external_links").filter(|_| mode == "bridge"));
-        let endpoint = (!links.is_empty()).then(|| (mode.clone(), json!({ "Links": links })));
+        let endpoint = (!links.is_empty())
+            .then(|| (mode.clone(), Some(EndpointSettings { links: Some(links), ..EndpointSettings::default() })));
         return Ok((mode, endpoint.into_iter().collect()));
     }
     let mut order: Vec<(i64, String)> = Vec::new();
-    let mut all = Map::new();
+    let mut all = Endpoints::new();
     for name in service_network_keys(service) {
         let target = convert_network(project, &name, service)?.name;
         let given = service.get("networks").and_then(|networks| networks.get(&name));
         let priority = given.and_then(|given| given.get("priority")).map_or(Ok(0), Node::as_int)?;
-        all.insert(target.clone(), convert_endpoint(key, service, given)?);
+        all.insert(target.clone(), Some(convert_endpoint(key, service, given)?));
         order.push((-priority, target));
     }
     order.sort();
@@ -96,27 +90,27 @@ pub(super) fn convert_network_endpoints(
     Ok((first, all))
 }
 
-fn convert_endpoint(key: &str, service: &Node, given: Option<&Node>) -> Result<Json> {
+fn convert_endpoint(key: &str, service: &Node, given: Option<&Node>) -> Result<EndpointSettings> {
     let mut aliases = vec![key.to_owned()];
     aliases.extend(list_to_strings(given.and_then(|given| given.get("aliases"))));
-    let mut wire = json!({ "Aliases": aliases });
     let text = |name: &str| given.and_then(|given| given.get(name)).and_then(Node::as_text);
     if let Some(addresses) = given.and_then(|given| given.get("link_local_ips")) {
         return Err(addresses.error_at_node("link-local addresses cannot be chosen: leave link_local_ips out"));
     }
     let links = list_to_strings(service.get("external_links"));
-    set_if_some(&mut wire, "Links", (!links.is_empty()).then(|| links.into()));
-    let priority = given.and_then(|given| given.get("gw_priority")).map(Node::as_int).transpose()?;
-    set_if_some(&mut wire, "GwPriority", priority.map(Json::from));
-    let mut addresses = json!({});
-    set_if_some(&mut addresses, "IPv4Address", text("ipv4_address").map(Json::from));
-    set_if_some(&mut addresses, "IPv6Address", text("ipv6_address").map(Json::from));
-    if addresses.as_object().is_some_and(|object| !object.is_empty()) {
-        wire["IPAMConfig"] = addresses;
-    }
-    let mac = text("mac_address").or_else(|| service.get("mac_address").and_then(Node::as_text));
-    set_if_some(&mut wire, "MacAddress", mac.map(Json::from));
+    let addresses = EndpointIpam {
+        ipv4_address: text("ipv4_address").unwrap_or_default(),
+        ipv6_address: text("ipv6_address").unwrap_or_default(),
+        link_local_ips: Vec::new(),
+    };
     let options = given.and_then(|given| given.get("driver_opts"));
-    set_if_some(&mut wire, "DriverOpts", options.map(|options| json!(mapping_to_string_map(Some(options)))));
-    Ok(wire)
+    Ok(EndpointSettings {
+        aliases: Some(aliases),
+        links: (!links.is_empty()).then_some(links),
+        gw_priority: given.and_then(|given| given.get("gw_priority")).map_or(Ok(0), Node::as_int)?,
+        ipam_config: (addresses != EndpointIpam::default()).then_some(addresses),
+        mac_address: text("mac_address").unwrap_or_else(|| service.get_string_or_empty("mac_address")),
+        driver_opts: options.map(|options| mapping_to_string_map(Some(options))),
+        ..EndpointSettings::default()
+    })
 }

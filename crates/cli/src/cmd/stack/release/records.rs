@@ -156,7 +156,8 @@ mod tests {
     #[test]
     fn a_release_survives_the_conversion_to_a_stack() {
         let dependencies = CONDITIONS.map(|(_, word)| json!({"Service": "db", "Condition": word, "Required": true}));
-        let service = json!({"Key": "web", "Spec": {"Name": "shop_web", "Future": 1, "UpdateConfig": null}, "HasHealthCheck": true, "DependsOn": dependencies});
+        let spec = json!({"Name": "shop_web", "Future": 1, "UpdateConfig": null});
+        let service = json!({"Key": "web", "Spec": spec, "HasHealthCheck": true, "DependsOn": dependencies});
         let release: Release = decode_test_json(
             json!({"Services": [service], "Networks": {"shop_default": {}}, "ExternalNetworks": ["x"]}),
         );
