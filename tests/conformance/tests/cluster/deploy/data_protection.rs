@@ -39,6 +39,11 @@ pub(super) fn through_rollbacks_and_drains(lab: &Lab) -> Result<()> {
     project.fails("deploy", &["shop_db keeps its present settings for backups", "The stack runs release 3"])?;
     project.succeeds("service inspect --format {{.Spec.Labels}} shop_db", &["skep.backup-keep:30"])?;
 
+    // A rollback that has only such settings to undo changes nothing, but must not keep the next one from going further.
+    project.write("compose.yaml", &compose_file("sleep 1000", &format!("{protection}, backup-keep: 40")))?;
+    project.succeeds("deploy", &["release 5"])?;
+    project.succeeds("stack rollback shop", &["to release 3", "release 6"])?;
+
     project.succeeds(&format!("node update --availability drain {home}"), &[])?;
     project.succeeds("service update --force shop_web", &[])?;
     ensure!(node_of("shop_web")? == home);

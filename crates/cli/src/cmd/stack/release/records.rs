@@ -60,8 +60,20 @@ pub(super) fn has_services_of(release: &Release, stack: &Stack) -> CommandResult
     Ok(services == stack_to_release(&release_to_stack(release)?).services)
 }
 
+/// Whether two releases deploy the same specs.
+pub(super) fn have_same_specs(one: &Release, other: &Release) -> bool {
+    let is_in_other =
+        |service: &ReleasedService| other.services.iter().any(|old| is_same_spec(&old.spec, &service.spec));
+    one.services.len() == other.services.len() && one.services.iter().all(is_in_other)
+}
+
+/// Returns the number of the release that first deployed the services of `release`.
+pub(super) fn original_number(release: &Release) -> u64 {
+    release.rollback_to.unwrap_or(release.number)
+}
+
 /// Gives each unchanged service the JSON with which `history` has recorded it. Versions of skep differ in which empty
-/// fields they write, and the daemon lets a limited identity repeat an administrator's spec only if it is identical.
+/// fields they write, and a 0.4 daemon lets a limited identity repeat an administrator's spec only if it is identical.
 fn reuse_recorded_specs(services: &mut [ReleasedService], history: &[Release]) {
     for service in services {
         let mut recorded = history.iter().rev().flat_map(|release| &release.services);

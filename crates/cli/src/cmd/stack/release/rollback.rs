@@ -1,5 +1,6 @@
 //! `stack rollback`: deploys an earlier release again, as a new one.
 
+use super::records::original_number;
 use super::{Candidate, data_protection, history, names_of_one_shot_services, records, rollout};
 use crate::cmd::stack::image_tags::image_id_in_tag;
 use crate::cmd::stack::list_objects::{self, DeployedService};
@@ -47,9 +48,11 @@ pub(in crate::cmd::stack) async fn roll_back(client: &Client, flags: &RollbackFl
 /// repeated rollbacks go further back instead of alternating between two releases.
 fn choose_target(history: &[Release], number: Option<u64>) -> Result<&Release, String> {
     let Some(number) = number else {
-        let running = rollout::running_release(history).map_or(u64::MAX, original_number);
-        let earlier = history.iter().rfind(|release| release.status == SUCCEEDED && original_number(release) < running);
-        return earlier.ok_or_else(|| "it has no earlier release that succeeded".to_owned());
+        let running = rollout::running_release(history);
+        let mut succeeded = history.iter().filter(|release| release.status == SUCCEEDED);
+        let earlier = succeeded.rfind(|release| running.is_none_or(|running| is_older_and_different(release, running)));
+        return earlier
+            .ok_or_else(|| "it has no earlier release that succeeded and differs from the present one".to_owned());
     };
     match history.iter().find(|release| release.number == number) {
         Some(release) if release.status == SUCCEEDED => Ok(release),
@@ -58,9 +61,9 @@ fn choose_target(history: &[Release], number: Option<u64>) -> Result<&Release, S
     }
 }
 
-/// Returns the number of the release that first deployed the services of `release`.
-fn original_number(release: &Release) -> u64 {
-    release.rollback_to.unwrap_or(release.number)
+/// A release repeats the one before it if its deploy only undid a `service update`, or came from another version of skep.
+fn is_older_and_different(release: &Release, running: &Release) -> bool {
+    original_number(release) < original_number(running) && !records::have_same_specs(release, running)
 }
 
 /// Fails if the swarm has lost an image that was built for the release, before any service is changed.
@@ -121,6 +124,7 @@ mod tests {
             number,
             status: status.into(),
             rollback_to: (to > 0).then_some(to),
+            services: decode_test_json(json!([{"Spec": {"Name": format!("v{}", if to > 0 { to } else { number })}}])),
             ..Release::default()
         };
         choose_target(&releases.iter().zip(1..).map(release).collect::<Vec<_>>(), number).map(|release| release.number)
@@ -133,6 +137,21 @@ mod tests {
         assert_eq!(target(&[good, good, good, (SUCCEEDED, 2)], None), Ok(1));
         assert!(target(&[good, good, (SUCCEEDED, 1)], None).is_err());
         assert_eq!(target(&[good, good, (SUCCEEDED, 1), good], None), Ok(3));
+    }
+
+    #[test]
+    fn a_rollback_passes_over_a_release_with_the_same_specs() {
+        let release = |number: u64, container| {
+            let services = json!([{"Key": "web", "Spec": {"TaskTemplate": {"ContainerSpec": container}}}]);
+            decode_test_json(json!({"Number": number, "Status": SUCCEEDED, "Services": services}))
+        };
+        let history: [Release; 3] = [
+            release(1, json!({"Image": "old"})),
+            release(2, json!({"Image": "new"})),
+            release(3, json!({"Image": "new", "Env": [], "TTY": false})),
+        ];
+        assert_eq!(choose_target(&history, None).unwrap().number, 1);
+        assert_eq!(choose_target(&history, Some(2)).unwrap().number, 2);
     }
 
     #[test]

@@ -61,7 +61,7 @@ pub(super) async fn roll_out(client: &Client, candidate: &Candidate<'_>) -> Comm
 async fn execute_plan(client: &Client, candidate: &Candidate<'_>, plan: &Plan<'_>, has_changes: bool) -> CommandResult {
     let name = candidate.name;
     let number = match running_release(&candidate.history) {
-        Some(running) if !has_changes && records::has_services_of(running, &candidate.stack)? => running.number,
+        Some(running) if !has_changes && is_recorded_as(candidate, running)? => running.number,
         _ => {
             let number = records::create_release(client, candidate).await?;
             println!("Deploying release {number} of stack {name}");
@@ -77,6 +77,15 @@ async fn execute_plan(client: &Client, candidate: &Candidate<'_>, plan: &Plan<'_
     summary::warn_of_running_jobs(client, candidate).await?;
     summary::warn_of_down_nodes(client, name).await?;
     summary::print_summary(client, name, number, &plan.services).await
+}
+
+/// Whether `candidate` needs no record besides `running`. A rollback needs one even if it changes no service, so that the
+/// next rollback goes further back.
+fn is_recorded_as(candidate: &Candidate<'_>, running: &Release) -> CommandResult<bool> {
+    if candidate.rollback_to.is_some_and(|target| target != records::original_number(running)) {
+        return Ok(false);
+    }
+    records::has_services_of(running, &candidate.stack)
 }
 
 /// Returns the release that the stack runs, unless a later one failed or was interrupted and may be deployed in part.
