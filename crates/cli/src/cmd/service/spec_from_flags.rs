@@ -395,6 +395,9 @@ async fn resolve_secret_or_config(
             }
         }
     }
+    if source.is_empty() {
+        return Err(anyhow!("invalid {kind} request {given:?}: source is required").into());
+    }
     if target.is_empty() {
         target = if kind == "config" { format!("/{source}") } else { source.clone() };
     }

@@ -184,7 +184,8 @@ async fn update_networks(
     flags: &ServiceUpdateFlags,
 ) -> CommandResult {
     let mut removed = Vec::new();
-    for name in &flags.network_rm {
+    // Scripts pass an empty name for an unset variable, and its path would be that of the list.
+    for name in flags.network_rm.iter().filter(|name| !name.is_empty()) {
         // Stored targets are ids.
         let network: Network = client.get_decoded(&format!("/networks/{}", encode_path_segment(name))).await?;
         removed.push(network.id);
