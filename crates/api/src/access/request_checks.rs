@@ -14,7 +14,7 @@ use crate::json::secret::SecretOrConfigBody;
 use crate::json::service::ServiceSpec;
 use crate::node_forwarding::TASK_ID_LABEL;
 use axum::extract::Request;
-use skep_api_types::release::Release;
+use skep_api_types::release::{Release, ReleasedService};
 use skep_manager::ControlApi;
 use skep_model::access::{AccessRole, Grant};
 use skep_model::release::RELEASE_PREFIX;
@@ -113,11 +113,16 @@ impl RequestChecker<'_> {
         let release: Release = decode_json_body(body)?;
         let stored = list_releases(&self.control, self.route.name())?;
         let earlier: Vec<Release> = stored.iter().filter_map(|old| serde_json::from_slice(&old.content).ok()).collect();
-        // Such a spec has been checked before, or is an administrator's.
-        let is_known =
-            |spec: &serde_json::Value| earlier.iter().flat_map(|old| &old.services).any(|old| old.spec == *spec);
-        for service in release.services.iter().filter(|service| !is_known(&service.spec)) {
-            let spec = decode_json_body::<ServiceSpec>(service.spec.to_string().as_bytes())?.into_model()?;
+        // Such a spec has been checked before, or is an administrator's. Specs are compared decoded, because versions of
+        // the client differ in which empty fields they write.
+        let known: Vec<ServiceSpec> =
+            earlier.iter().flat_map(|old| &old.services).filter_map(|old| decode_released_spec(old).ok()).collect();
+        for service in &release.services {
+            let spec = decode_released_spec(service)?;
+            if known.contains(&spec) {
+                continue;
+            }
+            let spec = spec.into_model()?;
             let present = self.control.service(&spec.name).ok().filter(|present| present.spec.name == spec.name);
             self.control.require_allowed_service(self.grant, &spec, present.as_deref())?;
         }
@@ -193,4 +198,8 @@ fn with_name(mut network: serde_json::Value, name: &str) -> Result<String> {
     let fields = network.as_object_mut().ok_or_else(|| Error::invalid(format!("network {name} is not an object")))?;
     fields.insert("Name".into(), name.into());
     Ok(network.to_string())
+}
+
+fn decode_released_spec(service: &ReleasedService) -> Result<ServiceSpec> {
+    decode_json_body(service.spec.to_string().as_bytes())
 }

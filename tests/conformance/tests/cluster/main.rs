@@ -68,6 +68,7 @@ const LONG: &[&str] = &[
     "a_storm_leaves_no_difference",
     "a_worker_behind_a_slow_line_gets_what_it_needs",
     "access_through_ssh",
+    "access_with_a_client_of_0_4",
     "alerts_of_every_cause_arrive_once",
     "another_managers_address_is_no_second_vote",
     "autoscaling_follows_the_load",

@@ -28,6 +28,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "access_with_a_client_of_0_4",
+        options: || Options::for_test(1),
+        run: |lab| older_client_takes_over(lab),
+        every_client: false,
+    },
+    Scenario {
         name: "access_through_ssh",
         options: || Options::for_test(3).hosts(&["one", "mirror", "laptop"]),
         run: |lab| ssh::restricted_key(lab),
@@ -133,7 +139,7 @@ fn two_teams(lab: &Lab) -> Result<()> {
     writer.write_app("blog", BLOG_PASSWORD, "")?;
     writer.ok("deploy")?;
     deploys_and_rolls_back(lab, &ci)?;
-    takes_over_from_an_administrator(lab)?;
+    takes_over_from_an_administrator(lab, Client::skep())?;
     cannot_become_root(&ci)?;
     cannot_reach_the_other_team(&ci)?;
 
@@ -173,8 +179,15 @@ fn deploys_and_rolls_back(lab: &Lab, ci: &User<'_>) -> Result<()> {
     ci.ok("stack logs shop").map(drop)
 }
 
+/// That client writes out the empty fields of a spec, and the administrator's does not.
+fn older_client_takes_over(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let program = client::environment("SKEP_TEST_RELEASED_0_4");
+    takes_over_from_an_administrator(lab, Client { program, ..Client::skep() })
+}
+
 /// The stack has a service with a bind mount, and a backup that its file does not name.
-fn takes_over_from_an_administrator(lab: &Lab) -> Result<()> {
+fn takes_over_from_an_administrator(lab: &Lab, teams_client: Client) -> Result<()> {
     let root = own(lab.node(1));
     let file = lab.node(1).scratch().join("old.yaml");
     let common = "image: busybox, stop_grace_period: 100ms, deploy: {update_config: {monitor: 100ms}}";
@@ -188,6 +201,7 @@ fn takes_over_from_an_administrator(lab: &Lab) -> Result<()> {
     run(&root, &deploy)?;
     run(&root, "service update -d --backup @daily --backup-to /var/lib old_app")?;
     let team = User::with_key(lab, "team", &format!("--role deploy --stack old --address {}", lab.node(1).address()))?;
+    let team = User { client: teams_client, ..team };
     write(2000)?;
     let plan = team.ok(&deploy)?;
     ensure!(plan.contains("Update service old_app") && !plan.contains("skep.backup"), "{plan}");
