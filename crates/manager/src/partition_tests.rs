@@ -82,6 +82,24 @@ async fn the_manager_that_reaches_all_leads_when_two_cannot_reach_each_other() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stopped_leader_closes_its_log_although_its_followers_do_not_respond() {
+    let dirs = [0; 3].map(|_| tempfile::tempdir().unwrap());
+    let (first, others) = three(&dirs).await;
+    for manager in others.iter().chain([&first]) {
+        manager.replicator().simulate_network_latency(Duration::from_secs(3600));
+    }
+    // Only the transfer of a large entry has a timeout that outlasts the shutdown.
+    let large = ConfigSpec { name: "large".into(), data: vec![1; 100_000], ..Default::default() };
+    first.control_api().create_config(large).await.unwrap_err();
+    first.shutdown().await;
+    let log = std::fs::File::open(dirs[0].path().join("raft/log/db")).unwrap();
+    eventually("the log is unlocked", || log.try_lock().is_ok()).await;
+    for manager in others {
+        manager.shutdown().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_that_the_leader_committed_is_not_reported_as_refused() {
     let dirs = [0; 3].map(|_| tempfile::tempdir().unwrap());
     let (first, others) = three(&dirs).await;

@@ -487,6 +487,7 @@ impl RaftNode {
 
     /// Stops Raft and waits until the log's files are closed.
     pub(crate) async fn shutdown(&self) {
+        self.network.close();
         if let Err(e) = self.raft.shutdown().await {
             tracing::error!(error = %e, "Raft did not stop cleanly");
         }

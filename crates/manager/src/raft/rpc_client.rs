@@ -30,6 +30,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
@@ -91,6 +92,7 @@ pub(crate) struct RaftTransport {
     epoch: ClusterEpoch,
     /// The last known digest of each member's replicated store, including this manager's own.
     digests: Arc<Mutex<StoreDigestsByMember>>,
+    closed: CancellationToken,
     #[cfg(test)]
     cut: Arc<std::sync::atomic::AtomicBool>,
     #[cfg(test)]
@@ -122,6 +124,7 @@ impl RaftTransport {
             dismissals: watch::Sender::default(),
             epoch,
             digests: Arc::default(),
+            closed: CancellationToken::new(),
             #[cfg(test)]
             cut: Arc::default(),
             #[cfg(test)]
@@ -129,6 +132,12 @@ impl RaftTransport {
             #[cfg(test)]
             round_trip: Arc::default(),
         }
+    }
+
+    /// Fails all present and future calls to members. openraft waits for the responses even after its shutdown, and keeps
+    /// the log open until then.
+    pub(super) fn close(&self) {
+        self.closed.cancel();
     }
 
     #[cfg(test)]
@@ -383,7 +392,10 @@ impl MemberClient {
                 send(client).await
             },
         );
-        let response = response.await;
+        let response = tokio::select! {
+            response = response => response,
+            () = self.network.closed.cancelled() => return Err(unreachable_error("this manager is stopping").into()),
+        };
         let response = response.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response in time")));
         let response =
             response.and_then(|response| verify_response_sender(self.target, response)).map_err(|status| {
