@@ -35,9 +35,10 @@ pub(crate) const SHORT_TESTS: [Check; 3] = [
 const UPGRADE_ORDERS: [&str; 2] = ["leader_first", "leader_last"];
 const BROWSER_SCENARIO: &str = "docker_20_10::console_in_chromium";
 /// Further scenarios that need the released version in their name.
-const BESIDE_RELEASES: [&str; 6] = [
+const BESIDE_RELEASES: [&str; 7] = [
     "docker_20_10::access_with_a_client_of_0_4",
     "docker_20_10::dead_node_beside_0_3",
+    "docker_20_10::deploy_is_unchanged_for_a_client_of_0_4",
     "docker_20_10::everyday_backups_beside_0_3",
     "docker_20_10::everyday_certificates_from_0_3",
     "docker_20_10::everyday_destination_beside_0_4",

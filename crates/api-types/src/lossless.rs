@@ -58,6 +58,11 @@ impl<T: Serialize + Clone> Lossless<T> {
 }
 
 impl<T: Clone> Lossless<T> {
+    /// Returns the object before its edits, unless it was decoded or has been through [`Self::edit_entries`].
+    pub fn as_first_built(&self) -> Option<&T> {
+        self.original.is_null().then_some(&*self.unedited)
+    }
+
     fn new(decoded: T, original: Value) -> Self {
         Self { edited: Box::new(decoded.clone()), unedited: Box::new(decoded), original }
     }

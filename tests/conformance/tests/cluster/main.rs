@@ -86,6 +86,7 @@ const LONG: &[&str] = &[
     "dead_node_report_names_nat",
     "dead_node_report_names_the_mtu_of_a_node",
     "dead_node_report_names_the_mtu_of_a_path",
+    "deploy_is_unchanged_for_a_client_of_0_4",
     "deploy_keeps_ten_releases",
     "deploy_protects_data",
     "deploy_notices_side_effects",

@@ -179,7 +179,7 @@ fn deploys_and_rolls_back(lab: &Lab, ci: &User<'_>) -> Result<()> {
     ci.ok("stack logs shop").map(drop)
 }
 
-/// That client writes out the empty fields of a spec, and the administrator's does not.
+/// That client writes the zero of `oom_score_adj` into its release, and the administrator's does not.
 fn older_client_takes_over(lab: &Lab) -> Result<()> {
     form(lab, 1)?;
     let program = client::environment("SKEP_TEST_RELEASED_0_4");
@@ -193,7 +193,7 @@ fn takes_over_from_an_administrator(lab: &Lab, teams_client: Client) -> Result<(
     let common = "image: busybox, stop_grace_period: 100ms, deploy: {update_config: {monitor: 100ms}}";
     let write = |seconds: u32| {
         let app = format!("{{{common}, command: sleep {seconds}, volumes: [data:/data]}}");
-        let agent = format!("{{{common}, command: sleep 1000, volumes: ['/etc/hostname:/h:ro']}}");
+        let agent = format!("{{{common}, command: sleep 1000, oom_score_adj: 0, volumes: ['/etc/hostname:/h:ro']}}");
         fs::write(&file, format!("{{name: old, services: {{app: {app}, agent: {agent}}}, volumes: {{data: {{}}}}}}"))
     };
     let deploy = format!("deploy -f {}", file.display());

@@ -1,6 +1,7 @@
 //! `skep deploy`, releases, and what `stack deploy` does with builds and migrations.
 
 mod data_protection;
+mod older_client;
 mod postgresql;
 mod releases;
 mod side_effects;
@@ -19,6 +20,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         name: "deploy_of_an_app_with_postgresql_fails_no_request",
         options: || Options::for_test(5).hosts(&["one", "two", "three", "laptop", "mirror"]),
         run: |lab| postgresql::two_commands(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "deploy_is_unchanged_for_a_client_of_0_4",
+        options: || Options::for_test(1),
+        run: |lab| older_client::records_no_release(lab),
         every_client: false,
     },
     Scenario {

@@ -10,6 +10,7 @@ mod file_versions;
 pub(super) mod history;
 mod images;
 mod mistakes;
+mod older_clients;
 mod plan;
 pub(crate) mod records;
 mod renames;

@@ -1,6 +1,6 @@
 //! Reads and writes the releases that the managers store.
 
-use super::Candidate;
+use super::{Candidate, older_clients};
 use crate::client::{build_query_string, encode_path_segment};
 use crate::cmd::stack::spec_comparison::specs_are_equal;
 use crate::response::decode;
@@ -111,7 +111,7 @@ fn stack_to_release(stack: &Stack) -> Release {
     };
     let service = |service: &StackService| ReleasedService {
         key: service.key.clone(),
-        spec: service.spec.to_json(),
+        spec: older_clients::recorded_json(&service.spec),
         has_health_check: service.has_health_check,
         depends_on: service.depends_on.iter().map(dependency).collect(),
         built: BuildOrigin::default(),
