@@ -160,7 +160,12 @@ impl LeaderLoop {
                         tracing::error!(%error, "a planned write was refused");
                     }
                 }
-                Err(ProposeError::NoLeader | ProposeError::NotReceived | ProposeError::NotLeader) => {
+                Err(
+                    ProposeError::NoLeader
+                    | ProposeError::Unconfirmed
+                    | ProposeError::NotReceived
+                    | ProposeError::NotLeader,
+                ) => {
                     // If this manager is still the leader, or becomes it again, the next event plans all objects.
                     self.set_leadership(false);
                     return Ok(());

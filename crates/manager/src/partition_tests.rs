@@ -119,6 +119,19 @@ async fn a_write_that_the_leader_committed_is_not_reported_as_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_in_the_log_of_a_leader_without_a_quorum_is_not_reported_as_refused() {
+    let dirs = [0; 3].map(|_| tempfile::tempdir().unwrap());
+    let (first, others) = three(&dirs).await;
+    write(&first.control_api(), "before").await.unwrap();
+    first.replicator().simulate_partition(true);
+    let error = first.replicator().propose(Vec::new(), false).await.unwrap_err();
+    assert!(error.to_string().contains("may still take effect"), "{error}");
+    for manager in others.into_iter().chain([first]) {
+        manager.shutdown().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_without_a_majority_refuses_writes_and_follows_when_it_is_back() {
     let dirs = [0; 3].map(|_| tempfile::tempdir().unwrap());
     let (first, others) = three(&dirs).await;

@@ -117,6 +117,9 @@ pub(crate) enum ProposeError {
     Rejected(#[from] CommandRejection),
     #[error("{NO_LEADER}")]
     NoLeader,
+    /// The command may be in a log, and the next leader would then commit it.
+    #[error("{NO_LEADER} The command may still take effect once there is a leader: check before you repeat it.")]
+    Unconfirmed,
     #[error(
         "the leader has committed the command, but this manager has not received it: check the result on another \
          manager before you repeat it"
@@ -136,7 +139,10 @@ impl From<ProposeError> for Error {
         match error {
             ProposeError::Rejected(CommandRejection::NotFound(_)) => Self::not_found(text),
             ProposeError::Rejected(_) => Self::invalid(format!("rpc error: code = Unknown desc = {text}")),
-            ProposeError::NoLeader | ProposeError::NotReceived | ProposeError::NotLeader => Self::unavailable(text),
+            ProposeError::NoLeader
+            | ProposeError::Unconfirmed
+            | ProposeError::NotReceived
+            | ProposeError::NotLeader => Self::unavailable(text),
             ProposeError::TooLarge(_) => Self::invalid(text),
             ProposeError::Stopped(_) => Self::internal(text),
         }
@@ -342,7 +348,7 @@ impl RaftNode {
                 tokio::time::Instant::now() + PROPOSE_TIMEOUT + chunked_transfer::extra_timeout_for_size(bytes);
             let span = tracing::debug_span!("proposal", command = %command.id, writes = command.writes.len(), bytes);
             let proposing = self.propose_with_retry(route, &command).instrument(span.clone());
-            let proposed = tokio::time::timeout_at(deadline, proposing).await.unwrap_or(Err(ProposeError::NoLeader));
+            let proposed = tokio::time::timeout_at(deadline, proposing).await.unwrap_or(Err(ProposeError::Unconfirmed));
             let committed = proposed.inspect_err(|error| tracing::debug!(parent: &span, %error, "not committed"))?;
             tokio::select! {
                 biased;
@@ -367,8 +373,10 @@ impl RaftNode {
     ) -> Result<ProposalResponse, ProposeError> {
         let mut leadership = self.watch_leadership();
         let stopped = || ProposeError::Stopped("has stopped".into());
+        let mut was_sent = false;
         loop {
             let leader = leadership.borrow_and_update().clone();
+            was_sent |= !matches!(leader, LeadershipState::NoLeader { .. });
             let outcome = async {
                 match &leader {
                     LeadershipState::Us => self.propose_locally(command).await,
@@ -377,7 +385,7 @@ impl RaftNode {
                     LeadershipState::NoLeader { since } => {
                         tokio::time::sleep_until(*since + self.network.timeouts().scale_timeout(NO_LEADER_TIMEOUT))
                             .await;
-                        Err(ProposeError::NoLeader)
+                        Err(if was_sent { ProposeError::Unconfirmed } else { ProposeError::NoLeader })
                     }
                 }
             };
