@@ -193,8 +193,13 @@ fn takes_over_from_an_administrator(lab: &Lab, teams_client: Client) -> Result<(
     let common = "image: busybox, stop_grace_period: 100ms, deploy: {update_config: {monitor: 100ms}}";
     let write = |seconds: u32| {
         let app = format!("{{{common}, command: sleep {seconds}, volumes: [data:/data]}}");
-        let agent = format!("{{{common}, command: sleep 1000, oom_score_adj: 0, volumes: ['/etc/hostname:/h:ro']}}");
-        fs::write(&file, format!("{{name: old, services: {{app: {app}, agent: {agent}}}, volumes: {{data: {{}}}}}}"))
+        let agent = format!(
+            "{{{common}, command: sleep 1000, oom_score_adj: 0, volumes: ['/etc/hostname:/h:ro', 'state:/s']}}"
+        );
+        fs::write(
+            &file,
+            format!("{{name: old, services: {{app: {app}, agent: {agent}}}, volumes: {{data: {{}}, state: {{}}}}}}"),
+        )
     };
     let deploy = format!("deploy -f {}", file.display());
     write(1000)?;
@@ -209,6 +214,9 @@ fn takes_over_from_an_administrator(lab: &Lab, teams_client: Client) -> Result<(
     ensure!(app.contains("2000") && app.contains("skep.backup-to"), "{app}");
     ensure!(team.ok("stack history old")?.contains("team"));
     team.refused("exec old_agent.1 cat /h", "bind mounts")?;
+    run(&root, "service update -d --backup @daily --backup-to /var/lib old_agent")?;
+    let plan = team.ok("stack rollback old")?;
+    ensure!(plan.contains("Update service old_app") && !plan.contains("Update service old_agent"), "{plan}");
     team.ok("stack rm old").map(drop)
 }
 

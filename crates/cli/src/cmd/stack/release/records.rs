@@ -45,7 +45,12 @@ pub(super) async fn create_release(client: &Client, candidate: &Candidate<'_>) -
         rollback_to: candidate.rollback_to,
         ..stack_to_release(&candidate.stack)
     };
-    reuse_recorded_specs(&mut release.services, &candidate.history);
+    match candidate.history.iter().rfind(|old| Some(original_number(old)) == candidate.rollback_to) {
+        // The settings that a rollback keeps stay out of its record: a limited identity may only repeat the spec of an
+        // administrator's service.
+        Some(target) => release.services.clone_from(&target.services),
+        None => reuse_recorded_specs(&mut release.services, &candidate.history),
+    }
     for service in &mut release.services {
         service.built = candidate.build_origins.get(&service.key).cloned().unwrap_or_default();
     }

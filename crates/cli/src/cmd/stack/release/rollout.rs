@@ -82,10 +82,10 @@ async fn execute_plan(client: &Client, candidate: &Candidate<'_>, plan: &Plan<'_
 /// Whether `candidate` needs no record besides `running`. A rollback needs one even if it changes no service, so that the
 /// next rollback goes further back.
 fn is_recorded_as(candidate: &Candidate<'_>, running: &Release) -> CommandResult<bool> {
-    if candidate.rollback_to.is_some_and(|target| target != records::original_number(running)) {
-        return Ok(false);
+    match candidate.rollback_to {
+        Some(target) => Ok(target == records::original_number(running)),
+        None => records::has_services_of(running, &candidate.stack),
     }
-    records::has_services_of(running, &candidate.stack)
 }
 
 /// Returns the release that the stack runs, unless a later one failed or was interrupted and may be deployed in part.
