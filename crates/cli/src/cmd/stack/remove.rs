@@ -1,17 +1,19 @@
 //! `stack rm`: removes all of a stack's objects, then waits until they are gone.
 
 use super::{list_objects, validate_stack_name};
-use crate::client::encode_path_segment;
+use crate::client::{build_query_string, encode_filters, encode_path_segment};
 use crate::flags::stack::RmFlags;
 use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
 use serde::de::IgnoredAny;
 use skep_api_types::node::Node;
 use skep_api_types::task::Task;
+use skep_compose::NAMESPACE_LABEL;
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const CONTAINER_REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The object kinds in removal order.
 const KINDS: [(&str, &str); 4] =
     [("service", "services"), ("secret", "secrets"), ("config", "configs"), ("network", "networks")];
@@ -36,6 +38,7 @@ pub(super) async fn remove(client: &Client, flags: &RmFlags) -> CommandResult {
             failed.push(stack);
         } else if !flags.detach {
             wait_until_removed(client, stack).await?;
+            wait_for_local_containers(client, stack).await?;
         }
     }
     if failed.is_empty() {
@@ -92,6 +95,25 @@ async fn wait_until_removed(client: &Client, stack: &str) -> CommandResult {
             println!("{line}");
         }
         last_printed = line;
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// A node removes the container of an ended task only after the task is gone. Until then, `volume rm` would fail.
+async fn wait_for_local_containers(client: &Client, stack: &str) -> CommandResult {
+    let filters = encode_filters(&[format!("label={NAMESPACE_LABEL}={stack}"), "is-task=true".to_owned()])?;
+    let path = format!("/containers/json{}", build_query_string(&[("all", "1"), ("filters", filters.as_str())]));
+    let deadline = Instant::now() + CONTAINER_REMOVAL_TIMEOUT;
+    loop {
+        let containers: Vec<IgnoredAny> = client.get_decoded(&path).await?;
+        if containers.is_empty() {
+            return Ok(());
+        }
+        if Instant::now() >= deadline {
+            let what = pluralize(containers.len(), "container");
+            eprintln!("WARNING: this node has not yet removed {what} of stack {stack}: see skep ps --all");
+            return Ok(());
+        }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
