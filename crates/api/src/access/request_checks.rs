@@ -17,7 +17,9 @@ use axum::extract::Request;
 use skep_api_types::release::{Release, ReleasedService};
 use skep_manager::ControlApi;
 use skep_model::access::{AccessRole, Grant};
+use skep_model::bind_mounts::BIND_MOUNTS_LABEL;
 use skep_model::release::RELEASE_PREFIX;
+use skep_model::service::Service;
 use skep_model::{Error, Result};
 use skep_releases::list_releases;
 
@@ -119,12 +121,10 @@ impl RequestChecker<'_> {
             earlier.iter().flat_map(|old| &old.services).filter_map(|old| decode_released_spec(old).ok()).collect();
         for service in &release.services {
             let spec = decode_released_spec(service)?;
-            if known.contains(&spec) {
-                continue;
-            }
-            let spec = spec.into_model()?;
             let present = self.control.service(&spec.name).ok().filter(|present| present.spec.name == spec.name);
-            self.control.require_allowed_service(self.grant, &spec, present.as_deref())?;
+            if !known.contains(&spec) && !known.contains(&without_present_tie(&spec, present.as_deref())) {
+                self.control.require_allowed_service(self.grant, &spec.into_model()?, present.as_deref())?;
+            }
         }
         for (name, network) in release.networks {
             let (mut spec, _) = decode_json_body::<CreateBody>(with_name(network, &name)?.as_bytes())?.into_model()?;
@@ -198,6 +198,15 @@ fn with_name(mut network: serde_json::Value, name: &str) -> Result<String> {
     let fields = network.as_object_mut().ok_or_else(|| Error::invalid(format!("network {name} is not an object")))?;
     fields.insert("Name".into(), name.into());
     Ok(network.to_string())
+}
+
+/// A deploy copies the tie to bind mounts from the present service, where an administrator may have set it by hand.
+fn without_present_tie(spec: &ServiceSpec, present: Option<&Service>) -> ServiceSpec {
+    let mut spec = spec.clone();
+    if spec.labels.get(BIND_MOUNTS_LABEL) == present.and_then(|present| present.spec.labels.get(BIND_MOUNTS_LABEL)) {
+        spec.labels.remove(BIND_MOUNTS_LABEL);
+    }
+    spec
 }
 
 fn decode_released_spec(service: &ReleasedService) -> Result<ServiceSpec> {

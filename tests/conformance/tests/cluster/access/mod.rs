@@ -5,7 +5,7 @@ mod every_route;
 mod ssh;
 
 use crate::Scenario;
-use crate::everyday::common::{becomes, form, holds, own, refused, run};
+use crate::everyday::common::{becomes, form, holds, own, refused, run, shell};
 use crate::swarm::leader;
 use anyhow::{Context, Result, ensure};
 use skep_conformance::{Client, KillOnDrop, Lab, Node, Options, client, wait};
@@ -31,6 +31,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         name: "access_with_a_client_of_0_4",
         options: || Options::for_test(1),
         run: |lab| older_client_takes_over(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "access_deploys_beside_a_tie_to_bind_mounts",
+        options: || Options::for_test(1),
+        run: |lab| deploys_beside_a_tie(lab),
         every_client: false,
     },
     Scenario {
@@ -218,6 +224,34 @@ fn takes_over_from_an_administrator(lab: &Lab, teams_client: Client) -> Result<(
     let plan = team.ok("stack rollback old")?;
     ensure!(plan.contains("Update service old_app") && !plan.contains("Update service old_agent"), "{plan}");
     team.ok("stack rm old").map(drop)
+}
+
+/// The stack is older than its first release, so it gets no tie to its bind mounts until the administrator sets one.
+fn deploys_beside_a_tie(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let root = own(lab.node(1));
+    let file = lab.node(1).scratch().join("tied.yaml");
+    let write = |seconds: u32| {
+        let common = "image: busybox, stop_grace_period: 100ms, deploy: {update_config: {monitor: 100ms}}";
+        let agent = format!("{{{common}, command: sleep 1000, volumes: ['/var/lib/media:/m']}}");
+        fs::write(
+            &file,
+            format!("{{name: old, services: {{app: {{{common}, command: sleep {seconds}}}, agent: {agent}}}}}"),
+        )
+    };
+    write(1000)?;
+    shell(lab.node(1), "mkdir /var/lib/media")?;
+    run(&root, &format!("stack deploy -c {} old", file.display()))?;
+    let deploy = format!("deploy -f {}", file.display());
+    run(&root, &deploy)?;
+    let labels = run(&root, "service inspect --format {{.Spec.Labels}} old_agent")?;
+    ensure!(!labels.contains("skep.bind-mounts"), "{labels}");
+    run(&root, "service update --label-add skep.bind-mounts=stay old_agent")?;
+    let team = User::with_key(lab, "team", &format!("--role deploy --stack old --address {}", lab.node(1).address()))?;
+    write(2000)?;
+    let plan = team.ok(&deploy)?;
+    ensure!(plan.contains("Update service old_app") && !plan.contains("Update service old_agent"), "{plan}");
+    Ok(())
 }
 
 fn cannot_become_root(ci: &User<'_>) -> Result<()> {
