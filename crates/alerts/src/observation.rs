@@ -8,10 +8,6 @@ use skep_certificates::status::{CertificateState, CertificateStatus, list_certif
 use skep_manager::ControlApi;
 use skep_manager::control::alerts::{Alert, AlertKind, Observation};
 use skep_model::Timestamp;
-use skep_model::task::{Task, TaskState};
-use skep_releases::newest_releases;
-use skep_settings::STACK_LABEL;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -21,17 +17,11 @@ const ROOT_LEFT_MIN: Duration = DAY.saturating_mul(30);
 const ORDERED_LEFT_MIN: f64 = 0.2;
 /// The first order for a host often fails until its DNS record is visible.
 const FIRST_ORDER_DELAY: Duration = Duration::from_secs(600);
-/// How long after its start a release's failures are reported for its stack, and not for each service.
-const RELEASE_DURATION_MAX: Duration = Duration::from_secs(3600);
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// Returns all problems that exist now.
 pub fn observe(control: &ControlApi, disks: &DiskUsages, now: Timestamp) -> Observation {
-    let mut of_stacks = Observation::default();
-    let releasing = observe_releases(control, now, &mut of_stacks);
-    let mut found = control.observe_problems(&releasing, now);
-    found.alerts.append(&mut of_stacks.alerts);
-    found.undecided.append(&mut of_stacks.undecided);
+    let mut found = control.observe_problems(now);
     disks.observe(control, &mut found);
     list_certificates(control, now)
         .into_iter()
@@ -45,49 +35,6 @@ pub fn observe(control: &ControlApi, disks: &DiskUsages, now: Timestamp) -> Obse
         found.add(Alert { delay: RETRY_DELAY, ..alert });
     }
     found
-}
-
-/// Returns the stacks whose newest release is in progress or has failed.
-fn observe_releases(control: &ControlApi, now: Timestamp, found: &mut Observation) -> BTreeSet<String> {
-    let mut releasing = BTreeSet::new();
-    for (stack, release) in newest_releases(control) {
-        let subject = format!("stack {stack}");
-        let outcome = match release.status.as_str() {
-            "succeeded" => continue,
-            "rolled back" => "was rolled back",
-            "unfinished" if now.duration_since(release.created_at) < RELEASE_DURATION_MAX => {
-                found.leave_undecided(AlertKind::DeployFailed, &subject);
-                releasing.insert(stack);
-                continue;
-            }
-            "unfinished" => "was never finished, so the stack may run parts of two",
-            _ => "has failed, and was not rolled back",
-        };
-        let cause = format!("release {} {outcome}", release.number);
-        let (cause, command) = match describe_failed_task(control, &stack, release.created_at) {
-            Some(failure) => (format!("{cause}: {failure}"), format!("skep stack ps {stack}")),
-            None => {
-                (format!("{cause}; the output of its deploy has the reason"), format!("skep stack history {stack}"))
-            }
-        };
-        let alert = Alert::new(AlertKind::DeployFailed, subject, "failed to deploy", cause, command);
-        found.add(Alert { occurred_at: release.created_at, ..alert });
-        releasing.insert(stack);
-    }
-    releasing
-}
-
-/// Describes the first task of a stack that was created after `since` and has failed.
-fn describe_failed_task(control: &ControlApi, stack: &str, since: Timestamp) -> Option<String> {
-    let mut failed = control.tasks();
-    failed.retain(|task| task.meta.created_at >= since && is_failed_task_of_stack(task, stack));
-    let first = failed.iter().min_by_key(|task| task.meta.created_at)?;
-    Some(format!("{} failed: {}", first.slot_name(), first.status.err))
-}
-
-fn is_failed_task_of_stack(task: &Task, stack: &str) -> bool {
-    matches!(task.status.state, TaskState::Failed | TaskState::Rejected)
-        && task.spec.container.labels.get(STACK_LABEL).is_some_and(|label| label == stack)
 }
 
 fn certificate_alert(status: CertificateStatus, now: Timestamp) -> Option<Alert> {

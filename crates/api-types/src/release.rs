@@ -18,6 +18,12 @@ wire! {
     pub Release {
         number: u64,
         status: String,
+        /// Whether the leader is rolling it out, or back.
+        #[serde(skip_serializing_if = "is_default")]
+        is_in_progress: bool,
+        /// Why it has failed, in one line.
+        #[serde(skip_serializing_if = "is_default")]
+        cause: String,
         /// RFC 3339.
         created_at: String,
         /// `user@host`, as the client reported it.
@@ -29,6 +35,9 @@ wire! {
         rollback_to: Option<u64>,
         /// In dependency order.
         services: Vec<ReleasedService>,
+        /// The names of the services that were not in the files, and kept running.
+        #[serde(skip_serializing_if = "is_default")]
+        left_in_place: Vec<String>,
         /// The bodies of `/networks/create`, by name.
         networks: BTreeMap<String, Value>,
         external_networks: Vec<String>,
@@ -78,6 +87,13 @@ wire! {
         /// As in a compose file, such as `service_healthy`.
         condition: String,
         required: bool,
+    }
+}
+
+wire! {
+    /// The body of `POST /skep/stacks/NAME/releases/finish`. A client of 0.4 sends none.
+    pub ReleaseEnd {
+        cause: String,
     }
 }
 

@@ -20,6 +20,7 @@ mod filters;
 pub mod fuzzing;
 mod http_settings;
 mod json;
+mod leader_api;
 mod log_details;
 mod log_merge;
 mod log_query;

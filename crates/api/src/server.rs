@@ -73,6 +73,7 @@ pub fn build_router(backend: ApiBackend) -> Router {
 }
 
 /// Serves the API until `shutdown` resolves, then lets in-flight requests finish. Callers on the `listeners` are root.
+/// While this node is the leader, it also carries out the submitted rollouts and restores, as a client of this API.
 /// Identities with a certificate connect to [`SystemInfo::access_address`](crate::backend::SystemInfo::access_address).
 ///
 /// # Errors
@@ -86,8 +87,10 @@ pub async fn serve_api<F: Future>(backend: ApiBackend, listeners: Vec<ApiListene
         tasks.spawn(accept_loop(listener, app.clone(), Arc::clone(&slots), stopped.clone()));
     }
     let address = backend.system.borrow().access_address;
+    let operations = tokio::spawn(skep_releases::run_operations(Arc::new(backend.clone())));
     tasks.spawn(serve_identities(backend, address, app, stopped));
     shutdown.await;
+    operations.abort();
     stop.send_replace(true);
     while tasks.join_next().await.is_some() {}
     Ok(())

@@ -53,6 +53,9 @@ fn snapshot_swarm_object(control: &ControlApi, (kind, id): &SwarmObjectKey) -> O
         | ObjectKind::Task
         | ObjectKind::Volume
         | ObjectKind::Standby
+        | ObjectKind::Release
+        | ObjectKind::Operation
+        | ObjectKind::Journal
         | ObjectKind::Grant
         | ObjectKind::Claim
         | ObjectKind::Audit

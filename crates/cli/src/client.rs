@@ -6,6 +6,7 @@ mod daemon_address;
 mod endpoint;
 pub(crate) mod error_hints;
 mod failover;
+mod session;
 pub(crate) mod ssh;
 pub(crate) mod tls;
 
@@ -27,6 +28,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use skep_api_types::Lossless;
 use skep_api_types::container::ContainerDetails;
+pub(crate) use skep_api_types::paths::{build_query_string, encode_path_segment};
 use skep_api_types::system::{Info, VersionInfo};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -64,6 +66,8 @@ pub struct Client {
     revision: u32,
     /// Whether this is a dry run, in which mutating requests are skipped.
     is_dry_run: bool,
+    /// Whether the progress of tasks is hidden.
+    is_quiet: bool,
     /// Whether a daemon warning has been printed. A command prints at most one, however many requests it makes.
     has_warned: Arc<AtomicBool>,
     /// The request that begins each connection, if this client acts as an identity.
@@ -112,6 +116,7 @@ impl Client {
             daemon: "the skep daemon",
             revision: API_VERSION,
             is_dry_run: false,
+            is_quiet: false,
             has_warned: Arc::default(),
             assume_request: None,
         }
@@ -416,16 +421,6 @@ fn bytes_to_body(bytes: Bytes) -> BoxedRequestBody {
     Full::new(bytes).map_err(|never| match never {}).boxed()
 }
 
-/// Builds a percent-encoded query string like `?a=b&c=d`, omitting empty values.
-pub(crate) fn build_query_string(pairs: &[(&str, &str)]) -> String {
-    let mut serializer = url::form_urlencoded::Serializer::new(String::new());
-    for (key, value) in pairs.iter().filter(|(_, value)| !value.is_empty()) {
-        serializer.append_pair(key, value);
-    }
-    let text = serializer.finish();
-    if text.is_empty() { text } else { format!("?{text}") }
-}
-
 /// Appends a parameter to a non-empty [`build_query_string`] string, unless the value is empty.
 pub(crate) fn append_query_parameter(query: &mut String, key: &str, value: &str) {
     if value.is_empty() {
@@ -456,12 +451,6 @@ pub(crate) fn encode_filters(given: &[String]) -> anyhow::Result<String> {
         }
     }
     Ok(Value::Object(map).to_string())
-}
-
-/// Percent-encodes one path segment.
-pub(crate) fn encode_path_segment(text: &str) -> String {
-    // Form encoding turns a space into `+`, which is a literal plus in a path.
-    url::form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>().replace('+', "%20")
 }
 
 #[cfg(test)]

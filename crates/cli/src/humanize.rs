@@ -2,6 +2,7 @@
 
 use chrono::{DateTime, Local, SecondsFormat, Utc};
 use skep_units::duration;
+pub(crate) use skep_units::text::{short_id, truncate_with_ellipsis};
 use std::time::Duration;
 
 /// Formats an age in seconds in words. A negative age counts as zero.
@@ -45,30 +46,4 @@ pub(crate) fn unix_seconds_to_rfc3339(at: i64) -> String {
 /// Formats Unix seconds like `2 minutes ago`.
 pub(crate) fn format_unix_time_ago(at: i64, now: DateTime<Utc>) -> String {
     if at <= 0 { "N/A".into() } else { format!("{} ago", format_age(now.timestamp() - at)) }
-}
-
-/// Truncates text to `width` characters, ending with an ellipsis if it was cut.
-pub(crate) fn truncate_with_ellipsis(text: &str, width: usize) -> String {
-    if text.chars().count() <= width {
-        return text.to_owned();
-    }
-    let mut cut: String = text.chars().take(width.saturating_sub(1)).collect();
-    cut.push('…');
-    cut
-}
-
-/// Shortens an ID to twelve characters, without any `sha256:` prefix.
-pub(crate) fn short_id(id: &str) -> String {
-    id.strip_prefix("sha256:").unwrap_or(id).chars().take(12).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn long_text_is_cut() {
-        assert_eq!(truncate_with_ellipsis("abcdef", 4), "abc…");
-        assert_eq!(truncate_with_ellipsis("abcd", 4), "abcd");
-    }
 }

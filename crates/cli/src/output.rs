@@ -3,9 +3,9 @@
 //! would kill the command too.
 
 use crate::{CommandError, CommandResult};
+use std::cell::{Cell, RefCell};
 use std::fmt::Arguments;
 use std::io::{self, ErrorKind, Write};
-use std::sync::atomic::{AtomicU8, Ordering};
 
 /// The exit code that a shell reports for a process killed by SIGPIPE.
 const SIGPIPE_EXIT_CODE: i32 = 128 + 13;
@@ -32,57 +32,85 @@ macro_rules! eprintln {
     ($($part:tt)*) => { $crate::output::write_stderr(format_args!($($part)*), "\n") };
 }
 
-const STANDARD_OUTPUT: u8 = 0;
-const STANDARD_ERROR: u8 = 1;
-const NOWHERE: u8 = 2;
+#[derive(Clone, Copy)]
+enum Destination {
+    Stdout,
+    Stderr,
+    Nowhere,
+}
 
-/// Where the CLI's `print!` and `println!` currently write: to stdout, to stderr or nowhere.
-static DESTINATION: AtomicU8 = AtomicU8::new(STANDARD_OUTPUT);
+/// What a command has printed.
+#[derive(Default)]
+pub(crate) struct Captured {
+    pub(crate) stdout: String,
+    pub(crate) stderr: String,
+}
+
+// A command runs on one thread, and the console runs several commands at once.
+thread_local! {
+    /// Where the CLI's `print!` and `println!` currently write.
+    static DESTINATION: Cell<Destination> = const { Cell::new(Destination::Stdout) };
+    static CAPTURED: RefCell<Option<Captured>> = const { RefCell::new(None) };
+}
+
+/// Runs `command` without the terminal, and returns what it has printed.
+pub(crate) fn capture<T>(command: impl FnOnce() -> T) -> (T, Captured) {
+    CAPTURED.set(Some(Captured::default()));
+    let result = command();
+    (result, CAPTURED.take().unwrap_or_default())
+}
+
+pub(crate) fn is_captured() -> bool {
+    CAPTURED.with_borrow(Option::is_some)
+}
 
 /// Guard that redirects printed output away from stdout until dropped. Used when a command runs another subcommand as a
 /// step and must keep its own stdout clean.
-pub(crate) struct StdoutRedirectGuard;
+pub(crate) struct StdoutRedirectGuard {
+    previous: Destination,
+}
 
 impl StdoutRedirectGuard {
     pub(crate) fn to_stderr() -> Self {
-        DESTINATION.store(STANDARD_ERROR, Ordering::Relaxed);
-        Self
+        Self { previous: DESTINATION.replace(Destination::Stderr) }
     }
 
     pub(crate) fn discard_output() -> Self {
-        DESTINATION.store(NOWHERE, Ordering::Relaxed);
-        Self
+        Self { previous: DESTINATION.replace(Destination::Nowhere) }
     }
 }
 
 impl Drop for StdoutRedirectGuard {
     fn drop(&mut self) {
-        DESTINATION.store(STANDARD_OUTPUT, Ordering::Relaxed);
+        DESTINATION.set(self.previous);
     }
 }
 
 pub(crate) fn print_text(text: Arguments<'_>) {
-    match DESTINATION.load(Ordering::Relaxed) {
-        STANDARD_OUTPUT => exit_on_write_error(io::stdout().write_fmt(text)),
-        STANDARD_ERROR => write_stderr(text, ""),
-        _ => {}
+    match DESTINATION.get() {
+        Destination::Stdout => exit_on_write_error(write_stdout(text)),
+        Destination::Stderr => write_stderr(text, ""),
+        Destination::Nowhere => {}
     }
 }
 
 pub(crate) fn print_line(text: Arguments<'_>) {
-    match DESTINATION.load(Ordering::Relaxed) {
-        STANDARD_OUTPUT => {
-            let mut out = io::stdout().lock();
-            exit_on_write_error(out.write_fmt(text).and_then(|()| out.write_all(b"\n")));
-        }
-        STANDARD_ERROR => write_stderr(text, "\n"),
-        _ => {}
-    }
+    print_text(format_args!("{text}\n"));
+}
+
+fn write_stdout(text: Arguments<'_>) -> io::Result<()> {
+    CAPTURED.with_borrow_mut(|captured| {
+        let Some(captured) = captured else { return io::stdout().write_fmt(text) };
+        captured.stdout += &text.to_string();
+        Ok(())
+    })
 }
 
 pub(crate) fn write_stderr(text: Arguments<'_>, end: &str) {
-    let mut out = io::stderr().lock();
-    let _ = out.write_fmt(text).and_then(|()| out.write_all(end.as_bytes()));
+    CAPTURED.with_borrow_mut(|captured| match captured {
+        Some(captured) => captured.stderr.extend([&text.to_string(), end]),
+        None => drop(write!(io::stderr(), "{text}{end}")),
+    });
 }
 
 /// Writes stream data to stdout if `stream` is 1, and otherwise to stderr.
@@ -90,6 +118,15 @@ pub(crate) fn write_stderr(text: Arguments<'_>, end: &str) {
 /// # Errors
 /// The output is closed or full.
 pub(crate) fn write_stdout_or_stderr(stream: u8, bytes: &[u8]) -> CommandResult {
+    if is_captured() {
+        let text = String::from_utf8_lossy(bytes);
+        if stream == 1 {
+            print!("{text}")
+        } else {
+            eprint!("{text}")
+        }
+        return Ok(());
+    }
     if stream != 1 {
         return Ok(io::stderr().lock().write_all(bytes)?);
     }

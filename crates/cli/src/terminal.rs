@@ -58,10 +58,10 @@ pub(crate) fn size() -> Option<(u16, u16)> {
 
 /// Whether stdin is a terminal.
 pub(crate) fn input_is_terminal() -> bool {
-    stdin().is_terminal()
+    stdin().is_terminal() && !crate::output::is_captured()
 }
 
 /// Whether stdout is a terminal.
 pub(crate) fn output_is_terminal() -> bool {
-    stdout().is_terminal()
+    stdout().is_terminal() && !crate::output::is_captured()
 }

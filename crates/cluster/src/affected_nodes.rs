@@ -63,9 +63,14 @@ impl PreviousObjectStates {
                 PreviousObjectState::File(store.get(key).is_some())
             }
             ObjectKind::Cluster => PreviousObjectState::Cluster,
-            ObjectKind::Volume | ObjectKind::Standby | ObjectKind::Grant | ObjectKind::Claim | ObjectKind::Audit => {
-                PreviousObjectState::NotAssigned
-            }
+            ObjectKind::Volume
+            | ObjectKind::Standby
+            | ObjectKind::Release
+            | ObjectKind::Operation
+            | ObjectKind::Journal
+            | ObjectKind::Grant
+            | ObjectKind::Claim
+            | ObjectKind::Audit => PreviousObjectState::NotAssigned,
         };
         let keys = command.writes.iter().map(crate::store_command::Write::key);
         Self(keys.map(|key| (key.clone(), known(&key))).collect())
@@ -268,6 +273,9 @@ mod tests {
                 ObjectKind::Network => PreviousObjectState::Network(before.network(&key.id).cloned()),
                 ObjectKind::Volume
                 | ObjectKind::Standby
+                | ObjectKind::Release
+                | ObjectKind::Operation
+                | ObjectKind::Journal
                 | ObjectKind::Grant
                 | ObjectKind::Claim
                 | ObjectKind::Audit => PreviousObjectState::NotAssigned,
@@ -308,6 +316,9 @@ mod tests {
             | ObjectKind::Cluster
             | ObjectKind::Volume
             | ObjectKind::Standby
+            | ObjectKind::Release
+            | ObjectKind::Operation
+            | ObjectKind::Journal
             | ObjectKind::Grant
             | ObjectKind::Claim
             | ObjectKind::Audit

@@ -6,7 +6,6 @@ use crate::testing::TestCluster;
 use crate::volume_test_helpers::spec_with_volumes;
 use crate::{alerts, plan, routes};
 use skep_model::service::ServiceMode;
-use std::collections::BTreeSet;
 
 /// Planning more replicas only takes longer.
 const REPLICAS_MAX: u64 = 20;
@@ -42,7 +41,7 @@ pub fn fuzz_service_settings(base: u8, settings: &[(u8, &str)]) {
     world.plan_until_idle();
     plan::diagnose_service(&world.store, &service(&world), world.now);
     routes::table::route_problems(&world.store, &service(&world));
-    alerts::observe(&world.store, &BTreeSet::new(), world.now);
+    alerts::observe(&world.store, world.now);
 }
 
 #[cfg(test)]

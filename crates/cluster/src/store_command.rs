@@ -49,6 +49,11 @@ impl Write {
         Self::Put { object, expected }
     }
 
+    /// Creates a write that removes `object`, provided that it has not changed.
+    pub fn remove(object: &Object) -> Self {
+        Self::Remove { key: object.key(), expected: object.version() }
+    }
+
     /// Returns the key of the object that is written.
     pub fn key(&self) -> ObjectKey {
         match self {

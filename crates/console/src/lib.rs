@@ -4,7 +4,7 @@
 //! other ports of the same host never see the token.
 
 mod access_policy;
-mod cli_commands;
+mod commands;
 mod daemon_client;
 mod listener;
 mod response;
@@ -14,6 +14,6 @@ mod static_files;
 mod terminals;
 pub mod users;
 
-pub use cli_commands::CliRunner;
+pub use commands::{Command, CommandOutput, CommandRunner};
 pub use daemon_client::{DaemonConnector, DaemonStream};
 pub use listener::{ConsoleListener, LoginMode};

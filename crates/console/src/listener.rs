@@ -1,6 +1,6 @@
 //! The console's listener: either on loopback with a one-time link, or on any address with TLS and named users.
 
-use crate::cli_commands::CliRunner;
+use crate::commands::CommandRunner;
 use crate::daemon_client::{DaemonClient, DaemonConnector, DaemonStream};
 use crate::routes::ConsoleServer;
 use crate::sessions::{hash_token, random_token};
@@ -86,7 +86,7 @@ impl ConsoleListener {
     pub async fn bind(
         access: LoginMode,
         dial: DaemonConnector,
-        program: CliRunner,
+        commands: CommandRunner,
         log_line: fn(&str),
     ) -> Result<Self> {
         let (address, certificate, users) = match access {
@@ -109,7 +109,7 @@ impl ConsoleListener {
         let key = Mutex::new(key.as_deref().map(hash_token));
         let site = ConsoleServer {
             daemon,
-            program,
+            commands,
             users,
             key,
             sessions: Mutex::default(),

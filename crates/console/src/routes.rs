@@ -1,6 +1,6 @@
 //! Routes and handles the browser's requests.
 
-use crate::cli_commands::CliRunner;
+use crate::commands::CommandRunner;
 use crate::daemon_client::{self, Actor, DaemonClient};
 use crate::response::{
     self, HttpError, HttpResponse, HttpResult, body_to_chunk_stream, bytes_to_body, http_error, streaming_body,
@@ -38,7 +38,7 @@ const HEADERS: [(&str, &str); 6] = [
 
 pub(crate) struct ConsoleServer {
     pub(crate) daemon: DaemonClient,
-    pub(crate) program: CliRunner,
+    pub(crate) commands: CommandRunner,
     /// The path of the users file. `None` if the console listens only on loopback and uses a one-time login link
     /// instead of accounts.
     pub(crate) users: Option<PathBuf>,
@@ -110,7 +110,7 @@ impl ConsoleServer {
             (&Method::DELETE, "session") => session.ended.cancel(),
             (&Method::POST, "run") => {
                 let given = read_json_body(request, BODY_BYTES_MAX).await?;
-                return Ok(response::json_response(&self.program.run(rest, &given, &session).await?));
+                return Ok(response::json_response(&self.commands.run(rest, &given, &session).await?));
             }
             _ if !looks && session.login.role() != UserRole::Change => {
                 return http_error(StatusCode::FORBIDDEN, "this login is read-only");

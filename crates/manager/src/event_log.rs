@@ -230,6 +230,9 @@ impl NodeAndRollingUpdateLogger {
                 | ObjectKind::Config
                 | ObjectKind::Volume
                 | ObjectKind::Standby
+                | ObjectKind::Release
+                | ObjectKind::Operation
+                | ObjectKind::Journal
                 | ObjectKind::Grant
                 | ObjectKind::Claim
                 | ObjectKind::Audit

@@ -37,6 +37,8 @@ impl FeatureLevel {
     pub const BACKUP_DESTINATIONS: Self = Self(0, 5);
     /// The first level whose managers keep tasks on the node of their bind mounts.
     pub const BIND_MOUNT_HOMES: Self = Self(0, 5);
+    /// The first level whose leader carries out rollouts and restores, and whose releases are a stored kind.
+    pub const OPERATIONS: Self = Self(0, 5);
     /// The oldest skep version whose nodes can be in the same swarm as this binary.
     pub const OLDEST_PEER: Self = Self::FIRST;
 

@@ -29,6 +29,7 @@ pub mod network;
 pub mod network_state;
 pub mod node;
 pub mod node_images_and_volumes;
+pub mod operation;
 pub mod packet_path_trace;
 pub mod release;
 pub mod resolv_conf;

@@ -3,3 +3,4 @@
 
 pub mod duration;
 pub mod size;
+pub mod text;

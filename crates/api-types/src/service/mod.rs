@@ -273,3 +273,10 @@ wire! {
         warnings: Vec<String>,
     }
 }
+
+impl RepositoryBackup {
+    /// Returns the ID as restic shows it.
+    pub fn short_id(&self) -> &str {
+        self.id.get(..8).unwrap_or(&self.id)
+    }
+}

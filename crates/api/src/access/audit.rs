@@ -133,7 +133,8 @@ fn describe_action(method: &Method, pattern: &str, query: &QueryParams) -> Strin
         ("DELETE", _) => words.push("remove"),
         ("PUT", _) => words.push("write"),
         (_, [_, verb]) if query.get("rollback") == "previous" => *verb = "rollback",
-        (_, [_, verb]) if *verb == "releases" => *verb = "release",
+        (_, [_, verb]) if *verb == "rollout" && query.get_bool("dryRun") => *verb = "check",
+        (_, [_, verb]) if matches!(*verb, "releases" | "rollout") => *verb = "release",
         (_, [_, "identity"]) => words.push("create"),
         _ => {}
     }

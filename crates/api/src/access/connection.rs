@@ -4,7 +4,8 @@ use crate::backend::ApiBackend;
 use futures_util::task::AtomicWaker;
 use skep_api_types::access::ROOT_PREFIX;
 use skep_manager::ControlApi;
-use skep_model::access::Grant;
+use skep_model::access::{Grant, ROOT};
+use skep_model::operation::Submitter;
 use skep_model::{Error, ErrorKind, Result};
 use std::io;
 use std::pin::Pin;
@@ -40,6 +41,16 @@ impl Caller {
             None => Credential::Actor(actor.to_owned()),
         };
         Self { credential, from: from.to_owned() }
+    }
+
+    /// `grant` is this caller's identity, unless it is root.
+    pub(super) fn as_submitter(&self, grant: Option<&Grant>) -> Submitter {
+        let (name, actor) = match (grant, self.console_user()) {
+            (Some(grant), _) => (grant.id.as_str(), Some(grant.actor())),
+            (None, Some(user)) => (user, Some(format!("{ROOT_PREFIX}{user}"))),
+            (None, None) => (ROOT, None),
+        };
+        Submitter { name: name.to_owned(), actor, from: self.from.clone(), ..Submitter::default() }
     }
 
     pub(super) fn is_root(&self) -> bool {
@@ -88,6 +99,13 @@ struct SharedSocket {
 impl Connection {
     pub(crate) fn of_root(from: String) -> Arc<Self> {
         Self::new(Caller { credential: Credential::Root(None), from })
+    }
+
+    pub(crate) fn of_submitter(submitter: &Submitter) -> Arc<Self> {
+        match &submitter.actor {
+            Some(actor) => Self::new(Caller::assumed(actor, &submitter.from)),
+            None => Self::of_root(submitter.from.clone()),
+        }
     }
 
     pub(super) fn of_certificate(digest: String, from: String, backend: &ApiBackend) -> Arc<Self> {

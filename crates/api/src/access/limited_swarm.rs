@@ -1,4 +1,4 @@
-//! The backend with which handlers serve a limited identity.
+//! The backends with which handlers serve a limited identity, or the leader's operations.
 
 use crate::backend::{ApiBackend, SwarmInitRequest, SwarmJoinRequest, SwarmLifecycle, SwarmStatus};
 use async_trait::async_trait;
@@ -10,13 +10,24 @@ use skep_model::{Error, Result};
 use std::sync::Arc;
 
 pub(super) fn limit_backend(backend: &ApiBackend, grant: &Arc<Grant>) -> ApiBackend {
-    let swarm = Arc::new(LimitedSwarm { swarm: backend.swarm.clone(), grant: grant.clone() });
+    let swarm = Arc::new(LimitedSwarm { swarm: backend.swarm.clone(), limit: Limit::Identity(grant.clone()) });
     ApiBackend { swarm, limits: Some(grant.clone()), ..backend.clone() }
+}
+
+/// Returns a backend whose writes fail once this manager is not the leader, because its successor repeats them.
+pub(crate) fn leader_backend(backend: &ApiBackend) -> ApiBackend {
+    let swarm = Arc::new(LimitedSwarm { swarm: backend.swarm.clone(), limit: Limit::Leadership });
+    ApiBackend { swarm, ..backend.clone() }
 }
 
 struct LimitedSwarm {
     swarm: Arc<dyn SwarmLifecycle>,
-    grant: Arc<Grant>,
+    limit: Limit,
+}
+
+enum Limit {
+    Identity(Arc<Grant>),
+    Leadership,
 }
 
 fn membership_refusal<T>() -> Result<T> {
@@ -38,7 +49,11 @@ impl SwarmLifecycle for LimitedSwarm {
     }
 
     fn manager_handle(&self) -> Result<ControlApi> {
-        Ok(self.swarm.manager_handle()?.limited_to(self.grant.clone()))
+        let control = self.swarm.manager_handle()?;
+        Ok(match &self.limit {
+            Limit::Identity(grant) => control.limited_to(grant.clone()),
+            Limit::Leadership => control.writing_only_as_leader(),
+        })
     }
 
     fn status(&self) -> SwarmStatus {

@@ -6,7 +6,7 @@
 mod audit;
 pub(crate) mod connection;
 pub(crate) mod http_connection;
-mod limited_swarm;
+pub(crate) mod limited_swarm;
 pub(crate) mod listener;
 mod request_checks;
 mod response_filters;
@@ -105,12 +105,15 @@ async fn handle_request(State(gate): State<Arc<AccessGate>>, request: Request) -
         Err(_) if request.uri().path() == "/_ping" => return Ok("OK".into_response()),
         grant => grant?,
     };
-    let (request, entry) = match audited.zip(route.as_ref()) {
+    let (mut request, entry) = match audited.zip(route.as_ref()) {
         Some((control, route)) => {
             Box::pin(PendingAuditEntry::begin(&gate.backend, control, caller, grant.as_deref(), route, request)).await?
         }
         None => (request, None),
     };
+    if request.method() == Method::POST {
+        request.extensions_mut().insert(caller.as_submitter(grant.as_deref()));
+    }
     let response = gate.serve(grant, route.as_ref(), request).await.into_response();
     if let Some(entry) = entry {
         entry.finish(response.status()).await;

@@ -21,7 +21,7 @@ use skep_model::bind_mounts::BIND_MOUNTS_LABEL;
 use skep_model::release::RELEASE_PREFIX;
 use skep_model::service::Service;
 use skep_model::{Error, Result};
-use skep_releases::list_releases;
+use skep_rollout::release::Submission;
 
 pub(super) async fn check_request(
     backend: &ApiBackend,
@@ -30,8 +30,10 @@ pub(super) async fn check_request(
     check: Check,
     mut request: Request,
 ) -> Result<Request, ApiError> {
-    let has_spec =
-        matches!(check, Check::ServiceSpec | Check::Release | Check::Secret | Check::NetworkSpec | Check::ExecSpec);
+    let has_spec = matches!(
+        check,
+        Check::ServiceSpec | Check::Release | Check::Rollout | Check::Secret | Check::NetworkSpec | Check::ExecSpec
+    );
     let body = if has_spec { buffer_json_body(&mut request).await? } else { Default::default() };
     let query = QueryParams::of_request(&request);
     let checker = RequestChecker { backend, control: backend.swarm.manager_handle()?, grant, route };
@@ -82,7 +84,8 @@ impl RequestChecker<'_> {
             Check::Task => return Ok(Some(control.task(name)?.id.to_string())),
             Check::StartedTask => return Ok(Some(control.find_task_preferring_started(name)?.id.to_string())),
             Check::Stack => self.require_stack(name)?,
-            Check::Release => self.require_stack(name).and_then(|()| self.check_release(body))?,
+            Check::Release => self.require_stack(name).and_then(|()| self.check_release(decode_json_body(body)?))?,
+            Check::Rollout => self.require_stack(name).and_then(|()| self.check_rollout(decode_json_body(body)?))?,
             Check::Secret => self.check_secret(body)?,
             Check::Network => return Ok(Some(control.network(name)?.id.to_string())),
             Check::NetworkSpec => self.check_network(body)?,
@@ -110,11 +113,21 @@ impl RequestChecker<'_> {
         }
     }
 
+    /// Each step is checked again when the leader takes it. This refuses the release before its first step.
+    fn check_rollout(&self, Submission { release, plan }: Submission) -> Result<()> {
+        self.check_release(release)?;
+        for change in plan.changes {
+            let spec: ServiceSpec = decode_json_body(change.spec.to_json().to_string().as_bytes())?;
+            let present = self.control.service(&spec.name).ok().filter(|present| present.spec.name == spec.name);
+            self.control.require_allowed_service(self.grant, &spec.into_model()?, present.as_deref())?;
+        }
+        Ok(())
+    }
+
     /// An administrator may later roll back to the release, and would deploy whatever it holds.
-    fn check_release(&self, body: &[u8]) -> Result<()> {
-        let release: Release = decode_json_body(body)?;
-        let stored = list_releases(&self.control, self.route.name())?;
-        let earlier: Vec<Release> = stored.iter().filter_map(|old| serde_json::from_slice(&old.content).ok()).collect();
+    fn check_release(&self, release: Release) -> Result<()> {
+        let stored = self.control.releases_of(self.route.name());
+        let earlier: Vec<Release> = stored.iter().filter_map(|old| serde_json::from_str(&old.content.0).ok()).collect();
         // Such a spec has been checked before, or is an administrator's. Specs are compared decoded, because versions of
         // the client differ in which empty fields they write.
         let known: Vec<ServiceSpec> =

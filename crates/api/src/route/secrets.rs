@@ -45,8 +45,9 @@ async fn list(
         SecretOrConfigKind::Secret => control
             .secrets()
             .iter()
+            .chain(&control.releases_shown_as_secrets())
             // Releases would crowd the list. `stack rm` finds them, because it filters by the stack's label.
-            .filter(|secret| filters.contains_key("label") || !skep_model::release::is_release(&secret.spec))
+            .filter(|secret| filters.contains_key("label") || !skep_manager::control::is_release(&secret.spec))
             .filter(|secret| !records::is_order_state(&secret.spec.name) && !is_alert_state(&secret.spec.name))
             .filter(|secret| secret.spec.name != AUTHORITY_SECRET)
             .filter(|secret| matches_filters(secret.id.as_str(), &secret.spec.name, &secret.spec.labels, &filters))
@@ -82,7 +83,11 @@ async fn inspect(
 ) -> HandlerResult {
     let control = backend.swarm.manager_handle()?;
     match kind {
-        SecretOrConfigKind::Secret => ok_json(&SecretOrConfig::from_secret(&*control.secret(&name)?)),
+        SecretOrConfigKind::Secret => {
+            let release = || control.releases_shown_as_secrets().into_iter().find(|release| release.spec.name == name);
+            let secret = control.secret(&name).or_else(|error| release().ok_or(error))?;
+            ok_json(&SecretOrConfig::from_secret(&secret))
+        }
         SecretOrConfigKind::Config => ok_json(&SecretOrConfig::from_config(&*control.config(&name)?)),
     }
 }
@@ -94,6 +99,7 @@ async fn remove(
 ) -> HandlerResult {
     let control = backend.swarm.manager_handle()?;
     match kind {
+        SecretOrConfigKind::Secret if control.remove_release_shown_as_secret(&name).await? => {}
         SecretOrConfigKind::Secret => control.remove_secret(&name).await?,
         SecretOrConfigKind::Config => control.remove_config(&name).await?,
     }

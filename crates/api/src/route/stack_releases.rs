@@ -2,63 +2,101 @@
 
 use crate::backend::ApiBackend;
 use crate::error::{HandlerResult, json_reply, no_content_response, ok_json};
-use crate::extractors::{JsonBody, NameParam, QueryParams};
+use crate::extractors::{JsonBody, NameParam, OptionalJsonBody, QueryParams};
 use crate::json::secret::SecretOrConfigBody;
 use axum::Router;
 use axum::extract::State;
 use axum::routing::{get, post};
 use http::StatusCode;
-use skep_api_types::release::{FAILED, ROLLED_BACK, Release, ReleasedService, SUCCEEDED, SecretComparison, UNFINISHED};
-use skep_model::Error;
-use skep_releases::{self as releases, StoredRelease};
+use skep_api_types::release::{FAILED, ROLLED_BACK, Release, ReleaseEnd, SUCCEEDED, SecretComparison, UNFINISHED};
+use skep_manager::control::NewRelease;
+use skep_model::operation::Subject;
+use skep_model::release::{ConfidentialJson, ReleaseStatus};
+use skep_model::{Error, Result};
 
 pub(crate) fn routes() -> Router<ApiBackend> {
     Router::new()
         .route("/skep/stacks/{name}/releases", get(list).post(create))
         .route("/skep/stacks/{name}/releases/finish", post(finish))
+        .route("/skep/stacks/{name}/releases/resolve", post(resolve))
         .route("/skep/secrets/{name}/compare", post(compare_secret))
 }
 
 async fn list(State(backend): State<ApiBackend>, NameParam(stack): NameParam) -> HandlerResult {
-    let decode = |StoredRelease { number, status, created_at, content }| {
+    let control = backend.swarm.manager_handle()?;
+    let rollout = || control.operation(Subject::Rollout(&stack)).map(|rollout| rollout.number);
+    // A rollout may end or begin in between, and its release must not look abandoned.
+    let before = rollout();
+    let all = control.releases_of(&stack);
+    let in_progress = [before, rollout()];
+    let mut releases = Vec::new();
+    for stored in all {
+        let number = stored.number;
         // The parser's message is left out, because it may quote the content.
         let unreadable = |_| Error::internal(format!("release {number} of stack {stack} cannot be read"));
-        let release: Release = serde_json::from_slice(&content).map_err(unreadable)?;
-        Ok(Release { number, status, created_at: created_at.to_rfc3339(), ..release })
-    };
-    let stored = releases::list_releases(&backend.swarm.manager_handle()?, &stack)?;
-    ok_json(&stored.into_iter().map(decode).collect::<Result<Vec<_>, Error>>()?)
+        releases.push(Release {
+            number,
+            status: stored.status.as_str().into(),
+            is_in_progress: in_progress.contains(&Some(number)),
+            cause: stored.cause.clone(),
+            created_at: stored.created_at.to_rfc3339(),
+            ..serde_json::from_str(&stored.content.0).map_err(unreadable)?
+        });
+    }
+    ok_json(&releases)
 }
 
-/// Stores the next release as unfinished, and responds with its number.
+/// Stores the next release as unfinished, for a client that rolls it out itself. Responds with its number.
 async fn create(
     State(backend): State<ApiBackend>,
     NameParam(stack): NameParam,
-    JsonBody(mut release): JsonBody<Release>,
+    JsonBody(release): JsonBody<Release>,
 ) -> HandlerResult {
-    if let Some(grant) = &backend.limits {
-        release.author.clone_from(&grant.id);
-    }
     let control = backend.swarm.manager_handle()?;
-    let content = serde_json::to_vec(&release).map_err(|error| Error::internal(error.to_string()))?;
-    let images = release.services.iter().map(ReleasedService::image).collect();
     control.catch_up_for_read().await;
-    let number = releases::create_release(&control, &stack, UNFINISHED, &images, content).await?;
+    let number = control.create_release(new_release(&backend, stack, release)?, false).await?;
     Ok(json_reply(StatusCode::CREATED, &Release { number, status: UNFINISHED.into(), ..Release::default() }))
 }
 
-/// Gives the release `?number=` its final `?status=`.
-async fn finish(State(backend): State<ApiBackend>, NameParam(stack): NameParam, query: QueryParams) -> HandlerResult {
-    let control = backend.swarm.manager_handle()?;
-    let number = query.get("number").parse().map_err(|_| Error::invalid("the number of a release is required"))?;
-    let status = query.get("status");
-    if ![SUCCEEDED, ROLLED_BACK, FAILED].contains(&status) {
-        let known = format!("{SUCCEEDED}, {ROLLED_BACK} or {FAILED}");
-        return Err(Error::invalid(format!("status {status:?} of a release is not {known}")).into());
+pub(super) fn new_release(backend: &ApiBackend, stack: String, mut release: Release) -> Result<NewRelease> {
+    if let Some(grant) = &backend.limits {
+        release.author.clone_from(&grant.id);
     }
+    let images = release.services.iter().map(|service| service.image().to_owned()).collect();
+    Ok(NewRelease { stack, images, content: to_json(&release)?, rollout: None })
+}
+
+pub(super) fn to_json(value: &impl serde::Serialize) -> Result<ConfidentialJson> {
+    serde_json::to_string(value).map(ConfidentialJson).map_err(|error| Error::internal(error.to_string()))
+}
+
+/// Gives the release `?number=` its final `?status=`.
+async fn finish(
+    State(backend): State<ApiBackend>,
+    NameParam(stack): NameParam,
+    query: QueryParams,
+    OptionalJsonBody(end): OptionalJsonBody<ReleaseEnd>,
+) -> HandlerResult {
+    let control = backend.swarm.manager_handle()?;
+    let number = release_number(&query)?;
+    let given = query.get("status");
+    let Some(status) = ReleaseStatus::parse(given).filter(|status| *status != ReleaseStatus::Unfinished) else {
+        let known = format!("{SUCCEEDED}, {ROLLED_BACK} or {FAILED}");
+        return Err(Error::invalid(format!("status {given:?} of a release is not {known}")).into());
+    };
     control.catch_up_for_read().await;
-    releases::finish_release(&control, &stack, number, status, SUCCEEDED).await?;
+    control.finish_release(&stack, number, status, &end.cause).await?;
     no_content_response()
+}
+
+/// Ends the alert about the release `?number=`, which was rolled back.
+async fn resolve(State(backend): State<ApiBackend>, NameParam(stack): NameParam, query: QueryParams) -> HandlerResult {
+    backend.swarm.manager_handle()?.resolve_release_failure(&stack, release_number(&query)?).await?;
+    no_content_response()
+}
+
+fn release_number(query: &QueryParams) -> Result<u64> {
+    query.get("number").parse().map_err(|_| Error::invalid("the number of a release is required"))
 }
 
 async fn compare_secret(
@@ -66,6 +104,6 @@ async fn compare_secret(
     NameParam(name): NameParam,
     JsonBody(body): JsonBody<SecretOrConfigBody>,
 ) -> HandlerResult {
-    let is_equal = releases::has_secret_content(&backend.swarm.manager_handle()?, &name, &body.into_secret()?)?;
+    let is_equal = skep_releases::has_secret_content(&backend.swarm.manager_handle()?, &name, &body.into_secret()?)?;
     ok_json(&SecretComparison { is_equal })
 }

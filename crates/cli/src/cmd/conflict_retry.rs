@@ -1,10 +1,9 @@
 //! Retries read-modify-write updates on version conflicts, so that concurrent changes are not lost.
 
 use crate::{CommandError, CommandResult};
+use skep_rollout::requests::OUT_OF_SEQUENCE;
 use std::time::{Duration, Instant};
 
-/// The daemon's error for an update with a stale version.
-pub(crate) const OUT_OF_SEQUENCE: &str = "update out of sequence";
 /// How long to keep retrying an update after version conflicts. Ordinary conflicts end quickly, so one that lasts
 /// longer means that some program keeps updating the object.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);

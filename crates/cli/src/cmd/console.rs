@@ -2,43 +2,14 @@
 
 use super::swarm::unlock::prompt_secret;
 use crate::client::Endpoint;
-use crate::flags::SkepCli;
 use crate::flags::console::{ConsoleFlags, ConsoleUserCommand};
 use crate::{Client, CommandError, CommandResult, format, output, terminal};
 use anyhow::{Context, anyhow, ensure};
 use futures_util::FutureExt;
 use skep_console::users::{self, User, UserRole};
-use skep_console::{CliRunner, DaemonConnector, DaemonStream, LoginMode};
-use std::ffi::OsString;
-use std::path::Path;
+use skep_console::{CommandRunner, DaemonConnector, DaemonStream, LoginMode};
 
-/// Returns the command with which the console runs this CLI, including the flags that select the daemon. On Linux it
-/// uses `/proc/self/exe`, so it keeps working after an upgrade replaces the binary.
-pub(super) fn current_exe_command(parsed: &SkepCli) -> CliRunner {
-    let tls = &parsed.tls;
-    let mut flags = Vec::<OsString>::new();
-    let files = [("--tlscacert", &tls.tlscacert), ("--tlscert", &tls.tlscert), ("--tlskey", &tls.tlskey)];
-    let files = files
-        .map(|(flag, path)| (flag, Path::new(path)))
-        .into_iter()
-        .chain(parsed.config.as_deref().map(|path| ("--config", path)));
-    // An empty path has no absolute form.
-    flags
-        .extend(files.filter_map(|(flag, path)| Some([flag.into(), std::path::absolute(path).ok()?.into()])).flatten());
-    for (flag, value) in [("--host", &parsed.host), ("--context", &parsed.context)] {
-        flags.extend(value.iter().flat_map(|value| [flag.into(), value.into()]));
-    }
-    flags.extend(
-        [("--tls", tls.tls), ("--tlsverify", tls.tlsverify)]
-            .into_iter()
-            .filter(|(_, is_on)| *is_on)
-            .map(|(flag, _)| flag.into()),
-    );
-    let started_from = std::env::current_exe().ok().filter(|_| !cfg!(target_os = "linux"));
-    CliRunner { path: started_from.unwrap_or_else(|| "/proc/self/exe".into()), flags }
-}
-
-pub(super) async fn dispatch(client: &Client, program: CliRunner, flags: ConsoleFlags) -> CommandResult {
+pub(super) async fn dispatch(client: &Client, flags: ConsoleFlags) -> CommandResult {
     if let Some(verb) = flags.verb {
         return match client.endpoints() {
             [only] if only.is_local() => Ok(manage_local_users(verb)?),
@@ -49,6 +20,8 @@ pub(super) async fn dispatch(client: &Client, program: CliRunner, flags: Console
         Some((address, certificate)) => LoginMode::Users { address, certificate, users: flags.file.users },
         None => client.get("/version").await.map(|_| LoginMode::Link { port: flags.port })?,
     };
+    let for_commands = client.clone();
+    let commands = CommandRunner::new(move |command| super::console_commands::run(&for_commands, command));
     let client = client.clone();
     let is_link = matches!(access, LoginMode::Link { .. });
     let dial: DaemonConnector = Box::new(move || {
@@ -56,7 +29,7 @@ pub(super) async fn dispatch(client: &Client, program: CliRunner, flags: Console
         async move { Ok(Box::new(client.connect().await?) as Box<dyn DaemonStream>) }.boxed()
     });
     let console =
-        skep_console::ConsoleListener::bind(access, dial, program, |line| eprintln!("console: {line}")).await?;
+        skep_console::ConsoleListener::bind(access, dial, commands, |line| eprintln!("console: {line}")).await?;
     if is_link {
         eprintln!("Open this link; it works once. Control-C ends the console.");
     }
@@ -153,7 +126,7 @@ fn prompt_new_password() -> anyhow::Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::flags::TopLevelCommand;
+    use crate::flags::{SkepCli, TopLevelCommand};
 
     fn parse(words: &[&str]) -> ConsoleUserCommand {
         match SkepCli::parse_command_line(words).unwrap().verb {

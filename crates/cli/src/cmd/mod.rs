@@ -8,6 +8,7 @@ mod certificate;
 mod compose;
 pub(crate) mod conflict_retry;
 mod console;
+mod console_commands;
 pub(crate) mod container;
 mod context;
 mod deploy;
@@ -21,6 +22,7 @@ mod manifest;
 pub(crate) mod name_completion;
 pub(crate) mod network;
 mod node;
+mod operation;
 mod passphrase_file;
 mod plugin;
 pub(crate) mod pull_push;
@@ -50,7 +52,7 @@ pub(crate) async fn dispatch(parsed: SkepCli, edition: Edition) -> CommandResult
         docker_config::set_config_dir(directory);
     }
     let connection = ConnectionSettings::from_flags_and_env(&parsed);
-    let program = console::current_exe_command(&parsed);
+    let program = top::own_command::current_exe_command(&parsed);
     let verb = match parsed.verb {
         TopLevelCommand::Context(verb) => return context::dispatch(&connection, verb).await,
         TopLevelCommand::Manifest(verb) => return manifest::dispatch(verb).await,
@@ -104,7 +106,7 @@ pub(crate) async fn dispatch(parsed: SkepCli, edition: Edition) -> CommandResult
             container::list_processes(client, &TopFlags { container, options }).await
         }
         TopLevelCommand::Top(_) => top::run_dashboard(client, &program).await,
-        TopLevelCommand::Console(flags) => console::dispatch(client, program, flags).await,
+        TopLevelCommand::Console(flags) => console::dispatch(client, flags).await,
         TopLevelCommand::Wait(names) => container::wait(client, &names.names).await,
         TopLevelCommand::Compose(flags) => compose::dispatch(client, *flags).await,
         TopLevelCommand::Container(verb) => container::dispatch(client, verb).await,

@@ -2,6 +2,7 @@
 
 mod ledger;
 mod nodes;
+mod releases;
 mod services;
 #[cfg(test)]
 mod tests;
@@ -121,12 +122,13 @@ impl Observation {
     }
 }
 
-/// Finds the problems that the store shows. `releasing` names the stacks whose failures are reported as a whole.
-pub fn observe(store: &Store, releasing: &BTreeSet<String>, now: Timestamp) -> Observation {
+/// Finds the problems that the store shows.
+pub fn observe(store: &Store, now: Timestamp) -> Observation {
     let mut found = Observation::default();
     nodes::observe_nodes(store, now, &mut found);
+    let in_releases = releases::observe_releases(store, now, &mut found);
     for service in store.services().filter(|service| !service.pending_delete) {
-        services::observe_service(store, service, releasing, now, &mut found);
+        services::observe_service(store, service, in_releases.contains(&service.id), now, &mut found);
         volumes::observe_bind_mounts(store, service, &mut found);
         volumes::observe_backups(service, now, &mut found);
     }

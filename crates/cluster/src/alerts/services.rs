@@ -2,7 +2,6 @@
 
 use super::{Alert, AlertKind, Observation, format_time};
 use crate::backups;
-use crate::labels::service::STACK_LABEL;
 use crate::plan::most_recent_failures_of_a_replica;
 use crate::store::Store;
 use skep_model::Timestamp;
@@ -22,7 +21,7 @@ const UPDATE_DURATION_MAX: Duration = Duration::from_secs(600);
 pub(super) fn observe_service(
     store: &Store,
     service: &Service,
-    releasing: &BTreeSet<String>,
+    is_in_release: bool,
     now: Timestamp,
     found: &mut Observation,
 ) {
@@ -32,7 +31,6 @@ pub(super) fn observe_service(
     }
     let tasks: Vec<Arc<Task>> = store.tasks_of_service(service.id.as_str()).cloned().collect();
     let is_crashing = most_recent_failures_of_a_replica(service, &tasks, now) >= CRASH_LOOP_FAILURES;
-    let is_in_release = service.spec.labels.get(STACK_LABEL).is_some_and(|stack| releasing.contains(stack));
     if service.spec.mode.is_job() {
         // A failed migration fails its release, which has its own alert.
         if service.schedule.is_some() || !is_in_release {

@@ -6,10 +6,9 @@ use crate::volume_test_helpers::constrained_to_node;
 use skep_model::node::{Availability, NodeState};
 use skep_model::service::{RestartCondition, UNFINISHED_RESTORE_LABEL};
 use skep_model::task::TaskState;
-use std::collections::BTreeSet;
 
 fn keys(world: &TestCluster) -> Vec<String> {
-    observe(&world.store, &BTreeSet::new(), world.now).alerts.into_keys().collect()
+    observe(&world.store, world.now).alerts.into_keys().collect()
 }
 
 #[test]
@@ -24,7 +23,7 @@ fn a_lost_node_and_the_service_that_needs_it_are_problems_until_it_is_drained() 
     world.advance_clock(10);
     world.run_until_idle();
     assert_eq!(keys(&world), ["below-replicas/service bound", "node-lost/node n2"]);
-    let seen = observe(&world.store, &BTreeSet::new(), world.now);
+    let seen = observe(&world.store, world.now);
     let cause = explain(&world.store, &seen.alerts["below-replicas/service bound"], world.now).cause;
     assert!(cause.starts_with("0 of 1 serve; ") && cause.contains("n2"), "{cause}");
     world.set_availability("n2", Availability::Drain);
@@ -38,7 +37,7 @@ fn a_stopped_service_is_a_problem_only_while_its_restore_is_unfinished() {
     world.run_until_idle();
     assert_eq!(keys(&world), [""; 0]);
     world.update_service(&id, |spec| _ = spec.labels.insert(UNFINISHED_RESTORE_LABEL.into(), "0a1b2c3d".into()));
-    let seen = observe(&world.store, &BTreeSet::new(), world.now);
+    let seen = observe(&world.store, world.now);
     let cause = explain(&world.store, &seen.alerts["below-replicas/service db"], world.now).cause;
     assert!(cause.contains("skep service restore db 0a1b2c3d"), "{cause}");
 }

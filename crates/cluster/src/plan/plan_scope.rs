@@ -117,7 +117,12 @@ impl PlanScope {
             }
             // Every plan examines all standbys, and all tasks that wait for a node.
             ObjectKind::Standby => {}
-            ObjectKind::Grant | ObjectKind::Claim | ObjectKind::Audit => {}
+            ObjectKind::Release
+            | ObjectKind::Operation
+            | ObjectKind::Journal
+            | ObjectKind::Grant
+            | ObjectKind::Claim
+            | ObjectKind::Audit => {}
             ObjectKind::Cluster | ObjectKind::Secret | ObjectKind::Config | ObjectKind::Unknown => {}
         }
     }

@@ -25,6 +25,8 @@ use skep_model::access::{AuditEntry, Claim, Grant};
 use skep_model::cluster::Cluster;
 use skep_model::network::Protocol;
 use skep_model::node::Node;
+use skep_model::operation::{Journal, Operation};
+use skep_model::release::Release;
 use skep_model::secret::{Config, Secret};
 use skep_model::service::{ClusterNetwork, Service};
 use skep_model::standby::Standby;
@@ -350,6 +352,30 @@ impl Store {
 
     pub fn standbys(&self) -> impl Iterator<Item = &Arc<Standby>> {
         self.tables.standbys.values()
+    }
+
+    pub fn release(&self, id: &str) -> Option<&Arc<Release>> {
+        self.tables.releases.get(id)
+    }
+
+    pub fn releases(&self) -> impl Iterator<Item = &Arc<Release>> {
+        self.tables.releases.values()
+    }
+
+    pub fn operation(&self, id: &str) -> Option<&Arc<Operation>> {
+        self.tables.operations.get(id)
+    }
+
+    pub fn operations(&self) -> impl Iterator<Item = &Arc<Operation>> {
+        self.tables.operations.values()
+    }
+
+    pub fn journal(&self, id: &str) -> Option<&Arc<Journal>> {
+        self.tables.journals.get(id)
+    }
+
+    pub fn journals(&self) -> impl Iterator<Item = &Arc<Journal>> {
+        self.tables.journals.values()
     }
 
     pub fn grant(&self, name: &str) -> Option<&Arc<Grant>> {

@@ -28,6 +28,9 @@ macro_rules! tables {
                 match kind {
                     ObjectKind::Volume => self.volumes.len() > 0,
                     ObjectKind::Standby => self.standbys.len() > 0,
+                    ObjectKind::Release => self.releases.len() > 0,
+                    ObjectKind::Operation => self.operations.len() > 0,
+                    ObjectKind::Journal => self.journals.len() > 0,
                     ObjectKind::Grant => self.grants.len() > 0,
                     ObjectKind::Claim => self.claims.len() > 0,
                     ObjectKind::Audit => self.audits.len() > 0,

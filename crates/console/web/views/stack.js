@@ -21,7 +21,9 @@ export async function stack(root, signal, [name]) {
     const current = releases.findLast(release => release.Status === 'succeeded');
     const head = ['Release', 'Status', 'Created', 'By', 'Commit', 'Images', 'Action'];
     const hint = !releases.length && h('p', {class: 'soft'}, 'skep deploy makes releases.');
-    show(history, table('Releases', head, releases.toReversed().map(release => releaseRow(name, release, release === current))), hint);
+    const newest = releases.at(-1);
+    const cause = newest?.Cause && h('p', {class: 'bad'}, `Release ${newest.Number}: ${newest.Cause}`);
+    show(history, table('Releases', head, releases.toReversed().map(release => releaseRow(name, release, release === current))), cause || hint);
   });
 }
 
@@ -35,7 +37,8 @@ function releaseRow(name, release, isCurrent) {
     return `${name} runs release ${number} again.`;
   });
   const hasSucceeded = release.Status === 'succeeded';
-  const status = isCurrent ? toned('good', 'current') : toned(hasSucceeded ? 'soft' : release.Status === 'unfinished' ? 'busy' : 'bad', release.Status);
+  const word = release.IsInProgress ? 'in progress' : release.Status;
+  const status = isCurrent ? toned('good', 'current') : toned(hasSucceeded ? 'soft' : release.Status === 'unfinished' ? 'busy' : 'bad', word);
   const images = [...new Set(release.Services.map((/** @type {Item} */ one) => imageOf(one.Spec.TaskTemplate)))].join(', ');
   return {key: number, cells: [number, status, moment(release.CreatedAt), release.Author, release.Commit, images, hasSucceeded && !isCurrent && rollBack]};
 }

@@ -4,13 +4,12 @@ use super::ControlApi;
 use skep_cluster::alerts::{self, Alert, Observation};
 use skep_model::Timestamp;
 use skep_model::node::Node;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl ControlApi {
     /// See [`alerts::observe`].
-    pub fn observe_problems(&self, releasing: &BTreeSet<String>, now: Timestamp) -> Observation {
-        alerts::observe(&self.store_snapshot(), releasing, now)
+    pub fn observe_problems(&self, now: Timestamp) -> Observation {
+        alerts::observe(&self.store_snapshot(), now)
     }
 
     /// See [`alerts::explain`].

@@ -14,6 +14,7 @@ mod limited_access;
 mod name_resolution;
 mod object_changes;
 mod raft_status;
+mod releases;
 mod scaling;
 mod service_operations;
 mod standby_records;
@@ -50,8 +51,10 @@ pub use skep_cluster::labels::service::{
     VolumeBackupPlan, ineffective_label_warnings as labels_without_effect, parse_backup_plan as backup_plan,
     parse_tag_poll_interval,
 };
+pub use skep_cluster::operations;
 pub use skep_cluster::plan::AutomaticFailover;
 pub use skep_cluster::plan::most_recent_failures_of_a_replica;
+pub use skep_cluster::releases::{NewRelease, older_managers::is_release};
 pub use skep_cluster::store_command::ObjectKind;
 pub use skep_cluster::{alerts, autoscaling, routes::table::service_https_routes, standbys, volumes};
 pub use standby_records::{StandbyOverview, StandbyWork};

@@ -2,6 +2,7 @@
 //! copies must be kept. Does no IO; time is an argument.
 
 use skep_cluster::Store;
+use skep_cluster::releases::release_headers;
 use skep_cluster::standbys::standby_tasks;
 use skep_model::container::MountKind;
 use skep_model::feature_level::FeatureLevel;
@@ -12,7 +13,6 @@ use skep_model::node_images_and_volumes::{
     ChainIdPrefix, FindImageSourceRequest, FindImageSourceResponse, ImageOnNode, ImagesByNode, PinnedImageRef,
     find_most_recently_tagged, normalise_image_name,
 };
-use skep_model::release::release_images;
 use skep_model::service::TaskContainerSpec;
 use skep_model::task::Task;
 use skep_model::{Error, Result};
@@ -283,7 +283,8 @@ impl ImageInventory {
     ) -> BTreeSet<String> {
         let specs =
             store.services().flat_map(|service| [Some(&service.spec), service.previous_spec.as_deref()]).flatten();
-        let of_releases = store.secrets().flat_map(|secret| release_images(&secret.spec)).map(|image| (image, None));
+        let releases: Vec<_> = release_headers(store).collect();
+        let of_releases = releases.iter().flat_map(|release| &release.images).map(|image| (image.as_str(), None));
         let named: Vec<_> = specs.flat_map(|spec| task_images(&spec.task.container)).chain(of_releases).collect();
         let tasks =
             store.tasks_of_node(node.as_str()).filter(|task| task.is_active()).chain(tasks_kept_ready(store, node));

@@ -130,6 +130,15 @@ fn object_to_redacted_json(mut object: Object) -> Value {
                 spec.task.container.pull_auth = PullCredentials::default();
             }
         }
+        Object::Release(release) => data_bytes = Some(std::mem::take(&mut Arc::make_mut(release).content).0.len()),
+        Object::Operation(operation) => data_bytes = Some(std::mem::take(&mut Arc::make_mut(operation).plan).0.len()),
+        Object::Journal(journal) => {
+            // These quote the logs of tasks.
+            let journal = Arc::make_mut(journal);
+            journal.lines.clear();
+            journal.state.0.clear();
+            journal.error.clear();
+        }
         Object::Grant(grant) => Arc::make_mut(grant).password_digest.clear(),
         Object::Task(task) => {
             Arc::make_mut(&mut Arc::make_mut(task).spec).container.pull_auth = PullCredentials::default()

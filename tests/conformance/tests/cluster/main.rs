@@ -90,6 +90,7 @@ const LONG: &[&str] = &[
     "deploy_keeps_ten_releases",
     "deploy_protects_data",
     "deploy_notices_side_effects",
+    "deploy_outlives_its_leader_at_each_step",
     "deploy_of_an_app_with_postgresql_fails_no_request",
     "dual_stack",
     "either_of_two_managers_may_move",

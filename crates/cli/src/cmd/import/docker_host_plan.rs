@@ -2,7 +2,6 @@
 
 use super::HELPER_NAME;
 use super::plan::ImportPlan;
-use crate::cmd::stack::spec_comparison::without_empty_fields;
 use serde_json::{Map, Value, json};
 use skep_api_types::Lossless;
 use skep_api_types::container::ContainerDetails;
@@ -13,6 +12,7 @@ use skep_api_types::mount::Mount;
 use skep_api_types::network::{Ipam, Network, NetworkCreateRequest};
 use skep_api_types::network_endpoint::EndpointSettings;
 use skep_api_types::volume::{Volume, VolumeCreateRequest};
+use skep_rollout::specs::comparison::without_empty_fields;
 use skep_units::size;
 use std::collections::{BTreeMap, BTreeSet};
 

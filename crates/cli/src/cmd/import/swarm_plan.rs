@@ -1,7 +1,6 @@
 //! Plans a swarm import by comparing the objects of two swarms. Does no I/O.
 
 use super::plan::ImportPlan;
-use crate::cmd::stack::spec_comparison::{normalize_spec, without_empty_fields};
 use ipnet::IpNet;
 use serde_json::{Value, json};
 use skep_api_types::Lossless;
@@ -10,6 +9,7 @@ use skep_api_types::network::{Ipam, Network, NetworkCreateRequest};
 use skep_api_types::node::Node;
 use skep_api_types::secret::SecretOrConfig;
 use skep_api_types::service::{Service, ServiceSpec};
+use skep_rollout::specs::comparison::{normalize_spec, without_empty_fields};
 use std::collections::BTreeMap;
 
 /// The network option in which Docker reports an overlay's VXLAN ID.

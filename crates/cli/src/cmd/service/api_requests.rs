@@ -40,9 +40,3 @@ pub(crate) fn service_mode_name(mode: &Mode) -> &'static str {
         _ => "replicated",
     }
 }
-
-/// Whether the daemon decides on the replica count of a service with this spec, unless the service is stopped.
-pub(crate) fn is_autoscaled(spec: &ServiceSpec) -> bool {
-    let is_set = |key: &str| spec.labels.get(key).is_some_and(|value| !value.trim().is_empty());
-    is_set(skep_settings::AUTOSCALE_MIN) || is_set(skep_settings::AUTOSCALE_MAX)
-}

@@ -12,9 +12,6 @@ use skep_api_types::service::{BackupList, BackupListRequest, BackupResponse, Rep
 use skep_model::Timestamp;
 use skep_units::size;
 
-/// Restic prints as many characters of an ID.
-const SHORT_ID_LENGTH: usize = 8;
-
 pub(super) async fn back_up_service(client: &Client, flags: &BackupFlags) -> CommandResult {
     let path = format!("/services/{}/backup", encode_path_segment(&flags.service));
     request_backup(client, &path, &remedy_parameters(&flags.remedies)).await
@@ -78,5 +75,5 @@ fn backup_row(backup: &RepositoryBackup) -> Value {
 /// Returns the two ways to name a backup in `volume restore --backup`.
 pub(crate) fn short_id_and_time(backup: &RepositoryBackup) -> (&str, String) {
     let time = Timestamp::parse_rfc3339(&backup.time).map(|time| humanize::unix_seconds_to_rfc3339(time.as_secs()));
-    (backup.id.get(..SHORT_ID_LENGTH).unwrap_or(&backup.id), time.unwrap_or_else(|| backup.time.clone()))
+    (backup.short_id(), time.unwrap_or_else(|| backup.time.clone()))
 }

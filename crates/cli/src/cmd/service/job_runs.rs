@@ -1,10 +1,7 @@
 //! `service run` and `service runs`: start a job and list its runs.
 
 use super::api_requests::fetch_service;
-use super::failure_report::report_timeout;
-use super::progress::fetch_snapshot;
-use super::progress_timeout::ProgressTimeout;
-use super::wait_for_tasks::{timeout_headline, wait_until_converged};
+use super::wait_for_tasks::wait_until_converged;
 use crate::client::{build_query_string, encode_filters, encode_path_segment};
 use crate::flags::service::{JobRunsFlags, ServiceNameAndWaitFlags};
 use crate::format::PrintableList;
@@ -16,6 +13,9 @@ use skep_api_types::node::Node;
 use skep_api_types::service::{JobRun, Service};
 use skep_api_types::task::Task;
 use skep_model::Timestamp;
+use skep_rollout::wait::failure_report::report_timeout;
+use skep_rollout::wait::progress::fetch_snapshot;
+use skep_rollout::wait::progress_timeout::{ProgressTimeout, timeout_headline};
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt};
 
@@ -57,7 +57,7 @@ pub(super) async fn run_job(client: &Client, flags: &ServiceNameAndWaitFlags) ->
             return if run.result == "complete" { Ok(()) } else { Err(CommandError::Code(code.unwrap_or(1))) };
         }
         if timeout.has_expired(client, std::slice::from_ref(&snapshot)).await {
-            return Err(report_timeout(client, &[(&snapshot, timeout_headline(&snapshot, &timeout))]).await);
+            return Err(report_timeout(client, &[(&snapshot, timeout_headline(&snapshot, &timeout))]).await.into());
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

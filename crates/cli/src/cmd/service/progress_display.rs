@@ -1,7 +1,7 @@
 //! Draws a service's progress on a terminal, with one bar per task.
 
-use super::progress::ServiceProgress;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
+use skep_rollout::wait::progress::ServiceProgress;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
@@ -80,10 +80,10 @@ impl Drop for ProgressDisplay {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cmd::service::progress::compute_progress;
     use crate::response::decode_test_json;
     use serde_json::json;
     use skep_api_types::task::Task;
+    use skep_rollout::wait::progress::compute_progress;
 
     #[test]
     fn a_slot_that_is_gone_loses_its_bar() {

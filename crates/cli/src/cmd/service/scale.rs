@@ -1,6 +1,6 @@
 //! `service scale`, `stop`, `start` and `restart`: change the number of tasks or replace them.
 
-use super::api_requests::{fetch_spec, is_autoscaled, post_service_spec};
+use super::api_requests::{fetch_spec, post_service_spec};
 use super::update::{increment_force_update, set_replicas};
 use super::wait_for_tasks::wait_until_converged;
 use crate::client::build_query_string;
@@ -10,8 +10,8 @@ use crate::flags::service::{ScaleFlags, ServiceNamesFlags};
 use crate::flags::service_settings::WaitForTasksFlags;
 use crate::{Client, CommandResult};
 use anyhow::{Result, anyhow, bail};
-use skep_api_types::service::{Mode, ServiceSpec};
-use skep_model::service::STOPPED_REPLICAS_LABEL;
+use skep_api_types::service::ServiceSpec;
+use skep_rollout::specs::stopping::{is_autoscaled, scale_spec_to_saved_replicas, scale_spec_to_zero};
 use std::cell::RefCell;
 
 pub(crate) async fn scale(client: &Client, flags: &ScaleFlags) -> CommandResult {
@@ -106,48 +106,9 @@ async fn update_services(
     all_changed.and(all_converged)
 }
 
-fn replica_count(name: &str, spec: &ServiceSpec) -> Result<u64> {
-    let Some(replicated) = &spec.mode.replicated else {
-        bail!(
-            "{name}: only replicated services can be stopped and started. A global service runs wherever its constraints let it: add one that no node meets, as in 'skep service update --constraint-add node.hostname==none {name}'. A job ends by itself"
-        );
-    };
-    Ok(replicated.replicas.unwrap_or(1))
-}
-
-/// Scales a spec to zero and stores the previous replica count in a label. An already stopped service is left
-/// unchanged.
-pub(super) fn scale_spec_to_zero(name: &str, spec: &mut ServiceSpec) -> Result<()> {
-    let count = replica_count(name, spec)?;
-    // An idle autoscaled service needs the label too, or the next request would start it.
-    if count > 0 || (is_autoscaled(spec) && !spec.labels.contains_key(STOPPED_REPLICAS_LABEL)) {
-        spec.labels.insert(STOPPED_REPLICAS_LABEL.into(), count.max(1).to_string());
-        spec.mode = Mode::replicated(Some(0));
-    }
-    Ok(())
-}
-
-/// Restores the replica count stored by `stop`, unless the service has been scaled up since.
-fn scale_spec_to_saved_replicas(name: &str, spec: &mut ServiceSpec) -> Result<()> {
-    let count = replica_count(name, spec)?;
-    let remembered = spec.labels.remove(STOPPED_REPLICAS_LABEL);
-    if count > 0 {
-        return Ok(());
-    }
-    let remembered = remembered.and_then(|text| text.parse::<u64>().ok());
-    let Some(count) = remembered else {
-        bail!(
-            "{name}: 'skep service stop' did not stop it, so how many replicas it had is not known: use 'skep service scale {name}=N'"
-        );
-    };
-    spec.mode = Mode::replicated(Some(count));
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::response::decode_test_json;
     use crate::{CommandError, fake_daemon};
     use serde_json::json;
 
@@ -169,32 +130,5 @@ mod tests {
         let seen = seen.lock().unwrap();
         let changed: Vec<&str> = seen.iter().filter_map(|request| request.strip_prefix("POST ")).collect();
         assert_eq!(changed, ["/services/a/update?version=7", "/services/c/update?version=7"]);
-    }
-
-    #[test]
-    fn a_stopped_service_starts_with_the_replicas_it_had() {
-        let before: ServiceSpec =
-            decode_test_json(json!({"Labels": {"a": "b"}, "Mode": {"Replicated": {"Replicas": 3}}}));
-        let mut spec = before.clone();
-        scale_spec_to_zero("web", &mut spec).unwrap();
-        let expect = decode_test_json(
-            json!({"Labels": {"a": "b", STOPPED_REPLICAS_LABEL: "3"}, "Mode": {"Replicated": {"Replicas": 0}}}),
-        );
-        assert_eq!(spec, expect);
-        scale_spec_to_zero("web", &mut spec).unwrap();
-        assert_eq!(spec, expect, "stopping twice forgets nothing");
-        scale_spec_to_saved_replicas("web", &mut spec).unwrap();
-        assert_eq!(spec, before);
-        scale_spec_to_saved_replicas("web", &mut spec).unwrap();
-        assert_eq!(spec, before, "what runs is left alone");
-    }
-
-    #[test]
-    fn what_cannot_be_stopped_or_started_says_what_to_do() {
-        let error = |result: Result<()>| result.unwrap_err().to_string();
-        let mut global = decode_test_json(json!({"Mode": {"Global": {}}}));
-        assert!(error(scale_spec_to_zero("agent", &mut global)).contains("--constraint-add"));
-        let mut empty = decode_test_json(json!({"Labels": null, "Mode": {"Replicated": {"Replicas": 0}}}));
-        assert!(error(scale_spec_to_saved_replicas("web", &mut empty)).contains("skep service scale web=N"));
     }
 }

@@ -1,31 +1,39 @@
 //! Waits until a service's tasks are running and stable, or says why they are not.
 
-use super::api_requests::{fetch_service, fetch_spec, is_autoscaled};
-use super::failure_report::{report_failure, report_timeout};
-use super::progress::{ServiceSnapshot, fetch_snapshot, fetch_tasks, update_monitor_period};
+use super::api_requests::fetch_service;
 use super::progress_display::ProgressDisplay;
-use super::progress_timeout::ProgressTimeout;
-use crate::cmd::run_for_each_name;
+use crate::cmd::{operation, run_for_each_name};
 use crate::flags::service::ServiceWaitFlags;
 use crate::flags::service_settings::WaitForTasksFlags;
 use crate::{Client, CommandResult, terminal};
-use anyhow::anyhow;
-use skep_api_types::node::Node;
-use skep_model::service::STOPPED_REPLICAS_LABEL;
+use skep_api_types::operation::OperationPage;
+use skep_rollout::wait::exit::wait_until_exited;
+use skep_rollout::wait::failure_report::{report_failure, report_timeout};
+use skep_rollout::wait::progress::{ServiceSnapshot, fetch_snapshot, update_monitor_period};
+use skep_rollout::wait::progress_timeout::{ProgressTimeout, timeout_headline};
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long the tasks of a stopped service may take to exit, beyond what their stop grace period allows.
-const EXIT_MARGIN: Duration = Duration::from_secs(60);
 
 /// Runs `service wait`, which gives the result of a change that nothing has waited for.
 pub(super) async fn wait_for_services(client: &Client, flags: &ServiceWaitFlags) -> CommandResult {
     let convergence = &WaitForTasksFlags { detach: false, quiet: flags.quiet, timeout: flags.timeout };
     run_for_each_name(&flags.services, |name| async move {
         let service = fetch_service(client, name).await?;
+        wait_for_restore(client, &service.id).await?;
         wait_until_converged(client, &service.id, convergence).await.map(|()| None)
     })
     .await
+}
+
+/// Follows the restore of the service, if the leader is carrying one out.
+async fn wait_for_restore(client: &Client, id: &str) -> CommandResult {
+    let path = format!("/services/{id}/restore");
+    let page: OperationPage = match client.get_decoded(&path).await {
+        Err(error) if error.is_not_found() || operation::is_unsupported(&error) => return Ok(()),
+        page => page?,
+    };
+    Ok(operation::follow(&client.quiet(true), &path, page.number, 0).await?.map_err(skep_rollout::Error::new)?)
 }
 
 /// Waits until the service's tasks have reached their desired state, showing their progress.
@@ -52,7 +60,7 @@ pub(in crate::cmd) async fn wait_until_converged(
             return Ok(());
         }
         if let Some(message) = &progress.ended {
-            return Err(report_failure(client, &snapshot, &format!("service {name}: {message}")).await);
+            return Err(report_failure(client, &snapshot, &format!("service {name}: {message}")).await.into());
         }
         output.show_progress(&snapshot);
         // A completed job needs no monitoring period.
@@ -75,55 +83,10 @@ pub(in crate::cmd) async fn wait_until_converged(
         }
         let is_verifying = progress.has_converged() && !progress.updating;
         if timeout.has_expired(client, std::slice::from_ref(&snapshot)).await && !is_verifying {
-            return Err(report_timeout(client, &[(&snapshot, timeout_headline(&snapshot, &timeout))]).await);
+            return Err(report_timeout(client, &[(&snapshot, timeout_headline(&snapshot, &timeout))]).await.into());
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-}
-
-/// If a service has no replicas, waits until its last tasks have exited, except on nodes that are down. They write to
-/// their volumes until then.
-pub(in crate::cmd) async fn wait_until_exited(client: &Client, snapshot: &ServiceSnapshot) -> CommandResult {
-    let ServiceSnapshot { service, progress, .. } = snapshot;
-    if service.spec.mode.replicated.is_none() || progress.wanted > 0 {
-        return Ok(());
-    }
-    let name = &service.spec.name;
-    let (id, _, spec) = fetch_spec(client, &service.id).await?;
-    // Any request starts an idle service again.
-    if is_autoscaled(&spec) && !service.spec.labels.contains_key(STOPPED_REPLICAS_LABEL) {
-        return Ok(());
-    }
-    let grace_ns = spec.task_template.container_spec.as_ref().and_then(|container| container.stop_grace_period);
-    let grace = Duration::from_nanos(grace_ns.unwrap_or(0).try_into().unwrap_or(0));
-    // The grace period applies twice: to the open requests, and then to the process.
-    let timeout = grace * 2 + EXIT_MARGIN;
-    let began = Instant::now();
-    let mut is_announced = false;
-    loop {
-        let nodes: Vec<Node> = client.get_decoded("/nodes").await?;
-        let is_up = |id: &str| nodes.iter().any(|node| node.id == id && node.status.state != "down");
-        let tasks = fetch_tasks(client, &id, &[]).await?;
-        let mut started = tasks.iter().filter(|task| matches!(task.status.state.as_str(), "starting" | "running"));
-        if !started.any(|task| is_up(&task.node_id)) {
-            return Ok(());
-        }
-        if began.elapsed() >= timeout {
-            return Err(anyhow!("service {name} still has running tasks: see skep service ps {name}").into());
-        }
-        if !std::mem::replace(&mut is_announced, true) {
-            eprintln!("Waiting for the tasks of {name} to exit.");
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// Returns the first line of the error for a service that makes no progress.
-pub(crate) fn timeout_headline(snapshot: &ServiceSnapshot, timeout: &ProgressTimeout) -> String {
-    let ServiceSnapshot { service, progress, .. } = snapshot;
-    let state = if progress.is_job { "completed" } else { "ready" };
-    let count = progress.converged_slot_count();
-    format!("service {}: {}, with {count} of {} tasks {state}", service.spec.name, timeout.describe(), progress.wanted)
 }
 
 /// Shows progress as bars on a terminal, and otherwise as one line per change.

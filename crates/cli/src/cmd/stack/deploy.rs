@@ -1,35 +1,29 @@
 //! `stack deploy`: creates missing objects, updates changed ones and leaves the rest alone.
 
-use super::list_objects::DeployedService;
-use super::resolve_ids_and_digests::{fetch_network_ids, resolve_spec};
-use super::{
-    compose_files, dependencies, diff, list_objects, remove, run_once, spec_comparison, validate_stack_name,
-    volume_conflicts, wait_for_tasks,
-};
-use crate::client::{RequestPayload, build_query_string, encode_path_segment};
-use crate::cmd::conflict_retry::OUT_OF_SEQUENCE;
-use crate::cmd::service::progress::paused_or_rolled_back_message;
+use super::resolve_ids_and_digests::resolve_spec;
+use super::{compose_files, dependencies, diff, list_objects, remove, run_once, validate_stack_name, volume_conflicts};
+use crate::client::{build_query_string, encode_path_segment};
 use crate::cmd::service::route_ports;
 use crate::cmd::{print_warnings, pull_push};
 use crate::flags::stack::DeployFlags;
 use crate::{Client, CommandError, CommandResult, parse};
 use anyhow::anyhow;
-use http_body_util::BodyExt;
-use hyper::Method;
-use skep_api_types::Lossless;
 use skep_api_types::network::Network;
 use skep_api_types::secret::SecretOrConfig;
-use skep_api_types::service::{Service as ApiService, ServiceResponse, ServiceSpec};
-use skep_compose::{SecretOrConfigSpec, Stack, StackService};
+use skep_api_types::service::{Service as ApiService, ServiceSpec};
+use skep_compose::{SecretOrConfigSpec, Stack};
+use skep_rollout::requests::{Update, create_networks, deploy_service, fetch_network_ids};
+use skep_rollout::specs::comparison;
+use skep_rollout::wait::convergence::wait_for_services;
+use skep_rollout::wait::dependencies::wait_for_dependency;
+use skep_rollout::wait::progress::paused_or_rolled_back_message;
+use skep_rollout::wait::routes::require_routes_served;
 
-type HttpResponse = hyper::Response<hyper::body::Incoming>;
-
-/// Maximum number of attempts to update a service that is being changed concurrently.
-const UPDATE_ATTEMPTS: usize = 10;
 /// The predefined networks that exist on every node.
 const NODE_LOCAL: [&str; 4] = ["bridge", "default", "host", "none"];
 
 pub(super) async fn deploy(client: &Client, flags: &DeployFlags) -> CommandResult {
+    let client = &client.quiet(flags.quiet);
     let name = validate_stack_name(&flags.stack)?;
     if !matches!(flags.resolve_image.as_str(), "always" | "changed" | "never") {
         return Err(anyhow!("Invalid option {} for flag --resolve-image", flags.resolve_image).into());
@@ -50,16 +44,20 @@ pub(super) async fn deploy(client: &Client, flags: &DeployFlags) -> CommandResul
         volume_conflicts::reject_renamed_service_sharing_volume(client, name, &stack).await?;
     }
     check_external_networks(client, &stack).await?;
-    create_networks(client, name, &stack).await?;
+    create_networks(client, name, &stack.networks).await?;
     deploy_secrets_or_configs(client, "secret", &stack.secrets).await?;
     deploy_secrets_or_configs(client, "config", &stack.configs).await?;
     deploy_services(client, flags, name, &stack).await?;
     if flags.detach {
         return Ok(());
     }
-    dependencies::wait_for_completions(client, &stack.services, &stack.services, flags.quiet, flags.timeout).await?;
-    wait_for_tasks::wait_for_stack(client, name, &stack.services, &[], flags.quiet, flags.timeout).await?;
-    super::route_check::require_routes_served(client, &stack.services).await?;
+    let limit = flags.timeout.progress_timeout;
+    for completion in dependencies::completions(&stack.services) {
+        wait_for_dependency(client, &completion, limit).await?;
+    }
+    let names: Vec<String> = stack.services.iter().map(|service| service.name.clone()).collect();
+    wait_for_services(client, Some(name), &names, &[], limit).await?;
+    require_routes_served(client, &dependencies::names_of_routed(&stack.services)).await?;
     if !flags.quiet {
         println!("verify: Stack {name} converged");
     }
@@ -95,26 +93,14 @@ pub(super) async fn check_external_networks(client: &Client, stack: &Stack) -> C
     Ok(())
 }
 
-pub(super) async fn create_networks(client: &Client, name: &str, stack: &Stack) -> CommandResult {
-    let present = list_objects::fetch_ids_by_name(client, "networks", name).await?;
-    for (network, body) in stack.networks.iter().filter(|(network, _)| !present.contains_key(network)) {
-        println!("Creating network {network}");
-        let mut body = body.clone();
-        body.name.clone_from(network);
-        let made = client.post("/networks/create", body).await;
-        with_error_context(made, || format!("failed to create network {network}"))?;
-    }
-    Ok(())
-}
-
 /// Creates secrets or configs, and updates the labels and data of existing ones.
 async fn deploy_secrets_or_configs(client: &Client, kind: &str, wanted: &[SecretOrConfigSpec]) -> CommandResult {
     for object in wanted {
         let path = format!("/{kind}s/{}", encode_path_segment(&object.name));
         match client.get_lossless::<SecretOrConfig>(&path).await {
             Ok(present) if present.spec.name == object.name => {
-                let same = spec_comparison::without_empty_fields(present.spec_json())
-                    == spec_comparison::without_empty_fields(&serde_json::to_value(&object.body)?);
+                let same = comparison::without_empty_fields(present.spec_json())
+                    == comparison::without_empty_fields(&serde_json::to_value(&object.body)?);
                 // Always send secrets, because only the daemon can compare their data. If it differs, the services that
                 // use the secret are restarted.
                 if kind == "secret" || !same {
@@ -149,9 +135,9 @@ async fn deploy_services(client: &Client, flags: &DeployFlags, name: &str, stack
         let mut spec = resolve_spec(client, flags, wanted, old, &[]).await?;
         let auth = if flags.with_registry_auth { registry_credentials(&wanted.image) } else { None };
         if let Some(old) = old {
-            let same = spec_comparison::specs_are_equal(
+            let same = comparison::specs_are_equal(
                 old.spec_json(),
-                &spec_comparison::replace_network_names_with_ids(&spec, &networks),
+                &comparison::replace_network_names_with_ids(&spec, &networks),
             );
             if run_once::has_last_run_failed(client, old).await? {
                 run_once::force_new_run(&mut spec, old);
@@ -166,10 +152,22 @@ async fn deploy_services(client: &Client, flags: &DeployFlags, name: &str, stack
             }
             route_ports::force_update_for_changed_port(&old.spec, &mut spec);
         }
-        dependencies::wait_for_dependencies(client, wanted, &stack.services, flags.quiet, flags.timeout).await?;
-        deploy_service(client, wanted, old, spec, auth).await?;
+        for dependency in dependencies::dependencies_of(wanted, &stack.services) {
+            wait_for_dependency(client, &dependency, flags.timeout.progress_timeout).await?;
+        }
+        warn_of_invalid_constraints(&spec);
+        let update = Update { spec, registry_auth: auth.as_deref(), parameter: None };
+        deploy_service(client, old.map(|old| old.id.as_str()), update).await?;
     }
     Ok(())
+}
+
+pub(super) fn warn_of_invalid_constraints(spec: &ServiceSpec) {
+    for text in spec.task_template.constraints() {
+        if let Err(error) = parse::validate_placement_constraint(text) {
+            eprintln!("WARNING: service {}: {error}", spec.name);
+        }
+    }
 }
 
 /// Returns the stored credentials for the registry of `image`, encoded for a header. Warns if there are none.
@@ -186,65 +184,6 @@ pub(super) fn registry_credentials(image: &str) -> Option<String> {
 /// for a job, because updating a job runs it again.
 pub(super) fn needs_forced_update(stored: &ApiService, has_credentials: bool) -> bool {
     paused_or_rolled_back_message(stored).is_some() || (has_credentials && stored.job_status.is_none())
-}
-
-pub(super) async fn deploy_service(
-    client: &Client,
-    wanted: &StackService,
-    old: Option<&DeployedService>,
-    spec: Lossless<ServiceSpec>,
-    auth: Option<String>,
-) -> CommandResult {
-    for text in spec.task_template.constraints() {
-        if let Err(error) = parse::validate_placement_constraint(text) {
-            eprintln!("WARNING: service {}: {error}", wanted.name);
-        }
-    }
-    let headers: Vec<(&str, String)> = auth.into_iter().map(|auth| ("X-Registry-Auth", auth)).collect();
-    let reply = match old {
-        Some(old) => {
-            println!("Updating service {} (id: {})", wanted.name, old.id);
-            let sent = update_service_with_retry(client, old, spec, &headers).await;
-            with_error_context(sent, || format!("failed to update service {}", wanted.name))?
-        }
-        None => {
-            println!("Creating service {}", wanted.name);
-            let sent =
-                client.send(Method::POST, "/services/create", &headers, RequestPayload::Json(spec.to_json())).await;
-            with_error_context(sent, || format!("failed to create service {}", wanted.name))?
-        }
-    };
-    let bytes = reply.into_body().collect().await.map_err(anyhow::Error::from)?.to_bytes();
-    // The service is stored by now, so an unreadable body only costs its warnings.
-    let response: ServiceResponse = serde_json::from_slice(&bytes).unwrap_or_default();
-    print_warnings(&response.warnings);
-    Ok(())
-}
-
-/// Updates a service, retrying on version conflicts. Conflicts occur because a rolling update in progress keeps writing
-/// its status to the service. Each retry sends the compose file's spec again, which overrides any concurrent change.
-async fn update_service_with_retry(
-    client: &Client,
-    old: &ApiService,
-    mut spec: Lossless<ServiceSpec>,
-    headers: &[(&str, String)],
-) -> CommandResult<HttpResponse> {
-    let id = &old.id;
-    let mut version = old.meta.version.index.to_string();
-    for _ in 1..UPDATE_ATTEMPTS {
-        let path = format!("/services/{id}/update{}", build_query_string(&[("version", &version)]));
-        match client.send(Method::POST, &path, headers, RequestPayload::Json(spec.to_json())).await {
-            Err(CommandError::Api(error)) if error.message.contains(OUT_OF_SEQUENCE) => {
-                let present: ApiService = client.get_decoded(&format!("/services/{id}")).await?;
-                version = present.meta.version.index.to_string();
-                let task = &mut spec.task_template;
-                task.force_update = task.force_update.max(present.spec.task_template.force_update);
-            }
-            other => return other,
-        }
-    }
-    let path = format!("/services/{id}/update{}", build_query_string(&[("version", &version)]));
-    client.send(Method::POST, &path, headers, RequestPayload::Json(spec.to_json())).await
 }
 
 /// Prefixes a daemon error with the text that `doing` returns, which describes the failed operation.

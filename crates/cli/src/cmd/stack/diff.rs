@@ -1,9 +1,8 @@
 //! `stack deploy --diff`: shows what a deployment would create, update and remove.
 
 use super::json_diff::{self, DiffLine};
-use super::{list_objects, resolve_ids_and_digests, run_once, spec_comparison};
+use super::{list_objects, resolve_ids_and_digests, run_once};
 use crate::client::encode_path_segment;
-use crate::cmd::service::progress::paused_or_rolled_back_message;
 use crate::flags::stack::DeployFlags;
 use crate::{Client, CommandError, CommandResult};
 use console::style;
@@ -11,6 +10,9 @@ use skep_api_types::Lossless;
 use skep_api_types::secret::SecretOrConfig;
 use skep_api_types::service::ServiceSpec;
 use skep_compose::{SecretOrConfigSpec, Stack};
+use skep_rollout::requests::fetch_network_ids;
+use skep_rollout::specs::comparison;
+use skep_rollout::wait::progress::paused_or_rolled_back_message;
 use std::collections::BTreeMap;
 
 pub(super) async fn print_diff(client: &Client, flags: &DeployFlags, name: &str, stack: &Stack) -> CommandResult {
@@ -32,7 +34,7 @@ pub(super) async fn print_diff(client: &Client, flags: &DeployFlags, name: &str,
         }
     }
     let present = list_objects::fetch_services_by_name(client, name).await?;
-    let networks = resolve_ids_and_digests::fetch_network_ids(client).await?;
+    let networks = fetch_network_ids(client).await?;
     let names: BTreeMap<String, String> = networks.into_iter().map(|(name, id)| (id, name)).collect();
     for wanted in &stack.services {
         let old = present.get(&wanted.name);
@@ -43,7 +45,7 @@ pub(super) async fn print_diff(client: &Client, flags: &DeployFlags, name: &str,
             continue;
         };
         let comparable = |spec: &Lossless<ServiceSpec>| {
-            spec_comparison::normalize_spec(&spec_comparison::replace_network_names_with_ids(spec, &names))
+            comparison::normalize_spec(&comparison::replace_network_names_with_ids(spec, &names))
         };
         let mut lines = json_diff::diff_fields(&comparable(&old.editable_spec()), &comparable(&spec));
         if flags.hide_values {
@@ -116,8 +118,8 @@ async fn diff_secret_or_config(
         }
         Err(failure) => return Err(failure),
     };
-    let mut old = spec_comparison::without_empty_fields(present.spec_json());
-    let mut new = spec_comparison::without_empty_fields(&serde_json::to_value(&wanted.body)?);
+    let mut old = comparison::without_empty_fields(present.spec_json());
+    let mut new = comparison::without_empty_fields(&serde_json::to_value(&wanted.body)?);
     let data = [&mut old, &mut new].map(|spec| spec.as_object_mut().and_then(|fields| fields.remove("Data")));
     let [before, after] = data.map(Option::unwrap_or_default);
     let mut lines = json_diff::diff_fields(&old, &new);

@@ -2,12 +2,10 @@
 //! a build, such a name always means the same image.
 
 use crate::client::{build_query_string, encode_path_segment};
-use crate::{Client, CommandError, CommandResult, humanize};
+use crate::{Client, CommandError, CommandResult};
 use serde_json::Value;
 use skep_api_types::image::ImageIdentity;
-
-/// Length of the image ID in a tag.
-const ID_LENGTH: usize = 12;
+use skep_rollout::specs::images::fixed_image_name;
 
 /// An image under a name that always means it.
 pub(super) struct FixedImage {
@@ -32,27 +30,4 @@ pub(crate) async fn add_tag(client: &Client, id: &str, name: &str) -> CommandRes
     let (repository, tag) = name.rsplit_once(':').unwrap_or((&name, ""));
     let query = build_query_string(&[("repo", repository), ("tag", tag)]);
     client.post(&format!("/images/{}/tag{query}", encode_path_segment(id)), Value::Null).await.map(drop)
-}
-
-/// Returns the fixed name of the image `id` for `service`.
-pub(super) fn fixed_image_name(service: &str, id: &str) -> String {
-    format!("{}:{}", service.to_lowercase(), humanize::short_id(id))
-}
-
-/// Returns the short image ID in `image`, if it has the form of a fixed name.
-pub(super) fn image_id_in_tag(image: &str) -> Option<&str> {
-    let (_, tag) = image.split_once(':').filter(|_| !image.contains('/'))?;
-    (tag.len() == ID_LENGTH && tag.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(tag)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_fixed_name_has_the_service_and_the_short_id() {
-        let name = fixed_image_name("shop_Web", &format!("sha256:{}", "ab".repeat(32)));
-        assert_eq!((name.as_str(), image_id_in_tag(&name)), ("shop_web:abababababab", Some("abababababab")));
-        assert_eq!(["web", "web:latest", "team/web:abababababab"].map(image_id_in_tag), [None; 3]);
-    }
 }

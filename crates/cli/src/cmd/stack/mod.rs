@@ -2,7 +2,6 @@
 //! object.
 
 pub(crate) mod compose_files;
-mod crash_watch;
 mod dependencies;
 mod deploy;
 mod diff;
@@ -13,11 +12,8 @@ mod one_off;
 pub(crate) mod release;
 mod remove;
 mod resolve_ids_and_digests;
-mod route_check;
 mod run_once;
-pub(crate) mod spec_comparison;
 mod volume_conflicts;
-mod wait_for_tasks;
 
 use super::{service, task_table};
 use crate::client::{build_query_string, encode_filters};

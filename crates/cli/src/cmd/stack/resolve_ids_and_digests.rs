@@ -1,18 +1,15 @@
 //! Completes a stack's service specs with the IDs and digests that only the daemon knows.
 
 use super::list_objects::DeployedService;
-use crate::client::{ApiError, encode_path_segment};
 use crate::cmd::{pull_push, service};
 use crate::flags::stack::DeployFlags;
-use crate::{Client, CommandError, CommandResult};
-use anyhow::anyhow;
+use crate::{Client, CommandResult};
 use skep_api_types::Lossless;
 use skep_api_types::access::CallerInfo;
-use skep_api_types::network::Network;
-use skep_api_types::secret::SecretOrConfig;
 use skep_api_types::service::ServiceSpec;
 use skep_compose::{IMAGE_LABEL, SecretOrConfigSpec, StackService};
-use std::collections::BTreeMap;
+use skep_rollout::requests::resolve_file_ids;
+use skep_rollout::specs::stopping::is_autoscaled;
 
 /// Returns a service's spec with the IDs of its secrets and configs and the image digest filled in. `to_come` lists
 /// secrets and configs that the deployment has yet to create, so their absence is not an error.
@@ -36,11 +33,12 @@ pub(super) async fn resolve_references(
     to_come: &[&SecretOrConfigSpec],
 ) -> CommandResult<Lossless<ServiceSpec>> {
     let mut spec = wanted.spec.clone();
-    resolve_secret_and_config_ids(client, &mut spec, to_come).await?;
+    let to_come: Vec<&str> = to_come.iter().map(|object| object.name.as_str()).collect();
+    resolve_file_ids(client, &mut spec, &to_come).await?;
     if let Some(old) = old {
         spec.task_template.force_update = old.spec.task_template.force_update;
         // The daemon keeps the count, so another one in the file is no change.
-        if service::is_autoscaled(&spec) && service::is_autoscaled(&old.spec) {
+        if is_autoscaled(&spec) && is_autoscaled(&old.spec) {
             spec.mode = old.spec.mode.clone();
         }
         keep_administrators_backups(client, old, &mut spec).await?;
@@ -121,37 +119,4 @@ pub(super) async fn find_newer_build(
     let is_new = built.image_id.as_deref() != present
         && (present.is_some() || built.worker.is_some() || built.is_newer_than_tasks);
     Ok(built.image_id.filter(|_| is_new))
-}
-
-/// Sets the IDs in a spec's secret and config references, by looking up their names.
-async fn resolve_secret_and_config_ids(
-    client: &Client,
-    spec: &mut Lossless<ServiceSpec>,
-    to_come: &[&SecretOrConfigSpec],
-) -> CommandResult {
-    let Some(mut container) = spec.task_template.container_spec.clone() else { return Ok(()) };
-    for secret in &mut container.secrets {
-        secret.secret_id = fetch_id(client, "secret", &secret.secret_name, to_come).await?;
-    }
-    for config in &mut container.configs {
-        config.config_id = fetch_id(client, "config", &config.config_name, to_come).await?;
-    }
-    spec.edit_entries(|spec| *spec.container_mut() = container);
-    Ok(())
-}
-
-/// Returns the ID of the secret or config `name`, or an empty one if it is still to come.
-async fn fetch_id(client: &Client, kind: &str, name: &str, to_come: &[&SecretOrConfigSpec]) -> CommandResult<String> {
-    match client.get_decoded::<SecretOrConfig>(&format!("/{kind}s/{}", encode_path_segment(name))).await {
-        Ok(found) if found.spec.name == name => Ok(found.id),
-        Ok(_) | Err(CommandError::Api(_)) if to_come.iter().any(|object| object.name == name) => Ok(String::new()),
-        Ok(_) | Err(CommandError::Api(ApiError { status: 404, .. })) => Err(anyhow!("{kind} not found: {name}").into()),
-        Err(failure) => Err(failure),
-    }
-}
-
-pub(super) async fn fetch_network_ids(client: &Client) -> CommandResult<BTreeMap<String, String>> {
-    let networks: Vec<Network> = client.get_decoded("/networks").await?;
-    let swarm = networks.into_iter().filter(|network| network.scope == "swarm");
-    Ok(swarm.map(|network| (network.name, network.id)).collect())
 }

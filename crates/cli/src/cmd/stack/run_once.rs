@@ -3,11 +3,11 @@
 
 use super::list_objects::DeployedService;
 use crate::client::{build_query_string, encode_filters};
-use crate::cmd::service::progress::UP_TO_DATE;
 use crate::{Client, CommandResult};
 use skep_api_types::service::{Mode, RestartPolicy, Service, ServiceSpec, UpdateConfig};
 use skep_api_types::task::Task;
 use skep_compose::{DependsOnCondition, StackService};
+use skep_rollout::wait::progress::UP_TO_DATE;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Returns the keys of the services that another one awaits with `service_completed_successfully`.
@@ -81,7 +81,7 @@ pub(super) async fn has_last_run_failed(client: &Client, service: &Service) -> C
     if service.schedule().is_some() || (service.job_status.is_none() && !never_restarts(service)) {
         return Ok(false);
     }
-    let filters = encode_filters(&[format!("service={}", service.id), UP_TO_DATE.to_owned()])?;
+    let filters = encode_filters(&[format!("service={}", service.id), format!("{UP_TO_DATE}=true")])?;
     let tasks: Vec<Task> =
         client.get_decoded(&format!("/tasks{}", build_query_string(&[("filters", &filters)]))).await?;
     Ok(has_failed_slot(service, &tasks))

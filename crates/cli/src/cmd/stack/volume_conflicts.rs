@@ -1,6 +1,5 @@
 //! Rejects a stack deployment that would accidentally make two containers write to the same volume.
 
-use super::image_tags::image_id_in_tag;
 use super::list_objects;
 use crate::client::{build_query_string, encode_filters};
 use crate::{Client, CommandResult};
@@ -9,6 +8,7 @@ use skep_api_types::container::ContainerSummary;
 use skep_api_types::mount::Mount;
 use skep_api_types::service::{ContainerSpec, ServiceSpec};
 use skep_compose::{IMAGE_LABEL, Stack};
+use skep_rollout::specs::images::image_id_in_tag;
 
 /// Rejects a stack whose volumes are in use by a compose project of the same name on this node.
 pub(super) async fn check_compose_volume_conflict(client: &Client, name: &str, stack: &Stack) -> CommandResult {

@@ -1,12 +1,13 @@
 //! `skep top` without a container: a live terminal dashboard of the swarm.
 
+pub(super) mod own_command;
 mod tables;
 
 use crate::client::build_query_string;
 use crate::terminal::{self, RawModeGuard};
 use crate::{Client, CommandError, CommandResult, format, output};
+use own_command::OwnCommand;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use skep_console::CliRunner;
 use std::io::{Write, stdin, stdout};
 use std::time::Duration;
 use tables::{DashboardSample, DashboardTable};
@@ -53,7 +54,7 @@ struct DashboardView {
     error: String,
 }
 
-pub(super) async fn run_dashboard(client: &Client, program: &CliRunner) -> CommandResult {
+pub(super) async fn run_dashboard(client: &Client, program: &OwnCommand) -> CommandResult {
     let first = fetch_dashboard_sample(client).await?;
     tokio::time::sleep(FIRST_SAMPLE_INTERVAL).await;
     let mut last = fetch_dashboard_sample(client).await?;

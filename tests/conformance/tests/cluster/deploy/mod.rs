@@ -1,6 +1,7 @@
 //! `skep deploy`, releases, and what `stack deploy` does with builds and migrations.
 
 mod data_protection;
+mod interruptions;
 mod older_client;
 mod postgresql;
 mod releases;
@@ -26,6 +27,24 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         name: "deploy_is_unchanged_for_a_client_of_0_4",
         options: || Options::for_test(1),
         run: |lab| older_client::records_no_release(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "deploy_outlives_its_client_and_the_only_manager",
+        options: || Options::for_test(1),
+        run: |lab| interruptions::kills(lab, &interruptions::STEPS[..2]),
+        every_client: false,
+    },
+    Scenario {
+        name: "deploy_outlives_its_leader_at_each_step",
+        options: || Options::for_test(3),
+        run: |lab| interruptions::kills(lab, &interruptions::STEPS),
+        every_client: false,
+    },
+    Scenario {
+        name: "deploy_detaches_is_cancelled_and_prints_json",
+        options: || Options::for_test(1),
+        run: |lab| interruptions::detaching_and_cancelling(lab),
         every_client: false,
     },
     Scenario {

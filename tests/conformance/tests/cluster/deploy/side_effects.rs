@@ -56,10 +56,10 @@ pub(super) fn of_releases(lab: &Lab) -> Result<()> {
     project.write(".env", "")?;
     project.write("compose.yaml", &with_slow_service)?;
     std::thread::scope(|scope| {
-        let earlier = scope.spawn(|| project.fails(deploy, &["release 5 of stack shop stays unfinished", "release 6"]));
+        let earlier = scope.spawn(|| project.succeeds(deploy, &["release 5"]));
         wait::until("the earlier deploy", || project.succeeds("service ls", &["shop_slow"]))?;
         project.write("compose.yaml", &with_slow_service.replace("sleep 9999", "sleep 8888").replace("15s", "1s"))?;
-        project.succeeds(deploy, &["release 6"])?;
+        project.succeeds(deploy, &["Waiting for release 5", "release 6"])?;
         earlier.join().unwrap()
     })?;
     project.succeeds("service inspect shop_slow", &["8888"])?;

@@ -1,53 +1,11 @@
 //! The settings with which a release protects its services' data. Does no I/O.
 
 use crate::cmd::stack::list_objects::DeployedService;
-use skep_api_types::mount::Mount;
 use skep_api_types::service::ServiceSpec;
 use skep_compose::StackService;
 use skep_model::bind_mounts::{ANYWHERE, BIND_MOUNTS_LABEL, DataDirectories, STAY, directory_of_bind_volume};
-use skep_model::rollback::{describe_kept_settings, keep_data_protection, returns_to_earlier_node};
+use skep_rollout::specs::data_protection::has_volumes_anywhere;
 use std::collections::BTreeMap;
-
-/// Gives the `restored` spec of a rollback the backups and the standby that the service has at `present`. Returns a
-/// warning if that changes it.
-pub(super) fn keep_present_protection(restored: &mut ServiceSpec, present: &ServiceSpec) -> Option<String> {
-    let allows_standby = can_have_standby(restored, present);
-    let mut labels = restored.labels.clone();
-    let kept = keep_data_protection(&mut labels, &present.labels, allows_standby);
-    if !kept.is_empty() {
-        restored.labels = labels;
-    }
-    describe_kept_settings(&present.name, &kept)
-}
-
-/// Keeps the `restored` spec of a rollback from undoing a successful move to another node's bind mounts. Returns a
-/// warning if there was a move.
-pub(super) fn keep_present_node(restored: &mut ServiceSpec, present: &DeployedService) -> Option<String> {
-    let own = present.spec.task_template.constraints();
-    if !returns_to_earlier_node(restored.task_template.constraints(), &present.spec.labels, own) {
-        return None;
-    }
-    let name = &present.spec.name;
-    let is_last_update =
-        present.previous_spec.as_ref().is_some_and(|previous| previous.task_template.constraints() != own);
-    if is_last_update && matches!(present.update_state(), "updating" | "paused") {
-        return Some(format!("service {name} returns to its earlier node, and to the data in its bind mounts there"));
-    }
-    restored.placement_mut().constraints = own.to_vec();
-    describe_kept_settings(name, &["constraints"])
-}
-
-/// Whether the managers accept the standby of `present` for `spec`.
-fn can_have_standby(spec: &ServiceSpec, present: &ServiceSpec) -> bool {
-    let is_on_disk = |mount: &Mount| {
-        let driver = mount.volume_options.as_ref().and_then(|options| options.driver_config.as_ref());
-        let is_plain = driver.is_none_or(|it| matches!(it.name.as_str(), "" | "local") && it.options.is_empty());
-        mount.kind == "volume" && !mount.source.is_empty() && is_plain
-    };
-    let is_on_host = spec.task_template.networks.iter().any(|network| network.target == "host");
-    let is_automatic = present.labels.get(skep_settings::FAILOVER).is_some_and(|value| value == "auto");
-    spec.task_template.mounts().iter().any(is_on_disk) && !has_volumes_anywhere(spec) && !(is_on_host && is_automatic)
-}
 
 /// Makes the services that write to a directory of their node, and those that read such a directory, stay on that node.
 /// A stack that already runs such a service without that tie is left as it is: its nodes may share the directory.
@@ -91,10 +49,6 @@ fn is_undecided(spec: &ServiceSpec) -> bool {
     !is_global && !has_volumes_anywhere(spec) && !spec.labels.contains_key(BIND_MOUNTS_LABEL)
 }
 
-fn has_volumes_anywhere(spec: &ServiceSpec) -> bool {
-    spec.labels.get(skep_settings::VOLUMES).is_some_and(|value| value.to_ascii_lowercase().contains(ANYWHERE))
-}
-
 fn data_directories(spec: &ServiceSpec) -> DataDirectories {
     let mut directories = DataDirectories::default();
     for mount in spec.task_template.mounts() {
@@ -113,7 +67,7 @@ fn data_directories(spec: &ServiceSpec) -> DataDirectories {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::response::{decode, decode_test_json, edit_test_json};
+    use crate::response::{decode, decode_test_json};
     use serde_json::{Value, json};
 
     fn spec(name: &str, kind: &str, source: &str, is_read_only: bool) -> Value {
@@ -168,35 +122,5 @@ mod tests {
         let mut old = specs[0].clone();
         old["Labels"][BIND_MOUNTS_LABEL] = STAY.into();
         assert_eq!(tied(&specs, &[old]), (vec!["app".to_owned()], Vec::new()));
-    }
-
-    #[test]
-    fn a_rollback_undoes_only_a_move_that_has_not_succeeded() {
-        let on = |node: &str| {
-            let placement = json!({"Constraints": [format!("node.hostname=={node}")]});
-            json!({"Labels": {BIND_MOUNTS_LABEL: STAY}, "TaskTemplate": {"Placement": placement}})
-        };
-        for (previous, state, expected) in
-            [("old", "completed", "new"), ("old", "paused", "old"), ("new", "paused", "new")]
-        {
-            let present = decode::<DeployedService>(
-                &json!({"Spec": on("new"), "PreviousSpec": on(previous), "UpdateStatus": {"State": state}}),
-            )
-            .unwrap();
-            let mut restored = on("old");
-            assert!(edit_test_json(&mut restored, |spec| keep_present_node(spec, &present)).is_some());
-            assert_eq!(restored, on(expected));
-        }
-    }
-
-    #[test]
-    fn a_rollback_keeps_backups_and_a_standby_that_is_possible() {
-        let present = decode_test_json(json!({"Labels": {"skep.backup": "@daily", "skep.standby": "1", "team": "a"}}));
-        let labels = |mut restored: Value| {
-            assert!(edit_test_json(&mut restored, |spec| keep_present_protection(spec, &present)).is_some());
-            restored["Labels"].take()
-        };
-        assert_eq!(labels(spec("db", "volume", "data", false)), json!({"skep.backup": "@daily", "skep.standby": "1"}));
-        assert_eq!(labels(spec("db", "bind", "/srv", false)), json!({"skep.backup": "@daily"}));
     }
 }

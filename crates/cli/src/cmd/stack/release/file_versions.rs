@@ -6,82 +6,16 @@ use crate::cmd::stack::list_objects;
 use crate::{Client, CommandResult};
 use skep_api_types::release::SecretComparison;
 use skep_api_types::secret::SecretOrConfig;
-use skep_api_types::service::ServiceSpec;
 use skep_compose::{SecretOrConfigSpec, Stack};
-use skep_settings::ValueType;
+use skep_rollout::specs::files::{FileKind, VERSION_OF_LABEL};
 
-/// Label on the second and later versions, with the name that the compose file gives the secret or config.
-pub(super) const VERSION_OF_LABEL: &str = "skep.version-of";
 /// A name has 64 characters at most. This leaves room for `.v` and five digits.
 const VERSIONED_NAME_LENGTH_MAX: usize = 57;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum FileKind {
-    Secret,
-    Config,
-}
 
 /// A secret or config, or a version of one, that does not exist yet.
 pub(super) struct NewFile {
     pub(super) kind: FileKind,
     pub(super) spec: SecretOrConfigSpec,
-}
-
-impl FileKind {
-    /// The kind's name in messages. With an `s`, it is the path of the API.
-    pub(super) const fn word(self) -> &'static str {
-        match self {
-            Self::Secret => "secret",
-            Self::Config => "config",
-        }
-    }
-
-    /// Whether the value of the service label `key` is the name of a file of this kind.
-    fn is_named_in_label(self, key: &str) -> bool {
-        let value_type = match self {
-            Self::Secret => ValueType::Secret,
-            Self::Config => ValueType::Config,
-        };
-        skep_settings::find(key).is_some_and(|setting| setting.value_type == value_type)
-    }
-
-    /// Whether the service `spec` of `stack` refers to the secret or config `name`.
-    pub(super) fn is_used_by(self, spec: &ServiceSpec, stack: &str, name: &str) -> bool {
-        let is_mounted = match (self, &spec.task_template.container_spec) {
-            (Self::Secret, Some(container)) => container.secrets.iter().any(|secret| secret.secret_name == name),
-            (Self::Config, Some(container)) => container.configs.iter().any(|config| config.config_name == name),
-            (_, None) => false,
-        };
-        is_mounted
-            || spec
-                .labels
-                .iter()
-                .any(|(key, value)| self.is_named_in_label(key) && is_named_by_label(value, stack, name))
-    }
-
-    /// Makes the service `spec` of `stack` refer to `version` wherever it refers to `name`.
-    fn use_version(self, spec: &mut ServiceSpec, stack: &str, name: &str, version: &str) {
-        let container = spec.container_mut();
-        let references: Vec<&mut String> = match self {
-            Self::Secret => container.secrets.iter_mut().map(|secret| &mut secret.secret_name).collect(),
-            Self::Config => container.configs.iter_mut().map(|config| &mut config.config_name).collect(),
-        };
-        for reference in references {
-            if reference == name {
-                *reference = version.into();
-            }
-        }
-        for (key, value) in &mut spec.labels {
-            if self.is_named_in_label(key) && is_named_by_label(value, stack, name) {
-                *value = version.into();
-            }
-        }
-    }
-}
-
-fn is_named_by_label(value: &str, stack: &str, name: &str) -> bool {
-    let value = value.trim();
-    value == name || format!("{stack}_{value}") == name
 }
 
 /// Takes the secrets and configs out of `stack`, and makes its services refer to the versions that have their content.
@@ -171,6 +105,7 @@ mod tests {
     use super::*;
     use crate::response::decode_test_json;
     use serde_json::json;
+    use skep_api_types::service::ServiceSpec;
 
     #[test]
     fn the_first_version_has_the_plain_name_and_later_ones_count_up() {

@@ -1,7 +1,7 @@
 //! Refuses a release before it changes anything, if it would fail halfway or split a database. Does no I/O.
 
-use super::{defaults, renames};
 use skep_api_types::service::ServiceSpec;
+use skep_rollout::specs::{overlap, renames};
 
 /// Explains why the service with the spec `old` must not be updated to `new`.
 pub(super) fn find_mistake_in_update(old: &ServiceSpec, new: &ServiceSpec) -> Option<String> {
@@ -17,8 +17,8 @@ pub(super) fn find_mistake_in_update(old: &ServiceSpec, new: &ServiceSpec) -> Op
     if replicas(old) != Some(1) || replicas(new) <= Some(1) {
         return None;
     }
-    let had_volume = |volume: &&str| defaults::single_writer_volumes(old).any(|other| other == *volume);
-    let mut volumes = defaults::single_writer_volumes(new).filter(had_volume);
+    let had_volume = |volume: &&str| overlap::single_writer_volumes(old).any(|other| other == *volume);
+    let mut volumes = overlap::single_writer_volumes(new).filter(had_volume);
     let volume = volumes.find(|volume| !volume.contains("{{"))?;
     Some(format!(
         "service {name} cannot get more replicas, because it writes to volume {volume}: those on other nodes would \

@@ -3,7 +3,6 @@
 //! A release consists of service specs that refer only to things that never change: images by digest or ID, and
 //! versions of secrets and configs. Deploying one, new or old, is therefore the same work, which [`rollout`] does.
 
-mod cleanup;
 mod data_protection;
 mod defaults;
 mod file_versions;
@@ -11,13 +10,14 @@ pub(super) mod history;
 mod images;
 mod mistakes;
 mod older_clients;
+mod older_managers;
 mod plan;
 pub(crate) mod records;
-mod renames;
-mod revert;
+pub(crate) mod report;
 pub(super) mod rollback;
 mod rollout;
 mod summary;
+pub(super) mod watch;
 
 use super::list_objects::{self, DeployedService};
 use super::run_once;
@@ -28,6 +28,7 @@ use anyhow::anyhow;
 use file_versions::NewFile;
 use skep_api_types::release::{BuildOrigin, Release, ReleasedService};
 use skep_compose::{Stack, StackService};
+use skep_rollout::specs::overlap::single_writer_volumes;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A stack as `skep deploy` has read and built it.
@@ -136,7 +137,7 @@ pub(crate) async fn fetch_images_of_single_writers(
     let deployed = list_objects::fetch_services_by_name(client, name).await?;
     let image = |service: &StackService| {
         let old = &deployed.get(&service.name)?.spec;
-        defaults::single_writer_volumes(old).next()?;
+        single_writer_volumes(old).next()?;
         Some((service.key.clone(), old.task_template.image().to_owned()))
     };
     Ok(stack.services.iter().filter_map(image).collect())

@@ -1,82 +1,135 @@
 //! Finds out which services a release changes, and shows that.
 
-use super::{Candidate, join_names, names_of_one_shot_services};
+use super::records::running_release;
+use super::report::{Action, Report};
+use super::{Candidate, join_names, names_of_one_shot_services, summary};
+use crate::cmd::service::route_ports;
 use crate::cmd::stack::json_diff::{self, DiffLine};
 use crate::cmd::stack::list_objects::DeployedService;
-use crate::cmd::stack::resolve_ids_and_digests::{fetch_network_ids, find_newer_build, resolve_references};
-use crate::cmd::stack::{deploy, diff, run_once, spec_comparison};
+use crate::cmd::stack::resolve_ids_and_digests::{find_newer_build, resolve_references};
+use crate::cmd::stack::{dependencies, deploy, diff, run_once};
 use crate::{Client, CommandResult};
 use serde_json::Value;
 use skep_api_types::Lossless;
+use skep_api_types::release::{FAILED, SUCCEEDED};
 use skep_api_types::service::ServiceSpec;
 use skep_compose::{SecretOrConfigSpec, StackService};
+use skep_rollout::release::{Change, Plan};
+use skep_rollout::requests::fetch_network_ids;
+use skep_rollout::specs::comparison;
 use std::collections::BTreeMap;
 
-/// What a rollout does.
-pub(super) struct Plan<'a> {
-    /// The release's services, without those that a rollback leaves alone.
-    pub(super) services: Vec<StackService>,
-    /// The services to create or update, in dependency order.
-    pub(super) steps: Vec<Step<'a>>,
-}
-
-/// One service to create or update.
-pub(super) struct Step<'a> {
-    pub(super) service: &'a StackService,
-    pub(super) old: Option<&'a DeployedService>,
-    /// Whether the service runs once, and runs again because it failed.
-    pub(super) is_rerun: bool,
-    /// Encoded registry credentials.
-    pub(super) auth: Option<String>,
-}
-
 /// Compares `candidate` with the deployed services, and prints the differences.
-pub(super) async fn make_and_print_plan<'a>(client: &Client, candidate: &'a Candidate<'_>) -> CommandResult<Plan<'a>> {
-    let mut skipped = names_of_one_shot_services(&candidate.stack.services);
-    skipped.retain(|_| candidate.rollback_to.is_some());
+pub(super) async fn make_and_print_plan(
+    client: &Client,
+    candidate: &Candidate<'_>,
+    report: &mut Report,
+) -> CommandResult<Plan> {
+    let one_shot = names_of_one_shot_services(&candidate.stack.services);
+    let services = services_to_deploy(candidate);
     let to_come: Vec<&SecretOrConfigSpec> = candidate.new_files.iter().map(|file| &file.spec).collect();
     let network_names = fetch_network_ids(client).await?.into_iter().map(|(name, id)| (id, name)).collect();
     for file in &candidate.new_files {
-        println!("Create {} {}", file.kind.word(), file.spec.name);
+        report.announce(Action::Create, file.kind.word(), &file.spec.name, Vec::new());
     }
-    let mut plan = Plan { services: Vec::new(), steps: Vec::new() };
-    for service in candidate.stack.services.iter().filter(|service| !skipped.contains(&service.name)) {
-        plan.services.push(service.clone());
+    let mut changes = Vec::new();
+    for service in &services {
         let old = candidate.deployed.get(&service.name);
         let spec = resolve_references(client, service, old, &to_come).await?;
-        let is_pulled = spec.task_template.image().contains('@');
-        let sends_auth = candidate.flags.with_registry_auth && is_pulled;
-        let auth = if sends_auth { deploy::registry_credentials(&service.image) } else { None };
-        let Some(old) = old else {
-            println!("Create service {}", service.name);
-            plan.steps.push(Step { service, old, is_rerun: false, auth });
-            continue;
+        let sends_auth = candidate.flags.with_registry_auth && spec.task_template.image().contains('@');
+        let mut change = Change {
+            spec,
+            dependencies: dependencies::dependencies_of(service, &services),
+            is_one_shot: one_shot.contains(&service.name),
+            registry_auth: if sends_auth { deploy::registry_credentials(&service.image) } else { None },
         };
-        let mut lines = diff_specs(&old.editable_spec(), &spec, &network_names);
-        if lines.is_empty() {
-            lines.extend(
-                find_newer_build(client, old, &spec).await?.map(|id| DiffLine::Added(format!("ImageID: {id}"))),
-            );
+        match old {
+            None => report.announce(Action::Create, "service", &service.name, Vec::new()),
+            Some(old) if plan_update(client, old, &mut change, &network_names, report).await? => {}
+            Some(_) => continue,
         }
-        let is_rerun = lines.is_empty() && run_once::has_last_run_failed(client, old).await?;
-        if is_rerun {
-            println!("Run service {} again, because its last run failed", service.name);
-        } else if !lines.is_empty() || deploy::needs_forced_update(old, auth.is_some()) {
-            println!("Update service {}", service.name);
-            diff::print_diff_lines(&lines);
-            crate::cmd::print_warnings(&replaced_volume_warnings(&old.spec, &spec));
-        } else {
-            continue;
-        }
-        plan.steps.push(Step { service, old: Some(old), is_rerun, auth });
+        deploy::warn_of_invalid_constraints(&change.spec);
+        changes.push(change);
     }
     for name in &candidate.to_remove {
-        println!("Remove service {name}");
+        report.announce(Action::Remove, "service", name, Vec::new());
     }
-    if !skipped.is_empty() {
-        println!("A rollback neither runs nor undoes migrations and other jobs: {}", join_names(&skipped));
+    if candidate.rollback_to.is_some() && !one_shot.is_empty() {
+        println!("A rollback neither runs nor undoes migrations and other jobs: {}", join_names(&one_shot));
     }
-    Ok(plan)
+    Ok(complete_plan(candidate, &services, changes))
+}
+
+/// Returns the release's services, without those that a rollback leaves alone.
+pub(super) fn services_to_deploy(candidate: &Candidate<'_>) -> Vec<StackService> {
+    let mut services = candidate.stack.services.clone();
+    if candidate.rollback_to.is_some() {
+        let one_shot = names_of_one_shot_services(&services);
+        services.retain(|service| !one_shot.contains(&service.name));
+    }
+    services
+}
+
+/// Returns whether the service `old` needs the update. If so, prints it, and forces new tasks where they are needed.
+async fn plan_update(
+    client: &Client,
+    old: &DeployedService,
+    Change { spec, registry_auth, .. }: &mut Change,
+    network_names: &BTreeMap<String, String>,
+    report: &mut Report,
+) -> CommandResult<bool> {
+    let mut lines = diff_specs(&old.editable_spec(), spec, network_names);
+    if lines.is_empty() {
+        lines.extend(find_newer_build(client, old, spec).await?.map(|id| DiffLine::Added(format!("ImageID: {id}"))));
+    }
+    if lines.is_empty() && run_once::has_last_run_failed(client, old).await? {
+        report.announce(Action::Rerun, "service", &spec.name, lines);
+        run_once::force_new_run(spec, old);
+    } else if !lines.is_empty() || deploy::needs_forced_update(old, registry_auth.is_some()) {
+        report.announce(Action::Update, "service", &spec.name, lines);
+        crate::cmd::print_warnings(&replaced_volume_warnings(&old.spec, spec));
+    } else {
+        return Ok(false);
+    }
+    route_ports::force_update_for_new_port(&old.spec, spec);
+    Ok(true)
+}
+
+/// Adds what the rollout must wait for, and what it needs to go back.
+fn complete_plan(candidate: &Candidate<'_>, services: &[StackService], changes: Vec<Change>) -> Plan {
+    let Candidate { deployed, history, to_remove, .. } = candidate;
+    let previous = running_release(history).map(|release| release.number);
+    let is_changed = |name: &String| changes.iter().any(|change| change.spec.name == *name);
+    // After an unfinished release, a service that needs no change may still be on its way.
+    let is_resumed = !history.is_empty() && previous.is_none();
+    let names = services.iter().map(|service| service.name.clone());
+    let (awaited, mut bystanders): (Vec<_>, Vec<_>) = names.partition(|name| is_resumed || is_changed(name));
+    bystanders.retain(|name| deployed.get(name).is_some_and(|old| summary::runs_steadily(old)));
+    let mut completions = dependencies::completions(services);
+    completions.retain(|completion| awaited.contains(&completion.needed));
+    let mut before = deployed.clone();
+    before.retain(|name, _| is_changed(name) || to_remove.contains(name));
+    Plan {
+        stack: candidate.name.to_owned(),
+        number: history.last().map_or(1, |newest| newest.number + 1),
+        previous,
+        can_roll_back: has_state_to_return_to(candidate),
+        progress_timeout: candidate.flags.timeout.progress_timeout,
+        networks: candidate.stack.networks.clone(),
+        changes,
+        removals: to_remove.clone(),
+        before,
+        completions,
+        awaited,
+        bystanders,
+        routed: dependencies::names_of_routed(services),
+    }
+}
+
+/// Whether the stack had services that are worth restoring. Those of a failed first release are not.
+fn has_state_to_return_to(Candidate { deployed, history, .. }: &Candidate<'_>) -> bool {
+    let has_succeeded = history.iter().any(|release| release.status == SUCCEEDED);
+    !deployed.is_empty() && (has_succeeded || history.last().is_none_or(|release| release.status != FAILED))
 }
 
 /// Lists the differences between two service specs. The values of environment variables are hidden, because every
@@ -87,8 +140,7 @@ fn diff_specs(
     network_names: &BTreeMap<String, String>,
 ) -> Vec<DiffLine> {
     let comparable = |spec| {
-        let mut spec =
-            spec_comparison::normalize_spec(&spec_comparison::replace_network_names_with_ids(spec, network_names));
+        let mut spec = comparison::normalize_spec(&comparison::replace_network_names_with_ids(spec, network_names));
         format_durations(&mut spec);
         spec
     };

@@ -1,16 +1,16 @@
-//! Reads and writes the releases that the managers store.
+//! Reads the releases that the managers store, and converts between them and stacks.
 
 use super::{Candidate, older_clients};
-use crate::client::{build_query_string, encode_path_segment};
-use crate::cmd::stack::spec_comparison::specs_are_equal;
 use crate::response::decode;
 use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
 use serde_json::Value;
 use skep_api_types::Lossless;
-use skep_api_types::release::{BuildOrigin, Release, ReleasedDependency, ReleasedService};
+use skep_api_types::paths::releases_path;
+use skep_api_types::release::{BuildOrigin, ROLLED_BACK, Release, ReleasedDependency, ReleasedService, SUCCEEDED};
 use skep_api_types::service::ServiceSpec;
 use skep_compose::{Dependency, DependsOnCondition, IMAGE_LABEL, Stack, StackService};
+use skep_rollout::specs::comparison::specs_are_equal;
 
 const CONDITIONS: [(DependsOnCondition, &str); 3] = [
     (DependsOnCondition::Started, "service_started"),
@@ -33,12 +33,13 @@ pub(crate) async fn fetch_releases(client: &Client, stack: &str) -> CommandResul
     }
 }
 
-fn releases_path(stack: &str) -> String {
-    format!("/skep/stacks/{}/releases", encode_path_segment(stack))
+/// Returns the release that the stack runs, unless a later one failed or is unfinished and may be deployed in part.
+pub(super) fn running_release(history: &[Release]) -> Option<&Release> {
+    history.iter().rfind(|release| release.status != ROLLED_BACK).filter(|release| release.status == SUCCEEDED)
 }
 
-/// Stores `candidate` as the next release, with the status "unfinished". Returns its number.
-pub(super) async fn create_release(client: &Client, candidate: &Candidate<'_>) -> CommandResult<u64> {
+/// Returns the record of `candidate`.
+pub(super) fn new_release(candidate: &Candidate<'_>) -> Release {
     let mut release = Release {
         author: author(),
         commit: candidate.commit.clone(),
@@ -54,8 +55,10 @@ pub(super) async fn create_release(client: &Client, candidate: &Candidate<'_>) -
     for service in &mut release.services {
         service.built = candidate.build_origins.get(&service.key).cloned().unwrap_or_default();
     }
-    let created: Release = client.post_decoded(&releases_path(candidate.name), release).await?;
-    Ok(created.number)
+    let is_in_release = |name: &str| release.services.iter().any(|service| service.name() == name);
+    let left = candidate.deployed.keys().filter(|name| !is_in_release(name) && !candidate.to_remove.contains(*name));
+    release.left_in_place = left.cloned().collect();
+    release
 }
 
 /// Whether `release` has exactly the services of `stack`.
@@ -99,12 +102,6 @@ fn author() -> String {
     let account = || nix::unistd::User::from_uid(nix::unistd::getuid()).ok().flatten().map(|user| user.name);
     let user = named.or_else(account).unwrap_or_else(|| "unknown".to_owned());
     format!("{user}@{}", rustix::system::uname().nodename().to_string_lossy())
-}
-
-/// Gives a release its final status. The daemon then removes the releases that are no longer kept.
-pub(super) async fn finish_release(client: &Client, stack: &str, number: u64, status: &str) -> CommandResult {
-    let query = build_query_string(&[("number", &number.to_string()), ("status", status)]);
-    client.post(&format!("{}/finish{query}", releases_path(stack)), Value::Null).await.map(drop)
 }
 
 /// Returns a release that has only the services and networks of `stack`.

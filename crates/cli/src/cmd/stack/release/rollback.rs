@@ -2,7 +2,6 @@
 
 use super::records::original_number;
 use super::{Candidate, data_protection, history, names_of_one_shot_services, records, rollout};
-use crate::cmd::stack::image_tags::image_id_in_tag;
 use crate::cmd::stack::list_objects::{self, DeployedService};
 use crate::cmd::{print_warnings, service};
 use crate::flags::stack::RollbackFlags;
@@ -11,6 +10,7 @@ use anyhow::anyhow;
 use skep_api_types::node::Node;
 use skep_api_types::release::{Release, SUCCEEDED};
 use skep_compose::Stack;
+use skep_rollout::specs::images::image_id_in_tag;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(in crate::cmd::stack) async fn roll_back(client: &Client, flags: &RollbackFlags) -> CommandResult {

@@ -1,12 +1,13 @@
 //! The last lines of a deploy: where each service is reached, and the state of its certificate.
 
-use super::{Candidate, names_of_one_shot_services};
+use super::names_of_one_shot_services;
 use crate::client::encode_path_segment;
 use crate::cmd::stack::list_objects;
 use crate::{Client, CommandError, CommandResult};
 use chrono::{DateTime, Utc};
 use skep_api_types::certificate::Certificate;
 use skep_api_types::node::Node;
+use skep_api_types::release::Release;
 use skep_api_types::secret::SecretOrConfig;
 use skep_api_types::service::Service;
 use skep_api_types::task::Task;
@@ -22,12 +23,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The label on a certificate's secret that holds its expiry time.
 const EXPIRY_LABEL: &str = "skep.expires";
 
-/// Returns those of the `services` that lack tasks, or are still being updated or running as a job.
+/// Names those of the `services` that lack tasks, or are still being updated or running as a job.
 pub(super) async fn find_unsettled_services(
     client: &Client,
     stack: &str,
     services: &[StackService],
-) -> CommandResult<Vec<StackService>> {
+) -> CommandResult<Vec<String>> {
     let deployed = list_objects::fetch_services_by_name(client, stack).await?;
     let is_unsettled = |service: &Service| {
         let counts = service.status.clone().unwrap_or_default();
@@ -42,7 +43,7 @@ pub(super) async fn find_unsettled_services(
     Ok(services
         .iter()
         .filter(|service| deployed.get(&service.name).is_some_and(|one| is_unsettled(one)))
-        .cloned()
+        .map(|service| service.name.clone())
         .collect())
 }
 
@@ -55,15 +56,12 @@ pub(super) fn runs_steadily(service: &Service) -> bool {
 }
 
 /// After a rollback, warns of each migration that an interrupted deploy has left running.
-pub(super) async fn warn_of_running_jobs(client: &Client, candidate: &Candidate<'_>) -> CommandResult {
-    if candidate.rollback_to.is_none() {
-        return Ok(());
-    }
+pub(super) async fn warn_of_running_jobs(client: &Client, stack: &str, history: &[Release]) -> CommandResult {
     let mut one_shot = BTreeSet::new();
-    for release in &candidate.history {
+    for release in history {
         one_shot.extend(names_of_one_shot_services(&super::records::release_to_stack(release)?.services));
     }
-    for (name, service) in list_objects::fetch_services_by_name(client, candidate.name).await? {
+    for (name, service) in list_objects::fetch_services_by_name(client, stack).await? {
         if one_shot.contains(&name) && service.status.as_ref().is_some_and(|counts| counts.running_tasks > 0) {
             eprintln!("WARNING: {name} of an earlier deploy still runs. To stop it: skep service rm {name}");
         }
@@ -91,16 +89,17 @@ pub(super) async fn warn_of_down_nodes(client: &Client, stack: &str) -> CommandR
     Ok(())
 }
 
-/// Prints one line for each HTTPS route and each published port of the `services`.
+/// Prints one line for each HTTPS route and each published port of the `services`. Returns the URLs.
 pub(super) async fn print_summary(
     client: &Client,
     stack: &str,
     number: u64,
     services: &[StackService],
-) -> CommandResult {
+) -> CommandResult<Vec<String>> {
     let deadline = Instant::now() + CERTIFICATE_WAIT_MAX;
     let deployed = list_objects::fetch_services_by_name(client, stack).await?;
     let mut lines = Vec::new();
+    let mut urls = Vec::new();
     for wanted in services {
         let Some(service) = deployed.get(&wanted.name) else { continue };
         let counts = service.status.clone().unwrap_or_default();
@@ -117,20 +116,22 @@ pub(super) async fn print_summary(
             lines.push(format!("{} on port {}/{}  {state}", wanted.name, port.published_port, port.protocol));
         }
         for route in HttpsRoute::from_labels(&service.spec.labels).map_err(anyhow::Error::from)? {
-            let place = format!("{}{}  {state}", route.host, route.path);
+            let place = format!("{}{}", route.host, route.path);
             if find_setting(&service.spec.labels, &route, PLAIN).is_some_and(|label| label.value == "only") {
-                lines.push(format!("http://{place}"));
+                urls.push(format!("http://{place}"));
+                lines.push(format!("http://{place}  {state}"));
                 continue;
             }
             let certificate = wait_for_certificate(client, &service.id, &route, deadline).await?;
-            lines.push(format!("https://{place}, {certificate}"));
+            urls.push(format!("https://{place}"));
+            lines.push(format!("https://{place}  {state}, {certificate}"));
         }
     }
     if lines.is_empty() {
         println!("Stack {stack} runs release {number}");
     }
     lines.iter().for_each(|line| println!("{line}"));
-    Ok(())
+    Ok(urls)
 }
 
 /// Describes the certificate of `route`, waiting until `deadline` while it is being ordered.

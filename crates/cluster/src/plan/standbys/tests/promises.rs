@@ -10,7 +10,6 @@ use crate::volumes::disk_restore::record_recovery;
 use crate::{alerts, edit};
 use skep_model::node::Availability;
 use skep_model::service::ServiceSpec;
-use std::collections::BTreeSet;
 
 const SINGLE_POINT: &str = "node n1 is a single point of failure";
 
@@ -23,7 +22,7 @@ fn automatic_spec() -> ServiceSpec {
 }
 
 fn alert_keys(world: &TestCluster) -> Vec<String> {
-    alerts::observe(&world.store, &BTreeSet::new(), world.now).alerts.into_keys().collect()
+    alerts::observe(&world.store, world.now).alerts.into_keys().collect()
 }
 
 #[test]

@@ -1,13 +1,13 @@
 //! Decides on which node `service restore` writes each volume of a backup. Does no I/O.
 
-use super::backup::short_id_and_time;
-use anyhow::{Result, bail, ensure};
+use crate::{Error, Result};
+use serde::{Deserialize, Serialize};
 use skep_api_types::node::Node;
 use skep_api_types::service::RepositoryBackup;
 use skep_api_types::volume::VolumeCopy;
 
 /// Where one volume of a backup is written.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct RestoreTarget {
     pub(super) volume: String,
     pub(super) node_id: String,
@@ -15,7 +15,7 @@ pub(super) struct RestoreTarget {
     pub(super) placement: Placement,
 }
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Placement {
     /// The replica uses this copy already.
     InPlace,
@@ -33,7 +33,7 @@ pub(super) fn choose_targets(
     copies: &[VolumeCopy],
     node: Option<&Node>,
 ) -> Result<Vec<RestoreTarget>> {
-    let (id, _) = short_id_and_time(backup);
+    let id = backup.short_id();
     let advice = format!("choose a node with skep service restore --node NODE {service} {id}");
     let choose = |volume: &String| {
         let used = find_used_copy(service, &backup.replica, volume, copies)?;
@@ -41,11 +41,18 @@ pub(super) fn choose_targets(
             (Some(node), _) => target_on_node(node, volume, used, copies),
             (None, Some(copy)) if copy.state == "current" => {
                 let is_reachable = copy.node_state.as_ref().is_some_and(|state| state != "down");
-                ensure!(is_reachable, "volume {volume} is on node {}, which is down: {advice}", copy.node);
+                if !is_reachable {
+                    return Err(Error::new(format!(
+                        "volume {volume} is on node {}, which is down: {advice}",
+                        copy.node
+                    )));
+                }
                 let (node_id, hostname) = (copy.node_id.clone(), copy.node.clone());
                 Ok(RestoreTarget { volume: volume.clone(), node_id, hostname, placement: Placement::InPlace })
             }
-            (None, _) => bail!("{} has no current copy of volume {volume}: {advice}", backup.replica),
+            (None, _) => {
+                Err(Error::new(format!("{} has no current copy of volume {volume}: {advice}", backup.replica)))
+            }
         }
     };
     backup.volumes.iter().map(choose).collect()
@@ -65,10 +72,10 @@ fn find_used_copy<'a>(
     match (&found[..], &own[..]) {
         ([], _) => Ok(None),
         ([copy], _) | (_, [copy]) => Ok(Some(copy)),
-        _ => bail!(
+        _ => Err(Error::new(format!(
             "no copy of volume {volume} belongs to {replica} alone: restore it with skep volume restore --node NODE \
              --backup ID --replica {replica} {volume} {service}"
-        ),
+        ))),
     }
 }
 
@@ -84,7 +91,9 @@ fn target_on_node(
     copies: &[VolumeCopy],
 ) -> Result<RestoreTarget> {
     let hostname = node.description.hostname.clone();
-    ensure!(node.status.state != "down", "node {hostname} is down: choose another one");
+    if node.status.state == "down" {
+        return Err(Error::new(format!("node {hostname} is down: choose another one")));
+    }
     let placement = match used {
         Some(copy) if copy.node_id == node.id && copy.state == "current" => Placement::InPlace,
         used => Placement::NewCopy { replaces: used.map(|copy| copy.node_id.clone()) },
@@ -94,7 +103,10 @@ fn target_on_node(
         is_here && is_chosen(copy) && !copy.services.is_empty() && used.is_none_or(|used| used.node_id != node.id)
     };
     if let Some(other) = copies.iter().find(is_anothers) {
-        bail!("volume {volume} on node {hostname} belongs to {}: choose another node", other.last_user);
+        return Err(Error::new(format!(
+            "volume {volume} on node {hostname} belongs to {}: choose another node",
+            other.last_user
+        )));
     }
     Ok(RestoreTarget { volume: volume.to_owned(), node_id: node.id.clone(), hostname, placement })
 }

@@ -14,12 +14,12 @@ const ZERO_IS_SIGNIFICANT: [&str; 8] =
     ["Replicas", "StopGracePeriod", "Delay", "MaxAttempts", "Parallelism", "Init", "TotalCompletions", "MaxConcurrent"];
 
 /// Whether two service specs are equivalent.
-pub(super) fn specs_are_equal(stored: &Value, wanted: &Value) -> bool {
+pub fn specs_are_equal(stored: &Value, wanted: &Value) -> bool {
     normalize_spec(stored) == normalize_spec(wanted)
 }
 
 /// Returns the JSON of `spec` with the names of networks replaced by their ids, as the daemon stores it.
-pub(super) fn replace_network_names_with_ids(spec: &Lossless<ServiceSpec>, ids: &BTreeMap<String, String>) -> Value {
+pub fn replace_network_names_with_ids(spec: &Lossless<ServiceSpec>, ids: &BTreeMap<String, String>) -> Value {
     let mut spec = spec.clone();
     spec.edit_entries(|spec| {
         for network in &mut spec.task_template.networks {
@@ -32,7 +32,7 @@ pub(super) fn replace_network_names_with_ids(spec: &Lossless<ServiceSpec>, ids: 
 }
 
 /// Recursively removes null, empty and zero fields from a JSON value.
-pub(crate) fn without_empty_fields(value: &Value) -> Value {
+pub fn without_empty_fields(value: &Value) -> Value {
     match value {
         Value::Object(fields) => {
             let keep = |(name, value): (&String, &Value)| {
@@ -68,7 +68,7 @@ fn is_user_defined_key(name: &str) -> bool {
 }
 
 /// Normalizes a service spec for comparison by filling in the daemon's defaults.
-pub(crate) fn normalize_spec(spec: &Value) -> Value {
+pub fn normalize_spec(spec: &Value) -> Value {
     let mut spec = without_empty_fields(spec);
     let task = get_or_insert_object(&mut spec, "TaskTemplate");
     insert_default_if_missing(task, "Runtime", json!("container"));
@@ -131,7 +131,7 @@ fn insert_default_if_missing(map: &mut Map<String, Value>, name: &str, value: Va
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::response::decode_test_json;
+    use crate::testing::decode_test_json;
 
     fn check(stored: Value, wanted: Value, expect: bool) {
         assert_eq!(specs_are_equal(&stored, &wanted), expect, "{stored} and {wanted}");

@@ -5,7 +5,8 @@
 //! busy: they pull an image, run a job, or are within a configured delay or start period.
 
 use super::progress::{ServiceSnapshot, is_desired_state_active, is_not_listening, update_monitor_period};
-use crate::Client;
+use crate::Session;
+use skep_api_types::container::ContainerDetails;
 use skep_api_types::service::Service;
 use skep_api_types::task::Task;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +25,7 @@ const INSPECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The progress of the services that one command waits for. They share the timeout, because one may be failing only
 /// until another has started.
-pub(crate) struct ProgressTimeout {
+pub struct ProgressTimeout {
     /// Zero means no limit.
     limit: Duration,
     /// Whether the tasks are expected to exit, although their service is not a job.
@@ -54,7 +55,7 @@ struct ObservedTask {
 }
 
 impl ProgressTimeout {
-    pub(crate) fn new(limit: Duration) -> Self {
+    pub fn new(limit: Duration) -> Self {
         Self {
             limit,
             awaits_completion: false,
@@ -65,29 +66,30 @@ impl ProgressTimeout {
     }
 
     /// Returns a timeout for tasks that are expected to exit, so that running counts as progress.
-    pub(crate) fn awaiting_completion(limit: Duration) -> Self {
+    pub fn awaiting_completion(limit: Duration) -> Self {
         Self { awaits_completion: true, ..Self::new(limit) }
     }
 
     /// Records the services' current state, and returns whether the wait must end.
-    pub(crate) async fn has_expired(&mut self, client: &Client, services: &[ServiceSnapshot]) -> bool {
+    pub async fn has_expired(&mut self, session: &dyn Session, services: &[ServiceSnapshot]) -> bool {
         let now = Instant::now();
         self.observe(services, now);
         if !self.is_stalled(services, now) {
             return false;
         }
         // The image may define the health check, so only the container knows it.
-        for task in services.iter().flat_map(|snapshot| &snapshot.tasks).filter(|task| task.status.state == "starting")
-        {
+        let tasks = services.iter().flat_map(|snapshot| &snapshot.tasks);
+        let starting: Vec<&Task> = tasks.filter(|task| task.status.state == "starting").collect();
+        for task in starting {
             if let Some(observed) = self.tasks.get_mut(&task.id).filter(|observed| observed.start_period.is_none()) {
-                observed.start_period = Some(fetch_start_period(client, task).await.unwrap_or_default());
+                observed.start_period = Some(fetch_start_period(session, task).await.unwrap_or_default());
             }
         }
         self.is_stalled(services, now)
     }
 
     /// Describes the expired timeout, for an error message.
-    pub(crate) fn describe(&self) -> String {
+    pub fn describe(&self) -> String {
         let nanos = i64::try_from(self.limit.as_nanos()).unwrap_or(i64::MAX);
         format!("no progress for {}", skep_units::duration::format_go_duration(nanos))
     }
@@ -188,9 +190,10 @@ fn is_moving_volumes(message: &str) -> bool {
 
 /// Returns the time until a starting task's first health check that counts has run, or `None` if it has no health check
 /// or its container cannot be inspected.
-async fn fetch_start_period(client: &Client, task: &Task) -> Option<Duration> {
+async fn fetch_start_period(session: &dyn Session, task: &Task) -> Option<Duration> {
     let container = &task.status.container_status.as_ref()?.container_id;
-    let details = tokio::time::timeout(INSPECT_TIMEOUT, client.inspect_container(container)).await.ok()?.ok()?;
+    let path = format!("/containers/{container}/json");
+    let details: ContainerDetails = tokio::time::timeout(INSPECT_TIMEOUT, session.get(&path)).await.ok()?.ok()?;
     let check = details.config.healthcheck?;
     let interval = if check.interval > 0 { from_nanos(check.interval) } else { HEALTH_INTERVAL_DEFAULT };
     Some(from_nanos(check.start_period) + interval)
@@ -200,10 +203,18 @@ fn from_nanos(nanos: i64) -> Duration {
     Duration::from_nanos(nanos.max(0).unsigned_abs())
 }
 
+/// Returns the first line of the error for a service that makes no progress.
+pub fn timeout_headline(snapshot: &ServiceSnapshot, timeout: &ProgressTimeout) -> String {
+    let ServiceSnapshot { service, progress, .. } = snapshot;
+    let state = if progress.is_job { "completed" } else { "ready" };
+    let count = progress.converged_slot_count();
+    format!("service {}: {}, with {count} of {} tasks {state}", service.spec.name, timeout.describe(), progress.wanted)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::response::decode_test_json;
+    use crate::testing::decode_test_json;
     use serde_json::{Value, json};
 
     const LIMIT: Duration = Duration::from_secs(120);

@@ -1,78 +1,86 @@
-//! Waits until the tasks of a deployed stack have reached their desired state, showing their progress.
+//! Waits until the tasks of deployed services have reached their desired state, showing their progress.
 
 use super::crash_watch::CrashWatch;
-use super::list_objects;
-use crate::cmd::service::failure_report::{report_failure, report_timeout};
-use crate::cmd::service::progress::{ServiceProgress, ServiceSnapshot, UP_TO_DATE, update_monitor_period};
-use crate::cmd::service::progress_timeout::ProgressTimeout;
-use crate::cmd::service::wait_for_tasks::{timeout_headline, wait_until_exited};
-use crate::flags::service_settings::ProgressTimeoutFlag;
-use crate::{Client, CommandResult};
-use anyhow::anyhow;
+use super::exit::wait_until_exited;
+use super::failure_report::{report_failure, report_timeout};
+use super::progress::{
+    ServiceProgress, ServiceSnapshot, UP_TO_DATE, fetch_snapshot, fetch_tasks, update_monitor_period,
+};
+use super::progress_timeout::{ProgressTimeout, timeout_headline};
+use crate::requests::list_of_stack;
+use crate::{Error, Result, Session};
+use serde_json::json;
 use skep_api_types::service::Service as ApiService;
 use skep_api_types::task::Task;
-use skep_compose::StackService;
+use skep_settings::STACK_LABEL;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Waits until all tasks of the `deployed` services are running, and have stayed up for each service's update monitor
-/// period. The `bystanders` are services that were not changed, and must still run at the end.
+/// period. The `bystanders` are services that were not changed, and must still run at the end. If all are in one `stack`,
+/// they are fetched together. `limit` is the progress timeout.
 ///
 /// # Errors
 /// An update was paused or rolled back, a task failed permanently, the tasks make no progress, a service was
 /// removed, or the daemon returns an error.
-pub(super) async fn wait_for_stack(
-    client: &Client,
-    stack: &str,
-    deployed: &[StackService],
-    bystanders: &[StackService],
-    quiet: bool,
-    limit: ProgressTimeoutFlag,
-) -> CommandResult {
+pub async fn wait_for_services(
+    session: &dyn Session,
+    stack: Option<&str>,
+    deployed: &[String],
+    bystanders: &[String],
+    limit: Duration,
+) -> Result {
     let mut last_printed: BTreeMap<String, String> = BTreeMap::new();
     let mut stable_since: Option<Instant> = None;
-    let mut timeout = ProgressTimeout::new(limit.progress_timeout);
+    let mut timeout = ProgressTimeout::new(limit);
     let mut crashes = CrashWatch::default();
     let all = [deployed, bystanders].concat();
-    let is_changed = |snapshot: &ServiceSnapshot| deployed.iter().any(|one| one.name == snapshot.service.spec.name);
+    let is_changed = |snapshot: &ServiceSnapshot| deployed.contains(&snapshot.service.spec.name);
     loop {
-        let snapshots = fetch_snapshots(client, stack, &all).await?;
+        let snapshots = fetch_snapshots(session, stack, &all).await?;
         for snapshot in &snapshots {
             let name = &snapshot.service.spec.name;
             if let Some(message) = &snapshot.progress.ended {
-                return Err(report_failure(client, snapshot, &format!("service {name}: {message}")).await);
+                return Err(report_failure(session, snapshot, &format!("service {name}: {message}")).await);
             }
             let line = format!("{name}: {}", format_progress_line(&snapshot.progress));
             if !is_changed(snapshot) && snapshot.progress.has_converged() && !last_printed.contains_key(name) {
                 continue;
             }
-            if !quiet && last_printed.get(name) != Some(&line) {
-                println!("{line}");
+            if last_printed.get(name) != Some(&line) {
+                session.show_progress(line.clone());
             }
             last_printed.insert(name.clone(), line);
         }
         let unfinished: Vec<&ServiceSnapshot> =
             snapshots.iter().filter(|one| !one.progress.has_converged() || one.progress.updating).collect();
+        let mut tasks = Vec::new();
+        let mut monitor = Duration::ZERO;
         // A completed job needs no monitoring period.
-        let monitored = snapshots.iter().filter(|snapshot| !snapshot.progress.is_job);
-        let tasks = monitored.clone().flat_map(|one| one.tasks.iter().map(|task| (task, is_changed(one))));
-        let has_crashed = crashes.observe(tasks);
-        let periods = monitored.filter(|one| is_changed(one)).map(|one| update_monitor_period(&one.service));
-        let monitor = periods.fold(crashes.stable_after(), Duration::max);
+        for snapshot in snapshots.iter().filter(|snapshot| !snapshot.progress.is_job) {
+            tasks.extend(snapshot.tasks.iter().map(|task| (task, is_changed(snapshot))));
+            if is_changed(snapshot) {
+                monitor = monitor.max(update_monitor_period(&snapshot.service));
+            }
+        }
+        let has_crashed = crashes.observe(tasks.into_iter());
+        let monitor = monitor.max(crashes.stable_after());
         if has_crashed || !snapshots.iter().all(|snapshot| snapshot.progress.has_converged()) {
             stable_since = None;
         } else if stable_since.get_or_insert_with(Instant::now).elapsed() >= monitor && unfinished.is_empty() {
-            for snapshot in snapshots.iter().filter(|one| is_changed(one)) {
-                wait_until_exited(client, snapshot).await?;
+            for snapshot in &snapshots {
+                if is_changed(snapshot) {
+                    wait_until_exited(session, snapshot).await?;
+                }
             }
-            snapshots.iter().filter_map(ServiceSnapshot::listener_warning).for_each(|warning| eprintln!("{warning}"));
+            session.notify_all(snapshots.iter().filter_map(ServiceSnapshot::listener_warning));
             return Ok(());
         }
-        if timeout.has_expired(client, &snapshots).await && !unfinished.is_empty() {
+        if timeout.has_expired(session, &snapshots).await && !unfinished.is_empty() {
             let stalled: Vec<_> = unfinished.into_iter().map(|one| (one, timeout_headline(one, &timeout))).collect();
-            return Err(report_timeout(client, &stalled).await);
+            return Err(report_timeout(session, &stalled).await);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -80,16 +88,24 @@ pub(super) async fn wait_for_stack(
 
 /// Fetches the `deployed` services, except scheduled jobs, which only run when they are due.
 async fn fetch_snapshots(
-    client: &Client,
-    stack: &str,
-    deployed: &[StackService],
-) -> CommandResult<Vec<ServiceSnapshot>> {
-    let mut services: Vec<Box<ApiService>> = list_objects::list_stack_objects(client, "services", stack, &[]).await?;
-    if let Some(gone) = deployed.iter().find(|one| !services.iter().any(|service| service.spec.name == one.name)) {
-        return Err(anyhow!("service {} was removed during the deployment", gone.name).into());
+    session: &dyn Session,
+    stack: Option<&str>,
+    deployed: &[String],
+) -> Result<Vec<ServiceSnapshot>> {
+    let Some(stack) = stack else {
+        let mut snapshots = Vec::new();
+        for name in deployed {
+            snapshots.push(fetch_snapshot(session, name).await?);
+        }
+        return Ok(snapshots);
+    };
+    let mut services: Vec<Box<ApiService>> = list_of_stack(session, "services", stack).await?;
+    if let Some(gone) = deployed.iter().find(|one| !services.iter().any(|service| service.spec.name == **one)) {
+        return Err(Error::new(format!("service {gone} was removed during the deployment")));
     }
-    services.retain(|service| deployed.iter().any(|one| one.name == service.spec.name) && service.schedule().is_none());
-    let tasks: Vec<Task> = list_objects::list_stack_objects(client, "tasks", stack, &[UP_TO_DATE.to_owned()]).await?;
+    services.retain(|service| deployed.contains(&service.spec.name) && service.schedule().is_none());
+    let tasks: Vec<Task> =
+        fetch_tasks(session, json!({"label": [format!("{STACK_LABEL}={stack}")], UP_TO_DATE: ["true"]})).await?;
     let mut tasks_by_service: BTreeMap<String, Vec<Task>> = BTreeMap::new();
     for task in tasks {
         tasks_by_service.entry(task.service_id.clone()).or_default().push(task);
@@ -117,9 +133,8 @@ fn format_progress_line(progress: &ServiceProgress) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cmd::service::progress::compute_progress;
-    use crate::response::decode_test_json;
-    use serde_json::json;
+    use crate::testing::decode_test_json;
+    use crate::wait::progress::compute_progress;
 
     #[test]
     fn a_line_says_how_far_a_service_is_and_what_is_wrong() {

@@ -1,8 +1,9 @@
 //! Computes how far a service's tasks are from their desired state.
 
-use super::api_requests::fetch_service;
-use crate::client::{build_query_string, encode_filters};
-use crate::{Client, CommandResult};
+use crate::requests::service_path;
+use crate::{Result, Session};
+use serde_json::{Value, json};
+use skep_api_types::paths::build_query_string;
 use skep_api_types::service::{RestartPolicy, Service};
 use skep_api_types::task::Task;
 use skep_model::task::{FROZEN, NOT_LISTENING, STARTED_WITHOUT_LISTENER};
@@ -11,84 +12,83 @@ use std::time::Duration;
 
 const MONITOR_DEFAULT: Duration = Duration::from_secs(5);
 /// The task filter for tasks that match their service's current spec.
-pub(crate) const UP_TO_DATE: &str = "_up-to-date=true";
+pub const UP_TO_DATE: &str = "_up-to-date";
 
 /// A service and its tasks at one moment.
-pub(crate) struct ServiceSnapshot {
-    pub(crate) service: Box<Service>,
+pub struct ServiceSnapshot {
+    pub service: Box<Service>,
     /// The tasks that have the service's current spec and, for a job, belong to its current run.
-    pub(crate) tasks: Vec<Task>,
-    pub(crate) progress: ServiceProgress,
+    pub tasks: Vec<Task>,
+    pub progress: ServiceProgress,
 }
 
 /// How far a service's tasks are from their desired state.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct ServiceProgress {
+pub struct ServiceProgress {
     /// The number of tasks to wait for: the replica count, a job's total completions, or for a global service the
     /// number of nodes that have a task.
-    pub(crate) wanted: usize,
+    pub wanted: usize,
     /// The number of running tasks, except those that do not listen on their ports.
-    pub(crate) running: usize,
+    pub running: usize,
     /// The number of task slots (replicas, or nodes for a global service) whose task completed successfully and will
     /// not be restarted.
-    pub(crate) over: usize,
+    pub over: usize,
     /// The number of task slots (replicas, or nodes for a global service) in which a task completed successfully,
     /// whether or not it is then restarted.
-    pub(crate) completed: usize,
+    pub completed: usize,
     /// The progress bar of each task slot (a replica, or a node for a global service): how far the bar is filled, and
     /// the text next to it, which is the task's error or state.
-    pub(super) slots: BTreeMap<String, (u64, String)>,
-    pub(crate) is_job: bool,
+    pub slots: BTreeMap<String, (u64, String)>,
+    pub is_job: bool,
     /// Whether an update or rollback is in progress.
-    pub(crate) updating: bool,
+    pub updating: bool,
     /// Whether the last update was paused or rolled back because its tasks failed.
-    pub(crate) has_failed_update: bool,
+    pub has_failed_update: bool,
     /// Whether the number of tasks to wait for can still grow, because it is not yet known which nodes get a task.
-    pub(crate) partial: bool,
+    pub partial: bool,
     /// The newest error of any task.
-    pub(crate) error: Option<String>,
+    pub error: Option<String>,
     /// The message that explains why the service is waiting for a volume, if it is.
-    pub(crate) wait: Option<String>,
+    pub wait: Option<String>,
     /// The reason why the service's tasks will not reach their desired state, if any.
-    pub(crate) ended: Option<String>,
+    pub ended: Option<String>,
 }
 
 /// Fetches a service by name or ID, together with its progress.
 ///
 /// # Errors
 /// The daemon returns an error.
-pub(crate) async fn fetch_snapshot(client: &Client, name: &str) -> CommandResult<ServiceSnapshot> {
-    let service = fetch_service(client, name).await?;
-    let tasks = fetch_tasks(client, &service.id, &[UP_TO_DATE.to_owned()]).await?;
+pub async fn fetch_snapshot(session: &dyn Session, name: &str) -> Result<ServiceSnapshot> {
+    let service: Box<Service> = session.get(&service_path(name)).await?;
+    let tasks = fetch_tasks(session, json!({"service": [service.id], UP_TO_DATE: ["true"]})).await?;
     Ok(ServiceSnapshot::new(service, tasks))
 }
 
-/// Fetches the tasks of the service with the id `service` that match `filters`.
-pub(super) async fn fetch_tasks(client: &Client, service: &str, filters: &[String]) -> CommandResult<Vec<Task>> {
-    let filters = encode_filters(&[&[format!("service={service}")], filters].concat())?;
-    client.get_decoded(&format!("/tasks{}", build_query_string(&[("filters", &filters)]))).await
+/// `filters` maps the name of each filter to a list of values.
+pub(super) async fn fetch_tasks(session: &dyn Session, filters: Value) -> Result<Vec<Task>> {
+    session.get(&format!("/tasks{}", build_query_string(&[("filters", &filters.to_string())]))).await
 }
 
 impl ServiceSnapshot {
     /// `tasks` must contain only the tasks that match the service's current spec.
-    pub(crate) fn new(service: Box<Service>, mut tasks: Vec<Task>) -> Self {
+    pub fn new(service: Box<Service>, mut tasks: Vec<Task>) -> Self {
         tasks.retain(|task| is_in_current_run(&service, task));
         let progress = compute_progress(&service, tasks.iter());
         Self { service, tasks, progress }
     }
 
-    pub(super) fn slot_of(&self, task: &Task) -> String {
+    pub fn slot_of(&self, task: &Task) -> String {
         slot_key(&self.service, task)
     }
 
     /// Whether the managers have rolled the last update back, so that its failed tasks do not have the current spec.
-    pub(super) fn was_rolled_back(&self) -> bool {
+    pub fn was_rolled_back(&self) -> bool {
         self.progress.has_failed_update
             && matches!(self.service.update_state(), "rollback_started" | "rollback_completed")
     }
 
     /// Returns a warning if running tasks have published ports and no listener. They may start slowly.
-    pub(crate) fn listener_warning(&self) -> Option<String> {
+    pub fn listener_warning(&self) -> Option<String> {
         let mut running = self.tasks.iter().filter(|task| task.status.state == "running");
         let problem = running.find_map(|task| task.status.message.strip_prefix(STARTED_WITHOUT_LISTENER))?;
         Some(format!("WARNING: service {} runs, but {problem} yet", self.service.spec.name))
@@ -96,7 +96,7 @@ impl ServiceSnapshot {
 }
 
 /// Returns how long a service's tasks must stay up before they count as stable.
-pub(crate) fn update_monitor_period(service: &Service) -> Duration {
+pub fn update_monitor_period(service: &Service) -> Duration {
     match service.spec.update_config.as_ref().map(|config| config.monitor) {
         Some(nanos) if nanos > 0 => Duration::from_nanos(nanos.unsigned_abs()),
         _ => MONITOR_DEFAULT,
@@ -104,15 +104,15 @@ pub(crate) fn update_monitor_period(service: &Service) -> Duration {
 }
 
 impl ServiceProgress {
-    pub(crate) fn converged_slot_count(&self) -> usize {
+    pub fn converged_slot_count(&self) -> usize {
         if self.is_job { self.over } else { self.running + self.over }
     }
 
-    pub(crate) fn has_converged(&self) -> bool {
+    pub fn has_converged(&self) -> bool {
         self.converged_slot_count() >= self.wanted
     }
 
-    pub(super) fn format_summary(&self) -> String {
+    pub fn format_summary(&self) -> String {
         match self.is_job {
             false => format!("overall progress: {} out of {} tasks", self.converged_slot_count(), self.wanted),
             true if self.wanted == 0 => "job progress: waiting for tasks".into(),
@@ -126,7 +126,7 @@ impl ServiceProgress {
 
 /// Computes how close a service's tasks are to their desired state. `tasks` must contain only the tasks that match the
 /// service's current spec.
-pub(crate) fn compute_progress<'a>(service: &Service, tasks: impl Iterator<Item = &'a Task>) -> ServiceProgress {
+pub fn compute_progress<'a>(service: &Service, tasks: impl Iterator<Item = &'a Task>) -> ServiceProgress {
     let mode = &service.spec.mode;
     let per_node = has_task_per_node(service);
     let is_job = service.job_status.is_some();
@@ -204,7 +204,7 @@ fn is_in_current_run(service: &Service, task: &Task) -> bool {
 }
 
 /// Whether a task has started, but clients are sent to a port on which it does not listen.
-pub(super) fn is_not_listening(task: &Task) -> bool {
+pub fn is_not_listening(task: &Task) -> bool {
     matches!(task.status.state.as_str(), "starting" | "running") && task.status.err.starts_with(NOT_LISTENING)
 }
 
@@ -217,7 +217,7 @@ fn volume_wait_message<'a>(service: &Service, tasks: impl Iterator<Item = &'a Ta
 }
 
 /// Returns the status message if the last update was paused or automatically rolled back.
-pub(crate) fn paused_or_rolled_back_message(service: &Service) -> Option<String> {
+pub fn paused_or_rolled_back_message(service: &Service) -> Option<String> {
     let stopped = match service.update_state() {
         "paused" | "rollback_paused" => true,
         // Only a user-requested rollback leaves a previous spec.
@@ -231,7 +231,7 @@ pub(crate) fn paused_or_rolled_back_message(service: &Service) -> Option<String>
 }
 
 /// Whether a task's desired state is still active, meaning that it has not been stopped or replaced.
-pub(super) fn is_desired_state_active(task: &Task) -> bool {
+pub fn is_desired_state_active(task: &Task) -> bool {
     matches!(task.desired_state.as_str(), "running" | "ready" | "accepted" | "complete")
 }
 
@@ -274,8 +274,7 @@ fn task_state_to_bar_position(state: &str) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::response::decode_test_json;
-    use serde_json::{Value, json};
+    use crate::testing::decode_test_json;
 
     fn check(service: &Value, tasks: Value) -> ServiceProgress {
         compute_progress(&decode_test_json(service.clone()), decode_test_json::<Vec<Task>>(tasks).iter())

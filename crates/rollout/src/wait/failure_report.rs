@@ -2,81 +2,72 @@
 //! next step.
 
 use super::progress::{ServiceSnapshot, fetch_tasks, is_desired_state_active, is_not_listening};
-use crate::client::encode_path_segment;
-use crate::{Client, CommandError, CommandResult, humanize, stream};
-use anyhow::anyhow;
+use crate::{Error, Result, Session};
+use serde_json::json;
+use skep_api_types::container::ContainerDetails;
 use skep_api_types::rebalance_and_explain::WhyResponse;
 use skep_api_types::service::Service;
 use skep_api_types::task::Task;
 use skep_model::Timestamp;
+use skep_units::text::{short_id, truncate_with_ellipsis};
 use std::time::Duration;
-use tokio::io::AsyncReadExt;
 
+const LOG_HEADING: &str = "last log lines of task";
+const HEALTH_CHECK_HEADING: &str = "the last health check exited with";
 const LOG_LINES: usize = 10;
 const LOG_LINE_CHARS_MAX: usize = 500;
-const LOG_BYTES_MAX: u64 = 1 << 20;
 /// Maximum number of causes in a report. `service why` lists all of them.
 const CAUSES_MAX: usize = 5;
 /// Timeout for each part of a report, because the failed task's node may not respond.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why a wait for tasks has failed.
-#[derive(Debug, thiserror::Error)]
-#[error("{report}{}", .next_step.as_ref().map(|step| format!("\n{step}")).unwrap_or_default())]
-struct WaitFailure {
-    report: String,
-    next_step: Option<String>,
-}
-
-/// Describes `error` for a caller that takes the next step itself, by rolling back.
-pub(crate) fn without_next_step(error: &CommandError) -> String {
-    match error {
-        CommandError::Other(other) => other.downcast_ref::<WaitFailure>().map(|failure| failure.report.clone()),
-        _ => None,
-    }
-    .unwrap_or_else(|| error.to_string())
-}
-
 /// Returns the error for a service whose tasks will not reach their desired state. `headline` is its first line.
-pub(crate) async fn report_failure(client: &Client, snapshot: &ServiceSnapshot, headline: &str) -> CommandError {
+pub async fn report_failure(session: &dyn Session, snapshot: &ServiceSnapshot, headline: &str) -> Error {
     let mut lines = vec![headline.to_owned()];
-    lines.extend(explain(client, snapshot).await);
-    anyhow!(WaitFailure { report: lines.join("\n"), next_step: next_step(&snapshot.service) }).into()
+    lines.extend(explain(session, snapshot).await);
+    Error { status: None, report: lines.join("\n"), next_step: next_step(&snapshot.service) }
 }
 
 /// Returns the error for a wait that timed out. `stalled` holds each service that is not ready, with its headline.
-pub(crate) async fn report_timeout(client: &Client, stalled: &[(&ServiceSnapshot, String)]) -> CommandError {
+pub async fn report_timeout(session: &dyn Session, stalled: &[(&ServiceSnapshot, String)]) -> Error {
     let mut lines = Vec::new();
     for (snapshot, headline) in stalled {
         lines.push(headline.clone());
-        lines.extend(explain(client, snapshot).await);
+        lines.extend(explain(session, snapshot).await);
     }
     let next_step = Some("The swarm keeps trying. To wait longer, use --progress-timeout.".to_owned());
-    anyhow!(WaitFailure { report: lines.join("\n"), next_step }).into()
+    Error { status: None, report: lines.join("\n"), next_step }
+}
+
+/// Returns a report in one line, without what the tasks have printed: alerts send it outside the swarm.
+pub(crate) fn summarize(report: &str) -> String {
+    let is_output = |line: &str| line.starts_with(LOG_HEADING) || line.starts_with(HEALTH_CHECK_HEADING);
+    let lines = report.lines().filter(|line| !line.starts_with("    ")).map(str::trim);
+    lines.filter(|line| !is_output(line)).collect::<Vec<_>>().join("; ")
 }
 
 /// Returns the causes and the log lines. A part that cannot be fetched never hides the failure itself.
-async fn explain(client: &Client, snapshot: &ServiceSnapshot) -> Vec<String> {
+async fn explain(session: &dyn Session, snapshot: &ServiceSnapshot) -> Vec<String> {
     let path = format!("/services/{}/why", snapshot.service.id);
-    let mut lines = match within_timeout(client.get_decoded::<WhyResponse>(&path)).await {
+    let mut lines = match within_timeout(session.get::<WhyResponse>(&path)).await {
         Ok(why) => select_causes(&why),
         // Docker has no such endpoint.
         Err(_) => snapshot.progress.error.iter().cloned().collect(),
     };
     let all_tasks;
     let candidates = if snapshot.was_rolled_back() {
-        all_tasks = within_timeout(fetch_tasks_of_last_update(client, &snapshot.service)).await.unwrap_or_default();
+        all_tasks = within_timeout(fetch_tasks_of_last_update(session, &snapshot.service)).await.unwrap_or_default();
         &all_tasks
     } else {
         &snapshot.tasks
     };
     if let Some(task) = find_failed_task(snapshot, candidates) {
-        lines.extend(describe_last_health_check(client, task).await);
-        let id = humanize::short_id(&task.id);
-        match within_timeout(fetch_last_log_lines(client, task)).await {
+        lines.extend(describe_last_health_check(session, task).await);
+        let id = short_id(&task.id);
+        match within_timeout(fetch_last_log_lines(session, task)).await {
             Ok(log) if log.is_empty() => lines.push(format!("task {id} has printed nothing")),
             Ok(log) => {
-                lines.push(format!("last log lines of task {id}:"));
+                lines.push(format!("{LOG_HEADING} {id}:"));
                 lines.extend(log.iter().map(|line| format!("  {line}")));
             }
             Err(error) => lines.push(format!("cannot read the log of task {id}: {error}")),
@@ -86,8 +77,8 @@ async fn explain(client: &Client, snapshot: &ServiceSnapshot) -> Vec<String> {
 }
 
 /// Fetches the tasks of a service that was rolled back, without those that have the image of an earlier update.
-async fn fetch_tasks_of_last_update(client: &Client, service: &Service) -> CommandResult<Vec<Task>> {
-    let mut tasks = fetch_tasks(client, &service.id, &[]).await?;
+async fn fetch_tasks_of_last_update(session: &dyn Session, service: &Service) -> Result<Vec<Task>> {
+    let mut tasks = fetch_tasks(session, json!({"service": [service.id]})).await?;
     let image = service.spec.task_template.image();
     let other = tasks.iter().filter(|task| task.spec.image() != image);
     let newest = other.max_by_key(|task| Timestamp::parse_rfc3339(&task.meta.created_at));
@@ -97,16 +88,16 @@ async fn fetch_tasks_of_last_update(client: &Client, service: &Service) -> Comma
 }
 
 /// Returns the last log line of one of the service's active tasks, if there is one and it can be read.
-pub(crate) async fn fetch_latest_log_line(client: &Client, snapshot: &ServiceSnapshot) -> Option<String> {
+pub async fn fetch_latest_log_line(session: &dyn Session, snapshot: &ServiceSnapshot) -> Option<String> {
     let mut started = snapshot.tasks.iter().filter(|task| task.status.container_status.is_some());
     let task = started.clone().find(|task| task.status.state == "starting");
     let task = task.or_else(|| started.find(|task| task.status.state == "running"))?;
-    let line = within_timeout(fetch_last_log_lines(client, task)).await.ok()?.pop()?;
+    let line = within_timeout(fetch_last_log_lines(session, task)).await.ok()?.pop()?;
     Some(line.replace(char::is_control, " "))
 }
 
-async fn within_timeout<T>(request: impl Future<Output = CommandResult<T>>) -> CommandResult<T> {
-    tokio::time::timeout(REQUEST_TIMEOUT, request).await.map_err(|_| anyhow!("the request timed out"))?
+async fn within_timeout<T>(request: impl Future<Output = Result<T>>) -> Result<T> {
+    tokio::time::timeout(REQUEST_TIMEOUT, request).await.map_err(|_| Error::new("the request timed out"))?
 }
 
 /// Picks the lines of `service why` that explain a failure. What the tasks or the leader are waiting for matters only
@@ -147,28 +138,32 @@ fn find_failed_task<'a>(snapshot: &ServiceSnapshot, tasks: &'a [Task]) -> Option
 }
 
 /// Describes the last health check of a task that is still starting. That of a failed task is part of its error.
-async fn describe_last_health_check(client: &Client, task: &Task) -> Option<String> {
+async fn describe_last_health_check(session: &dyn Session, task: &Task) -> Option<String> {
     let container = &task.status.container_status.as_ref().filter(|_| task.status.state == "starting")?.container_id;
-    let health = within_timeout(client.inspect_container(container)).await.ok()?.state.health?;
+    let path = format!("/containers/{container}/json");
+    let health = within_timeout(session.get::<ContainerDetails>(&path)).await.ok()?.state.health?;
     let check = health.log.last().filter(|check| check.exit_code != 0)?;
-    let output = humanize::truncate_with_ellipsis(check.output.trim(), LOG_LINE_CHARS_MAX);
-    Some(format!("the last health check exited with {}: {output}", check.exit_code))
+    let output = truncate_with_ellipsis(check.output.trim(), LOG_LINE_CHARS_MAX);
+    Some(format!("{HEALTH_CHECK_HEADING} {}: {output}", check.exit_code))
 }
 
-async fn fetch_last_log_lines(client: &Client, task: &Task) -> CommandResult<Vec<String>> {
-    let path = format!("/tasks/{}/logs?stdout=1&stderr=1&tail={LOG_LINES}", encode_path_segment(&task.id));
-    let mut reader = stream::body_reader(stream::get_streaming_response(client, &path).await?).take(LOG_BYTES_MAX);
-    let mut bytes = Vec::new();
-    if task.spec.has_tty() {
-        reader.read_to_end(&mut bytes).await?;
-    } else {
-        let mut frames = stream::FrameReader::new(reader);
-        while let Some((_, data)) = frames.next_frame().await? {
-            bytes.extend(data);
-        }
-    }
+async fn fetch_last_log_lines(session: &dyn Session, task: &Task) -> Result<Vec<String>> {
+    let path = format!("/tasks/{}/logs?stdout=1&stderr=1&tail={LOG_LINES}", task.id);
+    let body = session.get_bytes(&path).await?;
+    let bytes = if task.spec.has_tty() { body } else { join_frames(&body) };
     let text = String::from_utf8_lossy(&bytes);
-    Ok(text.lines().map(|line| humanize::truncate_with_ellipsis(line, LOG_LINE_CHARS_MAX)).collect())
+    Ok(text.lines().map(|line| truncate_with_ellipsis(line, LOG_LINE_CHARS_MAX)).collect())
+}
+
+/// Joins the frames of a multiplexed log. Each has a header of eight bytes, which ends with its length.
+fn join_frames(mut rest: &[u8]) -> Vec<u8> {
+    let mut joined = Vec::new();
+    while let Some(([_, _, _, _, length @ ..], after)) = rest.split_first_chunk::<8>() {
+        let (data, next) = after.split_at(after.len().min(u32::from_be_bytes(*length) as usize));
+        joined.extend(data);
+        rest = next;
+    }
+    joined
 }
 
 fn next_step(service: &Service) -> Option<String> {
@@ -186,9 +181,9 @@ fn next_step(service: &Service) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fake_daemon::start_fake_daemon;
-    use crate::response::decode_test_json;
-    use serde_json::{Value, json};
+    use crate::testing::FakeSession;
+    use crate::testing::decode_test_json;
+    use serde_json::Value;
 
     fn task(id: &str, slot: u64, state: &str, second: u64) -> Value {
         let desired = if state == "failed" { "shutdown" } else { "running" };
@@ -214,10 +209,16 @@ mod tests {
         assert_eq!(chosen(recovered).as_deref(), Some("c"));
     }
 
+    #[test]
+    fn a_summary_has_no_output_of_tasks() {
+        let report = "it failed\n  exit 1\n  last log lines of task a:\n    password=x\nand this";
+        assert_eq!(summarize(report), "it failed; exit 1; and this");
+    }
+
     #[tokio::test]
     async fn a_daemon_that_explains_nothing_does_not_hide_the_failure() {
-        let (client, _) = start_fake_daemon(|_| (404, "", r#"{"message": "page not found"}"#.into()));
-        let report = report_failure(&client, &snapshot(json!([task("a", 1, "failed", 1)])), "it failed").await;
+        let session = FakeSession(|_: &str| (404, "page not found".to_owned()));
+        let report = report_failure(&session, &snapshot(json!([task("a", 1, "failed", 1)])), "it failed").await;
         let expect = "it failed\n  exit 1\n  cannot read the log of task a: Error response from daemon: page not found";
         assert_eq!(report.to_string(), expect);
     }

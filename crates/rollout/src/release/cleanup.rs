@@ -1,45 +1,48 @@
 //! Removes the secrets, configs and images that no release needs any more.
 
-use super::file_versions::{self, FileKind, VERSION_OF_LABEL};
-use super::records;
-use crate::client::encode_path_segment;
-use crate::cmd::stack::image_tags::fixed_image_name;
-use crate::response::decode;
-use crate::{Client, CommandError, CommandResult};
+use crate::requests::list_of_stack;
+use crate::specs::files::{FileKind, VERSION_OF_LABEL};
+use crate::specs::images::fixed_image_name;
+use crate::{Result, Session};
+use serde::Deserialize;
 use skep_api_types::image::ImageCopy;
+use skep_api_types::paths::{encode_path_segment, releases_path};
 use skep_api_types::release::{Release, ReleasedService};
+use skep_api_types::secret::SecretOrConfig;
 use skep_api_types::service::ServiceSpec;
 use std::collections::BTreeSet;
 
 /// Cleans up if some of the releases `before` have expired. A failure is only a warning: it does not affect what runs,
 /// and the next cleanup finds the same leftovers.
-pub(super) async fn remove_what_only_expired_releases_used(client: &Client, stack: &str, before: &[Release]) {
+pub(super) async fn remove_what_only_expired_releases_used(session: &dyn Session, stack: &str, before: &[Release]) {
     let cleanup = async {
-        let kept = records::fetch_releases(client, stack).await?;
+        let kept: Vec<Release> = session.get(&releases_path(stack)).await?;
         if before.iter().all(|release| kept.iter().any(|kept| kept.number == release.number)) {
             return Ok(());
         }
-        remove_unused_files(client, stack, before, &kept).await?;
-        let copies: Vec<ImageCopy> = client.get_decoded("/skep/images").await?;
+        remove_unused_files(session, stack, before, &kept).await?;
+        let copies: Vec<ImageCopy> = session.get("/skep/images").await?;
         for (node, name) in unused_image_names(&copies, before, &kept) {
-            remove_unless_in_use(client, &format!("/skep/nodes/{node}/images/{}", encode_path_segment(name))).await?;
+            remove_unless_in_use(session, &format!("/skep/nodes/{node}/images/{}", encode_path_segment(name))).await?;
         }
-        CommandResult::Ok(())
+        Result::Ok(())
     };
     if let Err(error) = cleanup.await {
-        eprintln!("WARNING: cannot remove all that only the expired releases of stack {stack} used: {error}");
+        session.notify(format!(
+            "WARNING: cannot remove all that only the expired releases of stack {stack} used: {error}"
+        ));
     }
 }
 
-async fn remove_unused_files(client: &Client, stack: &str, before: &[Release], kept: &[Release]) -> CommandResult {
+async fn remove_unused_files(session: &dyn Session, stack: &str, before: &[Release], kept: &[Release]) -> Result {
     let before = decode_specs(before)?;
     let kept = decode_specs(kept)?;
     for kind in [FileKind::Secret, FileKind::Config] {
-        for file in file_versions::list_files(client, stack, kind).await? {
+        for file in list_of_stack::<SecretOrConfig>(session, &format!("{}s", kind.word()), stack).await? {
             let is_used_in =
                 |specs: &[ServiceSpec]| specs.iter().any(|spec| kind.is_used_by(spec, stack, &file.spec.name));
             if (file.spec.labels.contains_key(VERSION_OF_LABEL) || is_used_in(&before)) && !is_used_in(&kept) {
-                remove_unless_in_use(client, &format!("/{}s/{}", kind.word(), file.id)).await?;
+                remove_unless_in_use(session, &format!("/{}s/{}", kind.word(), file.id)).await?;
             }
         }
     }
@@ -60,26 +63,26 @@ fn unused_image_names<'a>(copies: &'a [ImageCopy], before: &[Release], kept: &[R
     unused
 }
 
-fn decode_specs(releases: &[Release]) -> CommandResult<Vec<ServiceSpec>> {
-    all_services(releases).map(|service| decode(&service.spec)).collect()
+fn decode_specs(releases: &[Release]) -> Result<Vec<ServiceSpec>> {
+    all_services(releases).map(|service| Ok(ServiceSpec::deserialize(&service.spec)?)).collect()
 }
 
 fn all_services(releases: &[Release]) -> impl Iterator<Item = &ReleasedService> {
     releases.iter().flat_map(|release| &release.services)
 }
 
-async fn remove_unless_in_use(client: &Client, path: &str) -> CommandResult {
-    match client.delete(path).await {
+async fn remove_unless_in_use(session: &dyn Session, path: &str) -> Result {
+    match session.delete(path).await {
         // A service uses the secret or config (400), the object is gone (404), or a container uses the image (409).
-        Err(CommandError::Api(error)) if matches!(error.status, 400 | 404 | 409) => Ok(()),
-        other => other.map(drop),
+        Err(error) if matches!(error.status, Some(400 | 404 | 409)) => Ok(()),
+        other => other,
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::response::decode_test_json;
+    use crate::testing::decode_test_json;
     use serde_json::json;
 
     #[test]

@@ -1,18 +1,18 @@
 //! Finds the services that a release must remove before another one can take their place. Does no I/O.
 
-use super::defaults::can_run_beside_old_task;
+use super::overlap::can_run_beside_old_task;
 use skep_api_types::Lossless;
 use skep_api_types::service::ServiceSpec;
 use skep_model::https_routing::{HttpsRoute, ROUTES_LABEL};
 
 /// Whether `removed` has to be gone before a service with `spec` is deployed. `is_new` says that it is being created.
-pub(super) fn is_predecessor(removed: &ServiceSpec, spec: &ServiceSpec, is_new: bool) -> bool {
+pub fn is_predecessor(removed: &ServiceSpec, spec: &ServiceSpec, is_new: bool) -> bool {
     find_shared_address(removed, spec).is_some()
         || (is_new && !can_run_beside_old_task(spec) && !can_run_beside_old_task(removed))
 }
 
 /// Describes a route or published port that both services want.
-pub(super) fn find_shared_address(one: &ServiceSpec, other: &ServiceSpec) -> Option<String> {
+pub fn find_shared_address(one: &ServiceSpec, other: &ServiceSpec) -> Option<String> {
     let taken = addresses(one);
     addresses(other).into_iter().find(|address| taken.contains(address))
 }
@@ -31,7 +31,7 @@ fn addresses(spec: &ServiceSpec) -> Vec<String> {
 }
 
 /// Returns `spec` without its routes and ports, so that it can start while its predecessor still serves them.
-pub(super) fn without_addresses(spec: &Lossless<ServiceSpec>) -> Lossless<ServiceSpec> {
+pub fn without_addresses(spec: &Lossless<ServiceSpec>) -> Lossless<ServiceSpec> {
     let mut spec = spec.clone();
     spec.endpoint_spec.get_or_insert_default().ports.clear();
     spec.labels.retain(|key, _| !key.starts_with(ROUTES_LABEL));
@@ -41,7 +41,7 @@ pub(super) fn without_addresses(spec: &Lossless<ServiceSpec>) -> Lossless<Servic
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::response::decode_test_json;
+    use crate::testing::decode_test_json;
     use serde_json::json;
 
     #[test]

@@ -51,7 +51,7 @@ fn lifetime(task: &Task) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::response::decode_test_json;
+    use crate::testing::decode_test_json;
     use serde_json::json;
 
     fn task(state: &str, minutes_and_seconds: &str) -> Task {

@@ -1,0 +1,213 @@
+//! Carries out the steps of a rollout.
+
+use super::planner::Step;
+use super::{Change, Plan, cleanup};
+use crate::requests::{self, Update, deploy_service, find_service, service_path};
+use crate::specs::comparison::{replace_network_names_with_ids, specs_are_equal};
+use crate::specs::data_protection::{keep_present_node, keep_present_protection};
+use crate::specs::images::has_fixed_image;
+use crate::specs::renames::without_addresses;
+use crate::wait::convergence::wait_for_services;
+use crate::wait::dependencies::wait_for_dependency;
+use crate::wait::failure_report::summarize;
+use crate::wait::routes::require_routes_served;
+use crate::{Error, Result, Session};
+use skep_api_types::Lossless;
+use skep_api_types::image::BuiltImage;
+use skep_api_types::paths::{build_query_string, releases_path};
+use skep_api_types::release::{Release, ReleaseEnd};
+use skep_api_types::service::{Service, ServiceSpec};
+use std::time::{Duration, Instant};
+
+/// How long the leader may take to learn of an image on another manager.
+const IMAGE_REPORT_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+pub(super) async fn execute(session: &dyn Session, plan: &Plan, step: &Step, is_repeat: bool) -> Result {
+    let stack = Some(plan.stack.as_str());
+    let limit = plan.progress_timeout;
+    match step {
+        Step::CreateNetworks => requests::create_networks(session, &plan.stack, &plan.networks).await,
+        Step::AwaitDependency(dependency) => wait_for_dependency(session, dependency, limit).await,
+        Step::StartWithoutAddresses(name) => {
+            let change = change_of(plan, name)?;
+            deploy(session, plan, change, without_addresses(&change.spec), is_repeat).await
+        }
+        Step::AddAddresses(name) => add_addresses(session, plan, change_of(plan, name)?).await,
+        Step::Deploy(name) => {
+            let change = change_of(plan, name)?;
+            deploy(session, plan, change, change.spec.clone(), is_repeat).await
+        }
+        Step::Remove(name) => remove(session, plan, name).await,
+        Step::AwaitServices(names) => wait_for_services(session, stack, names, &[], limit).await,
+        Step::AwaitRelease => wait_for_services(session, stack, &plan.awaited, &plan.bystanders, limit).await,
+        Step::CheckRoutes => require_routes_served(session, &plan.routed).await,
+        Step::Report(cause) => {
+            session.notify(cause.clone());
+            Ok(())
+        }
+        Step::Recreate(name) => recreate(session, plan, earlier_state_of(plan, name)?).await,
+        Step::AwaitRecreated(name) => {
+            // The last wait of the rollback reports the cause.
+            if wait_for_services(session, stack, std::slice::from_ref(name), &[], limit).await.is_err() {
+                session.announce(format!("Service {name} does not run yet"));
+            }
+            Ok(())
+        }
+        Step::Restore(name) => {
+            let restored = restore(session, earlier_state_of(plan, name)?).await;
+            restored.map_err(|error| error.context(format!("service {name}")))
+        }
+        Step::Record { status, cause } => record(session, plan, status, cause).await,
+    }
+}
+
+fn change_of<'a>(plan: &'a Plan, name: &str) -> Result<&'a Change> {
+    plan.change(name).ok_or_else(|| Error::new(format!("the plan has no spec of service {name}")))
+}
+
+fn earlier_state_of<'a>(plan: &'a Plan, name: &str) -> Result<&'a Lossless<Service>> {
+    plan.before.get(name).ok_or_else(|| Error::new(format!("the plan has no earlier spec of service {name}")))
+}
+
+async fn deploy(
+    session: &dyn Session,
+    plan: &Plan,
+    change: &Change,
+    mut spec: Lossless<ServiceSpec>,
+    is_repeat: bool,
+) -> Result {
+    requests::resolve_file_ids(session, &mut spec, &[]).await?;
+    let old = plan.before.get(&spec.name);
+    let mut id = old.map(|old| old.id.clone());
+    if is_repeat && let Some(present) = find_service(session, &plan.stack, &spec.name).await? {
+        let wanted = replace_network_names_with_ids(&spec, &requests::fetch_network_ids(session).await?);
+        if has_taken_effect(old, &present, &wanted) {
+            return Ok(());
+        }
+        id = Some(present.id.clone());
+    }
+    wait_until_image_is_known(session, &spec).await?;
+    let update = Update { spec, registry_auth: change.registry_auth.as_deref(), parameter: None };
+    deploy_service(session, id.as_deref(), update).await
+}
+
+/// Whether an earlier attempt has deployed `wanted`. Sending it again would run a migration twice, and would make the
+/// new spec the one to which the managers roll back.
+fn has_taken_effect(old: Option<&Lossless<Service>>, present: &Lossless<Service>, wanted: &serde_json::Value) -> bool {
+    let has_changed = old.is_none_or(|old| {
+        !specs_are_equal(old.spec_json(), present.spec_json()) || old.pinned_image_id() != present.pinned_image_id()
+    });
+    // In doubt two specs count as different, which is not harmless for a job.
+    let has_run = present.job_status.is_some()
+        && present.schedule().is_none()
+        && old.is_none_or(|old| old.job_status != present.job_status);
+    has_changed && (has_run || specs_are_equal(present.spec_json(), wanted))
+}
+
+/// The service is pinned to its build only if the manager that gets the request knows that build.
+async fn wait_until_image_is_known(session: &dyn Session, spec: &ServiceSpec) -> Result {
+    if !has_fixed_image(spec) {
+        return Ok(());
+    }
+    let path = format!("/skep/images/pin{}", build_query_string(&[("image", spec.task_template.image())]));
+    let began = Instant::now();
+    // After the timeout, the tasks report a missing image.
+    while session.get::<BuiltImage>(&path).await?.image_id.is_none() && began.elapsed() < IMAGE_REPORT_TIMEOUT {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+async fn add_addresses(session: &dyn Session, plan: &Plan, change: &Change) -> Result {
+    let mut spec = change.spec.clone();
+    let Some(present) = find_service(session, &plan.stack, &spec.name).await? else {
+        return Err(Error::new(format!("service {} was removed during the deployment", spec.name)));
+    };
+    requests::resolve_file_ids(session, &mut spec, &[]).await?;
+    // Only a new task is checked for listening on the port of a route.
+    if plan.routed.contains(&spec.name) {
+        spec.task_template.force_update += 1;
+    }
+    let update = Update { spec, registry_auth: change.registry_auth.as_deref(), parameter: None };
+    deploy_service(session, Some(&present.id), update).await
+}
+
+async fn remove(session: &dyn Session, plan: &Plan, name: &str) -> Result {
+    let Some(present) = find_service(session, &plan.stack, name).await? else { return Ok(()) };
+    session.announce(format!("Removing service {name}"));
+    match session.delete(&service_path(&present.id)).await {
+        Err(error) if error.is_not_found() => Ok(()),
+        removed => removed.map_err(|error| error.context(format!("failed to remove service {name}"))),
+    }
+}
+
+async fn recreate(session: &dyn Session, plan: &Plan, old: &Lossless<Service>) -> Result {
+    if find_service(session, &plan.stack, &old.spec.name).await?.is_some() {
+        return Ok(());
+    }
+    deploy_service(session, None, Update { spec: old.editable_spec(), ..Update::default() }).await
+}
+
+/// Gives a service the spec that it had in `old`, with its present backups and standby.
+async fn restore(session: &dyn Session, old: &Lossless<Service>) -> Result {
+    session.announce(format!("Rolling back service {}", old.spec.name));
+    let mut warnings = [None, None];
+    let updated = requests::update_service(session, &old.id, |present| {
+        let mut spec = old.editable_spec();
+        warnings = [keep_present_protection(&mut spec, &present.spec), keep_present_node(&mut spec, present)];
+        let is_restored =
+            specs_are_equal(present.spec_json(), &spec.to_json()) && present.pinned_image_id() == old.pinned_image_id();
+        // Only a rollback restores the image that a tag meant before. If the managers have already rolled back, sending
+        // the same spec replaces no further task, and clears the status that reports the failed update.
+        let has_previous = specs_are_equal(&present.to_json()["PreviousSpec"], old.spec_json());
+        let parameter = (!is_restored && has_previous).then_some(("rollback", "previous"));
+        Ok(Some(Update { spec, parameter, registry_auth: None }))
+    });
+    updated.await?;
+    session.notify_all(warnings.into_iter().flatten());
+    Ok(())
+}
+
+async fn record(session: &dyn Session, plan: &Plan, status: &str, cause: &str) -> Result {
+    let Plan { stack, number, .. } = plan;
+    let not_recorded =
+        |error: Error| error.context(format!("cannot record release {number} of stack {stack} as {status}"));
+    let path = releases_path(stack);
+    let before: Vec<Release> = session.get(&path).await.map_err(not_recorded)?;
+    let query = build_query_string(&[("number", &number.to_string()), ("status", status)]);
+    session
+        .post(&format!("{path}/finish{query}"), ReleaseEnd { cause: summarize(cause) })
+        .await
+        .map_err(not_recorded)?;
+    cleanup::remove_what_only_expired_releases_used(session, stack, &before).await;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::decode_test_json;
+    use serde_json::{Value, json};
+
+    fn spec(image: &str) -> Value {
+        json!({"TaskTemplate": {"ContainerSpec": {"Image": image}}})
+    }
+
+    #[test]
+    fn an_update_is_repeated_unless_the_service_has_its_spec() {
+        let service = |image: &str| decode_test_json(json!({"Spec": spec(image)}));
+        let is_done = |present: &str| has_taken_effect(Some(&service("old")), &service(present), &spec("new"));
+        assert_eq!(["old", "new", "other"].map(is_done), [false, true, false]);
+    }
+
+    #[test]
+    fn a_migration_that_has_begun_is_not_sent_again() {
+        let job = |image: &str, run: u64| {
+            decode_test_json(json!({"Spec": spec(image), "JobStatus": {"JobIteration": {"Index": run}}}))
+        };
+        assert!(has_taken_effect(None, &job("new", 0), &spec("new")));
+        assert!(has_taken_effect(Some(&job("old", 1)), &job("new:latest", 2), &spec("new")));
+        assert!(!has_taken_effect(Some(&job("old", 1)), &job("old", 2), &spec("new")));
+    }
+}

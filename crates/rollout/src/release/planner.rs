@@ -1,0 +1,220 @@
+//! Decides on the steps of a rollout, and on those that undo it after a failure. Does no I/O.
+//!
+//! The managers roll back only the service whose tasks failed, which would leave the others on the new release.
+
+use super::Plan;
+use crate::Result;
+use crate::driver::Standing;
+use crate::specs::overlap::can_run_beside_old_task;
+use crate::specs::renames::is_predecessor;
+use crate::wait::dependencies::DependencyWait;
+use serde::{Deserialize, Serialize};
+use skep_api_types::release::{FAILED, ROLLED_BACK, SUCCEEDED};
+use std::collections::VecDeque;
+
+/// How far a rollout has come. It is stored, and the next leader may have another version.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct State {
+    phase: Phase,
+    /// The remaining steps of the phase.
+    steps: VecDeque<Step>,
+    /// The services that may have been created or updated, in that order.
+    sent: Vec<String>,
+    removed: Vec<String>,
+    /// Why the release has failed.
+    cause: String,
+    /// What went wrong on the way back.
+    rollback_failures: Vec<String>,
+    /// The lines of the error with which the rollout ends.
+    errors: Vec<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+enum Phase {
+    #[default]
+    Deploying,
+    RollingBack,
+    Finishing,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Step {
+    CreateNetworks,
+    AwaitDependency(DependencyWait),
+    /// Creates a renamed service while its predecessor still has their routes and ports.
+    StartWithoutAddresses(String),
+    /// Gives such a service its routes and ports.
+    AddAddresses(String),
+    Deploy(String),
+    Remove(String),
+    AwaitServices(Vec<String>),
+    /// Waits for [`Plan::awaited`] and [`Plan::bystanders`].
+    AwaitRelease,
+    CheckRoutes,
+    Report(String),
+    Recreate(String),
+    /// Never fails, because the service may need one that is restored later.
+    AwaitRecreated(String),
+    Restore(String),
+    /// Stores the release's final status, and removes what only expired releases used.
+    Record {
+        status: String,
+        cause: String,
+    },
+}
+
+impl State {
+    pub(super) fn next_step(&self) -> Option<&Step> {
+        self.steps.front()
+    }
+
+    pub(super) fn standing(&self) -> Standing {
+        match self.next_step() {
+            None if self.errors.is_empty() => Standing::Ended(Ok(())),
+            None => Standing::Ended(Err(self.errors.join("\n"))),
+            Some(Step::AwaitDependency(_) | Step::AwaitServices(_) | Step::AwaitRelease | Step::CheckRoutes)
+                if self.phase == Phase::Deploying =>
+            {
+                Standing::Cancellable
+            }
+            Some(_) => Standing::Busy,
+        }
+    }
+}
+
+pub(super) fn first_state(plan: &Plan) -> State {
+    let mut steps = VecDeque::from([Step::CreateNetworks]);
+    let mut removals: Vec<&String> = plan.removals.iter().collect();
+    for change in &plan.changes {
+        let name = &change.spec.name;
+        let is_new = !plan.before.contains_key(name);
+        steps.extend(change.dependencies.iter().cloned().map(Step::AwaitDependency));
+        let is_in_the_way = |old: &mut &String| {
+            plan.before.get(*old).is_some_and(|old| is_predecessor(&old.spec, &change.spec, is_new))
+        };
+        let predecessors: Vec<Step> = removals.extract_if(.., is_in_the_way).cloned().map(Step::Remove).collect();
+        if !predecessors.is_empty() && is_new && can_run_beside_old_task(&change.spec) {
+            // If the renamed service does not come up, its predecessor has never stopped serving.
+            steps.extend([Step::StartWithoutAddresses(name.clone()), Step::AwaitServices(vec![name.clone()])]);
+            steps.extend(predecessors);
+            steps.push_back(Step::AddAddresses(name.clone()));
+        } else {
+            steps.extend(predecessors);
+            steps.push_back(Step::Deploy(name.clone()));
+        }
+    }
+    steps.extend(plan.completions.iter().cloned().map(Step::AwaitDependency));
+    steps.extend([Step::AwaitRelease, Step::CheckRoutes]);
+    State { steps, ..State::default() }
+}
+
+pub(super) fn advance(plan: &Plan, state: &mut State, result: Result) {
+    let Some(step) = state.steps.pop_front() else { return };
+    match state.phase {
+        Phase::Deploying => advance_deploy(plan, state, step, result),
+        Phase::RollingBack => {
+            state.rollback_failures.extend(result.err().map(|error| error.report));
+            if state.steps.is_empty() {
+                finish_rollback(plan, state);
+            }
+        }
+        Phase::Finishing => state.errors.extend(result.err().map(|error| error.report)),
+    }
+}
+
+fn advance_deploy(plan: &Plan, state: &mut State, step: Step, result: Result) {
+    // A request whose response is lost may have taken effect.
+    if !result.as_ref().is_err_and(|error| error.is_refusal()) {
+        match step {
+            Step::StartWithoutAddresses(name) | Step::Deploy(name) => state.sent.push(name),
+            Step::Remove(name) => state.removed.push(name),
+            _ => {}
+        }
+    }
+    match result {
+        Ok(()) if state.steps.is_empty() => {
+            state.phase = Phase::Finishing;
+            state.steps.push_back(Step::Record { status: SUCCEEDED.into(), cause: String::new() });
+            // Only now, so that a failed release does not have to bring them back.
+            let remaining = plan.removals.iter().filter(|name| !state.removed.contains(name));
+            state.steps.extend(remaining.cloned().map(Step::Remove));
+        }
+        Ok(()) => {}
+        Err(error) if plan.can_roll_back => {
+            state.phase = Phase::RollingBack;
+            state.steps = rollback_steps(plan, state);
+            state.steps.push_front(Step::Report(error.report.clone()));
+            state.cause = error.report;
+        }
+        Err(error) => {
+            state.steps = [Step::Report(error.to_string())].into();
+            state.cause = error.report;
+            let stack = &plan.stack;
+            let now =
+                format!("There is no working release to return to. Its services stay for skep stack logs {stack}");
+            finish_failure(plan, state, FAILED, &now);
+        }
+    }
+}
+
+/// Removes the added services, brings back the removed ones, which the others may need, and restores the changed ones,
+/// dependents first.
+fn rollback_steps(plan: &Plan, state: &State) -> VecDeque<Step> {
+    let changed = state.sent.iter().rev().filter(|name| !is_one_shot(plan, name));
+    let (updated, added): (Vec<&String>, Vec<&String>) = changed.partition(|name| plan.before.contains_key(*name));
+    // Creating or updating a job would run it.
+    let is_restorable =
+        |name: &&String| plan.before.get(*name).is_some_and(|old| old.job_status.is_none() || old.schedule().is_some());
+    let mut steps: VecDeque<Step> = added.into_iter().cloned().map(Step::Remove).collect();
+    let mut restored = Vec::new();
+    // An updated service that has taken over a route or a port must give it up first.
+    let (successors, others): (Vec<&String>, Vec<&String>) =
+        updated.into_iter().filter(is_restorable).partition(|name| has_taken_over(plan, state, name));
+    steps.extend(successors.iter().map(|name| Step::Restore((*name).clone())));
+    for name in state.removed.iter().filter(is_restorable) {
+        steps.extend([Step::Recreate(name.clone()), Step::AwaitRecreated(name.clone())]);
+        restored.push(name.clone());
+    }
+    steps.extend(others.iter().map(|name| Step::Restore((*name).clone())));
+    restored.extend(successors.into_iter().chain(others).cloned());
+    if !restored.is_empty() {
+        steps.push_back(Step::AwaitServices(restored));
+    }
+    steps
+}
+
+fn has_taken_over(plan: &Plan, state: &State, name: &str) -> bool {
+    let Some(change) = plan.change(name) else { return false };
+    let mut removed = state.removed.iter().filter_map(|name| plan.before.get(name));
+    removed.any(|old| is_predecessor(&old.spec, &change.spec, false))
+}
+
+fn finish_rollback(plan: &Plan, state: &mut State) {
+    let previous = plan.describe_previous();
+    if state.rollback_failures.is_empty() {
+        return finish_failure(plan, state, ROLLED_BACK, &format!("The stack runs {previous}"));
+    }
+    let stack = &plan.stack;
+    let now = format!(
+        "Going back to {previous} failed too: {}\nThe stack may run parts of both: see skep stack ps {stack}, then \
+         deploy again or use skep stack rollback {stack}",
+        state.rollback_failures.join("; ")
+    );
+    finish_failure(plan, state, FAILED, &now);
+}
+
+/// `now` says what the stack runs.
+fn finish_failure(plan: &Plan, state: &mut State, status: &str, now: &str) {
+    state.phase = Phase::Finishing;
+    state.steps.push_back(Step::Record { status: status.into(), cause: std::mem::take(&mut state.cause) });
+    state.errors.push(format!("release {} of stack {} failed. {now}", plan.number, plan.stack));
+    let started: Vec<&str> = state.sent.iter().map(String::as_str).filter(|name| is_one_shot(plan, name)).collect();
+    if !started.is_empty() {
+        state.errors.push(format!("Migrations and other jobs are not undone: {}", started.join(", ")));
+    }
+}
+
+fn is_one_shot(plan: &Plan, name: &str) -> bool {
+    plan.change(name).is_some_and(|change| change.is_one_shot)
+}

@@ -1,0 +1,168 @@
+//! Carries out the steps of a restore.
+
+use super::planner::Step;
+use super::targets::{Placement, RestoreTarget};
+use super::{Plan, ServiceState};
+use crate::requests::{Update, service_path, update_service};
+use crate::specs::stopping::{scale_spec_to_saved_replicas, scale_spec_to_zero};
+use crate::wait::convergence::wait_for_services;
+use crate::{Error, Result, Session};
+use skep_api_types::paths::{build_query_string, encode_path_segment};
+use skep_api_types::service::{BackupRepository, BackupRestoreRequest, BackupRestoreResponse, Service, ServiceSpec};
+use skep_api_types::volume::VolumeCopy;
+use skep_model::service::UNFINISHED_RESTORE_LABEL;
+use std::time::{Duration, Instant};
+
+/// How long a volume may stay in use after its service has stopped, because its node is still removing the container.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long it may stay in use because its node still works on the request of the previous leader.
+const EARLIER_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long a restore waits for the next update of a standby.
+const STANDBY_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const CONFLICT: u16 = 409;
+
+pub(super) async fn execute(session: &dyn Session, plan: &Plan, step: &Step, is_repeat: bool) -> Result {
+    let name = &plan.service_name;
+    match step {
+        Step::StopAndLock => {
+            session.notify(format!("Stopping {name}."));
+            let stop = |spec: &mut ServiceSpec| {
+                spec.labels.insert(UNFINISHED_RESTORE_LABEL.into(), plan.backup.short_id().into());
+                scale_spec_to_zero(name, spec)
+            };
+            edit_spec(session, plan, stop).await
+        }
+        Step::AwaitStop => wait_for_service(session, plan).await,
+        Step::RestoreVolume(target) => {
+            let restored = restore_volume(session, plan, target, is_repeat).await;
+            restored.map_err(|error| error.context(format!("volume {} was not restored", target.volume)))
+        }
+        Step::Unlock => {
+            // Only the empty value removes this label.
+            let unlock = |spec: &mut ServiceSpec| {
+                spec.labels.entry(UNFINISHED_RESTORE_LABEL.into()).and_modify(String::clear);
+                Ok(())
+            };
+            edit_spec(session, plan, unlock).await
+        }
+        Step::Start => {
+            edit_spec(session, plan, |spec| scale_spec_to_saved_replicas(name, spec)).await?;
+            session.announce(name.clone());
+            Ok(())
+        }
+        Step::AwaitEffect => {
+            let restored_at = Instant::now();
+            let started =
+                if plan.found == ServiceState::Running { wait_for_service(session, plan).await } else { Ok(()) };
+            if !wait_for_standbys(session, &plan.targets, restored_at).await? {
+                session.notify(
+                    "WARNING: a failover undoes this restore until the standby is updated: see skep volume ls --swarm"
+                        .into(),
+                );
+            }
+            started
+        }
+        Step::Report(text) => {
+            session.notify(text.clone());
+            Ok(())
+        }
+    }
+}
+
+/// Updates the service, unless `edit` changes nothing.
+async fn edit_spec(session: &dyn Session, plan: &Plan, edit: impl Fn(&mut ServiceSpec) -> Result) -> Result {
+    let updated = update_service(session, &plan.service_id, |present| {
+        let mut spec = present.editable_spec();
+        edit(&mut spec)?;
+        Ok((*spec != present.spec).then(|| Update { spec, ..Update::default() }))
+    });
+    updated.await
+}
+
+async fn wait_for_service(session: &dyn Session, plan: &Plan) -> Result {
+    wait_for_services(session, None, std::slice::from_ref(&plan.service_name), &[], plan.progress_timeout).await
+}
+
+async fn restore_volume(session: &dyn Session, plan: &Plan, target: &RestoreTarget, is_repeat: bool) -> Result {
+    let RestoreTarget { volume, node_id, hostname, placement } = target;
+    let request = BackupRestoreRequest {
+        repository: BackupRepository { source: plan.service_name.clone(), node: node_id.clone(), ..Default::default() },
+        backup: plan.backup.id.clone(),
+        replica: plan.backup.replica.clone(),
+        source_volume: String::new(),
+        volume: volume.clone(),
+        force: true,
+    };
+    session.notify(format!("Restoring volume {volume} on node {hostname}."));
+    let deadline = Instant::now() + if is_repeat { EARLIER_ATTEMPT_TIMEOUT } else { RELEASE_TIMEOUT };
+    let response: BackupRestoreResponse = loop {
+        require_locked(session, plan).await?;
+        match session.post_decoded("/skep/repository/restore", &request).await {
+            Err(error) if error.status == Some(CONFLICT) && Instant::now() < deadline => {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            response => break response?,
+        }
+    };
+    if !response.replaced_volume.is_empty() {
+        session.notify(format!("The previous content of {volume} is kept as volume {}.", response.replaced_volume));
+        if is_repeat {
+            session.notify(format!(
+                "WARNING: the restore of {volume} was repeated, so the content from before it may be in an earlier \
+                 volume: see skep volume ls on node {hostname}"
+            ));
+        }
+    }
+    match placement {
+        Placement::InPlace => Ok(()),
+        Placement::NewCopy { replaces } => switch_to_copy(session, target, replaces.as_deref(), is_repeat).await,
+    }
+}
+
+/// Without the label, the service may have run since, and a restore would take its new data.
+async fn require_locked(session: &dyn Session, plan: &Plan) -> Result {
+    let present: Box<Service> = session.get(&service_path(&plan.service_id)).await?;
+    if present.spec.labels.get(UNFINISHED_RESTORE_LABEL).is_some_and(|backup| backup == plan.backup.short_id()) {
+        return Ok(());
+    }
+    Err(Error::new(format!("someone has changed the label {UNFINISHED_RESTORE_LABEL} of {}", plan.service_name)))
+}
+
+async fn switch_to_copy(session: &dyn Session, target: &RestoreTarget, from: Option<&str>, is_repeat: bool) -> Result {
+    if is_repeat {
+        let copies: Vec<VolumeCopy> = session.get("/skep/volumes").await?;
+        if copies
+            .iter()
+            .any(|copy| copy.name == target.volume && copy.node_id == target.node_id && copy.state == "current")
+        {
+            return Ok(());
+        }
+    }
+    let query = build_query_string(&[("node", &target.node_id), ("from", from.unwrap_or_default())]);
+    session.post(&format!("/skep/volumes/{}/use{query}", encode_path_segment(&target.volume)), ()).await.map(drop)
+}
+
+/// Waits until no standby of the `restored` copies has their previous content. Returns `false` if that takes too long.
+async fn wait_for_standbys(session: &dyn Session, restored: &[RestoreTarget], restored_at: Instant) -> Result<bool> {
+    let is_restored =
+        |copy: &&VolumeCopy| restored.iter().any(|one| one.volume == copy.name && one.node_id == copy.node_id);
+    let began = Instant::now();
+    let mut is_announced = false;
+    loop {
+        // Ages are compared, because this host's clock may differ from the manager's.
+        let age_max = restored_at.elapsed().as_secs_f64();
+        let copies: Vec<VolumeCopy> = session.get("/skep/volumes").await?;
+        let mut snapshots =
+            copies.iter().filter(is_restored).filter_map(|copy| copy.standby.as_ref()?.snapshot.as_ref());
+        let Some(outdated) = snapshots.find(|snapshot| snapshot.age_seconds >= age_max) else { return Ok(true) };
+        let due_in_seconds = (outdated.interval_seconds - outdated.age_seconds).max(0.0);
+        if began.elapsed().as_secs_f64() + due_in_seconds >= STANDBY_TIMEOUT.as_secs_f64() {
+            return Ok(false);
+        }
+        if !std::mem::replace(&mut is_announced, true) {
+            session.notify("Waiting until the standby has the restored content.".into());
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,100 @@
+//! Makes the plan of a restore. Changes nothing.
+
+use super::targets::{RestoreTarget, choose_targets};
+use super::{Plan, ServiceState};
+use crate::specs::stopping::scale_spec_to_zero;
+use crate::{Error, Result, Session};
+use skep_api_types::node::Node;
+use skep_api_types::service::{
+    BackupList, BackupListRequest, BackupRepository, RepositoryBackup, Service, ServiceSpec,
+};
+use skep_api_types::volume::VolumeCopy;
+use skep_model::service::{STOPPED_REPLICAS_LABEL, UNFINISHED_RESTORE_LABEL};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// Has the manager choose the backup, so that the rules of `volume restore --backup` apply.
+pub async fn find_backup(
+    session: &dyn Session,
+    service: &str,
+    wanted: &str,
+    node: Option<&Node>,
+) -> Result<RepositoryBackup> {
+    let node_id = node.map(|node| node.id.clone()).unwrap_or_default();
+    let repository = BackupRepository { source: service.to_owned(), node: node_id, ..BackupRepository::default() };
+    let request = BackupListRequest { repository, backup: wanted.to_owned(), ..BackupListRequest::default() };
+    let list: BackupList = match session.post_decoded("/skep/repository/backups", request).await {
+        Err(error) if error.is_unavailable() && node.is_none() => {
+            return Err(Error::new(format!(
+                "{error}\nIf another node can read the repository, restore there with --node"
+            )));
+        }
+        list => list?,
+    };
+    session.notify_all(list.warnings);
+    match &list.backups[..] {
+        [backup] if !wanted.is_empty() => Ok(backup.clone()),
+        _ => {
+            Err(Error::new(format!("{wanted:?} names no backup: give an ID that skep service backups {service} lists")))
+        }
+    }
+}
+
+/// Plans to restore `backup` on `node`, or else where the volumes are. `time` is the backup's time as the user reads it.
+///
+/// # Errors
+/// The service cannot be stopped, or a volume cannot be restored.
+pub async fn prepare(
+    session: &dyn Session,
+    service: &Service,
+    backup: RepositoryBackup,
+    time: String,
+    node: Option<&Node>,
+    progress_timeout: Duration,
+) -> Result<Plan> {
+    let name = &service.spec.name;
+    let copies: Vec<VolumeCopy> = session.get("/skep/volumes?all=1").await?;
+    let targets = choose_targets(name, &backup, &copies, node)?;
+    check_targets(session, name, &backup, &targets).await?;
+    Ok(Plan {
+        service_id: service.id.clone(),
+        service_name: name.clone(),
+        backup,
+        time,
+        targets,
+        found: state_of(&service.spec)?,
+        was_unfinished: service.spec.labels.contains_key(UNFINISHED_RESTORE_LABEL),
+        progress_timeout,
+    })
+}
+
+/// Asks each node whether it could restore the backup, so that the service is not stopped in vain.
+async fn check_targets(
+    session: &dyn Session,
+    service: &str,
+    backup: &RepositoryBackup,
+    targets: &[RestoreTarget],
+) -> Result {
+    let nodes: BTreeSet<String> = targets.iter().map(|target| target.node_id.clone()).collect();
+    for node in nodes {
+        let repository = BackupRepository { source: service.to_owned(), node, ..BackupRepository::default() };
+        let request = BackupListRequest { repository, check: false, backup: backup.id.clone(), prepare_restore: true };
+        let checked = session.post_decoded::<BackupList>("/skep/repository/backups", request).await;
+        let list =
+            checked.map_err(|error| Error::new(format!("{error}\n{service} is neither stopped nor restored")))?;
+        session.notify_all(list.warnings);
+    }
+    Ok(())
+}
+
+fn state_of(spec: &ServiceSpec) -> Result<ServiceState> {
+    let mut stopped = spec.clone();
+    scale_spec_to_zero(&spec.name, &mut stopped)?;
+    Ok(if stopped != *spec {
+        ServiceState::Running
+    } else if spec.labels.contains_key(STOPPED_REPLICAS_LABEL) {
+        ServiceState::Stopped
+    } else {
+        ServiceState::ScaledToZero
+    })
+}

@@ -1,0 +1,93 @@
+//! The settings that a rollback keeps, because they protect a service's data.
+
+use skep_api_types::mount::Mount;
+use skep_api_types::service::{Service, ServiceSpec};
+use skep_model::bind_mounts::ANYWHERE;
+use skep_model::rollback::{describe_kept_settings, keep_data_protection, returns_to_earlier_node};
+
+/// Gives the `restored` spec of a rollback the backups and the standby that the service has at `present`. Returns a
+/// warning if that changes it.
+pub fn keep_present_protection(restored: &mut ServiceSpec, present: &ServiceSpec) -> Option<String> {
+    let allows_standby = can_have_standby(restored, present);
+    let mut labels = restored.labels.clone();
+    let kept = keep_data_protection(&mut labels, &present.labels, allows_standby);
+    if !kept.is_empty() {
+        restored.labels = labels;
+    }
+    describe_kept_settings(&present.name, &kept)
+}
+
+/// Keeps the `restored` spec of a rollback from undoing a successful move to another node's bind mounts. Returns a
+/// warning if there was a move.
+pub fn keep_present_node(restored: &mut ServiceSpec, present: &Service) -> Option<String> {
+    let own = present.spec.task_template.constraints();
+    if !returns_to_earlier_node(restored.task_template.constraints(), &present.spec.labels, own) {
+        return None;
+    }
+    let name = &present.spec.name;
+    let is_last_update =
+        present.previous_spec.as_ref().is_some_and(|previous| previous.task_template.constraints() != own);
+    if is_last_update && matches!(present.update_state(), "updating" | "paused") {
+        return Some(format!("service {name} returns to its earlier node, and to the data in its bind mounts there"));
+    }
+    restored.placement_mut().constraints = own.to_vec();
+    describe_kept_settings(name, &["constraints"])
+}
+
+/// Whether the managers accept the standby of `present` for `spec`.
+fn can_have_standby(spec: &ServiceSpec, present: &ServiceSpec) -> bool {
+    let is_on_disk = |mount: &Mount| {
+        let driver = mount.volume_options.as_ref().and_then(|options| options.driver_config.as_ref());
+        let is_plain = driver.is_none_or(|it| matches!(it.name.as_str(), "" | "local") && it.options.is_empty());
+        mount.kind == "volume" && !mount.source.is_empty() && is_plain
+    };
+    let is_on_host = spec.task_template.networks.iter().any(|network| network.target == "host");
+    let is_automatic = present.labels.get(skep_settings::FAILOVER).is_some_and(|value| value == "auto");
+    spec.task_template.mounts().iter().any(is_on_disk) && !has_volumes_anywhere(spec) && !(is_on_host && is_automatic)
+}
+
+/// Whether the service is free of the nodes that have its volumes.
+pub fn has_volumes_anywhere(spec: &ServiceSpec) -> bool {
+    spec.labels.get(skep_settings::VOLUMES).is_some_and(|value| value.to_ascii_lowercase().contains(ANYWHERE))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{decode_test_json, edit_test_json};
+    use serde_json::{Value, json};
+    use skep_model::bind_mounts::{BIND_MOUNTS_LABEL, STAY};
+
+    fn mounting(kind: &str, source: &str) -> Value {
+        json!({"Labels": {}, "TaskTemplate": {"ContainerSpec": {"Mounts": [{"Type": kind, "Source": source}]}}})
+    }
+
+    #[test]
+    fn a_rollback_undoes_only_a_move_that_has_not_succeeded() {
+        let on = |node: &str| {
+            let placement = json!({"Constraints": [format!("node.hostname=={node}")]});
+            json!({"Labels": {BIND_MOUNTS_LABEL: STAY}, "TaskTemplate": {"Placement": placement}})
+        };
+        for (previous, state, expected) in
+            [("old", "completed", "new"), ("old", "paused", "old"), ("new", "paused", "new")]
+        {
+            let present = decode_test_json(
+                json!({"Spec": on("new"), "PreviousSpec": on(previous), "UpdateStatus": {"State": state}}),
+            );
+            let mut restored = on("old");
+            assert!(edit_test_json(&mut restored, |spec| keep_present_node(spec, &present)).is_some());
+            assert_eq!(restored, on(expected));
+        }
+    }
+
+    #[test]
+    fn a_rollback_keeps_backups_and_a_standby_that_is_possible() {
+        let present = decode_test_json(json!({"Labels": {"skep.backup": "@daily", "skep.standby": "1", "team": "a"}}));
+        let labels = |mut restored: Value| {
+            assert!(edit_test_json(&mut restored, |spec| keep_present_protection(spec, &present)).is_some());
+            restored["Labels"].take()
+        };
+        assert_eq!(labels(mounting("volume", "data")), json!({"skep.backup": "@daily", "skep.standby": "1"}));
+        assert_eq!(labels(mounting("bind", "/srv")), json!({"skep.backup": "@daily"}));
+    }
+}

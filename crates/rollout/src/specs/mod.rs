@@ -1,0 +1,9 @@
+//! Questions about service specs, and edits of them. Does no I/O.
+
+pub mod comparison;
+pub mod data_protection;
+pub mod files;
+pub mod images;
+pub mod overlap;
+pub mod renames;
+pub mod stopping;

@@ -1,0 +1,10 @@
+//! A service's progress, the waits for it, and the cause of its failure.
+
+pub mod convergence;
+mod crash_watch;
+pub mod dependencies;
+pub mod exit;
+pub mod failure_report;
+pub mod progress;
+pub mod progress_timeout;
+pub mod routes;
