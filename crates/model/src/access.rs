@@ -10,6 +10,34 @@ use std::collections::BTreeSet;
 pub const ACCESS_PORT: u16 = 2378;
 /// The name under which the audit log lists callers that have no identity.
 pub const ROOT: &str = "root";
+/// What follows the name of a removed or expired identity in the audit log. Its requests thereby count as another
+/// caller's, and cannot push out the entries of what it did before.
+pub const REVOKED_SUFFIX: &str = " (revoked)";
+/// The owner of what an administrator has taken back. No stack can have this name. Unlike an object without an owner,
+/// such an object is not given to the stack in its label.
+pub const ADMINISTRATORS: &str = "(administrators)";
+
+/// Whether `name` can be that of a stack with identities.
+pub fn is_stack_name(name: &str) -> bool {
+    name.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && name.chars().all(|letter| letter.is_ascii_alphanumeric() || "_.-".contains(letter))
+}
+
+/// Whether `stack` is among `patterns`, in which `*` stands for any text.
+pub fn includes_stack(patterns: &BTreeSet<String>, stack: &str) -> bool {
+    is_stack_name(stack) && patterns.iter().any(|pattern| matches_pattern(pattern, stack))
+}
+
+fn matches_pattern(pattern: &str, name: &str) -> bool {
+    let mut parts = pattern.split('*');
+    let Some(mut rest) = name.strip_prefix(parts.next().unwrap_or_default()) else { return false };
+    let Some(last) = parts.next_back() else { return rest.is_empty() };
+    for part in parts {
+        let Some((_, after)) = rest.split_once(part) else { return false };
+        rest = after;
+    }
+    rest.ends_with(last)
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Stored)]
 #[serde(rename_all = "lowercase")]
@@ -49,7 +77,7 @@ pub struct Grant {
     /// Distinguishes the identity from earlier ones of the same name, whose SSH keys may still be installed.
     pub serial: String,
     pub role: AccessRole,
-    /// Empty means the whole swarm.
+    /// Names, or patterns with `*`. Empty means the whole swarm.
     pub stacks: BTreeSet<String>,
     /// The host names that its routes may have. `*.NAME` covers every name below `NAME`.
     pub hosts: BTreeSet<String>,
@@ -77,7 +105,18 @@ impl Grant {
 
     /// Whether the identity sees the objects of the stack `owner`, which is empty for objects without an owner.
     pub fn sees(&self, owner: &str) -> bool {
-        self.stacks.is_empty() || self.stacks.contains(owner)
+        self.stacks.is_empty() || self.has_stack(owner)
+    }
+
+    /// Whether `stack` is granted to the identity, by its name or by a pattern.
+    pub fn has_stack(&self, stack: &str) -> bool {
+        includes_stack(&self.stacks, stack)
+    }
+
+    /// Whether one of the identity's stacks is among `patterns`. Two patterns count only if they are equal.
+    pub fn has_any_stack(&self, patterns: &BTreeSet<String>) -> bool {
+        patterns.iter().any(|other| self.stacks.contains(other) || self.has_stack(other))
+            || self.stacks.iter().any(|own| includes_stack(patterns, own))
     }
 
     pub fn may_route(&self, host: &str) -> bool {
@@ -99,6 +138,19 @@ pub struct Claim {
     pub unknown: UnknownFields,
 }
 
+/// The secret, config or service that a name in a service's settings stands for.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
+pub struct Reference {
+    /// Empty if there was no such object when the setting was written.
+    pub id: String,
+    /// While no object has `id`, the first one with one of these full names takes its place.
+    pub names: Vec<String>,
+    /// The stacks, or patterns, that such an object must be in. An empty name stands for no stack, and an empty set
+    /// for any.
+    pub stacks: BTreeSet<String>,
+    pub unknown: UnknownFields,
+}
+
 /// One request for a change.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct AuditEntry {
@@ -111,6 +163,9 @@ pub struct AuditEntry {
     pub manager: String,
     pub action: String,
     pub subject: String,
+    /// What was granted or changed. It has no value that may be secret.
+    #[stored(sparse)]
+    pub detail: String,
     /// The HTTP status of the response, or 0 if the client left before it.
     pub status: u16,
     pub unknown: UnknownFields,
@@ -119,6 +174,17 @@ pub struct AuditEntry {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pattern_covers_only_names_of_stacks() {
+        let grant = Grant { stacks: ["pr-*".into(), "*min*".into(), "a*a".into()].into(), ..Grant::default() };
+        for stack in ["pr-1", "admin", "aa", "aba"] {
+            assert!(grant.has_stack(stack), "{stack}");
+        }
+        for stack in ["", "a", "pr", "xpr-1", "pr-*", "pr-1/x", ADMINISTRATORS] {
+            assert!(!grant.has_stack(stack), "{stack}");
+        }
+    }
 
     #[test]
     fn a_wildcard_covers_only_the_names_below_it() {

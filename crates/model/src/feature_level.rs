@@ -33,6 +33,8 @@ impl FeatureLevel {
     pub const AUTOSCALING: Self = Self(0, 4);
     /// The first level whose managers store identities and the audit log.
     pub const LIMITED_ACCESS: Self = Self(0, 4);
+    /// Patterns of stacks in identities, and networks that are shared with stacks.
+    pub const STACK_SHARING: Self = Self(0, 5);
     /// The first level whose nodes verify a backup's destination, and keep the backups of identities apart.
     pub const BACKUP_DESTINATIONS: Self = Self(0, 5);
     /// The first level whose managers keep tasks on the node of their bind mounts.

@@ -1,5 +1,6 @@
 //! Services: what should run, how many, where and how it changes.
 
+use crate::access::Reference;
 use crate::autoscaling::ScalingDecision;
 use crate::cluster::ObjectMeta;
 use crate::container::{HealthConfig, Mount, Ulimit};
@@ -219,6 +220,14 @@ pub struct Service {
     /// Store version at which `spec.task` or `spec.endpoint` last changed. Each task records it.
     pub spec_version: u64,
     pub previous_spec: Option<Box<ServiceSpec>>,
+    /// Whether a limited identity has replaced `previous_spec`. Only then may one restore what an administrator had
+    /// allowed in it.
+    #[stored(sparse)]
+    pub is_previous_replaced_by_identity: bool,
+    /// What the names in the settings of `spec` and `previous_spec` stand for, by `KIND/NAME`. Managers before 0.5
+    /// record none.
+    #[stored(sparse)]
+    pub references: BTreeMap<String, Reference>,
     pub endpoint: ServiceEndpoint,
     pub update_status: Option<UpdateStatus>,
     /// The job's current iteration and last start time. `None` if the service is not a job.
@@ -483,5 +492,8 @@ pub struct ClusterNetwork {
     pub last_address: Option<std::net::IpAddr>,
     /// The last IPv6 address allocated.
     pub last_address_ipv6: Option<std::net::IpAddr>,
+    /// The stacks, or patterns, whose identities may attach services to the network without owning it.
+    #[stored(sparse)]
+    pub shared_with: BTreeSet<String>,
     pub unknown: UnknownFields,
 }

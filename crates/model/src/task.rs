@@ -196,6 +196,9 @@ pub struct Task {
     /// Whether this task is allowed to start while a stopping task still writes to one of its volumes.
     #[stored(sparse)]
     pub shares_volumes: bool,
+    /// Whether the task has no network and must stay off the default bridge, on which containers reach each other.
+    #[stored(sparse)]
+    pub is_isolated: bool,
     /// The recent failures of this replica's earlier tasks, oldest first. They are copied here because those tasks may
     /// be pruned from the task history.
     #[stored(sparse)]

@@ -93,6 +93,9 @@ pub struct Volume {
     pub is_binding: bool,
     /// Name of the replica that last used the volume, such as `db.1`.
     pub last_user: String,
+    /// The stack that generated the volume's name. It is recorded when a service of that stack stops mounting it.
+    #[stored(sparse)]
+    pub stack: String,
     /// When the last task that used the volume stopped; unset while the volume is in use.
     pub idle_since: Timestamp,
     /// The volume's approximate disk usage, as last reported by the node on which services use it; see

@@ -1,15 +1,18 @@
 //! The `skep.*` service labels that the role `deploy` may set, and the objects that they may name.
 
-use super::names::stack_of_name;
-use crate::labels::lookup::{find_referenced_config, find_referenced_secret, full_names, non_empty_label};
-use crate::labels::routes::parse_auth_endpoint;
+use super::generated_names::stack_of_service;
+use crate::labels::lookup::non_empty_label;
+use crate::labels::references::{
+    current_references, follow, resolve_references, turns_route_setting_off, written_name,
+};
 use crate::labels::service::unknown_label_warning;
+use crate::routes::table::service_https_routes;
 use crate::store::Store;
 use skep_model::access::Grant;
 use skep_model::https_routing::HttpsRoute;
-use skep_model::route_labels::{self as route, split_setting_key};
-use skep_model::service::ServiceSpec;
-use skep_settings::{Access, BACKUP, HTTPS, PREFIX, Setting, ValueType};
+use skep_model::route_labels::split_setting_key;
+use skep_model::service::{Service, ServiceSpec};
+use skep_settings::{Access, BACKUP, HTTPS, PREFIX};
 use std::collections::BTreeMap;
 
 type Labels = BTreeMap<String, String>;
@@ -31,13 +34,11 @@ pub(super) fn check_labels(
     for key in labels.keys().filter(|key| key.starts_with(PREFIX) && !is_kept(key)) {
         let Some(value) = non_empty_label(labels, key) else { continue };
         let is_of_routes = split_setting_key(key).is_some();
-        if is_of_routes && value == route::OFF && !key.contains(route::SECRET) {
+        if turns_route_setting_off(key, value) {
             continue;
         }
         match skep_settings::find(key) {
-            Some(setting) if setting.access == Access::Deploy => {
-                check_named_object(store, grant, labels, setting, value)?
-            }
+            Some(setting) if setting.access == Access::Deploy => {}
             None if !is_of_routes => return Err(unknown_label_warning(key)),
             _ => {
                 let label = skep_settings::without_place(key);
@@ -45,54 +46,63 @@ pub(super) fn check_labels(
             }
         }
         if key == HTTPS {
-            check_hosts(grant, labels, earlier)?;
+            check_hosts(store, grant, labels, earlier)?;
         }
     }
     Ok(())
 }
 
-fn check_hosts(grant: &Grant, labels: &Labels, earlier: &[&ServiceSpec]) -> Result<(), String> {
+fn check_hosts(store: &Store, grant: &Grant, labels: &Labels, earlier: &[&ServiceSpec]) -> Result<(), String> {
     let had: Vec<_> =
         earlier.iter().flat_map(|spec| HttpsRoute::from_labels(&spec.labels).unwrap_or_default()).collect();
     let is_kept = |route: &HttpsRoute| had.iter().any(|old| (&old.host, &old.path) == (&route.host, &route.path));
     let routes = HttpsRoute::from_labels(labels).map_err(|error| error.message)?;
-    match routes.iter().find(|route| !grant.may_route(&route.host) && !is_kept(route)) {
-        Some(route) => Err(format!("the host name {} is not granted to it (access create --host)", route.host)),
-        None => Ok(()),
+    for HttpsRoute { host, .. } in routes.iter().filter(|route| !is_kept(route)) {
+        if !grant.may_route(host) {
+            return Err(format!("the host name {host} is not granted to it (access create --host)"));
+        }
+        let serves_it = |service: &Service| service_https_routes(service).iter().any(|route| route.host == *host);
+        if !grant.hosts.contains(host)
+            && let Some(other) = store.services().find(|it| !grant.has_stack(stack_of_service(it)) && serves_it(it))
+        {
+            return Err(format!(
+                "service {} serves {host}, so a wildcard does not grant that name (access create --host {host})",
+                other.spec.name
+            ));
+        }
     }
+    Ok(())
 }
 
-/// Refuses a value that names a secret, config or service of another stack.
-fn check_named_object(
+/// Refuses a setting that names a secret, config or service of another stack, unless it has stood for that very object
+/// in one of the `earlier` specs.
+pub(super) fn check_references(
     store: &Store,
     grant: &Grant,
-    labels: &Labels,
-    setting: &Setting,
-    value: &str,
+    spec: &ServiceSpec,
+    present: Option<&Service>,
+    earlier: &[&ServiceSpec],
 ) -> Result<(), String> {
-    let is_own = match setting.value_type {
-        ValueType::Secret => {
-            find_referenced_secret(store, labels, value).is_none_or(|secret| grant.sees(&secret.meta.owner))
+    let known = present.map(|present| current_references(store, present)).unwrap_or_default();
+    let references = resolve_references(store, spec, present);
+    for (key, value) in &spec.labels {
+        let Some(written) = written_name(&spec.labels, key) else { continue };
+        let Some(reference) = references.get(&written.key()) else { continue };
+        let old = known.get(&written.key());
+        let is_kept = earlier.iter().any(|spec| spec.labels.get(key) == Some(value));
+        let is_allowed = match follow(store, written.kind, reference) {
+            Some(object) => grant.has_stack(&object.meta().owner) || (is_kept && old == Some(reference)),
+            // An administrator's name for a missing object can come to stand for one of any stack.
+            None => is_kept || old.is_none_or(|old| grant.has_any_stack(&old.stacks)),
+        };
+        if !is_allowed {
+            let kind = written.kind.name();
+            return Err(format!(
+                "the label {key} names {value}, which is not the stack's; give the full name of a {kind} of the stack"
+            ));
         }
-        ValueType::Config => find_referenced_config(store, labels, value).is_none_or(|it| grant.sees(&it.meta.owner)),
-        // The service may be created or removed later, so no name that the label can stand for may be another's.
-        ValueType::ServiceUrl => parse_auth_endpoint(value).is_none_or(|endpoint| {
-            full_names(labels, endpoint.service).all(|name| match store.service_by_name(&name) {
-                Some(service) => grant.sees(&service.meta.owner),
-                None => stack_of_name(store, &name).is_none_or(|stack| grant.sees(stack)),
-            })
-        }),
-        ValueType::Text
-        | ValueType::Choice
-        | ValueType::Switch
-        | ValueType::Number
-        | ValueType::Size
-        | ValueType::Duration
-        | ValueType::Schedule
-        | ValueType::List
-        | ValueType::Headers => true,
-    };
-    if is_own { Ok(()) } else { Err(format!("the label {} names {value}, which is not the stack's", setting.label)) }
+    }
+    Ok(())
 }
 
 /// Lists the backup settings of `present` that `spec` lacks. They are an administrator's, and an identity's update must

@@ -2,14 +2,15 @@
 //!
 //! Each struct is taken apart without `..`, so that a new field does not compile until it is allowed or checked here.
 
-use super::allowed_labels::check_labels;
+use super::allowed_labels::{check_labels, check_references};
+use super::generated_names::has_stack_prefix;
 use super::names::{NewClaims, choose_owner, require_name_in_stack, require_usable_image, require_usable_volume};
 use crate::labels::lookup::{STACK_LABEL, non_empty_label};
 use crate::labels::service::parse_host_privileges;
 use crate::store::Store;
-use skep_model::access::Grant;
+use skep_model::access::{Grant, includes_stack, is_stack_name};
 use skep_model::cluster::ObjectMeta;
-use skep_model::container::{Mount, MountKind};
+use skep_model::container::{Mount, MountKind, Ulimit};
 use skep_model::host_privileges::HostPrivileges;
 use skep_model::network::NetworkSpec;
 use skep_model::service::{NetworkAttachmentConfig, PortConfig, Service, ServiceSpec, TaskContainerSpec, TaskSpec};
@@ -19,14 +20,17 @@ use skep_settings::PREFIX;
 use std::collections::BTreeMap;
 
 /// The default capabilities that may be added again after `cap_drop: [ALL]`.
-const CAPABILITIES: [&str; 11] = [
+const CAPABILITIES: [&str; 14] = [
     "AUDIT_WRITE",
     "CHOWN",
     "DAC_OVERRIDE",
     "FOWNER",
     "FSETID",
     "KILL",
+    "MKNOD",
     "NET_BIND_SERVICE",
+    "NET_RAW",
+    "SETFCAP",
     "SETGID",
     "SETPCAP",
     "SETUID",
@@ -34,7 +38,9 @@ const CAPABILITIES: [&str; 11] = [
 ];
 const ULIMITS: [&str; 3] = ["nofile", "nproc", "stack"];
 const LOG_DRIVERS: [&str; 4] = ["", "json-file", "local", "none"];
-const LOG_OPTIONS: [&str; 2] = ["max-file", "max-size"];
+const LOG_OPTIONS: [&str; 4] = ["compress", "max-file", "max-size", "tag"];
+const TMPFS_FLAGS: [&str; 7] = ["exec", "noatime", "nodev", "noexec", "nosuid", "ro", "rw"];
+const TMPFS_NUMBERS: [&str; 5] = ["gid", "mode", "nr_inodes", "size", "uid"];
 
 /// Checks that an identity may create a service with `spec`, or update the service `present` to it.
 ///
@@ -65,9 +71,14 @@ pub(super) fn check_service(
         }
         None => choose_owner(store, grant, "service", &spec.name, &spec.labels).map_err(refusal)?,
     };
-    let earlier = present.into_iter().flat_map(|it| [Some(&it.spec), it.previous_spec.as_deref()]).flatten();
+    let mut earlier = Vec::new();
+    if let Some(present) = present {
+        earlier.push(&present.spec);
+        earlier.extend(present.previous_spec.as_deref().filter(|_| present.is_previous_replaced_by_identity));
+    }
     let checker = SpecChecker { store, grant, owner: &owner };
-    checker.check_service(spec, &earlier.collect::<Vec<_>>(), claims).map_err(refusal)?;
+    checker.check_service(spec, &earlier, claims).map_err(refusal)?;
+    check_references(store, grant, spec, present, &earlier).map_err(refusal)?;
     Ok(owner)
 }
 
@@ -78,7 +89,7 @@ pub(super) fn check_service(
 /// The service is another stack's, or has a setting that is not allowed.
 pub fn require_allowed_task(store: &Store, grant: &Grant, service: &Service, task: &TaskSpec) -> Result<()> {
     let checker = SpecChecker { store, grant, owner: &service.meta.owner };
-    let checked = match grant.stacks.contains(checker.owner) {
+    let checked = match grant.has_stack(checker.owner) {
         true => checker.check_task(task, &mut NewClaims::default()),
         false => Err("it is not in one of its stacks".into()),
     };
@@ -158,7 +169,9 @@ impl SpecChecker<'_> {
             unknown: _,
         } = spec;
         // Clients find the services of a stack by this label.
-        if non_empty_label(labels, STACK_LABEL).is_some_and(|_| labels[STACK_LABEL] != self.owner) {
+        let has_same_label =
+            earlier.first().is_some_and(|present| present.labels.get(STACK_LABEL) == labels.get(STACK_LABEL));
+        if !has_same_label && non_empty_label(labels, STACK_LABEL).is_some_and(|_| labels[STACK_LABEL] != self.owner) {
             return Err(format!("its label {STACK_LABEL} must be {}", self.owner));
         }
         check_labels(self.store, self.grant, labels, earlier)?;
@@ -189,13 +202,19 @@ impl SpecChecker<'_> {
         };
         refuse_first(&[
             (!resources.reserve_generic.is_empty(), "GPUs and other generic resources"),
-            (!log_driver.iter().all(is_plain_log), "log drivers and options other than max-size and max-file"),
+            (
+                !log_driver.iter().all(is_plain_log),
+                "log drivers and options other than max-size, max-file, compress and tag",
+            ),
         ])?;
         for NetworkAttachmentConfig { target, driver_opts, aliases: _, unknown: _ } in networks {
             refuse_first(&[(!driver_opts.is_empty(), "the driver options of a network")])?;
             let network = self.store.network(target).or_else(|| self.store.network_by_name(target));
             let name = network.map_or(target, |network| &network.spec.name);
-            self.check_reference("network", name, network.map(|network| &network.meta))?;
+            if !network.is_some_and(|network| includes_stack(&network.shared_with, self.owner)) {
+                let checked = self.check_reference("network", name, network.map(|network| &network.meta));
+                checked.map_err(|reason| format!("{reason}, and none is shared with it (access share)"))?;
+            }
         }
         self.check_container(container, claims)
     }
@@ -241,10 +260,7 @@ impl SpecChecker<'_> {
         refuse_first(&[
             (!sysctls.is_empty(), "sysctls"),
             (!capability_add.iter().all(is_default), "added capabilities"),
-            (
-                ulimits.iter().any(|limit| !ULIMITS.contains(&limit.name.as_str())),
-                "ulimits but nofile, nproc and stack",
-            ),
+            (ulimits.iter().any(|limit| !is_allowed_ulimit(limit)), "ulimits but nofile, nproc, stack and core=0"),
             (*oom_score_adj < 0, "a negative oom_score_adj"),
             (labels.keys().any(|key| key.starts_with(PREFIX) && key != ONE_OFF_LABEL), "skep.* labels on containers"),
         ])?;
@@ -295,10 +311,7 @@ impl SpecChecker<'_> {
                 "volume drivers and options",
             ),
             (volume_labels.keys().any(|key| key.starts_with(PREFIX)), "skep.* labels on volumes"),
-            (
-                tmpfs_options.iter().any(|option| !matches!(option.as_str(), "exec" | "noexec")),
-                "tmpfs options but exec",
-            ),
+            (tmpfs_options.iter().any(|option| !is_allowed_tmpfs_option(option)), "tmpfs options such as dev and suid"),
         ])?;
         if *kind == MountKind::Volume && !source.is_empty() {
             require_usable_volume(self.store, self.grant, self.owner, source, claims)?;
@@ -309,10 +322,27 @@ impl SpecChecker<'_> {
     /// An object that does not exist yet must have a name that only the stack can take.
     fn check_reference(&self, kind: &str, name: &str, found: Option<&ObjectMeta>) -> Result<(), String> {
         match found {
-            Some(meta) if self.grant.stacks.contains(&meta.owner) => Ok(()),
+            Some(meta) if self.grant.has_stack(&meta.owner) => Ok(()),
             None if require_name_in_stack(self.store, self.owner, kind, name).is_ok() => Ok(()),
+            Some(meta) if is_stack_name(&meta.owner) && has_stack_prefix(name, self.owner) => {
+                Err(format!("{kind} {name} belongs to stack {}", meta.owner))
+            }
             _ => Err(format!("stack {} owns no {kind} {name}", self.owner)),
         }
+    }
+}
+
+/// The host handles core dumps, so they may only be turned off.
+fn is_allowed_ulimit(limit: &Ulimit) -> bool {
+    ULIMITS.contains(&limit.name.as_str()) || (limit.name == "core" && limit.soft == 0 && limit.hard == 0)
+}
+
+fn is_allowed_tmpfs_option(option: &str) -> bool {
+    match option.split_once('=') {
+        Some((name, value)) => {
+            TMPFS_NUMBERS.contains(&name) && value.chars().all(|it| it.is_ascii_alphanumeric() || it == '%')
+        }
+        None => TMPFS_FLAGS.contains(&option),
     }
 }
 

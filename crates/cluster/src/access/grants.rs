@@ -3,16 +3,20 @@
 use super::allowed_specs::require_allowed_task;
 use super::ownership::hand_over_stacks;
 use crate::id_source::IdSource;
+use crate::routes::table::service_https_routes;
 use crate::store::Store;
 use crate::store_command::{Object, ObjectKey, ObjectKind, Write};
 use crate::version_compatibility::begin_to_use_feature;
-use skep_model::access::{AccessRole, Grant, ROOT};
+use skep_model::access::{AccessRole, Grant, ROOT, is_stack_name};
 use skep_model::feature_level::FeatureLevel;
 use skep_model::https_routing::HttpsRoute;
+use skep_model::service::Service;
 use skep_model::{Error, Result};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 const NAME_LENGTH_MAX: usize = 64;
+const WARNINGS_MAX: usize = 3;
 const GRANTS_MAX: usize = 10_000;
 
 /// Stores an identity, and records its stacks as the owners of their present objects.
@@ -28,24 +32,30 @@ pub fn create_grant(store: &Store, mut grant: Grant, ids: &mut dyn IdSource) -> 
     if store.grants().count() >= GRANTS_MAX {
         return Err(Error::invalid(format!("the swarm has {GRANTS_MAX} identities: remove those that have expired")));
     }
-    let level = begin_to_use_feature(store, "limited access", FeatureLevel::LIMITED_ACCESS).map_err(Error::invalid)?;
+    let (feature, since) = match grant.stacks.iter().any(|stack| stack.contains('*')) {
+        true => ("a pattern of stacks", FeatureLevel::STACK_SHARING),
+        false => ("limited access", FeatureLevel::LIMITED_ACCESS),
+    };
+    let level = begin_to_use_feature(store, feature, since).map_err(Error::invalid)?;
     grant.serial = ids.next_object_id();
-    let mut writes = hand_over_stacks(store, &grant.stacks);
+    let mut writes = hand_over_stacks(store, &grant);
     writes.extend(level.into_iter().chain([Write::put(Object::Grant(Arc::new(grant.clone())))]));
     Ok((grant, writes))
 }
 
 fn validate(grant: &mut Grant) -> Result<(), String> {
-    let is_name = |name: &str, others: &str| {
+    let is_name = |name: &str| {
         name.len() <= NAME_LENGTH_MAX
             && name.starts_with(|first: char| first.is_ascii_alphanumeric())
-            && name.chars().all(|letter| letter.is_ascii_alphanumeric() || others.contains(letter))
+            && name.chars().all(|letter| letter.is_ascii_alphanumeric() || "_.@+-".contains(letter))
     };
-    if !is_name(&grant.id, "_.@+-") || grant.id == ROOT {
+    if !is_name(&grant.id) || grant.id == ROOT {
         return Err(format!("a name has up to {NAME_LENGTH_MAX} letters, digits and _.@+-, and is not {ROOT}"));
     }
-    if let Some(stack) = grant.stacks.iter().find(|stack| !is_name(stack, "_.-")) {
-        return Err(format!("{stack:?} is not the name of a stack: give one --stack for each"));
+    if let Some(stack) = grant.stacks.iter().find(|stack| !is_stack_pattern(stack)) {
+        return Err(format!(
+            "{stack:?} is not the name of a stack, or a pattern such as pr-*: give one --stack for each"
+        ));
     }
     let host = |text: &String| match HttpsRoute::parse_place(text) {
         Ok(route) if route.path.is_empty() => Ok(route.host),
@@ -67,6 +77,11 @@ fn validate(grant: &mut Grant) -> Result<(), String> {
     }
 }
 
+/// A pattern of nothing but `*` would cover the administrators' own stacks.
+pub(super) fn is_stack_pattern(text: &str) -> bool {
+    text.len() <= NAME_LENGTH_MAX && is_stack_name(&text.replace('*', "x")) && text.contains(|letter| letter != '*')
+}
+
 /// Removes an identity. Its stacks keep what they own.
 ///
 /// # Errors
@@ -85,12 +100,35 @@ pub fn services_out_of_reach(store: &Store, grant: &Grant) -> Vec<String> {
         .collect()
 }
 
-/// Warns of each identity of other stacks that may use one of the same host names, and could take its requests.
+/// Warns of an identity that could update the service `before`, and cannot since an administrator has changed it.
+pub fn lost_reach_warnings(store: &Store, before: &Service) -> Vec<String> {
+    let Some(service) = store.service(before.id.as_str()) else { return Vec::new() };
+    let deployers =
+        store.grants().filter(|grant| grant.role == AccessRole::Deploy && grant.has_stack(&service.meta.owner));
+    let able = deployers.filter(|grant| require_allowed_task(store, grant, before, &before.spec.task).is_ok());
+    let refusals = able.filter_map(|grant| require_allowed_task(store, grant, service, &service.spec.task).err());
+    refusals.take(WARNINGS_MAX).map(|error| error.message).collect()
+}
+
+/// Warns of each identity and service of other stacks that has one of the same host names.
 pub fn shared_host_warnings(store: &Store, grant: &Grant) -> Vec<String> {
     let warning = |other: &Arc<Grant>| {
         let mut hosts = grant.hosts.iter().chain(&other.hosts);
         let host = hosts.find(|host| grant.may_route(host) && other.may_route(host))?;
         Some(format!("{host} is also granted to {}, which has other stacks: both can add routes for it", other.id))
     };
-    store.grants().filter(|other| other.stacks.is_disjoint(&grant.stacks)).filter_map(warning).collect()
+    let mut warnings: Vec<_> =
+        store.grants().filter(|other| !other.has_any_stack(&grant.stacks)).filter_map(warning).collect();
+    for service in store.services().filter(|service| !grant.has_stack(&service.meta.owner)) {
+        let hosts: BTreeSet<_> = service_https_routes(service).into_iter().map(|route| route.host).collect();
+        for host in hosts.iter().filter(|host| grant.may_route(host)) {
+            let effect = if grant.hosts.contains(host) {
+                "can take its requests by adding a path"
+            } else {
+                "cannot add routes for it"
+            };
+            warnings.push(format!("service {} serves {host}: {} {effect}", service.spec.name, grant.id));
+        }
+    }
+    warnings
 }

@@ -2,15 +2,18 @@
 //!
 //! A name's prefix never grants access. It only keeps a stack from taking a name that another one will need.
 
+use super::generated_names::{
+    has_stack_prefix, mounts_volume, repository_of, stack_that_generated_image, stack_that_generated_volume,
+    volume_mounts,
+};
 use crate::labels::lookup::{STACK_LABEL, non_empty_label};
+use crate::labels::references::name_and_labels;
 use crate::store::Store;
 use crate::store_command::{Object, Write};
-use skep_model::access::{Claim, Grant};
+use skep_model::Error;
+use skep_model::access::{Claim, Grant, is_stack_name};
 use skep_model::cluster::ObjectMeta;
-use skep_model::container::MountKind;
-use skep_model::image::ImageReference;
 use skep_model::release::RELEASE_PREFIX;
-use skep_model::service::TaskSpec;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -41,11 +44,11 @@ impl NewClaims {
     }
 }
 
-fn volume_claim_id(name: &str) -> String {
+pub(super) fn volume_claim_id(name: &str) -> String {
     format!("volume/{name}")
 }
 
-fn image_claim_id(repository: &str) -> String {
+pub(super) fn image_claim_id(repository: &str) -> String {
     format!("image/{repository}")
 }
 
@@ -59,41 +62,67 @@ pub fn image_owner<'a>(store: &'a Store, image: &str) -> &'a str {
     store.claim(&image_claim_id(&repository_of(image))).map_or("", |claim| &claim.meta.owner)
 }
 
-pub(super) fn repository_of(image: &str) -> String {
-    ImageReference::parse(image).map(|reference| reference.familiar_name()).unwrap_or_default()
-}
-
-pub(super) fn named_volumes(task: &TaskSpec) -> impl Iterator<Item = &str> {
-    let volumes = task.container.mounts.iter().filter(|mount| mount.kind == MountKind::Volume);
-    volumes.map(|mount| mount.source.as_str()).filter(|name| !name.is_empty())
-}
-
-/// Returns the longest known stack for which `is_prefix` holds, so that `shop` gets no name of `shop_eu`.
-fn longest_stack(store: &Store, is_prefix: impl Fn(&str) -> bool) -> Option<&str> {
-    let granted = store.grants().flat_map(|grant| &grant.stacks).map(String::as_str);
-    let deployed = store.services().filter_map(|service| non_empty_label(&service.spec.labels, STACK_LABEL));
-    granted.chain(deployed).filter(|stack| is_prefix(stack)).max_by_key(|stack| stack.len())
-}
-
-/// Returns the stack whose objects have names like `name`. Case is ignored, as it is for services and networks.
-pub(super) fn stack_of_name<'a>(store: &'a Store, name: &str) -> Option<&'a str> {
-    let name = name.to_lowercase();
-    longest_stack(store, |stack| name.starts_with(&format!("{}_", stack.to_lowercase())))
-}
-
-/// Like [`stack_of_name`], but for images, which compose names with a dash.
-pub(super) fn stack_of_repository<'a>(store: &'a Store, repository: &str) -> Option<&'a str> {
-    let is_prefix =
-        |stack: &str| repository.strip_prefix(&stack.to_lowercase()).is_some_and(|it| it.starts_with(['_', '-']));
-    longest_stack(store, is_prefix).filter(|_| !repository.contains('/'))
-}
-
-pub(super) fn require_name_in_stack(store: &Store, owner: &str, kind: &str, name: &str) -> Result<(), String> {
-    match stack_of_name(store, name) {
-        Some(stack) if stack == owner => Ok(()),
-        _ if name.starts_with(&format!("{owner}_")) => Err(format!("the {kind} name {name} is another stack's")),
-        _ => Err(format!("the name of a {kind} in stack {owner} must begin with {owner}_, and {name:?} does not")),
+/// Returns the stack that owns a volume name, or else the one for which it was generated.
+pub(super) fn stack_of_volume<'a>(store: &'a Store, name: &str) -> Option<&'a str> {
+    match store.claim(&volume_claim_id(name)) {
+        Some(claim) => Some(claim.meta.owner.as_str()).filter(|owner| is_stack_name(owner)),
+        None => stack_that_generated_volume(store, name),
     }
+}
+
+/// Like [`stack_of_volume`], for the repository of an image.
+pub(super) fn stack_of_image<'a>(store: &'a Store, repository: &str) -> Option<&'a str> {
+    match store.claim(&image_claim_id(repository)) {
+        Some(claim) => Some(claim.meta.owner.as_str()).filter(|owner| is_stack_name(owner)),
+        None => stack_that_generated_image(store, repository),
+    }
+}
+
+pub(super) fn is_granted(store: &Store, stack: &str) -> bool {
+    store.grants().any(|grant| grant.has_stack(stack))
+}
+
+pub(super) fn volume_exists(store: &Store, name: &str) -> bool {
+    store.nodes().any(|node| node.volumes.contains(name))
+        || store.volumes_by_name(name).next().is_some()
+        || store.services().any(|service| mounts_volume(&service.spec, name))
+}
+
+/// Lists the services, networks, secrets and configs.
+pub(super) fn labelled_objects(store: &Store) -> impl Iterator<Item = Object> {
+    let services = store.services().cloned().map(Object::Service);
+    let networks = store.networks().cloned().map(Object::Network);
+    let secrets = store.secrets().cloned().map(Object::Secret);
+    services.chain(networks).chain(secrets).chain(store.configs().cloned().map(Object::Config))
+}
+
+fn known_stacks(store: &Store) -> impl Iterator<Item = &str> {
+    let granted = store.grants().flat_map(|grant| &grant.stacks).map(String::as_str);
+    granted.chain(store.services().filter_map(|service| non_empty_label(&service.spec.labels, STACK_LABEL)))
+}
+
+/// Returns the stack of an identity for a new `name` in which one of the `separators` follows the stack's: the longest
+/// one that exists, or else the shortest that a pattern covers.
+pub(super) fn granted_stack_for_name(store: &Store, grant: &Grant, name: &str, separators: &[char]) -> Option<String> {
+    let prefixes: Vec<&str> = name.match_indices(separators).map(|(at, _)| &name[..at]).collect();
+    let known = known_stacks(store).filter(|stack| prefixes.iter().any(|prefix| prefix.eq_ignore_ascii_case(stack)));
+    let longest = known.filter(|stack| grant.has_stack(stack)).max_by_key(|stack| stack.len());
+    longest.or_else(|| prefixes.iter().copied().find(|prefix| grant.has_stack(prefix))).map(str::to_owned)
+}
+
+/// Keeps `shop` from taking a name of `shop_eu`, unless it has such names from before that stack.
+pub(super) fn require_name_in_stack(store: &Store, owner: &str, kind: &str, name: &str) -> Result<(), String> {
+    if !has_stack_prefix(name, owner) {
+        return Err(format!("the name of a {kind} in stack {owner} must begin with {owner}_, and {name:?} does not"));
+    }
+    let longer = known_stacks(store).filter(|stack| stack.len() > owner.len() && has_stack_prefix(name, stack));
+    let Some(other) = longer.max_by_key(|stack| stack.len()) else { return Ok(()) };
+    let mut own = labelled_objects(store).filter(|object| object.meta().owner == owner);
+    if own.any(|object| name_and_labels(&object).is_some_and(|(name, _)| has_stack_prefix(&format!("{name}_"), other)))
+    {
+        return Ok(());
+    }
+    Err(format!("the {kind} name {name} belongs to stack {other}: choose one that does not begin with {other}_"))
 }
 
 /// Returns the stack in which an identity creates an object: that of the label, or else the one that its name is for.
@@ -104,9 +133,9 @@ pub(super) fn choose_owner(
     name: &str,
     labels: &BTreeMap<String, String>,
 ) -> Result<String, String> {
-    let by_name = || grant.stacks.iter().rfind(|stack| name.starts_with(&format!("{stack}_")));
-    let owner = labels.get(STACK_LABEL).or_else(by_name).or_else(|| grant.stacks.first());
-    let Some(owner) = owner.filter(|owner| grant.stacks.contains(*owner)) else {
+    let by_name = granted_stack_for_name(store, grant, name, &['_']);
+    let owner = labels.get(STACK_LABEL).or(by_name.as_ref()).or_else(|| grant.stacks.first());
+    let Some(owner) = owner.filter(|owner| grant.has_stack(owner)) else {
         let stacks = Vec::from_iter(grant.stacks.iter().map(String::as_str)).join(", ");
         return Err(format!("it may use only these stacks: {stacks}"));
     };
@@ -129,18 +158,36 @@ pub(super) fn require_usable_volume(
         return Err(format!("the volume name {name} is a template"));
     }
     let known_owner = volume_owner(store, name);
-    if grant.stacks.contains(known_owner) {
+    if grant.has_stack(known_owner) {
         return Ok(());
     }
     require_name_in_stack(store, owner, "volume", name)?;
-    let exists = store.nodes().any(|node| node.volumes.contains(name))
-        || store.volumes_by_name(name).next().is_some()
-        || store.services().any(|service| named_volumes(&service.spec.task).any(|other| other == name));
-    if exists || !known_owner.is_empty() {
-        return Err(format!("volume {name} is not the stack's"));
+    if let Some(other) = stack_of_volume(store, name).filter(|other| *other != owner) {
+        return Err(format!("volume {name} belongs to stack {other}: choose another name"));
+    }
+    let mounts =
+        store.services().filter(|other| other.meta.owner != owner).flat_map(|other| volume_mounts(&other.spec));
+    let mut templates = mounts.filter_map(|mount| mount.source.split_once("{{"));
+    let fits_template = templates.any(|(start, _)| has_stack_prefix(start, owner) && name.starts_with(start));
+    if fits_template || volume_exists(store, name) || !known_owner.is_empty() {
+        return Err(format!("volume {name} is not the stack's (access give volume {name} {owner})"));
     }
     claims.add_volume(name, owner);
     Ok(())
+}
+
+/// Checks that an identity may delete all copies of a volume.
+///
+/// # Errors
+/// It does not own the volume, or a service mounts it, even one without tasks.
+pub fn require_removable_volume(store: &Store, grant: &Grant, name: &str) -> Result<(), Error> {
+    if !grant.has_stack(volume_owner(store, name)) {
+        return Err(Error::not_found(format!("get {name}: no such volume")));
+    }
+    match store.service_names_where(|service| mounts_volume(&service.spec, name)).first() {
+        Some(user) => Err(Error::conflict(format!("volume {name} is in use by service {user}: remove that first"))),
+        None => Ok(()),
+    }
 }
 
 /// Whether the engine may take `image` for an image's ID, or for the beginning of one.
@@ -156,9 +203,10 @@ pub fn require_usable_image(store: &Store, grant: &Grant, image: &str) -> Result
     if is_image_id(image) {
         return Err(format!("the image {image:?} may be an ID; give it as NAME:TAG"));
     }
-    let recorded = Some(image_owner(store, image)).filter(|owner| !owner.is_empty());
-    match recorded.or_else(|| stack_of_repository(store, &repository_of(image))) {
-        Some(stack) if !grant.sees(stack) => Err(format!("the image {image} is another stack's")),
+    match stack_of_image(store, &repository_of(image)) {
+        Some(stack) if !grant.sees(stack) => {
+            Err(format!("the image {image} is another stack's: it belongs to stack {stack}"))
+        }
         _ => Ok(()),
     }
 }

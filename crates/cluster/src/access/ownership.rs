@@ -2,20 +2,22 @@
 
 use super::allowed_labels::missing_backup_labels;
 use super::allowed_specs::{check_service, require_allowed_network};
-use super::names::{NewClaims, choose_owner, named_volumes, repository_of, stack_of_repository};
+use super::generated_names::{
+    has_stack_prefix, is_declared_by, mounts_volume, private_repositories, remember_stacks_of_volumes,
+    stack_of_service, volume_mounts,
+};
+use super::names::{NewClaims, choose_owner, is_granted, labelled_objects, stack_of_volume, volume_exists};
+use super::reference_updates::{Author, update_affected_references};
 use crate::labels::lookup::{STACK_LABEL, non_empty_label};
+use crate::labels::references::{current_references, name_and_labels};
 use crate::store::Store;
 use crate::store_command::{Object, Write};
-use skep_model::access::{AccessRole, Grant};
+use skep_model::access::{AccessRole, Grant, is_stack_name};
 use skep_model::cluster::Cluster;
 use skep_model::image::ImageReference;
 use skep_model::service::{PullCredentials, Service};
 use skep_model::{Error, Result};
-use skep_settings::STACK_IMAGE_LABEL;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-
-type Labels = BTreeMap<String, String>;
 
 /// Checks the writes that a request of a limited identity results in, and records the owners of its new objects.
 ///
@@ -25,7 +27,7 @@ pub fn authorize_writes(store: &Store, grant: &Grant, writes: &mut Vec<Write>) -
     let mut claims = NewClaims::default();
     for write in writes.iter_mut() {
         let old = store.get(&write.key());
-        let is_own = |object: &Object| name_and_labels(object).is_some() && grant.stacks.contains(&object.meta().owner);
+        let is_own = |object: &Object| name_and_labels(object).is_some() && grant.has_stack(&object.meta().owner);
         let refusal = || {
             let reason = "it would change an object that is not in one of its stacks";
             Error::forbidden(format!("{} may not do this: {reason}; ask an administrator", grant.id))
@@ -43,6 +45,7 @@ pub fn authorize_writes(store: &Store, grant: &Grant, writes: &mut Vec<Write>) -
         }
     }
     claims.append_to(store, writes);
+    update_affected_references(store, Author::Identity, writes);
     Ok(())
 }
 
@@ -63,6 +66,7 @@ fn authorize_put(
             if present.is_some_and(|present| missing_backup_labels(&service.spec, &present.spec).next().is_some()) {
                 return Err(refusal(&service.spec.name, "only an administrator may remove its backup settings".into()));
             }
+            record_identity_as_author(store, grant, Arc::make_mut(service), present);
             return check_service(store, grant, &service.spec, present, claims).map(Some);
         }
         Object::Network(network) if old.is_none() => {
@@ -82,7 +86,22 @@ fn authorize_put(
     if labels.get(STACK_LABEL).is_some_and(|label| label != owner && Some(label) != label_before) {
         return Err(refusal(name, format!("its label {STACK_LABEL} must be {owner}")));
     }
-    Ok(grant.stacks.contains(owner).then(|| owner.clone()))
+    Ok(grant.has_stack(owner).then(|| owner.clone()))
+}
+
+/// Limits the new names of missing objects to the identity's stacks, and notes who has replaced the previous spec.
+fn record_identity_as_author(store: &Store, grant: &Grant, service: &mut Service, present: Option<&Service>) {
+    let known = present.map(|present| current_references(store, present)).unwrap_or_default();
+    for (key, reference) in &mut service.references {
+        let is_stored = present.is_some_and(|present| present.references.get(key) == Some(reference));
+        if reference.id.is_empty() && !is_stored && known.get(key) != Some(reference) {
+            reference.stacks.clone_from(&grant.stacks);
+        }
+    }
+    if let Some((present, previous)) = present.zip(service.previous_spec.as_deref()) {
+        let is_replaced_now = previous.labels == present.spec.labels && previous.endpoint == present.spec.endpoint;
+        service.is_previous_replaced_by_identity = is_replaced_now || present.is_previous_replaced_by_identity;
+    }
 }
 
 /// Keeps an identity from sending a stored registry login to a registry of its own.
@@ -100,25 +119,23 @@ fn forget_login_for_other_registry(service: &mut Arc<Service>, present: &Service
 
 /// Gives the objects that an administrator writes into a granted stack to that stack, unless they have an owner.
 pub fn record_owners(store: &Store, writes: &mut Vec<Write>) {
-    if store.grants().next().is_none() {
-        return;
-    }
-    let is_granted = |stack: &str| store.grants().any(|grant| grant.stacks.contains(stack));
     let mut claims = NewClaims::default();
     for write in writes.iter_mut() {
         if let Write::Put { object, .. } = write {
-            hand_over(store, object, is_granted, &mut claims);
+            hand_over(store, object, |stack| is_granted(store, stack), &mut claims);
         }
     }
     claims.append_to(store, writes);
+    remember_stacks_of_volumes(store, writes);
+    update_affected_references(store, Author::Administrator, writes);
 }
 
-/// Returns the writes that give `stacks` the objects that administrators have deployed in them so far.
-pub(super) fn hand_over_stacks(store: &Store, stacks: &BTreeSet<String>) -> Vec<Write> {
+/// Returns the writes that give the stacks of `grant` the objects that administrators have deployed in them so far.
+pub(super) fn hand_over_stacks(store: &Store, grant: &Grant) -> Vec<Write> {
     let mut claims = NewClaims::default();
     let mut writes = Vec::new();
-    for mut object in store.objects().into_iter().filter(|object| object.meta().owner.is_empty()) {
-        hand_over(store, &mut object, |stack| stacks.contains(stack), &mut claims);
+    for mut object in labelled_objects(store).filter(|object| object.meta().owner.is_empty()) {
+        hand_over(store, &mut object, |stack| grant.has_stack(stack), &mut claims);
         writes.extend((!object.meta().owner.is_empty()).then(|| Write::put(object)));
     }
     claims.append_to(store, &mut writes);
@@ -132,46 +149,38 @@ fn hand_over(store: &Store, object: &mut Object, is_granted: impl Fn(&str) -> bo
         object.meta_mut().owner = stack;
     }
     if let Object::Service(service) = object
-        && !service.meta.owner.is_empty()
+        && is_stack_name(&service.meta.owner)
     {
-        claim_names_of_service(store, service, claims);
+        claim_volumes(store, service, claims);
+        claim_images(store, service, claims);
     }
 }
 
-/// Claims the volumes that only the service's stack uses, and the names under which `skep deploy` builds its image.
-fn claim_names_of_service(store: &Store, service: &Service, claims: &mut NewClaims) {
+/// Claims the volumes that were made for the service's stack, and that only it uses. Any other one is only lent.
+fn claim_volumes(store: &Store, service: &Service, claims: &mut NewClaims) {
     let owner = service.meta.owner.as_str();
-    let is_foreign = |other: &&Arc<Service>| {
-        non_empty_label(&other.spec.labels, STACK_LABEL) != Some(owner) && other.meta.owner != owner
-    };
-    for name in named_volumes(&service.spec.task) {
-        if !store.services().filter(is_foreign).any(|other| named_volumes(&other.spec.task).any(|it| it == name)) {
+    let is_handed_over = store.service(service.id.as_str()).is_some_and(|old| old.meta.owner.is_empty());
+    for mount in volume_mounts(&service.spec) {
+        let name = &mount.source;
+        let is_declared = is_declared_by(mount, owner);
+        let has_prefix = has_stack_prefix(name, owner);
+        let is_first_writer = !mount.readonly && (is_handed_over || !volume_exists(store, name));
+        let is_for_stack = if is_first_writer { is_declared || has_prefix } else { is_declared && has_prefix };
+        let mut others = store.services().filter(|other| other.id != service.id && stack_of_service(other) != owner);
+        if is_for_stack
+            && stack_of_volume(store, name).is_none_or(|stack| stack == owner)
+            && !others.any(|other| mounts_volume(&other.spec, name))
+        {
             claims.add_volume(name, owner);
         }
     }
-    let running = repository_of(&service.spec.task.container.image);
-    // `skep deploy` runs a build under the service's name, and also tags it with the name in the compose file.
-    let is_built = running == service.spec.name.to_lowercase();
-    let written = non_empty_label(&service.spec.labels, STACK_IMAGE_LABEL).map(repository_of);
-    for repository in written.into_iter().chain([running]) {
-        let runs_it = |other: &Arc<Service>| repository_of(&other.spec.task.container.image) == repository;
-        let is_for_stack = match stack_of_repository(store, &repository) {
-            Some(stack) => stack == owner,
-            None => is_built && !store.services().filter(is_foreign).any(runs_it),
-        };
-        if is_for_stack {
-            claims.add_image(&repository, owner);
-        }
-    }
 }
 
-/// Returns `None` for the kinds of object that no stack can own.
-fn name_and_labels(object: &Object) -> Option<(&str, &Labels)> {
-    match object {
-        Object::Service(service) => Some((&service.spec.name, &service.spec.labels)),
-        Object::Network(network) => Some((&network.spec.name, &network.spec.labels)),
-        Object::Secret(secret) => Some((&secret.spec.name, &secret.spec.labels)),
-        Object::Config(config) => Some((&config.spec.name, &config.spec.labels)),
-        _ => None,
+/// A name that the service has had under this owner may be an identity's choice, and gives the stack nothing.
+fn claim_images(store: &Store, service: &Service, claims: &mut NewClaims) {
+    let old = store.service(service.id.as_str()).filter(|old| old.meta.owner == service.meta.owner);
+    let known = old.map(|old| private_repositories(store, old)).unwrap_or_default();
+    for repository in private_repositories(store, service).difference(&known) {
+        claims.add_image(repository, &service.meta.owner);
     }
 }

@@ -1,3 +1,7 @@
+mod names;
+mod random_commands;
+mod references;
+
 use super::*;
 use crate::edit;
 use crate::labels::lookup::STACK_LABEL;
@@ -23,6 +27,12 @@ fn mount(spec: &mut ServiceSpec, kind: MountKind, source: &str) {
     spec.task.container.mounts = vec![mount];
 }
 
+/// Mounts a volume as a compose file of the service's stack does.
+fn declare_volume(spec: &mut ServiceSpec, name: &str) {
+    mount(spec, MountKind::Volume, name);
+    spec.task.container.mounts[0].volume_labels.insert(STACK_LABEL.into(), spec.labels[STACK_LABEL].clone());
+}
+
 fn label(spec: &mut ServiceSpec, key: &str, value: &str) {
     spec.labels.insert(format!("skep.{key}"), value.into());
 }
@@ -37,6 +47,7 @@ impl SharedSwarm {
     fn new() -> Self {
         let mut swarm = Self { world: TestCluster::with_current_version_nodes(1), ci: Grant::default() };
         let mut blog = in_stack("blog", "db");
+        blog.task.container.image = "blog_web:1".into();
         mount(&mut blog, MountKind::Volume, "blog_data");
         swarm.deploy(blog, false).unwrap();
         for name in ["blog_key", "shop_admins"] {
@@ -86,6 +97,16 @@ impl SharedSwarm {
         let spec = SecretSpec { name: name.into(), data: b"x".into(), ..SecretSpec::default() };
         let (_, writes) = edit::create_secret(&self.world.store, spec, &mut self.world.ids)?;
         self.commit(writes, is_by_ci)
+    }
+
+    fn remove(&mut self, name: &str) {
+        let writes = edit::remove_service(&self.world.store, &self.service(name).id, self.world.now).unwrap();
+        self.commit(writes, false).unwrap();
+    }
+
+    fn roll_back(&mut self, name: &str, is_by_ci: bool) -> Result<()> {
+        let Service { id, meta, spec, .. } = self.service(name);
+        self.commit(edit::update_service(&self.world.store, &id, meta.version, spec, true, self.world.now)?, is_by_ci)
     }
 
     fn with_secret(&self, name: &str) -> ServiceSpec {
@@ -224,7 +245,7 @@ fn an_administrators_backup_may_stay_and_host_access_locks_the_service() {
     label(&mut spec, "backup-to", "/backups");
     swarm.deploy(spec.clone(), false).unwrap();
     swarm.deploy(spec.clone(), true).unwrap();
-    assert!(claim_image_name(&swarm.world.store, &swarm.ci, "shop_web:2", true).is_ok());
+    assert!(claim_image_name(&swarm.world.store, &swarm.ci, "shop_web:2", true, "").is_ok());
     let mut bare = spec.clone();
     bare.labels.retain(|key, _| !key.starts_with("skep.backup"));
     assert!(swarm.deploy(bare, true).unwrap_err().message.contains("may remove its backup settings"));
@@ -240,7 +261,7 @@ fn an_administrators_backup_may_stay_and_host_access_locks_the_service() {
     bound.task.container.mounts.push(Mount { source: "/run".into(), target: "/run".into(), ..Mount::default() });
     swarm.deploy(bound, false).unwrap();
     assert!(swarm.deploy(spec.clone(), true).unwrap_err().message.contains("neither update service shop_web"));
-    assert!(claim_image_name(&swarm.world.store, &swarm.ci, "shop_web:2", true).is_err());
+    assert!(claim_image_name(&swarm.world.store, &swarm.ci, "shop_web:2", true, "").is_err());
     assert_eq!(services_out_of_reach(&swarm.world.store, &swarm.ci).len(), 1);
 
     swarm.deploy(spec.clone(), false).unwrap();
@@ -260,6 +281,8 @@ fn the_second_name_of_a_build_is_the_stacks_and_a_pulled_image_stays_shared() {
         spec.labels.insert("com.docker.stack.image".into(), written.into());
         swarm.deploy(spec, false).unwrap();
     }
+    assert!(require_usable_image(&swarm.world.store, &swarm.ci, "company/app").is_ok(), "using is not building");
+    swarm.commit(claim_built_image(&swarm.world.store, "blog", "company/app").unwrap(), false).unwrap();
     assert!(require_usable_image(&swarm.world.store, &swarm.ci, "company/app").is_err());
     assert!(require_usable_image(&swarm.world.store, &swarm.ci, "redis:7").is_ok());
 }
@@ -268,7 +291,7 @@ fn the_second_name_of_a_build_is_the_stacks_and_a_pulled_image_stays_shared() {
 fn only_new_names_of_its_stack_can_be_given_to_images() {
     let swarm = SharedSwarm::new();
     let claim =
-        |image, exists| claim_image_name(&swarm.world.store, &swarm.ci, image, exists).map(|writes| writes.len());
+        |image, exists| claim_image_name(&swarm.world.store, &swarm.ci, image, exists, "").map(|writes| writes.len());
     assert_eq!((claim("shop-web", false), claim("shop_web:1", false)), (Ok(1), Ok(1)));
     for image in ["postgres:17", "shop", "blog_web", "shop_x/web"] {
         assert!(claim(image, false).is_err(), "{image}");

@@ -3,9 +3,8 @@
 
 use crate::cluster_object::edit_cluster;
 use crate::cron_schedule::CronSchedule;
-use crate::labels::service::{
-    BACKUP, BACKUP_CHECK, find_referenced_secret, non_empty_label, parse_backup_plan, referenced_secret_names,
-};
+use crate::labels::references::{find_referenced_secret, find_swarm_secret};
+use crate::labels::service::{BACKUP, BACKUP_CHECK, non_empty_label, parse_backup_plan, referenced_secret_names};
 use crate::store::Store;
 use crate::store_command::Write;
 use skep_model::backup_status::SwarmBackupStatus;
@@ -32,9 +31,7 @@ pub(crate) fn validate_swarm_backup_plan(store: &Store, labels: &Labels, present
     if plan.repository.is_none() {
         return Err("the backup of the swarm needs a password: give --backup-password-secret".into());
     }
-    if let Some(name) =
-        referenced_secret_names(labels).find(|name| find_referenced_secret(store, labels, name).is_none())
-    {
+    if let Some(name) = referenced_secret_names(labels).find(|name| find_swarm_secret(store, name).is_none()) {
         return Err(format!("secret not found: {name}"));
     }
     store.services().try_for_each(|service| require_own_password(store, labels, service))
@@ -43,10 +40,12 @@ pub(crate) fn validate_swarm_backup_plan(store: &Store, labels: &Labels, present
 /// Refuses a service that mounts, or whose backups have, the password of the plan in `swarm_labels`, since its node would learn it.
 pub(crate) fn require_own_password(store: &Store, swarm_labels: &Labels, service: &Service) -> Result<(), String> {
     let is_used = |secret: &Secret| {
-        password_secret(store, &service.spec.labels).is_some_and(|own| own.id == secret.id)
+        password_name(&service.spec.labels)
+            .and_then(|name| find_referenced_secret(store, service, &name))
+            .is_some_and(|own| own.id == secret.id)
             || service.spec.task.container.secrets.iter().any(|mounted| mounted.secret_id == secret.id)
     };
-    match password_secret(store, swarm_labels) {
+    match password_name(swarm_labels).and_then(|name| find_swarm_secret(store, &name)) {
         Some(of_swarm) if is_used(of_swarm) => Err(format!(
             "service {} and the swarm cannot share the backup password in secret {}, which only managers may hold: \
              create another secret",
@@ -56,16 +55,14 @@ pub(crate) fn require_own_password(store: &Store, swarm_labels: &Labels, service
     }
 }
 
-fn password_secret<'a>(store: &'a Store, labels: &Labels) -> Option<&'a Secret> {
-    find_referenced_secret(store, labels, parse_backup_plan(labels).ok()??.password_secret()?)
+fn password_name(labels: &Labels) -> Option<String> {
+    parse_backup_plan(labels).ok()??.password_secret().map(str::to_owned)
 }
 
 /// Returns whether the swarm's plan names `secret`.
 pub(crate) fn swarm_backup_uses_secret(store: &Store, secret: &Secret) -> bool {
     let Some(labels) = store.cluster().map(|cluster| &cluster.spec.labels) else { return false };
-    referenced_secret_names(labels)
-        .filter_map(|name| find_referenced_secret(store, labels, name))
-        .any(|named| named.id == secret.id)
+    referenced_secret_names(labels).filter_map(|name| find_swarm_secret(store, name)).any(|named| named.id == secret.id)
 }
 
 /// Returns the write that pauses the backups of a restored swarm, if it has any. It may be a copy for a test, and would

@@ -52,7 +52,9 @@ pub fn create_network(
     let mut spec = spec;
     name_validation::validate_service_name(&spec.name)?;
     if store.network_by_name(&spec.name).is_some() {
-        return Err(Error::conflict(format!("network with name {} already exists", spec.name)));
+        let kind = crate::store_command::ObjectKind::Network;
+        let whose = crate::access::describe_other_stack(store, kind, &spec.name, &spec.labels);
+        return Err(Error::conflict(format!("network with name {} already exists{whose}", spec.name)));
     }
     if spec.ingress
         && let Some(present) = store.ingress_network()

@@ -1,6 +1,7 @@
 //! Creation and removal of secrets and configs.
 
 use super::{already_exists_error, invalid_argument_error, not_found_error};
+use crate::access::describe_other_stack;
 use crate::id_source::IdSource;
 use crate::secret_config_history::{
     SecretOrConfigKind, archive_removed_config, archive_removed_secret, is_needed_for_rollback,
@@ -26,7 +27,8 @@ pub fn create_secret(store: &Store, spec: SecretSpec, ids: &mut dyn IdSource) ->
     validate_name(&spec.name)?;
     validate_data_size("secret", spec.data.len(), SECRET_BYTES_LIMIT)?;
     if store.secret_by_name(&spec.name).is_some() {
-        return Err(already_exists_error(format!("secret {} already exists", spec.name)));
+        let whose = describe_other_stack(store, ObjectKind::Secret, &spec.name, &spec.labels);
+        return Err(already_exists_error(format!("secret {} already exists{whose}", spec.name)));
     }
     let id = SecretId(ids.next_object_id());
     let secret = Secret { id: id.clone(), spec, ..Secret::default() };
@@ -45,7 +47,7 @@ pub fn remove_secret(store: &Store, id: &SecretId) -> Result<Vec<Write>> {
     let names_it = |service: &&std::sync::Arc<skep_model::service::Service>| {
         let given = &service.spec.labels;
         let mut named = crate::labels::service::referenced_secret_names(given)
-            .filter_map(|name| crate::labels::service::find_referenced_secret(store, given, name));
+            .filter_map(|name| crate::labels::references::find_referenced_secret(store, service, name));
         !service.pending_delete && named.any(|named| named.id == *id)
     };
     if let Some(service) = store.services().find(names_it) {
@@ -82,7 +84,8 @@ pub fn create_config(store: &Store, spec: ConfigSpec, ids: &mut dyn IdSource) ->
     validate_name(&spec.name)?;
     validate_data_size("config", spec.data.len(), CONFIG_BYTES_LIMIT)?;
     if store.config_by_name(&spec.name).is_some() {
-        return Err(already_exists_error(format!("config {} already exists", spec.name)));
+        let whose = describe_other_stack(store, ObjectKind::Config, &spec.name, &spec.labels);
+        return Err(already_exists_error(format!("config {} already exists{whose}", spec.name)));
     }
     let id = ConfigId(ids.next_object_id());
     let config = Config { id: id.clone(), spec, ..Config::default() };

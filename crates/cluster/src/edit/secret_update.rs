@@ -3,12 +3,13 @@
 
 use super::secret::{CONFIG_BYTES_LIMIT, SECRET_BYTES_LIMIT, validate_data_size};
 use super::{invalid_argument_error, not_found_error, require_current_version};
+use crate::access::require_no_takeover;
 use crate::routes::references::{require_error_page, service_with_error_page, validate_new_secret_content};
 use crate::secret_config_history::{
     SecretOrConfigKind, archive_config_version, archive_secret_version, force_update_referencing_services,
 };
 use crate::store::Store;
-use crate::store_command::{Object, Write};
+use crate::store_command::{Object, ObjectKind, Write};
 use skep_model::Result;
 use skep_model::id::{ConfigId, SecretId};
 use skep_model::secret::{ConfigSpec, SecretSpec};
@@ -21,6 +22,7 @@ pub fn update_secret(store: &Store, id: &SecretId, version: u64, spec: SecretSpe
     let Some(present) = store.secret(id.as_str()) else { return Err(not_found_error("secret", id.as_str())) };
     require_current_version(present.meta.version, version)?;
     require_unchanged_name(&present.spec.name, &spec.name)?;
+    require_no_takeover(store, ObjectKind::Secret, &spec.name, &spec.labels)?;
     let mut secret = (**present).clone();
     secret.spec.labels = spec.labels;
     let given = (&spec.data, &spec.template_driver);
@@ -56,6 +58,7 @@ pub fn update_config(store: &Store, id: &ConfigId, version: u64, spec: ConfigSpe
     let Some(present) = store.config(id.as_str()) else { return Err(not_found_error("config", id.as_str())) };
     require_current_version(present.meta.version, version)?;
     require_unchanged_name(&present.spec.name, &spec.name)?;
+    require_no_takeover(store, ObjectKind::Config, &spec.name, &spec.labels)?;
     let mut config = (**present).clone();
     config.spec.labels = spec.labels;
     let given = (&spec.data, &spec.template_driver);

@@ -4,12 +4,14 @@ use super::service_labels;
 use super::service_templates::validate_new_templates;
 use super::service_validation::{reject_immutable_changes, validate_service_spec};
 use super::{already_exists_error, invalid_argument_error, precondition_error, require_current_spec_version};
+use crate::access::{describe_other_stack, require_free_generated_names};
 use crate::backups;
 use crate::id_source::IdSource;
+use crate::labels::references::{current_references, resolve_references};
 use crate::rollback::spec_to_restore;
 use crate::secret_config_history::spec_for_rollback;
 use crate::store::Store;
-use crate::store_command::{Object, Write};
+use crate::store_command::{Object, ObjectKind, Write};
 use crate::{autoscaling, job_runs, labels, version_compatibility, volumes};
 use skep_model::cluster::ObjectMeta;
 use skep_model::id::{NetworkId, ServiceId};
@@ -43,14 +45,17 @@ pub fn create_service(
     reject_port_conflicts(store, &spec.endpoint, None)?;
     require_ingress_network(store, &spec.endpoint)?;
     if store.service_by_name(&spec.name).is_some() {
-        let text = format!("name conflicts with an existing object: service {} already exists", spec.name);
+        let whose = describe_other_stack(store, ObjectKind::Service, &spec.name, &spec.labels);
+        let text = format!("name conflicts with an existing object: service {} already exists{whose}", spec.name);
         return Err(already_exists_error(text));
     }
+    require_free_generated_names(store, &spec)?;
+    let references = resolve_references(store, &spec, None);
     let id = ServiceId(ids.next_object_id());
     let meta = ObjectMeta { created_at: now, updated_at: now, ..ObjectMeta::default() };
     let job_status =
         spec.mode.is_job().then_some(JobStatus { iteration: 0, last_execution: now, unknown: UnknownFields::NONE });
-    let mut service = Service { id: id.clone(), meta, spec, job_status, ..Service::default() };
+    let mut service = Service { id: id.clone(), meta, spec, references, job_status, ..Service::default() };
     service.has_single_writer = volumes::has_single_writer(store, &service.spec, None);
     validate_and_apply_label_settings(store, &mut service, None, now)?;
     Ok((id, put_service_with_feature_level(store, service)?))
@@ -80,6 +85,7 @@ pub fn update_service(
             return Err(precondition_error(format!("service {id} does not have a previous spec")));
         };
         service.spec = previous;
+        service.references = current_references(store, present);
         service.update_status = (!before.mode.is_job()).then(|| UpdateStatus {
             state: UpdateState::RollbackStarted,
             started_at: now,
@@ -93,6 +99,7 @@ pub fn update_service(
         reject_immutable_changes(&before, &spec)?;
         validate_new_templates(&spec, Some(&before))?;
         backups::volume_plan::validate_new_backup_plan(&spec, Some(&before))?;
+        service.references = resolve_references(store, &spec, Some(present));
         service.spec = resolve_network_names(store, spec)?;
         // A service that already has such a port can still be updated.
         if reject_ingress_on_host_network(store, &before).is_ok() {
@@ -100,6 +107,8 @@ pub fn update_service(
         }
         service.update_status = None;
     }
+    require_free_generated_names(store, &service.spec)?;
+    service.is_previous_replaced_by_identity = false;
     service.spec.mode = autoscaling::mode_to_store(&service.spec, Some(present));
     backups::unfinished_restore::apply_update(&before, &mut service.spec)?;
     reject_port_conflicts(store, &service.spec.endpoint, Some(id))?;

@@ -84,7 +84,7 @@ pub(super) fn set_schedule_from_labels(service: &mut Service, now: Timestamp) ->
 pub(super) fn validate_secrets_and_routes(store: &Store, service: &Service) -> Result<()> {
     let given = &service.spec.labels;
     if let Some(name) = labels::service::referenced_secret_names(given)
-        .find(|name| labels::service::find_referenced_secret(store, given, name).is_none())
+        .find(|name| labels::references::find_referenced_secret(store, service, name).is_none())
     {
         return Err(invalid_argument_error(format!("secret not found: {name}")));
     }
@@ -93,7 +93,7 @@ pub(super) fn validate_secrets_and_routes(store: &Store, service: &Service) -> R
             .map_err(invalid_argument_error)?;
     }
     let routes = HttpsRoute::from_labels(given).map_err(invalid_argument_error)?;
-    validate_route_references(store, given).map_err(invalid_argument_error)?;
+    validate_route_references(store, service).map_err(invalid_argument_error)?;
     let mut places = BTreeSet::new();
     if let Some(HttpsRoute { host, path, .. }) = routes.iter().find(|route| !places.insert((&route.host, &route.path)))
     {

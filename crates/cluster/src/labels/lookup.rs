@@ -1,10 +1,9 @@
-//! Reads labels, and finds the objects that they name.
+//! Reads labels.
 
-use crate::store::Store;
+use skep_model::access::ADMINISTRATORS;
+use skep_model::cluster::ObjectMeta;
 use skep_model::https_routing::ROUTES_LABEL;
 use skep_model::route_labels::setting_labels;
-use skep_model::secret::{Config, Secret};
-use skep_model::service::Service;
 pub(crate) use skep_settings::STACK_LABEL;
 use std::collections::BTreeMap;
 
@@ -25,24 +24,14 @@ pub(crate) fn setting_values<'a>(labels: &'a Labels, name: &'a str) -> impl Iter
     given.filter(move |label| label.name == name && !label.is_off()).map(|label| label.value)
 }
 
-/// Finds the secret that one of a service's `labels` calls `name`.
-pub fn find_referenced_secret<'a>(store: &'a Store, labels: &Labels, name: &str) -> Option<&'a Secret> {
-    full_names(labels, name).find_map(|name| store.secret_by_name(&name)).map(|secret| &**secret)
-}
-
-pub(crate) fn find_referenced_config<'a>(store: &'a Store, labels: &Labels, name: &str) -> Option<&'a Config> {
-    full_names(labels, name).find_map(|name| store.config_by_name(&name)).map(|config| &**config)
-}
-
-pub(crate) fn find_referenced_service<'a>(store: &'a Store, labels: &Labels, name: &str) -> Option<&'a Service> {
-    full_names(labels, name).find_map(|name| store.service_by_name(&name)).map(|service| &**service)
-}
-
-/// Lists what `name` in a label can stand for, in order. In a stack, it may be the name in the compose file, without
-/// the stack's prefix. A leading slash rules that out.
-pub(crate) fn full_names(labels: &Labels, name: &str) -> impl Iterator<Item = String> {
-    let stack = non_empty_label(labels, STACK_LABEL).filter(|_| !name.starts_with('/'));
-    stack.map(|stack| format!("{stack}_{name}")).into_iter().chain([name.trim_start_matches('/').to_owned()])
+/// Returns the stack that an object is in, or an empty text. The label of an object without an owner can be believed,
+/// because only administrators write such objects.
+pub(crate) fn stack_of<'a>(meta: &'a ObjectMeta, labels: &'a Labels) -> &'a str {
+    match meta.owner.as_str() {
+        "" => non_empty_label(labels, STACK_LABEL).unwrap_or_default(),
+        ADMINISTRATORS => "",
+        owner => owner,
+    }
 }
 
 /// Reads a label with `parse`; `expected` describes the values that it takes.

@@ -3,6 +3,7 @@
 pub(crate) mod autoscaling;
 pub(crate) mod lookup;
 pub mod proxy;
+pub mod references;
 pub(crate) mod routes;
 pub mod service;
 pub mod standbys;

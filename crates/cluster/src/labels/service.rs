@@ -2,7 +2,6 @@
 //! but do preserve labels in `service update`. An empty value is the same as no label.
 
 use crate::cron_schedule::CronSchedule;
-pub use crate::labels::lookup::find_referenced_secret;
 pub(crate) use crate::labels::lookup::{STACK_LABEL, non_empty_label};
 use crate::labels::lookup::{
     label_or_default, parse_choice_label, parse_choice_or_default, parse_label, parse_label_or_default, setting_values,

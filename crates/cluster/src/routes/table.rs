@@ -2,8 +2,8 @@
 
 use crate::autoscaling::active_policy;
 use crate::labels;
-use crate::labels::lookup::{find_referenced_config, find_referenced_service};
 use crate::labels::proxy::{default_certificate, is_ingress_node, trusted_fronts};
+use crate::labels::references::{find_referenced_config, find_referenced_secret, find_referenced_service};
 use crate::labels::routes::{AuthEndpoint, parse_route, parse_routes};
 use crate::store::Store;
 use skep_model::cluster::SecretBytes;
@@ -61,12 +61,11 @@ pub(crate) fn build_proxy_table(
                 auth_sites.entry(host).or_insert(site);
             }
             if !table.is_relay {
-                add_certificates(store, labels, &route, &mut table);
-                parsed.settings.basic_auth = parsed
-                    .basic_auth_secret
-                    .map(|name| secret_content(labels::service::find_referenced_secret(store, labels, name)));
+                add_certificates(store, service, &route, &mut table);
+                parsed.settings.basic_auth =
+                    parsed.basic_auth_secret.map(|name| secret_content(find_referenced_secret(store, service, name)));
             }
-            if let Some(page) = parsed.error_page_config.and_then(|name| find_referenced_config(store, labels, name)) {
+            if let Some(page) = parsed.error_page_config.and_then(|name| find_referenced_config(store, service, name)) {
                 parsed.settings.error_page = String::from_utf8_lossy(&page.spec.data).into_owned();
             }
             table.sites.push(RouteWithBackends {
@@ -116,17 +115,12 @@ fn secret_content(secret: Option<&Secret>) -> SecretBytes {
 }
 
 /// Adds the certificate of the route's host. A user's own one wins over one from ACME, whichever route names it.
-fn add_certificates(
-    store: &Store,
-    labels: &BTreeMap<String, String>,
-    route: &HttpsRoute,
-    table: &mut ProxyRoutingTable,
-) {
+fn add_certificates(store: &Store, service: &Service, route: &HttpsRoute, table: &mut ProxyRoutingTable) {
     let host = &route.host;
     let internal = |name: String| store.secret_by_name(&name).map(|secret| SecretBytes(secret.spec.data.clone()));
-    match CertificateSource::of_route(labels, route) {
+    match CertificateSource::of_route(&service.spec.labels, route) {
         CertificateSource::Secret(name) => {
-            if let Some(own) = labels::service::find_referenced_secret(store, labels, name) {
+            if let Some(own) = find_referenced_secret(store, service, name) {
                 table.certificates.insert(host.clone(), secret_content(Some(own)));
             }
         }
@@ -169,7 +163,7 @@ impl<F: Fn(&Task) -> bool> SiteBuilder<'_, F> {
         // No user's route has an underscore in its host.
         let host = format!("_auth.{port}.{name}.{}", user.id).to_ascii_lowercase();
         let route = HttpsRoute { host, path: String::new(), port };
-        let service = find_referenced_service(self.store, &user.spec.labels, name);
+        let service = find_referenced_service(self.store, user, name);
         let scaling = service.and_then(active_policy);
         let request_headers = vec![HeaderRule { name: "Host".into(), value: format!("{name}:{port}") }];
         RouteWithBackends {
@@ -210,11 +204,17 @@ pub fn route_problems(store: &Store, service: &Service) -> RouteProblems {
             problems.in_maintenance.insert(format!("{place} responds with 503, because https-maintenance is set"));
         }
         if let Some(AuthEndpoint { service: name, .. }) = parsed.auth_endpoint
-            && find_referenced_service(store, labels, name).is_none()
+            && find_referenced_service(store, service, name).is_none()
         {
-            problems
-                .failures
-                .insert(format!("{place} responds with 503: https-forward-auth names {name}, which is no service"));
+            let scope = match store.service_by_name(name) {
+                Some(_) => {
+                    " of the stack that it was set for; an administrator can remove the setting and set it again"
+                }
+                None => "",
+            };
+            problems.failures.insert(format!(
+                "{place} responds with 503: https-forward-auth names {name}, which is no service{scope}"
+            ));
         }
         if !store.nodes().any(|node| node.status.state == NodeState::Ready && is_ingress_node(store, node)) {
             problems

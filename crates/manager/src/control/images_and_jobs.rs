@@ -117,13 +117,11 @@ impl ControlApi {
     /// client. `name` is either one of the managers' internal secrets, or a secret that is named in a label of the
     /// service given as `of`.
     pub fn unredacted_secret(&self, name: &str, of: Option<&Service>) -> Option<Secret> {
-        let none = Default::default();
-        labels::service::find_referenced_secret(
-            &self.store_snapshot(),
-            of.map_or(&none, |service| &service.spec.labels),
-            name,
-        )
-        .cloned()
+        let store = self.store_snapshot();
+        match of {
+            Some(service) => labels::references::find_referenced_secret(&store, service, name).cloned(),
+            None => labels::references::find_swarm_secret(&store, name).cloned(),
+        }
     }
 
     /// Creates or replaces an internal secret, which is for the managers' own use rather than for a service.

@@ -4,7 +4,7 @@ use super::ControlApi;
 use skep_cluster::{edit, labels};
 use skep_model::Result;
 use skep_model::secret::{Secret, SecretSpec};
-use std::collections::BTreeMap;
+use skep_model::service::ServiceSpec;
 
 #[derive(Debug)]
 pub enum InternalSecretChange {
@@ -45,9 +45,9 @@ impl ControlApi {
         .await
     }
 
-    /// Returns the secret that one of a service's `labels` calls `name`, with its content, which must never reach a
+    /// Returns the secret that a setting in `spec` calls `name`, with its content, which must never reach a
     /// client.
-    pub fn unredacted_secret_of_labels(&self, labels: &BTreeMap<String, String>, name: &str) -> Option<Secret> {
-        labels::service::find_referenced_secret(&self.store_snapshot(), labels, name).cloned()
+    pub fn unredacted_secret_of_spec(&self, spec: &ServiceSpec, name: &str) -> Option<Secret> {
+        labels::references::find_secret_for_spec(&self.store_snapshot(), spec, name).cloned()
     }
 }

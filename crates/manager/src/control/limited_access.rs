@@ -24,6 +24,14 @@ impl ControlApi {
         self.limits.as_ref().is_none_or(|grant| grant.sees(&meta.owner))
     }
 
+    pub(super) fn with_all_rights(&self) -> Self {
+        Self { limits: None, ..self.clone() }
+    }
+
+    pub(super) fn sees_network(&self, network: &ClusterNetwork) -> bool {
+        self.sees(&network.meta) || self.limits.as_ref().is_some_and(|grant| grant.has_any_stack(&network.shared_with))
+    }
+
     pub(super) fn sees_task(&self, store: &Store, task: &Task) -> bool {
         let owner = || store.service(task.service_id.as_str()).map_or("", |service| &service.meta.owner);
         self.limits.as_ref().is_none_or(|grant| grant.sees(owner()))
@@ -41,7 +49,11 @@ impl ControlApi {
 
     pub(super) fn seen_network<'a>(&self, store: &'a Store, name: &str) -> Result<&'a Arc<ClusterNetwork>> {
         let network = find_network(store, name)?;
-        self.require_seen(&network.meta, "network", name).map(|()| network)
+        if self.sees_network(network) {
+            Ok(network)
+        } else {
+            Err(Error::not_found(format!("network {name} not found")))
+        }
     }
 
     pub(super) fn seen_secret<'a>(&self, store: &'a Store, name: &str) -> Result<&'a Arc<Secret>> {
@@ -133,10 +145,9 @@ impl ControlApi {
     }
 
     /// Checks that `grant` may give an image the name `image`, and records its owner; see [`access::claim_image_name`].
-    pub async fn claim_image_name(&self, grant: &Grant, image: &str, exists: bool) -> Result<()> {
-        let unlimited = Self { limits: None, ..self.clone() };
-        unlimited
-            .commit_user_request(|store, _, _| Ok(((), access::claim_image_name(store, grant, image, exists)?)))
+    pub async fn claim_image_name(&self, grant: &Grant, image: &str, exists: bool, stack: &str) -> Result<()> {
+        self.with_all_rights()
+            .commit_user_request(|store, _, _| Ok(((), access::claim_image_name(store, grant, image, exists, stack)?)))
             .await
     }
 }

@@ -22,13 +22,16 @@ impl ControlApi {
     /// Rebalances one service, or all services and nodes if `name` is `None`, with as few moves as possible. `dry_run`
     /// only reports the moves.
     pub async fn rebalance_services(&self, name: Option<&str>, dry_run: bool) -> Result<RebalanceReport> {
-        self.commit_user_request(|store, now, ids| {
-            let service = name.map(|name| self.seen_service(store, name)).transpose()?;
-            let found = plan::plan_rebalance(store, service.map(|service| &service.id), now, ids);
-            let writes = if dry_run { Vec::new() } else { found.writes };
-            Ok((RebalanceReport { moves: found.moves, skipped: found.skipped }, writes))
-        })
-        .await
+        // Whoever may deploy a service may move its tasks, which have no owner of their own.
+        let writer = if name.is_some() { self.with_all_rights() } else { self.clone() };
+        writer
+            .commit_user_request(|store, now, ids| {
+                let service = name.map(|name| self.seen_service(store, name)).transpose()?;
+                let found = plan::plan_rebalance(store, service.map(|service| &service.id), now, ids);
+                let writes = if dry_run { Vec::new() } else { found.writes };
+                Ok((RebalanceReport { moves: found.moves, skipped: found.skipped }, writes))
+            })
+            .await
     }
 
     /// Explains why a service's tasks are not all in their desired state.

@@ -319,6 +319,7 @@ pub(crate) fn new_task(draft: &mut DraftPlan<'_>, service: &Service, key: &SlotK
         job_iteration: current_job_iteration(service),
         desired_state: desired_state_for_service_mode(service),
         shares_volumes: crate::volumes::allows_concurrent_writers(&service.spec),
+        is_isolated: service.spec.task.networks.is_empty() && skep_model::access::is_stack_name(&service.meta.owner),
         must_listen: crate::autoscaling::active_policy(service).is_some(),
         status: TaskStatus { timestamp: draft.now, message: "created".into(), ..TaskStatus::default() },
         ..Task::default()
