@@ -9,6 +9,12 @@ pub const ROOT_PREFIX: &str = "root/";
 pub const IDENTITIES_PATH: &str = "/skep/access/identities";
 pub const LOGIN_PATH: &str = "/skep/access/login";
 pub const LOG_PATH: &str = "/skep/access/log";
+pub const OWNERS_PATH: &str = "/skep/access/owners";
+/// These four take `?name=`, and `?kind=` and `?stack=` where they apply. They respond with an [`OwnershipChange`].
+pub const GIVE_PATH: &str = "/skep/access/give";
+pub const TAKE_PATH: &str = "/skep/access/take";
+pub const SHARE_PATH: &str = "/skep/access/share";
+pub const UNSHARE_PATH: &str = "/skep/access/unshare";
 
 wire! {
     /// What the response of `/info` tells an identity about itself.
@@ -59,6 +65,10 @@ wire!(pub CreatedIdentity {
     warnings: Vec<String>,
 });
 
+wire!(pub OwnedObject { owner: String, kind: String, name: String, shared_with: Vec<String> });
+
+wire!(pub OwnershipChange { warnings: Vec<String> });
+
 wire!(pub Login { name: String, password: RedactedString });
 
 wire!(pub AuditEntry {
@@ -68,6 +78,8 @@ wire!(pub AuditEntry {
     manager: String,
     action: String,
     subject: String,
+    /// What was granted or changed.
+    detail: String,
     /// `accepted`, `denied`, `failed` or `unknown`.
     result: String,
 });

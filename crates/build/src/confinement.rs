@@ -13,12 +13,19 @@ pub struct BuildConfinement {
     pub images: Arc<dyn ImagePolicy>,
 }
 
+#[async_trait::async_trait]
 pub trait ImagePolicy: Debug + Send + Sync {
     /// Checks that the build may read the image with this name or ID.
     ///
     /// # Errors
     /// It may not.
     fn require_usable(&self, image: &str) -> Result<()>;
+
+    /// Brings an image that was built on another host here. It does nothing for any other image.
+    ///
+    /// # Errors
+    /// The transfer failed.
+    async fn fetch_shared(&self, image: &str) -> Result<()>;
 }
 
 impl BuildOptions {

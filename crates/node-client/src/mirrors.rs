@@ -22,6 +22,11 @@ impl<'a> NodeClient<'a> {
     pub fn mirror(self, id: &'a str) -> MirrorClient<'a> {
         MirrorClient { node: self, id }
     }
+
+    /// Makes the node fetch the images of `task`, as it does for a standby. That route ignores the mirror's name.
+    pub async fn fetch_images(self, task: &Task) -> Result<()> {
+        self.mirror("none").fetch_images(task).await
+    }
 }
 
 impl MirrorClient<'_> {

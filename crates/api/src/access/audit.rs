@@ -1,5 +1,6 @@
 //! Describes a request for the audit log, and stores the entry before the response is sent.
 
+use super::audit_details::{describe_identity, describe_update};
 use super::connection::Caller;
 use super::route_table::MatchedRoute;
 use crate::backend::ApiBackend;
@@ -7,13 +8,19 @@ use crate::error::ApiError;
 use crate::extractors::{QueryParams, buffer_json_body, decode_json_body};
 use axum::extract::Request;
 use http::{Method, StatusCode};
+use skep_api_types::access::IDENTITIES_PATH;
 use skep_manager::ControlApi;
-use skep_model::access::{AuditEntry, Grant, ROOT};
+use skep_model::access::{AuditEntry, Grant, REVOKED_SUFFIX, ROOT};
+use skep_model::service::Service;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a response waits for its entry. Root must be able to repair a swarm that has lost its quorum.
 const STORE_TIMEOUT: Duration = Duration::from_secs(3);
 const TEXT_LENGTH_MAX: usize = 200;
+/// A revoked credential gets at most [`REVOKED_ENTRIES_MAX`] entries in this time, since each is a write to the store.
+const REVOKED_PERIOD: Duration = Duration::from_secs(60);
+const REVOKED_ENTRIES_MAX: usize = 30;
 /// The endings of the routes that change nothing although they are not read with GET, or that only continue a request
 /// which has its own entry.
 const UNRECORDED: [&str; 9] = [
@@ -45,6 +52,8 @@ skep_api_types::wire!(Named { name: String, volume: String });
 pub(super) struct PendingAuditEntry {
     control: ControlApi,
     entry: Option<AuditEntry>,
+    /// The service that the request updates, as it was before.
+    updated: Option<Arc<Service>>,
 }
 
 impl PendingAuditEntry {
@@ -78,25 +87,56 @@ impl PendingAuditEntry {
                 .get_nonempty("repo")
                 .map_or_else(|| name.to_owned(), |repo| format!("{repo}:{}", query.get("tag")));
         }
+        let detail = match route.pattern {
+            IDENTITIES_PATH => {
+                describe_identity(&decode_json_body(&buffer_json_body(&mut request).await?).unwrap_or_default())
+            }
+            pattern if pattern.starts_with("/skep/access/") => match query.get_nonempty("stack") {
+                Some(stack) => format!("{}, stack {stack}", query.get("kind")),
+                None => query.get("kind").to_owned(),
+            },
+            _ => String::new(),
+        };
+        let updated =
+            (route.pattern == "/services/{name}/update").then(|| control.service(route.name()).ok()).flatten();
         let who = match (grant, caller.console_user()) {
             (Some(grant), _) => grant.id.clone(),
             (None, Some(user)) => format!("{user} (console)"),
             (None, None) => ROOT.to_owned(),
         };
-        let entry = AuditEntry {
-            at: skep_os::now(),
-            who: printable(&who),
-            from: printable(&caller.from),
-            manager: backend.system.borrow().hostname.clone(),
-            action,
-            subject: printable(&subject),
-            ..AuditEntry::default()
+        let entry = AuditEntry { detail: printable(&detail), ..new_entry(backend, caller, &who, action, &subject) };
+        Ok((request, Some(Self { control, entry: Some(entry), updated })))
+    }
+
+    /// Describes a request with a removed or expired credential. Reads count too, because most commands begin with one.
+    pub(super) fn of_revoked(
+        backend: &ApiBackend,
+        control: ControlApi,
+        caller: &Caller,
+        route: Option<&MatchedRoute>,
+        request: &Request,
+    ) -> Option<Self> {
+        let query = QueryParams::of_request(request);
+        let (action, subject) = match route.filter(|_| !request.method().is_safe()) {
+            Some(route) => {
+                (describe_action(request.method(), route.pattern, &query), describe_subject(&control, route, &query))
+            }
+            None => ("read".to_owned(), request.uri().path().to_owned()),
         };
-        Ok((request, Some(Self { control, entry: Some(entry) })))
+        let entry = new_entry(backend, caller, &format!("{}{REVOKED_SUFFIX}", caller.name()), action, &subject);
+        let log = control.audit_entries();
+        let recent = log.iter().rev().take_while(|old| entry.at.duration_since(old.at) < REVOKED_PERIOD);
+        let has_room = recent.filter(|old| old.who == entry.who).count() < REVOKED_ENTRIES_MAX;
+        has_room.then(|| Self { control, entry: Some(entry), updated: None })
     }
 
     pub(super) async fn finish(mut self, status: StatusCode) {
-        let Some(entry) = self.entry.take() else { return };
+        let Some(mut entry) = self.entry.take() else { return };
+        if let Some(before) = self.updated.as_ref().filter(|_| status.is_success())
+            && let Ok(after) = self.control.service(before.id.as_str())
+        {
+            entry.detail = printable(&describe_update(&before.spec, &after.spec));
+        }
         let has_leader = self.control.require_swarm_has_leader().is_ok();
         let stored = tokio::spawn(store(self.control.clone(), AuditEntry { status: status.as_u16(), ..entry }));
         if has_leader {
@@ -114,9 +154,21 @@ impl Drop for PendingAuditEntry {
     }
 }
 
+fn new_entry(backend: &ApiBackend, caller: &Caller, who: &str, action: String, subject: &str) -> AuditEntry {
+    AuditEntry {
+        at: skep_os::now(),
+        who: printable(who),
+        from: printable(&caller.from),
+        manager: backend.system.borrow().hostname.clone(),
+        action,
+        subject: printable(subject),
+        ..AuditEntry::default()
+    }
+}
+
 async fn store(control: ControlApi, entry: AuditEntry) {
-    let AuditEntry { who, from, action, subject, status, .. } = &entry;
-    tracing::info!(who, from, action, subject, status, "audit");
+    let AuditEntry { who, from, action, subject, detail, status, .. } = &entry;
+    tracing::info!(who, from, action, subject, detail, status, "audit");
     if let Err(error) = control.record_audit_entry(&entry).await {
         tracing::warn!(%error, who, action, "an entry of the audit log is only in this log");
     }

@@ -27,10 +27,17 @@ pub(crate) struct Caller {
 enum Credential {
     /// Access to the socket, with the name of a console user if there is one.
     Root(Option<String>),
-    /// The digest of a client certificate from the authority of identities.
-    Certificate(String),
+    Certificate(ClientCertificate),
     /// See [`Grant::actor`].
     Actor(String),
+}
+
+/// A client certificate from the authority of identities.
+#[derive(Debug)]
+pub(super) struct ClientCertificate {
+    pub(super) digest: String,
+    /// The identity that it was issued to.
+    pub(super) name: String,
 }
 
 impl Caller {
@@ -50,10 +57,19 @@ impl Caller {
         if let Credential::Root(user) = &self.credential { user.as_deref() } else { None }
     }
 
+    /// Returns the name in the credential, which is known even if the identity has been removed.
+    pub(super) fn name(&self) -> &str {
+        match &self.credential {
+            Credential::Root(_) => skep_model::access::ROOT,
+            Credential::Certificate(certificate) => &certificate.name,
+            Credential::Actor(actor) => actor.split(':').next().unwrap_or_default(),
+        }
+    }
+
     pub(super) fn find_grant(&self, control: &ControlApi) -> Result<Arc<Grant>> {
         let found = control.find_grant(|grant| match &self.credential {
             Credential::Root(_) => false,
-            Credential::Certificate(digest) => grant.certificate_digest == *digest,
+            Credential::Certificate(certificate) => grant.certificate_digest == certificate.digest,
             Credential::Actor(actor) => actor.split_once(':') == Some((&grant.id, &grant.serial)),
         });
         let refusal = |reason: &str| {
@@ -90,8 +106,8 @@ impl Connection {
         Self::new(Caller { credential: Credential::Root(None), from })
     }
 
-    pub(super) fn of_certificate(digest: String, from: String, backend: &ApiBackend) -> Arc<Self> {
-        let connection = Self::new(Caller { credential: Credential::Certificate(digest), from });
+    pub(super) fn of_certificate(certificate: ClientCertificate, from: String, backend: &ApiBackend) -> Arc<Self> {
+        let connection = Self::new(Caller { credential: Credential::Certificate(certificate), from });
         tokio::spawn(cut_when_revoked(Arc::downgrade(&connection), backend.clone()));
         connection
     }

@@ -1,7 +1,7 @@
 //! The TLS listener for the certificates of identities. It is open while this node is a manager of a swarm that has
 //! such an identity.
 
-use super::connection::Connection;
+use super::connection::{ClientCertificate, Connection};
 use super::http_connection::{HANDSHAKE_TIMEOUT, serve_connection};
 use crate::access_authority::{AccessAuthority, credential_digest};
 use crate::backend::ApiBackend;
@@ -98,8 +98,9 @@ async fn serve_client(
     let from = client.ip().to_canonical().to_string();
     let shaken = timeout(HANDSHAKE_TIMEOUT, Box::pin(complete_handshake(&backend, stream))).await;
     match shaken.unwrap_or_else(|_| Err(Error::unavailable("it timed out"))) {
-        Ok((stream, digest)) => {
-            serve_connection(Box::new(stream), Connection::of_certificate(digest, from, &backend), app, stopped).await;
+        Ok((stream, certificate)) => {
+            serve_connection(Box::new(stream), Connection::of_certificate(certificate, from, &backend), app, stopped)
+                .await;
         }
         Err(error) => {
             if let Some(unlogged) = refusals.record_failure("handshake", Instant::now()) {
@@ -109,10 +110,13 @@ async fn serve_client(
     }
 }
 
-/// Returns the stream and the digest of the client's certificate.
+/// Returns the stream and the client's certificate.
 ///
 /// The manager's certificate is made for the name that the client asks for, which it therefore needs no setting for.
-async fn complete_handshake(backend: &ApiBackend, stream: TcpStream) -> Result<(TlsStream<TcpStream>, String)> {
+async fn complete_handshake(
+    backend: &ApiBackend,
+    stream: TcpStream,
+) -> Result<(TlsStream<TcpStream>, ClientCertificate)> {
     stream.set_nodelay(true)?;
     let mut names = BTreeSet::from([stream.local_addr()?.ip().to_canonical().to_string()]);
     let started = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
@@ -123,6 +127,12 @@ async fn complete_handshake(backend: &ApiBackend, stream: TcpStream) -> Result<(
     let config = AccessAuthority::read(&control)?.server_config(names.into_iter().collect())?;
     let stream = started.into_stream(Arc::new(config)).await?;
     let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-    let digest = credential_digest(certificate.ok_or_else(|| Error::forbidden("it has no certificate"))?);
-    Ok((stream, digest))
+    let certificate = describe_certificate(certificate.ok_or_else(|| Error::forbidden("it has no certificate"))?);
+    Ok((stream, certificate))
+}
+
+fn describe_certificate(der: &[u8]) -> ClientCertificate {
+    let parsed = x509_parser::parse_x509_certificate(der).ok();
+    let name = parsed.as_ref().and_then(|(_, parsed)| parsed.subject().iter_common_name().next()?.as_str().ok());
+    ClientCertificate { digest: credential_digest(der), name: name.unwrap_or_default().to_owned() }
 }

@@ -4,6 +4,8 @@
 //! served by handlers whose view of the swarm is limited to the identity's stacks.
 
 mod audit;
+mod audit_details;
+mod bind_mount_ties;
 pub(crate) mod connection;
 pub(crate) mod http_connection;
 mod limited_swarm;
@@ -27,7 +29,7 @@ use route_table::MatchedRoute;
 use skep_api_types::access::{ASSUME_PATH, IDENTITIES_PATH};
 use skep_manager::ReadFreshness;
 use skep_model::access::{AccessRole, Grant};
-use skep_model::{Error, Result};
+use skep_model::{Error, ErrorKind, Result};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use tower::ServiceExt;
@@ -62,7 +64,12 @@ impl AccessGate {
         }
     }
 
-    async fn serve(&self, grant: Option<Arc<Grant>>, route: Option<&MatchedRoute>, request: Request) -> HandlerResult {
+    async fn serve(
+        &self,
+        grant: Option<Arc<Grant>>,
+        route: Option<&MatchedRoute>,
+        mut request: Request,
+    ) -> HandlerResult {
         let Some(grant) = grant.filter(|grant| grant.role != AccessRole::Admin) else {
             let Ok(response) = self.unlimited.clone().oneshot(request).await;
             return Ok(response);
@@ -70,6 +77,13 @@ impl AccessGate {
         let allowed = route.and_then(|route| Some((route, route.check_for(&grant, request.method())?)));
         let (route, check) = allowed.ok_or_else(|| refusal(&grant, &request))?;
         let backend = limit_backend(&self.backend, &grant);
+        if check == route_table::Check::ServiceSpec && !route.name().is_empty() {
+            let control = backend.swarm.manager_handle()?;
+            let skipped = bind_mount_ties::skip_update_without_tie(&control, &grant, route.name(), &mut request);
+            if let Some(response) = Box::pin(skipped).await? {
+                return Ok(response);
+            }
+        }
         let request = Box::pin(request_checks::check_request(&backend, &grant, route, check, request)).await?;
         let Ok(response) = self.router_for(&backend, &grant).oneshot(request).await;
         Ok(response_filters::filter_response(&backend, &grant, route, response).await?)
@@ -103,6 +117,15 @@ async fn handle_request(State(gate): State<Arc<AccessGate>>, request: Request) -
     let grant = match gate.authenticate(caller).await {
         // After a failed ping, Docker 29 negotiates no API version, and reports that instead of the refusal.
         Err(_) if request.uri().path() == "/_ping" => return Ok("OK".into_response()),
+        Err(error) if error.kind == ErrorKind::Unauthenticated => {
+            let entry = audited.and_then(|control| {
+                PendingAuditEntry::of_revoked(&gate.backend, control, caller, route.as_ref(), &request)
+            });
+            if let Some(entry) = entry {
+                entry.finish(http::StatusCode::UNAUTHORIZED).await;
+            }
+            return Err(error.into());
+        }
         grant => grant?,
     };
     let (request, entry) = match audited.zip(route.as_ref()) {
@@ -123,9 +146,11 @@ fn refusal(grant: &Grant, request: &Request) -> ApiError {
     let method = request.method();
     let path = request.uri().path();
     let role = grant.role.as_str();
-    Error::forbidden(format!(
-        "{} has the role {role}{stacks}, which may not {method} {path}: ask an administrator",
-        grant.id
-    ))
-    .into()
+    // `inspect` tries each kind of object, and goes on only after a 404.
+    let is_inspect = method == Method::GET
+        && path.ends_with("/json")
+        && (path.starts_with("/plugins/") || path.starts_with("/images/"));
+    let error = if is_inspect { Error::not_found } else { Error::forbidden };
+    error(format!("{} has the role {role}{stacks}, which may not {method} {path}: ask an administrator", grant.id))
+        .into()
 }

@@ -3,6 +3,7 @@
 //! Writes to the swarm are checked again when they are committed. The checks here cover what does not go through the
 //! store, and keep a handler from looking anything up for a request that will be refused.
 
+use super::bind_mount_ties::is_same_but_for_tie;
 use super::route_table::{Check, MatchedRoute};
 use crate::backend::ApiBackend;
 use crate::caller_limits::builds;
@@ -17,9 +18,7 @@ use axum::extract::Request;
 use skep_api_types::release::{Release, ReleasedService};
 use skep_manager::ControlApi;
 use skep_model::access::{AccessRole, Grant};
-use skep_model::bind_mounts::BIND_MOUNTS_LABEL;
 use skep_model::release::RELEASE_PREFIX;
-use skep_model::service::Service;
 use skep_model::{Error, Result};
 use skep_releases::list_releases;
 
@@ -86,6 +85,8 @@ impl RequestChecker<'_> {
             Check::Secret => self.check_secret(body)?,
             Check::Network => return Ok(Some(control.network(name)?.id.to_string())),
             Check::NetworkSpec => self.check_network(body)?,
+            Check::Volume if grant.sees(&control.volume_owner(name)) => {}
+            Check::Volume => return Err(Error::not_found(format!("get {name}: no such volume"))),
             Check::Container => return Ok(Some(control.task_of_container(name)?.id.to_string())),
             Check::ContainerContent => return self.require_open_container(name).map(Some),
             Check::ExecSpec if decode_json_body::<ExecCreate>(body)?.into_model()?.privileged => {
@@ -122,7 +123,7 @@ impl RequestChecker<'_> {
         for service in &release.services {
             let spec = decode_released_spec(service)?;
             let present = self.control.service(&spec.name).ok().filter(|present| present.spec.name == spec.name);
-            if !known.contains(&spec) && !known.contains(&without_present_tie(&spec, present.as_deref())) {
+            if !known.iter().any(|old| is_same_but_for_tie(old, &spec, present.as_deref())) {
                 self.control.require_allowed_service(self.grant, &spec.into_model()?, present.as_deref())?;
             }
         }
@@ -175,11 +176,11 @@ impl RequestChecker<'_> {
         // A deploy also names the unchanged image of a service that the identity may not update.
         let id_of = |name: &str| self.backend.engine.images().resolve(name).map(|image| image.id).ok();
         let named = id_of(&format!("{}:{}", query.get("repo"), query.get("tag")));
-        let is_own = self.grant.stacks.contains(&self.control.image_owner(query.get("repo")));
+        let is_own = self.grant.has_stack(&self.control.image_owner(query.get("repo")));
         if is_own && named.is_some() && named == id_of(source) {
             return Ok(());
         }
-        builds::claim_image_name(self.backend, self.grant, query.get("repo")).await
+        builds::claim_image_name(self.backend, self.grant, query.get("repo"), query).await
     }
 
     fn image_before(&self, action: &str) -> Result<&str> {
@@ -189,7 +190,7 @@ impl RequestChecker<'_> {
     /// A deploy removes the images of its expired releases from the nodes.
     fn check_image_removal(&self, query: &QueryParams) -> Result<()> {
         let image = self.route.parameters().last().and_then(|rest| rest.strip_prefix("images/"));
-        let is_own = image.is_some_and(|image| self.grant.stacks.contains(&self.control.image_owner(image)));
+        let is_own = image.is_some_and(|image| self.grant.has_stack(&self.control.image_owner(image)));
         if is_own && !query.get_bool("force") { Ok(()) } else { Err(self.refusal("remove this from a node")) }
     }
 }
@@ -198,15 +199,6 @@ fn with_name(mut network: serde_json::Value, name: &str) -> Result<String> {
     let fields = network.as_object_mut().ok_or_else(|| Error::invalid(format!("network {name} is not an object")))?;
     fields.insert("Name".into(), name.into());
     Ok(network.to_string())
-}
-
-/// A deploy copies the tie to bind mounts from the present service, where an administrator may have set it by hand.
-fn without_present_tie(spec: &ServiceSpec, present: Option<&Service>) -> ServiceSpec {
-    let mut spec = spec.clone();
-    if spec.labels.get(BIND_MOUNTS_LABEL) == present.and_then(|present| present.spec.labels.get(BIND_MOUNTS_LABEL)) {
-        spec.labels.remove(BIND_MOUNTS_LABEL);
-    }
-    spec
 }
 
 fn decode_released_spec(service: &ReleasedService) -> Result<ServiceSpec> {

@@ -3,10 +3,15 @@
 use crate::backend::ApiBackend;
 use crate::extractors::QueryParams;
 use skep_build::{BuildConfinement, ImagePolicy};
+use skep_manager::ControlApi;
 use skep_manager::control::is_image_id;
 use skep_model::access::Grant;
 use skep_model::image::ImageReference;
+use skep_model::service::ServiceSpec;
+use skep_model::task::Task;
 use skep_model::{Error, Result};
+use skep_node_client::NodeClient;
+use skep_swarm_images::node_built::{ImageLookupReason, NodeBuiltImageLookupResult, resolve_node_built_image};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -59,13 +64,18 @@ pub(crate) async fn check_build_request(backend: &ApiBackend, grant: &Grant, que
         }
     }
     for tag in query.get_all("t").iter().filter(|tag| !tag.is_empty()) {
-        claim_image_name(backend, grant, tag).await?;
+        claim_image_name(backend, grant, tag, query).await?;
     }
     Ok(())
 }
 
 /// Checks that the identity may give an image this name, and records the name's owner if it is new.
-pub(crate) async fn claim_image_name(backend: &ApiBackend, grant: &Grant, image: &str) -> Result<()> {
+pub(crate) async fn claim_image_name(
+    backend: &ApiBackend,
+    grant: &Grant,
+    image: &str,
+    query: &QueryParams,
+) -> Result<()> {
     let control = backend.swarm.manager_handle()?;
     let repository = ImageReference::parse(image)?.familiar_name();
     let mut exists = false;
@@ -75,7 +85,32 @@ pub(crate) async fn claim_image_name(backend: &ApiBackend, grant: &Grant, image:
         let mut names = by_node.values().flatten().flat_map(|image| &image.names);
         exists = names.any(|name| ImageReference::parse(name).is_ok_and(|name| name.familiar_name() == repository));
     }
-    control.claim_image_name(grant, image, exists).await
+    control.claim_image_name(grant, image, exists, &deployed_stack(&control, query).unwrap_or_default()).await
+}
+
+/// Gives the name of an image that an administrator's deploy builds to its stack, before the build could replace the
+/// image of another one. Further names stay shared.
+pub(crate) async fn claim_administrators_build(backend: &ApiBackend, query: &QueryParams) -> Result<()> {
+    let Some(control) = backend.swarm.manager_handle().ok().filter(|_| backend.limits.is_none()) else { return Ok(()) };
+    match (deployed_stack(&control, query), query.get_all("t").first()) {
+        (Some(stack), Some(image)) => control.claim_built_image(&stack, image).await,
+        _ => Ok(()),
+    }
+}
+
+/// Returns the stack for which `skep deploy` builds, if that is certain. It calls the context `STACK_KEY`, and the image
+/// `STACK-KEY` unless the compose file names it.
+fn deployed_stack(control: &ControlApi, query: &QueryParams) -> Option<String> {
+    let service = query.get_nonempty("contextcache")?;
+    let tags = query.get_all("t");
+    let image = tags.first()?.trim_end_matches(":latest");
+    let readings: Vec<_> = service.match_indices('_').map(|(at, _)| (&service[..at], &service[at + 1..])).collect();
+    for (stack, key) in &readings {
+        if readings.len() == 1 || image.eq_ignore_ascii_case(&format!("{stack}-{key}")) {
+            return Some((*stack).to_owned());
+        }
+    }
+    control.service(service).ok()?.spec.labels.get(skep_settings::STACK_LABEL).cloned()
 }
 
 /// Checks that the identity may read an image of this node. An image that is given by its ID needs a usable name.
@@ -106,9 +141,36 @@ struct GrantedImages {
     grant: Arc<Grant>,
 }
 
+#[async_trait::async_trait]
 impl ImagePolicy for GrantedImages {
     fn require_usable(&self, image: &str) -> Result<()> {
         require_usable_image(&self.backend, &self.grant, image)
+    }
+
+    /// An identity does not choose its manager, so it gets the newest build of any of them.
+    async fn fetch_shared(&self, image: &str) -> Result<()> {
+        let engine = &self.backend.engine;
+        let local = engine.images().resolve(image).ok();
+        // Only a copy from another node has no time of tagging.
+        if is_image_id(image)
+            || local.as_ref().is_some_and(|it| it.last_tag_time.is_set() || !it.repo_digests.is_empty())
+        {
+            return Ok(());
+        }
+        let control = self.backend.swarm.manager_handle()?;
+        let mut spec = ServiceSpec::default();
+        image.clone_into(&mut spec.task.container.image);
+        let found = resolve_node_built_image(engine, &control, &spec, None, ImageLookupReason::Request).await;
+        let NodeBuiltImageLookupResult::To { pin, worker: None } = found else { return Ok(()) };
+        if local.is_some_and(|local| local.id == pin.id) {
+            return Ok(());
+        }
+        // The node fetches no pinned image that it has under another name, and so would not get this name.
+        let has_content = engine.images().image_inventory().iter().any(|held| held.content == pin.content);
+        spec.task.container.image_pin = (!has_content).then_some(pin);
+        let task = Task { spec: Arc::new(spec.task), ..Task::default() };
+        let fetched = NodeClient::new(&control, control.node_id()).fetch_images(&task).await;
+        fetched.map_err(|error| error.context(format!("cannot fetch the image {image} from the manager that has it")))
     }
 }
 

@@ -48,6 +48,7 @@ pub(crate) async fn build_image(
         return super::buildkit::run_buildkit_build(&buildkit, &query, body).await;
     }
     let (mut options, warnings) = parse_build_options(&query)?;
+    Box::pin(crate::caller_limits::builds::claim_administrators_build(&backend, &query)).await?;
     options.confinement = confinement(&backend);
     let client = StaticCredentialsBuildClient {
         auth: parse_registry_config_header(&headers),

@@ -1,5 +1,6 @@
 //! `/skep/access`: identities and the audit log.
 
+use super::ownership;
 use crate::access_authority::{AccessAuthority, credential_digest};
 use crate::backend::ApiBackend;
 use crate::error::{HandlerResult, json_reply, no_content_response, ok_json, ok_json_list};
@@ -9,7 +10,7 @@ use axum::extract::State;
 use axum::routing::{delete, get, post};
 use http::StatusCode;
 use skep_api_types::access::{self as wire, IDENTITIES_PATH, LOG_PATH, LOGIN_PATH};
-use skep_model::access::{AccessRole, AuditEntry, Grant};
+use skep_model::access::{AccessRole, AuditEntry, Grant, REVOKED_SUFFIX};
 use skep_model::{Error, Result, Timestamp};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -26,6 +27,7 @@ pub(crate) fn routes() -> Router<ApiBackend> {
         .route(&format!("{IDENTITIES_PATH}/{{name}}"), delete(remove))
         .route(LOGIN_PATH, post(log_in))
         .route(LOG_PATH, get(list_audit_log))
+        .merge(ownership::routes())
 }
 
 async fn list(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerResult {
@@ -52,7 +54,13 @@ async fn create(
             authority.sign_client(&grant.id, &request.certificate_request)?;
         created.authority = authority.certificate_pem;
     }
-    let (grant, warnings) = control.create_grant(grant).await?;
+    let new_stacks = ownership::stacks_without_owner(&control, &grant);
+    let (grant, mut warnings) = control.create_grant(grant).await?;
+    for stack in new_stacks {
+        if let Err(error) = ownership::claim_released_builds(&control, &stack).await {
+            warnings.push(format!("images of stack {stack} may still be shared (access give image): {error}"));
+        }
+    }
     let nodes = control.nodes();
     let addresses = nodes.iter().filter_map(|node| node.manager_status.as_ref()?.address.parse::<SocketAddr>().ok());
     let managers = addresses.map(|address| address.ip().to_string()).collect();
@@ -131,7 +139,7 @@ async fn list_audit_log(State(backend): State<ApiBackend>, query: QueryParams) -
     let last = query.get_integer("last")?.and_then(|last| usize::try_from(last).ok()).filter(|last| *last > 0);
     let mut entries = backend.swarm.manager_handle()?.audit_entries();
     entries.retain(|entry| {
-        filters.matches_exactly("who", &entry.who)
+        filters.matches_any("who", |who| entry.who == who || entry.who.strip_suffix(REVOKED_SUFFIX) == Some(who))
             && filters.matches_prefix("subject", &entry.subject)
             && filters.matches_exactly("result", result_name(entry))
     });
@@ -143,6 +151,7 @@ async fn list_audit_log(State(backend): State<ApiBackend>, query: QueryParams) -
         manager: entry.manager.clone(),
         action: entry.action.clone(),
         subject: entry.subject.clone(),
+        detail: entry.detail.clone(),
         result: result_name(entry).into(),
     }))
 }
@@ -150,8 +159,8 @@ async fn list_audit_log(State(backend): State<ApiBackend>, query: QueryParams) -
 fn result_name(entry: &AuditEntry) -> &'static str {
     match entry.status {
         0 => "unknown",
-        1..400 => "accepted",
-        403 => "denied",
+        1..=399 => "accepted",
+        401 | 403 => "denied",
         _ => "failed",
     }
 }

@@ -240,6 +240,9 @@ pub(crate) async fn remove(
     NameParam(name): NameParam,
     query: QueryParams,
 ) -> HandlerResult {
+    if let Some(grant) = &backend.limits {
+        return Box::pin(crate::caller_limits::cleanup::remove_image(&backend, grant, &name)).await;
+    }
     WantedPlatforms::parse(&query, "platforms")?.require_for_name(backend.engine.images(), &name)?;
     let force = query.get_bool("force");
     ok_json(&image_delete_response_json(&match query.get_bool("noprune") {

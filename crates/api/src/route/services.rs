@@ -257,6 +257,7 @@ pub(crate) async fn update(
     warnings.extend(kept);
     // The client's object version also guards against changes since the reads above.
     control.update_service(&name, query.swarm_object_version()?, spec, rollback).await?;
+    warnings.extend(before.iter().flat_map(|before| control.lost_reach_warnings(before)));
     warnings.extend(
         service_backups::backup_destination_warning(&backend, &name, before.as_ref().map(|before| &before.spec)).await,
     );

@@ -1,6 +1,7 @@
 //! Handlers for `/volumes`.
 
 use crate::backend::ApiBackend;
+use crate::caller_limits::cleanup;
 use crate::error::{ApiError, HandlerResult, json_reply, no_content_response, ok_json};
 use crate::extractors::{JsonBody, NameParam, QueryParams};
 use crate::json::volume::{CreateBody, FILTERS, PRUNE_FILTERS, Volume, VolumeListResponse, matches_filters};
@@ -35,10 +36,19 @@ pub(crate) async fn create(State(backend): State<ApiBackend>, JsonBody(body): Js
     let driver = if body.driver.is_empty() { "local" } else { &body.driver };
     let volume =
         backend.engine.volume_create(&body.name, driver, body.driver_opts.clone(), body.labels.clone()).await?;
+    if let Ok(control) = backend.swarm.manager_handle()
+        && volume.labels == body.labels
+    {
+        let given = control.give_labelled_volume(&volume.name, &volume.labels).await;
+        given.map_err(|error| error.context(format!("volume {} exists, but is not its stack's yet", volume.name)))?;
+    }
     Ok(json_reply(StatusCode::CREATED, &Volume::from_model(&volume)))
 }
 
 pub(crate) async fn inspect(State(backend): State<ApiBackend>, NameParam(name): NameParam) -> HandlerResult {
+    if backend.limits.is_some() {
+        return ok_json(&Volume::from_model(&cleanup::find_volume(&backend, &name).await?));
+    }
     ok_json(&Volume::from_model(&backend.engine.volume_inspect(&name).await?))
 }
 
@@ -51,6 +61,9 @@ pub(crate) async fn remove(
     NameParam(name): NameParam,
     query: QueryParams,
 ) -> HandlerResult {
+    if let Some(grant) = &backend.limits {
+        return Box::pin(cleanup::remove_volume(&backend, grant, &name)).await;
+    }
     backend.engine.volume_remove(&name, query.get_bool("force")).await?;
     no_content_response()
 }

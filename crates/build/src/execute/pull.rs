@@ -23,6 +23,9 @@ impl StageBuilder<'_> {
     ) -> BuildResult<ImageInfo> {
         let images = self.build.builds.images().clone();
         self.build.options.require_usable_image(name)?;
+        if let Some(confinement) = &self.build.options.confinement {
+            confinement.images.fetch_shared(name).await?;
+        }
         // A confined build must not replace an image that was built on this host with a registry's of the same name.
         let is_protected =
             self.build.options.confinement.is_some() && images.resolve(name).is_ok_and(|it| it.repo_digests.is_empty());

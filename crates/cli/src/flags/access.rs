@@ -9,11 +9,20 @@ use std::path::PathBuf;
 pub(crate) enum AccessCommand {
     /// Create an identity, and print its key for SKEP_ACCESS
     Create(Box<AccessCreateFlags>),
+    /// Make a stack the owner of an object
+    Give {
+        #[command(flatten)]
+        object: OwnableObject,
+        /// The new owner
+        stack: String,
+    },
     /// Show who has changed what
     Log(AccessLogFlags),
     /// List identities
     #[command(visible_alias = "list")]
     Ls(ListFlags),
+    /// List what each stack owns
+    Owners(ListFlags),
     /// Remove identities, and end their connections on all managers
     #[command(visible_alias = "remove")]
     Rm {
@@ -21,6 +30,29 @@ pub(crate) enum AccessCommand {
         #[arg(required = true)]
         names: Vec<String>,
     },
+    /// Let the identities of a stack attach services to a network
+    Share(NetworkSharing),
+    /// Take an object back from its stack
+    Take(OwnableObject),
+    /// Stop sharing a network with a stack
+    Unshare(NetworkSharing),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct OwnableObject {
+    /// Kind of the object
+    #[arg(value_parser = one_of(&["service", "network", "secret", "config", "volume", "image"]))]
+    pub(crate) kind: String,
+    /// Full name of the object
+    pub(crate) name: String,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct NetworkSharing {
+    /// Name of an overlay network
+    pub(crate) network: String,
+    /// Name of a stack, or a pattern such as 'pr-*'
+    pub(crate) stack: String,
 }
 
 #[derive(Args, Debug)]
@@ -30,7 +62,7 @@ pub(crate) struct AccessCreateFlags {
     /// What it may do: see status and logs (view), deploy its stacks (deploy), or be root on every node (admin)
     #[arg(long, value_parser = one_of(&["view", "deploy", "admin", "look", "change"]))]
     pub(crate) role: String,
-    /// Stack that it is limited to (repeatable)
+    /// Stack that it is limited to, or a pattern such as 'pr-*' (repeatable)
     #[arg(long)]
     pub(crate) stack: Vec<String>,
     /// Host name that its routes may have, or *.DOMAIN (repeatable)

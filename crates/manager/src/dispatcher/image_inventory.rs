@@ -74,6 +74,10 @@ pub(super) fn authorise_image_request(
     node: &NodeId,
     image_request: &FindImageSourceRequest,
 ) -> Result<Option<PinnedImageRef>> {
+    // A manager also fetches the base images of builds, which have no task.
+    if image_request.task.is_empty() && image_request.layers.is_empty() && is_manager(store, node) {
+        return Ok(None);
+    }
     let own = store.task(image_request.task.as_str()).filter(|task| task.node_id == *node && task.is_active());
     let task = own.or_else(|| tasks_kept_ready(store, node).find(|task| task.id == image_request.task));
     let asked = ImageReference::parse(&image_request.image)?.with_default_tag();

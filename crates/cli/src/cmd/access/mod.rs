@@ -1,6 +1,7 @@
-//! The `access` subcommands, for identities and the audit log.
+//! The `access` subcommands, for identities, ownership and the audit log.
 
 mod create;
+mod owners;
 
 use super::run_for_each_name;
 use crate::client::{build_query_string, encode_filters, encode_path_segment};
@@ -10,7 +11,7 @@ use crate::format::PrintableList;
 use crate::{Client, CommandResult, humanize, list_format_templates};
 use chrono::Utc;
 use serde_json::json;
-use skep_api_types::access::{AuditEntry, IDENTITIES_PATH, Identity, LOG_PATH};
+use skep_api_types::access::{AuditEntry, IDENTITIES_PATH, Identity, LOG_PATH, SHARE_PATH, UNSHARE_PATH};
 
 const IDENTITY_COLUMNS: [(&str, &str); 7] = [
     ("Name", "NAME"),
@@ -21,13 +22,14 @@ const IDENTITY_COLUMNS: [(&str, &str); 7] = [
     ("Created", "CREATED"),
     ("Expires", "EXPIRES"),
 ];
-const LOG_COLUMNS: [(&str, &str); 6] = [
+const LOG_COLUMNS: [(&str, &str); 7] = [
     ("Time", "TIME"),
     ("Who", "WHO"),
     ("From", "FROM"),
     ("Action", "ACTION"),
     ("Subject", "SUBJECT"),
     ("Result", "RESULT"),
+    ("Detail", "DETAIL"),
 ];
 
 pub(crate) async fn dispatch(client: &Client, verb: AccessCommand) -> CommandResult {
@@ -35,6 +37,11 @@ pub(crate) async fn dispatch(client: &Client, verb: AccessCommand) -> CommandRes
         AccessCommand::Create(flags) => Box::pin(create::create_identity(client, &flags)).await,
         AccessCommand::Log(flags) => show_log(client, &flags).await,
         AccessCommand::Ls(flags) => list(client, &flags).await,
+        AccessCommand::Owners(flags) => owners::list(client, &flags).await,
+        AccessCommand::Give { object, stack } => owners::give(client, &object, &stack).await,
+        AccessCommand::Take(object) => owners::take(client, &object).await,
+        AccessCommand::Share(sharing) => owners::change_sharing(client, SHARE_PATH, &sharing).await,
+        AccessCommand::Unshare(sharing) => owners::change_sharing(client, UNSHARE_PATH, &sharing).await,
         AccessCommand::Rm { names } => {
             run_for_each_name(&names, |name| async move {
                 client.delete(&format!("{IDENTITIES_PATH}/{}", encode_path_segment(name))).await?;
