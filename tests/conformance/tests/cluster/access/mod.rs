@@ -2,6 +2,7 @@
 
 mod backups;
 mod every_route;
+mod ownership;
 mod ssh;
 
 use crate::Scenario;
@@ -37,6 +38,24 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         name: "access_deploys_beside_a_tie_to_bind_mounts",
         options: || Options::for_test(1),
         run: |lab| deploys_beside_a_tie(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "access_refuses_colliding_names_of_stacks",
+        options: || Options::for_test(1),
+        run: |lab| ownership::colliding_names(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "access_gives_shares_and_isolates",
+        options: || Options::for_test(1),
+        run: |lab| ownership::gives_and_shares(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "access_lets_previews_build_and_clean_up",
+        options: || Options::for_test(2),
+        run: |lab| ownership::previews(lab),
         every_client: false,
     },
     Scenario {
@@ -189,7 +208,9 @@ fn deploys_and_rolls_back(lab: &Lab, ci: &User<'_>) -> Result<()> {
 fn older_client_takes_over(lab: &Lab) -> Result<()> {
     form(lab, 1)?;
     let program = client::environment("SKEP_TEST_RELEASED_0_4");
-    takes_over_from_an_administrator(lab, Client { program, ..Client::skep() })
+    let client = || Client { program: Clone::clone(&program), ..Client::skep() };
+    takes_over_from_an_administrator(lab, client())?;
+    ownership::keeps_a_tie(lab, client())
 }
 
 /// The stack has a service with a bind mount, and a backup that its file does not name.
