@@ -29,7 +29,9 @@ pub(crate) fn needs_gateway_bridge(task: &Task) -> bool {
     if node_local_network_name(task).is_some() {
         return false;
     }
-    !task.attachments.is_empty() || task.endpoint.ports.iter().any(|port| port.publish_mode == PublishMode::Ingress)
+    task.is_isolated
+        || !task.attachments.is_empty()
+        || task.endpoint.ports.iter().any(|port| port.publish_mode == PublishMode::Ingress)
 }
 
 /// Returns the node-local network (`host`, `bridge`, `none`) that the task uses, if any.

@@ -49,7 +49,7 @@ pub async fn check_service(
     spec: &ServiceSpec,
     before: Option<&ServiceSpec>,
 ) -> Result<Vec<String>> {
-    let find = |spec: &ServiceSpec, name: &str| Some(control.unredacted_secret_of_labels(&spec.labels, name)?.spec);
+    let find = |spec: &ServiceSpec, name: &str| Some(control.unredacted_secret_of_spec(spec, name)?.spec);
     let certificates = own_certificates(spec);
     let providers = dns_providers(spec);
     if !certificates.is_empty() || !providers.is_empty() {

@@ -21,6 +21,7 @@ pub(crate) mod networks;
 pub(crate) mod node_clocks_and_certificates;
 pub(crate) mod node_load;
 mod node_queries;
+mod ownership;
 pub(crate) mod packet_trace;
 pub(crate) mod plugins;
 pub(crate) mod proxy_problems;

@@ -360,6 +360,10 @@ impl Store {
         self.tables.grants.values()
     }
 
+    pub(crate) fn claims(&self) -> impl Iterator<Item = &Arc<Claim>> {
+        self.tables.claims.values()
+    }
+
     pub(crate) fn claim(&self, id: &str) -> Option<&Arc<Claim>> {
         self.tables.claims.get(id)
     }

@@ -13,6 +13,7 @@ mod lease_renewals;
 mod limited_access;
 mod name_resolution;
 mod object_changes;
+mod ownership;
 mod raft_status;
 mod scaling;
 mod service_operations;
@@ -228,7 +229,7 @@ impl ControlApi {
 
     /// Lists networks, except removed ones whose tasks are still stopping.
     pub fn networks(&self) -> Vec<Arc<ClusterNetwork>> {
-        visible_networks(&self.store_snapshot()).filter(|network| self.sees(&network.meta)).cloned().collect()
+        visible_networks(&self.store_snapshot()).filter(|network| self.sees_network(network)).cloned().collect()
     }
 
     pub fn network(&self, name: &str) -> Result<Arc<ClusterNetwork>> {
