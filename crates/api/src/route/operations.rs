@@ -3,7 +3,8 @@
 use super::stack_releases::{new_release, to_json};
 use crate::backend::ApiBackend;
 use crate::error::{HandlerResult, json_reply, ok_json};
-use crate::extractors::{JsonBody, NameParam, QueryParams};
+use crate::extractors::{JsonBody, NameParam, QueryParams, decode_json_body};
+use crate::json::service::ServiceSpec;
 use axum::extract::State;
 use axum::routing::{get, post};
 use axum::{Extension, Router};
@@ -11,7 +12,7 @@ use http::StatusCode;
 use skep_api_types::operation::OperationPage;
 use skep_manager::ControlApi;
 use skep_manager::control::operations::NewOperation;
-use skep_model::Error;
+use skep_model::{Error, Result};
 use skep_model::operation::{Journal, Subject, Submitter};
 use skep_rollout::release::Submission;
 use skep_rollout::restore;
@@ -33,10 +34,12 @@ async fn submit_rollout(
     Extension(submitter): Extension<Submitter>,
     NameParam(stack): NameParam,
     query: QueryParams,
-    JsonBody(Submission { mut release, mut plan }): JsonBody<Submission>,
+    JsonBody(submission): JsonBody<Submission>,
 ) -> HandlerResult {
     let control = backend.swarm.manager_handle()?;
     control.catch_up_for_read().await;
+    require_no_name_collision(&control, &stack, &submission)?;
+    let Submission { mut release, mut plan, .. } = submission;
     plan.stack.clone_from(&stack);
     if submitter.actor.is_some() {
         release.author.clone_from(&submitter.name);
@@ -44,6 +47,17 @@ async fn submit_rollout(
     let mut new = new_release(&backend, stack, release)?;
     new.rollout = Some((plan.number, NewOperation { submitter, plan: to_json(&plan)? }));
     accepted(control.create_release(new, query.get_bool("dryRun")).await?)
+}
+
+fn require_no_name_collision(control: &ControlApi, stack: &str, submission: &Submission) -> Result<()> {
+    let Submission { plan, new_secrets, new_configs, .. } = submission;
+    let mut specs = Vec::new();
+    for change in &plan.changes {
+        let spec = decode_json_body(change.spec.to_json().to_string().as_bytes()).and_then(ServiceSpec::into_model);
+        specs.push(spec.map_err(|error| error.context(format!("service {}", change.spec.name)))?);
+    }
+    let networks: Vec<String> = plan.networks.iter().map(|(name, _)| name.clone()).collect();
+    control.require_no_name_collision(stack, &specs, &networks, new_secrets, new_configs)
 }
 
 async fn cancel_rollout(

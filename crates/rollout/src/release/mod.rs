@@ -25,6 +25,9 @@ use std::time::Duration;
 pub struct Submission {
     pub release: Release,
     pub plan: Plan,
+    /// The names of the secrets that the client creates for the release.
+    pub new_secrets: Vec<String>,
+    pub new_configs: Vec<String>,
 }
 
 /// The way from what a stack runs to a release. Services are given by their full names. Does not implement `Debug`,

@@ -11,7 +11,7 @@ use skep_rollout::driver::{Host, Outcome, drive};
 use skep_rollout::release::{Plan, Submission};
 
 /// Stores the release as unfinished. These managers do not check against which release it was planned.
-pub(super) async fn store_release(client: &Client, Submission { release, plan }: &Submission) -> CommandResult {
+pub(super) async fn store_release(client: &Client, Submission { release, plan, .. }: &Submission) -> CommandResult {
     let stack = &plan.stack;
     let path = releases_path(stack);
     if fetch_releases(client, stack).await?.last().map_or(0, |newest| newest.number) + 1 == plan.number {

@@ -1,5 +1,6 @@
 //! Submits a release to the leader, and follows its rollout.
 
+use skep_rollout::specs::files::FileKind;
 use super::records::running_release;
 use super::report::{Report, Status};
 use super::{Candidate, older_managers, plan, records, summary, watch};
@@ -38,7 +39,7 @@ pub(super) async fn roll_out(client: &Client, candidate: &Candidate<'_>, report:
             running.number
         }
         _ => {
-            let submission = Submission { release: records::new_release(candidate), plan };
+            let submission = Submission { release: records::new_release(candidate), plan, new_secrets: names_of_new(candidate, FileKind::Secret), new_configs: names_of_new(candidate, FileKind::Config) };
             Box::pin(submit_and_follow(client, candidate, &submission, report)).await?;
             submission.plan.number
         }
@@ -58,6 +59,10 @@ fn is_recorded_as(candidate: &Candidate<'_>, running: &Release) -> CommandResult
         Some(target) => Ok(target == records::original_number(running)),
         None => records::has_services_of(running, &candidate.stack),
     }
+}
+
+fn names_of_new(candidate: &Candidate<'_>, kind: FileKind) -> Vec<String> {
+    candidate.new_files.iter().filter(|file| file.kind == kind).map(|file| file.spec.name.clone()).collect()
 }
 
 /// Whoever deploys the running release again has taken back the mistake of a later one, so its alert ends.
