@@ -11,6 +11,7 @@ use skep_model::network_state::{
     ConnectContainerRequest, DesiredNetwork, DnsNamesByEndpoint, LocalNetState, NetdStatus,
 };
 use skep_model::packet_path_trace::ServicePathTrace;
+use skep_model::request_watch::{RequestSample, SampleQuery};
 use skep_model::{Error, Result};
 use skep_netd::client::NetdClient;
 use std::collections::BTreeSet;
@@ -79,6 +80,13 @@ impl NetworkDiagnostics for NetdAdapter {
                 .await
         };
         tokio::time::timeout(PROXY_STATUS_TIMEOUT, read).await.ok().and_then(Result::ok).unwrap_or_default()
+    }
+
+    async fn request_samples(&self, query: &SampleQuery) -> Result<Vec<RequestSample>> {
+        let socket = self.1.socket();
+        let read = skep_proxy::sample_socket::read_samples(&socket, query);
+        let late = |_| skep_model::Error::unavailable("the HTTPS proxy does not respond");
+        Ok(tokio::time::timeout(PROXY_STATUS_TIMEOUT, read).await.map_err(late)??)
     }
 
     async fn wait_for_held_request(&self, known: &BTreeSet<String>) {

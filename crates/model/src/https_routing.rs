@@ -199,6 +199,8 @@ pub struct RouteWithBackends {
     pub is_autoscaled: bool,
     /// Whether the service stops when it is idle, so that a request must wait for a task to be started.
     pub starts_on_demand: bool,
+    /// Whether requests are judging an update of the service, so that the tasks must take turns in no fixed order.
+    pub is_watched: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -18,6 +18,7 @@ use skep_manager::ControlApi;
 use skep_model::autoscaling::{NODE_LOAD_PATH, NodeLoad};
 use skep_model::feature_level::FeatureLevel;
 use skep_model::id::NodeId;
+use skep_model::request_watch::{REQUEST_SAMPLES_PATH, RequestSample, SampleQuery};
 use skep_model::{Error, Result};
 
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
@@ -51,6 +52,10 @@ impl<'a> NodeClient<'a> {
     /// Waits for the node's next sample. `known` lists the services for which it is known to hold requests.
     pub async fn next_load(self, known: &str) -> Result<NodeLoad> {
         self.get(NODE_LOAD_PATH, &[("known", known)]).await
+    }
+
+    pub async fn request_samples(self, query: &SampleQuery) -> Result<Vec<RequestSample>> {
+        self.get(REQUEST_SAMPLES_PATH, &[("service", &query.service), ("after", &query.after.to_string())]).await
     }
 
     pub async fn get<T: DeserializeOwned>(self, path: &str, query: Query<'_>) -> Result<T> {

@@ -206,6 +206,7 @@ impl RoutedRequest<'_> {
             head.headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         }
         let uri = head.uri.clone();
+        let method = head.method.clone();
         let is_repeatable = upload.is_none() && head.method.is_idempotent();
         let forwarding = Forwarding {
             state,
@@ -222,12 +223,14 @@ impl RoutedRequest<'_> {
         // A gRPC stream may be idle for hours, and its client sets its own deadlines.
         let outcome =
             if facts.is_grpc { sent.await } else { with_idle_timeout(policy.timeout, upload.as_deref(), sent).await };
-        let (response, lease) = outcome.map_err(|error| match upload {
+        let outcome = outcome.map_err(|error| match upload {
             Some(upload) if upload.exceeds_limit() => TOO_LARGE,
             Some(upload) if upload.is_broken() => BROKEN_BODY,
             _ if error.status == TOO_SLOW.status => forwarding.blame_last_backend(error),
             _ => error,
-        })?;
+        });
+        forwarding.record_sample(&self.counters.samples, &method, &outcome);
+        let (response, lease) = outcome?;
         forward_response(state, response, lease, upgrade)
     }
 

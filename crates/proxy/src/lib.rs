@@ -25,11 +25,13 @@ mod peer_stream;
 mod proxy_state;
 mod request_body;
 mod request_counters;
+mod request_samples;
 mod response_body;
 mod retries;
 mod route_entry;
 mod route_policy;
 mod routing_table;
+pub mod sample_socket;
 mod service_load;
 mod sticky_cookie;
 mod task_connection;
@@ -76,12 +78,13 @@ pub fn main(socket: &Path, log_directory: &Path, replaces: bool) -> io::Result<(
     let prepared = bind_and_drop_privileges(socket, replaces);
     let said = prepared.as_ref().map_or_else(ToString::to_string, |_| READY.to_owned());
     writeln!(io::stdout(), "{said}")?;
-    let (http, https, control) = prepared?;
+    let Listeners { http, https, control, samples } = prepared?;
     let workers = worker_threads::WorkerThreads::start()?;
     let access_logs = AccessLogs::start(log_directory.to_owned())?;
     worker_threads::build_runtime()?.block_on(async {
         let state = Arc::new(ProxyState::new(access_logs));
         tokio::spawn(serve_control_socket(state.clone(), UnixListener::from_std(control)?));
+        tokio::spawn(sample_socket::serve(state.clone(), UnixListener::from_std(samples)?));
         // Until the first table arrives, clients wait in the kernel's listen backlog.
         let mut table = state.table.subscribe();
         drop(tokio::time::timeout(FIRST_TABLE_TIMEOUT, table.wait_for(Option::is_some)).await?);
@@ -111,24 +114,34 @@ fn enter_log_directory(directory: &Path) -> io::Result<()> {
     std::env::set_current_dir(directory)
 }
 
-/// Binds the ports and the control socket, then drops root privileges. Runs before any other thread exists.
-fn bind_and_drop_privileges(
-    socket: &Path,
-    replaces: bool,
-) -> io::Result<(std::net::TcpListener, std::net::TcpListener, std::os::unix::net::UnixListener)> {
+struct Listeners {
+    http: std::net::TcpListener,
+    https: std::net::TcpListener,
+    control: std::os::unix::net::UnixListener,
+    samples: std::os::unix::net::UnixListener,
+}
+
+/// Binds the ports and the sockets, then drops root privileges. Runs before any other thread exists.
+fn bind_and_drop_privileges(socket: &Path, replaces: bool) -> io::Result<Listeners> {
     let http = listener::bind_port(HTTP_PORT, replaces)?;
     let https = listener::bind_port(HTTPS_PORT, replaces)?;
-    // Remove the previous proxy's socket file.
-    let _ = std::fs::remove_file(socket);
-    let control = std::os::unix::net::UnixListener::bind(socket)?;
-    control.set_nonblocking(true)?;
+    let control = bind_socket(socket)?;
+    let samples = bind_socket(&sample_socket::path_beside(socket))?;
     nix::unistd::setgroups(&[])?;
     nix::unistd::setgid(Gid::from_raw(NOBODY))?;
     nix::unistd::setuid(Uid::from_raw(NOBODY))?;
     nix::sys::prctl::set_no_new_privs()?;
     // Neither another process of `nobody` nor a core dump may read the keys.
     nix::sys::prctl::set_dumpable(false)?;
-    Ok((http, https, control))
+    Ok(Listeners { http, https, control, samples })
+}
+
+fn bind_socket(path: &Path) -> io::Result<std::os::unix::net::UnixListener> {
+    // Remove the previous proxy's socket file.
+    let _ = std::fs::remove_file(path);
+    let listener = std::os::unix::net::UnixListener::bind(path)?;
+    listener.set_nonblocking(true)?;
+    Ok(listener)
 }
 
 /// Accepts connections on the control socket. They come from the agent, which reconnects after each restart, and from

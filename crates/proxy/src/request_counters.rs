@@ -1,6 +1,7 @@
 //! Counts a service's requests, and records why they fail.
 
 use crate::error_response::{MAINTENANCE, ProxyError};
+use crate::request_samples::RequestSamples;
 use crate::service_load::ServiceLoad;
 use http::StatusCode;
 use skep_model::https_routing::{GatewayError, RequestCounts};
@@ -18,6 +19,7 @@ pub(crate) struct RequestCounters {
     answers: [AtomicU64; 5],
     waited_us: AtomicU64,
     pub(crate) load: Arc<ServiceLoad>,
+    pub(crate) samples: RequestSamples,
     /// Limits the log lines for each kind of error.
     errors: KeyedLogLimiter<&'static str>,
     /// The latest error of each kind.
@@ -31,6 +33,7 @@ impl RequestCounters {
             answers: Default::default(),
             waited_us: AtomicU64::new(0),
             load: Arc::new(ServiceLoad::new()),
+            samples: RequestSamples::new(),
             errors: KeyedLogLimiter::default(),
             latest: Mutex::default(),
         }

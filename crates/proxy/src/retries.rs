@@ -1,17 +1,21 @@
 //! Chooses a backend for a request, and another if that is safe after a failure.
 
 use crate::backend::{Backend, BackendAddress, BackendLease, FailureKind, SendOptions};
-use crate::error_response::{AMBIGUOUS, NO_RESPONSE, NO_ROUTE, NO_TASK, ProxyError};
+use crate::error_response::{AMBIGUOUS, NO_RESPONSE, NO_ROUTE, NO_TASK, ProxyError, TOO_SLOW};
 use crate::headers::{self, NO_LOCAL_TASK, RequestRoutingInfo};
 use crate::proxy_state::ProxyState;
 use crate::request_body::RequestBody;
+use crate::request_samples::RequestSamples;
 use crate::route_entry::RouteEntry;
 use crate::route_policy::RoutePolicy;
 use crate::service_load::HeldRequest;
 use crate::sticky_cookie;
 use crate::task_use::{StopDelay, TaskUse};
-use http::{HeaderMap, HeaderValue, Request, Response};
+use http::{HeaderMap, HeaderValue, Method, Request, Response};
 use hyper::body::Incoming;
+use siphasher::sip::SipHasher13;
+use skep_model::request_watch::{RequestSample, printable_path};
+use std::hash::{BuildHasher, BuildHasherDefault};
 use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -163,11 +167,31 @@ impl Forwarding<'_> {
 
     /// Adds the backend that had the request to the cause of `error`.
     pub(crate) fn blame_last_backend(&self, error: ProxyError) -> ProxyError {
-        let Some(backend) = self.last_backend.lock().unwrap_or_else(PoisonError::into_inner).take() else {
+        let Some(backend) = self.last_backend.lock().unwrap_or_else(PoisonError::into_inner).clone() else {
             return error;
         };
         let cause = format!("{}: {}", backend.place, error.cause);
         error.because(cause)
+    }
+
+    /// Remembers how the request has ended, if it went to a task of this node. Other nodes do that for their tasks.
+    pub(crate) fn record_sample(&self, samples: &RequestSamples, method: &Method, outcome: &Outcome) {
+        let has_failed = match outcome {
+            Ok((response, _)) => response.status().as_u16() >= 500,
+            Err(error) if [NO_RESPONSE.status, TOO_SLOW.status].contains(&error.status) => true,
+            Err(_) => return,
+        };
+        let backend = self.last_backend.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(BackendAddress::Task(task, _)) = backend.as_ref().map(|backend| &backend.place) else { return };
+        // The hashes must be the same on all nodes.
+        let hasher = BuildHasherDefault::<SipHasher13>::default();
+        samples.record(std::time::Instant::now(), || RequestSample {
+            task: task.clone(),
+            visitor: hasher.hash_one((self.facts.origin.client.to_canonical(), self.sticky_task)),
+            url: hasher.hash_one((method.as_str(), self.host, self.path)),
+            failed_path: has_failed.then(|| printable_path(self.path)),
+            ..RequestSample::default()
+        });
     }
 
     /// Returns `required` if there is one, and otherwise the next backend. Returns `None` if all have been tried.

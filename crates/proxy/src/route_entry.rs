@@ -104,7 +104,9 @@ impl RouteEntry {
             self.turn.fetch_add(1, Ordering::Relaxed)
         };
         // Another thread may change the penalties between the passes.
-        let chosen = turn.checked_rem(best.clone().count()).and_then(|at| best.nth(at));
+        let count = best.clone().count();
+        let turn = if self.site.is_watched && !self.site.by_source { shuffle_turn(turn, count) } else { turn };
+        let chosen = turn.checked_rem(count).and_then(|at| best.nth(at));
         chosen.or_else(|| open.min_by_key(|backend| penalty(backend))).cloned()
     }
 
@@ -129,4 +131,12 @@ impl RouteEntry {
             nodes().remove(&node);
         }
     }
+}
+
+/// Starts each round of `count` turns at another backend. In a fixed order, a client that cycles through its URLs would
+/// send each of them to the same task every time, and the tasks could not be compared.
+fn shuffle_turn(turn: usize, count: usize) -> usize {
+    let mut hasher = SipHasher13::new();
+    turn.checked_div(count).hash(&mut hasher);
+    turn.wrapping_add(hasher.finish() as usize)
 }

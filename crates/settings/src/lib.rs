@@ -16,8 +16,8 @@ mod table;
 
 pub use setting::{Access, Flag, Level, PREFIX, Section, Setting, ValueType};
 pub use table::{
-    SECTIONS, autoscaling::*, backups::*, host_access::*, image_tags::*, jobs::*, networks::*, routes::*, standbys::*,
-    state::*, volumes::*,
+    SECTIONS, autoscaling::*, backups::*, host_access::*, image_tags::*, jobs::*, networks::*, releases::*, routes::*,
+    standbys::*, state::*, volumes::*,
 };
 
 /// Docker's label that names the stack of an object.

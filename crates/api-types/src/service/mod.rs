@@ -1,7 +1,9 @@
 //! Services: the spec that clients send, and the state that the swarm adds.
 
+mod request_verdict;
 mod spec;
 
+pub use request_verdict::RequestVerdict;
 pub use spec::*;
 
 use crate::object_metadata::Version;
@@ -45,6 +47,11 @@ impl Service {
     /// Returns the ID of the service's image if that image was built on a swarm node instead of pulled from a registry.
     pub fn pinned_image_id(&self) -> Option<&str> {
         self.extensions.as_ref()?.image_id.as_deref()
+    }
+
+    /// Returns what requests say about the last update, if it was sent with `watchRequests` and has replaced tasks.
+    pub fn request_verdict(&self) -> Option<&RequestVerdict> {
+        self.extensions.as_ref()?.request_verdict.as_ref()
     }
 
     /// Returns the state of the last update, or an empty string if there has been none.
@@ -117,6 +124,8 @@ wire! {
         volume_risk: Option<String>,
         #[serde(skip_serializing_if = "is_default")]
         backup: Option<BackupStatus>,
+        #[serde(skip_serializing_if = "is_default")]
+        request_verdict: Option<RequestVerdict>,
         /// The error messages of this service's failing background jobs, such as backups or certificate renewals, keyed
         /// by job.
         #[serde(skip_serializing_if = "is_default")]

@@ -1,8 +1,9 @@
 //! The `Skep` field of a service, which shows the state of the features that `skep.*` labels configure.
 
-use skep_api_types::service::{self as shared, BackupStatus, ServiceExtensions};
+use skep_api_types::service::{self as shared, BackupStatus, RequestVerdict, ServiceExtensions};
 use skep_model::Timestamp;
 use skep_model::job_schedule::{JobSchedule, ScheduledRun, ScheduledRunResult};
+use skep_model::request_watch::RequestOutcome;
 use skep_model::service::Service;
 
 /// Builds the `Skep` field of a service's JSON, which holds the state that Docker's API has no field for. Returns
@@ -14,9 +15,32 @@ pub(super) fn build_service_extensions(service: &Service) -> Option<ServiceExten
         volume_nodes: service.homes.iter().map(|(volume, node)| (volume.clone(), node.to_string())).collect(),
         volume_risk: skep_manager::volumes::concurrent_write_risk_warning(service),
         backup: service.backup.as_ref().map(|backup| BackupStatus { succeeded_at: format_time(backup.succeeded_at) }),
+        request_verdict: request_verdict_to_json(service),
         troubles: service.troubles.clone(),
     };
     (extensions != ServiceExtensions::default()).then_some(extensions)
+}
+
+fn request_verdict_to_json(service: &Service) -> Option<RequestVerdict> {
+    let verdict = &service.last_request_watch().filter(|watch| watch.began_at.is_set())?.verdict;
+    let outcome = match verdict.outcome {
+        _ if service.is_waiting_for_requests() => RequestVerdict::WATCHING,
+        RequestOutcome::NotCounted => RequestVerdict::NOT_COUNTED,
+        RequestOutcome::TooFew => RequestVerdict::TOO_FEW,
+        RequestOutcome::NotWorse => RequestVerdict::NOT_WORSE,
+        RequestOutcome::WorseForSingleVisitors => RequestVerdict::WORSE_FOR_SINGLE_VISITORS,
+        RequestOutcome::WorseThanBefore => RequestVerdict::WORSE_THAN_BEFORE,
+        RequestOutcome::WorseButKept => RequestVerdict::WORSE_BUT_KEPT,
+        RequestOutcome::Worse => RequestVerdict::WORSE,
+    };
+    Some(RequestVerdict {
+        outcome: outcome.to_owned(),
+        new_requests: verdict.new_requests,
+        new_failures: verdict.new_failures,
+        old_requests: verdict.old_requests,
+        old_failures: verdict.old_failures,
+        failing_paths: verdict.failing_paths.clone(),
+    })
 }
 
 fn format_time(at: Timestamp) -> Option<String> {

@@ -256,7 +256,12 @@ pub(crate) async fn update(
     };
     warnings.extend(kept);
     // The client's object version also guards against changes since the reads above.
-    control.update_service(&name, query.swarm_object_version()?, spec, rollback).await?;
+    let version = query.swarm_object_version()?;
+    if query.get_bool("watchRequests") && !rollback {
+        control.update_service_and_watch_requests(&name, version, spec).await?;
+    } else {
+        control.update_service(&name, version, spec, rollback).await?;
+    }
     warnings.extend(
         service_backups::backup_destination_warning(&backend, &name, before.as_ref().map(|before| &before.spec)).await,
     );

@@ -6,6 +6,7 @@ pub(crate) mod host_access;
 pub(crate) mod image_tags;
 pub(crate) mod jobs;
 pub(crate) mod networks;
+pub(crate) mod releases;
 pub(crate) mod routes;
 pub(crate) mod standbys;
 pub(crate) mod state;
@@ -17,6 +18,7 @@ use crate::setting::Section;
 pub const SECTIONS: &[Section] = &[
     Section { title: "Jobs", page: Some("jobs.md"), settings: jobs::JOB_SETTINGS },
     Section { title: "HTTPS routes", page: Some("routes.md"), settings: routes::ROUTE_SETTINGS },
+    Section { title: "Releases", page: Some("request-watch.md"), settings: releases::RELEASE_SETTINGS },
     Section { title: "Networks", page: Some("networks.md#published-ports"), settings: networks::NETWORK_SETTINGS },
     Section { title: "Autoscaling", page: Some("autoscaling.md"), settings: autoscaling::AUTOSCALING_SETTINGS },
     Section { title: "Backups", page: Some("backups.md"), settings: backups::BACKUP_SETTINGS },

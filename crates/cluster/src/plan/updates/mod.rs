@@ -1,6 +1,7 @@
 //! Rolling updates and their rollbacks.
 
 pub(super) mod progress;
+mod request_hold;
 pub(super) mod rolling_update;
 
 #[cfg(test)]

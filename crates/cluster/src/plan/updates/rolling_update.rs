@@ -4,6 +4,7 @@
 use super::progress::{
     UpdateProgress, compute_update_progress, effective_update_config, monitoring_period, task_kept_during_replacement,
 };
+use super::request_hold;
 use crate::plan::draft_plan::DraftPlan;
 use crate::plan::tasks::slots::{
     SlotKey, SlotRestartDecision, SlotTasks, active_tasks, apply_restart_delay_and_history, create_task_in_slot,
@@ -27,8 +28,14 @@ pub(crate) fn is_update_in_progress(service: &Service) -> bool {
 
 pub(crate) fn reconcile_rolling_update(draft: &mut DraftPlan<'_>, service: &Arc<Service>) {
     let mut slots = tasks_by_slot(&draft.store, service.id.as_str());
+    if request_hold::has_failed_by_requests(service) {
+        request_hold::withdraw_new_tasks(draft, service, &slots);
+        slots = tasks_by_slot(&draft.store, service.id.as_str());
+    }
+    let is_held = request_hold::reconcile_hold(draft, service, &slots);
+    let held_slots = if is_held { request_hold::held_slots(&draft.store, service, &slots) } else { Vec::new() };
     let changes = draft.change_count();
-    finish_start_first_replacements(draft, service, &slots);
+    finish_start_first_replacements(draft, service, &slots, &held_slots);
     if draft.change_count() != changes {
         // A task that was just stopped must not make its slot outdated, or the slot's healthy task would be replaced.
         slots = tasks_by_slot(&draft.store, service.id.as_str());
@@ -38,7 +45,7 @@ pub(crate) fn reconcile_rolling_update(draft: &mut DraftPlan<'_>, service: &Arc<
     let progress = compute_update_progress(draft, service, &slots, &config);
     match state {
         Some(UpdateState::Updating | UpdateState::RollbackStarted) => {
-            advance_update(draft, service, &config, &progress)
+            advance_update(draft, service, &config, &progress, is_held)
         }
         Some(UpdateState::Paused | UpdateState::RollbackPaused) => {
             let outdated = progress.outdated.len();
@@ -56,9 +63,14 @@ pub(crate) fn reconcile_rolling_update(draft: &mut DraftPlan<'_>, service: &Arc<
     }
 }
 
-/// Completes start-first replacements: stops a slot's old tasks once its new task is running.
-fn finish_start_first_replacements(draft: &mut DraftPlan<'_>, service: &Service, slots: &BTreeMap<SlotKey, SlotTasks>) {
-    for slot in slots.values() {
+/// Completes start-first replacements: stops a slot's old tasks once its new task is running, unless it is held.
+fn finish_start_first_replacements(
+    draft: &mut DraftPlan<'_>,
+    service: &Service,
+    slots: &BTreeMap<SlotKey, SlotTasks>,
+    held_slots: &[&SlotKey],
+) {
+    for (key, slot) in slots {
         stop_replaced_tasks(draft, slot);
         let (new, old): (Vec<_>, Vec<_>) =
             active_tasks(slot).partition(|task| is_task_up_to_date(&draft.store, service, task));
@@ -73,7 +85,7 @@ fn finish_start_first_replacements(draft: &mut DraftPlan<'_>, service: &Service,
                 .for_each(|task| draft.advance_desired_state(task.id.as_str(), TaskState::Shutdown));
             continue;
         };
-        if survivor.status.state == TaskState::Running {
+        if survivor.status.state == TaskState::Running && !held_slots.contains(&key) {
             old.iter().for_each(|task| draft.advance_desired_state(task.id.as_str(), TaskState::Shutdown));
         }
         // Spare a task that is meant to replace the one being kept.
@@ -114,9 +126,10 @@ fn advance_update(
     service: &Arc<Service>,
     config: &UpdateConfig,
     progress: &UpdateProgress<'_>,
+    is_held: bool,
 ) {
-    if let Some(failed) = task_triggering_failure_action(config, progress)
-        && apply_failure_action(draft, service, config, failed)
+    if let Some(cause) = cause_of_failure(service, config, progress)
+        && apply_failure_action(draft, service, config, &cause)
     {
         return;
     }
@@ -159,7 +172,7 @@ fn advance_update(
     if outdated > 0 {
         progress.free_at.into_iter().for_each(|at| draft.schedule_replan(at));
         draft.record_wait_reason(|| format!("service {}: {outdated} slots to update, {busy} busy", service.spec.name));
-    } else if progress.unsettled == 0 {
+    } else if progress.unsettled == 0 && !is_held {
         complete_update(draft, service, config, progress.last_done);
     }
 }
@@ -202,6 +215,15 @@ fn set_update_blocked_reason(draft: &mut DraftPlan<'_>, service: &Service, obsta
     });
 }
 
+/// Returns the end of the status message if the update has failed.
+fn cause_of_failure(service: &Service, config: &UpdateConfig, progress: &UpdateProgress<'_>) -> Option<String> {
+    if request_hold::has_failed_by_requests(service) {
+        return Some("because the new tasks failed more requests than the old ones".to_owned());
+    }
+    let failed = task_triggering_failure_action(config, progress)?;
+    Some(format!("due to failure or early termination of task {}", failed.id))
+}
+
 fn task_triggering_failure_action<'a>(config: &UpdateConfig, progress: &UpdateProgress<'a>) -> Option<&'a Task> {
     let ratio = progress.failed.len() as f32 / progress.total.max(1) as f32;
     progress
@@ -213,9 +235,8 @@ fn task_triggering_failure_action<'a>(config: &UpdateConfig, progress: &UpdatePr
 }
 
 /// Applies the update's failure action, and returns whether the update stops.
-fn apply_failure_action(draft: &mut DraftPlan<'_>, service: &Service, config: &UpdateConfig, failed: &Task) -> bool {
+fn apply_failure_action(draft: &mut DraftPlan<'_>, service: &Service, config: &UpdateConfig, cause: &str) -> bool {
     let rolling_back = service.update_status.as_ref().is_some_and(|s| s.state == UpdateState::RollbackStarted);
-    let cause = format!("due to failure or early termination of task {}", failed.id);
     match config.failure_action {
         FailureAction::Continue => false,
         // A rollback is never rolled back.
@@ -314,6 +335,9 @@ fn set_update_status(draft: &mut DraftPlan<'_>, service: &Service, state: Update
     let begins = matches!(state, UpdateState::Updating | UpdateState::RollbackStarted);
     let ends = matches!(state, UpdateState::Completed | UpdateState::RollbackCompleted);
     draft.edit_service(service.id.as_str(), |service| {
+        if begins {
+            request_hold::tie_watch_to_update(service, state, now);
+        }
         let before = service.update_status.take().unwrap_or_default();
         service.update_status = Some(UpdateStatus {
             state,
