@@ -1,11 +1,9 @@
-//! Where notifications and heartbeats go. The URLs contain tokens, so they are stored as a secret and never shown.
+//! Where notifications and heartbeats go. The URLs contain tokens, so they are never shown.
 
-use crate::records::{LEDGER_SECRET, SETTINGS_SECRET, read};
-use serde::{Deserialize, Serialize};
-use skep_jobs::secret_records::{decode, put_json};
 use skep_manager::ControlApi;
-use skep_manager::control::InternalSecretChange;
+use skep_model::alerts::{AlertLedger, AlertSettings};
 use skep_model::feature_level::FeatureLevel;
+use skep_model::job_records::OF_SWARM;
 use skep_model::{Error, Result};
 use url::Url;
 
@@ -13,17 +11,6 @@ const URL_LENGTH_MAX: usize = 2048;
 const NAME_LENGTH_MAX: usize = 64;
 /// The first level whose leaders send notifications.
 const LEVEL_MIN: FeatureLevel = FeatureLevel(0, 4);
-
-/// An empty field is not set. Does not implement `Debug`, because of the URLs.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct AlertSettings {
-    pub webhook: String,
-    pub format: String,
-    pub heartbeat: String,
-    /// What the messages call this swarm.
-    pub name: String,
-}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MessageFormat {
@@ -50,76 +37,68 @@ impl MessageFormat {
     }
 }
 
-impl AlertSettings {
-    pub fn read(control: &ControlApi) -> Self {
-        read(control, SETTINGS_SECRET)
-    }
+pub fn read_settings(control: &ControlApi) -> AlertSettings {
+    control.swarm_record()
+}
 
-    pub fn has_receiver(&self) -> bool {
-        !self.webhook.is_empty() || !self.heartbeat.is_empty()
-    }
-
-    /// Returns the chosen format, or else the one that the webhook's host name suggests.
-    pub fn message_format(&self) -> MessageFormat {
-        MessageFormat::from_name(&self.format).unwrap_or_else(|| {
-            let url = Url::parse(&self.webhook).ok();
-            let labels: Vec<&str> = url.iter().filter_map(Url::host_str).flat_map(|host| host.split('.')).collect();
-            match labels[..] {
-                ["hooks", "slack", ..] => MessageFormat::Slack,
-                [.., "discord" | "discordapp", "com"] => MessageFormat::Discord,
-                ["ntfy", ..] => MessageFormat::Ntfy,
-                _ => MessageFormat::Json,
-            }
-        })
-    }
-
-    /// Returns the chosen name, or else the start of the swarm's ID.
-    pub fn swarm_name(&self, control: &ControlApi) -> String {
-        match self.name.as_str() {
-            "" => control
-                .redacted_cluster()
-                .map(|cluster| format!("swarm {:.8}", cluster.id.as_str()))
-                .unwrap_or_default(),
-            name => name.to_owned(),
+/// Returns the chosen format, or else the one that the webhook's host name suggests.
+pub fn message_format(settings: &AlertSettings) -> MessageFormat {
+    MessageFormat::from_name(&settings.format).unwrap_or_else(|| {
+        let url = Url::parse(&settings.webhook).ok();
+        let labels: Vec<&str> = url.iter().filter_map(Url::host_str).flat_map(|host| host.split('.')).collect();
+        match labels[..] {
+            ["hooks", "slack", ..] => MessageFormat::Slack,
+            [.., "discord" | "discordapp", "com"] => MessageFormat::Discord,
+            ["ntfy", ..] => MessageFormat::Ntfy,
+            _ => MessageFormat::Json,
         }
-    }
+    })
+}
 
-    /// Changes the stored settings.
-    ///
-    /// # Errors
-    /// The result is invalid, a manager is too old, or the change cannot be committed.
-    pub async fn update(control: &ControlApi, change: impl Fn(&mut Self)) -> Result<()> {
-        let committed = control.change_internal_secrets(|find| {
-            let mut settings: Self = decode(find(SETTINGS_SECRET));
-            change(&mut settings);
-            settings.validate()?;
-            if settings.has_receiver() {
-                require_current_managers(control)?;
-            }
-            let mut changes = vec![put_json(SETTINGS_SECRET, &settings)?];
+/// Returns the chosen name, or else the start of the swarm's ID.
+pub fn swarm_name(settings: &AlertSettings, control: &ControlApi) -> String {
+    match settings.name.as_str() {
+        "" => control.redacted_cluster().map(|cluster| format!("swarm {:.8}", cluster.id.as_str())).unwrap_or_default(),
+        name => name.to_owned(),
+    }
+}
+
+/// Changes the stored settings.
+///
+/// # Errors
+/// The result is invalid, a manager is too old, or the change cannot be committed.
+pub async fn update_settings(control: &ControlApi, change: impl Fn(&mut AlertSettings)) -> Result<()> {
+    let committed = control.change_job_records(|changes| {
+        let mut settings: AlertSettings = changes.read(OF_SWARM);
+        change(&mut settings);
+        validate(&settings)?;
+        if settings.has_receiver() {
+            require_current_managers(control)?;
+        }
+        if settings.webhook.is_empty() {
             // A later webhook hears of the problems that exist then.
-            changes.extend(settings.webhook.is_empty().then(|| InternalSecretChange::Remove(LEDGER_SECRET.into())));
-            Ok(((), changes))
-        });
-        Box::pin(committed).await
-    }
+            changes.remove::<AlertLedger>(OF_SWARM);
+        }
+        changes.put(OF_SWARM, settings)
+    });
+    committed.await
+}
 
-    fn validate(&self) -> Result<()> {
-        for (what, url) in [("webhook", &self.webhook), ("heartbeat", &self.heartbeat)] {
-            let is_http = Url::parse(url).is_ok_and(|url| matches!(url.scheme(), "http" | "https"));
-            let is_one_word = url.len() <= URL_LENGTH_MAX && !url.contains(char::is_whitespace);
-            if !(url.is_empty() || (is_http && is_one_word)) {
-                return Err(Error::invalid(format!("the {what} is not a URL: give one such as https://HOST/PATH")));
-            }
+fn validate(settings: &AlertSettings) -> Result<()> {
+    for (what, url) in [("webhook", &settings.webhook), ("heartbeat", &settings.heartbeat)] {
+        let is_http = Url::parse(url).is_ok_and(|url| matches!(url.scheme(), "http" | "https"));
+        let is_one_word = url.len() <= URL_LENGTH_MAX && !url.contains(char::is_whitespace);
+        if !(url.is_empty() || (is_http && is_one_word)) {
+            return Err(Error::invalid(format!("the {what} is not a URL: give one such as https://HOST/PATH")));
         }
-        if !self.format.is_empty() && MessageFormat::from_name(&self.format).is_none() {
-            return Err(Error::invalid("the format is unknown: give json, slack, discord or ntfy"));
-        }
-        if self.name.chars().count() > NAME_LENGTH_MAX || self.name.contains(char::is_control) {
-            return Err(Error::invalid(format!("the name must be one line of at most {NAME_LENGTH_MAX} characters")));
-        }
-        Ok(())
     }
+    if !settings.format.is_empty() && MessageFormat::from_name(&settings.format).is_none() {
+        return Err(Error::invalid("the format is unknown: give json, slack, discord or ntfy"));
+    }
+    if settings.name.chars().count() > NAME_LENGTH_MAX || settings.name.contains(char::is_control) {
+        return Err(Error::invalid(format!("the name must be one line of at most {NAME_LENGTH_MAX} characters")));
+    }
+    Ok(())
 }
 
 /// Returns the scheme, host and port of a URL, which are safe to show. It is empty for an empty URL.
@@ -154,14 +133,14 @@ mod tests {
             ("https://:token@ntfy.example.com/topic", "ntfy"),
             ("http://example.com/discord.com", "json"),
         ] {
-            assert_eq!(with_webhook(url).message_format().name(), format);
+            assert_eq!(message_format(&with_webhook(url)).name(), format);
         }
     }
 
     #[test]
     fn neither_an_error_nor_an_origin_quotes_a_token() {
         for url in ["example.com/token", "ftp://example.com/token", "https://example.com/token\nhttps://other"] {
-            assert!(!with_webhook(url).validate().unwrap_err().message.contains("token"));
+            assert!(!validate(&with_webhook(url)).unwrap_err().message.contains("token"));
         }
         assert_eq!(origin("https://user:token@example.com:8443/token?token"), "https://example.com:8443");
     }

@@ -6,10 +6,9 @@ pub mod details;
 pub mod dns_provider;
 pub mod hosts;
 pub mod orders;
-pub mod pacing;
 pub mod records;
 pub mod renewal_request;
-pub mod schedule;
+mod renewal_time;
 pub mod status;
 pub mod validation;
 

@@ -2,12 +2,13 @@
 
 use crate::details::CertificateDetails;
 use crate::hosts::{Host, HostSource, certificate_secret, list_hosts};
-use crate::pacing::{AccountLimits, Priority};
 use crate::records::{read_limits, read_record};
-use crate::schedule::{Hold, OrderRecord};
+use crate::renewal_time::renewal_time;
 use crate::{DIRECTORY_LABEL, format_time, validation};
 use skep_manager::ControlApi;
 use skep_model::Timestamp;
+use skep_model::certificate_orders::pacing::{AccountLimits, Priority};
+use skep_model::certificate_orders::schedule::{Hold, OrderRecord};
 use skep_model::https_routing::SECRETS_PREFIX;
 use skep_model::secret::SecretSpec;
 use std::collections::BTreeMap;
@@ -163,6 +164,6 @@ fn next_attempt(
         Some(Hold::Paced(priority)) => priority,
         None => Priority::Normal,
     };
-    let due = certificate.map_or(now, |certificate| record.renewal_time(certificate).max(now));
+    let due = certificate.map_or(now, |certificate| renewal_time(record, certificate).max(now));
     Some(due.max(record.backoff_until).max(record.embargo(limits).0).max(limits.next_turn(priority)))
 }

@@ -88,6 +88,14 @@ pub struct SwarmBackupStatus {
     pub unknown: UnknownFields,
 }
 
+/// The outcome of the last backup of the swarm itself.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Stored)]
+pub struct SwarmBackupOutcome {
+    /// Empty if the backup has succeeded.
+    pub swarm_backup_error: String,
+    pub unknown: UnknownFields,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

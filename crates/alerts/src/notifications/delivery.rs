@@ -3,10 +3,11 @@
 use super::is_current;
 use super::messages::{Message, test_notification};
 use super::requests::{self, RequestFailure};
-use crate::records::{AlertStatus, read_ledger, read_status, update_ledger, update_status};
-use crate::settings::AlertSettings;
+use crate::records::{read_ledger, read_status, update_ledger, update_status};
+use crate::settings::{message_format, read_settings, swarm_name};
 use skep_jobs::TICK;
 use skep_manager::ControlApi;
+use skep_model::alerts::{AlertSettings, AlertStatus};
 use skep_recurring::Backoff;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -33,14 +34,14 @@ impl Pace {
 }
 
 pub(super) async fn deliver_notifications(control: &ControlApi) {
-    let mut settings = AlertSettings::read(control);
+    let mut settings = read_settings(control);
     let mut backoff = RETRY_BACKOFF;
     let mut next_at = Instant::now();
     let mut pace = Pace { rested_at: next_at };
     // What the webhook has accepted, until that is stored. It must not be sent again because the store is slow.
     let mut accepted = None;
     loop {
-        let before = std::mem::replace(&mut settings, AlertSettings::read(control));
+        let before = std::mem::replace(&mut settings, read_settings(control));
         if run_requested_test(control, &settings).await || before != settings {
             backoff.reset();
             next_at = Instant::now();
@@ -72,9 +73,9 @@ pub(super) async fn deliver_notifications(control: &ControlApi) {
 async fn send_queue(control: &ControlApi, settings: &AlertSettings) -> Result<Option<(u64, u64)>, RequestFailure> {
     let ledger = read_ledger(control);
     let Some(last) = ledger.queue.last() else { return Ok(None) };
-    let swarm = settings.swarm_name(control);
+    let swarm = swarm_name(settings, control);
     let message = Message { swarm: &swarm, notifications: &ledger.queue, dropped: ledger.dropped };
-    requests::post(&settings.webhook, message.render(settings.message_format())).await?;
+    requests::post(&settings.webhook, message.render(message_format(settings))).await?;
     Ok(Some((last.number, ledger.dropped)))
 }
 
@@ -86,9 +87,9 @@ async fn run_requested_test(control: &ControlApi, settings: &AlertSettings) -> b
     }
     let mut errors = Vec::new();
     if !settings.webhook.is_empty() {
-        let swarm = settings.swarm_name(control);
+        let swarm = swarm_name(settings, control);
         let message = Message { swarm: &swarm, notifications: &[test_notification(skep_os::now())], dropped: 0 };
-        let outcome = requests::post(&settings.webhook, message.render(settings.message_format())).await;
+        let outcome = requests::post(&settings.webhook, message.render(message_format(settings))).await;
         store_error(control, "webhook", &outcome, |status| &mut status.webhook_error).await;
         errors.extend(outcome.err().map(|failure| format!("the webhook {}", failure.reason)));
     }
@@ -112,7 +113,7 @@ pub(super) async fn send_heartbeats(control: &ControlApi) {
     let mut last_url = String::new();
     let mut next_at = Instant::now();
     loop {
-        let settings = AlertSettings::read(control);
+        let settings = read_settings(control);
         let is_due = Instant::now() >= next_at || settings.heartbeat != last_url;
         if is_due && !settings.heartbeat.is_empty() && is_current(control).await {
             let began = Instant::now();

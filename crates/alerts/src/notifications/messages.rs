@@ -2,8 +2,8 @@
 
 use crate::settings::MessageFormat;
 use serde_json::{Value, json};
-use skep_manager::control::alerts::Notification;
 use skep_model::Timestamp;
+use skep_model::alerts::Notification;
 
 /// Discord accepts 2,000 characters, and ntfy 4,096 bytes.
 const TEXT_BYTES_MAX: usize = 1900;

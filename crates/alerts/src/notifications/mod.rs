@@ -7,8 +7,8 @@ mod requests;
 use crate::disks::DiskUsages;
 use crate::observe;
 use crate::records::{read_ledger, update_ledger};
-use crate::settings::AlertSettings;
-use skep_manager::control::alerts::{Alert, AlertTimes};
+use crate::settings::read_settings;
+use skep_manager::control::alerts::{Alert, AlertTimes, record_in_ledger};
 use skep_manager::{ControlApi, ReadFreshness};
 use skep_os::now;
 use std::time::Duration;
@@ -40,12 +40,13 @@ async fn measure_disks(control: &ControlApi, disks: &watch::Sender<DiskUsages>) 
 async fn queue_notifications(control: &ControlApi, disks: &watch::Sender<DiskUsages>) {
     let mut times = AlertTimes::default();
     loop {
-        if !AlertSettings::read(control).webhook.is_empty() && is_current(control).await {
+        if !read_settings(control).webhook.is_empty() && is_current(control).await {
             let at = now();
             let seen = observe(control, &disks.borrow().clone(), at);
             let (raised, resolved) = times.advance(&read_ledger(control), &seen, at);
             let raised: Vec<Alert> = raised.into_iter().map(|alert| control.explain_alert(alert, at)).collect();
-            if let Err(error) = update_ledger(control, |ledger| ledger.record(&raised, &resolved, at)).await {
+            if let Err(error) = update_ledger(control, |ledger| record_in_ledger(ledger, &raised, &resolved, at)).await
+            {
                 tracing::debug!(%error, "cannot queue notifications yet");
             }
         }

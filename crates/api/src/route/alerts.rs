@@ -9,10 +9,11 @@ use axum::routing::{get, post};
 use skep_alerts::disks::DiskUsages;
 use skep_alerts::observe;
 use skep_alerts::records::{read_ledger, read_status, run_test, update_status};
-use skep_alerts::settings::{AlertSettings, origin};
+use skep_alerts::settings::{message_format, origin, read_settings, swarm_name, update_settings};
 use skep_api_types::alert as wire;
 use skep_manager::ControlApi;
 use skep_model::Error;
+use skep_model::alerts::AlertSettings;
 
 pub(crate) fn routes() -> Router<ApiBackend> {
     Router::new()
@@ -54,7 +55,7 @@ async fn change_settings(
 ) -> HandlerResult {
     let control = backend.swarm.manager_handle()?;
     let apply = |settings: &mut AlertSettings| {
-        let AlertSettings { webhook, format, heartbeat, name } = settings;
+        let AlertSettings { webhook, format, heartbeat, name, .. } = settings;
         // The format of the previous receiver says nothing about the new one.
         if change.webhook.as_ref().is_some_and(|new| !webhook.is_empty() && origin(new) != origin(webhook)) {
             format.clear();
@@ -65,7 +66,7 @@ async fn change_settings(
             new.iter().for_each(|new| new.trim().clone_into(field));
         }
     };
-    AlertSettings::update(&control, apply).await?;
+    update_settings(&control, apply).await?;
     let cleared = update_status(&control, |status| {
         change.webhook.iter().for_each(|_| status.webhook_error.clear());
         change.heartbeat.iter().for_each(|_| status.heartbeat_error.clear());
@@ -76,7 +77,7 @@ async fn change_settings(
 
 async fn test(State(backend): State<ApiBackend>) -> HandlerResult {
     let control = backend.swarm.manager_handle()?;
-    if !AlertSettings::read(&control).has_receiver() {
+    if !read_settings(&control).has_receiver() {
         return Err(Error::invalid("the swarm has no webhook: set one with skep alert config --webhook URL").into());
     }
     run_test(&control).await?;
@@ -84,13 +85,13 @@ async fn test(State(backend): State<ApiBackend>) -> HandlerResult {
 }
 
 fn settings_json(control: &ControlApi) -> wire::AlertSettings {
-    let settings = AlertSettings::read(control);
+    let settings = read_settings(control);
     let status = read_status(control);
     wire::AlertSettings {
         webhook: origin(&settings.webhook),
-        format: settings.message_format().name().into(),
+        format: message_format(&settings).name().into(),
         heartbeat: origin(&settings.heartbeat),
-        name: settings.swarm_name(control),
+        name: swarm_name(&settings, control),
         webhook_error: status.webhook_error,
         heartbeat_error: status.heartbeat_error,
         queued: read_ledger(control).queue.len() as u64,

@@ -5,12 +5,11 @@ use super::{dns, hosts_to_order};
 use crate::DIRECTORY_LABEL;
 use crate::details::CertificateDetails;
 use crate::orders::context::OrderContext;
-use crate::records::{host_of_order_secret, order_secret_name, read_record};
-use crate::schedule::OrderRecord;
+use crate::records::read_record;
 use crate::status::host_of_acme_certificate;
 use skep_jobs::TICK;
-use skep_jobs::secret_records::{decode, put_json};
-use skep_manager::control::{InternalSecretChange, SecretLookup};
+use skep_manager::control::RecordChanges;
+use skep_model::certificate_orders::schedule::OrderRecord;
 use skep_model::https_routing::{certificate_secret_name, challenge_secret_name};
 use skep_model::{Result, Timestamp};
 use skep_os::now;
@@ -53,23 +52,19 @@ pub async fn clean_up_certificates(context: &OrderContext) {
 /// Returns when to run again.
 async fn clean_up(context: &OrderContext, used: &BTreeSet<String>) -> Result<Timestamp> {
     let control = &context.control;
-    let known: BTreeSet<String> = control
-        .secrets()
-        .iter()
-        .filter_map(|secret| host_of_order_secret(&secret.spec.name).or_else(|| host_of_acme_certificate(&secret.spec)))
-        .collect();
+    let mut known = control.hosts_with_certificate_orders();
+    known.extend(control.secrets().iter().filter_map(|secret| host_of_acme_certificate(&secret.spec)));
     let unused: Vec<&String> = known.difference(used).collect();
     let mut next_at = now().saturating_add(INTERVAL_MAX);
     for hosts in unused.chunks(HOSTS_PER_COMMAND_MAX) {
-        let retired = control.change_internal_secrets(|find| {
-            let mut changes = Vec::new();
+        let retired = control.change_job_records(|changes| {
             let mut earliest = next_at;
             for host in hosts {
-                earliest = retire(find, host, &mut changes)?.map_or(earliest, |at| at.min(earliest));
+                earliest = retire(changes, host)?.map_or(earliest, |at| at.min(earliest));
             }
-            Ok((earliest, changes))
+            Ok(earliest)
         });
-        next_at = Box::pin(retired).await?;
+        next_at = retired.await?;
     }
     for host in known.iter().filter(|host| read_record(control, host).txt_record.is_some()) {
         match context.locks.txt_record(host).await.try_lock() {
@@ -84,29 +79,30 @@ async fn clean_up(context: &OrderContext, used: &BTreeSet<String>) -> Result<Tim
 }
 
 /// Adds the changes for a host that has no order job. Returns when its certificate is to be removed, if it stays.
-fn retire(find: SecretLookup<'_>, host: &str, changes: &mut Vec<InternalSecretChange>) -> Result<Option<Timestamp>> {
-    let record_name = order_secret_name(host);
-    let mut record: OrderRecord = decode(find(&record_name));
+fn retire(changes: &mut RecordChanges<'_>, host: &str) -> Result<Option<Timestamp>> {
+    let mut record: OrderRecord = changes.read(host);
     if !record.unused_since.is_set() {
         record.unused_since = now();
         record.is_ordering = false;
         record.finish_request("the host no longer has a route that needs the certificate");
     }
-    changes.push(InternalSecretChange::Remove(challenge_secret_name(host)));
-    let secret = find(&certificate_secret_name(host)).filter(|one| one.spec.labels.contains_key(DIRECTORY_LABEL));
+    changes.remove_secret(&challenge_secret_name(host));
+    let secret =
+        changes.secret(&certificate_secret_name(host)).filter(|one| one.spec.labels.contains_key(DIRECTORY_LABEL));
     let mut kept_until = None;
     if let Some(secret) = secret {
         let end = removal_time(&record, CertificateDetails::from_chain(&secret.spec.data).ok().as_ref());
         match now() < end {
             true => kept_until = Some(end),
-            false => changes.push(InternalSecretChange::Remove(secret.spec.name.clone())),
+            false => changes.remove_secret(&secret.spec.name),
         }
     }
     let limits_end = record.unused_since.saturating_add(RECORD_GRACE_PERIOD).max(record.retry_after);
-    changes.push(match kept_until.is_some() || record.txt_record.is_some() || now() < limits_end {
-        true => put_json(&record_name, &record)?,
-        false => InternalSecretChange::Remove(record_name),
-    });
+    if kept_until.is_some() || record.txt_record.is_some() || now() < limits_end {
+        changes.put(host, record)?;
+    } else {
+        changes.remove::<OrderRecord>(host);
+    }
     Ok(kept_until)
 }
 

@@ -1,9 +1,9 @@
 //! Decides what happens to an order that is due.
 
 use crate::format_time;
-use crate::pacing::{AccountLimits, Priority};
-use crate::schedule::{Conditions, Hold, OrderRecord};
 use skep_model::Timestamp;
+use skep_model::certificate_orders::pacing::{AccountLimits, Priority};
+use skep_model::certificate_orders::schedule::{Conditions, Hold, OrderRecord};
 
 /// What the leader has found out about a name, without asking the CA.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use super::responders;
 use crate::dns_provider::DnsProvider;
 use crate::hosts::Challenge;
 use crate::orders::context::OrderContext;
-use crate::schedule::Conditions;
+use skep_model::certificate_orders::schedule::Conditions;
 use skep_model::https_routing::{ACCOUNT_SECRET, HTTP_PORT, THUMBPRINT_LABEL};
 use std::net::IpAddr;
 use std::time::Duration;
@@ -48,14 +48,15 @@ pub(super) async fn check_name(context: &OrderContext, host: &str, challenge: &C
         };
         let challenge = format!("{} {}", challenge.name(), secret.meta.version);
         return match DnsProvider::from_secret(&secret.spec) {
-            Ok(_) => NameCheck::Passed(Conditions { challenge, is_reachable: true }),
+            Ok(_) => NameCheck::Passed(Conditions { challenge, is_reachable: true, ..Conditions::default() }),
             Err(error) => NameCheck::Impossible(error.message),
         };
     }
     if host.starts_with('*') {
         return NameCheck::Impossible("a wildcard needs the DNS challenge: name a provider with --https-dns".into());
     }
-    let conditions = |is_reachable| Conditions { challenge: challenge.name().to_owned(), is_reachable };
+    let conditions =
+        |is_reachable| Conditions { challenge: challenge.name().to_owned(), is_reachable, ..Conditions::default() };
     // The system's lookup also reads /etc/hosts, but its error does not tell a missing name from a failing resolver.
     match timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host((host, HTTP_PORT))).await {
         Ok(Ok(found)) => {

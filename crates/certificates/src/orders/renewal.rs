@@ -8,11 +8,14 @@ use crate::acme_settings::AcmeSettings;
 use crate::details::CertificateDetails;
 use crate::hosts::Challenge;
 use crate::orders::context::OrderContext;
-use crate::pacing::{AccountLimits, Priority};
 use crate::records::{read_limits, read_record, update_record};
-use crate::schedule::{Hold, OrderFailure, OrderRecord, OrderStage, RetryAfter, SuggestedRenewal};
+use crate::renewal_time::{renewal_time, usual_renewal_time};
 use crate::{DIRECTORY_LABEL, EXPIRY_LABEL};
 use skep_jobs::TICK;
+use skep_model::certificate_orders::pacing::{AccountLimits, Priority};
+use skep_model::certificate_orders::schedule::{
+    Hold, OrderFailure, OrderRecord, OrderStage, RetryAfter, SuggestedRenewal,
+};
 use skep_model::https_routing::certificate_secret_name;
 use skep_model::secret::SecretSpec;
 use skep_model::{Result, Timestamp};
@@ -65,7 +68,7 @@ impl Renewal<'_> {
             return self.resume().await;
         }
         let certificate = self.present_certificate();
-        match certificate.as_ref().filter(|present| !record.is_requested && now() < record.renewal_time(present)) {
+        match certificate.as_ref().filter(|present| !record.is_requested && now() < renewal_time(&record, present)) {
             // A requested order has failed, or a manager of an older version has renewed the certificate.
             Some(_)
                 if record.hold.is_some()
@@ -130,7 +133,7 @@ impl Renewal<'_> {
         let Ok(_permit) = self.context.locks.lookups.try_acquire() else { return Ok(()) };
         let info = acme::fetch_renewal_info(&self.context.acme, certificate).await;
         if let Some(at) = info.renew_at {
-            let suggested = SuggestedRenewal { serial: certificate.serial.clone(), at };
+            let suggested = SuggestedRenewal { serial: certificate.serial.clone(), at, ..Default::default() };
             self.update(None, |record, _| record.suggested_renewal = Some(suggested.clone())).await?;
         }
         self.next_renewal_info_at = info.ask_again_at;
@@ -205,9 +208,9 @@ impl Renewal<'_> {
             // An earlier try was committed after all.
             _ if !record.is_ordering => {}
             Ok(issued) => {
-                record.record_success(replaced, now());
+                record.record_success(replaced.map(usual_renewal_time), now());
                 // With a wrong clock, each new certificate is due at once.
-                if record.renewal_time(&issued.details) <= now() {
+                if renewal_time(record, &issued.details) <= now() {
                     record.backoff_until = now().saturating_add(issued.details.lifetime() / 10);
                 }
                 limits.return_doubtful_token(priority);

@@ -1,8 +1,8 @@
 //! Decides when an alert is reported and resolved, and queues the notifications.
 
 use super::{Alert, AlertKind, Observation};
-use serde::{Deserialize, Serialize};
 use skep_model::Timestamp;
+use skep_model::alerts::{AlertLedger, Notification, ReportedAlert};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -14,43 +14,6 @@ const REMEMBERED_FOR: Duration = Duration::from_secs(3600);
 /// These two limits keep the ledger below the size of a secret.
 const REPORTED_MAX: usize = 1000;
 const QUEUED_MAX: usize = 100;
-
-/// What has been reported. It is stored, so that the next leader neither repeats nor loses a notification.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct AlertLedger {
-    /// By the alert's key.
-    reported: BTreeMap<String, ReportedAlert>,
-    /// The notifications that the webhook has not accepted yet, oldest first.
-    pub queue: Vec<Notification>,
-    /// How many notifications were dropped from a full queue since the last delivery.
-    pub dropped: u64,
-    last_number: u64,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-struct ReportedAlert {
-    title: String,
-    occurred_at: Timestamp,
-    reported_at: Timestamp,
-    resolved_at: Timestamp,
-    is_flapping: bool,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Notification {
-    /// Increases with each notification.
-    pub number: u64,
-    pub at: Timestamp,
-    pub is_resolved: bool,
-    pub kind: String,
-    pub subject: String,
-    pub title: String,
-    pub cause: String,
-    pub command: String,
-}
 
 /// Since when the leader has seen each problem, or its absence. A new leader starts again, which only delays a report.
 #[derive(Debug, Default)]
@@ -71,7 +34,7 @@ impl AlertTimes {
         let mut raised = Vec::new();
         for (key, alert) in &seen.alerts {
             let since = *self.present_since.entry(key.clone()).or_insert(now);
-            if now.duration_since(since) >= alert.delay && ledger.is_new(key, alert) {
+            if now.duration_since(since) >= alert.delay && is_new(ledger, key, alert) {
                 raised.push(alert);
             }
         }
@@ -89,51 +52,41 @@ impl AlertTimes {
     }
 }
 
-impl AlertLedger {
-    /// Returns when an alert was reported, unless it has been resolved since.
-    pub fn reported_at(&self, key: &str) -> Option<Timestamp> {
-        self.reported.get(key).filter(|reported| !reported.resolved_at.is_set()).map(|reported| reported.reported_at)
-    }
+/// Queues the notifications for the result of [`AlertTimes::advance`]. Repeating a call changes nothing.
+pub fn record_in_ledger(ledger: &mut AlertLedger, raised: &[Alert], resolved: &[String], now: Timestamp) {
+    ledger.reported.retain(|_, one| !one.resolved_at.is_set() || now.duration_since(one.resolved_at) < REMEMBERED_FOR);
+    resolved.iter().for_each(|key| resolve(ledger, key, now));
+    raised.iter().for_each(|alert| raise(ledger, alert, now));
+}
 
-    /// Queues the notifications for the result of [`AlertTimes::advance`]. Repeating a call changes nothing.
-    pub fn record(&mut self, raised: &[Alert], resolved: &[String], now: Timestamp) {
-        self.reported
-            .retain(|_, one| !one.resolved_at.is_set() || now.duration_since(one.resolved_at) < REMEMBERED_FOR);
-        resolved.iter().for_each(|key| self.resolve(key, now));
-        raised.iter().for_each(|alert| self.raise(alert, now));
+fn is_new(ledger: &AlertLedger, key: &str, alert: &Alert) -> bool {
+    match ledger.reported.get(key) {
+        Some(reported) => reported.resolved_at.is_set() || reported.occurred_at != alert.occurred_at,
+        None => ledger.reported.values().filter(|one| !one.resolved_at.is_set()).count() < REPORTED_MAX,
     }
+}
 
-    /// Removes the notifications up to `number`, and `dropped` of those that were only counted.
-    pub fn confirm_delivery(&mut self, number: u64, dropped: u64) {
-        self.queue.retain(|notification| notification.number > number);
-        self.dropped = self.dropped.saturating_sub(dropped);
+fn raise(ledger: &mut AlertLedger, alert: &Alert, now: Timestamp) {
+    let key = alert.kind.key(&alert.subject);
+    if !is_new(ledger, &key, alert) {
+        return;
     }
-
-    fn is_new(&self, key: &str, alert: &Alert) -> bool {
-        match self.reported.get(key) {
-            Some(reported) => reported.resolved_at.is_set() || reported.occurred_at != alert.occurred_at,
-            None => self.reported.values().filter(|one| !one.resolved_at.is_set()).count() < REPORTED_MAX,
-        }
+    if ledger.reported.len() >= REPORTED_MAX {
+        ledger.reported.retain(|_, one| !one.resolved_at.is_set());
     }
-
-    fn raise(&mut self, alert: &Alert, now: Timestamp) {
-        let key = alert.kind.key(&alert.subject);
-        if !self.is_new(&key, alert) {
-            return;
-        }
-        if self.reported.len() >= REPORTED_MAX {
-            self.reported.retain(|_, one| !one.resolved_at.is_set());
-        }
-        let reported = ReportedAlert {
-            title: alert.title.clone(),
-            occurred_at: alert.occurred_at,
-            reported_at: now,
-            resolved_at: Timestamp::NEVER,
-            // Each failed deploy is the act of a person, who wants to hear of its repair at once.
-            is_flapping: !alert.occurred_at.is_set() && self.reported.contains_key(&key),
-        };
-        self.reported.insert(key, reported);
-        self.enqueue(Notification {
+    let reported = ReportedAlert {
+        title: alert.title.clone(),
+        occurred_at: alert.occurred_at,
+        reported_at: now,
+        resolved_at: Timestamp::NEVER,
+        // Each failed deploy is the act of a person, who wants to hear of its repair at once.
+        is_flapping: !alert.occurred_at.is_set() && ledger.reported.contains_key(&key),
+        ..ReportedAlert::default()
+    };
+    ledger.reported.insert(key, reported);
+    enqueue(
+        ledger,
+        Notification {
             at: now,
             kind: alert.kind.name().into(),
             subject: alert.subject.clone(),
@@ -141,27 +94,27 @@ impl AlertLedger {
             cause: alert.cause.clone(),
             command: alert.command.clone(),
             ..Notification::default()
-        });
-    }
+        },
+    );
+}
 
-    fn resolve(&mut self, key: &str, now: Timestamp) {
-        let Some(reported) = self.reported.get_mut(key).filter(|one| !one.resolved_at.is_set()) else { return };
-        reported.resolved_at = now;
-        let title = reported.title.clone();
-        // Nothing resolves a failover: its writes stay lost.
-        if let Some((kind, subject)) = key.split_once('/').filter(|(kind, _)| *kind != AlertKind::Failover.name()) {
-            let about = Notification { kind: kind.into(), subject: subject.into(), title, ..Notification::default() };
-            self.enqueue(Notification { at: now, is_resolved: true, ..about });
-        }
+fn resolve(ledger: &mut AlertLedger, key: &str, now: Timestamp) {
+    let Some(reported) = ledger.reported.get_mut(key).filter(|one| !one.resolved_at.is_set()) else { return };
+    reported.resolved_at = now;
+    let title = reported.title.clone();
+    // Nothing resolves a failover: its writes stay lost.
+    if let Some((kind, subject)) = key.split_once('/').filter(|(kind, _)| *kind != AlertKind::Failover.name()) {
+        let about = Notification { kind: kind.into(), subject: subject.into(), title, ..Notification::default() };
+        enqueue(ledger, Notification { at: now, is_resolved: true, ..about });
     }
+}
 
-    fn enqueue(&mut self, notification: Notification) {
-        self.last_number += 1;
-        self.queue.push(Notification { number: self.last_number, ..notification });
-        if self.queue.len() > QUEUED_MAX {
-            self.queue.remove(0);
-            self.dropped += 1;
-        }
+fn enqueue(ledger: &mut AlertLedger, notification: Notification) {
+    ledger.last_number += 1;
+    ledger.queue.push(Notification { number: ledger.last_number, ..notification });
+    if ledger.queue.len() > QUEUED_MAX {
+        ledger.queue.remove(0);
+        ledger.dropped += 1;
     }
 }
 
@@ -186,7 +139,7 @@ mod tests {
                 let (raised, resolved) = self.times.advance(&self.ledger, seen, now);
                 let raised: Vec<Alert> = raised.into_iter().cloned().collect();
                 // A write is repeated after a conflict.
-                (0..2).for_each(|_| self.ledger.record(&raised, &resolved, now));
+                (0..2).for_each(|_| record_in_ledger(&mut self.ledger, &raised, &resolved, now));
             }
             let new = self.ledger.queue.iter().filter(|one| one.number > before);
             new.map(|one| format!("{}{}", if one.is_resolved { '-' } else { '+' }, one.subject)).collect()

@@ -9,7 +9,7 @@ mod volumes;
 
 use crate::plan::diagnose_service;
 use crate::store::Store;
-pub use ledger::{AlertLedger, AlertTimes, Notification};
+pub use ledger::{AlertTimes, record_in_ledger};
 pub use nodes::node_subjects;
 use skep_model::Timestamp;
 use skep_model::id::ServiceId;

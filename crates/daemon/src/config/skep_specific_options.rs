@@ -2,8 +2,8 @@
 //! ACME certificates.
 
 use anyhow::{Context, Result, bail, ensure};
-use skep_certificates::pacing::{ORDER_LIMIT_DEFAULT, ORDER_LIMIT_MIN};
 use skep_certificates::{AcmeSettings, ExternalAccount};
+use skep_model::certificate_orders::pacing::{ORDER_LIMIT_DEFAULT, ORDER_LIMIT_MIN};
 use skep_model::host_privileges::GRANT_KEYWORDS;
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
 //! Atomic changes to several of the secrets that the managers keep for their own use.
 
 use super::ControlApi;
-use skep_cluster::{edit, labels};
+use skep_cluster::labels;
 use skep_model::Result;
 use skep_model::secret::{Secret, SecretSpec};
 use std::collections::BTreeMap;
@@ -23,24 +23,15 @@ impl ControlApi {
         &self,
         decide: impl Fn(SecretLookup<'_>) -> Result<(T, Vec<InternalSecretChange>)>,
     ) -> Result<T> {
-        self.commit_user_request(|store, _, ids| {
-            let find = |name: &str| store.secret_by_name(name).map(|secret| &**secret);
-            let (value, changes) = decide(&find)?;
-            let mut writes = Vec::new();
+        self.change_job_records(|command| {
+            let (value, changes) = decide(&|name| command.secret(name))?;
             for change in changes {
                 match change {
-                    InternalSecretChange::Put(spec) if find(&spec.name).is_some_and(|old| old.spec == spec) => {}
-                    InternalSecretChange::Put(spec) => writes.extend(edit::put_internal_secret(store, spec, ids)),
-                    InternalSecretChange::Remove(name) => {
-                        match find(&name).map(|secret| edit::remove_secret(store, &secret.id)) {
-                            Some(Ok(removal)) => writes.extend(removal),
-                            Some(Err(error)) => tracing::debug!(%error, "an internal secret is kept"),
-                            None => {}
-                        }
-                    }
+                    InternalSecretChange::Put(spec) => command.put_secret(spec),
+                    InternalSecretChange::Remove(name) => command.remove_secret(&name),
                 }
             }
-            Ok((value, writes))
+            Ok(value)
         })
         .await
     }

@@ -13,9 +13,9 @@ use crate::{BackupRemedies, BackupReport};
 use async_trait::async_trait;
 use repository::{SwarmRepository, repository_location};
 pub use restore::fetch_swarm_backup;
-use skep_alerts::records::update_status;
 use skep_jobs::{TICK, TROUBLE_LENGTH_MAX, record_job_outcome, supported_services};
 use skep_manager::{ControlApi, VolumeBackupPlan, backup_plan};
+use skep_model::backup_status::SwarmBackupOutcome;
 use skep_model::{Error, Result};
 use skep_os::now;
 use std::time::Duration;
@@ -169,7 +169,8 @@ fn as_problem(outcome: &Result<BackupReport>) -> Result<()> {
 async fn record_outcome(context: &BackupContext, outcome: &Result<()>) {
     let reason = outcome.as_ref().err().map(|error| error.message.chars().take(TROUBLE_LENGTH_MAX).collect());
     let reason: String = reason.unwrap_or_default();
-    if let Err(error) = update_status(&context.control, |status| status.swarm_backup_error.clone_from(&reason)).await {
+    let note = |status: &mut SwarmBackupOutcome| status.swarm_backup_error.clone_from(&reason);
+    if let Err(error) = context.control.update_swarm_record(note).await {
         tracing::debug!(%error, "cannot store the outcome of the swarm's backup");
     }
     for service in supported_services(&context.control) {

@@ -12,7 +12,6 @@ use crate::details::CertificateDetails;
 use crate::dns_provider::PROPAGATION_TIMEOUT_MAX;
 use crate::hosts::Challenge;
 use crate::orders::context::OrderContext;
-use crate::schedule::{OrderFailure, OrderStage};
 use instant_acme::{
     Account, AuthorizationStatus, CertificateIdentifier, ChallengeType, Identifier, KeyAuthorization, NewOrder, Order,
     OrderStatus, Problem, RetryPolicy,
@@ -21,6 +20,7 @@ use rcgen::{CertificateParams, CustomExtension, DistinguishedName, KeyPair};
 use skep_identity::root_cause_message;
 use skep_jobs::TROUBLE_LENGTH_MAX;
 use skep_manager::control::InternalSecretChange;
+use skep_model::certificate_orders::schedule::{OrderFailure, OrderStage};
 use skep_model::https_routing::challenge_secret_name;
 use skep_model::secret::SecretSpec;
 use skep_model::{Error, Result};

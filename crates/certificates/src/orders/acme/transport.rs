@@ -1,7 +1,6 @@
 //! The HTTP client for the CA. The ACME library drops the `Retry-After` of an error, so the client notes it.
 
 use crate::acme_settings::AcmeSettings;
-use crate::schedule::RetryAfter;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, StatusCode};
@@ -9,6 +8,7 @@ use http_body_util::{BodyExt, Full, Limited};
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient, Problem};
 use skep_identity::root_cause_message;
 use skep_jobs::build_http_client;
+use skep_model::certificate_orders::schedule::RetryAfter;
 use skep_model::{Error, Result, Timestamp};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};

@@ -2,7 +2,6 @@
 
 use super::Change;
 use crate::dns_provider::{Cloudflare, Hook};
-use crate::schedule::TxtRecord;
 use bytes::Bytes;
 use http::StatusCode;
 use http_body_util::{BodyExt, Limited};
@@ -10,6 +9,7 @@ use reqwest::RequestBuilder;
 use serde_json::{Value, json};
 use skep_identity::root_cause_message;
 use skep_jobs::build_http_client;
+use skep_model::certificate_orders::schedule::TxtRecord;
 use skep_model::{Error, Result};
 use std::time::Duration;
 

@@ -10,11 +10,11 @@ pub(super) use resolver::Resolver;
 use crate::dns_provider::{DnsProvider, ProviderApi};
 use crate::orders::context::OrderContext;
 use crate::records::{read_record, update_record};
-use crate::schedule::TxtRecord;
 use futures_util::future::join_all;
 use hickory_proto::rr::Name;
 use resolver::parse_name;
 use skep_jobs::TICK;
+use skep_model::certificate_orders::schedule::TxtRecord;
 use skep_model::{Error, Result};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -48,8 +48,13 @@ pub(super) async fn publish_txt_record(
         ProviderApi::Rfc2136(api) => rfc2136::primary(api).await?.find_zone(&name).await?,
         ProviderApi::Cloudflare(_) | ProviderApi::Hook(_) => resolver.find_zone(&name).await?,
     };
-    let record =
-        TxtRecord { provider: provider.secret_name.clone(), zone: zone.to_ascii(), name: name.to_ascii(), value };
+    let record = TxtRecord {
+        provider: provider.secret_name.clone(),
+        zone: zone.to_ascii(),
+        name: name.to_ascii(),
+        value,
+        ..TxtRecord::default()
+    };
     update_record(&context.control, host, None, |stored, _| stored.txt_record = Some(record.clone())).await?;
     apply(&provider, Change::Add, &record).await?;
     wait_for_propagation(&resolver, &zone, &name, &record.value, provider.propagation_timeout).await

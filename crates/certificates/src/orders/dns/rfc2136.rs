@@ -3,11 +3,11 @@
 use super::Change;
 use super::resolver::{Resolver, exchange_over_tcp, parse_name};
 use crate::dns_provider::{Rfc2136, TsigHash};
-use crate::schedule::TxtRecord;
 use hickory_proto::op::{Message, ResponseCode, update_message};
 use hickory_proto::rr::rdata::TXT;
 use hickory_proto::rr::rdata::tsig::TsigAlgorithm;
 use hickory_proto::rr::{RData, Record, RecordSet, TSigner};
+use skep_model::certificate_orders::schedule::TxtRecord;
 use skep_model::{Error, Result};
 
 const TTL_S: u32 = 10;

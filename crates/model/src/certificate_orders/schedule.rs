@@ -1,9 +1,9 @@
 //! Decides when a host's certificate is ordered, from what the store records about earlier attempts.
 
-use crate::details::CertificateDetails;
-use crate::pacing::{AccountLimits, Priority};
+use super::pacing::{AccountLimits, Priority};
+use crate::stored::{Stored, UnknownFields};
+use crate::time::Timestamp;
 use serde::{Deserialize, Serialize};
-use skep_model::Timestamp;
 use std::time::Duration;
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -18,12 +18,9 @@ const EARLY_RETRIES_MAX: u32 = 100;
 /// The first and the longest delay after failures other than those of a validation.
 const OTHER_DELAY_MIN: Duration = Duration::from_secs(30);
 const OTHER_DELAY_MAX: Duration = Duration::from_secs(1800);
-/// Bounds the orders if the CA asks to replace each new certificate at once.
-const EARLY_RENEWAL_INTERVAL_MIN: Duration = Duration::from_secs(6 * 3600);
 
 /// The state of one host's orders.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct OrderRecord {
     /// The URL of the ACME directory to which the other fields apply.
     pub directory: String,
@@ -63,16 +60,17 @@ pub struct OrderRecord {
     pub txt_record: Option<TxtRecord>,
     /// Since when no route needs the certificate.
     pub unused_since: Timestamp,
+    pub unknown: UnknownFields,
 }
 
 /// What the success of an order depends on, as far as the leader can see it.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct Conditions {
     /// The challenge's type, and the version of the DNS provider's secret if it has one.
     pub challenge: String,
     /// Whether the name is known to lead to the swarm, or need not.
     pub is_reachable: bool,
+    pub unknown: UnknownFields,
 }
 
 impl Conditions {
@@ -82,7 +80,7 @@ impl Conditions {
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Stored)]
 pub enum Hold {
     /// The order cannot succeed, for this reason.
     Blocked(String),
@@ -91,15 +89,16 @@ pub enum Hold {
 }
 
 /// A time within the renewal window that the CA suggests (RFC 9773).
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct SuggestedRenewal {
     /// The serial number of the certificate that it applies to.
     pub serial: String,
     pub at: Timestamp,
+    pub unknown: UnknownFields,
 }
 
 /// The record that answers a DNS-01 challenge.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct TxtRecord {
     /// The full name of the secret that describes the provider.
     pub provider: String,
@@ -108,6 +107,7 @@ pub struct TxtRecord {
     /// Fully qualified, with the final dot.
     pub name: String,
     pub value: String,
+    pub unknown: UnknownFields,
 }
 
 /// Why an attempt produced no certificate.
@@ -135,16 +135,6 @@ pub enum RetryAfter {
 }
 
 impl OrderRecord {
-    /// Returns when `certificate` is due for renewal: when the CA suggests, or else after two thirds of its lifetime.
-    pub fn renewal_time(&self, certificate: &CertificateDetails) -> Timestamp {
-        let usual = usual_renewal_time(certificate);
-        let Some(suggested) = self.suggested_renewal.as_ref().filter(|one| one.serial == certificate.serial) else {
-            return usual;
-        };
-        let earliest = self.renewed_early_at.saturating_add(EARLY_RENEWAL_INTERVAL_MIN).min(usual);
-        suggested.at.max(earliest).min(certificate.after_tenths_of_lifetime(9))
-    }
-
     /// Returns the time before which the CA must not be asked, even at a user's request, and the reason.
     pub fn embargo(&self, limits: &AccountLimits) -> (Timestamp, String) {
         let mut latest_first = self.failed_validation_times.iter().rev();
@@ -187,9 +177,9 @@ impl OrderRecord {
         self.failed_validation_times.push(now);
     }
 
-    /// `replaced` is the previous certificate, if there was one.
-    pub fn record_success(&mut self, replaced: Option<&CertificateDetails>, now: Timestamp) {
-        if !self.is_requested && replaced.is_some_and(|old| now < usual_renewal_time(old)) {
+    /// `usually_due_at` is the usual renewal time of the previous certificate, if there was one.
+    pub fn record_success(&mut self, usually_due_at: Option<Timestamp>, now: Timestamp) {
+        if !self.is_requested && usually_due_at.is_some_and(|due_at| now < due_at) {
             self.renewed_early_at = now;
         }
         self.is_ordering = false;
@@ -241,10 +231,6 @@ impl OrderRecord {
     }
 }
 
-fn usual_renewal_time(certificate: &CertificateDetails) -> Timestamp {
-    certificate.not_before.saturating_add(certificate.lifetime() / 3 * 2)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -264,7 +250,7 @@ mod tests {
         let mut times = Vec::new();
         let mut now = day(0);
         while now < day(3650) && times.len() < 5000 {
-            let conditions = Conditions { challenge: conditions(times.len()), is_reachable: false };
+            let conditions = Conditions { challenge: conditions(times.len()), ..Conditions::default() };
             now = now.max(record.backoff_end(&conditions)).max(record.embargo(&AccountLimits::default()).0);
             record.begin_attempt(&conditions, now);
             if !is_interrupted {
@@ -307,19 +293,5 @@ mod tests {
         record.forget_failures();
         assert_eq!(record.embargo(&AccountLimits::default()).0, day(2));
         assert_eq!(record.embargo(&AccountLimits { retry_after: day(3), ..AccountLimits::default() }).0, day(3));
-    }
-
-    #[test]
-    fn the_suggested_renewal_time_applies_within_bounds() {
-        let certificate =
-            CertificateDetails { serial: "s".into(), not_before: day(0), not_after: day(90), ..Default::default() };
-        let renewal = |serial: &str, at, renewed_early_at| {
-            let suggested_renewal = Some(SuggestedRenewal { serial: serial.into(), at });
-            OrderRecord { suggested_renewal, renewed_early_at, ..OrderRecord::default() }.renewal_time(&certificate)
-        };
-        assert_eq!(renewal("other", day(1), Timestamp::NEVER), day(60));
-        assert_eq!(renewal("s", day(1), Timestamp::NEVER), day(1));
-        assert_eq!(renewal("s", day(100), Timestamp::NEVER), day(81));
-        assert_eq!(renewal("s", day(0), day(0)), day(0).saturating_add(EARLY_RENEWAL_INTERVAL_MIN));
     }
 }

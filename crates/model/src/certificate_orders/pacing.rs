@@ -3,8 +3,9 @@
 //! Every order takes a token from the first. An order that is likely to fail also takes one from the second, smaller
 //! bucket, and returns it if it succeeds. Wrong names thus never use up what good names need.
 
+use crate::stored::{Stored, UnknownFields};
+use crate::time::Timestamp;
 use serde::{Deserialize, Serialize};
-use skep_model::Timestamp;
 use std::time::Duration;
 
 /// Let's Encrypt's limit of new orders per account and [`LIMIT_PERIOD`].
@@ -13,7 +14,7 @@ pub const ORDER_LIMIT_DEFAULT: u32 = 300;
 pub const ORDER_LIMIT_MIN: u32 = 30;
 pub const LIMIT_PERIOD: Duration = Duration::from_secs(3 * 3600);
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Stored)]
 pub enum Priority {
     /// The name is known to lead to the swarm, has had a certificate, or a user asked for the order.
     #[default]
@@ -25,8 +26,7 @@ pub enum Priority {
 }
 
 /// What limits all orders of the account.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct AccountLimits {
     /// The URL of the ACME directory to which the other fields apply.
     pub directory: String,
@@ -40,6 +40,7 @@ pub struct AccountLimits {
     pub all_full_at: Timestamp,
     /// When the bucket of orders that are likely to fail is full again.
     pub doubtful_full_at: Timestamp,
+    pub unknown: UnknownFields,
 }
 
 impl AccountLimits {
