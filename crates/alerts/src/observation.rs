@@ -1,13 +1,13 @@
 //! Finds the swarm's problems, including those that the store alone does not show.
 
 use crate::disks::DiskUsages;
-use crate::records;
 use skep_certificates::details::CertificateDetails;
 use skep_certificates::format_time;
 use skep_certificates::status::{CertificateState, CertificateStatus, list_certificates};
 use skep_manager::ControlApi;
 use skep_manager::control::alerts::{Alert, AlertKind, Observation};
 use skep_model::Timestamp;
+use skep_model::backup_status::SwarmBackupOutcome;
 use skep_model::task::{Task, TaskState};
 use skep_releases::newest_releases;
 use skep_settings::STACK_LABEL;
@@ -38,7 +38,7 @@ pub fn observe(control: &ControlApi, disks: &DiskUsages, now: Timestamp) -> Obse
         .filter_map(|one| certificate_alert(one, now))
         .for_each(|one| found.add(one));
     root_certificate_alert(control, now).into_iter().for_each(|alert| found.add(alert));
-    let cause = records::read_status(control).swarm_backup_error;
+    let cause = control.swarm_record::<SwarmBackupOutcome>().swarm_backup_error;
     if !cause.is_empty() {
         let command = "skep swarm backup".into();
         let alert = Alert::new(AlertKind::BackupFailed, "the swarm".into(), "has a failing backup", cause, command);

@@ -13,6 +13,7 @@ use skep_model::id::{AttachmentId, NetworkId, NodeId};
 use skep_model::network_state::NetdStatus;
 use skep_model::node::{AttachmentRequest, Availability};
 use skep_model::packet_path_trace::ServicePathTrace;
+use skep_model::request_watch::{RequestSample, SampleQuery};
 use skep_model::{Error, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -114,6 +115,11 @@ pub trait NetworkDiagnostics: Send + Sync + 'static {
     /// Returns the status of this node's HTTPS proxy. Empty if the proxy is not running.
     async fn proxy_status(&self) -> ProxyStatus {
         ProxyStatus::default()
+    }
+
+    /// Returns the latest requests that the HTTPS proxy has sent to this node's tasks of a service.
+    async fn request_samples(&self, _query: &SampleQuery) -> Result<Vec<RequestSample>> {
+        Ok(Vec::new())
     }
     /// Waits until the HTTPS proxy holds a request for a service that is not among the `known` ones.
     async fn wait_for_held_request(&self, _known: &BTreeSet<String>) {

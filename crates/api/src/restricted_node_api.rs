@@ -13,8 +13,8 @@ use crate::node_forwarding::is_task_container;
 use crate::request_log::log_request;
 use crate::route::{
     access_log, build, container_files_and_stats, container_streams, containers, events, exec, images,
-    local_volume_backups, networks, node_load, packet_trace, proxy_problems, resource_usage_and_change_feed,
-    verify_kernel_network_state, volume_backup_and_move, volume_mirrors, volumes,
+    local_volume_backups, networks, node_load, packet_trace, proxy_problems, request_samples,
+    resource_usage_and_change_feed, verify_kernel_network_state, volume_backup_and_move, volume_mirrors, volumes,
 };
 use crate::version::{VersionMiddleware, page_not_found_response};
 use async_trait::async_trait;
@@ -30,6 +30,7 @@ use skep_engine::Engine;
 use skep_manager::ControlApi;
 use skep_model::autoscaling::NODE_LOAD_PATH;
 use skep_model::id::NodeId;
+use skep_model::request_watch::REQUEST_SAMPLES_PATH;
 use skep_model::{Error, Result};
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -52,6 +53,7 @@ impl RestrictedNodeApi {
         let inner = Router::new()
             .route(resource_usage_and_change_feed::LOAD_PATH, get(resource_usage_and_change_feed::local_resource_usage))
             .route(NODE_LOAD_PATH, get(node_load::report_load))
+            .route(REQUEST_SAMPLES_PATH, get(request_samples::report_samples))
             .route(access_log::NODE_PATH, get(access_log::read_local_page))
             .route(proxy_problems::NODE_PATH, get(proxy_problems::list_local_problems))
             .route(packet_trace::PATH, get(packet_trace::trace_service_on_this_node))
@@ -131,7 +133,7 @@ fn check_request_allowed(engine: &Engine, method: &Method, path: &str) -> Result
         || path.starts_with(volume_backup_and_move::PREFIX)
         || path.starts_with(local_volume_backups::PREFIX)
         || path.starts_with(volume_mirrors::PREFIX)
-        || [access_log::NODE_PATH, proxy_problems::NODE_PATH, NODE_LOAD_PATH].contains(&path)
+        || [access_log::NODE_PATH, proxy_problems::NODE_PATH, NODE_LOAD_PATH, REQUEST_SAMPLES_PATH].contains(&path)
         || [resource_usage_and_change_feed::LOAD_PATH, packet_trace::PATH, verify_kernel_network_state::PATH]
             .contains(&path)
     {

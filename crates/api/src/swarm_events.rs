@@ -3,9 +3,9 @@
 use crate::json::event::{
     SwarmObjectSnapshot, event_from_snapshot_diff, snapshot_named_object, snapshot_node, snapshot_service,
 };
-use skep_alerts::records::is_alert_state;
 use skep_engine::Engine;
 use skep_manager::ControlApi;
+use skep_manager::control::is_record_secret;
 use skep_manager::control::{ChangedObjects, ObjectKind};
 use skep_os::now;
 use std::collections::BTreeMap;
@@ -52,6 +52,12 @@ fn snapshot_swarm_object(control: &ControlApi, (kind, id): &SwarmObjectKey) -> O
         ObjectKind::Cluster
         | ObjectKind::Task
         | ObjectKind::Volume
+        | ObjectKind::AlertSettings
+        | ObjectKind::AlertLedger
+        | ObjectKind::AlertStatus
+        | ObjectKind::CertificateOrder
+        | ObjectKind::CertificateLimits
+        | ObjectKind::SwarmBackupOutcome
         | ObjectKind::Standby
         | ObjectKind::Grant
         | ObjectKind::Claim
@@ -62,7 +68,7 @@ fn snapshot_swarm_object(control: &ControlApi, (kind, id): &SwarmObjectKey) -> O
         // Networks cannot be updated. Their version only changes with the last allocated address.
         ObjectKind::Network => control.network(id).ok().map(|network| snapshot_named_object(0, &network.spec.name)),
         ObjectKind::Secret => {
-            let secret = control.secret(id).ok().filter(|one| !is_alert_state(&one.spec.name));
+            let secret = control.secret(id).ok().filter(|one| !is_record_secret(&one.spec.name));
             secret.map(|one| snapshot_named_object(one.meta.version, &one.spec.name))
         }
         ObjectKind::Config => {

@@ -63,9 +63,17 @@ impl PreviousObjectStates {
                 PreviousObjectState::File(store.get(key).is_some())
             }
             ObjectKind::Cluster => PreviousObjectState::Cluster,
-            ObjectKind::Volume | ObjectKind::Standby | ObjectKind::Grant | ObjectKind::Claim | ObjectKind::Audit => {
-                PreviousObjectState::NotAssigned
-            }
+            ObjectKind::Volume
+            | ObjectKind::AlertSettings
+            | ObjectKind::AlertLedger
+            | ObjectKind::AlertStatus
+            | ObjectKind::CertificateOrder
+            | ObjectKind::CertificateLimits
+            | ObjectKind::SwarmBackupOutcome
+            | ObjectKind::Standby
+            | ObjectKind::Grant
+            | ObjectKind::Claim
+            | ObjectKind::Audit => PreviousObjectState::NotAssigned,
         };
         let keys = command.writes.iter().map(crate::store_command::Write::key);
         Self(keys.map(|key| (key.clone(), known(&key))).collect())
@@ -172,6 +180,8 @@ impl AffectedNodes {
         let [routed, routes] =
             [old, new].map(|service| service.filter(|s| has_https_routes(s)).map(|s| &s.spec.labels));
         self.everyone |= routed != routes;
+        let [was_watched, is_watched] = [old, new].map(|it| it.and_then(Service::active_request_watch).is_some());
+        self.everyone |= was_watched != is_watched;
         let face = |service: Option<&Service>| {
             let spec =
                 service.map(|s| (s.spec.task.networks.clone(), s.spec.name.clone(), s.spec.has_session_affinity()));
@@ -267,6 +277,12 @@ mod tests {
                 ObjectKind::Task => PreviousObjectState::Task(before.task(&key.id).cloned()),
                 ObjectKind::Network => PreviousObjectState::Network(before.network(&key.id).cloned()),
                 ObjectKind::Volume
+                | ObjectKind::AlertSettings
+                | ObjectKind::AlertLedger
+                | ObjectKind::AlertStatus
+                | ObjectKind::CertificateOrder
+                | ObjectKind::CertificateLimits
+                | ObjectKind::SwarmBackupOutcome
                 | ObjectKind::Standby
                 | ObjectKind::Grant
                 | ObjectKind::Claim
@@ -307,6 +323,12 @@ mod tests {
             ObjectKind::Config
             | ObjectKind::Cluster
             | ObjectKind::Volume
+            | ObjectKind::AlertSettings
+            | ObjectKind::AlertLedger
+            | ObjectKind::AlertStatus
+            | ObjectKind::CertificateOrder
+            | ObjectKind::CertificateLimits
+            | ObjectKind::SwarmBackupOutcome
             | ObjectKind::Standby
             | ObjectKind::Grant
             | ObjectKind::Claim

@@ -3,7 +3,7 @@
 //! There is one job for each HTTPS host name, followed image tag, backup schedule and volume move, and several for each
 //! standby. A job keeps its essential state in the Raft store, so the next leader resumes it.
 
-use skep_alerts::settings::AlertSettings;
+use skep_alerts::settings::read_settings;
 use skep_backup::BackupContext;
 use skep_certificates::AcmeSettings;
 use skep_certificates::hosts::Challenge;
@@ -37,6 +37,8 @@ enum LeaderJob {
     },
     CertificateReports,
     CertificateCleanup,
+    RecordMigration,
+    RequestWatches,
     Tag(ServiceId),
     Backups(ServiceId),
     SwarmBackups,
@@ -95,7 +97,8 @@ pub(crate) async fn run_leader_jobs(
 async fn desired_jobs(control: &ControlApi) -> BTreeSet<LeaderJob> {
     let mut desired_jobs = BTreeSet::from([LeaderJob::CertificateReports, LeaderJob::CertificateCleanup]);
     desired_jobs.insert(LeaderJob::SwarmBackups);
-    desired_jobs.extend(AlertSettings::read(control).has_receiver().then_some(LeaderJob::Alerts));
+    desired_jobs.extend(read_settings(control).has_receiver().then_some(LeaderJob::Alerts));
+    desired_jobs.extend(control.has_job_records_to_migrate().then_some(LeaderJob::RecordMigration));
     let services = skep_jobs::supported_services(control);
     let hosts = orders::hosts_to_order(control, &services);
     desired_jobs.extend(hosts.into_iter().map(|(host, challenge)| LeaderJob::Certificate { host, challenge }));
@@ -128,6 +131,7 @@ fn jobs_for_service(service: &Service) -> Vec<LeaderJob> {
     let id = || service.id.clone();
     let mut jobs = Vec::new();
     if !routes.is_empty() {
+        jobs.push(LeaderJob::RequestWatches);
         jobs.push(LeaderJob::PeerCertificate);
     }
     jobs.extend(active_policy(service).map(|_| LeaderJob::Autoscaling));
@@ -147,6 +151,8 @@ fn status_keys_for_job_errors(job: &LeaderJob) -> Vec<String> {
         | LeaderJob::Certificate { .. }
         | LeaderJob::CertificateReports
         | LeaderJob::CertificateCleanup
+        | LeaderJob::RecordMigration
+        | LeaderJob::RequestWatches
         | LeaderJob::SwarmBackups
         | LeaderJob::Move(..)
         | LeaderJob::Standby(_)
@@ -180,6 +186,8 @@ async fn run_job(context: &JobContext, job: LeaderJob) {
         }
         LeaderJob::CertificateReports => Box::pin(orders::report_certificate_problems(certificates)).await,
         LeaderJob::CertificateCleanup => Box::pin(orders::clean_up_certificates(certificates)).await,
+        LeaderJob::RecordMigration => Box::pin(skep_jobs::migrate_records_of_0_4(control)).await,
+        LeaderJob::RequestWatches => Box::pin(skep_request_watch::run(control)).await,
         LeaderJob::Tag(service) => Box::pin(followed_tags::follow_image_tag(engine, control, &service)).await,
         LeaderJob::Backups(service) => Box::pin(skep_backup::run_backup_schedule(backups, &service)).await,
         LeaderJob::SwarmBackups => Box::pin(skep_backup::run_swarm_backup_schedule(backups)).await,

@@ -229,6 +229,12 @@ impl NodeAndRollingUpdateLogger {
                 | ObjectKind::Secret
                 | ObjectKind::Config
                 | ObjectKind::Volume
+                | ObjectKind::AlertSettings
+                | ObjectKind::AlertLedger
+                | ObjectKind::AlertStatus
+                | ObjectKind::CertificateOrder
+                | ObjectKind::CertificateLimits
+                | ObjectKind::SwarmBackupOutcome
                 | ObjectKind::Standby
                 | ObjectKind::Grant
                 | ObjectKind::Claim

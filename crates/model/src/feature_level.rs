@@ -33,6 +33,10 @@ impl FeatureLevel {
     pub const AUTOSCALING: Self = Self(0, 4);
     /// The first level whose managers store identities and the audit log.
     pub const LIMITED_ACCESS: Self = Self(0, 4);
+    /// The first level whose nodes report the latest requests to their tasks.
+    pub const REQUEST_SAMPLES: Self = Self(0, 5);
+    /// The first level whose managers store the state of alerts and of certificate orders as kinds of their own.
+    pub const JOB_RECORDS: Self = Self(0, 5);
     /// The first level whose nodes verify a backup's destination, and keep the backups of identities apart.
     pub const BACKUP_DESTINATIONS: Self = Self(0, 5);
     /// The first level whose managers keep tasks on the node of their bind mounts.

@@ -10,6 +10,7 @@ use crate::job_schedule::{BackupStatus, JobSchedule};
 use crate::network::{NetworkSpec, Protocol};
 use crate::node::Platform;
 use crate::node_images_and_volumes::PinnedImageRef;
+use crate::request_watch::RequestWatch;
 use crate::stored::{Stored, UnknownFields};
 use crate::time::Timestamp;
 use ipnet::IpNet;
@@ -261,6 +262,9 @@ pub struct Service {
     /// The autoscaler's last change of the replica count.
     #[stored(sparse)]
     pub last_scaling: Option<ScalingDecision>,
+    /// Read it through [`Service::last_request_watch`].
+    #[stored(sparse)]
+    pub request_watch: Option<Box<RequestWatch>>,
     pub unknown: UnknownFields,
 }
 

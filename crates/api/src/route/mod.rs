@@ -26,6 +26,7 @@ pub(crate) mod plugins;
 pub(crate) mod proxy_problems;
 pub(crate) mod rebalance_and_diagnose_tasks;
 mod removed_labels_warning;
+pub(crate) mod request_samples;
 pub(crate) mod resource_usage_and_change_feed;
 pub(crate) mod secrets;
 pub(crate) mod service_backups;

@@ -10,8 +10,8 @@ use axum::response::IntoResponse;
 use axum::routing::{get, post};
 use axum::{Extension, Router};
 use http::StatusCode;
-use skep_alerts::records::is_alert_state;
-use skep_certificates::{records, validation};
+use skep_certificates::validation;
+use skep_manager::control::is_record_secret;
 
 /// Whether a request is about secrets or configs.
 #[derive(Debug, Clone, Copy)]
@@ -47,7 +47,7 @@ async fn list(
             .iter()
             // Releases would crowd the list. `stack rm` finds them, because it filters by the stack's label.
             .filter(|secret| filters.contains_key("label") || !skep_model::release::is_release(&secret.spec))
-            .filter(|secret| !records::is_order_state(&secret.spec.name) && !is_alert_state(&secret.spec.name))
+            .filter(|secret| !is_record_secret(&secret.spec.name))
             .filter(|secret| secret.spec.name != AUTHORITY_SECRET)
             .filter(|secret| matches_filters(secret.id.as_str(), &secret.spec.name, &secret.spec.labels, &filters))
             .map(|secret| SecretOrConfig::from_secret(secret))

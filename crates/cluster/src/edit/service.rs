@@ -100,6 +100,7 @@ pub fn update_service(
         }
         service.update_status = None;
     }
+    service.request_watch = None;
     service.spec.mode = autoscaling::mode_to_store(&service.spec, Some(present));
     backups::unfinished_restore::apply_update(&before, &mut service.spec)?;
     reject_port_conflicts(store, &service.spec.endpoint, Some(id))?;

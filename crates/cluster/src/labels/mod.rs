@@ -3,6 +3,7 @@
 pub(crate) mod autoscaling;
 pub(crate) mod lookup;
 pub mod proxy;
+pub(crate) mod request_watch;
 pub(crate) mod routes;
 pub mod service;
 pub mod standbys;

@@ -117,7 +117,15 @@ impl PlanScope {
             }
             // Every plan examines all standbys, and all tasks that wait for a node.
             ObjectKind::Standby => {}
-            ObjectKind::Grant | ObjectKind::Claim | ObjectKind::Audit => {}
+            ObjectKind::AlertSettings
+            | ObjectKind::AlertLedger
+            | ObjectKind::AlertStatus
+            | ObjectKind::CertificateOrder
+            | ObjectKind::CertificateLimits
+            | ObjectKind::SwarmBackupOutcome
+            | ObjectKind::Grant
+            | ObjectKind::Claim
+            | ObjectKind::Audit => {}
             ObjectKind::Cluster | ObjectKind::Secret | ObjectKind::Config | ObjectKind::Unknown => {}
         }
     }

@@ -78,6 +78,7 @@ pub(crate) fn build_proxy_table(
                 body_bytes_max: parsed.body_bytes_max,
                 timeout: parsed.timeout,
                 settings: parsed.settings,
+                is_watched: service.active_request_watch().is_some(),
                 is_autoscaled: scaling.is_some(),
                 starts_on_demand: scaling.is_some_and(|policy| policy.min == 0),
             });

@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use skep_model::Timestamp;
 use skep_model::access::{AuditEntry, Claim, Grant};
 use skep_model::cluster::Cluster;
+use skep_model::job_records::StoredCertificateOrder;
 use skep_model::network::Protocol;
 use skep_model::node::Node;
 use skep_model::secret::{Config, Secret};
@@ -354,6 +355,10 @@ impl Store {
 
     pub fn grant(&self, name: &str) -> Option<&Arc<Grant>> {
         self.tables.grants.get(name)
+    }
+
+    pub(crate) fn certificate_orders(&self) -> impl Iterator<Item = &Arc<StoredCertificateOrder>> {
+        self.tables.certificate_orders.values()
     }
 
     pub fn grants(&self) -> impl Iterator<Item = &Arc<Grant>> {

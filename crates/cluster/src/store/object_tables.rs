@@ -27,6 +27,12 @@ macro_rules! tables {
             fn is_kind_in_snapshot(&self, kind: ObjectKind) -> bool {
                 match kind {
                     ObjectKind::Volume => self.volumes.len() > 0,
+                    ObjectKind::AlertSettings => self.alert_settings.len() > 0,
+                    ObjectKind::AlertLedger => self.alert_ledgers.len() > 0,
+                    ObjectKind::AlertStatus => self.alert_outcomes.len() > 0,
+                    ObjectKind::CertificateOrder => self.certificate_orders.len() > 0,
+                    ObjectKind::CertificateLimits => self.certificate_limits.len() > 0,
+                    ObjectKind::SwarmBackupOutcome => self.swarm_backups.len() > 0,
                     ObjectKind::Standby => self.standbys.len() > 0,
                     ObjectKind::Grant => self.grants.len() > 0,
                     ObjectKind::Claim => self.claims.len() > 0,

@@ -14,10 +14,11 @@ pub(crate) type Samples = BTreeMap<String, Vec<Value>>;
 macro_rules! with_types {
     ($make:ident) => {{
         use skep_cluster::store::{ApplyOutcome, CommandRejection};
-        use skep_model::{access::*, https_routing::*, node_images_and_volumes::*};
+        use skep_model::{access::*, https_routing::*, job_records::*, node_images_and_volumes::*};
         use skep_model::network_state::{state_delta::ClusterNetDelta, *};
         use skep_model::{cluster::*, container::*, network::*, node::*, secret::*, service::*, shim_protocol::*, standby::*, task::*, volume::*};
         $make!(
+            StoredAlertSettings StoredAlertLedger StoredAlertStatus StoredCertificateOrder StoredCertificateLimits StoredSwarmBackupOutcome
             Cluster Node Service Task ClusterNetwork Secret Config Volume Standby Grant Claim AuditEntry ContainerInfo VolumeInfo NetworkInfo;
             ClusterNetState ClusterNetDelta LocalNetState NetdStatus AttachmentRequest GrantedAttachments ApplyOutcome CommandRejection
             ShimConfig ProcessStartRecord ExitRecord NodeImagesAndVolumes FindImageSourceRequest FindImageSourceResponse ProxyRoutingTable ProxyStatus

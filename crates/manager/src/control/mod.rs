@@ -9,11 +9,13 @@ mod demotion;
 mod https_routes;
 mod images_and_jobs;
 mod internal_secrets;
+mod job_records;
 mod lease_renewals;
 mod limited_access;
 mod name_resolution;
 mod object_changes;
 mod raft_status;
+mod request_watches;
 mod scaling;
 mod service_operations;
 mod standby_records;
@@ -43,15 +45,18 @@ use tokio::sync::watch;
 
 pub use internal_secrets::{InternalSecretChange, SecretLookup};
 pub use object_changes::{ChangedObjects, ObjectChangeReceiver};
+pub use request_watches::NodeSamples;
 pub use service_operations::{RebalanceReport, ServiceDiagnosis, TaskDiagnosis, TaskMove};
 pub use skep_cluster::access::{is_image_id, missing_backup_labels};
 pub use skep_cluster::backups::volume_plan::{CHECK_TOPIC, DESTINATION_TOPIC, FAILURE_TOPIC};
+pub use skep_cluster::job_records::{RecordChanges, secrets_of_0_4::is_record_secret};
 pub use skep_cluster::labels::service::{
     VolumeBackupPlan, ineffective_label_warnings as labels_without_effect, parse_backup_plan as backup_plan,
     parse_tag_poll_interval,
 };
 pub use skep_cluster::plan::AutomaticFailover;
 pub use skep_cluster::plan::most_recent_failures_of_a_replica;
+pub use skep_cluster::request_watch::RequestWatcher;
 pub use skep_cluster::store_command::ObjectKind;
 pub use skep_cluster::{alerts, autoscaling, routes::table::service_https_routes, standbys, volumes};
 pub use standby_records::{StandbyOverview, StandbyWork};

@@ -130,6 +130,7 @@ fn object_to_redacted_json(mut object: Object) -> Value {
                 spec.task.container.pull_auth = PullCredentials::default();
             }
         }
+        Object::AlertSettings(settings) => Arc::make_mut(settings).content.remove_urls(),
         Object::Grant(grant) => Arc::make_mut(grant).password_digest.clear(),
         Object::Task(task) => {
             Arc::make_mut(&mut Arc::make_mut(task).spec).container.pull_auth = PullCredentials::default()
@@ -137,6 +138,11 @@ fn object_to_redacted_json(mut object: Object) -> Value {
         Object::Node(_)
         | Object::Network(_)
         | Object::Volume(_)
+        | Object::AlertLedger(_)
+        | Object::AlertStatus(_)
+        | Object::CertificateOrder(_)
+        | Object::CertificateLimits(_)
+        | Object::SwarmBackupOutcome(_)
         | Object::Standby(_)
         | Object::Claim(_)
         | Object::Audit(_)
@@ -157,7 +163,11 @@ mod tests {
     fn registry_passwords_and_unknown_fields_are_left_out() {
         let task = json!({"container": {"image": "shop", "pull_auth": {"password": "hunter2"}}, "added": "hunter2"});
         let service = json!({"service": {"spec": {"task": task}, "previous_spec": {"task": task}}});
-        for object in [service, json!({"task": {"spec": task}}), json!({"vault": {"id": "shop", "key": "hunter2"}})] {
+        let alerts =
+            json!({"alert_setting": {"content": {"name": "shop", "webhook": "hunter2", "heartbeat": "hunter2"}}});
+        for object in
+            [alerts, service, json!({"task": {"spec": task}}), json!({"vault": {"id": "shop", "key": "hunter2"}})]
+        {
             let object = skep_proto::codec::decode(&skep_proto::codec::encode(&object)).unwrap();
             let shown = object_to_redacted_json(object).to_string();
             assert!(shown.contains("shop") && !shown.contains("hunter2"), "{shown}");

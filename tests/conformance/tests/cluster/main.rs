@@ -73,6 +73,7 @@ const LONG: &[&str] = &[
     "another_managers_address_is_no_second_vote",
     "autoscaling_follows_the_load",
     "autoscaling_holds_requests_for_a_slow_start",
+    "deploy_is_judged_by_requests_on_three_managers",
     "console_in_chromium",
     "course_8_networks",
     "course_8_services_stacks_secrets",

@@ -4,6 +4,7 @@ mod data_protection;
 mod older_client;
 mod postgresql;
 mod releases;
+mod request_watch;
 mod side_effects;
 mod stack_commands;
 
@@ -50,6 +51,18 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         name: "deploy_fails_and_rolls_back_as_a_whole",
         options: || Options::for_test(1),
         run: |lab| releases::failures_and_rollbacks(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "deploy_that_fails_requests_is_rolled_back",
+        options: || Options::for_test(1),
+        run: |lab| request_watch::failing_releases(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "deploy_is_judged_by_requests_on_three_managers",
+        options: || Options::for_test(3),
+        run: |lab| request_watch::on_three_managers(lab),
         every_client: false,
     },
     Scenario {
