@@ -68,6 +68,12 @@ impl PreviousObjectStates {
             | ObjectKind::Release
             | ObjectKind::Operation
             | ObjectKind::Journal
+            | ObjectKind::AlertSettings
+            | ObjectKind::AlertLedger
+            | ObjectKind::AlertStatus
+            | ObjectKind::CertificateOrder
+            | ObjectKind::CertificateLimits
+            | ObjectKind::SwarmBackupOutcome
             | ObjectKind::Grant
             | ObjectKind::Claim
             | ObjectKind::Audit => PreviousObjectState::NotAssigned,
@@ -177,6 +183,8 @@ impl AffectedNodes {
         let [routed, routes] =
             [old, new].map(|service| service.filter(|s| has_https_routes(s)).map(|s| &s.spec.labels));
         self.everyone |= routed != routes;
+        let [was_watched, is_watched] = [old, new].map(|it| it.and_then(Service::active_request_watch).is_some());
+        self.everyone |= was_watched != is_watched;
         let face = |service: Option<&Service>| {
             let spec =
                 service.map(|s| (s.spec.task.networks.clone(), s.spec.name.clone(), s.spec.has_session_affinity()));
@@ -272,6 +280,12 @@ mod tests {
                 ObjectKind::Task => PreviousObjectState::Task(before.task(&key.id).cloned()),
                 ObjectKind::Network => PreviousObjectState::Network(before.network(&key.id).cloned()),
                 ObjectKind::Volume
+                | ObjectKind::AlertSettings
+                | ObjectKind::AlertLedger
+                | ObjectKind::AlertStatus
+                | ObjectKind::CertificateOrder
+                | ObjectKind::CertificateLimits
+                | ObjectKind::SwarmBackupOutcome
                 | ObjectKind::Standby
                 | ObjectKind::Release
                 | ObjectKind::Operation
@@ -315,6 +329,12 @@ mod tests {
             ObjectKind::Config
             | ObjectKind::Cluster
             | ObjectKind::Volume
+            | ObjectKind::AlertSettings
+            | ObjectKind::AlertLedger
+            | ObjectKind::AlertStatus
+            | ObjectKind::CertificateOrder
+            | ObjectKind::CertificateLimits
+            | ObjectKind::SwarmBackupOutcome
             | ObjectKind::Standby
             | ObjectKind::Release
             | ObjectKind::Operation

@@ -109,6 +109,7 @@ pub fn update_service(
     }
     require_free_generated_names(store, &service.spec)?;
     service.is_previous_replaced_by_identity = false;
+    service.request_watch = None;
     service.spec.mode = autoscaling::mode_to_store(&service.spec, Some(present));
     backups::unfinished_restore::apply_update(&before, &mut service.spec)?;
     reject_port_conflicts(store, &service.spec.endpoint, Some(id))?;

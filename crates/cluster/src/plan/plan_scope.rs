@@ -120,6 +120,12 @@ impl PlanScope {
             ObjectKind::Release
             | ObjectKind::Operation
             | ObjectKind::Journal
+            | ObjectKind::AlertSettings
+            | ObjectKind::AlertLedger
+            | ObjectKind::AlertStatus
+            | ObjectKind::CertificateOrder
+            | ObjectKind::CertificateLimits
+            | ObjectKind::SwarmBackupOutcome
             | ObjectKind::Grant
             | ObjectKind::Claim
             | ObjectKind::Audit => {}

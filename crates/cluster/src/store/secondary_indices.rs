@@ -151,6 +151,12 @@ impl SecondaryIndices {
             | Object::Release(_)
             | Object::Operation(_)
             | Object::Journal(_)
+            | Object::AlertSettings(_)
+            | Object::AlertLedger(_)
+            | Object::AlertStatus(_)
+            | Object::CertificateOrder(_)
+            | Object::CertificateLimits(_)
+            | Object::SwarmBackupOutcome(_)
             | Object::Grant(_)
             | Object::Claim(_)
             | Object::Audit(_) => {}

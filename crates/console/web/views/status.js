@@ -55,8 +55,8 @@ export async function audit(root, signal) {
     const all = await get(`/skep/access/log?last=${AUDIT_ENTRIES_MAX}`);
     const rows = all.toReversed().map(one => ({
       key: `${one.At} ${one.Manager}`,
-      cells: [moment(one.At), one.Who, one.From, one.Action, one.Subject, toned(one.Result === 'accepted' ? 'soft' : 'bad', one.Result)],
+      cells: [moment(one.At), one.Who, one.From, one.Action, one.Subject, toned(one.Result === 'accepted' ? 'soft' : 'bad', one.Result), one.Detail ?? ''],
     }));
-    show(place, table('Entries', ['Time', 'Who', 'From', 'Action', 'Subject', 'Result'], rows));
+    show(place, table('Entries', ['Time', 'Who', 'From', 'Action', 'Subject', 'Result', 'Detail'], rows));
   });
 }

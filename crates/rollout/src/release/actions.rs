@@ -1,6 +1,7 @@
 //! Carries out the steps of a rollout.
 
 use super::planner::Step;
+use super::verdicts::{explain_failure, print_verdicts};
 use super::{Change, Plan, cleanup};
 use crate::requests::{self, Update, deploy_service, find_service, service_path};
 use crate::specs::comparison::{replace_network_names_with_ids, specs_are_equal};
@@ -28,7 +29,9 @@ pub(super) async fn execute(session: &dyn Session, plan: &Plan, step: &Step, is_
     let limit = plan.progress_timeout;
     match step {
         Step::CreateNetworks => requests::create_networks(session, &plan.stack, &plan.networks).await,
-        Step::AwaitDependency(dependency) => wait_for_dependency(session, dependency, limit).await,
+        Step::AwaitDependency(dependency) => {
+            explain_failure(session, plan, wait_for_dependency(session, dependency, limit).await).await
+        }
         Step::StartWithoutAddresses(name) => {
             let change = change_of(plan, name)?;
             deploy(session, plan, change, without_addresses(&change.spec), is_repeat).await
@@ -40,7 +43,11 @@ pub(super) async fn execute(session: &dyn Session, plan: &Plan, step: &Step, is_
         }
         Step::Remove(name) => remove(session, plan, name).await,
         Step::AwaitServices(names) => wait_for_services(session, stack, names, &[], limit).await,
-        Step::AwaitRelease => wait_for_services(session, stack, &plan.awaited, &plan.bystanders, limit).await,
+        Step::AwaitRelease => {
+            let waited = wait_for_services(session, stack, &plan.awaited, &plan.bystanders, limit).await;
+            explain_failure(session, plan, waited).await?;
+            print_verdicts(session, plan).await
+        }
         Step::CheckRoutes => require_routes_served(session, &plan.routed).await,
         Step::Report(cause) => {
             session.notify(cause.clone());
@@ -88,7 +95,8 @@ async fn deploy(
         id = Some(present.id.clone());
     }
     wait_until_image_is_known(session, &spec).await?;
-    let update = Update { spec, registry_auth: change.registry_auth.as_deref(), parameter: None };
+    let parameter = plan.watches_requests.then_some(("watchRequests", "1"));
+    let update = Update { spec, registry_auth: change.registry_auth.as_deref(), parameter };
     deploy_service(session, id.as_deref(), update).await
 }
 

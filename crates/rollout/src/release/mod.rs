@@ -5,6 +5,7 @@ mod cleanup;
 mod planner;
 #[cfg(test)]
 mod planner_tests;
+mod verdicts;
 
 use crate::driver::{Procedure, Standing};
 use crate::wait::dependencies::DependencyWait;
@@ -42,6 +43,8 @@ pub struct Plan {
     pub previous: Option<u64>,
     /// Whether a failure is rolled back. The services of a failed first release are not worth restoring.
     pub can_roll_back: bool,
+    /// Whether the managers compare the requests of new and old tasks.
+    pub watches_requests: bool,
     pub progress_timeout: Duration,
     pub networks: Vec<(String, Lossless<NetworkCreateRequest>)>,
     /// In dependency order.

@@ -119,7 +119,11 @@ async fn fetch_snapshots(
 
 fn format_progress_line(progress: &ServiceProgress) -> String {
     let what = if progress.is_job { "tasks completed" } else { "tasks" };
-    let updating = if progress.updating { ", updating" } else { "" };
+    let updating = match (progress.awaits_requests, progress.updating) {
+        (true, _) => ", watching requests",
+        (false, true) => ", updating",
+        (false, false) => "",
+    };
     let error = progress
         .wait
         .as_ref()

@@ -42,6 +42,8 @@ pub struct ServiceProgress {
     pub is_job: bool,
     /// Whether an update or rollback is in progress.
     pub updating: bool,
+    /// Whether the update waits for requests that judge it. The managers limit that time.
+    pub awaits_requests: bool,
     /// Whether the last update was paused or rolled back because its tasks failed.
     pub has_failed_update: bool,
     /// Whether the number of tasks to wait for can still grow, because it is not yet known which nodes get a task.
@@ -179,6 +181,7 @@ pub fn compute_progress<'a>(service: &Service, tasks: impl Iterator<Item = &'a T
         completed: completed.len(),
         is_job,
         updating,
+        awaits_requests: service.request_verdict().is_some_and(|verdict| verdict.is_watching()),
         has_failed_update: paused_or_rolled_back_message(service).is_some(),
         partial: per_node && (updating || slots.is_empty()),
         ended: paused_or_rolled_back_message(service).or(given_up),

@@ -97,6 +97,9 @@ impl ProgressTimeout {
     fn observe(&mut self, services: &[ServiceSnapshot], now: Instant) {
         let mut previous = std::mem::take(&mut self.tasks);
         for snapshot in services {
+            if snapshot.progress.awaits_requests {
+                self.last_progress = now;
+            }
             for task in &snapshot.tasks {
                 let milestone = |state: &str| Milestone {
                     service_id: snapshot.service.id.clone(),

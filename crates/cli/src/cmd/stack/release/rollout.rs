@@ -1,6 +1,5 @@
 //! Submits a release to the leader, and follows its rollout.
 
-use skep_rollout::specs::files::FileKind;
 use super::records::running_release;
 use super::report::{Report, Status};
 use super::{Candidate, older_managers, plan, records, summary, watch};
@@ -12,6 +11,7 @@ use serde_json::Value;
 use skep_api_types::paths::releases_path;
 use skep_api_types::release::{FAILED, ROLLED_BACK, Release, SUCCEEDED};
 use skep_rollout::release::Submission;
+use skep_rollout::specs::files::FileKind;
 use skep_rollout::wait::convergence::wait_for_services;
 
 /// Deploys `candidate`, and notes in `report` how far that has come.
@@ -39,7 +39,12 @@ pub(super) async fn roll_out(client: &Client, candidate: &Candidate<'_>, report:
             running.number
         }
         _ => {
-            let submission = Submission { release: records::new_release(candidate), plan, new_secrets: names_of_new(candidate, FileKind::Secret), new_configs: names_of_new(candidate, FileKind::Config) };
+            let submission = Submission {
+                release: records::new_release(candidate),
+                plan,
+                new_secrets: names_of_new(candidate, FileKind::Secret),
+                new_configs: names_of_new(candidate, FileKind::Config),
+            };
             Box::pin(submit_and_follow(client, candidate, &submission, report)).await?;
             submission.plan.number
         }
