@@ -19,6 +19,7 @@ pub fn redact_secrets(value: &mut Value) {
                         )
                         .into();
                     }),
+                    ("EnvTemplates", templates) => *templates = Value::Null,
                     // Clients decode it as Base64.
                     ("Data", data @ Value::String(_)) => *data = "".into(),
                     ("Options" | "DriverOpts", options) => redact_all_map_values(options),

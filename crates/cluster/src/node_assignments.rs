@@ -39,7 +39,7 @@ pub struct Assignments {
     /// their containers can still be inspected; the node must never start them. The node must stop and remove any task
     /// that is not listed.
     pub tasks: BTreeMap<String, Arc<Task>>,
-    /// The secrets used by the node's tasks that are meant to run.
+    /// The secrets used by the node's tasks that are meant to run, and the values of their variables.
     pub secrets: BTreeMap<String, Arc<Secret>>,
     pub configs: BTreeMap<String, Arc<Config>>,
     /// The node's desired network state. Its `generation` (sequence number) is filled in later, by the dispatcher that
@@ -86,6 +86,9 @@ fn add_secrets_and_configs(store: &Store, task: &Task, assignments: &mut Assignm
         if let Some(secret) = store.secret(reference.secret_id.as_str()) {
             assignments.secrets.insert(secret.id.0.clone(), Arc::clone(secret));
         }
+    }
+    for secret in crate::variables::values_for_task(store, task) {
+        assignments.secrets.insert(secret.id.0.clone(), Arc::new(secret));
     }
     for reference in &task.spec.container.configs {
         if let Some(config) = store.config(reference.config_id.as_str()) {

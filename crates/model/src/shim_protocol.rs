@@ -29,6 +29,7 @@
 //! |---|---|---|
 //! | `shim.json` | engine | [`ShimConfig`] |
 //! | `config.json` | engine | OCI runtime spec without capabilities and seccomp, which are in `shim.json`; the run directory is the bundle, its `rootfs/` the root |
+//! | `files/env.json` | engine | if the environment holds secrets: see [`SECRET_ENV`] |
 //! | `process.json` | engine | for an exec: the OCI process |
 //! | `shim.sock` | shim | stream socket, see [`ShimRequest`] |
 //! | `started.json` | shim | [`ProcessStartRecord`], before it reports it |
@@ -46,6 +47,10 @@ use crate::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+
+/// Maps entries of a container's environment to those that its processes get instead. Unlike the rest of the run
+/// directory, this file is always in memory that is never swapped.
+pub const SECRET_ENV: &str = "files/env.json";
 
 /// The process that the shim should start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -13,6 +13,7 @@
 mod reference_tests;
 mod setting;
 mod table;
+pub mod variables;
 
 pub use setting::{Access, Flag, Level, PREFIX, Section, Setting, ValueType};
 pub use table::{

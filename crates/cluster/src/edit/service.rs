@@ -176,6 +176,7 @@ fn validate_and_apply_label_settings(
     now: Timestamp,
 ) -> Result<()> {
     service_labels::validate_secrets_and_routes(store, service)?;
+    crate::variables::validate_pins(store, service).map_err(invalid_argument_error)?;
     backups::volume_plan::sync_backup_status(service, before, now);
     service_labels::set_schedule_from_labels(service, now)
 }

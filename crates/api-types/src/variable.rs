@@ -1,0 +1,67 @@
+//! The variables of a stack, under `/skep/stacks/NAME/variables`, and what a release records about variables.
+
+use crate::{RedactedString, wire};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The variables of a stack, by name.
+pub type Variables = BTreeMap<String, Variable>;
+
+wire! {
+    /// A stored variable. No response has its value.
+    pub Variable {
+        /// The version that the next deploy uses.
+        version: u64,
+        /// The kept versions whose value is empty, which decides `${NAME:-default}`.
+        empty_versions: BTreeSet<u64>,
+        /// RFC 3339.
+        updated_at: String,
+    }
+}
+
+wire! {
+    /// Changes that are made together or not at all. The response has the [`Variables`] as they are afterwards.
+    pub VariableChanges {
+        set: BTreeMap<String, RedactedString>,
+        remove: BTreeSet<String>,
+        revert: BTreeMap<String, VariableRevert>,
+        dry_run: bool,
+    }
+}
+
+wire! {
+    /// Makes the version `To` current if `From` still is. 0 stands for no value.
+    pub VariableRevert {
+        from: u64,
+        to: u64,
+    }
+}
+
+wire! {
+    /// Where the environments of a release came from.
+    pub VariableSources {
+        /// The files that were read instead of `.env`, relative to the project's directory if they are in it.
+        env_files: Vec<String>,
+        /// By service key.
+        services: BTreeMap<String, EnvSources>,
+    }
+}
+
+wire! {
+    /// How the compose file defines the environment of one service.
+    pub EnvSources {
+        /// The entries that a stored variable fills, or would fill if it were set.
+        env_templates: BTreeMap<String, EnvTemplate>,
+        /// The entries whose value is written out in the file.
+        literals: BTreeSet<String>,
+    }
+}
+
+wire! {
+    /// An environment value before its interpolation.
+    pub EnvTemplate {
+        /// Missing for an entry that is only a name.
+        text: Option<RedactedString>,
+        /// The values that the client had for variables in the text.
+        local: BTreeMap<String, RedactedString>,
+    }
+}

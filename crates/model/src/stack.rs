@@ -1,0 +1,59 @@
+//! Stacks, and the variables that the swarm keeps for them.
+
+use crate::cluster::{ObjectMeta, SecretBytes};
+use crate::id::{SecretId, ServiceId};
+use crate::stored::{Stored, UnknownFields};
+use crate::time::Timestamp;
+use std::collections::BTreeMap;
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
+pub struct Stack {
+    /// The stack's name.
+    pub id: String,
+    pub meta: ObjectMeta,
+    pub variables: BTreeMap<String, Variable>,
+    pub unknown: UnknownFields,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
+pub struct Variable {
+    /// The number of the version that the next deploy uses, or 0 if the variable has been removed.
+    pub current: u64,
+    pub updated_at: Timestamp,
+    /// Oldest first.
+    pub versions: Vec<VariableVersion>,
+    pub unknown: UnknownFields,
+}
+
+/// One value of a variable. It never changes, so a task gets the same value whenever it starts.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
+pub struct VariableVersion {
+    pub number: u64,
+    /// Text in UTF-8.
+    pub value: SecretBytes,
+    pub unknown: UnknownFields,
+}
+
+impl Stack {
+    pub fn value(&self, name: &str, number: u64) -> Option<&SecretBytes> {
+        let versions = &self.variables.get(name)?.versions;
+        versions.iter().find(|version| version.number == number).map(|version| &version.value)
+    }
+
+    /// Returns the size of all versions of all variables.
+    pub fn value_bytes(&self) -> usize {
+        self.variables.values().flat_map(|variable| &variable.versions).map(|version| version.value.0.len()).sum()
+    }
+
+    /// Empties every value.
+    pub fn redact_values(&mut self) {
+        for version in self.variables.values_mut().flat_map(|variable| &mut variable.versions) {
+            version.value = SecretBytes::default();
+        }
+    }
+}
+
+/// Returns the id of the secret as which the nodes of a service's tasks receive one version of a variable.
+pub fn variable_secret_id(service: &ServiceId, name: &str, number: u64) -> SecretId {
+    SecretId(format!("variable/{service}/{name}/{number}"))
+}
