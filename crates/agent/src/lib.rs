@@ -43,6 +43,7 @@ mod task_loop;
 mod task_readiness;
 mod task_state_machine;
 mod task_supervisor;
+mod task_variables;
 mod template;
 #[cfg(test)]
 mod testing;

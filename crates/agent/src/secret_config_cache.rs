@@ -3,11 +3,13 @@
 
 use crate::secret_config_files::TaskSecretsAndConfigs;
 use skep_model::secret::{Config, Secret};
+use skep_model::stack::variable_secret_id;
 use skep_model::task::Task;
 use skep_proto::codec::{DecodeError, decode};
 use skep_proto::dispatcher::content_request::Wanted;
 use skep_proto::dispatcher::dispatcher_client::DispatcherClient;
 use skep_proto::dispatcher::{Content, ContentPiece, ContentRequest};
+use skep_settings::variables::pinned_versions;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -75,7 +77,13 @@ impl SecretConfigCache {
         let container = &task.spec.container;
         let secrets = container.secrets.iter().map(|used| (SecretOrConfigKind::Secret, used.secret_id.0.clone()));
         let configs = container.configs.iter().map(|used| (SecretOrConfigKind::Config, used.config_id.0.clone()));
-        let mut named = secrets.chain(configs).filter_map(|key| self.named.get(&key).map(|version| (key, *version)));
+        let variables = pinned_versions(&container.labels)
+            .into_iter()
+            .map(|(name, number)| (SecretOrConfigKind::Secret, variable_secret_id(&task.service_id, &name, number).0));
+        let mut named = secrets
+            .chain(variables)
+            .chain(configs)
+            .filter_map(|key| self.named.get(&key).map(|version| (key, *version)));
         named.all(|(key, version)| self.has_version(&key, version))
     }
 }

@@ -1,5 +1,6 @@
 //! Turns the secrets and configs of this node's tasks, which are held only in memory, into container files.
 
+use crate::task_variables::TaskVariables;
 use crate::template::{NodeTemplateFields, TemplateOrigin, TemplateValues, expand_file_template, expand_spec_template};
 use skep_model::container::InjectedFile;
 use skep_model::id::TaskId;
@@ -24,28 +25,30 @@ pub(crate) struct TaskSecretsAndConfigs {
 }
 
 impl TaskSecretsAndConfigs {
-    /// Builds the secret and config files for `task` on `node`.
+    /// Builds the secret and config files for `task` on `node`, and the environment values that hold variables.
     ///
     /// # Errors
     /// `Unavailable` if a secret or config has not arrived yet; `InvalidArgument` for a malformed owner or template.
     pub(crate) fn build_task_files(&self, task: &Task, node: &NodeTemplateFields) -> Result<Vec<InjectedFile>> {
         let secrets = self.task_secrets(task)?;
         let configs = self.task_configs(task)?;
+        let variables = TaskVariables::find(task, &self.secrets)?;
         let templates = secrets.iter().any(|(_, secret)| !secret.spec.template_driver.is_empty())
             || configs.iter().any(|(_, config)| !config.spec.template_driver.is_empty());
         let template_values =
-            if templates { Some(collect_template_values(task, node, &secrets, &configs)?) } else { None };
+            if templates { Some(collect_template_values(task, node, &variables, &secrets, &configs)?) } else { None };
         let content = |kind: &str, source, name: &str, driver: &str, data: &[u8]| match (driver, &template_values) {
             ("", _) | (_, None) => Ok(data.to_vec()),
             ("golang", Some(template_values)) => expand_file_template(data, source, task, node, template_values)
                 .map_err(|error| error.context(format!("expanding {kind} {name} failed"))),
             (other, Some(_)) => Err(Error::invalid(format!("{kind} {name}: unknown template driver \"{other}\""))),
         };
-        let mut files = Vec::new();
+        let mut files = variables.build_injected_env(task, node)?;
         for (reference, secret) in secrets {
             let name = &reference.secret_name;
             let data =
                 content("secret", TemplateOrigin::Secret, name, &secret.spec.template_driver, &secret.spec.data)?;
+            let data = variables.fill_secret(secret, data)?;
             files.push(build_injected_file(&reference.file, name, SECRETS_DIRECTORY, data)?);
         }
         for (reference, config) in configs {
@@ -79,24 +82,25 @@ impl TaskSecretsAndConfigs {
 fn collect_template_values(
     task: &Task,
     node: &NodeTemplateFields,
+    variables: &TaskVariables,
     secrets: &[(&SecretReference, &Secret)],
     configs: &[(&ConfigReference, &Config)],
 ) -> Result<TemplateValues> {
     let mut env = BTreeMap::new();
     for pair in &task.spec.container.env {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        env.insert(
-            name.to_owned(),
-            expand_spec_template(value, task, node).map_err(|e| e.context("expanding env failed"))?,
-        );
+        let value = expand_spec_template(value, task, node).map_err(|e| e.context("expanding env failed"))?;
+        env.insert(name.to_owned(), variables.fill_env_value(name, &value)?);
     }
-    let secrets = secrets.iter().map(|(reference, secret)| {
-        (target_file_name(&reference.file, &reference.secret_name).to_owned(), secret.spec.data.clone())
-    });
+    let mut contents = BTreeMap::new();
+    for (reference, secret) in secrets {
+        let name = target_file_name(&reference.file, &reference.secret_name);
+        contents.insert(name.to_owned(), variables.fill_secret(secret, secret.spec.data.clone())?);
+    }
     let configs = configs.iter().map(|(reference, config)| {
         (target_file_name(&reference.file, &reference.config_name).to_owned(), config.spec.data.clone())
     });
-    Ok(TemplateValues { env, secrets: secrets.collect(), configs: configs.collect() })
+    Ok(TemplateValues { env, secrets: contents, configs: configs.collect() })
 }
 
 fn missing_dependency_error(kind: &str, id: &str) -> Error {

@@ -14,6 +14,7 @@ use crate::task_readiness::drain_timeout;
 use crate::task_state_machine::{
     ActionOutcome, TaskAction, TaskStateMachineInput, next_transition, task_status_to_report,
 };
+use crate::task_variables::TaskVariables;
 use futures_util::FutureExt;
 use skep_model::container::HealthProbe;
 use skep_model::task::{Task, TaskState, TaskStatus};
@@ -351,8 +352,10 @@ impl TaskLoop {
     /// after a restart of the daemon without a manager.
     fn describe_check(&self, check: Option<&HealthProbe>) -> String {
         let files = build_secret_and_config_files(&self.shared, &self.task).ok();
-        let contents: Option<Vec<&[u8]>> =
-            files.as_ref().map(|files| files.iter().map(|file| file.data.as_slice()).collect());
+        let variables = TaskVariables::find(&self.task, &received_secrets_and_configs(&self.shared).secrets).ok();
+        let contents: Option<Vec<&[u8]>> = files.as_ref().zip(variables.as_ref()).map(|(files, variables)| {
+            files.iter().map(|file| file.data.as_slice()).chain(variables.values()).collect()
+        });
         unhealthy_reason(check, contents.as_deref())
     }
 
@@ -399,10 +402,13 @@ fn build_secret_and_config_files(
     shared: &TaskLoopSharedResources,
     task: &Task,
 ) -> Result<Vec<skep_model::container::InjectedFile>> {
-    let node = shared.executor.node_template_fields();
+    received_secrets_and_configs(shared).build_task_files(task, &shared.executor.node_template_fields())
+}
+
+fn received_secrets_and_configs(shared: &TaskLoopSharedResources) -> TaskSecretsAndConfigs {
     let mut dependencies = shared.dependencies.read().unwrap_or_else(PoisonError::into_inner).clone();
     shared.contents.add_fetched_secrets_and_configs(&mut dependencies);
-    dependencies.build_task_files(task, &node)
+    dependencies
 }
 
 /// Adds the node's name to a port bind error, since the port may be free on other nodes.

@@ -4,6 +4,7 @@ use crate::caps_and_seccomp::ProcessConfinement;
 use crate::error::{EXIT_NOT_EXECUTABLE, LaunchError, ShimError};
 use crate::exec_error_pipe::{SerializedLaunchError, read_launch_error, write_launch_error};
 use crate::oci_bundle::{self, OciBundle};
+use crate::secret_env::with_secret_values;
 use crate::stdio::{self, ChildPipeEnds};
 use crate::user_namespace::UserNamespace;
 use crate::{container_init, executable_lookup, old_kernel_mounts, syscalls};
@@ -48,12 +49,14 @@ pub(crate) fn create_container(
         pipe2(OFlag::O_CLOEXEC).map_err(|e| LaunchError::runtime_failure(format!("pipe: {e}")))?;
     let no_new_privileges = spec.process().as_ref().and_then(|process| process.no_new_privileges());
     let confinement = Arc::new(ProcessConfinement::prepare(config, no_new_privileges.unwrap_or(false))?);
+    let env = spec.process().as_ref().and_then(|process| process.env().as_deref()).unwrap_or_default();
+    let env = with_secret_values(env, run_dir).map_err(LaunchError::runtime_failure)?;
     let bundle = OciBundle::prepare(run_dir, spec, users, config.apparmor_profile.as_deref())?;
     let covered = bundle.covered.clone();
     let init = config.init.then(container_init::open_init_binary).transpose()?;
     let status = status_write.as_raw_fd();
     let init_program = init.as_ref().map(AsRawFd::as_raw_fd);
-    let executor = LibcontainerExecutor { status, init: init_program, confinement, covered };
+    let executor = LibcontainerExecutor { status, init: init_program, confinement, covered, env };
     let builder = ContainerBuilder::new(config.container_id.clone(), SyscallType::default())
         .with_executor(executor)
         .with_root_path(&config.runtime_root)
@@ -193,11 +196,14 @@ struct LibcontainerExecutor {
     /// The working directory to enter after unmounting the tmpfs that hides a user-supplied `/dev`; see
     /// [`OciBundle::covered`].
     covered: Option<PathBuf>,
+    /// The environment of the spec, with its secret values.
+    env: Vec<String>,
 }
 
 impl Executor for LibcontainerExecutor {
     fn validate(&self, spec: &Spec) -> Result<(), ExecutorValidationError> {
-        let (args, env) = args_and_env_from_spec(spec);
+        let args = args_from_spec(spec);
+        let env = self.env.as_slice();
         let uncovered = self
             .covered
             .as_deref()
@@ -213,13 +219,14 @@ impl Executor for LibcontainerExecutor {
         })
     }
 
-    /// Does nothing: the environment is passed to `execve` exactly as in the spec, in the same order.
+    /// Does nothing: the environment is passed to `execve` in the order of the spec.
     fn setup_envs(&self, _: HashMap<String, String>) -> Result<(), ExecutorSetEnvsError> {
         Ok(())
     }
 
     fn exec(&self, spec: &Spec) -> Result<(), ExecutorError> {
-        let (args, env) = args_and_env_from_spec(spec);
+        let args = args_from_spec(spec);
+        let env = self.env.as_slice();
         stdio::reopen_dev_null_read_write();
         if let Err(failure) = self.confinement.apply() {
             let exit_code = failure.exit_code;
@@ -239,11 +246,8 @@ impl Executor for LibcontainerExecutor {
     }
 }
 
-fn args_and_env_from_spec(spec: &Spec) -> (&[String], &[String]) {
-    let process = spec.process().as_ref();
-    let args = process.and_then(|process| process.args().as_deref()).unwrap_or_default();
-    let env = process.and_then(|process| process.env().as_deref()).unwrap_or_default();
-    (args, env)
+fn args_from_spec(spec: &Spec) -> &[String] {
+    spec.process().as_ref().and_then(|process| process.args().as_deref()).unwrap_or_default()
 }
 
 /// Executes the command. Returns only on failure, after writing the error to the status pipe.

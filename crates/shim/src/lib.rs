@@ -21,6 +21,7 @@ mod old_kernel_mounts;
 mod process_start_time;
 mod rootfs;
 mod seccomp;
+mod secret_env;
 mod start;
 mod stdio;
 mod syscalls;

@@ -2,6 +2,7 @@
 
 use crate::error::{LaunchError, ShimError};
 use crate::process_start_time::start_time_ticks;
+use crate::secret_env::with_secret_values;
 use crate::user_namespace::UserNamespace;
 use crate::{device_cgroup_bpf, exec, inherited_process_state, launch, rootfs, syscalls, workdir};
 use libcontainer::oci_spec::runtime::{Process, Spec};
@@ -105,10 +106,12 @@ fn kill_started_process(pid: Pid, work: &ProcessToStart) {
 fn read_process_to_start(config: &ShimConfig, run_dir: &Path) -> Result<ProcessToStart, ShimError> {
     Ok(match &config.target {
         ShimProcessKind::Init => ProcessToStart::Init { spec: read_json(&run_dir.join("config.json"))? },
-        ShimProcessKind::Exec { container_root } => ProcessToStart::Exec {
-            process: read_json(&run_dir.join("process.json"))?,
-            container_root: container_root.clone(),
-        },
+        ShimProcessKind::Exec { container_root } => {
+            let mut process: Box<Process> = read_json(&run_dir.join("process.json"))?;
+            let env = with_secret_values(process.env().as_deref().unwrap_or_default(), container_root)?;
+            process.set_env(Some(env));
+            ProcessToStart::Exec { process, container_root: container_root.clone() }
+        }
     })
 }
 

@@ -2,11 +2,13 @@
 //! swapped: a `noswap` tmpfs, or a ramfs on older kernels.
 
 use crate::container::spec::HostBindMount;
-use crate::container::{user, volume_subpaths};
+use crate::container::{shim_client, user, volume_subpaths};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use skep_fs::normalize_absolute_path;
 use skep_model::container::InjectedFile;
+use skep_model::shim_protocol::SECRET_ENV;
 use skep_model::{Error, Result};
+use std::collections::BTreeMap;
 use std::fs::{OpenOptions, Permissions};
 use std::io::Write;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, fchown};
@@ -17,15 +19,22 @@ const DIRECTORY: &str = "files";
 /// shareable`.
 pub(crate) const SHARED_MEMORY: &str = "shm";
 
-/// Writes `files` below `run_dir` and returns their bind mounts.
-pub(crate) fn write_injected_files(run_dir: &Path, files: &[InjectedFile]) -> Result<Vec<HostBindMount>> {
-    if files.is_empty() {
+/// Writes `files` and `secret_env` below `run_dir`, and returns the bind mounts of the files.
+pub(crate) fn write_injected_files(
+    run_dir: &Path,
+    files: &[InjectedFile],
+    secret_env: &BTreeMap<String, String>,
+) -> Result<Vec<HostBindMount>> {
+    if files.is_empty() && secret_env.is_empty() {
         return Ok(Vec::new());
     }
     let dir = run_dir.join(DIRECTORY);
     std::fs::create_dir_all(&dir)?;
     std::fs::set_permissions(&dir, Permissions::from_mode(0o700))?;
     mount_unswappable_fs(&dir)?;
+    if !secret_env.is_empty() {
+        shim_client::write_json_atomically(&run_dir.join(SECRET_ENV), secret_env)?;
+    }
     let mut out = Vec::new();
     for (number, file) in files.iter().enumerate() {
         user::validate_uids_and_gids([file.uid, file.gid])
@@ -41,8 +50,20 @@ pub(crate) fn write_injected_files(run_dir: &Path, files: &[InjectedFile]) -> Re
     Ok(out)
 }
 
+/// Returns the content of [`SECRET_ENV`]. Each of the `variables` replaces the entry of its name in the container's
+/// `env`, or else an empty one.
+pub(crate) fn build_secret_env(env: &[String], variables: &[InjectedFile]) -> Result<BTreeMap<String, String>> {
+    let mut replacements = BTreeMap::new();
+    for variable in variables {
+        let empty = format!("{}=", variable.variable.as_deref().unwrap_or_default());
+        let shown = env.iter().rfind(|entry| entry.starts_with(&empty)).cloned().unwrap_or(empty);
+        replacements.insert(shown, format_env_variable(variable)?);
+    }
+    Ok(replacements)
+}
+
 /// Formats a secret that is injected as an environment variable as `NAME=value`.
-pub(crate) fn format_env_variable(file: &InjectedFile) -> Result<String> {
+fn format_env_variable(file: &InjectedFile) -> Result<String> {
     let name = file.variable.as_deref().unwrap_or_default();
     match std::str::from_utf8(&file.data) {
         Ok(text) if !text.contains('\0') => Ok(format!("{name}={text}")),

@@ -149,8 +149,9 @@ impl ShimLauncher {
         let mut shown = self.write_network_files(info, plan)?;
         let (variables, given): (Vec<_>, Vec<_>) =
             container.injected_files()?.into_iter().partition(|file| file.variable.is_some());
-        shown.extend(injected_files::write_injected_files(run_dir, &given)?);
-        let mut variables = variables.iter().map(injected_files::format_env_variable).collect::<Result<Vec<_>>>()?;
+        let secret_env = injected_files::build_secret_env(&info.config.env, &variables)?;
+        shown.extend(injected_files::write_injected_files(run_dir, &given, &secret_env)?);
+        let mut variables: Vec<String> = secret_env.into_keys().collect();
         variables.extend(env_for_all_links(&|name| self.registry.find_container_info(name), info));
         let user = self.overlays.resolve_container_user(info)?;
         let namespaces = self.resolve_namespaces(info)?;
