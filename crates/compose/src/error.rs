@@ -7,7 +7,7 @@ use std::sync::Arc;
 const MESSAGE_CHARS_MAX: usize = 500;
 
 /// A position in a file, with 1-based line and column.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SourcePosition {
     pub file: Arc<str>,
     pub line: usize,

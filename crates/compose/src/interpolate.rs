@@ -1,8 +1,10 @@
 //! Variable interpolation: `$V`, `${V}`, `${V-default}`, `${V:-default}`, `${V?error}`, `${V:?error}`,
 //! `${V+alternative}`, `${V:+alternative}` and `$$`.
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, SourcePosition};
 use crate::yaml_tree::{Node, Value};
+use skep_api_types::variable::Variables;
+use skep_settings::variables::Piece;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum nesting depth of `${...}` references.
@@ -14,6 +16,9 @@ const TOTAL_BYTES_MAX: usize = 16 << 20;
 
 /// Maximum number of characters of a malformed reference shown in an error.
 const SHOWN_CHARS_MAX: usize = 40;
+
+/// Encloses the name of a stored variable in an expanded text. No environment value can contain it.
+const STORED_MARK: char = '\0';
 
 /// A variable that a file uses.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,6 +39,22 @@ pub(crate) struct VariableUsage {
     /// Variables that are not set and have no default.
     pub(crate) unset: BTreeSet<String>,
     bytes: usize,
+    prepared_bytes: usize,
+}
+
+impl VariableUsage {
+    /// Counts a `text` that was expanded ahead of [`interpolate_tree`], against a limit of the same size.
+    pub(crate) fn count_prepared_text(&mut self, text: &str, node: &Node) -> Result<()> {
+        add_to_total(&mut self.prepared_bytes, text, &node.at)
+    }
+}
+
+fn add_to_total(total: &mut usize, text: &str, at: &SourcePosition) -> Result<()> {
+    *total += text.len();
+    if *total > TOTAL_BYTES_MAX {
+        return Err(Error::at_position(at, format!("the substituted texts exceed {TOTAL_BYTES_MAX} bytes together")));
+    }
+    Ok(())
 }
 
 /// How variable references are handled.
@@ -67,11 +88,7 @@ pub(crate) fn interpolate_tree(
             }
             findings.unset.append(&mut scope.unset);
             *text = found.map_err(|message| Error::at_position(&node.at, message))?;
-            findings.bytes += text.len();
-            if findings.bytes > TOTAL_BYTES_MAX {
-                let message = format!("the substituted texts exceed {TOTAL_BYTES_MAX} bytes together");
-                return Err(Error::at_position(&node.at, message));
-            }
+            add_to_total(&mut findings.bytes, text, &node.at)?;
         }
         Value::List(items) => {
             for item in items {
@@ -99,7 +116,44 @@ pub(crate) fn substitute_variables(
     Interpolator::new(variables, false).expand_text(text)
 }
 
+/// A text in which only the references to stored variables are left.
+pub(crate) struct Expansion {
+    pub(crate) pieces: Vec<Piece>,
+    /// The stored variables that the result depends on.
+    pub(crate) stored: BTreeSet<String>,
+    pub(crate) unset: BTreeSet<String>,
+    pub(crate) used: BTreeSet<VariableReference>,
+}
+
+/// Substitutes the `local` variables in `text`. A `stored` one counts as set, unless it is local too.
+///
+/// # Errors
+/// As for [`substitute_variables`].
+pub(crate) fn expand_with_stored(
+    text: &str,
+    local: &BTreeMap<String, String>,
+    stored: &Variables,
+) -> std::result::Result<Expansion, String> {
+    let mut scope = Interpolator { stored: Some(stored), ..Interpolator::new(local, true) };
+    let expanded = scope.expand_text(text)?;
+    let mut pieces = Vec::new();
+    if scope.stored_used.is_empty() {
+        pieces.push(Piece::Text(expanded));
+    } else {
+        for (index, part) in expanded.split(STORED_MARK).enumerate() {
+            pieces.push(match index % 2 {
+                0 => Piece::Text(part.to_owned()),
+                _ if scope.stored_used.contains(part) => Piece::Reference(part.to_owned()),
+                _ => return Err("a text with a stored variable cannot contain a zero byte".into()),
+            });
+        }
+    }
+    Ok(Expansion { pieces, stored: scope.stored_used, unset: scope.unset, used: scope.used })
+}
+
 struct Interpolator<'a> {
+    stored: Option<&'a Variables>,
+    stored_used: BTreeSet<String>,
     variables: &'a BTreeMap<String, String>,
     /// Whether a `$` that does not start a reference is an error.
     strict: bool,
@@ -112,7 +166,15 @@ struct Interpolator<'a> {
 
 impl<'a> Interpolator<'a> {
     fn new(variables: &'a BTreeMap<String, String>, strict: bool) -> Self {
-        Self { variables, strict, unused: 0, unset: BTreeSet::new(), used: BTreeSet::new() }
+        Self {
+            stored: None,
+            stored_used: BTreeSet::new(),
+            variables,
+            strict,
+            unused: 0,
+            unset: BTreeSet::new(),
+            used: BTreeSet::new(),
+        }
     }
 
     fn expand_text(&mut self, text: &str) -> std::result::Result<String, String> {
@@ -190,7 +252,7 @@ impl<'a> Interpolator<'a> {
         let (Some(operator @ ('-' | '?' | '+')), rest) = (letters.next(), letters.as_str()) else {
             return Err(whole());
         };
-        let present = self.variables.get(name).filter(|value| !(or_empty && value.is_empty())).cloned();
+        let present = self.find_value(name, or_empty);
         // Do not report missing variables in a branch that is not taken.
         let unused = usize::from((operator == '+') != present.is_some());
         self.unused += unused;
@@ -216,9 +278,21 @@ impl<'a> Interpolator<'a> {
         }
     }
 
+    fn find_value(&mut self, name: &str, ignores_empty: bool) -> Option<String> {
+        if let Some(value) = self.variables.get(name) {
+            return (!(ignores_empty && value.is_empty())).then(|| value.clone());
+        }
+        let variable = self.stored?.get(name)?;
+        if self.unused == 0 {
+            self.stored_used.insert(name.to_owned());
+        }
+        let is_empty = variable.empty_versions.contains(&variable.version);
+        (!(ignores_empty && is_empty)).then(|| format!("{STORED_MARK}{name}{STORED_MARK}"))
+    }
+
     fn look_up_variable(&mut self, name: &str) -> String {
-        match self.variables.get(name) {
-            Some(value) => value.clone(),
+        match self.find_value(name, false) {
+            Some(value) => value,
             None => {
                 if self.unused == 0 {
                     self.unset.insert(name.to_owned());

@@ -23,6 +23,8 @@ mod schema_keys;
 mod schema_types;
 mod service_env;
 mod short_syntax;
+mod stored_variables;
+mod task_env;
 mod type_coercion;
 mod units;
 mod yaml;
@@ -37,6 +39,10 @@ pub use dotenv::parse_dotenv;
 pub use error::{Error, Result, SourcePosition};
 pub use file_reader::{ComposeFileInput, FileReader};
 pub use interpolate::VariableReference;
-pub use load::{DeployLoadOptions, LoadRequest, SingleHostLoadOptions, load, load_for_deploy};
+pub use load::{
+    DeployLoadOptions, LoadRequest, SingleHostLoadOptions, find_stack_name, load, load_for_deploy, load_stack,
+    read_env_file,
+};
 pub use project::{Dependency, DependsOnCondition, Project};
+pub use task_env::TaskEnv;
 pub use yaml::FILE_BYTES_MAX;

@@ -13,9 +13,11 @@ use crate::merge::{merge, remove_reset_entries};
 use crate::project::{Project, SingleHostSettings};
 use crate::schema_types::DeploymentTarget;
 use crate::service_env::EnvironmentMode;
+use crate::stored_variables::StoredVariables;
 use crate::yaml::{self, FILE_BYTES_MAX};
 use crate::yaml_tree::Node;
 use crate::{dependency_order, dotenv, project_name, schema, service_env};
+use skep_api_types::variable::Variables;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -63,6 +65,8 @@ pub struct DeployLoadOptions {
     pub name: Option<String>,
     /// Env files to read instead of `.env`. Later files override earlier ones.
     pub variables: Vec<PathBuf>,
+    /// The variables that the swarm stores for the stack.
+    pub stored: Variables,
 }
 
 /// Reads, validates and merges the requested compose files.
@@ -70,7 +74,15 @@ pub struct DeployLoadOptions {
 /// # Errors
 /// The first problem found, with its file position if it has one.
 pub fn load(request: &LoadRequest, files: &dyn FileReader) -> Result<Project> {
-    load_project(request, None, files)
+    load_project(request, None, &Variables::new(), files)
+}
+
+/// Like [`load`], for a stack that has `stored` variables. `request.local` must be `None`.
+///
+/// # Errors
+/// The first problem found, with its file position if it has one.
+pub fn load_stack(request: &LoadRequest, stored: &Variables, files: &dyn FileReader) -> Result<Project> {
+    load_project(request, None, stored, files)
 }
 
 /// Like [`load`] for a stack, but the stack gets a [`Project::name`], and its `build` sections count; see
@@ -79,38 +91,77 @@ pub fn load(request: &LoadRequest, files: &dyn FileReader) -> Result<Project> {
 /// # Errors
 /// The first problem found, with its file position if it has one.
 pub fn load_for_deploy(request: &LoadRequest, options: &DeployLoadOptions, files: &dyn FileReader) -> Result<Project> {
-    load_project(request, Some(options), files)
+    load_project(request, Some(options), &options.stored, files)
 }
 
-fn load_project(request: &LoadRequest, deploy: Option<&DeployLoadOptions>, files: &dyn FileReader) -> Result<Project> {
-    let purpose = if request.local.is_some() { DeploymentTarget::Local } else { DeploymentTarget::Stack };
-    let mut loader = ProjectLoader {
-        files,
-        purpose,
-        reads_stack_builds: deploy.is_some(),
-        interpolate: request.interpolate,
-        keep_paths: request.local.as_ref().is_some_and(|local| local.keep_paths),
-        home: request.environment.get("HOME").cloned(),
-        findings: VariableUsage::default(),
-        ignored: BTreeSet::new(),
-        opened: 0,
-        ports: 0,
-        copied: 0,
-        documents: BTreeMap::new(),
+/// Returns the name that [`load_for_deploy`] gives the stack. Needs only the variables that the name has.
+///
+/// # Errors
+/// A file is unreadable or malformed, or the name is invalid.
+pub fn find_stack_name(request: &LoadRequest, options: &DeployLoadOptions, files: &dyn FileReader) -> Result<String> {
+    let mut loader = ProjectLoader::new(request, true, &Variables::new(), files);
+    let (environment, texts) = loader.read_inputs(request, &options.variables)?;
+    project_name::choose_project_name(
+        options.name.as_deref(),
+        &request.inputs,
+        &texts,
+        &environment,
+        &request.directory,
+    )
+}
+
+/// Reads the variables of an env file as a deploy reads `.env`. Its values may refer to those in `outside`.
+///
+/// # Errors
+/// The file is unreadable or malformed, or a value refers to one of the `stored` variables.
+pub fn read_env_file(
+    input: &ComposeFileInput,
+    outside: &BTreeMap<String, String>,
+    stored: &Variables,
+    files: &dyn FileReader,
+) -> Result<BTreeMap<String, String>> {
+    let text = match &input.text {
+        Some(text) => text.clone(),
+        None => read_text(files, &input.path, VARIABLES_BYTES_MAX)?,
     };
+    parse_env_file(&input.path, &text, outside, &BTreeMap::new(), stored)
+}
+
+fn parse_env_file(
+    path: &Path,
+    text: &str,
+    outside: &BTreeMap<String, String>,
+    earlier: &BTreeMap<String, String>,
+    stored: &Variables,
+) -> Result<BTreeMap<String, String>> {
+    // A reference to a stored variable would silently be empty, so it gets a value that can be recognised.
+    let mut below: BTreeMap<String, String> = stored.keys().map(|name| (name.clone(), format!("\0{name}\0"))).collect();
+    below.extend(earlier.clone());
+    let found = dotenv::parse_with_fallback_vars(text, outside, &below)
+        .map_err(|(line, message)| Error::Whole(format!("{}:{line}: {message}", path.display())))?;
+    for (key, value) in &found {
+        if let Some(name) = value.split('\0').nth(1).filter(|name| stored.contains_key(*name)) {
+            return Err(Error::Whole(format!(
+                "{}: {key} cannot use the stored variable {name}, whose value is write-only: put the value of {key} \
+                 together in the service's environment in the compose file",
+                path.display()
+            )));
+        }
+    }
+    Ok(found)
+}
+
+fn load_project(
+    request: &LoadRequest,
+    deploy: Option<&DeployLoadOptions>,
+    stored: &Variables,
+    files: &dyn FileReader,
+) -> Result<Project> {
+    let mut loader = ProjectLoader::new(request, deploy.is_some(), stored, files);
     let local = request.local.as_ref().map(|local| (&local.name, &local.variables));
     let naming = local.or_else(|| deploy.map(|deploy| (&deploy.name, &deploy.variables)));
     let given = naming.map(|(_, variables)| variables.as_slice()).unwrap_or_default();
-    let beside = [request.directory.join(".env")];
-    let variables = if given.is_empty() { &beside } else { given };
-    let mut environment = loader.load_environment(&request.environment, variables, !given.is_empty())?;
-    let mut texts = Vec::new();
-    for input in &request.inputs {
-        texts.push(match &input.text {
-            Some(text) => text.clone(),
-            None => loader.read_file(&input.path, FILE_BYTES_MAX)?,
-        });
-    }
+    let (mut environment, texts) = loader.read_inputs(request, given)?;
     let mut name = String::new();
     if let Some((given, _)) = naming {
         name = project_name::choose_project_name(
@@ -139,6 +190,7 @@ fn load_project(request: &LoadRequest, deploy: Option<&DeployLoadOptions>, files
     }
     let mut project = Project::new(root, environment, loader.ignored, loader.findings);
     project.set_name(name);
+    project.stored = loader.stored;
     resolve_and_validate_project(&mut project, request, files)?;
     Ok(project)
 }
@@ -167,12 +219,15 @@ fn resolve_and_validate_project(project: &mut Project, request: &LoadRequest, fi
     // Without interpolation, `env_file` entries stay unresolved too.
     if request.interpolate || request.local.is_none() {
         let outside = project.environment().clone();
+        let stored = project.stored.variables.clone();
         let mode = match &request.local {
             None => EnvironmentMode::Stack,
             Some(local) if local.keep_env_files => EnvironmentMode::SingleHostKeepingFiles,
             Some(_) => EnvironmentMode::SingleHost,
         };
-        project.try_for_each_service(|service| service_env::resolve_environment(service, files, &outside, mode))?;
+        project.try_for_each_service(|service| {
+            service_env::resolve_environment(service, files, &outside, &stored, mode)
+        })?;
     }
     project.validate_stack_services()?;
     dependency_order::check_no_dependency_cycle(project)
@@ -192,6 +247,7 @@ pub(crate) struct ProjectLoader<'a> {
     keep_paths: bool,
     home: Option<String>,
     findings: VariableUsage,
+    stored: StoredVariables,
     ignored: BTreeSet<String>,
     opened: usize,
     ports: usize,
@@ -201,7 +257,45 @@ pub(crate) struct ProjectLoader<'a> {
     documents: BTreeMap<PathBuf, Node>,
 }
 
-impl ProjectLoader<'_> {
+impl<'a> ProjectLoader<'a> {
+    fn new(request: &LoadRequest, reads_stack_builds: bool, stored: &Variables, files: &'a dyn FileReader) -> Self {
+        let purpose = if request.local.is_some() { DeploymentTarget::Local } else { DeploymentTarget::Stack };
+        Self {
+            stored: StoredVariables::new(stored.clone()),
+            files,
+            purpose,
+            reads_stack_builds,
+            interpolate: request.interpolate,
+            keep_paths: request.local.as_ref().is_some_and(|local| local.keep_paths),
+            home: request.environment.get("HOME").cloned(),
+            findings: VariableUsage::default(),
+            ignored: BTreeSet::new(),
+            opened: 0,
+            ports: 0,
+            copied: 0,
+            documents: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the environment, with the `given` env files or else `.env`, and the texts of the compose files.
+    fn read_inputs(
+        &mut self,
+        request: &LoadRequest,
+        given: &[PathBuf],
+    ) -> Result<(BTreeMap<String, String>, Vec<String>)> {
+        let beside = [request.directory.join(".env")];
+        let variables = if given.is_empty() { &beside } else { given };
+        let environment = self.load_environment(&request.environment, variables, !given.is_empty())?;
+        let mut texts = Vec::new();
+        for input in &request.inputs {
+            texts.push(match &input.text {
+                Some(text) => text.clone(),
+                None => self.read_file(&input.path, FILE_BYTES_MAX)?,
+            });
+        }
+        Ok((environment, texts))
+    }
+
     /// Loads one file and resolves its `include` and `extends` references.
     fn load_file(
         &mut self,
@@ -252,6 +346,9 @@ impl ProjectLoader<'_> {
                 DeploymentTarget::Stack => InterpolationMode::ReplaceStrictly,
                 DeploymentTarget::Local => InterpolationMode::Replace,
             };
+            if mode == InterpolationMode::ReplaceStrictly {
+                self.stored.prepare_tree(&mut node, &[], scope.environment, &mut self.findings)?;
+            }
             interpolate::interpolate_tree(&mut node, scope.environment, &mut self.findings, mode)?;
             schema::validate_against_schema(&node, self.purpose, &mut self.ignored)?;
             if self.reads_stack_builds {
@@ -342,11 +439,12 @@ impl ProjectLoader<'_> {
                 Err(Error::Read { cause, .. }) if !required && cause.kind() == io::ErrorKind::NotFound => continue,
                 other => other?,
             };
-            let found = dotenv::parse_with_fallback_vars(&text, outside, &all)
-                .map_err(|(line, message)| Error::Whole(format!("{}:{line}: {message}", path.display())))?;
+            let found = parse_env_file(path, &text, outside, &all, &self.stored.variables)?;
             all.extend(found);
         }
         all.extend(outside.clone());
+        // A copy of an example file, or a CI job that lacks a secret, must not empty a stored password.
+        all.retain(|name, value| !(value.is_empty() && self.stored.variables.contains_key(name)));
         Ok(all)
     }
 

@@ -2,6 +2,7 @@
 
 use crate::error::{Error, Result};
 use crate::interpolate::{VariableReference, VariableUsage};
+use crate::stored_variables::StoredVariables;
 use crate::yaml_tree::{Map, Node};
 use crate::yaml_writer;
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,6 +34,7 @@ pub struct Dependency {
 /// A loaded compose project, ready to be converted to a swarm stack or to containers on a single host. Does not
 /// implement `Debug`, because its variables can hold secrets.
 pub struct Project {
+    pub(crate) stored: StoredVariables,
     name: String,
     root: Node,
     environment: BTreeMap<String, String>,
@@ -66,7 +68,18 @@ impl Project {
         let VariableUsage { unset, used, .. } = findings;
         let left_out = BTreeSet::new();
         let refused = BTreeMap::new();
-        Self { name: String::new(), root, environment, ignored, unset, used, local: None, left_out, refused }
+        Self {
+            stored: StoredVariables::default(),
+            name: String::new(),
+            root,
+            environment,
+            ignored,
+            unset,
+            used,
+            local: None,
+            left_out,
+            refused,
+        }
     }
 
     pub(crate) fn set_name(&mut self, name: String) {

@@ -417,6 +417,7 @@ const VOLUME: &[ComposeKeyDefinition] = &[
 ];
 
 const SECRET: &[ComposeKeyDefinition] = &[
+    supported_key("content", ValueShape::Scalar),
     supported_key("driver", ValueShape::Scalar),
     supported_key("driver_opts", ValueShape::Names(&ValueShape::Scalar)),
     supported_key("environment", ValueShape::Scalar),

@@ -4,6 +4,7 @@ use crate::dotenv;
 use crate::error::{Error, Result, SourcePosition};
 use crate::file_reader::{FileReader, read_text};
 use crate::yaml_tree::{Map, MappingEntry, Node, Value};
+use skep_api_types::variable::Variables;
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -60,6 +61,7 @@ pub(crate) fn resolve_environment(
     service: &mut Node,
     files: &dyn FileReader,
     outside: &BTreeMap<String, String>,
+    stored: &Variables,
     mode: EnvironmentMode,
 ) -> Result<()> {
     let local = mode != EnvironmentMode::Stack;
@@ -67,7 +69,8 @@ pub(crate) fn resolve_environment(
     let mut all = EnvVarsWithPositions::new();
     for file in service.get("env_file").filter(|_| reads_files).map_or(&[][..], Node::list_items) {
         let found = read_env_file(service, file, files, outside, local, &all)?;
-        all.extend(found);
+        // A bare name is dropped if it has a value neither in the environment nor in the swarm.
+        all.extend(found.into_iter().filter(|(name, (_, value))| value.is_some() || stored.contains_key(name)));
     }
     if let Some(given) = service.get("environment") {
         all.extend(given.entries().map(|(name, node)| (name.clone(), (node.at.clone(), node.as_text()))));
@@ -121,12 +124,12 @@ fn read_env_file(
         dotenv::parse_literal_env_file(&text)
     };
     let found = found.map_err(|(line, message)| error_at_line(&path, line, &message))?;
-    // A bare name takes its value from the environment, and is dropped if it is unset there.
+    // A bare name takes its value from the environment.
     let passed = |(name, value): (String, Option<String>)| {
-        let value = value.or_else(|| outside.get(&name).cloned())?;
-        Some((name, (file.at.clone(), Some(value))))
+        let value = value.or_else(|| outside.get(&name).cloned());
+        (name, (file.at.clone(), value))
     };
-    Ok(found.into_iter().filter_map(passed).collect())
+    Ok(found.into_iter().map(passed).collect())
 }
 
 fn error_at_line(path: &str, line: usize, message: &str) -> Error {

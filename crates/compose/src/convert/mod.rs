@@ -7,6 +7,7 @@ mod networks;
 mod secrets_and_configs;
 mod service;
 mod skep_extensions;
+mod variables;
 
 use crate::dependency_order;
 use crate::error::Result;
@@ -83,7 +84,7 @@ impl Project {
             services.push(service::convert_service(self, &key, &namespace)?);
         }
         let (networks, external_networks) = networks::convert_stack_networks(self, &namespace)?;
-        Ok(Stack {
+        let mut converted = Stack {
             networks,
             external_networks,
             secrets: secrets_and_configs::convert_secrets_or_configs(
@@ -99,7 +100,9 @@ impl Project {
                 files,
             )?,
             services,
-        })
+        };
+        variables::pin_variables(self, stack, &mut converted.services, &converted.secrets)?;
+        Ok(converted)
     }
 }
 

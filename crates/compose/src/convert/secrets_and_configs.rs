@@ -101,6 +101,10 @@ pub(super) fn convert_secrets_or_configs(
                     kind.singular_name()
                 )));
             }
+            let variables = project.variables_in_secret(node);
+            if !variables.is_empty() {
+                body.labels.insert(skep_settings::variables::SECRET_LABEL.into(), variables.join(","));
+            }
             body.data = Some(STANDARD.encode(content));
         } else if node.get("file").is_some() {
             let word = kind.singular_name();
@@ -129,6 +133,10 @@ fn read_content(
         ["content"] => Ok(node.get_string_or_empty("content").into_bytes()),
         ["environment"] => {
             let variable = node.get_string_or_empty("environment");
+            if kind == SecretOrConfigKind::Secret && project.is_only_stored(&variable) {
+                return Ok(format!("${{{variable}}}").into_bytes());
+            }
+            project.refuse_stored_variable(&variable, node, &what)?;
             let missing = || node.error_at_node(&format!("{what}: environment variable {variable} is not set"));
             project.env_variable(&variable).map(|value| value.as_bytes().to_vec()).ok_or_else(missing)
         }

@@ -9,3 +9,4 @@ mod local;
 mod objects;
 mod refused;
 mod several_files;
+mod stored_variables;

@@ -61,6 +61,11 @@ pub(super) fn convert_build_section(project: &Project, service: &Node, image: &s
     if inline.is_some() && !dockerfile.is_empty() {
         return Err(node.error_at_node("can't use both dockerfile and dockerfile_inline"));
     }
+    for key in ["args", "labels"] {
+        for (name, value) in node.get(key).into_iter().flat_map(Node::entries).filter(|(_, value)| value.is_null()) {
+            project.refuse_stored_variable(name, value, &format!("build.{key}"))?;
+        }
+    }
     let platforms = list_to_strings(node.get("platforms"));
     let remote = is_remote_context(&context);
     // A relative Dockerfile path is relative to the context.
@@ -110,6 +115,7 @@ fn secret_args(project: &Project, build: &Node) -> Result<Vec<String>> {
         let id = if target.is_empty() { &source } else { &target };
         let file = defined.get_string_or_empty("file");
         let variable = defined.get_string_or_empty("environment");
+        project.refuse_stored_variable(&variable, reference, "build.secrets")?;
         all.push(match (file.as_str(), variable.as_str()) {
             ("", "") => {
                 let message = format!("build.secrets: {source} needs a file or an environment variable");
