@@ -1,10 +1,13 @@
 //! Flags of the `stack` subcommands.
 
 use super::compose::ProjectFlags;
+use super::docker_flag_syntax::enable_docker_flag_syntax;
 use super::service::LogsFlags;
 use super::service_settings::ProgressTimeoutFlag;
 use super::{ListFlags, ObjectNamesFlags};
-use clap::{Args, Subcommand};
+use clap::{Args, FromArgMatches, Subcommand};
+
+const RUN_USAGE: &str = "skep stack run [OPTIONS] [STACK] SERVICE [--] [COMMAND]...";
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum StackCommand {
@@ -28,7 +31,8 @@ pub(crate) enum StackCommand {
     /// Deploy an earlier release of a stack again
     Rollback(RollbackFlags),
     /// Run a command once, with the image, environment, secrets and networks of a service
-    Run(StackRunFlags),
+    #[command(override_usage = RUN_USAGE)]
+    Run(StackRunLine),
     /// List the services of a stack
     Services(StackServicesFlags),
 }
@@ -102,6 +106,9 @@ pub(crate) struct ProjectDeployFlags {
     /// Ask the registries for newer images, also for the base images of builds
     #[arg(long)]
     pub(crate) pull: bool,
+    /// Do not ask if the stack was last deployed with another env file
+    #[arg(short, long)]
+    pub(crate) yes: bool,
     #[command(flatten)]
     pub(crate) rollout: RolloutFlags,
 }
@@ -127,22 +134,25 @@ pub(crate) struct HistoryFlags {
     /// Output format: "table", "table TEMPLATE", "json" or a Go template
     #[arg(long, default_value = "")]
     pub(crate) format: String,
-    /// Name of the stack
-    pub(crate) stack: String,
+    /// Name of the stack (default: that of this directory's compose file)
+    pub(crate) stack: Option<String>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct RollbackFlags {
     #[command(flatten)]
     pub(crate) rollout: RolloutFlags,
-    /// Name of the stack
-    pub(crate) stack: String,
+    /// Keep the present values of variables and secrets, such as a rotated password
+    #[arg(long)]
+    pub(crate) keep_variables: bool,
+    /// Name of the stack (default: that of this directory's compose file)
+    pub(crate) stack: Option<String>,
     /// Number of the release (default: the one before the running one)
     pub(crate) release: Option<u64>,
 }
 
 #[derive(Args, Debug)]
-#[command(mut_arg("name", |arg| arg.index(1).value_name("STACK").help("Name of the stack")))]
+#[command(mut_arg("name", optional_stack_argument))]
 pub(crate) struct StackLogsFlags {
     #[command(flatten)]
     pub(crate) logs: LogsFlags,
@@ -151,8 +161,45 @@ pub(crate) struct StackLogsFlags {
     pub(crate) services: Vec<String>,
 }
 
+fn optional_stack_argument(argument: clap::Arg) -> clap::Arg {
+    let help = "Name of the stack (default: that of this directory's compose file)";
+    argument.index(1).value_name("STACK").required(false).default_value("").hide_default_value(true).help(help)
+}
+
+/// The command line of `stack run`. Where its command begins depends on whether its first word names a stack.
+#[derive(Args, Debug)]
+pub(crate) struct StackRunLine {
+    #[command(flatten)]
+    options: OneOffFlags,
+    /// The stack (default: that of this directory's compose file), the service's name in the compose file, and the
+    /// command (default: the service's own)
+    #[arg(required = true, trailing_var_arg = true, value_name = "ARGUMENT")]
+    pub(crate) words: Vec<String>,
+}
+
+impl StackRunLine {
+    /// Parses the words, whose first one must be the stack by now. There may be more flags before the command.
+    pub(crate) fn into_flags(self) -> Result<StackRunFlags, clap::Error> {
+        let grammar =
+            StackRunFlags::augment_args(clap::Command::new("run")).no_binary_name(true).override_usage(RUN_USAGE);
+        let mut flags =
+            StackRunFlags::from_arg_matches(&enable_docker_flag_syntax(grammar).try_get_matches_from(self.words)?)?;
+        let early = self.options;
+        let late = flags.options;
+        flags.options = OneOffFlags {
+            entrypoint: late.entrypoint.or(early.entrypoint),
+            env: [early.env, late.env].concat(),
+            interactive: early.interactive || late.interactive,
+            tty: early.tty || late.tty,
+            user: late.user.or(early.user),
+            workdir: late.workdir.or(early.workdir),
+        };
+        Ok(flags)
+    }
+}
+
 #[derive(Args, Debug, Default)]
-pub(crate) struct StackRunFlags {
+pub(crate) struct OneOffFlags {
     /// Replace the entrypoint of the service or its image
     #[arg(long)]
     pub(crate) entrypoint: Option<String>,
@@ -171,6 +218,12 @@ pub(crate) struct StackRunFlags {
     /// Working directory in the container
     #[arg(short, long)]
     pub(crate) workdir: Option<String>,
+}
+
+#[derive(Args, Debug, Default)]
+pub(crate) struct StackRunFlags {
+    #[command(flatten)]
+    pub(crate) options: OneOffFlags,
     /// Name of the stack
     pub(crate) stack: String,
     /// The service's name in the compose file
@@ -213,4 +266,28 @@ pub(crate) struct RmFlags {
     pub(crate) detach: bool,
     #[command(flatten)]
     pub(crate) stacks: ObjectNamesFlags,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::flags::{SkepCli, TopLevelCommand};
+
+    #[test]
+    fn the_flags_of_a_one_off_end_where_its_command_begins() {
+        for (line, stack) in [
+            ("-i shop web ls -t", None),
+            ("shop web -i -- ls -t", None),
+            ("-i web ls -t", Some("shop")),
+            ("web -i -- ls -t", Some("shop")),
+        ] {
+            let parsed = SkepCli::parse_command_line(format!("skep stack run {line}").split(' ')).unwrap();
+            let TopLevelCommand::Stack(StackCommand::Run(mut run)) = parsed.verb else { panic!("{line}") };
+            run.words.splice(..0, stack.map(str::to_owned));
+            let flags = run.into_flags().unwrap();
+            assert_eq!([flags.stack, flags.service, flags.command.join(" ")], ["shop", "web", "ls -t"]);
+            assert!(flags.options.interactive && !flags.options.tty, "{line}");
+        }
+        assert!(SkepCli::parse_command_line(["skep", "stack", "logs", "-f"]).is_ok());
+    }
 }

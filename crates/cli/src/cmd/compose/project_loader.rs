@@ -138,41 +138,43 @@ pub(super) fn load_project(
     })
 }
 
-/// Finds and loads the project's files as a stack, for `skep deploy`. Returns the project and its directory.
+/// The files of a project, to be loaded as a stack.
+pub(crate) struct StackFiles {
+    pub(crate) name: String,
+    pub(crate) request: LoadRequest,
+    pub(crate) options: DeployLoadOptions,
+    pub(crate) skipped_overrides: Vec<String>,
+}
+
+/// Finds the project's files and the name of its stack. Returns `None` if there is no compose file.
 ///
 /// An override file is read only if it is named, because it usually holds settings for development.
 ///
 /// # Errors
-/// No compose file is found, or it is invalid.
-pub(crate) fn load_project_as_stack(flags: &ProjectFlags) -> Result<(Project, PathBuf)> {
+/// A file is unreadable or malformed.
+pub(crate) fn find_stack_files(flags: &ProjectFlags) -> Result<Option<StackFiles>> {
     let settings = load_env_settings(flags)?;
     let working_dir = working_dir()?;
     let (mut paths, found_in) = compose_file_paths(flags, &settings.0, &working_dir);
     if paths.is_empty() {
-        return Err(anyhow!("no configuration file provided: not found (compose.yaml here or above, or -f FILE)"));
+        return Ok(None);
     }
-    if flags.file.is_empty() && settings.0.get("COMPOSE_FILE").is_none_or(String::is_empty) {
-        for path in paths.split_off(1) {
-            eprintln!("{path} is not deployed: to include it, name both files with -f");
-        }
-    }
+    let is_default = flags.file.is_empty() && settings.0.get("COMPOSE_FILE").is_none_or(String::is_empty);
+    let skipped_overrides = if is_default { paths.split_off(1) } else { Vec::new() };
     let directory = flags.project_directory.as_ref().map_or(found_in, |directory| working_dir.join(directory));
     let directory = directory.canonicalize().with_context(|| directory.display().to_string())?;
     let request = LoadRequest {
         inputs: read_compose_files(&paths, &working_dir, &LoadOptions::default())?,
-        directory: directory.clone(),
+        directory,
         profiles: enabled_profiles(flags, &settings.0),
         environment: process_environment(),
         interpolate: true,
         local: None,
     };
     let variables = env_file_paths(flags, &settings.0).iter().map(|path| working_dir.join(path)).collect();
-    let options = DeployLoadOptions { name: flags.project_name.clone(), variables };
-    let project = skep_compose::load_for_deploy(&request, &options, &LocalFileReader)?;
-    for key in project.ignored_keys() {
-        eprintln!("WARNING: {key} is not supported and will be ignored");
-    }
-    Ok((project, directory))
+    let options = DeployLoadOptions { name: flags.project_name.clone(), variables, ..DeployLoadOptions::default() };
+    let name = skep_compose::find_stack_name(&request, &options, &LocalFileReader)?;
+    Ok(Some(StackFiles { name, request, options, skipped_overrides }))
 }
 
 fn read_compose_files(
@@ -195,7 +197,7 @@ fn working_dir() -> Result<PathBuf> {
     std::env::current_dir().context("the working directory is gone")
 }
 
-fn process_environment() -> BTreeMap<String, String> {
+pub(crate) fn process_environment() -> BTreeMap<String, String> {
     let all = std::env::vars_os();
     all.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?))).collect()
 }

@@ -1,31 +1,28 @@
 //! `skep deploy`: builds the compose file of the working directory on a manager, and deploys it as a release.
 
 mod builds;
+mod env_files;
 
-use super::compose::project_loader::load_project_as_stack;
+use super::compose::project_loader::{StackFiles, find_stack_files};
 use super::print_warnings;
 use super::stack::compose_files::LocalFileReader;
 use super::stack::release::{self, BuiltProject};
+use super::stack::stored_variables::{fetch_variables, warn_of_shadowed_variables};
 use crate::flags::stack::ProjectDeployFlags;
 use crate::{Client, CommandResult};
 use anyhow::anyhow;
-use skep_compose::Stack;
+use skep_api_types::variable::VariableSources;
+use skep_compose::{Project, Stack};
 use std::path::Path;
 use std::process::Command;
 
 pub(crate) async fn deploy_project(client: &Client, flags: &ProjectDeployFlags) -> CommandResult {
-    let (project, directory) = load_project_as_stack(&flags.project)?;
-    let name = project.name().to_owned();
-    let unset: Vec<_> = project.unset_variables().map(ToString::to_string).collect();
-    // An empty password would restart the database, and then lock the app out of it.
-    if let Some(first) = unset.first() {
-        return Err(anyhow!(
-            "stack {name} is not deployed, because variables are not set: {}. Set them in .env or in the environment, or \
-             write ${{{first}:-}} if one may be empty",
-            unset.join(", ")
-        )
-        .into());
-    }
+    let mut files = find_stack_files(&flags.project)?
+        .ok_or_else(|| anyhow!("no configuration file provided: not found (compose.yaml here or above, or -f FILE)"))?;
+    files.options.stored = fetch_variables(client, &files.name).await?;
+    let project = load_project(&files)?;
+    let StackFiles { name, request, options, .. } = files;
+    let directory = request.directory;
     let stack = project.to_stack(&name, &LocalFileReader).map_err(anyhow::Error::from)?;
     if stack.services.is_empty() {
         return Err(
@@ -37,11 +34,41 @@ pub(crate) async fn deploy_project(client: &Client, flags: &ProjectDeployFlags) 
     }
     // Find out before the builds whether this daemon can deploy at all.
     let history = release::records::fetch_releases(client, &name).await?;
+    let env_files = env_files::names_to_record(&options.variables, &directory);
+    if !env_files.is_empty() || directory.join(".env").exists() {
+        env_files::confirm_change(&name, &history, &env_files, flags)?;
+    }
+    let variables = VariableSources { env_files, services: project.env_sources() };
     let commit = describe_commit(&directory).unwrap_or_default();
     let single_writers = release::fetch_images_of_single_writers(client, &name, &stack).await?;
     let earlier = builds::EarlierBuilds { history: &history, single_writers };
     let images = Box::pin(builds::build_images(client, &project, &earlier, flags)).await?;
-    Box::pin(release::deploy_release(client, BuiltProject { name, stack, images, commit }, flags)).await
+    let built = BuiltProject { name, stack, images, commit, variables, stored: options.stored };
+    Box::pin(release::deploy_release(client, built, flags)).await
+}
+
+fn load_project(files: &StackFiles) -> CommandResult<Project> {
+    let name = &files.name;
+    for path in &files.skipped_overrides {
+        eprintln!("{path} is not deployed: to include it, name both files with -f");
+    }
+    let project =
+        skep_compose::load_for_deploy(&files.request, &files.options, &LocalFileReader).map_err(anyhow::Error::from)?;
+    for key in project.ignored_keys() {
+        eprintln!("WARNING: {key} is not supported and will be ignored");
+    }
+    warn_of_shadowed_variables(&project);
+    let unset: Vec<_> = project.unset_variables().map(ToString::to_string).collect();
+    // An empty password would restart the database, and then lock the app out of it.
+    if let Some(first) = unset.first() {
+        return Err(anyhow!(
+            "stack {name} is not deployed, because variables are not set: {}. Set them in .env or in the environment, or \
+             with skep env set, or write ${{{first}:-}} if one may be empty",
+            unset.join(", ")
+        )
+        .into());
+    }
+    Ok(project)
 }
 
 /// Warns of each bind mount from the project's `directory`, which is usually left over from development.

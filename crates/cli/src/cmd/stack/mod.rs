@@ -1,11 +1,11 @@
-//! The `stack` subcommands. A stack is only a label on services, networks, secrets and configs: the daemon has no stack
-//! object.
+//! The `stack` subcommands. They find a stack's services, networks, secrets and configs by its label.
 
 pub(crate) mod compose_files;
 mod crash_watch;
 mod dependencies;
 mod deploy;
 mod diff;
+pub(crate) mod env;
 pub(crate) mod image_tags;
 pub(crate) mod json_diff;
 mod list_objects;
@@ -16,12 +16,16 @@ mod resolve_ids_and_digests;
 mod route_check;
 mod run_once;
 pub(crate) mod spec_comparison;
+mod stack_name;
+pub(crate) mod stored_variables;
 mod volume_conflicts;
 mod wait_for_tasks;
 
 use super::{service, task_table};
 use crate::client::{build_query_string, encode_filters};
-use crate::flags::stack::{ConfigFlags, LsFlags, PsFlags, StackCommand, StackServicesFlags};
+use crate::flags::stack::{
+    ConfigFlags, LsFlags, PsFlags, StackCommand, StackLogsFlags, StackRunLine, StackServicesFlags,
+};
 use crate::format::PrintableList;
 use crate::{Client, CommandResult, list_format_templates};
 use anyhow::anyhow;
@@ -35,20 +39,44 @@ pub(crate) async fn dispatch(client: &Client, verb: StackCommand) -> CommandResu
         StackCommand::Config(flags) => print_merged_config(&flags),
         StackCommand::Deploy(flags) => deploy::deploy(client, &flags).await,
         StackCommand::History(flags) => release::history::print_history(client, &flags).await,
-        StackCommand::Logs(flags) => service::logs::show_stack_logs(client, &flags.logs, &flags.services).await,
+        StackCommand::Logs(flags) => show_logs(client, flags).await,
         StackCommand::Ls(flags) => list(client, &flags).await,
         StackCommand::Ps(flags) => list_tasks(client, &flags).await,
         StackCommand::Rm(flags) => remove::remove(client, &flags).await,
         StackCommand::Rollback(flags) => Box::pin(release::rollback::roll_back(client, &flags)).await,
-        StackCommand::Run(flags) => Box::pin(one_off::run_one_off(client, &flags)).await,
+        StackCommand::Run(line) => Box::pin(run(client, line)).await,
         StackCommand::Services(flags) => list_services(client, &flags).await,
     }
 }
 
 fn print_merged_config(flags: &ConfigFlags) -> CommandResult {
-    let project = compose_files::load_compose_files(&flags.files, !flags.skip_interpolation)?;
+    let project = compose_files::load_compose_files(&flags.files, !flags.skip_interpolation, &BTreeMap::new())?;
     print!("{}", project.to_yaml());
     Ok(())
+}
+
+async fn show_logs(client: &Client, StackLogsFlags { mut logs, mut services }: StackLogsFlags) -> CommandResult {
+    if logs.name.is_empty() {
+        logs.name = stack_name::given_or_of_project(None)?;
+    } else if let Some(stack) = stack_name::find_project_with_service(client, &logs.name).await? {
+        services.insert(0, std::mem::replace(&mut logs.name, stack));
+    }
+    service::logs::show_stack_logs(client, &logs, &services).await
+}
+
+async fn run(client: &Client, mut line: StackRunLine) -> CommandResult {
+    if let Some(first) = line.words.first()
+        && let Some(stack) = stack_name::find_project_with_service(client, first).await?
+    {
+        line.words.insert(0, stack);
+    }
+    match line.into_flags() {
+        Ok(flags) => one_off::run_one_off(client, &flags).await,
+        Err(error) => {
+            error.print()?;
+            if error.use_stderr() { Err(crate::CommandError::Code(crate::USAGE_ERROR)) } else { Ok(()) }
+        }
+    }
 }
 
 async fn list(client: &Client, flags: &LsFlags) -> CommandResult {

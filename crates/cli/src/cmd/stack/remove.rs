@@ -28,6 +28,7 @@ pub(super) async fn remove(client: &Client, flags: &RmFlags) -> CommandResult {
         }
         if found.iter().all(|(_, objects)| objects.is_empty()) {
             eprintln!("Nothing found in stack: {stack}");
+            mention_kept_variables(client, stack).await;
             continue;
         }
         let mut refused = false;
@@ -40,11 +41,25 @@ pub(super) async fn remove(client: &Client, flags: &RmFlags) -> CommandResult {
             wait_until_removed(client, stack).await?;
             wait_for_local_containers(client, stack).await?;
         }
+        mention_kept_variables(client, stack).await;
     }
     if failed.is_empty() {
         return Ok(());
     }
     Err(anyhow!("Failed to remove some resources from stack: {}", failed.join(", ")).into())
+}
+
+/// The variables stay, because they may hold the only copy of a password for the data in the stack's volumes.
+async fn mention_kept_variables(client: &Client, stack: &str) {
+    // A failure costs only this note.
+    let names: Vec<String> =
+        super::stored_variables::fetch_variables(client, stack).await.unwrap_or_default().into_keys().collect();
+    if !names.is_empty() {
+        println!(
+            "The variables of stack {stack} stay, like its volumes. To remove them: skep env rm --stack {stack} {}",
+            names.join(" ")
+        );
+    }
 }
 
 /// Removes objects of one kind. Returns `true` if any removal failed.

@@ -36,7 +36,7 @@ const NAME_PREFIX_LENGTH_MAX: usize = 52;
 const WAITS_FOR_CLIENT: FeatureLevel = FeatureLevel(0, 4);
 
 pub(super) async fn run_one_off(client: &Client, flags: &StackRunFlags) -> CommandResult {
-    if flags.tty && flags.interactive && !terminal::input_is_terminal() {
+    if flags.options.tty && flags.options.interactive && !terminal::input_is_terminal() {
         return Err(anyhow!("the input device is not a TTY").into());
     }
     let stack = validate_stack_name(&flags.stack)?;
@@ -71,7 +71,7 @@ async fn prepare_spec(
     let original = &service.spec.name;
     let prefix = original.get(..NAME_PREFIX_LENGTH_MAX).unwrap_or(original);
     let name = format!("{prefix}-run-{:06x}", std::hash::RandomState::new().build_hasher().finish() >> 40);
-    let env = parse::collect_env_vars(&flags.env, &[])?;
+    let env = parse::collect_env_vars(&flags.options.env, &[])?;
     let (mut spec, left_out) = spec::one_off_spec(&service.editable_spec(), &name, flags, &env);
     if !left_out.is_empty() {
         eprintln!("Not mounted: {}. To work on the service's data, use skep exec {original}.1", left_out.join(", "));
@@ -98,9 +98,9 @@ async fn prepare_spec(
 
 /// Connects the standard streams to the task of the job `id`, and returns the outcome of its command.
 async fn attach_and_wait(client: &Client, id: &str, flags: &StackRunFlags) -> CommandResult {
-    let (task, connection, is_multiplexed) = attach_before_start(client, id, flags.interactive).await?;
-    let raw_mode = if flags.tty && flags.interactive { RawModeGuard::enter() } else { None };
-    let input = if flags.interactive { StdinMode::Piped } else { StdinMode::Nothing };
+    let (task, connection, is_multiplexed) = attach_before_start(client, id, flags.options.interactive).await?;
+    let raw_mode = if flags.options.tty && flags.options.interactive { RawModeGuard::enter() } else { None };
+    let input = if flags.options.interactive { StdinMode::Piped } else { StdinMode::Nothing };
     let watch = async {
         let mut resize = None;
         loop {
@@ -109,12 +109,13 @@ async fn attach_and_wait(client: &Client, id: &str, flags: &StackRunFlags) -> Co
                 if has_ended_without_exit(&task) {
                     return task;
                 }
-                if flags.tty && task.status.state == "running" && resize.is_none() {
+                if flags.options.tty && task.status.state == "running" && resize.is_none() {
                     let sync = stream::sync_tty_size(client.clone(), format!("/containers/{}", task.id));
                     resize = Some(tokio_util::task::AbortOnDropHandle::new(sync));
                 }
             }
-            tokio::time::sleep(if flags.tty && resize.is_none() { POLL_INTERVAL } else { WATCH_INTERVAL }).await;
+            tokio::time::sleep(if flags.options.tty && resize.is_none() { POLL_INTERVAL } else { WATCH_INTERVAL })
+                .await;
         }
     };
     tokio::select! {

@@ -38,18 +38,18 @@ pub(super) fn one_off_spec(
 }
 
 fn apply_run_flags(container: &mut ContainerSpec, flags: &StackRunFlags, env: &[String]) {
-    container.tty = flags.tty;
-    container.open_stdin = flags.interactive;
-    if let Some(entrypoint) = &flags.entrypoint {
+    container.tty = flags.options.tty;
+    container.open_stdin = flags.options.interactive;
+    if let Some(entrypoint) = &flags.options.entrypoint {
         container.command = vec![entrypoint.clone()];
     }
-    if flags.entrypoint.is_some() || !flags.command.is_empty() {
+    if flags.options.entrypoint.is_some() || !flags.command.is_empty() {
         container.args = flags.command.clone();
     }
-    if let Some(user) = &flags.user {
+    if let Some(user) = &flags.options.user {
         container.user = user.clone();
     }
-    if let Some(directory) = &flags.workdir {
+    if let Some(directory) = &flags.options.workdir {
         container.dir = directory.clone();
     }
     for given in env {

@@ -6,9 +6,11 @@ use crate::cmd::stack::list_objects;
 use crate::{Client, CommandResult};
 use skep_api_types::release::SecretComparison;
 use skep_api_types::secret::SecretOrConfig;
-use skep_api_types::service::ServiceSpec;
+use skep_api_types::service::{ContainerSpec, ServiceSpec};
 use skep_compose::{SecretOrConfigSpec, Stack};
 use skep_settings::ValueType;
+use skep_settings::variables::names_in_secret;
+use std::collections::BTreeSet;
 
 /// Label on the second and later versions, with the name that the compose file gives the secret or config.
 pub(super) const VERSION_OF_LABEL: &str = "skep.version-of";
@@ -37,7 +39,7 @@ impl FileKind {
     }
 
     /// Whether the value of the service label `key` is the name of a file of this kind.
-    fn is_named_in_label(self, key: &str) -> bool {
+    pub(super) fn is_named_in_label(self, key: &str) -> bool {
         let value_type = match self {
             Self::Secret => ValueType::Secret,
             Self::Config => ValueType::Config,
@@ -124,6 +126,13 @@ pub(super) async fn list_files(client: &Client, stack: &str, kind: FileKind) -> 
         list_objects::list_stack_objects(client, &format!("{}s", kind.word()), stack, &[]).await?;
     files.sort_by_key(|file| std::cmp::Reverse(file.meta.version.index));
     Ok(files)
+}
+
+/// Lists the stored variables in those of the stack's `secrets` that `container` mounts.
+pub(super) fn variables_in_secrets(container: &ContainerSpec, secrets: &[SecretOrConfig]) -> BTreeSet<String> {
+    let is_mounted =
+        |secret: &&SecretOrConfig| container.secrets.iter().any(|used| used.secret_name == secret.spec.name);
+    secrets.iter().filter(is_mounted).flat_map(|secret| names_in_secret(&secret.spec.labels)).collect()
 }
 
 /// Returns the name of the version that has the content and labels of `wanted`.

@@ -1,7 +1,7 @@
 //! `stack history`: lists the releases of a stack.
 
 use super::{records, rollout};
-use crate::cmd::stack::validate_stack_name;
+use crate::cmd::stack::{stack_name, validate_stack_name};
 use crate::flags::stack::HistoryFlags;
 use crate::format::PrintableList;
 use crate::{Client, CommandResult, humanize, list_format_templates};
@@ -20,7 +20,7 @@ const COLUMNS: [(&str, &str); 6] = [
 ];
 
 pub(in crate::cmd::stack) async fn print_history(client: &Client, flags: &HistoryFlags) -> CommandResult {
-    let history = fetch_nonempty_history(client, &flags.stack).await?;
+    let history = fetch_nonempty_history(client, &stack_name::given_or_of_project(flags.stack.as_deref())?).await?;
     let running = rollout::running_release(&history).map(|release| release.number);
     let row = |release: &Release| {
         let status = if running == Some(release.number) { "current" } else { &release.status };

@@ -16,17 +16,21 @@ pub(crate) mod records;
 mod renames;
 mod revert;
 pub(super) mod rollback;
+mod rollback_variables;
 mod rollout;
 mod summary;
+pub(super) mod variable_change;
+mod variable_release;
 
 use super::list_objects::{self, DeployedService};
-use super::run_once;
+use super::{run_once, stored_variables};
 use crate::cmd::print_warnings;
 use crate::flags::stack::{ProjectDeployFlags, RolloutFlags};
 use crate::{Client, CommandResult};
 use anyhow::anyhow;
 use file_versions::NewFile;
 use skep_api_types::release::{BuildOrigin, Release, ReleasedService};
+use skep_api_types::variable::{VariableSources, Variables};
 use skep_compose::{Stack, StackService};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,6 +42,9 @@ pub(crate) struct BuiltProject {
     pub(crate) images: BTreeMap<String, ServiceImage>,
     /// The Git commit of the project's directory, or empty if it has none.
     pub(crate) commit: String,
+    pub(crate) variables: VariableSources,
+    /// The stored variables with which the files were read.
+    pub(crate) stored: Variables,
 }
 
 /// The image of a service with a `build` section.
@@ -68,6 +75,11 @@ struct Candidate<'a> {
     commit: String,
     /// For a rollback, the number of the release that first deployed these services.
     rollback_to: Option<u64>,
+    /// For a rollback, the services to record instead of those in `stack`.
+    recorded_services: Option<Vec<ReleasedService>>,
+    variables: Option<VariableSources>,
+    /// The names of deployed services in `stack` that are not updated, even if they differ from it.
+    left_alone: BTreeSet<String>,
     /// The names of the deployed services that are to be removed.
     to_remove: BTreeSet<String>,
     /// The stack's services before the rollout, by name.
@@ -75,6 +87,15 @@ struct Candidate<'a> {
     /// The stack's releases before the rollout, oldest first.
     history: Vec<Release>,
     flags: &'a RolloutFlags,
+}
+
+impl Candidate<'_> {
+    /// Whether the record of `running` lacks something about variables that later commands need.
+    fn has_other_variable_sources(&self, running: &Release) -> bool {
+        let (Some(new), Some(old)) = (&self.variables, &running.variables) else { return false };
+        let has_pins = self.stack.services.iter().any(|service| !stored_variables::pins_of(&service.spec).is_empty());
+        new.env_files != old.env_files || (has_pins && new != old)
+    }
 }
 
 /// Deploys `project` as the next release of its stack.
@@ -86,8 +107,13 @@ pub(crate) async fn deploy_release(
     project: BuiltProject,
     flags: &ProjectDeployFlags,
 ) -> CommandResult {
-    let BuiltProject { name, mut stack, images, commit } = project;
+    let BuiltProject { name, mut stack, images, commit, variables, stored } = project;
     let history = records::fetch_releases(client, &name).await?;
+    if stored_variables::fetch_variables(client, &name).await? != stored {
+        return Err(
+            anyhow!("stack {name} is not deployed, because its variables have just changed: deploy again").into()
+        );
+    }
     let deployed = list_objects::fetch_services_by_name(client, &name).await?;
     defaults::make_migrations_run_once(&mut stack.services, &deployed);
     print_warnings(&run_once::apply_restart_no(&mut stack.services, &deployed));
@@ -119,6 +145,9 @@ pub(crate) async fn deploy_release(
         build_origins,
         commit,
         rollback_to: None,
+        recorded_services: None,
+        variables: Some(variables),
+        left_alone: BTreeSet::new(),
         to_remove,
         deployed,
         history,

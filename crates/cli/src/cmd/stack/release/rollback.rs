@@ -1,9 +1,10 @@
 //! `stack rollback`: deploys an earlier release again, as a new one.
 
 use super::records::original_number;
-use super::{Candidate, data_protection, history, names_of_one_shot_services, records, rollout};
+use super::{Candidate, data_protection, history, names_of_one_shot_services, records, rollback_variables, rollout};
 use crate::cmd::stack::image_tags::image_id_in_tag;
 use crate::cmd::stack::list_objects::{self, DeployedService};
+use crate::cmd::stack::stack_name;
 use crate::cmd::{print_warnings, service};
 use crate::flags::stack::RollbackFlags;
 use crate::{Client, CommandResult};
@@ -14,13 +15,18 @@ use skep_compose::Stack;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(in crate::cmd::stack) async fn roll_back(client: &Client, flags: &RollbackFlags) -> CommandResult {
-    let name = flags.stack.as_str();
+    let (name, number) = choose_stack_and_number(client, flags).await?;
+    let name = name.as_str();
     let history = history::fetch_nonempty_history(client, name).await?;
-    let target = choose_target(&history, flags.release)
+    let mut target = choose_target(&history, number)
+        .cloned()
         .map_err(|reason| anyhow!("cannot roll back stack {name}: {reason}; see skep stack history {name}"))?;
     println!("Rolling back stack {name} to release {}", target.number);
-    let mut stack = records::release_to_stack(target)?;
     let deployed = list_objects::fetch_services_by_name(client, name).await?;
+    rollback_variables::compare_with_present(client, name, &mut target, &history, &deployed, flags.keep_variables)
+        .await?;
+    let target = &target;
+    let mut stack = records::release_to_stack(target)?;
     check_images_exist(client, &stack, target, &deployed).await?;
     for service in &mut stack.services {
         let Some(present) = deployed.get(&service.name) else { continue };
@@ -36,12 +42,26 @@ pub(in crate::cmd::stack) async fn roll_back(client: &Client, flags: &RollbackFl
         build_origins: target.services.iter().map(|service| (service.key.clone(), service.built.clone())).collect(),
         commit: target.commit.clone(),
         rollback_to: Some(original_number(target)),
+        recorded_services: Some(target.services.clone()),
+        variables: target.variables.clone(),
+        left_alone: BTreeSet::new(),
         to_remove,
         deployed,
         history,
         flags: &flags.rollout,
     };
     rollout::roll_out(client, &candidate).await
+}
+
+/// In a project's directory, a single number is that of a release, unless a stack has that name.
+async fn choose_stack_and_number(client: &Client, flags: &RollbackFlags) -> CommandResult<(String, Option<u64>)> {
+    if let (Some(word), None) = (&flags.stack, flags.release)
+        && let Ok(number) = word.parse()
+        && let Some(stack) = stack_name::find_project_unless_stack(client, word).await?
+    {
+        return Ok((stack, Some(number)));
+    }
+    Ok((stack_name::given_or_of_project(flags.stack.as_deref())?, flags.release))
 }
 
 /// Finds the release `number`. The default is the last successful one that is older than what the stack runs, so that

@@ -1,0 +1,192 @@
+//! Derives a release from what a stack runs, in which only the stored variables differ.
+
+use super::file_versions::{self, FileKind, variables_in_secrets};
+use super::{Candidate, records, rollout};
+use crate::cmd::stack::list_objects::{self, DeployedService};
+use crate::cmd::stack::resolve_ids_and_digests::{fetch_network_ids, resolve_references};
+use crate::cmd::stack::spec_comparison::{replace_network_names_with_ids, specs_are_equal};
+use crate::cmd::stack::stored_variables::pins_of;
+use crate::flags::stack::RolloutFlags;
+use crate::{Client, CommandResult};
+use anyhow::anyhow;
+use skep_api_types::release::{FAILED, ROLLED_BACK, Release, ReleasedService, SUCCEEDED};
+use skep_api_types::secret::SecretOrConfig;
+use skep_api_types::service::ContainerSpec;
+use skep_api_types::variable::{EnvSources, Variables};
+use skep_compose::TaskEnv;
+use skep_settings::variables::pinned_versions;
+use std::collections::{BTreeMap, BTreeSet};
+
+pub(super) struct RunningStack<'a> {
+    name: &'a str,
+    /// The running release, without the services that have been removed since.
+    release: Release,
+    history: Vec<Release>,
+    deployed: BTreeMap<String, DeployedService>,
+    /// The names of the services that differ from the release, for example because they were scaled.
+    edited: BTreeSet<String>,
+    secrets: Vec<SecretOrConfig>,
+}
+
+impl<'a> RunningStack<'a> {
+    /// Returns `None` if the stack has no services, or has only ever failed.
+    ///
+    /// # Errors
+    /// The stack may run parts of several releases.
+    pub(super) async fn fetch(client: &Client, name: &'a str) -> CommandResult<Option<Self>> {
+        let history = records::fetch_releases(client, name).await?;
+        let deployed = list_objects::fetch_services_by_name(client, name).await?;
+        if deployed.is_empty() || (!history.is_empty() && history.iter().all(|release| release.status == FAILED)) {
+            return Ok(None);
+        }
+        let mut release = match rollout::running_release(&history) {
+            Some(running) => running.clone(),
+            None if history.iter().all(|release| release.status == ROLLED_BACK) => describe_as_release(name, &deployed),
+            None => {
+                return Err(anyhow!(
+                    "no variable is changed, because the last release of stack {name} is unfinished or has failed: see \
+                     skep stack history {name}. Wait for it, or add --stage and deploy again"
+                )
+                .into());
+            }
+        };
+        release.services.retain(|service| deployed.contains_key(service.name()));
+        let networks = fetch_network_ids(client).await?;
+        let mut edited = BTreeSet::new();
+        for service in records::release_to_stack(&release)?.services {
+            let present = &deployed[&service.name];
+            // This fails if a secret of the release is gone. The present spec is right in any case.
+            let released = resolve_references(client, &service, Some(present), &[]).await;
+            if !released.is_ok_and(|spec| {
+                specs_are_equal(present.spec_json(), &replace_network_names_with_ids(&spec, &networks))
+            }) {
+                edited.insert(service.name);
+            }
+        }
+        let secrets = file_versions::list_files(client, name, FileKind::Secret).await?;
+        Ok(Some(Self { name, release, history, deployed, edited, secrets }))
+    }
+
+    /// Returns the release that has the `named` ones of the `stored` variables and the staged values, or `None` if it
+    /// would change no service.
+    ///
+    /// # Errors
+    /// A service needs a variable that has no value.
+    pub(super) fn with_variables(
+        &self,
+        stored: &Variables,
+        named: &BTreeSet<String>,
+        flags: &'a RolloutFlags,
+    ) -> CommandResult<Option<Candidate<'a>>> {
+        let mut stack = records::release_to_stack(&self.release)?;
+        let mut sources = self.release.variables.clone().unwrap_or_default();
+        let mut due = self.staged_variables(stored)?;
+        due.extend(named.iter().cloned());
+        let mut left_alone = BTreeSet::new();
+        for service in &mut stack.services {
+            let present = &self.deployed[&service.name];
+            let mut spec =
+                if self.edited.contains(&service.name) { present.editable_spec() } else { service.spec.clone() };
+            let mut own_sources = sources.services.get(&service.key).cloned().unwrap_or_default();
+            let before = spec.container_mut().clone();
+            TaskEnv::read(&before)
+                .forget_changed_sources(&TaskEnv::read(service.spec.container_mut()), &mut own_sources);
+            let versions = self.choose_versions(present, stored, &due);
+            self.rebuild_env(spec.container_mut(), &own_sources, &versions).map_err(|reason| {
+                anyhow!(
+                    "service {} cannot run with this change: {reason}. First deploy a compose file that does not need it",
+                    service.name
+                )
+            })?;
+            if *spec.container_mut() == before {
+                left_alone.insert(service.name.clone());
+                continue;
+            }
+            service.spec = spec;
+            sources.services.entry(service.key.clone()).and_modify(|recorded| *recorded = own_sources);
+        }
+        if left_alone.len() == stack.services.len() {
+            return Ok(None);
+        }
+        Ok(Some(Candidate {
+            name: self.name,
+            stack,
+            new_files: Vec::new(),
+            build_origins: self
+                .release
+                .services
+                .iter()
+                .map(|service| (service.key.clone(), service.built.clone()))
+                .collect(),
+            commit: self.release.commit.clone(),
+            rollback_to: None,
+            recorded_services: None,
+            variables: self.release.variables.is_some().then_some(sources),
+            left_alone,
+            to_remove: BTreeSet::new(),
+            deployed: self.deployed.clone(),
+            history: self.history.clone(),
+            flags,
+        }))
+    }
+
+    /// Lists the variables that have not been deployed since they were set. One that a rollback has withdrawn must not
+    /// come back with the change of another.
+    fn staged_variables(&self, stored: &Variables) -> CommandResult<BTreeSet<String>> {
+        let time = |text: &str| chrono::DateTime::parse_from_rfc3339(text).ok();
+        let mut staged = stored.clone();
+        for release in self.history.iter().filter(|release| release.status == SUCCEEDED) {
+            for service in records::release_to_stack(release)?.services {
+                let pins = pins_of(&service.spec);
+                staged.retain(|name, variable| {
+                    pins.get(name) != Some(&variable.version) || time(&variable.updated_at) > time(&release.created_at)
+                });
+            }
+        }
+        Ok(staged.into_keys().collect())
+    }
+
+    /// Returns the stored versions of the variables that are `due`, and the running versions of the others.
+    fn choose_versions(&self, service: &DeployedService, stored: &Variables, due: &BTreeSet<String>) -> Variables {
+        let mut versions = stored.clone();
+        versions.retain(|name, _| due.contains(name));
+        let running = self.deployed.values().filter(|other| !other.spec.mode.is_job()).chain([service]);
+        for (name, version) in
+            running.flat_map(|service| pins_of(&service.spec)).filter(|(name, _)| !due.contains(name))
+        {
+            let variable = stored.get(&name).cloned().unwrap_or_default();
+            versions.entry(name).or_insert(variable).version = version;
+        }
+        versions
+    }
+
+    fn rebuild_env(
+        &self,
+        container: &mut ContainerSpec,
+        sources: &EnvSources,
+        versions: &Variables,
+    ) -> Result<(), String> {
+        let mut env = TaskEnv::read(container);
+        env.other_variables = variables_in_secrets(container, &self.secrets);
+        // Dropping a pin that is no longer needed would replace tasks that the change does not concern.
+        for (name, version) in pinned_versions(&container.labels) {
+            if versions.get(&name).is_some_and(|variable| variable.version == version) {
+                env.other_variables.insert(name);
+            }
+        }
+        if let Some(name) = env.apply_templates(&sources.env_templates, versions)?.first() {
+            return Err(format!("required variable {name} is missing a value"));
+        }
+        env.write(container, versions)
+    }
+}
+
+/// Describes a stack that `stack deploy` has made.
+fn describe_as_release(stack: &str, deployed: &BTreeMap<String, DeployedService>) -> Release {
+    let mut release = Release::default();
+    for (name, service) in deployed {
+        let key = name.strip_prefix(&format!("{stack}_")).unwrap_or(name).to_owned();
+        release.services.push(ReleasedService { key, spec: service.spec_json().clone(), ..ReleasedService::default() });
+    }
+    release
+}
