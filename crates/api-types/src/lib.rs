@@ -32,6 +32,7 @@ pub mod service;
 pub mod swarm;
 pub mod system;
 pub mod task;
+pub mod variable;
 pub mod volume;
 
 pub use lossless::Lossless;

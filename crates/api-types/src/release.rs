@@ -32,6 +32,9 @@ wire! {
         /// The bodies of `/networks/create`, by name.
         networks: BTreeMap<String, Value>,
         external_networks: Vec<String>,
+        /// Missing in the releases of 0.4.
+        #[serde(skip_serializing_if = "is_default")]
+        variables: Option<crate::variable::VariableSources>,
     }
 }
 

@@ -174,6 +174,7 @@ fn swarm_routes() -> Router<ApiBackend> {
         .merge(crate::route::certificates::routes())
         .merge(secrets::routes())
         .merge(crate::route::stack_releases::routes())
+        .merge(crate::route::stack_variables::routes())
 }
 
 fn service_routes() -> Router<ApiBackend> {

@@ -56,6 +56,7 @@ fn snapshot_swarm_object(control: &ControlApi, (kind, id): &SwarmObjectKey) -> O
         | ObjectKind::Grant
         | ObjectKind::Claim
         | ObjectKind::Audit
+        | ObjectKind::Stack
         | ObjectKind::Unknown => None,
         ObjectKind::Service => control.service(id).ok().map(|service| snapshot_service(&service)),
         ObjectKind::Node => control.node(id).ok().map(|node| snapshot_node(&node)),

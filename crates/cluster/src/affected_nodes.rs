@@ -63,9 +63,12 @@ impl PreviousObjectStates {
                 PreviousObjectState::File(store.get(key).is_some())
             }
             ObjectKind::Cluster => PreviousObjectState::Cluster,
-            ObjectKind::Volume | ObjectKind::Standby | ObjectKind::Grant | ObjectKind::Claim | ObjectKind::Audit => {
-                PreviousObjectState::NotAssigned
-            }
+            ObjectKind::Volume
+            | ObjectKind::Standby
+            | ObjectKind::Grant
+            | ObjectKind::Claim
+            | ObjectKind::Audit
+            | ObjectKind::Stack => PreviousObjectState::NotAssigned,
         };
         let keys = command.writes.iter().map(crate::store_command::Write::key);
         Self(keys.map(|key| (key.clone(), known(&key))).collect())
@@ -270,7 +273,8 @@ mod tests {
                 | ObjectKind::Standby
                 | ObjectKind::Grant
                 | ObjectKind::Claim
-                | ObjectKind::Audit => PreviousObjectState::NotAssigned,
+                | ObjectKind::Audit
+                | ObjectKind::Stack => PreviousObjectState::NotAssigned,
                 ObjectKind::Secret | ObjectKind::Config | ObjectKind::Cluster | ObjectKind::Unknown => {
                     PreviousObjectState::File(before.get(key).is_some())
                 }
@@ -311,6 +315,7 @@ mod tests {
             | ObjectKind::Grant
             | ObjectKind::Claim
             | ObjectKind::Audit
+            | ObjectKind::Stack
             | ObjectKind::Unknown => Box::new(std::iter::empty()),
         }
     }

@@ -28,6 +28,7 @@ pub mod standbys;
 pub mod store;
 pub mod store_command;
 mod stored_object;
+pub mod variables;
 pub mod version_compatibility;
 
 pub mod cron_schedule;

@@ -26,6 +26,7 @@ macro_rules! with_kinds {
             Grant(skep_model::access::Grant) grant grants,
             Claim(skep_model::access::Claim) claim claims,
             Audit(skep_model::access::AuditEntry) audit audits,
+            Stack(skep_model::stack::Stack) stack stacks,
         }
     };
 }

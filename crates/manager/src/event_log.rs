@@ -233,6 +233,7 @@ impl NodeAndRollingUpdateLogger {
                 | ObjectKind::Grant
                 | ObjectKind::Claim
                 | ObjectKind::Audit
+                | ObjectKind::Stack
                 | ObjectKind::Unknown => {}
             }
         }

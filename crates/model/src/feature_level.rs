@@ -37,6 +37,8 @@ impl FeatureLevel {
     pub const BACKUP_DESTINATIONS: Self = Self(0, 5);
     /// The first level whose managers keep tasks on the node of their bind mounts.
     pub const BIND_MOUNT_HOMES: Self = Self(0, 5);
+    /// The first level whose managers store the variables of stacks, and whose nodes fill them in.
+    pub const STACK_VARIABLES: Self = Self(0, 5);
     /// The oldest skep version whose nodes can be in the same swarm as this binary.
     pub const OLDEST_PEER: Self = Self::FIRST;
 

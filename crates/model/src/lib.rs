@@ -38,6 +38,7 @@ pub mod route_settings;
 pub mod secret;
 pub mod service;
 pub mod shim_protocol;
+pub mod stack;
 pub mod standby;
 pub mod stored;
 pub mod syslog;

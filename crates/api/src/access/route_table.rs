@@ -78,6 +78,8 @@ const ALLOWED: &[(&str, &str, Audience, Check)] = &[
     ("GET", "/skep/stacks/{name}/releases", View, Check::Stack),
     ("POST", "/skep/stacks/{name}/releases", Deploy, Check::Release),
     ("POST", "/skep/stacks/{name}/releases/finish", Deploy, Check::Stack),
+    ("GET", "/skep/stacks/{name}/variables", View, Check::Stack),
+    ("POST", "/skep/stacks/{name}/variables", Deploy, Check::Stack),
     ("GET", "/secrets", View, Check::Nothing),
     ("POST", "/secrets/create", Deploy, Check::Secret),
     ("GET", "/secrets/{name}", View, Check::Nothing),

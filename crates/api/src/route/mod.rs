@@ -32,6 +32,7 @@ pub(crate) mod service_backups;
 pub(crate) mod service_logs;
 pub(crate) mod services;
 pub(crate) mod stack_releases;
+pub(crate) mod stack_variables;
 pub(crate) mod standbys;
 pub(crate) mod swarm;
 pub(crate) mod swarm_backup;

@@ -38,6 +38,12 @@ async fn create(
 ) -> HandlerResult {
     if let Some(grant) = &backend.limits {
         release.author.clone_from(&grant.id);
+        super::stack_variables::keep_administrators_templates(
+            &backend.swarm.manager_handle()?,
+            grant,
+            &stack,
+            &mut release,
+        )?;
     }
     let control = backend.swarm.manager_handle()?;
     let content = serde_json::to_vec(&release).map_err(|error| Error::internal(error.to_string()))?;
@@ -58,6 +64,7 @@ async fn finish(State(backend): State<ApiBackend>, NameParam(stack): NameParam, 
     }
     control.catch_up_for_read().await;
     releases::finish_release(&control, &stack, number, status, SUCCEEDED).await?;
+    super::stack_variables::drop_unused_versions(&control, &stack).await;
     no_content_response()
 }
 

@@ -138,6 +138,7 @@ pub(crate) async fn dispatch(parsed: SkepCli, edition: Edition) -> CommandResult
         TopLevelCommand::Node(verb) => node::dispatch(client, &connection, verb, edition).await,
         TopLevelCommand::Service(verb) => service::dispatch(client, verb).await,
         TopLevelCommand::Stack(verb) => stack::dispatch(client, verb).await,
+        TopLevelCommand::Env(verb) => Box::pin(stack::env::dispatch(client, verb)).await,
         TopLevelCommand::Secret(verb) => secret::dispatch_secret(client, verb).await,
         TopLevelCommand::Access(verb) => access::dispatch(client, verb).await,
         TopLevelCommand::Alert(verb) => alert::dispatch(client, verb).await,

@@ -17,6 +17,7 @@ pub(crate) mod container_rarely_used;
 pub(crate) mod container_stats_and_update;
 pub(crate) mod context;
 mod docker_flag_syntax;
+pub(crate) mod env;
 mod flag_hints;
 mod help;
 pub(crate) mod image;
@@ -210,6 +211,9 @@ pub(crate) enum TopLevelCommand {
     /// Manage stacks of services
     #[command(subcommand)]
     Stack(stack::StackCommand),
+    /// Manage the variables that the swarm keeps for a stack
+    #[command(subcommand)]
+    Env(env::EnvCommand),
     /// Manage secrets
     #[command(subcommand)]
     Secret(swarm::SecretCommand),

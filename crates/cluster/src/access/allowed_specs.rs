@@ -16,6 +16,7 @@ use skep_model::service::{NetworkAttachmentConfig, PortConfig, Service, ServiceS
 use skep_model::task::ONE_OFF_LABEL;
 use skep_model::{Error, Result};
 use skep_settings::PREFIX;
+use skep_settings::variables::PIN_PREFIX;
 use std::collections::BTreeMap;
 
 /// The default capabilities that may be added again after `cap_drop: [ALL]`.
@@ -246,7 +247,12 @@ impl SpecChecker<'_> {
                 "ulimits but nofile, nproc and stack",
             ),
             (*oom_score_adj < 0, "a negative oom_score_adj"),
-            (labels.keys().any(|key| key.starts_with(PREFIX) && key != ONE_OFF_LABEL), "skep.* labels on containers"),
+            (
+                labels
+                    .keys()
+                    .any(|key| key.starts_with(PREFIX) && key != ONE_OFF_LABEL && !key.starts_with(PIN_PREFIX)),
+                "skep.* labels on containers",
+            ),
         ])?;
         check_security_options(security_opt)?;
         check_privileges(host_access)?;

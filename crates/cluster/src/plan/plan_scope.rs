@@ -117,7 +117,7 @@ impl PlanScope {
             }
             // Every plan examines all standbys, and all tasks that wait for a node.
             ObjectKind::Standby => {}
-            ObjectKind::Grant | ObjectKind::Claim | ObjectKind::Audit => {}
+            ObjectKind::Grant | ObjectKind::Claim | ObjectKind::Audit | ObjectKind::Stack => {}
             ObjectKind::Cluster | ObjectKind::Secret | ObjectKind::Config | ObjectKind::Unknown => {}
         }
     }

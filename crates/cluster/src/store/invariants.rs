@@ -71,6 +71,7 @@ impl Store {
             | Object::Grant(_)
             | Object::Claim(_)
             | Object::Audit(_)
+            | Object::Stack(_)
             | Object::Unknown(_) => Ok(()),
         }
     }
@@ -103,6 +104,7 @@ impl Store {
             | Object::Grant(_)
             | Object::Claim(_)
             | Object::Audit(_)
+            | Object::Stack(_)
             | Object::Unknown(_) => Ok(()),
         }
     }

@@ -27,6 +27,7 @@ use skep_model::network::Protocol;
 use skep_model::node::Node;
 use skep_model::secret::{Config, Secret};
 use skep_model::service::{ClusterNetwork, Service};
+use skep_model::stack::Stack;
 use skep_model::standby::Standby;
 use skep_model::task::{Task, TaskState};
 use skep_model::volume::Volume;
@@ -350,6 +351,10 @@ impl Store {
 
     pub fn standbys(&self) -> impl Iterator<Item = &Arc<Standby>> {
         self.tables.standbys.values()
+    }
+
+    pub fn stack(&self, name: &str) -> Option<&Arc<Stack>> {
+        self.tables.stacks.get(name)
     }
 
     pub fn grant(&self, name: &str) -> Option<&Arc<Grant>> {

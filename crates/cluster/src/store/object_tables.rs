@@ -31,6 +31,7 @@ macro_rules! tables {
                     ObjectKind::Grant => self.grants.len() > 0,
                     ObjectKind::Claim => self.claims.len() > 0,
                     ObjectKind::Audit => self.audits.len() > 0,
+                    ObjectKind::Stack => self.stacks.len() > 0,
                     _ => true,
                 }
             }

@@ -73,6 +73,7 @@ impl Store {
             | Object::Grant(_)
             | Object::Claim(_)
             | Object::Audit(_)
+            | Object::Stack(_)
             | Object::Unknown(_) => false,
         }
     }

@@ -147,7 +147,7 @@ impl SecondaryIndices {
             Object::Secret(secret) => {
                 self.secret_names.insert_or_remove(&secret.spec.name, &secret.id.as_str().into(), add);
             }
-            Object::Standby(_) | Object::Grant(_) | Object::Claim(_) | Object::Audit(_) => {}
+            Object::Standby(_) | Object::Grant(_) | Object::Claim(_) | Object::Audit(_) | Object::Stack(_) => {}
             Object::Volume(volume) => {
                 let id = TableKey::new(volume.id.as_str());
                 for (group, key) in

@@ -16,9 +16,9 @@ macro_rules! with_types {
         use skep_cluster::store::{ApplyOutcome, CommandRejection};
         use skep_model::{access::*, https_routing::*, node_images_and_volumes::*};
         use skep_model::network_state::{state_delta::ClusterNetDelta, *};
-        use skep_model::{cluster::*, container::*, network::*, node::*, secret::*, service::*, shim_protocol::*, standby::*, task::*, volume::*};
+        use skep_model::{cluster::*, container::*, network::*, node::*, secret::*, service::*, shim_protocol::*, stack::*, standby::*, task::*, volume::*};
         $make!(
-            Cluster Node Service Task ClusterNetwork Secret Config Volume Standby Grant Claim AuditEntry ContainerInfo VolumeInfo NetworkInfo;
+            Cluster Node Service Task ClusterNetwork Secret Config Volume Standby Grant Claim AuditEntry Stack ContainerInfo VolumeInfo NetworkInfo;
             ClusterNetState ClusterNetDelta LocalNetState NetdStatus AttachmentRequest GrantedAttachments ApplyOutcome CommandRejection
             ShimConfig ProcessStartRecord ExitRecord NodeImagesAndVolumes FindImageSourceRequest FindImageSourceResponse ProxyRoutingTable ProxyStatus
         )

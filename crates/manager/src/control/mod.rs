@@ -16,6 +16,7 @@ mod object_changes;
 mod raft_status;
 mod scaling;
 mod service_operations;
+mod stack_variables;
 mod standby_records;
 mod swarm_settings;
 mod task_lookup;
@@ -53,6 +54,7 @@ pub use skep_cluster::labels::service::{
 pub use skep_cluster::plan::AutomaticFailover;
 pub use skep_cluster::plan::most_recent_failures_of_a_replica;
 pub use skep_cluster::store_command::ObjectKind;
+pub use skep_cluster::variables::{PinnedVersions, VariableChange};
 pub use skep_cluster::{alerts, autoscaling, routes::table::service_https_routes, standbys, volumes};
 pub use standby_records::{StandbyOverview, StandbyWork};
 pub use swarm_settings::{CredentialsToRotate, JoinTokens};

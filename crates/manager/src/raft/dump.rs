@@ -130,6 +130,7 @@ fn object_to_redacted_json(mut object: Object) -> Value {
                 spec.task.container.pull_auth = PullCredentials::default();
             }
         }
+        Object::Stack(stack) => Arc::make_mut(stack).redact_values(),
         Object::Grant(grant) => Arc::make_mut(grant).password_digest.clear(),
         Object::Task(task) => {
             Arc::make_mut(&mut Arc::make_mut(task).spec).container.pull_auth = PullCredentials::default()

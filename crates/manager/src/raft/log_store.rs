@@ -410,6 +410,7 @@ fn estimate_entry_size(entry: &Entry) -> usize {
     let contents = proposal.0.writes.iter().map(|write| match write {
         Write::Put { object: Object::Secret(secret), .. } => secret.spec.data.len(),
         Write::Put { object: Object::Config(config), .. } => config.spec.data.len(),
+        Write::Put { object: Object::Stack(stack), .. } => stack.value_bytes(),
         _ => 0,
     });
     proposal.0.id.len() + contents.map(|bytes| bytes + WRITE_BYTES).sum::<usize>()

@@ -89,6 +89,7 @@ const LONG: &[&str] = &[
     "deploy_is_unchanged_for_a_client_of_0_4",
     "deploy_keeps_ten_releases",
     "deploy_protects_data",
+    "deploy_of_changed_variables_and_their_rollback",
     "deploy_notices_side_effects",
     "deploy_of_an_app_with_postgresql_fails_no_request",
     "dual_stack",

@@ -2,6 +2,7 @@
 
 use crate::flags::stack::ComposeFileFlags;
 use anyhow::{Context, Result, anyhow};
+use skep_api_types::variable::Variables;
 use skep_compose::{ComposeFileInput, FILE_BYTES_MAX, FileReader, LoadRequest, Project};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -23,7 +24,7 @@ impl FileReader for LocalFileReader {
 ///
 /// # Errors
 /// A file is unreadable or invalid.
-pub(super) fn load_compose_files(flags: &ComposeFileFlags, interpolate: bool) -> Result<Project> {
+pub(super) fn load_compose_files(flags: &ComposeFileFlags, interpolate: bool, stored: &Variables) -> Result<Project> {
     let mut inputs = Vec::new();
     for name in &flags.compose_file {
         let text = if name == "-" { Some(read_stdin()?) } else { None };
@@ -40,8 +41,9 @@ pub(super) fn load_compose_files(flags: &ComposeFileFlags, interpolate: bool) ->
     let profiles = flags.profile.clone();
     let request =
         LoadRequest { inputs, directory: canonical_dir(&directory), environment, profiles, interpolate, local: None };
-    let project = skep_compose::load(&request, &LocalFileReader)?;
+    let project = skep_compose::load_stack(&request, stored, &LocalFileReader)?;
     print_warnings(&project);
+    super::stored_variables::warn_of_shadowed_variables(&project);
     Ok(project)
 }
 

@@ -34,7 +34,8 @@ pub(super) async fn deploy(client: &Client, flags: &DeployFlags) -> CommandResul
     if !matches!(flags.resolve_image.as_str(), "always" | "changed" | "never") {
         return Err(anyhow!("Invalid option {} for flag --resolve-image", flags.resolve_image).into());
     }
-    let mut stack = compose_files::load_compose_files(&flags.files, true)?
+    let stored = super::stored_variables::fetch_variables(client, name).await?;
+    let mut stack = compose_files::load_compose_files(&flags.files, true, &stored)?
         .to_stack(name, &compose_files::LocalFileReader)
         .map_err(anyhow::Error::from)?;
     let deployed = list_objects::fetch_services_by_name(client, name).await?;

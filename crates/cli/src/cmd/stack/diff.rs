@@ -11,7 +11,7 @@ use skep_api_types::Lossless;
 use skep_api_types::secret::SecretOrConfig;
 use skep_api_types::service::ServiceSpec;
 use skep_compose::{SecretOrConfigSpec, Stack};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) async fn print_diff(client: &Client, flags: &DeployFlags, name: &str, stack: &Stack) -> CommandResult {
     let mut changes = 0;
@@ -47,7 +47,7 @@ pub(super) async fn print_diff(client: &Client, flags: &DeployFlags, name: &str,
         };
         let mut lines = json_diff::diff_fields(&comparable(&old.editable_spec()), &comparable(&spec));
         if flags.hide_values {
-            hide_variable_values(&mut lines);
+            hide_variable_values(&mut lines, &BTreeSet::new());
         }
         if let Some(built) =
             resolve_ids_and_digests::find_newer_build_of_service_image(client, flags, old, &spec).await?
@@ -80,10 +80,12 @@ pub(super) async fn print_diff(client: &Client, flags: &DeployFlags, name: &str,
 }
 
 /// Replaces the values of environment variables in the diff of a service spec, because they may be passwords.
-pub(super) fn hide_variable_values(lines: &mut [DiffLine]) {
+pub(super) fn hide_variable_values(lines: &mut [DiffLine], stored: &BTreeSet<String>) {
     for DiffLine::Added(text) | DiffLine::Removed(text) in lines {
-        if let Some((name, _)) = text.split_once('=').filter(|_| text.starts_with("TaskTemplate.ContainerSpec.Env: ")) {
-            *text = format!("{name}=…");
+        if let Some((name, value)) =
+            text.split_once('=').filter(|_| text.starts_with("TaskTemplate.ContainerSpec.Env: "))
+        {
+            *text = format!("{name}={}", skep_settings::variables::only_references(value, stored));
         }
     }
 }

@@ -6,6 +6,7 @@ mod postgresql;
 mod releases;
 mod side_effects;
 mod stack_commands;
+mod variables;
 
 use crate::Scenario;
 use crate::everyday::common::own;
@@ -68,6 +69,18 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         name: "deploy_has_merged_logs_and_one_off_commands",
         options: || Options::for_test(2),
         run: |lab| stack_commands::logs_and_one_offs(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "deploy_fills_in_stored_variables",
+        options: || Options::for_test(1),
+        run: |lab| variables::reach_only_the_task(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "deploy_of_changed_variables_and_their_rollback",
+        options: || Options::for_test(1),
+        run: |lab| variables::changes_and_rollbacks(lab),
         every_client: false,
     },
 ];

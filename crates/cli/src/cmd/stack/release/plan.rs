@@ -4,6 +4,7 @@ use super::{Candidate, join_names, names_of_one_shot_services};
 use crate::cmd::stack::json_diff::{self, DiffLine};
 use crate::cmd::stack::list_objects::DeployedService;
 use crate::cmd::stack::resolve_ids_and_digests::{fetch_network_ids, find_newer_build, resolve_references};
+use crate::cmd::stack::stored_variables::pins_of;
 use crate::cmd::stack::{deploy, diff, run_once, spec_comparison};
 use crate::{Client, CommandResult};
 use serde_json::Value;
@@ -42,6 +43,9 @@ pub(super) async fn make_and_print_plan<'a>(client: &Client, candidate: &'a Cand
     let mut plan = Plan { services: Vec::new(), steps: Vec::new() };
     for service in candidate.stack.services.iter().filter(|service| !skipped.contains(&service.name)) {
         plan.services.push(service.clone());
+        if candidate.left_alone.contains(&service.name) {
+            continue;
+        }
         let old = candidate.deployed.get(&service.name);
         let spec = resolve_references(client, service, old, &to_come).await?;
         let is_pulled = spec.task_template.image().contains('@');
@@ -93,7 +97,7 @@ fn diff_specs(
         spec
     };
     let mut lines = json_diff::diff_fields(&comparable(old), &comparable(new));
-    diff::hide_variable_values(&mut lines);
+    diff::hide_variable_values(&mut lines, &pins_of(old).into_keys().chain(pins_of(new).into_keys()).collect());
     lines
 }
 

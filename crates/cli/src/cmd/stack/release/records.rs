@@ -43,12 +43,13 @@ pub(super) async fn create_release(client: &Client, candidate: &Candidate<'_>) -
         author: author(),
         commit: candidate.commit.clone(),
         rollback_to: candidate.rollback_to,
+        variables: candidate.variables.clone(),
         ..stack_to_release(&candidate.stack)
     };
-    match candidate.history.iter().rfind(|old| Some(original_number(old)) == candidate.rollback_to) {
+    match &candidate.recorded_services {
         // The settings that a rollback keeps stay out of its record: a limited identity may only repeat the spec of an
         // administrator's service.
-        Some(target) => release.services.clone_from(&target.services),
+        Some(services) => release.services.clone_from(services),
         None => reuse_recorded_specs(&mut release.services, &candidate.history),
     }
     for service in &mut release.services {

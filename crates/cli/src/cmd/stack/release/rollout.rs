@@ -84,6 +84,7 @@ async fn execute_plan(client: &Client, candidate: &Candidate<'_>, plan: &Plan<'_
 fn is_recorded_as(candidate: &Candidate<'_>, running: &Release) -> CommandResult<bool> {
     match candidate.rollback_to {
         Some(target) => Ok(target == records::original_number(running)),
+        None if candidate.has_other_variable_sources(running) => Ok(false),
         None => records::has_services_of(running, &candidate.stack),
     }
 }
