@@ -34,6 +34,7 @@ pub mod service;
 pub mod swarm;
 pub mod system;
 pub mod task;
+pub mod variable;
 pub mod volume;
 
 pub use lossless::Lossless;

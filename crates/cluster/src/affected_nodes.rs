@@ -76,6 +76,7 @@ impl PreviousObjectStates {
             | ObjectKind::SwarmBackupOutcome
             | ObjectKind::Grant
             | ObjectKind::Claim
+            | ObjectKind::Stack
             | ObjectKind::Audit => PreviousObjectState::NotAssigned,
         };
         let keys = command.writes.iter().map(crate::store_command::Write::key);
@@ -292,7 +293,8 @@ mod tests {
                 | ObjectKind::Journal
                 | ObjectKind::Grant
                 | ObjectKind::Claim
-                | ObjectKind::Audit => PreviousObjectState::NotAssigned,
+                | ObjectKind::Audit
+                | ObjectKind::Stack => PreviousObjectState::NotAssigned,
                 ObjectKind::Secret | ObjectKind::Config | ObjectKind::Cluster | ObjectKind::Unknown => {
                     PreviousObjectState::File(before.get(key).is_some())
                 }
@@ -342,6 +344,7 @@ mod tests {
             | ObjectKind::Grant
             | ObjectKind::Claim
             | ObjectKind::Audit
+            | ObjectKind::Stack
             | ObjectKind::Unknown => Box::new(std::iter::empty()),
         }
     }

@@ -242,6 +242,7 @@ impl NodeAndRollingUpdateLogger {
                 | ObjectKind::Grant
                 | ObjectKind::Claim
                 | ObjectKind::Audit
+                | ObjectKind::Stack
                 | ObjectKind::Unknown => {}
             }
         }

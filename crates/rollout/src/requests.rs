@@ -6,9 +6,10 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 use skep_api_types::Lossless;
 use skep_api_types::network::{Network, NetworkCreateRequest};
-use skep_api_types::paths::{build_query_string, encode_path_segment};
+use skep_api_types::paths::{build_query_string, encode_path_segment, stack_path};
 use skep_api_types::secret::SecretOrConfig;
 use skep_api_types::service::{Service, ServiceResponse, ServiceSpec};
+use skep_api_types::variable::{VariableChanges, VariableRevert, Variables};
 use skep_settings::STACK_LABEL;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -142,5 +143,22 @@ async fn post_spec(session: &dyn Session, path: &str, update: &Update<'_>) -> Re
     let body = session.request(request).await?;
     // The service is stored by now, so an unreadable body only costs its warnings.
     session.notify_all(serde_json::from_slice::<ServiceResponse>(&body).unwrap_or_default().warnings);
+    Ok(())
+}
+
+/// Gives stored variables their earlier versions back, unless they have been changed again.
+pub async fn revert_variables(
+    session: &dyn Session,
+    stack: &str,
+    reverts: &BTreeMap<String, VariableRevert>,
+) -> Result {
+    let changes = VariableChanges { revert: reverts.clone(), ..VariableChanges::default() };
+    let reverted = session.post_decoded::<Variables>(&format!("{}/variables", stack_path(stack)), changes).await;
+    let now = reverted.map_err(|error| error.context("the change of the variables is not undone"))?;
+    for (name, revert) in reverts {
+        if revert.from != revert.to && now.get(name).map_or(0, |variable| variable.version) == revert.to {
+            session.notify(format!("The change of {name} is undone"));
+        }
+    }
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! `/skep/stacks/NAME/releases`, and the comparison of secrets that lets releases share an unchanged one.
 
+use super::stack_variables::{drop_unused_versions, keep_administrators_templates};
 use crate::backend::ApiBackend;
 use crate::error::{HandlerResult, json_reply, no_content_response, ok_json};
 use crate::extractors::{JsonBody, NameParam, OptionalJsonBody, QueryParams};
@@ -61,6 +62,7 @@ async fn create(
 pub(super) fn new_release(backend: &ApiBackend, stack: String, mut release: Release) -> Result<NewRelease> {
     if let Some(grant) = &backend.limits {
         release.author.clone_from(&grant.id);
+        keep_administrators_templates(&backend.swarm.manager_handle()?, grant, &stack, &mut release)?;
     }
     let images = release.services.iter().map(|service| service.image().to_owned()).collect();
     Ok(NewRelease { stack, images, content: to_json(&release)?, rollout: None })
@@ -86,6 +88,7 @@ async fn finish(
     };
     control.catch_up_for_read().await;
     control.finish_release(&stack, number, status, &end.cause).await?;
+    drop_unused_versions(&control, &stack).await;
     no_content_response()
 }
 

@@ -128,6 +128,7 @@ impl PlanScope {
             | ObjectKind::SwarmBackupOutcome
             | ObjectKind::Grant
             | ObjectKind::Claim
+            | ObjectKind::Stack
             | ObjectKind::Audit => {}
             ObjectKind::Cluster | ObjectKind::Secret | ObjectKind::Config | ObjectKind::Unknown => {}
         }

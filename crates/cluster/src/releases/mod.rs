@@ -13,6 +13,7 @@ use skep_model::feature_level::FeatureLevel;
 use skep_model::operation::{Operation, Subject, journal_id};
 use skep_model::release::{ConfidentialJson, RELEASE_PREFIX, Release, ReleaseStatus};
 use skep_model::service::Service;
+use skep_model::stack::Stack;
 use skep_model::task::{Task, TaskState};
 use skep_model::{Error, Result, Timestamp};
 use skep_settings::STACK_LABEL;
@@ -72,6 +73,9 @@ pub fn create_release(
             )));
         }
         writes = operations::begin(store, Subject::Rollout(&stack), number, operation)?;
+        if store.stack(&stack).is_none() {
+            writes.push(Write::put(Object::Stack(Stack { id: stack.clone(), ..Stack::default() }.into())));
+        }
     }
     let id = format!("{RELEASE_PREFIX}{stack}.{number}");
     let release = Release { id, stack, number, created_at: now, images, content, ..Release::default() };
@@ -174,7 +178,7 @@ fn update(store: &Store, release: Release) -> Write {
     older_managers::update(store, &release).unwrap_or_else(|| Write::put(Object::Release(release.into())))
 }
 
-/// Removes a release with its journal. Its rollout stops where it is.
+/// Removes a release with its journal, and its stack if nothing else is left of that. Its rollout stops where it is.
 pub fn remove_release(store: &Store, release: &Arc<Release>) -> Vec<Write> {
     let id = Subject::Rollout(&release.stack).id();
     let secret = older_managers::secret_of(store, release).cloned().map(Object::Secret);
@@ -182,7 +186,9 @@ pub fn remove_release(store: &Store, release: &Arc<Release>) -> Vec<Write> {
     let rollout =
         store.operation(&id).filter(|rollout| rollout.number == release.number).cloned().map(Object::Operation);
     let journal = store.journal(&journal_id(&id, release.number)).cloned().map(Object::Journal);
-    [Some(record), rollout, journal].iter().flatten().map(Write::remove).collect()
+    let is_last = release_headers(store).all(|other| other.stack != release.stack || other.id == release.id);
+    let stack = store.stack(&release.stack).filter(|stack| is_last && stack.variables.is_empty()).cloned();
+    [Some(record), rollout, journal, stack.map(Object::Stack)].iter().flatten().map(Write::remove).collect()
 }
 
 /// Asks the leader to roll back the release that it is deploying. With `force`, the rollout stops where it is instead.

@@ -80,6 +80,7 @@ impl Store {
             | Object::Grant(_)
             | Object::Claim(_)
             | Object::Audit(_)
+            | Object::Stack(_)
             | Object::Unknown(_) => Ok(()),
         }
     }
@@ -121,6 +122,7 @@ impl Store {
             | Object::Grant(_)
             | Object::Claim(_)
             | Object::Audit(_)
+            | Object::Stack(_)
             | Object::Unknown(_) => Ok(()),
         }
     }

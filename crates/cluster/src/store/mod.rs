@@ -30,6 +30,7 @@ use skep_model::operation::{Journal, Operation};
 use skep_model::release::Release;
 use skep_model::secret::{Config, Secret};
 use skep_model::service::{ClusterNetwork, Service};
+use skep_model::stack::Stack;
 use skep_model::standby::Standby;
 use skep_model::task::{Task, TaskState};
 use skep_model::volume::Volume;
@@ -377,6 +378,10 @@ impl Store {
 
     pub fn journals(&self) -> impl Iterator<Item = &Arc<Journal>> {
         self.tables.journals.values()
+    }
+
+    pub fn stack(&self, name: &str) -> Option<&Arc<Stack>> {
+        self.tables.stacks.get(name)
     }
 
     pub fn grant(&self, name: &str) -> Option<&Arc<Grant>> {

@@ -159,6 +159,7 @@ impl SecondaryIndices {
             | Object::SwarmBackupOutcome(_)
             | Object::Grant(_)
             | Object::Claim(_)
+            | Object::Stack(_)
             | Object::Audit(_) => {}
             Object::Volume(volume) => {
                 let id = TableKey::new(volume.id.as_str());

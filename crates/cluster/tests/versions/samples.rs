@@ -5,6 +5,8 @@ use rmpv::Value;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use skep_cluster::{Command, Object, Store, Write};
+use skep_model::operation::{Journal, Operation};
+use skep_model::release::Release;
 use std::collections::BTreeMap;
 
 /// Values by the name of their type.
@@ -16,9 +18,10 @@ macro_rules! with_types {
         use skep_cluster::store::{ApplyOutcome, CommandRejection};
         use skep_model::{access::*, https_routing::*, job_records::*, node_images_and_volumes::*};
         use skep_model::network_state::{state_delta::ClusterNetDelta, *};
-        use skep_model::{cluster::*, container::*, network::*, node::*, secret::*, service::*, shim_protocol::*, standby::*, task::*, volume::*};
+        use skep_model::{cluster::*, container::*, network::*, node::*, secret::*, service::*, shim_protocol::*, stack::*, standby::*, task::*, volume::*};
         $make!(
             StoredAlertSettings StoredAlertLedger StoredAlertStatus StoredCertificateOrder StoredCertificateLimits StoredSwarmBackupOutcome
+            Stack Release Operation Journal
             Cluster Node Service Task ClusterNetwork Secret Config Volume Standby Grant Claim AuditEntry ContainerInfo VolumeInfo NetworkInfo;
             ClusterNetState ClusterNetDelta LocalNetState NetdStatus AttachmentRequest GrantedAttachments ApplyOutcome CommandRejection
             ShimConfig ProcessStartRecord ExitRecord NodeImagesAndVolumes FindImageSourceRequest FindImageSourceResponse ProxyRoutingTable ProxyStatus

@@ -410,6 +410,12 @@ fn estimate_entry_size(entry: &Entry) -> usize {
     let contents = proposal.0.writes.iter().map(|write| match write {
         Write::Put { object: Object::Secret(secret), .. } => secret.spec.data.len(),
         Write::Put { object: Object::Config(config), .. } => config.spec.data.len(),
+        Write::Put { object: Object::Stack(stack), .. } => stack.value_bytes(),
+        Write::Put { object: Object::Release(release), .. } => release.content.0.len(),
+        Write::Put { object: Object::Operation(operation), .. } => operation.plan.0.len(),
+        Write::Put { object: Object::Journal(journal), .. } => {
+            journal.lines.iter().chain([&journal.state]).map(|json| json.0.len()).sum()
+        }
         _ => 0,
     });
     proposal.0.id.len() + contents.map(|bytes| bytes + WRITE_BYTES).sum::<usize>()

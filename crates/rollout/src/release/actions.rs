@@ -65,6 +65,7 @@ pub(super) async fn execute(session: &dyn Session, plan: &Plan, step: &Step, is_
             let restored = restore(session, earlier_state_of(plan, name)?).await;
             restored.map_err(|error| error.context(format!("service {name}")))
         }
+        Step::RevertVariables => requests::revert_variables(session, &plan.stack, &plan.variable_reverts).await,
         Step::Record { status, cause } => record(session, plan, status, cause).await,
     }
 }

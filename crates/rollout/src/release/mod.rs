@@ -17,6 +17,7 @@ use skep_api_types::Lossless;
 use skep_api_types::network::NetworkCreateRequest;
 use skep_api_types::release::Release;
 use skep_api_types::service::{Service, ServiceSpec};
+use skep_api_types::variable::VariableRevert;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -60,6 +61,8 @@ pub struct Plan {
     pub bystanders: Vec<String>,
     /// The services with HTTPS routes.
     pub routed: Vec<String>,
+    /// Applied after a rollback, because a stored value that has failed would also fail the next deploy.
+    pub variable_reverts: BTreeMap<String, VariableRevert>,
 }
 
 /// A service to create or update.

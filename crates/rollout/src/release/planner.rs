@@ -57,6 +57,7 @@ pub(super) enum Step {
     /// Never fails, because the service may need one that is restored later.
     AwaitRecreated(String),
     Restore(String),
+    RevertVariables,
     /// Stores the release's final status, and removes what only expired releases used.
     Record {
         status: String,
@@ -193,6 +194,9 @@ fn has_taken_over(plan: &Plan, state: &State, name: &str) -> bool {
 fn finish_rollback(plan: &Plan, state: &mut State) {
     let previous = plan.describe_previous();
     if state.rollback_failures.is_empty() {
+        if !plan.variable_reverts.is_empty() {
+            state.steps.push_back(Step::RevertVariables);
+        }
         return finish_failure(plan, state, ROLLED_BACK, &format!("The stack runs {previous}"));
     }
     let stack = &plan.stack;

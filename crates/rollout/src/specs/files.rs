@@ -22,7 +22,7 @@ impl FileKind {
     }
 
     /// Whether the value of the service label `key` is the name of a file of this kind.
-    fn is_named_in_label(self, key: &str) -> bool {
+    pub fn is_named_in_label(self, key: &str) -> bool {
         let value_type = match self {
             Self::Secret => ValueType::Secret,
             Self::Config => ValueType::Config,

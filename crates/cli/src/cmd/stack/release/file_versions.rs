@@ -6,8 +6,11 @@ use crate::cmd::stack::list_objects;
 use crate::{Client, CommandResult};
 use skep_api_types::release::SecretComparison;
 use skep_api_types::secret::SecretOrConfig;
+use skep_api_types::service::ContainerSpec;
 use skep_compose::{SecretOrConfigSpec, Stack};
 use skep_rollout::specs::files::{FileKind, VERSION_OF_LABEL};
+use skep_settings::variables::names_in_secret;
+use std::collections::BTreeSet;
 
 /// A name has 64 characters at most. This leaves room for `.v` and five digits.
 const VERSIONED_NAME_LENGTH_MAX: usize = 57;
@@ -58,6 +61,13 @@ pub(super) async fn list_files(client: &Client, stack: &str, kind: FileKind) -> 
         list_objects::list_stack_objects(client, &format!("{}s", kind.word()), stack, &[]).await?;
     files.sort_by_key(|file| std::cmp::Reverse(file.meta.version.index));
     Ok(files)
+}
+
+/// Lists the stored variables in those of the stack's `secrets` that `container` mounts.
+pub(super) fn variables_in_secrets(container: &ContainerSpec, secrets: &[SecretOrConfig]) -> BTreeSet<String> {
+    let is_mounted =
+        |secret: &&SecretOrConfig| container.secrets.iter().any(|used| used.secret_name == secret.spec.name);
+    secrets.iter().filter(is_mounted).flat_map(|secret| names_in_secret(&secret.spec.labels)).collect()
 }
 
 /// Returns the name of the version that has the content and labels of `wanted`.

@@ -1,7 +1,7 @@
 //! `stack history`: lists the releases of a stack.
 
-use super::{records, rollout};
-use crate::cmd::stack::validate_stack_name;
+use super::records;
+use crate::cmd::stack::{stack_name, validate_stack_name};
 use crate::flags::stack::HistoryFlags;
 use crate::format::PrintableList;
 use crate::{Client, CommandResult, humanize, list_format_templates};
@@ -20,10 +20,16 @@ const COLUMNS: [(&str, &str); 6] = [
 ];
 
 pub(in crate::cmd::stack) async fn print_history(client: &Client, flags: &HistoryFlags) -> CommandResult {
-    let history = fetch_nonempty_history(client, &flags.stack).await?;
-    let running = rollout::running_release(&history).map(|release| release.number);
+    let history = fetch_nonempty_history(client, &stack_name::given_or_of_project(flags.stack.as_deref())?).await?;
+    let running = records::running_release(&history).map(|release| release.number);
     let row = |release: &Release| {
-        let status = if running == Some(release.number) { "current" } else { &release.status };
+        let status = if running == Some(release.number) {
+            "current"
+        } else if release.is_in_progress {
+            "in progress"
+        } else {
+            &release.status
+        };
         let origin = release.rollback_to.map(|number| format!(" (rollback to {number})")).unwrap_or_default();
         let images = release.services.iter().map(|service| service.image().split('@').next().unwrap_or_default());
         json!({
@@ -32,6 +38,7 @@ pub(in crate::cmd::stack) async fn print_history(client: &Client, flags: &Histor
             "CreatedAt": release.created_at,
             "CreatedSince": humanize::format_time_ago(&release.created_at, Utc::now()),
             "Author": release.author,
+            "Cause": release.cause,
             "Commit": release.commit,
             "Images": images.collect::<Vec<_>>().join(", "),
         })

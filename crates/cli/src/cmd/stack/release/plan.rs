@@ -7,6 +7,7 @@ use crate::cmd::service::route_ports;
 use crate::cmd::stack::json_diff::{self, DiffLine};
 use crate::cmd::stack::list_objects::DeployedService;
 use crate::cmd::stack::resolve_ids_and_digests::{find_newer_build, resolve_references};
+use crate::cmd::stack::stored_variables::pins_of;
 use crate::cmd::stack::{dependencies, deploy, diff, run_once};
 use crate::{Client, CommandResult};
 use serde_json::Value;
@@ -33,7 +34,7 @@ pub(super) async fn make_and_print_plan(
         report.announce(Action::Create, file.kind.word(), &file.spec.name, Vec::new());
     }
     let mut changes = Vec::new();
-    for service in &services {
+    for service in services.iter().filter(|service| !candidate.left_alone.contains(&service.name)) {
         let old = candidate.deployed.get(&service.name);
         let spec = resolve_references(client, service, old, &to_come).await?;
         let sends_auth = candidate.flags.with_registry_auth && spec.task_template.image().contains('@');
@@ -122,6 +123,7 @@ fn complete_plan(candidate: &Candidate<'_>, services: &[StackService], changes: 
         removals: to_remove.clone(),
         before,
         completions,
+        variable_reverts: candidate.variable_reverts.clone(),
         awaited,
         bystanders,
         routed: dependencies::names_of_routed(services),
@@ -147,7 +149,7 @@ fn diff_specs(
         spec
     };
     let mut lines = json_diff::diff_fields(&comparable(old), &comparable(new));
-    diff::hide_variable_values(&mut lines);
+    diff::hide_variable_values(&mut lines, &pins_of(old).into_keys().chain(pins_of(new).into_keys()).collect());
     lines
 }
 

@@ -1,26 +1,42 @@
 //! `stack rollback`: deploys an earlier release again, as a new one.
 
 use super::records::original_number;
-use super::{Candidate, data_protection, history, names_of_one_shot_services, records, rollout};
+use super::report::Report;
+use super::{Candidate, history, names_of_one_shot_services, records, rollback_variables, rollout, watch};
 use crate::cmd::stack::list_objects::{self, DeployedService};
+use crate::cmd::stack::stack_name;
 use crate::cmd::{print_warnings, service};
 use crate::flags::stack::RollbackFlags;
-use crate::{Client, CommandResult};
+use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
 use skep_api_types::node::Node;
 use skep_api_types::release::{Release, SUCCEEDED};
 use skep_compose::Stack;
+use skep_rollout::specs::data_protection;
 use skep_rollout::specs::images::image_id_in_tag;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(in crate::cmd::stack) async fn roll_back(client: &Client, flags: &RollbackFlags) -> CommandResult {
-    let name = flags.stack.as_str();
-    let history = history::fetch_nonempty_history(client, name).await?;
-    let target = choose_target(&history, flags.release)
+    let (name, number) = choose_stack_and_number(client, flags).await?;
+    let name = name.as_str();
+    let mut history = history::fetch_nonempty_history(client, name).await?;
+    let mut target = choose_target(&history, number)
+        .cloned()
         .map_err(|reason| anyhow!("cannot roll back stack {name}: {reason}; see skep stack history {name}"))?;
+    if !flags.rollout.diff && history.iter().any(|release| release.is_in_progress) {
+        match watch::cancel_and_follow(client, name, false).await {
+            // It has just ended.
+            Err(CommandError::Api(error)) if error.status == 409 => {}
+            cancelled => drop(cancelled?),
+        }
+        history = watch::fetch_settled_releases(client, name).await?;
+    }
     println!("Rolling back stack {name} to release {}", target.number);
-    let mut stack = records::release_to_stack(target)?;
     let deployed = list_objects::fetch_services_by_name(client, name).await?;
+    rollback_variables::compare_with_present(client, name, &mut target, &history, &deployed, flags.keep_variables)
+        .await?;
+    let target = &target;
+    let mut stack = records::release_to_stack(target)?;
     check_images_exist(client, &stack, target, &deployed).await?;
     for service in &mut stack.services {
         let Some(present) = deployed.get(&service.name) else { continue };
@@ -36,19 +52,34 @@ pub(in crate::cmd::stack) async fn roll_back(client: &Client, flags: &RollbackFl
         build_origins: target.services.iter().map(|service| (service.key.clone(), service.built.clone())).collect(),
         commit: target.commit.clone(),
         rollback_to: Some(original_number(target)),
+        recorded_services: Some(target.services.clone()),
+        variables: target.variables.clone(),
+        left_alone: BTreeSet::new(),
+        variable_reverts: BTreeMap::new(),
         to_remove,
         deployed,
         history,
         flags: &flags.rollout,
     };
-    rollout::roll_out(client, &candidate).await
+    rollout::roll_out(client, &candidate, &mut Report::default()).await
+}
+
+/// In a project's directory, a single number is that of a release, unless a stack has that name.
+async fn choose_stack_and_number(client: &Client, flags: &RollbackFlags) -> CommandResult<(String, Option<u64>)> {
+    if let (Some(word), None) = (&flags.stack, flags.release)
+        && let Ok(number) = word.parse()
+        && let Some(stack) = stack_name::find_project_unless_stack(client, word).await?
+    {
+        return Ok((stack, Some(number)));
+    }
+    Ok((stack_name::given_or_of_project(flags.stack.as_deref())?, flags.release))
 }
 
 /// Finds the release `number`. The default is the last successful one that is older than what the stack runs, so that
 /// repeated rollbacks go further back instead of alternating between two releases.
 fn choose_target(history: &[Release], number: Option<u64>) -> Result<&Release, String> {
     let Some(number) = number else {
-        let running = rollout::running_release(history);
+        let running = records::running_release(history);
         let mut succeeded = history.iter().filter(|release| release.status == SUCCEEDED);
         let earlier = succeeded.rfind(|release| running.is_none_or(|running| is_older_and_different(release, running)));
         return earlier
@@ -98,7 +129,7 @@ async fn check_images_exist(
     Ok(())
 }
 
-/// Returns the names of the services that later releases have and `target` has not. Migrations are left out: they run
+/// Returns the names of the services that later releases have and `target` did not run. Migrations are left out: they run
 /// no more, and would run again in the next deploy if they were removed.
 fn services_added_since(history: &[Release], target: &Release) -> CommandResult<BTreeSet<String>> {
     let mut added = BTreeSet::new();
@@ -108,6 +139,7 @@ fn services_added_since(history: &[Release], target: &Release) -> CommandResult<
         let new = services.into_iter().filter(|service| target.services.iter().all(|old| old.key != service.key));
         added.extend(new.map(|service| service.name).filter(|name| !one_shot.contains(name)));
     }
+    added.retain(|name| !target.left_in_place.contains(name));
     Ok(added)
 }
 
@@ -171,5 +203,7 @@ mod tests {
             json!([{"Number": 1, "Services": [service("web", "Replicated")]}, {"Number": 2, "Services": later}]),
         );
         assert_eq!(services_added_since(&history, &history[0]).unwrap(), ["cache".to_owned()].into());
+        let beside_cache = Release { left_in_place: vec!["cache".into()], ..history[0].clone() };
+        assert!(services_added_since(&history, &beside_cache).unwrap().is_empty());
     }
 }

@@ -62,6 +62,7 @@ pub(super) async fn roll_out(client: &Client, candidate: &Candidate<'_>, report:
 fn is_recorded_as(candidate: &Candidate<'_>, running: &Release) -> CommandResult<bool> {
     match candidate.rollback_to {
         Some(target) => Ok(target == records::original_number(running)),
+        None if candidate.has_other_variable_sources(running) => Ok(false),
         None => records::has_services_of(running, &candidate.stack),
     }
 }

@@ -3,7 +3,7 @@
 use super::records::{fetch_releases, release_to_stack, running_release};
 use super::{history, summary};
 use crate::cmd::operation::{self, is_unsupported, unless_interrupted};
-use crate::{Client, CommandResult};
+use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
 use serde_json::Value;
 use skep_api_types::operation::OperationPage;
@@ -60,6 +60,20 @@ pub(in crate::cmd::stack) async fn cancel(client: &Client, stack: &str, force: b
     Ok(())
 }
 
+/// Stops the rollout in progress, if there is one, so that it creates nothing more.
+pub(in crate::cmd::stack) async fn stop_rollout(client: &Client, stack: &str) -> CommandResult {
+    // Docker and older managers keep no releases, and the caller's next request reports any other error.
+    let history = fetch_releases(client, stack).await.unwrap_or_default();
+    if !history.iter().any(|release| release.is_in_progress) {
+        return Ok(());
+    }
+    match cancel_and_follow(client, stack, true).await {
+        // It has just ended.
+        Err(CommandError::Api(error)) if error.status == 409 => Ok(()),
+        cancelled => cancelled.map(drop),
+    }
+}
+
 /// Returns the number of the cancelled release, and how its rollout has ended.
 pub(super) async fn cancel_and_follow(client: &Client, stack: &str, force: bool) -> CommandResult<(u64, Outcome)> {
     let path = format!("{}/cancel?force={force}", stack_path(stack));
@@ -98,9 +112,7 @@ pub(super) async fn fetch_settled_releases(client: &Client, stack: &str) -> Comm
 pub(super) async fn follow_rollout(client: &Client, stack: &str, number: u64) -> CommandResult<Outcome> {
     let path = rollout_path(stack);
     match unless_interrupted(Box::pin(operation::follow(client, &path, number, 0)), "detached".into()).await {
-        Err(crate::CommandError::Other(error)) => {
-            Err(anyhow!("{error:#}\n{}", describe_detachment(stack, number)).into())
-        }
+        Err(CommandError::Other(error)) => Err(anyhow!("{error:#}\n{}", describe_detachment(stack, number)).into()),
         followed => followed,
     }
 }

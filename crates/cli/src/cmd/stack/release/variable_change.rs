@@ -1,0 +1,111 @@
+//! `env set`, `env rm` and `env import`: stores a change of variables, and deploys it as a release.
+
+use super::report::{Report, Status};
+use super::variable_release::RunningStack;
+use super::{join_names, rollout, watch};
+use crate::cmd::stack::list_objects;
+use crate::cmd::stack::stored_variables::{change_variables, fetch_variables, pins_of};
+use crate::flags::env::ChangeFlags;
+use crate::{Client, CommandResult};
+use skep_api_types::variable::{VariableChanges, VariableRevert, Variables};
+use skep_rollout::requests::revert_variables;
+use std::collections::BTreeSet;
+
+pub(in crate::cmd::stack) async fn change_and_release(
+    client: &Client,
+    stack: &str,
+    mut changes: VariableChanges,
+    flags: &ChangeFlags,
+) -> CommandResult {
+    let named: BTreeSet<String> = changes.set.keys().chain(&changes.remove).cloned().collect();
+    if !flags.stage && !flags.rollout.diff {
+        watch::fetch_settled_releases(client, stack).await?;
+    }
+    let mut report = Report::default();
+    let before = fetch_variables(client, stack).await?;
+    changes.dry_run = true;
+    let expected = change_variables(client, stack, &changes).await?;
+    let running = if flags.stage { None } else { RunningStack::fetch(client, stack).await? };
+    let plan = |variables| {
+        running.as_ref().map_or(Ok(None), |running| running.with_variables(variables, &named, &flags.rollout))
+    };
+    // A change that no release can have is refused before it is stored.
+    match plan(&expected)? {
+        Some(candidate) if flags.rollout.diff => {
+            return Box::pin(rollout::roll_out(client, &candidate, &mut report)).await;
+        }
+        None if flags.rollout.diff => {
+            println!("No service changes");
+            return Ok(());
+        }
+        _ => {}
+    }
+    changes.dry_run = false;
+    let after = change_variables(client, stack, &changes).await?;
+    for name in &named {
+        match version_of(&after, name) {
+            0 => println!("Removed variable {name} of stack {stack}"),
+            version if version == version_of(&before, name) => {
+                println!("Variable {name} of stack {stack} is unchanged")
+            }
+            version => println!("Stored variable {name} of stack {stack} as version {version}"),
+        }
+    }
+    if running.is_none() {
+        println!("The change is staged: the next deploy of stack {stack} uses it");
+        return Ok(());
+    }
+    let Some(mut candidate) = plan(&after)? else {
+        println!("No service changes");
+        return report_what_is_not_deployed(client, stack, &named, &after).await;
+    };
+    for name in &named {
+        let revert = VariableRevert { from: version_of(&after, name), to: version_of(&before, name) };
+        candidate.variable_reverts.insert(name.clone(), revert);
+    }
+    let rolled_out = Box::pin(rollout::roll_out(client, &candidate, &mut report)).await;
+    match report.status {
+        Status::Succeeded if rolled_out.is_ok() => {
+            return report_what_is_not_deployed(client, stack, &named, &after).await;
+        }
+        Status::Refused => {
+            if let Err(error) = revert_variables(client, stack, &candidate.variable_reverts).await {
+                eprintln!("WARNING: {error}");
+            }
+        }
+        Status::Failed => eprintln!("The next deploy uses the changed variables: see skep env ls {stack}"),
+        _ => {}
+    }
+    rolled_out
+}
+
+fn version_of(variables: &Variables, name: &str) -> u64 {
+    variables.get(name).map_or(0, |variable| variable.version)
+}
+
+async fn report_what_is_not_deployed(
+    client: &Client,
+    stack: &str,
+    named: &BTreeSet<String>,
+    stored: &Variables,
+) -> CommandResult {
+    let mut unused: BTreeSet<&String> = named.iter().filter(|name| stored.contains_key(*name)).collect();
+    for (service, deployed) in list_objects::fetch_services_by_name(client, stack).await? {
+        for (name, version) in pins_of(&deployed.spec) {
+            unused.remove(&name);
+            if version != version_of(stored, &name) {
+                eprintln!(
+                    "WARNING: service {service} keeps version {version} of {name} until it is deployed from its files"
+                );
+            }
+        }
+    }
+    if !unused.is_empty() {
+        eprintln!(
+            "WARNING: no service uses the stored value of {} yet. A deploy fills it in where the compose file names \
+             it, unless the environment or .env has a value",
+            join_names(unused)
+        );
+    }
+    Ok(())
+}
