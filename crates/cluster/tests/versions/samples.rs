@@ -5,8 +5,6 @@ use rmpv::Value;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use skep_cluster::{Command, Object, Store, Write};
-use skep_model::operation::{Journal, Operation};
-use skep_model::release::Release;
 use std::collections::BTreeMap;
 
 /// Values by the name of their type.
@@ -16,7 +14,7 @@ pub(crate) type Samples = BTreeMap<String, Vec<Value>>;
 macro_rules! with_types {
     ($make:ident) => {{
         use skep_cluster::store::{ApplyOutcome, CommandRejection};
-        use skep_model::{access::*, https_routing::*, job_records::*, node_images_and_volumes::*};
+        use skep_model::{access::*, https_routing::*, job_records::*, node_images_and_volumes::*, operation::*, release::*};
         use skep_model::network_state::{state_delta::ClusterNetDelta, *};
         use skep_model::{cluster::*, container::*, network::*, node::*, secret::*, service::*, shim_protocol::*, stack::*, standby::*, task::*, volume::*};
         $make!(

@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     /// The volumes of three replicas: on a node that is down, on one that is up, and on one that has lost it.
-    fn choose(replica: &str, node: Option<&str>) -> Result<(String, Placement), String> {
+    fn choose(replica: &str, node: Option<&str>) -> std::result::Result<(String, Placement), String> {
         let copy = |node: &str, user: &str, node_state: &str, state: &str| VolumeCopy {
             name: "data".into(),
             state: state.into(),
