@@ -35,7 +35,8 @@ pub(crate) const SHORT_TESTS: [Check; 3] = [
 const UPGRADE_ORDERS: [&str; 2] = ["leader_first", "leader_last"];
 const BROWSER_SCENARIO: &str = "docker_20_10::console_in_chromium";
 /// Further scenarios that need the released version in their name.
-const BESIDE_RELEASES: [&str; 7] = [
+const BESIDE_RELEASES: [&str; 8] = [
+    "docker_20_10::access_keeps_the_keys_and_releases_of_0_4",
     "docker_20_10::access_with_a_client_of_0_4",
     "docker_20_10::dead_node_beside_0_3",
     "docker_20_10::deploy_is_unchanged_for_a_client_of_0_4",

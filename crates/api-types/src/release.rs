@@ -2,7 +2,7 @@
 
 use crate::{is_default, wire};
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Status of a release that is being deployed, or whose deploy was interrupted.
 pub const UNFINISHED: &str = "unfinished";
@@ -28,6 +28,9 @@ wire! {
         created_at: String,
         /// `user@host`, as the client reported it.
         author: String,
+        /// The stacks of the limited identity that has written its specs. Empty for an administrator.
+        #[serde(skip_serializing_if = "is_default")]
+        author_stacks: BTreeSet<String>,
         /// The Git commit of the project's directory, or empty if it has none.
         commit: String,
         /// If a rollback made this release, the number of the release that first deployed its services.

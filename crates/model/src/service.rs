@@ -1,5 +1,7 @@
 //! Services: what should run, how many, where and how it changes.
 
+mod watched_update;
+
 use crate::access::Reference;
 use crate::autoscaling::ScalingDecision;
 use crate::cluster::ObjectMeta;

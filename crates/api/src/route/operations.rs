@@ -38,7 +38,7 @@ async fn submit_rollout(
 ) -> HandlerResult {
     let control = backend.swarm.manager_handle()?;
     control.catch_up_for_read().await;
-    require_no_name_collision(&control, &stack, &submission)?;
+    check_names(&control, &stack, &submission)?;
     let Submission { mut release, mut plan, .. } = submission;
     plan.stack.clone_from(&stack);
     if submitter.actor.is_some() {
@@ -49,12 +49,17 @@ async fn submit_rollout(
     accepted(control.create_release(new, query.get_bool("dryRun")).await?)
 }
 
-fn require_no_name_collision(control: &ControlApi, stack: &str, submission: &Submission) -> Result<()> {
-    let Submission { plan, new_secrets, new_configs, .. } = submission;
+/// Refuses the names that are another stack's.
+fn check_names(control: &ControlApi, stack: &str, submission: &Submission) -> Result<()> {
+    let Submission { release, plan, new_secrets, new_configs } = submission;
     let mut specs = Vec::new();
     for change in &plan.changes {
         let spec = decode_json_body(change.spec.to_json().to_string().as_bytes()).and_then(ServiceSpec::into_model);
         specs.push(spec.map_err(|error| error.context(format!("service {}", change.spec.name)))?);
+    }
+    // In an administrator's rollback, an identity's names must not find what it could not.
+    if !release.author_stacks.is_empty() {
+        specs.iter().try_for_each(|spec| control.require_own_references(&release.author_stacks, spec))?;
     }
     let networks: Vec<String> = plan.networks.iter().map(|(name, _)| name.clone()).collect();
     control.require_no_name_collision(stack, &specs, &networks, new_secrets, new_configs)

@@ -62,6 +62,7 @@ async fn create(
 pub(super) fn new_release(backend: &ApiBackend, stack: String, mut release: Release) -> Result<NewRelease> {
     if let Some(grant) = &backend.limits {
         release.author.clone_from(&grant.id);
+        release.author_stacks.clone_from(&grant.stacks);
         keep_administrators_templates(&backend.swarm.manager_handle()?, grant, &stack, &mut release)?;
     }
     let images = release.services.iter().map(|service| service.image().to_owned()).collect();

@@ -16,6 +16,7 @@ mod image;
 mod image_platform;
 mod import;
 mod inspect;
+mod local_files;
 mod login;
 mod man_and_completion;
 mod manifest;

@@ -4,7 +4,9 @@
 
 use super::allowed_labels::{check_labels, check_references};
 use super::generated_names::has_stack_prefix;
-use super::names::{NewClaims, choose_owner, require_name_in_stack, require_usable_image, require_usable_volume};
+use super::names::{
+    NewClaims, choose_owner, is_lent, require_name_in_stack, require_usable_image, require_usable_volume,
+};
 use crate::labels::lookup::{STACK_LABEL, non_empty_label};
 use crate::labels::service::parse_host_privileges;
 use crate::store::Store;
@@ -18,7 +20,7 @@ use skep_model::task::ONE_OFF_LABEL;
 use skep_model::{Error, Result};
 use skep_settings::PREFIX;
 use skep_settings::variables::PIN_PREFIX;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The default capabilities that may be added again after `cap_drop: [ALL]`.
 const CAPABILITIES: [&str; 14] = [
@@ -77,10 +79,24 @@ pub(super) fn check_service(
         earlier.push(&present.spec);
         earlier.extend(present.previous_spec.as_deref().filter(|_| present.is_previous_replaced_by_identity));
     }
-    let checker = SpecChecker { store, grant, owner: &owner };
+    let checker = SpecChecker { store, grant, owner: &owner, present };
     checker.check_service(spec, &earlier, claims).map_err(refusal)?;
     check_references(store, grant, spec, present, &earlier).map_err(refusal)?;
     Ok(owner)
+}
+
+/// Checks that the settings of `spec`, which an identity of these `stacks` has once written, name nothing of others now.
+///
+/// # Errors
+/// The first setting that does.
+pub fn require_own_references(store: &Store, stacks: &BTreeSet<String>, spec: &ServiceSpec) -> Result<()> {
+    let author = Grant { stacks: stacks.clone(), ..Grant::default() };
+    let present = store.service_by_name(&spec.name).map(|present| &**present);
+    let earlier =
+        Vec::from_iter(present.into_iter().flat_map(|it| [Some(&it.spec), it.previous_spec.as_deref()]).flatten());
+    check_references(store, &author, spec, present, &earlier).map_err(|reason| {
+        Error::forbidden(format!("service {} was written by a limited identity, and {reason}", spec.name))
+    })
 }
 
 /// Checks that an identity could itself have deployed `task` for `service`. Otherwise running a command in it, or
@@ -89,7 +105,7 @@ pub(super) fn check_service(
 /// # Errors
 /// The service is another stack's, or has a setting that is not allowed.
 pub fn require_allowed_task(store: &Store, grant: &Grant, service: &Service, task: &TaskSpec) -> Result<()> {
-    let checker = SpecChecker { store, grant, owner: &service.meta.owner };
+    let checker = SpecChecker { store, grant, owner: &service.meta.owner, present: Some(service) };
     let checked = match grant.has_stack(checker.owner) {
         true => checker.check_task(task, &mut NewClaims::default()),
         false => Err("it is not in one of its stacks".into()),
@@ -147,6 +163,7 @@ struct SpecChecker<'a> {
     store: &'a Store,
     grant: &'a Grant,
     owner: &'a str,
+    present: Option<&'a Service>,
 }
 
 impl SpecChecker<'_> {
@@ -319,10 +336,13 @@ impl SpecChecker<'_> {
             (volume_labels.keys().any(|key| key.starts_with(PREFIX)), "skep.* labels on volumes"),
             (tmpfs_options.iter().any(|option| !is_allowed_tmpfs_option(option)), "tmpfs options such as dev and suid"),
         ])?;
-        if *kind == MountKind::Volume && !source.is_empty() {
-            require_usable_volume(self.store, self.grant, self.owner, source, claims)?;
+        if *kind != MountKind::Volume || source.is_empty() {
+            return Ok(());
         }
-        Ok(())
+        match require_usable_volume(self.store, self.grant, self.owner, source, claims) {
+            Err(_) if self.present.is_some_and(|present| is_lent(self.store, present, mount)) => Ok(()),
+            usable => usable,
+        }
     }
 
     /// An object that does not exist yet must have a name that only the stack can take.

@@ -18,7 +18,9 @@ mod tests;
 mod transfers;
 
 pub use allowed_labels::missing_backup_labels;
-pub use allowed_specs::{require_allowed_network, require_allowed_service, require_allowed_task};
+pub use allowed_specs::{
+    require_allowed_network, require_allowed_service, require_allowed_task, require_own_references,
+};
 pub use audit_log::{is_audit_log_kept, record_audit_entry};
 pub use collisions::require_no_name_collision;
 pub(crate) use collisions::{describe_other_stack, require_free_generated_names, require_no_takeover};

@@ -13,7 +13,9 @@ use crate::store_command::{Object, Write};
 use skep_model::Error;
 use skep_model::access::{Claim, Grant, is_stack_name};
 use skep_model::cluster::ObjectMeta;
+use skep_model::container::Mount;
 use skep_model::release::RELEASE_PREFIX;
+use skep_model::service::Service;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -209,4 +211,18 @@ pub fn require_usable_image(store: &Store, grant: &Grant, image: &str) -> Result
         }
         _ => Ok(()),
     }
+}
+
+/// Whether `wanted` keeps a mount that an administrator has given `service`, of a volume that nobody else has.
+pub(super) fn is_lent(store: &Store, service: &Service, wanted: &Mount) -> bool {
+    let name = &wanted.source;
+    let owner = &service.meta.owner;
+    let covers = |given: &Mount| {
+        given.source == *name && given.volume_subpath == wanted.volume_subpath && (wanted.readonly || !given.readonly)
+    };
+    volume_mounts(&service.spec).any(covers)
+        && !name.contains("{{")
+        && volume_owner(store, name).is_empty()
+        && stack_of_volume(store, name).is_none_or(|stack| stack == owner)
+        && !store.services().any(|other| other.meta.owner != *owner && mounts_volume(&other.spec, name))
 }

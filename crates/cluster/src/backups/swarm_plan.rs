@@ -31,8 +31,13 @@ pub(crate) fn validate_swarm_backup_plan(store: &Store, labels: &Labels, present
     if plan.repository.is_none() {
         return Err("the backup of the swarm needs a password: give --backup-password-secret".into());
     }
-    if let Some(name) = referenced_secret_names(labels).find(|name| find_swarm_secret(store, name).is_none()) {
-        return Err(format!("secret not found: {name}"));
+    for name in referenced_secret_names(labels) {
+        let secret = find_swarm_secret(store, name).ok_or_else(|| format!("secret not found: {name}"))?;
+        if !skep_settings::variables::names_in_secret(&secret.spec.labels).is_empty() {
+            return Err(format!(
+                "the variables of secret {name} are filled in only for tasks: make one with skep secret create"
+            ));
+        }
     }
     store.services().try_for_each(|service| require_own_password(store, labels, service))
 }

@@ -2,6 +2,7 @@
 
 use super::comparison::{Counts, Finding, Request, compare_by_period, compare_totals};
 use super::excuses::without_excused;
+use crate::labels::request_watch::hold_max;
 use skep_model::Timestamp;
 use skep_model::request_watch::{RequestOutcome, RequestVerdict, SAMPLE_AGE_MAX};
 use std::cmp::Reverse;
@@ -12,7 +13,6 @@ use std::time::Duration;
 /// [`REQUESTS_WANTED`], and up to the third while they look worse.
 const HOLD_MIN: Duration = Duration::from_secs(5);
 const HOLD_USUAL_MAX: Duration = Duration::from_secs(10);
-const HOLD_SUSPICIOUS_MAX: Duration = Duration::from_secs(30);
 const REQUESTS_WANTED: u64 = 50;
 /// Each version needs this many requests for the new one to be called not worse.
 const REQUESTS_MIN: u64 = 10;
@@ -106,11 +106,6 @@ fn expected_requests(requests: &[Request], length: Duration, now: Timestamp) -> 
     let recent = within(requests, SAMPLE_AGE_MAX, now);
     let Some(first) = recent.first() else { return 0.0 };
     recent.len() as f64 * length.div_duration_f64(now.duration_since(first.at).max(TRAFFIC_PERIOD))
-}
-
-/// Returns the longest hold of a watch for which the user has asked for `length`.
-pub(super) fn hold_max(length: Duration) -> Duration {
-    length.max(HOLD_SUSPICIOUS_MAX)
 }
 
 /// Returns the requests of the `period` before `end`, and any later ones.

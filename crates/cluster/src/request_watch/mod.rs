@@ -14,19 +14,14 @@ mod watcher;
 
 pub use watcher::RequestWatcher;
 
-use crate::labels::request_watch::parse_watch_length;
+use crate::labels::request_watch::watch_length;
 use crate::routes::table::has_https_routes;
 use crate::store::Store;
 use crate::store_command::{Object, Write};
 use crate::volumes::must_update_stop_first;
-use skep_model::Timestamp;
 use skep_model::request_watch::RequestWatch;
 use skep_model::service::{Service, UpdateOrder};
 use std::sync::Arc;
-use std::time::Duration;
-
-/// How long the planner waits for a decision that is due. It covers a change of leader.
-const DECISION_GRACE: Duration = Duration::from_secs(30);
 
 /// Adds a watch to the `writes` of a service's update, if the service has routes and its settings allow one.
 pub fn add_watch(store: &Store, writes: &mut [Write]) {
@@ -48,13 +43,4 @@ fn new_watch(store: &Store, service: &Service) -> Option<RequestWatch> {
         order != Some(UpdateOrder::StartFirst) || tasks.any(|task| must_update_stop_first(service, task));
     // Without traffic, the leader ends the hold while the first task is still starting.
     Some(RequestWatch { is_stop_first, holds_update: true, ..RequestWatch::default() })
-}
-
-/// Returns when the planner ends a hold that nobody else has ended.
-pub(crate) fn hold_deadline(service: &Service, began_at: Timestamp) -> Timestamp {
-    began_at.saturating_add(decision::hold_max(watch_length(service).unwrap_or_default()) + DECISION_GRACE)
-}
-
-fn watch_length(service: &Service) -> Option<Duration> {
-    parse_watch_length(&service.spec.labels).ok().flatten()
 }

@@ -10,6 +10,7 @@ use skep_model::secret::{Config, Secret};
 use skep_model::service::{ClusterNetwork, Service, ServiceSpec};
 use skep_model::task::Task;
 use skep_model::{Error, Result};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl ControlApi {
@@ -117,6 +118,11 @@ impl ControlApi {
     /// Checks that `grant` may create a service with `spec`, or update the service `present` to it.
     pub fn require_allowed_service(&self, grant: &Grant, spec: &ServiceSpec, present: Option<&Service>) -> Result<()> {
         access::require_allowed_service(&self.store_snapshot(), grant, spec, present)
+    }
+
+    /// See [`access::require_own_references`].
+    pub fn require_own_references(&self, stacks: &BTreeSet<String>, spec: &ServiceSpec) -> Result<()> {
+        access::require_own_references(&self.store_snapshot(), stacks, spec)
     }
 
     pub fn require_allowed_network(&self, grant: &Grant, spec: &NetworkSpec) -> Result<()> {

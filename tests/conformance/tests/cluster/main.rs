@@ -67,6 +67,7 @@ const LONG: &[&str] = &[
     "an_unreachable_manager_is_logged_once",
     "a_storm_leaves_no_difference",
     "a_worker_behind_a_slow_line_gets_what_it_needs",
+    "access_keeps_the_keys_and_releases_of_0_4",
     "access_through_ssh",
     "access_with_a_client_of_0_4",
     "alerts_of_every_cause_arrive_once",

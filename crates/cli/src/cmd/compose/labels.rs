@@ -69,7 +69,7 @@ pub(super) fn add_labels(labels: &mut BTreeMap<String, String>, added: &[(&str, 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cmd::stack::compose_files::LocalFileReader;
+    use crate::cmd::local_files::LocalFileReader;
     use skep_compose::{ComposeFileInput, LoadRequest, SingleHostLoadOptions};
 
     #[test]

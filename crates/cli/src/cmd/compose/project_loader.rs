@@ -1,7 +1,7 @@
 //! Resolves the compose project: finds and loads its files, or determines just its name.
 
 use super::progress::print_message;
-use crate::cmd::stack::compose_files::{LocalFileReader, read_stdin};
+use crate::cmd::local_files::{LocalFileReader, read_stdin};
 use crate::flags::compose::ProjectFlags;
 use anyhow::{Context, Result, anyhow};
 use skep_compose::{

@@ -5,10 +5,10 @@ mod env_files;
 
 use super::compose::project_loader::{StackFiles, find_stack_files};
 use super::print_warnings;
-use super::stack::compose_files::LocalFileReader;
 use super::stack::release::report::Report;
 use super::stack::release::{self, BuiltProject};
 use super::stack::stored_variables::{fetch_variables, warn_of_shadowed_variables};
+use crate::cmd::local_files::LocalFileReader;
 use crate::flags::stack::ProjectDeployFlags;
 use crate::output::StdoutRedirectGuard;
 use crate::{Client, CommandError, CommandResult};

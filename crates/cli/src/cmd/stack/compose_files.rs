@@ -1,24 +1,12 @@
 //! Loads the compose files given on the command line, using this process's environment and working directory.
 
+use crate::cmd::local_files::{LocalFileReader, read_stdin};
 use crate::flags::stack::ComposeFileFlags;
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 use skep_api_types::variable::Variables;
-use skep_compose::{ComposeFileInput, FILE_BYTES_MAX, FileReader, LoadRequest, Project};
+use skep_compose::{ComposeFileInput, LoadRequest, Project};
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-
-/// Reads files from the local filesystem.
-pub(crate) struct LocalFileReader;
-
-impl FileReader for LocalFileReader {
-    fn read(&self, path: &Path, limit: usize) -> io::Result<Vec<u8>> {
-        let mut bytes = Vec::new();
-        File::open(path)?.take(limit as u64 + 1).read_to_end(&mut bytes)?;
-        Ok(bytes)
-    }
-}
 
 /// Loads the compose files. Warns on stderr about unsupported options.
 ///
@@ -55,15 +43,6 @@ fn print_warnings(project: &Project) {
     for name in project.unset_variables() {
         eprintln!("The \"{name}\" variable is not set. Defaulting to a blank string.");
     }
-}
-
-pub(crate) fn read_stdin() -> Result<String> {
-    let mut bytes = Vec::new();
-    io::stdin().lock().take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes).context("standard input")?;
-    if bytes.len() > FILE_BYTES_MAX {
-        return Err(anyhow!("-: the file is larger than {FILE_BYTES_MAX} bytes"));
-    }
-    String::from_utf8(bytes).map_err(|_| anyhow!("-: not a text in UTF-8"))
 }
 
 /// Canonicalizes the compose file's directory, so that relative paths resolve to the same strings on every deployment.

@@ -3,6 +3,7 @@
 use super::resolve_ids_and_digests::resolve_spec;
 use super::{compose_files, dependencies, diff, list_objects, remove, run_once, validate_stack_name, volume_conflicts};
 use crate::client::{build_query_string, encode_path_segment};
+use crate::cmd::local_files::LocalFileReader;
 use crate::cmd::service::route_ports;
 use crate::cmd::{print_warnings, pull_push};
 use crate::flags::stack::DeployFlags;
@@ -30,7 +31,7 @@ pub(super) async fn deploy(client: &Client, flags: &DeployFlags) -> CommandResul
     }
     let stored = super::stored_variables::fetch_variables(client, name).await?;
     let mut stack = compose_files::load_compose_files(&flags.files, true, &stored)?
-        .to_stack(name, &compose_files::LocalFileReader)
+        .to_stack(name, &LocalFileReader)
         .map_err(anyhow::Error::from)?;
     let deployed = list_objects::fetch_services_by_name(client, name).await?;
     print_warnings(&run_once::apply_restart_no(&mut stack.services, &deployed));

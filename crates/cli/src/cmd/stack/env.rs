@@ -1,10 +1,10 @@
 //! The `env` subcommands: reads their input, and lists variables. No message quotes an argument, which may be a value.
 
-use super::compose_files::{LocalFileReader, read_stdin};
 use super::release::variable_change::change_and_release;
 use super::stored_variables::{fetch_variables, pins_of};
 use super::{list_objects, stack_name};
 use crate::cmd::compose::project_loader::process_environment;
+use crate::cmd::local_files::{LocalFileReader, read_stdin};
 use crate::flags::env::{EnvCommand, LsFlags, StackFlag};
 use crate::format::PrintableList;
 use crate::{Client, CommandResult, humanize, list_format_templates, terminal};
@@ -105,8 +105,12 @@ fn read_file(path: &str, stored: &Variables) -> Result<Values> {
 async fn list(client: &Client, flags: LsFlags) -> CommandResult {
     let stack = choose_stack(&StackFlag { name: flags.stack.or(flags.flag.name) })?;
     let mut variables = fetch_variables(client, &stack).await?;
+    let mut one_shot = Vec::new();
     let mut users = BTreeMap::<String, BTreeMap<String, u64>>::new();
     for (service, deployed) in list_objects::fetch_services_by_name(client, &stack).await? {
+        if deployed.spec.mode.is_job() && deployed.schedule().is_none() {
+            one_shot.push(service.clone());
+        }
         for (name, version) in pins_of(&deployed.spec) {
             variables.entry(name.clone()).or_default();
             users.entry(name).or_default().insert(service.clone(), version);
@@ -116,7 +120,10 @@ async fn list(client: &Client, flags: LsFlags) -> CommandResult {
     for (name, variable) in variables {
         let users = users.remove(&name).unwrap_or_default();
         let is_removed = variable.version == 0;
-        let status = match users.values().find(|version| **version != variable.version) {
+        // A migration keeps the version of its last run, even of a failed release.
+        let has_lasting_user = users.keys().any(|user| !one_shot.contains(user));
+        let counted = users.iter().filter(|(user, _)| !has_lasting_user || !one_shot.contains(user));
+        let status = match counted.map(|(_, version)| version).find(|version| **version != variable.version) {
             Some(running) if is_removed => format!("removed (version {running} runs)"),
             Some(running) => format!("staged (version {running} runs)"),
             None if users.is_empty() => "unused".to_owned(),

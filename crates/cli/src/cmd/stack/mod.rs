@@ -1,6 +1,6 @@
 //! The `stack` subcommands. They find a stack's services, networks, secrets and configs by its label.
 
-pub(crate) mod compose_files;
+mod compose_files;
 mod dependencies;
 mod deploy;
 mod diff;
@@ -42,7 +42,12 @@ pub(crate) async fn dispatch(client: &Client, verb: StackCommand) -> CommandResu
         StackCommand::Logs(flags) => show_logs(client, flags).await,
         StackCommand::Ls(flags) => list(client, &flags).await,
         StackCommand::Ps(flags) => list_tasks(client, &flags).await,
-        StackCommand::Rm(flags) => remove::remove(client, &flags).await,
+        StackCommand::Rm(flags) => {
+            for stack in &flags.stacks.names {
+                Box::pin(release::watch::stop_rollout(client, stack)).await?;
+            }
+            remove::remove(client, &flags).await
+        }
         StackCommand::Rollback(flags) => Box::pin(release::rollback::roll_back(client, &flags)).await,
         StackCommand::Run(line) => Box::pin(run(client, line)).await,
         StackCommand::Services(flags) => list_services(client, &flags).await,

@@ -22,7 +22,6 @@ pub(super) async fn remove(client: &Client, flags: &RmFlags) -> CommandResult {
     let mut failed = Vec::new();
     for name in &flags.stacks.names {
         let stack = validate_stack_name(name)?;
-        super::release::watch::stop_rollout(client, stack).await?;
         let mut found = Vec::new();
         for (word, kind) in KINDS {
             found.push((word, list_objects::fetch_ids_by_name(client, kind, stack).await?));

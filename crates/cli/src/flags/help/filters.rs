@@ -15,6 +15,7 @@ pub(super) const FILTERS: &[(&[&str], &str)] = &[
     (&["secret ls", "config ls"], "id, label, name"),
     (&["access log"], "result, subject, who"),
     (&["access ls"], "name, role, stack"),
+    (&["access owners"], "kind, name, stack"),
     (&["alert ls"], "kind"),
     (&["certificate ls"], "host, service, state"),
     (

@@ -1,14 +1,18 @@
 //! Keeps old tasks running beside their replacements while requests judge an update; see `crate::request_watch`.
 
+use crate::labels::request_watch::{hold_max, watch_length};
 use crate::plan::draft_plan::DraftPlan;
 use crate::plan::tasks::slots::{SlotKey, SlotTasks, active_tasks, is_task_up_to_date};
-use crate::request_watch::hold_deadline;
 use crate::store::Store;
 use skep_model::Timestamp;
 use skep_model::request_watch::RequestOutcome;
 use skep_model::service::{Service, UpdateState};
 use skep_model::task::TaskState;
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// How long the planner waits for a decision that is due. It covers a change of leader.
+const DECISION_GRACE: Duration = Duration::from_secs(30);
 
 /// During a hold, one slot in this many may lose its old task, so that the new tasks get a useful share of requests.
 const SLOTS_PER_REPLACED_SLOT: usize = 4;
@@ -107,4 +111,9 @@ fn running_versions(store: &Store, service: &Service, slot: &SlotTasks) -> Runni
         versions.has_old |= !is_new;
     }
     versions
+}
+
+/// Returns when the planner ends a hold that nobody else has ended.
+fn hold_deadline(service: &Service, began_at: Timestamp) -> Timestamp {
+    began_at.saturating_add(hold_max(watch_length(service).unwrap_or_default()) + DECISION_GRACE)
 }

@@ -23,7 +23,7 @@ const FOR_VIEWERS: &str = "/skep/nodes/health /skep/networks/trace /skep/network
     /skep/standbys /services/{name} /services/{name}/why /services/{name}/logs /tasks/{name} \
     /tasks/{name}/why /tasks/{name}/logs /skep/stacks/{name}/logs /skep/stacks/{name}/releases /secrets/{name} \
     /configs/{name} /networks/{name} /containers/{name}/json /containers/{name}/logs /containers/{name}/events \
-    /containers/{name}/stats /containers/{name}/top /volumes/{name}";
+    /containers/{name}/stats /containers/{name}/top /volumes/{name} /skep/stacks/{name}/variables";
 
 pub(super) fn try_every_route(lab: &Lab, developer: &User<'_>, viewer: &User<'_>) -> Result<()> {
     let create = "config create --label com.docker.stack.namespace=blog blog_page -";

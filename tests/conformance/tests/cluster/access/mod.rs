@@ -3,6 +3,7 @@
 mod backups;
 mod every_route;
 mod ownership;
+mod releases;
 mod ssh;
 
 use crate::Scenario;
@@ -20,6 +21,18 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         name: "access_keeps_two_teams_apart",
         options: || Options::for_test(3),
         run: |lab| two_teams(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "access_keeps_the_keys_and_releases_of_0_4",
+        options: || Options::for_test(1),
+        run: |lab| releases::of_0_4(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "access_gives_a_release_only_its_authors_rights",
+        options: || Options::for_test(1),
+        run: |lab| releases::have_only_its_rights(lab),
         every_client: false,
     },
     Scenario {

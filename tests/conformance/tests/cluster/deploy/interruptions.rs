@@ -10,10 +10,10 @@ use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 
 const COMPOSE: &str = r#"
-x-app: &app {image: busybox, init: true, environment: {VERSION: "${VERSION}"}}
+x-app: &app {image: busybox, init: true, environment: {VERSION: "${VERSION}", KEY: "${KEY:-}"}}
 x-quick: &quick {update_config: {monitor: 1s}, rollback_config: {monitor: 100ms}}
 services:
-  migrate: {<<: *app, command: sleep 1}
+  migrate: {<<: *app, command: "sh -c '${MIGRATION:-sleep 1}'"}
   worker:
     <<: *app
     command: sleep 9999
@@ -103,6 +103,23 @@ pub(super) fn detaching_and_cancelling(lab: &Lab) -> Result<()> {
     project.succeeds("stack rm shop", &[])?;
     ensure!(project.succeeds("service ls -q", &[])?.is_empty());
     Ok(())
+}
+
+pub(super) fn migrations_of_withdrawn_releases(lab: &Lab) -> Result<()> {
+    let project = deployed_project(lab)?;
+    project.write(".env", "VERSION=second\nMIGRATION=echo migrating; exit 1")?;
+    project.fails("deploy", &["The stack runs release 1"])?;
+    project.succeeds("env set KEY=rotated", &["runs release 3"])?;
+    project.has_migrated(1)?;
+    project.succeeds("exec shop_web.1 env", &["KEY=rotated", "VERSION=first"])?;
+
+    project.write(".env", "VERSION=third\nMIGRATION=echo begun; sleep 5; echo ended")?;
+    project.succeeds("deploy --detach", &[])?;
+    wait::until("the migration", || project.succeeds("service logs shop_migrate", &["begun"]))?;
+    project.succeeds("stack cancel", &[])?;
+    project.write(".env", "VERSION=fourth")?;
+    project.succeeds("deploy", &[])?;
+    project.succeeds("service logs shop_migrate", &["ended"]).map(drop)
 }
 
 fn deployed_project(lab: &Lab) -> Result<Project<'_>> {

@@ -50,6 +50,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "deploy_neither_repeats_nor_stops_a_withdrawn_migration",
+        options: || Options::for_test(1),
+        run: |lab| interruptions::migrations_of_withdrawn_releases(lab),
+        every_client: false,
+    },
+    Scenario {
         name: "deploy_protects_data",
         options: || Options::for_test(2),
         run: |lab| data_protection::through_rollbacks_and_drains(lab),

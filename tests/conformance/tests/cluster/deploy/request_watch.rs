@@ -65,6 +65,7 @@ pub(super) fn on_three_managers(lab: &Lab) -> Result<()> {
     form(lab, 3)?;
     let first = leader(lab, lab.node(1))?;
     let follower = lab.nodes().iter().find(|node| node.number() != first.number()).context("no follower")?;
+    follower.import_busybox()?;
     let project = Project::new(follower, FILES)?;
     project.write("compose.yaml", &COMPOSE.replace("replicas: 3", "replicas: 1"))?;
     project.succeeds("deploy", &[])?;

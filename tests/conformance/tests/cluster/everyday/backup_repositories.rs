@@ -5,6 +5,8 @@ use super::common::{becomes, build_with, form, holds, own, refused, run, shell, 
 use crate::swarm::settled;
 use anyhow::{Context, Result, ensure};
 use skep_conformance::{Lab, Node, wait};
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
 
 const PASSWORD: &str = "password-of-the-service";
 const SWARM_PASSWORD: &str = "password-of-the-swarm";
@@ -83,6 +85,19 @@ fn restores_all_volumes(manager: &Node, home: &Node) -> Result<()> {
     mark("new")?;
     run(&skep, "service restore db latest")?;
     run(&skep, "service rollback db")?;
+    ensure!(marks()? == "old old");
+    settled(manager, "db", 1)?;
+
+    mark("new")?;
+    let mut client = skep.command(&["service", "restore", "db", "latest"]).stderr(Stdio::piped()).spawn()?;
+    let mut lines = BufReader::new(client.stderr.take().context("no output")?).lines().map_while(Result::ok);
+    ensure!(lines.any(|line| line.starts_with("Restoring volume")));
+    client.kill()?;
+    manager.kill_daemon()?;
+    client.wait()?;
+    manager.start_daemon()?;
+    wait::until("the manager", || run(&skep, "swarm update"))?;
+    run(&skep, "service wait db")?;
     ensure!(marks()? == "old old");
     settled(manager, "db", 1).map(drop)
 }

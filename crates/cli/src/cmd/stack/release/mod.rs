@@ -117,7 +117,7 @@ pub(crate) async fn deploy_release(
     let history = if flags.rollout.diff {
         records::fetch_releases(client, &name).await?
     } else {
-        watch::fetch_settled_releases(client, &name).await?
+        watch::wait_until_deployable(client, &name, &stack.services).await?
     };
     if stored_variables::fetch_variables(client, &name).await? != stored {
         return Err(

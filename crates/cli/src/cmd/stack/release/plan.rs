@@ -61,13 +61,12 @@ pub(super) async fn make_and_print_plan(
     Ok(complete_plan(candidate, &services, changes))
 }
 
-/// Returns the release's services, without those that a rollback leaves alone.
+/// Returns the release's services, without the migrations that it neither runs nor waits for.
 pub(super) fn services_to_deploy(candidate: &Candidate<'_>) -> Vec<StackService> {
     let mut services = candidate.stack.services.clone();
-    if candidate.rollback_to.is_some() {
-        let one_shot = names_of_one_shot_services(&services);
-        services.retain(|service| !one_shot.contains(&service.name));
-    }
+    let mut skipped = names_of_one_shot_services(&services);
+    skipped.retain(|name| candidate.rollback_to.is_some() || candidate.left_alone.contains(name));
+    services.retain(|service| !skipped.contains(&service.name));
     services
 }
 

@@ -56,6 +56,9 @@ pub(super) fn new_release(candidate: &Candidate<'_>) -> Release {
     for service in &mut release.services {
         service.built = candidate.build_origins.get(&service.key).cloned().unwrap_or_default();
     }
+    if let Some(target) = candidate.history.iter().find(|old| Some(original_number(old)) == candidate.rollback_to) {
+        release.author_stacks.clone_from(&target.author_stacks);
+    }
     let is_in_release = |name: &str| release.services.iter().any(|service| service.name() == name);
     let left = candidate.deployed.keys().filter(|name| !is_in_release(name) && !candidate.to_remove.contains(*name));
     release.left_in_place = left.cloned().collect();

@@ -1,7 +1,7 @@
 //! Derives a release from what a stack runs, in which only the stored variables differ.
 
 use super::file_versions::{self, variables_in_secrets};
-use super::{Candidate, records};
+use super::{Candidate, names_of_one_shot_services, records};
 use crate::cmd::stack::list_objects::{self, DeployedService};
 use crate::cmd::stack::resolve_ids_and_digests::resolve_references;
 use crate::cmd::stack::stored_variables::pins_of;
@@ -10,7 +10,7 @@ use crate::{Client, CommandResult};
 use anyhow::anyhow;
 use skep_api_types::release::{FAILED, ROLLED_BACK, Release, ReleasedService, SUCCEEDED};
 use skep_api_types::secret::SecretOrConfig;
-use skep_api_types::service::ContainerSpec;
+use skep_api_types::service::{ContainerSpec, ServiceSpec};
 use skep_api_types::variable::{EnvSources, Variables};
 use skep_compose::TaskEnv;
 use skep_rollout::requests::fetch_network_ids;
@@ -84,16 +84,19 @@ impl<'a> RunningStack<'a> {
         let mut sources = self.release.variables.clone().unwrap_or_default();
         let mut due = self.staged_variables(stored)?;
         due.extend(named.iter().cloned());
+        let one_shot = names_of_one_shot_services(&stack.services);
         let mut left_alone = BTreeSet::new();
         for service in &mut stack.services {
             let present = &self.deployed[&service.name];
-            let mut spec =
-                if self.edited.contains(&service.name) { present.editable_spec() } else { service.spec.clone() };
+            let is_edited = self.edited.contains(&service.name);
+            // Neither a failure nor a rollback restores a migration, so this may be that of a withdrawn release.
+            let is_withdrawn = is_edited && one_shot.contains(&service.name);
+            let mut spec = if is_edited && !is_withdrawn { present.editable_spec() } else { service.spec.clone() };
             let mut own_sources = sources.services.get(&service.key).cloned().unwrap_or_default();
             let before = spec.container_mut().clone();
             TaskEnv::read(&before)
                 .forget_changed_sources(&TaskEnv::read(service.spec.container_mut()), &mut own_sources);
-            let versions = self.choose_versions(present, stored, &due);
+            let versions = self.choose_versions(&spec, stored, &due);
             self.rebuild_env(spec.container_mut(), &own_sources, &versions).map_err(|reason| {
                 anyhow!(
                     "service {} cannot run with this change: {reason}. First deploy a compose file that does not need it",
@@ -103,6 +106,9 @@ impl<'a> RunningStack<'a> {
             if *spec.container_mut() == before {
                 left_alone.insert(service.name.clone());
                 continue;
+            }
+            if is_withdrawn {
+                left_alone.insert(service.name.clone());
             }
             service.spec = spec;
             sources.services.entry(service.key.clone()).and_modify(|recorded| *recorded = own_sources);
@@ -150,13 +156,12 @@ impl<'a> RunningStack<'a> {
     }
 
     /// Returns the stored versions of the variables that are `due`, and the running versions of the others.
-    fn choose_versions(&self, service: &DeployedService, stored: &Variables, due: &BTreeSet<String>) -> Variables {
+    fn choose_versions(&self, spec: &ServiceSpec, stored: &Variables, due: &BTreeSet<String>) -> Variables {
         let mut versions = stored.clone();
         versions.retain(|name, _| due.contains(name));
-        let running = self.deployed.values().filter(|other| !other.spec.mode.is_job()).chain([service]);
-        for (name, version) in
-            running.flat_map(|service| pins_of(&service.spec)).filter(|(name, _)| !due.contains(name))
-        {
+        let running =
+            self.deployed.values().filter(|other| !other.spec.mode.is_job()).map(|other| &other.spec).chain([spec]);
+        for (name, version) in running.flat_map(pins_of).filter(|(name, _)| !due.contains(name)) {
             let variable = stored.get(&name).cloned().unwrap_or_default();
             versions.entry(name).or_insert(variable).version = version;
         }

@@ -3,14 +3,19 @@
 use super::records::{fetch_releases, release_to_stack, running_release};
 use super::{history, summary};
 use crate::cmd::operation::{self, is_unsupported, unless_interrupted};
+use crate::cmd::stack::dependencies;
+use crate::cmd::stack::list_objects::{self, DeployedService};
 use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
 use serde_json::Value;
 use skep_api_types::operation::OperationPage;
 use skep_api_types::paths::stack_path;
 use skep_api_types::release::{ROLLED_BACK, Release, SUCCEEDED};
+use skep_compose::StackService;
 use skep_rollout::driver::Outcome;
+use std::time::Duration;
 
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A count of lines that leaves none to print.
 const ALL_LINES: u64 = u32::MAX as u64;
 
@@ -105,6 +110,36 @@ pub(super) async fn fetch_settled_releases(client: &Client, stack: &str) -> Comm
             // The next release does not depend on how this one has ended.
             _ => {}
         }
+    }
+}
+
+/// Like [`fetch_settled_releases`], but also waits for the migrations among `services` that a cancelled release has left
+/// running. An update would stop them halfway.
+pub(super) async fn wait_until_deployable(
+    client: &Client,
+    stack: &str,
+    services: &[StackService],
+) -> CommandResult<Vec<Release>> {
+    let migrations = dependencies::completions(services);
+    let mut is_announced = false;
+    loop {
+        let history = fetch_settled_releases(client, stack).await?;
+        if migrations.is_empty() {
+            return Ok(history);
+        }
+        let deployed = list_objects::fetch_services_by_name(client, stack).await?;
+        let is_running = |job: &&DeployedService| {
+            job.job_status.is_some() && job.status.as_ref().is_some_and(|counts| counts.running_tasks > 0)
+        };
+        let Some(job) = migrations.iter().filter_map(|migration| deployed.get(&migration.needed)).find(is_running)
+        else {
+            return Ok(history);
+        };
+        if !std::mem::replace(&mut is_announced, true) {
+            let name = &job.spec.name;
+            eprintln!("Waiting for {name} of an earlier deploy, which still runs. To stop it: skep service rm {name}");
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
