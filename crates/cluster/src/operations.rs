@@ -6,7 +6,7 @@ use crate::version_compatibility::begin_to_use_feature;
 use skep_model::feature_level::FeatureLevel;
 use skep_model::operation::{Journal, Operation, Subject, Submitter, journal_id};
 use skep_model::release::ConfidentialJson;
-use skep_model::service::Service;
+use skep_model::service::{Service, ServiceSpec};
 use skep_model::{Error, Result, Timestamp};
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,9 +59,7 @@ pub fn begin_restore(store: &Store, service: &Service, new: NewOperation, now: T
             running.submitter.name
         )));
     }
-    if let Some(stack) = service.spec.labels.get(skep_settings::STACK_LABEL) {
-        require_no_rollout(store, stack).map_err(|error| error.context(format!("service {name} is not restored")))?;
-    }
+    require_restorable(store, &service.spec)?;
     let number = newest_number(store, subject).unwrap_or(0) + 1;
     let mut writes = begin(store, subject, number, new)?;
     let is_expired = |journal: &&Arc<Journal>| {
@@ -72,6 +70,12 @@ pub fn begin_restore(store: &Store, service: &Service, new: NewOperation, now: T
     let expired = store.journals().filter(is_expired).take(JOURNAL_REMOVALS_MAX);
     writes.extend(expired.map(|journal| Write::remove(&Object::Journal(journal.clone()))));
     Ok((number, writes))
+}
+
+/// A restore during a rollout could leave new code on an old schema.
+pub(crate) fn require_restorable(store: &Store, spec: &ServiceSpec) -> Result<()> {
+    let Some(stack) = spec.labels.get(skep_settings::STACK_LABEL) else { return Ok(()) };
+    require_no_rollout(store, stack).map_err(|error| error.context(format!("service {} is not restored", spec.name)))
 }
 
 pub(crate) fn require_no_rollout(store: &Store, stack: &str) -> Result<()> {

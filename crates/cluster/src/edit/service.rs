@@ -109,9 +109,21 @@ pub fn update_service(
     }
     require_free_generated_names(store, &service.spec)?;
     service.is_previous_replaced_by_identity = false;
-    service.request_watch = None;
+    // Scaling must neither end the judgement of the new tasks, nor make them the version to roll back to.
+    let continues_watch = !rollback && present.active_request_watch().is_some() && service.spec.task == before.task;
+    if continues_watch {
+        service.update_status.clone_from(&present.update_status);
+    } else {
+        service.request_watch = None;
+    }
     service.spec.mode = autoscaling::mode_to_store(&service.spec, Some(present));
     backups::unfinished_restore::apply_update(&before, &mut service.spec)?;
+    // This is how a client of 0.4 begins a restore.
+    if backups::unfinished_restore::explain(&before).is_none()
+        && backups::unfinished_restore::explain(&service.spec).is_some()
+    {
+        crate::operations::require_restorable(store, &before)?;
+    }
     reject_port_conflicts(store, &service.spec.endpoint, Some(id))?;
     require_ingress_network(store, &service.spec.endpoint)?;
     if service.spec.task != before.task || before.mode.is_job() {
@@ -137,7 +149,7 @@ pub fn update_service(
             || backups::unfinished_restore::covers_update(&before, &service.spec));
     if rollback {
         service.previous_spec = Some(Box::new(before));
-    } else if !keeps_previous || service.previous_spec.is_none() {
+    } else if !(keeps_previous || continues_watch) || service.previous_spec.is_none() {
         service.previous_spec = Some(Box::new(spec_for_rollback(store, present, before)));
     }
     put_service_with_feature_level(store, service)

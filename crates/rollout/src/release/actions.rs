@@ -1,5 +1,6 @@
 //! Carries out the steps of a rollout.
 
+use super::outside_changes::require_release_intact;
 use super::planner::Step;
 use super::verdicts::{explain_failure, print_verdicts};
 use super::{Change, Plan, cleanup};
@@ -46,6 +47,7 @@ pub(super) async fn execute(session: &dyn Session, plan: &Plan, step: &Step, is_
         Step::AwaitRelease => {
             let waited = wait_for_services(session, stack, &plan.awaited, &plan.bystanders, limit).await;
             explain_failure(session, plan, waited).await?;
+            require_release_intact(session, plan).await?;
             print_verdicts(session, plan).await
         }
         Step::CheckRoutes => require_routes_served(session, &plan.routed).await,

@@ -2,6 +2,7 @@
 
 mod actions;
 mod cleanup;
+mod outside_changes;
 mod planner;
 #[cfg(test)]
 mod planner_tests;

@@ -100,6 +100,12 @@ pub(super) fn detaching_and_cancelling(lab: &Lab) -> Result<()> {
 
     project.write(".env", "VERSION=slow")?;
     project.succeeds("deploy --detach", &["goes on with release 4"])?;
+    wait::until("the update", || project.succeeds("service inspect shop_web", &["VERSION=slow"]))?;
+    project.succeeds("service rollback -d shop_web", &[])?;
+    project.fails("stack watch", &["another command has changed it", "The stack runs release 1"])?;
+    require_version(&project, "first")?;
+
+    project.succeeds("deploy --detach", &[])?;
     project.succeeds("stack rm shop", &[])?;
     ensure!(project.succeeds("service ls -q", &[])?.is_empty());
     Ok(())

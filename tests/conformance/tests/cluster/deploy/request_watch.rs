@@ -75,6 +75,7 @@ pub(super) fn on_three_managers(lab: &Lab) -> Result<()> {
     std::thread::scope(|scope| {
         let deploy = scope.spawn(|| project.fails("deploy", ROLLED_BACK));
         wait::until("a failed request", || holds(responses.try_iter().any(|response| !response.is_ok)))?;
+        project.succeeds("service scale -d shop_web=2", &[])?;
         first.kill_daemon()?;
         first.start_daemon()?;
         deploy.join().unwrap()
