@@ -32,6 +32,11 @@ impl Error {
         self.status == Some(404)
     }
 
+    /// Whether the caller's identity has been removed, or has expired.
+    pub(crate) fn is_unauthenticated(&self) -> bool {
+        self.status == Some(401)
+    }
+
     pub(crate) fn is_unavailable(&self) -> bool {
         self.status == Some(503)
     }

@@ -40,6 +40,7 @@ impl RequestVerdict {
     /// Whether the new tasks fail more requests, but the update goes on.
     pub fn is_warning(&self) -> bool {
         [Self::WORSE_FOR_SINGLE_VISITORS, Self::WORSE_THAN_BEFORE, Self::WORSE_BUT_KEPT].contains(&&*self.outcome)
+            || (self.outcome == Self::TOO_FEW && self.new_failures > self.old_failures)
     }
 
     /// Describes the outcome in one line. `new` and `old` name the versions, such as `release 14`.

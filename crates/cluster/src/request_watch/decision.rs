@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Under traffic, an update is held for the first time, then up to the second until the new tasks have had
-/// [`REQUESTS_WANTED`], and up to the third while they look worse.
+/// [`REQUESTS_WANTED`], and up to [`hold_max`] while they look worse.
 const HOLD_MIN: Duration = Duration::from_secs(5);
 const HOLD_USUAL_MAX: Duration = Duration::from_secs(10);
 const REQUESTS_WANTED: u64 = 50;

@@ -12,7 +12,7 @@ use skep_model::request_watch::{
     RequestOutcome, RequestSample, RequestVerdict, RequestWatch, SAMPLES_PER_PROXY_MAX, SampleQuery, printable_path,
 };
 use skep_model::service::{FailureAction, Service};
-use skep_model::task::TaskState;
+use skep_model::task::{Task, TaskState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -83,7 +83,9 @@ impl RequestWatcher {
     pub fn decide(&self, store: &Store, service: &Service, now: Timestamp) -> Option<RequestWatch> {
         let stored = service.active_request_watch()?;
         let tasks: Vec<_> = store.tasks_of_service(service.id.as_str()).filter(|task| task.is_active()).collect();
-        if tasks.iter().any(|task| is_too_old(store, &task.node_id)) {
+        let has_served = |task: &Task| !task.status.state.is_terminal() || task.ended_at >= stored.update_started_at;
+        if store.tasks_of_service(service.id.as_str()).any(|task| has_served(task) && is_too_old(store, &task.node_id))
+        {
             return Some(RequestWatch { holds_update: false, verdict: RequestVerdict::default(), ..stored.clone() });
         }
         let judgement = decision::judge(&self.requests);

@@ -142,6 +142,15 @@ fn advance_deploy(plan: &Plan, state: &mut State, step: Step, result: Result) {
             state.steps.extend(remaining.cloned().map(Step::Remove));
         }
         Ok(()) => {}
+        // Every further step would be refused too. The leader records the failure itself.
+        Err(error) if error.is_unauthenticated() => {
+            let Plan { stack, number, .. } = plan;
+            state.steps.clear();
+            state.errors.push(format!(
+                "the identity that submitted release {number} has been removed or has expired\nStack {stack} may run \
+                 parts of two releases: deploy again, or use skep stack rollback {stack}"
+            ));
+        }
         Err(error) if plan.can_roll_back => {
             state.phase = Phase::RollingBack;
             state.steps = rollback_steps(plan, state);

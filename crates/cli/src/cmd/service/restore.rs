@@ -2,14 +2,17 @@
 
 use super::api_requests::fetch_service;
 use super::backup::short_id_and_time;
-use crate::client::encode_path_segment;
+use crate::client::{build_query_string, encode_filters, encode_path_segment};
 use crate::cmd::operation::{self, unless_interrupted};
 use crate::flags::service::RestoreFlags;
 use crate::{Client, CommandResult};
 use anyhow::anyhow;
 use skep_api_types::node::Node;
+use skep_api_types::service::{RepositoryBackup, Service};
+use skep_model::Timestamp;
 use skep_rollout::driver::{Host, drive};
 use skep_rollout::restore::{Plan, find_backup, prepare};
+use skep_settings::STACK_LABEL;
 
 pub(super) async fn restore_service(client: &Client, flags: &RestoreFlags) -> CommandResult {
     let client = &client.quiet(true);
@@ -20,6 +23,7 @@ pub(super) async fn restore_service(client: &Client, flags: &RestoreFlags) -> Co
         None => None,
     };
     let backup = find_backup(client, name, &flags.backup, node.as_ref()).await?;
+    warn_of_later_jobs(client, &service, &backup).await?;
     let (_, time) = short_id_and_time(&backup);
     let plan = prepare(client, &service, backup, time, node.as_ref(), flags.timeout.progress_timeout).await?;
     let path = format!("/services/{}/restore", service.id);
@@ -31,6 +35,25 @@ pub(super) async fn restore_service(client: &Client, flags: &RestoreFlags) -> Co
     let outcome =
         followed.map_err(|error| anyhow!("{error}\nThe swarm goes on restoring {name}: follow it with {watch}"))?;
     Ok(outcome.map_err(skep_rollout::Error::new)?)
+}
+
+/// The backup lacks what the stack's migrations have done since, and an unchanged deploy does not run them again.
+async fn warn_of_later_jobs(client: &Client, service: &Service, backup: &RepositoryBackup) -> CommandResult {
+    let Some(stack) = service.spec.labels.get(STACK_LABEL) else { return Ok(()) };
+    let filters = encode_filters(&[format!("label={STACK_LABEL}={stack}")])?;
+    let all: Vec<Service> =
+        client.get_decoded(&format!("/services{}", build_query_string(&[("filters", &filters)]))).await?;
+    for other in all.iter().filter(|other| other.schedule().is_none()) {
+        let run_at = other.job_status.as_ref().and_then(|job| Timestamp::parse_rfc3339(&job.last_execution));
+        if run_at > Timestamp::parse_rfc3339(&backup.time) {
+            let job = &other.spec.name;
+            eprintln!(
+                "WARNING: {job} has run since this backup. If it is a migration, run it again afterwards with skep \
+                 service run {job}, or roll the stack back"
+            );
+        }
+    }
+    Ok(())
 }
 
 async fn restore_for_older_managers(client: &Client, plan: &Plan) -> CommandResult {

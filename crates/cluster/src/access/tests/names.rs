@@ -37,8 +37,14 @@ fn a_mount_only_lends_a_volume_and_what_is_taken_back_stays_so() {
     let mut swarm = SharedSwarm::new();
     let mut spec = in_stack("shop", "web");
     mount(&mut spec, MountKind::Volume, "exports");
-    swarm.deploy(spec.clone(), false).unwrap();
+    let mut read_only = spec.clone();
+    read_only.task.container.mounts[0].readonly = true;
+    swarm.deploy(read_only.clone(), false).unwrap();
+    swarm.deploy(read_only.clone(), true).unwrap();
     assert!(swarm.deploy(spec.clone(), true).is_err());
+    swarm.deploy(in_stack("shop", "web"), false).unwrap();
+    assert!(swarm.deploy(read_only, true).is_err());
+    swarm.deploy(spec.clone(), false).unwrap();
     for (kind, name, stack) in [
         ("volume", "exports", Some("shop")),
         ("service", "shop_web", None),

@@ -62,7 +62,7 @@ pub(super) fn have_only_its_rights(lab: &Lab) -> Result<()> {
     write_version(&ci, 5, waiting)?;
     ci.ok("deploy --detach")?;
     run(&skep, "access rm ci")?;
-    refused(&skep, "stack watch shop", "this identity has been removed")?;
+    refused(&skep, "stack watch shop", "has been removed or has expired")?;
     ensure!(run(&skep, "exec shop_web.1 env")?.contains("V=4"));
     Ok(())
 }

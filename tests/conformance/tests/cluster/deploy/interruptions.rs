@@ -118,6 +118,12 @@ pub(super) fn migrations_of_withdrawn_releases(lab: &Lab) -> Result<()> {
     project.succeeds("env set KEY=rotated", &["runs release 3"])?;
     project.has_migrated(1)?;
     project.succeeds("exec shop_web.1 env", &["KEY=rotated", "VERSION=first"])?;
+    std::thread::scope(|scope| {
+        let other = scope.spawn(|| project.succeeds("env set KEY=one", &[]));
+        project.succeeds("env set KEY=two", &[])?;
+        other.join().unwrap()
+    })?;
+    project.succeeds("env ls", &["deployed"])?;
 
     project.write(".env", "VERSION=third\nMIGRATION=echo begun; sleep 5; echo ended")?;
     project.succeeds("deploy --detach", &[])?;

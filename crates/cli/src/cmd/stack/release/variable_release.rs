@@ -36,7 +36,7 @@ impl<'a> RunningStack<'a> {
     /// # Errors
     /// The stack may run parts of several releases.
     pub(super) async fn fetch(client: &Client, name: &'a str) -> CommandResult<Option<Self>> {
-        let history = records::fetch_releases(client, name).await?;
+        let history = super::watch::fetch_settled_releases(client, name).await?;
         let deployed = list_objects::fetch_services_by_name(client, name).await?;
         if deployed.is_empty() || (!history.is_empty() && history.iter().all(|release| release.status == FAILED)) {
             return Ok(None);
