@@ -48,6 +48,9 @@ fn setting_requiring_highest_feature_level(service: &Service) -> Option<Requirem
             all.push((format!("the label {}", setting.label), FeatureLevel(major, minor)));
         }
     }
+    if !skep_settings::variables::pinned_versions(&service.spec.task.container.labels).is_empty() {
+        all.push(("a stored variable".into(), FeatureLevel::STACK_VARIABLES));
+    }
     let resources = &service.spec.task.resources;
     if resources.swap_bytes.is_some() || resources.memory_swappiness.is_some() {
         all.push(("a setting for swap".into(), FeatureLevel(0, 4)));
@@ -195,7 +198,7 @@ pub(crate) fn service_too_new_reason(service: &Service) -> Option<String> {
 mod tests {
     use super::*;
     use crate::testing::{TestCluster, replicated_spec};
-    use crate::{edit, plan};
+    use crate::{edit, plan, variables};
     use skep_model::container::Mount;
     use skep_model::node::{NodeDescription, NodeSpec, Role};
     use skep_model::service::ServiceMode;
@@ -240,6 +243,22 @@ mod tests {
         assert!(back.status.message.starts_with("skep 0.1 is too old"));
         let promoted = NodeSpec { role: Role::Manager, ..back.spec.clone() };
         assert!(edit::update_node(&world.store, &back.id, back.meta.version, promoted).is_err());
+        world.plan_until_idle();
+        assert_eq!(world.service_tasks(&id).iter().map(|task| task.node_id.as_str()).collect::<Vec<_>>(), ["n1", "n1"]);
+    }
+
+    #[test]
+    fn a_node_that_goes_back_to_0_4_gets_no_task_with_stored_variables() {
+        let mut world = TestCluster::with_current_version_nodes(2);
+        let changes = [("KEY".to_owned(), variables::VariableChange::Set(Default::default()))].into();
+        let (_, writes) =
+            variables::change_variables(&world.store, "shop", &changes, &Default::default(), world.now).unwrap();
+        world.apply_writes(writes).unwrap();
+        runs(&mut world, "n2", "0.4.0");
+        let mut spec = replicated_spec("shop_web", 2);
+        spec.labels.insert(skep_settings::STACK_LABEL.into(), "shop".into());
+        spec.task.container.labels.insert("skep.variable.KEY".into(), "1".into());
+        let id = world.create_service(spec);
         world.plan_until_idle();
         assert_eq!(world.service_tasks(&id).iter().map(|task| task.node_id.as_str()).collect::<Vec<_>>(), ["n1", "n1"]);
     }

@@ -139,6 +139,10 @@ async fn add_addresses(session: &dyn Session, plan: &Plan, change: &Change) -> R
     // Only a new task is checked for listening on the port of a route.
     if plan.routed.contains(&spec.name) {
         spec.task_template.force_update += 1;
+        session.notify(format!(
+            "WARNING: requests cannot judge service {}, which never serves beside its predecessor",
+            spec.name
+        ));
     }
     let update = Update { spec, registry_auth: change.registry_auth.as_deref(), parameter: None };
     deploy_service(session, Some(&present.id), update).await

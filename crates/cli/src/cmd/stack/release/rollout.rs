@@ -108,7 +108,10 @@ async fn submit_and_follow(
         println!("{}", watch::describe_detachment(name, number));
         return Ok(());
     } else {
-        watch::follow_rollout(client, name, number).await?
+        watch::follow_rollout(client, name, number).await.map_err(|error| match is_unsupported(&error) {
+true => anyhow!("the manager has gone back to an older skep, which leaves release {number} unfinished: upgrade it, or deploy again").into(),
+false => error,
+})?
     };
     match outcome {
         Ok(()) => report.status = Status::Succeeded,
