@@ -3,11 +3,11 @@
 //! Each struct is taken apart without `..`, so that a new field does not compile until it is allowed or checked here.
 
 use super::allowed_labels::{check_labels, check_references};
-use super::generated_names::has_stack_prefix;
+use super::generated_names::{has_stack_prefix, stack_of_service};
 use super::names::{
     NewClaims, choose_owner, is_lent, require_name_in_stack, require_usable_image, require_usable_volume,
 };
-use crate::labels::lookup::{STACK_LABEL, non_empty_label};
+use crate::labels::lookup::{STACK_LABEL, non_empty_label, stack_of};
 use crate::labels::service::parse_host_privileges;
 use crate::store::Store;
 use skep_model::access::{Grant, includes_stack, is_stack_name};
@@ -15,7 +15,9 @@ use skep_model::cluster::ObjectMeta;
 use skep_model::container::{Mount, MountKind, Ulimit};
 use skep_model::host_privileges::HostPrivileges;
 use skep_model::network::NetworkSpec;
-use skep_model::service::{NetworkAttachmentConfig, PortConfig, Service, ServiceSpec, TaskContainerSpec, TaskSpec};
+use skep_model::service::{
+    ClusterNetwork, NetworkAttachmentConfig, PortConfig, Service, ServiceSpec, TaskContainerSpec, TaskSpec,
+};
 use skep_model::task::ONE_OFF_LABEL;
 use skep_model::{Error, Result};
 use skep_settings::PREFIX;
@@ -225,16 +227,43 @@ impl SpecChecker<'_> {
                 "log drivers and options other than max-size, max-file, compress and tag",
             ),
         ])?;
-        for NetworkAttachmentConfig { target, driver_opts, aliases: _, unknown: _ } in networks {
+        for NetworkAttachmentConfig { target, driver_opts, aliases, unknown: _ } in networks {
             refuse_first(&[(!driver_opts.is_empty(), "the driver options of a network")])?;
             let network = self.store.network(target).or_else(|| self.store.network_by_name(target));
             let name = network.map_or(target, |network| &network.spec.name);
-            if !network.is_some_and(|network| includes_stack(&network.shared_with, self.owner)) {
+            if let Some(shared) = network.filter(|network| includes_stack(&network.shared_with, self.owner)) {
+                self.check_aliases_of_guest(shared, aliases)?;
+            } else {
                 let checked = self.check_reference("network", name, network.map(|network| &network.meta));
                 checked.map_err(|reason| format!("{reason}, and none is shared with it (access share)"))?;
             }
         }
         self.check_container(container, claims)
+    }
+
+    /// A guest with the name of one of the network's own services would get a share of that one's connections.
+    fn check_aliases_of_guest(&self, network: &ClusterNetwork, aliases: &[String]) -> Result<(), String> {
+        let answers_to = |service: &Service, alias: &String| {
+            let attachment = service.spec.task.networks.iter().find(|one| one.target == network.id.as_str());
+            attachment.is_some_and(|one| {
+                one.aliases.iter().chain([&service.spec.name]).any(|name| name.eq_ignore_ascii_case(alias))
+            })
+        };
+        let host = stack_of(&network.meta, &network.spec.labels);
+        if self.grant.has_stack(host) {
+            return Ok(());
+        }
+        for alias in aliases.iter().filter(|alias| !self.present.is_some_and(|present| answers_to(present, alias))) {
+            if let Some(other) =
+                self.store.services().find(|other| stack_of_service(other) == host && answers_to(other, alias))
+            {
+                return Err(format!(
+                    "{alias} is the name of service {} on network {}: rename the service or its alias",
+                    other.spec.name, network.spec.name
+                ));
+            }
+        }
+        Ok(())
     }
 
     fn check_container(&self, container: &TaskContainerSpec, claims: &mut NewClaims) -> Result<(), String> {

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 const LOG_HEADING: &str = "last log lines of task";
 const HEALTH_CHECK_HEADING: &str = "the last health check exited with";
+const NO_LOG: &str = "has printed nothing";
 const LOG_LINES: usize = 10;
 const LOG_LINE_CHARS_MAX: usize = 500;
 /// Maximum number of causes in a report. `service why` lists all of them.
@@ -41,7 +42,8 @@ pub async fn report_timeout(session: &dyn Session, stalled: &[(&ServiceSnapshot,
 
 /// Returns a report in one line, without what the tasks have printed: alerts send it outside the swarm.
 pub(crate) fn summarize(report: &str) -> String {
-    let is_output = |line: &str| line.starts_with(LOG_HEADING) || line.starts_with(HEALTH_CHECK_HEADING);
+    let is_output =
+        |line: &str| line.starts_with(LOG_HEADING) || line.starts_with(HEALTH_CHECK_HEADING) || line.ends_with(NO_LOG);
     let lines = report.lines().filter(|line| !line.starts_with("    ")).map(str::trim);
     lines.filter(|line| !is_output(line)).collect::<Vec<_>>().join("; ")
 }
@@ -65,7 +67,7 @@ async fn explain(session: &dyn Session, snapshot: &ServiceSnapshot) -> Vec<Strin
         lines.extend(describe_last_health_check(session, task).await);
         let id = short_id(&task.id);
         match within_timeout(fetch_last_log_lines(session, task)).await {
-            Ok(log) if log.is_empty() => lines.push(format!("task {id} has printed nothing")),
+            Ok(log) if log.is_empty() => lines.push(format!("task {id} {NO_LOG}")),
             Ok(log) => {
                 lines.push(format!("{LOG_HEADING} {id}:"));
                 lines.extend(log.iter().map(|line| format!("  {line}")));

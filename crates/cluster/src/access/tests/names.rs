@@ -73,7 +73,12 @@ fn a_pattern_gets_stacks_and_a_shared_network() {
     assert!(swarm.deploy(spec.clone(), true).is_err());
     swarm.commit(set_network_sharing(&swarm.world.store, "bus", "pr-*", true).unwrap().1, false).unwrap();
     assert!(swarm.commit(edit::remove_network(&swarm.world.store, &id).unwrap(), true).is_err());
-    swarm.deploy(spec, true).unwrap();
+    swarm.deploy(spec.clone(), true).unwrap();
+    let mut queue = crate::testing::replicated_spec("queue", 1);
+    queue.task.networks.clone_from(&spec.task.networks);
+    swarm.deploy(queue, false).unwrap();
+    spec.task.networks[0].aliases.push("Queue".into());
+    assert!(swarm.deploy(spec, true).unwrap_err().message.contains("is the name of service queue"));
 }
 
 #[test]

@@ -167,7 +167,7 @@ fn every_cause(lab: &Lab) -> Result<()> {
     await_all(&receiver, "firing", &[&states[..], &[failover]].concat())?;
     for one in receiver.notifications().iter().filter(|one| one["status"] == "firing") {
         ensure!(one["cause"] != "" && one["command"].as_str().is_some_and(|text| text.starts_with("skep ")), "{one}");
-        let names_task = one["cause"].as_str().is_some_and(|cause| cause.contains(".1 failed: "));
+        let names_task = one["cause"].as_str().is_some_and(|cause| cause.contains("shop_web.1 ended"));
         ensure!(names_task || one["subject"] != "stack shop", "{one}");
         crate::say(&format!("{}: {}; next: {}", one["title"], one["cause"], one["command"]));
     }

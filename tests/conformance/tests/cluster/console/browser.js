@@ -123,7 +123,7 @@ async function variables() {
   await page.getByLabel('Variables').fill('PASSWORD=changed');
   await press('Show differences');
   await see('DATABASE_PASSWORD=…');
-  assert.doesNotMatch(await page.locator('pre').innerText(), /s3cret|=changed|WARNING/);
+  assert.doesNotMatch(await page.locator('pre').innerText(), /s3cret|=changed|not set/);
   await go('Services');
 }
 
