@@ -1,6 +1,6 @@
 //! Parses env files: `.env` next to the compose file, and a service's `env_file`.
 
-use crate::interpolate::substitute_variables;
+use crate::interpolate::{expand_with_stored, substitute_variables};
 use std::collections::BTreeMap;
 
 /// The backslash escapes that are recognized in double quotes.
@@ -38,6 +38,31 @@ pub(crate) fn parse_with_fallback_vars(
     outside: &BTreeMap<String, String>,
     below: &BTreeMap<String, String>,
 ) -> Result<BTreeMap<String, String>> {
+    parse_substituting(text, outside, below, substitute_variables)
+}
+
+/// Replaces the references in a value with the given variables.
+pub(crate) type Substitute = fn(&str, &BTreeMap<String, String>) -> std::result::Result<String, String>;
+
+/// Refuses a reference to a variable that is not set. That is usually a `$` in a password, so the error omits it.
+pub(crate) fn substitute_set_variables(
+    text: &str,
+    known: &BTreeMap<String, String>,
+) -> std::result::Result<String, String> {
+    if expand_with_stored(text, known, &BTreeMap::new())?.unset.is_empty() {
+        return substitute_variables(text, known);
+    }
+    Err("the value has a $ before a name that is not set, and Compose leaves both out. To keep them, put the value \
+         in single quotes. If the app already runs with this file, remove them instead"
+        .into())
+}
+
+pub(crate) fn parse_substituting(
+    text: &str,
+    outside: &BTreeMap<String, String>,
+    below: &BTreeMap<String, String>,
+    substitute: Substitute,
+) -> Result<BTreeMap<String, String>> {
     let text = text.trim_start_matches('\u{feff}');
     let at = |rest: &str, message: String| (1 + text[..text.len() - rest.len()].matches('\n').count(), message);
     let mut known = below.clone();
@@ -62,7 +87,8 @@ pub(crate) fn parse_with_fallback_vars(
             continue;
         }
         // A quoted value may span several lines.
-        let (value, after) = parse_value(&statement[end + 1..], &known).map_err(|message| at(rest, message))?;
+        let (value, after) =
+            parse_value(&statement[end + 1..], &known, substitute).map_err(|message| at(rest, message))?;
         if !outside.contains_key(name) {
             known.insert(name.to_owned(), value.clone());
         }
@@ -91,13 +117,17 @@ fn validate_variable_name(name: &str) -> std::result::Result<(), String> {
 }
 
 /// Parses the value at the start of `text`, and returns it with the remaining text.
-fn parse_value<'t>(text: &'t str, known: &BTreeMap<String, String>) -> std::result::Result<(String, &'t str), String> {
+fn parse_value<'t>(
+    text: &'t str,
+    known: &BTreeMap<String, String>,
+    substitute: Substitute,
+) -> std::result::Result<(String, &'t str), String> {
     let text = text.trim_start_matches([' ', '\t']);
     let quote = text.chars().next().filter(|c| matches!(c, '"' | '\''));
     let Some(quote) = quote else {
         let line = text.lines().next().unwrap_or_default();
         let bare = line.split(" #").next().unwrap_or_default().trim_end();
-        return Ok((substitute_variables(bare, known)?, &text[line.len()..]));
+        return Ok((substitute(bare, known)?, &text[line.len()..]));
     };
     let mut value = String::new();
     let mut letters = text[1..].chars();
@@ -120,7 +150,7 @@ fn parse_value<'t>(text: &'t str, known: &BTreeMap<String, String>) -> std::resu
         }
     }
     if quote == '"' {
-        value = substitute_variables(&value, known)?;
+        value = substitute(&value, known)?;
     }
     Ok((value, letters.as_str()))
 }
@@ -216,5 +246,12 @@ mod tests {
         assert_eq!(found["A"].as_deref(), Some("\"1\""));
         assert_eq!((found["B"].as_deref(), found["C"].as_deref()), (None, Some(" x")));
         assert!(parse_literal_env_file("A B=1").is_err() && parse_literal_env_file("=1").is_err());
+    }
+
+    #[test]
+    fn an_import_refuses_a_dollar_sign_that_would_cut_a_password() {
+        let parse = |text| parse_substituting(text, &BTreeMap::new(), &BTreeMap::new(), substitute_set_variables);
+        assert_eq!(parse("A=1\nB=ab$cd!").unwrap_err().0, 2);
+        assert_eq!(parse("A='ab$cd!'\nB=$A${C:-}").unwrap()["B"], "ab$cd!");
     }
 }

@@ -113,7 +113,7 @@ pub fn find_stack_name(request: &LoadRequest, options: &DeployLoadOptions, files
 /// Reads the variables of an env file as a deploy reads `.env`. Its values may refer to those in `outside`.
 ///
 /// # Errors
-/// The file is unreadable or malformed, or a value refers to one of the `stored` variables.
+/// The file is unreadable or malformed, or a value refers to a variable that is `stored` or not set.
 pub fn read_env_file(
     input: &ComposeFileInput,
     outside: &BTreeMap<String, String>,
@@ -124,7 +124,7 @@ pub fn read_env_file(
         Some(text) => text.clone(),
         None => read_text(files, &input.path, VARIABLES_BYTES_MAX)?,
     };
-    parse_env_file(&input.path, &text, outside, &BTreeMap::new(), stored)
+    parse_env_file(&input.path, &text, outside, &BTreeMap::new(), stored, dotenv::substitute_set_variables)
 }
 
 fn parse_env_file(
@@ -133,11 +133,12 @@ fn parse_env_file(
     outside: &BTreeMap<String, String>,
     earlier: &BTreeMap<String, String>,
     stored: &Variables,
+    substitute: dotenv::Substitute,
 ) -> Result<BTreeMap<String, String>> {
     // A reference to a stored variable would silently be empty, so it gets a value that can be recognised.
     let mut below: BTreeMap<String, String> = stored.keys().map(|name| (name.clone(), format!("\0{name}\0"))).collect();
     below.extend(earlier.clone());
-    let found = dotenv::parse_with_fallback_vars(text, outside, &below)
+    let found = dotenv::parse_substituting(text, outside, &below, substitute)
         .map_err(|(line, message)| Error::Whole(format!("{}:{line}: {message}", path.display())))?;
     for (key, value) in &found {
         if let Some(name) = value.split('\0').nth(1).filter(|name| stored.contains_key(*name)) {
@@ -439,7 +440,14 @@ impl<'a> ProjectLoader<'a> {
                 Err(Error::Read { cause, .. }) if !required && cause.kind() == io::ErrorKind::NotFound => continue,
                 other => other?,
             };
-            let found = parse_env_file(path, &text, outside, &all, &self.stored.variables)?;
+            let found = parse_env_file(
+                path,
+                &text,
+                outside,
+                &all,
+                &self.stored.variables,
+                crate::interpolate::substitute_variables,
+            )?;
             all.extend(found);
         }
         all.extend(outside.clone());

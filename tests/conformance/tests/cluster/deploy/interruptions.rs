@@ -124,6 +124,9 @@ pub(super) fn migrations_of_withdrawn_releases(lab: &Lab) -> Result<()> {
         other.join().unwrap()
     })?;
     project.succeeds("env ls", &["deployed"])?;
+    project.succeeds("env set --stage KEY=withdrawn", &[])?;
+    project.fails("deploy", &["The stack runs release"])?;
+    project.succeeds("env set OTHER=1", &["No service changes"])?;
 
     project.write(".env", "VERSION=third\nMIGRATION=echo begun; sleep 5; echo ended")?;
     project.succeeds("deploy --detach", &[])?;

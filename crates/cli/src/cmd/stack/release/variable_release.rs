@@ -139,12 +139,13 @@ impl<'a> RunningStack<'a> {
         }))
     }
 
-    /// Lists the variables that have not been deployed since they were set. One that a rollback has withdrawn must not
-    /// come back with the change of another.
+    /// Lists the variables that have not been deployed since they were set. One that a rollback or a failure has
+    /// withdrawn must not come back with the change of another.
     fn staged_variables(&self, stored: &Variables) -> CommandResult<BTreeSet<String>> {
         let time = |text: &str| chrono::DateTime::parse_from_rfc3339(text).ok();
         let mut staged = stored.clone();
-        for release in self.history.iter().filter(|release| release.status == SUCCEEDED) {
+        for release in self.history.iter().filter(|release| [SUCCEEDED, ROLLED_BACK].contains(&release.status.as_str()))
+        {
             for service in records::release_to_stack(release)?.services {
                 let pins = pins_of(&service.spec);
                 staged.retain(|name, variable| {
