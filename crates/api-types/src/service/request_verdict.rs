@@ -2,6 +2,9 @@
 
 use crate::{is_default, wire};
 
+/// By how much the share of failures must be higher for a warning.
+const DOUBTFUL_EXCESS: f64 = 0.2;
+
 wire! {
     /// Compares the failed requests of an update's new and old tasks. It can change until the update has ended.
     pub RequestVerdict {
@@ -40,7 +43,14 @@ impl RequestVerdict {
     /// Whether the new tasks fail more requests, but the update goes on.
     pub fn is_warning(&self) -> bool {
         [Self::WORSE_FOR_SINGLE_VISITORS, Self::WORSE_THAN_BEFORE, Self::WORSE_BUT_KEPT].contains(&&*self.outcome)
-            || (self.outcome == Self::TOO_FEW && self.new_failures > self.old_failures)
+            || self.is_doubtful()
+    }
+
+    /// Whether the new tasks look much worse, without proof, as when a reboot has ended the comparison.
+    fn is_doubtful(&self) -> bool {
+        let share = |failures: u64, requests: u64| failures as f64 / requests.max(1) as f64;
+        let excess = share(self.new_failures, self.new_requests) - share(self.old_failures, self.old_requests);
+        [Self::TOO_FEW, Self::NOT_WORSE].contains(&&*self.outcome) && self.new_failures > 1 && excess >= DOUBTFUL_EXCESS
     }
 
     /// Describes the outcome in one line. `new` and `old` name the versions, such as `release 14`.
@@ -59,6 +69,7 @@ impl RequestVerdict {
                 "too few requests to judge {new}: it failed {} of {}, and {old} failed {} of {}",
                 self.new_failures, self.new_requests, self.old_failures, self.old_requests
             ),
+            Self::NOT_WORSE if self.is_doubtful() => kept_because("so few requests prove nothing: check the app"),
             Self::WORSE_FOR_SINGLE_VISITORS => kept_because("the failures are those of single visitors"),
             Self::WORSE_THAN_BEFORE => kept_because("the two served too few requests at the same time"),
             Self::WORSE_BUT_KEPT => kept_because("the service is stop-first, or its failure_action is continue"),
@@ -101,5 +112,17 @@ mod tests {
             verdict.describe("release 14", "release 13"),
             "release 14 failed 31 % of 212 requests; release 13 failed 0.1 % (commonest failing paths: /pay, /)"
         );
+    }
+
+    #[test]
+    fn a_short_comparison_that_looks_bad_is_a_warning() {
+        let verdict = |new_failures| RequestVerdict {
+            outcome: RequestVerdict::NOT_WORSE.into(),
+            new_requests: 11,
+            new_failures,
+            old_requests: 20,
+            ..RequestVerdict::default()
+        };
+        assert!(verdict(4).is_warning() && !verdict(1).is_warning());
     }
 }

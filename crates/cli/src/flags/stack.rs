@@ -116,7 +116,7 @@ pub(crate) struct ProjectDeployFlags {
     /// Ask the registries for newer images, also for the base images of builds
     #[arg(long)]
     pub(crate) pull: bool,
-    /// Do not ask if the stack was last deployed with another env file
+    /// Deploy even with another env file than last time, or if a service loses a variable that is now stored
     #[arg(short, long)]
     pub(crate) yes: bool,
     #[command(flatten)]

@@ -188,6 +188,15 @@ mod tests {
     }
 
     #[test]
+    fn a_migration_that_a_shutdown_has_stopped_has_failed() {
+        let once = json!({"RestartPolicy": {"Condition": "none"}});
+        let job = json!({"Spec": {"Mode": {"ReplicatedJob": {"TotalCompletions": 1}}, "TaskTemplate": once}, "JobStatus": {}});
+        let stopped = json!({"Slot": 1, "DesiredState": "shutdown", "Status": {"State": "shutdown"}});
+        check(&job, &[stopped.clone(), task(1, "running", "")], Condition::Completed, wait("(0/1)"));
+        check(&job, &[stopped], Condition::Completed, ConditionStatus::Failed("its task failed or was stopped".into()));
+    }
+
+    #[test]
     fn jobs_count_completions_on_every_node() {
         let job = json!({"Spec": {"Mode": {"ReplicatedJob": {"TotalCompletions": 2}}}, "JobStatus": {}});
         let tasks = [task(0, "complete", ""), task(1, "complete", "")];

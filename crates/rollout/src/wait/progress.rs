@@ -164,7 +164,8 @@ pub fn compute_progress<'a>(service: &Service, tasks: impl Iterator<Item = &'a T
     let updating = matches!(service.update_state(), "updating" | "rollback_started");
     let error = newest_error.map(|task| task.status.err.clone());
     // During an update, the swarm's failure policy decides what a failed task means.
-    let given_up = (failed && !updating).then(|| error.clone().unwrap_or_else(|| "its task failed".into()));
+    let given_up =
+        (failed && !updating).then(|| error.clone().unwrap_or_else(|| "its task failed or was stopped".into()));
     let shown = |Task { status, .. }: &Task| {
         (
             task_state_to_bar_position(&status.state),
@@ -245,6 +246,8 @@ fn is_task_exit_possibly_final(service: &Service, task: &Task) -> bool {
     match task.status.state.as_str() {
         "complete" => task.desired_state != "remove",
         "failed" | "rejected" => limited && task.desired_state == "shutdown",
+        // A shutdown of its host has stopped the job.
+        "shutdown" => limited && task.desired_state == "shutdown" && service.job_status.is_some(),
         _ => false,
     }
 }

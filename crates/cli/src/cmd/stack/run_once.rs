@@ -96,7 +96,11 @@ fn has_failed_slot(service: &Service, tasks: &[Task]) -> bool {
     tasks.sort_by_key(|task| &task.meta.created_at);
     let slot_of = |task: &Task| if is_per_node { task.node_id.clone() } else { task.slot.to_string() };
     let newest: BTreeMap<String, &Task> = tasks.into_iter().map(|task| (slot_of(task), task)).collect();
-    newest.values().any(|task| matches!(task.status.state.as_str(), "failed" | "rejected" | "orphaned"))
+    newest.values().any(|task| match task.status.state.as_str() {
+        "failed" | "rejected" | "orphaned" => true,
+        "shutdown" => current_run.is_some(),
+        _ => false,
+    })
 }
 
 /// Makes an update with `spec` replace the tasks of `old`, even if nothing else differs.
@@ -159,7 +163,7 @@ mod tests {
             };
             has_failed_slot(&job, &tasks.iter().enumerate().map(task).collect::<Vec<_>>())
         };
-        assert!(has_failed(&[(0, "complete"), (1, "failed")]));
+        assert!(has_failed(&[(0, "complete"), (1, "failed")]) && has_failed(&[(1, "shutdown")]));
         assert!(!has_failed(&[(1, "failed"), (1, "complete")]) && !has_failed(&[(0, "failed")]));
     }
 }

@@ -58,7 +58,7 @@ pub(crate) fn warn_of_shadowed_variables(project: &Project) {
     if !names.is_empty() {
         eprintln!(
             "WARNING: this machine's environment or env file overrides the stored variables {}. To use the stored \
-             values, remove them there",
+             values, leave only their names there. To keep the local ones, use skep env rm",
             names.join(", ")
         );
     }

@@ -56,6 +56,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "deploy_keeps_the_variables_of_an_env_file",
+        options: || Options::for_test(1),
+        run: |lab| variables::moved_from_an_env_file(lab),
+        every_client: false,
+    },
+    Scenario {
         name: "deploy_protects_data",
         options: || Options::for_test(2),
         run: |lab| data_protection::through_rollbacks_and_drains(lab),

@@ -99,3 +99,20 @@ pub(super) fn changes_and_rollbacks(lab: &Lab) -> Result<()> {
     has_env(&project, &["LEVEL=warn", "hidden-1", "token-1"])?;
     project.succeeds("stack history", &["rollback to 1"]).map(drop)
 }
+
+/// `.env` is also the service's `env_file`, as in many published compose files.
+pub(super) fn moved_from_an_env_file(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let compose = "services: {web: {image: busybox, init: true, command: sleep 9999, env_file: [.env], \
+                   deploy: {update_config: {monitor: 100ms}}}}";
+    let project = Project::new(lab.node(1), &[("compose.yaml", compose), (".env", "PASSWORD=moved")])?;
+    project.succeeds("deploy", &[])?;
+    project.succeeds("env import .env", &[])?;
+    for mistake in ["", "PASSWORD="] {
+        project.write(".env", mistake)?;
+        project.fails("deploy", &["shop_web would lose PASSWORD"])?;
+    }
+    project.write(".env", "PASSWORD")?;
+    project.succeeds("deploy", &["release 2"])?;
+    project.succeeds("exec shop_web.1 env", &["PASSWORD=moved"]).map(drop)
+}

@@ -1,6 +1,8 @@
 //! Refuses a release before it changes anything, if it would fail halfway or split a database. Does no I/O.
 
 use skep_api_types::service::ServiceSpec;
+use skep_api_types::variable::Variables;
+use skep_compose::TaskEnv;
 use skep_rollout::specs::{overlap, renames};
 
 /// Explains why the service with the spec `old` must not be updated to `new`.
@@ -37,6 +39,20 @@ pub(super) fn find_conflict_with_left_out(left_out: &ServiceSpec, new: &ServiceS
         "service {} needs {address}, which service {} still has. Deploy with --prune to remove that service",
         new.name, left_out.name
     ))
+}
+
+/// Lists the `stored` variables that a service had from a local file, and now gets from nowhere. That happens if they are
+/// taken out of a `.env` which is also the service's `env_file`.
+pub(super) fn find_dropped_variables(old: &ServiceSpec, new: &ServiceSpec, stored: &Variables) -> Vec<String> {
+    let (Some(old), Some(new)) = (&old.task_template.container_spec, &new.task_template.container_spec) else {
+        return Vec::new();
+    };
+    let has_value = |env: &[String], name: &str| {
+        env.iter().filter_map(|entry| entry.split_once('=')).any(|(key, value)| key == name && !value.is_empty())
+    };
+    let old_env = TaskEnv::read(old);
+    let was_local = |name: &str| has_value(&old.env, name) && old_env.references(name).is_empty();
+    stored.keys().filter(|name| was_local(name) && !has_value(&new.env, name)).cloned().collect()
 }
 
 #[cfg(test)]

@@ -146,6 +146,9 @@ pub(crate) async fn deploy_release(
         }
     }
     refuse_mistakes(&name, &stack.services, &deployed, flags.prune)?;
+    if !flags.yes {
+        refuse_dropped_variables(&stack.services, &deployed, &stored)?;
+    }
     let flags = &flags.rollout;
     let build_origins = images.into_iter().map(|(key, image)| (key, image.into_origin())).collect();
     let candidate = Candidate {
@@ -180,6 +183,27 @@ pub(crate) async fn fetch_images_of_single_writers(
         Some((service.key.clone(), old.task_template.image().to_owned()))
     };
     Ok(stack.services.iter().filter_map(image).collect())
+}
+
+fn refuse_dropped_variables(
+    services: &[StackService],
+    deployed: &BTreeMap<String, DeployedService>,
+    stored: &Variables,
+) -> CommandResult {
+    for service in services {
+        let Some(old) = deployed.get(&service.name) else { continue };
+        let dropped = mistakes::find_dropped_variables(&old.spec, &service.spec, stored);
+        if !dropped.is_empty() {
+            return Err(anyhow!(
+                "nothing is deployed, because service {} would lose {}. To give it the stored values, write each name \
+                 alone, without =, in its env_file or environment. If it no longer needs them, add --yes",
+                service.name,
+                join_names(&dropped)
+            )
+            .into());
+        }
+    }
+    Ok(())
 }
 
 fn refuse_mistakes(

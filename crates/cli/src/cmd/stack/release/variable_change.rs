@@ -82,6 +82,9 @@ async fn attempt_change(
     }
     if running.is_none() {
         println!("The change is staged: the next deploy of stack {stack} uses it");
+        if list_objects::fetch_ids_by_name(client, "services", stack).await?.is_empty() {
+            println!("Stack {stack} has no services yet");
+        }
         return Ok(Attempt::Ended);
     }
     let Some(mut candidate) = plan(&after)? else {
