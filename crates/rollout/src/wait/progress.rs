@@ -247,9 +247,15 @@ fn is_task_exit_possibly_final(service: &Service, task: &Task) -> bool {
         "complete" => task.desired_state != "remove",
         "failed" | "rejected" => limited && task.desired_state == "shutdown",
         // A shutdown of its host has stopped the job.
-        "shutdown" => limited && task.desired_state == "shutdown" && service.job_status.is_some(),
+        "shutdown" => task.desired_state == "shutdown" && is_job_without_restarts(service),
         _ => false,
     }
+}
+
+/// Whether a task of the service gets no successor, even if the swarm itself has stopped it.
+pub fn is_job_without_restarts(service: &Service) -> bool {
+    let policy = service.spec.task_template.restart_policy.as_ref();
+    service.spec.mode.replicated_job.is_some() && policy.is_some_and(|policy| policy.condition == "none")
 }
 
 /// Whether a restart policy eventually stops restarting a task. A policy with a time window never does, because

@@ -7,7 +7,7 @@ use crate::{Client, CommandResult};
 use skep_api_types::service::{Mode, RestartPolicy, Service, ServiceSpec, UpdateConfig};
 use skep_api_types::task::Task;
 use skep_compose::{DependsOnCondition, StackService};
-use skep_rollout::wait::progress::UP_TO_DATE;
+use skep_rollout::wait::progress::{UP_TO_DATE, is_job_without_restarts};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Returns the keys of the services that another one awaits with `service_completed_successfully`.
@@ -98,7 +98,7 @@ fn has_failed_slot(service: &Service, tasks: &[Task]) -> bool {
     let newest: BTreeMap<String, &Task> = tasks.into_iter().map(|task| (slot_of(task), task)).collect();
     newest.values().any(|task| match task.status.state.as_str() {
         "failed" | "rejected" | "orphaned" => true,
-        "shutdown" => current_run.is_some(),
+        "shutdown" => is_job_without_restarts(service),
         _ => false,
     })
 }
@@ -155,7 +155,8 @@ mod tests {
 
     #[test]
     fn only_the_newest_task_of_the_current_run_decides_whether_it_failed() {
-        let job = decode_test_json(json!({"JobStatus": {"JobIteration": {"Index": 1}}}));
+        let spec = json!({"Mode": {"ReplicatedJob": {}}, "TaskTemplate": {"RestartPolicy": {"Condition": "none"}}});
+        let job = decode_test_json(json!({"Spec": spec, "JobStatus": {"JobIteration": {"Index": 1}}}));
         let has_failed = |tasks: &[(u64, &str)]| {
             let task = |(at, (run, state)): (usize, &(u64, &str))| {
                 let status = json!({"State": state});

@@ -134,7 +134,11 @@ pub(super) fn migrations_of_withdrawn_releases(lab: &Lab) -> Result<()> {
     project.succeeds("stack cancel", &[])?;
     project.write(".env", "VERSION=fourth")?;
     project.succeeds("deploy", &[])?;
-    project.succeeds("service logs shop_migrate", &["ended"]).map(drop)
+    project.succeeds("service logs shop_migrate", &["ended"])?;
+
+    project.succeeds("stack rollback --detach", &[])?;
+    project.succeeds("stack rollback", &[])?;
+    require_version(&project, "first")
 }
 
 fn deployed_project(lab: &Lab) -> Result<Project<'_>> {

@@ -20,6 +20,12 @@ pub(in crate::cmd::stack) async fn roll_back(client: &Client, flags: &RollbackFl
     let (name, number) = choose_stack_and_number(client, flags).await?;
     let name = name.as_str();
     let mut history = history::fetch_nonempty_history(client, name).await?;
+    // Cancelling a colleague's rollback would bring back the release that both want to leave.
+    let begun = history.last().filter(|last| last.is_in_progress && last.rollback_to.is_some());
+    if let Some(begun) = begun.filter(|_| number.is_none() && !flags.rollout.diff) {
+        println!("A rollback of stack {name} is in progress already");
+        return Box::pin(watch::watch(client, name, Some(begun.number))).await;
+    }
     let mut target = choose_target(&history, number)
         .cloned()
         .map_err(|reason| anyhow!("cannot roll back stack {name}: {reason}; see skep stack history {name}"))?;
