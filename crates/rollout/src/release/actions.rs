@@ -176,7 +176,9 @@ async fn restore(session: &dyn Session, old: &Lossless<Service>) -> Result {
         // Only a rollback restores the image that a tag meant before. If the managers have already rolled back, sending
         // the same spec replaces no further task, and clears the status that reports the failed update.
         let has_previous = specs_are_equal(&present.to_json()["PreviousSpec"], old.spec_json());
-        let parameter = (!is_restored && has_previous).then_some(("rollback", "previous"));
+        // A rollback would pause when the task of a service that runs once exits. Its updates continue.
+        let runs_once = spec.task_template.restart_policy.as_ref().is_some_and(|policy| policy.condition == "none");
+        let parameter = (!is_restored && has_previous && !runs_once).then_some(("rollback", "previous"));
         Ok(Some(Update { spec, parameter, registry_auth: None }))
     });
     updated.await?;

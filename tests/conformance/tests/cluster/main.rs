@@ -92,6 +92,7 @@ const LONG: &[&str] = &[
     "deploy_keeps_ten_releases",
     "deploy_protects_data",
     "deploy_of_changed_variables_and_their_rollback",
+    "deploy_neither_repeats_nor_stops_a_withdrawn_migration",
     "deploy_notices_side_effects",
     "deploy_outlives_its_leader_at_each_step",
     "deploy_of_an_app_with_postgresql_fails_no_request",

@@ -128,6 +128,13 @@ pub(super) fn migrations_of_withdrawn_releases(lab: &Lab) -> Result<()> {
     project.fails("deploy", &["The stack runs release"])?;
     project.succeeds("env set OTHER=1", &["No service changes"])?;
 
+    let once = r#"  once: {<<: *app, command: "true", restart: "no"}"#;
+    project.write("compose.yaml", &format!("{COMPOSE}{once}"))?;
+    project.write(".env", "VERSION=first")?;
+    project.succeeds("deploy", &[])?;
+    project.write(".env", "VERSION=bad")?;
+    project.fails("deploy", &["Rolling back service shop_once", "The stack runs release"])?;
+
     project.write(".env", "VERSION=third\nMIGRATION=echo begun; sleep 5; echo ended")?;
     project.succeeds("deploy --detach", &[])?;
     wait::until("the migration", || project.succeeds("service logs shop_migrate", &["begun"]))?;
