@@ -22,10 +22,14 @@ pub(in crate::cmd::stack) async fn roll_back(client: &Client, flags: &RollbackFl
     let mut history = history::fetch_nonempty_history(client, name).await?;
     // Cancelling a colleague's rollback would bring back the release that both want to leave.
     let begun = history.last().filter(|last| last.is_in_progress && last.rollback_to.is_some());
-    if let Some(begun) = begun.filter(|_| number.is_none() && !flags.rollout.diff) {
+    if let Some(begun) = begun.filter(|_| number.is_none() && !flags.rollout.diff && !flags.keep_variables) {
         println!("A rollback of stack {name} is in progress already");
-        return Box::pin(watch::watch(client, name, Some(begun.number))).await;
+        return Box::pin(watch::watch(&client.quiet(flags.rollout.quiet), name, Some(begun.number))).await;
     }
+    let is_its_target = |release: &&Release| {
+        release.status == SUCCEEDED && begun.is_some_and(|begun| original_number(begun) == original_number(release))
+    };
+    let number = number.or_else(|| history.iter().find(is_its_target).map(|release| release.number));
     let mut target = choose_target(&history, number)
         .cloned()
         .map_err(|reason| anyhow!("cannot roll back stack {name}: {reason}; see skep stack history {name}"))?;
