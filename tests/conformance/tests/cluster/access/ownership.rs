@@ -62,6 +62,8 @@ pub(super) fn gives_and_shares(lab: &Lab) -> Result<()> {
     run(&root, "access give volume uploads shop")?;
     ci.ok("service scale -d shop_n=0")?;
 
+    // The port closes with the last key.
+    run(&root, "access create viewer --role view")?;
     run(&root, "access rm ci")?;
     ci.refused("service ls", "has been removed")?;
     let log = run(&root, "access log")?;

@@ -41,9 +41,12 @@ pub(crate) fn run_scenario(lab: &Lab) -> Result<()> {
     skep.ok_with_input(&["secret", "update", "staff", "-"], &htpasswd(lab, "-m", "bob")?)?;
     await_status(lab, 401, "https://app.test/admin", &ANN)?;
     await_status(lab, 200, "https://app.test/admin", &["-u", "bob:pw"])?;
-    // In a stack, a slash selects the secret without the stack's prefix.
+    // A setting keeps its secret when the stack's label changes, until it names another one.
     skep.ok_with_input(&["secret", "create", "shop_staff", "-"], &htpasswd(lab, "-s", "eve")?)?;
     run(&skep, "service update -d --label-add com.docker.stack.namespace=shop app")?;
+    refused(&skep, "secret rm staff", "is in use")?;
+    await_status(lab, 200, "https://app.test/admin", &["-u", "bob:pw"])?;
+    run(&skep, "service update -d --https-basic-auth @/admin=shop_staff app")?;
     await_status(lab, 200, "https://app.test/admin", &["-u", "eve:pw"])?;
     run(&skep, "service update -d --https-basic-auth @/admin=/staff --label-add skep.https-basicauth=staff app")?;
     await_status(lab, 200, "https://app.test/admin", &["-u", "bob:pw"])?;
