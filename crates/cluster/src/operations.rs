@@ -93,7 +93,7 @@ fn newest_number(store: &Store, subject: Subject<'_>) -> Option<u64> {
 }
 
 /// Finds the stored form of `operation`, unless it has ended.
-pub fn find_running<'a>(store: &'a Store, operation: &Operation) -> Option<&'a Arc<Operation>> {
+fn find_running<'a>(store: &'a Store, operation: &Operation) -> Option<&'a Arc<Operation>> {
     // The numbers of a stack begin again after its removal.
     let is_same = |stored: &&Arc<Operation>| {
         stored.number == operation.number && stored.meta.created_at == operation.meta.created_at

@@ -38,6 +38,7 @@ pub(crate) async fn serve(state: Arc<ProxyState>, listener: UnixListener) {
             Ok((daemon, _)) => {
                 tokio::spawn(answer(state.clone(), daemon));
             }
+            // The process is out of descriptors. The daemon asks again.
             Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
         }
     }

@@ -39,7 +39,7 @@ pub enum Standing {
 /// The message of a failed operation says what runs now.
 pub type Outcome = std::result::Result<(), String>;
 
-/// Whoever runs an operation: the leader, or a client.
+/// The process that runs an operation: the leader, or a client.
 #[async_trait]
 pub trait Host: Sync {
     /// Saves the state from which the operation would be resumed. An error stops the operation where it is.

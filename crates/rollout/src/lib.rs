@@ -2,7 +2,7 @@
 //! tasks that both need.
 //!
 //! They reach the swarm only through the HTTP API of a [`Session`]. So the leader runs them with exactly the rights of
-//! whoever submitted them, and a client can run the same code against managers that are too old for that.
+//! their submitter, and a client can run the same code against managers that are too old for that.
 
 pub mod driver;
 mod error;

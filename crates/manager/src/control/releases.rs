@@ -3,24 +3,15 @@
 //! The API checks a limited identity's right to a stack before it calls the methods that take the stack's name.
 
 use super::ControlApi;
-use skep_cluster::id_source::IdSource;
 use skep_cluster::operations::{self, NewOperation};
 use skep_cluster::releases::{self, NewRelease, older_managers};
-use skep_cluster::{Store, Write};
+use skep_model::Result;
 use skep_model::operation::{Journal, Operation, Subject, journal_id};
 use skep_model::release::{ConfidentialJson, Release, ReleaseStatus};
 use skep_model::secret::Secret;
-use skep_model::{Result, Timestamp};
 use std::sync::Arc;
 
 impl ControlApi {
-    async fn commit_without_limits<T>(
-        &self,
-        decide: impl FnMut(&Store, Timestamp, &mut dyn IdSource) -> Result<(T, Vec<Write>)>,
-    ) -> Result<T> {
-        Self { limits: None, ..self.clone() }.commit_user_request(decide).await
-    }
-
     /// Lists the releases of `stack`, oldest first.
     pub fn releases_of(&self, stack: &str) -> Vec<Arc<Release>> {
         releases::releases_of(&self.store_snapshot(), stack)
@@ -28,26 +19,30 @@ impl ControlApi {
 
     /// See [`releases::create_release`]. A dry run only checks it.
     pub async fn create_release(&self, new: NewRelease, is_dry_run: bool) -> Result<u64> {
-        self.commit_without_limits(|store, now, ids| {
-            let (number, writes) = releases::create_release(store, new.clone(), now, ids)?;
-            Ok((number, if is_dry_run { Vec::new() } else { writes }))
-        })
-        .await
+        self.with_all_rights()
+            .commit_user_request(|store, now, ids| {
+                let (number, writes) = releases::create_release(store, new.clone(), now, ids)?;
+                Ok((number, if is_dry_run { Vec::new() } else { writes }))
+            })
+            .await
     }
 
     pub async fn finish_release(&self, stack: &str, number: u64, status: ReleaseStatus, cause: &str) -> Result<()> {
-        self.commit_without_limits(|store, _, _| {
-            Ok(((), releases::finish_release(store, stack, number, status, cause)?))
-        })
-        .await
+        self.with_all_rights()
+            .commit_user_request(|store, _, _| Ok(((), releases::finish_release(store, stack, number, status, cause)?)))
+            .await
     }
 
     pub async fn resolve_release_failure(&self, stack: &str, number: u64) -> Result<()> {
-        self.commit_without_limits(|store, _, _| Ok(((), releases::resolve_failure(store, stack, number)))).await
+        self.with_all_rights()
+            .commit_user_request(|store, _, _| Ok(((), releases::resolve_failure(store, stack, number))))
+            .await
     }
 
     pub async fn cancel_rollout(&self, stack: &str, who: &str, force: bool) -> Result<u64> {
-        self.commit_without_limits(|store, _, _| releases::cancel_rollout(store, stack, who, force)).await
+        self.with_all_rights()
+            .commit_user_request(|store, _, _| releases::cancel_rollout(store, stack, who, force))
+            .await
     }
 
     /// Lists the releases that are no secrets, as if they were; see [`older_managers`].
@@ -59,14 +54,15 @@ impl ControlApi {
 
     /// Removes the release that clients see as the secret `name`. Returns `false` if that is no release.
     pub async fn remove_release_shown_as_secret(&self, name: &str) -> Result<bool> {
-        self.commit_without_limits(|store, _, _| {
-            let id = self.seen_secret(store, name).map_or(name, |secret| &secret.spec.name);
-            match releases::release_headers(store).find(|release| release.id == id && self.sees_release(release)) {
-                Some(release) => Ok((true, releases::remove_release(store, &release))),
-                None => Ok((false, Vec::new())),
-            }
-        })
-        .await
+        self.with_all_rights()
+            .commit_user_request(|store, _, _| {
+                let id = self.seen_secret(store, name).map_or(name, |secret| &secret.spec.name);
+                match releases::release_headers(store).find(|release| release.id == id && self.sees_release(release)) {
+                    Some(release) => Ok((true, releases::remove_release(store, &release))),
+                    None => Ok((false, Vec::new())),
+                }
+            })
+            .await
     }
 
     fn sees_release(&self, release: &Release) -> bool {
@@ -75,7 +71,7 @@ impl ControlApi {
 
     /// See [`older_managers::migrate`].
     pub async fn migrate_releases(&self) -> Result<()> {
-        self.commit_without_limits(|store, _, _| Ok(((), older_managers::migrate(store)))).await
+        self.with_all_rights().commit_user_request(|store, _, _| Ok(((), older_managers::migrate(store)))).await
     }
 
     /// Returns the restore's number.

@@ -22,7 +22,7 @@ impl ControlApi {
     /// Rebalances one service, or all services and nodes if `name` is `None`, with as few moves as possible. `dry_run`
     /// only reports the moves.
     pub async fn rebalance_services(&self, name: Option<&str>, dry_run: bool) -> Result<RebalanceReport> {
-        // Whoever may deploy a service may move its tasks, which have no owner of their own.
+        // An identity that may deploy a service may move its tasks, which have no owner of their own.
         let writer = if name.is_some() { self.with_all_rights() } else { self.clone() };
         writer
             .commit_user_request(|store, now, ids| {

@@ -28,8 +28,7 @@ impl ControlApi {
             return Err(Error::forbidden(format!("{} may not change the variables of stack {stack}", grant.id)));
         }
         // A stack's name is its id, so the check above does not depend on the store.
-        let checked = Self { limits: None, ..self.clone() };
-        checked
+        self.with_all_rights()
             .commit_user_request(|store, now, _| {
                 let (after, writes) = change_variables(store, stack, changes, released, now)?;
                 Ok((after, if is_dry_run { Vec::new() } else { writes }))

@@ -1,8 +1,8 @@
 //! Reads and changes the variables that the swarm stores for a stack.
 
-use crate::client::encode_path_segment;
 use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
+use skep_api_types::paths::stack_path;
 use skep_api_types::service::ServiceSpec;
 use skep_api_types::variable::{VariableChanges, Variables};
 use skep_compose::Project;
@@ -35,7 +35,7 @@ pub(super) async fn change_variables(
 }
 
 fn variables_path(stack: &str) -> String {
-    format!("/skep/stacks/{}/variables", encode_path_segment(stack))
+    format!("{}/variables", stack_path(stack))
 }
 
 /// A limited identity gets the status 403 for a route that the daemon does not know.

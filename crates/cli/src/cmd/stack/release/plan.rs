@@ -114,7 +114,7 @@ fn complete_plan(candidate: &Candidate<'_>, services: &[StackService], changes: 
         number: history.last().map_or(1, |newest| newest.number + 1),
         previous,
         can_roll_back: has_state_to_return_to(candidate),
-        // Whoever rolls back has judged already, and must not wait for a long watch.
+        // A rollback is urgent, and must not wait for a long watch.
         watches_requests: candidate.rollback_to.is_none(),
         progress_timeout: candidate.flags.timeout.progress_timeout,
         networks: candidate.stack.networks.clone(),

@@ -71,7 +71,7 @@ fn names_of_new(candidate: &Candidate<'_>, kind: FileKind) -> Vec<String> {
     candidate.new_files.iter().filter(|file| file.kind == kind).map(|file| file.spec.name.clone()).collect()
 }
 
-/// Whoever deploys the running release again has taken back the mistake of a later one, so its alert ends.
+/// Deploying the running release again takes back the mistake of a later one, so its alert ends.
 async fn resolve_failed_release(client: &Client, candidate: &Candidate<'_>) -> CommandResult {
     let Some(failed) = candidate.history.last().filter(|last| last.status == ROLLED_BACK) else { return Ok(()) };
     let path = format!("{}/resolve?number={}", releases_path(candidate.name), failed.number);
