@@ -103,7 +103,7 @@ impl Confinement {
     }
 
     fn thaw(&mut self) -> io::Result<()> {
-        if self.has_frozen && !self.container.snapshot_marker.exists() {
+        if self.has_frozen && !self.is_paused_for_snapshot() {
             ignore_missing(self.freezer().set_frozen(false))?;
             self.has_frozen = false;
             tracing::info!(container = self.container.name, "a task that was frozen without its lease runs again");
@@ -111,7 +111,32 @@ impl Confinement {
         Ok(())
     }
 
+    fn is_paused_for_snapshot(&self) -> bool {
+        self.container.snapshot_marker.metadata().is_ok_and(|marker| marker.len() == 0)
+    }
+
     fn freezer(&self) -> Freezer<'_> {
         Freezer(&self.container.freezer_dir)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_delays_the_thaw_only_until_its_watchdog_has_ended_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let marker = directory.path().join("marker");
+        let mut confinement = Confinement::default();
+        confinement.container.freezer_dir = directory.path().into();
+        confinement.container.snapshot_marker.clone_from(&marker);
+        confinement.freezer().set_frozen(false).unwrap();
+        confinement.freeze().unwrap();
+        for (content, stays_frozen) in [("", true), ("ended\n", false)] {
+            std::fs::write(&marker, content).unwrap();
+            confinement.thaw().unwrap();
+            assert_eq!(confinement.freezer().is_frozen().unwrap(), stays_frozen);
+        }
     }
 }

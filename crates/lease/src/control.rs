@@ -93,7 +93,7 @@ pub struct TaskContainer {
     /// That process's start time in clock ticks since the boot. It is 0 from a daemon before 0.5.
     pub start_ticks: u64,
     pub freezer_dir: PathBuf,
-    /// While this file exists, the engine needs the container frozen.
+    /// While this file exists and is empty, the engine needs the container frozen.
     pub snapshot_marker: PathBuf,
 }
 

@@ -1,7 +1,7 @@
 //! A small process that resumes a container if the daemon dies or hangs while it has paused that container for a backup.
 //!
 //! The watchdog's standard input is a pipe on which the daemon sends heartbeats. Any other byte dismisses it. If the
-//! pipe closes first, the daemon has died.
+//! pipe closes first, the daemon has died. Its standard output is the marker file of the pause.
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use skep_cgroup::Freezer;
@@ -11,7 +11,7 @@ use std::io::{self, PipeWriter, Write};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -45,11 +45,11 @@ impl WatchdogStatus {
 
 impl ThawWatchdog {
     /// Starts a watchdog for the cgroup whose freezer is in `freezer_dir`. `program` is skep's binary.
-    pub(super) fn spawn(program: &Path, freezer_dir: &Path) -> Result<Self> {
+    pub(super) fn spawn(program: &Path, freezer_dir: &Path, marker: File) -> Result<Self> {
         let (reader, mut writer) = io::pipe()?;
         writer.write_all(&[HEARTBEAT])?;
         let mut command = Command::new(program);
-        command.arg0("skep").arg(THAW_WATCHDOG_ROLE).arg(freezer_dir).stdin(reader).stdout(Stdio::null());
+        command.arg0("skep").arg(THAW_WATCHDOG_ROLE).arg(freezer_dir).stdin(reader).stdout(marker);
         // A signal to the daemon's process group, such as Ctrl-C, must not reach the watchdog.
         command.process_group(0);
         let spawned = tokio::process::Command::from(command).spawn();
@@ -90,10 +90,12 @@ pub fn run_thaw_watchdog(freezer_dir: &Path) -> io::Result<()> {
         return Ok(());
     }
     nix::unistd::dup2_stdin(File::open("/dev/null")?)?;
-    match Freezer(freezer_dir).set_frozen(false) {
+    let thawed = match Freezer(freezer_dir).set_frozen(false) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
-    }
+    };
+    // The marker must stay for the next daemon. While it is empty, the lease process would not thaw the container.
+    thawed.and(writeln!(io::stdout(), "ended"))
 }
 
 /// Returns `false` if the daemon dies or hangs first. The timeout begins with the first heartbeat, because a daemon of

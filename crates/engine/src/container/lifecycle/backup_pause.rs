@@ -10,6 +10,7 @@ use skep_model::id::ContainerId;
 use skep_model::{Error, Result};
 use skep_os::lock_ignoring_poison;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -81,13 +82,13 @@ impl ContainerLifecycle {
     async fn record_backup_pause_and_freeze(&self, container: &Container) -> Result<bool> {
         let id = container.info().id.clone();
         std::fs::create_dir_all(self.backup_pause_marker_dir())?;
-        std::fs::write(self.backup_pause_marker_dir().join(id.as_str()), "")?;
+        let marker = File::create(self.backup_pause_marker_dir().join(id.as_str()))?;
         // The process that froze it could thaw it in the middle of the snapshot.
         if self.is_frozen_externally(&container.info()) {
             self.remove_backup_pause_marker(id.as_str());
             return Err(Error::unavailable("it is frozen because its lease has expired"));
         }
-        self.start_thaw_watchdog(&container.info());
+        self.start_thaw_watchdog(&container.info(), marker);
         let frozen = self.freeze_with_lock_held(container).await;
         if !matches!(frozen, Ok(true)) {
             // Pausing can fail after the processes have been frozen.
@@ -96,9 +97,9 @@ impl ContainerLifecycle {
         frozen
     }
 
-    fn start_thaw_watchdog(&self, info: &ContainerInfo) {
+    fn start_thaw_watchdog(&self, info: &ContainerInfo, marker: File) {
         self.dismiss_thaw_watchdog(info.id.as_str());
-        match ThawWatchdog::spawn(&self.launcher.program_path(), &self.freezer_dir(info)) {
+        match ThawWatchdog::spawn(&self.launcher.program_path(), &self.freezer_dir(info), marker) {
             Ok(watchdog) => drop(lock_ignoring_poison(&self.thaw_watchdogs).insert(info.id.0.clone(), watchdog)),
             Err(error) => {
                 tracing::warn!(container = %info.id, %error, "no watchdog: a daemon crash would leave it paused");

@@ -20,7 +20,7 @@ pub struct ContainerHandles {
     pub start_ticks: u64,
     pub freezer_dir: PathBuf,
     /// This file exists while the engine needs the container frozen for a snapshot. The engine creates it first, and
-    /// then refuses the snapshot if the container is frozen already.
+    /// then refuses the snapshot if the container is frozen already. It is empty until a watchdog ends the pause.
     pub snapshot_marker: PathBuf,
 }
 
