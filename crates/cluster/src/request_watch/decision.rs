@@ -27,6 +27,8 @@ pub(super) struct Judgement {
     pub(super) verdict: RequestVerdict,
     /// Whether more requests may show that the new tasks are worse.
     is_suspicious: bool,
+    /// Whether the old tasks are clearly worse, so that keeping them would prolong an outage.
+    is_repair: bool,
 }
 
 pub(super) fn judge(requests: &[Request]) -> Judgement {
@@ -44,7 +46,16 @@ pub(super) fn judge(requests: &[Request]) -> Judgement {
         _ => return judge_one_after_the_other(requests),
     };
     let is_suspicious = of_all != Finding::NotWorse || of_counted != Finding::NotWorse;
-    Judgement { verdict: build_verdict(outcome, side_by_side), is_suspicious }
+    let is_repair = !is_suspicious && are_old_tasks_worse(side_by_side);
+    Judgement { verdict: build_verdict(outcome, side_by_side), is_suspicious, is_repair }
+}
+
+fn are_old_tasks_worse(side_by_side: &[Request]) -> bool {
+    let mut swapped = side_by_side.to_vec();
+    for request in &mut swapped {
+        request.is_new = !request.is_new;
+    }
+    compare_by_period(without_excused(&[], &swapped)) == Finding::Worse
 }
 
 /// Judges versions that have hardly served at the same time.
@@ -56,7 +67,11 @@ fn judge_one_after_the_other(requests: &[Request]) -> Judgement {
         _ if has_enough(counts) => RequestOutcome::NotWorse,
         _ => RequestOutcome::TooFew,
     };
-    Judgement { verdict: build_verdict(outcome, requests), is_suspicious: finding != Finding::NotWorse }
+    Judgement {
+        verdict: build_verdict(outcome, requests),
+        is_suspicious: finding != Finding::NotWorse,
+        is_repair: false,
+    }
 }
 
 fn has_enough(counts: Counts) -> bool {
@@ -85,6 +100,9 @@ fn build_verdict(outcome: RequestOutcome, requests: &[Request]) -> RequestVerdic
 impl Judgement {
     /// Whether the update should wait. New tasks have run for the time `elapsed`, and the user has asked for `length`.
     pub(super) fn needs_more(&self, requests: &[Request], elapsed: Duration, length: Duration, now: Timestamp) -> bool {
+        if self.is_repair {
+            return false;
+        }
         // Once the watch is under way, a short lull does not end it.
         let period = elapsed.clamp(TRAFFIC_PERIOD, TRAFFIC_PERIOD * 2);
         let has_traffic = within(requests, period, now).len() >= TRAFFIC_REQUESTS_MIN;

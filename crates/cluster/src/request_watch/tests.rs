@@ -13,6 +13,7 @@ struct Update {
     world: TestCluster,
     id: ServiceId,
     watcher: RequestWatcher,
+    failing_image: &'static str,
 }
 
 impl Update {
@@ -34,7 +35,7 @@ impl Update {
         add_watch(&world.store, &mut writes);
         world.apply_writes(writes).unwrap();
         world.plan_until_idle();
-        Self { world, id, watcher: RequestWatcher::default() }
+        Self { world, id, watcher: RequestWatcher::default(), failing_image: "bad" }
     }
 
     fn service(&self) -> Arc<Service> {
@@ -51,7 +52,8 @@ impl Update {
                 let mut samples = Vec::new();
                 let tasks = store.tasks_of_node(node.as_str());
                 for task in tasks.filter(|task| task.running_at.is_set() && !task.status.state.is_terminal()) {
-                    let failed_path = (task.spec.container.image == "bad").then(|| "/pay?card=1".to_owned());
+                    let failed_path =
+                        (task.spec.container.image == self.failing_image).then(|| "/pay?card=1".to_owned());
                     let sample = RequestSample { task: task.id.clone(), failed_path, ..RequestSample::default() };
                     samples.extend(
                         (0..rate).map(|number| RequestSample { age_ms: number * 1000 / rate, ..sample.clone() }),
@@ -188,4 +190,12 @@ fn the_setting_lengthens_the_watch_or_turns_it_off() {
     assert_eq!(update.running(), (1, 1));
     update.run(6, Some(1));
     assert_eq!(update.result(), (UpdateState::Completed, RequestOutcome::NotWorse));
+}
+
+#[test]
+fn old_tasks_that_are_clearly_worse_are_not_kept_for_the_watch() {
+    let mut update = Update::begin(3, "good", |spec, _| spec.labels.extend([(REQUEST_WATCH.into(), "90s".into())]));
+    update.failing_image = "busybox";
+    update.run(5, Some(20));
+    assert_eq!(update.running(), (0, 3));
 }
