@@ -51,6 +51,14 @@ thread_local! {
     /// Where the CLI's `print!` and `println!` currently write.
     static DESTINATION: Cell<Destination> = const { Cell::new(Destination::Stdout) };
     static CAPTURED: RefCell<Option<Captured>> = const { RefCell::new(None) };
+    static WARNINGS: RefCell<Option<Vec<String>>> = const { RefCell::new(None) };
+}
+
+/// Runs `command`, and also returns the warnings that it has printed.
+pub(crate) async fn collect_warnings<T>(command: impl Future<Output = T>) -> (T, Vec<String>) {
+    WARNINGS.set(Some(Vec::new()));
+    let result = command.await;
+    (result, WARNINGS.take().unwrap_or_default())
 }
 
 /// Runs `command` without the terminal, and returns what it has printed.
@@ -107,6 +115,11 @@ fn write_stdout(text: Arguments<'_>) -> io::Result<()> {
 }
 
 pub(crate) fn write_stderr(text: Arguments<'_>, end: &str) {
+    WARNINGS.with_borrow_mut(|warnings| {
+        if let Some(warnings) = warnings {
+            warnings.extend(text.to_string().strip_prefix("WARNING: ").map(str::to_owned));
+        }
+    });
     CAPTURED.with_borrow_mut(|captured| match captured {
         Some(captured) => captured.stderr.extend([&text.to_string(), end]),
         None => drop(write!(io::stderr(), "{text}{end}")),

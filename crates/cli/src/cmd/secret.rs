@@ -87,13 +87,6 @@ async fn update(client: &Client, flags: &SecretOrConfigUpdateFlags, kind: &str) 
     labels.extend(parse::parse_labels(&flags.label_add)?);
     let mut body = SecretOrConfigSpec { name: object.spec.name, labels, ..SecretOrConfigSpec::default() };
     if let Some(file) = &flags.file {
-        // Later changes of the variable would no longer reach the secret.
-        if let Some(variable) = skep_settings::variables::names_in_secret(&body.labels).first() {
-            let name = &body.name;
-            return Err(
-                anyhow!("{name} is filled from a stored variable: change it with skep env set {variable}").into()
-            );
-        }
         let data = read_file_or_stdin(file)?;
         if data.is_empty() {
             let word = kind.trim_end_matches('s');

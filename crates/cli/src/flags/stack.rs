@@ -153,6 +153,8 @@ pub(crate) struct CancelFlags {
 
 #[derive(Args, Debug)]
 pub(crate) struct WatchFlags {
+    #[command(flatten)]
+    pub(crate) timeout: ProgressTimeoutFlag,
     /// Number of the release (default: the newest)
     #[arg(long)]
     pub(crate) release: Option<u64>,

@@ -13,6 +13,7 @@ use crate::store_command::{Object, ObjectKind, Write};
 use skep_model::Result;
 use skep_model::id::{ConfigId, SecretId};
 use skep_model::secret::{ConfigSpec, SecretSpec};
+use skep_settings::variables;
 
 /// Updates a secret's labels and, unless `spec.data` is empty, its content and template driver.
 ///
@@ -32,6 +33,7 @@ pub fn update_secret(store: &Store, id: &SecretId, version: u64, spec: SecretSpe
         validate_new_secret_content(store, present, &spec.data).map_err(invalid_argument_error)?;
         secret.spec.data = spec.data;
         secret.spec.template_driver = spec.template_driver;
+        require_references_to_variables(&secret.spec)?;
     }
     let mut writes = vec![Write::put(Object::Secret(secret.into()))];
     if renewed {
@@ -48,6 +50,21 @@ pub fn update_secret(store: &Store, id: &SecretId, version: u64, spec: SecretSpe
         writes.extend(users);
     }
     Ok(writes)
+}
+
+/// Without its reference, a later change of a variable would seem to reach the secret, but would not.
+fn require_references_to_variables(spec: &SecretSpec) -> Result<()> {
+    let names = variables::names_in_secret(&spec.labels);
+    let pieces = variables::parse(&String::from_utf8_lossy(&spec.data), &names);
+    for variable in names {
+        if !pieces.contains(&variables::Piece::Reference(variable.clone())) {
+            return Err(invalid_argument_error(format!(
+                "secret {} is filled from a stored variable: change it with skep env set {variable}",
+                spec.name
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Updates a config's labels and, unless `spec.data` is empty, its content and template driver.

@@ -1,6 +1,6 @@
 //! Carries out the steps of a rollout.
 
-use super::outside_changes::require_release_intact;
+use super::outside_changes::{require_release_intact, warn_of_overwritten_change};
 use super::planner::Step;
 use super::verdicts::{explain_failure, print_verdicts};
 use super::{Change, Plan, cleanup};
@@ -96,6 +96,10 @@ async fn deploy(
             return Ok(());
         }
         id = Some(present.id.clone());
+    } else if let Some(old) = old
+        && let Some(present) = session.find(&service_path(&old.id)).await?
+    {
+        warn_of_overwritten_change(session, old, &present);
     }
     wait_until_image_is_known(session, &spec).await?;
     let parameter = plan.watches_requests.then_some(("watchRequests", "1"));

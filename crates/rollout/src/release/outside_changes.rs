@@ -3,9 +3,12 @@
 
 use super::Plan;
 use crate::requests::list_of_stack;
+use crate::specs::comparison::specs_are_equal;
 use crate::{Error, Result, Session};
 use serde_json::{Value, json};
+use skep_api_types::Lossless;
 use skep_api_types::service::{Service, ServiceSpec};
+use skep_settings::{AUTOSCALE_MAX, FOLLOW_TAG};
 
 pub(super) async fn require_release_intact(session: &dyn Session, plan: &Plan) -> Result {
     for present in list_of_stack::<Service>(session, "services", &plan.stack).await? {
@@ -21,9 +24,21 @@ pub(super) async fn require_release_intact(session: &dyn Session, plan: &Plan) -
     Ok(())
 }
 
+/// Warns before the release replaces what someone has changed since it was planned, as during a long migration.
+pub(super) fn warn_of_overwritten_change(session: &dyn Session, old: &Lossless<Service>, present: &Lossless<Service>) {
+    let labels = &old.spec.labels;
+    let changes_by_itself = labels.contains_key(FOLLOW_TAG) || labels.contains_key(AUTOSCALE_MAX);
+    if !changes_by_itself && !specs_are_equal(old.spec_json(), present.spec_json()) {
+        session.notify(format!(
+            "WARNING: service {} was changed after this release was planned. The release replaces that change",
+            old.spec.name
+        ));
+    }
+}
+
 /// A further change, such as scaling, undoes nothing.
 fn is_undone(before: Option<&Service>, wanted: &ServiceSpec, present: &Service) -> bool {
-    let follows_tag = wanted.labels.contains_key(skep_settings::FOLLOW_TAG);
+    let follows_tag = wanted.labels.contains_key(FOLLOW_TAG);
     if !follows_tag && present.spec.task_template.image() != wanted.task_template.image() {
         return true;
     }

@@ -10,7 +10,7 @@ use super::stack::release::{self, BuiltProject};
 use super::stack::stored_variables::{fetch_variables, warn_of_shadowed_variables};
 use crate::cmd::local_files::LocalFileReader;
 use crate::flags::stack::ProjectDeployFlags;
-use crate::output::StdoutRedirectGuard;
+use crate::output::{StdoutRedirectGuard, collect_warnings};
 use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
 use skep_api_types::variable::VariableSources;
@@ -21,7 +21,8 @@ use std::process::Command;
 pub(crate) async fn deploy_project(client: &Client, flags: &ProjectDeployFlags) -> CommandResult {
     let mut report = Report::default();
     let redirect = flags.format.is_some().then(StdoutRedirectGuard::to_stderr);
-    let result = Box::pin(build_and_deploy(client, flags, &mut report)).await;
+    let (result, warnings) = collect_warnings(Box::pin(build_and_deploy(client, flags, &mut report))).await;
+    report.warnings = warnings;
     drop(redirect);
     if flags.format.is_some() {
         report.error = match &result {

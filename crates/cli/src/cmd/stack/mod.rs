@@ -53,7 +53,7 @@ pub(crate) async fn dispatch(client: &Client, verb: StackCommand) -> CommandResu
         StackCommand::Services(flags) => list_services(client, &flags).await,
         StackCommand::Watch(flags) => {
             let stack = stack_name::given_or_of_project(flags.stack.as_deref())?;
-            Box::pin(release::watch::watch(client, &stack, flags.release)).await
+            Box::pin(release::watch::watch(client, &stack, flags.release, flags.timeout.progress_timeout)).await
         }
     }
 }

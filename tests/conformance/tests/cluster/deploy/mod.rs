@@ -62,6 +62,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "deploy_of_a_variable_after_stack_deploy_can_be_rolled_back",
+        options: || Options::for_test(1),
+        run: |lab| variables::of_a_stack_without_releases(lab),
+        every_client: false,
+    },
+    Scenario {
         name: "deploy_protects_data",
         options: || Options::for_test(2),
         run: |lab| data_protection::through_rollbacks_and_drains(lab),

@@ -66,6 +66,7 @@ pub(super) fn reach_only_the_task(lab: &Lab) -> Result<()> {
 
     project.write("staging.env", "PASSWORD=local")?;
     project.succeeds("deploy --diff --env-file staging.env", &["overrides the stored", "now gets staging.env"])?;
+    project.succeeds("deploy --diff --env-file staging.env --format json", &[r#""Warnings":[""#])?;
     project.succeeds("stack rm shop", &["variables of stack shop stay"])?;
     project.succeeds("env rm PASSWORD", &["Removed"]).map(drop)
 }
@@ -115,4 +116,22 @@ pub(super) fn moved_from_an_env_file(lab: &Lab) -> Result<()> {
     project.write(".env", "PASSWORD")?;
     project.succeeds("deploy", &["release 2"])?;
     project.succeeds("exec shop_web.1 env", &["PASSWORD=moved"]).map(drop)
+}
+
+pub(super) fn of_a_stack_without_releases(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let compose = "services: {web: {image: busybox, init: true, command: sleep 9999, environment: ['KEY=${KEY}'], \
+                   secrets: [key], deploy: {update_config: {monitor: 100ms}}}}\nsecrets: {key: {environment: KEY}}";
+    let project = Project::new(lab.node(1), &[("compose.yaml", compose), ("by-hand", "text")])?;
+    project.succeeds("env set KEY=first", &[])?;
+    project.succeeds("stack deploy --detach=false --resolve-image never -c compose.yaml shop", &[])?;
+    project.fails("secret update shop_key by-hand", &["skep env set KEY"])?;
+    project.succeeds("env set KEY=second", &["as release 1", "release 2"])?;
+    has_env(&project, &["KEY=second"])?;
+    project.succeeds("stack rollback", &["release 3"])?;
+    has_env(&project, &["KEY=first"])?;
+
+    project.succeeds("service update -d --constraint-add node.hostname==none shop_web", &[])?;
+    let watch = "stack watch --progress-timeout 1s";
+    wait::until("the watch to fail", || project.fails(watch, &["not all of it runs"])).map(drop)
 }

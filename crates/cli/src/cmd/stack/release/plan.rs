@@ -5,20 +5,24 @@ use super::report::{Action, Report};
 use super::{Candidate, join_names, names_of_one_shot_services, summary};
 use crate::cmd::service::route_ports;
 use crate::cmd::stack::json_diff::{self, DiffLine};
-use crate::cmd::stack::list_objects::DeployedService;
+use crate::cmd::stack::list_objects::{DeployedService, list_stack_objects};
 use crate::cmd::stack::resolve_ids_and_digests::{find_newer_build, resolve_references};
 use crate::cmd::stack::stored_variables::pins_of;
 use crate::cmd::stack::{dependencies, deploy, diff, run_once};
 use crate::{Client, CommandResult};
+use chrono::{DateTime, TimeDelta, Utc};
 use serde_json::Value;
 use skep_api_types::Lossless;
 use skep_api_types::release::{FAILED, SUCCEEDED};
 use skep_api_types::service::ServiceSpec;
+use skep_api_types::task::Task;
 use skep_compose::{SecretOrConfigSpec, StackService};
 use skep_rollout::release::{Change, Plan};
 use skep_rollout::requests::fetch_network_ids;
 use skep_rollout::specs::comparison;
 use std::collections::BTreeMap;
+
+const CRASH_AGE_MAX: TimeDelta = TimeDelta::minutes(1);
 
 /// Compares `candidate` with the deployed services, and prints the differences.
 pub(super) async fn make_and_print_plan(
@@ -58,7 +62,22 @@ pub(super) async fn make_and_print_plan(
     if candidate.rollback_to.is_some() && !one_shot.is_empty() {
         println!("A rollback neither runs nor undoes migrations and other jobs: {}", join_names(&one_shot));
     }
-    Ok(complete_plan(candidate, &services, changes))
+    let mut plan = complete_plan(candidate, &services, changes);
+    if !plan.bystanders.is_empty() {
+        let tasks: Vec<Task> = list_stack_objects(client, "tasks", candidate.name, &[]).await?;
+        plan.bystanders.retain(|name| !is_crash_looping(&candidate.deployed[name].id, &tasks, Utc::now()));
+    }
+    Ok(plan)
+}
+
+/// Whether the running tasks of a service are only between two crashes, for which a release must not be blamed.
+fn is_crash_looping(service_id: &str, tasks: &[Task], now: DateTime<Utc>) -> bool {
+    let own = || tasks.iter().filter(|task| task.service_id == service_id);
+    let mut failed = own().filter(|task| task.status.state == "failed");
+    failed.any(|crashed| {
+        let is_recent = crashed.status.timestamp.parse().is_ok_and(|at: DateTime<Utc>| now - at < CRASH_AGE_MAX);
+        is_recent && own().any(|task| task.status.state == "running" && task.spec == crashed.spec)
+    })
 }
 
 /// Returns the release's services, without the migrations that it neither runs nor waits for.
@@ -193,6 +212,23 @@ fn replaced_volume_warnings(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String>
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_recent_crash_of_the_running_spec_is_a_crash_loop() {
+        let now = Utc::now();
+        let task = |state: &str, age_secs, force_update| {
+            let mut task = Task { service_id: "web".into(), ..Task::default() };
+            task.status.state = state.into();
+            task.status.timestamp = (now - TimeDelta::seconds(age_secs)).to_rfc3339();
+            task.spec.force_update = force_update;
+            task
+        };
+        let follows = |earlier| is_crash_looping("web", &[earlier, task("running", 0, 0)], now);
+        assert!(follows(task("failed", 6, 0)));
+        assert!(!follows(task("failed", 600, 0)));
+        assert!(!follows(task("failed", 6, 1)));
+        assert!(!follows(task("shutdown", 6, 0)));
+    }
     use crate::response::{decode, decode_test_json};
     use serde_json::json;
 

@@ -14,6 +14,7 @@ pub(crate) struct Report {
     pub(super) changes: Vec<ReportedChange>,
     #[serde(rename = "URLs")]
     pub(super) urls: Vec<String>,
+    pub(crate) warnings: Vec<String>,
     /// Why the release has failed, in one line.
     pub(super) cause: String,
     /// Empty exactly if the command exits with 0.

@@ -24,7 +24,8 @@ pub(in crate::cmd::stack) async fn roll_back(client: &Client, flags: &RollbackFl
     let begun = history.last().filter(|last| last.is_in_progress && last.rollback_to.is_some());
     if let Some(begun) = begun.filter(|_| number.is_none() && !flags.rollout.diff && !flags.keep_variables) {
         println!("A rollback of stack {name} is in progress already");
-        return Box::pin(watch::watch(&client.quiet(flags.rollout.quiet), name, Some(begun.number))).await;
+        let timeout = flags.rollout.timeout.progress_timeout;
+        return Box::pin(watch::watch(&client.quiet(flags.rollout.quiet), name, Some(begun.number), timeout)).await;
     }
     let is_its_target = |release: &&Release| {
         release.status == SUCCEEDED && begun.is_some_and(|begun| original_number(begun) == original_number(release))

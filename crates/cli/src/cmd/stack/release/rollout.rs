@@ -12,7 +12,6 @@ use skep_api_types::paths::releases_path;
 use skep_api_types::release::{FAILED, ROLLED_BACK, Release, SUCCEEDED};
 use skep_rollout::release::Submission;
 use skep_rollout::specs::files::FileKind;
-use skep_rollout::wait::convergence::wait_for_services;
 
 /// Deploys `candidate`, and notes in `report` how far that has come.
 pub(super) async fn roll_out(client: &Client, candidate: &Candidate<'_>, report: &mut Report) -> CommandResult {
@@ -108,10 +107,16 @@ async fn submit_and_follow(
         println!("{}", watch::describe_detachment(name, number));
         return Ok(());
     } else {
-        watch::follow_rollout(client, name, number).await.map_err(|error| match is_unsupported(&error) {
-true => anyhow!("the manager has gone back to an older skep, which leaves release {number} unfinished: upgrade it, or deploy again").into(),
-false => error,
-})?
+        match watch::follow_rollout(client, name, number).await {
+            Err(error) if is_unsupported(&error) => {
+                return Err(anyhow!(
+                    "the manager has gone back to an older skep, which leaves release {number} unfinished: upgrade it, \
+                     or deploy again"
+                )
+                .into());
+            }
+            followed => followed?,
+        }
     };
     match outcome {
         Ok(()) => report.status = Status::Succeeded,
@@ -156,15 +161,7 @@ async fn note_failure(client: &Client, stack: &str, number: u64, report: &mut Re
 async fn conclude(client: &Client, candidate: &Candidate<'_>, number: u64) -> CommandResult<Vec<String>> {
     let name = candidate.name;
     let services = plan::services_to_deploy(candidate);
-    // A broken service that the release did not touch is no reason to withdraw the release, but must not be hidden.
-    let unsettled = summary::find_unsettled_services(client, name, &services).await?;
-    if !unsettled.is_empty() {
-        let settled =
-            wait_for_services(client, Some(name), &unsettled, &[], candidate.flags.timeout.progress_timeout).await;
-        settled.map_err(|cause| {
-            anyhow!("release {number} of stack {name} is deployed, but not all of it runs: {cause}")
-        })?;
-    }
+    watch::require_all_running(client, name, number, &services, candidate.flags.timeout.progress_timeout).await?;
     if candidate.rollback_to.is_some() {
         summary::warn_of_running_jobs(client, name, &candidate.history).await?;
     }

@@ -27,6 +27,7 @@ pub(in crate::cmd::stack) async fn change_and_release(
     for _ in 0..ATTEMPTS_MAX {
         match Box::pin(attempt_change(client, stack, changes.clone(), flags, &mut fallback)).await? {
             Attempt::Ended => return Ok(()),
+            Attempt::Prepared => {}
             Attempt::Overtaken => eprintln!("Another release of stack {stack} has come first; planning again"),
         }
     }
@@ -36,6 +37,8 @@ pub(in crate::cmd::stack) async fn change_and_release(
 
 enum Attempt {
     Ended,
+    /// The stack has got its first release, against which the change must be planned.
+    Prepared,
     Overtaken,
 }
 
@@ -67,7 +70,12 @@ async fn attempt_change(
             println!("No service changes");
             return Ok(Attempt::Ended);
         }
-        _ => {}
+        Some(_) => {
+            if let Some(running) = running.as_ref().filter(|running| running.lacks_release()) {
+                return running.record_as_release(client).await.map(|()| Attempt::Prepared);
+            }
+        }
+        None => {}
     }
     changes.dry_run = false;
     let after = change_variables(client, stack, &changes).await?;

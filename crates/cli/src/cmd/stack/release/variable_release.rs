@@ -8,6 +8,7 @@ use crate::cmd::stack::stored_variables::pins_of;
 use crate::flags::stack::RolloutFlags;
 use crate::{Client, CommandResult};
 use anyhow::anyhow;
+use skep_api_types::paths::releases_path;
 use skep_api_types::release::{FAILED, ROLLED_BACK, Release, ReleasedService, SUCCEEDED};
 use skep_api_types::secret::SecretOrConfig;
 use skep_api_types::service::{ContainerSpec, ServiceSpec};
@@ -67,6 +68,20 @@ impl<'a> RunningStack<'a> {
         }
         let secrets = file_versions::list_files(client, name, FileKind::Secret).await?;
         Ok(Some(Self { name, release, history, deployed, edited, secrets }))
+    }
+
+    /// Whether `stack deploy` has made what runs, and no release describes it.
+    pub(super) fn lacks_release(&self) -> bool {
+        records::running_release(&self.history).is_none()
+    }
+
+    /// Stores what runs as a release. Only a rollback to that can bring back a previous value, which nobody can read.
+    pub(super) async fn record_as_release(&self, client: &Client) -> CommandResult {
+        let path = releases_path(self.name);
+        let Release { number, .. } = client.post_decoded(&path, &self.release).await?;
+        client.post(&format!("{path}/finish?number={number}&status={SUCCEEDED}"), serde_json::Value::Null).await?;
+        println!("Recorded what stack {} runs as release {number}", self.name);
+        Ok(())
     }
 
     /// Returns the release that has the `named` ones of the `stored` variables and the staged values, or `None` if it
@@ -192,7 +207,7 @@ impl<'a> RunningStack<'a> {
 
 /// Describes a stack that `stack deploy` has made.
 fn describe_as_release(stack: &str, deployed: &BTreeMap<String, DeployedService>) -> Release {
-    let mut release = Release::default();
+    let mut release = Release { author: "stack deploy".into(), ..Release::default() };
     for (name, service) in deployed {
         let key = name.strip_prefix(&format!("{stack}_")).unwrap_or(name).to_owned();
         release.services.push(ReleasedService { key, spec: service.spec_json().clone(), ..ReleasedService::default() });

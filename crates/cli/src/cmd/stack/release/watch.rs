@@ -1,7 +1,7 @@
 //! `stack watch` and `stack cancel`, and the wait for a release that the leader is rolling out.
 
 use super::records::{fetch_releases, release_to_stack, running_release};
-use super::{history, summary};
+use super::{history, names_of_one_shot_services, summary};
 use crate::cmd::operation::{self, is_unsupported, unless_interrupted};
 use crate::cmd::stack::dependencies;
 use crate::cmd::stack::list_objects::{self, DeployedService};
@@ -13,6 +13,7 @@ use skep_api_types::paths::stack_path;
 use skep_api_types::release::{ROLLED_BACK, Release, SUCCEEDED};
 use skep_compose::StackService;
 use skep_rollout::driver::Outcome;
+use skep_rollout::wait::convergence::wait_for_services;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -20,7 +21,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const ALL_LINES: u64 = u32::MAX as u64;
 
 /// Prints the output of a release's rollout, by default the newest one's, and fails if that has failed.
-pub(in crate::cmd::stack) async fn watch(client: &Client, stack: &str, number: Option<u64>) -> CommandResult {
+pub(in crate::cmd::stack) async fn watch(
+    client: &Client,
+    stack: &str,
+    number: Option<u64>,
+    progress_timeout: Duration,
+) -> CommandResult {
     let history = history::fetch_nonempty_history(client, stack).await?;
     let release = history.iter().rfind(|release| number.is_none_or(|number| release.number == number));
     let release =
@@ -40,9 +46,34 @@ pub(in crate::cmd::stack) async fn watch(client: &Client, stack: &str, number: O
         println!("Release {number} has succeeded, and a later one has followed it");
         return Ok(());
     }
-    let services = release_to_stack(release)?.services;
-    let summary = Box::pin(summary::print_summary(client, stack, *number, &services));
-    unless_interrupted(summary, "interrupted".into()).await.map(drop)
+    let mut services = release_to_stack(release)?.services;
+    // The rollout has awaited the migrations that it has run. The others may be those of a failed release.
+    let one_shot = names_of_one_shot_services(&services);
+    services.retain(|service| !one_shot.contains(&service.name));
+    let conclusion = async {
+        require_all_running(client, stack, *number, &services, progress_timeout).await?;
+        summary::warn_of_down_nodes(client, stack).await?;
+        summary::print_summary(client, stack, *number, &services).await
+    };
+    unless_interrupted(Box::pin(conclusion), "interrupted".into()).await.map(drop)
+}
+
+/// A broken service that the release did not touch is no reason to withdraw the release, but must not be hidden.
+pub(super) async fn require_all_running(
+    client: &Client,
+    stack: &str,
+    number: u64,
+    services: &[StackService],
+    progress_timeout: Duration,
+) -> CommandResult {
+    let unsettled = summary::find_unsettled_services(client, stack, services).await?;
+    if !unsettled.is_empty() {
+        let settled = wait_for_services(client, Some(stack), &unsettled, &[], progress_timeout).await;
+        settled.map_err(|cause| {
+            anyhow!("release {number} of stack {stack} is deployed, but not all of it runs: {cause}")
+        })?;
+    }
+    Ok(())
 }
 
 /// Ends the rollout in progress, and waits until it is rolled back.
