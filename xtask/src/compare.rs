@@ -8,6 +8,8 @@ use std::process::Command;
 
 /// The API's description, in the unpacked packages of Docker 28.
 const API_DESCRIPTION: &str = "usr/share/gocode/src/github.com/docker/docker/api/swagger.yaml";
+/// The Compose plugin, from the directory of the newer client.
+const COMPOSE: &str = "../libexec/docker/cli-plugins/docker-compose";
 
 pub(crate) fn run(words: &[&str]) -> Result<()> {
     setup::packages()?;
@@ -22,6 +24,7 @@ pub(crate) fn run(words: &[&str]) -> Result<()> {
         ("SKEP_TEST_SKEP", target().join("debug/skep")),
         ("SKEP_TEST_API_DESCRIPTION", docker.join(API_DESCRIPTION)),
         ("SKEP_TEST_DOCKERD_28", docker),
+        ("SKEP_TEST_COMPOSE", unpack::newer_docker_cli()?.with_file_name(COMPOSE)),
         ("SKEP_TEST_BUSYBOX_TAR", busybox),
         ("SKEP_TEST_COMPARE_HOME", target().join("compare")),
     ]);

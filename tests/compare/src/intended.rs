@@ -1,10 +1,19 @@
-//! The differences that are intended, from `data/intended.yaml`.
+//! The differences that are intended, from the files `intended.yaml`.
 
 use crate::data;
 use crate::difference::Difference;
 use anyhow::{Result, ensure};
 use regex::Regex;
 use serde::Deserialize;
+
+/// A file of intended differences in `data/`, and the page of the manual that gives their reasons.
+pub(crate) struct List {
+    pub(crate) file: &'static str,
+    page: &'static str,
+}
+
+pub(crate) const API: List = List { file: "intended.yaml", page: "docs/api.md" };
+pub(crate) const PROJECTS: List = List { file: "projects/intended.yaml", page: "docs/compose-files.md" };
 
 pub(crate) struct IntendedDifferences {
     rules: Vec<Rule>,
@@ -13,7 +22,7 @@ pub(crate) struct IntendedDifferences {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Entry {
-    /// Words of `docs/api.md`, which give the reason.
+    /// Words of the manual, which give the reason.
     reason: String,
     differences: Vec<Patterns>,
 }
@@ -47,11 +56,14 @@ impl Rule {
 }
 
 impl IntendedDifferences {
-    pub(crate) fn read() -> Result<Self> {
+    pub(crate) fn read(list: &List) -> Result<Self> {
+        let one_line = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
+        let manual = one_line(&data::read_text(&data::path("../../..").join(list.page))?);
         let compile =
             |pattern: Option<String>| pattern.map(|pattern| Regex::new(&format!("^(?s:{pattern})$"))).transpose();
         let mut rules = Vec::new();
-        for entry in data::read_yaml::<Vec<Entry>>(&data::path("intended.yaml"))? {
+        for entry in data::read_yaml::<Vec<Entry>>(&data::path(list.file))? {
+            ensure!(manual.contains(&one_line(&entry.reason)), "{} does not say: {}", list.page, entry.reason);
             for Patterns { at, topic, docker, skep, ends_case } in entry.differences {
                 ensure!(at.is_some() || topic.is_some(), "{}: name a place or a topic", entry.reason);
                 let patterns = [compile(at)?, compile(topic)?, compile(docker)?, compile(skep)?];
@@ -93,10 +105,8 @@ mod tests {
 
     #[test]
     fn the_manual_gives_the_reason_of_every_intended_difference() {
-        let one_line = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
-        let manual = one_line(&data::read_text(&data::path("../../../docs/api.md")).unwrap());
-        for rule in IntendedDifferences::read().unwrap().rules {
-            assert!(manual.contains(&one_line(&rule.reason)), "docs/api.md does not say: {}", rule.reason);
+        for list in [API, PROJECTS] {
+            assert!(!IntendedDifferences::read(&list).unwrap().rules.is_empty());
         }
     }
 }

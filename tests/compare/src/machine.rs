@@ -23,21 +23,12 @@ pub(crate) struct Machine {
     is_in_swarm: bool,
     base_id: Value,
     /// Dropping the lab ends the machine's processes.
-    lab: Lab,
+    pub(crate) lab: Lab,
 }
 
 impl Machine {
     pub(crate) fn start(kind: EngineKind, programs: &Programs) -> Result<Self> {
-        let lab = Lab::without_daemons(&Options {
-            name: format!("skl{}-{}", std::process::id(), kind as u8),
-            hosts: vec!["machine".into()],
-            disk: Disk::Directory,
-            client: Client { label: "skep", program: programs.skep.clone() },
-            program: programs.skep.clone(),
-            home: programs.home.clone(),
-            daemon_options: Vec::new(),
-            ends_with_process: true,
-        })?;
+        let lab = Lab::without_daemons(&lab_options(kind, programs))?;
         let node = lab.node(1);
         let script = data::path("machine.sh");
         let log = node.log_path();
@@ -164,8 +155,21 @@ impl Machine {
     }
 }
 
+pub(crate) fn lab_options(kind: EngineKind, programs: &Programs) -> Options {
+    Options {
+        name: format!("skl{}-{}", std::process::id(), kind as u8),
+        hosts: vec!["machine".into()],
+        disk: Disk::Directory,
+        client: Client { label: "skep", program: programs.skep.clone() },
+        program: programs.skep.clone(),
+        home: programs.home.clone(),
+        daemon_options: Vec::new(),
+        ends_with_process: true,
+    }
+}
+
 /// Returns busybox's root file system with `/probe.sh`, and a file in `/data` that volumes are filled with.
-fn base_archive(programs: &Programs) -> Result<Vec<u8>> {
+pub(crate) fn base_archive(programs: &Programs) -> Result<Vec<u8>> {
     let mut archive = tar::Builder::new(Vec::new());
     for entry in tar::Archive::new(std::fs::File::open(&programs.busybox)?).entries()? {
         let mut entry = entry?;

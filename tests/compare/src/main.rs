@@ -20,6 +20,7 @@ mod intended;
 mod machine;
 mod normalise;
 mod programs;
+mod projects;
 mod recording;
 mod report;
 mod shrink;
@@ -41,6 +42,9 @@ use step::Case;
 struct Options {
     /// Run only the cases whose name matches this regular expression
     filter: Option<regex::Regex>,
+    /// Compare skep deploy with Compose instead. The filter selects among the ways to use a key
+    #[arg(long)]
+    projects: bool,
     /// Minor versions of the API at which parameters and fields are tried
     #[arg(long, value_delimiter = ',', default_value = "24,41,44,51")]
     api: Vec<u32>,
@@ -71,6 +75,9 @@ struct Options {
 
 fn main() -> Result<()> {
     let options = Options::parse();
+    if options.projects {
+        return projects::run(&options.programs, options.filter.as_ref(), options.every.get(), options.show);
+    }
     let description = Description::read(&options.description)?;
     let plan = cases::plan(&description, &options.api, options.seeds)?;
     let coverage = coverage::measure(&description, &plan);
@@ -83,7 +90,7 @@ fn main() -> Result<()> {
     let mut comparison = Comparison {
         docker: Engine::new(EngineKind::Docker, &options.programs, options.fresh)?,
         skep: Engine::new(EngineKind::Skep, &options.programs, options.fresh)?,
-        intended: IntendedDifferences::read()?,
+        intended: IntendedDifferences::read(&intended::API)?,
         description,
         show: options.show,
     };

@@ -10,6 +10,9 @@ pub(crate) struct Programs {
     /// The directory into which Docker's packages were unpacked
     #[arg(long, env = "SKEP_TEST_DOCKERD_28", hide = true)]
     pub(crate) docker: PathBuf,
+    /// Docker's Compose plugin
+    #[arg(long, env = "SKEP_TEST_COMPOSE", hide = true)]
+    pub(crate) compose: Option<PathBuf>,
     #[arg(long, env = "SKEP_TEST_BUSYBOX_TAR", hide = true)]
     pub(crate) busybox: PathBuf,
     /// The directory for the machines' disks and the recordings
