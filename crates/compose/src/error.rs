@@ -37,6 +37,9 @@ pub enum Error {
     /// An error without a specific position.
     #[error("{0}")]
     Whole(String),
+    /// Independent errors, one per line.
+    #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
+    Several(Vec<Error>),
 }
 
 /// Result of this crate's functions.

@@ -18,6 +18,8 @@ mod long_syntax;
 mod merge;
 mod project;
 mod project_name;
+mod reading;
+mod refusals;
 mod schema;
 mod schema_keys;
 mod schema_types;
@@ -44,5 +46,7 @@ pub use load::{
     read_env_file,
 };
 pub use project::{Dependency, DependsOnCondition, Project};
+pub use reading::Reading;
+pub use refusals::Refusals;
 pub use task_env::TaskEnv;
 pub use yaml::FILE_BYTES_MAX;

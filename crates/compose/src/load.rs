@@ -11,6 +11,7 @@ use crate::long_syntax::{
 };
 use crate::merge::{merge, remove_reset_entries};
 use crate::project::{Project, SingleHostSettings};
+use crate::reading::Reading;
 use crate::schema_types::DeploymentTarget;
 use crate::service_env::EnvironmentMode;
 use crate::stored_variables::StoredVariables;
@@ -67,6 +68,7 @@ pub struct DeployLoadOptions {
     pub variables: Vec<PathBuf>,
     /// The variables that the swarm stores for the stack.
     pub stored: Variables,
+    pub reading: Reading,
 }
 
 /// Reads, validates and merges the requested compose files.
@@ -191,6 +193,7 @@ fn load_project(
     }
     let mut project = Project::new(root, environment, loader.ignored, loader.findings);
     project.set_name(name);
+    project.reading = deploy.map_or(Reading::Stack, |deploy| deploy.reading);
     project.stored = loader.stored;
     resolve_and_validate_project(&mut project, request, files)?;
     Ok(project)

@@ -2,6 +2,7 @@
 
 use crate::error::{Error, Result};
 use crate::interpolate::{VariableReference, VariableUsage};
+use crate::reading::Reading;
 use crate::stored_variables::StoredVariables;
 use crate::yaml_tree::{Map, Node};
 use crate::yaml_writer;
@@ -35,6 +36,7 @@ pub struct Dependency {
 /// implement `Debug`, because its variables can hold secrets.
 pub struct Project {
     pub(crate) stored: StoredVariables,
+    pub(crate) reading: Reading,
     name: String,
     root: Node,
     environment: BTreeMap<String, String>,
@@ -70,6 +72,7 @@ impl Project {
         let refused = BTreeMap::new();
         Self {
             stored: StoredVariables::default(),
+            reading: Reading::Stack,
             name: String::new(),
             root,
             environment,
@@ -139,6 +142,11 @@ impl Project {
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    #[must_use]
+    pub fn reading(&self) -> Reading {
+        self.reading
     }
 
     /// Returns the services that are disabled because none of their profiles is enabled.

@@ -116,6 +116,10 @@ pub(crate) struct ProjectDeployFlags {
     /// Ask the registries for newer images, also for the base images of builds
     #[arg(long)]
     pub(crate) pull: bool,
+    /// Read the files as docker compose up or as docker stack deploy does (default: as last time, and compose for a new
+    /// stack)
+    #[arg(long, value_name = "compose|stack")]
+    pub(crate) read_as: Option<skep_compose::Reading>,
     /// Deploy even with another env file than last time, or if a service loses a variable that is now stored
     #[arg(short, long)]
     pub(crate) yes: bool,

@@ -39,6 +39,7 @@ async fn build_and_deploy(client: &Client, flags: &ProjectDeployFlags, report: &
         .ok_or_else(|| anyhow!("no configuration file provided: not found (compose.yaml here or above, or -f FILE)"))?;
     report.stack.clone_from(&files.name);
     files.options.stored = fetch_variables(client, &files.name).await?;
+    files.options.reading = flags.read_as.unwrap_or_default();
     let project = load_project(&files)?;
     let StackFiles { name, request, options, .. } = files;
     let directory = request.directory;
