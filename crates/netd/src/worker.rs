@@ -123,7 +123,8 @@ pub struct ReconcileWorker {
     next_check: Option<Instant>,
     check_deadline: Option<Instant>,
     last_check: Instant,
-    last_check_took: Duration,
+    /// The durations of the last two full checks, the newer first.
+    check_durations: [Duration; 2],
 }
 
 impl ReconcileWorker {
@@ -169,7 +170,7 @@ impl ReconcileWorker {
             next_check: None,
             check_deadline: None,
             last_check: Instant::now(),
-            last_check_took: Duration::ZERO,
+            check_durations: [Duration::ZERO; 2],
         };
         worker.update_container_namespaces();
         // The previous netd already had DNAT rules for these destinations.
@@ -238,8 +239,10 @@ impl ReconcileWorker {
     }
 
     fn pause_between_drift_checks(&self) -> Duration {
-        let least = (self.last_check_took * CHECK_PAUSE_FACTOR_MIN).min(FULL_CHECK_INTERVAL * 2);
-        (self.last_check_took * CHECK_PAUSE_FACTOR).min(CHECK_PAUSE_MAX).max(least)
+        // A single check that was stalled, or had much to repair, must not delay the next repair fourfold.
+        let took = self.check_durations[0].min(self.check_durations[1]);
+        let least = (took * CHECK_PAUSE_FACTOR_MIN).min(FULL_CHECK_INTERVAL * 2);
+        (took * CHECK_PAUSE_FACTOR).min(CHECK_PAUSE_MAX).max(least)
     }
 
     /// Executes a command and returns whether it may have changed the kernel.

@@ -76,8 +76,6 @@ fn open_multicast_socket(protocol: isize, groups: &[u32]) -> io::Result<Socket> 
     let mut socket = Socket::new(protocol)?;
     socket.bind(&SocketAddr::new(0, 0))?;
     socket.set_non_blocking(true)?;
-    // An overrun also just means that something changed, so it needs no error.
-    socket.set_no_enobufs(true)?;
     if let Err(error) = socket.set_listen_all_namespaces(true) {
         tracing::debug!(%error, "no notifications from container namespaces; changes there are found by the periodic check");
     }
@@ -96,6 +94,8 @@ fn drain_notifications(socket: &Socket, is_of_interest: fn(&[u8]) -> bool) -> bo
         // Longer datagrams are truncated, which does not matter here.
         match socket.recv(&mut scratch, 0) {
             Ok(_) => matters |= is_of_interest(&scratch),
+            // The queue has overrun, and any of the lost messages may have been relevant.
+            Err(error) if error.raw_os_error() == Some(nix::libc::ENOBUFS) => matters = true,
             Err(_) => return matters,
         }
     }

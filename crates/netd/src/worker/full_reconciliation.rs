@@ -73,7 +73,7 @@ impl ReconcileWorker {
         }
         self.last_check = Instant::now();
         if scope == ReconcileScope::Everything {
-            self.last_check_took = started.elapsed();
+            self.check_durations = [started.elapsed(), self.check_durations[0]];
             self.next_check = None;
             self.check_deadline = None;
         }

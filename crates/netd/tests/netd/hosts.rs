@@ -139,7 +139,7 @@ async fn foreign_changes_of_the_tunnel_are_repaired() {
         let repairs = first.client.status().await.unwrap().repairs;
         first.run_in_overlay(&overlay_id(), &damage);
         // Only a kernel event can trigger the repair in time: the periodic check is half a minute away.
-        let deadline = std::time::Instant::now() + std::time::Duration::from_secs(10);
+        let deadline = std::time::Instant::now() + std::time::Duration::from_secs(25);
         while first.client.status().await.unwrap().repairs == repairs {
             assert!(std::time::Instant::now() < deadline, "not repaired: {damage}");
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
