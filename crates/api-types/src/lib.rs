@@ -25,6 +25,7 @@ pub mod object_metadata;
 pub mod operation;
 pub mod packet_trace;
 pub mod paths;
+pub mod ports;
 pub mod rebalance_and_explain;
 pub mod redaction;
 pub mod release;

@@ -194,7 +194,11 @@ pub(crate) fn parse_service_ports(text: &str) -> Result<Vec<PortConfig>> {
             "target" => target = Some(value.parse::<u16>().map_err(|_| anyhow!("invalid target port ({value})"))?),
             "published" => published = value.parse().map_err(|_| anyhow!("invalid published port ({value})"))?,
             "protocol" if matches!(value.as_str(), "tcp" | "udp" | "sctp") => protocol = value,
-            "mode" if matches!(value.as_str(), "ingress" | "host") => mode = value,
+            "mode"
+                if matches!(value.as_str(), "ingress" | "host" | PortConfig::LOOPBACK | PortConfig::HOST_LOOPBACK) =>
+            {
+                mode = value
+            }
             "protocol" => bail!("invalid protocol value {value}"),
             "mode" => bail!("invalid publish mode value ({value}): must be either 'ingress' or 'host'"),
             _ => bail!("invalid field key {key}"),

@@ -2,7 +2,7 @@
 //! input of [`crate::node_assignments`], or a node would miss a change.
 
 use crate::node_assignments::{
-    accepts_new_connections, container_aliases, has_ingress_port, is_started_but_not_listening, may_task_hold_addresses,
+    accepts_new_connections, container_aliases, has_dns_names, has_ingress_port, may_task_hold_addresses,
 };
 use crate::routes::references::is_auth_service;
 use crate::routes::table::has_https_routes;
@@ -12,7 +12,7 @@ use skep_model::https_routing::SECRETS_PREFIX;
 use skep_model::id::{NetworkId, NodeId};
 use skep_model::node::{Node, NodeState, Role};
 use skep_model::service::{ClusterNetwork, Service};
-use skep_model::task::{Task, TaskState};
+use skep_model::task::Task;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -189,7 +189,8 @@ impl AffectedNodes {
         let face = |service: Option<&Service>| {
             let spec =
                 service.map(|s| (s.spec.task.networks.clone(), s.spec.name.clone(), s.spec.has_session_affinity()));
-            (service.map(|s| (s.endpoint.clone(), s.pending_delete)), spec)
+            let is_of_compose = service.map(|s| s.spec.labels.contains_key(skep_settings::COMPOSE_READING_LABEL));
+            (service.map(|s| (s.endpoint.clone(), s.pending_delete)), spec, is_of_compose)
         };
         if face(old) == face(new) {
             return;
@@ -239,8 +240,7 @@ fn node_fields_seen_by_peers(node: &Node) -> impl PartialEq + use<'_> {
 /// Returns the fields of a task that are visible to other nodes.
 fn task_fields_seen_by_peers(task: &Task) -> impl PartialEq + use<'_> {
     let status = &task.status;
-    let has_names = status.state == TaskState::Running || is_started_but_not_listening(task);
-    let aliases = has_names.then(|| (status.state, container_aliases(task)));
+    let aliases = has_dns_names(task).then(|| (status.state, container_aliases(task)));
     let serves = (accepts_new_connections(task), task.should_run());
     (status.has_ipv6(), may_task_hold_addresses(task), aliases, serves, &task.attachments)
 }
@@ -254,6 +254,7 @@ mod tests {
     use skep_model::node::Availability;
     use skep_model::secret::SecretSpec;
     use skep_model::service::{AFFINITY_BY_ADDRESS, AFFINITY_LABEL, NetworkAttachmentConfig, PortConfig, ServiceMode};
+    use skep_model::task::TaskState;
 
     const NODES: usize = 5;
 

@@ -20,6 +20,7 @@ use skep_model::node::{ContainerNetworkAttachment, Node, NodeState};
 use skep_model::secret::{Config, Secret};
 use skep_model::service::{ClusterNetwork, EndpointMode, PortConfig, PublishMode, PullCredentials, Service};
 use skep_model::task::{Task, TaskState};
+use skep_settings::COMPOSE_READING_LABEL;
 use starting_tasks_dns::dns_entries_with_starting_tasks;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -355,6 +356,7 @@ fn services_on_network(store: &Store, network: &ClusterNetwork) -> Vec<DesiredSe
             vip: vip(IpFamily::V4),
             vip_ipv6: vip(IpFamily::V6),
             by_source: service.spec.has_session_affinity(),
+            resolves_to_own_task: has_vip && service.spec.labels.contains_key(COMPOSE_READING_LABEL),
             backends,
         });
     }
@@ -404,6 +406,7 @@ fn container_dns_entries(store: &Store, network: &ClusterNetwork) -> (Vec<Desire
             vip: None,
             vip_ipv6: None,
             by_source: false,
+            resolves_to_own_task: false,
             backends: interface.addresses.iter().map(backend).collect(),
         };
         if node.status.state != NodeState::Down {
@@ -428,10 +431,14 @@ fn services_with_tasks_on_network<'a>(store: &'a Store, network: &ClusterNetwork
 fn service_backends(store: &Store, service: &Service, network: &NetworkId) -> Vec<ServiceBackend> {
     let mut backends = Vec::new();
     let has_balancer = service.endpoint.spec.mode == EndpointMode::Vip;
-    let has_names = |task: &&Arc<Task>| {
-        is_running_backend(store, task) || (is_started_but_not_listening(task) && may_be_reachable(store, task))
+    let has_names = |task: &&Arc<Task>| has_dns_names(task) && may_be_reachable(store, task);
+    let is_ready = |task: &Task| {
+        accepts_new_connections(task)
+            && (task.status.state == TaskState::Running || (!has_balancer && is_started_but_not_listening(task)))
     };
-    for task in store.tasks_of_service(service.id.as_str()).filter(has_names) {
+    let tasks: Vec<_> = store.tasks_of_service(service.id.as_str()).filter(has_names).collect();
+    let has_ready_task = tasks.iter().any(|task| is_ready(task));
+    for task in tasks {
         let interfaces = task.attachments.iter().filter(|interface| interface.network == *network);
         let addresses = interfaces.flat_map(|interface| interface.addresses.iter().map(IpNet::addr));
         backends.extend(addresses.map(|address| ServiceBackend {
@@ -439,10 +446,24 @@ fn service_backends(store: &Store, service: &Service, network: &NetworkId) -> Ve
             address,
             name: task.container_name(),
             aliases: container_aliases(task),
-            weight: u16::from(accepts_new_connections(task) && !(has_balancer && is_started_but_not_listening(task))),
+            weight: u16::from(is_ready(task) || (!has_ready_task && is_reachable_while_starting(task))),
         }));
     }
     backends
+}
+
+/// Whether the task is far enough to be listed among its service's backends.
+pub(crate) fn has_dns_names(task: &Task) -> bool {
+    task.status.state == TaskState::Running || is_started_but_not_listening(task) || is_reachable_while_starting(task)
+}
+
+/// Under Compose, peers reach a container before it is healthy, and two health checks may depend on each other. Such a
+/// task gets its peers' connections while its service has no better one. Published ports and routes still wait.
+fn is_reachable_while_starting(task: &Task) -> bool {
+    task.status.state == TaskState::Starting
+        && task.status.container.is_some()
+        && accepts_new_connections(task)
+        && task.service_labels.contains_key(COMPOSE_READING_LABEL)
 }
 
 /// Returns the DNS aliases of a task's container. The container's host name is included only if it is a single DNS
@@ -490,12 +511,16 @@ fn ingress_ports(store: &Store, node: &Node) -> Vec<DesiredIngressPort> {
     for service in store.services_with_ingress_ports() {
         let ports = service.endpoint.ports.iter();
         for port in ports.filter(|port| port.publish_mode == PublishMode::Ingress && port.published_port != 0) {
+            if port.is_loopback && node.feature_level().is_some_and(|level| level < FeatureLevel::LOOPBACK_PORTS) {
+                continue;
+            }
             ingress.push(DesiredIngressPort {
                 service: service.id.clone(),
                 published_port: port.published_port,
                 target_port: port.target_port,
                 protocol: port.protocol,
                 by_source: service.spec.has_session_affinity(),
+                is_loopback: port.is_loopback,
                 backends: ingress_backends(store, service, port, node),
             });
         }

@@ -257,6 +257,39 @@ fn a_task_that_waits_for_its_port_has_names_but_is_in_no_balancer() {
 }
 
 #[test]
+fn a_starting_task_of_compose_gets_connections_only_while_no_task_is_healthy() {
+    let mut world = TestCluster::with_current_version_nodes(1);
+    let network = NetworkSpec { name: "net".into(), driver: "overlay".into(), ..NetworkSpec::default() };
+    let (_, writes) = crate::edit::create_network(&world.store, network, world.now, &mut world.ids).unwrap();
+    world.apply_writes(writes).unwrap();
+    let mut spec = replicated_spec("web", 2);
+    spec.labels.insert(COMPOSE_READING_LABEL.into(), "true".into());
+    spec.task.networks.push(NetworkAttachmentConfig { target: "net".into(), ..Default::default() });
+    let id = world.create_service(spec);
+    world.plan_until_idle();
+    for (index, state, served) in [(0, TaskState::Starting, 1), (1, TaskState::Starting, 2), (0, TaskState::Running, 1)]
+    {
+        let task = world.service_tasks(&id)[index].clone();
+        let status = TaskStatus { state, container: Some(TaskContainerStatus::default()), ..TaskStatus::default() };
+        let writes = crate::edit::record_task_statuses(&world.store, &task.node_id, &[(task.id.0.clone(), status)]);
+        world.apply_writes(writes.unwrap()).unwrap();
+        let service = derive_assignments(&world.store, &task.node_id).network.services.remove(0);
+        assert!(service.resolves_to_own_task);
+        assert_eq!(service.backends.iter().filter(|backend| backend.weight > 0).count(), served);
+    }
+}
+
+#[test]
+fn a_loopback_port_is_stored_without_a_number_that_0_4_would_publish() {
+    for publish_mode in [PublishMode::Ingress, PublishMode::Host] {
+        let port = PortConfig { published_port: 5432, publish_mode, is_loopback: true, ..PortConfig::default() };
+        let stored = serde_json::to_value(&port).unwrap();
+        assert!(stored["published_port"] == 0 && stored["publish_mode"] == "ingress", "{stored}");
+        assert_eq!(serde_json::from_value::<PortConfig>(stored).unwrap(), port);
+    }
+}
+
+#[test]
 fn a_node_gets_only_the_secrets_of_its_own_tasks() {
     let mut world = TestCluster::with_current_version_nodes(2);
     let mut secret = |name: &str| {

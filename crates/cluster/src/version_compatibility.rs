@@ -51,6 +51,9 @@ fn setting_requiring_highest_feature_level(service: &Service) -> Option<Requirem
     if !skep_settings::variables::pinned_versions(&service.spec.task.container.labels).is_empty() {
         all.push(("a stored variable".into(), FeatureLevel::STACK_VARIABLES));
     }
+    if service.spec.endpoint.ports.iter().any(|port| port.is_loopback) {
+        all.push(("a port on the loopback address".into(), FeatureLevel::LOOPBACK_PORTS));
+    }
     let resources = &service.spec.task.resources;
     if resources.swap_bytes.is_some() || resources.memory_swappiness.is_some() {
         all.push(("a setting for swap".into(), FeatureLevel(0, 4)));
@@ -202,7 +205,7 @@ mod tests {
     use skep_model::container::Mount;
     use skep_model::node::{NodeDescription, NodeSpec, Role};
     use skep_model::service::ServiceMode;
-    use skep_model::service::ServiceSpec;
+    use skep_model::service::{PortConfig, ServiceSpec};
 
     fn runs(world: &mut TestCluster, name: &str, version: &str) -> Arc<Node> {
         let known = world.store.node(name).unwrap().description.clone();
@@ -261,6 +264,23 @@ mod tests {
         let id = world.create_service(spec);
         world.plan_until_idle();
         assert_eq!(world.service_tasks(&id).iter().map(|task| task.node_id.as_str()).collect::<Vec<_>>(), ["n1", "n1"]);
+    }
+
+    #[test]
+    fn a_node_of_0_4_never_gets_a_loopback_port() {
+        let mut world = TestCluster::with_current_version_nodes(2);
+        let mut spec = replicated_spec("db", 1);
+        let port = PortConfig { target_port: 80, published_port: 5432, is_loopback: true, ..PortConfig::default() };
+        spec.endpoint.ports.push(port);
+        runs(&mut world, "n2", "0.4.0");
+        assert!(world.try_create_service(spec.clone()).unwrap_err().message.ends_with("n2 (0.4)"));
+        runs(&mut world, "n2", "0.5.0");
+        world.create_service(spec);
+        world.run_until_idle();
+        runs(&mut world, "n2", "0.4.0");
+        let ports =
+            |node: &str| crate::node_assignments::derive_assignments(&world.store, &node.into()).network.ingress;
+        assert!(ports("n1")[0].is_loopback && ports("n2").is_empty());
     }
 
     #[test]

@@ -66,7 +66,7 @@ export function taskTable(name, tasks, services, nodes) {
 
 /** @param {Item} service */
 export function ports(service) {
-  const published = (service.Endpoint?.Ports ?? []).map((/** @type {Item} */ port) => `${port.PublishedPort ?? '*'}:${port.TargetPort}/${port.Protocol}`);
+  const published = (service.Endpoint?.Ports ?? []).map((/** @type {Item} */ port) => `${port.PublishMode?.endsWith('loopback') ? '127.0.0.1:' : ''}${port.PublishedPort ?? '*'}:${port.TargetPort}/${port.Protocol}`);
   /** @type {string[]} */
   const routes = (service.Spec.Labels?.['skep.https'] ?? '').split(',').filter((/** @type {string} */ route) => route.trim());
   const all = [...published, ...routes.map(routeLink)];

@@ -47,6 +47,8 @@ impl FeatureLevel {
     pub const OPERATIONS: Self = Self(0, 5);
     /// The first level whose managers store the variables of stacks, and whose nodes fill them in.
     pub const STACK_VARIABLES: Self = Self(0, 5);
+    /// Nodes publish ports on their loopback addresses, and report the ports that other programs use.
+    pub const LOOPBACK_PORTS: Self = Self(0, 5);
     /// The oldest skep version whose nodes can be in the same swarm as this binary.
     pub const OLDEST_PEER: Self = Self::FIRST;
 

@@ -7,7 +7,7 @@
 
 use crate::cluster::SecretBytes;
 use crate::id::{ContainerId, EndpointId, NetworkId, ServiceId, TaskId};
-use crate::network::Protocol;
+use crate::network::{PortAndProtocol, Protocol};
 use crate::stored::deserialize_known_items;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -204,6 +204,9 @@ pub struct DesiredService {
     /// Whether all connections from one client go to the same backend while that backend exists.
     #[serde(default)]
     pub by_source: bool,
+    /// Whether a task that looks up a name of its own service gets its own addresses, as under Compose.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub resolves_to_own_task: bool,
     pub backends: Vec<ServiceBackend>,
 }
 
@@ -251,6 +254,7 @@ impl IngressBackend {
 
 /// A port published through the routing mesh.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "SentIngressPort", into = "SentIngressPort")]
 pub struct DesiredIngressPort {
     pub service: ServiceId,
     pub published_port: u16,
@@ -258,10 +262,45 @@ pub struct DesiredIngressPort {
     pub target_port: u16,
     pub protocol: Protocol,
     /// Whether all connections from one client go to the same backend while that backend exists.
-    #[serde(default)]
     pub by_source: bool,
-    #[serde(deserialize_with = "deserialize_known_items")]
+    /// Whether the port is open only on 127.0.0.1 and ::1.
+    pub is_loopback: bool,
     pub backends: Vec<IngressBackend>,
+}
+
+/// A loopback port has no `published_port`. A netd of 0.4 that finds it in its state file thus skips it, instead of
+/// opening it on every address.
+#[derive(Serialize, Deserialize)]
+struct SentIngressPort {
+    service: ServiceId,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    published_port: Option<u16>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    loopback_port: Option<u16>,
+    target_port: u16,
+    protocol: Protocol,
+    #[serde(default)]
+    by_source: bool,
+    #[serde(deserialize_with = "deserialize_known_items")]
+    backends: Vec<IngressBackend>,
+}
+
+impl From<DesiredIngressPort> for SentIngressPort {
+    fn from(port: DesiredIngressPort) -> Self {
+        let published_port = (!port.is_loopback).then_some(port.published_port);
+        let loopback_port = port.is_loopback.then_some(port.published_port);
+        let DesiredIngressPort { service, target_port, protocol, by_source, backends, .. } = port;
+        Self { service, published_port, loopback_port, target_port, protocol, by_source, backends }
+    }
+}
+
+impl From<SentIngressPort> for DesiredIngressPort {
+    fn from(sent: SentIngressPort) -> Self {
+        let is_loopback = sent.published_port.is_none();
+        let published_port = sent.published_port.or(sent.loopback_port).unwrap_or(0);
+        let SentIngressPort { service, target_port, protocol, by_source, backends, .. } = sent;
+        Self { service, published_port, target_port, protocol, by_source, is_loopback, backends }
+    }
 }
 
 /// An endpoint of a swarm network on another node: a task's endpoint or that node's load balancer.
@@ -340,6 +379,8 @@ pub struct NetdStatus {
     /// kernel's state.
     pub host_findings: Vec<HostNetworkConflict>,
     pub peers: peer_health::PeerHealth,
+    /// The ports of the routing mesh that another program or a container uses on this node.
+    pub taken_ports: Vec<PortAndProtocol>,
 }
 
 /// A conflict between the host's own network setup and skep's, reported by `skep doctor`.

@@ -1,5 +1,6 @@
 //! Services: what should run, how many, where and how it changes.
 
+mod port_config;
 mod watched_update;
 
 use crate::access::Reference;
@@ -10,13 +11,14 @@ use crate::feature_level::FeatureLevel;
 use crate::host_privileges::HostPrivileges;
 use crate::id::{ConfigId, NetworkId, NodeId, SecretId, ServiceId};
 use crate::job_schedule::{BackupStatus, JobSchedule};
-use crate::network::{NetworkSpec, Protocol};
+use crate::network::NetworkSpec;
 use crate::node::Platform;
 use crate::node_images_and_volumes::PinnedImageRef;
 use crate::request_watch::RequestWatch;
 use crate::stored::{Stored, UnknownFields};
 use crate::time::Timestamp;
 use ipnet::IpNet;
+pub use port_config::{PortConfig, PublishMode};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -145,27 +147,6 @@ pub enum EndpointMode {
     #[default]
     Vip,
     DnsRr,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, Stored)]
-#[serde(rename_all = "lowercase")]
-pub enum PublishMode {
-    /// Published on every node and balanced across all tasks.
-    #[default]
-    Ingress,
-    /// Published only on the node that runs the task.
-    Host,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Stored)]
-pub struct PortConfig {
-    pub name: String,
-    pub protocol: Protocol,
-    pub target_port: u16,
-    /// The published port. 0 in a spec lets the swarm choose one from 30000-32767.
-    pub published_port: u16,
-    pub publish_mode: PublishMode,
-    pub unknown: UnknownFields,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]

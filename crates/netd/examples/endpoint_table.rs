@@ -153,6 +153,7 @@ fn build_cluster_state(services: u32) -> ClusterNetState {
         vip: Some(u32_to_ip(SERVICES + number)),
         vip_ipv6: None,
         by_source: false,
+        resolves_to_own_task: false,
         backends: (0..TASKS_PER_SERVICE)
             .map(|slot| task_backend(number, slot, number * TASKS_PER_SERVICE + slot))
             .collect(),

@@ -164,6 +164,7 @@ mod tests {
             vip: None,
             vip_ipv6: None,
             by_source: false,
+            resolves_to_own_task: false,
             backends: [("a", 1), ("b", 1), ("c", 0)].map(backend).into(),
         };
         let ids = |tasks: &[&str]| tasks.iter().copied().map(TaskId::from).collect();

@@ -18,6 +18,8 @@ pub struct IngressPort {
     pub protocol: Protocol,
     /// Whether all connections from one client go to the same task.
     pub by_source: bool,
+    /// Whether only this host's own connections to 127.0.0.1 are balanced.
+    pub is_loopback: bool,
     /// Whether another program on this host listens on the port. If so, skep leaves direct clients to that program, and
     /// handles only the connections that other nodes forward here.
     pub is_foreign: bool,

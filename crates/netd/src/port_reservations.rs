@@ -9,11 +9,11 @@ use crate::socket_helpers::{self, wildcard_address};
 use crate::userland_proxy::UserlandProxy;
 use skep_model::error::{Error, Result};
 use skep_model::id::{EndpointId, ServiceId};
-use skep_model::network::Protocol;
+use skep_model::network::{PortAndProtocol, Protocol};
 use skep_model::network_state::DesiredEndpoint;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::OwnedFd;
 use tokio::runtime::Handle;
 
@@ -42,6 +42,8 @@ pub enum PortOwner {
     /// user did not ask for this, so it is skipped without an error if the port is in use.
     BestEffortRelay(EndpointId, SocketAddr),
     Ingress(ServiceId),
+    /// A loopback port of the routing mesh on ::1, which netd proxies to this address on 127.0.0.1.
+    IngressRelay(SocketAddr),
 }
 
 impl PortOwner {
@@ -49,7 +51,7 @@ impl PortOwner {
     pub fn endpoint(&self) -> Option<&EndpointId> {
         match self {
             Self::Endpoint(id) | Self::Relay(id, _) | Self::BestEffortRelay(id, _) => Some(id),
-            Self::Ingress(_) => None,
+            Self::Ingress(_) | Self::IngressRelay(_) => None,
         }
     }
 }
@@ -122,6 +124,17 @@ impl ReservedPorts {
         &self.foreign
     }
 
+    /// Returns those of the ports that `failed` to be reserved which another program or a container serves.
+    pub fn taken_ports<'a>(&self, failed: impl Iterator<Item = &'a HostPort>) -> Vec<PortAndProtocol> {
+        let mut taken = BTreeSet::new();
+        for port in failed {
+            if self.foreign.contains(&(port.protocol, port.address.port())) || self.conflicting_port(port).is_some() {
+                taken.insert(PortAndProtocol { port: port.address.port(), protocol: port.protocol });
+            }
+        }
+        taken.into_iter().collect()
+    }
+
     /// Returns whether another program listens on the port. A failed bind does not prove that, because an outgoing
     /// connection may be using it as an ephemeral port.
     fn is_used_by_other_program(&self, (protocol, number): ProtocolAndPort) -> bool {
@@ -170,18 +183,23 @@ impl ReservedPorts {
         // An ingress port without a backend must refuse connections, so its socket does not listen.
         let backlog = match holder {
             PortOwner::Endpoint(_) => Some(1),
-            PortOwner::Relay(..) | PortOwner::BestEffortRelay(..) => Some(RELAY_BACKLOG),
+            PortOwner::Relay(..) | PortOwner::BestEffortRelay(..) | PortOwner::IngressRelay(_) => Some(RELAY_BACKLOG),
             PortOwner::Ingress(_) => None,
         };
         let backlog = backlog.filter(|_| port.protocol == Protocol::Tcp);
         let hold = match (socket_helpers::bind_exclusive(port.protocol, port.address, backlog), holder) {
-            (Ok(socket), PortOwner::Relay(_, target) | PortOwner::BestEffortRelay(_, target)) => {
-                UserlandProxy::start(&self.runtime, port.protocol, socket, *target)
-                    .map(|relay| PortReservation::Relay { _relay: relay })
-                    .map_err(|error| bind_error(port, &error))?
-            }
+            (
+                Ok(socket),
+                PortOwner::Relay(_, target) | PortOwner::BestEffortRelay(_, target) | PortOwner::IngressRelay(target),
+            ) => UserlandProxy::start(&self.runtime, port.protocol, socket, *target)
+                .map(|relay| PortReservation::Relay { _relay: relay })
+                .map_err(|error| bind_error(port, &error))?,
             (Ok(socket), _) => PortReservation::Socket { _socket: socket },
             (Err(error), _) if error.kind() == io::ErrorKind::Unsupported => PortReservation::Name,
+            // The host has no ::1.
+            (Err(error), PortOwner::IngressRelay(_)) if error.kind() == io::ErrorKind::AddrNotAvailable => {
+                PortReservation::Name
+            }
             (Err(error), _) => return Err(bind_error(port, &error)),
         };
         self.held.insert(port.clone(), (holder.clone(), hold));
@@ -228,6 +246,12 @@ pub fn endpoint_host_ports(endpoint: &DesiredEndpoint) -> Vec<(HostPort, PortOwn
             };
             let address = SocketAddr::new(ip, port.host_port);
             ports.push((HostPort { protocol: port.protocol, address }, holder));
+            // A task's port in host mode is open on both loopback addresses, like one of the routing mesh.
+            if endpoint.service.is_some() && ip == Ipv4Addr::LOCALHOST {
+                let address = SocketAddr::from((Ipv6Addr::LOCALHOST, port.host_port));
+                let holder = PortOwner::BestEffortRelay(endpoint.id.clone(), target);
+                ports.push((HostPort { protocol: port.protocol, address }, holder));
+            }
         }
     }
     ports
@@ -236,13 +260,20 @@ pub fn endpoint_host_ports(endpoint: &DesiredEndpoint) -> Vec<(HostPort, PortOwn
 /// Returns all host ports that the desired state needs.
 pub fn desired_host_ports(desired: &DesiredState, has_ipv6: bool) -> Vec<(HostPort, PortOwner)> {
     let families = if has_ipv6 { &[IpFamily::V4, IpFamily::V6][..] } else { &[IpFamily::V4] };
-    let ingress = desired.cluster.ingress.iter().flat_map(|port| {
-        families.iter().map(|family| {
-            let address = SocketAddr::new(wildcard_address(*family), port.published_port);
-            (HostPort { protocol: port.protocol, address }, PortOwner::Ingress(port.service.clone()))
-        })
-    });
-    desired.local.endpoints.iter().flat_map(endpoint_host_ports).chain(ingress).collect()
+    let mut ports: Vec<_> = desired.local.endpoints.iter().flat_map(endpoint_host_ports).collect();
+    for port in &desired.cluster.ingress {
+        let localhost = SocketAddr::from((Ipv4Addr::LOCALHOST, port.published_port));
+        for family in families {
+            let (ip, owner) = match (port.is_loopback, family) {
+                (false, _) => (wildcard_address(*family), PortOwner::Ingress(port.service.clone())),
+                (true, IpFamily::V4) => (localhost.ip(), PortOwner::Ingress(port.service.clone())),
+                (true, IpFamily::V6) => (Ipv6Addr::LOCALHOST.into(), PortOwner::IngressRelay(localhost)),
+            };
+            ports
+                .push((HostPort { protocol: port.protocol, address: SocketAddr::new(ip, port.published_port) }, owner));
+        }
+    }
+    ports
 }
 
 #[cfg(test)]

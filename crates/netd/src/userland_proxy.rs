@@ -76,6 +76,8 @@ async fn proxy_tcp(listener: TcpListener, target: SocketAddr) {
 
 async fn relay_connection(mut client: TcpStream, target: SocketAddr) -> io::Result<()> {
     let mut server = TcpStream::connect(target).await?;
+    client.set_nodelay(true)?;
+    server.set_nodelay(true)?;
     // Without keep-alive, a peer that vanished silently would occupy a slot forever.
     socket_helpers::enable_tcp_keepalive(&client)?;
     socket_helpers::enable_tcp_keepalive(&server)?;

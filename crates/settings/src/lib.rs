@@ -23,6 +23,8 @@ pub use table::{
 
 /// Docker's label that names the stack of an object.
 pub const STACK_LABEL: &str = "com.docker.stack.namespace";
+/// Marks a service whose file was read as Compose reads it. It is not under `skep.`, so that every manager accepts it.
+pub const COMPOSE_READING_LABEL: &str = "io.skep.read-as-compose";
 /// Docker's service label that holds the image's name as written in the compose file.
 pub const STACK_IMAGE_LABEL: &str = "com.docker.stack.image";
 

@@ -128,6 +128,28 @@ wire! {
     }
 }
 
+impl PortConfig {
+    /// The mode `ingress` on the loopback addresses only. It is a mode rather than a field, because Docker's client drops
+    /// an unknown field in an update, and an older manager ignores it. Either would make the port public.
+    pub const LOOPBACK: &str = "loopback";
+    /// The mode `host` on the loopback addresses only.
+    pub const HOST_LOOPBACK: &str = "host-loopback";
+
+    /// Whether the port is published only on the nodes of the tasks.
+    pub fn is_host_mode(&self) -> bool {
+        matches!(self.publish_mode.as_str(), "host" | Self::HOST_LOOPBACK)
+    }
+
+    pub fn is_loopback(&self) -> bool {
+        matches!(self.publish_mode.as_str(), Self::LOOPBACK | Self::HOST_LOOPBACK)
+    }
+
+    /// Returns the address that lists show before the published port.
+    pub fn shown_address(&self) -> &'static str {
+        if self.is_loopback() { "127.0.0.1" } else { "*" }
+    }
+}
+
 wire! {
     pub TaskSpec {
         #[serde(skip_serializing_if = "is_default")]

@@ -225,6 +225,8 @@ impl FromModel for PortConfig {
 
     fn from_model(port: &model::PortConfig) -> Self {
         let publish_mode = match port.publish_mode {
+            model::PublishMode::Ingress if port.is_loopback => Self::LOOPBACK,
+            model::PublishMode::Host if port.is_loopback => Self::HOST_LOOPBACK,
             model::PublishMode::Ingress => "ingress",
             model::PublishMode::Host => "host",
         };

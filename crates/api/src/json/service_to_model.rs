@@ -128,11 +128,12 @@ impl IntoModel for PortConfig {
             u16::try_from(number).map_err(|_| Error::invalid(format!("invalid port {number}: 65535 is the largest")))
         };
         let publish_mode = match self.publish_mode.as_str() {
-            "" | "ingress" => model::PublishMode::Ingress,
-            "host" => model::PublishMode::Host,
+            "" | "ingress" | Self::LOOPBACK => model::PublishMode::Ingress,
+            "host" | Self::HOST_LOOPBACK => model::PublishMode::Host,
             other => return Err(Error::invalid(format!("invalid PublishMode: {other:?}"))),
         };
         Ok(model::PortConfig {
+            is_loopback: self.is_loopback(),
             name: self.name,
             protocol: self.protocol.parse()?,
             target_port: port(self.target_port)?,

@@ -112,7 +112,9 @@ fn task_row(task: &Task, names: &ServiceAndNodeNames, no_trunc: bool, indent: bo
 }
 
 fn format_ports(ports: &[PortConfig]) -> String {
-    let show = |port: &PortConfig| format!("*:{}->{}/{}", port.published_port, port.target_port, port.protocol);
+    let show = |port: &PortConfig| {
+        format!("{}:{}->{}/{}", port.shown_address(), port.published_port, port.target_port, port.protocol)
+    };
     ports.iter().map(show).collect::<Vec<_>>().join(",")
 }
 

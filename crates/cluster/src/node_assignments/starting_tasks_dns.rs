@@ -42,6 +42,7 @@ pub(super) fn dns_entries_with_starting_tasks(store: &Store, services: &[Desired
             vip: None,
             vip_ipv6: None,
             by_source: false,
+            resolves_to_own_task: false,
             backends: listed.map(unnamed).collect(),
         })
     };

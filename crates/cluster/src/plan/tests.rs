@@ -22,6 +22,7 @@ fn nodes_used(world: &TestCluster, service: &skep_model::id::ServiceId) -> BTree
 
 fn port(published: u16, mode: PublishMode) -> PortConfig {
     PortConfig {
+        is_loopback: false,
         name: String::new(),
         protocol: Protocol::Tcp,
         target_port: 80,

@@ -82,7 +82,7 @@ impl BalancerFrontend for DesiredService {
     }
 
     fn without_backends(&self) -> Self {
-        let Self { id, name, aliases, network, vip, vip_ipv6, by_source, backends: _ } = self;
+        let Self { id, name, aliases, network, vip, vip_ipv6, by_source, resolves_to_own_task, backends: _ } = self;
         Self {
             id: id.clone(),
             name: name.clone(),
@@ -91,14 +91,16 @@ impl BalancerFrontend for DesiredService {
             vip: *vip,
             vip_ipv6: *vip_ipv6,
             by_source: *by_source,
+            resolves_to_own_task: *resolves_to_own_task,
             backends: Vec::new(),
         }
     }
 
     fn eq_ignoring_backends(&self, other: &Self) -> bool {
-        let Self { id, name, aliases, network, vip, vip_ipv6, by_source, backends: _ } = self;
+        let Self { id, name, aliases, network, vip, vip_ipv6, by_source, resolves_to_own_task, backends: _ } = self;
         (id, name, aliases, network) == (&other.id, &other.name, &other.aliases, &other.network)
             && (vip, vip_ipv6, by_source) == (&other.vip, &other.vip_ipv6, &other.by_source)
+            && *resolves_to_own_task == other.resolves_to_own_task
     }
 }
 
@@ -118,20 +120,21 @@ impl BalancerFrontend for DesiredIngressPort {
     }
 
     fn without_backends(&self) -> Self {
-        let Self { service, published_port, target_port, protocol, by_source, backends: _ } = self;
+        let Self { service, published_port, target_port, protocol, by_source, is_loopback, backends: _ } = self;
         Self {
             service: service.clone(),
             published_port: *published_port,
             target_port: *target_port,
             protocol: *protocol,
             by_source: *by_source,
+            is_loopback: *is_loopback,
             backends: Vec::new(),
         }
     }
 
     fn eq_ignoring_backends(&self, other: &Self) -> bool {
-        let Self { service, published_port, target_port, protocol, by_source, backends: _ } = self;
-        (service, published_port) == (&other.service, &other.published_port)
+        let Self { service, published_port, target_port, protocol, by_source, is_loopback, backends: _ } = self;
+        (service, published_port, is_loopback) == (&other.service, &other.published_port, &other.is_loopback)
             && (target_port, protocol, by_source) == (&other.target_port, &other.protocol, &other.by_source)
     }
 }
@@ -376,6 +379,7 @@ mod tests {
                 vip: None,
                 vip_ipv6: None,
                 by_source: false,
+                resolves_to_own_task: false,
                 backends: backends.iter().map(backend).collect(),
             });
             state.ingress.push(DesiredIngressPort {
@@ -384,6 +388,7 @@ mod tests {
                 target_port: 80,
                 protocol: crate::network::Protocol::Tcp,
                 by_source: false,
+                is_loopback: false,
                 backends: backends.iter().map(local).collect(),
             });
             state.remotes.entry(network.clone()).or_default().extend(backends.iter().map(remote));

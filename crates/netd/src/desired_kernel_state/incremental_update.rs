@@ -240,6 +240,7 @@ mod tests {
                 vip: Some(on(1, 200 + service)),
                 vip_ipv6: None,
                 by_source: service == 2,
+                resolves_to_own_task: false,
                 backends: of(service).map(backend).collect(),
             });
             state.ingress.push(DesiredIngressPort {
@@ -248,6 +249,7 @@ mod tests {
                 target_port: 80,
                 protocol: Protocol::Tcp,
                 by_source: service == 2,
+                is_loopback: false,
                 backends: of(service).map(ingress_backend).collect(),
             });
         }

@@ -113,6 +113,7 @@ fn build_ingress_port<'a>(
         published_port,
         protocol: port.protocol,
         by_source: port.by_source,
+        is_loopback: port.is_loopback,
         is_foreign: false,
         everywhere: local,
         all_unreachable,

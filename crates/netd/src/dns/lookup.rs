@@ -34,8 +34,8 @@ pub fn lookup_name(desired: &DesiredState, namespace: &Path, name: &str) -> Look
         return reverse_lookup(desired, &networks, address)
             .unwrap_or_else(|| unknown_name_result(desired, namespace, &networks, name));
     }
-    let exact = networks.iter().find_map(|network| lookup_on_network(desired, network, name));
-    let found = exact.or_else(|| lookup_network_qualified_name(desired, &networks, name));
+    let exact = networks.iter().find_map(|network| lookup_on_network(desired, namespace, network, name));
+    let found = exact.or_else(|| lookup_network_qualified_name(desired, namespace, &networks, name));
     found.map_or_else(|| unknown_name_result(desired, namespace, &networks, name), LookupResult::Addresses)
 }
 
@@ -77,6 +77,7 @@ fn dns_enabled_networks<'a>(desired: &'a DesiredState, namespace: &Path) -> Vec<
 /// Looks up a name of the form `NAME.NETWORK`, where both parts may contain dots.
 fn lookup_network_qualified_name(
     desired: &DesiredState,
+    namespace: &Path,
     networks: &[&DesiredNetwork],
     name: &str,
 ) -> Option<Vec<IpAddr>> {
@@ -86,22 +87,48 @@ fn lookup_network_qualified_name(
         networks
             .iter()
             .filter(|network| network.name.eq_ignore_ascii_case(network_name))
-            .find_map(|network| lookup_on_network(desired, network, host))
+            .find_map(|network| lookup_on_network(desired, namespace, network, host))
     })
 }
 
-fn lookup_on_network(desired: &DesiredState, network: &DesiredNetwork, name: &str) -> Option<Vec<IpAddr>> {
+fn lookup_on_network(
+    desired: &DesiredState,
+    namespace: &Path,
+    network: &DesiredNetwork,
+    name: &str,
+) -> Option<Vec<IpAddr>> {
     if name.is_empty() {
         return None;
     }
-    lookup_service_addresses(desired, network, name).or_else(|| lookup_endpoint_addresses(desired, network, name))
+    lookup_own_addresses(desired, namespace, network, name)
+        .or_else(|| lookup_service_addresses(desired, network, name))
+        .or_else(|| lookup_endpoint_addresses(desired, network, name))
+}
+
+/// Answers a task that asks for its own service. At the VIP, its health check would test another task, or none.
+fn lookup_own_addresses(
+    desired: &DesiredState,
+    namespace: &Path,
+    network: &DesiredNetwork,
+    name: &str,
+) -> Option<Vec<IpAddr>> {
+    let own = desired
+        .local
+        .endpoints
+        .iter()
+        .find(|endpoint| endpoint.network == network.id && endpoint.netns == namespace)?;
+    let id = own.service.as_ref()?;
+    let service = services_on_network(desired, network).find(|service| service.id == *id)?;
+    (service.resolves_to_own_task && is_called(service, name))
+        .then(|| own.addresses.iter().map(ipnet::IpNet::addr).collect())
+}
+
+fn is_called(service: &DesiredService, name: &str) -> bool {
+    service.name.eq_ignore_ascii_case(name) || service.aliases.iter().any(|alias| alias.eq_ignore_ascii_case(name))
 }
 
 fn lookup_service_addresses(desired: &DesiredState, network: &DesiredNetwork, name: &str) -> Option<Vec<IpAddr>> {
     let services = || services_on_network(desired, network);
-    let is_called = |service: &DesiredService, name: &str| {
-        service.name.eq_ignore_ascii_case(name) || service.aliases.iter().any(|alias| alias.eq_ignore_ascii_case(name))
-    };
     let usable_addresses = |backends: &mut dyn Iterator<Item = &ServiceBackend>| -> Vec<IpAddr> {
         desired.health.usable_backends(&network.id, backends).iter().map(|backend| backend.address).collect()
     };
@@ -253,6 +280,22 @@ mod tests {
         check("/task", "id11.mesh", "10.0.9.11");
         check("/task", "web-host", "10.0.9.10 fd00::10");
         check("/one", "web", "Foreign");
+    }
+
+    #[test]
+    fn only_a_task_of_compose_finds_itself_by_the_names_of_its_service() {
+        for (owner, is_of_compose, expect) in
+            [("web", true, "10.0.9.10"), ("web", false, "10.0.9.5 fd00::5"), ("rr", true, "10.0.9.5 fd00::5")]
+        {
+            let mut world = world();
+            world.local.endpoints.last_mut().unwrap().service = Some(owner.into());
+            world.cluster.services[0].aliases.push("My_App.test".into());
+            world.cluster.services[0].resolves_to_own_task = is_of_compose;
+            for name in ["web", "web.mesh", "my_app.test", "my_app.test.mesh"] {
+                check_in(&world, "/task", name, expect);
+            }
+            check_in(&world, "/task", "tasks.web", "10.0.9.10 fd00::10");
+        }
     }
 
     #[test]

@@ -85,6 +85,7 @@ fn test_service(name: &str, vip: Option<&str>, backends: &[(&str, u16)]) -> Desi
         vip: vip.map(|vip| vip.parse().unwrap()),
         vip_ipv6: vip.map(|vip| format!("fd00::{}", vip.rsplit('.').next().unwrap()).parse().unwrap()),
         by_source: false,
+        resolves_to_own_task: false,
         backends: backends.iter().map(backend).collect(),
     }
 }

@@ -191,10 +191,13 @@ fn add_base_chains(bridges: &[BridgeNetwork<'_>], facts: &HostTableInputs<'_>, t
     let marked = facts.marked;
     let jump = || Rule::new().destination_is_local().with_verdict(&Verdict::Jump(PUBLISH.into()));
     let mut prerouting = if mesh { ingress::prerouting_rules() } else { Vec::new() };
+    // A neighbour can address a packet to 127.0.0.1. The kernel drops it, unless it is translated first.
+    prerouting.push(Rule::new().destination_in(ipv4_loopback_range()).with_verdict(&Verdict::Accept));
     prerouting.push(jump());
     let to_relay = || Rule::new().destination_in(loopback_ranges()[1]).with_verdict(&Verdict::Accept);
     let mut output: Vec<Rule> = facts.relays_loopback_ipv6.then(to_relay).into_iter().collect();
     output.push(jump());
+    output.push(ingress::loopback_load_balancing_rule());
     let mut publish = published_port_dnat_rules();
     // With IPVS, only locally originated traffic uses this rule; incoming traffic is left for IPVS.
     if marked { &mut output } else { &mut publish }.push(ingress::ingress_load_balancing_rule());
@@ -265,6 +268,7 @@ fn forward_rules(bridges: &[BridgeNetwork<'_>], facts: &HostTableInputs<'_>, tab
         Rule::new().load_iif_name(0).in_set(INTERNAL).with_verdict(&Verdict::Drop),
         Rule::new().load_oif_name(0).in_set(INTERNAL).with_verdict(&Verdict::Drop),
         Rule::new().ct_status_any(CT_STATUS_DNAT).with_verdict(&Verdict::Accept),
+        ingress::loopback_forward_filter_rule(),
         // Only published ports and replies may enter a bridge. This keeps other bridges and the outside from a
         // container's other ports, and separates containers when inter-container traffic is off.
         Rule::new().load_oif_name(0).in_set(BRIDGES).with_verdict(&Verdict::Drop),

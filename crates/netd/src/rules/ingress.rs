@@ -14,6 +14,7 @@ use crate::nft::table::{
 };
 use crate::probe_frames::PROBE_SOURCE_PORT;
 use crate::routing_mesh::{MARK_MASK, RoutingMesh};
+use std::net::{IpAddr, Ipv4Addr};
 
 /// Priority of the input chain that sends RSTs: after packets are marked for IPVS, and before the host's filter rules,
 /// which might drop them silently.
@@ -21,6 +22,8 @@ const PRIORITY_RESET: i32 = PRIORITY_MANGLE + 20;
 
 const INGRESS: &str = "ingress";
 const INGRESS_HERE: &str = "ingress_here";
+const LOOPBACK: &str = "ingress_loopback";
+const LOOPBACK_PORTS: &str = "ingress_loopback_ports";
 const INGRESS_PORTS: &str = "ingress_ports";
 /// Name of the nftables map that gives each routing mesh node a conntrack zone. It must not be `mesh_zones`, because
 /// skep versions before 0.4 leave behind a map of that name that `nft` lists in a form that it cannot load again.
@@ -36,14 +39,19 @@ pub(super) fn add_ingress_ports(ports: &[IngressPort], table: &mut Table) {
     let mut everywhere = Set::new(key, SetKind::VerdictMap);
     let mut here = Set::new(key, SetKind::VerdictMap);
     let mut reserved = Set::new(key, SetKind::Set);
+    let mut loopback = Set::new(key, SetKind::VerdictMap);
+    let mut loopback_ports = Set::new(key, SetKind::Set);
     for port in ports {
         let key = protocol_port_key(port.protocol, port.published_port);
-        if !port.is_foreign {
+        if port.is_loopback {
+            loopback_ports.elements.insert(key.clone(), SetElementValue::None);
+        } else if !port.is_foreign {
             reserved.elements.insert(key.clone(), SetElementValue::None);
         }
         let name = format!("ingress_{}_{}", port.protocol.as_str(), port.published_port);
         if let Some(verdict) = add_load_balancing_chain(&name, port, &port.everywhere, table) {
-            everywhere.elements.insert(key.clone(), verdict);
+            let map = if port.is_loopback { &mut loopback } else { &mut everywhere };
+            map.elements.insert(key.clone(), verdict);
         }
         // A segment whose NAT entry was deleted must be rejected, and not be sent to the lost node again.
         if let Some(chain) = table.chains.get_mut(&name).filter(|_| port.all_unreachable) {
@@ -56,6 +64,8 @@ pub(super) fn add_ingress_ports(ports: &[IngressPort], table: &mut Table) {
     table.sets.insert(INGRESS.into(), everywhere);
     table.sets.insert(INGRESS_HERE.into(), here);
     table.sets.insert(INGRESS_PORTS.into(), reserved);
+    table.sets.insert(LOOPBACK.into(), loopback);
+    table.sets.insert(LOOPBACK_PORTS.into(), loopback_ports);
 }
 
 /// Adds a chain that load-balances connections across the targets of the packet's address family, and returns the
@@ -92,6 +102,22 @@ pub(super) fn ingress_load_balancing_rule() -> Rule {
     Rule::new().destination_is_local().load_protocol(0).load_destination_port(1).apply_verdict_map(INGRESS)
 }
 
+/// Returns the output rule that load-balances this host's connections to loopback ports. Other loopback addresses are
+/// left to programs such as systemd-resolved, and netd relays ::1 to this one.
+pub(super) fn loopback_load_balancing_rule() -> Rule {
+    let to_localhost = Rule::new().destination_in(IpAddr::from(Ipv4Addr::LOCALHOST).into());
+    to_localhost.load_protocol(0).load_destination_port(1).apply_verdict_map(LOOPBACK)
+}
+
+/// Returns the forward rule that keeps containers and neighbours from a loopback port at another node's tunnel address.
+pub(super) fn loopback_forward_filter_rule() -> Rule {
+    match_loopback_ports(Rule::new().oif_is(MESH_TUNNEL)).with_verdict(&Verdict::Drop)
+}
+
+fn match_loopback_ports(rule: Rule) -> Rule {
+    rule.load_protocol(0).load_destination_port(1).in_set(LOOPBACK_PORTS)
+}
+
 /// Returns the prerouting rules for connections that another node forwarded through the routing mesh tunnel. They send
 /// such a connection to a task on this node, and never on to a third node.
 pub(super) fn prerouting_rules() -> Vec<Rule> {
@@ -114,6 +140,7 @@ pub(super) fn input_rules(mesh: bool, marked: bool) -> Vec<Rule> {
     if mesh {
         let responses = CT_ESTABLISHED | CT_RELATED;
         rules.push(Rule::new().iif_is(MESH_TUNNEL).ct_state_any(responses).with_verdict(&Verdict::Accept));
+        rules.push(match_loopback_ports(Rule::new().iif_is(MESH_TUNNEL)).protocol_is(PROTOCOL_TCP).reject_tcp_reset());
         rules.push(Rule::new().iif_is(MESH_TUNNEL).with_verdict(&Verdict::Drop));
     }
     rules

@@ -24,7 +24,7 @@ pub(super) fn add_fwmark_rules(ports: &[IngressPort], table: &mut Table) {
         let mut marks = Set::new(SetDataType::PROTOCOL.concat(SetDataType::PORT), SetKind::Map(SetDataType::MARK));
         let has_target =
             |port: &&IngressPort| port.everywhere.iter().any(|target| IpFamily::from_address(target.address) == family);
-        for port in ports.iter().filter(has_target) {
+        for port in ports.iter().filter(|port| !port.is_loopback).filter(has_target) {
             let key = protocol_port_key(port.protocol, port.published_port);
             marks.elements.insert(key, SetElementValue::Data(ingress_port_fwmark(port).to_ne_bytes().to_vec()));
         }

@@ -22,6 +22,7 @@ impl ReconcileWorker {
             failing: self.failing.status_lines(),
             host_findings: self.host_findings.clone(),
             peers: self.prober.peer_health(),
+            taken_ports: self.ports.taken_ports(self.failing.ports.keys()),
             counters: NetdCounters {
                 forged_frames: self.forged_frames.clone(),
                 foreign_tunnel_packets: self.foreign_tunnel_packets,

@@ -73,6 +73,7 @@ pub fn state(generation: u64, own: u8, hosts: u8, tasks: &[Task]) -> ClusterNetS
         target_port: target,
         protocol,
         by_source: false,
+        is_loopback: false,
         backends: tasks.iter().filter_map(|task| ingress_backend(task, own)).collect(),
     };
     ClusterNetState {
@@ -92,6 +93,7 @@ pub fn state(generation: u64, own: u8, hosts: u8, tasks: &[Task]) -> ClusterNetS
             vip: Some(VIP.parse().unwrap()),
             vip_ipv6: None,
             by_source: false,
+            resolves_to_own_task: false,
             backends: tasks
                 .iter()
                 .map(|task| ServiceBackend {

@@ -48,6 +48,7 @@ fn state(generation: u64, backends: &[(u8, u16)]) -> ClusterNetState {
             vip: Some(VIP.parse().unwrap()),
             vip_ipv6: None,
             by_source: false,
+            resolves_to_own_task: false,
             backends: backends.iter().map(backend).collect(),
         }],
         ingress: vec![DesiredIngressPort {
@@ -56,6 +57,7 @@ fn state(generation: u64, backends: &[(u8, u16)]) -> ClusterNetState {
             target_port: 80,
             protocol: Protocol::Tcp,
             by_source: false,
+            is_loopback: false,
             backends: local.collect(),
         }],
         ..ClusterNetState::default()

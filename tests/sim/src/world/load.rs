@@ -263,6 +263,7 @@ impl Load {
                 target_port: 80,
                 published_port: [0, 8080, 8081, 8082][dice.below(4)],
                 publish_mode: if dice.chance(300) { PublishMode::Host } else { PublishMode::Ingress },
+                is_loopback: false,
                 unknown: Default::default(),
             });
         }

@@ -248,6 +248,7 @@ fn format_replicas(service: &Service) -> String {
 /// `*:8080-8082->80-82/tcp`.
 fn format_ingress_ports(list: &[PortConfig]) -> String {
     struct PortRange {
+        address: &'static str,
         protocol: String,
         published: (u64, u64),
         target: (u64, u64),
@@ -262,22 +263,28 @@ fn format_ingress_ports(list: &[PortConfig]) -> String {
             self.protocol == protocol && published == self.published.1 + 1 && (moves_along || stays)
         }
     }
-    let port = |port: &PortConfig| (port.protocol.clone(), u64::from(port.published_port), u64::from(port.target_port));
-    let ingress = list.iter().filter(|port| port.publish_mode != "host");
+    let port = |port: &PortConfig| {
+        (port.shown_address(), port.protocol.clone(), u64::from(port.published_port), u64::from(port.target_port))
+    };
+    let ingress = list.iter().filter(|port| !port.is_host_mode());
     let mut ports: Vec<_> = ingress.map(port).collect();
     ports.sort();
     let mut runs: Vec<PortRange> = Vec::new();
-    for (protocol, published, target) in ports {
+    for (address, protocol, published, target) in ports {
         match runs.last_mut() {
-            Some(run) if run.is_next_port_in_range(&protocol, published, target) => {
+            Some(run) if run.address == address && run.is_next_port_in_range(&protocol, published, target) => {
                 run.published.1 = published;
                 run.target.1 = target;
             }
-            _ => runs.push(PortRange { protocol, published: (published, published), target: (target, target) }),
+            _ => {
+                runs.push(PortRange { address, protocol, published: (published, published), target: (target, target) })
+            }
         }
     }
     let range = |(first, last): (u64, u64)| if first == last { first.to_string() } else { format!("{first}-{last}") };
-    let shown = runs.iter().map(|run| format!("*:{}->{}/{}", range(run.published), range(run.target), run.protocol));
+    let shown = runs
+        .iter()
+        .map(|run| format!("{}:{}->{}/{}", run.address, range(run.published), range(run.target), run.protocol));
     shown.collect::<Vec<_>>().join(", ")
 }
 

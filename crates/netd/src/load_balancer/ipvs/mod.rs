@@ -143,6 +143,7 @@ mod tests {
             vip: Some(vip.parse().unwrap()),
             vip_ipv6: None,
             by_source: false,
+            resolves_to_own_task: false,
             backends: backends.iter().map(backend).collect(),
         }
     }

@@ -22,7 +22,7 @@ pub fn routing_mesh_ipvs_services(ports: &[IngressPort], hops: &[IpAddr], famili
         };
         families.iter().map(service).collect::<Vec<_>>()
     };
-    ports.iter().flat_map(of_port).collect()
+    ports.iter().filter(|port| !port.is_loopback).flat_map(of_port).collect()
 }
 
 fn weighted_destinations(port: &IngressPort, hops: &[IpAddr], family: IpFamily) -> BTreeMap<IpvsDestination, u32> {
@@ -62,6 +62,7 @@ mod tests {
             published_port: 8080,
             protocol,
             by_source: false,
+            is_loopback: false,
             is_foreign: false,
             all_unreachable: false,
             everywhere: list(everywhere),

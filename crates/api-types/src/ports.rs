@@ -1,0 +1,48 @@
+//! skep's extensions for ports: those that other programs use, and the protocol of `skep forward`.
+//!
+//! `POST /containers/NAME/forward?port=PORT` upgrades its connection to HTTP/2, on which each `CONNECT` request opens one
+//! TCP connection to that port. All connections thus share one SSH session, one tunnel and one entry of the audit log.
+
+use crate::wire;
+use std::time::Duration;
+
+/// Bytes in flight in one direction of one forwarded connection, as in OpenSSH.
+pub const STREAM_WINDOW_BYTES: u32 = 2 << 20;
+/// Bytes in flight in one direction of all connections of a session.
+pub const SESSION_WINDOW_BYTES: u32 = 128 << 20;
+pub const FRAME_BYTES_MAX: u32 = 64 << 10;
+/// Maximum number of connections of a session.
+pub const STREAMS_MAX: u32 = 1024;
+pub const PING_INTERVAL: Duration = Duration::from_secs(15);
+/// On a slow link, a ping waits behind the data in flight.
+pub const PING_TIMEOUT: Duration = Duration::from_secs(120);
+
+pub const CONFLICTS_PATH: &str = "/skep/ports/conflicts";
+
+wire! {
+    /// Response of `GET /skep/ports/conflicts`.
+    pub PortConflicts {
+        conflicts: Vec<PortConflict>,
+        /// The host names of the ready nodes that have not responded.
+        silent_nodes: Vec<String>,
+    }
+}
+
+wire! {
+    /// A port of the routing mesh at which some nodes have another program or a container.
+    pub PortConflict {
+        service: String,
+        /// Such as `22/tcp`.
+        port: String,
+        /// Host names.
+        nodes: Vec<String>,
+    }
+}
+
+impl PortConflict {
+    pub const REMEDY: &str = "publish another port, or stop the program that ss -ltunp shows there";
+
+    pub fn describe(&self) -> String {
+        format!("port {} of service {}: address already in use on {}", self.port, self.service, self.nodes.join(", "))
+    }
+}
