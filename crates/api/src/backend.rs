@@ -8,6 +8,7 @@ use skep_manager::ControlApi;
 use skep_model::access::Grant;
 use skep_model::access_log::{AccessLogPage, AccessLogQuery};
 use skep_model::cluster::ClusterSpec;
+use skep_model::container::ContainerInfo;
 use skep_model::https_routing::ProxyStatus;
 use skep_model::id::{AttachmentId, NetworkId, NodeId};
 use skep_model::network_state::NetdStatus;
@@ -16,8 +17,11 @@ use skep_model::packet_path_trace::ServicePathTrace;
 use skep_model::request_watch::{RequestSample, SampleQuery};
 use skep_model::{Error, Result};
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use tokio::net::TcpSocket;
 use tokio::sync::watch;
 
 /// Handles to the subsystems that request handlers use.
@@ -102,7 +106,7 @@ pub trait SwarmLifecycle: Send + Sync + 'static {
     }
 }
 
-/// Read-only access to this node's network daemon (netd) and HTTPS proxy.
+/// Access to this node's networks, network daemon (netd) and HTTPS proxy that changes none of them.
 #[async_trait]
 pub trait NetworkDiagnostics: Send + Sync + 'static {
     /// Returns netd's status.
@@ -112,6 +116,10 @@ pub trait NetworkDiagnostics: Send + Sync + 'static {
     async fn verify_kernel_state(&self) -> Result<Vec<String>>;
     /// Traces the path of a service's packets on this node. `service` is an ID or a name.
     async fn trace_service(&self, service: &str) -> Result<ServicePathTrace>;
+    /// Creates a socket for `address` in the network namespace of a running container.
+    fn create_socket_in(&self, _container: &ContainerInfo, _address: IpAddr) -> io::Result<TcpSocket> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
     /// Returns the status of this node's HTTPS proxy. Empty if the proxy is not running.
     async fn proxy_status(&self) -> ProxyStatus {
         ProxyStatus::default()

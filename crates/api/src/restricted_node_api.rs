@@ -13,8 +13,9 @@ use crate::node_forwarding::is_task_container;
 use crate::request_log::log_request;
 use crate::route::{
     access_log, build, container_files_and_stats, container_streams, containers, events, exec, images,
-    local_volume_backups, networks, node_load, packet_trace, proxy_problems, request_samples,
-    resource_usage_and_change_feed, verify_kernel_network_state, volume_backup_and_move, volume_mirrors, volumes,
+    local_volume_backups, networks, node_load, packet_trace, port_conflicts, port_forwarding, proxy_problems,
+    request_samples, resource_usage_and_change_feed, verify_kernel_network_state, volume_backup_and_move,
+    volume_mirrors, volumes,
 };
 use crate::version::{VersionMiddleware, page_not_found_response};
 use async_trait::async_trait;
@@ -56,6 +57,7 @@ impl RestrictedNodeApi {
             .route(REQUEST_SAMPLES_PATH, get(request_samples::report_samples))
             .route(access_log::NODE_PATH, get(access_log::read_local_page))
             .route(proxy_problems::NODE_PATH, get(proxy_problems::list_local_problems))
+            .route(port_conflicts::NODE_PATH, get(port_conflicts::list_local_taken_ports))
             .route(packet_trace::PATH, get(packet_trace::trace_service_on_this_node))
             .route(verify_kernel_network_state::PATH, get(verify_kernel_network_state::verify_local_network_state))
             .route("/containers/{name}/json", get(containers::inspect))
@@ -73,6 +75,7 @@ impl RestrictedNodeApi {
                     .put(container_files_and_stats::put_archive),
             )
             .route("/containers/{name}/exec", post(exec::create))
+            .route("/containers/{name}/forward", post(port_forwarding::start_session))
             .route("/containers/{name}/attach", post(container_streams::attach_to_container))
             .route("/containers/{name}/resize", post(containers::resize_tty))
             .route("/exec/{id}/start", post(exec::start))
@@ -133,6 +136,7 @@ fn check_request_allowed(engine: &Engine, method: &Method, path: &str) -> Result
         || path.starts_with(volume_backup_and_move::PREFIX)
         || path.starts_with(local_volume_backups::PREFIX)
         || path.starts_with(volume_mirrors::PREFIX)
+        || path == port_conflicts::NODE_PATH
         || [access_log::NODE_PATH, proxy_problems::NODE_PATH, NODE_LOAD_PATH, REQUEST_SAMPLES_PATH].contains(&path)
         || [resource_usage_and_change_feed::LOAD_PATH, packet_trace::PATH, verify_kernel_network_state::PATH]
             .contains(&path)

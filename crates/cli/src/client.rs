@@ -8,6 +8,7 @@ pub(crate) mod error_hints;
 mod failover;
 mod session;
 pub(crate) mod ssh;
+mod stdio;
 pub(crate) mod tls;
 
 use crate::long_query_string::{self, QueryRewritingConnection};
@@ -186,13 +187,11 @@ impl Client {
         let (mut from_daemon, mut to_daemon) = tokio::io::split(daemon.connect().await.with_context(on_this_host)?);
         let sending = tokio::spawn(async move {
             // A read error counts as the end of the input, and a closed connection also ends the copy to stdout.
-            let _ = tokio::io::copy(&mut tokio::io::stdin(), &mut to_daemon).await;
+            let _ = skep_framing::relay(&mut stdio::input(), &mut to_daemon).await;
             // Only half-close, because the daemon may still respond.
             let _ = to_daemon.shutdown().await;
         });
-        let mut output = tokio::io::stdout();
-        tokio::io::copy(&mut from_daemon, &mut output).await?;
-        output.flush().await?;
+        skep_framing::relay(&mut from_daemon, &mut stdio::output()).await?;
         sending.abort();
         Ok(())
     }
@@ -395,7 +394,7 @@ impl Client {
 }
 
 /// Returns the message in the body of an error response.
-fn parse_error_message(body: &[u8]) -> String {
+pub(crate) fn parse_error_message(body: &[u8]) -> String {
     serde_json::from_slice::<Value>(body)
         .ok()
         .and_then(|value| value["message"].as_str().map(str::to_owned))

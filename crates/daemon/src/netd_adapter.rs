@@ -5,6 +5,7 @@ use skep_agent::ProxyCommand;
 use skep_api::backend::NetworkDiagnostics;
 use skep_engine::Netd;
 use skep_model::access_log::{AccessLogPage, AccessLogQuery};
+use skep_model::container::ContainerInfo;
 use skep_model::https_routing::ProxyStatus;
 use skep_model::id::{ContainerId, EndpointId, NetworkId};
 use skep_model::network_state::{
@@ -14,9 +15,12 @@ use skep_model::packet_path_trace::ServicePathTrace;
 use skep_model::request_watch::{RequestSample, SampleQuery};
 use skep_model::{Error, Result};
 use skep_netd::client::NetdClient;
+use skep_netd::kernel::netns::ContainerNamespace;
 use std::collections::BTreeSet;
+use std::io;
+use std::net::IpAddr;
 use std::time::Duration;
-use tokio::net::UnixStream;
+use tokio::net::{TcpSocket, UnixStream};
 
 const PROXY_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -74,6 +78,18 @@ impl NetworkDiagnostics for NetdAdapter {
         self.0.trace_service(service).await
     }
 
+    fn create_socket_in(&self, container: &ContainerInfo, address: IpAddr) -> io::Result<TcpSocket> {
+        let create = if address.is_ipv4() { TcpSocket::new_v4 } else { TcpSocket::new_v6 };
+        if container.host.network_mode == "host" {
+            return create();
+        }
+        let namespace = ContainerNamespace {
+            path: container.sandbox_key.clone().into(),
+            start_ticks: container.sandbox_start_ticks,
+        };
+        namespace.open()?.ok_or_else(|| io::Error::other("the container has no network"))?.run_inside_netns(create)
+    }
+
     async fn proxy_status(&self) -> ProxyStatus {
         let read = async {
             skep_proxy::control_protocol::read_message::<ProxyStatus>(&mut UnixStream::connect(self.1.socket()).await?)
@@ -107,7 +123,7 @@ impl NetworkDiagnostics for NetdAdapter {
     async fn read_access_log(&self, query: AccessLogQuery) -> Result<AccessLogPage> {
         let directory = self.1.log_directory.clone();
         let read = tokio::task::spawn_blocking(move || skep_proxy::access_log::read_page(&directory, &query)).await;
-        let page = read.map_err(std::io::Error::other).flatten();
+        let page = read.map_err(io::Error::other).flatten();
         page.map_err(|error| Error::internal(format!("{}: {error}", self.1.log_directory.display())))
     }
 }

@@ -10,6 +10,21 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 /// A payload up to this size is copied behind its length, so that both go out in one packet.
 const COPIED_BYTES_MAX: usize = 16 << 10;
 
+/// The capacity of a pipe.
+pub const RELAY_BUFFER_BYTES: usize = 64 << 10;
+
+/// Copies a stream without frames to its end, and flushes each piece. The 8 KiB pieces of [`tokio::io::copy`] would limit
+/// the throughput.
+pub async fn relay(from: &mut (impl AsyncRead + Unpin), to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+    let mut buffer = Vec::with_capacity(RELAY_BUFFER_BYTES);
+    while from.read_buf(&mut buffer).await? > 0 {
+        to.write_all(&buffer).await?;
+        to.flush().await?;
+        buffer.clear();
+    }
+    Ok(())
+}
+
 /// Writes and flushes one frame.
 pub async fn write_frame(to: &mut (impl AsyncWrite + Unpin), payload: &[u8]) -> io::Result<()> {
     let (head, rest) = payload.split_at(payload.len().min(COPIED_BYTES_MAX));

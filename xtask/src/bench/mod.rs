@@ -10,6 +10,7 @@ mod engine;
 mod everyday;
 mod faults;
 mod floors;
+mod forward;
 mod images;
 mod machines;
 pub(crate) mod network;
@@ -53,6 +54,8 @@ pub(crate) enum Group {
     Everyday,
     /// From a one-line change to three replicas that serve it
     Deploy,
+    /// `skep forward` compared with `ssh -L`
+    Forward,
     /// Requests, connections and tasks after a node vanishes, and the CPU time of peer probes
     Faults,
     /// Healthy peers that are dropped in ten minutes, with busy CPUs or over a lossy link
@@ -62,7 +65,7 @@ pub(crate) enum Group {
 }
 
 impl Group {
-    const ALL: [Self; 13] = [
+    const ALL: [Self; 14] = [
         Self::Engine,
         Self::Images,
         Self::Cluster,
@@ -73,6 +76,7 @@ impl Group {
         Self::Proxy,
         Self::Everyday,
         Self::Deploy,
+        Self::Forward,
         Self::Faults,
         Self::Probes,
         Self::Standby,
@@ -91,6 +95,7 @@ impl Group {
             Self::Proxy => "proxy",
             Self::Everyday => "everyday",
             Self::Deploy => "deploy",
+            Self::Forward => "forward",
             Self::Faults => "faults",
             Self::Probes => "probes",
             Self::Standby => "standby",
@@ -197,6 +202,7 @@ impl<'a> Run<'a> {
             }
             Group::Proxy => proxy::measure(&self.skep.program),
             Group::Everyday => everyday::measure(&self.skep.program),
+            Group::Forward => forward::measure(&self.skep.program),
             Group::Deploy => deploy::measure(&self.skep.program),
             Group::Faults => faults::measure(&self.skep.program),
             Group::Probes => probes::measure(&self.skep.program),

@@ -91,6 +91,7 @@ impl PendingAuditEntry {
             IDENTITIES_PATH => {
                 describe_identity(&decode_json_body(&buffer_json_body(&mut request).await?).unwrap_or_default())
             }
+            "/containers/{name}/forward" => format!("port {}", query.get("port")),
             pattern if pattern.starts_with("/skep/access/") => match query.get_nonempty("stack") {
                 Some(stack) => format!("{}, stack {stack}", query.get("kind")),
                 None => query.get("kind").to_owned(),

@@ -92,6 +92,7 @@ impl RequestChecker<'_> {
             Check::Volume => return Err(Error::not_found(format!("get {name}: no such volume"))),
             Check::Container => return Ok(Some(control.task_of_container(name)?.id.to_string())),
             Check::ContainerContent => return self.require_open_container(name).map(Some),
+            Check::Forward => return self.check_forward(name).map(Some),
             Check::ExecSpec if decode_json_body::<ExecCreate>(body)?.into_model()?.privileged => {
                 return Err(self.refusal("run a privileged command"));
             }
@@ -168,6 +169,15 @@ impl RequestChecker<'_> {
     fn require_open_container(&self, name: &str) -> Result<String> {
         let task = self.control.task_of_container(name)?;
         self.control.require_allowed_task(self.grant, &task).map(|()| task.id.to_string())
+    }
+
+    /// On the host's network, a task's ports are those of all the node's programs.
+    fn check_forward(&self, name: &str) -> Result<String> {
+        let id = self.require_open_container(name)?;
+        if self.control.task(&id)?.attachments.iter().any(|attachment| attachment.network_name == "host") {
+            return Err(self.refusal("forward a port to a task on the host's network: ask an administrator"));
+        }
+        Ok(id)
     }
 
     /// An exec that this node does not have is forwarded only if the identity has created it.

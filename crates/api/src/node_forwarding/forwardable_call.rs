@@ -5,7 +5,7 @@ use http::Method;
 
 /// The container API calls that can be forwarded to another node. Each entry is an HTTP method and the `ACTION` in
 /// `/containers/NAME/ACTION`.
-const CONTAINER_CALLS: [(Method, &str); 13] = [
+const CONTAINER_CALLS: [(Method, &str); 14] = [
     (Method::GET, "json"),
     (Method::GET, "logs"),
     (Method::GET, "events"),
@@ -18,6 +18,7 @@ const CONTAINER_CALLS: [(Method, &str); 13] = [
     (Method::PUT, "archive"),
     (Method::POST, "exec"),
     (Method::POST, "attach"),
+    (Method::POST, "forward"),
     (Method::POST, "resize"),
 ];
 const EXEC_CALLS: [(Method, &str); 3] = [(Method::POST, "start"), (Method::POST, "resize"), (Method::GET, "json")];

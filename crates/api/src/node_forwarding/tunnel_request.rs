@@ -54,7 +54,7 @@ async fn copy_bidirectional(here: impl AsyncRead + AsyncWrite, there: impl Async
     let (mut from_client, mut to_client) = tokio::io::split(here);
     let (mut from_node, mut to_node) = tokio::io::split(there);
     let outward = async {
-        if tokio::io::copy(&mut from_node, &mut to_client).await.is_err() {
+        if skep_framing::relay(&mut from_node, &mut to_client).await.is_err() {
             return;
         }
         // Fails only if the client has disconnected.
@@ -63,7 +63,7 @@ async fn copy_bidirectional(here: impl AsyncRead + AsyncWrite, there: impl Async
         tokio::time::sleep(LINGER).await;
     };
     let inward = async {
-        if tokio::io::copy(&mut from_client, &mut to_node).await.is_ok() {
+        if skep_framing::relay(&mut from_client, &mut to_node).await.is_ok() {
             // Fails only if the tunnel is closed, which also ends the other direction.
             let _ = to_node.shutdown().await;
         }

@@ -25,6 +25,8 @@ pub(crate) mod operations;
 mod ownership;
 pub(crate) mod packet_trace;
 pub(crate) mod plugins;
+pub(crate) mod port_conflicts;
+pub(crate) mod port_forwarding;
 pub(crate) mod proxy_problems;
 pub(crate) mod rebalance_and_diagnose_tasks;
 mod removed_labels_warning;

@@ -1,12 +1,14 @@
 //! skep extensions to `/services` and `/tasks`: rebalancing, and explaining why tasks are not running.
 
 use super::data_loss_warnings::image_volume_warnings;
+use super::port_conflicts::find_conflicts;
 use super::proxy_problems::explain_failed_requests;
 use crate::backend::ApiBackend;
 use crate::error::{HandlerResult, ok_json};
 use crate::extractors::{NameParam, QueryParams};
 use crate::json::task_rebalancing_and_diagnosis::{Moves, Why};
 use axum::extract::State;
+use skep_api_types::ports::PortConflict;
 use skep_manager::{ControlApi, ServiceDiagnosis as ModelWhy};
 use skep_model::node::Node;
 use skep_model::task::{Task, TaskState};
@@ -45,6 +47,9 @@ pub(crate) async fn explain_why_service_not_running(
     // Asking every node is too costly for a client that polls.
     if query.get_bool("proxies") {
         why.causes.extend(explain_failed_requests(&control, &service).await);
+        for conflict in Box::pin(find_conflicts(&control, std::slice::from_ref(&service))).await.conflicts {
+            why.causes.push(format!("{}: {}", conflict.describe(), PortConflict::REMEDY));
+        }
     }
     why.warnings = Box::pin(image_volume_warnings(&backend, &control, &service.spec, false)).await;
     // `docker stack deploy` does not print these.

@@ -86,13 +86,17 @@ impl DaemonAddress {
     pub(super) async fn connect(&self) -> Result<Box<dyn Transport>> {
         Ok(match self {
             Self::Unix(path) => Box::new(UnixStream::connect(path).await?),
-            Self::Tcp(address) => Box::new(TcpStream::connect(address).await?),
-            Self::Tls(address, name, tls) => {
-                Box::new(tls.connect(name.clone(), TcpStream::connect(address).await?).await?)
-            }
+            Self::Tcp(address) => Box::new(connect_tcp(address).await?),
+            Self::Tls(address, name, tls) => Box::new(tls.connect(name.clone(), connect_tcp(address).await?).await?),
             Self::Ssh(ssh) => Box::new(ssh.connect().await?),
         })
     }
+}
+
+async fn connect_tcp(address: &str) -> std::io::Result<TcpStream> {
+    let stream = TcpStream::connect(address).await?;
+    stream.set_nodelay(true)?;
+    Ok(stream)
 }
 
 fn current_user_name() -> String {

@@ -12,6 +12,7 @@ mod console_commands;
 pub(crate) mod container;
 mod context;
 mod deploy;
+mod forward;
 mod image;
 mod image_platform;
 mod import;
@@ -142,6 +143,7 @@ pub(crate) async fn dispatch(parsed: SkepCli, edition: Edition) -> CommandResult
         TopLevelCommand::Service(verb) => service::dispatch(client, verb).await,
         TopLevelCommand::Stack(verb) => stack::dispatch(client, verb).await,
         TopLevelCommand::Env(verb) => Box::pin(stack::env::dispatch(client, verb)).await,
+        TopLevelCommand::Forward(flags) => Box::pin(forward::forward_port(client, &flags)).await,
         TopLevelCommand::Secret(verb) => secret::dispatch_secret(client, verb).await,
         TopLevelCommand::Access(verb) => access::dispatch(client, verb).await,
         TopLevelCommand::Alert(verb) => alert::dispatch(client, verb).await,

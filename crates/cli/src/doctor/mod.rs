@@ -20,6 +20,7 @@ use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
 use finding::{Finding, Severity};
 use serde_json::{Value, json};
+use skep_api_types::ports::{CONFLICTS_PATH, PortConflicts};
 use skep_api_types::system::Info;
 use std::path::PathBuf;
 use swarm_checks::SwarmFacts;
@@ -50,7 +51,12 @@ pub(crate) async fn run_doctor(client: &Client, flags: &DoctorFlags) -> CommandR
     let network =
         if info.is_ok() { client.get("/skep/networks/verify").await.unwrap_or_default() } else { Value::Null };
     let facts = host_facts::collect_facts(&PathBuf::from("/"), &data_root, daemon, swarm, decode(&network)?)?;
-    let found = host_checks::run_all_checks(&facts);
+    let mut found = host_checks::run_all_checks(&facts);
+    if info.is_ok_and(|info| info.swarm.control_available) {
+        // A manager before 0.5 has no such endpoint.
+        let ports: PortConflicts = client.get_decoded(CONFLICTS_PATH).await.unwrap_or_default();
+        found.extend(ports.conflicts.iter().map(network_checks::port_conflict_finding));
+    }
     if flags.format == "json" {
         println!("{}", serde_json::to_string_pretty(&found.iter().map(finding_to_json).collect::<Vec<_>>())?);
     } else {

@@ -4,6 +4,7 @@
 use super::finding::{Finding, Severity};
 use super::host_facts::HostFacts;
 use skep_api_types::network::HostFinding;
+use skep_api_types::ports::PortConflict;
 
 /// The prefix of those warnings in the `/info` response that come from skep's network daemon.
 const NETD_WARNING_PREFIX: &str = "WARNING: network: ";
@@ -27,6 +28,11 @@ pub(super) fn run_network_checks(facts: &HostFacts) -> Vec<Finding> {
     let cards = facts.network_drivers.iter().filter(|(_, driver)| *driver == "vmxnet3");
     let conflicts = facts.network.host_findings.iter().map(conflict_to_finding);
     failures.chain(conflicts).chain(cards.map(|(card, _)| vmware_nic_finding(card))).collect()
+}
+
+pub(super) fn port_conflict_finding(conflict: &PortConflict) -> Finding {
+    let cost = "clients of those nodes do not reach the service at this port";
+    Finding::failed(Severity::Warning, "published port", conflict.describe(), cost, PortConflict::REMEDY)
 }
 
 fn silent_netd_finding(reason: &str) -> Finding {

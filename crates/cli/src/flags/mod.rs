@@ -19,6 +19,7 @@ pub(crate) mod context;
 mod docker_flag_syntax;
 pub(crate) mod env;
 mod flag_hints;
+pub(crate) mod forward;
 mod help;
 pub(crate) mod image;
 pub(crate) mod manifest;
@@ -214,6 +215,8 @@ pub(crate) enum TopLevelCommand {
     /// Manage the variables that the swarm keeps for a stack
     #[command(subcommand)]
     Env(env::EnvCommand),
+    /// Forward a port of this machine to a service, which need not publish it
+    Forward(forward::ForwardFlags),
     /// Manage secrets
     #[command(subcommand)]
     Secret(swarm::SecretCommand),

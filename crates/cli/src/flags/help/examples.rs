@@ -136,6 +136,7 @@ pub(super) const EXAMPLES: &[(&[&str], &str)] = &[
     (&["service why"], "web"),
     (&["stack config"], "-c compose.yaml"),
     (&["stack deploy"], "-c compose.yaml shop"),
+    (&["forward"], "db 15432:5432"),
     (&["deploy"], "--env-file production.env"),
     (&["stack cancel", "stack history", "stack watch"], "shop"),
     (&["stack rollback"], "shop 7"),

@@ -17,7 +17,8 @@ const BODY: &str = "data = {\"serveraddress\":\"127.0.0.1:1\"}\nheader = \"Conte
 
 /// What a `deploy` identity of another stack can read.
 const LISTS: &str = "/_ping /version /info /skep/load /nodes /nodes/{name} /skep/certificates /services /tasks /secrets \
-    /configs /networks /networks/ /volumes /skep/volumes /containers/json /images/json /skep/images";
+    /configs /networks /networks/ /volumes /skep/volumes /containers/json /images/json /skep/images \
+    /skep/ports/conflicts";
 /// What the role `view` can read besides.
 const FOR_VIEWERS: &str = "/skep/nodes/health /skep/networks/trace /skep/networks/verify /skep/alerts /skep/alerts/settings \
     /skep/standbys /services/{name} /services/{name}/why /services/{name}/logs /tasks/{name} \

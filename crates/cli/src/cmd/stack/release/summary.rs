@@ -4,12 +4,14 @@ use super::names_of_one_shot_services;
 use crate::client::encode_path_segment;
 use crate::cmd::stack::list_objects;
 use crate::{Client, CommandError, CommandResult};
+use anyhow::anyhow;
 use chrono::{DateTime, Utc};
 use skep_api_types::certificate::Certificate;
 use skep_api_types::node::Node;
+use skep_api_types::ports::{CONFLICTS_PATH, PortConflict, PortConflicts};
 use skep_api_types::release::Release;
 use skep_api_types::secret::SecretOrConfig;
-use skep_api_types::service::Service;
+use skep_api_types::service::{PortConfig, Service};
 use skep_api_types::task::Task;
 use skep_compose::StackService;
 use skep_model::https_routing::{HttpsRoute, certificate_secret_name};
@@ -90,6 +92,9 @@ pub(super) async fn warn_of_down_nodes(client: &Client, stack: &str) -> CommandR
 }
 
 /// Prints one line for each HTTPS route and each published port of the `services`. Returns the URLs.
+///
+/// # Errors
+/// Another program has a port of a service that was read as Compose reads it.
 pub(super) async fn print_summary(
     client: &Client,
     stack: &str,
@@ -100,6 +105,9 @@ pub(super) async fn print_summary(
     let deployed = list_objects::fetch_services_by_name(client, stack).await?;
     let mut lines = Vec::new();
     let mut urls = Vec::new();
+    let has_ports = deployed.values().any(|service| !service.endpoint.ports.is_empty());
+    let conflicts = if has_ports { fetch_port_conflicts(client).await? } else { Vec::new() };
+    let mut failures = Vec::new();
     for wanted in services {
         let Some(service) = deployed.get(&wanted.name) else { continue };
         let counts = service.status.clone().unwrap_or_default();
@@ -113,7 +121,15 @@ pub(super) async fn print_summary(
             desired => format!("release {number}, {running} of {desired} {word}"),
         };
         for port in &service.endpoint.ports {
-            lines.push(format!("{} on port {}/{}  {state}", wanted.name, port.published_port, port.protocol));
+            let published = format!("{}/{}", port.published_port, port.protocol);
+            match conflicts.iter().find(|conflict| conflict.service == wanted.name && conflict.port == published) {
+                None => lines.push(describe_port(&wanted.name, port, &state)),
+                Some(conflict) if service.spec.labels.contains_key(skep_settings::COMPOSE_READING_LABEL) => {
+                    failures.push(conflict.describe())
+                }
+                // Such a stack may have lived with the conflict since an earlier version.
+                Some(conflict) => eprintln!("WARNING: {}: {}", conflict.describe(), PortConflict::REMEDY),
+            }
         }
         for route in HttpsRoute::from_labels(&service.spec.labels).map_err(anyhow::Error::from)? {
             let place = format!("{}{}", route.host, route.path);
@@ -127,11 +143,46 @@ pub(super) async fn print_summary(
             lines.push(format!("https://{place}  {state}, {certificate}"));
         }
     }
-    if lines.is_empty() {
+    if lines.is_empty() && failures.is_empty() {
         println!("Stack {stack} runs release {number}");
     }
     lines.iter().for_each(|line| println!("{line}"));
+    if !failures.is_empty() {
+        let failures = failures.join("; ");
+        return Err(anyhow!(
+            "release {number} of stack {stack} is deployed, but not all of it can be reached: {failures}: {}",
+            PortConflict::REMEDY
+        )
+        .into());
+    }
     Ok(urls)
+}
+
+async fn fetch_port_conflicts(client: &Client) -> CommandResult<Vec<PortConflict>> {
+    let found: PortConflicts = match client.get_decoded(CONFLICTS_PATH).await {
+        // A manager of 0.4 forbids an identity what it does not know.
+        Err(CommandError::Api(error)) if matches!(error.status, 403 | 404) => return Ok(Vec::new()),
+        found => found?,
+    };
+    if !found.silent_nodes.is_empty() {
+        eprintln!("WARNING: cannot check the published ports on {}: see skep node ls", found.silent_nodes.join(", "));
+    }
+    Ok(found.conflicts)
+}
+
+fn describe_port(service: &str, port: &PortConfig, state: &str) -> String {
+    let PortConfig { published_port, target_port, protocol, .. } = port;
+    if !port.is_loopback() {
+        return format!("{service} on port {published_port}/{protocol}  {state}");
+    }
+    let line = format!("{service} on the nodes' 127.0.0.1:{published_port}/{protocol}  {state}");
+    if protocol != "tcp" {
+        return line;
+    }
+    // Only root may listen on a port below 1024.
+    let local = if (1..1024).contains(published_port) { published_port + 10_000 } else { *published_port };
+    let ports = if local == *target_port { local.to_string() } else { format!("{local}:{target_port}") };
+    format!("{line}; reach it with: skep forward {service} {ports}")
 }
 
 /// Describes the certificate of `route`, waiting until `deadline` while it is being ordered.

@@ -1,0 +1,76 @@
+//! skep extension that asks the nodes which ports of the routing mesh they have left to another program.
+
+use super::node_queries::get_json_from_node;
+use crate::backend::ApiBackend;
+use crate::error::{HandlerResult, ok_json};
+use axum::extract::State;
+use futures_util::StreamExt;
+use serde::{Deserialize, Serialize};
+use skep_api_types::ports::{PortConflict, PortConflicts};
+use skep_manager::ControlApi;
+use skep_model::feature_level::FeatureLevel;
+use skep_model::network::PortAndProtocol;
+use skep_model::node::{Node, NodeState};
+use skep_model::service::{PublishMode, Service};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(crate) const NODE_PATH: &str = "/skep/ports/taken";
+
+const NODE_TIMEOUT: Duration = Duration::from_secs(5);
+const CONCURRENT_NODES_MAX: usize = 32;
+
+#[derive(Serialize, Deserialize)]
+struct TakenPorts {
+    /// Such as `22/tcp`.
+    ports: BTreeSet<String>,
+}
+
+pub(crate) async fn list_conflicts(State(backend): State<ApiBackend>) -> HandlerResult {
+    let control = backend.swarm.manager_handle()?;
+    ok_json(&find_conflicts(&control, &control.services()).await)
+}
+
+pub(crate) async fn list_local_taken_ports(State(backend): State<ApiBackend>) -> HandlerResult {
+    let status = backend.network.netd_status().await?;
+    ok_json(&TakenPorts { ports: status.taken_ports.iter().map(ToString::to_string).collect() })
+}
+
+/// Finds the taken ports of `services`. A port in host mode is not among them, because its task fails instead.
+pub(super) async fn find_conflicts(control: &ControlApi, services: &[Arc<Service>]) -> PortConflicts {
+    let mut found = PortConflicts::default();
+    for service in services {
+        for port in service.endpoint.ports.iter().filter(|port| port.publish_mode == PublishMode::Ingress) {
+            let port = PortAndProtocol { port: port.published_port, protocol: port.protocol }.to_string();
+            found.conflicts.push(PortConflict { service: service.spec.name.clone(), port, nodes: Vec::new() });
+        }
+    }
+    if found.conflicts.is_empty() {
+        return found;
+    }
+    let mut nodes = control.nodes();
+    nodes.retain(|node| {
+        node.status.state == NodeState::Ready && node.feature_level() >= Some(FeatureLevel::LOOPBACK_PORTS)
+    });
+    nodes.sort_by_key(|node| node.description.hostname.clone());
+    let questions: Vec<_> = nodes.iter().map(|node| ask_node(control, node)).collect();
+    let responses: Vec<_> = futures_util::stream::iter(questions).buffered(CONCURRENT_NODES_MAX).collect().await;
+    for (node, response) in nodes.iter().zip(responses) {
+        let Some(taken) = response else {
+            found.silent_nodes.push(node.description.hostname.clone());
+            continue;
+        };
+        for conflict in found.conflicts.iter_mut().filter(|conflict| taken.ports.contains(&conflict.port)) {
+            conflict.nodes.push(node.description.hostname.clone());
+        }
+    }
+    found.conflicts.retain(|conflict| !conflict.nodes.is_empty());
+    found
+}
+
+async fn ask_node(control: &ControlApi, node: &Node) -> Option<TakenPorts> {
+    let response = get_json_from_node(control, node, NODE_PATH, NODE_TIMEOUT).await;
+    let response = response.inspect_err(|error| tracing::debug!(node = %node.id, %error, "cannot ask for taken ports"));
+    TakenPorts::deserialize(response.ok()?).ok()
+}
