@@ -233,7 +233,7 @@ fn host_port_bindings(task: &Task) -> impl Iterator<Item = (PortAndProtocol, Por
         (
             key,
             PortBinding {
-                host_ip: None,
+                host_ip: port.is_loopback.then_some(std::net::Ipv4Addr::LOCALHOST.into()),
                 host_port: port.published_port,
                 host_port_end: 0,
                 unknown: UnknownFields::NONE,

@@ -4,6 +4,7 @@ mod deploy;
 mod local;
 mod mounts;
 mod networks;
+mod port_addresses;
 mod secrets_and_configs;
 mod service;
 mod skep_extensions;

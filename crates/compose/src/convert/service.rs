@@ -29,6 +29,9 @@ pub(super) fn convert_service(project: &Project, key: &str, namespace: &StackNam
     labels.extend(super::skep_extensions::convert_x_skep_to_labels(node)?);
     secrets_and_configs::resolve_names_in_labels(project, namespace, &mut labels)?;
     labels.insert(IMAGE_LABEL.into(), image.clone());
+    if project.reading() == crate::Reading::Compose {
+        labels.insert(skep_settings::COMPOSE_READING_LABEL.into(), "true".into());
+    }
 
     let health = node.get("healthcheck").map(convert_health_check).transpose()?;
     let has_health_check = has_health_test(health.as_ref());
@@ -49,7 +52,7 @@ pub(super) fn convert_service(project: &Project, key: &str, namespace: &StackNam
         mode: deploy::convert_service_mode(node)?,
         endpoint_spec: Some(EndpointSpec {
             mode: plan.map(|plan| plan.get_string_or_empty("endpoint_mode").to_lowercase()).unwrap_or_default(),
-            ports: convert_ports(node)?,
+            ports: convert_ports(node, project.reading())?,
         }),
         update_config: update_config("update_config")?,
         rollback_config: update_config("rollback_config")?,
@@ -196,7 +199,7 @@ fn normalize_capabilities(add: Vec<String>, drop: Vec<String>) -> (Vec<String>, 
 }
 
 /// Converts a service's ports, sorted by published port as Docker does.
-fn convert_ports(node: &Node) -> Result<Vec<PortConfig>> {
+fn convert_ports(node: &Node, reading: crate::Reading) -> Result<Vec<PortConfig>> {
     let mut ports = Vec::new();
     for port in node
         .get("ports")
@@ -218,21 +221,17 @@ fn convert_ports(node: &Node) -> Result<Vec<PortConfig>> {
         if !matches!(mode.as_str(), "" | "ingress" | "host") {
             return Err(port.error_at_node(&format!("port mode \"{mode}\" is not known: use ingress or host")));
         }
-        if !matches!(port.get_string_or_empty("host_ip").as_str(), "" | "0.0.0.0" | "::") {
-            let why = "a service is reached at every address of every node";
-            let instead =
-                "leave the address out, or the port: services of one network reach each other without published ports";
-            return Err(port.error_at_node(&format!("hostip is not supported: {why}; {instead}")));
-        }
         ports.push(PortConfig {
             name: port.get_string_or_empty("name"),
             protocol,
             target_port: target.into(),
             published_port: published.into(),
-            publish_mode: mode,
+            publish_mode: super::port_addresses::publish_mode(port, mode, reading)?,
         });
     }
     ports.sort_by_key(|port| (port.published_port, port.target_port, port.protocol.clone()));
+    // A file may list a port once for IPv4 and once for IPv6.
+    ports.dedup_by(|port, previous| reading == crate::Reading::Compose && port == previous);
     Ok(ports)
 }
 

@@ -9,7 +9,7 @@ pub fn can_run_beside_old_task(spec: &ServiceSpec) -> bool {
     let needs_single_writer = single_writer_mounts(spec).next().is_some();
     let mut ports = spec.endpoint_spec.iter().flat_map(|endpoint| &endpoint.ports);
     let has_host_ports =
-        ports.any(|port| port.publish_mode == "host") || task.networks.iter().any(|network| network.target == "host");
+        ports.any(|port| port.is_host_mode()) || task.networks.iter().any(|network| network.target == "host");
     let has_devices =
         [skep_settings::DEVICES, skep_settings::GPUS].iter().any(|label| spec.labels.contains_key(*label));
     // The new task would wait for ever if every node has its share.

@@ -13,7 +13,7 @@ pub(crate) mod release;
 mod remove;
 mod resolve_ids_and_digests;
 mod run_once;
-mod stack_name;
+pub(super) mod stack_name;
 pub(crate) mod stored_variables;
 mod volume_conflicts;
 

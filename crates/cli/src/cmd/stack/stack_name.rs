@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 ///
 /// # Errors
 /// The given name is blank, or none is given and there is no readable compose file.
-pub(super) fn given_or_of_project(given: Option<&str>) -> Result<String> {
+pub(crate) fn given_or_of_project(given: Option<&str>) -> Result<String> {
     if let Some(name) = given {
         return validate_stack_name(name).map(str::to_owned);
     }

@@ -2,6 +2,7 @@
 
 mod backups;
 mod every_route;
+mod forward;
 mod ownership;
 mod releases;
 mod ssh;
@@ -69,6 +70,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         name: "access_lets_previews_build_and_clean_up",
         options: || Options::for_test(2),
         run: |lab| ownership::previews(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "access_forwards_ports_of_its_stacks",
+        options: || Options::for_test(2),
+        run: |lab| forward::with_a_key(lab),
         every_client: false,
     },
     Scenario {

@@ -3,6 +3,7 @@
 mod data_protection;
 mod interruptions;
 mod older_client;
+mod ports_and_names;
 mod postgresql;
 mod releases;
 mod request_watch;
@@ -95,6 +96,24 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         name: "deploy_is_judged_by_requests_on_three_managers",
         options: || Options::for_test(3),
         run: |lab| request_watch::on_three_managers(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "deploy_keeps_loopback_ports_private",
+        options: || Options::for_test(2),
+        run: |lab| ports_and_names::loopback_ports(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "deploy_reports_a_port_in_use",
+        options: || Options::for_test(2),
+        run: |lab| ports_and_names::port_in_use(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "deploy_lets_health_checks_use_names",
+        options: || Options::for_test(1),
+        run: |lab| ports_and_names::health_checks_by_name(lab),
         every_client: false,
     },
     Scenario {

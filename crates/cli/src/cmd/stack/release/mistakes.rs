@@ -33,7 +33,7 @@ pub(super) fn find_mistake_in_update(old: &ServiceSpec, new: &ServiceSpec) -> Op
 pub(super) fn find_conflict_with_left_out(left_out: &ServiceSpec, new: &ServiceSpec) -> Option<String> {
     // Several services can have one port in host mode, on different nodes.
     let mut ports = new.endpoint_spec.iter().flat_map(|endpoint| &endpoint.ports);
-    let has_host_port = ports.any(|port| port.publish_mode == "host");
+    let has_host_port = ports.any(|port| port.is_host_mode());
     let address = renames::find_shared_address(left_out, new).filter(|_| !has_host_port)?;
     Some(format!(
         "service {} needs {address}, which service {} still has. Deploy with --prune to remove that service",
