@@ -10,9 +10,6 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Instant;
 
-/// The fixed name by which later commands find the lab.
-const NAME: &str = "skl-lab";
-
 #[derive(clap::Subcommand)]
 pub(crate) enum Command {
     /// Start simulated hosts, each with a daemon
@@ -60,13 +57,13 @@ pub(crate) fn run(command: &Command) -> Result<ExitCode> {
                 Some(path) => Box::new(std::fs::File::open(path).with_context(|| path.display().to_string())?),
                 None => Box::new(std::io::empty()),
             };
-            let guest = Guest::of_lab(NAME, Client { label: "skep", program: "skep".into() });
+            let guest = Guest::of_lab(&lab_name(), Client { label: "skep", program: "skep".into() });
             let (code, output) = guest.exchange(script, input).context("try `cargo xtask lab up 1 --guest` first")?;
             print!("{output}");
             return Ok(code.into());
         }
         Command::Down => {
-            skep_lab::sweep::remove(NAME)?;
+            skep_lab::sweep::remove(&lab_name())?;
             say("nothing of the lab is left");
         }
     }
@@ -82,7 +79,7 @@ fn build() -> Result<PathBuf> {
 
 fn up(nodes: usize, managers: Option<usize>, images: bool, program: &Path, with_guest: bool) -> Result<()> {
     let options = Options {
-        name: NAME.to_owned(),
+        name: lab_name(),
         hosts: (1..=nodes).map(|number| format!("h{number}")).collect(),
         disk: if images { Disk::Image { size_mib: DISK_MIB } } else { Disk::Directory },
         client: Client { label: "skep", program: program.to_owned() },
@@ -139,12 +136,18 @@ fn show(lab: &Lab) -> Result<()> {
     println!("    skep import {} busybox     # once on each machine", tar.display());
     println!("    nsenter -t {} -m -u -i -n -p -C sh      # a shell on {}", first.first_pid()?, first.name());
     println!("    less {}", first.log_path().display());
+    let name = lab_name();
     println!(
-        "    ip netns exec {NAME}{} curl http://{}:8080/   # from outside",
+        "    ip netns exec {name}{} curl http://{}:8080/   # from outside",
         skep_lab::SWITCH_SUFFIX,
         first.address()
     );
-    println!("    ip -n {NAME}{} link set p2 down     # pull the cable of the second machine", skep_lab::SWITCH_SUFFIX);
+    println!("    ip -n {name}{} link set p2 down     # pull the cable of the second machine", skep_lab::SWITCH_SUFFIX);
     println!("    cargo xtask lab down                # remove every trace");
     Ok(())
+}
+
+/// Returns the name by which later commands find the lab.
+fn lab_name() -> String {
+    format!("skl-{}", std::env::var("SKEP_TEST_LAB").unwrap_or_else(|_| "lab".to_owned()))
 }
