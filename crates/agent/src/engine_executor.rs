@@ -8,6 +8,7 @@ use crate::image_sharing::{ImageSharing, verify_volumes_match_assignment};
 use crate::last_known_swarm_state::LastKnownSwarmState;
 use crate::lease_supervisor::{LeaseCommand, LeaseSupervisor};
 use crate::network_inspect::describe_overlay_network;
+use crate::project_paths::apply_path_labels;
 use crate::proxy_supervisor::{ProxyCommand, ProxySupervisor};
 use crate::standby_host::StandbyHost;
 use crate::start_limit::{SchedulingDelay, StartLimit, StartTurn};
@@ -136,6 +137,7 @@ impl EngineExecutor {
         self.verify_host_privileges_allowed(task)?;
         self.verify_task_has_expected_volumes(task).await?;
         let mut spec = build_container_spec(task, &self.node, gateway.as_deref(), files)?;
+        apply_path_labels(&mut spec);
         spec.image_id =
             task.spec.container.image_pin.as_ref().and_then(|pin| self.images.find_pinned_image_locally(pin));
         let (id, warnings) = self.engine.create_container(spec).await?;

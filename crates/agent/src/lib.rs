@@ -27,6 +27,7 @@ mod network_inspect;
 mod network_reconciler;
 mod node_assignments;
 mod peer_problem_reports;
+mod project_paths;
 mod proxy_supervisor;
 mod reverse_tunnel;
 mod secret_config_cache;

@@ -126,6 +126,7 @@ fn build_injected_file(
         mode: if target.mode == 0 { FILE_MODE } else { target.mode },
         data,
         variable: None,
+        archive_kind: None,
     })
 }
 

@@ -41,5 +41,5 @@ mod task_spawner;
 pub mod volume;
 
 pub use config::{AddressPool, DefaultBridgeConfig, EngineConfig, EngineDefaults, TransferLimits};
-pub use engine::{BackupRequest, Engine, HeldVolumes, ImageRetentionPolicy, StagedFiles, VolumeWatcher};
+pub use engine::{BackupRequest, Engine, HeldVolumes, ImageRetentionPolicy, StagedFiles, VolumeImport, VolumeWatcher};
 pub use netd::Netd;

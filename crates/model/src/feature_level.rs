@@ -43,6 +43,8 @@ impl FeatureLevel {
     pub const BACKUP_DESTINATIONS: Self = Self(0, 5);
     /// The first level whose managers keep tasks on the node of their bind mounts.
     pub const BIND_MOUNT_HOMES: Self = Self(0, 5);
+    /// Nodes unpack the files of a compose project, and prepare the volumes that stand for its paths.
+    pub const PROJECT_PATHS: Self = Self(0, 5);
     /// The first level whose leader carries out rollouts and restores, and whose releases are a stored kind.
     pub const OPERATIONS: Self = Self(0, 5);
     /// The first level whose managers store the variables of stacks, and whose nodes fill them in.

@@ -34,6 +34,7 @@ pub mod node;
 pub mod node_images_and_volumes;
 pub mod operation;
 pub mod packet_path_trace;
+pub mod project_paths;
 pub mod release;
 pub mod request_watch;
 pub mod resolv_conf;

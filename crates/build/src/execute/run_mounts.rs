@@ -264,6 +264,7 @@ impl StageBuilder<'_> {
                 if mount.env.is_empty() || !mount.target.is_empty() {
                     let data = data.clone();
                     step_mounts.files.push(InjectedFile {
+                        archive_kind: None,
                         target,
                         uid: mount.uid,
                         gid: mount.gid,

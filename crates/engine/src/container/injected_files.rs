@@ -1,6 +1,7 @@
 //! Injects in-memory files such as secrets and configs into a container. They are stored in memory that is never
 //! swapped: a `noswap` tmpfs, or a ramfs on older kernels.
 
+use crate::container::project_files::{self, Owner};
 use crate::container::spec::HostBindMount;
 use crate::container::{shim_client, user, volume_subpaths};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
@@ -20,10 +21,11 @@ const DIRECTORY: &str = "files";
 pub(crate) const SHARED_MEMORY: &str = "shm";
 
 /// Writes `files` and `secret_env` below `run_dir`, and returns the bind mounts of the files.
-pub(crate) fn write_injected_files(
+pub(super) fn write_injected_files(
     run_dir: &Path,
     files: &[InjectedFile],
     secret_env: &BTreeMap<String, String>,
+    container_user: Owner,
 ) -> Result<Vec<HostBindMount>> {
     if files.is_empty() && secret_env.is_empty() {
         return Ok(Vec::new());
@@ -31,7 +33,7 @@ pub(crate) fn write_injected_files(
     let dir = run_dir.join(DIRECTORY);
     std::fs::create_dir_all(&dir)?;
     std::fs::set_permissions(&dir, Permissions::from_mode(0o700))?;
-    mount_unswappable_fs(&dir)?;
+    mount_unswappable_fs(&dir, files.iter().any(|file| file.archive_kind.is_some()))?;
     if !secret_env.is_empty() {
         shim_client::write_json_atomically(&run_dir.join(SECRET_ENV), secret_env)?;
     }
@@ -39,15 +41,22 @@ pub(crate) fn write_injected_files(
     for (number, file) in files.iter().enumerate() {
         user::validate_uids_and_gids([file.uid, file.gid])
             .map_err(|error| error.context(format!("owner of {}", file.target)))?;
-        let path = dir.join(number.to_string());
-        let mut open = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
-        open.write_all(&file.data)?;
-        fchown(&open, Some(file.uid), Some(file.gid))?;
-        open.set_permissions(Permissions::from_mode(file.mode))?;
+        let mut path = dir.join(number.to_string());
+        match file.archive_kind {
+            Some(_) => path = project_files::unpack(file, &path, container_user)?,
+            None => write_file(file, &path)?,
+        }
         let source = path.to_string_lossy().into_owned();
         out.push(HostBindMount { source, target: normalize_absolute_path(&file.target), readonly: true });
     }
     Ok(out)
+}
+
+fn write_file(file: &InjectedFile, path: &Path) -> std::io::Result<()> {
+    let mut open = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+    open.write_all(&file.data)?;
+    fchown(&open, Some(file.uid), Some(file.gid))?;
+    open.set_permissions(Permissions::from_mode(file.mode))
 }
 
 /// Returns the content of [`SECRET_ENV`]. Each of the `variables` replaces the entry of its name in the container's
@@ -94,8 +103,9 @@ pub(crate) fn unmount_run_dir_mounts(run_dir: &Path) {
     }
 }
 
-fn mount_unswappable_fs(dir: &Path) -> Result<()> {
-    let flags = MsFlags::MS_NODEV | MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
+fn mount_unswappable_fs(dir: &Path, may_hold_programs: bool) -> Result<()> {
+    let mut flags = MsFlags::MS_NODEV | MsFlags::MS_NOSUID;
+    flags.set(MsFlags::MS_NOEXEC, !may_hold_programs);
     // `noswap` requires Linux 6.4.
     let mounted = mount(Some("skep-files"), dir, Some("tmpfs"), flags, Some("mode=700,noswap"));
     let mounted = mounted.or_else(|_| mount(Some("skep-files"), dir, Some("ramfs"), flags, Some("mode=700")));

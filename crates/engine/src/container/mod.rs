@@ -26,6 +26,7 @@ mod mount_targets;
 pub(crate) mod mounts;
 mod name_generator;
 mod overlay_rootfs;
+mod project_files;
 mod shim_client;
 mod shim_launcher;
 mod spec;

@@ -1,5 +1,6 @@
 //! Prepares the run directory of a shim (OCI bundle, configuration, network files) and spawns it.
 
+use super::project_files::{self, Owner};
 use crate::config::EngineConfig;
 use crate::container::index::Container;
 use crate::container::mount_diagnosis::{MOUNT_FAILURE, explain_mount_failure};
@@ -134,6 +135,12 @@ impl ShimLauncher {
         Ok(joined)
     }
 
+    /// Returns the user and group as which a container's process runs.
+    pub(super) fn resolve_owner(&self, info: &ContainerInfo) -> Result<Owner> {
+        let user = self.overlays.resolve_container_user(info)?;
+        Ok(Owner { uid: user.uid, gid: user.gid })
+    }
+
     /// Writes the OCI bundle, the injected files and the container's network files.
     fn prepare_run_dir(
         &self,
@@ -147,13 +154,15 @@ impl ShimLauncher {
         std::fs::set_permissions(run_dir, std::fs::Permissions::from_mode(0o700))?;
         std::fs::create_dir_all(self.paths.libcontainer_state_dir())?;
         let mut shown = self.write_network_files(info, plan)?;
-        let (variables, given): (Vec<_>, Vec<_>) =
+        let (variables, mut given): (Vec<_>, Vec<_>) =
             container.injected_files()?.into_iter().partition(|file| file.variable.is_some());
         let secret_env = injected_files::build_secret_env(&info.config.env, &variables)?;
-        shown.extend(injected_files::write_injected_files(run_dir, &given, &secret_env)?);
+        let user = self.overlays.resolve_container_user(info)?;
+        given.retain(|file| project_files::is_kept_in_memory(info, file));
+        let owner = Owner { uid: user.uid, gid: user.gid };
+        shown.extend(injected_files::write_injected_files(run_dir, &given, &secret_env, owner)?);
         let mut variables: Vec<String> = secret_env.into_keys().collect();
         variables.extend(env_for_all_links(&|name| self.registry.find_container_info(name), info));
-        let user = self.overlays.resolve_container_user(info)?;
         let namespaces = self.resolve_namespaces(info)?;
         let shared_memory = self.prepare_shared_shm_dir(info, run_dir)?;
         let covered_modes = self.overlays.tmpfs_mount_point_modes(info)?;

@@ -9,6 +9,7 @@ mod networks;
 mod plugins;
 mod startup;
 mod volume_backups;
+mod volume_import;
 mod volume_mirror_promotion;
 mod volume_mirrors;
 mod volume_restore_and_move;
@@ -37,6 +38,7 @@ use skep_model::Result;
 use skep_model::container::ContainerInfo;
 use std::sync::{Arc, Mutex, Weak};
 pub use volume_backups::{BackupRequest, HeldVolumes, StagedFiles};
+pub use volume_import::VolumeImport;
 pub use volumes::VolumeWatcher;
 
 /// The container engine of this host. Cheap to clone; all clones share one state.

@@ -74,9 +74,25 @@ impl Engine {
         let unpacked = copies.unpack_to_staging_dir(name, &BTreeSet::new(), tar);
         let unpacked =
             unpacked.map_err(|error| Error::from(error).context(format!("volume {name} was not restored")))?;
+        self.restore_from_staging_dir(name, replaces, unpacked.has_root)
+    }
+
+    /// Gives a volume the content of its staging directory, as a restore with `force` does.
+    pub(super) fn replace_with_staged_content(&self, name: &str) -> Result<Option<String>> {
+        self.restore_from_staging_dir(name, VolumeOverwritePolicy::Anything, true)
+    }
+
+    /// `has_root` says that the staging directory has the owner and mode for the volume's root.
+    fn restore_from_staging_dir(
+        &self,
+        name: &str,
+        replaces: VolumeOverwritePolicy<'_>,
+        has_root: bool,
+    ) -> Result<Option<String>> {
+        let copies = &self.volumes.copies;
         let _lock = block_on(self.volumes.locks.acquire(VolumeLockPurpose::Replace, [name.to_owned()].into()));
         let restored = self.ensure_destination_volume(name, replaces, BTreeMap::new()).and_then(|data| {
-            if !unpacked.has_root {
+            if !has_root {
                 copies.copy_root_dir_attributes(name, &data)?;
             }
             // Record this before the swap: a spurious timestamp only keeps some backups longer.

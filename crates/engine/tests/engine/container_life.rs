@@ -352,6 +352,7 @@ async fn injected_files_are_there_and_never_on_disk() {
         mode: 0o400,
         data: b"hush-hush".to_vec(),
         variable: None,
+        archive_kind: None,
     }];
     let id = machine.start(wanted).await;
     let log = machine.engine.inspect_container(&id.0).unwrap().log_path.clone();

@@ -1,5 +1,7 @@
 //! Files injected into a container from memory.
 
+use crate::project_paths::PathKind;
+
 /// A file injected into a container from memory.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct InjectedFile {
@@ -11,6 +13,8 @@ pub struct InjectedFile {
     pub data: Vec<u8>,
     /// If set, the data is passed in this environment variable instead of a file.
     pub variable: Option<String>,
+    /// If set, the data is empty or an archive of a project's files, which is unpacked for the target.
+    pub archive_kind: Option<PathKind>,
 }
 
 impl std::fmt::Debug for InjectedFile {

@@ -24,6 +24,7 @@ use skep_model::container::{
 };
 use skep_model::id::ContainerId;
 use skep_model::image::{ImageInfo, ImageReference};
+use skep_model::project_paths::PathKind;
 use skep_model::{Error, ErrorKind, Result, name_validation};
 use skep_os::now;
 use std::os::fd::OwnedFd;
@@ -95,6 +96,10 @@ impl ContainerLifecycle {
         let own_volumes = without_image_volumes.then(|| config.volumes.clone());
         let mut config = config_merge::merge_with_image_config(config, &image.config);
         config.volumes = own_volumes.unwrap_or(config.volumes);
+        // An image's volume would hide the project's files at the same path.
+        for archive in files.iter().filter(|file| file.archive_kind == Some(PathKind::Files)) {
+            config.volumes.retain(|target| Path::new(target) != Path::new(&archive.target));
+        }
         let (path, args) = config_merge::executable_and_args(&config)?;
         if plugin.is_empty() {
             self.config.defaults.apply_to_host_config(&mut host);

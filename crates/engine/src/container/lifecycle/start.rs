@@ -9,11 +9,12 @@ use crate::container::lifecycle::network_endpoints::record_network_settings;
 use crate::container::shim_client::{self, StartOutcome};
 use crate::container::shim_launcher::{read_saved_network_setup, remove_run_dir};
 use crate::container::volume_subpaths::VolumeSubpathMounts;
-use crate::container::{mount_sources, state_file};
+use crate::container::{mount_sources, project_files, state_file};
 use crate::network::endpoints::ContainerNetworkSetup;
 use crate::plugin;
 use futures_util::future::BoxFuture;
 use skep_model::container::{ContainerInfo, ContainerStatus, Health, HealthStatus};
+use skep_model::project_paths::KEPT_FILES_LABEL;
 use skep_model::shim_protocol::{ExitRecord, ProcessStartRecord};
 use skep_model::{Error, ErrorKind, Result};
 use skep_os::now;
@@ -179,6 +180,23 @@ impl ContainerLifecycle {
         })
     }
 
+    /// This is not done at creation, when the task that this one replaces still runs on its own files.
+    async fn update_project_volumes(&self, container: &Container, info: &ContainerInfo) -> Result<()> {
+        let mut archives = container.injected_files()?;
+        archives.retain(|file| !project_files::is_kept_in_memory(info, file));
+        if archives.is_empty() {
+            return Ok(());
+        }
+        let user = self.launcher.resolve_owner(info)?;
+        let kept = project_files::update_volumes(&self.volumes, info, archives, user).await?;
+        if !kept.is_empty() {
+            container.update_info(|info| {
+                info.config.labels.insert(KEPT_FILES_LABEL.into(), kept.join("\n"));
+            });
+        }
+        Ok(())
+    }
+
     async fn spawn_shim_and_start_process(
         self: &Arc<Self>,
         container: &Arc<Container>,
@@ -189,6 +207,7 @@ impl ContainerLifecycle {
         // The shim joins cgroups in about 10 ms. Warm up again, since the container may have been created long ago.
         shim_client::warm_up_cgroup_migration_lock();
         remove_run_dir(run_dir);
+        self.update_project_volumes(container, info).await.map_err(start_error_to_exit_record)?;
         let subpaths = VolumeSubpathMounts::for_container(&self.volumes, info, run_dir)
             .await
             .map_err(start_error_to_exit_record)?;

@@ -1,0 +1,153 @@
+//! Merges a release's files into a volume. A file is replaced or removed only while it has the content that a release
+//! gave it, so nothing that a container has written is lost.
+
+use super::Owner;
+use super::archive::{Content, Entries, Entry};
+use super::tree::{Tree, fingerprint};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// The manifest is in the volume, so that it moves and is restored with the files that it describes.
+const MANIFEST: &str = ".skep-files";
+
+/// What releases have written to a volume.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct Manifest {
+    files: BTreeMap<PathBuf, Written>,
+    /// The files of a merge that was interrupted. Each may have been written or not.
+    pending: BTreeMap<PathBuf, Written>,
+    /// The file that was being overwritten then, and may be incomplete.
+    torn: Option<PathBuf>,
+    /// What was in the volume before a release brought the same. It may be a container's, so no release removes it.
+    found: BTreeSet<PathBuf>,
+}
+
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct Written {
+    fingerprint: String,
+    /// The mode, the user and the group.
+    attributes: [u32; 3],
+    /// The subpath of the mount that brought the file. Only that mount removes it.
+    mount: PathBuf,
+}
+
+/// Creates those of the `entries` at whose path there is nothing.
+pub(super) fn create_missing(tree: &Tree, entries: &Entries) -> io::Result<()> {
+    for (path, entry) in entries {
+        if tree.is_missing(path) {
+            tree.create(path, entry)?;
+        }
+    }
+    Ok(())
+}
+
+/// Makes the subpath `mount` have the `entries`. Returns the paths that both a container and the project have changed.
+pub(super) fn merge(tree: &Tree, mount: &Path, entries: &Entries) -> io::Result<Vec<PathBuf>> {
+    let stored = load_manifest(tree)?;
+    let mut manifest = settle_interrupted_merge(tree, stored.clone())?;
+    for (path, entry) in entries {
+        let attributes = [entry.mode, entry.owner.uid, entry.owner.gid];
+        let wanted = Written { fingerprint: fingerprint(&entry.content), attributes, mount: mount.into() };
+        if manifest.files.get(path) != Some(&wanted) || (path == mount && tree.is_missing(path)) {
+            if !manifest.files.contains_key(path)
+                && !matches!(entry.content, Content::Directory)
+                && !tree.is_missing(path)
+            {
+                manifest.found.insert(path.clone());
+            }
+            manifest.pending.insert(path.clone(), wanted);
+        }
+    }
+    let is_dropped = |(path, old): &(&PathBuf, &Written)| old.mount == mount && !entries.contains_key(*path);
+    let dropped: Vec<PathBuf> = manifest.files.iter().filter(is_dropped).map(|(path, _)| path.clone()).collect();
+    if manifest == stored && manifest.pending.is_empty() && dropped.is_empty() {
+        return Ok(Vec::new());
+    }
+    save_manifest(tree, &manifest)?;
+    let mut kept = Vec::new();
+    for path in dropped.iter().rev() {
+        let is_unchanged = tree.fingerprint_at(path)? == manifest.files.remove(path).map(|old| old.fingerprint);
+        if !manifest.found.remove(path) && is_unchanged {
+            tree.remove(path)?;
+        } else if !tree.is_missing(path) {
+            kept.push(path.clone());
+        }
+    }
+    for (path, wanted) in manifest.pending.clone() {
+        if update_entry(tree, &manifest, &path, &entries[&path], &wanted)? {
+            manifest.files.insert(path, wanted);
+        } else {
+            kept.push(path);
+        }
+    }
+    let changed = std::mem::take(&mut manifest.pending);
+    for directory in changed.keys().chain(&dropped).filter_map(|path| path.parent()).collect::<BTreeSet<_>>() {
+        tree.sync_directory(directory)?;
+    }
+    save_manifest(tree, &manifest)?;
+    Ok(kept)
+}
+
+fn settle_interrupted_merge(tree: &Tree, mut manifest: Manifest) -> io::Result<Manifest> {
+    let torn = manifest.torn.take();
+    for (path, wanted) in std::mem::take(&mut manifest.pending) {
+        let Some(present) = tree.fingerprint_at(&path)? else { continue };
+        if present == wanted.fingerprint || torn.as_ref() == Some(&path) {
+            manifest.files.insert(path, Written { fingerprint: present, attributes: [0; 3], mount: wanted.mount });
+        }
+    }
+    Ok(manifest)
+}
+
+/// Returns false if the project's change is not applied, because a container has changed `path` too.
+fn update_entry(tree: &Tree, manifest: &Manifest, path: &Path, entry: &Entry, wanted: &Written) -> io::Result<bool> {
+    let Some(present) = tree.fingerprint_at(path)? else {
+        tree.create_directories(path.parent().unwrap_or(path), entry.owner)?;
+        return tree.create(path, entry).map(|()| true);
+    };
+    let old = manifest.files.get(path);
+    if present == wanted.fingerprint {
+        // A directory keeps its owner, which the container's files in it may depend on.
+        let is_concerned = |old: &Written| !matches!(entry.content, Content::Directory) || old.attributes == [0; 3];
+        if old.is_some_and(|old| old.attributes != wanted.attributes && is_concerned(old)) {
+            tree.set_attributes(path, entry)?;
+        }
+        return Ok(true);
+    }
+    if old.is_none_or(|old| old.fingerprint != present) {
+        // An empty file only holds the place for what a container writes.
+        let is_empty = matches!(&entry.content, Content::File(bytes) if bytes.is_empty());
+        return Ok(old.map_or(is_empty, |old| old.fingerprint == wanted.fingerprint));
+    }
+    let is_directory = present == fingerprint(&Content::Directory);
+    match &entry.content {
+        // Other containers have mounted this inode, and what they write to a replaced one would be lost.
+        Content::File(bytes) if path == wanted.mount && !is_directory => {
+            save_manifest(tree, &Manifest { torn: Some(path.into()), ..manifest.clone() })?;
+            tree.overwrite(path, bytes)?;
+            tree.set_attributes(path, entry)?;
+        }
+        Content::File(_) if !is_directory => tree.create(path, entry)?,
+        _ if tree.remove(path)? => tree.create(path, entry)?,
+        _ => return Ok(false),
+    }
+    Ok(true)
+}
+
+/// Without a readable manifest, every file that differs from the release counts as a container's.
+fn load_manifest(tree: &Tree) -> io::Result<Manifest> {
+    match tree.read(Path::new(MANIFEST)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Manifest::default()),
+        bytes => Ok(serde_json::from_slice(&bytes?).unwrap_or_default()),
+    }
+}
+
+fn save_manifest(tree: &Tree, manifest: &Manifest) -> io::Result<()> {
+    let content = Content::File(serde_json::to_vec(manifest)?);
+    tree.create(Path::new(MANIFEST), &Entry { content, mode: 0o600, owner: Owner { uid: 0, gid: 0 } })?;
+    tree.sync_directory(Path::new(""))
+}
