@@ -39,6 +39,12 @@ pub(crate) fn allows_concurrent_writers(spec: &ServiceSpec) -> bool {
     labels::service::parse_volume_policy(&spec.labels).is_ok_and(|policy| policy.is_shared == Some(true))
 }
 
+/// Whether the replicas of a service run on one node, so that they see the same data in its shared volumes.
+pub(crate) fn keeps_replicas_together(spec: &ServiceSpec) -> bool {
+    let placement = &spec.task.placement;
+    allows_concurrent_writers(spec) && placement.max_replicas_per_node == 0 && placement.spread.is_empty()
+}
+
 /// Returns a volume that the service writes to, unless several of its tasks may do so at once.
 pub(crate) fn exclusively_written_volume(spec: &ServiceSpec) -> Option<String> {
     first_writable_volume_name(spec).filter(|_| !allows_concurrent_writers(spec))
@@ -89,12 +95,30 @@ pub fn concurrent_writer_warnings(store: &Store, spec: &ServiceSpec, before: Opt
             format!(
                 "service {} has several replicas that name volume {volume}: those on one node write to it at once, \
                  which corrupts a database, and those on other nodes have separate data. Set --replicas-max-per-node \
-                 1, put {{{{.Task.Slot}}}} in the volume's name, or if it is intended, set the label skep.volumes=shared.",
+                 1, put {{{{.Task.Slot}}}} in the volume's name, or to share it on one node, set the label \
+                 skep.volumes=shared.",
+                spec.name
+            )
+        }));
+    }
+    if before.is_none_or(|before| shared_volume_of_spread_replicas(&before.spec).is_none()) {
+        warnings.extend(shared_volume_of_spread_replicas(spec).map(|volume| {
+            format!(
+                "service {} spreads its replicas over nodes, each of which has separate data in volume {volume}. To \
+                 share it, remove the limit of replicas per node and the placement preferences.",
                 spec.name
             )
         }));
     }
     warnings
+}
+
+/// Finds a volume that is declared as shared, although the placement keeps the replicas apart.
+fn shared_volume_of_spread_replicas(spec: &ServiceSpec) -> Option<String> {
+    let has_several = matches!(spec.mode, ServiceMode::Replicated { replicas } if replicas > 1);
+    let is_spread = has_several && allows_concurrent_writers(spec) && !keeps_replicas_together(spec);
+    let mounts = |public_slot| SlotVolumeMounts::for_service_spec(spec, public_slot);
+    mounts(1).write_conflict_with(mounts(2)).filter(|_| is_spread && super::spec_has_volume_affinity(spec))
 }
 
 /// Finds a volume that two replicas would both write to if they ran on the same node. Returns `None` if the user has

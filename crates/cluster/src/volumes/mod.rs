@@ -11,7 +11,7 @@ mod volume_records;
 
 pub(crate) use concurrent_writers::{
     allows_concurrent_writers, exclusively_written_volume, find_stopping_writer, has_single_writer,
-    must_update_stop_first,
+    keeps_replicas_together, must_update_stop_first,
 };
 pub use concurrent_writers::{concurrent_write_risk_warning, concurrent_writer_warnings};
 pub use volume_listing::{

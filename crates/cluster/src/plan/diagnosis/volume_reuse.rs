@@ -1,6 +1,7 @@
 //! Warnings about what a new or updated service will do with existing volumes.
 
 use super::standbys::{local_backups_warning, single_point_warning, too_few_nodes_warning};
+use crate::labels::service::STACK_LABEL;
 use crate::placement_constraint;
 use crate::plan::node_suitability::node_display_name;
 use crate::plan::volumes::placement::{VolumePlacement, decide_volume_placement, volume_records_of_slot};
@@ -139,6 +140,7 @@ pub(super) fn other_service_writes_volume_warning(
     }
     let writes = |(user, slot): &(&Arc<Service>, u64)| {
         user.spec.name != service.spec.name
+            && !are_parts_of_one_app(&user.spec, &service.spec)
             && !allows_concurrent_writers(&user.spec)
             && SlotVolumeMounts::for_service_slot(user, *slot).writable_volume_names().contains(&record.name)
     };
@@ -148,6 +150,14 @@ pub(super) fn other_service_writes_volume_warning(
          a database. If it is intended, set the label skep.volumes=shared.",
         record.name, record.hostname, other.spec.name
     ))
+}
+
+/// Whether two services of one stack are set up differently, as an app and its worker are, and so share by design.
+fn are_parts_of_one_app(first: &ServiceSpec, second: &ServiceSpec) -> bool {
+    let one = &first.task.container;
+    let other = &second.task.container;
+    first.labels.get(STACK_LABEL).is_some_and(|stack| second.labels.get(STACK_LABEL) == Some(stack))
+        && (one.image != other.image || one.command != other.command || one.args != other.args || one.env != other.env)
 }
 
 /// Warns that `task` gets an empty volume although another service has one of that name.

@@ -32,7 +32,10 @@ pub(super) fn schedule_volume_bound_tasks(
     for id in tasks.iter().copied() {
         let Some(task) = draft.store.task(id).cloned() else { continue };
         let waits = match decide_volume_placement(&draft.store, service, &task) {
-            VolumePlacement::Anywhere { except } if except.is_empty() => {
+            // Replicas that share their volumes are placed one by one, so that they follow the first.
+            VolumePlacement::Anywhere { except }
+                if except.is_empty() && !volumes::keeps_replicas_together(&service.spec) =>
+            {
                 free.push(id);
                 None
             }

@@ -9,7 +9,8 @@ use crate::volumes::disk_restore::{explain_doubt, find_awaited_worker};
 use crate::volumes::{
     VolumeAvailability, allows_concurrent_writers, find_volume_record_on_node, has_incoming_volume_move,
     has_volume_affinity, is_used_by_service_with_affinity, is_volume_copy_stale, is_volume_pair_out_of_sync,
-    is_volume_used_by_slot, node_has_current_copy, node_has_volume, slots_mounting_volume, volume_availability,
+    is_volume_used_by_slot, keeps_replicas_together, node_has_current_copy, node_has_volume, slots_mounting_volume,
+    volume_availability,
 };
 use skep_model::Timestamp;
 use skep_model::id::NodeId;
@@ -253,8 +254,8 @@ pub(super) fn find_volume_used_by_slot<'a>(
 /// Finds an existing volume `name` for a replica that mounts that name for the first time. The replica either shares
 /// the volume with another service, or takes it over, for example from a removed service.
 ///
-/// `has_own` says that the replica already has other volumes. It then shares no volume with another service, because
-/// the shared volume could be on a different node than its own.
+/// `has_own` says that the replica already has other volumes. It then shares a volume only within its stack, where
+/// the volumes can be moved to one node.
 fn find_reusable_volume<'a>(
     store: &'a Store,
     service: &Service,
@@ -276,7 +277,9 @@ fn find_reusable_volume<'a>(
         }
         let is_orphan = !slots_mounting_volume(store, record).any(|(user, _)| has_volume_affinity(user));
         let is_unconstrained = task.spec.placement.constraints.is_empty();
+        let is_of_stack = service.spec.labels.contains_key(STACK_LABEL);
         is_orphan
+            || (is_of_stack && can_move_volume_for_service(store, record, service))
             || (!has_own
                 && (is_unconstrained || is_allowed(record) || can_move_volume_for_service(store, record, service)))
     };
@@ -299,10 +302,12 @@ fn supersedes_volume_of_same_service(later: &Volume, earlier: &Volume) -> bool {
         && later.users.keys().any(|service| earlier.users.contains_key(service))
 }
 
-/// Whether all replicas of `service` should mount the single volume `record`, which another service of the stack also
-/// uses, instead of each getting its own. The replicas must be allowed to run on the same node. They must also either
-/// mount the volume read-only or be allowed to write to it concurrently.
+/// Whether all replicas of `service` should mount the single volume `record`, instead of each getting its own. They
+/// do if the service's volumes are shared, or if they only read a volume that another service of the stack uses.
 fn should_replicas_share_volume(store: &Store, record: &Volume, service: &Service) -> bool {
+    if keeps_replicas_together(&service.spec) {
+        return true;
+    }
     let is_safe = allows_concurrent_writers(&service.spec)
         || !SlotVolumeMounts::for_service_slot(service, 1).writable_volume_names().contains(&record.name);
     is_safe

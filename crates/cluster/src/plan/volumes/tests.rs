@@ -258,3 +258,32 @@ fn taking_over_a_volume_warns_once_and_names_its_node() {
     let second = crate::plan::volume_reuse_warnings(&world.store, &spec_with_volumes("other", 1, &["data"]), None);
     assert!(second[0].contains("is also written by service db"), "{second:?}");
 }
+
+#[test]
+fn replicas_with_a_shared_volume_run_on_one_node_and_may_have_their_own_too() {
+    let mut world = TestCluster::with_current_version_nodes(3);
+    let own = format!("own{}", skep_model::project_paths::PER_REPLICA_SUFFIX);
+    let id =
+        world.create_service(spec_with_label(spec_with_volumes("web", 3, &["media", &own]), "skep.volumes", "shared"));
+    let first = world.run_and_get_slot_nodes(&id).remove(0);
+    assert_eq!(world.scale_service(&id, 4), [first.as_str(); 4]);
+    for volume in ["media", "own", "own.replica-4"] {
+        assert_eq!(world.volume_copies(volume).len(), 1, "{volume}");
+    }
+}
+
+#[test]
+fn a_service_with_volumes_joins_the_volume_of_another_in_its_stack() {
+    let mut world = TestCluster::with_current_version_nodes(3);
+    let spec = |name: &str, volumes: &[&str]| {
+        spec_with_label(spec_with_volumes(name, 1, volumes), skep_settings::STACK_LABEL, "shop")
+    };
+    let app = world.create_service(constrained_to_node(spec("app", &["media"]), "n1"));
+    world.run_with_volumes_until_idle();
+    let worker = world.create_service(spec("worker", &["cache"]));
+    let apart = world.run_and_get_slot_nodes(&worker).remove(0);
+    world.update_service(&worker, |present| *present = spec("worker", &["cache", "media"]));
+    world.run_with_volumes_until_idle();
+    world.finish_volume_move(&apart);
+    assert_eq!(world.run_and_get_slot_nodes(&worker), world.run_and_get_slot_nodes(&app));
+}
