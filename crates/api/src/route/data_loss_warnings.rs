@@ -1,10 +1,15 @@
 //! Warnings about data that would be lost when a service's task is replaced.
 
 use crate::backend::ApiBackend;
+use crate::error::{HandlerResult, ok_json};
+use crate::extractors::{QueryParams, parse_registry_auth_header};
+use axum::extract::State;
+use http::HeaderMap;
 use skep_manager::ControlApi;
 use skep_model::bind_mounts::{BIND_MOUNTS_LABEL, directory_of_bind_volume};
 use skep_model::container::{Mount, MountKind};
 use skep_model::node_images_and_volumes::{ImagesByNode, has_registry_host};
+use skep_model::project_paths::labelled_paths;
 use skep_model::service::{ServiceSpec, TaskContainerSpec};
 use skep_swarm_images::node_built::pull_credentials_to_registry_auth;
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,6 +63,24 @@ pub(super) async fn image_volume_warnings(
     unmounted_volume_warnings(spec, &volumes.unwrap_or_default())
 }
 
+/// `GET /skep/images/volumes`: lists the `VOLUME` paths of `image`, which a node or its registry has.
+pub(crate) async fn list_image_volumes(
+    State(backend): State<ApiBackend>,
+    query: QueryParams,
+    headers: HeaderMap,
+) -> HandlerResult {
+    let control = backend.swarm.manager_handle()?;
+    let image = query.get("image");
+    let container = TaskContainerSpec { image: image.into(), ..TaskContainerSpec::default() };
+    match find_image_volume_paths(&backend, &control, &container, None, false).await {
+        Some(paths) => ok_json(&paths),
+        None => {
+            let auth = parse_registry_auth_header(&headers);
+            ok_json(&backend.engine.images().fetch_image_volume_paths(image, auth).await?)
+        }
+    }
+}
+
 /// Returns the `VOLUME` paths of a task's image. The image is looked up on this node, on other nodes and, if
 /// `may_ask_registry` is set, in its registry.
 async fn find_image_volume_paths(
@@ -106,6 +129,9 @@ fn unmounted_volume_warnings(spec: &ServiceSpec, volumes: &BTreeSet<String>) -> 
     let mut warnings = Vec::new();
     for volume in volumes {
         let path = Path::new(volume);
+        if labelled_paths(&container.labels).any(|(target, _)| Path::new(target) == path) {
+            continue;
+        }
         let targets = container.mounts.iter().map(|mount| Path::new(&mount.target));
         let advice = match targets.filter(|target| path.starts_with(target)).max() {
             Some(target) if target == path => continue,

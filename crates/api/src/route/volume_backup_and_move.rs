@@ -15,7 +15,7 @@ use http::{StatusCode, header};
 use serde_json::json;
 use skep_engine::container::RemoveOptions;
 use skep_engine::volume::VolumeTransferOptions;
-use skep_engine::{BackupRequest, Engine};
+use skep_engine::{BackupRequest, Engine, VolumeImport};
 use skep_model::{Error, Timestamp};
 use tokio::io::AsyncRead;
 use tokio_util::io::ReaderStream;
@@ -27,7 +27,9 @@ const REPLACED_HEADER: &str = "skep-replaced-volume";
 
 /// Returns the volume backup and restore routes, which ordinary API clients call.
 pub(crate) fn public_routes() -> Router<ApiBackend> {
-    Router::new().route("/skep/volumes/{name}/backup", get(back_up_volume).put(restore_volume))
+    Router::new()
+        .route("/skep/volumes/{name}/backup", get(back_up_volume).put(restore_volume))
+        .route("/skep/volumes/{name}/import", post(import_volume))
 }
 
 /// Returns the routes that only the leader calls.
@@ -69,6 +71,20 @@ async fn restore_volume(
         Some(kept) => Ok((StatusCode::NO_CONTENT, [(REPLACED_HEADER, kept)]).into_response()),
         None => no_content_response(),
     }
+}
+
+/// Copies the path `source` of this node into a volume. With `prepare`, it only gets ready for that.
+async fn import_volume(
+    State(backend): State<ApiBackend>,
+    NameParam(volume): NameParam,
+    query: QueryParams,
+) -> HandlerResult {
+    let import = VolumeImport { volume, source: query.get("source").into(), is_subpath: query.get_bool("subpath") };
+    if query.get_bool("prepare") {
+        backend.engine.prepare_volume_import(import).await?;
+        return no_content_response();
+    }
+    ok_json(&json!({"ReplacedVolume": backend.engine.import_volume(import).await?}))
 }
 
 async fn volume_size(State(backend): State<ApiBackend>, NameParam(name): NameParam) -> HandlerResult {

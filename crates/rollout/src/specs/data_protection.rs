@@ -2,8 +2,10 @@
 
 use skep_api_types::mount::Mount;
 use skep_api_types::service::{Service, ServiceSpec};
-use skep_model::bind_mounts::ANYWHERE;
+use skep_model::bind_mounts::{ANYWHERE, directory_of_bind_volume};
+use skep_model::project_paths::{ANONYMOUS, VOLUME_PATH_LABEL};
 use skep_model::rollback::{describe_kept_settings, keep_data_protection, returns_to_earlier_node};
+use std::path::Path;
 
 /// Gives the `restored` spec of a rollback the backups and the standby that the service has at `present`. Returns a
 /// warning if that changes it.
@@ -32,6 +34,55 @@ pub fn keep_present_node(restored: &mut ServiceSpec, present: &Service) -> Optio
     }
     restored.placement_mut().constraints = own.to_vec();
     describe_kept_settings(name, &["constraints"])
+}
+
+/// Keeps the `restored` spec of a rollback on the volumes that have replaced its bind mounts and anonymous volumes. The
+/// old directories lack what was written since. Returns a warning if that changes it.
+pub fn keep_present_volumes(restored: &mut ServiceSpec, present: &ServiceSpec) -> Option<String> {
+    let before = restored.task_template.mounts().to_vec();
+    let mut kept = Vec::new();
+    for volume in present.task_template.mounts() {
+        let Some(path) = path_of_volume(volume) else { continue };
+        let target = Path::new(&volume.target);
+        let is_needed = match before.iter().find(|old| Path::new(&old.target) == target) {
+            Some(old) => host_path_of(old).is_some() || (old.kind == "volume" && old.source.is_empty()),
+            None if path == ANONYMOUS => true,
+            None => before.iter().any(|old| host_path_of(old).is_some() && target.starts_with(&old.target)),
+        };
+        if is_needed {
+            put_mount(restored, volume.clone());
+            kept.push(volume.target.as_str());
+        }
+    }
+    // Replicas that have shared a directory must share its volume.
+    if let Some(policy) = present.labels.get(skep_settings::VOLUMES).filter(|_| !kept.is_empty()) {
+        restored.labels.entry(skep_settings::VOLUMES.into()).or_insert_with(|| policy.clone());
+    }
+    let name = &present.name;
+    (!kept.is_empty()).then(|| format!("service {name} keeps the volumes that have its data at {}", kept.join(", ")))
+}
+
+/// Adds a mount to `spec`, in place of any at the same target.
+pub fn put_mount(spec: &mut ServiceSpec, mount: Mount) {
+    let mounts = &mut spec.container_mut().mounts;
+    match mounts.iter_mut().find(|old| Path::new(&old.target) == Path::new(&mount.target)) {
+        Some(old) => *old = mount,
+        None => mounts.push(mount),
+    }
+}
+
+/// Returns the path of the project that a volume stands for, or [`ANONYMOUS`].
+pub fn path_of_volume(mount: &Mount) -> Option<&str> {
+    mount.volume_options.as_ref()?.labels.get(VOLUME_PATH_LABEL).map(String::as_str)
+}
+
+/// Returns the node's path behind a bind mount, or behind a volume with `o=bind`.
+pub fn host_path_of(mount: &Mount) -> Option<&str> {
+    if mount.kind == "bind" {
+        return Some(&mount.source);
+    }
+    let driver = mount.volume_options.as_ref()?.driver_config.as_ref()?;
+    directory_of_bind_volume(&driver.name, &driver.options)
 }
 
 /// Whether the managers accept the standby of `present` for `spec`.

@@ -6,6 +6,7 @@ use skep_api_types::container::Healthcheck;
 use skep_api_types::mount::Mount;
 use skep_api_types::service::{ContainerSpec, Mode, RestartPolicy, ServiceSpec};
 use skep_compose::NAMESPACE_LABEL;
+use skep_model::project_paths::{PathKind, path_label};
 use skep_model::task::ONE_OFF_LABEL;
 
 /// Returns the spec of a job `name` that runs once with the settings of `service`, and the targets of the mounts that
@@ -32,8 +33,11 @@ pub(super) fn one_off_spec(
     container.labels.insert(ONE_OFF_LABEL.into(), "true".into());
     container.healthcheck = Some(Healthcheck::disabled());
     apply_run_flags(container, flags, env);
-    let left_out =
+    let mut left_out: Vec<String> =
         container.mounts.extract_if(.., |mount| holds_service_data(mount)).map(|mount| mount.target).collect();
+    // Without its volume, the job gets the release's files of such a mount from memory.
+    left_out
+        .retain(|target| container.labels.get(&path_label(target)).is_none_or(|kind| kind != PathKind::Merged.name()));
     (spec, left_out)
 }
 

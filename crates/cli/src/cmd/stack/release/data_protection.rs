@@ -3,8 +3,8 @@
 use crate::cmd::stack::list_objects::DeployedService;
 use skep_api_types::service::ServiceSpec;
 use skep_compose::StackService;
-use skep_model::bind_mounts::{ANYWHERE, BIND_MOUNTS_LABEL, DataDirectories, STAY, directory_of_bind_volume};
-use skep_rollout::specs::data_protection::has_volumes_anywhere;
+use skep_model::bind_mounts::{ANYWHERE, BIND_MOUNTS_LABEL, DataDirectories, STAY};
+use skep_rollout::specs::data_protection::{has_volumes_anywhere, host_path_of};
 use std::collections::BTreeMap;
 
 /// Makes the services that write to a directory of their node, and those that read such a directory, stay on that node.
@@ -52,12 +52,7 @@ fn is_undecided(spec: &ServiceSpec) -> bool {
 fn data_directories(spec: &ServiceSpec) -> DataDirectories {
     let mut directories = DataDirectories::default();
     for mount in spec.task_template.mounts() {
-        let driver = mount.volume_options.as_ref().and_then(|options| options.driver_config.as_ref());
-        let source = match mount.kind.as_str() {
-            "bind" => Some(mount.source.as_str()),
-            _ => driver.and_then(|driver| directory_of_bind_volume(&driver.name, &driver.options)),
-        };
-        if let Some(source) = source {
+        if let Some(source) = host_path_of(mount) {
             directories.add(source, mount.read_only);
         }
     }

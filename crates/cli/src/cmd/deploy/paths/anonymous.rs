@@ -1,0 +1,105 @@
+//! Gives anonymous volumes names, so that they survive their tasks as they survive `docker compose up`.
+
+use super::Deployed;
+use super::names::{name_after_path, volume_mount};
+use super::placement::has_several_replicas;
+use crate::client::{RequestPayload, build_query_string, encode_path_segment};
+use crate::cmd::pull_push::{auth_header, with_default_tag};
+use crate::cmd::stack::release::ServiceImage;
+use crate::response::decode;
+use crate::{Client, CommandError, CommandResult};
+use http::Method;
+use skep_api_types::service::UpdateConfig;
+use skep_compose::{IMAGE_LABEL, MountedPaths, Stack, StackService};
+use skep_model::project_paths::{ANONYMOUS, PER_REPLICA_SUFFIX, labelled_paths};
+use skep_rollout::specs::data_protection::{path_of_volume, put_mount};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+/// Returns the `VOLUME` paths of each service's image, in the order of the services.
+pub(super) async fn fetch_image_volumes(
+    client: &Client,
+    stack: &Stack,
+    built: &BTreeMap<String, ServiceImage>,
+    deployed: &Deployed,
+    should_pull: bool,
+) -> CommandResult<Vec<BTreeSet<PathBuf>>> {
+    let mut all = Vec::new();
+    for service in &stack.services {
+        let image = with_default_tag(&service.image);
+        let old = deployed.get(&service.name).map(|old| &old.spec);
+        let pinned = old.filter(|old| !should_pull && old.labels.get(IMAGE_LABEL) == Some(&service.image));
+        let pinned = pinned.map(|old| old.task_template.image()).filter(|name| name.contains('@'));
+        let namesakes = stack.services.iter().filter(|other| with_default_tag(&other.image) == image);
+        let found = match std::iter::once(service).chain(namesakes).find_map(|builder| built.get(&builder.key)) {
+            Some(ServiceImage::Built { id, .. }) => fetch_volumes_of_build(client, id).await,
+            Some(ServiceImage::Released(released)) => fetch_volumes_by_name(client, released.image()).await,
+            None => fetch_volumes_by_name(client, pinned.unwrap_or(&image)).await,
+        };
+        all.push(match found {
+            // The release reports an image that is out of reach, and the daemon warns of a `VOLUME` without a mount.
+            Err(CommandError::Api(_)) => {
+                let mounts = old.into_iter().flat_map(|old| old.task_template.mounts());
+                let anonymous = mounts.filter(|mount| path_of_volume(mount) == Some(ANONYMOUS));
+                anonymous.map(|mount| PathBuf::from(&mount.target)).collect()
+            }
+            found => found?,
+        });
+    }
+    Ok(all)
+}
+
+async fn fetch_volumes_of_build(client: &Client, id: &str) -> CommandResult<BTreeSet<PathBuf>> {
+    let image = client.get(&format!("/images/{}/json", encode_path_segment(id))).await?;
+    Ok(image["Config"]["Volumes"].as_object().into_iter().flatten().map(|(path, _)| path.into()).collect())
+}
+
+async fn fetch_volumes_by_name(client: &Client, image: &str) -> CommandResult<BTreeSet<PathBuf>> {
+    let path = format!("/skep/images/volumes{}", build_query_string(&[("image", image)]));
+    let response = client.request_json(Method::GET, &path, &auth_header(image), RequestPayload::Empty).await?;
+    decode(&response)
+}
+
+/// Mounts a volume of the stack for each anonymous one of `service`, and at those of the image's `targets` where it
+/// mounts nothing. Returns a line for each.
+pub(super) fn name_anonymous_volumes(
+    stack: &str,
+    service: &mut StackService,
+    mut targets: BTreeSet<PathBuf>,
+    mounted: &MountedPaths,
+) -> Vec<String> {
+    let container = service.spec.container_mut().clone();
+    for (target, _) in labelled_paths(&container.labels) {
+        targets.remove(Path::new(target));
+    }
+    for mount in &container.mounts {
+        match mount.kind == "volume" && mount.source.is_empty() {
+            true => targets.insert(mount.target.clone().into()),
+            false => targets.remove(Path::new(&mount.target)),
+        };
+    }
+    targets.retain(|target| !mounted.temporary.contains(&(service.key.clone(), target.clone())));
+    // Tasks of a job that run at once would share one volume.
+    if service.spec.mode.is_job() {
+        return Vec::new();
+    }
+    let suffix = if has_several_replicas(&service.spec) { PER_REPLICA_SUFFIX } else { "" };
+    let mut lines = Vec::new();
+    for path in targets {
+        let target = path.components().collect::<PathBuf>().to_string_lossy().into_owned();
+        let volume = name_after_path(stack, &format!("{}:{target}", service.key));
+        let mut mount = volume_mount(stack, &format!("{volume}{suffix}"), ANONYMOUS, &target);
+        mount.read_only = container.mounts.iter().any(|old| Path::new(&old.target) == path && old.read_only);
+        put_mount(&mut service.spec, mount);
+        lines.push(format!("Path {target} of service {}: anonymous, kept in volume {volume}", service.name));
+        // The service's other volumes may be shared, but this one has had a single writer under Compose.
+        let update = service
+            .spec
+            .update_config
+            .get_or_insert_with(|| UpdateConfig { parallelism: 1, ..UpdateConfig::default() });
+        if update.order.is_empty() {
+            update.order = "stop-first".into();
+        }
+    }
+    lines
+}

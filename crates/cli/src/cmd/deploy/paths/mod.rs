@@ -1,0 +1,180 @@
+//! Gives the paths that a compose file mounts a meaning in a swarm.
+//!
+//! What no container can write to travels with the release. Everything else is in a volume, into which the node merges
+//! the project's files. So a wrong opinion on whether a path holds files or data never discards a write.
+
+mod anonymous;
+mod archive;
+mod carry_over;
+mod copy_in;
+mod layout;
+mod names;
+mod placement;
+mod project_path;
+mod specs;
+mod survey;
+#[cfg(test)]
+mod tests;
+mod transfers;
+
+use crate::cmd::stack::list_objects::{DeployedService, fetch_services_by_name};
+use crate::cmd::stack::release::ServiceImage;
+use crate::cmd::{ask_confirmation, print_warnings};
+use crate::flags::stack::ProjectDeployFlags;
+use crate::{Client, CommandResult, terminal};
+use anyhow::anyhow;
+use layout::Placed;
+use skep_api_types::node::Node;
+use skep_api_types::volume::VolumeCopy;
+use skep_compose::{MountedPaths, Project, Reading, Refusals, Stack};
+use skep_model::feature_level::FeatureLevel;
+use skep_rollout::specs::data_protection::{keep_present_volumes, path_of_volume};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+type Deployed = BTreeMap<String, DeployedService>;
+
+/// What remains to be done for a project's paths once its images are built.
+pub(super) struct PathPlan {
+    stack: String,
+    reading: Reading,
+    mounted: MountedPaths,
+    placed: Vec<Placed>,
+    /// The volumes that get the content of their path on this machine.
+    to_copy: BTreeSet<String>,
+}
+
+/// Rewrites the mounts in `stack`, adds the project's files to its secrets, and says how each path is understood.
+/// Changes nothing in the swarm.
+pub(super) async fn plan_paths(
+    client: &Client,
+    project: &Project,
+    directory: &Path,
+    name: &str,
+    stack: &mut Stack,
+    flags: &ProjectDeployFlags,
+) -> CommandResult<PathPlan> {
+    let mounted = project.mounted_paths(name).map_err(anyhow::Error::from)?;
+    let reading = project.reading();
+    let mut plan = PathPlan { stack: name.into(), reading, mounted, placed: Vec::new(), to_copy: BTreeSet::new() };
+    let deployed = fetch_services_by_name(client, name).await?;
+    if reading == Reading::Stack {
+        carry_over::require_none_unfinished(&deployed)?;
+        for service in &mut stack.services {
+            let Some(present) = deployed.get(&service.name) else { continue };
+            print_warnings(keep_present_volumes(&mut service.spec, &present.spec).as_slice());
+        }
+        return Ok(plan);
+    }
+    let paths = project_path::list_project_paths(project, directory, &plan.mounted, stack);
+    let mut existing = mounted_volumes(&deployed);
+    if !paths.is_empty() {
+        require_current_nodes(client, name).await?;
+        existing.extend(fetch_volumes(client).await?.into_iter().map(|copy| copy.name));
+    }
+    plan.placed = layout::place_paths(name, paths, &existing);
+    let mut refusals = Refusals::default();
+    specs::mount_project_paths(name, stack, &plan.placed, &deployed, &mut refusals);
+    refusals.into_result().map_err(anyhow::Error::from)?;
+    let mut lines: Vec<String> = plan.placed.iter().map(Placed::describe).collect();
+    lines.extend(specs::mark_host_paths(stack, &plan.mounted, &deployed, client.endpoint().is_local()));
+    lines.extend(placement::keep_sharers_together(name, stack, &deployed)?);
+    for line in lines {
+        println!("{line}");
+    }
+    let transfers = transfers::find_transfers(client, stack, &plan.placed, &deployed).await?;
+    let carried: BTreeSet<&str> = transfers.iter().map(|transfer| transfer.volume.as_str()).collect();
+    plan.to_copy = copy_in::choose_volumes(client, &plan.placed, &existing, &carried, flags).await?;
+    Ok(plan)
+}
+
+impl PathPlan {
+    /// Names the anonymous volumes, which depend on the `images`, and brings existing data into the new volumes.
+    pub(super) async fn carry_out(
+        &self,
+        client: &Client,
+        stack: &mut Stack,
+        images: &BTreeMap<String, ServiceImage>,
+        flags: &ProjectDeployFlags,
+    ) -> CommandResult {
+        if self.reading == Reading::Stack {
+            return Ok(());
+        }
+        let deployed = fetch_services_by_name(client, &self.stack).await?;
+        let of_images = anonymous::fetch_image_volumes(client, stack, images, &deployed, flags.pull).await?;
+        for (service, targets) in stack.services.iter_mut().zip(of_images) {
+            for line in anonymous::name_anonymous_volumes(&self.stack, service, targets, &self.mounted) {
+                println!("{line}");
+            }
+        }
+        print_warnings(&unmounted_volume_warnings(stack, &deployed));
+        let transfers = transfers::find_transfers(client, stack, &self.placed, &deployed).await?;
+        for transfer in &transfers {
+            println!("{transfer}");
+        }
+        if flags.rollout.diff {
+            return Ok(());
+        }
+        if !transfers.is_empty() {
+            require_current_nodes(client, &self.stack).await?;
+            let question = "The services that use this data are stopped while it is copied.";
+            if !(flags.read_as.is_some() || flags.copy_data || is_confirmed(question)) {
+                return Err(
+                    anyhow!("stack {} is not deployed. {question} To agree, add --copy-data", self.stack).into()
+                );
+            }
+            carry_over::carry_over(client, &self.stack, &transfers, &deployed).await?;
+        }
+        copy_in::copy_to_volumes(client, &self.placed, &self.to_copy).await
+    }
+}
+
+fn mounted_volumes(deployed: &Deployed) -> BTreeSet<String> {
+    let mounts = deployed.values().flat_map(|service| service.spec.task_template.mounts());
+    mounts.filter(|mount| mount.kind == "volume").map(|mount| mount.source.clone()).collect()
+}
+
+async fn fetch_volumes(client: &Client) -> CommandResult<Vec<VolumeCopy>> {
+    client.get_decoded("/skep/volumes?all=1").await
+}
+
+/// An older manager would accept the specs, and its tasks would run without their files.
+async fn require_current_nodes(client: &Client, stack: &str) -> CommandResult {
+    let level = FeatureLevel::PROJECT_PATHS;
+    let mut versions = vec![client.fetch_system_info().await?.server_version];
+    let nodes: Vec<Node> = client.get_decoded("/nodes").await?;
+    versions.extend(nodes.into_iter().map(|node| node.description.engine.engine_version));
+    let mut levels = versions.iter().filter_map(|version| FeatureLevel::parse(version.split_once("+skep-")?.1));
+    if levels.any(|own| own < level) {
+        return Err(anyhow!(
+            "stack {stack} is not deployed, because its mounts need skep {level} on every node: run skep node upgrade, \
+             or mount the server's own paths with --read-as stack"
+        )
+        .into());
+    }
+    Ok(())
+}
+
+fn unmounted_volume_warnings(stack: &Stack, deployed: &Deployed) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for service in &stack.services {
+        let Some(old) = deployed.get(&service.name) else { continue };
+        let mounts = service.spec.task_template.mounts();
+        for mount in old.spec.task_template.mounts().iter().filter(|mount| path_of_volume(mount).is_some()) {
+            if !mounts
+                .iter()
+                .any(|new| new.source == mount.source || (new.kind == "volume" && new.target == mount.target))
+            {
+                warnings.push(format!(
+                    "Service {} no longer mounts volume {}, which keeps what was written to {}",
+                    service.name, mount.source, mount.target
+                ));
+            }
+        }
+    }
+    warnings
+}
+
+fn is_confirmed(question: &str) -> bool {
+    terminal::input_is_terminal() && terminal::output_is_terminal() && ask_confirmation(false, question)
+}

@@ -1,0 +1,135 @@
+//! Keeps together what is on one host under Compose and depends on that. Does no I/O.
+
+use super::Deployed;
+use anyhow::{Result, bail};
+use skep_api_types::mount::{Mount, VolumeOptions};
+use skep_api_types::service::ServiceSpec;
+use skep_compose::{NAMESPACE_LABEL, Stack, StackService};
+use skep_model::project_paths::{PathKind, path_label};
+use skep_rollout::specs::data_protection::has_volumes_anywhere;
+use skep_rollout::specs::stopping::is_autoscaled;
+use std::collections::BTreeMap;
+
+const PROXY_IMAGES: [&str; 4] = ["traefik", "nginx-proxy", "docker-gen", "caddy"];
+/// Where a proxy and its services mount an empty volume. The swarm places and moves the users of a volume together.
+const SAME_NODE_TARGET: &str = "/.skep-same-node";
+
+/// Returns the lines that tell the user.
+///
+/// # Errors
+/// Services that share a volume name different nodes.
+pub(super) fn keep_sharers_together(name: &str, stack: &mut Stack, deployed: &Deployed) -> Result<Vec<String>> {
+    let mut lines = Vec::from_iter(join_proxy_and_its_services(name, stack));
+    let mut named_nodes = BTreeMap::new();
+    for service in stack.services.iter_mut().filter(|service| follows_volumes(&service.spec)) {
+        let volumes: Vec<String> = node_local_volumes(&service.spec).map(|mount| mount.source.clone()).collect();
+        for (volume, node) in volumes.iter().zip(named_node(&service.spec).into_iter().cycle()) {
+            let (other, other_node) =
+                named_nodes.entry(volume.clone()).or_insert_with(|| (service.name.clone(), node.clone()));
+            if *other_node != node {
+                bail!(
+                    "services {other} and {} share volume {volume}, but their constraints name the nodes {other_node} \
+                     and {node}: name one node, or give each service its own volume",
+                    service.name
+                );
+            }
+        }
+        let old = deployed.get(&service.name).map(|old| &old.spec);
+        if let Some(volume) = volumes.first().filter(|_| should_replicas_share(&service.spec, old)) {
+            service.spec.labels.insert(skep_settings::VOLUMES.into(), "shared".into());
+            lines.push(format!("The replicas of service {} run on one node, to share volume {volume}", service.name));
+        }
+    }
+    Ok(lines)
+}
+
+pub(super) fn has_several_replicas(spec: &ServiceSpec) -> bool {
+    spec.mode.replicated.as_ref().is_some_and(|mode| mode.replicas > Some(1)) || is_autoscaled(spec)
+}
+
+fn should_replicas_share(spec: &ServiceSpec, old: Option<&ServiceSpec>) -> bool {
+    let task = &spec.task_template;
+    let is_spread = task.placement.as_ref().is_some_and(|it| it.max_replicas > 0 || !it.preferences.is_empty());
+    let is_merged = |mount: &Mount| {
+        let kind = task.container_spec.as_ref().and_then(|container| container.labels.get(&path_label(&mount.target)));
+        kind.is_some_and(|kind| kind == PathKind::Merged.name())
+    };
+    // A second writer can corrupt a database that has had one so far, so the user must ask for that.
+    let gains_writers = old
+        .is_some_and(|old| !has_several_replicas(old) && !old.labels.contains_key(skep_settings::VOLUMES))
+        && node_local_volumes(spec).any(|mount| !mount.read_only && !is_merged(mount));
+    has_several_replicas(spec) && !spec.labels.contains_key(skep_settings::VOLUMES) && !is_spread && !gains_writers
+}
+
+fn follows_volumes(spec: &ServiceSpec) -> bool {
+    spec.mode.global.is_none() && spec.mode.global_job.is_none() && !has_volumes_anywhere(spec)
+}
+
+fn node_local_volumes(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
+    spec.task_template.mounts().iter().filter(|mount| {
+        let driver = mount.volume_options.as_ref().and_then(|options| options.driver_config.as_ref());
+        let is_plain = driver.is_none_or(|it| matches!(it.name.as_str(), "" | "local") && it.options.is_empty());
+        mount.kind == "volume" && !mount.source.is_empty() && !mount.source.contains("{{") && is_plain
+    })
+}
+
+fn named_node(spec: &ServiceSpec) -> Option<String> {
+    let mut pairs = spec.task_template.constraints().iter().filter_map(|constraint| constraint.split_once("=="));
+    pairs.find(|(key, _)| key.trim() == "node.hostname").map(|(_, node)| node.trim().to_lowercase())
+}
+
+/// The API socket lists only the containers of its own node.
+fn join_proxy_and_its_services(name: &str, stack: &mut Stack) -> Option<String> {
+    let has_reader = stack.services.iter().any(reads_api_socket);
+    let proxy = stack.services.iter().find(|service| has_reader && is_proxy(service))?.name.clone();
+    let has_marked = stack.services.iter().any(|service| service.name != proxy && is_marked_for_proxy(service));
+    let has_service_labels = |service: &StackService| service.spec.labels.keys().any(|key| is_proxy_label(key));
+    // A proxy that is set up for a swarm reads the labels of services, and finds tasks on every node.
+    if !has_marked && stack.services.iter().any(has_service_labels) {
+        return None;
+    }
+    let labels = [(NAMESPACE_LABEL.into(), name.into())].into();
+    let mount = Mount {
+        read_only: true,
+        volume_options: Some(VolumeOptions { labels, ..VolumeOptions::default() }),
+        ..Mount::new("volume", &format!("{name}_same-node"), SAME_NODE_TARGET)
+    };
+    for service in stack.services.iter_mut().filter(|service| follows_volumes(&service.spec)) {
+        if !has_marked || service.name == proxy || reads_api_socket(service) || is_marked_for_proxy(service) {
+            service.spec.container_mut().mounts.push(mount.clone());
+        }
+    }
+    Some(format!(
+        "Service {proxy} sees only its own node through the API socket, so the services behind it run there too. The \
+         built-in proxy reaches every node: write ports: [\"HOST:PORT/https\"], as docs/from-traefik.md shows"
+    ))
+}
+
+fn reads_api_socket(service: &StackService) -> bool {
+    let mut sources = service.spec.task_template.mounts().iter().map(|mount| &mount.source);
+    sources.any(|source| source.ends_with("/docker.sock") || source.ends_with("/skep.sock"))
+}
+
+fn is_proxy(service: &StackService) -> bool {
+    let spec = &service.spec;
+    let words = || spec.task_template.container_spec.iter().flat_map(|it| it.args.iter().chain(&it.env));
+    let mentions = |text: &str| words().any(|word| word.to_lowercase().replace('_', ".").contains(text));
+    let mut ports = spec.endpoint_spec.iter().flat_map(|endpoint| &endpoint.ports);
+    let serves_web = PROXY_IMAGES.iter().any(|image| service.image.contains(image))
+        || ports.any(|port| matches!(port.target_port, 80 | 443));
+    follows_volumes(spec)
+        && serves_web
+        && (reads_api_socket(service) || mentions("providers.docker") || mentions("docker.host="))
+        && !(mentions("providers.swarm") || mentions("swarmmode"))
+}
+
+fn is_marked_for_proxy(service: &StackService) -> bool {
+    service.spec.task_template.container_spec.as_ref().is_some_and(|container| {
+        container.labels.iter().any(|(key, value)| is_proxy_label(key) && value != "false")
+            || container.env.iter().any(|entry| entry.starts_with("VIRTUAL_HOST"))
+    })
+}
+
+fn is_proxy_label(key: &str) -> bool {
+    key.starts_with("traefik.") || key.starts_with("caddy")
+}

@@ -1,0 +1,91 @@
+//! Finds the mounted paths that belong to the project, and not to the node.
+
+use super::survey::{Found, Shape, survey};
+use skep_compose::{MountedPath, MountedPaths, Project, SourcePosition, Stack};
+use skep_model::project_paths::PathKind;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+pub(super) struct ProjectPath {
+    /// A name that is the same in every checkout, such as `./data`, `../shared` or `~/media`.
+    pub(super) key: String,
+    pub(super) local: PathBuf,
+    pub(super) position: SourcePosition,
+    /// The sources by which the converted specs refer to it.
+    pub(super) sources: BTreeSet<String>,
+    pub(super) targets: BTreeSet<PathBuf>,
+    pub(super) is_written: bool,
+    pub(super) may_create: bool,
+    pub(super) chosen: Option<PathKind>,
+    pub(super) found: Found,
+}
+
+/// Lists the paths, each directory before those inside it.
+pub(super) fn list_project_paths(
+    project: &Project,
+    directory: &Path,
+    mounted: &MountedPaths,
+    stack: &Stack,
+) -> Vec<ProjectPath> {
+    let mut paths = BTreeMap::<PathBuf, ProjectPath>::new();
+    for mount in stack.services.iter().flat_map(|service| service.spec.task_template.mounts()) {
+        let Some(given) = mounted.by_source.get(&mount.source) else { continue };
+        let chosen = given.kind.as_deref().and_then(PathKind::parse);
+        let (key, local) = match (chosen, locate(project, directory, given)) {
+            (Some(PathKind::Host), _) | (None, None) => continue,
+            (_, Some(located)) => located,
+            (Some(_), None) => (given.path.clone(), given.path.clone()),
+        };
+        let path = paths.entry(local.clone()).or_insert_with(|| ProjectPath {
+            key: key.to_string_lossy().into_owned(),
+            local,
+            position: given.position.clone(),
+            sources: BTreeSet::new(),
+            targets: BTreeSet::new(),
+            is_written: false,
+            may_create: given.may_create,
+            chosen,
+            found: Found::default(),
+        });
+        path.sources.insert(mount.source.clone());
+        path.targets.insert(mount.target.clone().into());
+        path.is_written |= !mount.read_only;
+    }
+    let all: BTreeSet<PathBuf> = paths.keys().cloned().collect();
+    for path in paths.values_mut() {
+        path.found = survey(&path.local, &path.targets, &all, directory);
+    }
+    paths.into_values().filter(|path| path.found.shape != Shape::Special).collect()
+}
+
+/// Returns the key and the local path, unless the file names a path of the node.
+fn locate(project: &Project, directory: &Path, given: &MountedPath) -> Option<(PathBuf, PathBuf)> {
+    let written = Path::new(&given.written);
+    if written.starts_with("~") {
+        return Some((written.components().collect(), given.path.clone()));
+    }
+    let mut local = given.path.clone();
+    if written.is_absolute() {
+        // `${PWD}/data` is a common way to write `./data`.
+        project.used_variables().find(|variable| variable.name == "PWD")?;
+        let working = Path::new(project.environment().get("PWD")?);
+        working.parent()?;
+        local = join_inside(&working.canonicalize().ok()?, given.path.strip_prefix(working).ok()?);
+    }
+    let (levels, inside) = directory
+        .ancestors()
+        .enumerate()
+        .find_map(|(levels, above)| Some((levels, local.strip_prefix(above).ok()?)))?;
+    let start: PathBuf = if levels == 0 { ".".into() } else { std::iter::repeat_n("..", levels).collect() };
+    Some((join_inside(&start, inside), local))
+}
+
+/// Like [`Path::join`], but an empty `inside` adds no slash.
+pub(super) fn join_inside(outer: &Path, inside: &Path) -> PathBuf {
+    outer.components().chain(inside.components()).collect()
+}
+
+/// Returns the path of `inner` relative to `outer`, if it is inside and not the same.
+pub(super) fn strictly_inside<'a>(inner: &'a Path, outer: &Path) -> Option<&'a Path> {
+    inner.strip_prefix(outer).ok().filter(|inside| !inside.as_os_str().is_empty())
+}

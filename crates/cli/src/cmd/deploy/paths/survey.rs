@@ -1,0 +1,159 @@
+//! Looks at a path on this machine, to find out whether its content may be sent without a question.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::fs::{self, File};
+use std::io::{ErrorKind, Read};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+const ENTRIES_SURVEYED_MAX: usize = 20_000;
+/// Files that only keep a directory in version control, or that a file manager leaves behind.
+const PLACEHOLDERS: [&str; 6] = [".gitkeep", ".keep", ".gitignore", ".placeholder", ".empty", ".DS_Store"];
+/// Files by which the directory of a database server is known.
+const DATABASE_MARKERS: [&str; 6] =
+    ["PG_VERSION", "ibdata1", "aria_log_control", "WiredTiger", "appendonlydir", ".minio.sys"];
+const DATABASE_EXTENSIONS: [&str; 4] = ["sqlite", "sqlite3", "rdb", "aof"];
+const DATA_NAMES: [&str; 7] = ["upload", "uploads", "media", "storage", "library", "backups", "logs"];
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Shape {
+    #[default]
+    Missing,
+    File,
+    Directory,
+    /// A socket or a device, which only the node can provide.
+    Special,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Found {
+    pub(super) shape: Shape,
+    /// Whether there is more than empty directories, placeholders and other mounted paths.
+    pub(super) has_content: bool,
+    pub(super) has_database: bool,
+    /// Whether Git has files of it, or it holds the project or a build.
+    pub(super) is_source: bool,
+    /// Whether it seems to be what a program wrote, or the place for that.
+    pub(super) is_data: bool,
+    /// The directories inside it that a placeholder keeps.
+    pub(super) kept_directories: BTreeSet<PathBuf>,
+}
+
+/// Surveys `path`, which is mounted at `targets`, without the other `mounted` paths inside it.
+pub(super) fn survey(path: &Path, targets: &BTreeSet<PathBuf>, mounted: &BTreeSet<PathBuf>, project: &Path) -> Found {
+    let metadata = match fs::metadata(path) {
+        Ok(metadata) => metadata,
+        Err(error) if error.kind() == ErrorKind::NotFound => return Found { is_data: true, ..Found::default() },
+        Err(_) => return Found { shape: Shape::Directory, has_content: true, is_data: true, ..Found::default() },
+    };
+    if metadata.is_file() {
+        let is_data = is_database(path);
+        return Found { shape: Shape::File, has_content: metadata.len() > 0, is_data, ..Found::default() };
+    }
+    if !metadata.is_dir() {
+        return Found { shape: Shape::Special, ..Found::default() };
+    }
+    let mut found = survey_directory(path, mounted);
+    found.is_source = project.starts_with(path) || path.join("Dockerfile").exists() || has_tracked_files(path, mounted);
+    let seems_written = || {
+        found.has_database
+            || has_data_name(path)
+            || targets.iter().any(|target| has_data_name(target) || target.parent() == Some(Path::new("/var/lib")))
+            || (is_ignored(path) && !is_ignored(project))
+    };
+    found.is_data = !found.has_content || is_database(path) || (!found.is_source && seems_written());
+    found
+}
+
+fn survey_directory(root: &Path, mounted: &BTreeSet<PathBuf>) -> Found {
+    let mut found = Found { shape: Shape::Directory, ..Found::default() };
+    let mut queue = VecDeque::from([root.to_owned()]);
+    let mut count = 0;
+    while let Some(directory) = queue.pop_front() {
+        let Ok(entries) = fs::read_dir(&directory) else {
+            // Database servers close their directories to other users.
+            return Found { has_content: true, has_database: true, ..found };
+        };
+        for entry in entries.flatten() {
+            let path = entry.path();
+            count += 1;
+            if count > ENTRIES_SURVEYED_MAX {
+                return Found { has_content: true, ..found };
+            }
+            if mounted.contains(&path) || entry.file_name() == ".git" {
+                continue;
+            }
+            if is_placeholder(&path) {
+                let is_kept = directory != root && entry.file_name() != ".DS_Store";
+                found
+                    .kept_directories
+                    .extend(directory.strip_prefix(root).ok().filter(|_| is_kept).map(Path::to_owned));
+            } else if is_database(&path) {
+                found.has_content = true;
+                found.has_database = true;
+            } else if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                queue.push_back(path);
+            } else {
+                found.has_content = true;
+            }
+        }
+    }
+    found
+}
+
+/// Whether `path` is a database or its journal. Merging those file by file would corrupt them.
+pub(super) fn is_database(path: &Path) -> bool {
+    if path.is_dir() {
+        return DATABASE_MARKERS.iter().any(|marker| path.join(marker).exists());
+    }
+    let text = path.to_string_lossy();
+    let main = Path::new(["-wal", "-shm", "-journal"].iter().find_map(|end| text.strip_suffix(end)).unwrap_or(&text));
+    if main.extension().is_some_and(|own| DATABASE_EXTENSIONS.iter().any(|known| own == *known)) {
+        return true;
+    }
+    let mut start = [0; 16];
+    main.is_file()
+        && File::open(main).and_then(|mut file| file.read_exact(&mut start)).is_ok()
+        && start == *b"SQLite format 3\0"
+}
+
+fn is_placeholder(path: &Path) -> bool {
+    PLACEHOLDERS.iter().any(|name| path.ends_with(name))
+}
+
+fn has_data_name(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
+    name.ends_with("data") || DATA_NAMES.contains(&name.as_str())
+}
+
+fn is_ignored(directory: &Path) -> bool {
+    git(directory, &["check-ignore", "-q", "--", &directory.to_string_lossy()]).is_some()
+}
+
+fn has_tracked_files(directory: &Path, mounted: &BTreeSet<PathBuf>) -> bool {
+    let listed = git(directory, &["ls-files", "-z"]).unwrap_or_default();
+    listed.split_terminator('\0').map(|name| directory.join(name)).any(|path| {
+        let mut inside = path.ancestors().take_while(|above| *above != directory);
+        !is_placeholder(&path) && !inside.any(|above| mounted.contains(above))
+    })
+}
+
+/// Returns the output of a Git command that succeeds. A container may have written the repository's settings.
+fn git(directory: &Path, arguments: &[&str]) -> Option<String> {
+    let mut command = Command::new("git");
+    let output = command.args(["-c", "core.fsmonitor=", "-C"]).arg(directory).args(arguments).output().ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Returns the time of the last change to anything in `path`, in seconds and nanoseconds.
+pub(super) fn last_change(path: &Path) -> (i64, i64) {
+    let Ok(metadata) = fs::symlink_metadata(path) else { return (0, 0) };
+    let mut last = (metadata.ctime(), metadata.ctime_nsec());
+    if metadata.is_dir() && !path.ends_with(".git") {
+        for entry in fs::read_dir(path).into_iter().flatten().flatten() {
+            last = last.max(last_change(&entry.path()));
+        }
+    }
+    last
+}

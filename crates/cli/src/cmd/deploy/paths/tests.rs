@@ -1,0 +1,104 @@
+use super::names::name_after_path;
+use super::{Deployed, layout, project_path, specs};
+use crate::cmd::local_files::LocalFileReader;
+use skep_compose::{ComposeFileInput, DeployLoadOptions, LoadRequest, Refusals, Stack};
+use std::collections::BTreeSet;
+use std::fs;
+
+/// Plans a checkout with `files` for one service with `volumes`. The `existing` volumes gain those of the plan.
+fn plan(files: &[(&str, &str)], volumes: &str, existing: &mut BTreeSet<String>) -> Result<Stack, String> {
+    let checkout = tempfile::tempdir().unwrap();
+    let directory = checkout.path().join("shop");
+    let compose = format!(
+        "services:\n  app: {{image: app, volumes: {volumes}}}\nvolumes:\n  bound: {{driver_opts: {{o: bind, device: ./bound}}}}"
+    );
+    for (name, text) in files.iter().chain(&[("compose.yaml", compose.as_str())]) {
+        fs::create_dir_all(directory.join(name).parent().unwrap()).unwrap();
+        fs::write(directory.join(name), text).unwrap();
+    }
+    let request = LoadRequest {
+        inputs: vec![ComposeFileInput { path: directory.join("compose.yaml"), text: None }],
+        directory: directory.clone(),
+        environment: [("HOME".into(), checkout.path().join("home").display().to_string())].into(),
+        profiles: Vec::new(),
+        interpolate: true,
+        local: None,
+    };
+    let project = skep_compose::load_for_deploy(&request, &DeployLoadOptions::default(), &LocalFileReader).unwrap();
+    let mut stack = project.to_stack("shop", &LocalFileReader).unwrap();
+    let mounted = project.mounted_paths("shop").map_err(|error| error.to_string())?;
+    let placed =
+        layout::place_paths("shop", project_path::list_project_paths(&project, &directory, &mounted, &stack), existing);
+    existing.extend(placed.iter().filter_map(|one| Some(one.volume.as_ref()?.name.clone())));
+    let mut refusals = Refusals::default();
+    specs::mount_project_paths("shop", &mut stack, &placed, &Deployed::new(), &mut refusals);
+    refusals.into_result().map(|()| stack).map_err(|error| error.to_string())
+}
+
+/// Describes each mount as `TARGET KIND PATH-OF-VOLUME SUBPATH`.
+fn mounts(files: &[(&str, &str)], volumes: &str, existing: &mut BTreeSet<String>) -> Vec<String> {
+    let container = plan(files, volumes, existing).unwrap().services[0].spec.container_mut().clone();
+    let mut lines = Vec::new();
+    for (target, kind) in skep_model::project_paths::labelled_paths(&container.labels) {
+        let options =
+            container.mounts.iter().find(|mount| mount.target == target).and_then(|it| it.volume_options.as_ref());
+        let place = options.map(|options| format!("{} {}", options.labels["skep-path"], options.subpath));
+        lines.push(format!("{target} {} {}", kind.name(), place.unwrap_or_default()).trim().to_owned());
+    }
+    lines
+}
+
+#[test]
+fn the_names_of_volumes_never_change() {
+    assert_eq!(name_after_path("shop", "./db/data"), "shop_db-data-7c462e11");
+}
+
+#[test]
+fn every_writable_path_is_in_a_volume() {
+    let files = [("a.conf", "a"), ("db/init.sql", "b"), ("db/rows/.gitkeep", ""), ("app.sqlite", "")];
+    let volumes = "['./a.conf:/a:ro', './db/init.sql:/b', './db/rows/:/c', './app.sqlite:/d', '../x:/e', '~/x:/f', 'bound:/g', '/srv:/h']";
+    assert_eq!(
+        mounts(&files, volumes, &mut BTreeSet::new()),
+        [
+            "/a files",
+            "/b merged ./db/init.sql content",
+            "/c data ./db/rows",
+            "/d data ./app.sqlite content",
+            "/e data ../x",
+            "/f data ~/x",
+            "/g data ./bound"
+        ]
+    );
+}
+
+#[test]
+fn nested_paths_see_the_same_data_also_when_mounts_come_and_go() {
+    let existing = &mut BTreeSet::new();
+    assert_eq!(mounts(&[], "['./data:/a', './data/x:/b']", existing), ["/a data ./data", "/b data ./data x"]);
+    assert_eq!(mounts(&[], "['./data/x:/b']", existing), ["/b data ./data x"]);
+    assert_eq!(
+        mounts(&[], "['.:/app', './data:/a']", existing),
+        ["/a data ./data", "/app merged . content", "/app/data data ./data"]
+    );
+}
+
+#[test]
+fn another_checkout_gets_the_same_volumes() {
+    let existing = &mut BTreeSet::new();
+    let volumes = "['./state:/a', './acme.json:/b']";
+    mounts(&[("acme.json", "")], volumes, existing);
+    assert_eq!(mounts(&[("state/row", "1")], volumes, existing), ["/a data ./state", "/b data ./acme.json content"]);
+    let chosen = "['./state:/a'], x-skep: {paths: {/a: merged}}";
+    assert_eq!(mounts(&[("state/row", "1")], chosen, existing), ["/a merged ./state"]);
+}
+
+#[test]
+fn equal_files_make_equal_secrets_and_too_many_are_refused() {
+    let secret = |text: &str| {
+        plan(&[("site/page", text)], "['./site:/a:ro']", &mut BTreeSet::new())
+            .map(|stack| stack.secrets[0].body.data.clone())
+    };
+    assert_eq!(secret("one"), secret("one"));
+    assert_ne!(secret("one"), secret("two"));
+    assert!(secret(&"x".repeat(20_000_001)).unwrap_err().contains("with build:"));
+}

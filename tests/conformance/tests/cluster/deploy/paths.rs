@@ -1,0 +1,196 @@
+//! The files and data directories that a compose file mounts.
+
+use super::Project;
+use crate::Scenario;
+use crate::everyday::common::{form, own, shell};
+use anyhow::{Result, ensure};
+use skep_conformance::client::environment;
+use skep_conformance::{Lab, Options, wait};
+use std::fs;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
+
+pub(crate) const SCENARIOS: &[Scenario] = &[
+    Scenario {
+        name: "deploy_paths_bring_files_and_keep_writes",
+        options: || Options::for_test(1),
+        run: |lab| files_and_writes(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "deploy_paths_are_copied_once_and_shared",
+        options: || Options::for_test(2),
+        run: |lab| copied_and_shared(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "deploy_paths_are_carried_over_in_a_switch",
+        options: || Options::for_test(1),
+        run: |lab| switch_of_the_reading(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "deploy_paths_keep_the_rows_of_postgresql",
+        options: || Options::for_test(3),
+        run: |lab| postgresql_in_a_directory(lab),
+        every_client: false,
+    },
+];
+
+const COMMON: &str = "image: busybox, restart: always, stop_grace_period: 100ms";
+const QUICK: &str = "update_config: {monitor: 1s}";
+
+/// Runs a script in a task of the stack, as soon as that works.
+fn run(project: &Project<'_>, task: &str, script: &str) -> Result<String> {
+    let task = format!("shop_{task}");
+    let printed = wait::until(script, || own(project.manager).ok(&["exec", &task, "sh", "-ec", script]))?;
+    Ok(printed.split_whitespace().collect::<Vec<_>>().join(" "))
+}
+
+fn expect(project: &Project<'_>, task: &str, script: &str, expected: &str) -> Result<()> {
+    let printed = run(project, task, script)?;
+    ensure!(printed == expected, "{script} in {task}: {printed:?} instead of {expected:?}");
+    Ok(())
+}
+
+fn files_and_writes(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let compose = format!(
+        "services:\n  app: {{{COMMON}, user: '1000', command: sleep 1000, deploy: {{{QUICK}}}, volumes: ['./site:/site:ro', \
+         './conf.d:/conf.d', './app.conf:/app.conf', './acme.json:/acme.json', /tmp, '/var/lib/made:/made']}}\n"
+    );
+    let project = Project::new(lab.node(1), &[("compose.yaml", &compose), ("acme.json", "")])?;
+    let path = |name: &str| project.directory.join(name);
+    fs::create_dir_all(path("site/empty"))?;
+    fs::create_dir(path("conf.d"))?;
+    let edit = |text: &str| {
+        ["site/page", "conf.d/a", "conf.d/b", "app.conf"].iter().try_for_each(|name| project.write(name, text))
+    };
+    edit("one\n")?;
+    project.write("site/run", "#!/bin/sh\necho ran\n")?;
+    fs::set_permissions(path("site/run"), fs::Permissions::from_mode(0o700))?;
+    symlink("page", path("site/link"))?;
+    std::io::copy(
+        &mut std::io::Read::take(fs::File::open("/dev/urandom")?, 1_200_000),
+        &mut fs::File::create(path("site/large"))?,
+    )?;
+    project
+        .succeeds("deploy", &["Path ./site: files of the release, read-only", "Path ./conf.d: files", "anonymous"])?;
+    expect(&project, "app.1", "/site/run; wc -c </site/large; ls -A /site/empty; ls -A /conf.d", "ran 1200000 a b")?;
+    let write = "for file in /conf.d/b /conf.d/own /acme.json /tmp/own; do echo w >$file; done";
+    own(lab.node(1)).ok(&["exec", "-u", "0", "shop_app.1", "sh", "-ec", write])?;
+    project.succeeds("deploy", &["No service changes"])?;
+
+    let read = "cat /site/link /conf.d/a /app.conf /conf.d/b /conf.d/own /acme.json /tmp/own";
+    edit("two\n")?;
+    project.succeeds("deploy", &["does not get this release's version of /conf.d/b,"])?;
+    expect(&project, "app.1", read, "two two two w w w w")?;
+    project.succeeds("stack run shop app cat /conf.d/a", &["two"])?;
+    project.succeeds("stack rollback shop", &[])?;
+    expect(&project, "app.1", read, "one one one w w w w")?;
+
+    fs::File::create(path("site/large"))?.set_len(1 << 30)?;
+    project.fails("deploy", &["compose.yaml:2:", "20 MB", "build:"]).map(drop)
+}
+
+fn copied_and_shared(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let compose = format!(
+        "services:\n  web: {{{COMMON}, command: sleep 1000, volumes: ['./data:/data'], deploy: {{{QUICK}, replicas: 2}}}}\n  \
+         worker: {{{COMMON}, command: sleep 2000, volumes: ['./data/jobs:/jobs'], deploy: {{{QUICK}}}}}\n"
+    );
+    let project = Project::new(lab.node(1), &[("compose.yaml", &compose)])?;
+    let data = project.directory.join("data");
+    fs::create_dir(&data)?;
+    project.write("data/row", "first\n")?;
+    chown(data.join("row"), Some(999), None)?;
+    project.fails("deploy", &["there is data in ./data", "--copy-data"])?;
+    let printed = project.succeeds("deploy --copy-data", &["Path ./data: data"])?;
+    ensure!(!printed.contains("corrupts"), "{printed}");
+    run(&project, "worker.1", "echo job >/jobs/new")?;
+    project.write("data/row", "second\n")?;
+    project.succeeds("deploy --copy-data", &["is not copied", "No service changes"])?;
+    let expected = format!("first job {}", fs::metadata(data.join("row"))?.uid());
+    drain(&project, &["web", "worker"])?;
+    for task in ["web.1", "web.2"] {
+        expect(&project, task, "cat /data/row /data/jobs/new; stat -c %u /data/row", &expected)?;
+    }
+    Ok(())
+}
+
+/// Drains the node of the `services`, and waits until they run elsewhere.
+fn drain(project: &Project<'_>, services: &[&str]) -> Result<()> {
+    let list = |service: &str| {
+        let format = "{{.Node}},{{.CurrentState}}";
+        project.succeeds(&format!("service ps --filter desired-state=running --format {format} shop_{service}"), &[])
+    };
+    let before = list(services[0])?;
+    let home = before.split(',').next().unwrap_or_default();
+    project.succeeds(&format!("node update --availability drain {home}"), &[])?;
+    for service in services {
+        wait::until("the tasks to move", || {
+            let tasks = list(service)?;
+            let has_moved = |task: &str| !task.starts_with(home) && task.contains("Running");
+            ensure!(!tasks.is_empty() && tasks.lines().all(has_moved), "{tasks}");
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+fn switch_of_the_reading(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let compose = |command: &str| {
+        format!(
+            "services:\n  db: {{{COMMON}, command: sleep 1000, volumes: ['./data:/data', /cache], deploy: {{{QUICK}}}}}\n  \
+             web: {{{COMMON}, command: '{command}', volumes: ['./data:/data'], deploy: {{{QUICK}}}}}\n"
+        )
+    };
+    let project = Project::new(lab.node(1), &[("compose.yaml", &compose("sleep 2000"))])?;
+    shell(lab.node(1), &format!("mkdir -p {}/data", project.directory.display()))?;
+    let append = |row: u32| run(&project, "db.1", &format!("echo {row} | tee -a /data/rows /cache/rows"));
+    project.succeeds("deploy --read-as stack", &[])?;
+    append(1)?;
+    project.write("compose.yaml", &compose("false"))?;
+    project.fails("deploy --read-as compose", &["The data is carried over", "The stack runs release 1"])?;
+    append(2)?;
+    project.write("compose.yaml", &compose("sleep 3000"))?;
+    project.succeeds("deploy --read-as compose", &[])?;
+    append(3)?;
+    project.succeeds("stack rollback shop 1", &["shop_db keeps the volumes"])?;
+    append(4)?;
+    project.succeeds("deploy --read-as stack", &["shop_db keeps the volumes"])?;
+    expect(&project, "web.1", "cat /data/rows", "1 2 3 4")?;
+    expect(&project, "db.1", "cat /cache/rows", "1 2 3 4")
+}
+
+const DATABASE: &str = r#"FROM postgresql-base
+RUN echo postgres:x:999:999::/data:/bin/sh >>/etc/passwd && \
+    mkdir -p /var/run/postgresql && chown postgres /var/run/postgresql
+ENV PATH=/usr/lib/postgresql/15/bin:/usr/bin PGDATA=/data
+USER postgres
+VOLUME /data
+CMD test -f /data/PG_VERSION || initdb --locale=C --auth=trust --no-sync; exec postgres -c jit=off -c shared_buffers=8MB
+"#;
+
+fn postgresql_in_a_directory(lab: &Lab) -> Result<()> {
+    form(lab, 3)?;
+    lab.node(1).ok(&["import", &environment("SKEP_TEST_POSTGRESQL_TAR").to_string_lossy(), "postgresql-base"])?;
+    let compose = format!(
+        "services:\n  db: {{build: ., restart: always, volumes: ['./data:/data', './row.sql:/row.sql'], deploy: {{{QUICK}}}, \
+         healthcheck: {{test: \"psql -c ''\", interval: 1s, start_period: 2m}}}}\n"
+    );
+    let project = Project::new(lab.node(1), &[("compose.yaml", &compose), ("Dockerfile", DATABASE)])?;
+    let insert = || run(&project, "db.1", "psql -v ON_ERROR_STOP=1 -f /row.sql");
+    for number in 1..=10 {
+        project.write(
+            "row.sql",
+            &format!("create table if not exists items (n int); insert into items values ({number});"),
+        )?;
+        project.succeeds("deploy", &[&format!("release {number}")])?;
+        insert()?;
+    }
+    drain(&project, &["db"])?;
+    project.succeeds("stack rollback shop", &[])?;
+    insert()?;
+    expect(&project, "db.1", "psql -qAt -c 'select n from items order by n'", "1 2 3 4 5 6 7 8 9 9 10")
+}
