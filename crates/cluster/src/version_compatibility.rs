@@ -11,6 +11,7 @@ use skep_model::cluster::Cluster;
 use skep_model::container::MountKind;
 use skep_model::feature_level::FeatureLevel;
 use skep_model::node::Node;
+use skep_model::project_paths::{PathKind, labelled_paths};
 use skep_model::route_labels::setting_labels;
 use skep_model::service::Service;
 use skep_model::stored::Stored;
@@ -54,6 +55,9 @@ fn setting_requiring_highest_feature_level(service: &Service) -> Option<Requirem
     let resources = &service.spec.task.resources;
     if resources.swap_bytes.is_some() || resources.memory_swappiness.is_some() {
         all.push(("a setting for swap".into(), FeatureLevel(0, 4)));
+    }
+    if labelled_paths(&service.spec.task.container.labels).any(|(_, kind)| kind != PathKind::Host) {
+        all.push(("a mounted path of the project".into(), FeatureLevel::PROJECT_PATHS));
     }
     let schedule = service.schedule.as_ref().map(|schedule| schedule.pattern.as_str());
     for pattern in schedule.into_iter().chain(non_empty_label(labels, BACKUP)) {

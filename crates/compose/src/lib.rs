@@ -16,6 +16,7 @@ mod interpolate;
 mod load;
 mod long_syntax;
 mod merge;
+mod mounted_paths;
 mod project;
 mod project_name;
 mod reading;
@@ -45,6 +46,7 @@ pub use load::{
     DeployLoadOptions, LoadRequest, SingleHostLoadOptions, find_stack_name, load, load_for_deploy, load_stack,
     read_env_file,
 };
+pub use mounted_paths::{MountedPath, MountedPaths};
 pub use project::{Dependency, DependsOnCondition, Project};
 pub use reading::Reading;
 pub use refusals::Refusals;

@@ -343,6 +343,7 @@ impl<'a> ProjectLoader<'a> {
         around.ports = self.ports.into();
         around.interpolated = self.interpolate;
         around.keep_paths = self.keep_paths;
+        around.notes_written_paths = self.reads_stack_builds;
         let mut whole: Option<Node> = None;
         for mut node in yaml::parse(&shown, text)?.into_iter().filter(|node| !node.is_null()) {
             let mode = match self.purpose {

@@ -118,7 +118,7 @@ pub async fn deploy_service(session: &dyn Session, id: Option<&str>, wanted: Upd
 }
 
 /// Sends the update that `decide` makes of the present service, if any, and decides again after a version conflict.
-pub(crate) async fn update_service<'a>(
+pub async fn update_service<'a>(
     session: &dyn Session,
     id: &str,
     mut decide: impl FnMut(&Lossless<Service>) -> Result<Option<Update<'a>>>,

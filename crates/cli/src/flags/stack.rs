@@ -120,6 +120,12 @@ pub(crate) struct ProjectDeployFlags {
     /// stack)
     #[arg(long, value_name = "compose|stack")]
     pub(crate) read_as: Option<skep_compose::Reading>,
+    /// Copy the data in mounted directories, such as ./data, into their new volumes
+    #[arg(long)]
+    pub(crate) copy_data: bool,
+    /// Start new volumes without the data that their directories have on this machine
+    #[arg(long, conflicts_with = "copy_data")]
+    pub(crate) no_copy_data: bool,
     /// Deploy even with another env file than last time, or if a service loses a variable that is now stored
     #[arg(short, long)]
     pub(crate) yes: bool,

@@ -5,7 +5,8 @@
 use super::allowed_labels::{check_labels, check_references};
 use super::generated_names::{has_stack_prefix, stack_of_service};
 use super::names::{
-    NewClaims, choose_owner, is_lent, require_name_in_stack, require_usable_image, require_usable_volume,
+    NewClaims, choose_owner, is_lent, require_name_in_stack, require_usable_image, require_usable_replica_volumes,
+    require_usable_volume,
 };
 use crate::labels::lookup::{STACK_LABEL, non_empty_label, stack_of};
 use crate::labels::service::parse_host_privileges;
@@ -15,6 +16,7 @@ use skep_model::cluster::ObjectMeta;
 use skep_model::container::{Mount, MountKind, Ulimit};
 use skep_model::host_privileges::HostPrivileges;
 use skep_model::network::NetworkSpec;
+use skep_model::project_paths::{PATH_LABEL_PREFIX, PER_REPLICA_SUFFIX};
 use skep_model::service::{
     ClusterNetwork, NetworkAttachmentConfig, PortConfig, Service, ServiceSpec, TaskContainerSpec, TaskSpec,
 };
@@ -310,9 +312,12 @@ impl SpecChecker<'_> {
             (ulimits.iter().any(|limit| !is_allowed_ulimit(limit)), "ulimits but nofile, nproc, stack and core=0"),
             (*oom_score_adj < 0, "a negative oom_score_adj"),
             (
-                labels
-                    .keys()
-                    .any(|key| key.starts_with(PREFIX) && key != ONE_OFF_LABEL && !key.starts_with(PIN_PREFIX)),
+                labels.keys().any(|key| {
+                    key.starts_with(PREFIX)
+                        && key != ONE_OFF_LABEL
+                        && !key.starts_with(PIN_PREFIX)
+                        && !key.starts_with(PATH_LABEL_PREFIX)
+                }),
                 "skep.* labels on containers",
             ),
         ])?;
@@ -367,6 +372,9 @@ impl SpecChecker<'_> {
         ])?;
         if *kind != MountKind::Volume || source.is_empty() {
             return Ok(());
+        }
+        if let Some(first) = source.strip_suffix(PER_REPLICA_SUFFIX) {
+            return require_usable_replica_volumes(self.store, self.grant, self.owner, first, claims);
         }
         match require_usable_volume(self.store, self.grant, self.owner, source, claims) {
             Err(_) if self.present.is_some_and(|present| is_lent(self.store, present, mount)) => Ok(()),

@@ -178,6 +178,28 @@ pub(super) fn require_usable_volume(
     Ok(())
 }
 
+/// Checks the volume `first`, and those named after it for further replicas. These count as the owner's of `first`, so
+/// none may exist before that is claimed, or belong to another stack.
+pub(super) fn require_usable_replica_volumes(
+    store: &Store,
+    grant: &Grant,
+    owner: &str,
+    first: &str,
+    claims: &mut NewClaims,
+) -> Result<(), String> {
+    let prefix = format!("{first}.replica-");
+    let is_claimed = grant.has_stack(volume_owner(store, first));
+    for name in store.nodes().flat_map(|node| &node.volumes).filter(|name| name.starts_with(&prefix)) {
+        let known_owner = volume_owner(store, name);
+        let is_own = if known_owner.is_empty() { is_claimed } else { grant.has_stack(known_owner) };
+        if !is_own {
+            return Err(format!("volume {name} is not the stack's (access give volume {name} {owner})"));
+        }
+    }
+    require_name_in_stack(store, owner, "volume", first)?;
+    require_usable_volume(store, grant, owner, first, claims)
+}
+
 /// Checks that an identity may delete all copies of a volume.
 ///
 /// # Errors

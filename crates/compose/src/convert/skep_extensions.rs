@@ -2,6 +2,7 @@
 
 use super::list_to_strings;
 use crate::error::Result;
+use crate::mounted_paths::PATHS_KEY;
 use crate::yaml_tree::Node;
 use skep_settings::{HTTPS, PREFIX, Setting, ValueType};
 use std::collections::BTreeMap;
@@ -20,7 +21,7 @@ pub(super) fn convert_x_skep_to_labels(service: &Node) -> Result<BTreeMap<String
     if let Some(own) = given.filter(|own| own.as_map().is_none()) {
         return Err(own.error_at_node("x-skep must be a mapping"));
     }
-    for (key, value) in given.into_iter().flat_map(Node::entries) {
+    for (key, value) in given.into_iter().flat_map(Node::entries).filter(|(key, _)| *key != PATHS_KEY) {
         let (name, place) = key.split_at(key.find('@').filter(|_| key.starts_with("https")).unwrap_or(key.len()));
         // Accept underscores too, as in Compose's own keys.
         let name = name.replace('_', "-");
@@ -64,6 +65,7 @@ pub(super) fn convert_x_skep_to_labels(service: &Node) -> Result<BTreeMap<String
 
 fn unknown_key_message(key: &str, name: &str) -> String {
     let mut keys: Vec<&str> = skep_settings::all().filter(|setting| setting.is_in_x_skep).map(Setting::name).collect();
+    keys.push(PATHS_KEY);
     keys.sort_unstable();
     match skep_settings::closest_name(name, keys.iter().copied()) {
         Some(known) => format!("x-skep has no key \"{key}\": did you mean \"{known}\"?"),

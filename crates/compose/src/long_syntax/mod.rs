@@ -20,6 +20,10 @@ use std::path::{Component, Path, PathBuf};
 
 /// Maximum number of ports across all services.
 const PORTS_MAX: usize = 100_000;
+/// The key under which a bind mount keeps its source, and a volume its device, as it was written.
+pub(crate) const WRITTEN_PATH: &str = "x-written-path";
+/// The key under which a volume has its device as an absolute path.
+pub(crate) const RESOLVED_DEVICE: &str = "x-resolved-device";
 
 /// The settings for rewriting one compose file to the long syntax, including the directories against which relative
 /// paths and `~` are resolved.
@@ -36,12 +40,23 @@ pub(crate) struct LongSyntaxRewriter<'a> {
     pub(crate) lenient: bool,
     /// Whether to leave relative paths as written. Paths of files that must be read during loading are resolved anyway.
     pub(crate) keep_paths: bool,
+    /// Whether to add [`WRITTEN_PATH`] and [`RESOLVED_DEVICE`].
+    pub(crate) notes_written_paths: bool,
 }
 
 impl<'a> LongSyntaxRewriter<'a> {
     pub(crate) fn new(directory: &'a Path, home: Option<&'a str>, purpose: DeploymentTarget) -> Self {
         let lenient = purpose == DeploymentTarget::Local;
-        Self { directory, home, ports: Cell::new(0), purpose, interpolated: true, lenient, keep_paths: false }
+        Self {
+            directory,
+            home,
+            ports: Cell::new(0),
+            purpose,
+            interpolated: true,
+            lenient,
+            keep_paths: false,
+            notes_written_paths: false,
+        }
     }
 
     /// Whether a short-syntax value still contains variable references such as `${PORT}`, in which case it cannot be
@@ -229,6 +244,11 @@ fn expand_labels_and_external_name(
     base: &LongSyntaxRewriter<'_>,
 ) -> Result<()> {
     rewrite_value_at_key(node, "labels", |value| Ok(to_label_map(value)))?;
+    let device = node.get("driver_opts").and_then(|options| options.get("device")?.as_text());
+    if let Some(device) = device.filter(|_| kind == "volume" && base.notes_written_paths) {
+        set_mapping_value(node, RESOLVED_DEVICE, Value::Text(resolve_path(base, &device)));
+        set_mapping_value(node, WRITTEN_PATH, Value::Text(device));
+    }
     if let Some(file) = node.get("file").and_then(Node::as_text) {
         let path = base.resolve_path_unless_keep_paths(&file);
         set_mapping_value(node, "file", Value::Text(path));
@@ -435,6 +455,9 @@ fn resolve_mount_paths(mount: &mut Node, base: &LongSyntaxRewriter<'_>) -> Resul
             return Err(mount.error_at_node("invalid mount config for type \"bind\": field Source must not be empty"));
         }
         set_mapping_value(mount, "source", Value::Text(base.resolve_path_unless_keep_paths(&source)));
+        if base.notes_written_paths && mount.get(WRITTEN_PATH).is_none() {
+            set_mapping_value(mount, WRITTEN_PATH, Value::Text(source));
+        }
     }
     match mapping_value_mut(mount, "volume") {
         Some(volume) => rewrite_value_at_key(volume, "labels", |value| Ok(to_string_map(value))),

@@ -6,7 +6,7 @@ use super::verdicts::{explain_failure, print_verdicts};
 use super::{Change, Plan, cleanup};
 use crate::requests::{self, Update, deploy_service, find_service, service_path};
 use crate::specs::comparison::{replace_network_names_with_ids, specs_are_equal};
-use crate::specs::data_protection::{keep_present_node, keep_present_protection};
+use crate::specs::data_protection::{keep_present_node, keep_present_protection, keep_present_volumes};
 use crate::specs::images::has_fixed_image;
 use crate::specs::renames::without_addresses;
 use crate::wait::convergence::wait_for_services;
@@ -167,15 +167,18 @@ async fn recreate(session: &dyn Session, plan: &Plan, old: &Lossless<Service>) -
 /// Gives a service the spec that it had in `old`, with its present backups and standby.
 async fn restore(session: &dyn Session, old: &Lossless<Service>) -> Result {
     session.announce(format!("Rolling back service {}", old.spec.name));
-    let mut warnings = [None, None];
+    let mut warnings = [None, None, None];
     let updated = requests::update_service(session, &old.id, |present| {
         let mut spec = old.editable_spec();
-        warnings = [keep_present_protection(&mut spec, &present.spec), keep_present_node(&mut spec, present)];
+        // Other services got their volumes before the release. Updating a job for that would have run it.
+        let volumes = if spec.mode.is_job() { keep_present_volumes(&mut spec, &present.spec) } else { None };
+        warnings = [volumes, keep_present_protection(&mut spec, &present.spec), keep_present_node(&mut spec, present)];
         let is_restored =
             specs_are_equal(present.spec_json(), &spec.to_json()) && present.pinned_image_id() == old.pinned_image_id();
         // Only a rollback restores the image that a tag meant before. If the managers have already rolled back, sending
         // the same spec replaces no further task, and clears the status that reports the failed update.
-        let has_previous = specs_are_equal(&present.to_json()["PreviousSpec"], old.spec_json());
+        let has_previous =
+            specs_are_equal(&present.to_json()["PreviousSpec"], old.spec_json()) && warnings[0].is_none();
         // A rollback would pause when the task of a service that runs once exits. Its updates continue.
         let runs_once = spec.task_template.restart_policy.as_ref().is_some_and(|policy| policy.condition == "none");
         let parameter = (!is_restored && has_previous && !runs_once).then_some(("rollback", "previous"));

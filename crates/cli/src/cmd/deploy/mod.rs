@@ -2,6 +2,7 @@
 
 mod builds;
 mod env_files;
+mod paths;
 
 use super::compose::project_loader::{StackFiles, find_stack_files};
 use super::print_warnings;
@@ -43,13 +44,13 @@ async fn build_and_deploy(client: &Client, flags: &ProjectDeployFlags, report: &
     let project = load_project(&files)?;
     let StackFiles { name, request, options, .. } = files;
     let directory = request.directory;
-    let stack = project.to_stack(&name, &LocalFileReader).map_err(anyhow::Error::from)?;
+    let mut stack = project.to_stack(&name, &LocalFileReader).map_err(anyhow::Error::from)?;
     if stack.services.is_empty() {
         return Err(
             anyhow!("stack {name} has no service to deploy: add one, or enable its profile with --profile").into()
         );
     }
-    if !client.endpoint().is_local() {
+    if !client.endpoint().is_local() && project.reading() == skep_compose::Reading::Stack {
         print_warnings(&local_bind_mount_warnings(&stack, &directory));
     }
     // Find out before the builds whether this daemon can deploy at all.
@@ -58,6 +59,7 @@ async fn build_and_deploy(client: &Client, flags: &ProjectDeployFlags, report: &
     if !env_files.is_empty() || directory.join(".env").exists() {
         env_files::confirm_change(&name, &history, &env_files, flags)?;
     }
+    let paths = Box::pin(paths::plan_paths(client, &project, &directory, &name, &mut stack, flags)).await?;
     let variables = VariableSources { env_files, services: project.env_sources() };
     let commit = describe_commit(&directory).unwrap_or_default();
     let single_writers = release::fetch_images_of_single_writers(client, &name, &stack).await?;
@@ -67,6 +69,7 @@ async fn build_and_deploy(client: &Client, flags: &ProjectDeployFlags, report: &
     } else {
         Box::pin(builds::build_images(client, &project, &earlier, flags)).await?
     };
+    Box::pin(paths.carry_out(client, &mut stack, &images, flags)).await?;
     let built = BuiltProject { name, stack, images, commit, variables, stored: options.stored };
     Box::pin(release::deploy_release(client, built, flags, report)).await
 }

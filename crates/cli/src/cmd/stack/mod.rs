@@ -7,13 +7,14 @@ mod diff;
 pub(crate) mod env;
 pub(crate) mod image_tags;
 pub(crate) mod json_diff;
-mod list_objects;
+pub(crate) mod list_objects;
 mod one_off;
 pub(crate) mod release;
 mod remove;
 mod resolve_ids_and_digests;
 mod run_once;
 mod stack_name;
+pub(crate) mod started_tasks;
 pub(crate) mod stored_variables;
 mod volume_conflicts;
 

@@ -3,6 +3,7 @@
 mod data_protection;
 mod interruptions;
 mod older_client;
+pub(crate) mod paths;
 mod postgresql;
 mod releases;
 mod request_watch;

@@ -9,6 +9,7 @@ mod defaults;
 mod file_versions;
 pub(super) mod history;
 mod images;
+mod kept_files;
 mod mistakes;
 mod older_clients;
 mod older_managers;

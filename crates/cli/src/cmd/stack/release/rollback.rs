@@ -50,6 +50,7 @@ pub(in crate::cmd::stack) async fn roll_back(client: &Client, flags: &RollbackFl
     check_images_exist(client, &stack, target, &deployed).await?;
     for service in &mut stack.services {
         let Some(present) = deployed.get(&service.name) else { continue };
+        print_warnings(data_protection::keep_present_volumes(&mut service.spec, &present.spec).as_slice());
         print_warnings(data_protection::keep_present_protection(&mut service.spec, &present.spec).as_slice());
         print_warnings(data_protection::keep_present_node(&mut service.spec, present).as_slice());
     }

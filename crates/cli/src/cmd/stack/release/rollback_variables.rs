@@ -11,6 +11,7 @@ use skep_api_types::secret::SecretOrConfig;
 use skep_api_types::service::{ContainerSpec, SecretReference, ServiceSpec};
 use skep_api_types::variable::{EnvSources, Variables};
 use skep_compose::TaskEnv;
+use skep_model::project_paths::target_of_piece;
 use skep_rollout::specs::files::FileKind;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -75,7 +76,7 @@ fn named_values(spec: &ServiceSpec) -> BTreeSet<(String, String)> {
     for (name, version) in pins_of(spec) {
         values.insert((format!("variable {name}"), version.to_string()));
     }
-    for secret in &container.secrets {
+    for secret in container.secrets.iter().filter(|secret| target_of_piece(file_name(secret)).is_none()) {
         values.insert((format!("secret {}", file_name(secret)), secret.secret_name.clone()));
     }
     for (key, value) in spec.labels.iter().filter(|(key, _)| names_restored_secret(key)) {
@@ -150,7 +151,8 @@ fn keep_env(env: &mut TaskEnv, sources: &mut EnvSources, present: &TaskEnv, pres
 
 fn keep_secrets(spec: &mut ServiceSpec, present: &ServiceSpec) {
     let mounted = container_of(present).secrets;
-    for secret in &mut spec.container_mut().secrets {
+    for secret in spec.container_mut().secrets.iter_mut().filter(|secret| target_of_piece(file_name(secret)).is_none())
+    {
         if let Some(same_file) = mounted.iter().find(|other| file_name(other) == file_name(secret)) {
             secret.secret_name.clone_from(&same_file.secret_name);
         }

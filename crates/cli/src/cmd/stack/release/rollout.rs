@@ -168,6 +168,7 @@ async fn conclude(client: &Client, candidate: &Candidate<'_>, number: u64) -> Co
     if candidate.rollback_to.is_some() {
         summary::warn_of_running_jobs(client, name, &candidate.history).await?;
     }
+    super::kept_files::warn_of_kept_files(client, &services).await;
     summary::warn_of_down_nodes(client, name).await?;
     summary::print_summary(client, name, number, &services).await
 }
