@@ -4,6 +4,7 @@ mod data_protection;
 mod interruptions;
 mod older_client;
 mod ports_and_names;
+pub(crate) mod paths;
 mod postgresql;
 mod releases;
 mod request_watch;
