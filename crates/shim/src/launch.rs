@@ -280,10 +280,21 @@ fn try_execve(args: &[String], env: &[String]) -> Result<std::convert::Infallibl
     let why = match errno {
         nix::Error::ENOEXEC => "exec format error".to_owned(),
         // The file was just found, so the missing file is its interpreter.
+        nix::Error::ENOENT if is_script_with_crlf(&path_text) => {
+            "no such file or directory: the script has Windows line ends (CRLF); save it with LF".to_owned()
+        }
         nix::Error::ENOENT => "no such file or directory".to_owned(),
         nix::Error::EACCES => "permission denied".to_owned(),
         other => other.desc().to_owned(),
     };
     let exit_code = if errno == nix::Error::ENOENT { crate::error::EXIT_NOT_FOUND } else { EXIT_NOT_EXECUTABLE };
     Err(LaunchError::exec_failure(exit_code, format!("exec {path_text}: {why}")))
+}
+
+/// Whether the kernel has taken a carriage return for a part of the interpreter's name. It reads 256 bytes.
+fn is_script_with_crlf(path: &str) -> bool {
+    let mut start = [0; 256];
+    let is_read = std::fs::File::open(path).and_then(|mut file| std::io::Read::read(&mut file, &mut start)).is_ok();
+    let line = start.split(|byte| *byte == b'\n').next().unwrap_or_default();
+    is_read && line.starts_with(b"#!") && line.ends_with(b"\r")
 }
