@@ -26,7 +26,7 @@ pub const TASK_ID_LABEL: &str = "com.docker.swarm.task.id";
 /// overlays, and incoming traffic for published ports and HTTPS routes. A task whose networks are all internal is
 /// connected too, but the firewall lets only its replies out through the bridge.
 pub(crate) fn needs_gateway_bridge(task: &Task) -> bool {
-    if node_local_network_name(task).is_some() {
+    if node_local_network_name(task).is_some() || task.spec.container.host_access.has_no_network {
         return false;
     }
     task.is_isolated
@@ -60,6 +60,7 @@ pub(crate) fn build_container_spec(
     let networks = build_endpoint_configs(task, node, gateway)?;
     let network_mode = match node_local_network_name(task) {
         Some(name) => name.to_owned(),
+        None if task.spec.container.host_access.has_no_network => "none".to_owned(),
         None => networks.keys().next().cloned().unwrap_or_else(|| "default".to_owned()),
     };
     Ok(ContainerSpec {
@@ -115,6 +116,7 @@ fn build_container_config(task: &Task, node: &NodeTemplateFields) -> Result<Cont
     Ok(ContainerConfig {
         hostname: expand_spec_template(&container_spec.hostname, task, node)
             .map_err(|e| e.context("expanding hostname failed"))?,
+        domainname: container_spec.host_access.domainname.clone(),
         user: container_spec.user.clone(),
         tty: container_spec.tty,
         open_stdin: container_spec.open_stdin,
@@ -147,6 +149,10 @@ fn generic_resource_env_vars(task: &Task) -> impl Iterator<Item = String> + '_ {
 /// Returns the container's entrypoint and command for a task spec. If the spec has a `command`, it replaces the image's
 /// `ENTRYPOINT`. If the spec has only `args`, they replace the image's `CMD`.
 fn entrypoint_and_command(container_spec: &TaskContainerSpec) -> (Option<Vec<String>>, Option<Vec<String>>) {
+    // One empty word removes the image's entrypoint. An empty list makes the engine keep the image's command.
+    if container_spec.command == [""] && container_spec.args.is_empty() {
+        return (Some(Vec::new()), None);
+    }
     let given = |words: &Vec<String>| (!words.is_empty()).then(|| words.clone());
     (given(&container_spec.command), given(&container_spec.args))
 }
@@ -197,7 +203,11 @@ fn build_host_config(task: &Task, node: &NodeTemplateFields) -> Result<HostConfi
         sysctls: container_spec.sysctls.clone(),
         ulimits: container_spec.ulimits.clone(),
         init: container_spec.init,
-        resources: resource_limits(&task.spec.resources),
+        resources: Resources {
+            cpu_shares: access.cpu_shares,
+            cpuset_cpus: access.cpuset.clone(),
+            ..resource_limits(&task.spec.resources)
+        },
         oom_score_adj: container_spec.oom_score_adj,
         security_opt: [container_spec.security_opt.as_slice(), &access.security_opt].concat(),
         privileged: access.privileged,

@@ -104,6 +104,23 @@ wire! {
 }
 
 wire! {
+    /// The body of `POST /skep/stacks/NAME/check`, which changes nothing. Images, secrets and configs need not exist.
+    pub StackCheckRequest {
+        networks: Vec<crate::network::NetworkCreateRequest>,
+        /// In dependency order.
+        services: Vec<crate::service::ServiceSpec>,
+    }
+}
+
+wire! {
+    /// Why the managers would refuse networks and services, by their names.
+    pub StackCheckResponse {
+        networks: BTreeMap<String, String>,
+        services: BTreeMap<String, String>,
+    }
+}
+
+wire! {
     /// Response of `POST /skep/secrets/NAME/compare`.
     pub SecretComparison {
         /// Whether the secret has the content and the template driver that the request has.

@@ -29,6 +29,7 @@ pub mod rollback;
 pub mod routes;
 mod secret_config_history;
 pub mod standbys;
+mod static_addresses;
 pub mod store;
 pub mod store_command;
 mod stored_object;

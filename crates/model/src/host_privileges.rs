@@ -26,6 +26,16 @@ pub struct HostPrivileges {
     pub ipc_mode: String,
     pub pid_mode: String,
     pub security_opt: Vec<String>,
+    /// Relative weight when CPUs are busy; 0 means the default.
+    #[stored(sparse)]
+    pub cpu_shares: i64,
+    #[stored(sparse)]
+    pub cpuset: String,
+    #[stored(sparse)]
+    pub domainname: String,
+    /// Whether the container has only a loopback interface.
+    #[stored(sparse)]
+    pub has_no_network: bool,
     pub unknown: UnknownFields,
 }
 

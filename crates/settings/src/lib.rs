@@ -12,19 +12,23 @@
 #[cfg(test)]
 mod reference_tests;
 mod setting;
+pub mod stack_names;
 mod table;
 pub mod variables;
 
 pub use setting::{Access, Flag, Level, PREFIX, Section, Setting, ValueType};
 pub use table::{
-    SECTIONS, autoscaling::*, backups::*, host_access::*, image_tags::*, jobs::*, networks::*, releases::*, routes::*,
-    standbys::*, state::*, volumes::*,
+    SECTIONS, autoscaling::*, backups::*, compose_keys::*, host_access::*, image_tags::*, jobs::*, networks::*,
+    releases::*, routes::*, standbys::*, state::*, volumes::*,
 };
 
 /// Docker's label that names the stack of an object.
 pub const STACK_LABEL: &str = "com.docker.stack.namespace";
 /// Docker's service label that holds the image's name as written in the compose file.
 pub const STACK_IMAGE_LABEL: &str = "com.docker.stack.image";
+/// The service label that says that `skep deploy` has read the file as Compose does. It lacks the prefix of settings,
+/// because a manager of 0.4 would refuse it to a limited identity.
+pub const COMPOSE_READING_LABEL: &str = "skep-read-as";
 
 /// Maximum number of edits between an unknown name and the one that is suggested for it.
 const TYPO_DISTANCE_MAX: usize = 3;

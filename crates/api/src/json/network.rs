@@ -41,6 +41,10 @@ wire!(pub(crate) ConnectBody { container: String, endpoint_config: EndpointSetti
 wire!(pub(crate) DisconnectBody { container: String, force: bool });
 
 impl CreateBody {
+    pub(crate) fn new(request: shared::NetworkCreateRequest) -> Self {
+        Self(request)
+    }
+
     /// Converts to a network spec and its scope, local or swarm.
     ///
     /// # Errors

@@ -91,7 +91,7 @@ fn services_of_stack(control: &ControlApi, stack: &str, keys: &[String]) -> Vec<
 
 /// Whether `key` is the service's name, with or without the prefix of its `stack`.
 fn has_key(service: &Service, stack: &str, key: &str) -> bool {
-    service.spec.name == key || service.spec.name == format!("{stack}_{key}")
+    service.spec.name == key || service.spec.name == skep_settings::stack_names::name_in_stack(stack, key)
 }
 
 pub(crate) async fn task_logs(

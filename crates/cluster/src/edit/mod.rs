@@ -15,6 +15,9 @@ mod service_labels;
 mod service_schedules;
 mod service_templates;
 mod service_validation;
+mod stack_check;
+#[cfg(test)]
+mod stack_check_tests;
 mod standbys;
 mod volumes;
 
@@ -32,6 +35,7 @@ pub use secret::{create_config, create_secret, remove_config, remove_secret};
 pub use secret_update::{update_config, update_secret};
 pub use service::{create_service, remove_service, run_job_now, update_service};
 pub use service_schedules::cronjob_warnings;
+pub use stack_check::{StackDraft, StackProblems, check_stack};
 pub use standbys::{begin_failover, complete_failover, update_standby};
 pub use volumes::{
     abandon_volume, advance_volume_move, record_backup_time, record_node_volumes, set_current_volume_copy,

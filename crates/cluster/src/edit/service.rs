@@ -198,6 +198,7 @@ fn validate_and_apply_label_settings(
     now: Timestamp,
 ) -> Result<()> {
     service_labels::validate_secrets_and_routes(store, service)?;
+    crate::static_addresses::validate_static_addresses(store, service).map_err(invalid_argument_error)?;
     crate::variables::validate_pins(store, service).map_err(invalid_argument_error)?;
     backups::volume_plan::sync_backup_status(service, before, now);
     service_labels::set_schedule_from_labels(service, now)
@@ -225,7 +226,7 @@ fn find_service<'a>(store: &'a Store, id: &ServiceId) -> Result<&'a Arc<Service>
 }
 
 /// Resolves the spec's network names to ids, which are what is stored.
-fn resolve_network_names(store: &Store, mut spec: ServiceSpec) -> Result<ServiceSpec> {
+pub(super) fn resolve_network_names(store: &Store, mut spec: ServiceSpec) -> Result<ServiceSpec> {
     let mut seen: Vec<NetworkId> = Vec::new();
     for config in &mut spec.task.networks {
         let by_id = store.network(&config.target).filter(|network| !network.pending_delete);
@@ -265,7 +266,7 @@ fn reject_ingress_on_host_network(store: &Store, spec: &ServiceSpec) -> Result<(
 
 /// Checks for port conflicts with other services. An ingress port is exclusive swarm-wide; a host-mode port conflicts
 /// only with ingress ports.
-fn reject_port_conflicts(store: &Store, endpoint: &EndpointSpec, own: Option<&ServiceId>) -> Result<()> {
+pub(super) fn reject_port_conflicts(store: &Store, endpoint: &EndpointSpec, own: Option<&ServiceId>) -> Result<()> {
     reject_swarm_reserved_ports(store, endpoint)?;
     if endpoint.ports.iter().all(|port| port.published_port == 0) {
         return Ok(());

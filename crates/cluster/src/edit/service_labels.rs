@@ -24,6 +24,14 @@ pub(super) fn fill_spec_from_labels(
     crate::standbys::validate_standby_settings(store, &spec).map_err(invalid_argument_error)?;
     crate::autoscaling::validate_autoscaling(&spec).map_err(invalid_argument_error)?;
     let access = labels::service::parse_host_privileges(&spec.labels).map_err(invalid_argument_error)?;
+    let is_reachable = !spec.task.networks.is_empty()
+        || !spec.endpoint.ports.is_empty()
+        || labels::service::non_empty_label(&spec.labels, skep_settings::HTTPS).is_some();
+    if access.has_no_network && is_reachable {
+        return Err(invalid_argument_error(
+            "the network mode none allows no networks, ports or routes: remove them, or the mode",
+        ));
+    }
     let reserved = &mut spec.task.resources.reserve_generic;
     reserved.remove(GPU_RESOURCE);
     reserved.extend((access.gpus > 0).then(|| (GPU_RESOURCE.to_owned(), access.gpus)));
@@ -92,8 +100,12 @@ pub(super) fn validate_secrets_and_routes(store: &Store, service: &Service) -> R
         crate::backups::swarm_plan::require_own_password(store, &cluster.spec.labels, service)
             .map_err(invalid_argument_error)?;
     }
-    let routes = HttpsRoute::from_labels(given).map_err(invalid_argument_error)?;
     validate_route_references(store, service).map_err(invalid_argument_error)?;
+    reject_route_conflicts(store, service)
+}
+
+pub(super) fn reject_route_conflicts(store: &Store, service: &Service) -> Result<()> {
+    let routes = HttpsRoute::from_labels(&service.spec.labels).map_err(invalid_argument_error)?;
     let mut places = BTreeSet::new();
     if let Some(HttpsRoute { host, path, .. }) = routes.iter().find(|route| !places.insert((&route.host, &route.path)))
     {

@@ -15,6 +15,7 @@ use skep_model::job_schedule::{JobSchedule, RunOverlapPolicy};
 use skep_model::route_labels::{setting_labels, split_setting_key};
 use skep_model::service::ServiceSpec;
 use skep_model::stored::UnknownFields;
+use skep_settings::{ADDRESSES, CPU_SHARES, CPUSET, DOMAINNAME, NETWORK_MODE};
 pub(crate) use skep_settings::{BACKUP, BACKUP_CHECK, SCHEDULE, SCHEDULE_ZONE as ZONE};
 use skep_settings::{
     BACKUP_COMMAND, BACKUP_KEEP, BACKUP_KEEP_DAILY, BACKUP_KEEP_MONTHLY, BACKUP_KEEP_WEEKLY, BACKUP_PASSWORD_SECRET,
@@ -22,6 +23,7 @@ use skep_settings::{
     PREFIX, PRIVILEGED, SCHEDULE_MISSED, SCHEDULE_OVERLAP, SECURITY_OPT, SHM_SIZE, VOLUMES, ValueType,
 };
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::time::Duration;
 
 type Labels = BTreeMap<String, String>;
@@ -128,8 +130,22 @@ pub(crate) fn parse_host_privileges(labels: &Labels) -> Result<HostPrivileges, S
         ipc_mode: mode(IPC, &["host", "private", "shareable", "none"])?,
         pid_mode: mode(PID, &["host"])?,
         security_opt: split_list_label(labels, SECURITY_OPT).map(parse_security_option).collect::<Result<_, _>>()?,
+        cpu_shares: parse_label(labels, CPU_SHARES, "a number", |value| value.parse::<u32>().ok())?.unwrap_or(0).into(),
+        cpuset: parse_label(labels, CPUSET, "a list of CPUs such as 0-3,6", parse_cpuset)?.unwrap_or_default(),
+        domainname: non_empty_label(labels, DOMAINNAME).unwrap_or_default().to_owned(),
+        has_no_network: parse_choice_label(labels, NETWORK_MODE, &[("none", true)])?.unwrap_or(false),
         unknown: UnknownFields::NONE,
     })
+}
+
+fn parse_cpuset(text: &str) -> Option<String> {
+    text.split([',', '-']).all(|number| number.parse::<u16>().is_ok()).then(|| text.to_owned())
+}
+
+/// Parses the virtual addresses that a service asks for.
+pub(crate) fn parse_static_addresses(labels: &Labels) -> Result<Vec<IpAddr>, String> {
+    let parse = |text: &str| text.parse().map_err(|_| format!("label {ADDRESSES}: {text:?} is not an IP address"));
+    split_list_label(labels, ADDRESSES).map(parse).collect()
 }
 
 /// Parses a device as `HOST[:CONTAINER][:rwm]` or a CDI name.

@@ -20,6 +20,7 @@ mod releases;
 mod request_watches;
 mod scaling;
 mod service_operations;
+pub mod stack_check;
 mod stack_variables;
 mod standby_records;
 mod swarm_settings;

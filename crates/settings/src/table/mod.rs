@@ -2,6 +2,7 @@
 
 pub(crate) mod autoscaling;
 pub(crate) mod backups;
+pub(crate) mod compose_keys;
 pub(crate) mod host_access;
 pub(crate) mod image_tags;
 pub(crate) mod jobs;
@@ -28,6 +29,7 @@ pub const SECTIONS: &[Section] = &[
         settings: backups::REPOSITORY_SETTINGS,
     },
     Section { title: "Access to the host", page: Some("host-access.md"), settings: host_access::HOST_ACCESS_SETTINGS },
+    Section { title: "Keys of Compose", page: Some("compose-files.md"), settings: compose_keys::COMPOSE_KEY_SETTINGS },
     Section { title: "Following a tag", page: Some("upkeep.md"), settings: image_tags::IMAGE_TAG_SETTINGS },
     Section { title: "Volumes", page: Some("volumes.md"), settings: volumes::VOLUME_SETTINGS },
     Section { title: "Bind mounts", page: Some("deploy.md#bind-mounts"), settings: volumes::BIND_MOUNT_SETTINGS },

@@ -4,7 +4,9 @@ use super::addresses::{next_free_address, record_last_allocated_address};
 use super::networks::is_network_allocated;
 use crate::overlay_network::{IpFamily, is_overlay, network_ip_families};
 use crate::plan::draft_plan::DraftPlan;
+use crate::static_addresses::{other_holder, requested_vip};
 use crate::store::Store;
+use ipnet::IpNet;
 use skep_model::network::Protocol;
 use skep_model::service::{ClusterNetwork, EndpointMode, PortConfig, PublishMode, Service, ServiceEndpoint, VirtualIp};
 use skep_model::stored::UnknownFields;
@@ -43,6 +45,7 @@ pub(super) fn pending_allocation_reason(store: &Store, service: &Service) -> Opt
     let have: BTreeSet<(&str, IpFamily)> = endpoint
         .virtual_ips
         .iter()
+        .filter(|vip| is_as_requested(store, service, vip))
         .map(|vip| (vip.network.as_str(), IpFamily::from_address(vip.address.addr())))
         .collect();
     let networks = networks_needing_vip(store, service);
@@ -69,11 +72,17 @@ fn allocate_endpoint(store: &Store, service: &Service) -> Result<ServiceEndpoint
         for family in network_ip_families(&network) {
             let is_it =
                 |vip: &&VirtualIp| vip.network == network.id && IpFamily::from_address(vip.address.addr()) == *family;
-            let vip = match service.endpoint.virtual_ips.iter().find(is_it) {
+            let vip = match service
+                .endpoint
+                .virtual_ips
+                .iter()
+                .find(is_it)
+                .filter(|vip| is_as_requested(store, service, vip))
+            {
                 Some(vip) => vip.clone(),
                 None if is_network_allocated(&network) => VirtualIp {
                     network: network.id.clone(),
-                    address: next_free_address(store, &network, *family)?,
+                    address: choose_vip(store, service, &network, *family)?,
                     unknown: UnknownFields::NONE,
                 },
                 None => return Err(format!("network {} has no subnet yet", network.spec.name)),
@@ -86,6 +95,21 @@ fn allocate_endpoint(store: &Store, service: &Service) -> Result<ServiceEndpoint
         endpoint.ports.push(allocated);
     }
     Ok(endpoint)
+}
+
+/// Whether the service asks for this address, or for none on its network.
+fn is_as_requested(store: &Store, service: &Service, vip: &VirtualIp) -> bool {
+    let family = IpFamily::from_address(vip.address.addr());
+    let requested = store.network(vip.network.as_str()).and_then(|network| requested_vip(service, network, family));
+    requested.is_none_or(|address| address == vip.address)
+}
+
+fn choose_vip(store: &Store, service: &Service, network: &ClusterNetwork, family: IpFamily) -> Result<IpNet, String> {
+    match requested_vip(service, network, family) {
+        None => next_free_address(store, network, family),
+        Some(vip) if other_holder(store, service, network, vip.addr()).is_none() => Ok(vip),
+        Some(vip) => Err(format!("address {} is still in use on network {}", vip.addr(), network.spec.name)),
+    }
 }
 
 /// Returns the networks on which a service needs a VIP: its overlays, plus the ingress network if it publishes ports

@@ -5,7 +5,9 @@
 //! [`Service::restarts`] and [`Task::earlier_failures`] instead.
 
 use crate::plan::tasks::slots::{SlotTasks, active_tasks, has_exited_on_its_own, task_age_sort_key};
-use crate::plan::updates::progress::{effective_update_config, first_failed_task, first_started_or_exited_task};
+use crate::plan::updates::progress::{
+    effective_update_config, first_failed_task, first_started_or_exited_task, last_run_before_update,
+};
 use skep_model::id::TaskId;
 use skep_model::service::{Service, UpdateState};
 use skep_model::task::{Task, TaskState};
@@ -34,5 +36,6 @@ pub(super) fn tasks_retained_for_update_progress<'a>(service: &Service, slot: &'
         return Vec::new();
     }
     let failed = first_failed_task(service, slot, &effective_update_config(service));
-    first_started_or_exited_task(service, slot).into_iter().chain(failed).map(|task| &task.id).collect()
+    let before = last_run_before_update(service, slot);
+    first_started_or_exited_task(service, slot).into_iter().chain(failed).chain(before).map(|task| &task.id).collect()
 }

@@ -10,7 +10,7 @@ use crate::volumes;
 use skep_model::Timestamp;
 use skep_model::id::TaskId;
 use skep_model::node::Availability;
-use skep_model::service::{Service, UpdateConfig, UpdateOrder, UpdateState};
+use skep_model::service::{RestartCondition, Service, UpdateConfig, UpdateOrder, UpdateState};
 use skep_model::task::{Task, TaskState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -120,8 +120,29 @@ pub(super) fn monitoring_period(config: &UpdateConfig) -> Duration {
 pub(crate) fn first_failed_task<'a>(service: &Service, slot: &'a SlotTasks, config: &UpdateConfig) -> Option<&'a Task> {
     slot_tasks_in_current_update(service, slot).find(|task| {
         has_exited_on_its_own(task)
+            && !(task.status.state == TaskState::Complete && may_complete(service, slot))
             && (!task.running_at.is_set() || task.ended_at.duration_since(task.running_at) <= monitoring_period(config))
     })
+}
+
+/// Whether exit code 0 is a success of the update. It is for a service of a compose file that runs to its end, such as
+/// one that seeds a database, but not if the update has replaced a task that kept running.
+fn may_complete(service: &Service, slot: &SlotTasks) -> bool {
+    is_done_on_success(service) && last_run_before_update(service, slot).is_none_or(has_exited_on_its_own)
+}
+
+fn is_done_on_success(service: &Service) -> bool {
+    service.spec.task.restart.condition == RestartCondition::OnFailure
+        && service.spec.labels.contains_key(skep_settings::COMPOSE_READING_LABEL)
+}
+
+/// Returns the task by which [`may_complete`] decides, if it applies to the service.
+pub(crate) fn last_run_before_update<'a>(service: &Service, slot: &'a SlotTasks) -> Option<&'a Task> {
+    if !is_done_on_success(service) {
+        return None;
+    }
+    let mut old = slot.iter().map(Arc::as_ref).filter(|task| task.spec_version != service.spec_version);
+    old.rfind(|task| started_or_exited_at(task).is_some())
 }
 
 /// Among the tasks that a rolling update created for one replica, returns the first that started running or exited. The

@@ -1,0 +1,57 @@
+//! `POST /skep/stacks/NAME/check`: says what the managers would refuse in a stack.
+
+use crate::backend::ApiBackend;
+use crate::error::{HandlerResult, ok_json};
+use crate::extractors::{JsonBody, NameParam};
+use crate::json::IntoModel;
+use crate::json::network::CreateBody;
+use axum::extract::State;
+use skep_api_types::release::{StackCheckRequest, StackCheckResponse};
+use skep_manager::control::stack_check::StackDraft;
+use skep_model::Error;
+use skep_model::network::NetworkScope;
+
+/// Maximum number of services and networks in one request. Each is compared with all others.
+const OBJECTS_MAX: usize = 2000;
+
+pub(crate) async fn check_stack(
+    State(backend): State<ApiBackend>,
+    NameParam(name): NameParam,
+    JsonBody(request): JsonBody<StackCheckRequest>,
+) -> HandlerResult {
+    if request.networks.len() + request.services.len() > OBJECTS_MAX {
+        return Err(Error::invalid(format!(
+            "stack {name} has more than {OBJECTS_MAX} services and networks: split it"
+        ))
+        .into());
+    }
+    let control = backend.swarm.manager_handle()?;
+    control.catch_up_for_read().await;
+    let mut response = StackCheckResponse::default();
+    let mut draft = StackDraft { name, ..StackDraft::default() };
+    for network in request.networks {
+        let name = network.name.clone();
+        match CreateBody::new(network).into_model() {
+            Ok((spec, NetworkScope::Swarm)) => draft.networks.push(spec),
+            Ok(_) => response.networks.extend([(name, "services need an overlay network: remove the driver".into())]),
+            Err(error) => response.networks.extend([describe((name, error))]),
+        }
+    }
+    for service in request.services {
+        let name = service.name.clone();
+        match service.into_model() {
+            Ok(spec) => draft.services.push(spec),
+            Err(error) => response.services.extend([describe((name, error))]),
+        }
+    }
+    let problems = control.check_stack(draft, skep_os::now());
+    response.networks.extend(problems.networks.into_iter().map(describe));
+    response.services.extend(problems.services.into_iter().map(describe));
+    ok_json(&response)
+}
+
+/// Leaves out the gRPC code that Docker's clients expect.
+fn describe((name, error): (String, Error)) -> (String, String) {
+    let without_code = error.message.strip_prefix("rpc error: ").and_then(|rest| rest.split_once(" desc = "));
+    (name, without_code.map_or(error.message.as_str(), |(_, text)| text).to_owned())
+}
