@@ -1,6 +1,7 @@
 //! Parses env files: `.env` next to the compose file, and a service's `env_file`.
 
-use crate::interpolate::{expand_with_stored, substitute_variables};
+use crate::interpolate::{Expansion, expand_with_stored, substitute_variables};
+use crate::reading::Reading;
 use std::collections::BTreeMap;
 
 /// The backslash escapes that are recognized in double quotes.
@@ -25,49 +26,32 @@ type Result<T> = std::result::Result<T, (usize, String)>;
 /// # Errors
 /// The file is malformed. The error holds the line number and a message.
 pub fn parse_dotenv(text: &str, outside: &BTreeMap<String, String>) -> Result<BTreeMap<String, String>> {
-    parse_with_fallback_vars(text, outside, &BTreeMap::new())
+    parse_env_text(text, outside, &BTreeMap::new(), Reading::Stack).map(|file| file.values)
 }
 
-/// Parses a `.env` file like [`parse_dotenv`]. A referenced variable that is set neither in this file nor in the
-/// environment (`outside`) is looked up in `below`, the variables of earlier env files.
-///
-/// # Errors
-/// The file is malformed. The error holds the line number and a message.
-pub(crate) fn parse_with_fallback_vars(
+/// The content of an env file.
+#[derive(Default)]
+pub(crate) struct EnvFile {
+    pub(crate) values: BTreeMap<String, String>,
+    /// The names that stand alone on a line.
+    pub(crate) bare_names: Vec<String>,
+    /// The variables whose values lack a part, because they refer to one that is not set. Each has a line and a message.
+    pub(crate) incomplete: BTreeMap<String, (usize, String)>,
+}
+
+/// Parses a file like [`parse_dotenv`]. A referenced variable that is set neither in this file nor in `outside` is
+/// looked up in `below`, the variables of earlier env files.
+pub(crate) fn parse_env_text(
     text: &str,
     outside: &BTreeMap<String, String>,
     below: &BTreeMap<String, String>,
-) -> Result<BTreeMap<String, String>> {
-    parse_substituting(text, outside, below, substitute_variables)
-}
-
-/// Replaces the references in a value with the given variables.
-pub(crate) type Substitute = fn(&str, &BTreeMap<String, String>) -> std::result::Result<String, String>;
-
-/// Refuses a reference to a variable that is not set. That is usually a `$` in a password, so the error omits it.
-pub(crate) fn substitute_set_variables(
-    text: &str,
-    known: &BTreeMap<String, String>,
-) -> std::result::Result<String, String> {
-    if expand_with_stored(text, known, &BTreeMap::new())?.unset.is_empty() {
-        return substitute_variables(text, known);
-    }
-    Err("the value has a $ before a name that is not set, and Compose leaves both out. To keep them, put the value \
-         in single quotes. If the app already runs with this file, remove them instead"
-        .into())
-}
-
-pub(crate) fn parse_substituting(
-    text: &str,
-    outside: &BTreeMap<String, String>,
-    below: &BTreeMap<String, String>,
-    substitute: Substitute,
-) -> Result<BTreeMap<String, String>> {
+    reading: Reading,
+) -> Result<EnvFile> {
     let text = text.trim_start_matches('\u{feff}');
     let at = |rest: &str, message: String| (1 + text[..text.len() - rest.len()].matches('\n').count(), message);
     let mut known = below.clone();
     known.extend(outside.clone());
-    let mut found = BTreeMap::new();
+    let mut found = EnvFile::default();
     let mut rest = text.trim_start();
     while !rest.is_empty() {
         if rest.starts_with('#') {
@@ -82,20 +66,60 @@ pub(crate) fn parse_substituting(
         validate_variable_name(name).map_err(|message| at(rest, message))?;
         if !statement[end..].starts_with(['=', ':']) {
             // A bare name takes its value from the environment.
-            found.extend(outside.get(name).map(|value| (name.to_owned(), value.clone())));
+            found.bare_names.push(name.to_owned());
+            found.values.extend(outside.get(name).map(|value| (name.to_owned(), value.clone())));
             rest = statement[end..].trim_start();
             continue;
         }
         // A quoted value may span several lines.
-        let (value, after) =
-            parse_value(&statement[end + 1..], &known, substitute).map_err(|message| at(rest, message))?;
+        let (template, after) = parse_value(&statement[end + 1..]).map_err(|message| at(rest, message))?;
+        let mut value = substitute_variables(&template, &known).map_err(|message| at(rest, message))?;
+        let mut gap = None;
+        if let Ok(Expansion { pieces, unset, used, .. }) = expand_with_stored(&template, &known, &BTreeMap::new()) {
+            // This result differs if a default value has braces.
+            if reading == Reading::Compose {
+                value = skep_settings::variables::format(&pieces, &Default::default());
+            }
+            let mut own = used.iter().filter(|used| !outside.contains_key(&used.name));
+            gap = match unset.first() {
+                Some(unset) => Some(at(rest, describe_unset_reference(name, &template, unset))),
+                None => own.find_map(|used| found.incomplete.get(&used.name).cloned()),
+            };
+        }
+        found.incomplete.remove(name);
+        found.incomplete.extend(gap.map(|gap| (name.to_owned(), gap)));
         if !outside.contains_key(name) {
             known.insert(name.to_owned(), value.clone());
         }
-        found.insert(name.to_owned(), value);
+        found.values.insert(name.to_owned(), value);
         rest = after.trim_start();
     }
     Ok(found)
+}
+
+/// A name without braces is usually the end of a password, so the message omits it.
+fn describe_unset_reference(name: &str, template: &str, unset: &str) -> String {
+    if template.contains(&format!("${{{unset}}}")) {
+        return format!(
+            "{name} uses the variable {unset}, which is not set: set it, or write ${{{unset}:-}} if it may be empty"
+        );
+    }
+    format!(
+        "the value of {name} has a $ before a name that is not set, and Compose leaves both out. To keep them, put the \
+         value in single quotes. If the app already runs with this file, remove them instead"
+    )
+}
+
+/// Refuses a file whose lines end with a carriage return alone. It would be read as one line.
+pub(crate) fn require_line_feeds(text: &str) -> Result<()> {
+    let text = text.trim();
+    if text.contains('\r') && !text.contains('\n') {
+        return Err((
+            1,
+            "the lines end with a carriage return (CR) alone: save the file with LF or CRLF line ends".into(),
+        ));
+    }
+    Ok(())
 }
 
 fn skip_to_next_line(text: &str) -> &str {
@@ -116,18 +140,14 @@ fn validate_variable_name(name: &str) -> std::result::Result<(), String> {
     }
 }
 
-/// Parses the value at the start of `text`, and returns it with the remaining text.
-fn parse_value<'t>(
-    text: &'t str,
-    known: &BTreeMap<String, String>,
-    substitute: Substitute,
-) -> std::result::Result<(String, &'t str), String> {
+/// Parses the value at the start of `text`. Returns it ready for interpolation, and the remaining text.
+fn parse_value(text: &str) -> std::result::Result<(String, &str), String> {
     let text = text.trim_start_matches([' ', '\t']);
     let quote = text.chars().next().filter(|c| matches!(c, '"' | '\''));
     let Some(quote) = quote else {
         let line = text.lines().next().unwrap_or_default();
         let bare = line.split(" #").next().unwrap_or_default().trim_end();
-        return Ok((substitute(bare, known)?, &text[line.len()..]));
+        return Ok((bare.to_owned(), &text[line.len()..]));
     };
     let mut value = String::new();
     let mut letters = text[1..].chars();
@@ -149,8 +169,8 @@ fn parse_value<'t>(
             Some(c) => value.push(c),
         }
     }
-    if quote == '"' {
-        value = substitute(&value, known)?;
+    if quote == '\'' {
+        value = value.replace('$', "$$");
     }
     Ok((value, letters.as_str()))
 }
@@ -230,8 +250,11 @@ mod tests {
         check("V='a' # b\nW=c", "a");
         assert_eq!(parse_dotenv("OUT\nNOWHERE", &outside).unwrap(), outside, "a name alone has the value from outside");
         let below = BTreeMap::from([("A".to_owned(), "below".to_owned())]);
-        assert_eq!(parse_with_fallback_vars("V=$A\nA=own\nW=$A", &outside, &below).unwrap()["V"], "below");
-        assert_eq!(parse_with_fallback_vars("V=$A\nA=own\nW=$A", &outside, &below).unwrap()["W"], "own");
+        assert_eq!(
+            parse_env_text("V=$A\nA=own\nW=$A", &outside, &below, Reading::Compose).unwrap().values["V"],
+            "below"
+        );
+        assert_eq!(parse_env_text("V=$A\nA=own\nW=$A", &outside, &below, Reading::Compose).unwrap().values["W"], "own");
         assert!(parse_dotenv("hello world", &outside).unwrap_err().1.starts_with("key cannot contain a space"));
         let said = parse_dotenv("KEY=-----BEGIN\nc2VjcmV0/x==\n", &outside).unwrap_err();
         assert_eq!(said, (2, "unexpected character \"/\" in variable name".to_owned()), "the key itself is not shown");
@@ -249,9 +272,10 @@ mod tests {
     }
 
     #[test]
-    fn an_import_refuses_a_dollar_sign_that_would_cut_a_password() {
-        let parse = |text| parse_substituting(text, &BTreeMap::new(), &BTreeMap::new(), substitute_set_variables);
-        assert_eq!(parse("A=1\nB=ab$cd!").unwrap_err().0, 2);
-        assert_eq!(parse("A='ab$cd!'\nB=$A${C:-}").unwrap()["B"], "ab$cd!");
+    fn a_dollar_sign_that_would_cut_a_password_is_noticed() {
+        let parse = |text| parse_env_text(text, &BTreeMap::new(), &BTreeMap::new(), Reading::Compose).unwrap();
+        assert_eq!(parse("A=1\nB=ab$cd!\nC=x${B}").incomplete["C"].0, 2);
+        let whole = parse("A=$X\nA='ab$cd!'\nB=$A${C:-}");
+        assert_eq!((whole.values["B"].as_str(), whole.incomplete.len()), ("ab$cd!", 0));
     }
 }

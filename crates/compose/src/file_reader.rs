@@ -11,6 +11,11 @@ pub trait FileReader {
     /// # Errors
     /// The file cannot be read.
     fn read(&self, path: &Path, limit: usize) -> io::Result<Vec<u8>>;
+
+    /// Whether the file exists, and its owner may run it.
+    fn is_executable(&self, _path: &Path) -> bool {
+        false
+    }
 }
 
 /// A [`FileReader`] implementation without any files.

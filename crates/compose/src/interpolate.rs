@@ -38,11 +38,23 @@ pub(crate) struct VariableUsage {
     pub(crate) used: BTreeSet<VariableReference>,
     /// Variables that are not set and have no default.
     pub(crate) unset: BTreeSet<String>,
+    /// The variables that each text uses.
+    pub(crate) used_at: BTreeSet<(SourcePosition, String)>,
+    pub(crate) unset_at: BTreeSet<(SourcePosition, String)>,
+    /// The errors that [`InterpolationMode::ReplaceAndCollect`] has passed.
+    pub(crate) failures: BTreeSet<(SourcePosition, String)>,
     bytes: usize,
     prepared_bytes: usize,
 }
 
 impl VariableUsage {
+    pub(crate) fn record(&mut self, at: &SourcePosition, used: &BTreeSet<VariableReference>, unset: &BTreeSet<String>) {
+        self.used.extend(used.iter().cloned());
+        self.unset.extend(unset.iter().cloned());
+        self.used_at.extend(used.iter().map(|variable| (at.clone(), variable.name.clone())));
+        self.unset_at.extend(unset.iter().map(|name| (at.clone(), name.clone())));
+    }
+
     /// Counts a `text` that was expanded ahead of [`interpolate_tree`], against a limit of the same size.
     pub(crate) fn count_prepared_text(&mut self, text: &str, node: &Node) -> Result<()> {
         add_to_total(&mut self.prepared_bytes, text, &node.at)
@@ -62,6 +74,8 @@ fn add_to_total(total: &mut usize, text: &str, at: &SourcePosition) -> Result<()
 pub(crate) enum InterpolationMode {
     /// Substitute the variables' values.
     Replace,
+    /// Substitute, and only record the errors.
+    ReplaceAndCollect,
     /// Substitute, and reject a `$` that is neither a reference nor `$$`, as `docker stack` does.
     ReplaceStrictly,
     /// Only collect the variables, leaving the text unchanged.
@@ -81,13 +95,20 @@ pub(crate) fn interpolate_tree(
     match &mut node.value {
         Value::Text(text) if text.contains('$') => {
             let mut scope = Interpolator::new(variables, mode == InterpolationMode::ReplaceStrictly);
+            scope.pairs_braces = mode == InterpolationMode::ReplaceAndCollect;
             let found = scope.expand_text(text);
-            findings.used.append(&mut scope.used);
             if mode == InterpolationMode::Find {
+                findings.used.append(&mut scope.used);
                 return Ok(());
             }
-            findings.unset.append(&mut scope.unset);
-            *text = found.map_err(|message| Error::at_position(&node.at, message))?;
+            findings.record(&node.at, &scope.used, &scope.unset);
+            match found {
+                Ok(expanded) => *text = expanded,
+                Err(message) if mode == InterpolationMode::ReplaceAndCollect => {
+                    findings.failures.insert((node.at.clone(), message));
+                }
+                Err(message) => return Err(Error::at_position(&node.at, message)),
+            }
             add_to_total(&mut findings.bytes, text, &node.at)?;
         }
         Value::List(items) => {
@@ -134,7 +155,7 @@ pub(crate) fn expand_with_stored(
     local: &BTreeMap<String, String>,
     stored: &Variables,
 ) -> std::result::Result<Expansion, String> {
-    let mut scope = Interpolator { stored: Some(stored), ..Interpolator::new(local, true) };
+    let mut scope = Interpolator { stored: Some(stored), pairs_braces: true, ..Interpolator::new(local, false) };
     let expanded = scope.expand_text(text)?;
     let mut pieces = Vec::new();
     if scope.stored_used.is_empty() {
@@ -157,6 +178,8 @@ struct Interpolator<'a> {
     variables: &'a BTreeMap<String, String>,
     /// Whether a `$` that does not start a reference is an error.
     strict: bool,
+    /// Whether a default value may contain pairs of braces, as JSON does.
+    pairs_braces: bool,
     /// The nesting depth of unused default or alternate values at the current position. For example, the default `$B`
     /// in `${A:-$B}` is unused if `A` is set. While the depth is above zero, unset variables are not reported.
     unused: usize,
@@ -171,6 +194,7 @@ impl<'a> Interpolator<'a> {
             stored_used: BTreeSet::new(),
             variables,
             strict,
+            pairs_braces: false,
             unused: 0,
             unset: BTreeSet::new(),
             used: BTreeSet::new(),
@@ -196,12 +220,20 @@ impl<'a> Interpolator<'a> {
         }
         let mut result = String::new();
         let mut rest = text;
+        let mut open_braces = 0;
         loop {
             let end = rest.find(|c| c == '$' || (braced && c == '}')).unwrap_or(rest.len());
             result.push_str(&rest[..end]);
+            open_braces += rest[..end].matches('{').count();
             rest = &rest[end..];
             if result.len() > TEXT_BYTES_MAX {
                 return Err(format!("the text exceeds {TEXT_BYTES_MAX} bytes after substitution"));
+            }
+            if self.pairs_braces && open_braces > 0 && rest.starts_with('}') && rest[1..].contains('}') {
+                open_braces -= 1;
+                result.push('}');
+                rest = &rest[1..];
+                continue;
             }
             if rest.is_empty() || rest.starts_with('}') {
                 return Ok((result, rest));

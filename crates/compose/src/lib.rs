@@ -13,6 +13,8 @@ mod dotenv;
 mod error;
 mod file_reader;
 mod interpolate;
+mod key_fates;
+mod literal_braces;
 mod load;
 mod long_syntax;
 mod merge;
@@ -41,6 +43,7 @@ pub use dotenv::parse_dotenv;
 pub use error::{Error, Result, SourcePosition};
 pub use file_reader::{ComposeFileInput, FileReader};
 pub use interpolate::VariableReference;
+pub use literal_braces::escape_literal_braces;
 pub use load::{
     DeployLoadOptions, LoadRequest, SingleHostLoadOptions, find_stack_name, load, load_for_deploy, load_stack,
     read_env_file,

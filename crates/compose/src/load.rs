@@ -1,6 +1,8 @@
 //! Loads several compose files, with their `include` and `extends` references, into one project.
 
+mod as_compose;
 mod extends;
+mod missing_values;
 
 use crate::error::{Error, Result};
 use crate::file_reader::{ComposeFileInput, FileReader, read_text};
@@ -12,8 +14,9 @@ use crate::long_syntax::{
 use crate::merge::{merge, remove_reset_entries};
 use crate::project::{Project, SingleHostSettings};
 use crate::reading::Reading;
+use crate::refusals::Refusals;
 use crate::schema_types::DeploymentTarget;
-use crate::service_env::EnvironmentMode;
+use crate::service_env::{EnvironmentMode, error_at_line, parse_env_file};
 use crate::stored_variables::StoredVariables;
 use crate::yaml::{self, FILE_BYTES_MAX};
 use crate::yaml_tree::Node;
@@ -91,7 +94,8 @@ pub fn load_stack(request: &LoadRequest, stored: &Variables, files: &dyn FileRea
 /// [`Project::services_to_build`]. `request.local` must be `None`.
 ///
 /// # Errors
-/// The first problem found, with its file position if it has one.
+/// The first problem found, with its file position if it has one. With [`Reading::Compose`], only a problem that hides
+/// the rest of the project is an error here, and [`Project::to_stack`] reports all others.
 pub fn load_for_deploy(request: &LoadRequest, options: &DeployLoadOptions, files: &dyn FileReader) -> Result<Project> {
     load_project(request, Some(options), &options.stored, files)
 }
@@ -126,32 +130,12 @@ pub fn read_env_file(
         Some(text) => text.clone(),
         None => read_text(files, &input.path, VARIABLES_BYTES_MAX)?,
     };
-    parse_env_file(&input.path, &text, outside, &BTreeMap::new(), stored, dotenv::substitute_set_variables)
-}
-
-fn parse_env_file(
-    path: &Path,
-    text: &str,
-    outside: &BTreeMap<String, String>,
-    earlier: &BTreeMap<String, String>,
-    stored: &Variables,
-    substitute: dotenv::Substitute,
-) -> Result<BTreeMap<String, String>> {
-    // A reference to a stored variable would silently be empty, so it gets a value that can be recognised.
-    let mut below: BTreeMap<String, String> = stored.keys().map(|name| (name.clone(), format!("\0{name}\0"))).collect();
-    below.extend(earlier.clone());
-    let found = dotenv::parse_substituting(text, outside, &below, substitute)
-        .map_err(|(line, message)| Error::Whole(format!("{}:{line}: {message}", path.display())))?;
-    for (key, value) in &found {
-        if let Some(name) = value.split('\0').nth(1).filter(|name| stored.contains_key(*name)) {
-            return Err(Error::Whole(format!(
-                "{}: {key} cannot use the stored variable {name}, whose value is write-only: put the value of {key} \
-                 together in the service's environment in the compose file",
-                path.display()
-            )));
-        }
+    dotenv::require_line_feeds(&text).map_err(|failure| error_at_line(&input.path, failure))?;
+    let found = parse_env_file(&input.path, &text, outside, &BTreeMap::new(), stored, Reading::Compose)?;
+    match found.incomplete.into_values().min() {
+        Some(gap) => Err(error_at_line(&input.path, gap)),
+        None => Ok(found.values),
     }
-    Ok(found)
 }
 
 fn load_project(
@@ -161,6 +145,9 @@ fn load_project(
     files: &dyn FileReader,
 ) -> Result<Project> {
     let mut loader = ProjectLoader::new(request, deploy.is_some(), stored, files);
+    if deploy.is_some_and(|deploy| deploy.reading == Reading::Compose) {
+        loader.purpose = DeploymentTarget::ComposeStack;
+    }
     let local = request.local.as_ref().map(|local| (&local.name, &local.variables));
     let naming = local.or_else(|| deploy.map(|deploy| (&deploy.name, &deploy.variables)));
     let given = naming.map(|(_, variables)| variables.as_slice()).unwrap_or_default();
@@ -179,7 +166,8 @@ fn load_project(
     let mut root: Option<Node> = None;
     for (input, text) in request.inputs.iter().zip(&texts) {
         let scope = FileLoadContext { directory: &request.directory, environment: &environment };
-        let node = loader.load_file(&input.path, text, &scope, &mut Vec::new())?;
+        let node = loader.load_file(&input.path, text, &scope, &mut Vec::new());
+        let node = node.map_err(|error| loader.with_earlier_refusals(error))?;
         root = Some(match root {
             Some(base) => merge(base, node)?,
             None => node,
@@ -191,11 +179,20 @@ fn load_project(
         set_default_build_contexts(&mut root, &request.directory)?;
         set_default_image_names(&mut root, &name)?;
     }
-    let mut project = Project::new(root, environment, loader.ignored, loader.findings);
+    let mut project = Project::new(root, environment, loader.ignored, &loader.findings);
     project.set_name(name);
     project.reading = deploy.map_or(Reading::Stack, |deploy| deploy.reading);
     project.stored = loader.stored;
-    resolve_and_validate_project(&mut project, request, files)?;
+    if project.reading == Reading::Stack {
+        resolve_and_validate_project(&mut project, request, files)?;
+        return Ok(project);
+    }
+    let unfiltered = project.root_yaml_node().clone();
+    project.filter_services_by_profile(&profiles_of_stack(&project, request));
+    project.missing_values = missing_values::find_unset_variables(&unfiltered, &project, &loader.findings);
+    missing_values::refuse_incomplete_values(&project, &loader.findings, loader.incomplete, &mut loader.refusals);
+    as_compose::resolve_project(&mut project, files, &mut loader.refusals);
+    project.refusals = loader.refusals;
     Ok(project)
 }
 
@@ -211,13 +208,12 @@ fn resolve_and_validate_project(project: &mut Project, request: &LoadRequest, fi
         project.filter_services_by_profile(&project.effective_profiles(&request.profiles, &local.enabled));
         project.try_for_each_service(|service| validate_service_values(service, request.interpolate))?;
         if request.interpolate {
-            project.try_for_each_service(|service| service_env::merge_label_files(service, files))?;
+            project.try_for_each_service(|service| {
+                service_env::merge_label_files(service, files, EnvironmentMode::SingleHost)
+            })?;
         }
     } else {
-        let listed = project.env_variable("COMPOSE_PROFILES").map(String::as_str).unwrap_or_default();
-        let listed = listed.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned);
-        let asked: Vec<String> = request.profiles.iter().cloned().chain(listed).collect();
-        project.filter_services_by_profile(&asked);
+        project.filter_services_by_profile(&profiles_of_stack(project, request));
         project.ignore_undefined_dependencies();
     }
     // Without interpolation, `env_file` entries stay unresolved too.
@@ -237,6 +233,12 @@ fn resolve_and_validate_project(project: &mut Project, request: &LoadRequest, fi
     dependency_order::check_no_dependency_cycle(project)
 }
 
+fn profiles_of_stack(project: &Project, request: &LoadRequest) -> Vec<String> {
+    let listed = project.env_variable("COMPOSE_PROFILES").map(String::as_str).unwrap_or_default();
+    let listed = listed.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned);
+    request.profiles.iter().cloned().chain(listed).collect()
+}
+
 struct FileLoadContext<'a> {
     directory: &'a Path,
     environment: &'a BTreeMap<String, String>,
@@ -253,6 +255,9 @@ pub(crate) struct ProjectLoader<'a> {
     findings: VariableUsage,
     stored: StoredVariables,
     ignored: BTreeSet<String>,
+    refusals: Refusals,
+    /// Why a variable of an env file lacks a part of its value, by its name.
+    incomplete: BTreeMap<String, Error>,
     opened: usize,
     ports: usize,
     /// Number of values that `extends` has copied so far.
@@ -274,10 +279,24 @@ impl<'a> ProjectLoader<'a> {
             home: request.environment.get("HOME").cloned(),
             findings: VariableUsage::default(),
             ignored: BTreeSet::new(),
+            refusals: Refusals::default(),
+            incomplete: BTreeMap::new(),
             opened: 0,
             ports: 0,
             copied: 0,
             documents: BTreeMap::new(),
+        }
+    }
+
+    /// Adds the problems found so far to an `error` that ends the loading. One of them may be its cause.
+    fn with_earlier_refusals(&self, error: Error) -> Error {
+        let mut refusals = self.refusals.clone();
+        for (at, message) in &self.findings.failures {
+            refusals.add_error(Error::at_position(at, message));
+        }
+        match refusals.into_result() {
+            Ok(()) => error,
+            Err(earlier) => Error::Several(vec![earlier, error]),
         }
     }
 
@@ -348,14 +367,16 @@ impl<'a> ProjectLoader<'a> {
             let mode = match self.purpose {
                 _ if !self.interpolate => InterpolationMode::Find,
                 DeploymentTarget::Stack => InterpolationMode::ReplaceStrictly,
+                DeploymentTarget::ComposeStack => InterpolationMode::ReplaceAndCollect,
                 DeploymentTarget::Local => InterpolationMode::Replace,
             };
-            if mode == InterpolationMode::ReplaceStrictly {
+            if self.interpolate && self.purpose != DeploymentTarget::Local {
                 self.stored.prepare_tree(&mut node, &[], scope.environment, &mut self.findings)?;
             }
             interpolate::interpolate_tree(&mut node, scope.environment, &mut self.findings, mode)?;
-            schema::validate_against_schema(&node, self.purpose, &mut self.ignored)?;
-            if self.reads_stack_builds {
+            let validated = schema::validate_against_schema(&node, self.purpose, &mut self.ignored);
+            self.refusals.defer_for(self.purpose, validated)?;
+            if self.reads_stack_builds && self.purpose == DeploymentTarget::Stack {
                 schema::validate_build_sections(&node, &mut self.ignored)?;
                 // Unlike `stack deploy`, `skep deploy` takes the stack's name from the file.
                 self.ignored.remove("name");
@@ -443,15 +464,18 @@ impl<'a> ProjectLoader<'a> {
                 Err(Error::Read { cause, .. }) if !required && cause.kind() == io::ErrorKind::NotFound => continue,
                 other => other?,
             };
-            let found = parse_env_file(
-                path,
-                &text,
-                outside,
-                &all,
-                &self.stored.variables,
-                crate::interpolate::substitute_variables,
-            )?;
-            all.extend(found);
+            let reading =
+                if self.purpose == DeploymentTarget::ComposeStack { Reading::Compose } else { Reading::Stack };
+            let found = parse_env_file(path, &text, outside, &all, &self.stored.variables, reading);
+            if found.is_err() || reading == Reading::Compose {
+                dotenv::require_line_feeds(&text).map_err(|failure| error_at_line(path, failure))?;
+            }
+            let found = found?;
+            self.incomplete.retain(|name, _| outside.contains_key(name) || !found.values.contains_key(name));
+            for (name, gap) in found.incomplete.into_iter().filter(|(name, _)| !outside.contains_key(name)) {
+                self.incomplete.insert(name, error_at_line(path, gap));
+            }
+            all.extend(found.values);
         }
         all.extend(outside.clone());
         // A copy of an example file, or a CI job that lacks a secret, must not empty a stored password.

@@ -1,11 +1,13 @@
 //! A loaded compose project, with its files merged, variables substituted and short syntax expanded.
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, SourcePosition};
 use crate::interpolate::{VariableReference, VariableUsage};
 use crate::reading::Reading;
+use crate::refusals::Refusals;
 use crate::stored_variables::StoredVariables;
 use crate::yaml_tree::{Map, Node};
 use crate::yaml_writer;
+use skep_settings::stack_names::name_in_stack;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -37,6 +39,10 @@ pub struct Dependency {
 pub struct Project {
     pub(crate) stored: StoredVariables,
     pub(crate) reading: Reading,
+    /// What the loading has found wrong with a project that is read as Compose does.
+    pub(crate) refusals: Refusals,
+    /// The texts of such a project that lack a variable, each with the refusals that no earlier text has.
+    pub(crate) missing_values: BTreeMap<SourcePosition, Vec<String>>,
     name: String,
     root: Node,
     environment: BTreeMap<String, String>,
@@ -65,20 +71,21 @@ impl Project {
         root: Node,
         environment: BTreeMap<String, String>,
         ignored: BTreeSet<String>,
-        findings: VariableUsage,
+        findings: &VariableUsage,
     ) -> Self {
-        let VariableUsage { unset, used, .. } = findings;
         let left_out = BTreeSet::new();
         let refused = BTreeMap::new();
         Self {
             stored: StoredVariables::default(),
             reading: Reading::Stack,
+            refusals: Refusals::default(),
+            missing_values: BTreeMap::new(),
             name: String::new(),
             root,
             environment,
             ignored,
-            unset,
-            used,
+            unset: findings.unset.clone(),
+            used: findings.used.clone(),
             local: None,
             left_out,
             refused,
@@ -162,6 +169,28 @@ impl Project {
         &self.root
     }
 
+    /// Lists the names of the external objects in a top-level `section`, such as `volumes`, with their positions.
+    #[must_use]
+    pub fn external_objects(&self, section: &str) -> Vec<(String, SourcePosition)> {
+        let mut all = Vec::new();
+        for (_, node) in self.section_entries(section) {
+            if node.get_bool_or_false("external").unwrap_or(false) {
+                all.push((node.get_string_or_empty("name"), node.at.clone()));
+            }
+        }
+        all
+    }
+
+    /// Returns where the files define the service or network whose name in the swarm is `name`.
+    #[must_use]
+    pub fn position_of(&self, section: &str, name: &str) -> Option<&SourcePosition> {
+        let mut entries = self.root.get(section)?.as_map()?.iter();
+        let found = entries.find(|(key, entry)| {
+            name_in_stack(&self.name, key) == name || entry.node.get_string_or_empty("name") == name
+        });
+        found.map(|(_, entry)| &entry.key_at)
+    }
+
     /// Looks up a variable in the project's environment, which includes `.env`.
     pub(crate) fn env_variable(&self, name: &str) -> Option<&String> {
         self.environment.get(name)
@@ -243,7 +272,7 @@ impl Project {
             profiles.is_empty() || asked.iter().any(|name| name == "*") || profiles.iter().any(named)
         };
         let mut left_out = BTreeSet::new();
-        if let Some(services) = self.services_mut() {
+        if let Some(services) = self.section_mut("services") {
             left_out.extend(services.iter().filter(|(_, entry)| !wanted(&entry.node)).map(|(name, _)| name.clone()));
             services.retain(|_, entry| wanted(&entry.node));
         }
@@ -290,7 +319,7 @@ impl Project {
         self.parse_dependencies(name).into_iter().flatten().collect()
     }
 
-    fn parse_dependencies(&self, name: &str) -> Vec<Result<Dependency>> {
+    pub(crate) fn parse_dependencies(&self, name: &str) -> Vec<Result<Dependency>> {
         let Some(node) = self.find_definition("services", name) else { return Vec::new() };
         let undefined = |at: &Node, service: &str| {
             let message = format!("service \"{name}\" depends on undefined service \"{service}\"");
@@ -300,24 +329,27 @@ impl Project {
             };
             at.error_at_node(&format!("{message}: {instead}"))
         };
+        let follows_compose = self.is_single_host() || self.reading == Reading::Compose;
         let mut all = Vec::new();
         let mut named = BTreeSet::new();
         for (service, node) in node.get("depends_on").into_iter().flat_map(Node::entries) {
             named.insert(service.clone());
             match parse_dependency(service, node) {
                 Ok(dependency) if self.find_definition("services", service).is_none() => {
-                    if dependency.required && self.is_single_host() && !self.allows_undefined_references() {
+                    if dependency.required && follows_compose && !self.allows_undefined_references() {
                         all.push(Err(undefined(node, service)));
                     }
                 }
                 dependency => all.push(dependency),
             }
         }
-        for (service, restart) in if self.is_single_host() { implicit_dependencies(node) } else { Vec::new() } {
+        for (service, restart) in if follows_compose { implicit_dependencies(node) } else { Vec::new() } {
             if !named.insert(service.clone()) {
                 continue;
             }
             if self.find_definition("services", &service).is_some() {
+                // In a swarm, a link leads to a virtual address, which outlives the tasks.
+                let restart = restart && self.is_single_host();
                 all.push(Ok(Dependency { service, condition: DependsOnCondition::Started, restart, required: true }));
             } else if !self.allows_undefined_references() {
                 all.push(Err(undefined(node, &service)));
@@ -326,8 +358,8 @@ impl Project {
         all
     }
 
-    fn services_mut(&mut self) -> Option<&mut Map> {
-        self.root.as_map_mut()?.get_mut("services")?.node.as_map_mut()
+    pub(crate) fn section_mut(&mut self, name: &str) -> Option<&mut Map> {
+        self.root.as_map_mut()?.get_mut(name)?.node.as_map_mut()
     }
 }
 

@@ -1,5 +1,7 @@
 //! The two meanings that a compose file can have in a swarm.
 
+use skep_api_types::service::ServiceSpec;
+use skep_settings::COMPOSE_READING_LABEL;
 use std::fmt;
 use std::str::FromStr;
 
@@ -11,6 +13,14 @@ pub enum Reading {
     Compose,
     /// As `docker stack deploy` does.
     Stack,
+}
+
+impl Reading {
+    /// Returns the reading that has produced `spec`.
+    #[must_use]
+    pub fn of(spec: &ServiceSpec) -> Self {
+        if spec.labels.contains_key(COMPOSE_READING_LABEL) { Self::Compose } else { Self::Stack }
+    }
 }
 
 impl fmt::Display for Reading {

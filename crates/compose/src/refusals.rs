@@ -1,6 +1,7 @@
 //! Collects the reasons why a file cannot be deployed, so that the user sees them all at once.
 
 use crate::error::{Error, Result, SourcePosition};
+use crate::schema_types::DeploymentTarget;
 use std::collections::BTreeSet;
 use std::fmt;
 
@@ -29,6 +30,20 @@ impl Refusals {
     /// Returns the value of `result`, or adds its error.
     pub fn keep<T>(&mut self, result: Result<T>) -> Option<T> {
         result.map_err(|error| self.add_error(error)).ok()
+    }
+
+    /// Keeps an error for later if `purpose` reports all refusals at once, and otherwise returns it.
+    pub(crate) fn defer_for(&mut self, purpose: DeploymentTarget, result: Result<()>) -> Result<()> {
+        if purpose != DeploymentTarget::ComposeStack {
+            return result;
+        }
+        self.keep(result);
+        Ok(())
+    }
+
+    /// Drops the refusals at `position`, which are only consequences of another one.
+    pub(crate) fn forget_at(&mut self, position: &SourcePosition) {
+        self.0.retain(|(at, _)| at.as_ref() != Some(position));
     }
 
     #[must_use]

@@ -2,6 +2,7 @@
 //! them. An unknown key is reported with its position and a spelling suggestion.
 
 use crate::error::{Error, Result};
+use crate::refusals::Refusals;
 use crate::schema_keys::{BUILD_SECTION, ROOT};
 use crate::schema_types::{ComposeKeyDefinition, ComposeKeySupport, DeploymentTarget, ValueShape};
 use crate::yaml_tree::{Node, Value};
@@ -17,7 +18,7 @@ const SUGGESTION_KEY_BYTES_MAX: usize = 64;
 /// `deploy.resources.reservations.devices`).
 ///
 /// # Errors
-/// The first unknown key or value of the wrong type.
+/// The first unknown key or value of the wrong type, or all of them for [`DeploymentTarget::ComposeStack`].
 pub(crate) fn validate_against_schema(
     root: &Node,
     purpose: DeploymentTarget,
@@ -29,7 +30,9 @@ pub(crate) fn validate_against_schema(
             format!("top-level object must be a mapping, not {}", root.type_name()),
         ));
     }
-    validate_yaml_node(root, &ROOT, &mut Vec::new(), &mut IgnoredKeys { purpose, ignored })
+    let mut found = Findings::new(purpose, ignored);
+    validate_yaml_node(root, &ROOT, &mut Vec::new(), &mut found)?;
+    found.refusals.into_result()
 }
 
 /// Validates the `build` sections of a stack whose images are built, which [`validate_against_schema`] skips, and takes
@@ -39,7 +42,7 @@ pub(crate) fn validate_against_schema(
 /// The first unknown key or value of the wrong type.
 pub(crate) fn validate_build_sections(root: &Node, ignored: &mut BTreeSet<String>) -> Result<()> {
     ignored.remove("build");
-    let mut found = IgnoredKeys { purpose: DeploymentTarget::Local, ignored };
+    let mut found = Findings::new(DeploymentTarget::Local, ignored);
     for (key, service) in root.get("services").into_iter().flat_map(Node::entries) {
         if let Some(build) = service.get("build") {
             let mut path = vec!["services".to_owned(), key.clone(), "build".to_owned()];
@@ -49,18 +52,24 @@ pub(crate) fn validate_build_sections(root: &Node, ignored: &mut BTreeSet<String
     Ok(())
 }
 
-/// Collects the compose file keys that are valid but have no effect, so that the user can be warned about them.
-struct IgnoredKeys<'a> {
+struct Findings<'a> {
     purpose: DeploymentTarget,
+    /// The keys that are valid but have no effect, so that the user can be warned about them.
     ignored: &'a mut BTreeSet<String>,
+    refusals: Refusals,
 }
 
-fn validate_yaml_node(
-    node: &Node,
-    shape: &ValueShape,
-    path: &mut Vec<String>,
-    ignored: &mut IgnoredKeys<'_>,
-) -> Result<()> {
+impl<'a> Findings<'a> {
+    fn new(purpose: DeploymentTarget, ignored: &'a mut BTreeSet<String>) -> Self {
+        Self { purpose, ignored, refusals: Refusals::default() }
+    }
+
+    fn refuse(&mut self, error: Error) -> Result<()> {
+        self.refusals.defer_for(self.purpose, Err(error))
+    }
+}
+
+fn validate_yaml_node(node: &Node, shape: &ValueShape, path: &mut Vec<String>, found: &mut Findings<'_>) -> Result<()> {
     if node.is_null() {
         return Ok(());
     }
@@ -68,20 +77,18 @@ fn validate_yaml_node(
         ValueShape::Any => Ok(()),
         ValueShape::Scalar | ValueShape::Typed(_) if node.is_scalar() => Ok(()),
         ValueShape::Words if node.is_scalar() => Ok(()),
-        ValueShape::Words => validate_list_items(node, &ValueShape::Scalar, path, ignored, shape),
-        ValueShape::List(of) => validate_list_items(node, of, path, ignored, shape),
-        ValueShape::Pairs if node.as_map().is_some() => {
-            validate_each_map_value(node, &ValueShape::Scalar, path, ignored)
-        }
-        ValueShape::Pairs => validate_list_items(node, &ValueShape::Scalar, path, ignored, shape),
-        ValueShape::Table(keys) if node.as_map().is_some() => validate_mapping(node, keys, path, ignored),
-        ValueShape::Names(of) if node.as_map().is_some() => validate_each_map_value(node, of, path, ignored),
+        ValueShape::Words => validate_list_items(node, &ValueShape::Scalar, path, found, shape),
+        ValueShape::List(of) => validate_list_items(node, of, path, found, shape),
+        ValueShape::Pairs if node.as_map().is_some() => validate_each_map_value(node, &ValueShape::Scalar, path, found),
+        ValueShape::Pairs => validate_list_items(node, &ValueShape::Scalar, path, found, shape),
+        ValueShape::Table(keys) if node.as_map().is_some() => validate_mapping(node, keys, path, found),
+        ValueShape::Names(of) if node.as_map().is_some() => validate_each_map_value(node, of, path, found),
         ValueShape::Either(shapes) => match shapes.iter().find(|shape| matches_shape(node, shape)) {
-            Some(shape) => validate_yaml_node(node, shape, path, ignored),
-            None => Err(type_mismatch_error(node, shape, path)),
+            Some(shape) => validate_yaml_node(node, shape, path, found),
+            None => found.refuse(type_mismatch_error(node, shape, path)),
         },
         ValueShape::Scalar | ValueShape::Typed(_) | ValueShape::Table(_) | ValueShape::Names(_) => {
-            Err(type_mismatch_error(node, shape, path))
+            found.refuse(type_mismatch_error(node, shape, path))
         }
     }
 }
@@ -90,22 +97,22 @@ fn validate_list_items(
     node: &Node,
     of: &ValueShape,
     path: &mut Vec<String>,
-    ignored: &mut IgnoredKeys<'_>,
+    found: &mut Findings<'_>,
     shape: &ValueShape,
 ) -> Result<()> {
-    let Value::List(items) = &node.value else { return Err(type_mismatch_error(node, shape, path)) };
-    items.iter().try_for_each(|item| validate_yaml_node(item, of, path, ignored))
+    let Value::List(items) = &node.value else { return found.refuse(type_mismatch_error(node, shape, path)) };
+    items.iter().try_for_each(|item| validate_yaml_node(item, of, path, found))
 }
 
 fn validate_each_map_value(
     node: &Node,
     of: &ValueShape,
     path: &mut Vec<String>,
-    ignored: &mut IgnoredKeys<'_>,
+    found: &mut Findings<'_>,
 ) -> Result<()> {
     for (key, child) in node.entries() {
         path.push(key.clone());
-        validate_yaml_node(child, of, path, ignored)?;
+        validate_yaml_node(child, of, path, found)?;
         path.pop();
     }
     Ok(())
@@ -115,7 +122,7 @@ fn validate_mapping(
     node: &Node,
     keys: &[ComposeKeyDefinition],
     path: &mut Vec<String>,
-    found: &mut IgnoredKeys<'_>,
+    found: &mut Findings<'_>,
 ) -> Result<()> {
     // At the top level the key may hold an anchor. Anywhere else but in a service, it is a misplaced setting.
     let is_service = path.len() == 2 && path[0] == "services";
@@ -124,15 +131,20 @@ fn validate_mapping(
     }
     for (key, entry) in node.as_map().into_iter().flatten().filter(|(key, _)| !key.starts_with("x-")) {
         let Some(known) = keys.iter().find(|known| known.name == key) else {
-            return Err(Error::at_position(&entry.key_at, unknown_key_message(key, keys, path)));
+            found.refuse(Error::at_position(&entry.key_at, unknown_key_message(key, keys, path)))?;
+            continue;
         };
         path.push(key.clone());
         if known.used.is_ignored_by(found.purpose) && !entry.node.is_null() {
             found.ignored.insert(format_key_path(path));
             if known.used != ComposeKeySupport::Unread {
                 // Keys nested under an ignored key are not reported separately.
-                let mut below = IgnoredKeys { purpose: found.purpose, ignored: &mut BTreeSet::new() };
-                validate_yaml_node(&entry.node, &known.shape, path, &mut below)?;
+                validate_yaml_node(
+                    &entry.node,
+                    &known.shape,
+                    path,
+                    &mut Findings::new(found.purpose, &mut BTreeSet::new()),
+                )?;
             }
         } else {
             validate_yaml_node(&entry.node, &known.shape, path, found)?;

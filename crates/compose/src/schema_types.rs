@@ -51,6 +51,8 @@ pub(crate) enum ComposeKeySupport {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum DeploymentTarget {
     Stack,
+    /// A stack whose files mean what they do under Compose. Its keys are judged by [`crate::key_fates`].
+    ComposeStack,
     Local,
 }
 
@@ -59,7 +61,7 @@ impl ComposeKeySupport {
         match self {
             Self::Both => false,
             Self::Local | Self::Unread => purpose == DeploymentTarget::Stack,
-            Self::Unsupported => true,
+            Self::Unsupported => purpose != DeploymentTarget::ComposeStack,
         }
     }
 }

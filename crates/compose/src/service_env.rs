@@ -3,10 +3,11 @@
 use crate::dotenv;
 use crate::error::{Error, Result, SourcePosition};
 use crate::file_reader::{FileReader, read_text};
+use crate::reading::Reading;
 use crate::yaml_tree::{Map, MappingEntry, Node, Value};
 use skep_api_types::variable::Variables;
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Maximum size in bytes of a service's env file or label file.
 const FILE_BYTES_MAX: usize = 1 << 20;
@@ -15,16 +16,20 @@ const FILE_BYTES_MAX: usize = 1 << 20;
 ///
 /// # Errors
 /// A file cannot be read or parsed.
-pub(crate) fn merge_label_files(service: &mut Node, files: &dyn FileReader) -> Result<()> {
+pub(crate) fn merge_label_files(service: &mut Node, files: &dyn FileReader, mode: EnvironmentMode) -> Result<()> {
     let mut labels = Map::new();
     for file in service.get("label_file").map_or(&[][..], Node::list_items) {
         let path = file.as_text().unwrap_or_default();
         let text = read_text(files, Path::new(&path), FILE_BYTES_MAX)
             .map_err(|error| file.error_at_node(&format!("label file {error}")))?;
         let found =
-            dotenv::parse_literal_env_file(&text).map_err(|(line, message)| error_at_line(&path, line, &message))?;
+            dotenv::parse_literal_env_file(&text).map_err(|failure| error_at_line(Path::new(&path), failure))?;
+        // A label's name may have characters that a variable's may not, and such a file is taken literally.
+        let unquoted =
+            dotenv::parse_dotenv(&text, &BTreeMap::new()).ok().filter(|_| mode == EnvironmentMode::ComposeStack);
+        let mut unquoted = unquoted.unwrap_or_default();
         for (name, value) in found {
-            let node = Node::new_string(&file.at, value.unwrap_or_default());
+            let node = Node::new_string(&file.at, unquoted.remove(&name).or(value).unwrap_or_default());
             labels.insert(name, MappingEntry { key_at: file.at.clone(), node });
         }
     }
@@ -46,6 +51,8 @@ type EnvVarsWithPositions = BTreeMap<String, (SourcePosition, Option<String>)>;
 pub(crate) enum EnvironmentMode {
     /// Those of `docker stack`.
     Stack,
+    /// Those of `docker compose`, but a reference to a variable that is not set is an error.
+    ComposeStack,
     /// Those of `docker compose`.
     SingleHost,
     /// Those of `docker compose`, but `env_file` stays in the service and its files are not read.
@@ -66,14 +73,25 @@ pub(crate) fn resolve_environment(
 ) -> Result<()> {
     let local = mode != EnvironmentMode::Stack;
     let reads_files = mode != EnvironmentMode::SingleHostKeepingFiles;
-    let mut all = EnvVarsWithPositions::new();
-    for file in service.get("env_file").filter(|_| reads_files).map_or(&[][..], Node::list_items) {
-        let found = read_env_file(service, file, files, outside, local, &all)?;
-        // A bare name is dropped if it has a value neither in the environment nor in the swarm.
-        all.extend(found.into_iter().filter(|(name, (_, value))| value.is_some() || stored.contains_key(name)));
+    let mut reader = EnvFileReader {
+        service,
+        files,
+        outside,
+        stored,
+        mode,
+        variables: BTreeMap::new(),
+        incomplete: BTreeMap::new(),
+    };
+    for file in service.items_at("env_file").iter().filter(|_| reads_files) {
+        reader.read(file)?;
     }
-    if let Some(given) = service.get("environment") {
-        all.extend(given.entries().map(|(name, node)| (name.clone(), (node.at.clone(), node.as_text()))));
+    let EnvFileReader { variables: mut all, mut incomplete, .. } = reader;
+    for (name, node) in service.get("environment").into_iter().flat_map(Node::entries) {
+        all.insert(name.clone(), (node.at.clone(), node.as_text()));
+        incomplete.remove(name);
+    }
+    if !incomplete.is_empty() {
+        return Err(Error::Several(incomplete.into_values().collect()));
     }
     let fill = |(name, (at, value)): (String, (SourcePosition, Option<String>))| {
         // In a stack, the environment also overrides an empty value, as in `docker stack`.
@@ -96,42 +114,106 @@ pub(crate) fn resolve_environment(
     Ok(())
 }
 
-/// Reads the variables of one env file. `before` holds those of the files listed earlier.
-fn read_env_file(
-    service: &Node,
-    file: &Node,
-    files: &dyn FileReader,
-    outside: &BTreeMap<String, String>,
-    local: bool,
-    before: &EnvVarsWithPositions,
-) -> Result<EnvVarsWithPositions> {
-    let path = file.get_string_or_empty("path");
-    let text = match read_text(files, Path::new(&path), FILE_BYTES_MAX) {
-        Err(Error::Read { .. }) if !file.get_bool_or_false("required")? => return Ok(EnvVarsWithPositions::new()),
-        Err(error) => return Err(file.error_at_node(&format!("env file {error}"))),
-        Ok(text) => text,
-    };
-    let found = if local && file.get_string_or_empty("format") != "raw" {
-        let texts = |(name, value): (&String, Option<String>)| Some((name.clone(), value?));
-        let below = before.iter().map(|(name, (_, value))| (name, value.clone())).filter_map(texts).collect();
-        let own = service.get("environment").into_iter().flat_map(Node::entries);
-        let mut above: BTreeMap<String, String> =
-            own.map(|(name, node)| (name, node.as_text())).filter_map(texts).collect();
-        above.extend(outside.clone());
-        let found = dotenv::parse_with_fallback_vars(&text, &above, &below);
-        found.map(|found| found.into_iter().map(|(name, value)| (name, Some(value))).collect())
-    } else {
-        dotenv::parse_literal_env_file(&text)
-    };
-    let found = found.map_err(|(line, message)| error_at_line(&path, line, &message))?;
-    // A bare name takes its value from the environment.
-    let passed = |(name, value): (String, Option<String>)| {
-        let value = value.or_else(|| outside.get(&name).cloned());
-        (name, (file.at.clone(), value))
-    };
-    Ok(found.into_iter().map(passed).collect())
+/// Reads the env files of one service, in their order.
+struct EnvFileReader<'a> {
+    service: &'a Node,
+    files: &'a dyn FileReader,
+    outside: &'a BTreeMap<String, String>,
+    stored: &'a Variables,
+    mode: EnvironmentMode,
+    variables: EnvVarsWithPositions,
+    /// Why a variable lacks a part of its value, by its name.
+    incomplete: BTreeMap<String, Error>,
 }
 
-fn error_at_line(path: &str, line: usize, message: &str) -> Error {
-    Error::Whole(format!("{path}:{line}: {message}"))
+impl EnvFileReader<'_> {
+    fn read(&mut self, file: &Node) -> Result<()> {
+        let path = PathBuf::from(file.get_string_or_empty("path"));
+        let is_strict = self.mode == EnvironmentMode::ComposeStack;
+        let advice = if is_strict { ": create it, or set required: false" } else { "" };
+        let text = match read_text(self.files, &path, FILE_BYTES_MAX) {
+            Err(Error::Read { .. }) if !file.get_bool_or_false("required")? => return Ok(()),
+            Err(error @ Error::Read { .. }) => return Err(file.error_at_node(&format!("env file {error}{advice}"))),
+            Err(error) => return Err(file.error_at_node(&format!("env file {error}"))),
+            Ok(text) => text,
+        };
+        if is_strict {
+            dotenv::require_line_feeds(&text).map_err(|failure| error_at_line(&path, failure))?;
+        }
+        if self.mode == EnvironmentMode::Stack || file.get_string_or_empty("format") == "raw" {
+            for (name, value) in
+                dotenv::parse_literal_env_file(&text).map_err(|failure| error_at_line(&path, failure))?
+            {
+                self.set(file, name, value);
+            }
+            return Ok(());
+        }
+        let found = self.parse(&path, &text)?;
+        for name in found.bare_names {
+            self.set(file, name, None);
+        }
+        for (name, value) in found.values {
+            self.set(file, name, Some(value));
+        }
+        for (name, gap) in found.incomplete.into_iter().filter(|_| is_strict) {
+            self.incomplete.insert(name, error_at_line(&path, gap));
+        }
+        Ok(())
+    }
+
+    fn parse(&self, path: &Path, text: &str) -> Result<dotenv::EnvFile> {
+        let mut earlier = BTreeMap::new();
+        for (name, (_, value)) in &self.variables {
+            earlier.extend(value.clone().map(|value| (name.clone(), value)));
+        }
+        let mut above = BTreeMap::new();
+        for (name, node) in self.service.get("environment").into_iter().flat_map(Node::entries) {
+            let Some(value) = node.as_text() else { continue };
+            // Such a value is not known here.
+            if !self.stored.keys().any(|stored| value.contains(&format!("${{{stored}}}"))) {
+                above.insert(name.clone(), value);
+            }
+        }
+        above.extend(self.outside.clone());
+        parse_env_file(path, text, &above, &earlier, self.stored, Reading::Compose)
+    }
+
+    /// A bare name is dropped if it has a value neither in the environment nor in the swarm.
+    fn set(&mut self, file: &Node, name: String, value: Option<String>) {
+        let value = value.or_else(|| self.outside.get(&name).cloned());
+        if value.is_some() || self.stored.contains_key(&name) {
+            self.incomplete.remove(&name);
+            self.variables.insert(name, (file.at.clone(), value));
+        }
+    }
+}
+
+/// Parses an env file of a stack that has `stored` variables. `earlier` holds the variables of the files before it.
+pub(crate) fn parse_env_file(
+    path: &Path,
+    text: &str,
+    outside: &BTreeMap<String, String>,
+    earlier: &BTreeMap<String, String>,
+    stored: &Variables,
+    reading: Reading,
+) -> Result<dotenv::EnvFile> {
+    // A reference to a stored variable would silently be empty, so it gets a value that can be recognised.
+    let mut below: BTreeMap<String, String> = stored.keys().map(|name| (name.clone(), format!("\0{name}\0"))).collect();
+    below.extend(earlier.clone());
+    let found =
+        dotenv::parse_env_text(text, outside, &below, reading).map_err(|failure| error_at_line(path, failure))?;
+    for (key, value) in &found.values {
+        if let Some(name) = value.split('\0').nth(1).filter(|name| stored.contains_key(*name)) {
+            return Err(Error::Whole(format!(
+                "{}: {key} cannot use the stored variable {name}, whose value is write-only: put the value of {key} \
+                 together in the service's environment in the compose file",
+                path.display()
+            )));
+        }
+    }
+    Ok(found)
+}
+
+pub(crate) fn error_at_line(path: &Path, (line, message): (usize, String)) -> Error {
+    Error::Whole(format!("{}:{line}: {message}", path.display()))
 }

@@ -16,7 +16,7 @@ pub(crate) fn expand_port_spec(node: &Node, purpose: DeploymentTarget) -> Result
     let text = node.as_text().unwrap_or_default();
     let invalid = |why: &str| node.error_at_node(&format!("invalid port \"{text}\": {why}"));
     if let Some(route) = text.strip_suffix("/https") {
-        if purpose != DeploymentTarget::Stack {
+        if purpose == DeploymentTarget::Local {
             return Err(invalid("only a swarm routes by host name: use skep deploy"));
         }
         let (place, port) = route.rsplit_once(':').ok_or_else(|| invalid("write HOST[/PATH]:PORT/https"))?;

@@ -2,7 +2,7 @@
 //! stand only where a node fills them in: in environment values and in the content of secrets.
 
 use crate::error::{Result, SourcePosition};
-use crate::interpolate::{Expansion, VariableUsage, expand_with_stored};
+use crate::interpolate::{Expansion, VariableUsage, expand_with_stored, substitute_variables};
 use crate::yaml_tree::{Node, Value};
 use skep_api_types::RedactedString;
 use skep_api_types::variable::{EnvTemplate, Variables};
@@ -95,8 +95,12 @@ impl StoredVariables {
             }
         }
         let (prefix, text) = whole.split_at(value_start);
-        let expansion =
-            expand_with_stored(text, local, &self.variables).map_err(|message| node.error_at_node(&message))?;
+        let expansion = match expand_with_stored(text, local, &self.variables) {
+            Ok(expansion) => expansion,
+            // The interpolation reports the same, together with the errors of other texts.
+            Err(message) if substitute_variables(text, local).as_ref() == Err(&message) => return Ok(()),
+            Err(message) => return Err(node.error_at_node(&message)),
+        };
         let shown = format(&expansion.pieces, &expansion.stored);
         if text.contains('$') {
             findings.count_prepared_text(&shown, node)?;
@@ -107,8 +111,7 @@ impl StoredVariables {
                 return Err(node.error_at_node(&misplaced_variable_message(name, &keys.join("."))));
             }
             node.value = Value::Text(format!("{prefix}{}", shown.replace('$', "$$")));
-            findings.used.extend(expansion.used.iter().cloned());
-            findings.unset.extend(expansion.unset.iter().cloned());
+            findings.record(&node.at, &expansion.used, &expansion.unset);
         }
         if matches!(place, Place::Value | Place::Pair)
             && let Some(source) = describe_source(text, expansion, local)

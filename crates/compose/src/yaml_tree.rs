@@ -92,6 +92,16 @@ impl Node {
         }
     }
 
+    /// Returns the items of the list at `key`, if there is one.
+    pub(crate) fn items_at(&self, key: &str) -> &[Node] {
+        self.get(key).map_or(&[], Node::list_items)
+    }
+
+    /// Removes `key` from a mapping, and returns its value.
+    pub(crate) fn remove(&mut self, key: &str) -> Option<Node> {
+        self.as_map_mut()?.remove(key).map(|entry| entry.node)
+    }
+
     /// Returns the keys and values of a mapping. Empty for any other kind of value.
     pub(crate) fn entries(&self) -> impl Iterator<Item = (&String, &Node)> {
         self.as_map().into_iter().flatten().map(|(key, entry)| (key, &entry.node))

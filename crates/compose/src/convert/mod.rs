@@ -1,5 +1,6 @@
 //! Converts a project to the same API objects that `docker stack deploy` creates.
 
+mod as_compose;
 mod deploy;
 mod local;
 mod mounts;
@@ -13,6 +14,8 @@ use crate::dependency_order;
 use crate::error::Result;
 use crate::file_reader::FileReader;
 use crate::project::{Dependency, Project};
+use crate::reading::Reading;
+use crate::refusals::Refusals;
 pub use local::{
     BuildSpec, FileToCopy, LifecycleHook, LocalService, SingleHostNetwork, SingleHostProject, SingleHostVolume,
     WatchAction, WatchRule,
@@ -26,7 +29,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 /// The objects of a stack, under their full names including the stack prefix.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Stack {
     /// The networks to create if missing, each with its name and `/networks/create` body.
     pub networks: Vec<(String, Lossless<NetworkCreateRequest>)>,
@@ -70,6 +73,8 @@ pub struct StackService {
     /// Whether the file says `restart: "no"` and has no `deploy.restart_policy`. The spec then has no restart policy,
     /// because the meaning depends on whether the service is already deployed.
     pub has_restart_no: bool,
+    /// Whether each deploy asks the registry for a newer image.
+    pub always_pulls: bool,
 }
 
 impl Project {
@@ -78,6 +83,10 @@ impl Project {
     /// # Errors
     /// A value is invalid, a referenced object is undefined, or a file cannot be read.
     pub fn to_stack(&self, stack: &str, files: &dyn FileReader) -> Result<Stack> {
+        if self.reading == Reading::Compose {
+            let (converted, refusals) = self.to_partial_stack(stack, files);
+            return refusals.into_result().map(|()| converted);
+        }
         let namespace = StackNamespace(stack);
         let mut services = Vec::new();
         for key in dependency_order::services_in_start_order(self)? {
@@ -103,6 +112,12 @@ impl Project {
         };
         variables::pin_variables(self, stack, &mut converted.services, &converted.secrets)?;
         Ok(converted)
+    }
+
+    /// Converts as much as possible of a project that is read as Compose does, so that the caller can add its own
+    /// refusals. The stack must not be deployed if there are any.
+    pub fn to_partial_stack(&self, stack: &str, files: &dyn FileReader) -> (Stack, Refusals) {
+        as_compose::convert_stack(self, &StackNamespace(stack), files)
     }
 }
 

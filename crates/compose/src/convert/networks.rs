@@ -78,7 +78,7 @@ fn service_network_keys(service: &Node) -> Vec<String> {
     if named.is_empty() { vec![DEFAULT.to_owned()] } else { named }
 }
 
-fn network_name(project: &Project, key: &str, namespace: &StackNamespace<'_>) -> String {
+pub(super) fn network_name(project: &Project, key: &str, namespace: &StackNamespace<'_>) -> String {
     let name =
         project.find_definition("networks", key).map(|node| node.get_string_or_empty("name")).unwrap_or_default();
     if name.is_empty() { namespace.prefixed_name(key) } else { name }

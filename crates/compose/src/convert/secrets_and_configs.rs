@@ -1,9 +1,10 @@
 //! Converts secrets and configs, and the services' references to them.
 
 use super::{SecretOrConfigSpec, StackNamespace};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::file_reader::{FileReader, read_bytes};
 use crate::project::Project;
+use crate::refusals::Refusals;
 use crate::units;
 use crate::yaml_tree::Node;
 use base64::Engine as _;
@@ -117,6 +118,34 @@ pub(super) fn convert_secrets_or_configs(
         all.push(SecretOrConfigSpec { name, body });
     }
     Ok(all)
+}
+
+/// Refuses each secret or config whose content cannot be read, and returns whether all can.
+pub(super) fn check_contents(
+    project: &Project,
+    kind: SecretOrConfigKind,
+    files: &dyn FileReader,
+    refusals: &mut Refusals,
+) -> bool {
+    let mut are_readable = true;
+    for (key, node) in project.section_entries(kind.section_name()) {
+        if node.get_bool_or_false("external").unwrap_or(false) || node.get("driver").is_some() {
+            continue;
+        }
+        match read_content(project, kind, key, node, files) {
+            Ok(_) => continue,
+            Err(error @ Error::Read { .. }) => {
+                refusals.add(
+                    &node.at,
+                    format!("{} {key}: {error}", kind.singular_name()),
+                    "name a file that you can read",
+                );
+            }
+            Err(error) => refusals.add_error(error),
+        }
+        are_readable = false;
+    }
+    are_readable
 }
 
 fn read_content(

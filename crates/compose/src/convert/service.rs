@@ -7,8 +7,10 @@ use super::{
 };
 use crate::error::Result;
 use crate::project::Project;
+use crate::refusals::Refusals;
+use crate::short_syntax::build_yaml_mapping;
 use crate::units;
-use crate::yaml_tree::Node;
+use crate::yaml_tree::{Node, Value};
 use skep_api_types::container::{Healthcheck, Ulimit};
 use skep_api_types::service::{
     ConfigReference, ContainerSpec, DnsConfig, EndpointSpec, PortConfig, SecretReference, ServiceSpec, TaskSpec,
@@ -22,6 +24,34 @@ pub(super) fn convert_service(project: &Project, key: &str, namespace: &StackNam
     let Some(node) = project.find_definition("services", key) else {
         return Err(crate::error::Error::Whole(format!("undefined service \"{key}\"")));
     };
+    convert_definition(project, key, node, namespace)
+}
+
+/// Finds all errors of a service, by converting each of its keys, and each item of a list, alone.
+pub(super) fn refuse_each_part(
+    project: &Project,
+    key: &str,
+    node: &Node,
+    namespace: &StackNamespace<'_>,
+    refusals: &mut Refusals,
+) {
+    for (name, entry) in node.as_map().into_iter().flatten() {
+        let mut parts = vec![Node::new(&node.at, Value::Map([(name.clone(), entry.clone())].into()))];
+        for item in entry.node.list_items() {
+            parts.push(build_yaml_mapping(&node.at, vec![(name, Value::List(vec![item.clone()]))]));
+        }
+        for part in parts {
+            refusals.keep(convert_definition(project, key, &part, namespace));
+        }
+    }
+}
+
+fn convert_definition(
+    project: &Project,
+    key: &str,
+    node: &Node,
+    namespace: &StackNamespace<'_>,
+) -> Result<StackService> {
     let image = node.get_string_or_empty("image");
     let plan = node.get("deploy");
 
@@ -60,10 +90,11 @@ pub(super) fn convert_service(project: &Project, key: &str, namespace: &StackNam
         name: namespace.prefixed_name(key),
         image,
         spec: spec.into(),
-        depends_on: project.dependencies(key)?,
+        depends_on: project.valid_service_dependencies(key),
         has_health_check,
         has_start_interval: node.get("healthcheck").is_some_and(|check| check.get("start_interval").is_some()),
         has_restart_no: deploy::has_restart_no(node),
+        always_pulls: false,
     })
 }
 

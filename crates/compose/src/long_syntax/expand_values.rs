@@ -48,7 +48,7 @@ pub(super) fn command_to_word_list(node: &Node, purpose: DeploymentTarget) -> Re
         }
         _ => {
             let line = node.as_text().unwrap_or_default();
-            let words = if purpose == DeploymentTarget::Local {
+            let words = if purpose != DeploymentTarget::Stack {
                 command_splitting::split_command_line(&line)
             } else {
                 shlex::split(&line)

@@ -5,6 +5,7 @@ mod expand_values;
 
 use crate::error::{Error, Result};
 use crate::merge::{deduplicate, first_duplicate};
+use crate::refusals::Refusals;
 use crate::schema_types::DeploymentTarget;
 use crate::short_syntax::{
     build_yaml_mapping, expand_device, expand_mount, expand_port_spec, expand_published_range, normalize_extra_hosts,
@@ -40,7 +41,7 @@ pub(crate) struct LongSyntaxRewriter<'a> {
 
 impl<'a> LongSyntaxRewriter<'a> {
     pub(crate) fn new(directory: &'a Path, home: Option<&'a str>, purpose: DeploymentTarget) -> Self {
-        let lenient = purpose == DeploymentTarget::Local;
+        let lenient = purpose != DeploymentTarget::Stack;
         Self { directory, home, ports: Cell::new(0), purpose, interpolated: true, lenient, keep_paths: false }
     }
 
@@ -78,6 +79,24 @@ pub(crate) fn validate_service_values(node: &Node, interpolated: bool) -> Result
         ..LongSyntaxRewriter::new(Path::new("/"), None, DeploymentTarget::Local)
     };
     rewrite_service(&mut node.clone(), &base)
+}
+
+/// Refuses each value of a stack's service that [`rewrite_to_long_syntax`] has tolerated, and removes such list items.
+pub(crate) fn refuse_malformed_values(service: &mut Node, refusals: &mut Refusals) {
+    let base = LongSyntaxRewriter {
+        lenient: false,
+        ..LongSyntaxRewriter::new(Path::new("/"), None, DeploymentTarget::ComposeStack)
+    };
+    for key in ["command", "entrypoint"] {
+        refusals.keep(rewrite_value_at_key(service, key, |value| rewrite_command(value, &base)));
+    }
+    for key in ["env_file", "ports", "volumes"] {
+        let Some(Node { value: Value::List(items), .. }) = mapping_value_mut(service, key) else { continue };
+        items.retain(|item| {
+            let mut alone = build_yaml_mapping(&item.at, vec![(key, Value::List(vec![item.clone()]))]);
+            refusals.keep(rewrite_service(&mut alone, &base)).is_some()
+        });
+    }
 }
 
 /// Rewrites a schema-checked file to the long syntax in place.
@@ -148,7 +167,7 @@ fn rewrite_service(node: &mut Node, base: &LongSyntaxRewriter<'_>) -> Result<()>
     for mount in list_items_mut(node, "volumes") {
         base.keep_invalid_value_if_lenient(|| (), resolve_mount_paths(mount, base))?;
     }
-    if base.purpose == DeploymentTarget::Local {
+    if base.purpose != DeploymentTarget::Stack {
         expand_non_swarm_service_fields(node, base)?;
     }
     for key in ["secrets", "configs"] {
@@ -175,7 +194,7 @@ fn drop_or_reject_duplicate_items(key: &str, value: &Node, base: &LongSyntaxRewr
         Some(double) if base.purpose == DeploymentTarget::Stack && matches!(key, "ports" | "volumes") => {
             Err(double.error_at_node(&format!("{key}: the entry is a duplicate: remove one of the two")))
         }
-        Some(_) if base.purpose == DeploymentTarget::Local => {
+        Some(_) if base.purpose != DeploymentTarget::Stack => {
             Ok(Value::List(deduplicate(key, value.list_items().to_vec())))
         }
         _ => Ok(value.value.clone()),
@@ -305,14 +324,14 @@ fn rewrite_value_at_key(node: &mut Node, key: &str, change: impl FnOnce(&Node) -
     Ok(())
 }
 
-fn set_mapping_value(node: &mut Node, key: &str, value: Value) {
+pub(crate) fn set_mapping_value(node: &mut Node, key: &str, value: Value) {
     let at = node.at.clone();
     if let Some(map) = node.as_map_mut() {
         map.insert(key.to_owned(), MappingEntry { key_at: at.clone(), node: Node::new(&at, value) });
     }
 }
 
-fn mapping_value_mut<'n>(node: &'n mut Node, key: &str) -> Option<&'n mut Node> {
+pub(crate) fn mapping_value_mut<'n>(node: &'n mut Node, key: &str) -> Option<&'n mut Node> {
     node.as_map_mut().and_then(|map| map.get_mut(key)).map(|entry| &mut entry.node)
 }
 
@@ -416,7 +435,7 @@ fn expand_ports(node: &Node, base: &LongSyntaxRewriter<'_>) -> Result<Value> {
             _ if item.is_scalar() => {
                 base.keep_invalid_value_if_lenient(|| vec![item.clone()], expand_port_spec(item, base.purpose))?
             }
-            DeploymentTarget::Stack => expand_published_range(item)?,
+            DeploymentTarget::Stack | DeploymentTarget::ComposeStack => expand_published_range(item)?,
             DeploymentTarget::Local => vec![item.clone()],
         };
         base.ports.set(base.ports.get() + added.len());

@@ -30,7 +30,11 @@ fn a_stack_is_named_and_built_like_a_project_and_may_have_routes() {
 
 #[test]
 fn a_mistake_in_a_build_section_is_refused() {
-    let error = project("services:\n  web: {build: {dockerfil: x}}\n").err().unwrap().to_string();
+    let error = project("services:\n  web: {build: {dockerfil: x}}\n")
+        .unwrap()
+        .to_stack("s", &Memory::new(&[]))
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("did you mean \"dockerfile\""), "{error}");
 }
 

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")]
 
 mod any_text;
+mod as_compose;
 mod common;
 mod deploy;
 mod local;

@@ -16,7 +16,7 @@ fn load(text: &str, dotenv: &str) -> Result<(Project, Stack), Error> {
     };
     let stored = json!({"KEY": {"Version": 3}, "BOTH": {"Version": 1}, "NONE": {"Version": 1, "EmptyVersions": [1]}});
     let options = DeployLoadOptions { stored: serde_json::from_value(stored).unwrap(), ..DeployLoadOptions::default() };
-    let files = Memory::new(&[("/shop/.env", dotenv), ("/shop/names", "KEY\nOTHER\nRAW=${KEY}")]);
+    let files = Memory::new(&[("/shop/.env", dotenv), ("/shop/names", "KEY\nOTHER\nRAW='${KEY}'")]);
     let project = load_for_deploy(&request, &options, &files)?;
     project.services_to_build()?;
     let stack = project.to_stack("shop", &files)?;
@@ -59,7 +59,7 @@ fn any_other_place_is_refused() {
         ("x-skep: {https-secret: s}", "secrets: {s: {environment: KEY}}", ""),
         ("build: {args: [KEY]}", "", ""),
         ("build: {secrets: [s]}", "secrets: {s: {environment: KEY}}", ""),
-        ("", "configs: {c: {environment: KEY}}", ""),
+        ("configs: [c]", "configs: {c: {environment: KEY}}", ""),
         ("", "configs: {c: {content: $KEY}}", ""),
         ("", "", "URL=db://$KEY"),
     ] {

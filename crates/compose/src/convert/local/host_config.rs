@@ -168,7 +168,7 @@ fn apply_resource_limits(node: &Node, host: &mut HostConfig) -> Result<()> {
 }
 
 /// Parses a duration into microseconds. A plain number is already in microseconds.
-fn parse_microseconds(node: &Node) -> Result<i64> {
+pub(in crate::convert) fn parse_microseconds(node: &Node) -> Result<i64> {
     node.as_int().or_else(|_| units::parse_duration_ns(node).map(|ns| ns / 1000))
 }
 
@@ -225,7 +225,7 @@ fn convert_security_options(node: &Node, directory: &Path, files: &dyn FileReade
     Ok(all)
 }
 
-fn convert_devices(node: &Node) -> Vec<DeviceMapping> {
+pub(in crate::convert) fn convert_devices(node: &Node) -> Vec<DeviceMapping> {
     let one = |item: &Node| {
         let source = item.get_string_or_empty("source");
         let or = |key: &str, otherwise: &str| {
@@ -241,7 +241,7 @@ fn convert_devices(node: &Node) -> Vec<DeviceMapping> {
 }
 
 /// Converts `gpus` and `deploy.resources.reservations.devices` to device requests.
-fn convert_device_requests(node: &Node) -> Result<Vec<DeviceRequest>> {
+pub(in crate::convert) fn convert_device_requests(node: &Node) -> Result<Vec<DeviceRequest>> {
     let reserved = node
         .get("deploy")
         .and_then(|plan| plan.get("resources"))

@@ -4,7 +4,7 @@
 mod build;
 mod container;
 mod hooks_and_watch;
-mod host_config;
+pub(super) mod host_config;
 mod mounts;
 mod networks;
 mod render;
