@@ -4,6 +4,7 @@ use anyhow::{Context, Result, anyhow};
 use skep_compose::{FILE_BYTES_MAX, FileReader};
 use std::fs::File;
 use std::io::{self, Read};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 /// Reads files from the local filesystem.
@@ -14,6 +15,10 @@ impl FileReader for LocalFileReader {
         let mut bytes = Vec::new();
         File::open(path)?.take(limit as u64 + 1).read_to_end(&mut bytes)?;
         Ok(bytes)
+    }
+
+    fn is_executable(&self, path: &Path) -> bool {
+        path.metadata().is_ok_and(|file| file.mode() & 0o100 != 0)
     }
 }
 

@@ -2,19 +2,21 @@
 
 mod builds;
 mod env_files;
+mod reading;
+mod swarm_checks;
 
 use super::compose::project_loader::{StackFiles, find_stack_files};
 use super::print_warnings;
+use super::stack::list_objects::fetch_services_by_name;
 use super::stack::release::report::Report;
 use super::stack::release::{self, BuiltProject};
 use super::stack::stored_variables::{fetch_variables, warn_of_shadowed_variables};
-use crate::cmd::local_files::LocalFileReader;
 use crate::flags::stack::ProjectDeployFlags;
 use crate::output::StdoutRedirectGuard;
 use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
 use skep_api_types::variable::VariableSources;
-use skep_compose::{Project, Stack};
+use skep_compose::{Reading, Stack};
 use std::path::Path;
 use std::process::Command;
 
@@ -39,21 +41,36 @@ async fn build_and_deploy(client: &Client, flags: &ProjectDeployFlags, report: &
         .ok_or_else(|| anyhow!("no configuration file provided: not found (compose.yaml here or above, or -f FILE)"))?;
     report.stack.clone_from(&files.name);
     files.options.stored = fetch_variables(client, &files.name).await?;
-    files.options.reading = flags.read_as.unwrap_or_default();
-    let project = load_project(&files)?;
+    for path in &files.skipped_overrides {
+        eprintln!("{path} is not deployed: to include it, name both files with -f");
+    }
+    // Find out before the builds whether this daemon can deploy at all.
+    let history = release::records::fetch_releases(client, &files.name).await?;
+    let deployed = fetch_services_by_name(client, &files.name).await?;
+    let present_reading = release::records::present_reading(&history, &deployed);
+    files.options.reading = flags.read_as.or(present_reading).unwrap_or_default();
+    let (project, stack, mut refusals) = reading::read_files(&files, files.options.reading)?;
+    for key in project.ignored_keys() {
+        eprintln!("WARNING: {key} is not supported and will be ignored");
+    }
+    warn_of_shadowed_variables(&project);
+    swarm_checks::check_stack(client, &project, &stack, &deployed, &mut refusals).await?;
+    if let Err(refused) = refusals.into_result() {
+        return Err(reading::explain_refusal(client, &files, present_reading, &deployed, &refused).await);
+    }
+    if flags.read_as.is_none() && project.reading() == Reading::Stack {
+        reading::warn_of_differences(&files, &stack);
+    }
     let StackFiles { name, request, options, .. } = files;
     let directory = request.directory;
-    let stack = project.to_stack(&name, &LocalFileReader).map_err(anyhow::Error::from)?;
     if stack.services.is_empty() {
         return Err(
             anyhow!("stack {name} has no service to deploy: add one, or enable its profile with --profile").into()
         );
     }
-    if !client.endpoint().is_local() {
+    if !client.endpoint().is_local() && project.reading() == Reading::Stack {
         print_warnings(&local_bind_mount_warnings(&stack, &directory));
     }
-    // Find out before the builds whether this daemon can deploy at all.
-    let history = release::records::fetch_releases(client, &name).await?;
     let env_files = env_files::names_to_record(&options.variables, &directory);
     if !env_files.is_empty() || directory.join(".env").exists() {
         env_files::confirm_change(&name, &history, &env_files, flags)?;
@@ -69,30 +86,6 @@ async fn build_and_deploy(client: &Client, flags: &ProjectDeployFlags, report: &
     };
     let built = BuiltProject { name, stack, images, commit, variables, stored: options.stored };
     Box::pin(release::deploy_release(client, built, flags, report)).await
-}
-
-fn load_project(files: &StackFiles) -> CommandResult<Project> {
-    let name = &files.name;
-    for path in &files.skipped_overrides {
-        eprintln!("{path} is not deployed: to include it, name both files with -f");
-    }
-    let project =
-        skep_compose::load_for_deploy(&files.request, &files.options, &LocalFileReader).map_err(anyhow::Error::from)?;
-    for key in project.ignored_keys() {
-        eprintln!("WARNING: {key} is not supported and will be ignored");
-    }
-    warn_of_shadowed_variables(&project);
-    let unset: Vec<_> = project.unset_variables().map(ToString::to_string).collect();
-    // An empty password would restart the database, and then lock the app out of it.
-    if let Some(first) = unset.first() {
-        return Err(anyhow!(
-            "stack {name} is not deployed, because variables are not set: {}. Set them in .env or in the environment, or \
-             with skep env set, or write ${{{first}:-}} if one may be empty",
-            unset.join(", ")
-        )
-        .into());
-    }
-    Ok(project)
 }
 
 /// Warns of each bind mount from the project's `directory`, which is usually left over from development.

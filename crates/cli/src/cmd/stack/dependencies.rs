@@ -1,6 +1,6 @@
 //! Finds what a deploy must wait for. Does no I/O.
 
-use skep_compose::{DependsOnCondition, StackService};
+use skep_compose::{DependsOnCondition, Reading, StackService};
 use skep_model::https_routing::ROUTES_LABEL;
 use skep_rollout::wait::dependencies::{Condition, DependencyWait};
 
@@ -38,4 +38,12 @@ pub(super) fn completions(all: &[StackService]) -> Vec<DependencyWait> {
 pub(super) fn names_of_routed(all: &[StackService]) -> Vec<String> {
     let routed = all.iter().filter(|service| service.spec.labels.contains_key(ROUTES_LABEL));
     routed.map(|service| service.name.clone()).collect()
+}
+
+/// Whether `service` must get new tasks, because it has `restart: true` for one of `all` whose tasks are `replaced`.
+pub(super) fn restarts_with_dependency(service: &StackService, all: &[StackService], replaced: &[&str]) -> bool {
+    let is_replaced =
+        |key: &String| all.iter().any(|other| other.key == *key && replaced.contains(&other.name.as_str()));
+    Reading::of(&service.spec) == Reading::Compose
+        && service.depends_on.iter().any(|dependency| dependency.restart && is_replaced(&dependency.service))
 }

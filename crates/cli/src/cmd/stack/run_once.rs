@@ -6,8 +6,8 @@ use crate::client::{build_query_string, encode_filters};
 use crate::{Client, CommandResult};
 use skep_api_types::service::{Mode, RestartPolicy, Service, ServiceSpec, UpdateConfig};
 use skep_api_types::task::Task;
-use skep_compose::{DependsOnCondition, StackService};
-use skep_rollout::wait::progress::{UP_TO_DATE, is_job_without_restarts};
+use skep_compose::{DependsOnCondition, Reading, StackService};
+use skep_rollout::wait::progress::{UP_TO_DATE, fetch_snapshot, is_job_without_restarts};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Returns the keys of the services that another one awaits with `service_completed_successfully`.
@@ -19,8 +19,9 @@ pub(super) fn awaited_service_keys(services: &[StackService]) -> BTreeSet<String
 
 /// Fits the specs of the file's `services` to those that are `deployed`, and returns warnings for the user.
 ///
-/// `restart: "no"` becomes the restart condition `none` for a new service and for an awaited one. Any other service
-/// keeps its policy: Docker ignores the key, so a deployed server may depend on being restarted in spite of it.
+/// `restart: "no"` becomes the restart condition `none` for a new service, an awaited one, and one that is read as
+/// Compose does. Any other service keeps its policy: Docker ignores the key in a stack, so a deployed server may depend
+/// on being restarted in spite of it.
 pub(super) fn apply_restart_no(
     services: &mut [StackService],
     deployed: &BTreeMap<String, DeployedService>,
@@ -37,7 +38,8 @@ pub(super) fn apply_restart_no(
         if !service.has_restart_no {
             continue;
         }
-        match old.filter(|old| !is_awaited && !never_restarts(old)) {
+        let follows_compose = Reading::of(&service.spec) == Reading::Compose;
+        match old.filter(|old| !is_awaited && !never_restarts(old) && !follows_compose) {
             None => disable_restarts(&mut service.spec),
             Some(old) => {
                 service.spec.task_template.restart_policy = old.spec.task_template.restart_policy.clone();
@@ -101,6 +103,16 @@ fn has_failed_slot(service: &Service, tasks: &[Task]) -> bool {
         "shutdown" => is_job_without_restarts(service),
         _ => false,
     })
+}
+
+/// Says which of the services `names` have ended, because a server may exit with 0 by mistake.
+pub(super) async fn print_ended_services(client: &Client, names: &[String]) {
+    for name in names {
+        // The release is deployed, even if the daemon does not answer now.
+        if fetch_snapshot(client, name).await.is_ok_and(|snapshot| snapshot.progress.over > 0) {
+            println!("Service {name} has exited with 0 and is done. To keep it running, set restart: always");
+        }
+    }
 }
 
 /// Makes an update with `spec` replace the tasks of `old`, even if nothing else differs.

@@ -9,7 +9,7 @@ use std::process::Command;
 pub(super) fn records_no_release(lab: &Lab) -> Result<()> {
     form(lab, 1)?;
     let project = Project::new(lab.node(1), &[("compose.yaml", include_str!("many_keys.yaml"))])?;
-    project.succeeds("deploy", &["release 1,"])?;
+    project.succeeds("deploy --read-as stack", &["release 1,"])?;
     let mut older = Command::new(client::environment("SKEP_TEST_RELEASED_0_4"));
     older.envs(own(lab.node(1)).command(&[]).get_envs().filter_map(|(key, value)| Some((key, value?))));
     let output = older.arg("deploy").current_dir(&project.directory).output()?;

@@ -143,7 +143,7 @@ fn releases_under_load(lab: &Lab, project: &LaptopProject<'_>, root: &str) -> Re
         project.fails("deploy", &["is not deployed", "needs the route app.test", "Deploy with --prune"])?;
         project.fails("deploy --prune --progress-timeout 10s", &["shop_site", "The stack runs release 5"])?;
         project.write(".env", "")?;
-        project.fails("deploy", &["variables are not set: HOST"])?;
+        project.fails("deploy", &["variable HOST is not set"])?;
         serves("apple")
     };
     let is_done = AtomicBool::new(false);

@@ -2,8 +2,8 @@
 
 use crate::cmd::stack::list_objects::DeployedService;
 use crate::cmd::stack::run_once;
-use skep_api_types::service::{ServiceSpec, UpdateConfig};
-use skep_compose::StackService;
+use skep_api_types::service::{RestartPolicy, ServiceSpec, UpdateConfig};
+use skep_compose::{DependsOnCondition, Reading, StackService};
 use skep_rollout::specs::overlap::can_run_beside_old_task;
 use std::collections::BTreeMap;
 
@@ -20,6 +20,32 @@ pub(super) fn make_migrations_run_once(services: &mut [StackService], deployed: 
             run_once::convert_to_job(&mut service.spec);
         }
     }
+}
+
+/// Makes exit code 0 the end of each service without `restart`, as under Compose, unless it is plainly a server.
+/// Returns the names of these services.
+pub(super) fn restart_only_after_failures(services: &mut [StackService]) -> Vec<String> {
+    let dependencies = services.iter().flat_map(|service| &service.depends_on);
+    let awaited = dependencies.filter(|dependency| dependency.condition == DependsOnCondition::Healthy);
+    let awaited: Vec<String> = awaited.map(|dependency| dependency.service.clone()).collect();
+    let mut names = Vec::new();
+    for service in services.iter_mut().filter(|service| !service.has_health_check && !awaited.contains(&service.key)) {
+        let spec = &mut service.spec;
+        let is_open = spec.task_template.restart_policy.is_none() && !service.has_restart_no;
+        if Reading::of(spec) == Reading::Compose && is_open && !is_server_or_job(spec) {
+            spec.task_template.restart_policy =
+                Some(RestartPolicy { condition: "on-failure".into(), ..RestartPolicy::default() });
+            names.push(service.name.clone());
+        }
+    }
+    names
+}
+
+fn is_server_or_job(spec: &ServiceSpec) -> bool {
+    let labels = [skep_settings::HTTPS, skep_settings::STANDBY, skep_settings::AUTOSCALE_MAX, "swarm.cronjob.enable"];
+    spec.mode.is_job()
+        || spec.endpoint_spec.as_ref().is_some_and(|endpoint| !endpoint.ports.is_empty())
+        || labels.iter().any(|label| spec.labels.contains_key(*label))
 }
 
 /// Makes an update of the service start each new task before it stops the old one, where both can run at once, and roll

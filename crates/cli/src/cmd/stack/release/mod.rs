@@ -13,6 +13,7 @@ mod mistakes;
 mod older_clients;
 mod older_managers;
 mod plan;
+pub(crate) mod readable_specs;
 pub(crate) mod records;
 pub(crate) mod report;
 pub(super) mod rollback;
@@ -33,7 +34,7 @@ use file_versions::NewFile;
 use report::Report;
 use skep_api_types::release::{BuildOrigin, Release, ReleasedService};
 use skep_api_types::variable::{VariableRevert, VariableSources, Variables};
-use skep_compose::{Stack, StackService};
+use skep_compose::{Reading, Stack, StackService};
 use skep_rollout::specs::overlap::single_writer_volumes;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -125,8 +126,17 @@ pub(crate) async fn deploy_release(
         );
     }
     let deployed = list_objects::fetch_services_by_name(client, &name).await?;
+    let reading = stack.services.first().map(|service| Reading::of(&service.spec));
+    if flags.read_as.is_none() && records::present_reading(&history, &deployed).is_some_and(|now| Some(now) != reading)
+    {
+        return Err(anyhow!(
+            "stack {name} is not deployed, because another release has just changed how it is read: deploy again"
+        )
+        .into());
+    }
     defaults::make_migrations_run_once(&mut stack.services, &deployed);
     print_warnings(&run_once::apply_restart_no(&mut stack.services, &deployed));
+    let may_end = defaults::restart_only_after_failures(&mut stack.services);
     for service in &mut stack.services {
         defaults::apply_update_defaults(&mut service.spec);
         if images.contains_key(&service.key) {
@@ -167,7 +177,11 @@ pub(crate) async fn deploy_release(
         history,
         flags,
     };
-    rollout::roll_out(client, &candidate, report).await
+    rollout::roll_out(client, &candidate, report).await?;
+    if !flags.diff && !flags.detach {
+        run_once::print_ended_services(client, &may_end).await;
+    }
+    Ok(())
 }
 
 /// Returns the images that the deployed services with a single-writer volume run, such as databases, by service key.

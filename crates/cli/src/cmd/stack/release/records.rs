@@ -1,6 +1,7 @@
 //! Reads the releases that the managers store, and converts between them and stacks.
 
 use super::{Candidate, older_clients};
+use crate::cmd::stack::list_objects::DeployedService;
 use crate::response::decode;
 use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
@@ -9,8 +10,9 @@ use skep_api_types::Lossless;
 use skep_api_types::paths::releases_path;
 use skep_api_types::release::{BuildOrigin, ROLLED_BACK, Release, ReleasedDependency, ReleasedService, SUCCEEDED};
 use skep_api_types::service::ServiceSpec;
-use skep_compose::{Dependency, DependsOnCondition, IMAGE_LABEL, Stack, StackService};
+use skep_compose::{Dependency, DependsOnCondition, IMAGE_LABEL, Reading, Stack, StackService};
 use skep_rollout::specs::comparison::specs_are_equal;
+use std::collections::BTreeMap;
 
 const CONDITIONS: [(DependsOnCondition, &str); 3] = [
     (DependsOnCondition::Started, "service_started"),
@@ -36,6 +38,26 @@ pub(crate) async fn fetch_releases(client: &Client, stack: &str) -> CommandResul
 /// Returns the release that the stack runs, unless a later one failed or is unfinished and may be deployed in part.
 pub(super) fn running_release(history: &[Release]) -> Option<&Release> {
     history.iter().rfind(|release| release.status != ROLLED_BACK).filter(|release| release.status == SUCCEEDED)
+}
+
+/// Returns how the files of the services that a stack runs were read, or `None` for a new stack.
+///
+/// The specs say so themselves, which keeps it true through rollbacks, older clients and managers, and `stack deploy`.
+pub(crate) fn present_reading(history: &[Release], deployed: &BTreeMap<String, DeployedService>) -> Option<Reading> {
+    let last = history.iter().rfind(|release| release.status != ROLLED_BACK);
+    let is_released =
+        |spec: &ServiceSpec| last.is_some_and(|last| last.services.iter().any(|one| one.name() == spec.name));
+    // A service that was left out of the files may be older, and a rollback leaves a migration as it is.
+    let weight = |spec: &&ServiceSpec| (is_released(spec), !runs_once(spec), Reading::of(spec) == Reading::Compose);
+    if let Some(spec) = deployed.values().map(|service| &service.spec).max_by_key(weight) {
+        return Some(Reading::of(spec));
+    }
+    let recorded = history.iter().rfind(|release| release.status == SUCCEEDED)?.services.first()?;
+    Some(Reading::of(&decode(&recorded.spec).ok()?))
+}
+
+fn runs_once(spec: &ServiceSpec) -> bool {
+    spec.mode.is_job() || spec.task_template.restart_policy.as_ref().is_some_and(|policy| policy.condition == "none")
 }
 
 /// Returns the record of `candidate`.
@@ -150,6 +172,7 @@ pub(super) fn release_to_stack(release: &Release) -> CommandResult<Stack> {
             // The spec already has the settings that these stood for.
             has_restart_no: false,
             has_start_interval: false,
+            always_pulls: false,
         });
     }
     let mut networks = Vec::new();
