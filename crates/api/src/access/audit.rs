@@ -23,11 +23,12 @@ const REVOKED_PERIOD: Duration = Duration::from_secs(60);
 const REVOKED_ENTRIES_MAX: usize = 30;
 /// The endings of the routes that change nothing although they are not read with GET, or that only continue a request
 /// which has its own entry.
-const UNRECORDED: [&str; 9] = [
+const UNRECORDED: [&str; 10] = [
     "/resize",
     "/wait",
     "/compare",
     "/build/check",
+    "/stacks/{name}/check",
     "/exec/{id}/start",
     "/releases/finish",
     "/repository/backups",

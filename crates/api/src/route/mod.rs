@@ -34,6 +34,7 @@ pub(crate) mod secrets;
 pub(crate) mod service_backups;
 pub(crate) mod service_logs;
 pub(crate) mod services;
+mod stack_check;
 pub(crate) mod stack_releases;
 pub(crate) mod stack_variables;
 pub(crate) mod standbys;

@@ -402,8 +402,20 @@ fn is_allowed_tmpfs_option(option: &str) -> bool {
 }
 
 fn check_privileges(privileges: &HostPrivileges) -> Result<(), String> {
-    let HostPrivileges { privileged, devices, gpus, ipc_mode, pid_mode, security_opt, shm_size: _, unknown: _ } =
-        privileges;
+    let HostPrivileges {
+        privileged,
+        devices,
+        gpus,
+        ipc_mode,
+        pid_mode,
+        security_opt,
+        shm_size: _,
+        cpu_shares: _,
+        cpuset: _,
+        domainname: _,
+        has_no_network: _,
+        unknown: _,
+    } = privileges;
     let reaches_host = *privileged || !devices.is_empty() || *gpus != 0 || !ipc_mode.is_empty() || !pid_mode.is_empty();
     refuse_first(&[(reaches_host, "privileged mode, devices and the host's namespaces")])?;
     check_security_options(security_opt)

@@ -158,11 +158,15 @@ fn advance_deploy(plan: &Plan, state: &mut State, step: Step, result: Result) {
             state.cause = error.report;
         }
         Err(error) => {
+            let has_services =
+                !state.sent.is_empty() || !plan.before.is_empty() || plan.awaited.len() > plan.changes.len();
             state.steps = [Step::Report(error.to_string())].into();
             state.cause = error.report;
             let stack = &plan.stack;
-            let now =
-                format!("There is no working release to return to. Its services stay for skep stack logs {stack}");
+            let mut now = "There is no working release to return to".to_owned();
+            if has_services {
+                now += &format!(". Its services stay for skep stack logs {stack}");
+            }
             finish_failure(plan, state, FAILED, &now);
         }
     }

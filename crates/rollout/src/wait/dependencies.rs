@@ -10,6 +10,9 @@ use std::time::{Duration, Instant};
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a wait in which nothing changes says so. A migration may run for hours, or hang on a lock.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(20);
+/// How long `service_started` in a compose file waits for a health check. Compose does not wait at all, so the check
+/// may need the very service that waits.
+const HEALTH_WAIT_MAX: Duration = Duration::from_secs(20);
 
 /// One entry of `depends_on`, with the full names of both services.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -68,6 +71,13 @@ async fn wait_for_condition(session: &dyn Session, dependency: &DependencyWait, 
             ConditionStatus::Failed(reason) => {
                 return Err(report_failure(session, &snapshot, &format!("{waits}, which failed: {reason}")).await);
             }
+            ConditionStatus::Wait(_)
+                if dependency.condition == Condition::Started
+                    && begin.elapsed() >= HEALTH_WAIT_MAX.min(limit / 2)
+                    && has_started_for_compose(&snapshot) =>
+            {
+                return Ok(());
+            }
             ConditionStatus::Wait(detail) => format!("Waiting for service {needed} {goal} {detail}"),
         };
         if line != last_printed {
@@ -89,6 +99,11 @@ async fn wait_for_condition(session: &dyn Session, dependency: &DependencyWait, 
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+fn has_started_for_compose(snapshot: &progress::ServiceSnapshot) -> bool {
+    snapshot.service.spec.labels.contains_key(skep_settings::COMPOSE_READING_LABEL)
+        && snapshot.tasks.iter().any(|task| task.status.state == "starting")
 }
 
 #[derive(Debug, PartialEq, Eq)]

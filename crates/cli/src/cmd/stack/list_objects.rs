@@ -33,10 +33,10 @@ pub(super) async fn list_stack_objects<T: DeserializeOwned>(
 }
 
 /// A stack's service as the daemon has stored it.
-pub(super) type DeployedService = Lossless<Service>;
+pub(crate) type DeployedService = Lossless<Service>;
 
 /// Fetches a stack's services, keyed by name. The jobs of `stack run` are left out.
-pub(super) async fn fetch_services_by_name(
+pub(crate) async fn fetch_services_by_name(
     client: &Client,
     stack: &str,
 ) -> CommandResult<BTreeMap<String, DeployedService>> {

@@ -7,7 +7,7 @@ mod diff;
 pub(crate) mod env;
 pub(crate) mod image_tags;
 pub(crate) mod json_diff;
-mod list_objects;
+pub(crate) mod list_objects;
 mod one_off;
 pub(crate) mod release;
 mod remove;

@@ -23,7 +23,8 @@ pub(super) fn given_or_of_project(given: Option<&str>) -> Result<String> {
 pub(super) async fn find_project_with_service(client: &Client, word: &str) -> CommandResult<Option<String>> {
     let Some(stack) = find_project_unless_stack(client, word).await? else { return Ok(None) };
     let services = list_objects::fetch_ids_by_name(client, "services", &stack).await?;
-    Ok((services.contains_key(&format!("{stack}_{word}")) || services.contains_key(word)).then_some(stack))
+    Ok((services.contains_key(&skep_settings::stack_names::name_in_stack(&stack, word)) || services.contains_key(word))
+        .then_some(stack))
 }
 
 /// Returns the project's stack, unless `word` names a stack.

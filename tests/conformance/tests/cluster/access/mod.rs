@@ -243,7 +243,7 @@ fn takes_over_from_an_administrator(lab: &Lab, teams_client: Client) -> Result<(
     };
     let deploy = format!("deploy -f {}", file.display());
     write(1000)?;
-    run(&root, &deploy)?;
+    run(&root, &format!("{deploy} --read-as stack"))?;
     run(&root, "service update -d --backup @daily --backup-to /var/lib old_app")?;
     let team = User::with_key(lab, "team", &format!("--role deploy --stack old --address {}", lab.node(1).address()))?;
     let team = User { client: teams_client, ..team };

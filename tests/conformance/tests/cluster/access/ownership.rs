@@ -107,7 +107,7 @@ pub(super) fn keeps_a_tie(lab: &Lab, client: Client) -> Result<()> {
     shell(lab.node(1), "mkdir /var/lib/media")?;
     let deploy = format!("deploy -f {}", file.display());
     write(1000)?;
-    run(&root, &deploy)?;
+    run(&root, &format!("{deploy} --read-as stack"))?;
     let flags = format!("--role deploy --stack tied --address {}", lab.node(1).address());
     let team = User { client, ..User::with_key(lab, "media", &flags)? };
     write(2000)?;

@@ -4,6 +4,7 @@ mod data_protection;
 mod interruptions;
 mod older_client;
 mod postgresql;
+mod readings;
 mod releases;
 mod request_watch;
 mod side_effects;
@@ -59,6 +60,24 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         name: "deploy_keeps_the_variables_of_an_env_file",
         options: || Options::for_test(1),
         run: |lab| variables::moved_from_an_env_file(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "deploy_reads_a_file_as_compose_does",
+        options: || Options::for_test(1),
+        run: |lab| readings::as_compose(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "deploy_refuses_all_at_once_and_changes_nothing",
+        options: || Options::for_test(1),
+        run: |lab| readings::refusals(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "deploy_keeps_the_reading_of_a_running_stack",
+        options: || Options::for_test(1),
+        run: |lab| readings::switch(lab),
         every_client: false,
     },
     Scenario {

@@ -39,7 +39,7 @@ fn has_env(project: &Project<'_>, expected: &[&str]) -> Result<()> {
 pub(super) fn reach_only_the_task(lab: &Lab) -> Result<()> {
     let value = "hidden {{.Node.ID}}\n${PASSWORD}";
     let project = app(lab)?;
-    project.fails("deploy", &["variables are not set: PASSWORD", "skep env set"])?;
+    project.fails("deploy", &["variable PASSWORD is not set", "skep env set"])?;
     project.write("values", &format!("PASSWORD='{value}'\n"))?;
     project.succeeds("env import values", &["staged"])?;
     let mut shown = project.succeeds("deploy", &["release 1"])?;

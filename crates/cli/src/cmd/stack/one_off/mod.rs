@@ -41,7 +41,9 @@ pub(super) async fn run_one_off(client: &Client, flags: &StackRunFlags) -> Comma
     }
     let stack = validate_stack_name(&flags.stack)?;
     let services = list_objects::fetch_services_by_name(client, stack).await?;
-    let service = services.get(&format!("{stack}_{}", flags.service)).or_else(|| services.get(&flags.service));
+    let service = services
+        .get(&skep_settings::stack_names::name_in_stack(stack, &flags.service))
+        .or_else(|| services.get(&flags.service));
     let service = service
         .ok_or_else(|| anyhow!("stack {stack} has no service {}: see skep stack services {stack}", flags.service))?;
     let spec = prepare_spec(client, service, flags).await?;

@@ -35,9 +35,13 @@ pub(super) async fn fix_images(
         let is_unchanged = |old: &&DeployedService| {
             old.spec.labels.get(IMAGE_LABEL) == Some(&service.image) && old.spec.task_template.image().contains('@')
         };
+        let platforms_in_file = service.spec.task_template.platforms().to_vec();
         match deployed.get(&service.name).filter(is_unchanged) {
-            Some(old) if !should_pull => keep_deployed_image(old, &mut service.spec),
+            Some(old) if !should_pull && !service.always_pulls => keep_deployed_image(old, &mut service.spec),
             _ => resolve_named_image(client, service, &image).await?,
+        }
+        if !platforms_in_file.is_empty() {
+            service.spec.placement_mut().platforms = platforms_in_file;
         }
     }
     Ok(())

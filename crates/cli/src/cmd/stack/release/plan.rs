@@ -44,6 +44,11 @@ pub(super) async fn make_and_print_plan(
             is_one_shot: one_shot.contains(&service.name),
             registry_auth: if sends_auth { deploy::registry_credentials(&service.image) } else { None },
         };
+        if let Some(old) = old.filter(|_| !change.is_one_shot)
+            && dependencies::restarts_with_dependency(service, &services, &report.services_with_new_tasks())
+        {
+            run_once::force_new_run(&mut change.spec, old);
+        }
         match old {
             None => report.announce(Action::Create, "service", &service.name, Vec::new()),
             Some(old) if plan_update(client, old, &mut change, &network_names, report).await? => {}
@@ -148,6 +153,7 @@ fn diff_specs(
         spec
     };
     let mut lines = json_diff::diff_fields(&comparable(old), &comparable(new));
+    super::readable_specs::shorten_entries(&mut lines);
     diff::hide_variable_values(&mut lines, &pins_of(old).into_keys().chain(pins_of(new).into_keys()).collect());
     lines
 }

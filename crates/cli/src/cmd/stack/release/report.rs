@@ -56,6 +56,18 @@ pub(super) enum Action {
 }
 
 impl Report {
+    /// Names the services whose tasks the changes so far replace.
+    pub(super) fn services_with_new_tasks(&self) -> Vec<&str> {
+        let replaces_tasks = |change: &&ReportedChange| {
+            change
+                .added
+                .iter()
+                .chain(&change.removed)
+                .any(|line| line.starts_with("TaskTemplate.") || line.starts_with("ImageID"))
+        };
+        self.changes.iter().filter(replaces_tasks).map(|change| change.name.as_str()).collect()
+    }
+
     /// Prints a planned change, and adds it to the report.
     pub(super) fn announce(&mut self, action: Action, kind: &'static str, name: &str, lines: Vec<DiffLine>) {
         match action {

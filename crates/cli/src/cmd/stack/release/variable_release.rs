@@ -103,6 +103,7 @@ impl<'a> RunningStack<'a> {
                     service.name
                 )
             })?;
+            skep_compose::escape_literal_braces(&mut spec);
             if *spec.container_mut() == before {
                 left_alone.insert(service.name.clone());
                 continue;
