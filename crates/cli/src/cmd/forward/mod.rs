@@ -3,6 +3,7 @@
 mod session;
 mod target;
 
+use skep_settings::stack_names::name_in_stack;
 use super::stack::stack_name;
 use crate::client::{build_query_string, encode_filters, encode_path_segment};
 use crate::flags::forward::{ForwardFlags, ForwardedPorts};
@@ -58,7 +59,7 @@ async fn find_service_name(client: &Client, word: &str) -> CommandResult<String>
         let filters = encode_filters(&[format!("label={STACK_LABEL}={stack}")])?;
         let services: Vec<Service> =
             client.get_decoded(&format!("/services{}", build_query_string(&[("filters", &filters)]))).await?;
-        let named = services.iter().find(|service| service.spec.name == format!("{stack}_{word}"));
+        let named = services.iter().find(|service| service.spec.name == name_in_stack(&stack, word));
         if let Some(service) = named.or_else(|| services.iter().find(|service| has_alias(service, word))) {
             return Ok(service.spec.name.clone());
         }

@@ -6,6 +6,7 @@ mod older_client;
 mod ports_and_names;
 pub(crate) mod paths;
 mod postgresql;
+mod readings;
 mod releases;
 mod request_watch;
 mod side_effects;
@@ -67,6 +68,24 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         name: "deploy_of_a_variable_after_stack_deploy_can_be_rolled_back",
         options: || Options::for_test(1),
         run: |lab| variables::of_a_stack_without_releases(lab),
+every_client: false,
+},
+Scenario {
+        name: "deploy_reads_a_file_as_compose_does",
+        options: || Options::for_test(1),
+        run: |lab| readings::as_compose(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "deploy_refuses_all_at_once_and_changes_nothing",
+        options: || Options::for_test(1),
+        run: |lab| readings::refusals(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "deploy_keeps_the_reading_of_a_running_stack",
+        options: || Options::for_test(1),
+        run: |lab| readings::switch(lab),
         every_client: false,
     },
     Scenario {
