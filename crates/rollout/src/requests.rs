@@ -52,9 +52,16 @@ pub(crate) async fn find_service(session: &dyn Session, stack: &str, name: &str)
 
 /// Returns the IDs of the swarm's networks by name.
 pub async fn fetch_network_ids(session: &dyn Session) -> Result<BTreeMap<String, String>> {
-    let networks: Vec<Network> = session.get("/networks").await?;
-    let of_swarm = networks.into_iter().filter(|network| network.scope == "swarm");
-    Ok(of_swarm.map(|network| (network.name, network.id)).collect())
+    let mut networks: Vec<Network> = session.get("/networks").await?;
+    networks.retain(|network| network.scope == "swarm");
+    // Services refer to these by an ID of the swarm, and the list has the node's.
+    for name in ["host", "bridge"] {
+        match session.get(&format!("/networks/{name}?scope=swarm")).await {
+            Err(error) if error.is_refusal() => {}
+            found => networks.push(found?),
+        }
+    }
+    Ok(networks.into_iter().map(|network| (network.name, network.id)).collect())
 }
 
 /// Creates those of the `wanted` networks that `stack` does not have.

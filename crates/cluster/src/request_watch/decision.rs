@@ -19,6 +19,8 @@ const REQUESTS_MIN: u64 = 10;
 /// A service has traffic if it has had this many requests in this time.
 const TRAFFIC_REQUESTS_MIN: usize = 12;
 const TRAFFIC_PERIOD: Duration = Duration::from_secs(3);
+/// New tasks that look worse may themselves have slowed the visitors down.
+const SUSPICIOUS_TRAFFIC_REQUESTS_MIN: usize = 3;
 /// The requests of this time before the comparison show who the visitors are, and how the old tasks served them.
 const EARLIER_PERIOD: Duration = Duration::from_secs(10);
 const FAILING_PATHS_MAX: usize = 3;
@@ -105,7 +107,8 @@ impl Judgement {
         }
         // Once the watch is under way, a short lull does not end it.
         let period = elapsed.clamp(TRAFFIC_PERIOD, TRAFFIC_PERIOD * 2);
-        let has_traffic = within(requests, period, now).len() >= TRAFFIC_REQUESTS_MIN;
+        let needed = if self.is_suspicious { SUSPICIOUS_TRAFFIC_REQUESTS_MIN } else { TRAFFIC_REQUESTS_MIN };
+        let has_traffic = within(requests, period, now).len() >= needed;
         if elapsed < length {
             return has_traffic || expected_requests(requests, length, now) >= (REQUESTS_MIN * 2) as f64;
         }

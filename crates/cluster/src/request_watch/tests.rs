@@ -199,3 +199,16 @@ fn old_tasks_that_are_clearly_worse_are_not_kept_for_the_watch() {
     update.run(5, Some(20));
     assert_eq!(update.running(), (0, 3));
 }
+
+#[test]
+fn tasks_that_look_worse_are_watched_through_a_lull() {
+    let mut update = Update::begin(1, "bad", |_, _| {});
+    update.run(1, Some(20));
+    update.run(1, Some(3));
+    for _ in 0..6 {
+        update.run(1, Some(0));
+        update.run(1, Some(1));
+    }
+    update.run(12, Some(20));
+    assert_eq!(update.result(), (UpdateState::RollbackCompleted, RequestOutcome::Worse));
+}

@@ -1,5 +1,6 @@
 //! Carries out the steps of a rollout.
 
+use super::lost_migrations::require_migrations_intact;
 use super::outside_changes::{require_release_intact, warn_of_overwritten_change};
 use super::planner::Step;
 use super::verdicts::{explain_failure, print_verdicts};
@@ -48,6 +49,7 @@ pub(super) async fn execute(session: &dyn Session, plan: &Plan, step: &Step, is_
             let waited = wait_for_services(session, stack, &plan.awaited, &plan.bystanders, limit).await;
             explain_failure(session, plan, waited).await?;
             require_release_intact(session, plan).await?;
+            require_migrations_intact(session, plan).await?;
             print_verdicts(session, plan).await
         }
         Step::CheckRoutes => require_routes_served(session, &plan.routed).await,
@@ -174,8 +176,9 @@ async fn restore(session: &dyn Session, old: &Lossless<Service>) -> Result {
     let mut warnings = [None, None, None];
     let updated = requests::update_service(session, &old.id, |present| {
         let mut spec = old.editable_spec();
-        // Other services got their volumes before the release. Updating a job for that would have run it.
-        let volumes = if spec.mode.is_job() { keep_present_volumes(&mut spec, &present.spec) } else { None };
+        // Most services got their volumes before the release. Updating one that runs once would have run it.
+        let may_lack_volumes = spec.mode.is_job() || !spec.labels.contains_key(skep_settings::COMPOSE_READING_LABEL);
+        let volumes = if may_lack_volumes { keep_present_volumes(&mut spec, &present.spec) } else { None };
         warnings = [volumes, keep_present_protection(&mut spec, &present.spec), keep_present_node(&mut spec, present)];
         let is_restored =
             specs_are_equal(present.spec_json(), &spec.to_json()) && present.pinned_image_id() == old.pinned_image_id();

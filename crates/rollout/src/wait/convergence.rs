@@ -12,11 +12,12 @@ use crate::{Error, Result, Session};
 use serde_json::json;
 use skep_api_types::service::Service as ApiService;
 use skep_api_types::task::Task;
-use skep_settings::STACK_LABEL;
+use skep_settings::{AUTOSCALE_MIN, STACK_LABEL};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const CRASHES_AFTER_IDLE_UPDATE_MAX: usize = 3;
 
 /// Waits until all tasks of the `deployed` services are running, and have stayed up for each service's update monitor
 /// period. The `bystanders` are services that were not changed, and must still run at the end. If all are in one `stack`,
@@ -44,6 +45,11 @@ pub async fn wait_for_services(
             let name = &snapshot.service.spec.name;
             if let Some(message) = &snapshot.progress.ended {
                 return Err(report_failure(session, snapshot, &format!("service {name}: {message}")).await);
+            }
+            if is_changed(snapshot) && keeps_crashing_after_idle_update(snapshot) {
+                return Err(
+                    report_failure(session, snapshot, &format!("service {name}: its new tasks keep failing")).await
+                );
             }
             let line = format!("{name}: {}", format_progress_line(&snapshot.progress));
             if !is_changed(snapshot) && snapshot.progress.has_converged() && !last_printed.contains_key(name) {
@@ -84,6 +90,15 @@ pub async fn wait_for_services(
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// The update of a service that was scaled to zero has replaced no task, so the managers do not judge the new ones.
+fn keeps_crashing_after_idle_update(ServiceSnapshot { service, tasks, progress, .. }: &ServiceSnapshot) -> bool {
+    service.spec.labels.get(AUTOSCALE_MIN).is_some_and(|min| min.trim() == "0")
+        && service.spec.update_config.as_ref().is_some_and(|config| config.failure_action == "rollback")
+        && service.previous_spec.is_some()
+        && !(progress.updating || progress.has_converged())
+        && tasks.iter().filter(|task| task.status.state == "failed").count() >= CRASHES_AFTER_IDLE_UPDATE_MAX
 }
 
 /// Fetches the `deployed` services, except scheduled jobs, which only run when they are due.

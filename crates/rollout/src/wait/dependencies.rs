@@ -208,7 +208,12 @@ mod tests {
         let job = json!({"Spec": {"Mode": {"ReplicatedJob": {"TotalCompletions": 1}}, "TaskTemplate": once}, "JobStatus": {}});
         let stopped = json!({"Slot": 1, "DesiredState": "shutdown", "Status": {"State": "shutdown"}});
         check(&job, &[stopped.clone(), task(1, "running", "")], Condition::Completed, wait("(0/1)"));
-        check(&job, &[stopped], Condition::Completed, ConditionStatus::Failed("its task failed or was stopped".into()));
+        check(
+            &job,
+            &[stopped],
+            Condition::Completed,
+            ConditionStatus::Failed("its task failed or was stopped, as by a drain or a reboot".into()),
+        );
     }
 
     #[test]

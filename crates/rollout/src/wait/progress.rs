@@ -67,7 +67,7 @@ pub async fn fetch_snapshot(session: &dyn Session, name: &str) -> Result<Service
 }
 
 /// `filters` maps the name of each filter to a list of values.
-pub(super) async fn fetch_tasks(session: &dyn Session, filters: Value) -> Result<Vec<Task>> {
+pub(crate) async fn fetch_tasks(session: &dyn Session, filters: Value) -> Result<Vec<Task>> {
     session.get(&format!("/tasks{}", build_query_string(&[("filters", &filters.to_string())]))).await
 }
 
@@ -164,8 +164,8 @@ pub fn compute_progress<'a>(service: &Service, tasks: impl Iterator<Item = &'a T
     let updating = matches!(service.update_state(), "updating" | "rollback_started");
     let error = newest_error.map(|task| task.status.err.clone());
     // During an update, the swarm's failure policy decides what a failed task means.
-    let given_up =
-        (failed && !updating).then(|| error.clone().unwrap_or_else(|| "its task failed or was stopped".into()));
+    let given_up = (failed && !updating)
+        .then(|| error.clone().unwrap_or_else(|| "its task failed or was stopped, as by a drain or a reboot".into()));
     let shown = |Task { status, .. }: &Task| {
         (
             task_state_to_bar_position(&status.state),

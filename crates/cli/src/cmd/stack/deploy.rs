@@ -75,7 +75,7 @@ async fn prune_services(client: &Client, name: &str, stack: &Stack) -> CommandRe
     Ok(())
 }
 
-pub(super) async fn check_external_networks(client: &Client, stack: &Stack) -> CommandResult {
+pub(crate) async fn check_external_networks(client: &Client, stack: &Stack) -> CommandResult {
     for network in stack.external_networks.iter().filter(|name| !NODE_LOCAL.contains(&name.as_str())) {
         let scope = match client.get_decoded::<Network>(&format!("/networks/{}", encode_path_segment(network))).await {
             Ok(found) => found.scope,

@@ -2,7 +2,7 @@
 
 mod compose_files;
 mod dependencies;
-mod deploy;
+pub(super) mod deploy;
 mod diff;
 pub(crate) mod env;
 pub(crate) mod image_tags;

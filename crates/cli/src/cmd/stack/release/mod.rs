@@ -221,7 +221,7 @@ fn refuse_dropped_variables(
     Ok(())
 }
 
-fn refuse_mistakes(
+pub(crate) fn refuse_mistakes(
     stack: &str,
     services: &[StackService],
     deployed: &BTreeMap<String, DeployedService>,

@@ -17,6 +17,7 @@ use skep_api_types::release::{FAILED, SUCCEEDED};
 use skep_api_types::service::ServiceSpec;
 use skep_api_types::task::Task;
 use skep_compose::{SecretOrConfigSpec, StackService};
+use skep_rollout::release::lost_migrations::find_lost_run;
 use skep_rollout::release::{Change, Plan};
 use skep_rollout::requests::fetch_network_ids;
 use skep_rollout::specs::comparison;
@@ -37,6 +38,7 @@ pub(super) async fn make_and_print_plan(
     for file in &candidate.new_files {
         report.announce(Action::Create, file.kind.word(), &file.spec.name, Vec::new());
     }
+    let migrations = run_once::awaited_service_keys(&services);
     let mut changes = Vec::new();
     for service in services.iter().filter(|service| !candidate.left_alone.contains(&service.name)) {
         let old = candidate.deployed.get(&service.name);
@@ -51,6 +53,12 @@ pub(super) async fn make_and_print_plan(
         if let Some(old) = old.filter(|_| !change.is_one_shot)
             && dependencies::restarts_with_dependency(service, &services, &report.services_with_new_tasks())
         {
+            run_once::force_new_run(&mut change.spec, old);
+        }
+        if let Some(old) = old.filter(|_| migrations.contains(&service.key))
+            && let Some(loss) = find_lost_run(client, old, &change).await?
+        {
+            eprintln!("WARNING: {loss}, so it runs again");
             run_once::force_new_run(&mut change.spec, old);
         }
         match old {

@@ -32,6 +32,8 @@ pub(super) enum Status {
     /// The command has ended without knowing the outcome.
     Unfinished,
     Succeeded,
+    /// The release is deployed, but a service is down or out of reach.
+    Degraded,
     #[serde(rename = "rolled back")]
     RolledBack,
     Failed,

@@ -52,7 +52,9 @@ pub(super) async fn roll_out(client: &Client, candidate: &Candidate<'_>, report:
         return Ok(());
     }
     let message = format!("interrupted: release {number} of stack {name} is deployed");
-    report.urls = unless_interrupted(Box::pin(conclude(client, candidate, number)), message).await?;
+    let conclusion =
+        async { conclude(client, candidate, number).await.inspect_err(|_| report.status = Status::Degraded) };
+    report.urls = unless_interrupted(Box::pin(conclusion), message).await?;
     Ok(())
 }
 

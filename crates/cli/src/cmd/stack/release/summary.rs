@@ -117,6 +117,9 @@ pub(super) async fn print_summary(
         let starts_on_demand =
             service.spec.labels.get(skep_settings::AUTOSCALE_MIN).is_some_and(|min| min.trim() == "0");
         let state = match counts.desired_tasks {
+            0 if service.spec.labels.contains_key(skep_settings::STOPPED_REPLICAS) => {
+                format!("release {number}, stopped until skep service start {}", wanted.name)
+            }
             0 if starts_on_demand => format!("release {number}, idle until the next request"),
             desired => format!("release {number}, {running} of {desired} {word}"),
         };

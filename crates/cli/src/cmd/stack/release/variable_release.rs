@@ -39,16 +39,20 @@ impl<'a> RunningStack<'a> {
     pub(super) async fn fetch(client: &Client, name: &'a str) -> CommandResult<Option<Self>> {
         let history = super::watch::fetch_settled_releases(client, name).await?;
         let deployed = list_objects::fetch_services_by_name(client, name).await?;
-        if deployed.is_empty() || (!history.is_empty() && history.iter().all(|release| release.status == FAILED)) {
+        let has_only_failed = !history.is_empty() && history.iter().all(|release| release.status == FAILED);
+        let is_repaired = history.last().is_some_and(|last| runs_all_services_of(last, &deployed));
+        if deployed.is_empty() || (has_only_failed && !is_repaired) {
             return Ok(None);
         }
         let mut release = match records::running_release(&history) {
             Some(running) => running.clone(),
-            None if history.iter().all(|release| release.status == ROLLED_BACK) => describe_as_release(name, &deployed),
+            None if has_only_failed || history.iter().all(|release| release.status == ROLLED_BACK) => {
+                describe_as_release(name, &deployed)
+            }
             None => {
                 return Err(anyhow!(
                     "no variable is changed, because the last release of stack {name} is unfinished or has failed: see \
-                     skep stack history {name}. Wait for it, or add --stage and deploy again"
+                     skep stack history {name}. Roll back, or add --stage and deploy again"
                 )
                 .into());
             }
@@ -204,6 +208,14 @@ impl<'a> RunningStack<'a> {
         }
         env.write(container, versions)
     }
+}
+
+/// Whether a stack runs after its first release has failed, as when `stack deploy` has repaired it.
+fn runs_all_services_of(release: &Release, deployed: &BTreeMap<String, DeployedService>) -> bool {
+    let runs = |present: &DeployedService| present.job_status.is_some() || super::summary::runs_steadily(present);
+    // A crash loop can seem to run, so something must have been changed.
+    deployed.values().any(|present| present.update_state() == "completed")
+        && release.services.iter().all(|service| deployed.get(service.name()).is_some_and(runs))
 }
 
 /// Describes a stack that `stack deploy` has made.
