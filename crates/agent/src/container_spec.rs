@@ -8,6 +8,7 @@ use skep_model::container::{
 use skep_model::feature_level::FeatureLevel;
 use skep_model::host_privileges::GPU_RESOURCE;
 use skep_model::network::{PortAndProtocol, PortBinding};
+use skep_model::network_state::OPTION_IN_HOSTS;
 use skep_model::service::{PublishMode, TaskContainerSpec, TaskResources};
 use skep_model::stored::Stored;
 use skep_model::stored::UnknownFields;
@@ -92,7 +93,15 @@ fn build_endpoint_configs(
         endpoints.insert(attachment.network.to_string(), interface);
     }
     if let Some(gateway) = gateway {
-        endpoints.insert(gateway.to_owned(), EndpointConfig::default());
+        // A server may listen only on the first address of its host name, or announce that to its peers.
+        let has_outside_clients =
+            !task.endpoint.ports.is_empty() || task.service_labels.contains_key(skep_settings::HTTPS);
+        let in_hosts = if has_outside_clients || endpoints.is_empty() { "first" } else { "no" };
+        let mut config = EndpointConfig::default();
+        if task.service_labels.contains_key(skep_settings::COMPOSE_READING_LABEL) {
+            config.driver_opts.insert(OPTION_IN_HOSTS.into(), in_hosts.into());
+        }
+        endpoints.insert(gateway.to_owned(), config);
     }
     Ok(endpoints)
 }

@@ -20,6 +20,8 @@ pub mod state_delta;
 
 /// The bridge network used for tasks' outbound traffic and for published ports.
 pub const GATEWAY_NETWORK: &str = "docker_gwbridge";
+/// The option of an endpoint that puts its addresses `first` in the container's hosts file, or leaves them out with `no`.
+pub const OPTION_IN_HOSTS: &str = "skep.in-hosts";
 
 /// How a network is implemented in the kernel.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,6 +2,7 @@
 //! path inside an untrusted directory. Crates that must be free of I/O may not depend on this one.
 
 mod atomic_file;
+mod file_bytes;
 #[cfg(target_os = "linux")]
 mod memfd;
 mod mutex;
@@ -9,6 +10,7 @@ mod mutex;
 mod safe_subpath;
 
 pub use atomic_file::{AtomicFile, Durability};
+pub use file_bytes::estimate_file_bytes;
 #[cfg(target_os = "linux")]
 pub use memfd::{create_executable_memfd, create_sealed_memfd};
 pub use mutex::lock_ignoring_poison;

@@ -29,7 +29,7 @@ const REPLACED_HEADER: &str = "skep-replaced-volume";
 pub(crate) fn public_routes() -> Router<ApiBackend> {
     Router::new()
         .route("/skep/volumes/{name}/backup", get(back_up_volume).put(restore_volume))
-        .route("/skep/volumes/{name}/import", post(import_volume))
+        .route("/skep/volumes/{name}/import", get(measure_import).post(import_volume))
 }
 
 /// Returns the routes that only the leader calls.
@@ -71,6 +71,13 @@ async fn restore_volume(
         Some(kept) => Ok((StatusCode::NO_CONTENT, [(REPLACED_HEADER, kept)]).into_response()),
         None => no_content_response(),
     }
+}
+
+/// Says roughly how much this node has at the path `source`.
+async fn measure_import(query: QueryParams) -> HandlerResult {
+    let source = std::path::PathBuf::from(query.get("source"));
+    let measured = tokio::task::spawn_blocking(move || skep_os::estimate_file_bytes(&source)).await;
+    ok_json(&json!({"Bytes": measured.map_err(|error| skep_model::Error::internal(error.to_string()))?}))
 }
 
 /// Copies the path `source` of this node into a volume. With `prepare`, it only gets ready for that.

@@ -126,7 +126,8 @@ pub(crate) struct ProjectDeployFlags {
     /// Start new volumes without the data that their directories have on this machine
     #[arg(long, conflicts_with = "copy_data")]
     pub(crate) no_copy_data: bool,
-    /// Deploy even with another env file than last time, or if a service loses a variable that is now stored
+    /// Deploy even with another env file than last time, if a service loses a variable that is now stored, or if it
+    /// leaves a volume's data behind
     #[arg(short, long)]
     pub(crate) yes: bool,
     #[command(flatten)]

@@ -8,6 +8,7 @@ mod network_attachments;
 mod node;
 mod node_blocklist;
 mod node_reports;
+mod path_volumes;
 mod secret;
 mod secret_update;
 mod service;

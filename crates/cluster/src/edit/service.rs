@@ -97,6 +97,7 @@ pub fn update_service(
         let spec = service_labels::fill_spec_from_labels(store, spec, Some(present))?;
         validate_service_spec(store, &spec)?;
         reject_immutable_changes(&before, &spec)?;
+        super::path_volumes::require_path_volumes_kept(&before, &spec)?;
         validate_new_templates(&spec, Some(&before))?;
         backups::volume_plan::validate_new_backup_plan(&spec, Some(&before))?;
         service.references = resolve_references(store, &spec, Some(present));

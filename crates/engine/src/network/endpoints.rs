@@ -16,7 +16,9 @@ use serde::{Deserialize, Serialize};
 use skep_model::container::{ContainerInfo, EndpointInfo, HostConfig};
 use skep_model::id::NetworkId;
 use skep_model::network::{PortAndProtocol, PortBinding, Protocol, mac_from_ip};
-use skep_model::network_state::{ConnectContainerRequest, DesiredEndpoint, DesiredPortForward, ResolverConfig};
+use skep_model::network_state::{
+    ConnectContainerRequest, DesiredEndpoint, DesiredPortForward, OPTION_IN_HOSTS, ResolverConfig,
+};
 use skep_model::task::SERVICE_ID_LABEL;
 use skep_model::{Error, ErrorKind, Result};
 use std::collections::BTreeMap;
@@ -147,9 +149,13 @@ impl NetworkManager {
     ) -> String {
         let mut extra = etc_files::extra_hosts(&info.host, &self.host_gateway_addresses());
         extra.extend(linked);
-        let own: Vec<IpAddr> = plan
-            .endpoints
-            .values()
+        let is_marked = |endpoint: &EndpointInfo, word: &str| {
+            endpoint.config.driver_opts.get(OPTION_IN_HOSTS).is_some_and(|given| given == word)
+        };
+        let mut listed: Vec<_> = plan.endpoints.values().filter(|endpoint| !is_marked(endpoint, "no")).collect();
+        listed.sort_by_key(|endpoint| !is_marked(endpoint, "first"));
+        let own: Vec<IpAddr> = listed
+            .iter()
             .flat_map(|attachment| attachment.ip_address.into_iter().chain(attachment.ipv6_address))
             .collect();
         etc_files::render_etc_hosts(&extra, &own, &info.config.hostname, &info.config.domainname)

@@ -53,7 +53,7 @@ variants:
     top: {services: {peer: {healthcheck: {test: [CMD, 'true'], interval: 1s}}}}
   extends: {app: {extends: {file: common.yaml, service: common}}}
   description: {app: {labels: {a: '{{ b }}'}, label_file: labels.txt, annotations: {c: d}, attach: true}}
-  image: {app: {pull_policy: never, scale: 1, logging: {driver: json-file, options: {max-size: 1m}}}}
+  image: {app: {pull_policy: missing, scale: 1, logging: {driver: json-file, options: {max-size: 1m}}}}
 
   # Values
   environment: {app: {environment: {NUMBER: 1.5, BLANK: '', REPLACED: own, BRACES: 'Hello {{ .Name }}', DOLLAR: '$$x'}}}
@@ -129,6 +129,7 @@ variants:
   secret_variable:
     app: {secrets: [{source: token, target: /mnt/token, uid: '1000', mode: 256}]}
     top: {secrets: {token: {environment: PLAIN}}}
-    excludes: [read_only]
+    # Compose 2.40 gives the file to the container's user, whatever `uid` says.
+    excludes: [read_only, user]
   config_file: {app: {configs: [{source: script, target: /mnt/script}]}, top: {configs: {script: {file: run.sh}}}}
   config_content: {app: {configs: [config]}, top: {configs: {config: {content: 'a=${PLAIN}'}}}, excludes: [read_only]}

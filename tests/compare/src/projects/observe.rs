@@ -78,6 +78,10 @@ fn add_lines(facts: &mut Facts, prefix: &str, output: &str) {
             place = format!("{place} {subject}");
             value = rest;
         }
+        // Only the file system of a tmpfs is the project's choice.
+        if kind == "mounts" && !value.starts_with("tmpfs rw") {
+            value = if value.contains(" rw") && !value.contains(" ro,") { "writable" } else { "read-only" };
+        }
         if !UNCOMPARED.contains(&kind) {
             facts.entry(place).or_default().push(value.to_owned());
         }

@@ -53,7 +53,7 @@ impl Site for ComposeHost {
     }
 
     fn deploy(&self, project: &Path, round: &str) -> Result<()> {
-        self.run(project, round, &["--progress", "quiet", "up", "--wait", "--wait-timeout", "60"]).map(drop)
+        self.run(project, round, &["--progress", "quiet", "up", "--detach"]).map(drop)
     }
 
     fn logs(&self, project: &Path, service: &str) -> Result<String> {

@@ -3,6 +3,7 @@
 use super::swarm_checks;
 use crate::cmd::compose::project_loader::StackFiles;
 use crate::cmd::local_files::LocalFileReader;
+use crate::cmd::stack::deploy::check_external_networks;
 use crate::cmd::stack::json_diff::{DiffLine, diff_fields};
 use crate::cmd::stack::list_objects::DeployedService;
 use crate::cmd::stack::release::readable_specs::shorten_entries;
@@ -71,6 +72,7 @@ pub(super) async fn explain_refusal(
         && let Ok((project, stack)) = read_whole(files, other)
         && swarm_checks::check_stack(client, &project, &stack, deployed, &mut refusals).await.is_ok()
         && refusals.is_empty()
+        && check_external_networks(client, &stack).await.is_ok()
     {
         message = format!("{message}\n{}", suggest(other));
     }

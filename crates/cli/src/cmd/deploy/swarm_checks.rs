@@ -35,14 +35,16 @@ pub(super) async fn check_stack(
         for name in stack.external_networks.iter().filter(|name| !["bridge", "host"].contains(&name.as_str())) {
             if !present.iter().any(|network| network.name == *name && network.scope == "swarm") {
                 let text = format!(
-                    "it is external, and the swarm does not have it: run skep network create -d overlay {name}"
+                    "it is external, and the swarm does not have it: run skep network create -d overlay {name}. If it \
+                     exists, an administrator must run skep access share {name} {}",
+                    project.name()
                 );
                 problems.networks.insert(name.clone(), text);
             }
         }
         check_external_volumes(client, project, stack, deployed, refusals).await?;
-        check_external_files(client, project, stack, refusals).await?;
     }
+    check_external_files(client, project, stack, refusals).await?;
     for (kind, problems) in [("network", problems.networks), ("service", problems.services)] {
         for (name, text) in problems {
             match project.position_of(&format!("{kind}s"), &name) {

@@ -3,7 +3,6 @@
 mod session;
 mod target;
 
-use skep_settings::stack_names::name_in_stack;
 use super::stack::stack_name;
 use crate::client::{build_query_string, encode_filters, encode_path_segment};
 use crate::flags::forward::{ForwardFlags, ForwardedPorts};
@@ -16,6 +15,7 @@ use skep_api_types::ports::STREAMS_MAX;
 use skep_api_types::service::Service;
 use skep_framing::RELAY_BUFFER_BYTES;
 use skep_settings::STACK_LABEL;
+use skep_settings::stack_names::name_in_stack;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::time::Duration;

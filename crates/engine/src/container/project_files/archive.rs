@@ -1,7 +1,7 @@
 //! Reads the archive of a mount. A limited identity can write one, so it is not trusted.
 
 use super::Owner;
-use skep_model::project_paths::{CONTENT, FILES_BYTES_MAX, FILES_COUNT_MAX};
+use skep_model::project_paths::{CONTENT, FILES_BYTES_MAX, FILES_COUNT_MAX, OF_CHECKOUT};
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::path::{Component, Path, PathBuf};
@@ -17,6 +17,14 @@ pub(super) struct Entry {
     pub(super) content: Content,
     pub(super) mode: u32,
     pub(super) owner: Owner,
+    /// See [`OF_CHECKOUT`].
+    pub(super) is_of_checkout: bool,
+}
+
+impl Entry {
+    pub(super) const fn new(content: Content, mode: u32, owner: Owner) -> Self {
+        Self { content, mode, owner, is_of_checkout: false }
+    }
 }
 
 pub(super) enum Content {
@@ -51,7 +59,8 @@ pub(super) fn read_entries(archive: &[u8], base: &Path, user: Owner) -> io::Resu
         let header = entry.header();
         let owner = if user.uid == 0 { Owner { uid: to_id(header.uid()?)?, gid: to_id(header.gid()?)? } } else { user };
         let path = base.components().chain(inside.components()).collect();
-        entries.insert(path, Entry { content, mode: header.mode()? & 0o1777, owner });
+        let is_of_checkout = header.username_bytes() == Some(OF_CHECKOUT.as_bytes());
+        entries.insert(path, Entry { content, mode: header.mode()? & 0o1777, owner, is_of_checkout });
     }
     Ok(entries)
 }

@@ -33,6 +33,8 @@ struct Written {
     attributes: [u32; 3],
     /// The subpath of the mount that brought the file. Only that mount removes it.
     mount: PathBuf,
+    /// Whether it stays when a release lacks it.
+    is_of_checkout: bool,
 }
 
 /// Creates those of the `entries` at whose path there is nothing.
@@ -51,7 +53,12 @@ pub(super) fn merge(tree: &Tree, mount: &Path, entries: &Entries) -> io::Result<
     let mut manifest = settle_interrupted_merge(tree, stored.clone())?;
     for (path, entry) in entries {
         let attributes = [entry.mode, entry.owner.uid, entry.owner.gid];
-        let wanted = Written { fingerprint: fingerprint(&entry.content), attributes, mount: mount.into() };
+        let wanted = Written {
+            fingerprint: fingerprint(&entry.content),
+            attributes,
+            mount: mount.into(),
+            is_of_checkout: entry.is_of_checkout,
+        };
         if manifest.files.get(path) != Some(&wanted) || (path == mount && tree.is_missing(path)) {
             if !manifest.files.contains_key(path)
                 && !matches!(entry.content, Content::Directory)
@@ -62,7 +69,8 @@ pub(super) fn merge(tree: &Tree, mount: &Path, entries: &Entries) -> io::Result<
             manifest.pending.insert(path.clone(), wanted);
         }
     }
-    let is_dropped = |(path, old): &(&PathBuf, &Written)| old.mount == mount && !entries.contains_key(*path);
+    let is_dropped =
+        |(path, old): &(&PathBuf, &Written)| old.mount == mount && !old.is_of_checkout && !entries.contains_key(*path);
     let dropped: Vec<PathBuf> = manifest.files.iter().filter(is_dropped).map(|(path, _)| path.clone()).collect();
     if manifest == stored && manifest.pending.is_empty() && dropped.is_empty() {
         return Ok(Vec::new());
@@ -97,7 +105,7 @@ fn settle_interrupted_merge(tree: &Tree, mut manifest: Manifest) -> io::Result<M
     for (path, wanted) in std::mem::take(&mut manifest.pending) {
         let Some(present) = tree.fingerprint_at(&path)? else { continue };
         if present == wanted.fingerprint || torn.as_ref() == Some(&path) {
-            manifest.files.insert(path, Written { fingerprint: present, attributes: [0; 3], mount: wanted.mount });
+            manifest.files.insert(path, Written { fingerprint: present, attributes: [0; 3], ..wanted });
         }
     }
     Ok(manifest)
@@ -118,9 +126,12 @@ fn update_entry(tree: &Tree, manifest: &Manifest, path: &Path, entry: &Entry, wa
         }
         return Ok(true);
     }
+    // An empty file only holds the place for what a container writes.
+    let is_empty = matches!(&entry.content, Content::File(bytes) if bytes.is_empty());
+    if is_empty && entry.is_of_checkout {
+        return Ok(true);
+    }
     if old.is_none_or(|old| old.fingerprint != present) {
-        // An empty file only holds the place for what a container writes.
-        let is_empty = matches!(&entry.content, Content::File(bytes) if bytes.is_empty());
         return Ok(old.map_or(is_empty, |old| old.fingerprint == wanted.fingerprint));
     }
     let is_directory = present == fingerprint(&Content::Directory);
@@ -148,6 +159,6 @@ fn load_manifest(tree: &Tree) -> io::Result<Manifest> {
 
 fn save_manifest(tree: &Tree, manifest: &Manifest) -> io::Result<()> {
     let content = Content::File(serde_json::to_vec(manifest)?);
-    tree.create(Path::new(MANIFEST), &Entry { content, mode: 0o600, owner: Owner { uid: 0, gid: 0 } })?;
+    tree.create(Path::new(MANIFEST), &Entry::new(content, 0o600, Owner { uid: 0, gid: 0 }))?;
     tree.sync_directory(Path::new(""))
 }

@@ -27,7 +27,15 @@ impl Volume {
         let mut entries = Entries::new();
         for (name, text) in files {
             let content = if *text == "/" { Content::Directory } else { Content::File(text.as_bytes().into()) };
-            entries.insert(name.into(), Entry { content, mode: 0o755, owner: Owner { uid: 0, gid: 0 } });
+            entries.insert(
+                name.into(),
+                Entry {
+                    content,
+                    mode: 0o755,
+                    owner: Owner { uid: 0, gid: 0 },
+                    is_of_checkout: name.contains("ignored"),
+                },
+            );
         }
         merge(&Tree::lock(&self.path("")).unwrap(), Path::new("c"), &entries).unwrap()
     }
@@ -84,4 +92,15 @@ fn no_release_removes_a_file_that_was_there_before() {
     volume.deploy(&[("c", "/"), ("c/photo", "1")]);
     volume.deploy(&[("c", "/")]);
     assert_eq!(volume.read("c/photo"), "1");
+}
+
+#[test]
+fn what_only_one_checkout_has_stays_and_can_be_edited() {
+    let volume = Volume::new();
+    volume.deploy(&[("c", "/"), ("c/ignored", "1")]);
+    assert!(volume.deploy(&[("c", "/")]).is_empty());
+    assert_eq!(volume.read("c/ignored"), "1");
+    volume.deploy(&[("c", "/"), ("c/ignored", "2")]);
+    volume.deploy(&[("c", "/"), ("c/ignored", "")]);
+    assert_eq!(volume.read("c/ignored"), "2");
 }

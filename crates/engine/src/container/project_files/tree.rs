@@ -65,7 +65,7 @@ impl Tree {
         for part in path.components() {
             prefix.push(part);
             if self.is_missing(&prefix) {
-                self.create(&prefix, &Entry { content: Content::Directory, mode: 0o755, owner })?;
+                self.create(&prefix, &Entry::new(Content::Directory, 0o755, owner))?;
             }
         }
         Ok(())

@@ -3,8 +3,8 @@
 mod data_protection;
 mod interruptions;
 mod older_client;
-mod ports_and_names;
 pub(crate) mod paths;
+mod ports_and_names;
 mod postgresql;
 mod readings;
 mod releases;
@@ -68,9 +68,9 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         name: "deploy_of_a_variable_after_stack_deploy_can_be_rolled_back",
         options: || Options::for_test(1),
         run: |lab| variables::of_a_stack_without_releases(lab),
-every_client: false,
-},
-Scenario {
+        every_client: false,
+    },
+    Scenario {
         name: "deploy_reads_a_file_as_compose_does",
         options: || Options::for_test(1),
         run: |lab| readings::as_compose(lab),

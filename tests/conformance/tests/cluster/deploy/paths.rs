@@ -29,6 +29,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "deploy_paths_never_start_empty_by_surprise",
+        options: || Options::for_test(1),
+        run: |lab| changed_mounts(lab),
+        every_client: false,
+    },
+    Scenario {
         name: "deploy_paths_keep_the_rows_of_postgresql",
         options: || Options::for_test(3),
         run: |lab| postgresql_in_a_directory(lab),
@@ -156,11 +162,45 @@ fn switch_of_the_reading(lab: &Lab) -> Result<()> {
     project.write("compose.yaml", &compose("sleep 3000"))?;
     project.succeeds("deploy --read-as compose", &[])?;
     append(3)?;
+    project.fails("stack deploy -d --resolve-image never -c compose.yaml shop", &["would run without it"])?;
     project.succeeds("stack rollback shop 1", &["shop_db keeps the volumes"])?;
     append(4)?;
     project.succeeds("deploy --read-as stack", &["shop_db keeps the volumes"])?;
     expect(&project, "web.1", "cat /data/rows", "1 2 3 4")?;
     expect(&project, "db.1", "cat /cache/rows", "1 2 3 4")
+}
+
+fn changed_mounts(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let project = Project::new(lab.node(1), &[("wal.db", "SQLite format 3\0\x10\0\x02\x02")])?;
+    let mount = |volumes: &str| {
+        let service = format!("{COMMON}, command: sleep 1000, deploy: {{{QUICK}}}, volumes: [{volumes}]");
+        project.write("compose.yaml", &format!("services: {{app: {{{service}}}}}"))
+    };
+    mount("'./wal.db:/wal.db'")?;
+    project.fails("deploy", &["WAL mode", "mount the directory"])?;
+
+    let directory = project.directory.display();
+    shell(
+        lab.node(1),
+        &format!("mount -t tmpfs server {directory}; cd {directory}; mkdir -p data/db; echo old >data/db/rows"),
+    )?;
+    mount("'./data/db:/db', './data:/view:ro'")?;
+    project.fails("deploy", &["A node has data in", "--copy-data"])?;
+    project.succeeds("deploy --copy-data", &[])?;
+    expect(&project, "app.1", "echo new >>/db/rows; cat /view/db/rows", "old new")?;
+    mount("'./data:/data'")?;
+    project.succeeds("deploy --no-copy-data", &[])?;
+    expect(&project, "app.1", "cat /data/db/rows", "old new")?;
+    project.succeeds("deploy", &["No service changes"])?;
+
+    mount("'./renamed:/data'")?;
+    project.fails("deploy", &["/data of service shop_app would start empty", "--yes"])?;
+    project.succeeds("stack rm --detach=false shop", &[])?;
+    project.fails("deploy", &["would start empty"])?;
+    mount("'./data:/data'")?;
+    project.succeeds("deploy", &[])?;
+    expect(&project, "app.1", "cat /data/db/rows", "old new")
 }
 
 const DATABASE: &str = r#"FROM postgresql-base

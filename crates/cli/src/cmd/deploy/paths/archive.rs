@@ -2,11 +2,11 @@
 
 use super::layout::Placed;
 use super::project_path::join_inside;
-use super::survey::{Shape, is_database};
+use super::survey::{Shape, is_database, is_tracked_file, list_ignored};
 use anyhow::{Context, Result, bail};
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use skep_model::project_paths::{CONTENT, FILES_BYTES_MAX, FILES_COUNT_MAX, PathKind};
+use skep_model::project_paths::{CONTENT, FILES_BYTES_MAX, FILES_COUNT_MAX, OF_CHECKOUT, PathKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -22,10 +22,15 @@ type Listing = BTreeMap<PathBuf, (Header, Option<PathBuf>)>;
 /// # Errors
 /// A file cannot be read, or there are too many. The message says what to do.
 pub(super) fn pack(placed: &Placed, covered: &BTreeSet<PathBuf>, bytes_left: &mut u64) -> Result<Vec<u8>> {
-    let listing = match placed.kind {
+    let mut listing = match placed.kind {
+        _ if placed.path.found.shape == Shape::Missing => Listing::new(),
         PathKind::Files | PathKind::Merged => list_files(placed, covered, bytes_left)?,
         PathKind::Data | PathKind::Host => list_empty_places(placed),
     };
+    // The runtime cannot create a mount point in a read-only directory.
+    for inside in covered.iter().filter(|_| placed.kind == PathKind::Files) {
+        add_empty_place(&mut listing, inside, placed.path.local.join(inside).is_file());
+    }
     if listing.is_empty() {
         return Ok(Vec::new());
     }
@@ -53,6 +58,7 @@ fn list_files(placed: &Placed, covered: &BTreeSet<PathBuf>, bytes_left: &mut u64
     let mut listing = Listing::new();
     let mut queue = vec![PathBuf::new()];
     let mut bytes = 0;
+    let ignored = if is_merged { list_ignored(&root) } else { BTreeSet::new() };
     while let Some(inside) = queue.pop() {
         let local = join_inside(&root, &inside);
         let is_left_out = inside.ends_with(".git") || (is_merged && local != root && is_database(&local));
@@ -90,11 +96,12 @@ fn list_files(placed: &Placed, covered: &BTreeSet<PathBuf>, bytes_left: &mut u64
             header.set_uid(metadata.uid().into());
             header.set_gid(metadata.gid().into());
         }
+        let is_placeholder =
+            is_merged && local == root && metadata.is_file() && metadata.len() == 0 && !is_tracked_file(&root);
+        if is_placeholder || inside.ancestors().any(|above| ignored.contains(above)) {
+            header.set_username(OF_CHECKOUT)?;
+        }
         listing.insert(inside, (header, Some(local)));
-    }
-    // The runtime cannot create a mount point in a read-only directory.
-    for inside in covered.iter().filter(|_| !is_merged) {
-        add_empty_place(&mut listing, inside, root.join(inside).is_file());
     }
     *bytes_left -= bytes;
     Ok(listing)

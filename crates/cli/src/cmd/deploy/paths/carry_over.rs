@@ -53,7 +53,9 @@ pub(super) async fn carry_over(
     for transfer in &to_copy {
         import(client, transfer, true).await?;
     }
-    println!("Stopping the services that use this data. After an interruption, {HOW_TO_FINISH}");
+    if !users.is_empty() {
+        println!("Stopping the services that use this data. After an interruption, {HOW_TO_FINISH}");
+    }
     if let Err(error) = stop_and_copy(client, &users, transfers, &to_copy).await {
         // A new task would not get the anonymous volume of the stopped one.
         if to_copy.len() < transfers.len() || transfers.iter().any(|transfer| transfer.anonymous_of.is_some()) {
@@ -120,7 +122,7 @@ async fn wait_until_stopped(client: &Client, service: &DeployedService) -> Comma
     Ok(())
 }
 
-async fn import(client: &Client, transfer: &Transfer, only_prepares: bool) -> CommandResult<Value> {
+pub(super) fn import_path(transfer: &Transfer, only_prepares: bool) -> String {
     let Transfer { node_id, source, volume, .. } = transfer;
     let flag = |is_set: bool| if is_set { "1" } else { "" };
     let query = build_query_string(&[
@@ -128,12 +130,12 @@ async fn import(client: &Client, transfer: &Transfer, only_prepares: bool) -> Co
         ("subpath", flag(transfer.is_subpath)),
         ("prepare", flag(only_prepares)),
     ]);
-    let path = format!(
-        "/skep/nodes/{}/skep/volumes/{}/import{query}",
-        encode_path_segment(node_id),
-        encode_path_segment(volume)
-    );
-    client.post(&path, Value::Null).await.map_err(|error| {
+    format!("/skep/nodes/{}/skep/volumes/{}/import{query}", encode_path_segment(node_id), encode_path_segment(volume))
+}
+
+async fn import(client: &Client, transfer: &Transfer, only_prepares: bool) -> CommandResult<Value> {
+    let Transfer { source, volume, .. } = transfer;
+    client.post(&import_path(transfer, only_prepares), Value::Null).await.map_err(|error| {
         let reason = match error {
             CommandError::Api(error) if error.status == 403 => "leave this deploy to an administrator".to_owned(),
             error => error.to_string(),

@@ -24,6 +24,7 @@ pub(super) async fn choose_volumes(
     client: &Client,
     placed: &[Placed],
     existing: &BTreeSet<String>,
+    in_use: &BTreeSet<String>,
     carried: &BTreeSet<&str>,
     flags: &ProjectDeployFlags,
 ) -> CommandResult<BTreeSet<String>> {
@@ -42,6 +43,15 @@ pub(super) async fn choose_volumes(
             println!("The data in {key} on this machine is to be copied to volume {name}, once");
             chosen.insert(name.clone());
             keys.push(key.as_str());
+        } else if flags.copy_data && !in_use.contains(name) {
+            return Err(anyhow!(
+                "nothing is deployed, because volume {name} has earlier data of {key}. To use that, leave out --copy-data. \
+                 To copy again, first run skep volume rm {name} on its node"
+            ).into());
+        } else if flags.copy_data {
+            eprintln!(
+                "WARNING: the data in {key} on this machine is not copied, because the stack runs on volume {name}"
+            );
         } else if one.kind == PathKind::Data && one.path.chosen.is_none() && !one.path.found.is_data {
             eprintln!(
                 "WARNING: the files in {key} are not sent. To send them, write x-skep: {{paths: {{{key}: merged}}}}"

@@ -10,6 +10,8 @@ use skep_model::project_paths::{CONTENT, PathKind};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+pub(super) const LONE_DATABASE_ADVICE: &str = "mount the directory of the database instead, because a new task lacks the journal that SQLite writes beside the file";
+
 pub(super) struct Placed {
     pub(super) path: ProjectPath,
     pub(super) kind: PathKind,
@@ -58,6 +60,12 @@ impl Placed {
     /// Returns the volume if it stands for this very path, and not for a directory above it.
     pub(super) fn own_volume(&self) -> Option<&PathVolume> {
         self.volume.as_ref().filter(|volume| volume.local == self.path.local)
+    }
+
+    /// Whether a database is written without its directory, and the user has not chosen that.
+    pub(super) fn is_lone_database(&self) -> bool {
+        let path = &self.path;
+        path.found.shape == Shape::File && path.found.is_data && path.is_written && path.chosen.is_none()
     }
 
     pub(super) fn describe(&self) -> String {

@@ -7,6 +7,7 @@ mod anonymous;
 mod archive;
 mod carry_over;
 mod copy_in;
+mod empty_starts;
 mod layout;
 mod names;
 mod placement;
@@ -18,7 +19,7 @@ mod tests;
 mod transfers;
 
 use crate::cmd::stack::list_objects::{DeployedService, fetch_services_by_name};
-use crate::cmd::stack::release::ServiceImage;
+use crate::cmd::stack::release::{ServiceImage, refuse_mistakes};
 use crate::cmd::{ask_confirmation, print_warnings};
 use crate::flags::stack::ProjectDeployFlags;
 use crate::{Client, CommandResult, terminal};
@@ -31,6 +32,7 @@ use skep_model::feature_level::FeatureLevel;
 use skep_rollout::specs::data_protection::{keep_present_volumes, path_of_volume};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use transfers::Transfer;
 
 type Deployed = BTreeMap<String, DeployedService>;
 
@@ -66,11 +68,14 @@ pub(super) async fn plan_paths(
         }
         return Ok(plan);
     }
-    let paths = project_path::list_project_paths(project, directory, &plan.mounted, stack);
     let mut existing = mounted_volumes(&deployed);
+    if !plan.mounted.by_source.is_empty() {
+        existing.extend(fetch_volumes(client).await?.into_iter().map(|copy| copy.name));
+    }
+    let earlier = earlier_paths(name, &deployed, &existing);
+    let paths = project_path::list_project_paths(project, directory, &plan.mounted, stack, &earlier);
     if !paths.is_empty() {
         require_current_nodes(client, name).await?;
-        existing.extend(fetch_volumes(client).await?.into_iter().map(|copy| copy.name));
     }
     plan.placed = layout::place_paths(name, paths, &existing);
     let mut refusals = Refusals::default();
@@ -82,9 +87,13 @@ pub(super) async fn plan_paths(
     for line in lines {
         println!("{line}");
     }
+    for database in plan.placed.iter().filter(|one| one.is_lone_database()) {
+        eprintln!("WARNING: {}: {}", database.path.key, layout::LONE_DATABASE_ADVICE);
+    }
     let transfers = transfers::find_transfers(client, stack, &plan.placed, &deployed).await?;
     let carried: BTreeSet<&str> = transfers.iter().map(|transfer| transfer.volume.as_str()).collect();
-    plan.to_copy = copy_in::choose_volumes(client, &plan.placed, &existing, &carried, flags).await?;
+    plan.to_copy =
+        copy_in::choose_volumes(client, &plan.placed, &existing, &mounted_volumes(&deployed), &carried, flags).await?;
     Ok(plan)
 }
 
@@ -108,25 +117,84 @@ impl PathPlan {
             }
         }
         print_warnings(&unmounted_volume_warnings(stack, &deployed));
-        let transfers = transfers::find_transfers(client, stack, &self.placed, &deployed).await?;
-        for transfer in &transfers {
-            println!("{transfer}");
+        let mut mounts = stack.services.iter().flat_map(|service| service.spec.task_template.mounts());
+        if mounts.all(|mount| path_of_volume(mount).is_none()) {
+            return Ok(());
         }
+        let transfers = self.agree_on_data(client, stack, &deployed, flags).await?;
         if flags.rollout.diff {
             return Ok(());
         }
         if !transfers.is_empty() {
             require_current_nodes(client, &self.stack).await?;
-            let question = "The services that use this data are stopped while it is copied.";
-            if !(flags.read_as.is_some() || flags.copy_data || is_confirmed(question)) {
-                return Err(
-                    anyhow!("stack {} is not deployed. {question} To agree, add --copy-data", self.stack).into()
-                );
-            }
+            // No service may be stopped for a release that is then refused.
+            refuse_mistakes(&self.stack, &stack.services, &deployed, flags.prune)?;
             carry_over::carry_over(client, &self.stack, &transfers, &deployed).await?;
         }
         copy_in::copy_to_volumes(client, &self.placed, &self.to_copy).await
     }
+
+    /// Returns the data to carry over on the nodes, once the user has agreed to that and to what starts empty.
+    async fn agree_on_data(
+        &self,
+        client: &Client,
+        stack: &Stack,
+        deployed: &Deployed,
+        flags: &ProjectDeployFlags,
+    ) -> CommandResult<Vec<Transfer>> {
+        let ask = |question: &str, flag: &str| -> CommandResult {
+            if flags.rollout.diff {
+                eprintln!("WARNING: {question}");
+            } else if !is_confirmed(question) {
+                return Err(anyhow!("stack {} is not deployed. {question} To agree, add {flag}", self.stack).into());
+            }
+            Ok(())
+        };
+        let mut filled = mounted_volumes(deployed);
+        filled.extend(fetch_volumes(client).await?.into_iter().map(|copy| copy.name));
+        let mut transfers = transfers::find_transfers(client, stack, &self.placed, deployed).await?;
+        let is_resumed = carry_over::require_none_unfinished(deployed).is_err();
+        for transfer in &transfers {
+            println!("{transfer}");
+            if !filled.insert(transfer.volume.clone()) && !is_resumed && !flags.yes {
+                ask(&format!("Volume {} exists, and its content would be put aside.", transfer.volume), "--yes")?;
+            }
+        }
+        if !transfers.is_empty() && flags.read_as.is_none() && !flags.copy_data {
+            ask("The services that use this data are stopped while it is copied.", "--copy-data")?;
+        }
+        filled.extend(self.to_copy.iter().cloned());
+        if !flags.no_copy_data {
+            for transfer in empty_starts::find_data_on_nodes(client, &self.stack, &self.placed, &filled).await? {
+                if !flags.copy_data {
+                    let question =
+                        format!("A node has data in {}, with a copy of which the stack would start.", transfer.source);
+                    ask(&question, "--copy-data. --no-copy-data starts empty, and --read-as stack uses it in place")?;
+                }
+                println!("{transfer}");
+                filled.insert(transfer.volume.clone());
+                transfers.push(transfer);
+            }
+        }
+        let mut replaced = deployed.clone();
+        replaced.retain(|name, _| flags.prune || stack.services.iter().any(|service| service.name == *name));
+        let replaced = (!deployed.is_empty()).then_some(&replaced);
+        if let Some(question) =
+            empty_starts::find_abandoned_data(&self.stack, stack, replaced, &filled).filter(|_| !flags.yes)
+        {
+            ask(&question, "--yes")?;
+        }
+        Ok(transfers)
+    }
+}
+
+/// Returns the keys of the paths for which the stack has volumes.
+fn earlier_paths(stack: &str, deployed: &Deployed, existing: &BTreeSet<String>) -> BTreeSet<String> {
+    if deployed.is_empty() {
+        return existing.iter().filter_map(|name| names::find_path_of_name(stack, name)).collect();
+    }
+    let mounts = deployed.values().flat_map(|old| old.spec.task_template.mounts());
+    mounts.filter_map(path_of_volume).map(str::to_owned).collect()
 }
 
 fn mounted_volumes(deployed: &Deployed) -> BTreeSet<String> {

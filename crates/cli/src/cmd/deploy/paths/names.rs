@@ -7,6 +7,8 @@ use skep_model::project_paths::VOLUME_PATH_LABEL;
 
 /// Leaves room in a secret's name for the hash, the number of the piece and the version.
 const READABLE_LENGTH_MAX: usize = 44;
+const SEPARATORS: [&str; 5] = ["/", "/.", "-", "_", "."];
+const WORDS_TRIED_MAX: usize = 6;
 
 /// Returns a name such as `shop_db-data-1a2b3c4d`. The hash keeps `./db/data` and `./db-data` apart.
 pub(super) fn name_after_path(stack: &str, path: &str) -> String {
@@ -17,6 +19,23 @@ pub(super) fn name_after_path(stack: &str, path: &str) -> String {
     }
     readable.truncate(READABLE_LENGTH_MAX.saturating_sub(stack.len() + 1));
     format!("{stack}_{readable}-{}", hex::encode(&Sha256::digest(path)[..4]))
+}
+
+/// Whether `name` has the form that [`name_after_path`] gives.
+pub(super) fn is_named_after_path(stack: &str, name: &str) -> bool {
+    let parts = name.strip_prefix(stack).and_then(|rest| rest.strip_prefix('_')?.rsplit_once('-'));
+    parts.is_some_and(|(readable, hash)| !readable.contains('_') && hex::decode(hash).is_ok_and(|hash| hash.len() == 4))
+}
+
+/// Finds the path in the project's directory for which the data volume `name` stands. After `stack rm` no spec says so,
+/// and the name has lost the separators, so this tries the usual ones against the hash.
+pub(super) fn find_path_of_name(stack: &str, name: &str) -> Option<String> {
+    let (readable, _) = name.strip_prefix(stack)?.strip_prefix('_')?.rsplit_once('-')?;
+    let mut paths = vec![".".to_owned()];
+    for word in readable.split('-').take(WORDS_TRIED_MAX) {
+        paths = paths.iter().flat_map(|path| SEPARATORS.map(|separator| format!("{path}{separator}{word}"))).collect();
+    }
+    paths.into_iter().find(|path| name_after_path(stack, path) == name)
 }
 
 /// Returns a mount of the stack's `volume`, which stands for `path`.

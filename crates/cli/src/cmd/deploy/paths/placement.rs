@@ -81,28 +81,54 @@ fn named_node(spec: &ServiceSpec) -> Option<String> {
 /// The API socket lists only the containers of its own node.
 fn join_proxy_and_its_services(name: &str, stack: &mut Stack) -> Option<String> {
     let has_reader = stack.services.iter().any(reads_api_socket);
-    let proxy = stack.services.iter().find(|service| has_reader && is_proxy(service))?.name.clone();
+    let Some(proxy) = stack.services.iter().find(|service| has_reader && is_proxy(service)) else {
+        return join_reader_and_plain_services(name, stack);
+    };
+    let proxy = proxy.name.clone();
     let has_marked = stack.services.iter().any(|service| service.name != proxy && is_marked_for_proxy(service));
     let has_service_labels = |service: &StackService| service.spec.labels.keys().any(|key| is_proxy_label(key));
     // A proxy that is set up for a swarm reads the labels of services, and finds tasks on every node.
     if !has_marked && stack.services.iter().any(has_service_labels) {
         return None;
     }
-    let labels = [(NAMESPACE_LABEL.into(), name.into())].into();
-    let mount = Mount {
-        read_only: true,
-        volume_options: Some(VolumeOptions { labels, ..VolumeOptions::default() }),
-        ..Mount::new("volume", &format!("{name}_same-node"), SAME_NODE_TARGET)
-    };
     for service in stack.services.iter_mut().filter(|service| follows_volumes(&service.spec)) {
         if !has_marked || service.name == proxy || reads_api_socket(service) || is_marked_for_proxy(service) {
-            service.spec.container_mut().mounts.push(mount.clone());
+            service.spec.container_mut().mounts.push(same_node_mount(name));
         }
     }
     Some(format!(
         "Service {proxy} sees only its own node through the API socket, so the services behind it run there too. The \
          built-in proxy reaches every node: write ports: [\"HOST:PORT/https\"], as docs/from-traefik.md shows"
     ))
+}
+
+/// A log collector or a dashboard expects to see its whole project. What the file itself places stays where it is.
+fn join_reader_and_plain_services(name: &str, stack: &mut Stack) -> Option<String> {
+    let reader = stack.services.iter().find(|service| reads_api_socket(service) && is_for_one_host(&service.spec));
+    let reader = reader.filter(|_| stack.services.len() > 1)?.name.clone();
+    for service in stack.services.iter_mut().filter(|service| is_for_one_host(&service.spec)) {
+        service.spec.container_mut().mounts.push(same_node_mount(name));
+    }
+    Some(format!(
+        "Service {reader} sees only its own node through the API socket, so the other services run there too, unless \
+         they have replicas, constraints or a standby"
+    ))
+}
+
+fn is_for_one_host(spec: &ServiceSpec) -> bool {
+    follows_volumes(spec)
+        && !has_several_replicas(spec)
+        && spec.task_template.constraints().is_empty()
+        && !spec.labels.contains_key(skep_settings::STANDBY)
+}
+
+fn same_node_mount(name: &str) -> Mount {
+    let labels = [(NAMESPACE_LABEL.into(), name.into())].into();
+    Mount {
+        read_only: true,
+        volume_options: Some(VolumeOptions { labels, ..VolumeOptions::default() }),
+        ..Mount::new("volume", &format!("{name}_same-node"), SAME_NODE_TARGET)
+    }
 }
 
 fn reads_api_socket(service: &StackService) -> bool {

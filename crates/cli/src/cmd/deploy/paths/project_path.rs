@@ -20,12 +20,13 @@ pub(super) struct ProjectPath {
     pub(super) found: Found,
 }
 
-/// Lists the paths, each directory before those inside it.
+/// Lists the paths, each directory before those inside it. `earlier` has the keys of the paths that have volumes.
 pub(super) fn list_project_paths(
     project: &Project,
     directory: &Path,
     mounted: &MountedPaths,
     stack: &Stack,
+    earlier: &BTreeSet<String>,
 ) -> Vec<ProjectPath> {
     let mut paths = BTreeMap::<PathBuf, ProjectPath>::new();
     for mount in stack.services.iter().flat_map(|service| service.spec.task_template.mounts()) {
@@ -51,11 +52,33 @@ pub(super) fn list_project_paths(
         path.targets.insert(mount.target.clone().into());
         path.is_written |= !mount.read_only;
     }
+    add_earlier_inner_paths(&mut paths, earlier);
     let all: BTreeSet<PathBuf> = paths.keys().cloned().collect();
     for path in paths.values_mut() {
         path.found = survey(&path.local, &path.targets, &all, directory);
     }
     paths.into_values().filter(|path| path.found.shape != Shape::Special).collect()
+}
+
+/// If the files now mount `./data` instead of `./data/db`, the volume of the latter must show inside the former.
+fn add_earlier_inner_paths(paths: &mut BTreeMap<PathBuf, ProjectPath>, earlier: &BTreeSet<String>) {
+    for key in earlier {
+        let around = paths.values().find_map(|outer| Some((outer, strictly_inside(key.as_ref(), outer.key.as_ref())?)));
+        let Some((outer, inside)) = around else { continue };
+        let local = outer.local.join(inside);
+        let inner = ProjectPath {
+            key: key.clone(),
+            sources: [local.to_string_lossy().into_owned()].into(),
+            targets: outer.targets.iter().map(|target| target.join(inside)).collect(),
+            local: local.clone(),
+            position: outer.position.clone(),
+            is_written: outer.is_written,
+            may_create: true,
+            chosen: None,
+            found: Found::default(),
+        };
+        paths.entry(local).or_insert(inner);
+    }
 }
 
 /// Returns the key and the local path, unless the file names a path of the node.

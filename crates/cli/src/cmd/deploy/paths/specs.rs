@@ -1,9 +1,9 @@
 //! Writes the decisions on paths into the specs of a stack.
 
-use super::layout::{PathVolume, Placed};
+use super::layout::{LONE_DATABASE_ADVICE, PathVolume, Placed};
 use super::names::{name_after_path, volume_mount};
 use super::project_path::strictly_inside;
-use super::survey::Shape;
+use super::survey::{Shape, has_write_ahead_log};
 use super::{Deployed, archive};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -12,7 +12,7 @@ use skep_api_types::secret::SecretOrConfigSpec as SecretBody;
 use skep_api_types::service::{ContainerSpec, FileTarget, SecretReference};
 use skep_compose::{MountedPaths, NAMESPACE_LABEL, Refusals, SecretOrConfigSpec, Stack};
 use skep_model::project_paths::{FILES_BYTES_MAX, PathKind, path_label, piece_file_name};
-use skep_rollout::specs::data_protection::{host_path_of, path_of_volume};
+use skep_rollout::specs::data_protection::host_path_of;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -28,21 +28,22 @@ pub(super) fn mount_project_paths(
     refusals: &mut Refusals,
 ) {
     for service in &mut stack.services {
-        let old = deployed.get(&service.name).map_or(&[][..], |old| old.spec.task_template.mounts());
-        add_inner_mounts(&mut service.spec.container_mut().mounts, placed, old);
+        add_inner_mounts(&mut service.spec.container_mut().mounts, placed);
     }
     let mut bytes_left = FILES_BYTES_MAX;
     let mut pieces = BTreeMap::new();
     for one in placed {
         let path = &one.path;
-        if path.found.shape == Shape::Missing {
-            if one.volume.is_none() && (!path.may_create || had_content(one, stack, deployed)) {
-                let advice = format!("restore it, or use the server's with x-skep: {{paths: {{{}: host}}}}", path.key);
-                refusals.add(&path.position, format!("{} does not exist on this machine", path.key), advice);
-            }
-            continue;
+        let covered = covered_paths(one, placed, stack);
+        let is_empty = path.found.shape == Shape::Missing && one.volume.is_none() && covered.is_empty();
+        if is_empty && (!path.may_create || had_content(one, stack, deployed)) {
+            let advice = format!("restore it, or use the server's with x-skep: {{paths: {{{}: host}}}}", path.key);
+            refusals.add(&path.position, format!("{} does not exist on this machine", path.key), advice);
         }
-        match archive::pack(one, &covered_paths(one, placed, stack), &mut bytes_left) {
+        if one.is_lone_database() && has_write_ahead_log(&path.local) {
+            refusals.add(&path.position, format!("{} is in WAL mode", path.key), LONE_DATABASE_ADVICE);
+        }
+        match archive::pack(one, &covered, &mut bytes_left) {
             Ok(archive) => drop(pieces.insert(&path.key, add_secrets(name, stack, &path.key, &archive))),
             Err(error) => refusals.add(&path.position, format!("cannot send {}", path.key), format!("{error:#}")),
         }
@@ -64,9 +65,8 @@ fn find_placed<'a>(placed: &'a [Placed], mount: &Mount) -> Option<&'a Placed> {
     placed.iter().find(|one| one.path.sources.contains(&mount.source))
 }
 
-/// Lets a service that mounts a directory see the paths inside it that are stored elsewhere. That includes those among
-/// its `old` mounts which the files no longer name.
-fn add_inner_mounts(mounts: &mut Vec<Mount>, placed: &[Placed], old: &[Mount]) {
+/// Lets a service that mounts a directory see the paths inside it that are stored elsewhere.
+fn add_inner_mounts(mounts: &mut Vec<Mount>, placed: &[Placed]) {
     for mount in mounts.clone() {
         let Some(outer) = find_placed(placed, &mount) else { continue };
         let mut inner_mounts = Vec::new();
@@ -74,15 +74,6 @@ fn add_inner_mounts(mounts: &mut Vec<Mount>, placed: &[Placed], old: &[Mount]) {
             let inside = strictly_inside(&inner.path.local, &outer.path.local);
             if let Some((inside, source)) = inside.zip(inner.path.sources.first()) {
                 inner_mounts.push((inside, Mount::new("bind", source, "")));
-            }
-        }
-        for earlier in old.iter().filter(|earlier| outer.volume.as_ref().is_none_or(|own| own.name != earlier.source)) {
-            let inside = path_of_volume(earlier).and_then(|key| strictly_inside(key.as_ref(), outer.path.key.as_ref()));
-            let is_named = placed.iter().any(|one| Some(one.path.key.as_str()) == path_of_volume(earlier));
-            if let Some(inside) =
-                inside.filter(|inside| !is_named && Path::new(&mount.target).join(inside) == Path::new(&earlier.target))
-            {
-                inner_mounts.push((inside, earlier.clone()));
             }
         }
         for (inside, inner) in inner_mounts {
@@ -178,7 +169,7 @@ fn add_mount(stack: &str, container: &mut ContainerSpec, written: &Mount, placed
     }
 }
 
-fn mount_of_volume(stack: &str, volume: &PathVolume, local: &Path, target: &str) -> Mount {
+pub(super) fn mount_of_volume(stack: &str, volume: &PathVolume, local: &Path, target: &str) -> Mount {
     let mut mount = volume_mount(stack, &volume.name, &volume.key, target);
     let options = mount.volume_options.get_or_insert_default();
     options.subpath = volume.subpath(local);

@@ -14,6 +14,7 @@ const PLACEHOLDERS: [&str; 6] = [".gitkeep", ".keep", ".gitignore", ".placeholde
 const DATABASE_MARKERS: [&str; 6] =
     ["PG_VERSION", "ibdata1", "aria_log_control", "WiredTiger", "appendonlydir", ".minio.sys"];
 const DATABASE_EXTENSIONS: [&str; 4] = ["sqlite", "sqlite3", "rdb", "aof"];
+const SQLITE_HEADER: &[u8; 16] = b"SQLite format 3\0";
 const DATA_NAMES: [&str; 7] = ["upload", "uploads", "media", "storage", "library", "backups", "logs"];
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -115,7 +116,15 @@ pub(super) fn is_database(path: &Path) -> bool {
     let mut start = [0; 16];
     main.is_file()
         && File::open(main).and_then(|mut file| file.read_exact(&mut start)).is_ok()
-        && start == *b"SQLite format 3\0"
+        && start == *SQLITE_HEADER
+}
+
+/// Whether `path` is a database of SQLite that keeps its newest commits in a file beside it.
+pub(super) fn has_write_ahead_log(path: &Path) -> bool {
+    let mut header = [0; 19];
+    File::open(path).and_then(|mut file| file.read_exact(&mut header)).is_ok()
+        && header.starts_with(SQLITE_HEADER)
+        && header[18] == 2
 }
 
 fn is_placeholder(path: &Path) -> bool {
@@ -129,6 +138,18 @@ fn has_data_name(path: &Path) -> bool {
 
 fn is_ignored(directory: &Path) -> bool {
     git(directory, &["check-ignore", "-q", "--", &directory.to_string_lossy()]).is_some()
+}
+
+/// Whether Git has the single file `path`.
+pub(super) fn is_tracked_file(path: &Path) -> bool {
+    git(path.parent().unwrap_or(path), &["ls-files", "--error-unmatch", "--", &path.to_string_lossy()]).is_some()
+}
+
+/// Lists what Git ignores in `directory`, unless that is all of it.
+pub(super) fn list_ignored(directory: &Path) -> BTreeSet<PathBuf> {
+    let listed = git(directory, &["ls-files", "-z", "--others", "--ignored", "--exclude-standard", "--directory"]);
+    let listed = listed.filter(|_| !is_ignored(directory)).unwrap_or_default();
+    listed.split_terminator('\0').map(PathBuf::from).collect()
 }
 
 fn has_tracked_files(directory: &Path, mounted: &BTreeSet<PathBuf>) -> bool {

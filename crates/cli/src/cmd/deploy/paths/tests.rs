@@ -27,8 +27,11 @@ fn plan(files: &[(&str, &str)], volumes: &str, existing: &mut BTreeSet<String>) 
     let project = skep_compose::load_for_deploy(&request, &DeployLoadOptions::default(), &LocalFileReader).unwrap();
     let mut stack = project.to_stack("shop", &LocalFileReader).unwrap();
     let mounted = project.mounted_paths("shop").map_err(|error| error.to_string())?;
-    let placed =
-        layout::place_paths("shop", project_path::list_project_paths(&project, &directory, &mounted, &stack), existing);
+    let placed = layout::place_paths(
+        "shop",
+        project_path::list_project_paths(&project, &directory, &mounted, &stack, &BTreeSet::new()),
+        existing,
+    );
     existing.extend(placed.iter().filter_map(|one| Some(one.volume.as_ref()?.name.clone())));
     let mut refusals = Refusals::default();
     specs::mount_project_paths("shop", &mut stack, &placed, &Deployed::new(), &mut refusals);

@@ -1,0 +1,108 @@
+//! Keeps a service from starting on a new, empty volume while its data is somewhere else.
+
+use super::layout::{Form, PathVolume, Placed};
+use super::names::is_named_after_path;
+use super::specs::mount_of_volume;
+use super::transfers::Transfer;
+use super::{Deployed, carry_over};
+use crate::{Client, CommandError, CommandResult};
+use anyhow::anyhow;
+use skep_api_types::node::Node;
+use skep_api_types::service::ServiceSpec;
+use skep_compose::Stack;
+use skep_model::project_paths::{PathKind, path_label, volume_of_replica};
+use skep_rollout::specs::data_protection::path_of_volume;
+use std::collections::BTreeSet;
+
+/// Finds the data that Compose, or a removed stack with the older reading, has left at a path of the project on a
+/// node. `filled` has the volumes that exist or are going to get a copy.
+pub(super) async fn find_data_on_nodes(
+    client: &Client,
+    stack: &str,
+    placed: &[Placed],
+    filled: &BTreeSet<String>,
+) -> CommandResult<Vec<Transfer>> {
+    let mut volumes: Vec<&PathVolume> = placed.iter().filter_map(Placed::own_volume).collect();
+    volumes.retain(|volume| volume.form == Form::Data && !filled.contains(&volume.name));
+    let nodes: Vec<Node> = if volumes.is_empty() { Vec::new() } else { client.get_decoded("/nodes").await? };
+    let mut transfers = Vec::new();
+    for volume in volumes {
+        // A node may have the same checkout as this machine.
+        let own_bytes = skep_os::estimate_file_bytes(&volume.local);
+        let mut holders = Vec::new();
+        for node in nodes.iter().filter(|node| node.status.state == "ready") {
+            let transfer = Transfer {
+                node_id: node.id.clone(),
+                source: volume.local.to_string_lossy().into_owned(),
+                volume: volume.name.clone(),
+                is_subpath: false,
+                mount: mount_of_volume(stack, volume, &volume.local, ""),
+                anonymous_of: None,
+            };
+            if bytes_at_source(client, &transfer).await? > own_bytes {
+                holders.push(node.description.hostname.as_str());
+                transfers.push(transfer);
+            }
+        }
+        if holders.len() > 1 {
+            return Err(anyhow!(
+                "stack {stack} is not deployed, because the nodes {} each have data in {}. Rename all but the right \
+                 one, or start empty with --no-copy-data",
+                holders.join(", "),
+                volume.local.display()
+            )
+            .into());
+        }
+    }
+    Ok(transfers)
+}
+
+async fn bytes_at_source(client: &Client, transfer: &Transfer) -> CommandResult<u64> {
+    match client.get(&carry_over::import_path(transfer, true)).await {
+        // A limited identity cannot have mounted a path of a node. A silent node must not stop a new app.
+        Err(CommandError::Api(error)) => {
+            if error.status != 403 {
+                eprintln!("WARNING: cannot check whether a node has data in {}: {}", transfer.source, error.message);
+            }
+            Ok(0)
+        }
+        response => Ok(response?["Bytes"].as_u64().unwrap_or(0)),
+    }
+}
+
+/// Explains that `stack` gives up a volume with data and gets an empty one, as after a path or a service was renamed.
+/// `replaced` has the deployed services that the release updates or removes, or is `None` if none is deployed.
+pub(super) fn find_abandoned_data(
+    name: &str,
+    stack: &Stack,
+    replaced: Option<&Deployed>,
+    filled: &BTreeSet<String>,
+) -> Option<String> {
+    let specs = || stack.services.iter().map(|service| &*service.spec);
+    let (empty, _) = specs().flat_map(data_volumes).find(|(_, volume)| !filled.contains(volume))?;
+    let mounts = specs().flat_map(|spec| spec.task_template.mounts());
+    let mounted: BTreeSet<String> = mounts.map(|mount| volume_of_replica(&mount.source, 1)).collect();
+    let earlier: BTreeSet<String> = match replaced {
+        Some(replaced) => replaced.values().flat_map(|old| data_volumes(&old.spec)).map(|(_, volume)| volume).collect(),
+        None => filled.iter().filter(|volume| is_named_after_path(name, volume)).cloned().collect(),
+    };
+    let abandoned = Vec::from_iter(earlier.difference(&mounted).map(String::as_str));
+    let first = abandoned.first()?;
+    Some(format!(
+        "{empty} would start empty, while nothing would mount {} any more. To go on with that data, restore the earlier \
+         path or name, or mount it as a named volume with {{name: {first}, external: true}}.",
+        abandoned.join(", ")
+    ))
+}
+
+/// Describes each place of `spec` with a volume that stands for data, and names that volume.
+fn data_volumes(spec: &ServiceSpec) -> Vec<(String, String)> {
+    let Some(container) = &spec.task_template.container_spec else { return Vec::new() };
+    let mut volumes = Vec::new();
+    for mount in container.mounts.iter().filter(|mount| path_of_volume(mount).is_some()) {
+        if container.labels.get(&path_label(&mount.target)).is_none_or(|kind| kind == PathKind::Data.name()) {
+            volumes.push((format!("{} of service {}", mount.target, spec.name), volume_of_replica(&mount.source, 1)));
+        }
+    }
+    volumes
+}
