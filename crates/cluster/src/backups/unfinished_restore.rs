@@ -1,7 +1,11 @@
 //! Keeps a service stopped while a restore has replaced only some of its volumes.
 
 use crate::labels::lookup::non_empty_label;
-use skep_model::service::{ServiceMode, ServiceSpec, UNFINISHED_RESTORE_LABEL};
+use crate::store::Store;
+use skep_model::node::NodeState;
+use skep_model::operation::Subject;
+use skep_model::service::{Service, ServiceMode, ServiceSpec, UNFINISHED_RESTORE_LABEL};
+use skep_model::volume::{Volume, VolumeMovePhase};
 use skep_model::{Error, Result};
 
 /// Returns why the service must not start, if a restore of it has not finished.
@@ -38,6 +42,42 @@ pub(crate) fn apply_update(before: &ServiceSpec, after: &mut ServiceSpec) -> Res
     Ok(())
 }
 
+/// A restore writes to the node that had the volume at its beginning, so a move would leave its result behind.
+pub(crate) fn reason_against_move(store: &Store, record: &Volume) -> Option<String> {
+    let mut users = record.users.keys().filter_map(|user| store.service(user.as_str()));
+    let restored = users.find(|user| !user.pending_delete && explain(&user.spec).is_some())?;
+    Some(format!("a restore of service {} has not finished", restored.spec.name))
+}
+
+/// Refuses to begin a restore while a volume of `service` is being moved.
+pub(crate) fn require_no_move(store: &Store, service: &Service) -> Result<()> {
+    for node in store.nodes().filter(|node| node.status.state != NodeState::Down) {
+        for record in
+            store.volumes_of_node(node.id.as_str()).filter(|record| record.users.contains_key(service.id.as_str()))
+        {
+            let mut moves = node.moves.iter().filter(|moving| moving.phase != VolumeMovePhase::Failed);
+            if moves.any(|moving| moving.volumes.contains(&record.name)) {
+                return Err(Error::conflict(format!(
+                    "service {} is not restored, because volume {} is being moved: try again afterwards",
+                    service.spec.name, record.name
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Refuses to remove a service that the leader is restoring. Its successor would start on volumes from different times.
+pub(crate) fn require_removable(store: &Store, service: &Service) -> Result<()> {
+    let name = &service.spec.name;
+    if explain(&service.spec).is_some() && store.operation(&Subject::Restore(service.id.as_str()).id()).is_some() {
+        return Err(Error::conflict(format!(
+            "service {name} is being restored: remove it after skep service wait {name}"
+        )));
+    }
+    Ok(())
+}
+
 /// Whether an update is made during a restore, or marks its beginning or its end.
 pub(crate) fn covers_update(before: &ServiceSpec, after: &ServiceSpec) -> bool {
     [before, after].iter().any(|spec| spec.labels.contains_key(UNFINISHED_RESTORE_LABEL))
@@ -46,6 +86,30 @@ pub(crate) fn covers_update(before: &ServiceSpec, after: &ServiceSpec) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::edit;
+    use crate::volume_test_helpers::cluster_with_database;
+    use skep_model::node::Availability;
+
+    #[test]
+    fn a_drain_waits_for_a_restore_and_a_restore_for_a_drain() {
+        let (mut world, id) = cluster_with_database();
+        let set = |spec: &mut ServiceSpec, backup: &str, replicas| {
+            spec.labels.insert(UNFINISHED_RESTORE_LABEL.into(), backup.into());
+            spec.mode = ServiceMode::Replicated { replicas };
+        };
+        world.update_service(&id, |spec| set(spec, "1a2b", 0));
+        world.run_with_volumes_until_idle();
+        world.set_availability("n2", Availability::Drain);
+        world.plan_until_idle();
+        assert!(world.store.node("n2").unwrap().moves.is_empty());
+        world.update_service(&id, |spec| set(spec, "", 0));
+        world.update_service(&id, |spec| set(spec, "", 1));
+        world.plan_until_idle();
+        let Service { mut spec, meta, .. } = Service::clone(world.store.service(id.as_str()).unwrap());
+        set(&mut spec, "1a2b", 0);
+        let refused = edit::update_service(&world.store, &id, meta.version, spec, false, world.now).unwrap_err();
+        assert!(refused.message.contains("is being moved"), "{refused}");
+    }
     use crate::edit;
     use crate::testing::TestCluster;
     use crate::volume_test_helpers::spec_with_volumes;

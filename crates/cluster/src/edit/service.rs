@@ -124,6 +124,7 @@ pub fn update_service(
         && backups::unfinished_restore::explain(&service.spec).is_some()
     {
         crate::operations::require_restorable(store, &before)?;
+        backups::unfinished_restore::require_no_move(store, present)?;
     }
     reject_port_conflicts(store, &service.spec.endpoint, Some(id))?;
     require_ingress_network(store, &service.spec.endpoint)?;
@@ -217,6 +218,7 @@ fn put_service_with_feature_level(store: &Store, mut service: Service) -> Result
 /// The service does not exist.
 pub fn remove_service(store: &Store, id: &ServiceId, _now: Timestamp) -> Result<Vec<Write>> {
     let mut service = (**find_service(store, id)?).clone();
+    backups::unfinished_restore::require_removable(store, &service)?;
     service.pending_delete = true;
     Ok(vec![Write::put(Object::Service(Arc::new(service)))])
 }

@@ -1,7 +1,7 @@
 //! Carries out the steps of a restore.
 
 use super::planner::Step;
-use super::targets::{Placement, RestoreTarget};
+use super::targets::{Placement, RestoreTarget, is_chosen};
 use super::{Plan, ServiceState};
 use crate::requests::{Update, service_path, update_service};
 use crate::specs::stopping::{scale_spec_to_saved_replicas, scale_spec_to_zero};
@@ -33,7 +33,10 @@ pub(super) async fn execute(session: &dyn Session, plan: &Plan, step: &Step, is_
             };
             edit_spec(session, plan, stop).await
         }
-        Step::AwaitStop => wait_for_service(session, plan).await,
+        Step::AwaitStop => {
+            wait_for_service(session, plan).await?;
+            require_not_moved(session, plan).await
+        }
         Step::RestoreVolume(target) => {
             let restored = restore_volume(session, plan, target, is_repeat).await;
             restored.map_err(|error| error.context(format!("volume {} was not restored", target.volume)))
@@ -115,9 +118,22 @@ async fn restore_volume(session: &dyn Session, plan: &Plan, target: &RestoreTarg
         }
     }
     match placement {
-        Placement::InPlace => Ok(()),
+        // Managers of 0.4 move a volume even during its restore.
+        Placement::InPlace => require_not_moved(session, plan).await,
         Placement::NewCopy { replaces } => switch_to_copy(session, target, replaces.as_deref(), is_repeat).await,
     }
+}
+
+/// Fails if the service no longer uses a copy that is restored in place.
+async fn require_not_moved(session: &dyn Session, plan: &Plan) -> Result {
+    let copies: Vec<VolumeCopy> = session.get("/skep/volumes").await?;
+    for RestoreTarget { volume, node_id, hostname, placement } in &plan.targets {
+        let is_used = |copy: &VolumeCopy| copy.name == *volume && copy.node_id == *node_id && is_chosen(copy);
+        if *placement == Placement::InPlace && !copies.iter().any(is_used) {
+            return Err(Error::new(format!("volume {volume} has left node {hostname} meanwhile: restore again")));
+        }
+    }
+    Ok(())
 }
 
 /// Without the label, the service may have run since, and a restore would take its new data.

@@ -80,7 +80,7 @@ fn find_used_copy<'a>(
 }
 
 /// Whether the swarm has chosen this copy for its services, even if the copy is gone.
-fn is_chosen(copy: &VolumeCopy) -> bool {
+pub(super) fn is_chosen(copy: &VolumeCopy) -> bool {
     matches!(copy.state.as_str(), "current" | "missing")
 }
 

@@ -2,6 +2,7 @@
 //! The tasks keep running there until most of the data has been copied.
 
 use super::placement::{volume_records_of_slot, volumes_out_of_sync_reason};
+use crate::backups::unfinished_restore;
 use crate::placement_constraint;
 use crate::plan::draft_plan::DraftPlan;
 use crate::plan::node_suitability::{NodeLoads, SchedulerFilters, format_failed_filter, node_display_name};
@@ -251,9 +252,12 @@ impl<'a> MoveTargetRequirements<'a> {
             return Some(format!("node {} has not created volume {volume} yet", node_display_name(self.from)));
         }
         let records = store.volumes_of_node(self.from.id.as_str());
-        let mut moved = records.filter(|record| self.volumes.contains(&record.name));
-        if let Some(reason) = moved.find_map(|record| reason_against_move(store, record)) {
-            return Some(reason);
+        for record in records.filter(|record| self.volumes.contains(&record.name)) {
+            let reason =
+                reason_against_move(store, record).or_else(|| unfinished_restore::reason_against_move(store, record));
+            if reason.is_some() {
+                return reason;
+            }
         }
         for (task, _) in &self.users {
             if let Some(reason) = crate::bind_mounts::reason_against_volume_move(store, task, to) {
