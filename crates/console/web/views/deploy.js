@@ -50,6 +50,8 @@ export async function deploy(root, signal) {
     const given = {name: name.value.trim(), prune: prune.checked, variables: variables.value, file: await textOf((chosen.files ?? [])[0])};
     const differences = await run('diff', given);
     const apply = async () => {
+      show(result, h('p', {}, 'Comparing…'));
+      if ((await run('diff', given)) !== differences) throw new Error('Nothing is deployed, because the stack has changed meanwhile. Show the differences again.');
       const progress = h('div');
       const ended = new AbortController();
       show(result, h('p', {}, 'Deploying, until all tasks are running…'), progress);

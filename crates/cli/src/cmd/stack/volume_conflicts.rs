@@ -7,7 +7,7 @@ use anyhow::anyhow;
 use skep_api_types::container::ContainerSummary;
 use skep_api_types::mount::Mount;
 use skep_api_types::service::{ContainerSpec, ServiceSpec};
-use skep_compose::{IMAGE_LABEL, Stack};
+use skep_compose::{IMAGE_LABEL, Reading, Stack};
 use skep_rollout::specs::images::image_id_in_tag;
 
 /// Rejects a stack whose volumes are in use by a compose project of the same name on this node.
@@ -35,7 +35,7 @@ pub(super) async fn check_compose_volume_conflict(client: &Client, name: &str, s
 
 /// Rejects a deployment that appears to rename a service without `--prune`, because the old and the new service would
 /// write to the same volume. A rename is assumed if a new service has the same image, command and volume as a service
-/// that is no longer in the compose file.
+/// that is no longer in the compose file. If the file is read as Compose does, the same volume is enough.
 pub(super) async fn reject_renamed_service_sharing_volume(client: &Client, name: &str, stack: &Stack) -> CommandResult {
     let present = list_objects::fetch_services_by_name(client, name).await?;
     let left_out = || present.iter().filter(|(name, _)| stack.services.iter().all(|service| service.name != **name));
@@ -44,9 +44,8 @@ pub(super) async fn reject_renamed_service_sharing_volume(client: &Client, name:
             left_out().find_map(|(old, service)| Some((old, find_shared_writable_volume(&service.spec, &new.spec)?)))
         {
             return Err(anyhow!(
-                "service {} would write to volume {volume} beside service {old}, which is not in the file and runs the \
-                 same program. If it was renamed, deploy with --prune. If both are to run, give the new one the label \
-                 skep.volumes=shared",
+                "service {} would write to volume {volume} beside service {old}, which is not in the file. If it was \
+                 renamed, deploy with --prune. If both are to run, give the new one the label skep.volumes=shared",
                 new.name
             )
             .into());
@@ -69,13 +68,16 @@ fn find_shared_writable_volume(old: &ServiceSpec, new: &ServiceSpec) -> Option<S
     let is_shared =
         |spec: &ServiceSpec| spec.labels.get(skep_settings::VOLUMES).is_some_and(|value| value.contains("shared"));
     let is_stopped = old.mode.replicated.as_ref().is_some_and(|replicated| replicated.replicas == Some(0));
-    if !is_same_program || is_shared(old) || is_shared(new) || is_stopped {
+    // Compose would call the old one an orphan, and a renamed database may have been edited too.
+    let is_of_compose = Reading::of(new) == Reading::Compose;
+    if !(is_same_program || is_of_compose) || is_shared(old) || is_shared(new) || is_stopped {
         return None;
     }
     let is_common = |mount: &&Mount| {
         !mount.source.is_empty()
             && !mount.source.contains("{{.Service")
-            && writable_volume_mounts(before).any(|other| other.source == mount.source && other.target == mount.target)
+            && writable_volume_mounts(before)
+                .any(|other| other.source == mount.source && (is_of_compose || other.target == mount.target))
     };
     writable_volume_mounts(after).find(is_common).map(|mount| mount.source.clone())
 }

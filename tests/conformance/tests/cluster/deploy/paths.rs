@@ -156,6 +156,8 @@ fn switch_of_the_reading(lab: &Lab) -> Result<()> {
     let append = |row: u32| run(&project, "db.1", &format!("echo {row} | tee -a /data/rows /cache/rows"));
     project.succeeds("deploy --read-as stack", &[])?;
     append(1)?;
+    project.write("compose.yaml", &compose("sleep 2000").replace("./data:/data", "./other:/other"))?;
+    project.fails("deploy --read-as compose", &["is not carried over"])?;
     project.write("compose.yaml", &compose("false"))?;
     project.fails("deploy --read-as compose", &["The data is carried over", "The stack runs release 1"])?;
     append(2)?;
@@ -194,6 +196,9 @@ fn changed_mounts(lab: &Lab) -> Result<()> {
     expect(&project, "app.1", "cat /data/db/rows", "old new")?;
     project.succeeds("deploy", &["No service changes"])?;
 
+    project
+        .write("compose.yaml", "services: {renamed: {image: busybox, command: sleep 5, volumes: ['./data:/other']}}")?;
+    project.fails("deploy", &["beside service shop_app", "--prune"])?;
     mount("'./renamed:/data'")?;
     project.fails("deploy", &["/data of service shop_app would start empty", "--yes"])?;
     project.succeeds("stack rm --detach=false shop", &[])?;

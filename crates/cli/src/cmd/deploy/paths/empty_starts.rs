@@ -11,8 +11,9 @@ use skep_api_types::node::Node;
 use skep_api_types::service::ServiceSpec;
 use skep_compose::Stack;
 use skep_model::project_paths::{PathKind, path_label, volume_of_replica};
-use skep_rollout::specs::data_protection::path_of_volume;
+use skep_rollout::specs::data_protection::{host_path_of, path_of_volume};
 use std::collections::BTreeSet;
+use std::path::Path;
 
 /// Finds the data that Compose, or a removed stack with the older reading, has left at a path of the project on a
 /// node. `filled` has the volumes that exist or are going to get a copy.
@@ -77,11 +78,25 @@ pub(super) fn find_abandoned_data(
     stack: &Stack,
     replaced: Option<&Deployed>,
     filled: &BTreeSet<String>,
+    transfers: &[Transfer],
 ) -> Option<String> {
     let specs = || stack.services.iter().map(|service| &*service.spec);
     let (empty, _) = specs().flat_map(data_volumes).find(|(_, volume)| !filled.contains(volume))?;
     let mounts = specs().flat_map(|spec| spec.task_template.mounts());
     let mounted: BTreeSet<String> = mounts.map(|mount| volume_of_replica(&mount.source, 1)).collect();
+    let is_kept =
+        |path: &str| mounted.contains(path) || transfers.iter().any(|it| Path::new(path).starts_with(&it.source));
+    for old in replaced.into_iter().flat_map(Deployed::values) {
+        let written =
+            old.spec.task_template.mounts().iter().filter(|mount| !mount.read_only && !mounted.contains(&mount.source));
+        if let Some(path) = written.filter_map(host_path_of).find(|path| !is_kept(path) && !path.ends_with(".sock")) {
+            return Some(format!(
+                "{empty} would start empty, while {path} of service {} is not carried over. To keep that data, first \
+                 deploy with the service's earlier name and the mount's earlier target.",
+                old.spec.name
+            ));
+        }
+    }
     let earlier: BTreeSet<String> = match replaced {
         Some(replaced) => replaced.values().flat_map(|old| data_volumes(&old.spec)).map(|(_, volume)| volume).collect(),
         None => filled.iter().filter(|volume| is_named_after_path(name, volume)).cloned().collect(),

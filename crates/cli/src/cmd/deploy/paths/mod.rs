@@ -180,7 +180,7 @@ impl PathPlan {
         replaced.retain(|name, _| flags.prune || stack.services.iter().any(|service| service.name == *name));
         let replaced = (!deployed.is_empty()).then_some(&replaced);
         if let Some(question) =
-            empty_starts::find_abandoned_data(&self.stack, stack, replaced, &filled).filter(|_| !flags.yes)
+            empty_starts::find_abandoned_data(&self.stack, stack, replaced, &filled, &transfers).filter(|_| !flags.yes)
         {
             ask(&question, "--yes")?;
         }

@@ -133,7 +133,9 @@ fn same_node_mount(name: &str) -> Mount {
 
 fn reads_api_socket(service: &StackService) -> bool {
     let mut sources = service.spec.task_template.mounts().iter().map(|mount| &mount.source);
-    sources.any(|source| source.ends_with("/docker.sock") || source.ends_with("/skep.sock"))
+    sources.any(|source| {
+        source.ends_with("/docker.sock") || source.ends_with("/skep.sock") || source.trim_end_matches('/') == "/var/run"
+    })
 }
 
 fn is_proxy(service: &StackService) -> bool {

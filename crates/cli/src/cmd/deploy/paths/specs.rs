@@ -189,8 +189,11 @@ pub(super) fn mark_host_paths(
     for service in &mut stack.services {
         let old = deployed_container(deployed, &service.name);
         let container = service.spec.container_mut();
-        for mount in container.mounts.iter().filter(|mount| mount.kind == "bind") {
+        for mount in container.mounts.iter_mut().filter(|mount| mount.kind == "bind") {
             let Some(given) = mounted.by_source.get(&mount.source) else { continue };
+            if let Some(source) = find_deployed_source(&given.written, mount, deployed) {
+                source.clone_into(&mut mount.source);
+            }
             let label = path_label(&mount.target);
             let is_same = |other: &Mount| other.source == mount.source && other.target == mount.target;
             let may_be_missing = match old.filter(|old| old.mounts.iter().any(is_same)) {
@@ -206,4 +209,15 @@ pub(super) fn mark_host_paths(
         }
     }
     lines
+}
+
+/// A relative path of the node stays where the stack has it, even if this checkout is in another directory.
+fn find_deployed_source<'a>(written: &str, mount: &Mount, deployed: &'a Deployed) -> Option<&'a str> {
+    let tail =
+        written.strip_prefix("./").or_else(|| written.strip_prefix("../")).or_else(|| written.strip_prefix("~/"))?;
+    let old = deployed.values().flat_map(|old| old.spec.task_template.mounts());
+    let alike = old.filter(|old| old.kind == "bind" && Path::new(&old.source).ends_with(tail));
+    // `./data` is also the end of a longer path, such as `./db/data`.
+    let best = alike.min_by_key(|old| (old.source != mount.source, old.target != mount.target, old.source.len()))?;
+    (best.target == mount.target).then_some(&best.source)
 }

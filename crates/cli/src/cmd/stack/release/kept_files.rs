@@ -15,7 +15,7 @@ pub(super) async fn warn_of_kept_files(client: &Client, services: &[StackService
         match fetch_kept_files(client, name).await {
             Ok(None) => {}
             Ok(Some(files)) => eprintln!(
-                "WARNING: service {name} does not get this release's version of {}, which a container has changed. To \
+                "WARNING: service {name} does not get this release's version of {}, which was changed on its node. To \
                  use the project's, mount it with :ro, or overwrite it with skep cp",
                 files.replace('\n', ", ")
             ),
