@@ -7,6 +7,7 @@ use skep_model::feature_level::FeatureLevel;
 use skep_model::operation::{Journal, Operation, Subject, Submitter, journal_id};
 use skep_model::release::ConfidentialJson;
 use skep_model::service::{Service, ServiceSpec};
+use skep_model::task::{ONE_OFF_LABEL, TaskState};
 use skep_model::{Error, Result, Timestamp};
 use std::sync::Arc;
 use std::time::Duration;
@@ -75,7 +76,24 @@ pub fn begin_restore(store: &Store, service: &Service, new: NewOperation, now: T
 /// A restore during a rollout could leave new code on an old schema.
 pub(crate) fn require_restorable(store: &Store, spec: &ServiceSpec) -> Result<()> {
     let Some(stack) = spec.labels.get(skep_settings::STACK_LABEL) else { return Ok(()) };
-    require_no_rollout(store, stack).map_err(|error| error.context(format!("service {} is not restored", spec.name)))
+    let is_quiet = require_no_rollout(store, stack).and_then(|()| require_no_migration(store, stack));
+    is_quiet.map_err(|error| error.context(format!("service {} is not restored", spec.name)))
+}
+
+/// A cancelled release leaves its migration running, whose second half would land on the restored data.
+fn require_no_migration(store: &Store, stack: &str) -> Result<()> {
+    for job in store.services().filter(|service| service.spec.mode.is_job() && service.schedule.is_none()) {
+        let ServiceSpec { name, labels, task, .. } = &job.spec;
+        let is_migration = labels.get(skep_settings::STACK_LABEL).is_some_and(|own| own == stack)
+            && !task.container.labels.contains_key(ONE_OFF_LABEL);
+        let mut tasks = store.tasks_of_service(job.id.as_str());
+        if is_migration && tasks.any(|task| task.is_active() && task.status.state == TaskState::Running) {
+            return Err(Error::conflict(format!(
+                "job {name} of its stack still runs: wait for it, or stop it with skep service rm {name}"
+            )));
+        }
+    }
+    Ok(())
 }
 
 pub(crate) fn require_no_rollout(store: &Store, stack: &str) -> Result<()> {

@@ -121,7 +121,8 @@ fn try_service(
     let mut spec = fill_spec_from_labels(store, spec, present)?;
     validate_service_spec(store, &spec)?;
     validate_new_templates(&spec, present.map(|present| &present.spec))?;
-    reject_port_conflicts(store, &spec.endpoint, Some(&id))?;
+    reject_port_conflicts(store, &spec.endpoint, Some(&id))
+        .map_err(|error| Error::invalid(format!("{}: publish another port", error.message)))?;
     // A network that is missing has its own refusal.
     let wanted = spec.task.networks.len();
     spec.task.networks.retain(|it| store.network(&it.target).or_else(|| store.network_by_name(&it.target)).is_some());

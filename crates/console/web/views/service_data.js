@@ -82,7 +82,7 @@ export async function backups(pane, signal, id) {
 async function restore(name, backup) {
   const question = `Stop ${name}, and restore ${backup.Volumes.join(', ')} as of ${moment(backup.Time)}? The present content is kept in other volumes.`;
   if ((await ask(question, 'Restore')) === null) return undefined;
-  notify(`Restoring ${name}… This goes on if you close the page.`, 'busy');
+  notify(`Restoring ${name}… Once the service has stopped, this goes on without the console.`, 'busy');
   const lines = (await run('restore', {name, backup: backup.ID})).split('\n');
   const remarks = lines.filter(line => /^(The previous content|WARNING)/.test(line));
   notify([`${name} is restored.`, ...remarks].join(' '), 'busy');

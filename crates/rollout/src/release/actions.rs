@@ -69,6 +69,7 @@ pub(super) async fn execute(session: &dyn Session, plan: &Plan, step: &Step, is_
             let restored = restore(session, earlier_state_of(plan, name)?).await;
             restored.map_err(|error| error.context(format!("service {name}")))
         }
+        Step::RestoreFiles(name) => restore_files(session, earlier_state_of(plan, name)?).await,
         Step::RevertVariables => requests::revert_variables(session, &plan.stack, &plan.variable_reverts).await,
         Step::Record { status, cause } => record(session, plan, status, cause).await,
     }
@@ -194,6 +195,17 @@ async fn restore(session: &dyn Session, old: &Lossless<Service>) -> Result {
     updated.await?;
     session.notify_all(warnings.into_iter().flatten());
     Ok(())
+}
+
+async fn restore_files(session: &dyn Session, old: &Lossless<Service>) -> Result {
+    session.announce(format!("Restarting service {} with its earlier files", old.spec.name));
+    let updated = requests::update_service(session, &old.id, |present| {
+        let mut spec = present.editable_spec();
+        // Counting from the earlier spec makes a repeat harmless.
+        spec.task_template.force_update = old.spec.task_template.force_update + 1;
+        Ok(Some(Update { spec, ..Update::default() }))
+    });
+    updated.await
 }
 
 async fn record(session: &dyn Session, plan: &Plan, status: &str, cause: &str) -> Result {

@@ -5,6 +5,7 @@
 use super::Plan;
 use crate::Result;
 use crate::driver::Standing;
+use crate::specs::merged_files::merged_files;
 use crate::specs::overlap::can_run_beside_old_task;
 use crate::specs::renames::is_predecessor;
 use crate::wait::dependencies::DependencyWait;
@@ -57,6 +58,8 @@ pub(super) enum Step {
     /// Never fails, because the service may need one that is restored later.
     AwaitRecreated(String),
     Restore(String),
+    /// Replaces the tasks of an unchanged service, which puts its files back into their volumes.
+    RestoreFiles(String),
     RevertVariables,
     /// Stores the release's final status, and removes what only expired releases used.
     Record {
@@ -192,10 +195,27 @@ fn rollback_steps(plan: &Plan, state: &State) -> VecDeque<Step> {
     }
     steps.extend(others.iter().map(|name| Step::Restore((*name).clone())));
     restored.extend(successors.into_iter().chain(others).cloned());
+    for name in plan.before.keys().filter(is_restorable).filter(|name| has_got_new_files(plan, state, name)) {
+        steps.push_back(Step::RestoreFiles(name.clone()));
+        restored.push(name.clone());
+    }
     if !restored.is_empty() {
         steps.push_back(Step::AwaitServices(restored));
     }
     steps
+}
+
+/// Whether a service that the release has not reached sees its files, because a migration or another service has
+/// merged them into a volume that they share.
+fn has_got_new_files(plan: &Plan, state: &State, name: &String) -> bool {
+    if state.sent.contains(name) || state.removed.contains(name) || is_one_shot(plan, name) {
+        return false;
+    }
+    let own = plan.before.get(name).map(|old| merged_files(&old.spec)).unwrap_or_default();
+    // A restored service brings the earlier files back itself.
+    let sent = state.sent.iter().filter(|sent| is_one_shot(plan, sent) || !plan.before.contains_key(*sent));
+    let mut brought = sent.filter_map(|sent| plan.change(sent)).flat_map(|change| merged_files(&change.spec));
+    brought.any(|(volume, secrets)| own.get(volume).is_some_and(|earlier| *earlier != secrets))
 }
 
 fn has_taken_over(plan: &Plan, state: &State, name: &str) -> bool {

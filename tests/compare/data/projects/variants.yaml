@@ -51,9 +51,10 @@ variants:
   depends_on_healthy:
     app: {depends_on: {peer: {condition: service_healthy, restart: true}}}
     top: {services: {peer: {healthcheck: {test: [CMD, 'true'], interval: 1s}}}}
+  profiles: {top: {services: {behind: {image: app, profiles: [debug], environment: {ROLE: peer}}}}}
   extends: {app: {extends: {file: common.yaml, service: common}}}
   description: {app: {labels: {a: '{{ b }}'}, label_file: labels.txt, annotations: {c: d}, attach: true}}
-  image: {app: {pull_policy: missing, scale: 1, logging: {driver: json-file, options: {max-size: 1m}}}}
+  image: {app: {pull_policy: missing, platform: linux, scale: 1, logging: {driver: json-file, options: {max-size: 1m}}}}
 
   # Values
   environment: {app: {environment: {NUMBER: 1.5, BLANK: '', REPLACED: own, BRACES: 'Hello {{ .Name }}', DOLLAR: '$$x'}}}
@@ -68,7 +69,7 @@ variants:
   memswap_limit: {app: {mem_limit: 256m, memswap_limit: 300m, mem_swappiness: 10}, excludes: [deploy]}
   cpus: {app: {cpus: 1.5}, excludes: [deploy, cpu_quota]}
   cpu_quota: {app: {cpu_quota: 150000, cpu_period: 100000}, excludes: [deploy]}
-  cpu_shares: {app: {cpu_shares: 512}}
+  cpu_shares: {app: {cpu_shares: 512, cpuset: '0-1'}}
   pids_limit: {app: {pids_limit: 200}, excludes: [deploy]}
   resources: {app: {deploy: {resources: {limits: {cpus: '1.5', memory: 128M, pids: 300}, reservations: {memory: 16M}}}}}
   oom_score_adj: {app: {oom_score_adj: 200}}

@@ -139,6 +139,20 @@ fn merge(key: &str, value: &mut Value, more: &Value) -> bool {
 mod tests {
     use super::*;
 
+    /// These reach the host, or need something outside the project. `tests/conformance` tries builds.
+    const UNTRIED: [&str; 5] = ["build", "devices", "external_links", "gpus", "privileged"];
+
+    #[test]
+    fn every_key_of_a_service_that_the_manual_calls_honoured_has_a_variant() {
+        let manual = data::read_text(&data::path("../../../docs/compose-files.md")).unwrap();
+        let variants = data::read_text(&data::path("projects/variants.yaml")).unwrap();
+        let rows = manual.split_once("## Honoured keys").unwrap().1.lines();
+        let cells = rows.filter_map(|row| row.strip_prefix("| `services` | ")?.split(" |").next());
+        let keys = cells.flat_map(|cell| cell.split(", ")).map(|key| key.trim_matches('`'));
+        let untried: BTreeSet<&str> = keys.filter(|key| !variants.contains(&format!("{key}: "))).collect();
+        assert_eq!(untried, UNTRIED.into());
+    }
+
     #[test]
     fn variants_share_a_project_unless_they_contradict_each_other() {
         let catalog = Catalog::read(None).unwrap();

@@ -35,6 +35,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "deploy_paths_go_back_after_a_failed_migration",
+        options: || Options::for_test(1),
+        run: |lab| failed_migration(lab),
+        every_client: false,
+    },
+    Scenario {
         name: "deploy_paths_keep_the_rows_of_postgresql",
         options: || Options::for_test(3),
         run: |lab| postgresql_in_a_directory(lab),
@@ -206,6 +212,22 @@ fn changed_mounts(lab: &Lab) -> Result<()> {
     mount("'./data:/data'")?;
     project.succeeds("deploy", &[])?;
     expect(&project, "app.1", "cat /data/db/rows", "old new")
+}
+
+/// The app is on the host's network, and so also shows that an unchanged deploy of such a service changes nothing.
+fn failed_migration(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let compose = format!(
+        "services:\n  migrate: {{image: busybox, command: sh /app/code, volumes: ['.:/app']}}\n  app: {{{COMMON}, command: \
+         sleep 1000, volumes: ['.:/app'], network_mode: host, deploy: {{{QUICK}}}, depends_on: {{migrate: {{condition: \
+         service_completed_successfully}}}}}}\n"
+    );
+    let project = Project::new(lab.node(1), &[("compose.yaml", &compose), ("code", "true")])?;
+    project.succeeds("deploy", &[])?;
+    project.succeeds("deploy", &["No service changes"])?;
+    project.write("code", "false")?;
+    project.fails("deploy", &["The stack runs release 1"])?;
+    expect(&project, "app.1", "cat /app/code", "true")
 }
 
 const DATABASE: &str = r#"FROM postgresql-base

@@ -22,6 +22,8 @@ use std::time::{Duration, Instant};
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// What a node says while it still works on the copy for an interrupted deploy.
+const EARLIER_COPY: &str = "being restored or moved here already";
 const HOW_TO_FINISH: &str = "finish with skep deploy --read-as compose";
 
 pub(super) fn require_none_unfinished(deployed: &Deployed) -> CommandResult {
@@ -53,12 +55,18 @@ pub(super) async fn carry_over(
     for transfer in &to_copy {
         import(client, transfer, true).await?;
     }
+    let stays =
+        |user: &&DeployedService| user.spec.labels.get(skep_settings::BIND_MOUNTS).is_some_and(|it| it == "stay");
+    let may_change_nodes = !users.iter().all(stays) && client.get_decoded::<Vec<Value>>("/nodes").await?.len() > 1;
     if !users.is_empty() {
         println!("Stopping the services that use this data. After an interruption, {HOW_TO_FINISH}");
     }
     if let Err(error) = stop_and_copy(client, &users, transfers, &to_copy).await {
-        // A new task would not get the anonymous volume of the stopped one.
-        if to_copy.len() < transfers.len() || transfers.iter().any(|transfer| transfer.anonymous_of.is_some()) {
+        // A new task would not get the anonymous volume of the stopped one, and might start on another node's directory.
+        if to_copy.len() < transfers.len()
+            || may_change_nodes
+            || transfers.iter().any(|transfer| transfer.anonymous_of.is_some())
+        {
             return Err(
                 anyhow!("{error}\nThe services stay stopped, and their data is unchanged: {HOW_TO_FINISH}").into()
             );
@@ -135,7 +143,16 @@ pub(super) fn import_path(transfer: &Transfer, only_prepares: bool) -> String {
 
 async fn import(client: &Client, transfer: &Transfer, only_prepares: bool) -> CommandResult<Value> {
     let Transfer { source, volume, .. } = transfer;
-    client.post(&import_path(transfer, only_prepares), Value::Null).await.map_err(|error| {
+    let began = Instant::now();
+    let response = loop {
+        match client.post(&import_path(transfer, only_prepares), Value::Null).await {
+            Err(CommandError::Api(error)) if error.message.contains(EARLIER_COPY) && began.elapsed() < STOP_TIMEOUT => {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            response => break response,
+        }
+    };
+    response.map_err(|error| {
         let reason = match error {
             CommandError::Api(error) if error.status == 403 => "leave this deploy to an administrator".to_owned(),
             error => error.to_string(),

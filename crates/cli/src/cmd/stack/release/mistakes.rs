@@ -23,8 +23,8 @@ pub(super) fn find_mistake_in_update(old: &ServiceSpec, new: &ServiceSpec) -> Op
     let mut volumes = overlap::single_writer_volumes(new).filter(had_volume);
     let volume = volumes.find(|volume| !volume.contains("{{"))?;
     Some(format!(
-        "service {name} cannot get more replicas, because it writes to volume {volume}: those on other nodes would \
-         start with an empty one. If the service works that way, give it the label skep.volumes=shared, or scale it \
+        "service {name} cannot get more replicas, because it writes to volume {volume}: they would write to it at \
+         once, or start with an empty one on other nodes. If they can share it, give it the label skep.volumes=shared, or scale it \
          with skep service scale first"
     ))
 }

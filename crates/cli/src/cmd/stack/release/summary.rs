@@ -123,6 +123,9 @@ pub(super) async fn print_summary(
             0 if starts_on_demand => format!("release {number}, idle until the next request"),
             desired => format!("release {number}, {running} of {desired} {word}"),
         };
+        if wanted.spec.task_template.networks.iter().any(|network| network.target == "host") {
+            lines.push(format!("{0} on the network of the node that skep service ps {0} shows  {state}", wanted.name));
+        }
         for port in &service.endpoint.ports {
             let published = format!("{}/{}", port.published_port, port.protocol);
             match conflicts.iter().find(|conflict| conflict.service == wanted.name && conflict.port == published) {
