@@ -20,8 +20,8 @@ pub const FILES_COUNT_MAX: usize = 10_000;
 /// The name of the mounted file or directory in an archive, and in a volume that was made for such files.
 pub const CONTENT: &str = "content";
 
-/// The user name in an archive that marks a file which only this checkout may have, such as an upload. A release from
-/// another checkout does not remove it.
+/// The user name in an archive that marks a file which only this checkout may have, such as an upload. It is created
+/// if it is missing, replaces nothing, and is never removed.
 pub const OF_CHECKOUT: &str = "checkout";
 const PIECE_PREFIX: &str = "/run/skep/paths/";
 

@@ -128,8 +128,8 @@ fn update_entry(tree: &Tree, manifest: &Manifest, path: &Path, entry: &Entry, wa
     }
     // An empty file only holds the place for what a container writes.
     let is_empty = matches!(&entry.content, Content::File(bytes) if bytes.is_empty());
-    if is_empty && entry.is_of_checkout {
-        return Ok(true);
+    if entry.is_of_checkout {
+        return Ok(is_empty || old.is_some_and(|old| old.fingerprint == wanted.fingerprint));
     }
     if old.is_none_or(|old| old.fingerprint != present) {
         return Ok(old.map_or(is_empty, |old| old.fingerprint == wanted.fingerprint));

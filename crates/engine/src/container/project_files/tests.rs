@@ -95,12 +95,12 @@ fn no_release_removes_a_file_that_was_there_before() {
 }
 
 #[test]
-fn what_only_one_checkout_has_stays_and_can_be_edited() {
+fn what_only_one_checkout_has_is_neither_removed_nor_replaced() {
     let volume = Volume::new();
     volume.deploy(&[("c", "/"), ("c/ignored", "1")]);
     assert!(volume.deploy(&[("c", "/")]).is_empty());
     assert_eq!(volume.read("c/ignored"), "1");
-    volume.deploy(&[("c", "/"), ("c/ignored", "2")]);
+    assert_eq!(volume.deploy(&[("c", "/"), ("c/ignored", "2")]), [Path::new("c/ignored")]);
     volume.deploy(&[("c", "/"), ("c/ignored", "")]);
-    assert_eq!(volume.read("c/ignored"), "2");
+    assert_eq!(volume.read("c/ignored"), "1");
 }

@@ -205,6 +205,8 @@ fn changed_mounts(lab: &Lab) -> Result<()> {
     project
         .write("compose.yaml", "services: {renamed: {image: busybox, command: sleep 5, volumes: ['./data:/other']}}")?;
     project.fails("deploy", &["beside service shop_app", "--prune"])?;
+    mount("'/var/lib/elsewhere:/data'")?;
+    project.fails("deploy", &["nothing would mount", "--yes"])?;
     mount("'./renamed:/data'")?;
     project.fails("deploy", &["/data of service shop_app would start empty", "--yes"])?;
     project.succeeds("stack rm --detach=false shop", &[])?;

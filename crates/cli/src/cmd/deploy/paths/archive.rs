@@ -2,7 +2,7 @@
 
 use super::layout::Placed;
 use super::project_path::join_inside;
-use super::survey::{Shape, is_database, is_tracked_file, list_ignored};
+use super::survey::{Origins, Shape, is_database, is_tracked_file};
 use anyhow::{Context, Result, bail};
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -58,7 +58,7 @@ fn list_files(placed: &Placed, covered: &BTreeSet<PathBuf>, bytes_left: &mut u64
     let mut listing = Listing::new();
     let mut queue = vec![PathBuf::new()];
     let mut bytes = 0;
-    let ignored = if is_merged { list_ignored(&root) } else { BTreeSet::new() };
+    let origins = (is_merged && placed.path.chosen.is_none()).then(|| Origins::survey(&root));
     while let Some(inside) = queue.pop() {
         let local = join_inside(&root, &inside);
         let is_left_out = inside.ends_with(".git") || (is_merged && local != root && is_database(&local));
@@ -98,7 +98,7 @@ fn list_files(placed: &Placed, covered: &BTreeSet<PathBuf>, bytes_left: &mut u64
         }
         let is_placeholder =
             is_merged && local == root && metadata.is_file() && metadata.len() == 0 && !is_tracked_file(&root);
-        if is_placeholder || inside.ancestors().any(|above| ignored.contains(above)) {
+        if is_placeholder || origins.as_ref().is_some_and(|origins| origins.may_be_written_by_app(&inside)) {
             header.set_username(OF_CHECKOUT)?;
         }
         listing.insert(inside, (header, Some(local)));

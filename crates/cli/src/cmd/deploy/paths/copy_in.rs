@@ -52,7 +52,10 @@ pub(super) async fn choose_volumes(
             eprintln!(
                 "WARNING: the data in {key} on this machine is not copied, because the stack runs on volume {name}"
             );
-        } else if one.kind == PathKind::Data && one.path.chosen.is_none() && !one.path.found.is_data {
+        } else if one.kind == PathKind::Data
+            && one.path.chosen.is_none()
+            && (one.path.found.is_source || !one.path.found.is_data)
+        {
             eprintln!(
                 "WARNING: the files in {key} are not sent. To send them, write x-skep: {{paths: {{{key}: merged}}}}"
             );

@@ -7,6 +7,7 @@ use super::transfers::Transfer;
 use super::{Deployed, carry_over};
 use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
+use skep_api_types::mount::Mount;
 use skep_api_types::node::Node;
 use skep_api_types::service::ServiceSpec;
 use skep_compose::Stack;
@@ -81,22 +82,21 @@ pub(super) fn find_abandoned_data(
     transfers: &[Transfer],
 ) -> Option<String> {
     let specs = || stack.services.iter().map(|service| &*service.spec);
-    let (empty, _) = specs().flat_map(data_volumes).find(|(_, volume)| !filled.contains(volume))?;
+    let empty = specs().flat_map(data_volumes).find(|(_, volume)| !filled.contains(volume)).map(|(place, _)| place);
     let mounts = specs().flat_map(|spec| spec.task_template.mounts());
     let mounted: BTreeSet<String> = mounts.map(|mount| volume_of_replica(&mount.source, 1)).collect();
-    let is_kept =
-        |path: &str| mounted.contains(path) || transfers.iter().any(|it| Path::new(path).starts_with(&it.source));
-    for old in replaced.into_iter().flat_map(Deployed::values) {
-        let written =
-            old.spec.task_template.mounts().iter().filter(|mount| !mount.read_only && !mounted.contains(&mount.source));
-        if let Some(path) = written.filter_map(host_path_of).find(|path| !is_kept(path) && !path.ends_with(".sock")) {
-            return Some(format!(
-                "{empty} would start empty, while {path} of service {} is not carried over. To keep that data, first \
-                 deploy with the service's earlier name and the mount's earlier target.",
-                old.spec.name
-            ));
-        }
+    if let Some((empty, replaced)) = empty.as_ref().zip(replaced)
+        && let Some(directory) = find_abandoned_directory(replaced, &mounted, transfers)
+    {
+        return Some(format!(
+            "{empty} would start empty, while {directory} is not carried over. To keep that data, first deploy with the \
+             service's earlier name and the mount's earlier target."
+        ));
     }
+    let change = match empty {
+        Some(place) => format!("{place} would start empty"),
+        None => format!("{} would be new", find_new_mount(stack, replaced?)?),
+    };
     let earlier: BTreeSet<String> = match replaced {
         Some(replaced) => replaced.values().flat_map(|old| data_volumes(&old.spec)).map(|(_, volume)| volume).collect(),
         None => filled.iter().filter(|volume| is_named_after_path(name, volume)).cloned().collect(),
@@ -104,10 +104,39 @@ pub(super) fn find_abandoned_data(
     let abandoned = Vec::from_iter(earlier.difference(&mounted).map(String::as_str));
     let first = abandoned.first()?;
     Some(format!(
-        "{empty} would start empty, while nothing would mount {} any more. To go on with that data, restore the earlier \
+        "{change}, while nothing would mount {} any more. To go on with that data, restore the earlier \
          path or name, or mount it as a named volume with {{name: {first}, external: true}}.",
         abandoned.join(", ")
     ))
+}
+
+/// Describes a path of a node to which a service has written, and that is neither `mounted` nor carried over.
+fn find_abandoned_directory(replaced: &Deployed, mounted: &BTreeSet<String>, transfers: &[Transfer]) -> Option<String> {
+    for (name, old) in replaced {
+        for mount in old.spec.task_template.mounts().iter().filter(|mount| !mount.read_only) {
+            let Some(path) = host_path_of(mount).filter(|path| !path.ends_with(".sock")) else { continue };
+            let is_carried = transfers.iter().any(|transfer| Path::new(path).starts_with(&transfer.source));
+            if !is_carried && !mounted.contains(&mount.source) {
+                return Some(format!("{path} of service {name}"));
+            }
+        }
+    }
+    None
+}
+
+/// Describes a place at which a service would write to something that none of the `replaced` ones has mounted.
+fn find_new_mount(stack: &Stack, replaced: &Deployed) -> Option<String> {
+    let source =
+        |mount: &Mount| (mount.source.clone(), mount.volume_options.as_ref().map(|options| options.subpath.clone()));
+    let earlier: BTreeSet<_> = replaced.values().flat_map(|old| old.spec.task_template.mounts()).map(source).collect();
+    for service in &stack.services {
+        let mut written =
+            service.spec.task_template.mounts().iter().filter(|it| !it.read_only && !it.source.is_empty());
+        if let Some(mount) = written.find(|mount| !earlier.contains(&source(mount))) {
+            return Some(format!("{} of service {}", mount.target, service.name));
+        }
+    }
+    None
 }
 
 /// Describes each place of `spec` with a volume that stands for data, and names that volume.

@@ -4,7 +4,7 @@
 //! before the content of a checkout does.
 
 use super::names::name_after_path;
-use super::project_path::{ProjectPath, join_inside};
+use super::project_path::{ProjectPath, join_inside, strictly_inside};
 use super::survey::Shape;
 use skep_model::project_paths::{CONTENT, PathKind};
 use std::collections::BTreeSet;
@@ -63,9 +63,15 @@ impl Placed {
     }
 
     /// Whether a database is written without its directory, and the user has not chosen that.
-    pub(super) fn is_lone_database(&self) -> bool {
+    pub(super) fn is_lone_database(&self, all: &[Self]) -> bool {
         let path = &self.path;
-        path.found.shape == Shape::File && path.found.is_data && path.is_written && path.chosen.is_none()
+        let is_around =
+            |outer: &Self| outer.path.is_written && strictly_inside(&path.local, &outer.path.local).is_some();
+        path.found.shape == Shape::File
+            && path.found.is_data
+            && path.is_written
+            && path.chosen.is_none()
+            && !all.iter().any(is_around)
     }
 
     pub(super) fn describe(&self) -> String {

@@ -87,7 +87,7 @@ pub(super) async fn plan_paths(
     for line in lines {
         println!("{line}");
     }
-    for database in plan.placed.iter().filter(|one| one.is_lone_database()) {
+    for database in plan.placed.iter().filter(|one| one.is_lone_database(&plan.placed)) {
         eprintln!("WARNING: {}: {}", database.path.key, layout::LONE_DATABASE_ADVICE);
     }
     let transfers = transfers::find_transfers(client, stack, &plan.placed, &deployed).await?;

@@ -40,7 +40,7 @@ pub(super) fn mount_project_paths(
             let advice = format!("restore it, or use the server's with x-skep: {{paths: {{{}: host}}}}", path.key);
             refusals.add(&path.position, format!("{} does not exist on this machine", path.key), advice);
         }
-        if one.is_lone_database() && has_write_ahead_log(&path.local) {
+        if one.is_lone_database(placed) && has_write_ahead_log(&path.local) {
             refusals.add(&path.position, format!("{} is in WAL mode", path.key), LONE_DATABASE_ADVICE);
         }
         match archive::pack(one, &covered, &mut bytes_left) {

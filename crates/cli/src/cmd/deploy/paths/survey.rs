@@ -140,16 +140,35 @@ fn is_ignored(directory: &Path) -> bool {
     git(directory, &["check-ignore", "-q", "--", &directory.to_string_lossy()]).is_some()
 }
 
+/// Tells a project's own files in a mounted directory from those that its app may have written on this machine.
+pub(super) struct Origins {
+    ignored: BTreeSet<PathBuf>,
+    tracked: BTreeSet<PathBuf>,
+}
+
+impl Origins {
+    pub(super) fn survey(directory: &Path) -> Self {
+        let list = |options: &[&str]| -> BTreeSet<PathBuf> {
+            let listed = git(directory, &[&["ls-files", "-z"], options].concat()).unwrap_or_default();
+            listed.split_terminator('\0').map(PathBuf::from).collect()
+        };
+        let mut ignored = list(&["--others", "--ignored", "--exclude-standard", "--directory"]);
+        // That says nothing about its single files.
+        if is_ignored(directory) {
+            ignored.clear();
+        }
+        Self { ignored, tracked: list(&[]) }
+    }
+
+    pub(super) fn may_be_written_by_app(&self, inside: &Path) -> bool {
+        inside.ancestors().any(|above| self.ignored.contains(above))
+            || (!self.tracked.contains(inside) && inside.ancestors().skip(1).any(has_data_name))
+    }
+}
+
 /// Whether Git has the single file `path`.
 pub(super) fn is_tracked_file(path: &Path) -> bool {
     git(path.parent().unwrap_or(path), &["ls-files", "--error-unmatch", "--", &path.to_string_lossy()]).is_some()
-}
-
-/// Lists what Git ignores in `directory`, unless that is all of it.
-pub(super) fn list_ignored(directory: &Path) -> BTreeSet<PathBuf> {
-    let listed = git(directory, &["ls-files", "-z", "--others", "--ignored", "--exclude-standard", "--directory"]);
-    let listed = listed.filter(|_| !is_ignored(directory)).unwrap_or_default();
-    listed.split_terminator('\0').map(PathBuf::from).collect()
 }
 
 fn has_tracked_files(directory: &Path, mounted: &BTreeSet<PathBuf>) -> bool {

@@ -105,3 +105,23 @@ fn equal_files_make_equal_secrets_and_too_many_are_refused() {
     assert_ne!(secret("one"), secret("two"));
     assert!(secret(&"x".repeat(20_000_001)).unwrap_err().contains("with build:"));
 }
+
+#[test]
+fn ignored_files_and_untracked_uploads_may_be_the_apps() {
+    let checkout = tempfile::tempdir().unwrap();
+    let root = checkout.path();
+    let files =
+        [("new.conf", false), ("data/seed", false), ("data/upload", true), ("users.json", true), ("cache/a", true)];
+    for (name, _) in files {
+        fs::create_dir_all(root.join(name).parent().unwrap()).unwrap();
+        fs::write(root.join(name), "text").unwrap();
+    }
+    fs::write(root.join(".gitignore"), "users.json\ncache\n").unwrap();
+    for arguments in [["init", "-q"], ["add", "data/seed"]] {
+        assert!(std::process::Command::new("git").current_dir(root).args(arguments).status().unwrap().success());
+    }
+    let origins = super::survey::Origins::survey(root);
+    for (name, expected) in files {
+        assert_eq!(origins.may_be_written_by_app(name.as_ref()), expected, "{name}");
+    }
+}

@@ -15,8 +15,9 @@ pub(super) async fn warn_of_kept_files(client: &Client, services: &[StackService
         match fetch_kept_files(client, name).await {
             Ok(None) => {}
             Ok(Some(files)) => eprintln!(
-                "WARNING: service {name} does not get this release's version of {}, which was changed on its node. To \
-                 use the project's, mount it with :ro, or overwrite it with skep cp",
+                "WARNING: service {name} does not get this release's version of {}, because the node's may be data. To use \
+                 the project's, mount it with :ro, or overwrite it with skep cp. If no container has changed it, adding it \
+                 to Git or choosing merged under x-skep.paths does that too",
                 files.replace('\n', ", ")
             ),
             Err(error) => eprintln!("WARNING: cannot check that service {name} has all files of this release: {error}"),
