@@ -44,7 +44,7 @@ pub(crate) fn apply_update(before: &ServiceSpec, after: &mut ServiceSpec) -> Res
 
 /// A restore writes to the node that had the volume at its beginning, so a move would leave its result behind.
 pub(crate) fn reason_against_move(store: &Store, record: &Volume) -> Option<String> {
-    let mut users = record.users.keys().filter_map(|user| store.service(user.as_str()));
+    let mut users = record.users.keys().filter_map(|user| store.service_by_name(user));
     let restored = users.find(|user| !user.pending_delete && explain(&user.spec).is_some())?;
     Some(format!("a restore of service {} has not finished", restored.spec.name))
 }
@@ -53,7 +53,7 @@ pub(crate) fn reason_against_move(store: &Store, record: &Volume) -> Option<Stri
 pub(crate) fn require_no_move(store: &Store, service: &Service) -> Result<()> {
     for node in store.nodes().filter(|node| node.status.state != NodeState::Down) {
         for record in
-            store.volumes_of_node(node.id.as_str()).filter(|record| record.users.contains_key(service.id.as_str()))
+            store.volumes_of_node(node.id.as_str()).filter(|record| record.users.contains_key(&service.spec.name))
         {
             let mut moves = node.moves.iter().filter(|moving| moving.phase != VolumeMovePhase::Failed);
             if moves.any(|moving| moving.volumes.contains(&record.name)) {
@@ -87,7 +87,10 @@ pub(crate) fn covers_update(before: &ServiceSpec, after: &ServiceSpec) -> bool {
 mod tests {
     use super::*;
     use crate::edit;
+    use crate::testing::TestCluster;
     use crate::volume_test_helpers::cluster_with_database;
+    use crate::volume_test_helpers::spec_with_volumes;
+    use skep_model::id::ServiceId;
     use skep_model::node::Availability;
 
     #[test]
@@ -110,10 +113,6 @@ mod tests {
         let refused = edit::update_service(&world.store, &id, meta.version, spec, false, world.now).unwrap_err();
         assert!(refused.message.contains("is being moved"), "{refused}");
     }
-    use crate::edit;
-    use crate::testing::TestCluster;
-    use crate::volume_test_helpers::spec_with_volumes;
-    use skep_model::id::ServiceId;
 
     fn update(world: &mut TestCluster, id: &ServiceId, spec: ServiceSpec, rollback: bool) -> Result<ServiceSpec> {
         let version = world.store.service(id.as_str()).unwrap().meta.version;

@@ -34,6 +34,10 @@ pub(super) async fn remove(client: &Client, flags: &RmFlags) -> CommandResult {
         let mut refused = false;
         for (word, list) in &found {
             refused |= remove_objects_of_kind(client, word, list).await;
+            // A service that stays still needs its releases, and their secrets.
+            if refused && *word == "service" {
+                break;
+            }
         }
         if refused {
             failed.push(stack);

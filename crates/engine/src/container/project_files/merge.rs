@@ -23,6 +23,8 @@ struct Manifest {
     torn: Option<PathBuf>,
     /// What was in the volume before a release brought the same. It may be a container's, so no release removes it.
     found: BTreeSet<PathBuf>,
+    /// The versions that were not written, because the file had been changed. A user may copy one in by hand.
+    declined: BTreeMap<PathBuf, Written>,
 }
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -51,6 +53,12 @@ pub(super) fn create_missing(tree: &Tree, entries: &Entries) -> io::Result<()> {
 pub(super) fn merge(tree: &Tree, mount: &Path, entries: &Entries) -> io::Result<Vec<PathBuf>> {
     let stored = load_manifest(tree)?;
     let mut manifest = settle_interrupted_merge(tree, stored.clone())?;
+    for (path, declined) in stored.declined.iter().filter(|(_, declined)| declined.mount == mount) {
+        manifest.declined.remove(path);
+        if tree.fingerprint_at(path)?.as_ref() == Some(&declined.fingerprint) {
+            manifest.files.insert(path.clone(), declined.clone());
+        }
+    }
     for (path, entry) in entries {
         let attributes = [entry.mode, entry.owner.uid, entry.owner.gid];
         let wanted = Written {
@@ -89,6 +97,7 @@ pub(super) fn merge(tree: &Tree, mount: &Path, entries: &Entries) -> io::Result<
         if update_entry(tree, &manifest, &path, &entries[&path], &wanted)? {
             manifest.files.insert(path, wanted);
         } else {
+            manifest.declined.insert(path.clone(), wanted);
             kept.push(path);
         }
     }

@@ -104,3 +104,13 @@ fn what_only_one_checkout_has_is_neither_removed_nor_replaced() {
     volume.deploy(&[("c", "/"), ("c/ignored", "")]);
     assert_eq!(volume.read("c/ignored"), "1");
 }
+
+#[test]
+fn copying_the_releases_version_in_ends_a_conflict() {
+    let volume = Volume::new();
+    fs::write(volume.path("c"), "the node's").unwrap();
+    assert_eq!(volume.deploy(&[("c", "1")]).len(), 1);
+    fs::write(volume.path("c"), "1").unwrap();
+    assert!(volume.deploy(&[("c", "2")]).is_empty());
+    assert_eq!(volume.read("c"), "2");
+}

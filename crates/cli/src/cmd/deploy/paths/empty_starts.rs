@@ -102,10 +102,17 @@ pub(super) fn find_abandoned_data(
         None => filled.iter().filter(|volume| is_named_after_path(name, volume)).cloned().collect(),
     };
     let abandoned = Vec::from_iter(earlier.difference(&mounted).map(String::as_str));
-    let first = abandoned.first()?;
+    let advice = match abandoned.first()? {
+        whole if is_named_after_path(name, whole) => {
+            format!("mount it as a named volume with {{name: {whole}, external: true}}")
+        }
+        _in_subpath => {
+            "fetch it with skep cp into the new path while nothing writes to it, and add --copy-data".to_owned()
+        }
+    };
     Some(format!(
-        "{change}, while nothing would mount {} any more. To go on with that data, restore the earlier \
-         path or name, or mount it as a named volume with {{name: {first}, external: true}}.",
+        "{change}, while nothing would mount {} any more. To go on with that data, restore the earlier path or name, or \
+         {advice}.",
         abandoned.join(", ")
     ))
 }

@@ -226,6 +226,8 @@ fn replaced_volume_warnings(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String>
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::response::{decode, decode_test_json};
+    use serde_json::json;
 
     #[test]
     fn only_a_recent_crash_of_the_running_spec_is_a_crash_loop() {
@@ -243,8 +245,6 @@ mod tests {
         assert!(!follows(task("failed", 6, 1)));
         assert!(!follows(task("shutdown", 6, 0)));
     }
-    use crate::response::{decode, decode_test_json};
-    use serde_json::json;
 
     #[test]
     fn a_renamed_volume_gets_a_warning() {
