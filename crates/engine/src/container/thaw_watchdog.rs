@@ -95,7 +95,8 @@ pub fn run_thaw_watchdog(freezer_dir: &Path) -> io::Result<()> {
         other => other,
     };
     // The marker must stay for the next daemon. While it is empty, the lease process would not thaw the container.
-    thawed.and(writeln!(io::stdout(), "ended"))
+    let noted = writeln!(io::stdout(), "ended");
+    thawed.and(noted)
 }
 
 /// Returns `false` if the daemon dies or hangs first. The timeout begins with the first heartbeat, because a daemon of

@@ -1,13 +1,16 @@
 //! Makes the plan of a restore. Changes nothing.
 
-use super::targets::{RestoreTarget, choose_targets};
+use super::targets::{Placement, RestoreTarget, choose_targets};
 use super::{Plan, ServiceState};
 use crate::specs::stopping::scale_spec_to_zero;
+use crate::wait::progress::fetch_tasks;
 use crate::{Error, Result, Session};
+use serde_json::json;
 use skep_api_types::node::Node;
 use skep_api_types::service::{
     BackupList, BackupListRequest, BackupRepository, RepositoryBackup, Service, ServiceSpec,
 };
+use skep_api_types::task::Task;
 use skep_api_types::volume::VolumeCopy;
 use skep_model::service::{STOPPED_REPLICAS_LABEL, UNFINISHED_RESTORE_LABEL};
 use std::collections::BTreeSet;
@@ -55,6 +58,7 @@ pub async fn prepare(
     let name = &service.spec.name;
     let copies: Vec<VolumeCopy> = session.get("/skep/volumes?all=1").await?;
     let targets = choose_targets(name, &backup, &copies, node)?;
+    require_no_other_user(session, name, &targets, &copies).await?;
     check_targets(session, name, &backup, &targets).await?;
     Ok(Plan {
         service_id: service.id.clone(),
@@ -66,6 +70,33 @@ pub async fn prepare(
         was_unfinished: service.spec.labels.contains_key(UNFINISHED_RESTORE_LABEL),
         progress_timeout,
     })
+}
+
+/// The swarm does not switch a running task to another copy, so the restore would stop halfway.
+async fn require_no_other_user(
+    session: &dyn Session,
+    service: &str,
+    targets: &[RestoreTarget],
+    copies: &[VolumeCopy],
+) -> Result {
+    for RestoreTarget { volume, placement, .. } in targets {
+        let Placement::NewCopy { replaces: Some(node) } = placement else { continue };
+        let is_replaced = |copy: &&VolumeCopy| copy.name == *volume && copy.node_id == *node;
+        let Some(copy) = copies.iter().find(is_replaced).filter(|copy| copy.node_state.as_deref() == Some("ready"))
+        else {
+            continue;
+        };
+        for other in copy.services.iter().filter(|user| *user != service) {
+            let tasks: Vec<Task> = fetch_tasks(session, json!({"service": [other], "node": [node]})).await?;
+            if tasks.iter().any(|task| task.status.state == "running") {
+                return Err(Error::new(format!(
+                    "{service} is neither stopped nor restored, because service {other} uses volume {volume} too: first \
+                     run skep service stop {other}"
+                )));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Asks each node whether it could restore the backup, so that the service is not stopped in vain.

@@ -18,6 +18,7 @@ use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
 use skep_api_types::variable::VariableSources;
 use skep_compose::{Reading, Stack};
+use skep_settings::stack_names::name_in_stack;
 use std::path::Path;
 use std::process::Command;
 
@@ -88,7 +89,9 @@ async fn build_and_deploy(client: &Client, flags: &ProjectDeployFlags, report: &
         Box::pin(builds::build_images(client, &project, &earlier, flags)).await?
     };
     Box::pin(paths.carry_out(client, &mut stack, &images, flags)).await?;
-    let built = BuiltProject { name, stack, images, commit, variables, stored: options.stored };
+    let inactive = project.services_disabled_by_profile().filter(|_| project.reading() == Reading::Compose);
+    let inactive = inactive.map(|key| name_in_stack(&name, key)).collect();
+    let built = BuiltProject { name, stack, images, commit, variables, stored: options.stored, inactive };
     Box::pin(release::deploy_release(client, built, flags, report)).await
 }
 

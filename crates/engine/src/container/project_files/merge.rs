@@ -168,6 +168,6 @@ fn load_manifest(tree: &Tree) -> io::Result<Manifest> {
 
 fn save_manifest(tree: &Tree, manifest: &Manifest) -> io::Result<()> {
     let content = Content::File(serde_json::to_vec(manifest)?);
-    tree.create(Path::new(MANIFEST), &Entry::new(content, 0o600, Owner { uid: 0, gid: 0 }))?;
+    tree.create(Path::new(MANIFEST), &Entry::new(content, 0o600, Owner::ROOT))?;
     tree.sync_directory(Path::new(""))
 }

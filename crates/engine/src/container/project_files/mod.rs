@@ -25,6 +25,10 @@ pub(super) struct Owner {
     pub(super) gid: u32,
 }
 
+impl Owner {
+    const ROOT: Self = Self { uid: 0, gid: 0 };
+}
+
 /// Whether `file` is mounted from memory. So is an archive whose volume the container lacks, as a job of `stack run` does.
 pub(super) fn is_kept_in_memory(info: &ContainerInfo, file: &InjectedFile) -> bool {
     match file.archive_kind {
@@ -59,7 +63,9 @@ pub(super) async fn update_volumes(
     for file in archives {
         let Some(point) = find_volume(info, &file) else { continue };
         let source = VolumeMountSource::from_mount_point(volumes, info, point)?;
-        let updated = dedicated_thread::spawn_and_wait("volume", move || Ok(update_volume(&source, &file, user)?));
+        let is_writable = point.rw;
+        let updated =
+            dedicated_thread::spawn_and_wait("volume", move || Ok(update_volume(&source, &file, user, is_writable)?));
         let subject = format!("cannot write the files for {} to volume {}", point.destination, point.name);
         kept.extend(updated.await.map_err(|error| error.context(subject))?);
     }
@@ -67,14 +73,20 @@ pub(super) async fn update_volumes(
     Ok(kept)
 }
 
-fn update_volume(source: &VolumeMountSource, file: &InjectedFile, user: Owner) -> io::Result<Vec<String>> {
+fn update_volume(
+    source: &VolumeMountSource,
+    file: &InjectedFile,
+    user: Owner,
+    is_writable: bool,
+) -> io::Result<Vec<String>> {
     let tree = Tree::lock(&source.root)?;
     let subpath = source.subpath.as_path();
-    tree.give_away_if_new(user)?;
+    let writer = if is_writable { user } else { Owner::ROOT };
+    tree.create_directories(subpath.parent().unwrap_or(subpath), Owner::ROOT)?;
+    tree.give_away_if_new(subpath, writer)?;
     if file.data.is_empty() {
-        return tree.create_directories(subpath, user).map(|()| Vec::new());
+        return tree.create_directories(subpath, writer).map(|()| Vec::new());
     }
-    tree.create_directories(subpath.parent().unwrap_or(subpath), user)?;
     let entries = archive::read_entries(&file.data, subpath, user)?;
     if file.archive_kind != Some(PathKind::Merged) {
         return merge::create_missing(&tree, &entries).map(|()| Vec::new());

@@ -3,6 +3,7 @@ use super::archive::{Content, Entries, Entry};
 use super::merge::merge;
 use super::tree::Tree;
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 struct Volume(tempfile::TempDir);
@@ -113,4 +114,15 @@ fn copying_the_releases_version_in_ends_a_conflict() {
     fs::write(volume.path("c"), "1").unwrap();
     assert!(volume.deploy(&[("c", "2")]).is_empty());
     assert_eq!(volume.read("c"), "2");
+}
+
+#[test]
+fn a_writer_gets_the_directories_that_other_mounts_have_created_but_no_data() {
+    let volume = Volume::new();
+    for name in ["empty", "used"] {
+        fs::create_dir(volume.path(name)).unwrap();
+    }
+    fs::write(volume.path("used/row"), "1").unwrap();
+    Tree::lock(&volume.path("")).unwrap().give_away_if_new(Path::new(""), Owner { uid: 7, gid: 7 }).unwrap();
+    assert_eq!(["", "empty", "used"].map(|name| volume.path(name).metadata().unwrap().uid()), [7, 7, 0]);
 }

@@ -12,7 +12,7 @@ use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use std::time::Duration;
 const UNFINISHED: &str = ".skep-unfinished";
 /// The fingerprint of what no release can have written, such as a socket or a very large file.
 const FOREIGN: &str = "foreign";
+const NEW_DIRECTORIES_MAX: usize = 100;
 const LOCK_INTERVAL: Duration = Duration::from_millis(20);
 const LOCK_ATTEMPTS_MAX: u32 = 3000;
 
@@ -51,11 +52,23 @@ impl Tree {
         Err(io::Error::new(ErrorKind::TimedOut, "another process has locked the directory"))
     }
 
-    /// Lets `user` write to a volume that is still empty and belongs to root.
-    pub(super) fn give_away_if_new(&self, user: Owner) -> io::Result<()> {
-        let root = proc_fd_path(&self.root);
-        if user.uid != 0 && fs::metadata(&root)?.uid() == 0 && fs::read_dir(&root)?.next().is_none() {
-            chown(&root, Some(user.uid), Some(user.gid))?;
+    /// Lets `user` write to the directory `path` and those in it, as far as they belong to root and have no files yet.
+    /// The mounts of other services may have created them.
+    pub(super) fn give_away_if_new(&self, path: &Path, user: Owner) -> io::Result<()> {
+        let mut waiting = vec![path.to_owned()];
+        for _ in 0..NEW_DIRECTORIES_MAX {
+            let Some(path) = waiting.pop().filter(|_| user.uid != 0) else { break };
+            let directory = match self.open_with(&path, OFlags::PATH | OFlags::DIRECTORY) {
+                Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => continue,
+                opened => opened?,
+            };
+            let opened = proc_fd_path(&directory);
+            let entries = fs::read_dir(&opened)?.take(NEW_DIRECTORIES_MAX).collect::<io::Result<Vec<_>>>()?;
+            let has_no_files = entries.iter().all(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+            if has_no_files && fs::metadata(&opened)?.uid() == 0 {
+                chown(&opened, Some(user.uid), Some(user.gid))?;
+                waiting.extend(entries.iter().map(|entry| path.join(entry.file_name())));
+            }
         }
         Ok(())
     }
@@ -116,7 +129,10 @@ impl Tree {
                 self.remove(&unfinished)?;
                 let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
                 let mut file = File::from(rustix::fs::openat(&parent, UNFINISHED, flags, Mode::RUSR)?);
-                file.write_all(bytes)?;
+                if let Err(error) = file.write_all(bytes) {
+                    // On a full disk, the rollback needs that space.
+                    return self.remove(&unfinished).and(Err(error));
+                }
                 self.set_attributes(&unfinished, entry)?;
                 file.sync_all()?;
                 Ok(rustix::fs::renameat(&parent, UNFINISHED, &parent, name)?)
@@ -127,8 +143,15 @@ impl Tree {
     /// Replaces the content of a file without changing its inode.
     pub(super) fn overwrite(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         let found = self.open_regular_file(path)?;
-        let mut file = File::create(proc_fd_path(&found))?;
-        file.write_all(bytes)?;
+        let file = File::options().write(true).open(proc_fd_path(&found))?;
+        // The file grows first, so that it stays as it was if the disk is full.
+        let old_length = file.metadata()?.len();
+        let (start, growth) = bytes.split_at(bytes.len().min(usize::try_from(old_length).unwrap_or(usize::MAX)));
+        if let Err(error) = file.write_all_at(growth, old_length) {
+            return file.set_len(old_length).and(Err(error));
+        }
+        file.write_all_at(start, 0)?;
+        file.set_len(bytes.len() as u64)?;
         file.sync_all()
     }
 

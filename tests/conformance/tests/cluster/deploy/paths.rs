@@ -108,11 +108,12 @@ fn copied_and_shared(lab: &Lab) -> Result<()> {
     form(lab, 1)?;
     let compose = format!(
         "services:\n  web: {{{COMMON}, command: sleep 1000, volumes: ['./data:/data'], deploy: {{{QUICK}, replicas: 2}}}}\n  \
-         worker: {{{COMMON}, command: sleep 2000, volumes: ['./data/jobs:/jobs'], deploy: {{{QUICK}}}}}\n"
+         worker: {{{COMMON}, command: sleep 2000, volumes: ['./link:/jobs'], deploy: {{{QUICK}}}}}\n"
     );
     let project = Project::new(lab.node(1), &[("compose.yaml", &compose)])?;
     let data = project.directory.join("data");
-    fs::create_dir(&data)?;
+    fs::create_dir_all(data.join("jobs"))?;
+    symlink("data/jobs", project.directory.join("link"))?;
     project.write("data/row", "first\n")?;
     chown(data.join("row"), Some(999), None)?;
     project.fails("deploy", &["there is data in ./data", "--copy-data"])?;

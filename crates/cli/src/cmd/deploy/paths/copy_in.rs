@@ -30,6 +30,9 @@ pub(super) async fn choose_volumes(
 ) -> CommandResult<BTreeSet<String>> {
     let mut chosen = BTreeSet::new();
     let mut keys = Vec::new();
+    // An earlier deploy may have been interrupted between two copies.
+    let mut with_data = placed.iter().filter(|one| has_local_data(one)).filter_map(|one| one.volume.as_ref());
+    let has_more_to_copy = with_data.any(|volume| !existing.contains(&volume.name));
     for one in placed.iter().filter(|one| has_local_data(one) && !flags.no_copy_data) {
         let Some(volume) = one.volume.as_ref().filter(|volume| !carried.contains(volume.name.as_str())) else {
             continue;
@@ -43,15 +46,13 @@ pub(super) async fn choose_volumes(
             println!("The data in {key} on this machine is to be copied to volume {name}, once");
             chosen.insert(name.clone());
             keys.push(key.as_str());
-        } else if flags.copy_data && !in_use.contains(name) {
+        } else if flags.copy_data && !in_use.contains(name) && !has_more_to_copy {
             return Err(anyhow!(
                 "nothing is deployed, because volume {name} has earlier data of {key}. To use that, leave out --copy-data. \
                  To copy again, first run skep volume rm {name} on its node"
             ).into());
         } else if flags.copy_data {
-            eprintln!(
-                "WARNING: the data in {key} on this machine is not copied, because the stack runs on volume {name}"
-            );
+            eprintln!("WARNING: the data in {key} on this machine is not copied, because volume {name} exists");
         } else if one.kind == PathKind::Data
             && one.path.chosen.is_none()
             && (one.path.found.is_source || !one.path.found.is_data)

@@ -40,6 +40,9 @@ pub(super) fn mount_project_paths(
             let advice = format!("restore it, or use the server's with x-skep: {{paths: {{{}: host}}}}", path.key);
             refusals.add(&path.position, format!("{} does not exist on this machine", path.key), advice);
         }
+        if one.volume.is_some() && path.key.contains("{{") {
+            refusals.add(&path.position, format!("{} has braces", path.key), "rename it, or use a named volume");
+        }
         if one.is_lone_database(placed) && has_write_ahead_log(&path.local) {
             refusals.add(&path.position, format!("{} is in WAL mode", path.key), LONE_DATABASE_ADVICE);
         }

@@ -37,7 +37,7 @@ pub(super) struct Found {
     pub(super) is_source: bool,
     /// Whether it seems to be what a program wrote, or the place for that.
     pub(super) is_data: bool,
-    /// The directories inside it that a placeholder keeps.
+    /// The directories inside it that a placeholder keeps, or all if it has no content.
     pub(super) kept_directories: BTreeSet<PathBuf>,
 }
 
@@ -71,6 +71,7 @@ fn survey_directory(root: &Path, mounted: &BTreeSet<PathBuf>) -> Found {
     let mut found = Found { shape: Shape::Directory, ..Found::default() };
     let mut queue = VecDeque::from([root.to_owned()]);
     let mut count = 0;
+    let mut directories = BTreeSet::new();
     while let Some(directory) = queue.pop_front() {
         let Ok(entries) = fs::read_dir(&directory) else {
             // Database servers close their directories to other users.
@@ -94,11 +95,15 @@ fn survey_directory(root: &Path, mounted: &BTreeSet<PathBuf>) -> Found {
                 found.has_content = true;
                 found.has_database = true;
             } else if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                directories.extend(path.strip_prefix(root).map(Path::to_owned));
                 queue.push_back(path);
             } else {
                 found.has_content = true;
             }
         }
+    }
+    if !found.has_content {
+        found.kept_directories = directories;
     }
     found
 }

@@ -50,6 +50,8 @@ pub(crate) struct BuiltProject {
     pub(crate) variables: VariableSources,
     /// The stored variables with which the files were read.
     pub(crate) stored: Variables,
+    /// The names of the services of other profiles that pruning must leave alone, as Compose does.
+    pub(crate) inactive: BTreeSet<String>,
 }
 
 /// The image of a service with a `build` section.
@@ -115,7 +117,7 @@ pub(crate) async fn deploy_release(
     flags: &ProjectDeployFlags,
     report: &mut Report,
 ) -> CommandResult {
-    let BuiltProject { name, mut stack, images, commit, variables, stored } = project;
+    let BuiltProject { name, mut stack, images, commit, variables, stored, inactive } = project;
     let history = if flags.rollout.diff {
         records::fetch_releases(client, &name).await?
     } else {
@@ -151,6 +153,7 @@ pub(crate) async fn deploy_release(
     let new_files = file_versions::choose_versions(client, &name, &mut stack).await?;
     let is_left_out = |name: &&String| stack.services.iter().all(|service| service.name != **name);
     let mut to_remove: BTreeSet<String> = deployed.keys().filter(is_left_out).cloned().collect();
+    to_remove.retain(|name| !inactive.contains(name));
     if !flags.prune {
         for service in std::mem::take(&mut to_remove) {
             println!("Service {service} is not in the files; --prune would remove it");

@@ -17,6 +17,7 @@ use skep_api_types::release::{FAILED, SUCCEEDED};
 use skep_api_types::service::ServiceSpec;
 use skep_api_types::task::Task;
 use skep_compose::{SecretOrConfigSpec, StackService};
+use skep_model::project_paths::volume_of_replica;
 use skep_rollout::release::lost_migrations::find_lost_run;
 use skep_rollout::release::{Change, Plan};
 use skep_rollout::requests::fetch_network_ids;
@@ -210,7 +211,7 @@ fn replaced_volume_warnings(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String>
     let volumes = |spec: &ServiceSpec| -> BTreeMap<String, String> {
         let mounts = spec.task_template.container_spec.iter().flat_map(|container| &container.mounts);
         let named = mounts.filter(|mount| mount.kind == "volume" && !mount.source.is_empty());
-        named.map(|mount| (mount.target.clone(), mount.source.clone())).collect()
+        named.map(|mount| (mount.target.clone(), volume_of_replica(&mount.source, 1))).collect()
     };
     let after = volumes(new);
     let warn = |(path, before): (String, String)| {
