@@ -5,7 +5,7 @@ use skep_model::project_paths::target_of_piece;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Returns the names of the secrets that hold the files, by volume.
-pub(crate) fn merged_files(spec: &ServiceSpec) -> BTreeMap<&str, BTreeSet<&str>> {
+pub fn merged_files(spec: &ServiceSpec) -> BTreeMap<&str, BTreeSet<&str>> {
     let mut files = BTreeMap::<&str, BTreeSet<&str>>::new();
     let Some(container) = &spec.task_template.container_spec else { return files };
     for secret in &container.secrets {

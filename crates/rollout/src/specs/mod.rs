@@ -4,7 +4,7 @@ pub mod comparison;
 pub mod data_protection;
 pub mod files;
 pub mod images;
-pub(crate) mod merged_files;
+pub mod merged_files;
 pub mod overlap;
 pub mod renames;
 pub mod stopping;

@@ -9,6 +9,7 @@ use serde::de::IgnoredAny;
 use skep_api_types::node::Node;
 use skep_api_types::task::Task;
 use skep_compose::NAMESPACE_LABEL;
+use skep_settings::UNFINISHED_RESTORE;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -22,6 +23,7 @@ pub(super) async fn remove(client: &Client, flags: &RmFlags) -> CommandResult {
     let mut failed = Vec::new();
     for name in &flags.stacks.names {
         let stack = validate_stack_name(name)?;
+        require_no_unfinished_restore(client, stack).await?;
         let mut found = Vec::new();
         for (word, kind) in KINDS {
             found.push((word, list_objects::fetch_ids_by_name(client, kind, stack).await?));
@@ -51,6 +53,20 @@ pub(super) async fn remove(client: &Client, flags: &RmFlags) -> CommandResult {
         return Ok(());
     }
     Err(anyhow!("Failed to remove some resources from stack: {}", failed.join(", ")).into())
+}
+
+/// Only the service knows of it, so the next deploy would start on volumes from different times.
+async fn require_no_unfinished_restore(client: &Client, stack: &str) -> CommandResult {
+    for (name, service) in list_objects::fetch_services_by_name(client, stack).await? {
+        if let Some(backup) = service.spec.labels.get(UNFINISHED_RESTORE).filter(|backup| !backup.is_empty()) {
+            return Err(anyhow!(
+                "stack {stack} is not removed, because a restore of service {name} has not finished. Wait for it, repeat \
+                 it with skep service restore {name} {backup}, or accept its volumes with skep service update \
+                 --label-add {UNFINISHED_RESTORE}= {name}"
+            ).into());
+        }
+    }
+    Ok(())
 }
 
 /// The variables stay, because they may hold the only copy of a password for the data in the stack's volumes.

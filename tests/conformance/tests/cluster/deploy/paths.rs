@@ -230,7 +230,11 @@ fn failed_migration(lab: &Lab) -> Result<()> {
     project.succeeds("deploy", &["No service changes"])?;
     project.write("code", "false")?;
     project.fails("deploy", &["The stack runs release 1"])?;
-    expect(&project, "app.1", "cat /app/code", "true")
+    expect(&project, "app.1", "cat /app/code", "true")?;
+    project.write("compose.yaml", "services: {app: {image: busybox, volumes: ['.:/app']}}")?;
+    project.fails("deploy", &["shop_migrate is left out"])?;
+    project.succeeds("service update -d --replicas 0 --label-add skep.unfinished-restore=1a2b shop_app", &[])?;
+    project.fails("stack rm shop", &["has not finished"]).map(drop)
 }
 
 const DATABASE: &str = r#"FROM postgresql-base

@@ -74,6 +74,13 @@ impl Placed {
             && !all.iter().any(is_around)
     }
 
+    /// Whether data outside the project's directory is about to get a new volume, or an empty directory.
+    pub(super) fn may_be_another_projects(&self, existing: &BTreeSet<String>) -> bool {
+        let path = &self.path;
+        let is_new = self.volume.as_ref().is_none_or(|volume| !existing.contains(&volume.name));
+        is_new && path.found.is_data && path.chosen.is_none() && !Path::new(&path.key).starts_with(".")
+    }
+
     pub(super) fn describe(&self) -> String {
         let is_missing = self.path.found.shape == Shape::Missing;
         let meaning = match (self.volume.as_ref().map(|volume| &volume.name), self.kind) {

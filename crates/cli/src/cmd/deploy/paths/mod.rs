@@ -87,6 +87,13 @@ pub(super) async fn plan_paths(
     for line in lines {
         println!("{line}");
     }
+    for outside in plan.placed.iter().filter(|one| one.may_be_another_projects(&existing)) {
+        eprintln!(
+            "WARNING: stack {name} gets its own {0}. To share that directory of the server with other stacks, write \
+             x-skep: {{paths: {{{0}: host}}}}",
+            outside.path.key
+        );
+    }
     for database in plan.placed.iter().filter(|one| one.is_lone_database(&plan.placed)) {
         eprintln!("WARNING: {}: {}", database.path.key, layout::LONE_DATABASE_ADVICE);
     }

@@ -160,6 +160,13 @@ pub(crate) async fn deploy_release(
         }
     }
     refuse_mistakes(&name, &stack.services, &deployed, flags.prune)?;
+    for (_, left_out) in deployed.iter().filter(|(name, _)| is_left_out(name) && !to_remove.contains(*name)) {
+        if let Some(mistake) =
+            stack.services.iter().find_map(|new| mistakes::find_outdated_files(&left_out.spec, &new.spec))
+        {
+            return Err(anyhow!("stack {name} is not deployed: {mistake}").into());
+        }
+    }
     if !flags.yes {
         refuse_dropped_variables(&stack.services, &deployed, &stored)?;
     }
