@@ -127,7 +127,13 @@ fn copied_and_shared(lab: &Lab) -> Result<()> {
     for task in ["web.1", "web.2"] {
         expect(&project, task, "cat /data/row /data/jobs/new; stat -c %u /data/row", &expected)?;
     }
-    Ok(())
+    let on = |role: &str| {
+        format!(
+            "{{image: busybox, volumes: ['./data:/data'], deploy: {{placement: {{constraints: [node.role=={role}]}}}}}}"
+        )
+    };
+    project.write("compose.yaml", &format!("services: {{web: {}, worker: {}}}", on("manager"), on("worker")))?;
+    project.fails("deploy", &["give both the same constraints"]).map(drop)
 }
 
 /// Drains the node of the `services`, and waits until they run elsewhere.

@@ -8,7 +8,7 @@ use skep_compose::{NAMESPACE_LABEL, Stack, StackService};
 use skep_model::project_paths::{PathKind, path_label};
 use skep_rollout::specs::data_protection::has_volumes_anywhere;
 use skep_rollout::specs::stopping::is_autoscaled;
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 const PROXY_IMAGES: [&str; 4] = ["traefik", "nginx-proxy", "docker-gen", "caddy"];
 /// Where a proxy and its services mount an empty volume. The swarm places and moves the users of a volume together.
@@ -17,30 +17,43 @@ const SAME_NODE_TARGET: &str = "/.skep-same-node";
 /// Returns the lines that tell the user.
 ///
 /// # Errors
-/// Services that share a volume name different nodes.
+/// Services that share a volume may have no node in common.
 pub(super) fn keep_sharers_together(name: &str, stack: &mut Stack, deployed: &Deployed) -> Result<Vec<String>> {
     let mut lines = Vec::from_iter(join_proxy_and_its_services(name, stack));
-    let mut named_nodes = BTreeMap::new();
+    require_common_constraints(stack)?;
     for service in stack.services.iter_mut().filter(|service| follows_volumes(&service.spec)) {
-        let volumes: Vec<String> = node_local_volumes(&service.spec).map(|mount| mount.source.clone()).collect();
-        for (volume, node) in volumes.iter().zip(named_node(&service.spec).into_iter().cycle()) {
-            let (other, other_node) =
-                named_nodes.entry(volume.clone()).or_insert_with(|| (service.name.clone(), node.clone()));
-            if *other_node != node {
-                bail!(
-                    "services {other} and {} share volume {volume}, but their constraints name the nodes {other_node} \
-                     and {node}: name one node, or give each service its own volume",
-                    service.name
-                );
-            }
-        }
+        let volume = node_local_volumes(&service.spec).next().map(|mount| mount.source.clone());
         let old = deployed.get(&service.name).map(|old| &old.spec);
-        if let Some(volume) = volumes.first().filter(|_| should_replicas_share(&service.spec, old)) {
+        if let Some(volume) = volume.filter(|_| should_replicas_share(&service.spec, old)) {
             service.spec.labels.insert(skep_settings::VOLUMES.into(), "shared".into());
             lines.push(format!("The replicas of service {} run on one node, to share volume {volume}", service.name));
         }
     }
     Ok(lines)
+}
+
+/// Services without a common node would each get a copy of their volume.
+fn require_common_constraints(stack: &Stack) -> Result<()> {
+    let constraints = |service: &StackService| -> BTreeSet<String> {
+        service.spec.task_template.constraints().iter().map(|text| text.replace(' ', "").to_lowercase()).collect()
+    };
+    let placed: Vec<_> = stack.services.iter().filter(|service| follows_volumes(&service.spec)).collect();
+    for (index, one) in placed.iter().enumerate() {
+        for other in &placed[..index] {
+            let is_shared = |mount: &&Mount| node_local_volumes(&other.spec).any(|it| it.source == mount.source);
+            let Some(shared) = node_local_volumes(&one.spec).find(is_shared) else { continue };
+            if !constraints(one).is_subset(&constraints(other)) && !constraints(other).is_subset(&constraints(one)) {
+                bail!(
+                    "services {} and {} share volume {}, so they must run on one node: give both the same constraints, or \
+                     each its own volume",
+                    other.name,
+                    one.name,
+                    shared.source
+                );
+            }
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn has_several_replicas(spec: &ServiceSpec) -> bool {
@@ -71,11 +84,6 @@ fn node_local_volumes(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
         let is_plain = driver.is_none_or(|it| matches!(it.name.as_str(), "" | "local") && it.options.is_empty());
         mount.kind == "volume" && !mount.source.is_empty() && !mount.source.contains("{{") && is_plain
     })
-}
-
-fn named_node(spec: &ServiceSpec) -> Option<String> {
-    let mut pairs = spec.task_template.constraints().iter().filter_map(|constraint| constraint.split_once("=="));
-    pairs.find(|(key, _)| key.trim() == "node.hostname").map(|(_, node)| node.trim().to_lowercase())
 }
 
 /// The API socket lists only the containers of its own node.
