@@ -5,7 +5,7 @@
 use super::Plan;
 use crate::Result;
 use crate::driver::Standing;
-use crate::specs::merged_files::merged_files;
+use crate::specs::merged_files::find_contested_volume;
 use crate::specs::overlap::can_run_beside_old_task;
 use crate::specs::renames::is_predecessor;
 use crate::wait::dependencies::DependencyWait;
@@ -211,11 +211,10 @@ fn has_got_new_files(plan: &Plan, state: &State, name: &String) -> bool {
     if state.sent.contains(name) || state.removed.contains(name) || is_one_shot(plan, name) {
         return false;
     }
-    let own = plan.before.get(name).map(|old| merged_files(&old.spec)).unwrap_or_default();
+    let Some(old) = plan.before.get(name) else { return false };
     // A restored service brings the earlier files back itself.
     let sent = state.sent.iter().filter(|sent| is_one_shot(plan, sent) || !plan.before.contains_key(*sent));
-    let mut brought = sent.filter_map(|sent| plan.change(sent)).flat_map(|change| merged_files(&change.spec));
-    brought.any(|(volume, secrets)| own.get(volume).is_some_and(|earlier| *earlier != secrets))
+    sent.filter_map(|sent| plan.change(sent)).any(|change| find_contested_volume(&old.spec, &change.spec).is_some())
 }
 
 fn has_taken_over(plan: &Plan, state: &State, name: &str) -> bool {

@@ -83,7 +83,7 @@ fn update_volume(
     let subpath = source.subpath.as_path();
     let writer = if is_writable { user } else { Owner::ROOT };
     tree.create_directories(subpath.parent().unwrap_or(subpath), Owner::ROOT)?;
-    tree.give_away_if_new(subpath, writer)?;
+    tree.give_away_if_new(subpath, writer, file.archive_kind == Some(PathKind::Merged))?;
     if file.data.is_empty() {
         return tree.create_directories(subpath, writer).map(|()| Vec::new());
     }

@@ -123,6 +123,10 @@ fn a_writer_gets_the_directories_that_other_mounts_have_created_but_no_data() {
         fs::create_dir(volume.path(name)).unwrap();
     }
     fs::write(volume.path("used/row"), "1").unwrap();
-    Tree::lock(&volume.path("")).unwrap().give_away_if_new(Path::new(""), Owner { uid: 7, gid: 7 }).unwrap();
-    assert_eq!(["", "empty", "used"].map(|name| volume.path(name).metadata().unwrap().uid()), [7, 7, 0]);
+    fs::write(volume.path("code"), "1").unwrap();
+    let tree = Tree::lock(&volume.path("")).unwrap();
+    for (is_of_release, owners) in [(false, [0, 0, 0]), (true, [7, 7, 0])] {
+        tree.give_away_if_new(Path::new(""), Owner { uid: 7, gid: 7 }, is_of_release).unwrap();
+        assert_eq!(["", "empty", "used"].map(|name| volume.path(name).metadata().unwrap().uid()), owners);
+    }
 }

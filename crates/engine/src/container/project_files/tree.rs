@@ -53,10 +53,10 @@ impl Tree {
     }
 
     /// Lets `user` write to the directory `path` and those in it, as far as they belong to root and have no files yet.
-    /// The mounts of other services may have created them.
-    pub(super) fn give_away_if_new(&self, path: &Path, user: Owner) -> io::Result<()> {
+    /// The mounts of other services may have created them. `is_of_release` says that the files in `path` are no data.
+    pub(super) fn give_away_if_new(&self, path: &Path, user: Owner, is_of_release: bool) -> io::Result<()> {
         let mut waiting = vec![path.to_owned()];
-        for _ in 0..NEW_DIRECTORIES_MAX {
+        for count in 0..NEW_DIRECTORIES_MAX {
             let Some(path) = waiting.pop().filter(|_| user.uid != 0) else { break };
             let directory = match self.open_with(&path, OFlags::PATH | OFlags::DIRECTORY) {
                 Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => continue,
@@ -65,7 +65,7 @@ impl Tree {
             let opened = proc_fd_path(&directory);
             let entries = fs::read_dir(&opened)?.take(NEW_DIRECTORIES_MAX).collect::<io::Result<Vec<_>>>()?;
             let has_no_files = entries.iter().all(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-            if has_no_files && fs::metadata(&opened)?.uid() == 0 {
+            if (has_no_files || (is_of_release && count == 0)) && fs::metadata(&opened)?.uid() == 0 {
                 chown(&opened, Some(user.uid), Some(user.gid))?;
                 waiting.extend(entries.iter().map(|entry| path.join(entry.file_name())));
             }

@@ -108,12 +108,14 @@ fn copied_and_shared(lab: &Lab) -> Result<()> {
     form(lab, 1)?;
     let compose = format!(
         "services:\n  web: {{{COMMON}, command: sleep 1000, volumes: ['./data:/data'], deploy: {{{QUICK}, replicas: 2}}}}\n  \
-         worker: {{{COMMON}, command: sleep 2000, volumes: ['./link:/jobs'], deploy: {{{QUICK}}}}}\n"
+         worker: {{{COMMON}, command: sleep 2000, volumes: ['./data/jobs:/jobs'], deploy: {{{QUICK}}}}}\n"
     );
     let project = Project::new(lab.node(1), &[("compose.yaml", &compose)])?;
     let data = project.directory.join("data");
-    fs::create_dir_all(data.join("jobs"))?;
-    symlink("data/jobs", project.directory.join("link"))?;
+    fs::create_dir(&data)?;
+    symlink("data", project.directory.join("link"))?;
+    project.write("linked.yaml", &compose.replace("./data/jobs", "./link/jobs"))?;
+    project.fails("deploy -f linked.yaml", &["./link/jobs and ./data overlap"])?;
     project.write("data/row", "first\n")?;
     chown(data.join("row"), Some(999), None)?;
     project.fails("deploy", &["there is data in ./data", "--copy-data"])?;
@@ -237,8 +239,12 @@ fn failed_migration(lab: &Lab) -> Result<()> {
     project.write("code", "false")?;
     project.fails("deploy", &["The stack runs release 1"])?;
     expect(&project, "app.1", "cat /app/code", "true")?;
-    project.write("compose.yaml", "services: {app: {image: busybox, volumes: ['.:/app']}}")?;
+    project.write(
+        "compose.yaml",
+        &format!("services: {{app: {{{COMMON}, command: sleep 1000, volumes: ['.:/app'], deploy: {{{QUICK}}}}}}}"),
+    )?;
     project.fails("deploy", &["shop_migrate is left out"])?;
+    project.succeeds("deploy --prune", &["Removing service shop_migrate\nUpdating service shop_app"])?;
     project.succeeds("service update -d --replicas 0 --label-add skep.unfinished-restore=1a2b shop_app", &[])?;
     project.fails("stack rm shop", &["has not finished"]).map(drop)
 }

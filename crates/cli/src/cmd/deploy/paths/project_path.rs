@@ -37,10 +37,6 @@ pub(super) fn list_project_paths(
             (_, Some(located)) => located,
             (Some(_), None) => (given.path.clone(), given.path.clone()),
         };
-        let (key, local) = match follow_link_to_mounted(&local, directory, mounted) {
-            Some(inside) => (join_inside(Path::new("."), &inside), join_inside(directory, &inside)),
-            None => (key, local),
-        };
         let path = paths.entry(local.clone()).or_insert_with(|| ProjectPath {
             key: key.to_string_lossy().into_owned(),
             local,
@@ -62,18 +58,6 @@ pub(super) fn list_project_paths(
         path.found = survey(&path.local, &path.targets, &all, directory);
     }
     paths.into_values().filter(|path| path.found.shape != Shape::Special).collect()
-}
-
-/// Returns the place in `directory` to which a symlink in `local` leads, if another mount shows that place too.
-fn follow_link_to_mounted(local: &Path, directory: &Path, mounted: &MountedPaths) -> Option<PathBuf> {
-    let inside = local.canonicalize().ok()?.strip_prefix(directory.canonicalize().ok()?).ok()?.to_owned();
-    let real = join_inside(directory, &inside);
-    let mut others = mounted
-        .by_source
-        .values()
-        .map(|other| &other.path)
-        .filter(|other| *other != local && other.starts_with(directory));
-    (real != local && others.any(|other| real.starts_with(other) || other.starts_with(&real))).then_some(inside)
 }
 
 /// If the files now mount `./data` instead of `./data/db`, the volume of the latter must show inside the former.

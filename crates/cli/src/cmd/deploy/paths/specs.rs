@@ -43,6 +43,11 @@ pub(super) fn mount_project_paths(
         if one.volume.is_some() && path.key.contains("{{") {
             refusals.add(&path.position, format!("{} has braces", path.key), "rename it, or use a named volume");
         }
+        if let Some(other) = find_linked(one, placed) {
+            let reason =
+                format!("{} and {} overlap through a symlink, and would get separate data", path.key, other.path.key);
+            refusals.add(&path.position, reason, "write the real path, or mount the directory above the link");
+        }
         if one.is_lone_database(placed) && has_write_ahead_log(&path.local) {
             refusals.add(&path.position, format!("{} is in WAL mode", path.key), LONE_DATABASE_ADVICE);
         }
@@ -62,6 +67,21 @@ pub(super) fn mount_project_paths(
             }
         }
     }
+}
+
+/// Finds a path in which `one` lies, but at another place than their names say, if a container may write there.
+fn find_linked<'a>(one: &Placed, placed: &'a [Placed]) -> Option<&'a Placed> {
+    let real = follow_links(&one.path.local);
+    placed.iter().filter(|other| one.path.is_written || other.path.is_written).find(|other| {
+        let inside = real.strip_prefix(follow_links(&other.path.local));
+        inside.is_ok() && inside != one.path.local.strip_prefix(&other.path.local)
+    })
+}
+
+/// Like [`Path::canonicalize`], but the end of `path` need not exist.
+fn follow_links(path: &Path) -> PathBuf {
+    let resolve = |above: &Path| Some(above.canonicalize().ok()?.join(path.strip_prefix(above).ok()?));
+    path.ancestors().find_map(resolve).unwrap_or_else(|| path.to_owned())
 }
 
 fn find_placed<'a>(placed: &'a [Placed], mount: &Mount) -> Option<&'a Placed> {

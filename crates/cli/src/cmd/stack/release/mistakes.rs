@@ -3,7 +3,7 @@
 use skep_api_types::service::ServiceSpec;
 use skep_api_types::variable::Variables;
 use skep_compose::TaskEnv;
-use skep_rollout::specs::merged_files::merged_files;
+use skep_rollout::specs::merged_files::find_contested_volume;
 use skep_rollout::specs::{overlap, renames};
 
 /// Explains why the service with the spec `old` must not be updated to `new`.
@@ -32,9 +32,7 @@ pub(super) fn find_mistake_in_update(old: &ServiceSpec, new: &ServiceSpec) -> Op
 
 /// Explains that the next task of `left_out` would put its earlier files into a volume of `new`.
 pub(super) fn find_outdated_files(left_out: &ServiceSpec, new: &ServiceSpec) -> Option<String> {
-    let earlier = merged_files(left_out);
-    let (volume, _) =
-        merged_files(new).into_iter().find(|(volume, files)| earlier.get(volume).is_some_and(|old| old != files))?;
+    let volume = find_contested_volume(left_out, new)?;
     Some(format!(
         "service {0} is left out, and would bring its earlier files back into volume {volume} of service {1}. Enable its \
          profile, or remove it with skep service rm {0}",
