@@ -19,6 +19,8 @@ pub struct MountedPaths {
     pub by_source: BTreeMap<String, MountedPath>,
     /// The service key and the target of each anonymous volume that need not survive its task.
     pub temporary: BTreeSet<(String, PathBuf)>,
+    /// The entries of `volumes_from`, such as `app:ro`, by service key.
+    pub volumes_from: BTreeMap<String, Vec<String>>,
 }
 
 #[derive(Debug, Clone)]
@@ -42,6 +44,8 @@ impl Project {
         let mut paths = MountedPaths::default();
         let mut refusals = Refusals::default();
         for (key, service) in self.section_entries("services") {
+            let lenders = service.items_at("volumes_from").iter().filter_map(Node::as_text);
+            paths.volumes_from.insert(key.clone(), lenders.collect());
             let mut sources = BTreeMap::new();
             for mount in service.get("volumes").map_or(&[][..], Node::list_items) {
                 let Some((source, path)) = refusals.keep(self.path_of_mount(stack, mount)).flatten() else { continue };

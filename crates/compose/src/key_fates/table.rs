@@ -21,7 +21,7 @@ pub(super) const RULES: &[Rule] = &[
     honoured("services", "container_name links external_links", "see [names](#names-and-addresses)"),
     honoured("services", "depends_on restart", "see [start order](#start-order-and-restarts)"),
     honoured("services", "volumes", "see [files and data](project-files.md)"),
-    honoured("services", "volumes_from", "the named volumes and paths that the file lists, and not those of the image"),
+    honoured("services", "volumes_from", "the other service must list a named volume or a path"),
     honoured(
         "services",
         "privileged devices gpus security_opt",

@@ -4,7 +4,7 @@ shift
 case $action in
 read)
     for file in $(find /mnt /run/secrets /config -type f 2> /dev/null); do
-        echo "content=$file $(cat "$file" 2>&1 | tr '\n' ' ')"
+        echo "content=$file $(cat "$file" 2>&1 | tr '\n' ' ' | sed 's/ $//')"
     done
     ;;
 write)

@@ -9,9 +9,10 @@ use crate::cmd::stack::release::ServiceImage;
 use crate::response::decode;
 use crate::{Client, CommandError, CommandResult};
 use http::Method;
+use skep_api_types::mount::Mount;
 use skep_api_types::service::UpdateConfig;
 use skep_compose::{IMAGE_LABEL, MountedPaths, Stack, StackService};
-use skep_model::project_paths::{ANONYMOUS, PER_REPLICA_SUFFIX, labelled_paths};
+use skep_model::project_paths::{ANONYMOUS, PER_REPLICA_SUFFIX, VOLUME_PATH_LABEL, labelled_paths, volume_of_replica};
 use skep_rollout::specs::data_protection::{path_of_volume, put_mount};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -58,6 +59,24 @@ async fn fetch_volumes_by_name(client: &Client, image: &str) -> CommandResult<BT
     let path = format!("/skep/images/volumes{}", build_query_string(&[("image", image)]));
     let response = client.request_json(Method::GET, &path, &auth_header(image), RequestPayload::Empty).await?;
     decode(&response)
+}
+
+/// Gives `service` the volumes of the images of those `earlier` services that its `volumes_from` names.
+pub(super) fn borrow_image_volumes(service: &mut StackService, earlier: &[StackService], mounted: &MountedPaths) {
+    for entry in mounted.volumes_from.get(&service.key).into_iter().flatten().rev() {
+        let (key, mode) = entry.split_once(':').unwrap_or((entry, ""));
+        let lent = earlier.iter().filter(|lender| lender.key == key).flat_map(|it| it.spec.task_template.mounts());
+        for mount in lent.filter(|mount| path_of_volume(mount) == Some(ANONYMOUS)) {
+            let own = &mut service.spec.container_mut().mounts;
+            if own.iter().all(|own| Path::new(&own.target) != Path::new(&mount.target)) {
+                let mut borrowed =
+                    Mount { source: volume_of_replica(&mount.source, 1), read_only: mode == "ro", ..mount.clone() };
+                // Only the lender's earlier content may be carried over into it.
+                borrowed.volume_options.get_or_insert_default().labels.remove(VOLUME_PATH_LABEL);
+                own.push(borrowed);
+            }
+        }
+    }
 }
 
 /// Mounts a volume of the stack for each anonymous one of `service`, and at those of the image's `targets` where it

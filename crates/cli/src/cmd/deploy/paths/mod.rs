@@ -118,7 +118,10 @@ impl PathPlan {
         }
         let deployed = fetch_services_by_name(client, &self.stack).await?;
         let of_images = anonymous::fetch_image_volumes(client, stack, images, &deployed, flags.pull).await?;
-        for (service, targets) in stack.services.iter_mut().zip(of_images) {
+        for (index, targets) in of_images.into_iter().enumerate() {
+            let (earlier, rest) = stack.services.split_at_mut(index);
+            let service = &mut rest[0];
+            anonymous::borrow_image_volumes(service, earlier, &self.mounted);
             for line in anonymous::name_anonymous_volumes(&self.stack, service, targets, &self.mounted) {
                 println!("{line}");
             }
