@@ -118,7 +118,7 @@ async function variables() {
   await go('Deploy a stack');
   await page.getByLabel('Stack', {exact: true}).fill('shop');
   await drop(Buffer.from(STACK.replace('s3cret', '$PASSWORD')));
-  await see('not set: PASSWORD');
+  await see('variable PASSWORD is not set');
   assert.equal(await page.getByRole('button', {name: 'Deploy', exact: true}).count(), 0);
   await page.getByLabel('Variables').fill('PASSWORD=changed');
   await press('Show differences');

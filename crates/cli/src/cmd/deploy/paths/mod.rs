@@ -127,8 +127,8 @@ impl PathPlan {
             }
         }
         print_warnings(&unmounted_volume_warnings(stack, &deployed));
-        let mut mounts = stack.services.iter().flat_map(|service| service.spec.task_template.mounts());
-        if mounts.all(|mount| path_of_volume(mount).is_none()) {
+        let specs = stack.services.iter().map(|new| &*new.spec).chain(deployed.values().map(|old| &old.spec));
+        if specs.flat_map(|spec| spec.task_template.mounts()).all(|mount| path_of_volume(mount).is_none()) {
             return Ok(());
         }
         let transfers = self.agree_on_data(client, stack, &deployed, flags).await?;
