@@ -22,7 +22,7 @@ const COMPOSE: &str = "services:
     build: .
     init: true
     command: sh -c 'echo $$(cat /www/line) $$(hostname) >/www/index.html; exec httpd -f -h /www'
-    ports: [app.test:80/https]
+    ports: [app.test:80/https, '8080:80']
     deploy: {replicas: 3, labels: {skep.https-secret: certificate}}
 ";
 const VARIANTS: [(&str, &str); 2] = [
@@ -69,10 +69,10 @@ fn deploy_line(lab: &Lab, directory: &Path, line: &str) -> Result<(f64, f64)> {
 
 /// Returns the time from `begin` until requests reach every replica, and all responses have `line`.
 fn wait_until_live(lab: &Lab, line: &str, begin: Instant) -> Result<Duration> {
-    let resolve = format!("app.test:443:{}", lab.node(2).address());
-    let url = format!("https://app.test/?[1-{}]", 3 * REPLICAS);
+    // Through the route, these requests would be traffic by which the release is judged first.
+    let url = format!("http://{}:8080/?[1-{}]", lab.node(2).address(), 3 * REPLICAS);
     loop {
-        let responses = lab.outside_ok(&["curl", "-sSk", "--max-time", "5", "--resolve", &resolve, &url]);
+        let responses = lab.outside_ok(&["curl", "-sS", "--max-time", "5", &url]);
         // Requests fail until the first release runs.
         let text = responses.as_deref().unwrap_or_default();
         let replicas: Option<BTreeSet<&str>> = text.lines().map(|response| response.strip_prefix(line)).collect();
