@@ -2,6 +2,7 @@
 //!
 //! `POST /containers/NAME/forward?port=PORT` upgrades its connection to HTTP/2, on which each `CONNECT` request opens one
 //! TCP connection to that port. All connections thus share one SSH session, one tunnel and one entry of the audit log.
+//! A `CONNECT` gets 503 if the port is closed, and 404 or 409 if the container has ended or is unhealthy.
 
 use crate::wire;
 use std::time::Duration;

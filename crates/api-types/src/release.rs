@@ -93,6 +93,8 @@ wire! {
         /// As in a compose file, such as `service_healthy`.
         condition: String,
         required: bool,
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        restart: bool,
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! A container label gives the kind of each mount. The files that come with it are a gzipped tar, split over secrets.
 
+use crate::container::Mount;
 use std::collections::BTreeMap;
 
 /// Container label, followed by the target of a mount. Its value is a [`PathKind`].
@@ -19,6 +20,8 @@ pub const FILES_BYTES_MAX: u64 = 20_000_000;
 pub const FILES_COUNT_MAX: usize = 10_000;
 /// The name of the mounted file or directory in an archive, and in a volume that was made for such files.
 pub const CONTENT: &str = "content";
+/// Ends a node's error while it still fills a volume. A deploy that was interrupted waits for that.
+pub const ALREADY_RECEIVING: &str = "is being restored or moved here already";
 
 /// The user name in an archive that marks a file which only this checkout may have, such as an upload. It is created
 /// if it is missing, replaces nothing, and is never removed.
@@ -78,5 +81,15 @@ pub fn volume_of_replica(name: &str, slot: u64) -> String {
         Some(plain) if slot > 1 => format!("{plain}.replica-{slot}"),
         Some(plain) => plain.to_owned(),
         None => name.to_owned(),
+    }
+}
+
+/// Gives each replica its own anonymous volumes. Those of the first replica stay the same.
+pub fn separate_anonymous_volumes(mounts: &mut [Mount]) {
+    for mount in mounts {
+        let is_anonymous = mount.volume_labels.get(VOLUME_PATH_LABEL).is_some_and(|path| path == ANONYMOUS);
+        if is_anonymous && !mount.source.ends_with(PER_REPLICA_SUFFIX) {
+            mount.source.push_str(PER_REPLICA_SUFFIX);
+        }
     }
 }

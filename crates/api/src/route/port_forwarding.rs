@@ -111,11 +111,14 @@ async fn connect(Target { backend, container, port }: &Target) -> Result<TcpStre
             // IPv6 may be disabled.
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused || address.is_ipv6() => {}
             Err(error) => {
-                return Err(Error::conflict(format!("cannot connect to port {port} of {}: {error}", container.name)));
+                return Err(Error::unavailable(format!(
+                    "cannot connect to port {port} of {}: {error}",
+                    container.name
+                )));
             }
         }
     }
-    Err(Error::conflict(format!(
+    Err(Error::unavailable(format!(
         "nothing listens on port {port} in {}: name the port inside the container",
         container.name
     )))

@@ -18,8 +18,9 @@ use skep_model::id::{NetworkId, ServiceId};
 use skep_model::job_schedule::RunOverlapPolicy;
 use skep_model::network::Protocol;
 use skep_model::node::Node;
+use skep_model::project_paths::separate_anonymous_volumes;
 use skep_model::service::{
-    EndpointSpec, JobStatus, PortConfig, PublishMode, Service, ServiceSpec, UpdateState, UpdateStatus,
+    EndpointSpec, JobStatus, PortConfig, PublishMode, Service, ServiceMode, ServiceSpec, UpdateState, UpdateStatus,
 };
 use skep_model::stored::UnknownFields;
 use skep_model::{Error, Result, Timestamp};
@@ -94,7 +95,10 @@ pub fn update_service(
             unknown: UnknownFields::NONE,
         });
     } else {
-        let spec = service_labels::fill_spec_from_labels(store, spec, Some(present))?;
+        let mut spec = service_labels::fill_spec_from_labels(store, spec, Some(present))?;
+        if matches!(spec.mode, ServiceMode::Replicated { replicas: 2.. }) {
+            separate_anonymous_volumes(&mut spec.task.container.mounts);
+        }
         validate_service_spec(store, &spec)?;
         reject_immutable_changes(&before, &spec)?;
         super::path_volumes::require_path_volumes_kept(&before, &spec)?;

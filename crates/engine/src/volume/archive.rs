@@ -15,6 +15,7 @@ use skep_image::tar_packer::pack_volume;
 use skep_image::unpack::{UnpackSummary, unpack_volume};
 use skep_image::unpack_volume::clarify_disk_full_error;
 use skep_image::{ImageError, ImageResult, decompress, dir_walk};
+use skep_model::project_paths::ALREADY_RECEIVING;
 use skep_os::lock_ignoring_poison;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -240,9 +241,7 @@ impl VolumeTransfers {
         work: impl FnOnce() -> skep_model::Result<T>,
     ) -> skep_model::Result<T> {
         if !lock_ignoring_poison(&self.receiving).insert(volume.to_owned()) {
-            return Err(skep_model::Error::unavailable(format!(
-                "volume {volume} is being restored or moved here already"
-            )));
+            return Err(skep_model::Error::unavailable(format!("volume {volume} {ALREADY_RECEIVING}")));
         }
         let done = work();
         lock_ignoring_poison(&self.receiving).remove(volume);

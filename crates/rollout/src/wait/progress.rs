@@ -67,7 +67,7 @@ pub async fn fetch_snapshot(session: &dyn Session, name: &str) -> Result<Service
 }
 
 /// `filters` maps the name of each filter to a list of values.
-pub(crate) async fn fetch_tasks(session: &dyn Session, filters: Value) -> Result<Vec<Task>> {
+pub async fn fetch_tasks(session: &dyn Session, filters: Value) -> Result<Vec<Task>> {
     session.get(&format!("/tasks{}", build_query_string(&[("filters", &filters.to_string())]))).await
 }
 

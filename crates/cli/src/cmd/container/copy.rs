@@ -158,6 +158,11 @@ async fn follow_symlinks(client: &Client, container: &str, path: &str) -> Comman
     Err(anyhow!("{path}: too many symbolic links").into())
 }
 
+pub(crate) async fn fetch_file_size(client: &Client, container: &str, path: &str) -> CommandResult<u64> {
+    let response = send_archive_request(client, Method::HEAD, container, path, false, RequestPayload::Empty).await?;
+    Ok(parse_stat_header(response.headers())?["size"].as_u64().unwrap_or(0))
+}
+
 fn parse_stat_header(headers: &hyper::HeaderMap) -> anyhow::Result<Value> {
     let header = headers
         .get("X-Docker-Container-Path-Stat")

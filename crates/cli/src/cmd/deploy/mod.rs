@@ -2,6 +2,7 @@
 
 mod builds;
 mod env_files;
+mod git;
 mod paths;
 mod reading;
 mod swarm_checks;
@@ -20,7 +21,6 @@ use skep_api_types::variable::VariableSources;
 use skep_compose::{Reading, Stack};
 use skep_settings::stack_names::name_in_stack;
 use std::path::Path;
-use std::process::Command;
 
 pub(crate) async fn deploy_project(client: &Client, flags: &ProjectDeployFlags) -> CommandResult {
     let mut report = Report::default();
@@ -58,11 +58,14 @@ async fn build_and_deploy(client: &Client, flags: &ProjectDeployFlags, report: &
     }
     warn_of_shadowed_variables(&project);
     swarm_checks::check_stack(client, &project, &stack, &deployed, &mut refusals).await?;
+    if refusals.is_empty() && flags.read_as.is_none() && project.reading() == Reading::Stack {
+        reading::warn_of_differences(&files, &stack);
+    }
+    let mut paths =
+        Box::pin(paths::plan_paths(client, &project, &files.request.directory, &mut stack, &deployed, &mut refusals))
+            .await?;
     if let Err(refused) = refusals.into_result() {
         return Err(reading::explain_refusal(client, &files, present_reading, &deployed, &refused).await);
-    }
-    if flags.read_as.is_none() && project.reading() == Reading::Stack {
-        reading::warn_of_differences(&files, &stack);
     }
     let StackFiles { name, request, options, .. } = files;
     let directory = request.directory;
@@ -78,9 +81,12 @@ async fn build_and_deploy(client: &Client, flags: &ProjectDeployFlags, report: &
     if !env_files.is_empty() || directory.join(".env").exists() {
         env_files::confirm_change(&name, &history, &env_files, flags)?;
     }
-    let paths = Box::pin(paths::plan_paths(client, &project, &directory, &name, &mut stack, flags)).await?;
+    if !flags.yes {
+        release::refuse_dropped_variables(&stack.services, &deployed, &options.stored)?;
+    }
+    Box::pin(paths.explain_and_ask(client, &mut stack, &deployed, flags)).await?;
     let variables = VariableSources { env_files, services: project.env_sources() };
-    let commit = describe_commit(&directory).unwrap_or_default();
+    let commit = git::describe_commit(&directory).unwrap_or_default();
     let single_writers = release::fetch_images_of_single_writers(client, &name, &stack).await?;
     let earlier = builds::EarlierBuilds { history: &history, single_writers };
     let images = if flags.no_build {
@@ -110,16 +116,4 @@ fn local_bind_mount_warnings(stack: &Stack, directory: &Path) -> Vec<String> {
         }
     }
     warnings
-}
-
-/// Returns the short Git commit of `directory`, with `-dirty` if files below it differ from the commit. Returns `None`
-/// if it is in no repository, or Git is not installed.
-fn describe_commit(directory: &Path) -> Option<String> {
-    let git = |arguments: &[&str]| {
-        let output = Command::new("git").arg("-C").arg(directory).args(arguments).output().ok()?;
-        output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
-    };
-    let commit = git(&["rev-parse", "--short", "HEAD"])?;
-    let is_clean = git(&["--no-optional-locks", "status", "--porcelain", "."])?.is_empty();
-    Some(if is_clean { commit } else { format!("{commit}-dirty") })
 }

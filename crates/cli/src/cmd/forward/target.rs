@@ -1,10 +1,9 @@
 //! Chooses the task for forwarded connections, and moves on to another when it is gone.
 
 use super::session::{RemoteStream, Session};
-use crate::client::{build_query_string, encode_filters};
+use crate::cmd::stack::started_tasks::fetch_tasks;
 use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
-use skep_api_types::task::Task;
 use skep_model::task::UNHEALTHY;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -40,9 +39,9 @@ impl<'a> Target<'a> {
                 Ok(Err(error)) => error,
                 Err(_) => anyhow!("the node of task {} does not respond", session.task_id).into(),
             };
-            // The managers learn a moment later than the node that a task has ended.
-            tokio::time::sleep(RETRY_INTERVAL).await;
-            if matches!(error, CommandError::Api(_)) && self.healthy_task_ids().await?.contains(&session.task_id) {
+            // A task that is being stopped closes its port before it ends.
+            let is_port_closed = matches!(&error, CommandError::Api(error) if error.status == 503);
+            if is_port_closed && self.healthy_task_ids().await?.contains(&session.task_id) {
                 return Err(error);
             }
             self.current.lock().await.take_if(|current| Arc::ptr_eq(current, &session));
@@ -88,9 +87,7 @@ impl<'a> Target<'a> {
 
     /// Lists the tasks by slot. A task counts as running only once its health check has passed.
     async fn healthy_task_ids(&self) -> CommandResult<Vec<String>> {
-        let filters = encode_filters(&[format!("service={}", self.service)])?;
-        let mut tasks: Vec<Task> =
-            self.client.get_decoded(&format!("/tasks{}", build_query_string(&[("filters", &filters)]))).await?;
+        let mut tasks = fetch_tasks(self.client, self.service).await?;
         tasks.retain(|task| {
             task.status.state == "running"
                 && matches!(task.desired_state.as_str(), "running" | "complete")

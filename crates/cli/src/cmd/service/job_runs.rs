@@ -3,6 +3,7 @@
 use super::api_requests::fetch_service;
 use super::wait_for_tasks::wait_until_converged;
 use crate::client::{build_query_string, encode_filters, encode_path_segment};
+use crate::cmd::stack::list_objects::fetch_services_by_name;
 use crate::flags::service::{JobRunsFlags, ServiceNameAndWaitFlags};
 use crate::format::PrintableList;
 use crate::output::write_stdout_or_stderr;
@@ -13,6 +14,7 @@ use skep_api_types::node::Node;
 use skep_api_types::service::{JobRun, Service};
 use skep_api_types::task::Task;
 use skep_model::Timestamp;
+use skep_rollout::specs::merged_files::find_contested_volume;
 use skep_rollout::wait::failure_report::report_timeout;
 use skep_rollout::wait::progress::fetch_snapshot;
 use skep_rollout::wait::progress_timeout::{ProgressTimeout, timeout_headline};
@@ -36,6 +38,7 @@ fn job_runs(service: &Service) -> &[JobRun] {
 pub(super) async fn run_job(client: &Client, flags: &ServiceNameAndWaitFlags) -> CommandResult {
     let name = &flags.service;
     let before = fetch_service(client, &flags.service).await?;
+    require_present_files(client, &before).await?;
     client.post(&format!("/services/{}/run", encode_path_segment(name)), Value::Null).await?;
     println!("{name}");
     if flags.convergence.detach {
@@ -188,6 +191,22 @@ fn split_off_trailing_daemon_error(line: &[u8]) -> (&[u8], Option<&[u8]>) {
 fn parse_error_reason(message: &[u8]) -> String {
     let message = String::from_utf8_lossy(message);
     message.split_once("following reasons: ").map_or(&*message, |(_, reasons)| reasons).trim().to_owned()
+}
+
+/// A rollback leaves a migration as it is, so its next run would bring back the files of the withdrawn release.
+async fn require_present_files(client: &Client, job: &Service) -> CommandResult {
+    let Some(stack) = job.spec.labels.get(skep_settings::STACK_LABEL) else { return Ok(()) };
+    for (name, other) in fetch_services_by_name(client, stack).await? {
+        if let Some(volume) = find_contested_volume(&job.spec, &other.spec).filter(|_| !other.spec.mode.is_job()) {
+            return Err(anyhow!(
+                "job {} is not run, because it would put the files of another release into volume {volume} of service \
+                 {name}: deploy the stack again",
+                job.spec.name
+            )
+            .into());
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

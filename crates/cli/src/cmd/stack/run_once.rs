@@ -100,10 +100,6 @@ fn has_failed_slot(service: &Service, tasks: &[Task]) -> bool {
     let newest: BTreeMap<String, &Task> = tasks.into_iter().map(|task| (slot_of(task), task)).collect();
     newest.values().any(|task| match task.status.state.as_str() {
         "failed" | "rejected" | "orphaned" => true,
-        // Compose starts a stopped container, such as one that a drain has stopped.
-        "shutdown" if service.job_status.is_none() => {
-            task.desired_state != "remove" && Reading::of(&service.spec) == Reading::Compose
-        }
         "shutdown" => is_job_without_restarts(service),
         _ => false,
     })

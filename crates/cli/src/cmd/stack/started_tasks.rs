@@ -1,13 +1,13 @@
 //! Finds the tasks whose containers have a service's present state.
 
-use crate::client::{build_query_string, encode_filters};
 use crate::{Client, CommandResult};
+use serde_json::json;
 use skep_api_types::task::Task;
+use skep_rollout::wait::progress;
 use std::collections::BTreeMap;
 
 pub(crate) async fn fetch_tasks(client: &Client, service: &str) -> CommandResult<Vec<Task>> {
-    let filters = encode_filters(&[format!("service={service}")])?;
-    client.get_decoded(&format!("/tasks{}", build_query_string(&[("filters", &filters)]))).await
+    Ok(progress::fetch_tasks(client, json!({"service": [service]})).await?)
 }
 
 pub(crate) fn container_of(task: &Task) -> Option<&str> {

@@ -10,6 +10,7 @@ use skep_model::feature_level::FeatureLevel;
 use skep_model::https_routing::ROUTES_LABEL;
 use skep_model::network::Protocol;
 use skep_model::node::{Availability, Node, NodeState};
+use skep_model::project_paths::separate_anonymous_volumes;
 use skep_model::service::{RestartCondition, Service, TaskSpec, UpdateState};
 use skep_model::task::{STARTED_WITHOUT_LISTENER, Task, TaskState, TaskStatus};
 use std::collections::BTreeMap;
@@ -143,7 +144,10 @@ pub(crate) fn evaluate_restart_policy(
     if !has_exited_on_its_own(last) {
         // An evicted replica runs again elsewhere unless it may run at most once. A global task returns with its node.
         let once = policy.condition == RestartCondition::None && matches!(key, SlotKey::Number(_));
-        return if once { done } else { SlotRestartDecision::Fill };
+        // Compose's `restart: "no"` is about exits, and many files give it to servers.
+        let follows_compose =
+            service.spec.labels.contains_key(skep_settings::COMPOSE_READING_LABEL) && !service.spec.mode.is_job();
+        return if once && !follows_compose { done } else { SlotRestartDecision::Fill };
     }
     match policy.condition {
         RestartCondition::None => done,
@@ -378,6 +382,9 @@ pub fn is_task_up_to_date(store: &Store, service: &Service, task: &Task) -> bool
     let container = &service.spec.task.container;
     if moved.container != *container && task_has_rollback_secrets_and_configs(store, container, task) {
         moved.container = container.clone();
+    }
+    if moved != service.spec.task && task.slot == 1 {
+        separate_anonymous_volumes(&mut moved.container.mounts);
     }
     moved == service.spec.task
 }

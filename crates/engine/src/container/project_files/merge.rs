@@ -25,6 +25,8 @@ struct Manifest {
     found: BTreeSet<PathBuf>,
     /// The versions that were not written, because the file had been changed. A user may copy one in by hand.
     declined: BTreeMap<PathBuf, Written>,
+    /// For a container's version that the project has taken over, the fingerprint that a rollback would bring back.
+    superseded: BTreeMap<PathBuf, String>,
 }
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -87,15 +89,25 @@ pub(super) fn merge(tree: &Tree, mount: &Path, entries: &Entries) -> io::Result<
     let mut kept = Vec::new();
     for path in dropped.iter().rev() {
         let is_unchanged = tree.fingerprint_at(path)? == manifest.files.remove(path).map(|old| old.fingerprint);
-        if !manifest.found.remove(path) && is_unchanged {
+        let is_taken_over = manifest.superseded.remove(path).is_some();
+        if !manifest.found.remove(path) && is_unchanged && !is_taken_over {
             tree.remove(path)?;
         } else if !tree.is_missing(path) {
             kept.push(path.clone());
         }
     }
     for (path, wanted) in manifest.pending.clone() {
-        if update_entry(tree, &manifest, &path, &entries[&path], &wanted)? {
-            manifest.files.insert(path, wanted);
+        let present = tree.fingerprint_at(&path)?;
+        let was_there = present.as_ref() == Some(&wanted.fingerprint);
+        let is_step_back =
+            present.is_some() && !was_there && manifest.superseded.get(&path) == Some(&wanted.fingerprint);
+        if !is_step_back && update_entry(tree, &manifest, &path, &entries[&path], &wanted)? {
+            let old = manifest.files.insert(path.clone(), wanted).map(|old| old.fingerprint);
+            if !was_there {
+                manifest.superseded.remove(&path);
+            } else if let Some(old) = old.filter(|old| Some(old) != present.as_ref()) {
+                manifest.superseded.insert(path, old);
+            }
         } else {
             manifest.declined.insert(path.clone(), wanted);
             kept.push(path);

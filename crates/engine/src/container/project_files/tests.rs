@@ -130,3 +130,15 @@ fn a_writer_gets_the_directories_that_other_mounts_have_created_but_no_data() {
         assert_eq!(["", "empty", "used"].map(|name| volume.path(name).metadata().unwrap().uid()), owners);
     }
 }
+
+#[test]
+fn a_rollback_keeps_a_containers_version_that_the_project_has_taken_over() {
+    let volume = Volume::new();
+    volume.deploy(&[("c", "seed")]);
+    fs::write(volume.path("c"), "written").unwrap();
+    assert!(volume.deploy(&[("c", "written")]).is_empty());
+    assert_eq!(volume.deploy(&[("c", "seed")]).len(), 1);
+    assert_eq!(volume.read("c"), "written");
+    assert!(volume.deploy(&[("c", "edited")]).is_empty());
+    assert_eq!(volume.read("c"), "edited");
+}

@@ -41,6 +41,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "deploy_paths_outlast_profiles_scaling_and_drains",
+        options: || Options::for_test(2),
+        run: |lab| later_operations(lab),
+        every_client: false,
+    },
+    Scenario {
         name: "deploy_paths_keep_the_rows_of_postgresql",
         options: || Options::for_test(3),
         run: |lab| postgresql_in_a_directory(lab),
@@ -100,8 +106,11 @@ fn files_and_writes(lab: &Lab) -> Result<()> {
     project.succeeds("stack rollback shop", &[])?;
     expect(&project, "app.1", read, "one one one w w w w")?;
 
+    own(lab.node(1)).ok(&["exec", "-u", "0", "shop_app.1", "sh", "-ec", "echo commit >/acme.json-wal"])?;
+    project.fails("deploy", &["in /acme.json-wal", "--yes"])?;
     fs::File::create(path("site/large"))?.set_len(1 << 30)?;
-    project.fails("deploy", &["compose.yaml:2:", "20 MB", "build:"]).map(drop)
+    project.write("compose.yaml", &compose.replace("user:", "uts: host, user:"))?;
+    project.fails("deploy", &["compose.yaml:2:", "20 MB", "build:", "uts"]).map(drop)
 }
 
 fn copied_and_shared(lab: &Lab) -> Result<()> {
@@ -238,6 +247,7 @@ fn failed_migration(lab: &Lab) -> Result<()> {
     project.succeeds("deploy", &["No service changes"])?;
     project.write("code", "false")?;
     project.fails("deploy", &["The stack runs release 1"])?;
+    project.fails("service run shop_migrate", &["files of another release"])?;
     expect(&project, "app.1", "cat /app/code", "true")?;
     project.write(
         "compose.yaml",
@@ -279,4 +289,32 @@ fn postgresql_in_a_directory(lab: &Lab) -> Result<()> {
     project.succeeds("stack rollback shop", &[])?;
     insert()?;
     expect(&project, "db.1", "psql -qAt -c 'select n from items order by n'", "1 2 3 4 5 6 7 8 9 9 10")
+}
+
+fn later_operations(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let sleeps = format!("command: sleep 1000, deploy: {{{QUICK}}}");
+    let compose = format!(
+        "services:
+  writer: {{{COMMON}, {sleeps}, profiles: [tools], volumes: ['./out:/out']}}
+  reader: {{{COMMON}, {sleeps}, volumes: ['./out:/out:ro']}}
+  cache: {{{COMMON}, {sleeps}, volumes: [/cache], environment: ['SIZE=${{SIZE:-1}}']}}
+  server: {{image: busybox, restart: 'no', stop_grace_period: 100ms, {sleeps},
+    depends_on: {{cache: {{condition: service_started, restart: true}}}}}}
+"
+    );
+    let project = Project::new(lab.node(1), &[("compose.yaml", &compose), ("out", "seed")])?;
+    project.succeeds("deploy --profile tools", &[])?;
+    run(&project, "writer.1", "echo written >/out")?;
+    project.succeeds("deploy", &[])?;
+    expect(&project, "reader.1", "cat /out", "written")?;
+
+    project.succeeds("env set SIZE=2", &["Updating service shop_server"])?;
+    run(&project, "cache.1", "touch /cache/own /same-container")?;
+    project.succeeds("service scale shop_cache=3", &[])?;
+    expect(&project, "cache.1", "test -e /same-container; ls /cache", "own")?;
+    for task in ["cache.2", "cache.3"] {
+        expect(&project, task, "ls /cache", "")?;
+    }
+    drain(&project, &["server"])
 }

@@ -3,7 +3,7 @@
 
 use super::placement::has_several_replicas;
 use super::project_path::{join_inside, strictly_inside};
-use super::transfers::{TRANSFERS_LABEL, Transfer, runs_once};
+use super::transfers::{TRANSFERS_LABEL, Transfer, is_rerun_by_update};
 use super::{Deployed, mounted_volumes};
 use crate::client::{build_query_string, encode_path_segment};
 use crate::cmd::stack::list_objects::DeployedService;
@@ -14,6 +14,7 @@ use anyhow::anyhow;
 use serde_json::Value;
 use skep_api_types::mount::Mount;
 use skep_api_types::service::ServiceSpec;
+use skep_model::project_paths::ALREADY_RECEIVING;
 use skep_rollout::requests::{Update, update_service};
 use skep_rollout::specs::data_protection::{host_path_of, put_mount};
 use skep_rollout::specs::stopping::{is_autoscaled, scale_spec_to_saved_replicas, scale_spec_to_zero};
@@ -22,8 +23,6 @@ use std::time::{Duration, Instant};
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// What a node says while it still works on the copy for an interrupted deploy.
-const EARLIER_COPY: &str = "being restored or moved here already";
 const HOW_TO_FINISH: &str = "finish with skep deploy --read-as compose";
 
 pub(super) fn require_none_unfinished(deployed: &Deployed) -> CommandResult {
@@ -43,7 +42,7 @@ pub(super) async fn carry_over(
         return Err(anyhow!("another release of stack {stack} is in progress: deploy again when it has ended").into());
     }
     let is_user = |service: &&DeployedService| {
-        let is_stoppable = service.spec.mode.replicated.is_some() && !runs_once(service);
+        let is_stoppable = service.spec.mode.replicated.is_some() && !is_rerun_by_update(service);
         is_stoppable
             && (service.spec.labels.contains_key(TRANSFERS_LABEL) || !new_mounts(&service.spec, transfers).is_empty())
     };
@@ -146,7 +145,9 @@ async fn import(client: &Client, transfer: &Transfer, only_prepares: bool) -> Co
     let began = Instant::now();
     let response = loop {
         match client.post(&import_path(transfer, only_prepares), Value::Null).await {
-            Err(CommandError::Api(error)) if error.message.contains(EARLIER_COPY) && began.elapsed() < STOP_TIMEOUT => {
+            Err(CommandError::Api(error))
+                if error.message.contains(ALREADY_RECEIVING) && began.elapsed() < STOP_TIMEOUT =>
+            {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             response => break response,

@@ -44,6 +44,9 @@ pub(super) async fn choose_volumes(
                 require_unused(client, volume).await?;
             }
             println!("The data in {key} on this machine is to be copied to volume {name}, once");
+            if let Some(database) = &one.path.found.database {
+                println!("It includes the database {key}/{}", database.display());
+            }
             chosen.insert(name.clone());
             keys.push(key.as_str());
         } else if flags.copy_data && !in_use.contains(name) && !has_more_to_copy {

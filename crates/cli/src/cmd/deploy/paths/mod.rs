@@ -8,6 +8,7 @@ mod archive;
 mod carry_over;
 mod copy_in;
 mod empty_starts;
+mod journals;
 mod layout;
 mod names;
 mod placement;
@@ -37,74 +38,92 @@ use transfers::Transfer;
 type Deployed = BTreeMap<String, DeployedService>;
 
 /// What remains to be done for a project's paths once its images are built.
+#[derive(Default)]
 pub(super) struct PathPlan {
     stack: String,
     reading: Reading,
     mounted: MountedPaths,
     placed: Vec<Placed>,
+    /// The names of the swarm's volumes.
+    existing: BTreeSet<String>,
     /// The volumes that get the content of their path on this machine.
     to_copy: BTreeSet<String>,
 }
 
-/// Rewrites the mounts in `stack`, adds the project's files to its secrets, and says how each path is understood.
-/// Changes nothing in the swarm.
+/// Rewrites the mounts in `stack`, and adds the project's files to its secrets. Changes nothing in the swarm.
 pub(super) async fn plan_paths(
     client: &Client,
     project: &Project,
     directory: &Path,
-    name: &str,
     stack: &mut Stack,
-    flags: &ProjectDeployFlags,
+    deployed: &Deployed,
+    refusals: &mut Refusals,
 ) -> CommandResult<PathPlan> {
-    let mounted = project.mounted_paths(name).map_err(anyhow::Error::from)?;
-    let reading = project.reading();
-    let mut plan = PathPlan { stack: name.into(), reading, mounted, placed: Vec::new(), to_copy: BTreeSet::new() };
-    let deployed = fetch_services_by_name(client, name).await?;
-    if reading == Reading::Stack {
-        carry_over::require_none_unfinished(&deployed)?;
+    let name = project.name();
+    let mounted = refusals.keep(project.mounted_paths(name)).unwrap_or_default();
+    let mut plan = PathPlan { stack: name.into(), reading: project.reading(), mounted, ..PathPlan::default() };
+    if plan.reading == Reading::Stack {
+        carry_over::require_none_unfinished(deployed)?;
         for service in &mut stack.services {
             let Some(present) = deployed.get(&service.name) else { continue };
             print_warnings(keep_present_volumes(&mut service.spec, &present.spec).as_slice());
         }
         return Ok(plan);
     }
-    let mut existing = mounted_volumes(&deployed);
+    let mut existing = mounted_volumes(deployed);
     if !plan.mounted.by_source.is_empty() {
         existing.extend(fetch_volumes(client).await?.into_iter().map(|copy| copy.name));
     }
-    let earlier = earlier_paths(name, &deployed, &existing);
-    let paths = project_path::list_project_paths(project, directory, &plan.mounted, stack, &earlier);
+    let earlier = earlier_paths(name, deployed, &existing);
+    let mut paths = project_path::list_project_paths(project, directory, &plan.mounted, stack, &earlier);
     if !paths.is_empty() {
         require_current_nodes(client, name).await?;
     }
+    project_path::note_writers_left_out(&mut paths, stack, deployed);
     plan.placed = layout::place_paths(name, paths, &existing);
-    let mut refusals = Refusals::default();
-    specs::mount_project_paths(name, stack, &plan.placed, &deployed, &mut refusals);
-    refusals.into_result().map_err(anyhow::Error::from)?;
-    let mut lines: Vec<String> = plan.placed.iter().map(Placed::describe).collect();
-    lines.extend(specs::mark_host_paths(stack, &plan.mounted, &deployed, client.endpoint().is_local()));
-    lines.extend(placement::keep_sharers_together(name, stack, &deployed)?);
-    for line in lines {
-        println!("{line}");
-    }
-    for outside in plan.placed.iter().filter(|one| one.may_be_another_projects(&existing)) {
-        eprintln!(
-            "WARNING: stack {name} gets its own {0}. To share that directory of the server with other stacks, write \
-             x-skep: {{paths: {{{0}: host}}}}",
-            outside.path.key
-        );
-    }
-    for database in plan.placed.iter().filter(|one| one.is_lone_database(&plan.placed)) {
-        eprintln!("WARNING: {}: {}", database.path.key, layout::LONE_DATABASE_ADVICE);
-    }
-    let transfers = transfers::find_transfers(client, stack, &plan.placed, &deployed).await?;
-    let carried: BTreeSet<&str> = transfers.iter().map(|transfer| transfer.volume.as_str()).collect();
-    plan.to_copy =
-        copy_in::choose_volumes(client, &plan.placed, &existing, &mounted_volumes(&deployed), &carried, flags).await?;
+    plan.existing = existing;
+    specs::mount_project_paths(name, stack, &plan.placed, deployed, refusals);
     Ok(plan)
 }
 
 impl PathPlan {
+    /// Says how each path is understood, keeps the services that share one together, and asks which data to copy.
+    pub(super) async fn explain_and_ask(
+        &mut self,
+        client: &Client,
+        stack: &mut Stack,
+        deployed: &Deployed,
+        flags: &ProjectDeployFlags,
+    ) -> CommandResult {
+        if self.reading == Reading::Stack {
+            return Ok(());
+        }
+        let name = &self.stack;
+        let mut lines: Vec<String> = self.placed.iter().map(Placed::describe).collect();
+        lines.extend(specs::mark_host_paths(stack, &self.mounted, deployed, client.endpoint().is_local()));
+        lines.extend(placement::keep_sharers_together(name, stack, deployed)?);
+        for line in lines {
+            println!("{line}");
+        }
+        for outside in self.placed.iter().filter(|one| one.may_be_another_projects(&self.existing)) {
+            eprintln!(
+                "WARNING: stack {name} gets its own {0}. To share that directory of the server with other stacks, write \
+             x-skep: {{paths: {{{0}: host}}}}",
+                outside.path.key
+            );
+        }
+        for database in self.placed.iter().filter(|one| one.is_lone_database(&self.placed)) {
+            eprintln!("WARNING: {}: {}", database.path.key, layout::LONE_DATABASE_ADVICE);
+        }
+        journals::confirm_loss_of_journals(client, &self.placed, deployed, flags).await?;
+        let transfers = transfers::find_transfers(client, stack, &self.placed, deployed).await?;
+        let carried: BTreeSet<&str> = transfers.iter().map(|transfer| transfer.volume.as_str()).collect();
+        self.to_copy =
+            copy_in::choose_volumes(client, &self.placed, &self.existing, &mounted_volumes(deployed), &carried, flags)
+                .await?;
+        Ok(())
+    }
+
     /// Names the anonymous volumes, which depend on the `images`, and brings existing data into the new volumes.
     pub(super) async fn carry_out(
         &self,

@@ -1,8 +1,10 @@
 //! Finds the mounted paths that belong to the project, and not to the node.
 
+use super::Deployed;
 use super::survey::{Found, Shape, survey};
 use skep_compose::{MountedPath, MountedPaths, Project, SourcePosition, Stack};
 use skep_model::project_paths::PathKind;
+use skep_rollout::specs::data_protection::path_of_volume;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -58,6 +60,18 @@ pub(super) fn list_project_paths(
         path.found = survey(&path.local, &path.targets, &all, directory);
     }
     paths.into_values().filter(|path| path.found.shape != Shape::Special).collect()
+}
+
+/// A deployed service that is left out of `stack`, as with its profile, still writes to its paths for their readers.
+pub(super) fn note_writers_left_out(paths: &mut [ProjectPath], stack: &Stack, deployed: &Deployed) {
+    for old in deployed.values().filter(|old| stack.services.iter().all(|new| new.name != old.spec.name)) {
+        let written = old.spec.task_template.mounts().iter().filter(|mount| !mount.read_only);
+        for key in written.filter_map(path_of_volume) {
+            for path in paths.iter_mut().filter(|path| Path::new(&path.key).starts_with(key)) {
+                path.is_written = true;
+            }
+        }
+    }
 }
 
 /// If the files now mount `./data` instead of `./data/db`, the volume of the latter must show inside the former.

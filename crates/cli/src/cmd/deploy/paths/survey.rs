@@ -1,11 +1,11 @@
 //! Looks at a path on this machine, to find out whether its content may be sent without a question.
 
+use crate::cmd::deploy::git::git;
 use std::collections::{BTreeSet, VecDeque};
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 const ENTRIES_SURVEYED_MAX: usize = 20_000;
 /// Files that only keep a directory in version control, or that a file manager leaves behind.
@@ -33,6 +33,8 @@ pub(super) struct Found {
     /// Whether there is more than empty directories, placeholders and other mounted paths.
     pub(super) has_content: bool,
     pub(super) has_database: bool,
+    /// The first database inside it, if that could be read.
+    pub(super) database: Option<PathBuf>,
     /// Whether Git has files of it, or it holds the project or a build.
     pub(super) is_source: bool,
     /// Whether it seems to be what a program wrote, or the place for that.
@@ -94,6 +96,7 @@ fn survey_directory(root: &Path, mounted: &BTreeSet<PathBuf>) -> Found {
             } else if is_database(&path) {
                 found.has_content = true;
                 found.has_database = true;
+                found.database = found.database.or_else(|| path.strip_prefix(root).ok().map(Path::to_owned));
             } else if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 directories.extend(path.strip_prefix(root).map(Path::to_owned));
                 queue.push_back(path);
@@ -182,13 +185,6 @@ fn has_tracked_files(directory: &Path, mounted: &BTreeSet<PathBuf>) -> bool {
         let mut inside = path.ancestors().take_while(|above| *above != directory);
         !is_placeholder(&path) && !inside.any(|above| mounted.contains(above))
     })
-}
-
-/// Returns the output of a Git command that succeeds. A container may have written the repository's settings.
-fn git(directory: &Path, arguments: &[&str]) -> Option<String> {
-    let mut command = Command::new("git");
-    let output = command.args(["-c", "core.fsmonitor=", "-C"]).arg(directory).args(arguments).output().ok()?;
-    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// Returns the time of the last change to anything in `path`, in seconds and nanoseconds.

@@ -60,7 +60,7 @@ pub(super) async fn find_transfers(
             if path_of_volume(mount) == Some(ANONYMOUS)
                 && was_anonymous
                 && !begun.contains(&mount.source)
-                && !runs_once(old)
+                && !is_rerun_by_update(old)
             {
                 transfers.extend(find_anonymous_volumes(client, old, mount).await?);
             }
@@ -70,7 +70,7 @@ pub(super) async fn find_transfers(
 }
 
 /// Whether an update would run the service again. The release itself gives such a service its volumes.
-pub(super) fn runs_once(service: &DeployedService) -> bool {
+pub(super) fn is_rerun_by_update(service: &DeployedService) -> bool {
     let never_restarts = service.spec.task_template.restart_policy.as_ref().is_some_and(|it| it.condition == "none");
     let has_ended = service.status.as_ref().is_some_and(|counts| counts.running_tasks == 0);
     service.spec.mode.is_job() || (never_restarts && has_ended && !service.spec.labels.contains_key(TRANSFERS_LABEL))
@@ -98,8 +98,8 @@ async fn find_transfer_of_path(
     let mut users: Vec<_> =
         deployed.values().filter(|old| old.spec.task_template.mounts().iter().any(is_inside)).collect();
     let is_in_use = mounted_volumes(deployed).contains(&volume.name);
-    if is_in_use || !users.iter().all(|user| runs_once(user)) {
-        users.retain(|user| !runs_once(user));
+    if is_in_use || !users.iter().all(|user| is_rerun_by_update(user)) {
+        users.retain(|user| !is_rerun_by_update(user));
     }
     let Some(first) = users.first().map(|user| &user.spec.name) else { return Ok(None) };
     if is_in_use {

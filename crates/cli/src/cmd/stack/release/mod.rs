@@ -167,9 +167,6 @@ pub(crate) async fn deploy_release(
             return Err(anyhow!("stack {name} is not deployed: {mistake}").into());
         }
     }
-    if !flags.yes {
-        refuse_dropped_variables(&stack.services, &deployed, &stored)?;
-    }
     let flags = &flags.rollout;
     let build_origins = images.into_iter().map(|(key, image)| (key, image.into_origin())).collect();
     let candidate = Candidate {
@@ -210,7 +207,7 @@ pub(crate) async fn fetch_images_of_single_writers(
     Ok(stack.services.iter().filter_map(image).collect())
 }
 
-fn refuse_dropped_variables(
+pub(crate) fn refuse_dropped_variables(
     services: &[StackService],
     deployed: &BTreeMap<String, DeployedService>,
     stored: &Variables,

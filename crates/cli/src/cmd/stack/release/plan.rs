@@ -41,9 +41,17 @@ pub(super) async fn make_and_print_plan(
     }
     let migrations = run_once::awaited_service_keys(&services);
     let mut changes = Vec::new();
-    for service in services.iter().filter(|service| !candidate.left_alone.contains(&service.name)) {
+    for service in &services {
         let old = candidate.deployed.get(&service.name);
-        let spec = resolve_references(client, service, old, &to_come).await?;
+        let restarts = !one_shot.contains(&service.name)
+            && dependencies::restarts_with_dependency(service, &services, &report.services_with_new_tasks());
+        let spec = match old {
+            _ if !candidate.left_alone.contains(&service.name) => {
+                resolve_references(client, service, old, &to_come).await?
+            }
+            Some(old) if restarts => old.editable_spec(),
+            _ => continue,
+        };
         let sends_auth = candidate.flags.with_registry_auth && spec.task_template.image().contains('@');
         let mut change = Change {
             spec,
@@ -51,9 +59,7 @@ pub(super) async fn make_and_print_plan(
             is_one_shot: one_shot.contains(&service.name),
             registry_auth: if sends_auth { deploy::registry_credentials(&service.image) } else { None },
         };
-        if let Some(old) = old.filter(|_| !change.is_one_shot)
-            && dependencies::restarts_with_dependency(service, &services, &report.services_with_new_tasks())
-        {
+        if let Some(old) = old.filter(|_| restarts) {
             run_once::force_new_run(&mut change.spec, old);
         }
         if let Some(old) = old.filter(|_| migrations.contains(&service.key))

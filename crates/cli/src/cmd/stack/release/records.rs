@@ -132,10 +132,12 @@ fn author() -> String {
 
 /// Returns a release that has only the services and networks of `stack`.
 fn stack_to_release(stack: &Stack) -> Release {
+    let follows_compose = stack.services.iter().any(|service| Reading::of(&service.spec) == Reading::Compose);
     let dependency = |dependency: &Dependency| {
+        let restart = dependency.restart && follows_compose;
         let word = CONDITIONS.iter().find(|(condition, _)| *condition == dependency.condition).map(|(_, word)| *word);
         let condition = word.unwrap_or_default().to_owned();
-        ReleasedDependency { service: dependency.service.clone(), condition, required: dependency.required }
+        ReleasedDependency { service: dependency.service.clone(), condition, restart, required: dependency.required }
     };
     let service = |service: &StackService| ReleasedService {
         key: service.key.clone(),
@@ -157,7 +159,12 @@ pub(super) fn release_to_stack(release: &Release) -> CommandResult<Stack> {
     let dependency = |dependency: &ReleasedDependency| {
         let known = CONDITIONS.iter().find(|(_, word)| *word == dependency.condition);
         let condition = known.map_or(DependsOnCondition::Started, |(condition, _)| *condition);
-        Dependency { service: dependency.service.clone(), condition, restart: false, required: dependency.required }
+        Dependency {
+            service: dependency.service.clone(),
+            condition,
+            restart: dependency.restart,
+            required: dependency.required,
+        }
     };
     let mut services = Vec::new();
     for service in &release.services {
