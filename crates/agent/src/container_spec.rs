@@ -2,8 +2,8 @@
 
 use crate::template::{NodeTemplateFields, expand_spec_template};
 use skep_model::container::{
-    ContainerConfig, ContainerSpec, DeviceRequest, EndpointConfig, HostConfig, InjectedFile, LogConfig, Mount,
-    Resources,
+    ContainerConfig, ContainerSpec, DeviceRequest, EndpointConfig, HealthConfig, HostConfig, InjectedFile, LogConfig,
+    Mount, Resources,
 };
 use skep_model::feature_level::FeatureLevel;
 use skep_model::host_privileges::GPU_RESOURCE;
@@ -18,6 +18,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
+/// How often a new task of an autoscaled service is checked, until it is healthy.
+const AUTOSCALED_START_INTERVAL: Duration = Duration::from_millis(250);
 /// The label that marks a container as a swarm task. Its value is empty.
 pub const TASK_LABEL: &str = "com.docker.swarm.task";
 /// The label that holds the id of the task that a container belongs to.
@@ -138,7 +140,7 @@ fn build_container_config(task: &Task, node: &NodeTemplateFields) -> Result<Cont
         labels: container_labels(task, node),
         stop_signal: container_spec.stop_signal.clone(),
         stop_timeout_s: container_spec.stop_grace_period.map(duration_to_whole_seconds),
-        healthcheck: container_spec.healthcheck.clone(),
+        healthcheck: build_health_check(task),
         exposed_ports: host_port_bindings(task).map(|(key, _)| key).collect(),
         ..ContainerConfig::default()
     })
@@ -316,6 +318,17 @@ fn build_log_config(task: &Task) -> LogConfig {
         Some((_, options)) => LogConfig { options: options.clone(), ..LogConfig::default() },
         None => LogConfig::default(),
     }
+}
+
+/// Requests wait for a task that load has started, so its first check must not take a whole interval.
+fn build_health_check(task: &Task) -> Option<HealthConfig> {
+    let mut check = task.spec.container.healthcheck.clone();
+    let is_set = |label: &&str| task.service_labels.get(*label).is_some_and(|value| !value.is_empty());
+    let is_autoscaled = [skep_settings::AUTOSCALE_MIN, skep_settings::AUTOSCALE_MAX].iter().any(is_set);
+    if is_autoscaled && check.as_ref().is_none_or(|check| check.start_interval.is_zero()) {
+        check.get_or_insert_default().start_interval = AUTOSCALED_START_INTERVAL;
+    }
+    check
 }
 
 #[cfg(test)]

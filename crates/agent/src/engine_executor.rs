@@ -305,6 +305,13 @@ impl Executor for EngineExecutor {
         }
     }
 
+    async fn finish_requests(&self, task: &Task) {
+        tokio::select! {
+            () = self.proxy.wait_until_task_drained(&task.id, task_readiness::SURPLUS_DRAIN_MAX) => {}
+            () = self.proxy.wait_until_service_stops(&task.service_id) => {}
+        }
+    }
+
     async fn stop(&self, task: &Task) -> Result<Option<TaskContainerStatus>> {
         let Some(info) = self.find_task_container(task) else { return Ok(None) };
         if info.state.status.is_running() {

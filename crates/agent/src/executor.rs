@@ -59,6 +59,10 @@ pub trait Executor: Send + Sync + 'static {
     /// exits. Cancel-safe.
     async fn watch(&self, task: &Task) -> Result<ContainerWaitOutcome>;
 
+    /// Waits until a surplus replica has no routed request in progress. Returns at once if its whole service stops.
+    /// Cancel-safe.
+    async fn finish_requests(&self, task: &Task);
+
     /// Stops the container with the task's grace period. Returns `None` if there is no container.
     async fn stop(&self, task: &Task) -> Result<Option<TaskContainerStatus>>;
 

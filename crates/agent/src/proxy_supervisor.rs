@@ -10,7 +10,7 @@ use skep_engine::events::Event;
 use skep_engine::network::GATEWAY_NETWORK;
 use skep_model::container::ContainerInfo;
 use skep_model::https_routing::{ProxyRoutingTable, ProxyStatus};
-use skep_model::id::TaskId;
+use skep_model::id::{ServiceId, TaskId};
 use skep_proxy::{READY, control_protocol};
 use skep_recurring::{Backoff, LogLimiter};
 use std::fs::{DirBuilder, File};
@@ -89,6 +89,15 @@ impl ProxySupervisor {
         if timeout(limit, is_unused).await.is_err() {
             tracing::debug!(%task, "timed out waiting for the HTTPS proxy to drain a task");
         }
+    }
+
+    /// Waits until no route leads to a task of `service`.
+    pub(crate) async fn wait_until_service_stops(&self, service: &ServiceId) {
+        let has_stopped = |table: &ProxyRoutingTable| {
+            table.sites.iter().all(|site| site.service_id != *service || site.tasks.is_empty())
+        };
+        let mut tables = self.wanted.subscribe();
+        let _never_closed = tables.wait_for(|table| table.as_deref().is_some_and(has_stopped)).await;
     }
 
     /// Stops the proxy, if one is running.

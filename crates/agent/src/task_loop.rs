@@ -243,6 +243,7 @@ impl TaskLoop {
                 // Remove the task from the swarm's load balancers before stopping it.
                 if self.task.status.state == TaskState::Running {
                     self.shared.network.wait_until_task_drained(&self.task).await;
+                    self.finish_requests_if_surplus().await;
                 }
                 Some(Some(self.stop_container().await.map_or_else(error_to_action_outcome, ActionOutcome::Stopped)))
             }
@@ -256,6 +257,14 @@ impl TaskLoop {
                 let removed = self.shared.executor.remove(&self.task.id).await;
                 Some(Some(removed.map_or_else(error_to_action_outcome, |()| ActionOutcome::Removed)))
             }
+        }
+    }
+
+    async fn finish_requests_if_surplus(&self) {
+        let wanted = self.wanted.borrow().clone();
+        if wanted.desired == TaskState::Remove && wanted.assigned && self.task.may_outlast_its_slot() {
+            let host_shutdown = self.shared.host_shutdown.shutdown_requested_token();
+            host_shutdown.run_until_cancelled(self.shared.executor.finish_requests(&self.task)).await;
         }
     }
 

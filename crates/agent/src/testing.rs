@@ -162,6 +162,8 @@ impl Executor for FakeExecutor {
         }
     }
 
+    async fn finish_requests(&self, _task: &Task) {}
+
     async fn stop(&self, task: &Task) -> Result<Option<TaskContainerStatus>> {
         let mut machine = self.lock();
         machine.log.push(format!("stop {}", task.id));

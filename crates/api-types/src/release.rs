@@ -93,7 +93,7 @@ wire! {
         /// As in a compose file, such as `service_healthy`.
         condition: String,
         required: bool,
-        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        #[serde(skip_serializing_if = "is_default")]
         restart: bool,
     }
 }

@@ -1,14 +1,19 @@
 //! Tasks: one attempt to run one slot of a service on one node.
 
 use crate::cluster::ObjectMeta;
+use crate::container::{Mount, MountKind};
+use crate::https_routing::ROUTES_LABEL;
 use crate::id::{ContainerId, NetworkId, NodeId, ServiceId, TaskId};
-use crate::service::{PortConfig, ServiceEndpoint, TaskSpec};
+use crate::service::{PortConfig, PublishMode, ServiceEndpoint, TaskSpec};
 use crate::stored::{Stored, UnknownFields};
 use crate::time::Timestamp;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+/// The service label that says, among other things, whether replicas share their volumes.
+const VOLUMES_LABEL: &str = "skep.volumes";
 
 /// The state of a task, which only ever advances. The numbers, including their gaps, are the same as in Docker Swarm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize, Stored)]
@@ -300,6 +305,20 @@ impl Task {
     /// Whether the task is active: it fills its slot, because it should run and is not stranded.
     pub fn is_active(&self) -> bool {
         self.should_run() && !self.stranded
+    }
+
+    /// Whether the task may stay to finish its routed requests when its service is scaled down. It must hold nothing that
+    /// the next task of its slot needs.
+    pub fn may_outlast_its_slot(&self) -> bool {
+        let shares_data = self.service_labels.get(VOLUMES_LABEL).is_some_and(|words| words.contains("shared"));
+        let is_exclusive = |mount: &Mount| {
+            let is_data = matches!(mount.kind, MountKind::Volume | MountKind::Bind) && !mount.source.is_empty();
+            is_data && !mount.readonly && (!shares_data || mount.source.contains("{{"))
+        };
+        self.service_labels.contains_key(ROUTES_LABEL)
+            && !self.spec.container.mounts.iter().any(is_exclusive)
+            && self.endpoint.ports.iter().all(|port| port.publish_mode != PublishMode::Host)
+            && self.attachments.iter().all(|attachment| attachment.network_name != "host")
     }
 
     /// Whether the task has not terminated, and its node is not told to stop it.

@@ -30,6 +30,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "autoscaling_wakes_early_and_lets_requests_finish",
+        options: || Options::for_test(1),
+        run: |lab| early_and_patient(lab),
+        every_client: false,
+    },
+    Scenario {
         name: "autoscaling_follows_the_load",
         options: || Options::for_test(3),
         run: |lab| follows_load(lab),
@@ -126,6 +132,37 @@ fn slow_start(lab: &Lab) -> Result<()> {
     create(&own(manager), "site", &format!("{ROUTE} --autoscale-min 0 slow"))?;
     await_idle(manager)?;
     request_at_once(lab, manager, 20).map(drop)
+}
+
+fn early_and_patient(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let manager = lab.node(1);
+    let skep = own(manager);
+    build_site(manager)?;
+    let slower = "RUN sed -i 's/sleep 0.5/touch \\/busy; sleep 20/' /www/cgi-bin/slow";
+    build_with(manager, "slow", &format!("COPY --from=site /www /www\n{slower}\nCMD exec httpd -f -h /www"))?;
+    create(&skep, "site", &format!("{ROUTE} --autoscale-min 0 --health-cmd true --health-interval 1h slow"))?;
+    await_idle(manager)?;
+    request_at_once(lab, manager, 1)?;
+    run(&skep, "service rm site")?;
+
+    create(&skep, "web", "-p site.test:80/https --https-plain only --replicas 2 slow")?;
+    let mut requests = Vec::new();
+    wait::until("a request at the second replica", || {
+        request_at_once(lab, manager, 1)?;
+        for _ in 0..2 {
+            let address = manager.address();
+            requests.push(lab.thread_outside(move || receive(send(&address, "/cgi-bin/slow")?))?);
+        }
+        run(&skep, "exec web.2 test -e /busy")
+    })?;
+    run(&skep, "service scale -d web=1")?;
+    run(&skep, "service scale -d web=2")?;
+    wait::until("a new replica beside the surplus one", || {
+        holds(run(&skep, "ps -q -f name=web.2")?.lines().count() == 2)
+    })?;
+    requests.into_iter().try_for_each(|request| request.join().unwrap())?;
+    wait::until("the surplus replica's stop", || holds(run(&skep, "ps -q")?.lines().count() == 2))
 }
 
 /// Clients that each send one request after the other, until they are dropped.

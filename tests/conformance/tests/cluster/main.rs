@@ -73,6 +73,7 @@ const LONG: &[&str] = &[
     "alerts_of_every_cause_arrive_once",
     "another_managers_address_is_no_second_vote",
     "autoscaling_follows_the_load",
+    "autoscaling_wakes_early_and_lets_requests_finish",
     "autoscaling_holds_requests_for_a_slow_start",
     "deploy_is_judged_by_requests_on_three_managers",
     "console_in_chromium",

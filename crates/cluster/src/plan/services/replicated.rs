@@ -73,7 +73,8 @@ fn scale_up(
 /// Returns the task that the slot's next task will replace: a task that is still stopping, or else the slot's newest
 /// task.
 fn predecessor_task(slot: &SlotTasks) -> Option<Arc<Task>> {
-    let leaving = slot.iter().rev().find(|task| is_task_stopping(task));
+    let is_finishing = |task: &Task| task.desired_state == TaskState::Remove && task.may_outlast_its_slot();
+    let leaving = slot.iter().rev().find(|task| is_task_stopping(task) && !is_finishing(task));
     let last = slot.iter().rev().find(|task| task.desired_state != TaskState::Remove);
     leaving.or(last).cloned()
 }

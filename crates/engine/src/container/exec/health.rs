@@ -53,7 +53,7 @@ pub(crate) fn health_probe_from_config(config: &ContainerConfig) -> Option<Healt
         command,
         interval,
         timeout: or(health.timeout, TIMEOUT_DEFAULT),
-        start_period: if checks_early { or(health.start_period, interval) } else { health.start_period },
+        start_period: if checks_early { health.start_period.max(interval) } else { health.start_period },
         start_interval: or(health.start_interval, START_INTERVAL_DEFAULT),
         retries: if health.retries == 0 { RETRIES_DEFAULT } else { health.retries },
     })
@@ -182,6 +182,7 @@ mod tests {
         };
         assert_eq!(start_period(true, 1, 0), 30);
         assert_eq!(start_period(true, 1, 120), 120);
+        assert_eq!(start_period(true, 1, 2), 30);
         assert_eq!(start_period(true, 0, 0), 0);
         assert_eq!(start_period(false, 1, 0), 0);
     }
