@@ -95,6 +95,17 @@ pub(crate) fn limit_cpu_percent(group: &str, percent: Option<u32>) -> Result<()>
     fs::write(&file, quota_us).with_context(|| file.display().to_string())
 }
 
+/// Sets the memory limit of the cgroup.
+pub(crate) fn limit_memory(group: &str, bytes: u64) -> Result<()> {
+    let mut file = Path::new(ROOT).join("memory").join(group).join("memory.limit_in_bytes");
+    if !file.exists() {
+        let directory = Path::new(ROOT).join(group);
+        fs::write(directory.with_file_name("cgroup.subtree_control"), "+memory +cpu")?;
+        file = directory.join("memory.max");
+    }
+    fs::write(&file, bytes.to_string()).with_context(|| file.display().to_string())
+}
+
 /// Thaws the cgroup and all below it, such as a paused container's. With cgroup v1, a frozen process does not die.
 pub(crate) fn thaw_all(group: &str) {
     for directory in all_directories(group).into_iter().filter(|directory| directory.join("freezer.state").exists()) {

@@ -16,6 +16,8 @@ use std::thread::JoinHandle;
 
 /// Maximum number of machines, limited by the address plan.
 const NODES_MAX: usize = 200;
+const SMALL_MEMORY_MIB: u64 = 1024;
+const SMALL_DISK_MIB: u32 = 2048;
 
 static NEXT: AtomicU32 = AtomicU32::new(1);
 
@@ -106,6 +108,22 @@ impl Lab {
         }
         for node in &lab.nodes {
             node.wait_for_daemon()?;
+        }
+        Ok(lab)
+    }
+
+    /// Like [`Self::up`], with small machines: 1 GiB of memory, and a disk of 2 GiB unless `options` give a size.
+    ///
+    /// # Errors
+    /// As [`Self::up`].
+    pub fn up_small(options: &Options) -> Result<Self> {
+        let lab = match options.disk {
+            Disk::Directory => Self::without_daemons(&options.clone().images(SMALL_DISK_MIB))?,
+            Disk::Image { .. } => Self::without_daemons(options)?,
+        };
+        for node in &lab.nodes {
+            node.limit_memory_mib(SMALL_MEMORY_MIB)?;
+            node.start_daemon()?;
         }
         Ok(lab)
     }

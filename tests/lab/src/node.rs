@@ -275,6 +275,15 @@ impl Node {
         cgroups::limit_cpu_percent(&self.group(), percent)
     }
 
+    /// Limits the memory of the daemon, its helpers and the containers together, until the machine is powered off. The
+    /// machine sees the limit on its root cgroup, and the host's memory in `/proc/meminfo`.
+    ///
+    /// # Errors
+    /// The cgroup has no memory controller.
+    pub fn limit_memory_mib(&self, size_mib: u64) -> Result<()> {
+        cgroups::limit_memory(&self.group(), size_mib << 20)
+    }
+
     // --- the daemon
 
     /// Starts the daemon and waits until it responds.
