@@ -16,6 +16,7 @@ mod disk;
 mod distance;
 mod ending;
 pub mod frontend;
+pub mod greedy_clients;
 mod guest;
 pub mod history;
 mod inside;
