@@ -14,6 +14,11 @@ use std::path::{Path, PathBuf};
 
 /// Maximum length of a log entry's text. Longer lines are split, and only the last part has a newline.
 const LINE_LENGTH_MAX: usize = 16 * 1024;
+/// Logs leave this much of the disk to databases and to the daemon, up to [`FREE_BYTES_MAX`].
+const FREE_PERCENT: u64 = 2;
+const FREE_BYTES_MAX: u64 = 128 << 20;
+/// A smaller log is always written: it is not what fills the disk, and may say why its container fails.
+const SMALL_LOG_BYTES: u64 = 1 << 20;
 
 /// An open log file, with the buffered incomplete line of each stream.
 #[derive(Serialize, Deserialize)]
@@ -128,7 +133,11 @@ impl LogFile {
         let is_full = self.max_size_bytes > 0 && self.size_bytes >= self.max_size_bytes;
         // Keep writing even if the rotation fails.
         let rotated = if is_full { self.rotate() } else { Ok(()) };
-        let written = write_entries(&mut *self.file, entries, &mut self.is_torn, &mut self.size_bytes);
+        let written = if self.size_bytes >= SMALL_LOG_BYTES && is_disk_almost_full(&self.file) {
+            Err(io::Error::other("the disk is almost full"))
+        } else {
+            write_entries(&mut *self.file, entries, &mut self.is_torn, &mut self.size_bytes)
+        };
         let failure = match (written, rotated) {
             (Err(error), _) => Some(format!("cannot write {}, so output is lost: {error}", self.path.display())),
             (Ok(()), Err(error)) => Some(format!("cannot rotate {}: {error}", self.path.display())),
@@ -158,6 +167,12 @@ impl LogFile {
         self.is_torn = false;
         Ok(())
     }
+}
+
+fn is_disk_almost_full(file: &File) -> bool {
+    let Ok(disk) = nix::sys::statvfs::fstatvfs(file) else { return false };
+    let kept_blocks = (disk.blocks() / 100 * FREE_PERCENT).min(FREE_BYTES_MAX / disk.fragment_size().max(1));
+    disk.blocks_available() < kept_blocks
 }
 
 /// Appends log entries to `file`. If an earlier write stopped in the middle of an entry (`is_torn`), a newline is

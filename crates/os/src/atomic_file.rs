@@ -58,6 +58,15 @@ impl<'a> AtomicFile<'a> {
     /// # Errors
     /// A filesystem operation fails. The temporary file is removed.
     pub fn write(self, bytes: &[u8]) -> io::Result<()> {
+        #[cfg(target_os = "linux")]
+        if self.durability != Durability::Volatile {
+            use crate::disk_reserve::{Claimant, retry_when_full};
+            return retry_when_full(self.path, Claimant::Other, || self.write_once(bytes));
+        }
+        self.write_once(bytes)
+    }
+
+    fn write_once(&self, bytes: &[u8]) -> io::Result<()> {
         let temporary = self.temporary_path();
         if let Err(error) = self.write_temp_file(&temporary, bytes).and_then(|()| fs::rename(&temporary, self.path)) {
             let _ = fs::remove_file(temporary);

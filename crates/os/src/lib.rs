@@ -1,7 +1,10 @@
-//! Operating system helpers: the wall clock, atomic file replacement, in-memory files, locking, and safely opening a
-//! path inside an untrusted directory. Crates that must be free of I/O may not depend on this one.
+//! Operating system helpers: the wall clock, atomic file replacement, a reserve of disk space, in-memory files,
+//! locking, and safely opening a path inside an untrusted directory. Crates that must be free of I/O may not depend on
+//! this one.
 
 mod atomic_file;
+#[cfg(target_os = "linux")]
+pub mod disk_reserve;
 mod file_bytes;
 #[cfg(target_os = "linux")]
 mod memfd;

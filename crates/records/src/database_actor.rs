@@ -112,6 +112,7 @@ fn apply_change(database: &SledDatabase, change: KeyValueChange) -> io::Result<(
 /// write less than a segment of its file; see the crate documentation.
 fn flush_database(database: &SledDatabase, segment_bytes: usize) -> io::Result<()> {
     let bytes = database.sled.flush()?;
+    database.allocate_ahead(segment_bytes);
     debug_assert!(bytes < segment_bytes, "{bytes} bytes between two flushes, a segment has {segment_bytes}");
     Ok(())
 }

@@ -2,9 +2,11 @@
 
 use crate::DatabaseSettings;
 use crate::lost_write_detection::WriteBatchCounter;
+use skep_os::disk_reserve::{self, Claimant};
+use std::cell::Cell;
 use std::fs::{DirBuilder, File, Permissions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -35,20 +37,30 @@ pub(crate) struct SledDatabase {
     /// a machine crash.
     pub(crate) file: File,
     pub(crate) mark: WriteBatchCounter,
+    file_path: PathBuf,
+    /// The file's length, in segments, and its number of blocks when space was last allocated for it.
+    allocated_at: Cell<Option<(u64, u64)>>,
 }
 
 impl SledDatabase {
     pub(crate) fn open(path: &Path, settings: &DatabaseSettings) -> Result<Self, OpenError> {
         let failed = |source| OpenError::Io { path: path.to_owned(), source };
+        // sled writes a snapshot when it opens.
+        disk_reserve::make_room(path, Claimant::Database);
         prepare_directory(path).map_err(failed)?;
         // sled panics at some kinds of damage.
         let opened = catch_unwind(AssertUnwindSafe(|| open_tables(path, settings)));
         let reason = match opened {
             Ok(Ok((sled, tables))) => {
-                let file = File::open(path.join("db")).map_err(failed)?;
+                let file_path = path.join("db");
+                let file = File::open(&file_path).map_err(failed)?;
                 let last = tables.last().unwrap_or(&sled).clone();
                 match WriteBatchCounter::open(path, last).map_err(failed)? {
-                    Some(mark) => return Ok(Self { sled, tables, file, mark }),
+                    Some(mark) => {
+                        let database = Self { sled, tables, file, mark, file_path, allocated_at: Cell::new(None) };
+                        database.allocate_ahead(settings.segment_bytes);
+                        return Ok(database);
+                    }
                     None => "it has lost what was written last".to_owned(),
                 }
             }
@@ -57,6 +69,22 @@ impl SledDatabase {
             Err(panic) => panic_message(panic.as_ref()),
         };
         Err(OpenError::Damaged { path: path.to_owned(), reason })
+    }
+
+    /// Allocates the space of the next writes, because sled does not survive one that finds the disk full. Call this
+    /// after each flush: that space is lost whenever sled truncates its file.
+    pub(crate) fn allocate_ahead(&self, segment_bytes: usize) {
+        let segment_bytes = segment_bytes as u64;
+        let measure = || self.file.metadata().ok().map(|file| (file.len().div_ceil(segment_bytes), file.blocks()));
+        let Some((segments, _)) = measure().filter(|size| Some(*size) != self.allocated_at.get()) else { return };
+        match disk_reserve::allocate_ahead(&self.file_path, segments * segment_bytes) {
+            Ok(()) => {}
+            // The next flush tries again.
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => return,
+            Err(error) => tracing::debug!(path = %self.file_path.display(), %error, "cannot allocate disk space"),
+        }
+        // If sled has truncated the file meanwhile, the next call sees another length.
+        self.allocated_at.set(measure().map(|(_, blocks)| (segments, blocks)));
     }
 
     pub(crate) fn table(&self, position: usize) -> io::Result<&sled::Tree> {
