@@ -1,5 +1,5 @@
-//! Raft log compaction: takes a snapshot at the interval in the swarm's settings, and keeps the newest entries before
-//! it for lagging followers.
+//! Raft log compaction: takes a snapshot at the interval in the swarm's settings, or sooner if the log is large, and
+//! keeps the newest entries before it for lagging followers.
 
 use super::RaftNode;
 use super::type_config::TypeConfig;
@@ -9,6 +9,7 @@ use openraft::RaftMetrics;
 use openraft::async_runtime::WatchReceiver;
 use skep_cluster::store_command::ObjectKind;
 use skep_model::Error;
+use skep_os::disk_reserve;
 use std::time::Duration;
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
@@ -18,6 +19,7 @@ use tracing::Instrument;
 /// How long log compaction waits for a snapshot to be built. After a timeout, the next compaction pass checks for the
 /// snapshot again.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
+const FULL_DISK_DELAY: Duration = Duration::from_secs(10);
 
 /// The log compaction settings of the swarm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,12 +38,19 @@ impl RaftNode {
             let policy = self.compaction_policy();
             let goal =
                 next_snapshot_index(policy.interval, log_id_to_index(&self.raft.metrics().borrow_watched().snapshot));
+            let is_due = |applied: &u64| *applied >= goal || policy.interval > 0 && self.snapshot_file.is_outgrown();
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
                 () = wait_for_settings_change(&mut changes) => continue,
                 // This cannot fail, because `self.store` holds the sender.
-                _ = version.wait_for(|applied| *applied >= goal) => {}
+                _ = version.wait_for(is_due) => {}
             }
+            // A snapshot that cannot be written would stop Raft, whereas the log has space of its own.
+            if disk_reserve::lacks_room_for(self.snapshot_file.next_size_bytes()) {
+                stop.run_until_cancelled(tokio::time::sleep(FULL_DISK_DELAY)).await;
+                continue;
+            }
+            let goal = goal.min(*version.borrow());
             self.snapshot_and_purge_log(policy, goal)
                 .instrument(tracing::debug_span!("snapshot", due_at = goal))
                 .await?;

@@ -31,7 +31,7 @@ const CHUNK_BYTES_MAX: usize = 2048;
 const CHANGES_PER_FLUSH: usize = 16;
 const SEGMENT_BYTES: usize = 256 * 1024;
 /// Size of sled's page cache. The log is read from disk only at startup and for slow followers.
-const SLED_CACHE_BYTES: u64 = 4 * 1024 * 1024;
+const SLED_CACHE_BYTES: u64 = 1024 * 1024;
 /// Size of the in-memory cache of the newest log entries. They are cached because they are read again right after being
 /// written, to be applied and replicated.
 const RECENT_BYTES_MAX: usize = 1024 * 1024;
@@ -405,7 +405,7 @@ pub(super) fn estimate_entries_size(entries: &[Entry]) -> usize {
 }
 
 /// Estimates an entry's encoded size without the cost of encoding it.
-fn estimate_entry_size(entry: &Entry) -> usize {
+pub(super) fn estimate_entry_size(entry: &Entry) -> usize {
     let EntryPayload::Normal(proposal) = &entry.payload else { return WRITE_BYTES };
     let contents = proposal.0.writes.iter().map(|write| match write {
         Write::Put { object: Object::Secret(secret), .. } => secret.spec.data.len(),

@@ -7,6 +7,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Magic bytes of the snapshot file; the digit is the format version.
 const MAGIC: &[u8; 8] = b"SKEPSNP1";
@@ -14,16 +16,38 @@ const MAGIC: &[u8; 8] = b"SKEPSNP1";
 /// File name prefix of retained old snapshots, followed by their index.
 const COPY_PREFIX: &str = "snapshot-";
 
+/// The size of the log from which a snapshot is taken before its interval has passed. Whatever the size of its cache,
+/// sled holds about twice the log in memory, and the default interval is 30 MB of deploys.
+const LOG_BYTES_MIN: usize = 1 << 20;
+
 /// Reads and writes the encrypted snapshot file.
 #[derive(Clone)]
 pub(crate) struct SnapshotFile {
     path: PathBuf,
     seal: RecordCipher,
+    store_bytes: Arc<AtomicUsize>,
+    /// The estimated size of the entries that were applied since the snapshot.
+    log_bytes: Arc<AtomicUsize>,
 }
 
 impl SnapshotFile {
     pub(crate) fn new(dir: &Path, seal: RecordCipher) -> Self {
-        Self { path: dir.join("snapshot"), seal }
+        Self { path: dir.join("snapshot"), seal, store_bytes: Arc::default(), log_bytes: Arc::default() }
+    }
+
+    pub(super) fn count_applied_entry(&self, bytes: usize) {
+        self.log_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Whether the log is large enough for a new snapshot. A larger store waits longer, so that snapshots cause only a
+    /// part of all writes.
+    pub(super) fn is_outgrown(&self) -> bool {
+        self.log_bytes.load(Ordering::Relaxed) >= LOG_BYTES_MIN.max(2 * self.store_bytes.load(Ordering::Relaxed))
+    }
+
+    /// Returns a generous estimate of the next snapshot's size.
+    pub(super) fn next_size_bytes(&self) -> u64 {
+        (self.store_bytes.load(Ordering::Relaxed) + self.log_bytes.load(Ordering::Relaxed)) as u64
     }
 
     /// Replaces the snapshot atomically and syncs it to disk.
@@ -36,7 +60,10 @@ impl SnapshotFile {
         plain.extend_from_slice(store);
         let mut file = MAGIC.to_vec();
         file.extend_from_slice(&self.seal.encrypt(MAGIC, &plain)?);
-        AtomicFile::new(&self.path).write(&file)
+        AtomicFile::new(&self.path).write(&file)?;
+        self.store_bytes.store(store.len(), Ordering::Relaxed);
+        self.log_bytes.store(0, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Saves a copy of the current snapshot file under its log `index`. Of the copies of earlier snapshots, deletes all
@@ -80,6 +107,7 @@ impl SnapshotFile {
         let (length, rest) = plain.split_first_chunk::<4>().ok_or_else(malformed)?;
         let (meta, store) = rest.split_at_checked(u32::from_be_bytes(*length) as usize).ok_or_else(malformed)?;
         let meta = skep_proto::codec::decode(meta).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))?;
+        self.store_bytes.store(store.len(), Ordering::Relaxed);
         Ok((meta, store.to_vec()))
     }
 }
@@ -87,6 +115,20 @@ impl SnapshotFile {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_larger_store_allows_a_larger_log() {
+        let dir = tempfile::tempdir().unwrap();
+        let keys = skep_identity::DataKeyStore::new(dir.path().join("data.key"));
+        let file = SnapshotFile::new(dir.path(), RecordCipher::from_data_key_store(&keys).unwrap());
+        file.count_applied_entry(LOG_BYTES_MIN);
+        assert!(file.is_outgrown());
+        file.write(&SnapshotMeta::default(), &vec![0; LOG_BYTES_MIN]).unwrap();
+        for expected in [false, true] {
+            file.count_applied_entry(LOG_BYTES_MIN);
+            assert_eq!(file.is_outgrown(), expected);
+        }
+    }
 
     #[test]
     fn as_many_old_snapshots_stay_as_are_wanted() {

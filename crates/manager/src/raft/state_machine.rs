@@ -1,5 +1,6 @@
 //! The Raft state machine: committed commands become changes of the store.
 
+use super::log_store::estimate_entry_size;
 use super::snapshot::SnapshotFile;
 use super::type_config::{LogEntryApplyResult, LogId, Membership, Snapshot, SnapshotMeta, TypeConfig};
 use crate::blocking_work::run_blocking;
@@ -50,6 +51,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         while let Some((entry, responder)) = entries.try_next().await? {
             let index = entry.log_id.index;
+            self.file.count_applied_entry(estimate_entry_size(&entry));
             #[cfg(skep_simulated)]
             if crate::InjectedBug::SkipEntry.should_trigger() {
                 continue;
