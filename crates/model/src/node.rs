@@ -107,6 +107,9 @@ pub struct NodeDescription {
     /// Whether the host is shutting down, in which case the node takes no new tasks.
     #[stored(sparse)]
     pub shutting_down: bool,
+    /// How full the data root is: 0 with room, 1 if nearly full, 2 if full. New tasks prefer nodes with a lower level.
+    #[stored(sparse)]
+    pub disk_pressure: u8,
     pub engine_labels: BTreeMap<String, String>,
     /// Plugins as (type, name) pairs, e.g. `("Volume", "local")`.
     pub plugins: Vec<(String, String)>,

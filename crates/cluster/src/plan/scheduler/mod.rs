@@ -116,9 +116,15 @@ fn spread_tasks_over_nodes(
     let standby_nodes = nodes_with_standby_of_same_name(&draft.store, &first).into_iter();
     let avoided = standby_nodes.filter_map(|node| loads.index_of_node(node.as_str())).collect();
     let spread = &first.spec.placement.spread;
-    let mut tree = SpreadTree::build(loads, &counts, &failures, spread, &avoided, |at| {
-        filters.is_node_eligible(&loads.0[at].node) && !stale.contains(&loads.0[at].node.id)
-    });
+    // Nodes with fuller disks get only the tasks that fit nowhere else.
+    let pressures: BTreeSet<u8> = loads.0.iter().map(|load| load.node.description.disk_pressure).collect();
+    let mut trees = Vec::new();
+    for pressure in pressures {
+        trees.push(SpreadTree::build(loads, &counts, &failures, spread, &avoided, |at| {
+            let node = &loads.0[at].node;
+            node.description.disk_pressure == pressure && filters.is_node_eligible(node) && !stale.contains(&node.id)
+        }));
+    }
     let has_volumes = has_named_volume(&first.spec);
     let mut left = tasks.iter();
     while let Some(id) = left.as_slice().first() {
@@ -128,7 +134,7 @@ fn spread_tasks_over_nodes(
             filters.has_capacity_on_node(&loads.0[at], counts[at])
                 && !(has_volumes && writer(&loads.0[at].node.id).is_some())
         };
-        let Some(at) = tree.pick_node(&fits) else { break };
+        let Some(at) = trees.iter_mut().find_map(|tree| tree.pick_node(&fits)) else { break };
         counts[at] += 1;
         let load = &mut loads.0[at];
         let resources = load.reserve_resources(&filters.reservation);

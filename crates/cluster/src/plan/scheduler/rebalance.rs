@@ -199,7 +199,9 @@ impl TaskDistribution {
     }
 
     fn node_accepts_task(&self, loads: &NodeLoads, at: usize) -> bool {
-        self.suits[at] && self.filters.has_capacity_on_node(&loads.0[at], self.counts[at])
+        self.suits[at]
+            && loads.0[at].node.description.disk_pressure == 0
+            && self.filters.has_capacity_on_node(&loads.0[at], self.counts[at])
     }
 
     /// Whether the service's tasks would be spread at least as evenly after moving one from the node with index `from`

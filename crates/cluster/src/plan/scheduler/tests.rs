@@ -334,3 +334,17 @@ fn a_pinned_build_runs_only_on_its_architecture() {
         assert!(!tasks.is_empty() && tasks.iter().all(|task| task.node_id.as_str() == "n2"), "{tasks:?}");
     }
 }
+
+#[test]
+fn a_fuller_disk_gets_only_the_tasks_that_fit_nowhere_else() {
+    let mut world = TestCluster::with_current_version_nodes(3);
+    world.change_node_description("n1", |node| node.disk_pressure = 2);
+    world.change_node_description("n2", |node| node.disk_pressure = 1);
+    let web = world.create_service(replicated_spec("web", 3));
+    let mut spec = replicated_spec("limited", 5);
+    spec.task.placement.max_replicas_per_node = 2;
+    let limited = world.create_service(spec);
+    world.run_until_idle();
+    assert_eq!(nodes_used(&world, &web), [("n3".to_owned(), 3)].into());
+    assert_eq!(nodes_used(&world, &limited), [("n1".into(), 1), ("n2".into(), 2), ("n3".into(), 2)].into());
+}
