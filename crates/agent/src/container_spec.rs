@@ -70,6 +70,7 @@ pub(crate) fn build_container_spec(
         host: HostConfig { network_mode, ..build_host_config(task, node)? },
         networks,
         files,
+        is_replaceable: true,
         ..ContainerSpec::default()
     })
 }

@@ -61,6 +61,10 @@ pub struct SystemInfo {
     pub maps_users: bool,
     /// Whether the host is shutting down.
     pub shutting_down: bool,
+    /// See [`skep_model::node::NodeDescription::disk_pressure`].
+    pub disk_pressure: u8,
+    /// Whether unused images pile up because neither a setting nor a default says what to do with them.
+    pub lacks_image_pruning: bool,
     /// Where a manager accepts the certificates of identities. `None` means the default port on all addresses.
     pub access_address: Option<std::net::SocketAddr>,
 }

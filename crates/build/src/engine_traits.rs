@@ -32,7 +32,13 @@ pub trait StepRunner: Send + Sync {
 pub struct RunningStep {
     /// Ends when the command's output does.
     pub output: BoxStream<'static, StepOutput>,
-    pub exit_code: BoxFuture<'static, i32>,
+    pub exit: BoxFuture<'static, StepExit>,
+}
+
+pub struct StepExit {
+    pub code: i32,
+    /// Whether the kernel has killed any process of the step for lack of memory.
+    pub oom_killed: bool,
 }
 
 /// A chunk of a command's output, which may end inside a character.

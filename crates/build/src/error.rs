@@ -25,6 +25,8 @@ pub(crate) enum BuildError {
     Unsupported(String),
     #[error("The command '{command}' returned a non-zero code: {code}")]
     Command { command: String, code: i32 },
+    #[error("The command '{command}' returned a non-zero code: {code}: it ran out of memory. {remedy}")]
+    OutOfMemory { command: String, code: i32, remedy: &'static str },
     /// The build was cancelled, for example because the client stopped receiving its output.
     #[error("Build cancelled")]
     Cancelled,
@@ -66,7 +68,9 @@ impl From<BuildError> for Error {
             | BuildError::MissingDockerfile(_)
             | BuildError::Context(_)
             | BuildError::Instruction(_) => Self::invalid(message),
-            BuildError::Command { code, .. } => Self { exit_code: Some(code), ..Self::internal(message) },
+            BuildError::Command { code, .. } | BuildError::OutOfMemory { code, .. } => {
+                Self { exit_code: Some(code), ..Self::internal(message) }
+            }
             BuildError::Cancelled | BuildError::NoImage | BuildError::Io { .. } => Self::internal(message),
         }
     }

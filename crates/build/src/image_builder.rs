@@ -121,6 +121,11 @@ impl ImageBuilder {
         &self.caches
     }
 
+    /// Returns the IDs of the images that recent build steps have produced. Blocks briefly.
+    pub fn cached_images(&self) -> BTreeSet<String> {
+        step_cache::cached_images(self.images.root_dir())
+    }
+
     /// Lists the caches of `RUN --mount=type=cache`, least recently used first.
     ///
     /// # Errors

@@ -39,7 +39,7 @@ pub use cache_mounts::CacheMountInfo;
 pub use client_secrets_and_auth::{BuildClient, SECRET_BYTES_MAX, SshAgentStream, StaticCredentialsBuildClient};
 pub use confinement::{BuildConfinement, ImagePolicy};
 pub use context_sources::{BuildContextSource, NamedBuildContext};
-pub use engine_traits::{ImageCatalog, RunningStep, StepOutput, StepRunner};
+pub use engine_traits::{ImageCatalog, RunningStep, StepExit, StepOutput, StepRunner};
 use error::{BuildError, BuildResult};
 use execute::BuildContexts;
 pub use execute::config_instructions::apply_config_changes;

@@ -91,10 +91,19 @@ impl StepCache {
 /// Clears the step cache and returns the IDs of the images it referenced.
 pub(crate) fn clear_step_cache(directory: &Path) -> BuildResult<BTreeSet<String>> {
     let path = cache_file_path(directory);
+    // A prune must work on a full disk, where no file can be created.
+    if !path.exists() {
+        return Ok(BTreeSet::new());
+    }
     let _lock = lock_cache_file(&path)?;
     let known = read_cache_for_update(&path)?.entries.into_iter().map(|(_, image)| image).collect();
     write_cache_file(&path, StepCacheFile::default())?;
     Ok(known)
+}
+
+/// Returns the IDs of the images that the step cache references.
+pub(crate) fn cached_images(directory: &Path) -> BTreeSet<String> {
+    read_cache_file(&cache_file_path(directory)).entries.into_iter().map(|(_, image)| image).collect()
 }
 
 fn cache_file_path(directory: &Path) -> PathBuf {

@@ -62,8 +62,8 @@ pub(crate) struct Config {
     /// The host privileges, such as devices or privileged mode, that swarm services are allowed to use on this node
     /// (`--allow-service`).
     pub(crate) allowed: BTreeSet<String>,
-    /// The disk usage, in percent, at which unused images are pruned automatically.
-    pub(crate) prune_images_at: Option<u8>,
+    /// `None` if `--prune-images-at` is not set and the data root has no default.
+    pub(crate) image_pruning: Option<skep_swarm_images::ImagePruning>,
     pub(crate) access_addr: Option<std::net::SocketAddr>,
     pub(crate) metrics_addr: Option<String>,
     pub(crate) console: Option<String>,
@@ -180,7 +180,7 @@ fn build_config(values: OptionValues) -> Result<Config> {
         counted_resources: resources.0,
         named_resources: resources.1,
         allowed: skep_specific_options::parse_allowed_host_privileges(&list("allow-service"))?,
-        prune_images_at: text("prune-images-at").map(skep_specific_options::parse_percentage).transpose()?,
+        image_pruning: text("prune-images-at").map(skep_specific_options::parse_image_pruning).transpose()?,
         access_addr: text("access-addr")
             .map(|text| text.parse().with_context(|| format!("access-addr: {text:?} is not ADDRESS:PORT")))
             .transpose()?,

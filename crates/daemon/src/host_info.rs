@@ -53,6 +53,8 @@ pub(crate) fn collect_system_info(config: &Config) -> Result<SystemInfo> {
         cdi_directories: skep_engine::container::cdi_directories(&config.defaults.cdi_spec_directories),
         maps_users: config.users.is_some(),
         shutting_down: false,
+        disk_pressure: crate::housekeeping::measure_disk_pressure(&config.data_root, 0),
+        lacks_image_pruning: config.image_pruning.is_none(),
     })
 }
 
@@ -106,6 +108,7 @@ pub(crate) async fn build_node_description(system: SystemInfo, volume_plugins: &
     NodeDescription {
         grants,
         shutting_down: system.shutting_down,
+        disk_pressure: system.disk_pressure,
         hostname: system.hostname,
         platform: platform(),
         nano_cpus: i64::try_from(cpus).unwrap_or(1).saturating_mul(1_000_000_000),

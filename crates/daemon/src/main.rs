@@ -9,8 +9,10 @@ mod cloned_manager;
 mod config;
 mod data_root_lock;
 mod data_root_version;
+mod disk_defaults;
 mod host_info;
 mod host_shutdown;
+mod housekeeping;
 #[cfg(test)]
 mod identity_tests;
 mod leader_jobs;

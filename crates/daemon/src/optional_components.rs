@@ -23,14 +23,17 @@ pub(crate) fn start_enabled_components(
     listeners: &[ApiListener],
 ) -> Result<JoinSet<Infallible>> {
     let mut extras = JoinSet::new();
-    if let Some(percent) = config.prune_images_at {
+    if let Some(pruning) = config.image_pruning {
         let engine = backend.engine.clone();
         let data_root = config.data_root.clone();
         let swarm = backend.swarm.clone();
         // Until the node has resumed its swarm role, nothing protects the last copy of an image from pruning.
         let is_guarded = move || matches!(swarm.status().state, LocalNodeState::Inactive | LocalNodeState::Active);
-        extras
-            .spawn(async move { skep_swarm_images::auto_prune_images(engine, &data_root, percent, is_guarded).await });
+        let swarm = backend.swarm.clone();
+        let services = move || swarm.manager_handle().map(|control| control.services()).unwrap_or_default();
+        extras.spawn(async move {
+            skep_swarm_images::auto_prune_images(engine, &data_root, pruning, is_guarded, services).await
+        });
     }
     if let Some(address) = &config.metrics_addr {
         extras.spawn(skep_metrics::serve(address.clone(), backend.clone()));

@@ -127,7 +127,7 @@ pub(crate) const OPTIONS: &[OptionSpec] = &[
     supported_option(
         "prune-images-at",
         OptionValueType::Text,
-        "Disk usage in percent above which unused images are removed (default: never)",
+        "Disk usage in percent above which unused images are removed, or never (new data roots: 80)",
     ),
     supported_option(
         "access-addr",

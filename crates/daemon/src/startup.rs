@@ -73,7 +73,7 @@ struct ShutdownControl {
 /// # Errors
 /// A component cannot be started. The components started before it are stopped again.
 pub(crate) async fn run_until_shutdown(
-    config: Config,
+    mut config: Config,
     runtimes: RuntimeHandles,
     args: Vec<OsString>,
     purpose: DaemonRunMode,
@@ -95,6 +95,8 @@ pub(crate) async fn run_until_shutdown(
     ensure_directory_with_mode(&config.data_root, DATA_ROOT_MODE)?;
     ensure_directory_with_mode(&config.exec_root, EXEC_ROOT_MODE)?;
     let _lock = DataRootLock::acquire(&config.data_root)?;
+    skep_os::disk_reserve::adopt(&config.data_root);
+    crate::disk_defaults::apply(&mut config)?;
     // A full disk must not prevent startup, because the daemon is needed to free space.
     if let Err(error) = crate::data_root_version::write_version(&config.data_root) {
         tracing::warn!(%error, "cannot write the data root's format stamp");
@@ -175,6 +177,7 @@ async fn serve_until_shutdown(
         tokio::select! {
             () = ending.signals.handle_until_shutdown(reloaded) => {}
             () = resync_network_on_netd_restart(netd, &roles) => {}
+            never = crate::housekeeping::run(&config.data_root, &facts) => match never {},
         }
     }
     // Containers have their own stop timeouts, which the daemon's shutdown timeout must not cut short.

@@ -1,5 +1,6 @@
 //! The containers in which `RUN` steps execute.
 
+use crate::build_step_limits::BuildStepLimits;
 use crate::container::{
     AttachOptions, ContainerIndex, ContainerLifecycle, ContainerStdio, OutputStreamKind, RemoveOptions, WaitCondition,
     wait_for_container,
@@ -9,7 +10,7 @@ use crate::shared_engine_context::SharedEngineContext;
 use crate::task_spawner::AsyncTaskSpawner;
 use async_trait::async_trait;
 use futures_util::{FutureExt, StreamExt};
-use skep_build::{RunningStep, StepOutput, StepRunner};
+use skep_build::{RunningStep, StepExit, StepOutput, StepRunner};
 use skep_image::{ImageStore, NewLayer};
 use skep_model::container::ContainerSpec;
 use skep_model::id::ContainerId;
@@ -29,6 +30,7 @@ pub(crate) struct BuildStepContainers {
     stdio: Arc<ContainerStdio>,
     images: ImageStore,
     tasks: Arc<AsyncTaskSpawner>,
+    limits: BuildStepLimits,
 }
 
 impl BuildStepContainers {
@@ -39,7 +41,7 @@ impl BuildStepContainers {
         stdio: Arc<ContainerStdio>,
         images: ImageStore,
     ) -> Self {
-        Self { registry, containers, stdio, images, tasks: shared.tasks.clone() }
+        Self { registry, containers, stdio, images, tasks: shared.tasks.clone(), limits: BuildStepLimits::new(shared) }
     }
 
     /// Removes step containers left behind when the daemon was killed. Call this at startup, before any new build.
@@ -59,6 +61,7 @@ impl BuildStepContainers {
 impl StepRunner for BuildStepContainers {
     async fn create(&self, mut spec: ContainerSpec) -> Result<(ContainerId, Vec<String>)> {
         spec.host.annotations.insert(STEP_ANNOTATION.to_owned(), String::new());
+        self.limits.apply(&mut spec.host);
         let containers = self.containers.clone();
         Box::pin(self.tasks.run_to_completion(async move { containers.create(spec).await })).await
     }
@@ -67,12 +70,16 @@ impl StepRunner for BuildStepContainers {
         let options = AttachOptions { stdout: true, stderr: true, stream: true, ..AttachOptions::default() };
         let attached = self.stdio.attach(id.as_str(), options).await?;
         let exit = wait_for_container(&self.registry, id.as_str(), WaitCondition::NextExit)?;
+        let container = self.registry.find(id.as_str())?;
         let containers = self.containers.clone();
         let id = id.clone();
         self.tasks.run_to_completion(async move { containers.start(id.as_str()).await }).await?;
+        self.tasks.spawn_background(self.limits.follow_spare_memory(&container.info()));
+        let exit =
+            exit.map(move |exit| StepExit { code: exit.exit_code, oom_killed: container.info().state.oom_killed });
         let output = ReceiverStream::new(attached.output)
             .map(|chunk| StepOutput { data: chunk.data, is_stderr: chunk.stream == OutputStreamKind::Stderr });
-        Ok(RunningStep { output: output.boxed(), exit_code: exit.map(|exit| exit.exit_code).boxed() })
+        Ok(RunningStep { output: output.boxed(), exit: exit.boxed() })
     }
 
     async fn commit(&self, id: &ContainerId, image: &str, mount_targets: Vec<String>) -> Result<NewLayer> {

@@ -48,6 +48,8 @@ pub struct EngineDefaults {
     pub shm_size: u64,
     pub ulimits: Vec<Ulimit>,
     pub log: LogConfig,
+    /// Whether a `json-file` log without a `max-size` is rotated like those of the other drivers.
+    pub limits_logs: bool,
     /// The cgroup namespace mode, `host` or `private`. Empty uses Docker's default for this host.
     pub cgroupns_mode: String,
     /// The IPC mode, `private` or `shareable`. Empty means private.

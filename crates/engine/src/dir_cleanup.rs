@@ -2,6 +2,7 @@
 //! directory under its original name.
 
 use skep_model::{Error, Result};
+use skep_os::disk_reserve::{Claimant, retry_when_full};
 use std::path::Path;
 
 /// The name suffix of a directory that is being removed.
@@ -58,7 +59,7 @@ pub(crate) fn remove_dir_tree(dir: &Path) -> Result<()> {
         // No object's name begins with a dot.
         dir.with_file_name(format!(".{name}{REMOVING_SUFFIX}"))
     };
-    match std::fs::rename(dir, &dying) {
+    match retry_when_full(dir, Claimant::Other, || std::fs::rename(dir, &dying)) {
         Err(error) if gone(&error) => {}
         Err(error) => return Err(Error::internal(format!("{}: {error}", dir.display()))),
         Ok(()) => {}

@@ -19,6 +19,7 @@
 //! 6. `shared_engine_context` ([`config`], `paths`, [`events`], `task_spawner`), `id`, `dir_cleanup` and [`sys`].
 
 mod build_step_containers;
+mod build_step_limits;
 pub mod config;
 pub mod container;
 mod data_dir_permissions;
@@ -41,5 +42,7 @@ mod task_spawner;
 pub mod volume;
 
 pub use config::{AddressPool, DefaultBridgeConfig, EngineConfig, EngineDefaults, TransferLimits};
-pub use engine::{BackupRequest, Engine, HeldVolumes, ImageRetentionPolicy, StagedFiles, VolumeImport, VolumeWatcher};
+pub use engine::{
+    BackupRequest, DiskUser, Engine, HeldVolumes, ImageRetentionPolicy, StagedFiles, VolumeImport, VolumeWatcher,
+};
 pub use netd::Netd;

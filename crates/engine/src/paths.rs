@@ -26,12 +26,29 @@ impl EnginePaths {
         }
     }
 
+    pub(crate) fn memory_roots_parent(&self) -> PathBuf {
+        self.exec_root.join("memory")
+    }
+
+    /// Returns what takes the place of the data root for a container that was created on a full disk.
+    pub(crate) fn memory_root(&self, id: &ContainerId) -> PathBuf {
+        self.memory_roots_parent().join(&id.0)
+    }
+
+    pub(crate) fn is_in_memory(&self, id: &ContainerId) -> bool {
+        self.memory_root(id).exists()
+    }
+
+    fn storage_root(&self, id: &ContainerId) -> PathBuf {
+        if self.is_in_memory(id) { self.memory_root(id) } else { self.data_root.clone() }
+    }
+
     pub(crate) fn container_dir(&self, id: &ContainerId) -> PathBuf {
-        self.data_root.join("containers").join(&id.0)
+        self.storage_root(id).join("containers").join(&id.0)
     }
 
     pub(crate) fn overlay_dir(&self, id: &ContainerId) -> PathBuf {
-        self.data_root.join("overlay").join(&id.0)
+        self.storage_root(id).join("overlay").join(&id.0)
     }
 
     pub(crate) fn run_dirs_parent(&self) -> PathBuf {

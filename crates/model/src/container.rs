@@ -238,6 +238,9 @@ pub struct ContainerSpec {
     /// If set, the mounts below a read-only bind mount stay writable, as clients before API 1.44 expect.
     #[serde(skip)]
     pub keeps_submounts_writable: bool,
+    /// If set, the container need not outlive a reboot, and is stored in memory if the disk is full.
+    #[serde(skip)]
+    pub is_replaceable: bool,
     /// Id of the image to use, regardless of which local image has the name in `config`.
     #[serde(skip)]
     pub image_id: Option<String>,

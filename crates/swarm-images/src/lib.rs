@@ -3,5 +3,6 @@
 pub mod followed_tags;
 pub mod node_built;
 mod pruning;
+mod replaceable_images;
 
-pub use pruning::auto_prune_images;
+pub use pruning::{ImagePruning, auto_prune_images};

@@ -1,13 +1,16 @@
 //! Removes unused images while the disk usage of the data root is above the configured threshold.
 
+use crate::replaceable_images::ReplaceableImages;
 use skep_engine::Engine;
 use skep_image::UntaggedOrDeletedImage;
 use skep_model::Timestamp;
 use skep_model::container::ContainerInfo;
 use skep_model::image::ImageInfo;
+use skep_model::service::Service;
 use std::convert::Infallible;
 use std::path::Path;
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Delay before trying to prune images again after an attempt that removed none. It is long because each attempt asks
@@ -16,27 +19,71 @@ const IDLE_DELAY: Duration = Duration::from_secs(60);
 /// Minimum age of an image before it is pruned, because an image that was just built, loaded or pulled is probably
 /// about to be used.
 const PRUNE_AGE_MIN: Duration = Duration::from_secs(3600);
+const DEFAULT_PERCENT: u8 = 80;
+/// The default leaves a disk with this much free space alone.
+const PLENTY_BYTES: u64 = 10 << 30;
+const BUILD_CACHE_AGE_MIN: Duration = Duration::from_secs(24 * 3600);
+const BUILD_CACHE_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Prunes the oldest unused images whenever disk usage reaches `percent`, until it falls below that. The caller can
-/// suspend pruning by returning `false` from the callback `may`.
-pub async fn auto_prune_images(engine: Engine, data_root: &Path, percent: u8, may: impl Fn() -> bool) -> Infallible {
+/// When unused images are removed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ImagePruning {
+    Never,
+    /// The default. Nobody has asked for it, so it removes only what is known to be replaceable.
+    Cautious,
+    AtPercent(u8),
+}
+
+/// Prunes the oldest unused images whenever the usage of bytes or inodes reaches the threshold, until it falls below
+/// that. The caller can suspend pruning by returning `false` from the callback `may`. `services` lists those that this
+/// node knows.
+pub async fn auto_prune_images(
+    engine: Engine,
+    data_root: &Path,
+    pruning: ImagePruning,
+    may: impl Fn() -> bool,
+    services: impl Fn() -> Vec<Arc<Service>>,
+) -> Infallible {
+    let (percent, mut replaceable) = match pruning {
+        ImagePruning::Never => return std::future::pending().await,
+        ImagePruning::Cautious => (DEFAULT_PERCENT, Some(ReplaceableImages::default())),
+        ImagePruning::AtPercent(percent) => (percent, None),
+    };
     let is_full = || {
-        rustix::fs::statvfs(data_root)
-            .is_ok_and(|disk| is_disk_usage_over_threshold(disk.f_blocks - disk.f_bfree, disk.f_bavail, percent))
+        let Ok(disk) = rustix::fs::statvfs(data_root) else { return false };
+        let used_inodes = disk.f_files.saturating_sub(disk.f_ffree);
+        is_disk_usage_over_threshold(disk.f_blocks - disk.f_bfree, disk.f_bavail, percent)
+            && (pruning != ImagePruning::Cautious || disk.f_bavail.saturating_mul(disk.f_frsize) < PLENTY_BYTES)
+            || used_inodes > 0 && is_disk_usage_over_threshold(used_inodes, disk.f_ffree, percent)
     };
     let mut logged = Vec::new();
+    let mut caches_due_at = Instant::now();
     loop {
-        let round = prune_images_while_disk_full(&engine, percent, || may() && is_full()).await;
+        let is_due = || may() && is_full();
+        let round = prune_images_while_disk_full(&engine, percent, is_due, replaceable.as_mut(), &services).await;
+        if pruning == ImagePruning::Cautious && Instant::now() >= caches_due_at && is_full() {
+            prune_build_caches(&engine).await;
+            caches_due_at = Instant::now() + BUILD_CACHE_INTERVAL;
+        }
         let spared = if is_full() { round.spared } else { Vec::new() };
         if !spared.is_empty() && spared != logged {
             tracing::warn!(
                 images = spared.join(", "),
-                "the disk stays at least {percent} % full: these unused images are kept, because no registry has \
-                 them and no other node is known to. Push them, or remove them with skep rmi"
+                "the disk stays at least {percent} % full: these unused images are kept, because no registry and \
+                 no other node is known to have them. Push them, or remove them with skep rmi"
             );
         }
         logged = spared;
         tokio::time::sleep(if round.has_tried && !round.has_removed { IDLE_DELAY } else { POLL_INTERVAL }).await;
+    }
+}
+
+async fn prune_build_caches(engine: &Engine) {
+    let since = Timestamp::from_chrono(skep_os::now().to_chrono() - BUILD_CACHE_AGE_MIN);
+    match engine.prune_stale_build_caches(since).await {
+        Ok(pruned) if pruned.ids.is_empty() => {}
+        Ok(pruned) => tracing::info!(bytes = pruned.bytes, "removed old build caches, because the disk is filling up"),
+        Err(error) => tracing::warn!(%error, "cannot remove old build caches"),
     }
 }
 
@@ -50,11 +97,21 @@ struct PruneResult {
     spared: Vec<String>,
 }
 
-async fn prune_images_while_disk_full(engine: &Engine, percent: u8, is_due: impl Fn() -> bool) -> PruneResult {
+async fn prune_images_while_disk_full(
+    engine: &Engine,
+    percent: u8,
+    is_due: impl Fn() -> bool,
+    mut replaceable: Option<&mut ReplaceableImages>,
+    services: impl Fn() -> Vec<Arc<Service>>,
+) -> PruneResult {
     let mut round = PruneResult::default();
     for image in if is_due() { unused_images(engine) } else { Vec::new() } {
         round.has_tried = true;
-        if is_local_only_image(&image) && !engine.is_image_kept_on_another_node(&image.id).await {
+        let is_replaceable = match &mut replaceable {
+            Some(replaceable) => replaceable.contains(engine, &image, &services()).await,
+            None => !is_local_only_image(&image),
+        };
+        if !is_replaceable && !engine.is_image_kept_on_another_node(&image.id).await {
             round.spared.extend(image.repo_tags);
             continue;
         }

@@ -202,14 +202,21 @@ impl StageBuilder<'_> {
                 self.output.print_command_output(rest, is_error).await?;
             }
         }
-        let code = tokio::select! {
-            code = step.exit_code => code,
+        let exit = tokio::select! {
+            exit = step.exit => exit,
             () = self.output.wait_for_cancellation() => return Err(BuildError::Cancelled),
         };
-        if code != 0 {
-            return Err(BuildError::Command { command: command.to_owned(), code });
+        let command = command.to_owned();
+        match exit.code {
+            0 => Ok(()),
+            code if exit.oom_killed => {
+                let has_own_limit = self.build.options.resources.memory_bytes > 0;
+                let remedy =
+                    if has_own_limit { "Raise --memory" } else { "Add memory or swap, or build on another machine" };
+                Err(BuildError::OutOfMemory { command, code, remedy })
+            }
+            code => Err(BuildError::Command { command, code }),
         }
-        Ok(())
     }
 }
 

@@ -75,6 +75,8 @@ pub(super) fn read_defaults(values: &OptionValues, warnings: &mut Vec<String>) -
         shm_size: text("default-shm-size").map(parse_size).transpose()?.unwrap_or(0).unsigned_abs(),
         ulimits: list("default-ulimit").iter().map(|text| parse_default_ulimit(text)).collect::<Result<_>>()?,
         log: parse_log_config(text("log-driver"), list("log-opt"), warnings)?,
+        // This depends on the data root.
+        limits_logs: false,
         cgroupns_mode: parse_enum_option("default-cgroupns-mode", text("default-cgroupns-mode"), &["host", "private"])?,
         ipc_mode: parse_enum_option("default-ipc-mode", text("default-ipc-mode"), &["private", "shareable"])?,
         seccomp_profile: text("seccomp-profile").map(load_seccomp_profile).transpose()?.unwrap_or_default(),

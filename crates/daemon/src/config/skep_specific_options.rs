@@ -5,6 +5,7 @@ use anyhow::{Context, Result, bail, ensure};
 use skep_certificates::{AcmeSettings, ExternalAccount};
 use skep_model::certificate_orders::pacing::{ORDER_LIMIT_DEFAULT, ORDER_LIMIT_MIN};
 use skep_model::host_privileges::GRANT_KEYWORDS;
+use skep_swarm_images::ImagePruning;
 use std::collections::BTreeSet;
 
 const ACME_DIRECTORY: &str = "https://acme-v02.api.letsencrypt.org/directory";
@@ -23,9 +24,14 @@ pub(super) fn parse_allowed_host_privileges(given: &[String]) -> Result<BTreeSet
     Ok(words)
 }
 
-pub(super) fn parse_percentage(text: &str) -> Result<u8> {
+pub(super) fn parse_image_pruning(text: &str) -> Result<ImagePruning> {
+    if text == "never" {
+        return Ok(ImagePruning::Never);
+    }
     let percent = text.trim_end_matches('%').trim().parse().ok().filter(|percent| (1..100).contains(percent));
-    percent.with_context(|| format!("invalid prune-images-at {text:?}: want a percentage from 1 to 99"))
+    percent
+        .map(ImagePruning::AtPercent)
+        .with_context(|| format!("invalid prune-images-at {text:?}: want a percentage from 1 to 99, or never"))
 }
 
 pub(super) fn parse_acme_settings<'a>(text: impl Fn(&str) -> Option<&'a str>) -> Result<AcmeSettings> {

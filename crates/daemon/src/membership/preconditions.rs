@@ -39,6 +39,12 @@ pub(crate) fn not_manager_error() -> Error {
 }
 
 pub(crate) fn not_ready_error() -> Error {
+    if skep_os::disk_reserve::lacks_room_for(0) {
+        return Error::unavailable(
+            "This node cannot manage the swarm now, and its disk is full. Free some space: \"skep system df\" shows \
+             what uses it.",
+        );
+    }
     Error::unavailable(format!("{NOT_A_MANAGER} Manager is being prepared or has trouble connecting to the cluster."))
 }
 

@@ -78,6 +78,15 @@ pub(crate) fn rotation_limits(config: &LogConfig) -> Result<(u64, u32)> {
     Ok((size, files))
 }
 
+/// Like [`rotation_limits`], but with `limits_logs` only an explicit `max-size` leaves a log unlimited.
+pub(crate) fn effective_rotation_limits(config: &LogConfig, limits_logs: bool) -> Result<(u64, u32)> {
+    let (size, files) = rotation_limits(config)?;
+    if !limits_logs || config.driver != "json-file" || config.options.contains_key("max-size") {
+        return Ok((size, files));
+    }
+    Ok((ROTATED_BYTES, if config.options.contains_key("max-file") { files } else { ROTATED_FILES }))
+}
+
 /// Returns the `--log-opt` keys specific to the syslog, gelf or fluentd driver.
 ///
 /// The keys include Docker's retry options. Regardless of how those are set, an unreachable log server never blocks the
@@ -229,6 +238,18 @@ mod tests {
             options: pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect(),
             unknown: Default::default(),
         }
+    }
+
+    #[test]
+    fn the_default_limit_gives_way_to_options() {
+        let limits = |key: &str, value: &str, limits_logs| {
+            let config = LogConfig { options: [(key.into(), value.into())].into(), ..LogConfig::default() };
+            effective_rotation_limits(&config, limits_logs).unwrap()
+        };
+        assert_eq!(limits("tag", "a", false), (0, 1));
+        assert_eq!(limits("tag", "a", true), (ROTATED_BYTES, ROTATED_FILES));
+        assert_eq!(limits("max-file", "2", true), (ROTATED_BYTES, 2));
+        assert_eq!(limits("max-size", "-1", true), (0, 1));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use super::project_files::{self, Owner};
 use crate::config::EngineConfig;
 use crate::container::index::Container;
+use crate::container::memory_storage;
 use crate::container::mount_diagnosis::{MOUNT_FAILURE, explain_mount_failure};
 use crate::container::spec::{self, ContainerNamespaces, HostBindMount, NamespaceSource, confinement};
 use crate::container::volume_subpaths::VolumeSubpathMounts;
@@ -188,7 +189,11 @@ impl ShimLauncher {
         let log = if info.host.log_config.driver == "none" {
             None
         } else {
-            let (max_size_bytes, max_files) = log_driver::rotation_limits(&info.host.log_config)?;
+            let (max_size_bytes, max_files) = if self.paths.is_in_memory(&info.id) {
+                memory_storage::LOG_ROTATION
+            } else {
+                log_driver::effective_rotation_limits(&info.host.log_config, self.config.defaults.limits_logs)?
+            };
             let forward = log_driver::resolve_log_forward_target(info).await?;
             let details = log_driver::log_line_attributes(info);
             Some(ShimLogConfig { path: self.paths.log_path(info), max_size_bytes, max_files, details, forward })

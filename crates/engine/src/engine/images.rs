@@ -6,8 +6,8 @@ use async_trait::async_trait;
 use skep_build::{PruneOptions, PruneReport};
 use skep_fs::dedicated_thread;
 use skep_image::{ContainersUsingImageFn, ImageStore, NewImage, UntaggedOrDeletedImage};
-use skep_model::Result;
 use skep_model::image::ImageInfo;
+use skep_model::{Result, Timestamp};
 use skep_os::lock_ignoring_poison;
 use std::collections::BTreeSet;
 use std::sync::Weak;
@@ -55,6 +55,15 @@ impl Engine {
         let pruned = skep_build::prune_build_cache(self.image_builder().clone(), options, needed).await?;
         self.emit_prune_event("builder", pruned.bytes);
         Ok(pruned)
+    }
+
+    /// Removes the cache mounts and cached contexts that no build has used since `since`.
+    ///
+    /// # Errors
+    /// As [`Engine::prune_build_cache`].
+    pub async fn prune_stale_build_caches(&self, since: Timestamp) -> Result<PruneReport> {
+        let options = PruneOptions { unused_since: Some(since), ..PruneOptions::default() };
+        skep_build::prune_build_cache(self.image_builder().clone(), options, BTreeSet::new()).await
     }
 
     /// Asks the registered [`ImageRetentionPolicy`] which of `images` a prune must keep, and returns their IDs. The

@@ -3,6 +3,7 @@
 
 mod container_files;
 mod containers;
+mod disk_users;
 mod execs;
 mod images;
 mod networks;
@@ -30,6 +31,7 @@ use crate::shared_engine_context::SharedEngineContext;
 use crate::sys::kernel_features::KernelFeatures;
 use crate::tag_and_remove_images::ImageManager;
 use crate::volume::VolumeManager;
+pub use disk_users::DiskUser;
 use futures_util::future::BoxFuture;
 pub use images::ImageRetentionPolicy;
 use skep_build::ImageBuilder;

@@ -2,6 +2,7 @@
 #![allow(unsafe_code)]
 
 pub mod allocator;
+pub(crate) mod available_memory;
 pub(crate) mod file_extents;
 pub mod kernel_features;
 pub(crate) mod mount_propagation;

@@ -9,7 +9,8 @@ use crate::container::spec::{capabilities, devices, resources};
 use crate::container::userns::validate_userns_options;
 use crate::container::volume_subpaths::VolumeMountSource;
 use crate::container::{
-    AppArmorStatus, apparmor, config_merge, mount_sources, name_generator, shim_client, state_file, sysctls,
+    AppArmorStatus, apparmor, config_merge, memory_storage, mount_sources, name_generator, shim_client, state_file,
+    sysctls,
 };
 use crate::dir_cleanup::remove_dir_best_effort;
 use crate::id::generate_id;
@@ -26,6 +27,7 @@ use skep_model::id::ContainerId;
 use skep_model::image::{ImageInfo, ImageReference};
 use skep_model::project_paths::PathKind;
 use skep_model::{Error, ErrorKind, Result, name_validation};
+use skep_os::disk_reserve::{self, Claimant};
 use skep_os::now;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::PermissionsExt;
@@ -89,6 +91,7 @@ impl ContainerLifecycle {
             without_image_volumes,
             keeps_submounts_writable,
             files,
+            is_replaceable,
             image_id: _,
         } = spec;
         // Most containers are started right after creation.
@@ -150,6 +153,9 @@ impl ContainerLifecycle {
             apparmor_profile,
             ..ContainerInfo::default()
         };
+        if is_replaceable && disk_reserve::lacks_room_for(0) {
+            self.store_in_memory(&info, &mount_requests)?;
+        }
         self.set_storage_paths(&mut info, &layers);
         let made = self.create_volumes_and_files(&mut info, mount_requests, layers).await;
         if let Err(error) = made {
@@ -160,6 +166,15 @@ impl ContainerLifecycle {
         self.registry.insert(Container::new(info.clone(), files));
         self.events.emit_container_event(&info, "create", &[]);
         Ok((id, warnings))
+    }
+
+    fn store_in_memory(&self, info: &ContainerInfo, mounts: &[MountRequest]) -> Result<()> {
+        tracing::warn!(container = info.name, "the disk is full: keeping a new container's own files in memory");
+        // Volumes are always on the disk.
+        if mounts.iter().any(|mount| mount.kind == MountKind::Volume) {
+            disk_reserve::make_room(&self.config.data_root, Claimant::Other);
+        }
+        memory_storage::create(&self.paths.memory_root(&info.id))
     }
 
     /// Creates the container's volumes, directories and record, and fills new volumes from the image.
@@ -205,6 +220,7 @@ impl ContainerLifecycle {
         self.volumes.release_container_volumes(info).await;
         remove_dir_best_effort(&self.paths.container_dir(&info.id));
         remove_dir_best_effort(&self.paths.overlay_dir(&info.id));
+        memory_storage::remove(&self.paths.memory_root(&info.id));
         for point in info.mounts.iter().filter(|point| point.kind == MountKind::Volume) {
             self.volumes.remove_if_anonymous(&point.name, &*self.registry).await;
         }

@@ -27,6 +27,9 @@ impl ContainerLifecycle {
     /// Rewrites the host paths in a container's loaded state so that they point into the current data root, which may
     /// have been moved. Bind mount sources are left alone. Returns whether anything changed.
     pub(super) fn rebase_paths_on_data_root(&self, info: &mut ContainerInfo) -> bool {
+        if self.paths.is_in_memory(&info.id) {
+            return false;
+        }
         // `<data root>/containers/<id>/hosts`
         let old_root = Path::new(&info.hosts_path).ancestors().nth(3).unwrap_or(&self.config.data_root).to_owned();
         let mut changed = old_root != self.config.data_root;

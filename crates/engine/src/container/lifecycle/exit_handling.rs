@@ -3,6 +3,7 @@
 
 use super::ContainerLifecycle;
 use crate::container::index::{Container, LockedContainerState};
+use crate::container::memory_storage;
 use crate::container::shim_launcher::remove_run_dir;
 use crate::container::{shim_client, state_file};
 use crate::network::endpoint_config::clear_endpoint_runtime_fields;
@@ -106,6 +107,9 @@ impl ContainerLifecycle {
         self.execs.remove_unstarted_execs(&info.id);
         remove_run_dir(&self.paths.container_run_dir(&info.id));
         self.volumes.release_container_volumes(&info).await;
+        if self.paths.is_in_memory(&info.id) {
+            memory_storage::shrink_after_exit(Path::new(&info.upper_dir));
+        }
         if !restart && info.host.restart_policy.mode == RestartMode::No {
             container.drop_injected_files();
         }

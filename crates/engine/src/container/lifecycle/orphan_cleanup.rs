@@ -2,8 +2,8 @@
 //! error cannot make user data look orphaned.
 
 use super::ContainerLifecycle;
-use crate::container::shim_client;
 use crate::container::shim_launcher::remove_run_dir;
+use crate::container::{memory_storage, shim_client};
 use crate::dir_cleanup::{REMOVING_SUFFIX, list_subdirectories, remove_dir_tree};
 use crate::id::is_full_hex_id;
 use crate::sys::process;
@@ -26,6 +26,10 @@ impl ContainerLifecycle {
         }
         for root in ["containers", "overlay"] {
             over.extend(remove_orphaned_dirs(&self.config.data_root.join(root), &known));
+        }
+        let memory_roots = self.paths.memory_roots_parent();
+        for id in list_subdirs(&memory_roots).iter().filter(|id| !known.contains(id.as_str())) {
+            memory_storage::remove(&memory_roots.join(id));
         }
         for volume in self.volumes.list() {
             if !volume.made_for.is_empty() && !known.contains(volume.made_for.as_str()) {

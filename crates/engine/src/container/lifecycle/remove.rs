@@ -3,7 +3,7 @@
 use super::ContainerLifecycle;
 use crate::container::index::Container;
 use crate::container::shim_launcher::remove_run_dir;
-use crate::container::{RemoveOptions, containers_using_image};
+use crate::container::{RemoveOptions, containers_using_image, memory_storage};
 use crate::dir_cleanup::remove_dir_tree;
 use skep_fs::dedicated_thread;
 use skep_model::container::{ContainerInfo, ContainerStatus, MountKind};
@@ -126,9 +126,11 @@ impl ContainerLifecycle {
         remove_run_dir(&self.paths.container_run_dir(&info.id));
         let dirs = [self.paths.container_dir(&info.id), self.paths.overlay_dir(&info.id)];
         let groups = self.paths.cgroup_path(info);
+        let memory_root = self.paths.memory_root(&info.id);
         let work = move || {
             // Remove cgroups that the shim left behind; without the record they could not be identified.
             skep_cgroup::CgroupDirs::from_cgroup_path(Path::new(&groups)).remove();
+            memory_storage::remove(&memory_root);
             dirs.iter().try_for_each(|dir| remove_dir_tree(dir))
         };
         tokio::task::spawn_blocking(work).await.map_err(|e| Error::internal(e.to_string()))?

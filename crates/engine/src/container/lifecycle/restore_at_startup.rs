@@ -31,7 +31,9 @@ impl ContainerLifecycle {
     /// The directory could not be listed completely, so containers may be missing.
     pub(crate) async fn load_all_from_disk(self: &Arc<Self>) -> std::io::Result<()> {
         let (names, complete) = list_subdirectories(&self.config.data_root.join("containers"));
-        for id in names.into_iter().filter(|name| is_full_hex_id(name)) {
+        let (in_memory, complete_in_memory) = list_subdirectories(&self.paths.memory_roots_parent());
+        let complete = complete.and(complete_in_memory);
+        for id in names.into_iter().chain(in_memory).filter(|name| is_full_hex_id(name)) {
             self.load_container(ContainerId(id)).await;
         }
         self.are_all_loaded.store(complete.is_ok(), Ordering::Release);

@@ -17,6 +17,7 @@ use skep_model::container::{ContainerInfo, ContainerStatus, Health, HealthStatus
 use skep_model::project_paths::KEPT_FILES_LABEL;
 use skep_model::shim_protocol::{ExitRecord, ProcessStartRecord};
 use skep_model::{Error, ErrorKind, Result};
+use skep_os::disk_reserve::{self, Claimant};
 use skep_os::now;
 use std::path::Path;
 use std::sync::Arc;
@@ -67,6 +68,7 @@ impl ContainerLifecycle {
             let _ = tokio::time::timeout(PREVIOUS_SHIM_TIMEOUT, shim_client::wait_for_pid_exit(pid, ticks)).await;
         }
         let info = container.info();
+        disk_reserve::make_room(&self.paths.container_dir(&info.id), Claimant::Other);
         let result = self.try_start(container, &info).await;
         let started = match result {
             Ok(started) => started,
