@@ -16,17 +16,56 @@ const FULL_PERCENT: u64 = 90;
 const RELIEVED_PERCENT: u64 = 85;
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 const NODES_AT_ONCE_MAX: usize = 16;
+const NAMED_USERS_MAX: usize = 3;
 
 /// The disks with the data roots of the nodes that have responded.
 #[derive(Debug, Clone, Default)]
 pub struct DiskUsages(BTreeMap<NodeId, DiskUsage>);
 
-#[derive(Debug, Clone, Copy, Deserialize)]
+#[derive(Debug, Clone, Deserialize)]
 struct DiskUsage {
     #[serde(rename = "Disk")]
     used_bytes: u64,
     #[serde(rename = "DiskLimit")]
     size_bytes: u64,
+    #[serde(rename = "Inodes", default)]
+    used_inodes: u64,
+    #[serde(rename = "InodeLimit", default)]
+    inodes: u64,
+    #[serde(skip)]
+    users: DiskUsers,
+}
+
+/// Descriptions of what uses a disk, largest first.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct DiskUsers {
+    largest: Vec<String>,
+    most_files: Vec<String>,
+}
+
+impl DiskUsage {
+    fn percent_of_bytes(&self) -> Option<u64> {
+        self.used_bytes.saturating_mul(100).checked_div(self.size_bytes)
+    }
+
+    /// Returns the usage of bytes or of inodes, whichever is higher.
+    fn percent(&self) -> Option<u64> {
+        self.percent_of_bytes().max(self.used_inodes.saturating_mul(100).checked_div(self.inodes))
+    }
+
+    fn describe(&self, percent: u64) -> String {
+        let (state, users) = if self.percent_of_bytes() == Some(percent) {
+            let free = format_binary(self.size_bytes.saturating_sub(self.used_bytes) as f64);
+            (format!("its data root is {percent} % full, with {free} left"), &self.users.largest)
+        } else {
+            (format!("its data root has used {percent} % of its inodes"), &self.users.most_files)
+        };
+        if users.is_empty() {
+            return state;
+        }
+        format!("{state}; the largest users are {}", users[..users.len().min(NAMED_USERS_MAX)].join(", "))
+    }
 }
 
 impl DiskUsages {
@@ -41,11 +80,9 @@ impl DiskUsages {
     pub(crate) fn observe(&self, control: &ControlApi, found: &mut Observation) {
         for (subject, node) in control.node_subjects() {
             let usage = self.0.get(&node.id);
-            let percent = usage.and_then(|usage| usage.used_bytes.saturating_mul(100).checked_div(usage.size_bytes));
-            match usage.zip(percent) {
+            match usage.zip(usage.and_then(DiskUsage::percent)) {
                 Some((usage, percent @ FULL_PERCENT..)) => {
-                    let free = format_binary(usage.size_bytes.saturating_sub(usage.used_bytes) as f64);
-                    let cause = format!("its data root is {percent} % full, with {free} left");
+                    let cause = usage.describe(percent);
                     let command = format!("skep system df, on {}", node.description.hostname);
                     found.add(Alert::new(AlertKind::DiskFull, subject, "is running out of disk space", cause, command));
                 }
@@ -59,6 +96,13 @@ impl DiskUsages {
 /// Returns `None` if the node does not respond, which has its own alert, or is too old to report its disk.
 async fn ask_node(control: ControlApi, node: NodeId) -> Option<(NodeId, DiskUsage)> {
     let request = NodeClient::new(&control, &node).get("/skep/load", &[("containers", "0")]);
-    let usage = tokio::time::timeout(NODE_TIMEOUT, request).await.ok()?.ok()?;
+    let mut usage: DiskUsage = tokio::time::timeout(NODE_TIMEOUT, request).await.ok()?.ok()?;
+    if usage.percent() >= Some(FULL_PERCENT) {
+        let request = NodeClient::new(&control, &node).get("/skep/disk", &[]);
+        // A node before 0.5 has no such endpoint.
+        if let Ok(Ok(users)) = tokio::time::timeout(NODE_TIMEOUT, request).await {
+            usage.users = users;
+        }
+    }
     Some((node, usage))
 }

@@ -60,6 +60,8 @@ async fn measure_resource_usage(backend: &ApiBackend, is_shown: fn(&ContainerInf
             let used = disk.f_blocks - disk.f_bfree;
             node["Disk"] = json!(used * disk.f_frsize);
             node["DiskLimit"] = json!((used + disk.f_bavail) * disk.f_frsize);
+            node["Inodes"] = json!(disk.f_files.saturating_sub(disk.f_ffree));
+            node["InodeLimit"] = json!(disk.f_files);
         }
         node["Containers"] = containers.into();
         node["Seconds"] = json!(skep_os::now().0 as f64 / 1e9);

@@ -7,6 +7,7 @@ use anyhow::anyhow;
 use chrono::Utc;
 use serde_json::{Value, json};
 use skep_api_types::container::ContainerSummary;
+use skep_api_types::disk::{DISK_PATH, DiskReport};
 use skep_api_types::image::ImageSummary;
 use skep_api_types::system::{BuildCacheRecord, DiskUsage};
 use skep_api_types::volume::{Volume, VolumeUsageData};
@@ -20,12 +21,28 @@ pub(crate) async fn show_disk_usage(client: &Client, flags: &DiskUsageFlags) -> 
         return Err(anyhow!("--verbose has tables of its own: leave --format out").into());
     }
     let usage: DiskUsage = client.get_decoded("/system/df").await?;
+    // Scripts get Docker's rows. Docker, and skep before 0.5, have no such endpoint.
+    let report: Option<DiskReport> =
+        if flags.format.is_empty() { client.get_decoded(DISK_PATH).await.ok() } else { None };
     if flags.verbose {
         print!("{}", format_verbose_usage(&usage));
+        if let Some(report) = &report {
+            let rows = report.logs.iter().map(|log| vec![log.name.clone(), format_size(log.size)]);
+            print!("{}", format_section("Logs", &["CONTAINER", "SIZE"], rows));
+        }
         return Ok(());
     }
-    PrintableList { columns: &COLUMNS, rows: summary_rows(&usage), id: "Type", formats: list_format_templates::DISK }
-        .print(&flags.format, false)
+    let mut rows = summary_rows(&usage);
+    if let Some(report) = &report {
+        let logs = report.logs.iter().map(|log| (log.is_running, log.size));
+        rows.push(DiskUsageTotals::from_objects(logs).to_table_row("Logs"));
+    }
+    PrintableList { columns: &COLUMNS, rows, id: "Type", formats: list_format_templates::DISK }
+        .print(&flags.format, false)?;
+    if let Some(report) = &report {
+        println!("\nLargest users of the disk:\n  {}", report.largest.join("\n  "));
+    }
+    Ok(())
 }
 
 /// Renders the verbose output, with one table per object type.
