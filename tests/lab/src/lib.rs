@@ -19,6 +19,7 @@ pub mod frontend;
 pub mod greedy_clients;
 mod guest;
 pub mod history;
+pub mod hungry_build;
 mod inside;
 mod lab;
 mod network;
