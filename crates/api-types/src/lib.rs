@@ -14,6 +14,7 @@ pub mod alert;
 pub mod certificate;
 pub mod container;
 pub mod container_config;
+pub mod disk;
 pub mod host_config;
 pub mod image;
 mod lossless;

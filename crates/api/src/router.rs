@@ -48,6 +48,7 @@ fn system_routes() -> Router<ApiBackend> {
         .route("/events", get(events::stream_events))
         .route("/skep/changes", get(resource_usage_and_change_feed::stream_change_notifications))
         .route(resource_usage_and_change_feed::LOAD_PATH, get(resource_usage_and_change_feed::get_resource_usage))
+        .route("/skep/disk", get(crate::route::disk_report::get_disk_report))
         .route("/system/df", get(disk_usage::get_disk_usage))
         .route("/plugins", get(plugins::list))
         .route(

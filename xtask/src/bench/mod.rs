@@ -18,6 +18,7 @@ mod plan;
 mod probes;
 mod proxy;
 mod scenario;
+mod small_node;
 mod standby;
 mod table;
 mod writer;
@@ -62,10 +63,12 @@ pub(crate) enum Group {
     Probes,
     /// Standbys, failover and moves of PostgreSQL under pgbench
     Standby,
+    /// A site beside a hungry build, and the memory after 1,000 deploys, on a node with 1 GiB
+    SmallNode,
 }
 
 impl Group {
-    const ALL: [Self; 14] = [
+    const ALL: [Self; 15] = [
         Self::Engine,
         Self::Images,
         Self::Cluster,
@@ -80,6 +83,7 @@ impl Group {
         Self::Faults,
         Self::Probes,
         Self::Standby,
+        Self::SmallNode,
     ];
 
     /// Returns the name of the group's table in the benchmark document.
@@ -99,6 +103,7 @@ impl Group {
             Self::Faults => "faults",
             Self::Probes => "probes",
             Self::Standby => "standby",
+            Self::SmallNode => "small-node",
         }
     }
 }
@@ -207,6 +212,7 @@ impl<'a> Run<'a> {
             Group::Faults => faults::measure(&self.skep.program),
             Group::Probes => probes::measure(&self.skep.program),
             Group::Standby => standby::measure(&self.skep.program),
+            Group::SmallNode => small_node::measure(&self.skep.program),
             Group::Agents => agents::measure(&self.skep.program, &self.cli, !self.options.no_build),
         }
     }

@@ -66,7 +66,7 @@ fn shell(node: &Node, script: &str) -> Result<String> {
 }
 
 /// Returns the address of the app's task.
-fn start_app(lab: &Lab) -> Result<String> {
+pub(super) fn start_app(lab: &Lab) -> Result<String> {
     let node = lab.node(1);
     lab.form_swarm(1, &[])?;
     node.ok(&["build", "-q", "-t", "whoami", &images::whoami_context()?.to_string_lossy()])?;

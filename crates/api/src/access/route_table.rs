@@ -188,6 +188,7 @@ const FOR_ADMINISTRATORS: &[&str] = &[
     "/skep/access/unshare",
     "/skep/alerts/test",
     "/skep/certificates/{name}/renew",
+    "/skep/disk",
     "/skep/local-standbys",
     "/skep/local-standbys/{name}/extract",
     "/skep/repository/backups",

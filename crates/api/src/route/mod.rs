@@ -10,6 +10,7 @@ pub(crate) mod container_files_and_stats;
 pub(crate) mod container_streams;
 pub(crate) mod containers;
 pub(crate) mod data_loss_warnings;
+pub(crate) mod disk_report;
 pub(crate) mod disk_usage;
 pub(crate) mod events;
 pub(crate) mod exec;

@@ -4,6 +4,7 @@
 //! prints the results.
 
 mod alert_checks;
+mod disk_checks;
 mod finding;
 mod host_checks;
 mod host_facts;
@@ -52,6 +53,12 @@ pub(crate) async fn run_doctor(client: &Client, flags: &DoctorFlags) -> CommandR
         if info.is_ok() { client.get("/skep/networks/verify").await.unwrap_or_default() } else { Value::Null };
     let facts = host_facts::collect_facts(&PathBuf::from("/"), &data_root, daemon, swarm, decode(&network)?)?;
     let mut found = host_checks::run_all_checks(&facts);
+    // A daemon before 0.5 has no such endpoint.
+    if info.is_ok()
+        && let Ok(report) = client.get_decoded(skep_api_types::disk::DISK_PATH).await
+    {
+        disk_checks::add_disk_findings(&mut found, &report);
+    }
     if info.is_ok_and(|info| info.swarm.control_available) {
         // A manager before 0.5 has no such endpoint.
         let ports: PortConflicts = client.get_decoded(CONFLICTS_PATH).await.unwrap_or_default();

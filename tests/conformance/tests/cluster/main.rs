@@ -46,6 +46,7 @@ mod responses;
 mod roles;
 mod security;
 mod shutdown;
+mod small_node;
 mod snapshots;
 mod standbys;
 mod storm;
@@ -131,6 +132,9 @@ const LONG: &[&str] = &[
     "power_cuts_of_the_only_manager_lose_no_write",
     "rolling_updates_fail_no_request",
     "sixty_replicas_come_and_go",
+    "small_node_is_avoided_while_full",
+    "small_node_looks_after_itself",
+    "small_node_without_inodes",
     "snapshot_of_a_worker_is_refused_while_the_original_runs",
     "snapshot_of_the_only_manager_leads_its_workers_again",
     "snapshot_of_the_only_manager_stops_its_original",
@@ -188,6 +192,7 @@ fn main() {
         versions::SCENARIOS,
         upgrade::SCENARIOS,
         standbys::SCENARIOS,
+        small_node::SCENARIOS,
         snapshots::SCENARIOS,
         alerts::SCENARIOS,
         access::SCENARIOS,
