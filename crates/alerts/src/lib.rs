@@ -4,6 +4,7 @@
 pub mod disks;
 pub mod notifications;
 mod observation;
+pub mod outages;
 pub mod records;
 pub mod settings;
 

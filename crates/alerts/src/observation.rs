@@ -1,6 +1,7 @@
 //! Finds the swarm's problems, including those that the store alone does not show.
 
 use crate::disks::DiskUsages;
+use crate::outages::RouteOutages;
 use skep_certificates::details::CertificateDetails;
 use skep_certificates::format_time;
 use skep_certificates::status::{CertificateState, CertificateStatus, list_certificates};
@@ -20,9 +21,10 @@ const FIRST_ORDER_DELAY: Duration = Duration::from_secs(600);
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// Returns all problems that exist now.
-pub fn observe(control: &ControlApi, disks: &DiskUsages, now: Timestamp) -> Observation {
+pub fn observe(control: &ControlApi, disks: &DiskUsages, outages: &RouteOutages, now: Timestamp) -> Observation {
     let mut found = control.observe_problems(now);
     disks.observe(control, &mut found);
+    outages.observe(control, &mut found);
     list_certificates(control, now)
         .into_iter()
         .filter_map(|one| certificate_alert(one, now))

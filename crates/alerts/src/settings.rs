@@ -9,6 +9,8 @@ use url::Url;
 
 const URL_LENGTH_MAX: usize = 2048;
 const NAME_LENGTH_MAX: usize = 64;
+const LINK_LENGTH_MAX: usize = 200;
+const STACKS_MAX: usize = 100;
 /// The first level whose leaders send notifications.
 const LEVEL_MIN: FeatureLevel = FeatureLevel(0, 4);
 
@@ -42,9 +44,9 @@ pub fn read_settings(control: &ControlApi) -> AlertSettings {
 }
 
 /// Returns the chosen format, or else the one that the webhook's host name suggests.
-pub fn message_format(settings: &AlertSettings) -> MessageFormat {
-    MessageFormat::from_name(&settings.format).unwrap_or_else(|| {
-        let url = Url::parse(&settings.webhook).ok();
+pub fn message_format(url: &str, chosen: &str) -> MessageFormat {
+    MessageFormat::from_name(chosen).unwrap_or_else(|| {
+        let url = Url::parse(url).ok();
         let labels: Vec<&str> = url.iter().filter_map(Url::host_str).flat_map(|host| host.split('.')).collect();
         match labels[..] {
             ["hooks", "slack", ..] => MessageFormat::Slack,
@@ -73,7 +75,10 @@ pub async fn update_settings(control: &ControlApi, change: impl Fn(&mut AlertSet
         change(&mut settings);
         validate(&settings)?;
         if settings.has_receiver() {
-            require_current_managers(control)?;
+            require_managers_of(control, LEVEL_MIN, "notifications")?;
+        }
+        if settings.is_muted(skep_os::now()) || !settings.stacks.is_empty() || !settings.link.is_empty() {
+            require_managers_of(control, FeatureLevel::ALERT_ROUTING, "a mute, a link and the webhooks of stacks")?;
         }
         if settings.webhook.is_empty() {
             // A later webhook hears of the problems that exist then.
@@ -85,18 +90,46 @@ pub async fn update_settings(control: &ControlApi, change: impl Fn(&mut AlertSet
 }
 
 fn validate(settings: &AlertSettings) -> Result<()> {
-    for (what, url) in [("webhook", &settings.webhook), ("heartbeat", &settings.heartbeat)] {
+    validate_stacks(settings)?;
+    let urls = [("webhook", &settings.webhook), ("heartbeat", &settings.heartbeat), ("link", &settings.link)];
+    for (what, url) in urls.into_iter().chain(settings.stacks.values().map(|webhook| ("webhook", &webhook.url))) {
         let is_http = Url::parse(url).is_ok_and(|url| matches!(url.scheme(), "http" | "https"));
         let is_one_word = url.len() <= URL_LENGTH_MAX && !url.contains(char::is_whitespace);
         if !(url.is_empty() || (is_http && is_one_word)) {
             return Err(Error::invalid(format!("the {what} is not a URL: give one such as https://HOST/PATH")));
         }
     }
-    if !settings.format.is_empty() && MessageFormat::from_name(&settings.format).is_none() {
+    if settings.link.len() > LINK_LENGTH_MAX {
+        return Err(Error::invalid(format!("the link must have at most {LINK_LENGTH_MAX} characters")));
+    }
+    let mut formats = settings.stacks.values().map(|webhook| &webhook.format).chain([&settings.format]);
+    if formats.any(|format| !format.is_empty() && MessageFormat::from_name(format).is_none()) {
         return Err(Error::invalid("the format is unknown: give json, slack, discord or ntfy"));
     }
     if settings.name.chars().count() > NAME_LENGTH_MAX || settings.name.contains(char::is_control) {
         return Err(Error::invalid(format!("the name must be one line of at most {NAME_LENGTH_MAX} characters")));
+    }
+    Ok(())
+}
+
+fn validate_stacks(settings: &AlertSettings) -> Result<()> {
+    if settings.stacks.len() > STACKS_MAX {
+        return Err(Error::invalid(format!("at most {STACKS_MAX} stacks can have a webhook of their own")));
+    }
+    for (stack, webhook) in &settings.stacks {
+        let is_name = stack.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+        if !is_name || !(1..=NAME_LENGTH_MAX).contains(&stack.len()) {
+            return Err(Error::invalid("--stack needs the name of one stack"));
+        }
+        if webhook.url.is_empty() {
+            return Err(Error::invalid(format!("stack {stack} has no webhook: give one with --webhook")));
+        }
+        if settings.webhook.is_empty() {
+            return Err(Error::invalid(format!(
+                "the webhook of stack {stack} needs one for the swarm too, which gets all other alerts: set that \
+                 first, and remove it last"
+            )));
+        }
     }
     Ok(())
 }
@@ -106,11 +139,11 @@ pub fn origin(url: &str) -> String {
     Url::parse(url).map(|url| url.origin().ascii_serialization()).unwrap_or_default()
 }
 
-fn require_current_managers(control: &ControlApi) -> Result<()> {
+fn require_managers_of(control: &ControlApi, needed: FeatureLevel, what: &str) -> Result<()> {
     let mut managers = control.nodes().into_iter().filter(|node| node.manager_status.is_some());
-    match managers.find(|node| node.feature_level().is_some_and(|level| level < LEVEL_MIN)) {
+    match managers.find(|node| node.feature_level().is_some_and(|level| level < needed)) {
         Some(old) => Err(Error::conflict(format!(
-            "notifications need skep {LEVEL_MIN} on every manager: upgrade {}",
+            "{what} need skep {needed} on every manager: upgrade {}",
             old.description.hostname
         ))),
         None => Ok(()),
@@ -133,7 +166,7 @@ mod tests {
             ("https://:token@ntfy.example.com/topic", "ntfy"),
             ("http://example.com/discord.com", "json"),
         ] {
-            assert_eq!(message_format(&with_webhook(url)).name(), format);
+            assert_eq!(message_format(url, "").name(), format);
         }
     }
 

@@ -29,6 +29,20 @@ wire! {
         heartbeat_error: String,
         /// The number of notifications that the webhook has not accepted yet.
         queued: u64,
+        link: String,
+        /// In RFC 3339; empty unless notifications are muted now.
+        muted_until: String,
+        stacks: Vec<StackWebhook>,
+    }
+}
+
+wire! {
+    /// The webhook that gets the notifications about one stack.
+    pub StackWebhook {
+        stack: String,
+        webhook: String,
+        format: String,
+        error: String,
     }
 }
 
@@ -39,5 +53,17 @@ wire! {
         format: Option<String>,
         heartbeat: Option<String>,
         name: Option<String>,
+        link: Option<String>,
+        /// For how long from now nothing is sent; 0 ends a mute.
+        mute_seconds: Option<u64>,
+        stack: Option<StackWebhookChange>,
+    }
+}
+
+wire! {
+    pub StackWebhookChange {
+        name: String,
+        webhook: Option<String>,
+        format: Option<String>,
     }
 }

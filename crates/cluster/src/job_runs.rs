@@ -6,6 +6,9 @@ use skep_model::service::Service;
 
 /// Number of runs kept in a job's history.
 const RUNS_MAX: usize = 20;
+/// The errors of runs that did not fail by themselves.
+pub(crate) const SHUTDOWN_ERROR: &str = "its node was shut down or drained";
+pub(crate) const LEFT_NODE_ERROR: &str = "the task had to leave its node";
 
 /// Starts the run that is due at `due`. If a run is in progress, applies the job's overlap policy.
 pub(crate) fn trigger_job_run(service: &mut Service, due: Timestamp, now: Timestamp) {

@@ -2,8 +2,26 @@
 
 use crate::stored::{Stored, UnknownFields};
 use crate::time::Timestamp;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
+
+/// Where a node lists its [`RouteOutage`]s for a manager.
+pub const ROUTE_OUTAGES_PATH: &str = "/skep/https/outages";
+
+/// The server errors with which one proxy has answered a route's requests since the last success.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RouteOutage {
+    pub service: String,
+    /// The host name and the path.
+    pub route: String,
+    pub last_status: u16,
+    pub count: u64,
+    pub first_ago: Duration,
+    pub last_ago: Duration,
+}
 
 /// An empty field is not set. The URLs contain tokens, and are never shown.
 #[derive(Clone, Default, PartialEq, Eq, Stored)]
@@ -13,6 +31,21 @@ pub struct AlertSettings {
     pub heartbeat: String,
     /// What the messages call this swarm.
     pub name: String,
+    /// A URL that every message shows, such as that of the console.
+    #[stored(sparse)]
+    pub link: String,
+    #[stored(sparse)]
+    pub muted_until: Timestamp,
+    /// The webhooks that get the notifications about one stack, in place of the swarm's.
+    #[stored(sparse)]
+    pub stacks: BTreeMap<String, Webhook>,
+    pub unknown: UnknownFields,
+}
+
+#[derive(Clone, Default, PartialEq, Eq, Stored)]
+pub struct Webhook {
+    pub url: String,
+    pub format: String,
     pub unknown: UnknownFields,
 }
 
@@ -21,7 +54,29 @@ impl AlertSettings {
         !self.webhook.is_empty() || !self.heartbeat.is_empty()
     }
 
+    /// Returns all webhooks by their stack. That of the swarm has the empty name.
+    pub fn webhooks(&self) -> BTreeMap<String, Webhook> {
+        let mut all = self.stacks.clone();
+        if !self.webhook.is_empty() {
+            all.insert(
+                String::new(),
+                Webhook { url: self.webhook.clone(), format: self.format.clone(), ..Webhook::default() },
+            );
+        }
+        all
+    }
+
+    /// Returns the key in [`Self::webhooks`] of the one that gets `notification`.
+    pub fn receiver_of<'a>(&self, notification: &'a Notification) -> &'a str {
+        if self.stacks.contains_key(&notification.stack) { &notification.stack } else { "" }
+    }
+
+    pub fn is_muted(&self, now: Timestamp) -> bool {
+        self.muted_until.is_set() && now < self.muted_until
+    }
+
     pub fn remove_urls(&mut self) {
+        self.stacks.clear();
         self.webhook.clear();
         self.heartbeat.clear();
     }
@@ -42,7 +97,21 @@ pub struct AlertStatus {
     pub test_requested: u64,
     pub test_served: u64,
     pub test_error: String,
+    /// The errors of the stacks' webhooks that fail.
+    #[stored(sparse)]
+    pub stack_errors: BTreeMap<String, String>,
     pub unknown: UnknownFields,
+}
+
+impl AlertStatus {
+    /// Sets or clears the error of a stack's webhook, or with an empty name that of the swarm's.
+    pub fn set_webhook_error(&mut self, stack: &str, error: &str) {
+        match (stack, error) {
+            ("", _) => error.clone_into(&mut self.webhook_error),
+            (_, "") => _ = self.stack_errors.remove(stack),
+            _ => _ = self.stack_errors.insert(stack.to_owned(), error.to_owned()),
+        }
+    }
 }
 
 /// What has been reported. It is stored, so that the next leader neither repeats nor loses a notification.
@@ -65,6 +134,8 @@ pub struct ReportedAlert {
     pub reported_at: Timestamp,
     pub resolved_at: Timestamp,
     pub is_flapping: bool,
+    #[stored(sparse)]
+    pub stack: String,
     pub unknown: UnknownFields,
 }
 
@@ -79,6 +150,12 @@ pub struct Notification {
     pub title: String,
     pub cause: String,
     pub command: String,
+    /// The stack whose team can act on it, if any.
+    #[stored(sparse)]
+    pub stack: String,
+    /// Whether the problem has ended because its subject no longer exists.
+    #[stored(sparse)]
+    pub is_removed: bool,
     pub unknown: UnknownFields,
 }
 
@@ -88,9 +165,9 @@ impl AlertLedger {
         self.reported.get(key).filter(|reported| !reported.resolved_at.is_set()).map(|reported| reported.reported_at)
     }
 
-    /// Removes the notifications up to `number`, and `dropped` of those that were only counted.
-    pub fn confirm_delivery(&mut self, number: u64, dropped: u64) {
-        self.queue.retain(|notification| notification.number > number);
+    /// Removes the notifications with these `numbers`, and `dropped` of those that were only counted.
+    pub fn confirm_delivery(&mut self, numbers: &[u64], dropped: u64) {
+        self.queue.retain(|notification| !numbers.contains(&notification.number));
         self.dropped = self.dropped.saturating_sub(dropped);
     }
 }

@@ -5,10 +5,12 @@ use super::messages::{Message, test_notification};
 use super::requests::{self, RequestFailure};
 use crate::records::{read_ledger, read_status, update_ledger, update_status};
 use crate::settings::{message_format, read_settings, swarm_name};
+use futures_util::future::join_all;
 use skep_jobs::TICK;
 use skep_manager::ControlApi;
-use skep_model::alerts::{AlertSettings, AlertStatus};
+use skep_model::alerts::{AlertSettings, AlertStatus, Notification, Webhook};
 use skep_recurring::Backoff;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -33,65 +35,112 @@ impl Pace {
     }
 }
 
+/// The state of the delivery to one webhook.
+struct Delivery {
+    backoff: Backoff,
+    next_at: Instant,
+    pace: Pace,
+    /// The numbers of the notifications that the webhook has accepted, and how many dropped ones, until that is stored.
+    /// They must not be sent again because the store is slow.
+    accepted: Option<(Vec<u64>, u64)>,
+}
+
 pub(super) async fn deliver_notifications(control: &ControlApi) {
     let mut settings = read_settings(control);
-    let mut backoff = RETRY_BACKOFF;
-    let mut next_at = Instant::now();
-    let mut pace = Pace { rested_at: next_at };
-    // What the webhook has accepted, until that is stored. It must not be sent again because the store is slow.
-    let mut accepted = None;
+    let mut deliveries = BTreeMap::<String, Delivery>::new();
     loop {
         let before = std::mem::replace(&mut settings, read_settings(control));
-        if run_requested_test(control, &settings).await || before != settings {
-            backoff.reset();
-            next_at = Instant::now();
+        let may_work_again = run_requested_test(control, &settings).await || before != settings;
+        let webhooks = settings.webhooks();
+        deliveries.retain(|stack, _| webhooks.contains_key(stack));
+        for stack in webhooks.keys() {
+            deliveries.entry(stack.clone()).or_insert_with(Delivery::new);
         }
-        let is_due = accepted.is_none() && Instant::now() >= next_at && !settings.webhook.is_empty();
-        if is_due && !read_ledger(control).queue.is_empty() && is_current(control).await {
-            let outcome = send_queue(control, &settings).await;
-            store_error(control, "webhook", &outcome, |status| &mut status.webhook_error).await;
-            match outcome {
-                Ok(sent) => {
-                    accepted = sent;
-                    backoff.reset();
-                    next_at = pace.record_message(Instant::now());
-                }
-                Err(failure) => next_at = Instant::now() + backoff.next_delay().max(failure.retry_after),
+        let queue = read_ledger(control).queue;
+        let mut sending = Vec::new();
+        for (stack, delivery) in &mut deliveries {
+            if may_work_again {
+                delivery.backoff.reset();
+                delivery.next_at = Instant::now();
+            }
+            if delivery.accepted.is_some() || queue.iter().any(|one| settings.receiver_of(one) == stack) {
+                sending.push(delivery.advance(control, &settings, stack, &webhooks[stack]));
             }
         }
-        if let Some((number, dropped)) = accepted {
-            match update_ledger(control, |ledger| ledger.confirm_delivery(number, dropped)).await {
-                Ok(()) => accepted = None,
-                Err(error) => tracing::debug!(%error, "cannot record a delivery yet"),
-            }
-        }
+        join_all(sending).await;
         sleep(TICK).await;
     }
 }
 
-/// Returns the number of the last notification sent, and how many dropped ones the message has mentioned.
-async fn send_queue(control: &ControlApi, settings: &AlertSettings) -> Result<Option<(u64, u64)>, RequestFailure> {
-    let ledger = read_ledger(control);
-    let Some(last) = ledger.queue.last() else { return Ok(None) };
-    let swarm = swarm_name(settings, control);
-    let message = Message { swarm: &swarm, notifications: &ledger.queue, dropped: ledger.dropped };
-    requests::post(&settings.webhook, message.render(message_format(settings))).await?;
-    Ok(Some((last.number, ledger.dropped)))
+impl Delivery {
+    fn new() -> Self {
+        let now = Instant::now();
+        Self { backoff: RETRY_BACKOFF, next_at: now, pace: Pace { rested_at: now }, accepted: None }
+    }
+
+    async fn advance(&mut self, control: &ControlApi, settings: &AlertSettings, stack: &str, webhook: &Webhook) {
+        let is_due = self.accepted.is_none() && Instant::now() >= self.next_at && !settings.is_muted(skep_os::now());
+        if is_due && is_current(control).await {
+            self.send_queue(control, settings, stack, webhook).await;
+        }
+        if let Some((numbers, dropped)) = &self.accepted {
+            match update_ledger(control, |ledger| ledger.confirm_delivery(numbers, *dropped)).await {
+                Ok(()) => self.accepted = None,
+                Err(error) => tracing::debug!(%error, "cannot record a delivery yet"),
+            }
+        }
+    }
+
+    async fn send_queue(&mut self, control: &ControlApi, settings: &AlertSettings, stack: &str, webhook: &Webhook) {
+        let mut ledger = read_ledger(control);
+        ledger.queue.retain(|one| settings.receiver_of(one) == stack);
+        if ledger.queue.is_empty() {
+            return;
+        }
+        let dropped = if stack.is_empty() { ledger.dropped } else { 0 };
+        match send_message(control, settings, stack, webhook, &ledger.queue, dropped).await {
+            Ok(()) => {
+                self.accepted = Some((ledger.queue.iter().map(|one| one.number).collect(), dropped));
+                self.backoff.reset();
+                self.next_at = self.pace.record_message(Instant::now());
+            }
+            Err(failure) => self.next_at = Instant::now() + self.backoff.next_delay().max(failure.retry_after),
+        }
+    }
 }
 
-/// Returns `true` if a test was requested, and the webhook has accepted it.
+async fn send_message(
+    control: &ControlApi,
+    settings: &AlertSettings,
+    stack: &str,
+    webhook: &Webhook,
+    notifications: &[Notification],
+    dropped: u64,
+) -> Result<(), RequestFailure> {
+    let swarm = swarm_name(settings, control);
+    let message = Message { swarm: &swarm, link: &settings.link, notifications, dropped };
+    let outcome = requests::post(&webhook.url, message.render(message_format(&webhook.url, &webhook.format))).await;
+    store_error(control, &webhook_name(stack), &outcome, |status, error| status.set_webhook_error(stack, error)).await;
+    outcome
+}
+
+fn webhook_name(stack: &str) -> String {
+    if stack.is_empty() { "webhook".into() } else { format!("webhook of stack {stack}") }
+}
+
+/// Returns `true` if a test was requested, and the webhooks have accepted it.
 async fn run_requested_test(control: &ControlApi, settings: &AlertSettings) -> bool {
     let AlertStatus { test_requested, test_served, .. } = read_status(control);
     if test_requested <= test_served {
         return false;
     }
+    let webhooks = settings.webhooks();
+    let test = [test_notification(skep_os::now())];
+    let sending: Vec<_> =
+        webhooks.iter().map(|(stack, webhook)| send_message(control, settings, stack, webhook, &test, 0)).collect();
     let mut errors = Vec::new();
-    if !settings.webhook.is_empty() {
-        let swarm = swarm_name(settings, control);
-        let message = Message { swarm: &swarm, notifications: &[test_notification(skep_os::now())], dropped: 0 };
-        let outcome = requests::post(&settings.webhook, message.render(message_format(settings))).await;
-        store_error(control, "webhook", &outcome, |status| &mut status.webhook_error).await;
-        errors.extend(outcome.err().map(|failure| format!("the webhook {}", failure.reason)));
+    for (outcome, stack) in join_all(sending).await.into_iter().zip(webhooks.keys()) {
+        errors.extend(outcome.err().map(|failure| format!("the {} {}", webhook_name(stack), failure.reason)));
     }
     let is_accepted = errors.is_empty();
     if !settings.heartbeat.is_empty() {
@@ -127,22 +176,25 @@ pub(super) async fn send_heartbeats(control: &ControlApi) {
 
 async fn send_heartbeat(control: &ControlApi, settings: &AlertSettings) -> Result<(), RequestFailure> {
     let outcome = requests::get(&settings.heartbeat).await;
-    store_error(control, "heartbeat", &outcome, |status| &mut status.heartbeat_error).await;
+    store_error(control, "heartbeat", &outcome, |status, error| error.clone_into(&mut status.heartbeat_error)).await;
     outcome
 }
 
-/// Logs a new error of a receiver and stores it in `field`, or clears that after a success.
+/// Logs a new error of a receiver and stores it with `set`, or clears it after a success.
 async fn store_error<T>(
     control: &ControlApi,
     receiver: &str,
     outcome: &Result<T, RequestFailure>,
-    field: fn(&mut AlertStatus) -> &mut String,
+    set: impl Fn(&mut AlertStatus, &str),
 ) {
     let reason = outcome.as_ref().err().map(|failure| failure.reason.clone()).unwrap_or_default();
-    if !reason.is_empty() && *field(&mut read_status(control)) != reason {
+    let before = read_status(control);
+    let mut after = before.clone();
+    set(&mut after, &reason);
+    if !reason.is_empty() && after != before {
         tracing::warn!("the {receiver} {reason}");
     }
-    if let Err(error) = update_status(control, |status| field(status).clone_from(&reason)).await {
+    if let Err(error) = update_status(control, |status| set(status, &reason)).await {
         tracing::debug!(%error, "cannot store the state of the {receiver}");
     }
 }

@@ -15,6 +15,8 @@ const LATE_SECONDS: u64 = 120;
 
 pub(super) struct Message<'a> {
     pub(super) swarm: &'a str,
+    /// Empty if there is none.
+    pub(super) link: &'a str,
     pub(super) notifications: &'a [Notification],
     /// How many earlier notifications were dropped.
     pub(super) dropped: u64,
@@ -44,9 +46,10 @@ impl Message<'_> {
         match format {
             MessageFormat::Json => {
                 let alerts: Vec<Value> = self.notifications.iter().map(to_json).collect();
-                json(
-                    json!({"swarm": self.swarm, "text": self.text(str::to_owned), "alerts": alerts, "dropped": self.dropped}),
-                )
+                json(json!({
+                    "swarm": self.swarm, "text": self.text(str::to_owned), "alerts": alerts, "dropped": self.dropped,
+                    "link": self.link,
+                }))
             }
             MessageFormat::Slack => json(json!({"text": self.text(escape_for_slack), "mrkdwn": false})),
             MessageFormat::Discord => {
@@ -73,7 +76,7 @@ impl Message<'_> {
                 ..=DETAILED_BYTES_MAX => detailed,
                 _ => escape(&self.headline(one)),
             };
-            match text.len() + entry.len() {
+            match text.len() + entry.len() + self.link.len() {
                 ..=TEXT_BYTES_MAX => text += &entry,
                 _ => left_out += 1,
             }
@@ -81,7 +84,7 @@ impl Message<'_> {
         if left_out > 0 {
             text += &format!("{left_out} more are left out. Next: skep alert ls");
         }
-        text.trim_end().to_owned()
+        format!("{}\n{}", text.trim_end(), self.link).trim_end().to_owned()
     }
 
     fn headline(&self, one: &Notification) -> String {
@@ -92,6 +95,12 @@ impl Message<'_> {
         };
         let is_late = skep_os::now().duration_since(one.at).as_secs() >= LATE_SECONDS;
         let time = if is_late { one.at.to_chrono().format(" (%Y-%m-%d %H:%M UTC)").to_string() } else { String::new() };
+        if one.is_removed {
+            return format!(
+                "[{}] CLOSED: {} no longer exists, which ends its alert {}{time}\n",
+                self.swarm, one.subject, one.kind
+            );
+        }
         format!("[{}] {word}: {}{time}\n", self.swarm, one.title)
     }
 }
@@ -112,6 +121,7 @@ fn to_json(one: &Notification) -> Value {
     json!({
         "number": one.number, "time": one.at.to_rfc3339(), "status": status(one), "kind": one.kind,
         "subject": one.subject, "title": one.title, "cause": one.cause, "command": one.command,
+        "stack": one.stack, "removed": one.is_removed,
     })
 }
 
@@ -138,7 +148,7 @@ mod tests {
     }
 
     fn field(notifications: &[Notification], format: MessageFormat, name: &str) -> String {
-        let body = Message { swarm: "live", notifications, dropped: 0 }.render(format).body;
+        let body = Message { swarm: "live", link: "", notifications, dropped: 0 }.render(format).body;
         serde_json::from_str::<Value>(&body).unwrap()[name].as_str().unwrap().to_owned()
     }
 

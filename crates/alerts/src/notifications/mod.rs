@@ -6,6 +6,7 @@ mod requests;
 
 use crate::disks::DiskUsages;
 use crate::observe;
+use crate::outages::RouteOutages;
 use crate::records::{read_ledger, update_ledger};
 use crate::settings::read_settings;
 use skep_manager::control::alerts::{Alert, AlertTimes, record_in_ledger};
@@ -18,13 +19,16 @@ use tokio::time::sleep;
 /// Problems that begin within one interval share a message.
 const OBSERVATION_INTERVAL: Duration = Duration::from_secs(5);
 const DISK_INTERVAL: Duration = Duration::from_secs(30);
+const OUTAGE_INTERVAL: Duration = Duration::from_secs(20);
 
-/// Runs until the future is dropped. The four loops are separate, so that a slow receiver or node delays no other work.
+/// Runs until the future is dropped. The loops are separate, so that a slow receiver or node delays no other work.
 pub async fn run(control: &ControlApi) {
     let disks = watch::Sender::default();
+    let outages = watch::Sender::default();
     tokio::join!(
+        Box::pin(collect_outages(control, &outages)),
         Box::pin(measure_disks(control, &disks)),
-        Box::pin(queue_notifications(control, &disks)),
+        Box::pin(queue_notifications(control, &disks, &outages)),
         Box::pin(delivery::deliver_notifications(control)),
         Box::pin(delivery::send_heartbeats(control)),
     );
@@ -37,15 +41,30 @@ async fn measure_disks(control: &ControlApi, disks: &watch::Sender<DiskUsages>) 
     }
 }
 
-async fn queue_notifications(control: &ControlApi, disks: &watch::Sender<DiskUsages>) {
+async fn collect_outages(control: &ControlApi, outages: &watch::Sender<RouteOutages>) {
+    loop {
+        outages.send_replace(RouteOutages::collect(control).await);
+        sleep(OUTAGE_INTERVAL).await;
+    }
+}
+
+async fn queue_notifications(
+    control: &ControlApi,
+    disks: &watch::Sender<DiskUsages>,
+    outages: &watch::Sender<RouteOutages>,
+) {
     let mut times = AlertTimes::default();
     loop {
-        if !read_settings(control).webhook.is_empty() && is_current(control).await {
+        let settings = read_settings(control);
+        if settings.is_muted(now()) {
+            times = AlertTimes::default();
+        } else if !settings.webhook.is_empty() && is_current(control).await {
             let at = now();
-            let seen = observe(control, &disks.borrow().clone(), at);
+            let seen = observe(control, &disks.borrow().clone(), &outages.borrow().clone(), at);
             let (raised, resolved) = times.advance(&read_ledger(control), &seen, at);
             let raised: Vec<Alert> = raised.into_iter().map(|alert| control.explain_alert(alert, at)).collect();
-            if let Err(error) = update_ledger(control, |ledger| record_in_ledger(ledger, &raised, &resolved, at)).await
+            if let Err(error) =
+                update_ledger(control, |ledger| record_in_ledger(ledger, &seen, &raised, &resolved, at)).await
             {
                 tracing::debug!(%error, "cannot queue notifications yet");
             }

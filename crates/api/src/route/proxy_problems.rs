@@ -36,6 +36,10 @@ pub(crate) async fn list_local_problems(State(backend): State<ApiBackend>, query
     ok_json(&NodeProblems { problems })
 }
 
+pub(crate) async fn list_local_outages(State(backend): State<ApiBackend>) -> HandlerResult {
+    ok_json(&backend.network.proxy_status().await.outages)
+}
+
 /// The age is computed on the node, whose clock may differ from the manager's.
 fn describe_error(error: &GatewayError) -> String {
     let GatewayError { status, cause, last_at, count } = error;

@@ -8,7 +8,7 @@ use crate::{Client, CommandResult, humanize, list_format_templates};
 use anyhow::{Context, anyhow};
 use chrono::Utc;
 use serde_json::{Value, json};
-use skep_api_types::alert::{Alert, AlertSettings, AlertSettingsChange};
+use skep_api_types::alert::{Alert, AlertSettings, AlertSettingsChange, StackWebhookChange};
 
 const SETTINGS_PATH: &str = "/skep/alerts/settings";
 const COLUMNS: [(&str, &str); 5] =
@@ -19,13 +19,26 @@ pub(crate) async fn dispatch(client: &Client, verb: AlertCommand) -> CommandResu
     match verb {
         AlertCommand::Config(flags) => configure(client, flags).await,
         AlertCommand::Ls(flags) => list(client, &flags).await,
+        AlertCommand::Mute { duration } => mute(client, parse_seconds(&duration)?).await,
+        AlertCommand::Unmute => mute(client, 0).await,
         AlertCommand::Test => test(client).await,
     }
 }
 
 async fn configure(client: &Client, flags: AlertConfigFlags) -> CommandResult {
-    let AlertConfigFlags { webhook, format, heartbeat, name } = flags;
-    let change = AlertSettingsChange { webhook: read_url(webhook)?, format, heartbeat: read_url(heartbeat)?, name };
+    let AlertConfigFlags { webhook, format, heartbeat, name, link, stack } = flags;
+    let webhook = read_url(webhook)?;
+    let heartbeat = read_url(heartbeat)?;
+    let has_new_url = [&webhook, &heartbeat].into_iter().flatten().any(|url| !url.is_empty());
+    if link.is_some() || stack.is_some() {
+        require_current_manager(client).await?;
+    }
+    let change = match stack {
+        Some(name) => {
+            AlertSettingsChange { stack: Some(StackWebhookChange { name, webhook, format }), ..Default::default() }
+        }
+        None => AlertSettingsChange { webhook, format, heartbeat, name, link, ..Default::default() },
+    };
     let settings: AlertSettings = match change == AlertSettingsChange::default() {
         true => client.get_decoded(SETTINGS_PATH).await?,
         false => client.post_decoded(SETTINGS_PATH, json!(change)).await?,
@@ -38,9 +51,41 @@ async fn configure(client: &Client, flags: AlertConfigFlags) -> CommandResult {
         println!("Queued:     {}", settings.queued);
     }
     println!("Heartbeat:  {}", shown(&settings.heartbeat));
+    if !settings.link.is_empty() {
+        println!("Link:       {}", settings.link);
+    }
+    for one in &settings.stacks {
+        println!("Stack {}: {} ({})", one.stack, shown(&one.webhook), one.format);
+    }
     warn_of_failures(&settings);
-    if [change.webhook, change.heartbeat].into_iter().flatten().any(|url| !url.is_empty()) {
+    if has_new_url {
         eprintln!("To try it: skep alert test");
+    }
+    Ok(())
+}
+
+/// A manager of 0.4 would ignore the settings that it does not know.
+async fn require_current_manager(client: &Client) -> CommandResult {
+    match client.get(SETTINGS_PATH).await?.get("MutedUntil") {
+        Some(_) => Ok(()),
+        None => Err(anyhow!("this setting needs skep 0.5 on every manager: upgrade {}", client.host()).into()),
+    }
+}
+
+fn parse_seconds(text: &str) -> CommandResult<u64> {
+    let nanoseconds = skep_units::duration::parse_ns_with_days(text).filter(|nanoseconds| *nanoseconds > 0);
+    let nanoseconds =
+        nanoseconds.with_context(|| format!("invalid duration \"{text}\": give one such as 30m or 2h"))?;
+    Ok(nanoseconds.unsigned_abs().div_ceil(1_000_000_000))
+}
+
+async fn mute(client: &Client, seconds: u64) -> CommandResult {
+    require_current_manager(client).await?;
+    let change = AlertSettingsChange { mute_seconds: Some(seconds), ..Default::default() };
+    let settings: AlertSettings = client.post_decoded(SETTINGS_PATH, json!(change)).await?;
+    match settings.muted_until.as_str() {
+        "" => println!("Alerts are not muted."),
+        end => println!("Alerts are muted until {end}."),
     }
     Ok(())
 }
@@ -59,6 +104,12 @@ fn read_url(flag: Option<String>) -> CommandResult<Option<String>> {
 }
 
 fn warn_of_failures(settings: &AlertSettings) {
+    if !settings.muted_until.is_empty() {
+        eprintln!("WARNING: alerts are muted until {}; to end that: skep alert unmute", settings.muted_until);
+    }
+    for one in settings.stacks.iter().filter(|one| !one.error.is_empty()) {
+        eprintln!("WARNING: the webhook of stack {} {}", one.stack, one.error);
+    }
     for (receiver, error) in [("webhook", &settings.webhook_error), ("heartbeat", &settings.heartbeat_error)] {
         if !error.is_empty() {
             eprintln!("WARNING: the {receiver} {error}");
@@ -86,6 +137,9 @@ async fn list(client: &Client, flags: &ListFlags) -> CommandResult {
 async fn test(client: &Client) -> CommandResult {
     client.post("/skep/alerts/test", Value::Null).await?;
     let settings: AlertSettings = client.get_decoded(SETTINGS_PATH).await?;
+    for one in &settings.stacks {
+        println!("{} has accepted a test message for stack {}.", one.webhook, one.stack);
+    }
     for (origin, what) in [(settings.webhook, "a test message"), (settings.heartbeat, "a heartbeat")] {
         if !origin.is_empty() {
             println!("{origin} has accepted {what}.");

@@ -20,6 +20,21 @@ pub(super) fn run_alert_checks(alerts: &[Alert], settings: &AlertSettings) -> Ve
             found.push(Finding::failed(Severity::Warning, subject, error, cost, "skep alert test"));
         }
     }
+    for one in settings.stacks.iter().filter(|one| !one.error.is_empty()) {
+        let subject = format!("webhook of {}", one.stack);
+        let cost = "nobody may hear of this stack's problems";
+        found.push(Finding::failed(Severity::Warning, &subject, &one.error, cost, "skep alert test"));
+    }
+    if !settings.muted_until.is_empty() {
+        let text = format!("muted until {}", settings.muted_until);
+        found.push(Finding::failed(
+            Severity::Warning,
+            "alerts",
+            text,
+            "nobody hears of an outage",
+            "skep alert unmute",
+        ));
+    }
     found
 }
 

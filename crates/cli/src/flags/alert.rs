@@ -11,8 +11,15 @@ pub(crate) enum AlertCommand {
     /// List the swarm's current problems
     #[command(visible_alias = "list")]
     Ls(ListFlags),
+    /// Send no notifications for some time; problems that remain are reported afterwards
+    Mute {
+        /// Such as 30m, 2h or 1d
+        duration: String,
+    },
     /// Send a test message and a heartbeat, and wait for the receivers to accept them
     Test,
+    /// End a mute early
+    Unmute,
 }
 
 #[derive(Args, Debug)]
@@ -29,4 +36,10 @@ pub(crate) struct AlertConfigFlags {
     /// What the messages call this swarm
     #[arg(long)]
     pub(crate) name: Option<String>,
+    /// URL that every message shows, such as that of the console; '' removes it
+    #[arg(long, value_name = "URL")]
+    pub(crate) link: Option<String>,
+    /// Apply --webhook and --format to the alerts of this stack only
+    #[arg(long, conflicts_with_all = ["heartbeat", "name", "link"])]
+    pub(crate) stack: Option<String>,
 }

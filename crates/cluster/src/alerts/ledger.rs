@@ -30,9 +30,9 @@ impl AlertTimes {
         seen: &'a Observation,
         now: Timestamp,
     ) -> (Vec<&'a Alert>, Vec<String>) {
-        self.present_since.retain(|key, _| seen.alerts.contains_key(key));
+        self.present_since.retain(|key, _| seen.alerts.get(key).is_some_and(|alert| !alert.is_expected));
         let mut raised = Vec::new();
-        for (key, alert) in &seen.alerts {
+        for (key, alert) in seen.alerts.iter().filter(|(_, alert)| !alert.is_expected) {
             let since = *self.present_since.entry(key.clone()).or_insert(now);
             if now.duration_since(since) >= alert.delay && is_new(ledger, key, alert) {
                 raised.push(alert);
@@ -53,10 +53,16 @@ impl AlertTimes {
 }
 
 /// Queues the notifications for the result of [`AlertTimes::advance`]. Repeating a call changes nothing.
-pub fn record_in_ledger(ledger: &mut AlertLedger, raised: &[Alert], resolved: &[String], now: Timestamp) {
+pub fn record_in_ledger(
+    ledger: &mut AlertLedger,
+    seen: &Observation,
+    raised: &[Alert],
+    resolved: &[String],
+    now: Timestamp,
+) {
     ledger.reported.retain(|_, one| !one.resolved_at.is_set() || now.duration_since(one.resolved_at) < REMEMBERED_FOR);
-    resolved.iter().for_each(|key| resolve(ledger, key, now));
-    raised.iter().for_each(|alert| raise(ledger, alert, now));
+    resolved.iter().for_each(|key| resolve(ledger, seen, key, now));
+    raised.iter().for_each(|alert| raise(ledger, seen, alert, now));
 }
 
 fn is_new(ledger: &AlertLedger, key: &str, alert: &Alert) -> bool {
@@ -66,7 +72,7 @@ fn is_new(ledger: &AlertLedger, key: &str, alert: &Alert) -> bool {
     }
 }
 
-fn raise(ledger: &mut AlertLedger, alert: &Alert, now: Timestamp) {
+fn raise(ledger: &mut AlertLedger, seen: &Observation, alert: &Alert, now: Timestamp) {
     let key = alert.kind.key(&alert.subject);
     if !is_new(ledger, &key, alert) {
         return;
@@ -74,7 +80,9 @@ fn raise(ledger: &mut AlertLedger, alert: &Alert, now: Timestamp) {
     if ledger.reported.len() >= REPORTED_MAX {
         ledger.reported.retain(|_, one| !one.resolved_at.is_set());
     }
+    let stack = seen.subjects.get(&alert.subject).filter(|_| alert.kind.is_for_team()).cloned().unwrap_or_default();
     let reported = ReportedAlert {
+        stack: stack.clone(),
         title: alert.title.clone(),
         occurred_at: alert.occurred_at,
         reported_at: now,
@@ -93,19 +101,24 @@ fn raise(ledger: &mut AlertLedger, alert: &Alert, now: Timestamp) {
             title: alert.title.clone(),
             cause: alert.cause.clone(),
             command: alert.command.clone(),
+            stack,
             ..Notification::default()
         },
     );
 }
 
-fn resolve(ledger: &mut AlertLedger, key: &str, now: Timestamp) {
+fn resolve(ledger: &mut AlertLedger, seen: &Observation, key: &str, now: Timestamp) {
     let Some(reported) = ledger.reported.get_mut(key).filter(|one| !one.resolved_at.is_set()) else { return };
     reported.resolved_at = now;
     let title = reported.title.clone();
+    let stack = reported.stack.clone();
     // Nothing resolves a failover: its writes stay lost.
     if let Some((kind, subject)) = key.split_once('/').filter(|(kind, _)| *kind != AlertKind::Failover.name()) {
         let about = Notification { kind: kind.into(), subject: subject.into(), title, ..Notification::default() };
-        enqueue(ledger, Notification { at: now, is_resolved: true, ..about });
+        enqueue(
+            ledger,
+            Notification { at: now, is_resolved: true, is_removed: seen.is_removed(subject), stack, ..about },
+        );
     }
 }
 
@@ -139,7 +152,7 @@ mod tests {
                 let (raised, resolved) = self.times.advance(&self.ledger, seen, now);
                 let raised: Vec<Alert> = raised.into_iter().cloned().collect();
                 // A write is repeated after a conflict.
-                (0..2).for_each(|_| record_in_ledger(&mut self.ledger, &raised, &resolved, now));
+                (0..2).for_each(|_| record_in_ledger(&mut self.ledger, seen, &raised, &resolved, now));
             }
             let new = self.ledger.queue.iter().filter(|one| one.number > before);
             new.map(|one| format!("{}{}", if one.is_resolved { '-' } else { '+' }, one.subject)).collect()
@@ -199,7 +212,28 @@ mod tests {
         let mut leader = Leader::default();
         leader.see(32, &down(&subjects.iter().map(String::as_str).collect::<Vec<_>>()));
         assert_eq!((leader.ledger.queue.len(), leader.ledger.dropped), (QUEUED_MAX, 900));
-        leader.ledger.confirm_delivery(999, 900);
+        leader.ledger.confirm_delivery(&Vec::from_iter(901..=999), 900);
         assert_eq!((leader.ledger.queue.len(), leader.ledger.dropped), (1, 0));
+    }
+
+    #[test]
+    fn the_delay_begins_when_a_problem_is_no_longer_expected() {
+        let mut leader = Leader::default();
+        let mut rebooting = down(&["a"]);
+        rebooting.alerts.values_mut().for_each(|alert| alert.is_expected = true);
+        assert_eq!(leader.see(200, &rebooting), [""; 0]);
+        assert_eq!(leader.see(29, &down(&["a"])), [""; 0]);
+        assert_eq!(leader.see(2, &down(&["a"])), ["+a"]);
+    }
+
+    #[test]
+    fn the_end_of_a_removed_service_is_told_to_its_stack_as_a_removal() {
+        let mut leader = Leader::default();
+        let mut seen = problems(AlertKind::CrashLoop, &["service web"], Timestamp::NEVER);
+        seen.subjects.insert("service web".into(), "shop".into());
+        leader.see(40, &seen);
+        leader.see(40, &down(&[]));
+        let told: Vec<_> = leader.ledger.queue.iter().map(|one| (one.stack.as_str(), one.is_removed)).collect();
+        assert_eq!(told, [("shop", false), ("shop", true)]);
     }
 }

@@ -1,17 +1,22 @@
 //! Alerts: the problems of a swarm that need a person, and the decision when to report them.
 
+mod jobs;
 mod ledger;
 mod nodes;
+mod reboots;
 mod releases;
+mod routes;
 mod services;
 #[cfg(test)]
 mod tests;
 mod volumes;
 
+use crate::bind_mounts::stack_of;
 use crate::plan::diagnose_service;
 use crate::store::Store;
 pub use ledger::{AlertTimes, record_in_ledger};
 pub use nodes::node_subjects;
+pub use routes::observe_outages;
 use skep_model::Timestamp;
 use skep_model::id::ServiceId;
 use skep_model::task::HEALTH_OUTPUT_SEPARATOR;
@@ -28,6 +33,9 @@ pub enum AlertKind {
     CrashLoop,
     BelowReplicas,
     JobFailed,
+    JobStuck,
+    RouteFailing,
+    TunnelBroken,
     NodeLost,
     QuorumAtRisk,
     DiskFull,
@@ -48,6 +56,9 @@ impl AlertKind {
             Self::CrashLoop => "crash-loop",
             Self::BelowReplicas => "below-replicas",
             Self::JobFailed => "job-failed",
+            Self::JobStuck => "job-stuck",
+            Self::RouteFailing => "route-failing",
+            Self::TunnelBroken => "tunnel-broken",
             Self::NodeLost => "node-lost",
             Self::QuorumAtRisk => "quorum-at-risk",
             Self::DiskFull => "disk-full",
@@ -59,6 +70,19 @@ impl AlertKind {
             Self::StaleDirectory => "stale-directory",
             Self::Certificate => "certificate",
         }
+    }
+
+    /// Whether those who deploy a stack can act on it. The other kinds need an administrator.
+    fn is_for_team(self) -> bool {
+        matches!(
+            self,
+            Self::DeployFailed
+                | Self::CrashLoop
+                | Self::BelowReplicas
+                | Self::JobFailed
+                | Self::JobStuck
+                | Self::RouteFailing
+        )
     }
 
     /// Returns the key that identifies the alert of this kind about `subject`.
@@ -80,6 +104,8 @@ pub struct Alert {
     pub command: String,
     /// How long the problem must last before it is reported.
     pub delay: Duration,
+    /// Whether routine work, such as a reboot, explains the problem. Its delay begins when that no longer holds.
+    pub is_expected: bool,
     /// Tells a problem from an earlier one of the same subject, such as the previous failed deploy. Unset for a state.
     pub occurred_at: Timestamp,
     /// The service whose diagnosis [`explain`] adds to the cause. That runs the planners, so it is not done in advance.
@@ -97,6 +123,7 @@ impl Alert {
             cause,
             command,
             delay: Duration::ZERO,
+            is_expected: false,
             occurred_at: Timestamp::NEVER,
             diagnosed: None,
         }
@@ -110,11 +137,18 @@ pub struct Observation {
     pub alerts: BTreeMap<String, Alert>,
     /// The keys of alerts that may or may not apply, as during an update. They are neither raised nor resolved.
     pub undecided: BTreeSet<String>,
+    /// The subject of every service, job, stack and node, with its stack or an empty name.
+    subjects: BTreeMap<String, String>,
 }
 
 impl Observation {
     pub fn add(&mut self, alert: Alert) {
         self.alerts.insert(alert.kind.key(&alert.subject), alert);
+    }
+
+    fn is_removed(&self, subject: &str) -> bool {
+        matches!(subject.split_once(' '), Some(("service" | "job" | "stack" | "node", _)))
+            && !self.subjects.contains_key(subject)
     }
 
     pub fn leave_undecided(&mut self, kind: AlertKind, subject: &str) {
@@ -129,10 +163,16 @@ pub fn observe(store: &Store, now: Timestamp) -> Observation {
     let in_releases = releases::observe_releases(store, now, &mut found);
     for service in store.services().filter(|service| !service.pending_delete) {
         services::observe_service(store, service, in_releases.contains(&service.id), now, &mut found);
+        routes::observe_settings(store, service, &mut found);
+        let stack = stack_of(&service.spec);
+        for subject in [services::subject(service), jobs::subject(service), format!("stack {stack}")] {
+            found.subjects.insert(subject, stack.to_owned());
+        }
         volumes::observe_bind_mounts(store, service, &mut found);
         volumes::observe_backups(service, now, &mut found);
     }
     volumes::observe_standbys(store, now, &mut found);
+    reboots::expect_consequences(store, now, &mut found);
     found
 }
 

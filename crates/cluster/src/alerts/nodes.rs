@@ -1,5 +1,6 @@
-//! Alerts about nodes, their certificates, and the managers' quorum.
+//! Alerts about nodes, their certificates and tunnels, and the managers' quorum.
 
+use super::reboots::{REBOOT_DURATION_MAX, is_rebooting};
 use super::{Alert, AlertKind, Observation, format_time};
 use crate::store::Store;
 use skep_model::Timestamp;
@@ -10,19 +11,23 @@ use std::time::Duration;
 
 /// Long enough for a restart of the daemon, as in an upgrade.
 const DOWN_DELAY: Duration = Duration::from_secs(30);
-const REBOOT_DELAY: Duration = Duration::from_secs(300);
+const RENEWAL_DELAY: Duration = Duration::from_secs(300);
+/// Long enough for a lost node to be marked as down, which has its own alert.
+const TUNNEL_DELAY: Duration = Duration::from_secs(60);
 /// Certificates are renewed before 80 % of their lifetime, so one with less than this share left has failed to.
 const CERTIFICATE_LEFT_MIN: f64 = 0.15;
 
 pub(super) fn observe_nodes(store: &Store, now: Timestamp, found: &mut Observation) {
     for (subject, node) in node_subjects(store) {
+        found.subjects.insert(subject.clone(), String::new());
+        observe_tunnels(store, node, found);
         match node.status.state {
             NodeState::Ready => observe_certificate(store, node, subject, now, found),
             _ if node.spec.availability == Availability::Drain => {}
             NodeState::Unknown | NodeState::Disconnected => found.leave_undecided(AlertKind::NodeLost, &subject),
             NodeState::Down => {
                 let (what, delay) = match node.description.shutting_down {
-                    true => ("was shut down, and has not returned", REBOOT_DELAY),
+                    true => ("was shut down, and has not returned", REBOOT_DURATION_MAX),
                     false => ("sends no heartbeats", DOWN_DELAY),
                 };
                 let cause = format!("it {what}; its address is {}", node.status.address);
@@ -31,7 +36,7 @@ pub(super) fn observe_nodes(store: &Store, now: Timestamp, found: &mut Observati
             }
         }
     }
-    observe_quorum(store, found);
+    observe_quorum(store, now, found);
 }
 
 /// Names each node by its host name, and also by its ID if an older node has the same host name.
@@ -56,11 +61,30 @@ fn observe_certificate(store: &Store, node: &Node, subject: String, now: Timesta
         let predicate = "has a certificate that expires soon";
         let alert = Alert::new(AlertKind::Certificate, subject, predicate, cause, "skep doctor".into());
         // The certificates from before a change to a longer lifetime get time to be renewed.
-        found.add(Alert { delay: REBOOT_DELAY, ..alert });
+        found.add(Alert { delay: RENEWAL_DELAY, ..alert });
     }
 }
 
-fn observe_quorum(store: &Store, found: &mut Observation) {
+/// Both ends of a tunnel report it, and share one alert.
+fn observe_tunnels(store: &Store, node: &Node, found: &mut Observation) {
+    for problem in node.tunnel_problems.iter().filter(|problem| problem.blocks_traffic) {
+        let at_address = store.nodes().filter(|peer| peer.data_path_address == problem.peer_address);
+        let Some(peer) = at_address.min_by_key(|peer| peer.status.state == NodeState::Down) else { continue };
+        let mut names = [node.description.hostname.as_str(), peer.description.hostname.as_str()];
+        names.sort_unstable();
+        let subject = format!("tunnel between {}", names.join(" and "));
+        let is_up = |end: &Node| end.status.state == NodeState::Ready && !end.description.shutting_down;
+        if is_up(node) && is_up(peer) && !node.current_tunnel_problems().is_empty() {
+            let cause = format!("{}; {}", problem.description, problem.remedy);
+            let alert = Alert::new(AlertKind::TunnelBroken, subject, "is broken", cause, "skep doctor".into());
+            found.add(Alert { delay: TUNNEL_DELAY, ..alert });
+        } else {
+            found.leave_undecided(AlertKind::TunnelBroken, &subject);
+        }
+    }
+}
+
+fn observe_quorum(store: &Store, now: Timestamp, found: &mut Observation) {
     let managers = store.managers().filter_map(|node| Some((node, node.manager_status.as_ref()?)));
     let (reachable, away): (Vec<_>, Vec<_>) =
         managers.filter(|(_, status)| !status.learner).partition(|(_, status)| status.reachable);
@@ -76,5 +100,6 @@ fn observe_quorum(store: &Store, found: &mut Observation) {
     );
     let predicate = "is close to losing its quorum";
     let alert = Alert::new(AlertKind::QuorumAtRisk, "the swarm".into(), predicate, cause, "skep node ls".into());
-    found.add(Alert { delay: DOWN_DELAY, ..alert });
+    let is_expected = away.iter().all(|(node, _)| is_rebooting(node, now));
+    found.add(Alert { delay: DOWN_DELAY, is_expected, ..alert });
 }

@@ -20,6 +20,7 @@ pub(super) fn observe_releases(store: &Store, now: Timestamp, found: &mut Observ
     let mut covered = BTreeSet::new();
     for (stack, release) in newest_releases(store) {
         let subject = format!("stack {stack}");
+        found.subjects.insert(subject.clone(), stack.clone());
         let is_in_progress = store.operation(&Subject::Rollout(&stack).id()).is_some();
         let outcome = match release.status {
             ReleaseStatus::Succeeded => continue,

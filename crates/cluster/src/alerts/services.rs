@@ -1,11 +1,11 @@
-//! Alerts about the updates and tasks of services, and about the runs of jobs.
+//! Alerts about the updates and tasks of services.
 
-use super::{Alert, AlertKind, Observation, format_time};
+use super::reboots::may_wait_for_reboot;
+use super::{Alert, AlertKind, Observation, jobs};
 use crate::backups;
 use crate::plan::most_recent_failures_of_a_replica;
 use crate::store::Store;
 use skep_model::Timestamp;
-use skep_model::job_schedule::ScheduledRunResult;
 use skep_model::node::NodeState;
 use skep_model::service::{RestartCondition, Service, ServiceMode, UpdateState};
 use skep_model::task::{CRASH_LOOP_FAILURES, ONE_OFF_LABEL, Task, TaskState};
@@ -32,9 +32,11 @@ pub(super) fn observe_service(
     let tasks: Vec<Arc<Task>> = store.tasks_of_service(service.id.as_str()).cloned().collect();
     let is_crashing = most_recent_failures_of_a_replica(service, &tasks, now) >= CRASH_LOOP_FAILURES;
     if service.spec.mode.is_job() {
-        // A failed migration fails its release, which has its own alert.
-        if service.schedule.is_some() || !is_in_release {
-            observe_job(service, &tasks, is_crashing, found);
+        match &service.schedule {
+            Some(schedule) => jobs::observe_schedule(store, service, schedule, &tasks, now, found),
+            // A failed migration fails its release, which has its own alert.
+            None if is_in_release => {}
+            None => jobs::observe_job(service, &tasks, is_crashing, found),
         }
         return;
     }
@@ -54,11 +56,32 @@ pub(super) fn observe_service(
     } else if serving < wanted {
         let cause = format!("{serving} of {wanted} serve");
         let alert = diagnosed_alert(AlertKind::BelowReplicas, service, "lacks replicas", cause, "why");
-        found.add(Alert { delay: REPLICAS_DELAY, ..alert });
+        let starting = tasks.iter().filter(|task| is_at_first_start(task, now)).count() as u64;
+        let is_expected = serving + starting >= wanted || may_wait_for_reboot(store, &tasks, now);
+        found.add(Alert { delay: REPLICAS_DELAY, is_expected, ..alert });
     } else if let Some(cause) = backups::unfinished_restore::explain(&service.spec) {
         let alert = diagnosed_alert(AlertKind::BelowReplicas, service, "is stopped for a restore", cause, "why");
         found.add(Alert { delay: UPDATE_DURATION_MAX, ..alert });
+    } else if wanted == 0 && should_run_somewhere(service, &tasks) {
+        let alert =
+            diagnosed_alert(AlertKind::BelowReplicas, service, "lacks replicas", "no node runs it".into(), "why");
+        found.add(Alert { delay: REPLICAS_DELAY, is_expected: may_wait_for_reboot(store, &tasks, now), ..alert });
     }
+}
+
+/// Whether the task is pulling its image or becoming healthy, as after a deploy or a reboot.
+fn is_at_first_start(task: &Task, now: Timestamp) -> bool {
+    task.is_active()
+        && (TaskState::Assigned..TaskState::Running).contains(&task.status.state)
+        && task.earlier_failures.is_empty()
+        && now.duration_since(task.meta.created_at) < UPDATE_DURATION_MAX
+}
+
+/// A global service has no task on a node that does not suit it, so no missing task shows that it runs nowhere.
+fn should_run_somewhere(service: &Service, tasks: &[Arc<Task>]) -> bool {
+    let may_end = service.spec.task.restart.condition != RestartCondition::Any;
+    let is_done = may_end && tasks.iter().any(|task| task.status.state == TaskState::Complete);
+    service.spec.mode == ServiceMode::Global && !is_done && !crate::autoscaling::is_stopped(&service.spec)
 }
 
 pub(super) fn subject(service: &Service) -> String {
@@ -108,37 +131,4 @@ fn observe_update(service: &Service, found: &mut Observation) {
     };
     let alert = diagnosed_alert(AlertKind::DeployFailed, service, "failed to deploy", cause.into(), verb);
     found.add(Alert { occurred_at: status.started_at, ..alert });
-}
-
-fn observe_job(service: &Service, tasks: &[Arc<Task>], is_crashing: bool, found: &mut Observation) {
-    let name = &service.spec.name;
-    let subject = format!("job {name}");
-    let mut add =
-        |cause, command| found.add(Alert::new(AlertKind::JobFailed, subject.clone(), "has failed", cause, command));
-    if let Some(schedule) = &service.schedule {
-        let mut runs = schedule.runs.iter().rev();
-        let last = runs.find(|run| matches!(run.result, ScheduledRunResult::Complete | ScheduledRunResult::Failed));
-        if let Some(run) = last.filter(|run| run.result == ScheduledRunResult::Failed) {
-            add(
-                format!("the run of {}: {}", format_time(run.started_at), run.error),
-                format!("skep service runs {name}"),
-            );
-        }
-        return;
-    }
-    let iteration = service.job_status.as_ref().map(|status| status.iteration);
-    let current = || tasks.iter().filter(|task| task.job_iteration == iteration);
-    let is_unfinished = current().any(|task| !task.status.state.is_terminal());
-    let is_made_up_for = |failed: &Task| {
-        let is_same = |task: &Task| task.slot == failed.slot && (failed.slot != 0 || task.node_id == failed.node_id);
-        current().any(|task| task.status.state == TaskState::Complete && is_same(task))
-    };
-    let failed = current().filter(|task| matches!(task.status.state, TaskState::Failed | TaskState::Rejected));
-    match failed.filter(|task| !is_made_up_for(task)).max_by_key(|task| task.ended_at) {
-        Some(task) if is_crashing || !is_unfinished => {
-            add(task.status.err.clone(), format!("skep service logs {name}"))
-        }
-        _ if is_unfinished => found.leave_undecided(AlertKind::JobFailed, &subject),
-        _ => {}
-    }
 }

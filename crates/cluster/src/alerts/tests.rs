@@ -1,14 +1,45 @@
 //! Tests of the problems that the store shows.
 
-use super::{explain, observe};
+use super::{explain, observe, observe_outages};
+use crate::store_command::{Object, Write};
 use crate::testing::{TestCluster, replicated_spec};
 use crate::volume_test_helpers::constrained_to_node;
-use skep_model::node::{Availability, NodeState};
-use skep_model::service::{RestartCondition, UNFINISHED_RESTORE_LABEL};
+use skep_model::alerts::RouteOutage;
+use skep_model::id::NodeId;
+use skep_model::node::{Availability, ManagerStatus, Node, NodeState, Role, TunnelProblem};
+use skep_model::service::{RestartCondition, ServiceMode, ServiceSpec, UNFINISHED_RESTORE_LABEL};
 use skep_model::task::TaskState;
+use std::time::Duration;
 
 fn keys(world: &TestCluster) -> Vec<String> {
     observe(&world.store, world.now).alerts.into_keys().collect()
+}
+
+fn unexpected_keys(world: &TestCluster) -> Vec<String> {
+    let mut alerts = observe(&world.store, world.now).alerts;
+    alerts.retain(|_, alert| !alert.is_expected);
+    alerts.into_keys().collect()
+}
+
+fn pass(world: &mut TestCluster, seconds: u64) {
+    world.run_until_idle();
+    world.advance_clock(seconds);
+    world.run_until_idle();
+}
+
+fn change_node(world: &mut TestCluster, id: &str, change: impl FnOnce(&mut Node)) {
+    let mut node = Node::clone(world.store.node(id).unwrap());
+    change(&mut node);
+    world.apply_writes(vec![Write::put(Object::Node(node.into()))]).unwrap();
+}
+
+fn job_every_minute(name: &str) -> ServiceSpec {
+    ServiceSpec {
+        mode: ServiceMode::ReplicatedJob { max_concurrent: 1, total_completions: 1 },
+        labels: [("skep.schedule".into(), "* * * * *".into())].into(),
+        left_out: ["RestartPolicy".to_owned()].into(),
+        ..replicated_spec(name, 1)
+    }
 }
 
 #[test]
@@ -70,4 +101,104 @@ fn a_crash_loop_is_one_problem() {
     }
     world.plan_until_idle();
     assert_eq!(keys(&world), ["crash-loop/service web"]);
+}
+
+#[test]
+fn a_job_that_hangs_or_never_starts_is_stuck() {
+    let mut world = TestCluster::with_current_version_nodes(1);
+    let hangs = world.create_service(job_every_minute("hangs"));
+    world.create_service(constrained_to_node(job_every_minute("waits"), "absent"));
+    (0..2).for_each(|_| pass(&mut world, 60));
+    assert_eq!(unexpected_keys(&world), ["job-stuck/job waits"]);
+    pass(&mut world, 60);
+    assert_eq!(unexpected_keys(&world), ["job-stuck/job hangs", "job-stuck/job waits"]);
+    let task = world.running_tasks(&hangs).remove(0);
+    world.report_task_state(&task, TaskState::Complete);
+    (0..4).for_each(|_| pass(&mut world, 60));
+    assert_eq!(unexpected_keys(&world), ["job-stuck/job waits"], "a run of the usual length does not hang");
+}
+
+#[test]
+fn a_run_that_a_shutdown_ends_is_reported_only_the_second_time() {
+    let mut world = TestCluster::with_current_version_nodes(1);
+    let id = world.create_service(job_every_minute("report"));
+    for expected in [0, 1] {
+        pass(&mut world, 60);
+        let task = world.running_tasks(&id).remove(0);
+        world.report_task_state(&task, TaskState::Shutdown);
+        world.run_until_idle();
+        assert_eq!(unexpected_keys(&world).len(), expected);
+    }
+}
+
+#[test]
+fn a_global_service_that_no_node_suits_lacks_replicas() {
+    let mut world = TestCluster::with_current_version_nodes(1);
+    world.create_service(constrained_to_node(
+        ServiceSpec { mode: ServiceMode::Global, ..replicated_spec("agent", 1) },
+        "absent",
+    ));
+    world.run_until_idle();
+    assert_eq!(unexpected_keys(&world), ["below-replicas/service agent"]);
+}
+
+#[test]
+fn the_consequences_of_a_reboot_are_expected_for_five_minutes() {
+    let mut world = TestCluster::with_current_version_nodes(3);
+    world.create_service(constrained_to_node(replicated_spec("bound", 1), "n3"));
+    world.run_until_idle();
+    for raft_id in 1..=3 {
+        change_node(&mut world, &format!("n{raft_id}"), |node| {
+            node.spec.role = Role::Manager;
+            node.role = Role::Manager;
+            node.manager_status = Some(ManagerStatus { raft_id, reachable: raft_id != 3, ..ManagerStatus::default() });
+            node.description.shutting_down = raft_id == 3;
+        });
+    }
+    world.set_node_state("n3", NodeState::Down);
+    pass(&mut world, 290);
+    assert_eq!(unexpected_keys(&world), ["node-lost/node n3"]);
+    pass(&mut world, 20);
+    assert_eq!(
+        unexpected_keys(&world),
+        ["below-replicas/service bound", "node-lost/node n3", "quorum-at-risk/the swarm"]
+    );
+}
+
+#[test]
+fn a_tunnel_is_broken_only_between_nodes_that_are_up() {
+    let mut world = TestCluster::with_current_version_nodes(2);
+    for (id, own, peer) in [("n1", "10.9.0.1", "10.9.0.2"), ("n2", "10.9.0.2", "10.9.0.1")] {
+        change_node(&mut world, id, |node| {
+            node.data_path_address = own.into();
+            node.tunnel_problems =
+                vec![TunnelProblem { peer_address: peer.into(), blocks_traffic: true, ..TunnelProblem::default() }];
+        });
+    }
+    assert_eq!(keys(&world), ["tunnel-broken/tunnel between n1 and n2"]);
+    world.set_node_state("n2", NodeState::Down);
+    assert_eq!(keys(&world), ["node-lost/node n2"]);
+}
+
+#[test]
+fn a_route_fails_by_its_settings_or_by_requests_to_a_running_task() {
+    let mut world = TestCluster::with_current_version_nodes(1);
+    let labels = [("skep.https".into(), "a.test:80".into())].into();
+    let id = world.create_service(ServiceSpec { labels, ..replicated_spec("web", 1) });
+    pass(&mut world, 100);
+    for (count, last_ago, expected) in [(9, 1, 1), (2, 1, 0), (9, 95, 0)] {
+        let outage = RouteOutage {
+            service: "web".into(),
+            route: "a.test".into(),
+            last_status: 502,
+            count,
+            first_ago: Duration::from_secs(300),
+            last_ago: Duration::from_secs(last_ago),
+        };
+        let mut seen = observe(&world.store, world.now);
+        observe_outages(&world.store, &[(NodeId("n1".into()), Some(vec![outage]))].into(), world.now, &mut seen);
+        assert_eq!(seen.alerts.len(), expected, "{count} failures until {last_ago} s ago");
+    }
+    world.update_service(&id, |spec| _ = spec.labels.insert("skep.https-forward-auth".into(), "http://sso:80/".into()));
+    assert_eq!(unexpected_keys(&world), ["route-failing/service web"]);
 }

@@ -84,6 +84,10 @@ pub(super) fn encode<T: JobRecord>(store: &Store, id: &str, record: &T) -> Resul
     let Ok(Value::Object(changed)) = serde_json::to_value(record) else {
         return Err(Error::internal(format!("the content of {name} has no JSON form")));
     };
+    // A sparse field that was cleared is not among the changed ones.
+    if let Ok(Value::Object(before)) = serde_json::to_value(read::<T>(store, id)) {
+        fields.retain(|name, _| !before.contains_key(name));
+    }
     fields.extend(changed);
     Ok(SecretSpec { name, data: Value::Object(fields).to_string().into_bytes(), ..SecretSpec::default() })
 }

@@ -2,7 +2,9 @@
 
 use super::runs;
 use crate::cron_schedule::CronSchedule;
-use crate::job_runs::{append_to_run_history, record_of_run_without_tasks, trigger_job_run};
+use crate::job_runs::{
+    LEFT_NODE_ERROR, SHUTDOWN_ERROR, append_to_run_history, record_of_run_without_tasks, trigger_job_run,
+};
 use crate::plan::draft_plan::DraftPlan;
 use crate::plan::tasks::slots::{
     completed_in_current_iteration, current_job_iteration, task_age_sort_key, tasks_by_slot,
@@ -94,7 +96,13 @@ fn finish_job_run(draft: &mut DraftPlan<'_>, service: &Service, is_complete: boo
         };
         let has_ended = task.status.state.is_terminal();
         run.exit_code = task.status.container.as_ref().filter(|_| has_ended).map(|container| container.exit_code);
-        run.error = if has_ended { task.status.err.clone() } else { "the task had to leave its node".into() };
+        run.error = if !has_ended {
+            LEFT_NODE_ERROR.into()
+        } else if task.status.state == TaskState::Shutdown && task.status.err.is_empty() {
+            SHUTDOWN_ERROR.into()
+        } else {
+            task.status.err.clone()
+        };
         run.task = task.id.clone();
         run.node = task.node_id.clone();
     });

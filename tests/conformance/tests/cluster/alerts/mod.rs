@@ -1,6 +1,7 @@
 //! Notifications of the swarm's problems, each provoked by its real cause.
 
 mod receiver;
+mod silent_causes;
 
 use crate::Scenario;
 use crate::everyday::common::{becomes, create, fill_disk, form, free_disk, holds, own, refused, run, shell};
@@ -15,6 +16,12 @@ const TOKEN: &str = "token-of-the-webhook";
 const NOTIFICATION_MAX: Duration = Duration::from_secs(240);
 
 pub(crate) const SCENARIOS: &[Scenario] = &[
+    Scenario {
+        name: "alerts_of_silent_causes_wait_for_a_mute",
+        options: || Options::for_test(2),
+        run: |lab| silent_causes::run_scenario(lab),
+        every_client: false,
+    },
     Scenario {
         name: "alerts_of_every_cause_arrive_once",
         options: || Options::for_test(4).images(400),
