@@ -28,9 +28,15 @@ impl ManagerAddresses {
     /// Replaces the list with the one sent by the managers, keeping the failure records of addresses that remain.
     pub(crate) fn replace_all(&mut self, listed: &[Manager]) {
         let addresses = listed.iter().map(|manager| &manager.address).filter(|address| !address.is_empty());
-        let next: BTreeMap<_, _> =
+        let mut next: BTreeMap<_, _> =
             addresses.map(|address| (address.clone(), self.0.get(address).copied().flatten())).collect();
         if !next.is_empty() {
+            // A node without IPv4 reaches managers that advertise only IPv4 at the address by which it has joined.
+            let is_ipv6 = |address: &String| address.starts_with('[');
+            if !next.keys().any(is_ipv6) {
+                self.0.retain(|address, failure| is_ipv6(address) && failure.is_none());
+                next.append(&mut self.0);
+            }
             self.0 = next;
         }
     }
@@ -89,5 +95,12 @@ mod tests {
     #[test]
     fn no_manager_no_choice() {
         assert_eq!(ManagerAddresses::default().pick_next(&mut StdRng::seed_from_u64(1)), None);
+    }
+
+    #[test]
+    fn a_working_ipv6_address_is_kept_among_managers_that_advertise_none() {
+        let mut managers = ManagerAddresses::new(["[fd00::1]:2377".to_owned()]);
+        managers.replace_all(&[manager("10.0.0.1:2377")]);
+        assert_eq!(managers.addresses(), ["10.0.0.1:2377", "[fd00::1]:2377"]);
     }
 }

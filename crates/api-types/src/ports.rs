@@ -18,6 +18,8 @@ pub const PING_INTERVAL: Duration = Duration::from_secs(15);
 pub const PING_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub const CONFLICTS_PATH: &str = "/skep/ports/conflicts";
+/// Responds with a `HostFinding` for each rule or process that keeps clients or nodes from a port.
+pub const OBSTACLES_PATH: &str = "/skep/ports/obstacles";
 
 wire! {
     /// Response of `GET /skep/ports/conflicts`.
@@ -34,7 +36,7 @@ wire! {
         service: String,
         /// Such as `22/tcp`.
         port: String,
-        /// Host names.
+        /// Host names, each with the process if it is known: `two (sshd, pid 812)`.
         nodes: Vec<String>,
     }
 }

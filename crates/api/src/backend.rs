@@ -12,6 +12,7 @@ use skep_model::container::ContainerInfo;
 use skep_model::https_routing::ProxyStatus;
 use skep_model::id::{AttachmentId, NetworkId, NodeId};
 use skep_model::network_state::NetdStatus;
+use skep_model::network_state::closed_ports::ClosedPort;
 use skep_model::node::{AttachmentRequest, Availability};
 use skep_model::packet_path_trace::ServicePathTrace;
 use skep_model::request_watch::{RequestSample, SampleQuery};
@@ -116,6 +117,10 @@ pub trait NetworkDiagnostics: Send + Sync + 'static {
     async fn verify_kernel_state(&self) -> Result<Vec<String>>;
     /// Traces the path of a service's packets on this node. `service` is an ID or a name.
     async fn trace_service(&self, service: &str) -> Result<ServicePathTrace>;
+    /// Lists the ports that the host's firewall closes for clients, or for the nodes at `peers`.
+    async fn find_closed_ports(&self, _peers: &[IpAddr]) -> Result<Vec<ClosedPort>> {
+        Ok(Vec::new())
+    }
     /// Creates a socket for `address` in the network namespace of a running container.
     fn create_socket_in(&self, _container: &ContainerInfo, _address: IpAddr) -> io::Result<TcpSocket> {
         Err(io::ErrorKind::Unsupported.into())

@@ -2,6 +2,7 @@
 //! interfaces. The error messages match Docker's.
 
 use ipnet::IpNet;
+use skep_model::network_state::bridge_names::is_docker_bridge_name;
 use skep_model::{Error, Result};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -86,21 +87,33 @@ pub(crate) fn existing_bridge_subnet(link: &str) -> Result<IpNet> {
 const CONTAINER_LINK_PREFIXES: [&str; 5] = ["docker0", "docker_gwbridge", "br-", "veth", "skep-"];
 /// Maximum number of addresses or subnets that a node reports, which is more than a host normally has.
 const ADDRESSES_MAX: usize = 32;
+/// Maximum number of routes that a node reports. The widest come first.
+const ROUTES_MAX: usize = 128;
 
 /// Returns this host's IP addresses that other swarm nodes could use to reach it.
 pub(crate) fn node_addresses() -> BTreeSet<IpAddr> {
     external_addresses(&list_interfaces())
 }
 
-/// Returns the subnets of this host's interfaces, excluding container networks.
+/// Returns the subnets of this host's interfaces and the destinations of its routes, excluding container networks.
 pub(crate) fn node_subnets() -> BTreeSet<IpNet> {
     let own = |name: &str| CONTAINER_LINK_PREFIXES.iter().any(|own| name.starts_with(own));
     let entries = nix::ifaddrs::getifaddrs().into_iter().flatten().filter(|entry| !own(&entry.interface_name));
-    entries
-        .filter_map(|entry| interface_subnet(&entry))
-        .filter(|net| !is_loopback_or_link_local(net))
-        .take(ADDRESSES_MAX)
-        .collect()
+    let subnets = entries.filter_map(|entry| interface_subnet(&entry)).filter(|net| !is_loopback_or_link_local(net));
+    let mut routes = Vec::new();
+    for route in procfs::net::route().unwrap_or_default().iter().filter(|route| !own(&route.iface)) {
+        routes.extend(IpNet::with_netmask(route.destination.into(), route.mask.into()));
+    }
+    routes.retain(|route| route.prefix_len() > 0 && !is_loopback_or_link_local(route));
+    routes.sort_by_key(|route| (route.prefix_len(), *route));
+    subnets.take(ADDRESSES_MAX).chain(routes.into_iter().take(ROUTES_MAX)).collect()
+}
+
+/// Widens the wildcard `0.0.0.0`, which clients send when the user gives no listen address, to both address families.
+pub(crate) fn with_both_families(listen: SocketAddr) -> SocketAddr {
+    let is_dual_stack = skep_engine::network::host_has_ipv6()
+        && std::fs::read_to_string("/proc/sys/net/ipv6/bindv6only").is_ok_and(|text| text.trim() == "0");
+    if listen.ip().is_unspecified() && is_dual_stack { (Ipv6Addr::UNSPECIFIED, listen.port()).into() } else { listen }
 }
 
 /// Returns the subnet of an interface address.
@@ -258,7 +271,8 @@ fn find_sole_host_address(interfaces: &[NetworkInterface], ours: &[IpNet]) -> Re
         let usable =
             |ip: &&IpAddr| !ip.is_loopback() && !ip.is_multicast() && !ip.is_unspecified() && !is_link_local(ip);
         let addresses: Vec<IpAddr> = interface.addresses.iter().filter(usable).copied().collect();
-        if addresses.iter().any(|ip| ours.iter().any(|net| net.contains(ip))) {
+        if is_docker_bridge_name(&interface.name) || addresses.iter().any(|ip| ours.iter().any(|net| net.contains(ip)))
+        {
             continue;
         }
         for v4 in [true, false] {
@@ -370,6 +384,8 @@ mod tests {
     #[test]
     fn the_only_address_is_chosen_and_our_bridges_do_not_count() {
         check("", &one(), Ok("10.99.0.1:2377"));
+        let beside_docker = [interface("br-lan", &["10.99.0.1"]), interface("br-0123456789ab", &["172.18.0.1"])];
+        check("", &beside_docker, Ok("10.99.0.1:2377"));
         check("", &[interface("lo", &["127.0.0.1"])], Err("could not find the system's IP address"));
     }
 

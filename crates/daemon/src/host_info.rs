@@ -18,6 +18,7 @@ use tokio::sync::{OnceCell, watch};
 const ID_FILE: &str = "engine-id";
 /// Interval at which the node refreshes the description that it reports to the swarm.
 const DESCRIBE_PERIOD: Duration = Duration::from_secs(20);
+const HOSTNAME_PERIOD: Duration = Duration::from_secs(10);
 /// Built-in plugins, reported in addition to the log drivers and installed plugins.
 const PLUGINS: [(&str, &str); 10] = [
     ("Network", "bridge"),
@@ -64,6 +65,14 @@ pub(crate) fn apply_reloaded_config(system: &mut SystemInfo, config: &Config) {
     system.registry_mirrors.clone_from(&config.registry_mirrors);
     system.allowed.clone_from(&config.allowed);
     system.debug = config.debug;
+}
+
+/// Keeps the host name in `system` up to date, until the future is dropped.
+pub(crate) async fn follow_hostname(system: &watch::Sender<SystemInfo>) {
+    loop {
+        tokio::time::sleep(HOSTNAME_PERIOD).await;
+        system.send_if_modified(|system| std::mem::replace(&mut system.hostname, hostname()) != system.hostname);
+    }
 }
 
 /// Returns a watch channel with this node's description. A background task updates it until all receivers are dropped.

@@ -476,7 +476,7 @@ impl MembershipController {
     fn manager_config(&self, settings: &SwarmSettings) -> ManagerConfig {
         ManagerConfig {
             state_dir: self.deps.store.directory().to_owned(),
-            listen_addr: settings.bind_address(),
+            listen_addr: crate::advertise_address::with_both_families(settings.bind_address()),
             advertise_addr: settings.advertise_addr.clone(),
             vault: self.vault.clone(),
         }

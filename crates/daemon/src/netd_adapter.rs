@@ -8,6 +8,7 @@ use skep_model::access_log::{AccessLogPage, AccessLogQuery};
 use skep_model::container::ContainerInfo;
 use skep_model::https_routing::ProxyStatus;
 use skep_model::id::{ContainerId, EndpointId, NetworkId};
+use skep_model::network_state::closed_ports::ClosedPort;
 use skep_model::network_state::{
     ConnectContainerRequest, DesiredNetwork, DnsNamesByEndpoint, LocalNetState, NetdStatus,
 };
@@ -76,6 +77,10 @@ impl NetworkDiagnostics for NetdAdapter {
 
     async fn trace_service(&self, service: &str) -> Result<ServicePathTrace> {
         self.0.trace_service(service).await
+    }
+
+    async fn find_closed_ports(&self, peers: &[IpAddr]) -> Result<Vec<ClosedPort>> {
+        self.0.find_closed_ports(peers).await
     }
 
     fn create_socket_in(&self, container: &ContainerInfo, address: IpAddr) -> io::Result<TcpSocket> {

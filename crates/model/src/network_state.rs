@@ -15,6 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+pub mod bridge_names;
+pub mod closed_ports;
 pub mod peer_health;
 pub mod state_delta;
 

@@ -97,7 +97,7 @@ pub struct NodeDescription {
     pub oldest_peer: FeatureLevel,
     /// IPv4 and IPv6 addresses of the node's interfaces at which other nodes may reach it.
     pub addresses: BTreeSet<IpAddr>,
-    /// Subnets of the node's interfaces, which overlays should not overlap.
+    /// Subnets of the node's interfaces and routes, which overlays should not overlap.
     #[stored(sparse)]
     pub subnets: BTreeSet<IpNet>,
     /// The host privileges, such as privileged mode or devices, that the node's operator allows services to use; see

@@ -111,7 +111,10 @@ fn diagnose_unresponsive_peer(
             format!("{name} is behind NAT: it advertises {}, but connects from {public}", node.data_path_address);
         return (
             cause,
-            format!("forward {port} to {name}, and run there: skep swarm address --advertise-addr {public}"),
+            format!(
+                "forward {port} to {name}, for HTTPS routes also 443/tcp, and run there: \
+                 skep swarm address --advertise-addr {public}"
+            ),
         );
     }
     let open_port =

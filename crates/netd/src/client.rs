@@ -2,6 +2,7 @@
 
 use hyper_util::rt::TokioIo;
 use skep_model::id::{ContainerId, EndpointId, NetworkId};
+use skep_model::network_state::closed_ports::ClosedPort;
 use skep_model::network_state::state_delta::ClusterNetDelta;
 use skep_model::network_state::{
     ClusterNetState, ConnectContainerRequest, DesiredNetwork, DnsNamesByEndpoint, LocalNetState, NetdStatus,
@@ -12,6 +13,7 @@ use skep_proto::codec;
 use skep_proto::netd::netd_client::NetdClient as Rpc;
 use skep_proto::netd::{Caller, Empty, ObjectId, Silence, State};
 use std::future::Future;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -198,6 +200,14 @@ impl NetdClient {
                 let id = ObjectId { id: service.to_owned() };
                 async move { rpc.trace(id).await }
             })
+            .await?;
+        codec::decode(&response.into_inner().body).map_err(|error| Error::internal(error.to_string()))
+    }
+
+    /// Lists the ports that the host's firewall closes for clients, or for the nodes at `peers`.
+    pub async fn find_closed_ports(&self, peers: &[IpAddr]) -> Result<Vec<ClosedPort>> {
+        let response = self
+            .query(|mut rpc| async move { rpc.find_closed_ports(State { body: codec::encode(&peers) }).await })
             .await?;
         codec::decode(&response.into_inner().body).map_err(|error| Error::internal(error.to_string()))
     }

@@ -23,7 +23,7 @@ use ipnet::IpNet;
 use skep_model::network::{Protocol, mac_from_ip};
 use skep_model::network_state::{DesiredEndpoint, DesiredNetwork, NetworkKind};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 mod asymmetric_routing;
@@ -46,7 +46,7 @@ pub struct HostNetworkProperties<'a> {
     pub balancer: &'a dyn LoadBalancer,
     /// Whether bridged frames pass the IP netfilter hooks (`br_netfilter`).
     pub bridges_are_filtered: bool,
-    /// The host link that carries the tunnels; `None` if no link has the node's data path address.
+    /// The host link that carries the tunnels; `None` if it is not known.
     pub underlay: Option<UnderlayLink>,
     /// The local source address of tunnel packets. Behind NAT, other nodes see a different address.
     pub source: Option<IpAddr>,
@@ -58,6 +58,8 @@ pub struct HostNetworkProperties<'a> {
     pub foreign_ports: &'a BTreeSet<ProtocolAndPort>,
     /// VXLAN links on the host that skep did not create.
     pub foreign_tunnels: &'a BTreeMap<String, TunnelId>,
+    /// The bridges of a Docker on the same host.
+    pub docker_bridges: &'a BTreeSet<String>,
     /// Whether netd is about to be replaced by a version before 0.4, and so adds rules that let open routing mesh
     /// connections survive that downgrade.
     pub prepares_downgrade: bool,
@@ -77,9 +79,16 @@ impl HostNetworkProperties<'_> {
 pub struct UnderlayLink {
     pub address: IpAddr,
     pub mtu: u32,
+    /// Whether `address` belongs to a NAT in front of the link.
+    pub is_translated: bool,
 }
 
 impl UnderlayLink {
+    /// Returns the data path address if the link has it.
+    pub(crate) fn local_address(self) -> Option<IpAddr> {
+        (!self.is_translated).then_some(self.address)
+    }
+
     /// Returns the largest packet that fits into a VXLAN tunnel over this link.
     fn inner_mtu(self) -> u32 {
         // VXLAN 8, UDP 8, inner Ethernet 14, and the outer IP header.
@@ -241,6 +250,7 @@ fn build_host_nft_and_ipvs_rules(
         encrypted: desired.cluster.networks.iter().filter_map(tunnel_id_if_encrypted).collect(),
         marked: balanced.is_some(),
         routed: [IpFamily::V4, IpFamily::V6].map(|family| desired.links_with_preexisting_forwarding(family)),
+        docker_bridges: host_properties.docker_bridges,
         confined: &confined,
         prepares_downgrade: host_properties.prepares_downgrade,
         asymmetric_routes: asymmetric_routing::find_asymmetric_routes(desired),
@@ -263,7 +273,8 @@ fn forwarded_udp_ports(desired: &DesiredState, ingress: &[IngressPort]) -> FlowD
     let own = own.filter(|port| port.protocol == Protocol::Udp).map(|port| port.address);
     let of_mesh = ingress.iter().filter(|port| port.protocol == Protocol::Udp).flat_map(|port| {
         port.everywhere.iter().map(|target| {
-            SocketAddr::new(wildcard_address(IpFamily::from_address(target.address)), port.published_port)
+            let all = wildcard_address(IpFamily::from_address(target.address));
+            SocketAddr::new(if port.is_loopback { Ipv4Addr::LOCALHOST.into() } else { all }, port.published_port)
         })
     });
     own.chain(of_mesh).map(|address| (NamespaceId::Host, address.ip(), Some(address.port()))).collect()
@@ -281,7 +292,7 @@ pub(crate) fn local_vxlan_endpoint(
     let own = ids.iter().filter(|id| !host_properties.foreign_tunnels.values().any(|foreign| foreign == *id));
     (!ids.is_empty()).then(|| VxlanEndpoint {
         address,
-        is_translated: host_properties.underlay.is_none(),
+        is_translated: host_properties.underlay.is_none_or(|underlay| underlay.is_translated),
         ports: ids.iter().map(|id| id.port).collect(),
         vnis: own.map(|id| id.vni).collect(),
         peers: desired.tunnel_peers(),

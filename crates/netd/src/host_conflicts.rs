@@ -9,6 +9,7 @@ use crate::nft::expression::{CT_ESTABLISHED, CT_NEW, CT_UNTRACKED, IpFamily, PRO
 use crate::nft::table::{HOOK_FORWARD, HOOK_INPUT, HOOK_OUTPUT, HOOK_PREROUTING, RECENT_MINUTES};
 use crate::routing_mesh::{RoutingMesh, node_number_to_mesh_address};
 use crate::rules::{host_forwarding_filter, protocol_number};
+use skep_model::network_state::bridge_names::{DEFAULT_BRIDGE, is_docker_bridge_name};
 use skep_model::network_state::{ConflictSeverity, GATEWAY_NETWORK, HostNetworkConflict, NetworkKind};
 use std::collections::BTreeSet;
 
@@ -32,7 +33,65 @@ pub(crate) fn diagnose_host_network(
     found.extend(families.find_map(|family| diagnose_blocked_mesh_traffic(desired, family, host, ruleset)));
     found.extend(find_vni_conflicts(desired, host_properties));
     found.extend(diagnose_blocked_forwarding(desired, host));
+    found.extend(find_docker_conflicts(desired, host));
     found
+}
+
+/// Returns the bridges that have one of Docker's names, and belong to no network of skep.
+pub(crate) fn docker_bridges(desired: &DesiredState, host: &ObservedNamespace) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for (name, link) in host.links.iter().filter(|(name, link)| link.kind == "bridge" && is_docker_bridge_name(name)) {
+        if !link.is_created_by_netd() || name == DEFAULT_BRIDGE {
+            names.insert(name.clone());
+        }
+    }
+    for network in desired.networks() {
+        if let NetworkKind::Bridge { bridge, .. } = &network.kind {
+            names.remove(bridge);
+        }
+    }
+    names
+}
+
+/// Finds the networks that share their bridge or their subnet with Docker.
+fn find_docker_conflicts(desired: &DesiredState, host: &ObservedNamespace) -> Vec<HostNetworkConflict> {
+    let of_docker = docker_bridges(desired, host);
+    let mut conflicts = Vec::new();
+    for network in desired.networks() {
+        let NetworkKind::Bridge { bridge, .. } = &network.kind else { continue };
+        let is_shared = [DEFAULT_BRIDGE, GATEWAY_NETWORK].contains(&bridge.as_str())
+            && desired.local.endpoints.iter().any(|endpoint| endpoint.network == network.id)
+            && host
+                .links
+                .values()
+                .any(|link| link.bridge == *bridge && link.kind == "veth" && !link.is_created_by_netd());
+        let overlapping = host.addresses.iter().filter(|(link, _)| of_docker.contains(link)).find(|(_, other)| {
+            network.subnets.iter().any(|own| own.net.contains(&other.addr()) || other.contains(&own.net))
+        });
+        let found = match overlapping {
+            _ if is_shared => format!("its bridge {bridge} also has containers of another engine, such as Docker"),
+            Some((link, other)) => format!("its subnet overlaps {other} of Docker's bridge {link}"),
+            None => continue,
+        };
+        let remedy = match network.name.as_str() {
+            "bridge" if is_shared => {
+                "stop all of skep's containers on it, and start them again; if bip is set, change it first"
+            }
+            "bridge" => "give skep or Docker another bip, stop its containers and restart it",
+            GATEWAY_NETWORK => {
+                "drain this node, run skep network rm docker_gwbridge, restart Docker, and activate the node"
+            }
+            _ => "remove the network, and create it with another subnet",
+        };
+        conflicts.push(HostNetworkConflict {
+            subject: format!("network {}", network.name),
+            severity: ConflictSeverity::Problem,
+            found,
+            cost: "two containers can have one address, so a published port may lead to the wrong one".into(),
+            remedy: remedy.into(),
+        });
+    }
+    conflicts
 }
 
 fn diagnose_vxlan_port(
@@ -166,7 +225,7 @@ fn find_vni_conflicts(desired: &DesiredState, host_properties: &HostNetworkPrope
 fn diagnose_blocked_forwarding(desired: &DesiredState, host: &ObservedNamespace) -> Option<HostNetworkConflict> {
     let is_ours = |name: &str| {
         let is_it = |kind: &NetworkKind| matches!(kind, NetworkKind::Bridge { bridge, .. } if bridge == name);
-        name == MESH_TUNNEL || desired.networks().any(|network| is_it(&network.kind))
+        name == MESH_TUNNEL || is_docker_bridge_name(name) || desired.networks().any(|network| is_it(&network.kind))
     };
     let is_guarded = |name: &str, family| {
         desired.links_with_preexisting_forwarding(family).is_some_and(|routed| !routed.contains(name))
@@ -208,12 +267,12 @@ fn find_host_link<'a>(host: &'a ObservedNamespace, name: &str) -> Option<Interfa
     host.links.get_key_value(name).map(|(name, link)| InterfaceId { name, index: link.index })
 }
 
-fn format_rule_location(refusal: &DroppingRule) -> String {
+pub(crate) fn format_rule_location(refusal: &DroppingRule) -> String {
     let rule =
         refusal.handle.map_or_else(|| "the policy".to_owned(), |handle| format!("the rule with handle {handle}"));
     format!("{rule} of chain {} in table {}", refusal.chain, refusal.table)
 }
 
-fn command_to_list_rules(refusal: &DroppingRule) -> String {
+pub(crate) fn command_to_list_rules(refusal: &DroppingRule) -> String {
     format!("see nft -a list chain {} {}", refusal.table, refusal.chain)
 }

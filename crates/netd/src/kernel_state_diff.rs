@@ -11,6 +11,7 @@ use crate::kernel_state::{
 use crate::nft::table::{self, NftChange, TableFamily};
 use ipnet::IpNet;
 use skep_model::id::NetworkId;
+use skep_model::network_state::bridge_names::{DEFAULT_BRIDGE, DEFAULT_BRIDGE_BESIDE_DOCKER};
 use std::collections::BTreeSet;
 use std::fmt;
 
@@ -269,7 +270,9 @@ fn push_stale_routing_removals(
 /// Whether netd should delete a link. The link must be absent from the desired state, and either be marked as created
 /// by skep or be attached to an overlay's bridge.
 fn is_leftover_link(netns: &NamespaceId, name: &str, link: &ObservedLink, want: &DesiredNamespace) -> bool {
-    if want.links.contains_key(name) {
+    // Docker adopts the bridge that skep has left to it.
+    let is_left_to_docker = name == DEFAULT_BRIDGE && want.links.contains_key(DEFAULT_BRIDGE_BESIDE_DOCKER);
+    if want.links.contains_key(name) || is_left_to_docker {
         return false;
     }
     link.is_created_by_netd() || (matches!(netns, NamespaceId::Overlay(_)) && !link.bridge.is_empty())

@@ -10,6 +10,7 @@
 
 pub mod backend_health;
 pub mod client;
+mod closed_ports;
 pub mod desired_kernel_state;
 pub mod desired_state;
 pub mod dns;

@@ -3,12 +3,14 @@
 use crate::backend_health::ProbeResults;
 use skep_model::error::Result;
 use skep_model::id::{ContainerId, EndpointId, NetworkId};
+use skep_model::network_state::closed_ports::ClosedPort;
 use skep_model::network_state::state_delta::ClusterNetDelta;
 use skep_model::network_state::{
     ClusterNetState, ConnectContainerRequest, DesiredNetwork, DnsNamesByEndpoint, LocalNetState, NetdStatus,
 };
 use skep_model::packet_path_trace::ServicePathTrace;
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use tokio::sync::oneshot;
 use tracing::{Span, debug_span};
 
@@ -37,6 +39,7 @@ pub enum ReconcilerCommand {
     Verify(ReplySender<Vec<String>>),
     /// Reports the paths that packets take to a service's tasks. The service is given by id or name.
     Trace(String, ReplySender<ServicePathTrace>),
+    FindClosedPorts(Vec<IpAddr>, ReplySender<Vec<ClosedPort>>),
 }
 
 impl ReconcilerCommand {
@@ -62,6 +65,7 @@ impl ReconcilerCommand {
             Self::SetManagersUnreachable(unreachable, _) => debug_span!("set_managers_unreachable", unreachable),
             Self::Status { .. } => debug_span!("status"),
             Self::Verify(_) => debug_span!("verify"),
+            Self::FindClosedPorts(..) => debug_span!("find_closed_ports"),
             Self::Trace(service, _) => debug_span!("trace", service),
         }
     }

@@ -205,6 +205,13 @@ impl Netd for NetdGrpcService {
         Ok(Response::new(Differences { lines }))
     }
 
+    async fn find_closed_ports(&self, request: Request<State>) -> Result<Response<State>, Status> {
+        let peers =
+            codec::decode(&request.into_inner().body).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let closed = self.send_command(|reply| ReconcilerCommand::FindClosedPorts(peers, reply)).await?;
+        Ok(Response::new(State { body: codec::encode(&closed) }))
+    }
+
     async fn trace(&self, request: Request<ObjectId>) -> Result<Response<State>, Status> {
         let service = request.into_inner().id;
         let trace = self.send_command(|reply| ReconcilerCommand::Trace(service, reply)).await?;

@@ -98,6 +98,7 @@ pub struct ReconcileWorker {
     source: Option<IpAddr>,
     /// VXLAN links on the host that skep did not create, as of the last reconciliation.
     foreign_tunnels: BTreeMap<String, TunnelId>,
+    docker_bridges: BTreeSet<String>,
     /// Whether netd is about to be replaced by a version before 0.4, and so adds rules that let open routing mesh
     /// connections survive that downgrade.
     prepares_downgrade: bool,
@@ -155,6 +156,7 @@ impl ReconcileWorker {
             underlay: None,
             source: None,
             foreign_tunnels: BTreeMap::new(),
+            docker_bridges: BTreeSet::new(),
             prepares_downgrade: false,
             routeless: BTreeSet::new(),
             host_findings: Vec::new(),
@@ -283,6 +285,10 @@ impl ReconcileWorker {
                 send_reply(reply, self.verify_kernel_state());
                 return false;
             }
+            ReconcilerCommand::FindClosedPorts(peers, reply) => {
+                send_reply(reply, self.find_closed_ports(&peers));
+                return false;
+            }
             ReconcilerCommand::Trace(service, reply) => {
                 send_reply(reply, self.trace_service(&service));
                 return false;
@@ -406,6 +412,7 @@ impl ReconcileWorker {
             encrypts: self.uses_encryption(),
             foreign_ports: self.ports.ports_used_by_other_programs(),
             foreign_tunnels: &self.foreign_tunnels,
+            docker_bridges: &self.docker_bridges,
             prepares_downgrade: self.prepares_downgrade,
             has_custom_half_closed_timeout: has_custom_half_closed_timeout(),
         }

@@ -1,4 +1,4 @@
-//! Debian's Docker, running on a machine next to a [`Host`], as the source for migration tests.
+//! Debian's Docker, running on a [`Host`] or on a machine next to it.
 
 use crate::client::{environment, success};
 use crate::host::in_namespace;
@@ -32,10 +32,6 @@ impl Docker {
     /// # Errors
     /// dockerd does not respond.
     pub fn start(host: &Host) -> Result<Self> {
-        let run = host.exec_root().join("docker");
-        let state = host.scratch().join("docker");
-        fs::create_dir_all(&run)?;
-        fs::create_dir_all(&state)?;
         let name = host.exec_root().file_name().and_then(|name| name.to_str()).context("a host has a name")?;
         let namespace = format!("{name}h2");
         for line in [
@@ -45,6 +41,22 @@ impl Docker {
         ] {
             ensure!(Command::new("ip").args(line.split(' ')).status()?.success(), "ip {line}");
         }
+        Self::start_in(host, namespace)
+    }
+
+    /// The same on the host itself, beside skep.
+    ///
+    /// # Errors
+    /// dockerd does not respond.
+    pub fn start_on(host: &Host) -> Result<Self> {
+        Self::start_in(host, host.namespace.clone())
+    }
+
+    fn start_in(host: &Host, namespace: String) -> Result<Self> {
+        let run = host.exec_root().join("docker");
+        let state = host.scratch().join("docker");
+        fs::create_dir_all(&run)?;
+        fs::create_dir_all(&state)?;
         let socket = run.join("docker.sock").to_string_lossy().into_owned();
         let containerd = run.join("containerd.sock");
         let config = state.join("containerd.toml");

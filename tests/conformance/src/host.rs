@@ -26,7 +26,7 @@ pub const OUTSIDE_ADDRESS: &str = "10.99.0.254";
 pub struct Host {
     /// The name by which all of the host's resources are found for cleanup.
     name: String,
-    namespace: String,
+    pub(crate) namespace: String,
     outside: String,
     data: TempDir,
     exec_root: PathBuf,

@@ -1,6 +1,7 @@
 //! skep extension that asks the nodes which ports of the routing mesh they have left to another program.
 
 use super::node_queries::get_json_from_node;
+use super::port_holders::find_holders;
 use crate::backend::ApiBackend;
 use crate::error::{HandlerResult, ok_json};
 use axum::extract::State;
@@ -12,7 +13,7 @@ use skep_model::feature_level::FeatureLevel;
 use skep_model::network::PortAndProtocol;
 use skep_model::node::{Node, NodeState};
 use skep_model::service::{PublishMode, Service};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +26,8 @@ const CONCURRENT_NODES_MAX: usize = 32;
 struct TakenPorts {
     /// Such as `22/tcp`.
     ports: BTreeSet<String>,
+    /// The process on each port, where it is known.
+    holders: BTreeMap<String, String>,
 }
 
 pub(crate) async fn list_conflicts(State(backend): State<ApiBackend>) -> HandlerResult {
@@ -34,7 +37,9 @@ pub(crate) async fn list_conflicts(State(backend): State<ApiBackend>) -> Handler
 
 pub(crate) async fn list_local_taken_ports(State(backend): State<ApiBackend>) -> HandlerResult {
     let status = backend.network.netd_status().await?;
-    ok_json(&TakenPorts { ports: status.taken_ports.iter().map(ToString::to_string).collect() })
+    let ports = status.taken_ports.iter().map(ToString::to_string).collect();
+    let holders = find_holders(status.taken_ports).await.into_iter().map(|(port, name)| (port.to_string(), name));
+    ok_json(&TakenPorts { ports, holders: holders.collect() })
 }
 
 /// Finds the taken ports of `services`. A port in host mode is not among them, because its task fails instead.
@@ -62,7 +67,8 @@ pub(super) async fn find_conflicts(control: &ControlApi, services: &[Arc<Service
             continue;
         };
         for conflict in found.conflicts.iter_mut().filter(|conflict| taken.ports.contains(&conflict.port)) {
-            conflict.nodes.push(node.description.hostname.clone());
+            let holder = taken.holders.get(&conflict.port).map(|name| format!(" ({name})")).unwrap_or_default();
+            conflict.nodes.push(format!("{}{holder}", node.description.hostname));
         }
     }
     found.conflicts.retain(|conflict| !conflict.nodes.is_empty());

@@ -2,6 +2,7 @@
 
 use super::data_loss_warnings::image_volume_warnings;
 use super::port_conflicts::find_conflicts;
+use super::port_obstacles::find_obstacles;
 use super::proxy_problems::explain_failed_requests;
 use crate::backend::ApiBackend;
 use crate::error::{HandlerResult, ok_json};
@@ -20,6 +21,8 @@ use std::sync::Arc;
 const ALL: &str = "*";
 /// Maximum number of broken tunnels in a service's explanation. `skep doctor` lists all of them.
 const TUNNEL_WARNINGS_MAX: usize = 10;
+/// The same for closed ports.
+const OBSTACLES_MAX: usize = 12;
 
 pub(crate) async fn rebalance_service(
     State(backend): State<ApiBackend>,
@@ -47,6 +50,9 @@ pub(crate) async fn explain_why_service_not_running(
     // Asking every node is too costly for a client that polls.
     if query.get_bool("proxies") {
         why.causes.extend(explain_failed_requests(&control, &service).await);
+        for obstacle in Box::pin(find_obstacles(&control, Some(&service))).await.iter().take(OBSTACLES_MAX) {
+            why.causes.push(format!("{}: {}", obstacle.found, obstacle.remedy));
+        }
         for conflict in Box::pin(find_conflicts(&control, std::slice::from_ref(&service))).await.conflicts {
             why.causes.push(format!("{}: {}", conflict.describe(), PortConflict::REMEDY));
         }

@@ -8,6 +8,7 @@ use crate::json::node::tunnel_problem_json;
 use axum::extract::State;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use skep_engine::network::host_routes;
 use skep_model::network_state::peer_health::PeerProblem;
 use skep_model::node::Node;
 use skep_model::tunnel_problem::{TunnelEndpointNode, explain_peer_problem};
@@ -51,7 +52,7 @@ pub(crate) async fn verify_local_network_state(State(backend): State<ApiBackend>
             "Remedy": "stop the program that listens on port 80 or 443, which ss -ltnp shows",
         })
     });
-    let findings: Vec<Value> = findings.chain(proxy).collect();
+    let findings: Vec<Value> = findings.chain(proxy).chain(find_hidden_routes(&backend)).collect();
     let problems = &status.peers.problems;
     let nodes = backend.swarm.manager_handle().map_or_else(|_not_a_manager| Vec::new(), |control| control.nodes());
     let own_id = backend.swarm.status().node_id;
@@ -76,6 +77,29 @@ pub(crate) async fn verify_local_network_state(State(backend): State<ApiBackend>
         "FailedProbes": (!problems.is_empty()).then_some(problems),
         "TunnelProblems": explain_peer_problems(problems, &own, &nodes),
     }))
+}
+
+/// Finds the overlays on this node that hide a network to which the host has a route.
+fn find_hidden_routes(backend: &ApiBackend) -> Vec<Value> {
+    // Wider routes stand in for the default route, as those of a VPN do.
+    let routes: Vec<_> = host_routes().into_iter().filter(|route| route.prefix_len() >= 8).collect();
+    let mut findings = Vec::new();
+    for network in backend.engine.network_list() {
+        if network.spec.driver != "overlay" || network.spec.ingress {
+            continue;
+        }
+        for subnet in network.spec.ipam.iter().filter_map(|config| config.subnet) {
+            if let Some(route) = routes.iter().find(|route| route.contains(&subnet) || subnet.contains(*route)) {
+                findings.push(json!({
+                    "Subject": format!("network {}", network.spec.name), "Level": "warning",
+                    "Found": format!("its subnet {subnet} overlaps this host's route to {route}"),
+                    "Cost": "its containers cannot reach the machines in both ranges",
+                    "Remedy": "if they must, create the network again with another --subnet",
+                }));
+            }
+        }
+    }
+    findings
 }
 
 fn explain_peer_problems(problems: &[PeerProblem], own: &TunnelEndpointNode<'_>, nodes: &[Arc<Node>]) -> Value {

@@ -332,8 +332,7 @@ fn check_resource_limits(facts: &HostFacts) -> Vec<Finding> {
 fn check_docker_conflicts(facts: &HostFacts) -> Vec<Finding> {
     let mut found = Vec::new();
     if facts.programs.contains("dockerd") {
-        let cost = "Docker and skep both use the bridge docker0 and its addresses";
-        found.push(Finding::failed(Severity::Warning, "docker", "is also running", cost, "stop one of them"));
+        found.push(Finding::ok("docker", "is also running; the command docker shows its containers, not skep's"));
     } else if facts.docker_socket {
         let cost = "clients without DOCKER_HOST connect to the program that created it";
         found.push(Finding::failed(Severity::Warning, "docker", "/run/docker.sock does not belong to skep", cost, ""));
@@ -480,7 +479,7 @@ mod tests {
             |facts| {
                 facts.programs.insert("dockerd".into());
             },
-            &["warning docker"],
+            &[],
         );
         check(|facts| facts.daemon = Err("refused".into()), &["problem daemon"]);
         let forbidden = format!("{FORBIDDEN} unix:///x: it is for root alone. Use sudo");

@@ -20,7 +20,8 @@ use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
 use finding::{Finding, Severity};
 use serde_json::{Value, json};
-use skep_api_types::ports::{CONFLICTS_PATH, PortConflicts};
+use skep_api_types::network::HostFinding;
+use skep_api_types::ports::{CONFLICTS_PATH, OBSTACLES_PATH, PortConflicts};
 use skep_api_types::system::Info;
 use std::path::PathBuf;
 use swarm_checks::SwarmFacts;
@@ -52,6 +53,11 @@ pub(crate) async fn run_doctor(client: &Client, flags: &DoctorFlags) -> CommandR
         if info.is_ok() { client.get("/skep/networks/verify").await.unwrap_or_default() } else { Value::Null };
     let facts = host_facts::collect_facts(&PathBuf::from("/"), &data_root, daemon, swarm, decode(&network)?)?;
     let mut found = host_checks::run_all_checks(&facts);
+    if info.is_ok() {
+        // A daemon before 0.5 has no such endpoint, and a silent network service is a separate finding.
+        let obstacles: Vec<HostFinding> = client.get_decoded(OBSTACLES_PATH).await.unwrap_or_default();
+        found.extend(obstacles.iter().map(network_checks::conflict_to_finding));
+    }
     if info.is_ok_and(|info| info.swarm.control_available) {
         // A manager before 0.5 has no such endpoint.
         let ports: PortConflicts = client.get_decoded(CONFLICTS_PATH).await.unwrap_or_default();

@@ -52,7 +52,7 @@ fn network_error_line_to_finding(line: &str) -> Finding {
     Finding::failed(Severity::Warning, "network", found, "connections to or from containers may fail", remedy)
 }
 
-fn conflict_to_finding(finding: &HostFinding) -> Finding {
+pub(super) fn conflict_to_finding(finding: &HostFinding) -> Finding {
     let subject = &finding.subject;
     let found = &finding.found;
     let level = match finding.level.as_str() {

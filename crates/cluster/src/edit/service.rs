@@ -8,6 +8,8 @@ use crate::access::{describe_other_stack, require_free_generated_names};
 use crate::backups;
 use crate::id_source::IdSource;
 use crate::labels::references::{current_references, resolve_references};
+use crate::overlay_network::IpFamily;
+use crate::plan::{is_network_allocated, next_free_address};
 use crate::rollback::spec_to_restore;
 use crate::secret_config_history::spec_for_rollback;
 use crate::store::Store;
@@ -50,6 +52,7 @@ pub fn create_service(
         return Err(already_exists_error(text));
     }
     require_free_generated_names(store, &spec)?;
+    require_ingress_address(store, &spec)?;
     let references = resolve_references(store, &spec, None);
     let id = ServiceId(ids.next_object_id());
     let meta = ObjectMeta { created_at: now, updated_at: now, ..ObjectMeta::default() };
@@ -128,6 +131,9 @@ pub fn update_service(
     }
     reject_port_conflicts(store, &service.spec.endpoint, Some(id))?;
     require_ingress_network(store, &service.spec.endpoint)?;
+    if !publishes_ingress_port(&before.endpoint) {
+        require_ingress_address(store, &service.spec)?;
+    }
     if service.spec.task != before.task || before.mode.is_job() {
         service.restarts.clear();
     }
@@ -315,6 +321,21 @@ fn reject_swarm_reserved_ports(store: &Store, endpoint: &EndpointSpec) -> Result
 fn require_ingress_network(store: &Store, endpoint: &EndpointSpec) -> Result<()> {
     if publishes_ingress_port(endpoint) && store.ingress_network().is_none() {
         return Err(precondition_error("service needs ingress network, but no ingress network is present"));
+    }
+    Ok(())
+}
+
+/// Each service with a port of the routing mesh takes an address of the ingress network, even without replicas.
+fn require_ingress_address(store: &Store, spec: &ServiceSpec) -> Result<()> {
+    if publishes_ingress_port(&spec.endpoint)
+        && let Some(ingress) = store.ingress_network().filter(|network| is_network_allocated(network))
+        && let Err(reason) = next_free_address(store, ingress, IpFamily::V4)
+    {
+        return Err(precondition_error(format!(
+            "service {} cannot publish a port: {reason}; use an HTTPS route or mode=host, remove another service's \
+             ports, or create the ingress network again with a larger --subnet",
+            spec.name
+        )));
     }
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 use crate::config::{AddressPool, EngineDefaults};
 use crate::id::generate_id;
+use crate::network::docker_on_host::{DockerPresence, docker_bridges};
 use crate::network::interface_names::validate_interface_prefix;
 use crate::network::{
     GATEWAY_NETWORK, INTERFACE_NAME_LENGTH_MAX, NetworkManager, NetworkTable, OPTION_BRIDGE_NAME, OPTION_ENABLE_IPV6,
@@ -11,21 +12,20 @@ use crate::network::{
 use ipnet::IpNet;
 use skep_model::id::NetworkId;
 use skep_model::network::{IpamConfig, NetworkInfo, NetworkScope, NetworkSpec};
+use skep_model::network_state::bridge_names::{BRIDGE_ID_LENGTH, GATEWAY_BRIDGE_BESIDE_DOCKER};
 use skep_model::stored::UnknownFields;
 use skep_model::{Error, Result, name_validation};
 use skep_os::now;
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
-/// Number of network ID digits in a bridge's name.
-const BRIDGE_ID_LENGTH: usize = 12;
-
 impl NetworkManager {
     pub(crate) async fn create(&self, spec: NetworkSpec) -> Result<NetworkId> {
         let spec = if spec.config_from.is_empty() { spec } else { self.inherit_from_config_only_network(spec)? };
         let spec = validate_network_spec(with_default_bridge_options(spec, &self.config.defaults))?;
         let routes = host_routes();
-        let pools = &self.config.defaults.address_pools;
+        reject_subnets_of_docker(&spec)?;
+        let pools = &DockerPresence::detect().address_pools(&self.config.defaults.address_pools);
         let id = NetworkId(generate_id());
         let info = {
             let mut state = self.lock_state();
@@ -124,8 +124,11 @@ impl NetworkManager {
         if let Ok(info) = self.find(GATEWAY_NETWORK) {
             return Ok(info);
         }
-        let options =
-            [(OPTION_BRIDGE_NAME, GATEWAY_NETWORK), (OPTION_INTER_CONTAINER, "false"), (OPTION_MASQUERADE, "true")];
+        let link = match DockerPresence::detect() {
+            DockerPresence::Absent => GATEWAY_NETWORK,
+            DockerPresence::Installed | DockerPresence::Active => GATEWAY_BRIDGE_BESIDE_DOCKER,
+        };
+        let options = [(OPTION_BRIDGE_NAME, link), (OPTION_INTER_CONTAINER, "false"), (OPTION_MASQUERADE, "true")];
         let spec = NetworkSpec {
             name: GATEWAY_NETWORK.into(),
             driver: "bridge".into(),
@@ -260,6 +263,24 @@ fn validate_ipam_config(config: &IpamConfig) -> Result<()> {
     Ok(())
 }
 
+/// With two bridges in one subnet, published ports would lead to Docker's containers.
+fn reject_subnets_of_docker(spec: &NetworkSpec) -> Result<()> {
+    if spec.config_only || spec.driver != "bridge" {
+        return Ok(());
+    }
+    for subnet in spec.ipam.iter().filter_map(|config| config.subnet) {
+        for (link, other) in docker_bridges() {
+            if ipam::subnets_overlap(subnet, other) && spec.options.get(OPTION_BRIDGE_NAME) != Some(&link) {
+                return Err(Error::forbidden(format!(
+                    "Pool overlaps with other one on this address space: {subnet} with {other} of Docker's bridge \
+                     {link}; choose another subnet, or remove Docker's network"
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Fills in a new network's unspecified subnet, gateway and bridge name.
 fn assign_subnet_and_bridge(
     mut spec: NetworkSpec,
@@ -359,7 +380,8 @@ pub fn host_has_ipv6() -> bool {
     *FOUND.get_or_init(|| ["all", "default"].into_iter().all(is_on))
 }
 
-pub(super) fn host_routes() -> Vec<IpNet> {
+/// Returns the destinations of the host's IPv4 routes, without the default route.
+pub fn host_routes() -> Vec<IpNet> {
     ipam::parse_routes(&std::fs::read_to_string("/proc/net/route").unwrap_or_default())
 }
 

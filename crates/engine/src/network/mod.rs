@@ -4,6 +4,7 @@
 mod create;
 mod default_bridge;
 mod default_route_endpoint;
+mod docker_on_host;
 pub(crate) mod endpoint_config;
 pub(crate) mod endpoints;
 pub(crate) mod etc_files;
@@ -14,7 +15,7 @@ mod legacy_links;
 mod networks_file_repair;
 mod running_container_endpoints;
 
-pub use create::host_has_ipv6;
+pub use create::{host_has_ipv6, host_routes};
 pub use endpoint_config::{ENDPOINT_OPTIONS, dns_names};
 pub use legacy_links::split_name_and_alias as link_parts;
 pub(crate) use legacy_links::{
@@ -28,6 +29,7 @@ use crate::events::EventBus;
 use crate::id::generate_id;
 use crate::netd::Netd;
 use crate::shared_engine_context::SharedEngineContext;
+use docker_on_host::DockerPresence;
 use host_port_allocator::HostPortTable;
 use ipam::AddressAllocator;
 use skep_fs::state_file;
@@ -120,7 +122,7 @@ impl NetworkManager {
             for record in records {
                 state.insert(record);
             }
-            default_bridge::reconcile_default_bridge(&mut state, config)?;
+            default_bridge::reconcile_default_bridge(&mut state, config, DockerPresence::detect())?;
             for name in PREDEFINED.into_iter().filter(|name| *name != default_bridge::NAME) {
                 if !state.records.values().any(|record| record.spec.name == name) {
                     state.insert(predefined_network(name));

@@ -307,6 +307,7 @@ mod tests {
                 encrypts: false,
                 foreign_ports: &BTreeSet::new(),
                 foreign_tunnels: &BTreeMap::new(),
+                docker_bridges: &BTreeSet::new(),
                 prepares_downgrade: false,
                 has_custom_half_closed_timeout: false,
             };

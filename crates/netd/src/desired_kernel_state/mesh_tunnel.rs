@@ -31,7 +31,7 @@ pub(super) fn add_mesh_tunnel(
     host_properties: &HostNetworkProperties<'_>,
     wanted: &mut DesiredKernelState,
 ) {
-    let local = host_properties.underlay.map(|underlay| underlay.address);
+    let local = host_properties.underlay.and_then(|underlay| underlay.local_address());
     let host = wanted.namespaces.entry(NamespaceId::Host).or_default();
     let tunnel =
         VxlanConfig { vni: mesh.vni, port: mesh.port, local, mac: Some(mac_from_ip(mesh.own)), encrypted: false };

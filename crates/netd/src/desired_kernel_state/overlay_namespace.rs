@@ -39,7 +39,7 @@ pub(super) fn add_overlay_namespace(
     let mut netns = DesiredNamespace::default();
     netns.links.insert(LOOPBACK.into(), preexisting_link_config());
     netns.links.insert(OVERLAY_BRIDGE.into(), overlay_bridge_config(network, own, host_properties));
-    let local = host_properties.underlay.map(|underlay| underlay.address);
+    let local = host_properties.underlay.and_then(|underlay| underlay.local_address());
     let tunnel = LinkConfig {
         kind: LinkKind::Vxlan(VxlanConfig { vni, port, local, mac: None, encrypted: network.encrypted }),
         mtu: network_mtu(network, host_properties),

@@ -38,6 +38,9 @@ const DELETIONS_PER_SEND: usize = 64;
 pub enum StaleFlowFilter {
     /// Selects UDP flows that DNAT redirected to this address and, if given, port.
     TranslatedTo(IpAddr, Option<u16>),
+    /// Selects the UDP flows of clients that DNAT redirected from this published address and port. The address
+    /// `0.0.0.0` or `::` matches any address.
+    TranslatedFrom(IpAddr, Option<u16>),
     /// UDP flows to this destination that were not NATed. The address `0.0.0.0` or `::` matches any address.
     UntranslatedTo(IpAddr, Option<u16>),
     /// Selects TCP connections that DNAT redirected to this address. Connections that are already closing are left out,
@@ -138,9 +141,16 @@ impl ConntrackFlow {
         let original_destination = self.original_destination;
         let reply_source = self.reply_source;
         if self.status & STATUS_DNAT != 0 {
-            return [None, Some(reply_source.port())]
-                .iter()
-                .any(|port| stale.contains(&StaleFlowFilter::TranslatedTo(reply_source.ip(), *port)));
+            let asked = original_destination.ip();
+            let port = Some(original_destination.port());
+            let is_unpublished = !is_mesh_address(asked)
+                && [asked, wildcard_address(IpFamily::from_address(asked))]
+                    .iter()
+                    .any(|address| stale.contains(&StaleFlowFilter::TranslatedFrom(*address, port)));
+            return is_unpublished
+                || [None, Some(reply_source.port())]
+                    .iter()
+                    .any(|port| stale.contains(&StaleFlowFilter::TranslatedTo(reply_source.ip(), *port)));
         }
         // Flows balanced by IPVS also have a different reply source.
         let is_led = self.status & STATUS_SNAT != 0 || original_destination != reply_source;
@@ -204,6 +214,8 @@ mod tests {
             check(0, "10.0.1.100:53", StaleFlowFilter::UntranslatedTo(vip, port), expect);
         }
         check(0, "10.0.1.100:53", StaleFlowFilter::UntranslatedTo(all, Some(53)), true);
+        check(STATUS_DNAT, "10.0.1.7:53", StaleFlowFilter::TranslatedFrom(all, Some(53)), true);
+        check(STATUS_DNAT, "10.0.1.7:53", StaleFlowFilter::TranslatedFrom(all, Some(54)), false);
         // A flow that was already translated is kept.
         check(STATUS_DNAT, "10.0.1.7:53", StaleFlowFilter::UntranslatedTo(vip, None), false);
         check(0, "10.0.1.7:53", StaleFlowFilter::UntranslatedTo(vip, None), false);

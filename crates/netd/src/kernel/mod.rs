@@ -27,5 +27,6 @@ pub mod rtnetlink_codec;
 pub mod sysctl;
 pub mod thread_priority;
 pub mod traffic_gate;
+pub mod uplink;
 pub mod xfrm;
 pub mod xtables;

@@ -22,8 +22,9 @@ use crate::nft::table::{
     SetKind, Table,
 };
 use crate::routing_mesh::RoutingMesh;
+use skep_model::network_state::bridge_names::DEFAULT_BRIDGE;
 use skep_model::network_state::{DesiredEndpoint, DesiredNetwork, DesiredPortForward, NetworkKind};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const OPEN_BRIDGES: &str = "open_bridges";
 const INTERNAL: &str = "internal";
@@ -41,6 +42,7 @@ pub struct HostTableInputs<'a> {
     /// Whether IPVS load-balances the ingress ports.
     pub marked: bool,
     pub routed: PreexistingForwardingLinks<'a>,
+    pub docker_bridges: &'a BTreeSet<String>,
     pub confined: &'a [EgressBlockedEndpoint<'a>],
     /// Whether to add the rules that let open routing mesh connections survive a downgrade to a skep version before
     /// 0.4.
@@ -206,7 +208,7 @@ fn add_base_chains(bridges: &[BridgeNetwork<'_>], facts: &HostTableInputs<'_>, t
     let input = tunnels.clone().flat_map(VxlanEndpoint::input_rules).chain(confined.clone());
     let input = input.chain(ingress::input_rules(mesh, marked)).collect();
     let forward = confined.into_iter().chain(forward_rules(bridges, facts, table)).collect();
-    let raw = rules_dropping_packets_to_loopback()
+    let raw = rules_dropping_packets_to_loopback(facts)
         .into_iter()
         .chain(tunnels.clone().flat_map(VxlanEndpoint::raw_prerouting_rules))
         .collect();
@@ -229,10 +231,12 @@ fn add_base_chains(bridges: &[BridgeNetwork<'_>], facts: &HostTableInputs<'_>, t
 
 /// Returns rules that drop packets from skep's links to loopback addresses, which `route_localnet` would otherwise let
 /// a container reach.
-fn rules_dropping_packets_to_loopback() -> [Rule; 2] {
+fn rules_dropping_packets_to_loopback(facts: &HostTableInputs<'_>) -> Vec<Rule> {
     let to_loopback = || Rule::new().destination_in(ipv4_loopback_range());
-    [to_loopback().load_iif_name(0).in_set(BRIDGES), to_loopback().iif_is(MESH_TUNNEL)]
-        .map(|rule| rule.with_verdict(&Verdict::Drop))
+    let mut rules = vec![to_loopback().load_iif_name(0).in_set(BRIDGES), to_loopback().iif_is(MESH_TUNNEL)];
+    // Docker may have adopted this bridge from skep, with that setting.
+    rules.extend(facts.docker_bridges.get(DEFAULT_BRIDGE).map(|link| to_loopback().iif_is(link)));
+    rules.into_iter().map(|rule| rule.with_verdict(&Verdict::Drop)).collect()
 }
 
 fn published_port_dnat_rules() -> Vec<Rule> {
@@ -273,6 +277,8 @@ fn forward_rules(bridges: &[BridgeNetwork<'_>], facts: &HostTableInputs<'_>, tab
         // container's other ports, and separates containers when inter-container traffic is off.
         Rule::new().load_oif_name(0).in_set(BRIDGES).with_verdict(&Verdict::Drop),
     ]);
+    // Docker's own rules decide where its containers may connect.
+    rules.extend(facts.docker_bridges.iter().map(|link| Rule::new().iif_is(link).with_verdict(&Verdict::Accept)));
     let ours: Vec<&str> = bridges.iter().map(|bridge| bridge.name).chain([MESH_TUNNEL]).collect();
     rules.extend(host_forwarding_filter::add_rules_blocking_host_routing(&facts.routed, &ours, table));
     if facts.mesh.is_some() {

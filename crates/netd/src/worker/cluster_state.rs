@@ -135,9 +135,12 @@ impl ReconcileWorker {
     }
 
     /// Records the UDP destinations that now have DNAT rules and flushes the conntrack entries of new ones. Otherwise a
-    /// client that kept sending before the rule existed would never be translated.
+    /// client that kept sending before the rule existed would never be translated. It also ends the flows to
+    /// ports that are no longer published, which would outlive their rule.
     pub(super) fn update_udp_dnat_destinations(&mut self, before: &FlowDestinations, now: FlowDestinations) {
         let new = &now - &self.udp_destinations;
+        let unpublished = before.difference(&now).filter(|(netns, ..)| *netns == NamespaceId::Host);
+        self.delete_conntrack_flows(unpublished, StaleFlowFilter::TranslatedFrom);
         for entrance in before {
             self.udp_destinations.remove(entrance);
         }

@@ -1,16 +1,20 @@
 //! Read-only requests: status, verification and service traces.
 
 use super::ReconcileWorker;
+use crate::closed_ports::FirewallCheck;
 use crate::desired_kernel_state::compute_kernel_state;
 use crate::host_conflicts;
+use crate::kernel::uplink;
 use crate::kernel_state::{NamespaceId, ObservedKernelState};
 use crate::kernel_state_diff;
 use crate::packet_path_trace::{self, TraceInputs};
 use crate::rules::{self, anti_spoofing};
 use skep_model::error::Result;
+use skep_model::network_state::closed_ports::ClosedPort;
 use skep_model::network_state::{NetdCounters, NetdStatus};
 use skep_model::packet_path_trace::ServicePathTrace;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 impl ReconcileWorker {
     pub(super) fn status(&self) -> NetdStatus {
@@ -56,6 +60,20 @@ impl ReconcileWorker {
             host_conflicts::diagnose_host_network(desired, &self.host_properties(), host, &tables)
         });
         Ok(())
+    }
+
+    pub(super) fn find_closed_ports(&mut self, peers: &[IpAddr]) -> Result<Vec<ClosedPort>> {
+        let ruleset = self.kernel.read_host_ruleset()?;
+        if ruleset.is_empty() {
+            return Ok(Vec::new());
+        }
+        let check = FirewallCheck {
+            ruleset: &ruleset,
+            uplink: &uplink::uplink_addresses(),
+            peers: &uplink::addresses_facing(peers),
+            uses_ipvs: self.balancer.routing_mesh_ipvs_services(&[], &[], &[]).is_some(),
+        };
+        Ok(self.with_desired_state(|desired| check.find_closed_ports(desired)))
     }
 
     pub(super) fn trace_service(&mut self, service: &str) -> Result<ServicePathTrace> {

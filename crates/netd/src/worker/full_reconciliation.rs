@@ -52,8 +52,8 @@ impl ReconcileWorker {
             wanted.namespaces.retain(|netns, _| !matches!(netns, NamespaceId::Container(_)));
         }
         let new_failures = match self.kernel.observe_all_namespaces(&wanted) {
-            // The rules depend on the host's other VXLAN links, so start over.
-            Ok(seen) if self.record_non_skep_vxlan_links(&seen) => return self.reconcile_kernel_state(scope, cause),
+            // The rules depend on the host's other links, so start over.
+            Ok(seen) if self.record_foreign_links(&seen) => return self.reconcile_kernel_state(scope, cause),
             Ok(seen) => {
                 self.failing.unreadable.clone_from(&seen.unreadable);
                 self.update_drop_counters(&seen);

@@ -166,6 +166,26 @@ async fn the_hosts_own_ipv6_loopback_is_answered_at_once() {
 }
 
 #[tokio::test]
+async fn a_udp_flow_from_outside_ends_when_its_port_becomes_private() {
+    let lab = Lab::new();
+    let _tasks = tasks(&lab, 1).await;
+    let socket = lab.outside.enter(|| UdpSocket::bind("0.0.0.0:0").unwrap());
+    let address = format!("{HOST}:5353").parse().unwrap();
+    for (generation, is_loopback) in [(2, false), (3, true), (4, false)] {
+        let mut state = state(generation, &[(10, 1)]);
+        state.ingress[0] = DesiredIngressPort {
+            published_port: 5353,
+            target_port: 53,
+            protocol: Protocol::Udp,
+            is_loopback,
+            ..state.ingress[0].clone()
+        };
+        lab.client.set_cluster_state(state).await.unwrap();
+        wait_for("the flow to follow its port", || ask_udp(&socket, address).is_err() == is_loopback);
+    }
+}
+
+#[tokio::test]
 async fn a_continuous_udp_flow_reaches_a_backend_added_later() {
     let lab = Lab::new();
     let tasks = tasks(&lab, 1).await;

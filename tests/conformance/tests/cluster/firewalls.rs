@@ -25,7 +25,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
 ];
 
 /// As `ufw default deny`, with the ports of a swarm open.
-const FIREWALL: &str = "iptables-restore <<END
+pub(crate) const FIREWALL: &str = "iptables-restore <<END
 *filter
 :INPUT DROP [0:0]
 :FORWARD DROP [0:0]

@@ -5,6 +5,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")]
 
+mod beside_docker;
 mod cgroup_v2;
 mod ipvs;
 mod takeover;
@@ -23,8 +24,10 @@ fn main() {
     let trials = vec![
         trial("containers_on_cgroup_v2", cgroup_v2::run).with_ignored_flag(!unified),
         trial("a_service_balanced_by_ipvs", ipvs::run).with_ignored_flag(!has_ipvs),
-        // Long: it runs with `cargo xtask stock-kernel`.
+        // Long: these run with `cargo xtask stock-kernel`.
         trial("a_serving_swarm_of_dockers_is_taken_over", takeover::run).with_ignored_flag(true),
+        trial("an_install_beside_docker", beside_docker::docker_first).with_ignored_flag(true),
+        trial("a_later_start_beside_docker", beside_docker::skep_first).with_ignored_flag(true),
     ];
     libtest_mimic::run(&arguments, trials).exit();
 }

@@ -93,7 +93,7 @@ pub(crate) fn parse_requested_vni(store: &Store, wanted: &str) -> Result<u32, St
     }
 }
 
-/// Returns the first subnet of the pools that overlaps no other network. Avoids subnets in which a node has an address,
+/// Returns the first subnet of the pools that overlaps no other network. Avoids subnets to which a node has a route,
 /// since containers could not reach the hosts there.
 pub(crate) fn find_free_subnet(store: &Store) -> Result<Ipv4Net, String> {
     let Some(cluster) = store.cluster() else { return Err("there is no cluster object".into()) };
@@ -106,7 +106,9 @@ pub(crate) fn find_free_subnet(store: &Store) -> Result<Ipv4Net, String> {
         !store.networks().any(|network| overlaps_network_subnets(&network.spec, &subnet))
     });
     let first = free.next().ok_or("could not find an available, non-overlapping IPv4 address pool")?;
-    let sites: BTreeSet<IpNet> = store.nodes().flat_map(|node| node.description.subnets.iter().copied()).collect();
+    let mut sites: BTreeSet<IpNet> = store.nodes().flat_map(|node| node.description.subnets.iter().copied()).collect();
+    // A route to all pools cannot be avoided, and must not hide the narrower ones that can.
+    sites.retain(|site| !cluster.default_address_pools.iter().all(|pool| site.contains(pool)));
     let is_apart = |subnet: &Ipv4Net| !sites.iter().any(|site| subnets_overlap(site, &IpNet::V4(*subnet)));
     // If the nodes' subnets cover all pools, use an overlapping subnet anyway.
     Ok(if is_apart(&first) { first } else { free.find(is_apart).unwrap_or(first) })

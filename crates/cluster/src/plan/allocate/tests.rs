@@ -4,7 +4,7 @@ use crate::store_command::{Object, Write};
 use crate::testing::{TestCluster, replicated_spec};
 use ipnet::IpNet;
 use skep_model::network::{IpamConfig, NetworkSpec};
-use skep_model::service::NetworkAttachmentConfig;
+use skep_model::service::{NetworkAttachmentConfig, PortConfig};
 
 fn create(world: &mut TestCluster, name: &str, subnets: &[&str]) -> String {
     let open = |subnet| IpamConfig {
@@ -61,4 +61,32 @@ fn addresses_of_two_ipv6_subnets_differ_in_their_last_four_bytes() {
     assert_eq!(validate_static_address(&world.store, network, twin).unwrap_err(), "Address already in use");
     let next = next_free_address(&world.store, network, IpFamily::V6).map(|net| net.addr().to_string());
     assert!(next.is_err() || !used.keys().any(|other| other.to_string()[5..] == next.as_ref().unwrap()[5..]));
+}
+
+#[test]
+fn a_route_to_the_whole_pool_does_not_hide_a_narrower_one() {
+    let mut world = TestCluster::with_nodes(1);
+    world.run_until_idle();
+    let routes = ["10.0.0.0/8", "10.0.0.0/16"].map(|text| text.parse().unwrap());
+    world.change_node_description("n1", |description| description.subnets = routes.into());
+    let id = create(&mut world, "beside", &[]);
+    assert_eq!(subnet(&world, &id).to_string(), "10.1.0.0/24");
+}
+
+#[test]
+fn a_port_is_refused_when_the_ingress_network_is_full() {
+    let mut world = TestCluster::with_nodes(1);
+    world.run_until_idle();
+    let mut ingress = (**world.store.ingress_network().unwrap()).clone();
+    ingress.spec.ipam[0].subnet = "10.0.0.0/29".parse().ok();
+    world.apply_writes(vec![Write::put(Object::Network(ingress.into()))]).unwrap();
+    let mut outcomes = Vec::new();
+    for number in 0..6 {
+        let mut spec = replicated_spec(&format!("web{number}"), 0);
+        spec.endpoint.ports.push(PortConfig { target_port: 80, ..PortConfig::default() });
+        outcomes.push(world.try_create_service(spec));
+        world.plan_until_idle();
+    }
+    assert!(outcomes[5].as_ref().unwrap_err().message.contains("has no free address"));
+    world.update_service(outcomes[0].as_ref().unwrap(), |spec| spec.endpoint.ports[0].target_port = 81);
 }
