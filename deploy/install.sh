@@ -29,6 +29,15 @@ say() { printf '%s\n' "$*"; }
 die() { printf 'install.sh: %s\n' "$*" >&2; exit 1; }
 has_systemd() { command -v systemctl >/dev/null 2>&1 && [ -d /run/systemd/system ]; }
 
+require_glibc() {
+    libc=$(getconf GNU_LIBC_VERSION 2>/dev/null) || return 0
+    case "$libc" in
+        "glibc 2."[0-9] | "glibc 2."[12][0-9] | "glibc 2.3"[0-3])
+            die "this machine has $libc, and skep needs 2.34: use Debian 12, Ubuntu 22.04, RHEL 9 or later," \
+                "or build skep here and name it with --binary" ;;
+    esac
+}
+
 # Removes what only a running daemon can: containers with their networks, and this node from its swarm.
 empty() {
     "$skep" version >/dev/null 2>&1 || die "the daemon does not answer: start it, so that it can remove the containers"
@@ -102,7 +111,9 @@ if [ -z "$binary" ]; then
     done
 fi
 [ -n "$binary" ] && [ -x "$binary" ] || die "no skep program beside this script: name one with --binary"
-"$binary" --version >/dev/null || die "$binary does not run on this machine"
+# A program that was built on an older system runs there.
+[ "$binary" != "$here/skep" ] || [ -x "$skep" ] || require_glibc
+"$binary" --version >/dev/null || { require_glibc; die "$binary does not run on this machine"; }
 if [ "$docker_socket" = yes ] && has_systemd && systemctl is-active --quiet docker.service; then
     die "docker runs on this machine: its socket is not replaced"
 fi
@@ -117,9 +128,13 @@ for shell in "bash $prefix/share/bash-completion/completions/skep" "zsh $prefix/
 done
 "$skep" man "$prefix/share/man/man1" >/dev/null
 # docker's client on other machines runs it here when it comes by SSH.
-if ! command -v docker >/dev/null 2>&1; then
+# On some distributions, the search path of sudo lacks this directory.
+if ! command -v docker >/dev/null 2>&1 && [ ! -e "$prefix/bin/docker" ] && [ ! -L "$prefix/bin/docker" ] &&
+    [ ! -e /snap/bin/docker ]; then
     ln -s skep "$prefix/bin/docker"
     say "made the link $prefix/bin/docker, for scripts and for clients that come by SSH"
+elif [ -x /usr/bin/dockerd ] && [ -x /usr/bin/docker ] && [ "$(readlink "$prefix/bin/docker")" = skep ]; then
+    say "the link $prefix/bin/docker hides Docker's client: remove it to use Docker"
 fi
 
 if ! has_systemd; then

@@ -5,6 +5,7 @@ mod multiplexing;
 
 use anyhow::{Context, Result, ensure};
 use multiplexing::{Destination, SessionSlot};
+use percent_encoding::percent_decode_str;
 use std::io;
 use std::pin::Pin;
 use std::process::{Output, Stdio};
@@ -45,7 +46,11 @@ impl SshAddress {
         // The host comes after `--`, but could still become an option of a command that the SSH config runs with it.
         ensure!(!host.is_empty() && !host.starts_with('-'), malformed());
         let socket = if url.path() == "/" { "" } else { url.path() };
-        let destination = Destination { user: url.username().into(), host: host.into(), port: url.port() };
+        let user = percent_decode_str(url.username()).decode_utf8().with_context(malformed)?;
+        // The SSH config may pass the user to a shell too.
+        let is_plain = |character: char| !character.is_control() && !"`\"<>|".contains(character);
+        ensure!(user.chars().all(is_plain) && !user.starts_with('-'), malformed());
+        let destination = Destination { user: user.into(), host: host.into(), port: url.port() };
         Ok(Self { destination, socket: socket.into(), uses_sudo: false })
     }
 
@@ -179,6 +184,7 @@ mod tests {
         assert_eq!(line("ssh://h1"), "-- h1");
         assert_eq!(line("ssh://me@h1:2222/"), "-l me -p 2222 -- h1");
         assert_eq!(line("ssh://[fe80::1]/a.sock"), "-- fe80::1");
+        assert_eq!(line("ssh://ann@corp.example@h1"), "-l ann@corp.example -- h1");
         for bad in ["ssh://", "ssh://me:secret@h1", "ssh://h1?x=y", "ssh://-oProxyCommand=x", "ssh://h1:x"] {
             assert!(SshAddress::parse(bad).is_err(), "{bad}");
         }

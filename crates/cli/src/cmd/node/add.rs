@@ -74,6 +74,7 @@ pub(super) async fn add_servers(
     let listed = candidates.iter().zip(&entries).map(|(candidate, entry)| (&candidate.server, entry.node_id.as_str()));
     let servers: Vec<_> = listed.chain(others.iter().map(|(server, id)| (server, id.as_str()))).collect();
     let nodes = fetch_nodes(&manager).await?;
+    doctor::warn_of_closed_ports(&manager).await;
     let checked = check_ports(&servers, &nodes, cluster.data_path_port).await?;
     let promoted = promote_workers(&manager, &checked, &nodes, flags.managers.into()).await;
     let nodes = fetch_nodes(&manager).await?;

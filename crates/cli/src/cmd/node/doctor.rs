@@ -1,7 +1,9 @@
 //! Runs `skep doctor` on a server that is about to become a node.
 
 use super::server::Server;
+use crate::Client;
 use anyhow::{Context, Result, bail};
+use skep_api_types::ports::{CONFLICTS_PATH, OBSTACLES_PATH, PortConflict, PortConflicts};
 use skep_api_types::wire;
 
 wire! {
@@ -25,7 +27,20 @@ pub(super) async fn examine(server: &Server, program: &str) -> Result<Vec<Findin
         format!("{server}: the doctor does not run: {}", String::from_utf8_lossy(&output.stderr).trim())
     })?;
     // The daemon is absent or outdated only until the installation, which has its own check.
-    Ok(findings.into_iter().filter(|finding| finding.level != "ok" && finding.subject != "daemon").collect())
+    // Closed ports are reported for the whole swarm in the end.
+    let is_checked_later = |finding: &Finding| ["daemon", "closed port"].contains(&finding.subject.as_str());
+    Ok(findings.into_iter().filter(|finding| finding.level != "ok" && !is_checked_later(finding)).collect())
+}
+
+/// Names the rules and processes that keep clients or nodes from the proxy's ports and the published ones.
+pub(super) async fn warn_of_closed_ports(manager: &Client) {
+    // A manager before 0.5 has neither endpoint.
+    for finding in manager.get_decoded::<Vec<Finding>>(OBSTACLES_PATH).await.unwrap_or_default() {
+        eprintln!("WARNING: {finding}");
+    }
+    for conflict in manager.get_decoded::<PortConflicts>(CONFLICTS_PATH).await.unwrap_or_default().conflicts {
+        eprintln!("WARNING: {}: {}", conflict.describe(), PortConflict::REMEDY);
+    }
 }
 
 /// Fails if any of `findings` keeps containers from running.

@@ -1,19 +1,22 @@
 //! Copies a release to a server and installs it there.
 
-use super::release::Release;
+use super::release::{Artifact, Release};
 use super::server::Server;
 use crate::client::ssh::SshSession;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use std::process::Stdio;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
+/// What the released program needs. `install.sh` checks the same.
+const GLIBC_MIN: (u32, u32) = (2, 34);
 /// Makes a directory, prints its path, and removes it when the session ends, however that happens. It is not under
 /// `/tmp`, where hardened servers forbid running programs.
 const DIRECTORY_SCRIPT: &str = r#"mkdir -p /usr/local/lib; directory=$(mktemp -d /usr/local/lib/skep-install.XXXXXX)
 trap 'rm -rf "$directory"' EXIT; trap 'exit 1' HUP PIPE TERM; echo "$directory"; read -r _"#;
 /// Saves its input in the directory `$1`, and checks it against the checksum `$2`.
-const RECEIVE_SCRIPT: &str = r#"cd "$1"; cat >received; echo "$2  received" | sha256sum -c >&2"#;
+const RECEIVE_SCRIPT: &str = r#"cd "$1"; cat >received; echo "$2  received" | sha256sum -c >/dev/null"#;
 const UNPACK_ARCHIVE_SCRIPT: &str = r#"cd "$1"; tar -xzof received --strip-components=1"#;
+const RENAME_SCRIPT: &str = r#"chmod 755 received; mv received "./$3""#;
 const UNPACK_PACKAGE_SCRIPT: &str = r#"cd "$1"; dpkg-deb --extract received .; ln -s usr/bin/skep skep"#;
 /// Runs an installer in the directory `$1`. A lost connection must not end it halfway, so the directory is renamed out
 /// of the reach of `DIRECTORY_SCRIPT`, and the output goes to a file.
@@ -38,6 +41,15 @@ impl<'a> StagedRelease<'a> {
             "{server}: systemd does not run there; install skep {} and start its daemon yourself, then run this again",
             release.version
         );
+        // An older system that has skep is upgraded with its owner's own build.
+        if let Some((major, minor)) = server.facts.glibc.filter(|found| *found < GLIBC_MIN && !server.facts.has_skep) {
+            bail!(
+                "{server}: has glibc {major}.{minor}, and skep needs {}.{}; use Debian 12, Ubuntu 22.04, RHEL 9 or \
+                 later, or build skep there and install it with install.sh --binary",
+                GLIBC_MIN.0,
+                GLIBC_MIN.1
+            );
+        }
         let artifact = release.artifact_for(&server.facts).await.with_context(|| server.to_string())?;
         println!("{server}: sending skep {}", release.version);
         let mut guard = BufReader::new(server.ssh.spawn(&["sh", "-ec", DIRECTORY_SCRIPT], Stdio::inherit()).await?);
@@ -45,10 +57,7 @@ impl<'a> StagedRelease<'a> {
         guard.read_line(&mut line).await?;
         ensure!(line.starts_with('/'), "{server}: cannot create a directory in /usr/local/lib");
         let directory = line.trim_end();
-        let unpack = if server.facts.has_package { UNPACK_PACKAGE_SCRIPT } else { UNPACK_ARCHIVE_SCRIPT };
-        let script = format!("{RECEIVE_SCRIPT}; {unpack}");
-        let receive = ["sh", "-ec", &script, "sh", directory, &artifact.sha256];
-        let received = server.run_with_input(&receive, artifact.content.as_slice()).await;
+        let received = send_release(server, &artifact, directory).await;
         received.with_context(|| format!("{server}: cannot unpack skep in {directory}"))?;
         let staged = Self { server, directory: directory.to_owned(), _directory_guard: guard };
         server.run(&[&staged.program(), "--version"]).await.with_context(|| {
@@ -80,4 +89,22 @@ impl<'a> StagedRelease<'a> {
         );
         Ok(())
     }
+}
+
+async fn send_release(server: &Server, artifact: &Artifact, directory: &str) -> Result<()> {
+    let send = async |file: &Artifact, then: &str, name: &str| {
+        let script = format!("{RECEIVE_SCRIPT}; {then}");
+        let words = ["sh", "-ec", &script, "sh", directory, &file.sha256, name];
+        server.run_with_input(&words, file.content.as_slice()).await.map(drop)
+    };
+    if server.facts.has_package {
+        return send(artifact, UNPACK_PACKAGE_SCRIPT, "").await;
+    }
+    if server.facts.has_tar {
+        return send(artifact, UNPACK_ARCHIVE_SCRIPT, "").await;
+    }
+    for (name, file) in artifact.unpack()? {
+        send(&file, RENAME_SCRIPT, &name).await?;
+    }
+    Ok(())
 }

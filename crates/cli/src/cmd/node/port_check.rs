@@ -34,6 +34,13 @@ pub(super) async fn check_ports(members: &[(&Server, &Node)], vxlan_port: u16) -
     let probed = tokio::time::timeout(CHECK_TIMEOUT, run_probes(&servers, &addresses, vxlan_port)).await;
     let reports = probed.ok().context("the servers did not finish the check of their ports")??;
     let names: Vec<&str> = members.iter().map(|(_, node)| node.description.hostname.as_str()).collect();
+    for (source, report) in names.iter().zip(&reports) {
+        for target in report.without_https.iter().filter_map(|index| names.get(*index)) {
+            eprintln!(
+                "WARNING: {source} cannot reach 443/tcp on {target}: open it, or HTTPS routes to tasks there get 502"
+            );
+        }
+    }
     let closed = describe_closed_ports(&names, &addresses, vxlan_port, &reports);
     if !closed.is_empty() {
         bail!(

@@ -8,6 +8,7 @@ use anyhow::{Context, Result};
 use futures_util::future::join_all;
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 use serde::{Deserialize, Serialize};
+use skep_model::https_routing::HTTPS_PORT;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -41,6 +42,9 @@ pub(super) struct ProbeReport {
     pub(super) unreachable: BTreeSet<usize>,
     /// The servers whose datagrams did not arrive here.
     pub(super) unheard: BTreeSet<usize>,
+    /// The servers at which a connection to port 443 is neither accepted nor refused.
+    #[serde(default)]
+    pub(super) without_https: BTreeSet<usize>,
 }
 
 pub(super) async fn serve_probe() -> Result<()> {
@@ -60,8 +64,9 @@ pub(super) async fn serve_probe() -> Result<()> {
         return Ok(());
     }
     let report_and_wait = async {
-        let (unreachable, unheard) = tokio::join!(find_unreachable(&request), find_unheard(&request, &receiver));
-        println!("{}", serde_json::to_string(&ProbeReport { unreachable, unheard: unheard? })?);
+        let (unreachable, unheard, without_https) =
+            tokio::join!(find_unreachable(&request), find_unheard(&request, &receiver), find_without_https(&request));
+        println!("{}", serde_json::to_string(&ProbeReport { unreachable, unheard: unheard?, without_https })?);
         input.next_line().await?;
         Ok(())
     };
@@ -109,6 +114,18 @@ async fn find_unreachable(request: &ProbeRequest) -> BTreeSet<usize> {
     let attempts = request.peers().map(|(index, peer)| async move {
         let connected = tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(peer)).await;
         (!matches!(connected, Ok(Ok(_)))).then_some(index)
+    });
+    join_all(attempts).await.into_iter().flatten().collect()
+}
+
+/// Nothing listens on the port until there is a route, so a refusal counts as open.
+async fn find_without_https(request: &ProbeRequest) -> BTreeSet<usize> {
+    let attempts = request.peers().map(|(index, peer)| async move {
+        match tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect((peer.ip(), HTTPS_PORT))).await {
+            Ok(Ok(_)) => None,
+            Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused => None,
+            _ => Some(index),
+        }
     });
     join_all(attempts).await.into_iter().flatten().collect()
 }

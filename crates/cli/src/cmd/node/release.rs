@@ -5,11 +5,13 @@ use super::server::HostFacts;
 use crate::Edition;
 use anyhow::{Context, Result, bail, ensure};
 use flate2::Compression;
+use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use sha2::{Digest, Sha256};
 use skep_tls::ServerTrustPolicy;
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::io::Read;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -117,6 +119,27 @@ impl Release {
 }
 
 impl Artifact {
+    /// Returns the files in the archive's top directory, by name.
+    ///
+    /// # Errors
+    /// It is no archive.
+    pub(super) fn unpack(&self) -> Result<BTreeMap<String, Self>> {
+        let mut files = BTreeMap::new();
+        for entry in tar::Archive::new(GzDecoder::new(self.content.as_slice())).entries()? {
+            let mut entry = entry?;
+            let path = entry.path()?.into_owned();
+            if entry.header().entry_type().is_file()
+                && path.components().count() == 2
+                && let Some(name) = path.file_name()
+            {
+                let mut content = Vec::new();
+                entry.read_to_end(&mut content)?;
+                files.insert(name.to_string_lossy().into_owned(), Self::new(content));
+            }
+        }
+        Ok(files)
+    }
+
     fn new(content: Vec<u8>) -> Self {
         Self { sha256: hex::encode(Sha256::digest(&content)), content }
     }
@@ -291,5 +314,17 @@ mod tests {
         let ascending = ["0.3.0", "0.4.0-rc1", "0.4.0", "0.10.0", "1.0.0"];
         assert!(ascending.is_sorted_by_key(|version| version_order(version)));
         assert_eq!(skep_version("28.2.2+skep-0.3.0"), "0.3.0");
+    }
+
+    #[test]
+    fn an_archive_is_unpacked_for_a_server_without_tar() {
+        let mut archive = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::fast()));
+        for path in ["skep-1/install.sh", "skep-1/docs/limits.md"] {
+            let mut header = tar::Header::new_ustar();
+            header.set_size(2);
+            archive.append_data(&mut header, path, &b"ok"[..]).unwrap();
+        }
+        let files = Artifact::new(archive.into_inner().unwrap().finish().unwrap()).unpack().unwrap();
+        assert_eq!((files.len(), files["install.sh"].content.as_slice()), (1, &b"ok"[..]));
     }
 }

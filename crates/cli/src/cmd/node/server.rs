@@ -17,6 +17,8 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 const FACTS_SCRIPT: &str = r#"echo "uid=$(id -u)"; echo "system=$(uname -s)"; echo "architecture=$(uname -m)"
 echo "identity=$(uname -n) $(cat /proc/sys/kernel/random/boot_id 2>/dev/null)"
 echo "connection=$SSH_CONNECTION"; test -d /run/systemd/system && echo systemd=yes
+echo "libc=$(getconf GNU_LIBC_VERSION 2>/dev/null)"; command -v skep >/dev/null && echo skep=yes
+command -v tar >/dev/null && command -v gzip >/dev/null && echo tar=yes
 echo "package=$(dpkg-query --show --showformat='${db:Status-Status}' skep 2>/dev/null)""#;
 /// Succeeds if the daemon responds.
 const DAEMON_CHECK: [&str; 4] = ["skep", "--context", "default", "version"];
@@ -41,6 +43,11 @@ pub(super) struct HostFacts {
     /// The server's own address on which the SSH connection arrived.
     pub(super) ssh_address: Option<IpAddr>,
     pub(super) has_systemd: bool,
+    /// Whether it has both `tar` and `gzip`.
+    pub(super) has_tar: bool,
+    /// The major and minor version, if the server tells it.
+    pub(super) glibc: Option<(u32, u32)>,
+    pub(super) has_skep: bool,
     /// Whether skep is installed as a Debian package.
     pub(super) has_package: bool,
 }
@@ -169,16 +176,26 @@ impl HostFacts {
             architecture: value("architecture").to_owned(),
             ssh_address: value("connection").split(' ').nth(2).and_then(|address| address.parse().ok()),
             has_systemd: value("systemd") == "yes",
+            has_tar: value("tar") == "yes",
+            glibc: parse_glibc_version(value("libc")),
+            has_skep: value("skep") == "yes",
             has_package: !matches!(value("package"), "" | "not-installed" | "config-files"),
         })
     }
+}
+
+fn parse_glibc_version(text: &str) -> Option<(u32, u32)> {
+    let mut numbers = text.strip_prefix("glibc ")?.split('.');
+    Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
 }
 
 fn stdout_of_success(output: Output) -> Result<String> {
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    match String::from_utf8_lossy(&output.stderr).trim() {
+    // A cloud image refuses root with a line on stdout, which names the user to log in as.
+    let streams = [&output.stderr, &output.stdout].map(|bytes| String::from_utf8_lossy(bytes).trim().to_owned());
+    match streams.join("\n").trim() {
         "" => bail!("the command ended with {}", output.status),
         messages => bail!("{messages}"),
     }
@@ -211,5 +228,19 @@ mod tests {
     fn other_systems_and_talkative_shells_are_refused() {
         assert!(HostFacts::parse("uid=0\nsystem=Darwin\n").unwrap_err().to_string().contains("Darwin"));
         assert!(HostFacts::parse("Welcome\nuid=0\nsystem=Linux\n").unwrap_err().to_string().contains("Welcome"));
+    }
+
+    #[test]
+    fn a_refusal_on_stdout_is_shown() {
+        let output = std::process::Command::new("sh").args(["-c", "echo Please login as ubuntu; exit 142"]).output();
+        assert_eq!(stdout_of_success(output.unwrap()).unwrap_err().to_string(), "Please login as ubuntu");
+    }
+
+    #[test]
+    fn the_version_of_glibc_is_read() {
+        assert_eq!(
+            ["glibc 2.31", "glibc 2.40.9000", ""].map(parse_glibc_version),
+            [Some((2, 31)), Some((2, 40)), None]
+        );
     }
 }
