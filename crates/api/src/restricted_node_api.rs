@@ -13,9 +13,9 @@ use crate::node_forwarding::is_task_container;
 use crate::request_log::log_request;
 use crate::route::{
     access_log, build, container_files_and_stats, container_streams, containers, events, exec, images,
-    local_volume_backups, networks, node_load, packet_trace, port_conflicts, port_forwarding, proxy_problems,
-    request_samples, resource_usage_and_change_feed, verify_kernel_network_state, volume_backup_and_move,
-    volume_mirrors, volumes,
+    local_volume_backups, networks, node_load, packet_trace, port_conflicts, port_forwarding, port_obstacles,
+    proxy_problems, request_samples, resource_usage_and_change_feed, verify_kernel_network_state,
+    volume_backup_and_move, volume_mirrors, volumes,
 };
 use crate::version::{VersionMiddleware, page_not_found_response};
 use async_trait::async_trait;
@@ -29,6 +29,7 @@ use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use skep_engine::Engine;
 use skep_manager::ControlApi;
+use skep_model::alerts::ROUTE_OUTAGES_PATH;
 use skep_model::autoscaling::NODE_LOAD_PATH;
 use skep_model::id::NodeId;
 use skep_model::request_watch::REQUEST_SAMPLES_PATH;
@@ -58,6 +59,8 @@ impl RestrictedNodeApi {
             .route(access_log::NODE_PATH, get(access_log::read_local_page))
             .route(proxy_problems::NODE_PATH, get(proxy_problems::list_local_problems))
             .route(port_conflicts::NODE_PATH, get(port_conflicts::list_local_taken_ports))
+            .route(port_obstacles::NODE_PATH, get(port_obstacles::report_local_obstacles))
+            .route(ROUTE_OUTAGES_PATH, get(proxy_problems::list_local_outages))
             .route(packet_trace::PATH, get(packet_trace::trace_service_on_this_node))
             .route(verify_kernel_network_state::PATH, get(verify_kernel_network_state::verify_local_network_state))
             .route("/containers/{name}/json", get(containers::inspect))
@@ -136,7 +139,7 @@ fn check_request_allowed(engine: &Engine, method: &Method, path: &str) -> Result
         || path.starts_with(volume_backup_and_move::PREFIX)
         || path.starts_with(local_volume_backups::PREFIX)
         || path.starts_with(volume_mirrors::PREFIX)
-        || path == port_conflicts::NODE_PATH
+        || [port_conflicts::NODE_PATH, port_obstacles::NODE_PATH, ROUTE_OUTAGES_PATH].contains(&path)
         || [access_log::NODE_PATH, proxy_problems::NODE_PATH, NODE_LOAD_PATH, REQUEST_SAMPLES_PATH].contains(&path)
         || [resource_usage_and_change_feed::LOAD_PATH, packet_trace::PATH, verify_kernel_network_state::PATH]
             .contains(&path)

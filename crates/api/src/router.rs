@@ -130,6 +130,7 @@ fn network_routes() -> Router<ApiBackend> {
     Router::new()
         .route(packet_trace::PATH, get(packet_trace::trace_service))
         .route(verify_kernel_network_state::PATH, get(verify_kernel_network_state::verify_network_state))
+        .route(skep_api_types::ports::OBSTACLES_PATH, get(crate::route::port_obstacles::list_obstacles))
         .route(skep_api_types::ports::CONFLICTS_PATH, get(crate::route::port_conflicts::list_conflicts))
         .route("/networks", get(networks::list))
         .route("/networks/", get(networks::list))

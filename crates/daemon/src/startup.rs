@@ -174,6 +174,7 @@ async fn serve_until_shutdown(
     if serves {
         tokio::select! {
             () = ending.signals.handle_until_shutdown(reloaded) => {}
+            () = host_info::follow_hostname(&facts) => {}
             () = resync_network_on_netd_restart(netd, &roles) => {}
         }
     }

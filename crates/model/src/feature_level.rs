@@ -35,6 +35,10 @@ impl FeatureLevel {
     pub const LIMITED_ACCESS: Self = Self(0, 4);
     /// Patterns of stacks in identities, and networks that are shared with stacks.
     pub const STACK_SHARING: Self = Self(0, 5);
+    /// Nodes report what closes their ports.
+    pub const PORT_OBSTACLES: Self = Self(0, 5);
+    /// Leaders obey a mute and the webhooks of stacks, and nodes report the routes that fail.
+    pub const ALERT_ROUTING: Self = Self(0, 5);
     /// The first level whose nodes report the latest requests to their tasks.
     pub const REQUEST_SAMPLES: Self = Self(0, 5);
     /// The first level whose managers store the state of alerts and of certificate orders as kinds of their own.

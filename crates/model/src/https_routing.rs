@@ -234,6 +234,7 @@ pub struct ProxyStatus {
     pub watches_tasks: bool,
     /// The latest 502, 503 or 504 of each kind that this proxy has generated, by service.
     pub errors: BTreeMap<String, Vec<GatewayError>>,
+    pub outages: Vec<crate::alerts::RouteOutage>,
     /// The load of each autoscaled service. As for `requests`, a change causes no report.
     pub load: BTreeMap<String, RequestLoad>,
     /// The services for which requests are held until a task has started.

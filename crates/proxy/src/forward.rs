@@ -73,6 +73,7 @@ pub(crate) async fn handle_request(
     let mut response = without_body_if(is_head, response);
     if is_first {
         routed.counters.record_response(response.status(), began.elapsed());
+        routed.counters.outages.record(&policy.place, response.status(), routed.origin.is_https);
         let report = headers::take_report(response.headers_mut());
         policy.rewrite_response(response.headers_mut(), routed.origin);
         if let Some(accepted) = accepted_encodings {

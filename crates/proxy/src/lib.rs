@@ -29,6 +29,7 @@ mod request_samples;
 mod response_body;
 mod retries;
 mod route_entry;
+mod route_outages;
 mod route_policy;
 mod routing_table;
 pub mod sample_socket;

@@ -47,6 +47,7 @@ impl ProxyState {
         let mut status = ProxyStatus::default();
         for (service, counters) in self.routing_table().iter().flat_map(|table| &table.counts) {
             status.requests.insert(service.clone(), counters.current_counts());
+            status.outages.extend(counters.outages.current(service));
             let load = counters.load.current();
             status.load.extend((load.started > 0).then(|| (service.clone(), load)));
             let errors = counters.recent_errors();

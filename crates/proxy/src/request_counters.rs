@@ -2,6 +2,7 @@
 
 use crate::error_response::{MAINTENANCE, ProxyError};
 use crate::request_samples::RequestSamples;
+use crate::route_outages::RouteOutages;
 use crate::service_load::ServiceLoad;
 use http::StatusCode;
 use skep_model::https_routing::{GatewayError, RequestCounts};
@@ -20,6 +21,7 @@ pub(crate) struct RequestCounters {
     waited_us: AtomicU64,
     pub(crate) load: Arc<ServiceLoad>,
     pub(crate) samples: RequestSamples,
+    pub(crate) outages: RouteOutages,
     /// Limits the log lines for each kind of error.
     errors: KeyedLogLimiter<&'static str>,
     /// The latest error of each kind.
@@ -34,6 +36,7 @@ impl RequestCounters {
             waited_us: AtomicU64::new(0),
             load: Arc::new(ServiceLoad::new()),
             samples: RequestSamples::new(),
+            outages: RouteOutages::default(),
             errors: KeyedLogLimiter::default(),
             latest: Mutex::default(),
         }

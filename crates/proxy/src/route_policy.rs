@@ -22,6 +22,8 @@ const USER_HEADERS: [&str; 4] = ["x-forwarded-user", "remote-user", "x-auth-requ
 pub(crate) struct RoutePolicy {
     /// The route's path prefix.
     pub(crate) path: String,
+    /// The route's host name and path prefix.
+    pub(crate) place: String,
     allow: Vec<IpNet>,
     pub(crate) plain: PlainHttp,
     redirect: Option<Redirect>,
@@ -63,6 +65,7 @@ impl RoutePolicy {
         let has_queries = settings.access_log == AccessLogging::PathAndQuery;
         Ok(Self {
             path: site.route.path.clone(),
+            place: format!("{}{}", site.route.host, site.route.path),
             allow: settings.allow.clone(),
             plain: settings.plain,
             redirect: settings.redirect.clone(),

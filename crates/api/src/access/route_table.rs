@@ -190,6 +190,7 @@ const FOR_ADMINISTRATORS: &[&str] = &[
     "/skep/certificates/{name}/renew",
     "/skep/local-standbys",
     "/skep/local-standbys/{name}/extract",
+    "/skep/ports/obstacles",
     "/skep/repository/backups",
     "/skep/repository/restore",
     "/skep/standbys/{name}/failover",

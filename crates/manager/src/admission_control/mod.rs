@@ -83,7 +83,7 @@ impl ClusterPortAcceptor {
                 connection = connection => connection,
             };
             let (stream, address) = match stream {
-                Ok(accepted) => accepted,
+                Ok((stream, from)) => (stream, SocketAddr::new(from.ip().to_canonical(), from.port())),
                 Err(error) => {
                     if troubles.record_failure(&error, std::time::Instant::now()).is_some() {
                         tracing::warn!(%error, "cannot accept a connection");

@@ -37,6 +37,7 @@ mod network_store;
 mod network_traces;
 mod network_truth;
 mod node_add;
+mod occupied_host;
 mod power;
 mod quiet;
 mod reach;
@@ -71,6 +72,7 @@ const LONG: &[&str] = &[
     "access_through_ssh",
     "access_with_a_client_of_0_4",
     "alerts_of_every_cause_arrive_once",
+    "alerts_of_silent_causes_wait_for_a_mute",
     "another_managers_address_is_no_second_vote",
     "autoscaling_follows_the_load",
     "autoscaling_holds_requests_for_a_slow_start",
@@ -126,6 +128,7 @@ const LONG: &[&str] = &[
     "nemesis",
     "node_add_names_each_obstacle_and_continues",
     "node_upgrade_stops_at_a_node_that_does_not_return",
+    "occupied_host_names_what_closes_a_port",
     "power_cuts_lose_no_container_and_no_image",
     "power_cuts_of_any_manager_lose_no_write",
     "power_cuts_of_the_only_manager_lose_no_write",
@@ -220,6 +223,7 @@ fn main() {
         network_input::SCENARIOS,
         distant::SCENARIOS,
         firewalls::SCENARIOS,
+        occupied_host::SCENARIOS,
         name_servers::SCENARIOS,
         host_network::SCENARIOS,
         security::SCENARIOS,

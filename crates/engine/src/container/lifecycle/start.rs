@@ -160,6 +160,7 @@ impl ContainerLifecycle {
         Box::pin(async move {
             let run_dir = self.paths.container_run_dir(&info.id);
             plugin::run_dir::prepare_plugin_run_dir(&self.paths, info).map_err(start_error_to_exit_record)?;
+            self.networks.make_way_for_docker(info).await.map_err(start_error_to_exit_record)?;
             self.volumes.mount_container_volumes(info).await.map_err(start_error_to_exit_record)?;
             let planned =
                 self.networks.prepare_container_network(info, &|name| self.registry.find_container_info(name));
