@@ -191,6 +191,7 @@ const FOR_ADMINISTRATORS: &[&str] = &[
     "/skep/disk",
     "/skep/local-standbys",
     "/skep/local-standbys/{name}/extract",
+    "/skep/ports/obstacles",
     "/skep/repository/backups",
     "/skep/repository/restore",
     "/skep/standbys/{name}/failover",

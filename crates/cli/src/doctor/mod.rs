@@ -21,7 +21,8 @@ use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
 use finding::{Finding, Severity};
 use serde_json::{Value, json};
-use skep_api_types::ports::{CONFLICTS_PATH, PortConflicts};
+use skep_api_types::network::HostFinding;
+use skep_api_types::ports::{CONFLICTS_PATH, OBSTACLES_PATH, PortConflicts};
 use skep_api_types::system::Info;
 use std::path::PathBuf;
 use swarm_checks::SwarmFacts;
@@ -58,6 +59,11 @@ pub(crate) async fn run_doctor(client: &Client, flags: &DoctorFlags) -> CommandR
         && let Ok(report) = client.get_decoded(skep_api_types::disk::DISK_PATH).await
     {
         disk_checks::add_disk_findings(&mut found, &report);
+    }
+    if info.is_ok() {
+        // A daemon before 0.5 has no such endpoint, and a silent network service is a separate finding.
+        let obstacles: Vec<HostFinding> = client.get_decoded(OBSTACLES_PATH).await.unwrap_or_default();
+        found.extend(obstacles.iter().map(network_checks::conflict_to_finding));
     }
     if info.is_ok_and(|info| info.swarm.control_available) {
         // A manager before 0.5 has no such endpoint.
