@@ -238,6 +238,23 @@ pub struct ProxyStatus {
     pub load: BTreeMap<String, RequestLoad>,
     /// The services for which requests are held until a task has started.
     pub awaited: BTreeSet<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub notices: Vec<ProxyNotice>,
+}
+
+/// Something that a proxy has recently done about clients that take too much.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ProxyNotice {
+    /// `None` if it concerns all services.
+    pub service: Option<String>,
+    /// Continues "the proxy".
+    pub action: String,
+    /// The reason for the last time, with the client's address.
+    pub cause: String,
+    pub last_at: Timestamp,
+    /// How often it has happened since the last quiet period.
+    pub count: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -12,6 +12,9 @@ pub struct RouteSettings {
     /// The htpasswd file of the users who may use the route. An empty file admits nobody.
     pub basic_auth: Option<SecretBytes>,
     pub forward_auth: Option<ForwardAuth>,
+    /// Whether CORS preflights pass without authentication.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub open_preflight: bool,
     pub request_headers: Vec<HeaderRule>,
     pub response_headers: Vec<HeaderRule>,
     /// The value of `Strict-Transport-Security`, or empty.

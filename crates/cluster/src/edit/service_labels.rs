@@ -21,6 +21,8 @@ pub(super) fn fill_spec_from_labels(
     present: Option<&Service>,
 ) -> Result<ServiceSpec> {
     labels::service::validate_labels(&spec.labels).map_err(invalid_argument_error)?;
+    labels::routes::validate_new_hosts(&spec.labels, present.map(|service| &service.spec.labels))
+        .map_err(invalid_argument_error)?;
     crate::standbys::validate_standby_settings(store, &spec).map_err(invalid_argument_error)?;
     crate::autoscaling::validate_autoscaling(&spec).map_err(invalid_argument_error)?;
     let access = labels::service::parse_host_privileges(&spec.labels).map_err(invalid_argument_error)?;

@@ -74,6 +74,19 @@ pub(crate) fn validate_route_labels(labels: &Labels) -> Result<(), String> {
     routes.iter().try_for_each(|route| validate_combination(labels, route, &routes))
 }
 
+/// Refuses a host name with a dash at either end of a part, unless the service has it in its `present` labels: skep 0.4
+/// accepted such names.
+pub(crate) fn validate_new_hosts(labels: &Labels, present: Option<&Labels>) -> Result<(), String> {
+    let known = present.and_then(|labels| HttpsRoute::from_labels(labels).ok()).unwrap_or_default();
+    for HttpsRoute { host, .. } in HttpsRoute::from_labels(labels).map_err(|error| error.message)? {
+        let has_outer_dash = host.split('.').any(|part| part.starts_with('-') || part.ends_with('-'));
+        if has_outer_dash && !known.iter().any(|route| route.host == host) {
+            return Err(format!("HTTPS route {host}: no part of a host name begins or ends with a dash: remove it"));
+        }
+    }
+    Ok(())
+}
+
 /// A place that matches nothing is an error, because the label may have been meant to protect something.
 fn validate_place(label: &SettingLabel<'_>, routes: &[HttpsRoute]) -> Result<(), String> {
     let SettingLabel { key, name, place: Some(text), .. } = label else { return Ok(()) };
@@ -222,6 +235,7 @@ fn apply_label<'a>(parsed: &mut ParsedRoute<'a>, key: &str, value: &'a str) -> R
             let bytes = skep_units::size::parse(value).and_then(|bytes| u64::try_from(bytes).ok());
             parsed.body_bytes_max = bytes.ok_or_else(|| wrong("a size such as 256m"))?;
         }
+        skep_settings::HTTPS_OPEN_PREFLIGHT => settings.open_preflight = switch()?,
         skep_settings::HTTPS_PLAIN => {
             settings.plain = match value {
                 "redirect" => PlainHttp::Redirect,
@@ -465,6 +479,16 @@ mod tests {
                     proptest::prop_assert!(!text.contains(['\r', '\n', '\0']));
                 }
             }
+        }
+    }
+
+    #[test]
+    fn only_a_stored_host_may_have_an_outer_dash() {
+        let labels = |host| Labels::from([(skep_settings::HTTPS.to_owned(), format!("{host}:80"))]);
+        assert!(validate_new_hosts(&labels("xn--a-b.test"), None).is_ok());
+        for wrong in ["-a.test", "a-.test", "*.-a.test"].map(labels) {
+            assert!(validate_new_hosts(&wrong, None).is_err());
+            assert!(validate_new_hosts(&wrong, Some(&wrong)).is_ok());
         }
     }
 }

@@ -15,6 +15,7 @@ pub const HTTPS_FORWARD_AUTH_HEADERS: &str = "skep.https-forward-auth-headers";
 pub const HTTPS_HSTS: &str = "skep.https-hsts";
 pub const HTTPS_MAINTENANCE: &str = "skep.https-maintenance";
 pub const HTTPS_MAX_BODY: &str = "skep.https-max-body";
+pub const HTTPS_OPEN_PREFLIGHT: &str = "skep.https-open-preflight";
 pub const HTTPS_PLAIN: &str = "skep.https-plain";
 pub const HTTPS_REDIRECT: &str = "skep.https-redirect";
 pub const HTTPS_REQUEST_HEADERS: &str = "skep.https-request-headers";
@@ -140,6 +141,15 @@ pub const ROUTE_SETTINGS: &[Setting] = &[
         value_type: ValueType::Size,
         help: "Maximum body size of a request",
         needs: Some(HTTPS),
+        access: Access::Deploy,
+        ..Setting::BASE
+    },
+    Setting {
+        label: HTTPS_OPEN_PREFLIGHT,
+        value_type: ValueType::Switch,
+        help: "Pass CORS preflights to the tasks without authentication (true, false)",
+        needs: Some(HTTPS),
+        level: Level::WhenSet(0, 5),
         access: Access::Deploy,
         ..Setting::BASE
     },
