@@ -1,6 +1,8 @@
 //! A proxy backend and its connection pool. A backend is a task on this node or the proxy of another node.
 
+use crate::budget::{Budget, LimitedReads, MeteredSocket, Protocol, RequestClaim, SocketClaim};
 use crate::certificates::ClientConfigs;
+use crate::client_turns::ClientTurns;
 use crate::headers::{HEADERS_MAX, PEER_HEADERS_MAX};
 use crate::peer_monitor::{PeerMonitor, RequestInFlight};
 use crate::peer_stream::PeerStream;
@@ -13,7 +15,7 @@ use crate::worker_threads;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::client::conn::{TrySendError, http1, http2};
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use skep_model::id::TaskId;
 use std::error::Error;
@@ -28,7 +30,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-/// Maximum number of connections that a worker thread opens to one backend at a time. Further requests wait in order,
+/// Maximum number of connections that a worker thread opens to one backend at a time. Clients wait in turns,
 /// and take a connection that has become idle meanwhile. A thousand simultaneous handshakes would all time out.
 const OPENING_TO_TASK_MAX: usize = 8;
 /// The same for another node. It is higher, because each handshake takes two round trips over the network.
@@ -45,8 +47,10 @@ const POOL_IDLE_TIMEOUT: Duration = Duration::from_millis(1900);
 /// Idle time and interval of the TCP keepalive probes that detect a node that has lost power.
 const PROBE_AFTER: Duration = Duration::from_secs(2);
 const PROBES: u32 = 3;
-/// The bytes of a gRPC response that the proxy accepts before its client has read them.
-const STREAM_WINDOW_BYTES: u32 = 512 * 1024;
+/// The longest head of a response, and what is queued of an upload.
+const BUFFER_BYTES_MAX: usize = 128 * 1024;
+/// What is queued of an upload over HTTP/2.
+const SEND_BUFFER_BYTES: usize = 16 * 1024;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum BackendAddress {
@@ -79,7 +83,7 @@ pub(crate) struct Backend {
     /// One connection pool per worker thread.
     pools: Vec<Mutex<ConnectionPool>>,
     /// The permits to open a connection, one set per worker thread.
-    opening_permits: Vec<Semaphore>,
+    opening_permits: Vec<(ClientTurns, Semaphore)>,
     failed_at: RwLock<Option<Instant>>,
     /// If the backend is another node's proxy, the monitor that tracks whether that node responds.
     monitor: Option<Arc<PeerMonitor>>,
@@ -95,12 +99,17 @@ type ConnectionPool = [Vec<(Connection, Instant)>; 2];
 
 /// A connection serves one request at a time, even with HTTP/2. Streams of one connection share its flow control window
 /// and its limit of streams, so a client that does not read would stall the calls of all others.
-enum Connection {
+struct Connection {
+    sender: Sender,
+    socket: Arc<SocketClaim>,
+}
+
+enum Sender {
     Http1(http1::SendRequest<RequestBody>),
     Http2(http2::SendRequest<RequestBody>),
 }
 
-impl Connection {
+impl Sender {
     /// Whether the connection is open and has finished its last response.
     fn is_ready(&self) -> bool {
         match self {
@@ -148,6 +157,7 @@ pub(crate) enum FailureKind {
 pub(crate) struct BackendLease {
     backend: Arc<Backend>,
     connection: Option<Connection>,
+    pub(crate) claim: Arc<RequestClaim>,
     stop_delay: StopDelay,
     _in_flight: Option<RequestInFlight>,
     /// Counts the request as load of an autoscaled service.
@@ -155,6 +165,7 @@ pub(crate) struct BackendLease {
 }
 
 pub(crate) struct SendOptions<F> {
+    pub(crate) claim: Arc<RequestClaim>,
     /// Whether to use HTTP/2 instead of HTTP/1.1.
     pub(crate) is_http2: bool,
     /// Whether the request is safe to retry on another backend, even if this one may have received it.
@@ -174,10 +185,29 @@ impl BackendLease {
 
 impl Drop for BackendLease {
     fn drop(&mut self) {
-        let Some(connection) = self.connection.take().filter(|connection| !connection.is_closed()) else { return };
-        let idle = &mut self.backend.lock_connection_pool()[usize::from(matches!(connection, Connection::Http2(_)))];
+        self.claim.set_backend(None);
+        if self.claim.is_ended() {
+            return;
+        }
+        let Some(connection) = self.connection.take().filter(|connection| !connection.sender.is_closed()) else {
+            return;
+        };
+        let idle = &mut self.backend.lock_connection_pool()[usize::from(matches!(connection.sender, Sender::Http2(_)))];
         if idle.len() < IDLE_MAX {
             idle.push((connection, Instant::now()));
+        }
+    }
+}
+
+/// Spawns the tasks of an HTTP/2 connection. The first one owns the socket, so the socket's claim can end it.
+#[derive(Clone)]
+struct ConnectionExecutor(Arc<Mutex<Option<Arc<SocketClaim>>>>);
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for ConnectionExecutor {
+    fn execute(&self, work: F) {
+        let task = tokio::spawn(work);
+        if let Some(socket) = skep_os::lock_ignoring_poison(&self.0).take() {
+            socket.set_task(task.abort_handle());
         }
     }
 }
@@ -205,7 +235,9 @@ impl Backend {
             tls,
             task_use,
             pools: (0..*worker_threads::COUNT).map(|_| Mutex::default()).collect(),
-            opening_permits: (0..*worker_threads::COUNT).map(|_| Semaphore::new(opening_max)).collect(),
+            opening_permits: (0..*worker_threads::COUNT)
+                .map(|_| (ClientTurns::new(opening_max), Semaphore::new(opening_max)))
+                .collect(),
             failed_at: RwLock::default(),
         }
     }
@@ -230,27 +262,28 @@ impl Backend {
         request: Request<RequestBody>,
         options: SendOptions<impl Fn() -> bool>,
     ) -> Result<(Response<Incoming>, BackendLease), Box<SendFailure>> {
-        let SendOptions { is_http2, is_repeatable, needs_new_connection, stop_delay, has_alternative } = options;
+        let SendOptions { claim, is_http2, is_repeatable, needs_new_connection, stop_delay, has_alternative } = options;
         let in_flight = self.monitor.as_ref().map(|monitor| monitor.begin_request());
         let take_idle = || if needs_new_connection { None } else { self.take_idle_connection(is_http2) };
         let (mut connection, kind) = match take_idle() {
             Some(connection) => (connection, FailureKind::ReusedConnection),
             None => {
-                let connecting = Box::pin(self.wait_for_connection(is_http2, take_idle, &has_alternative));
+                let connecting = Box::pin(self.wait_for_connection(&claim, is_http2, take_idle, &has_alternative));
                 match self.await_unless_node_unresponsive(connecting, &has_alternative).await.flatten() {
                     Ok(connection) => connection,
                     Err(error) => return Err(self.record_failed_connection(request, &error)),
                 }
             }
         };
+        claim.set_backend(Some(connection.socket.clone()));
         let may_repeat = || is_repeatable && has_alternative();
-        let outcome = self.await_unless_node_unresponsive(pin!(connection.send(request)), may_repeat).await;
+        let outcome = self.await_unless_node_unresponsive(pin!(connection.sender.send(request)), may_repeat).await;
         match outcome {
             Ok(Ok(response)) => {
                 let connection = Some(connection);
                 Ok((
                     response,
-                    BackendLease { backend: self, connection, stop_delay, _in_flight: in_flight, load: None },
+                    BackendLease { backend: self, connection, claim, stop_delay, _in_flight: in_flight, load: None },
                 ))
             }
             Ok(Err(mut error)) => {
@@ -296,11 +329,16 @@ impl Backend {
         Ok(work.await)
     }
 
+    pub(crate) fn close_stale_connections(&self) {
+        for pool in &self.pools {
+            skep_os::lock_ignoring_poison(pool).iter_mut().for_each(remove_stale);
+        }
+    }
+
     fn take_idle_connection(&self, is_http2: bool) -> Option<Connection> {
         let idle = &mut self.lock_connection_pool()[usize::from(is_http2)];
-        let stale = idle.partition_point(|(_, since)| since.elapsed() >= POOL_IDLE_TIMEOUT);
-        idle.drain(..stale);
-        let at = idle.iter().rposition(|(connection, _)| connection.is_ready())?;
+        remove_stale(idle);
+        let at = idle.iter().rposition(|(connection, _)| connection.sender.is_ready())?;
         Some(idle.remove(at).0)
     }
 
@@ -308,12 +346,14 @@ impl Backend {
     /// a failure on that connection has.
     async fn wait_for_connection(
         &self,
+        claim: &RequestClaim,
         is_http2: bool,
         take_idle: impl Fn() -> Option<Connection>,
         has_alternative: impl Fn() -> bool,
     ) -> io::Result<(Connection, FailureKind)> {
-        let permits = &self.opening_permits[worker_threads::current_worker_index()];
+        let (turns, permits) = &self.opening_permits[worker_threads::current_worker_index()];
         let had_to_wait = permits.available_permits() == 0;
+        let _turn = turns.wait(claim.client).await;
         let _permit = permits.acquire().await.map_err(io::Error::other)?;
         if let Some(connection) = take_idle() {
             return Ok((connection, FailureKind::ReusedConnection));
@@ -321,46 +361,77 @@ impl Backend {
         if had_to_wait && self.is_failing() && has_alternative() {
             return Err(io::Error::other("the attempts of earlier requests have failed"));
         }
-        Ok((self.open_connection(is_http2, has_alternative).await?, FailureKind::Other))
+        // The box keeps the requests small that still wait.
+        Ok((Box::pin(self.open_connection(claim.budget(), is_http2, has_alternative)).await?, FailureKind::Other))
     }
 
     /// The Tokio task that drives the connection reports its errors through the request that they affect.
-    async fn open_connection(&self, is_http2: bool, has_alternative: impl Fn() -> bool) -> io::Result<Connection> {
-        let stream = match self.place {
-            BackendAddress::Task(_, address) => connect_to_task(address, &self.process, &has_alternative).await?,
-            BackendAddress::Node(address) => timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??,
-        };
-        stream.set_nodelay(true)?;
+    async fn open_connection(
+        &self,
+        budget: &Arc<Budget>,
+        is_http2: bool,
+        has_alternative: impl Fn() -> bool,
+    ) -> io::Result<Connection> {
+        let stream = self.open_socket(budget, &has_alternative).await?;
+        let socket = stream.claim.clone();
         let handshake_timeout = if has_alternative() { CONNECT_TIMEOUT } else { LAST_HANDSHAKE_TIMEOUT };
-        let stream = TokioIo::new(timeout(handshake_timeout, self.start_tls_if_needed(stream, is_http2)).await??);
+        let stream = timeout(handshake_timeout, self.start_tls_if_needed(stream, is_http2)).await??;
+        let stream = TokioIo::new(LimitedReads::new(stream, socket.clone()));
         if is_http2 {
-            let mut builder = http2::Builder::new(TokioExecutor::new());
-            builder.initial_stream_window_size(STREAM_WINDOW_BYTES);
+            let window = budget.window_bytes();
+            socket.begin_protocol(Protocol::Http2 { stream_window: window, connection_window: window });
+            let mut builder = http2::Builder::new(ConnectionExecutor(Arc::new(Mutex::new(Some(socket.clone())))));
+            builder.initial_stream_window_size(window).max_send_buf_size(SEND_BUFFER_BYTES);
             let (sender, connection) = builder.handshake(stream).await.map_err(io::Error::other)?;
             tokio::spawn(connection);
-            return Ok(Connection::Http2(sender));
+            return Ok(Connection { sender: Sender::Http2(sender), socket });
         }
+        socket.begin_protocol(Protocol::Http1);
         let mut builder = http1::Builder::new();
+        builder.max_buf_size(BUFFER_BYTES_MAX);
         builder.max_headers(if self.place.is_node() { PEER_HEADERS_MAX } else { HEADERS_MAX });
         // RFC 9112, 5.1 and 5.2: a proxy repairs both.
         builder.allow_spaces_after_header_name_in_responses(true).allow_obsolete_multiline_headers_in_responses(true);
         let (sender, connection) =
             builder.preserve_header_case(true).handshake(stream).await.map_err(io::Error::other)?;
-        tokio::spawn(connection.with_upgrades());
-        Ok(Connection::Http1(sender))
+        socket.set_task(tokio::spawn(connection.with_upgrades()).abort_handle());
+        Ok(Connection { sender: Sender::Http1(sender), socket })
     }
 
-    async fn start_tls_if_needed(&self, stream: TcpStream, is_http2: bool) -> io::Result<Box<dyn BackendStream>> {
+    async fn open_socket(&self, budget: &Arc<Budget>, has_alternative: impl Fn() -> bool) -> io::Result<MeteredSocket> {
+        let connected = match self.place {
+            BackendAddress::Task(_, address) => {
+                connect_to_task(address, &self.process, budget.is_tight(), has_alternative).await
+            }
+            BackendAddress::Node(address) => timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await?,
+        };
+        if connected.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable) {
+            budget.record_lack_of_ports();
+        }
+        let stream = connected?;
+        stream.set_nodelay(true)?;
+        if self.place.is_node() {
+            enable_keepalive(&stream)?;
+        }
+        MeteredSocket::new(budget, stream)
+    }
+
+    async fn start_tls_if_needed(&self, stream: MeteredSocket, is_http2: bool) -> io::Result<Box<dyn BackendStream>> {
         let Some(tls) = &self.tls else { return Ok(Box::new(stream)) };
+        stream.claim.begin_tls();
         let name = ServerName::try_from(tls.server_name.clone()).map_err(io::Error::other)?;
         let connector = TlsConnector::from(tls.configs[usize::from(is_http2)].clone());
         let Some(monitor) = &self.monitor else {
             let advice = |error| io::Error::other(format!("{error}; https-task-protocol says that it speaks HTTPS"));
             return Ok(Box::new(connector.connect(name, stream).await.map_err(advice)?));
         };
-        enable_keepalive(&stream)?;
         Ok(Box::new(connector.connect(name, PeerStream::new(stream, monitor)).await?))
     }
+}
+
+fn remove_stale(idle: &mut Vec<(Connection, Instant)>) {
+    let stale = idle.partition_point(|(_, since)| since.elapsed() >= POOL_IDLE_TIMEOUT);
+    idle.drain(..stale);
 }
 
 /// Enables TCP keepalive, so that the kernel closes an idle connection within seconds if the other node disappears.

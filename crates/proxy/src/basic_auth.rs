@@ -1,17 +1,22 @@
 //! Basic authentication (RFC 7617) against an htpasswd file.
 
+use crate::client_address::ClientAddress;
+use crate::client_turns::ClientTurns;
 use crate::error_response::{ProxyError, TOO_MANY_LOGINS, UNAUTHORIZED};
+use crate::notices::{Notices, REPORTED_AGE_MAX};
 use crate::worker_threads;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::{HeaderMap, HeaderValue, header};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
 use skep_model::route_settings::{PasswordScheme, parse_htpasswd};
+use skep_os::lock_ignoring_poison as lock;
 use std::collections::{HashMap, HashSet};
-use std::sync::{LazyLock, PoisonError, RwLock};
+use std::sync::{LazyLock, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 use subtle::ConstantTimeEq;
 use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout_at};
 
 /// The longest user and password. The time of an apr1 hash grows with the password.
 const CREDENTIALS_BYTES_MAX: usize = 1024;
@@ -19,9 +24,17 @@ const CREDENTIALS_BYTES_MAX: usize = 1024;
 const ACCEPTED_MAX: usize = 4096;
 /// How long a login waits for its turn to be checked.
 const CHECK_WAIT_MAX: Duration = Duration::from_secs(10);
+/// From this many wrong passwords on, a client's logins wait behind those of others.
+const SUSPECT_FAILURES_MIN: u64 = 2;
+/// From this many on, the client is reported.
+const REPORTED_FAILURES_MIN: u64 = 10;
+/// For how many clients a route counts wrong passwords.
+const COUNTED_CLIENTS_MAX: usize = 1024;
 
 /// Limits hashing to half of the CPUs, so that guessing passwords slows down no other request.
 static HASHING: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(worker_threads::COUNT.div_ceil(2)));
+/// All suspects together get one place in the queues, however many addresses and routes they use.
+static SUSPECTS: Semaphore = Semaphore::const_new(1);
 
 pub(crate) struct BasicAuth {
     hashes: HashMap<Vec<u8>, (PasswordScheme, String)>,
@@ -29,6 +42,11 @@ pub(crate) struct BasicAuth {
     accepted: RwLock<HashSet<Vec<u8>>>,
     /// Lets one login of this route wait for `HASHING`, so that guesses at one route do not delay logins at others.
     turn: Semaphore,
+    /// Lets one login of each client wait for `turn`.
+    client_turns: ClientTurns,
+    /// Each client's number of wrong passwords, and the time of the last.
+    failures: Mutex<HashMap<ClientAddress, (u64, Instant)>>,
+    service: String,
 }
 
 impl BasicAuth {
@@ -40,11 +58,23 @@ impl BasicAuth {
         });
         // As in Apache, a user's first line counts.
         let hashes = entries.iter().rev().map(|entry| (entry.user.into(), (entry.scheme, entry.hash.to_owned())));
-        Self { hashes: hashes.collect(), accepted: RwLock::default(), turn: Semaphore::new(1) }
+        Self {
+            hashes: hashes.collect(),
+            accepted: RwLock::default(),
+            turn: Semaphore::new(1),
+            client_turns: ClientTurns::new(1),
+            failures: Mutex::default(),
+            service: service.to_owned(),
+        }
     }
 
     /// Returns the name of the user whose password the request carries.
-    pub(crate) async fn authenticate(&self, headers: &HeaderMap) -> Result<HeaderValue, ProxyError> {
+    pub(crate) async fn authenticate(
+        &self,
+        headers: &HeaderMap,
+        client: ClientAddress,
+        notices: &Notices,
+    ) -> Result<HeaderValue, ProxyError> {
         let credentials = decode_credentials(headers).ok_or(UNAUTHORIZED)?;
         let colon = credentials.iter().position(|byte| *byte == b':').ok_or(UNAUTHORIZED)?;
         let user = HeaderValue::from_bytes(&credentials[..colon]).map_err(|_| UNAUTHORIZED)?;
@@ -53,13 +83,24 @@ impl BasicAuth {
         if is_accepted() {
             return Ok(user);
         }
-        let turns = async { Some((self.turn.acquire().await.ok()?, HASHING.acquire().await.ok()?)) };
-        let waited = tokio::time::timeout(CHECK_WAIT_MAX, turns).await;
-        let (_turn, cpu) = waited.ok().flatten().ok_or(TOO_MANY_LOGINS)?;
+        let deadline = Instant::now() + CHECK_WAIT_MAX;
+        let refuse = |_| {
+            let cause = format!("too many passwords were waiting to be checked, the last from {client}");
+            notices.record(Some(&self.service), "refused logins with 429", cause, 1);
+            TOO_MANY_LOGINS
+        };
+        let _client_turn = timeout_at(deadline, self.client_turns.wait(client)).await.map_err(refuse)?;
         // A page's requests arrive together, and the first has been checked meanwhile.
         if is_accepted() {
             return Ok(user);
         }
+        // The semaphores are never closed.
+        let turns = async {
+            let is_suspect = self.recent_failures(client) >= SUSPECT_FAILURES_MIN;
+            let among_suspects = if is_suspect { SUSPECTS.acquire().await.ok() } else { None };
+            (among_suspects, self.turn.acquire().await, HASHING.acquire().await)
+        };
+        let (_among_suspects, _turn, cpu) = timeout_at(deadline, turns).await.map_err(refuse)?;
         let own = self.hashes.get(user.as_bytes());
         // An unknown user costs the time of a hash too, so that the time does not reveal who exists.
         let (scheme, hash) = own.or_else(|| self.hashes.values().next()).cloned().ok_or(UNAUTHORIZED)?;
@@ -69,6 +110,7 @@ impl BasicAuth {
             is_password_correct(&credentials[colon + 1..], scheme, &hash)
         });
         if !check.await.is_ok_and(|is_correct| is_correct && own.is_some()) {
+            self.record_failure(client, notices);
             return Err(UNAUTHORIZED);
         }
         let mut accepted = self.accepted.write().unwrap_or_else(PoisonError::into_inner);
@@ -77,6 +119,27 @@ impl BasicAuth {
         }
         accepted.insert(key.as_ref().to_vec());
         Ok(user)
+    }
+
+    fn recent_failures(&self, client: ClientAddress) -> u64 {
+        let counted = lock(&self.failures).get(&client).copied();
+        counted.filter(|(_, last)| last.elapsed() < REPORTED_AGE_MAX).map_or(0, |(count, _)| count)
+    }
+
+    /// The user's name is left out of the report, because people type their password there.
+    fn record_failure(&self, client: ClientAddress, notices: &Notices) {
+        let count = self.recent_failures(client) + 1;
+        if count >= REPORTED_FAILURES_MIN {
+            let cause = format!("{client} has sent {count} wrong passwords; https-allow limits who may try");
+            notices.record(Some(&self.service), "saw passwords being guessed", cause, 1);
+        }
+        let mut failures = lock(&self.failures);
+        failures.insert(client, (count, Instant::now()));
+        if failures.len() > COUNTED_CLIENTS_MAX
+            && let Some((&oldest, _)) = failures.iter().min_by_key(|(_, (_, last))| *last)
+        {
+            failures.remove(&oldest);
+        }
     }
 }
 
@@ -101,6 +164,8 @@ fn is_password_correct(password: &[u8], scheme: PasswordScheme, hash: &str) -> b
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client_address::test_client;
+    use std::sync::Arc;
 
     /// Written by Apache's `htpasswd` with `-B`, `-m` and `-s`, all for the password `pä:ss`.
     const FILE: &str = "bcrypt:$2y$05$eXPhtCrqIWuM2pRs4QgrYOTQsntyv7jmVnDPPkTjvrvJ4MunUzan6\n\
@@ -108,8 +173,17 @@ mod tests {
         sha1:{SHA}bGkQtTTkOUsshX+8+f+zizTHrUw=";
 
     async fn log_in(auth: &BasicAuth, credentials: &str) -> Result<HeaderValue, ProxyError> {
+        log_in_from(auth, credentials, 1, &Notices::default()).await
+    }
+
+    async fn log_in_from(
+        auth: &BasicAuth,
+        credentials: &str,
+        client: u8,
+        notices: &Notices,
+    ) -> Result<HeaderValue, ProxyError> {
         let value = format!("basic {}", STANDARD.encode(credentials)).parse().unwrap();
-        auth.authenticate(&HeaderMap::from_iter([(header::AUTHORIZATION, value)])).await
+        auth.authenticate(&HeaderMap::from_iter([(header::AUTHORIZATION, value)]), test_client(client), notices).await
     }
 
     #[tokio::test]
@@ -123,5 +197,22 @@ mod tests {
             }
         }
         assert_eq!(log_in(&BasicAuth::new(b"", "web"), "apr1:pä:ss").await, Err(UNAUTHORIZED));
+    }
+
+    #[tokio::test]
+    async fn a_login_overtakes_the_guesses_of_another_client_which_are_reported() {
+        let auth = Arc::new(BasicAuth::new(FILE.as_bytes(), "web"));
+        let notices = Arc::new(Notices::default());
+        let mut guesses = tokio::task::JoinSet::new();
+        for _ in 0..20 {
+            let auth = auth.clone();
+            let notices = notices.clone();
+            guesses.spawn(async move { log_in_from(&auth, "bcrypt:guess", 2, &notices).await });
+        }
+        guesses.join_next().await;
+        log_in(&auth, "bcrypt:pä:ss").await.unwrap();
+        assert!(auth.recent_failures(test_client(2)) < 10);
+        guesses.join_all().await;
+        assert!(notices.recent()[0].cause.starts_with("192.0.2.2 has sent 20 wrong passwords"));
     }
 }

@@ -26,6 +26,8 @@ pub(crate) const UNAUTHORIZED: ProxyError = error(StatusCode::UNAUTHORIZED, "a u
 pub(crate) const FORBIDDEN: ProxyError = error(StatusCode::FORBIDDEN, "the client's address is not allowed");
 pub(crate) const TOO_MANY_LOGINS: ProxyError =
     error(StatusCode::TOO_MANY_REQUESTS, "too many passwords are waiting to be checked");
+pub(crate) const OVER_SHARE: ProxyError =
+    error(StatusCode::TOO_MANY_REQUESTS, "the server is full, and this address has the most requests open");
 pub(crate) const MAINTENANCE: ProxyError =
     error(StatusCode::SERVICE_UNAVAILABLE, "the service is down for maintenance");
 pub(crate) const NO_AUTH_SERVICE: ProxyError =

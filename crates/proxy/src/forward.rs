@@ -5,6 +5,7 @@
 
 use crate::access_log::entry::AccessEntry;
 use crate::backend::BackendLease;
+use crate::budget::{EncoderSlot, RequestClaim};
 use crate::error_response::{
     BAD_RESPONSE, BROKEN_BODY, MALFORMED, NO_ROUTE, ProxyError, ProxyResponse, TOO_LARGE, TOO_MANY_HEADERS, TOO_SLOW,
     UNKNOWN_CODING,
@@ -20,10 +21,10 @@ use crate::request_counters::RequestCounters;
 use crate::response_body::ResponseBody;
 use crate::retries::Forwarding;
 use crate::route_policy::RoutePolicy;
-use crate::{compression, upgrade};
+use crate::{compression, entity_tags, stripped_prefix, upgrade};
 use http::request::Parts;
 use http::uri::Authority;
-use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use hyper::body::{Body, Incoming};
 use hyper::upgrade::OnUpgrade;
 use std::borrow::Cow;
@@ -36,6 +37,7 @@ use tokio::time::{Instant, timeout_at};
 /// A request whose route has been found.
 struct RoutedRequest<'a> {
     state: &'a ProxyState,
+    claim: &'a Arc<RequestClaim>,
     is_from_peer: bool,
     origin: Origin,
     authority: Authority,
@@ -50,12 +52,13 @@ pub(crate) async fn handle_request(
     state: &ProxyState,
     caller: RemotePeer,
     request: Request<Incoming>,
+    claim: &Arc<RequestClaim>,
 ) -> ProxyResponse {
     let began = Instant::now();
     let (mut head, body) = request.into_parts();
-    let body = RequestBody::new(body);
+    let body = RequestBody::new(body, claim);
     let is_head = head.method == Method::HEAD;
-    let routed = match find_route(state, caller, &mut head) {
+    let routed = match find_route(state, claim, caller, &mut head) {
         Ok(ControlFlow::Continue(routed)) => routed,
         Ok(ControlFlow::Break(response)) => return without_body_if(is_head, response),
         Err(error) => return without_body_if(is_head, error.into_response()),
@@ -64,19 +67,28 @@ pub(crate) async fn handle_request(
     let is_first = !caller.is_peer;
     let log = policy.access_log.as_ref().filter(|_| is_first);
     let mut entry = log.map(|log| AccessEntry::begin(log, &head, routed.origin, &routed.host));
-    let accepted_encodings = (is_first && policy.compresses).then(|| compression::accepted_encodings(&head));
+    let encoding = if is_first && policy.compresses { compression::choose_encoding(&head) } else { None };
+    // Clients keep their tags after compression has been turned off.
+    let cached_encoding = entity_tags::unmark_conditions(&mut head.headers);
+    let mut cookies = Vec::new();
     let wants_page = !policy.error_page.is_empty() && !headers::is_grpc(&head);
-    let response = match routed.respond(head, body, entry.as_deref_mut()).await {
+    let response = match routed.respond(head, body, entry.as_deref_mut(), &mut cookies).await {
         Ok(response) => response,
         Err(error) => routed.error_response(error, wants_page),
     };
     let mut response = without_body_if(is_head, response);
+    for cookie in cookies {
+        response.headers_mut().append(header::SET_COOKIE, cookie);
+    }
     if is_first {
         routed.counters.record_response(response.status(), began.elapsed());
         let report = headers::take_report(response.headers_mut());
         policy.rewrite_response(response.headers_mut(), routed.origin);
-        if let Some(accepted) = accepted_encodings {
-            response = Box::pin(compression::compress(accepted, response)).await;
+        if let Some(cached) = cached_encoding.filter(|_| response.status() == StatusCode::NOT_MODIFIED) {
+            entity_tags::mark(response.headers_mut(), cached);
+        }
+        if policy.compresses {
+            response = compression::compress(encoding, response, || EncoderSlot::take(claim));
         }
         if let Some(mut entry) = entry {
             entry.record_response(response.status(), report);
@@ -100,6 +112,7 @@ fn without_body_if(is_head: bool, mut response: ProxyResponse) -> ProxyResponse 
 /// Finds the request's route and normalises its path, or breaks with a response that needs no route.
 fn find_route<'a>(
     state: &'a ProxyState,
+    claim: &'a Arc<RequestClaim>,
     caller: RemotePeer,
     head: &mut Parts,
 ) -> Result<ControlFlow<ProxyResponse, RoutedRequest<'a>>, ProxyError> {
@@ -139,6 +152,7 @@ fn find_route<'a>(
     }
     Ok(ControlFlow::Continue(RoutedRequest {
         state,
+        claim,
         is_from_peer: caller.is_peer,
         origin,
         authority,
@@ -150,28 +164,40 @@ fn find_route<'a>(
 }
 
 impl RoutedRequest<'_> {
+    /// Leaves the authentication service's cookies in `cookies`. They go with an error too, as the old ones may be spent.
     async fn respond(
         &self,
         mut head: Parts,
         body: RequestBody,
         entry: Option<&mut AccessEntry>,
+        cookies: &mut Vec<HeaderValue>,
     ) -> Result<ProxyResponse, ProxyError> {
         let policy = &*self.policy;
         let is_first = !self.is_from_peer;
         if is_first && let Some(response) = policy.admit(&head, self.origin, &self.host)? {
             return Ok(response);
         }
-        let user = match policy.basic_auth.as_ref().filter(|_| is_first) {
-            Some(users) => Some(Box::pin(users.authenticate(&head.headers)).await?),
+        let is_exempt = policy.has_open_preflight && headers::is_preflight(&head) && body.is_end_stream();
+        if is_exempt {
+            // The task may trust the name in it, which nobody has checked.
+            head.headers.remove(header::AUTHORIZATION);
+        }
+        let needs_login = is_first && !is_exempt;
+        let user = match policy.basic_auth.as_ref().filter(|_| needs_login) {
+            Some(users) => {
+                Some(Box::pin(users.authenticate(&head.headers, self.claim.client, &self.state.budget.notices)).await?)
+            }
             None => None,
         };
         let hop = headers::Hop { origin: self.origin, is_from_peer: self.is_from_peer, wants_http2: policy.is_h2c() };
         let facts = headers::rewrite_request_head(&mut head, self.authority.clone(), hop).ok_or(MALFORMED)?;
-        let mut cookies = Vec::new();
-        if let Some(auth) = policy.forward_auth.as_ref().filter(|_| is_first) {
-            let mut asked = Box::pin(forward_auth::ask(self.state, auth, &mut head, facts.origin));
+        for name in policy.forward_auth.iter().filter(|_| is_first).flat_map(|auth| &auth.headers) {
+            headers::remove_every_spelling(&mut head.headers, name.as_str());
+        }
+        if let Some(auth) = policy.forward_auth.as_ref().filter(|_| needs_login) {
+            let mut asked = Box::pin(forward_auth::ask(self.state, self.claim, auth, &mut head, facts.origin));
             match with_idle_timeout(policy.timeout, None, asked.as_mut()).await.map_err(forward_auth::blame)? {
-                Verdict::Pass { set_cookies } => cookies = set_cookies,
+                Verdict::Pass { set_cookies } => *cookies = set_cookies,
                 Verdict::Deny(response, lease) => return forward_response(self.state, *response, lease, None),
             }
         }
@@ -181,11 +207,48 @@ impl RoutedRequest<'_> {
         if let Some(entry) = entry.filter(|_| policy.basic_auth.is_some() || policy.forward_auth.is_some()) {
             entry.record_user(policy.authenticated_user(&head.headers));
         }
-        let mut response = self.send_to_backend(head, body, &facts).await?;
-        for cookie in cookies {
-            response.headers_mut().append(header::SET_COOKIE, cookie);
+        if is_first && policy.strips_prefix {
+            return Box::pin(self.send_within_prefix(head, body, &facts)).await;
+        }
+        self.send_to_backend(head, body, &facts).await
+    }
+
+    /// Keeps the client inside a route whose prefix is stripped. A page at the bare prefix is redirected, because its
+    /// relative links would lead outside. An API's clients may follow no redirect, and get none.
+    async fn send_within_prefix(
+        &self,
+        head: Parts,
+        body: RequestBody,
+        facts: &RequestRoutingInfo,
+    ) -> Result<ProxyResponse, ProxyError> {
+        let uri = head.uri.clone();
+        let reads_bare_prefix =
+            matches!(head.method, Method::GET | Method::HEAD) && uri.path() == self.policy.path && !facts.is_upgrade;
+        let add_slash = || own_responses::redirect(StatusCode::FOUND, &stripped_prefix::with_final_slash(&uri));
+        if reads_bare_prefix && stripped_prefix::is_html(head.headers.get(header::ACCEPT)) {
+            return add_slash();
+        }
+        let mut response = self.send_to_backend(head, body, facts).await?;
+        let is_page = response.status() == StatusCode::OK
+            && stripped_prefix::is_html(response.headers().get(header::CONTENT_TYPE));
+        if reads_bare_prefix && is_page {
+            return add_slash();
+        }
+        if let Some(location) = response.headers_mut().get_mut(header::LOCATION)
+            && let Some(restored) = self.restore_prefix(location, &uri)
+        {
+            *location = restored;
         }
         Ok(response)
+    }
+
+    fn restore_prefix(&self, location: &HeaderValue, asked: &Uri) -> Option<HeaderValue> {
+        let table = self.state.routing_table()?;
+        let is_routed = |path: &str| table.find_route(&self.host, path).is_ok();
+        let location = location.to_str().ok()?;
+        stripped_prefix::restore_in_location(location, &self.policy.path, (&self.host, asked.path()), is_routed)?
+            .parse()
+            .ok()
     }
 
     async fn send_to_backend(
@@ -194,7 +257,7 @@ impl RoutedRequest<'_> {
         mut body: RequestBody,
         facts: &RequestRoutingInfo,
     ) -> Result<ProxyResponse, ProxyError> {
-        let Self { state, host, policy, sticky_task, .. } = self;
+        let Self { state, claim, host, policy, sticky_task, .. } = self;
         let upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| facts.is_upgrade);
         let bytes_max = policy.body_bytes_max;
         if bytes_max > 0 && body.size_hint().lower() > bytes_max {
@@ -210,6 +273,7 @@ impl RoutedRequest<'_> {
         let is_repeatable = upload.is_none() && head.method.is_idempotent();
         let forwarding = Forwarding {
             state,
+            claim,
             host,
             path: uri.path(),
             facts,
@@ -288,11 +352,13 @@ fn forward_response(
     }
     let client = upgrade.ok_or_else(|| BAD_RESPONSE.because("it switches protocols without having been asked to"))?;
     let backend = hyper::upgrade::on(&mut response);
-    state.connections.spawn(async move {
-        let _lease = lease;
-        if let Err(error) = upgrade::relay(client, backend).await {
+    let claim = lease.claim.clone();
+    let relay = state.connections.spawn(async move {
+        if let Err(error) = upgrade::relay(client, backend, &lease.claim).await {
             tracing::debug!(%error, "an upgraded connection ended early");
         }
+        drop(lease);
     });
+    claim.set_task(relay.abort_handle());
     Ok(response.map(|_| ResponseBody::default()))
 }

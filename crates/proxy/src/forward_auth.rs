@@ -1,6 +1,7 @@
 //! Forward authentication: asks another service whether a request may pass.
 
 use crate::backend::BackendLease;
+use crate::budget::RequestClaim;
 use crate::error_response::{MALFORMED, NO_AUTH_SERVICE, NO_ROUTE, ProxyError};
 use crate::headers::{self, Origin, RequestRoutingInfo};
 use crate::proxy_state::ProxyState;
@@ -11,6 +12,7 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Request, Response, header};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
+use std::sync::Arc;
 
 /// How much of an accepting response's body is read, so that its connection can be reused.
 const BODY_BYTES_MAX: usize = 64 * 1024;
@@ -35,16 +37,15 @@ pub(crate) enum Verdict {
     Deny(Box<Response<Incoming>>, BackendLease),
 }
 
-/// Asks about the request `head`, which has its forwarding headers. If it passes, it gets the headers with the user.
+/// Asks about the request `head`, which has its forwarding headers and none that name a user. If it passes, it gets
+/// those.
 pub(crate) async fn ask(
     state: &ProxyState,
+    claim: &Arc<RequestClaim>,
     auth: &AuthService,
     head: &mut Parts,
     origin: Origin,
 ) -> Result<Verdict, ProxyError> {
-    for name in &auth.headers {
-        headers::remove_every_spelling(&mut head.headers, name.as_str());
-    }
     let mut request = Request::new(RequestBody::default());
     *request.headers_mut() = describe_request(head, origin, &auth.host).ok_or(MALFORMED)?;
     *request.uri_mut() = auth.target.clone();
@@ -53,6 +54,7 @@ pub(crate) async fn ask(
     let facts = RequestRoutingInfo { origin, hops: 0, is_grpc: false, is_http2: false, is_upgrade: false };
     let forwarding = Forwarding {
         state,
+        claim,
         host: &auth.host,
         path,
         facts: &facts,
@@ -67,7 +69,8 @@ pub(crate) async fn ask(
     }
     let (verdict, body) = response.into_parts();
     // The head has decided. A body that is broken or too long only costs the connection.
-    let _broken_body = Limited::new(body, BODY_BYTES_MAX).collect().await;
+    let mut body = Limited::new(body, BODY_BYTES_MAX);
+    while let Some(Ok(_)) = body.frame().await {}
     for name in &auth.headers {
         for value in verdict.headers.get_all(name) {
             head.headers.append(name, value.clone());

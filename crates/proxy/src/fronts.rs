@@ -1,5 +1,6 @@
 //! Finds out who a request's client is, also behind the CDNs and load balancers that the operator trusts.
 
+use crate::budget::MeteredSocket;
 use crate::headers::{FORWARDED_FOR, FORWARDED_PROTO, Origin, REAL_IP};
 use http::HeaderMap;
 use ipnet::IpNet;
@@ -7,7 +8,6 @@ use proxy_header::{ParseConfig, ProxyHeader};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use tokio::io::AsyncReadExt;
-use tokio::net::TcpStream;
 
 /// The longest PROXY protocol header, including the optional fields of version 2.
 const PROXY_HEADER_BYTES_MAX: usize = 4096;
@@ -29,7 +29,9 @@ pub(crate) fn is_in_ranges(address: IpAddr, ranges: &[IpNet]) -> bool {
 
 /// Consumes the PROXY protocol header with which a front may begin a connection, and returns the client's address in
 /// it. The protocol requires the header to be sent at once, so a partial one is an error.
-pub(crate) async fn read_proxy_header(stream: &mut TcpStream) -> io::Result<Option<IpAddr>> {
+pub(crate) async fn read_proxy_header(stream: &mut MeteredSocket) -> io::Result<Option<IpAddr>> {
+    // A silent connection gets no buffer.
+    stream.peek(&mut [0]).await?;
     let mut buffer = vec![0; PROXY_HEADER_BYTES_MAX];
     let length = stream.peek(&mut buffer).await?;
     let Some((client, header_length)) = parse_proxy_header(&buffer[..length])? else { return Ok(None) };
@@ -38,7 +40,7 @@ pub(crate) async fn read_proxy_header(stream: &mut TcpStream) -> io::Result<Opti
 }
 
 /// Whether a connection begins with a PROXY protocol header. Consumes nothing.
-pub(crate) async fn has_proxy_header(stream: &TcpStream) -> io::Result<bool> {
+pub(crate) async fn has_proxy_header(stream: &MeteredSocket) -> io::Result<bool> {
     let mut start = [0; 16];
     let length = stream.peek(&mut start).await?;
     Ok(PROXY_SIGNATURES.iter().any(|signature| start[..length].starts_with(signature)))

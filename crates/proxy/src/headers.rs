@@ -2,12 +2,13 @@
 
 use http::header::{self, HeaderName};
 use http::request::Parts;
-use http::uri::{Authority, Scheme};
-use http::{HeaderMap, HeaderValue, Uri, Version};
+use http::uri::{Authority, PathAndQuery, Scheme};
+use http::{HeaderMap, HeaderValue, Method, Uri, Version};
 use std::net::IpAddr;
 
 pub(crate) const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 pub(crate) const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 pub(crate) const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 pub(crate) const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 pub(crate) const FORWARDED_USER: HeaderName = HeaderName::from_static("x-forwarded-user");
@@ -98,10 +99,12 @@ pub(crate) fn rewrite_request_head(head: &mut Parts, authority: Authority, hop: 
         headers.insert(REAL_IP, address);
         headers.insert(FORWARDED_HOST, host.clone());
         headers.insert(FORWARDED_PROTO, HeaderValue::from_static(hop.origin.scheme()));
+        let default_port = HeaderValue::from_static(if hop.origin.is_https { "443" } else { "80" });
+        headers.insert(FORWARDED_PORT, authority.port_u16().map_or(default_port, HeaderValue::from));
         let via = if head.version == Version::HTTP_2 { "2.0 skep" } else { "1.1 skep" };
         headers.append(header::VIA, HeaderValue::from_static(via));
     }
-    let path = head.uri.path_and_query()?.clone();
+    let path = encode_query(head.uri.path_and_query()?)?;
     join_cookies(headers)?;
     if is_http2 {
         headers.remove(header::HOST);
@@ -114,6 +117,34 @@ pub(crate) fn rewrite_request_head(head: &mut Parts, authority: Authority, hop: 
         head.version = Version::HTTP_11;
     }
     Some(RequestRoutingInfo { origin: hop.origin, hops, is_grpc, is_http2, is_upgrade })
+}
+
+/// Percent-encodes a query's bytes outside ASCII, as a browser does. curl sends them raw, and many servers refuse that.
+fn encode_query(target: &PathAndQuery) -> Option<PathAndQuery> {
+    let Some(query) = target.query().filter(|query| !query.is_ascii()) else { return Some(target.clone()) };
+    format!("{}?{}", target.path(), encode_non_ascii(query)).try_into().ok()
+}
+
+pub(crate) fn encode_non_ascii(text: &str) -> String {
+    let mut encoded = String::with_capacity(text.len());
+    for byte in text.bytes() {
+        if byte.is_ascii() {
+            encoded.push(byte.into());
+        } else {
+            encoded.push_str(&format!("%{byte:02X}"));
+        }
+    }
+    encoded
+}
+
+/// Whether this is the head of a CORS preflight, which browsers send without credentials.
+pub(crate) fn is_preflight(head: &Parts) -> bool {
+    head.method == Method::OPTIONS
+        && head.headers.contains_key(header::ORIGIN)
+        && head.headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD)
+        && !head.headers.contains_key(header::UPGRADE)
+        // Some frameworks would take the request for one with the method that such a header names.
+        && !head.headers.keys().any(|name| name.as_str().starts_with('x') && name.as_str().contains("method"))
 }
 
 pub(crate) fn is_grpc(head: &Parts) -> bool {
@@ -286,6 +317,7 @@ mod tests {
             "via: 1.1 skep",
             "x-forwarded-for: 192.0.2.7",
             "x-forwarded-host: app.example",
+            "x-forwarded-port: 443",
             "x-forwarded-proto: https",
             "x-real-ip: 192.0.2.7",
         ];

@@ -7,9 +7,14 @@
 pub mod access_log;
 mod backend;
 mod basic_auth;
+mod budget;
 mod certificates;
+mod client_address;
+mod client_turns;
 mod compression;
 pub mod control_protocol;
+mod encoded_body;
+mod entity_tags;
 mod error_response;
 mod forward;
 mod forward_auth;
@@ -17,7 +22,12 @@ mod fronts;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod headers;
+mod http_server;
 mod listener;
+#[cfg(test)]
+mod load_tests;
+mod machine;
+mod notices;
 mod own_responses;
 mod path_routing;
 mod peer_monitor;
@@ -34,6 +44,7 @@ mod routing_table;
 pub mod sample_socket;
 mod service_load;
 mod sticky_cookie;
+mod stripped_prefix;
 mod task_connection;
 mod task_exit_watcher;
 mod task_use;
@@ -62,10 +73,11 @@ const FIRST_TABLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs the HTTPS proxy until the agent shuts it down. If `replaces` is set, an old proxy process is still running, and
 /// this one binds the same ports alongside it. The access logs are written to `log_directory`.
+/// `release_memory` returns the allocator's free memory to the kernel.
 ///
 /// # Errors
 /// A port or the control socket cannot be bound.
-pub fn main(socket: &Path, log_directory: &Path, replaces: bool) -> io::Result<()> {
+pub fn main(socket: &Path, log_directory: &Path, replaces: bool, release_memory: fn()) -> io::Result<()> {
     let socket = &std::path::absolute(socket)?;
     // A full or read-only disk must not keep the routes down.
     let log_directory = enter_log_directory(log_directory).map_or_else(
@@ -75,6 +87,8 @@ pub fn main(socket: &Path, log_directory: &Path, replaces: bool) -> io::Result<(
         },
         |()| Path::new("."),
     );
+    let limits = machine::read_limits();
+    machine::raise_oom_score();
     let prepared = bind_and_drop_privileges(socket, replaces);
     let said = prepared.as_ref().map_or_else(ToString::to_string, |_| READY.to_owned());
     writeln!(io::stdout(), "{said}")?;
@@ -82,7 +96,8 @@ pub fn main(socket: &Path, log_directory: &Path, replaces: bool) -> io::Result<(
     let workers = worker_threads::WorkerThreads::start()?;
     let access_logs = AccessLogs::start(log_directory.to_owned())?;
     worker_threads::build_runtime()?.block_on(async {
-        let state = Arc::new(ProxyState::new(access_logs));
+        let state = Arc::new(ProxyState::new(access_logs, limits));
+        tokio::spawn(state.clone().keep_within_budget(release_memory));
         tokio::spawn(serve_control_socket(state.clone(), UnixListener::from_std(control)?));
         tokio::spawn(sample_socket::serve(state.clone(), UnixListener::from_std(samples)?));
         // Until the first table arrives, clients wait in the kernel's listen backlog.

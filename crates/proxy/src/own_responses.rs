@@ -1,6 +1,7 @@
 //! The successful responses that the proxy generates itself: health checks, ACME challenges and redirects.
 
 use crate::error_response::{MALFORMED, ProxyError, ProxyResponse, text_response};
+use crate::headers::encode_non_ascii;
 use http::request::Parts;
 use http::{HeaderValue, StatusCode, Uri, header};
 use skep_model::https_routing::CHALLENGE_PATH;
@@ -28,7 +29,7 @@ pub(crate) fn redirect_to_https(host: &str, uri: &Uri) -> Result<ProxyResponse, 
 }
 
 pub(crate) fn redirect(status: StatusCode, location: &str) -> Result<ProxyResponse, ProxyError> {
-    let location = HeaderValue::from_str(location).map_err(|_| MALFORMED)?;
+    let location = HeaderValue::try_from(encode_non_ascii(location)).map_err(|_| MALFORMED)?;
     let mut response = text_response(status, String::new());
     response.headers_mut().insert(header::LOCATION, location);
     Ok(response)

@@ -1,16 +1,16 @@
 //! A TCP connection to another node that fails when that node is lost. This ends the requests, streams and WebSockets on
 //! it, so that their clients reconnect.
 
+use crate::budget::MeteredSocket;
 use crate::peer_monitor::PeerMonitor;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 
 pub(crate) struct PeerStream {
-    stream: TcpStream,
+    stream: MeteredSocket,
     monitor: Weak<PeerMonitor>,
     /// Whether the last read found no data. If so, the next data that arrives proves that the other node is alive. Data
     /// that was already buffered proves nothing, because it could be old.
@@ -21,7 +21,7 @@ pub(crate) struct PeerStream {
 }
 
 impl PeerStream {
-    pub(crate) fn new(stream: TcpStream, monitor: &Arc<PeerMonitor>) -> Self {
+    pub(crate) fn new(stream: MeteredSocket, monitor: &Arc<PeerMonitor>) -> Self {
         Self {
             stream,
             monitor: Arc::downgrade(monitor),

@@ -1,6 +1,9 @@
 //! State shared by all connections of the proxy.
 
 use crate::access_log::writer::AccessLogs;
+use crate::budget::limits::Amounts;
+use crate::budget::{AUDIT_INTERVAL, Budget};
+use crate::fronts;
 use crate::routing_table::RoutingTable;
 use crate::service_load::HeldRequests;
 use crate::task_use::TasksInUse;
@@ -22,11 +25,12 @@ pub(crate) struct ProxyState {
     pub(crate) retired: CancellationToken,
     pub(crate) connections: TaskTracker,
     pub(crate) access_logs: Arc<AccessLogs>,
+    pub(crate) budget: Arc<Budget>,
     untrusted_fronts: KeyedLogLimiter<&'static str>,
 }
 
 impl ProxyState {
-    pub(crate) fn new(access_logs: Arc<AccessLogs>) -> Self {
+    pub(crate) fn new(access_logs: Arc<AccessLogs>, limits: Amounts) -> Self {
         Self {
             table: watch::Sender::default(),
             in_use: TasksInUse::default(),
@@ -34,7 +38,24 @@ impl ProxyState {
             retired: CancellationToken::new(),
             connections: TaskTracker::new(),
             access_logs,
+            budget: Budget::new(limits),
             untrusted_fronts: KeyedLogLimiter::default(),
+        }
+    }
+
+    /// Frees at intervals what no new request would make the proxy look at. Never returns.
+    pub(crate) async fn keep_within_budget(self: Arc<Self>, release_memory: fn()) {
+        loop {
+            tokio::time::sleep(AUDIT_INTERVAL).await;
+            if let Some(table) = self.routing_table() {
+                table.close_stale_connections();
+            }
+            let was_tight = self.budget.is_tight();
+            self.budget.audit();
+            // Each thread has its own heap, and cannot use what another has freed.
+            if was_tight {
+                release_memory();
+            }
         }
     }
 
@@ -42,9 +63,13 @@ impl ProxyState {
         self.table.borrow().clone()
     }
 
+    pub(crate) fn is_front(&self, address: IpAddr) -> bool {
+        self.routing_table().is_some_and(|table| fronts::is_in_ranges(address, &table.fronts))
+    }
+
     /// Returns a status with the request counts, the load and the errors of each service.
     pub(crate) fn request_statistics(&self) -> ProxyStatus {
-        let mut status = ProxyStatus::default();
+        let mut status = ProxyStatus { notices: self.budget.notices.recent(), ..ProxyStatus::default() };
         for (service, counters) in self.routing_table().iter().flat_map(|table| &table.counts) {
             status.requests.insert(service.clone(), counters.current_counts());
             let load = counters.load.current();

@@ -1,5 +1,6 @@
 //! The body of a request, which counts its bytes.
 
+use crate::budget::RequestClaim;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
@@ -18,7 +19,7 @@ pub(crate) type FramePoll<E> = Poll<Option<Result<Frame<Bytes>, E>>>;
 
 /// A request body. The default is an empty body.
 #[derive(Default)]
-pub(crate) struct RequestBody(Option<(Incoming, Arc<UploadProgress>)>);
+pub(crate) struct RequestBody(Option<(Incoming, Arc<UploadProgress>, Arc<RequestClaim>)>);
 
 /// How far a request body has been forwarded.
 pub(crate) struct UploadProgress {
@@ -63,13 +64,13 @@ impl UploadProgress {
 }
 
 impl RequestBody {
-    pub(crate) fn new(body: Incoming) -> Self {
-        Self((!body.is_end_stream()).then(|| (body, UploadProgress::new(0))))
+    pub(crate) fn new(body: Incoming, claim: &Arc<RequestClaim>) -> Self {
+        Self((!body.is_end_stream()).then(|| (body, UploadProgress::new(0), claim.clone())))
     }
 
     /// Sets the size limit and returns the body's progress, or `None` if there is no body.
     pub(crate) fn set_size_limit(&mut self, bytes_max: u64) -> Option<Arc<UploadProgress>> {
-        let (_, progress) = self.0.as_mut()?;
+        let (_, progress, _) = self.0.as_mut()?;
         *progress = UploadProgress::new(bytes_max);
         Some(progress.clone())
     }
@@ -79,7 +80,11 @@ impl RequestBody {
 /// the reset instead of the response.
 impl Drop for RequestBody {
     fn drop(&mut self) {
-        if let Some((mut body, _)) = self.0.take().filter(|(body, _)| !body.is_end_stream()) {
+        if let Some((mut body, _, claim)) = self.0.take() {
+            claim.record_upload(false);
+            if body.is_end_stream() || claim.is_ended() {
+                return;
+            }
             let discard = async move { while let Some(Ok(_)) = body.frame().await {} };
             tokio::spawn(tokio::time::timeout(LINGER_MAX, discard));
         }
@@ -91,18 +96,20 @@ impl Body for RequestBody {
     type Error = Box<dyn std::error::Error + Send + Sync>;
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> FramePoll<Self::Error> {
-        let Some((body, progress)) = &mut self.0 else { return Poll::Ready(None) };
-        let frame = ready!(Pin::new(body).poll_frame(context)).transpose();
+        let Some((body, progress, claim)) = &mut self.0 else { return Poll::Ready(None) };
+        let polled = Pin::new(body).poll_frame(context);
+        claim.record_upload(polled.is_ready());
+        let frame = ready!(polled).transpose();
         let frame = frame.inspect_err(|_| progress.is_broken.store(true, Ordering::Relaxed))?;
         progress.record_frame(frame.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len));
         Poll::Ready(if progress.exceeds_limit() { Some(Err("the body is too large".into())) } else { frame.map(Ok) })
     }
 
     fn is_end_stream(&self) -> bool {
-        self.0.as_ref().is_none_or(|(body, _)| body.is_end_stream())
+        self.0.as_ref().is_none_or(|(body, ..)| body.is_end_stream())
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.0.as_ref().map_or_else(|| SizeHint::with_exact(0), |(body, _)| body.size_hint())
+        self.0.as_ref().map_or_else(|| SizeHint::with_exact(0), |(body, ..)| body.size_hint())
     }
 }

@@ -1,6 +1,7 @@
 //! Counts a service's requests, and records why they fail.
 
 use crate::error_response::{MAINTENANCE, ProxyError};
+use crate::notices::REPORTED_AGE_MAX;
 use crate::request_samples::RequestSamples;
 use crate::service_load::ServiceLoad;
 use http::StatusCode;
@@ -10,9 +11,6 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
-
-/// How long an error is reported after it last happened.
-const ERROR_AGE_MAX: Duration = Duration::from_secs(15 * 60);
 
 pub(crate) struct RequestCounters {
     service: String,
@@ -72,5 +70,5 @@ impl RequestCounters {
 }
 
 fn is_recent(error: &GatewayError) -> bool {
-    skep_os::now().duration_since(error.last_at) < ERROR_AGE_MAX
+    skep_os::now().duration_since(error.last_at) < REPORTED_AGE_MAX
 }

@@ -1,6 +1,7 @@
 //! Chooses a backend for a request, and another if that is safe after a failure.
 
 use crate::backend::{Backend, BackendAddress, BackendLease, FailureKind, SendOptions};
+use crate::budget::RequestClaim;
 use crate::error_response::{AMBIGUOUS, NO_RESPONSE, NO_ROUTE, NO_TASK, ProxyError, TOO_SLOW};
 use crate::headers::{self, NO_LOCAL_TASK, RequestRoutingInfo};
 use crate::proxy_state::ProxyState;
@@ -38,6 +39,7 @@ const CERTIFICATE_PAUSES_MAX: usize = 20;
 /// A request's way to its service.
 pub(crate) struct Forwarding<'a> {
     pub(crate) state: &'a ProxyState,
+    pub(crate) claim: &'a Arc<RequestClaim>,
     pub(crate) host: &'a str,
     /// The normalised path.
     pub(crate) path: &'a str,
@@ -72,8 +74,9 @@ impl Forwarding<'_> {
         if self.policy.starts_on_demand && !self.with_route(RouteEntry::has_running_task)? {
             let _held = HeldRequest::new(&self.state.held, self.with_route(|route| route.site.service.clone())?);
             self.wait_for_running_task().await?;
+            let turn = load.release_turns.wait(self.claim.client).await;
             // The semaphore is never closed.
-            permit = load.release_permits.acquire().await.ok();
+            permit = Some((turn, load.release_permits.acquire().await.ok()));
         }
         let open = (self.facts.hops == 0).then(|| load.begin_request());
         let mut sent = pin!(self.try_backends(request));
@@ -121,6 +124,7 @@ impl Forwarding<'_> {
             }
             let has_alternative = || self.with_route(|route| route.has_alternative(&backend.place, &tried)) == Ok(true);
             let options = SendOptions {
+                claim: self.claim.clone(),
                 is_http2: self.facts.is_http2,
                 is_repeatable: self.is_repeatable,
                 needs_new_connection: is_last_attempt,

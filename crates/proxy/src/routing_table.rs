@@ -92,6 +92,12 @@ impl RoutingTable {
         (!self.is_relay || name == PEER_NAME).then(|| self.certificates.choose(name, is_challenge, is_routed))
     }
 
+    pub(crate) fn close_stale_connections(&self) {
+        for backend in self.backends.all.values() {
+            backend.close_stale_connections();
+        }
+    }
+
     /// Whether a route has exactly this host name.
     pub(crate) fn has_host(&self, host: &str) -> bool {
         self.routes.contains_key(host)

@@ -1,5 +1,6 @@
 //! Measures the load of an autoscaled service, and tracks the requests that wait for an idle one to start.
 
+use crate::client_turns::ClientTurns;
 use skep_model::autoscaling::RequestLoad;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,6 +13,7 @@ const RELEASED_AT_ONCE_MAX: usize = 4;
 pub(crate) struct ServiceLoad {
     /// The figures, and the time up to which `busy_us` has been summed.
     counted: Mutex<(RequestLoad, Instant)>,
+    pub(crate) release_turns: ClientTurns,
     pub(crate) release_permits: Semaphore,
 }
 
@@ -31,6 +33,7 @@ impl ServiceLoad {
     pub(crate) fn new() -> Self {
         Self {
             counted: Mutex::new((RequestLoad::default(), Instant::now())),
+            release_turns: ClientTurns::new(RELEASED_AT_ONCE_MAX),
             release_permits: Semaphore::new(RELEASED_AT_ONCE_MAX),
         }
     }

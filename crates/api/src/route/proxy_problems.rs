@@ -8,8 +8,9 @@ use axum::extract::State;
 use futures_util::StreamExt;
 use serde::{Deserialize, Serialize};
 use skep_manager::{ControlApi, service_https_routes};
+use skep_model::Timestamp;
 use skep_model::feature_level::FeatureLevel;
-use skep_model::https_routing::GatewayError;
+use skep_model::https_routing::{GatewayError, ProxyNotice};
 use skep_model::node::NodeState;
 use skep_model::service::Service;
 use std::time::Duration;
@@ -31,15 +32,28 @@ struct NodeProblems {
 pub(crate) async fn list_local_problems(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerResult {
     let mut problems: Vec<_> =
         backend.network.proxy_failure().iter().map(|it| format!("is not running: {it}")).collect();
-    let errors = backend.network.proxy_status().await.errors.remove(query.get("service")).unwrap_or_default();
+    let service = query.get("service");
+    let mut status = backend.network.proxy_status().await;
+    let errors = status.errors.remove(service).unwrap_or_default();
     problems.extend(errors.iter().map(describe_error));
+    status.notices.retain(|notice| notice.service.as_ref().is_none_or(|name| name == service));
+    problems.extend(status.notices.iter().map(describe_notice));
     ok_json(&NodeProblems { problems })
 }
 
 /// The age is computed on the node, whose clock may differ from the manager's.
+fn describe_age(time: Timestamp) -> String {
+    skep_units::duration::format_human_readable(skep_os::now().duration_since(time)).to_lowercase()
+}
+
+fn describe_notice(notice: &ProxyNotice) -> String {
+    let ProxyNotice { action, cause, last_at, count, .. } = notice;
+    format!("{action} ({count} in all, the last {} ago): {cause}", describe_age(*last_at))
+}
+
 fn describe_error(error: &GatewayError) -> String {
     let GatewayError { status, cause, last_at, count } = error;
-    let age = skep_units::duration::format_human_readable(skep_os::now().duration_since(*last_at)).to_lowercase();
+    let age = describe_age(*last_at);
     let requests = if *count == 1 { "1 request".to_owned() } else { format!("{count} requests, the last") };
     format!("responded with {status} to {requests} {age} ago: {cause}")
 }
