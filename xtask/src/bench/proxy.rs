@@ -1,5 +1,6 @@
 //! Benchmarks the HTTPS proxy against nginx and Traefik. All three write an access log as JSON, through a buffer.
 
+use super::greedy_clients;
 use super::network::lab;
 use super::table::{Measured, number, plain};
 use crate::sh::say;
@@ -28,6 +29,10 @@ http { keepalive_requests 1000000;
       proxy_set_header X-Forwarded-For $remote_addr; proxy_set_header X-Real-IP $remote_addr; } } }"#;
 
 pub(super) fn measure(skep: &Path) -> Result<String> {
+    Ok(format!("{}\n{}", measure_rates(skep)?, greedy_clients::measure(skep)?))
+}
+
+fn measure_rates(skep: &Path) -> Result<String> {
     setup::install(&TOOLS)?;
     let traefik = unpack::traefik()?.context("Traefik comes from conda-forge: install micromamba")?;
     say("requests by HTTPS");

@@ -46,6 +46,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     scenario("everyday_proxy_long_connections", || Options::for_test(2), |lab| proxy::long_connections(lab)),
     scenario("everyday_routes_access", || Options::for_test(2), |lab| routes::access::run_scenario(lab)),
     scenario("everyday_routes_rewriting", || Options::for_test(2), |lab| routes::rewriting::run_scenario(lab)),
+    scenario("everyday_routes_shared_fairly", || Options::for_test(2), |lab| routes::sharing::run_scenario(lab)),
     scenario("everyday_routes_diagnosis", || Options::for_test(2), |lab| routes::diagnosis::run_scenario(lab)),
     scenario("everyday_routes_behind_haproxy", || Options::for_test(2), |lab| routes::fronts::behind_haproxy(lab)),
     scenario("everyday_routes_ingress_nodes", || Options::for_test(3), |lab| routes::fronts::ingress_nodes(lab)),

@@ -13,7 +13,7 @@ pub(crate) fn run_scenario(lab: &Lab) -> Result<()> {
     let routes = ["app.test", "app.test/admin", "app.test/admin/open", "office.test", "sso.test"];
     let routes = routes.map(|place| format!("-p {place}:8000/https")).join(" ");
     let settings = "--https-basic-auth @/admin=staff --https-basic-auth @app.test/admin/open=off \
-        --https-allow @office.test=10.99.0.200/32 --https-access-log true \
+        --https-allow @office.test=10.99.0.200/32 --https-access-log true --https-open-preflight @sso.test=true \
         --https-forward-auth @sso.test=http://login:9091/api/authz";
     start_app(lab, "app", 1, &format!("{ON_H2} {routes} {settings}"), &[])?;
     await_status(lab, 200, "https://app.test/", &[])?;
@@ -27,6 +27,7 @@ pub(crate) fn run_scenario(lab: &Lab) -> Result<()> {
     for node in lab.nodes() {
         passwords(lab, node)?;
         forward_auth(lab, node)?;
+        preflights(lab, node)?;
         for (status, place) in [(401, "app.test/admin"), (302, "sso.test"), (200, "app.test/.well-known/skep/health")] {
             expect(lab, node, status, &format!("https://{place}"), &["--head", "--http2"])?;
         }
@@ -80,6 +81,7 @@ fn forward_auth(lab: &Lab, node: &Node) -> Result<()> {
     let seen = response.echo()?;
     ensure!(seen["body"] == "form" && seen["headers"]["remote-user"] == "ann", "{seen}");
     ensure!(seen["headers"]["x-other"].is_null() && response.header("set-cookie") == "renewed=1", "{response:?}");
+    ensure!(expect(lab, node, 502, "https://sso.test/crash", &SESSION)?.header("set-cookie") == "renewed=1");
     let claims = ["-H", "Remote-User: root", "-H", "Remote_User: root"];
     let seen = expect(lab, node, 200, "https://sso.test/public", &claims)?;
     ensure!(!seen.body.contains("root"), "{seen:?}");
@@ -87,6 +89,16 @@ fn forward_auth(lab: &Lab, node: &Node) -> Result<()> {
     let seen = expect(lab, node, 200, "https://app.test/", &claims)?;
     ensure!(!seen.body.contains("root"), "{seen:?}");
     Ok(())
+}
+
+fn preflights(lab: &Lab, node: &Node) -> Result<()> {
+    let options =
+        ["-XOPTIONS", "-HOrigin: https://a.test", "-HAccess-Control-Request-Method: PUT", "-HRemote-User: root"];
+    let seen = expect(lab, node, 200, "https://sso.test/a", &options)?;
+    ensure!(!seen.body.contains("root"), "{seen:?}");
+    expect(lab, node, 302, "https://sso.test/a", &options[..2])?;
+    expect(lab, node, 302, "https://sso.test/a", &options[1..])?;
+    expect(lab, node, 401, "https://app.test/admin", &options).map(drop)
 }
 
 fn mistakes(lab: &Lab) -> Result<()> {

@@ -6,4 +6,5 @@ mod common;
 pub(super) mod diagnosis;
 pub(super) mod fronts;
 pub(super) mod rewriting;
+pub(super) mod sharing;
 pub(super) mod traefik;

@@ -52,6 +52,8 @@ fn requests(lab: &Lab, node: &Node) -> Result<()> {
         }
     }
     ensure!(expect(lab, node, 200, "https://app.test/tls/a", &[])?.echo()?["url"] == "/tls/a");
+    let seen = expect(lab, node, 200, "https://app.test/api?q=é", &["--http1.1"])?.echo()?;
+    ensure!(seen["url"] == "/?q=%C3%A9" && seen["headers"]["x-forwarded-port"] == "443", "{seen}");
     let plain = expect(lab, node, 200, "http://both.test/", &[])?;
     ensure!(plain.echo()?["headers"]["x-forwarded-proto"] == "http", "{plain:?}");
     ensure!(plain.header("strict-transport-security").is_empty(), "{plain:?}");
@@ -65,9 +67,18 @@ fn responses(lab: &Lab, node: &Node) -> Result<()> {
         ensure!(response.echo()?["padding"].as_str().map(str::len) == Some(50_000));
         let headers = ["content-encoding", "etag", "x-powered-by", "strict-transport-security", "skep-task"];
         let headers = headers.map(|name| response.header(name));
-        ensure!(headers == [encoding, "W/\"1\"", "", "max-age=31536000", ""], "{headers:?}");
+        let tag = format!("\"1-skep-{encoding}\"");
+        ensure!(headers == [encoding, &tag, "", "max-age=31536000", ""], "{headers:?}");
+        let saved = expect(lab, node, 200, "https://app.test/", &["-X", "PUT", "-H", &format!("If-Match: {tag}")])?;
+        ensure!(saved.echo()?["headers"]["if-match"] == "\"1\"", "{saved:?}");
+        let cached = expect(lab, node, 304, "https://app.test/large", &["-H", &format!("If-None-Match: {tag}")])?;
+        ensure!(cached.header("etag") == tag, "{cached:?}");
     }
     ensure!(expect(lab, node, 200, "https://app.test/large", &[])?.header("content-encoding").is_empty());
+    for (status, path, location) in [(302, "/api?a", "/api/?a"), (301, "/api/directory", "/api/directory/")] {
+        let moved = expect(lab, node, status, &format!("https://app.test{path}"), &["-H", "Accept: text/html"])?;
+        ensure!(moved.header("location") == location, "{moved:?}");
+    }
     let moved = expect(lab, node, 302, "https://old.test/docs/a?b", &[])?;
     ensure!(moved.header("location") == "https://app.test/manual/a?b", "{moved:?}");
     for (status, path) in [(502, "/closed"), (504, "/hang")] {

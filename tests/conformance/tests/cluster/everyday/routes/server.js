@@ -15,9 +15,18 @@ const page = `<!doctype html><body><!-- ${'padding '.repeat(500)} --><script>
   socket.onmessage = ({data}) => fetch(location.origin + '/report?tasks=' + tasks.size + '&socket=' + data);
 </script>`;
 
+let huge;
+
 // Responds with what it has received.
 function echo(request, response) {
   if (request.url === '/hang') return;
+  if (request.url === '/crash') return request.socket.destroy();
+  if (request.url === '/directory') return response.writeHead(301, {Location: '/directory/'}).end();
+  if (request.headers['if-none-match'] === '"1"') return response.writeHead(304, {ETag: '"1"'}).end();
+  if (request.url === '/huge') {
+    huge ??= require('crypto').randomBytes(8e6);
+    return response.writeHead(200, {'Content-Type': 'text/plain'}).end(huge);
+  }
   if (request.url === '/page') return response.writeHead(200, {'Content-Type': 'text/html'}).end(page);
   let body = '';
   request.on('data', data => body += data).on('end', () => {
