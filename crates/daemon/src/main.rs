@@ -130,7 +130,12 @@ fn run_proxy(args: Vec<OsString>) -> Result<()> {
         config::parse_log_level(text("log-level"))?,
         config::parse_log_format(text("log-format"))?,
     );
-    Ok(skep_proxy::main(Path::new(text("socket")), Path::new(text("access-logs")), matches.get_flag("replace"))?)
+    Ok(skep_proxy::main(
+        Path::new(text("socket")),
+        Path::new(text("access-logs")),
+        matches.get_flag("replace"),
+        skep_engine::sys::allocator::release_free_memory,
+    )?)
 }
 
 fn run_lease_process(args: Vec<OsString>) -> Result<()> {

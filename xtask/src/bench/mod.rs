@@ -11,6 +11,7 @@ mod everyday;
 mod faults;
 mod floors;
 mod forward;
+mod greedy_clients;
 mod images;
 mod machines;
 pub(crate) mod network;

@@ -20,3 +20,13 @@ pub fn disable_dynamic_malloc_thresholds() {
         }
     }
 }
+
+/// Returns the free pages of all arenas to the kernel. By itself, glibc returns only those at the end of an arena, so
+/// each thread would keep the most that it has ever used.
+pub fn release_free_memory() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: the call takes no pointers, and locks each arena.
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}

@@ -115,6 +115,7 @@ const LONG: &[&str] = &[
     "everyday_repository_on_an_earlier_node",
     "everyday_repository_rebuilds_a_swarm",
     "everyday_routes_in_a_browser",
+    "everyday_routes_shared_fairly",
     "everyday_upkeep_through_faults",
     "everyday_volumes_through_faults",
     "hundreds_of_replicas_are_updated_and_removed",
