@@ -7,6 +7,7 @@ mod unreadable_record;
 
 use crate::id::{AttachmentId, ContainerId, EndpointId, NetworkId};
 use crate::network::{PortAndProtocol, PortBinding};
+use crate::project_paths::{ANONYMOUS, PER_REPLICA_SUFFIX, VOLUME_PATH_LABEL};
 use crate::stored::{Stored, UnknownFields};
 use crate::time::Timestamp;
 pub use devices::{BlockIoRateKind, DeviceIoRateLimit, DeviceMapping, DeviceRequest};
@@ -423,4 +424,14 @@ pub struct ExecInfo {
     pub exit_code: Option<i32>,
     /// The process ID, which is kept after the exit. It is 0 until the process has started.
     pub pid: u32,
+}
+
+/// Gives each replica its own anonymous volumes. Those of the first replica stay the same.
+pub fn separate_anonymous_volumes(mounts: &mut [Mount]) {
+    for mount in mounts {
+        let is_anonymous = mount.volume_labels.get(VOLUME_PATH_LABEL).is_some_and(|path| path == ANONYMOUS);
+        if is_anonymous && !mount.source.ends_with(PER_REPLICA_SUFFIX) {
+            mount.source.push_str(PER_REPLICA_SUFFIX);
+        }
+    }
 }

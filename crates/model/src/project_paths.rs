@@ -2,7 +2,6 @@
 //!
 //! A container label gives the kind of each mount. The files that come with it are a gzipped tar, split over secrets.
 
-use crate::container::Mount;
 use std::collections::BTreeMap;
 
 /// Container label, followed by the target of a mount. Its value is a [`PathKind`].
@@ -81,15 +80,5 @@ pub fn volume_of_replica(name: &str, slot: u64) -> String {
         Some(plain) if slot > 1 => format!("{plain}.replica-{slot}"),
         Some(plain) => plain.to_owned(),
         None => name.to_owned(),
-    }
-}
-
-/// Gives each replica its own anonymous volumes. Those of the first replica stay the same.
-pub fn separate_anonymous_volumes(mounts: &mut [Mount]) {
-    for mount in mounts {
-        let is_anonymous = mount.volume_labels.get(VOLUME_PATH_LABEL).is_some_and(|path| path == ANONYMOUS);
-        if is_anonymous && !mount.source.ends_with(PER_REPLICA_SUFFIX) {
-            mount.source.push_str(PER_REPLICA_SUFFIX);
-        }
     }
 }

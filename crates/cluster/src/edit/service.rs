@@ -16,11 +16,11 @@ use crate::store::Store;
 use crate::store_command::{Object, ObjectKind, Write};
 use crate::{autoscaling, job_runs, labels, version_compatibility, volumes};
 use skep_model::cluster::ObjectMeta;
+use skep_model::container::separate_anonymous_volumes;
 use skep_model::id::{NetworkId, ServiceId};
 use skep_model::job_schedule::RunOverlapPolicy;
 use skep_model::network::Protocol;
 use skep_model::node::Node;
-use skep_model::project_paths::separate_anonymous_volumes;
 use skep_model::service::{
     EndpointSpec, JobStatus, PortConfig, PublishMode, Service, ServiceMode, ServiceSpec, UpdateState, UpdateStatus,
 };

@@ -4,7 +4,8 @@ use crate::network::PortAndProtocol;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct ClosedPort {
     pub port: PortAndProtocol,
     /// Whether a container or a service publishes it. Otherwise it is a port of the HTTPS proxy.
@@ -15,8 +16,9 @@ pub struct ClosedPort {
     pub remedy: String,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClosedFor {
+    #[default]
     AllClients,
     /// Some addresses are allowed, such as those of a CDN.
     UnlistedClients,

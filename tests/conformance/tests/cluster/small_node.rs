@@ -26,7 +26,7 @@ fn full_disk(lab: &Lab) -> Result<()> {
     let node = start_with_a_service(lab)?;
     start_script(node, "writer", FILL_VOLUME)?;
     wait_until_none_left(node, "avail")?;
-    becomes("volume writer (", || run(&own(node), "alert ls"))?;
+    becomes("volume writer (", || run(&own(node), "alert ls --no-trunc"))?;
     becomes("disk:\n  volume writer (", || run(&own(node), "system df"))?;
     stays_manageable(node)
 }

@@ -3,7 +3,6 @@
 use super::api_requests::fetch_service;
 use super::wait_for_tasks::wait_until_converged;
 use crate::client::{build_query_string, encode_filters, encode_path_segment};
-use crate::cmd::stack::list_objects::fetch_services_by_name;
 use crate::flags::service::{JobRunsFlags, ServiceNameAndWaitFlags};
 use crate::format::PrintableList;
 use crate::output::write_stdout_or_stderr;
@@ -18,6 +17,7 @@ use skep_rollout::specs::merged_files::find_contested_volume;
 use skep_rollout::wait::failure_report::report_timeout;
 use skep_rollout::wait::progress::fetch_snapshot;
 use skep_rollout::wait::progress_timeout::{ProgressTimeout, timeout_headline};
+use skep_settings::STACK_LABEL;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt};
 
@@ -195,8 +195,11 @@ fn parse_error_reason(message: &[u8]) -> String {
 
 /// A rollback leaves a migration as it is, so its next run would bring back the files of the withdrawn release.
 async fn require_present_files(client: &Client, job: &Service) -> CommandResult {
-    let Some(stack) = job.spec.labels.get(skep_settings::STACK_LABEL) else { return Ok(()) };
-    for (name, other) in fetch_services_by_name(client, stack).await? {
+    let Some(stack) = job.spec.labels.get(STACK_LABEL) else { return Ok(()) };
+    let filters = encode_filters(&[format!("label={STACK_LABEL}={stack}")])?;
+    let path = format!("/services{}", build_query_string(&[("filters", &filters)]));
+    for other in client.get_decoded::<Vec<Service>>(&path).await? {
+        let name = &other.spec.name;
         if let Some(volume) = find_contested_volume(&job.spec, &other.spec).filter(|_| !other.spec.mode.is_job()) {
             return Err(anyhow!(
                 "job {} is not run, because it would put the files of another release into volume {volume} of service \
