@@ -85,6 +85,8 @@ impl Executor for Machine {
         }
     }
 
+    async fn finish_requests(&self, _task: &Task) {}
+
     async fn stop(&self, task: &Task) -> Result<Option<TaskContainerStatus>> {
         let mut containers = self.containers.lock().unwrap();
         Ok(containers.get_mut(&task.id).map(|exit| {
