@@ -137,7 +137,7 @@ impl EngineExecutor {
         self.verify_host_privileges_allowed(task)?;
         self.verify_task_has_expected_volumes(task).await?;
         let mut spec = build_container_spec(task, &self.node, gateway.as_deref(), files)?;
-        apply_path_labels(&mut spec);
+        apply_path_labels(&mut spec, task.spec_version);
         spec.image_id =
             task.spec.container.image_pin.as_ref().and_then(|pin| self.images.find_pinned_image_locally(pin));
         let (id, warnings) = self.engine.create_container(spec).await?;

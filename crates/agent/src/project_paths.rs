@@ -1,10 +1,10 @@
 //! Applies the labels with which `skep deploy` describes a task's mounts. Does no I/O.
 
 use skep_model::container::{ContainerSpec, InjectedFile, MountKind};
-use skep_model::project_paths::{PathKind, labelled_paths, target_of_piece};
+use skep_model::project_paths::{PathKind, SPEC_VERSION_LABEL, labelled_paths, target_of_piece};
 
 /// Joins the pieces of each archive in `spec`, and lets the engine create missing directories of the host.
-pub(crate) fn apply_path_labels(spec: &mut ContainerSpec) {
+pub(crate) fn apply_path_labels(spec: &mut ContainerSpec, spec_version: u64) {
     for (target, kind) in labelled_paths(&spec.config.labels.clone()) {
         if kind == PathKind::Host {
             allow_missing_source(spec, target);
@@ -18,6 +18,7 @@ pub(crate) fn apply_path_labels(spec: &mut ContainerSpec) {
             archive.data.append(&mut piece.data);
         }
         spec.files.push(archive);
+        spec.config.labels.insert(SPEC_VERSION_LABEL.into(), spec_version.to_string());
     }
 }
 

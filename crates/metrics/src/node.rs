@@ -4,6 +4,7 @@ use crate::prometheus_page::MetricsPage;
 use skep_api::ApiBackend;
 use skep_engine::container::ContainerResourceUsage;
 use skep_model::container::{ContainerInfo, ContainerStatus};
+use skep_model::task::SERVICE_NAME_LABEL;
 use skep_netd::kernel::conntrack;
 use skep_netd::nft::expression::{PROTOCOL_TCP, PROTOCOL_UDP};
 use std::collections::BTreeMap;
@@ -83,7 +84,7 @@ fn add_container_metrics(page: &mut MetricsPage, info: &ContainerInfo, stats: &C
     let label = |key: &str| info.config.labels.get(key).map_or("", String::as_str);
     // Strip the task ID, so that a slot's time series continues across its tasks.
     let slot = label("com.docker.swarm.task.name").rsplit_once('.').map_or("", |(slot, _)| slot);
-    let service = label("com.docker.swarm.service.name");
+    let service = label(SERVICE_NAME_LABEL);
     let stack = label("com.docker.stack.namespace");
     let own = [("name", info.name.as_str()), ("service", service), ("task", slot), ("stack", stack)];
     let towards = |direction| [&own[..], &[("direction", direction)]].concat();

@@ -8,6 +8,9 @@ use std::collections::BTreeMap;
 pub const PATH_LABEL_PREFIX: &str = "skep.path.";
 /// Label that the engine gives a container. Each line is a file that was not replaced, because a container has changed it.
 pub const KEPT_FILES_LABEL: &str = "skep.kept-files";
+/// Label that the agent gives a container with such mounts: the `spec_version` of its task, which orders the specs of
+/// all services.
+pub const SPEC_VERSION_LABEL: &str = "skep.spec-version";
 /// Label of a volume that stands for a path. Its value is the path in the project, or [`ANONYMOUS`].
 pub const VOLUME_PATH_LABEL: &str = "skep-path";
 pub const ANONYMOUS: &str = "anonymous";
@@ -25,6 +28,8 @@ pub const ALREADY_RECEIVING: &str = "is being restored or moved here already";
 /// The user name in an archive that marks a file which only this checkout may have, such as an upload. It is created
 /// if it is missing, replaces nothing, and is never removed.
 pub const OF_CHECKOUT: &str = "checkout";
+/// The group name in an archive that marks a file whose owner is not that of the checkout, and so was chosen for it.
+pub const CHOSEN_OWNER: &str = "chosen";
 const PIECE_PREFIX: &str = "/run/skep/paths/";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,6 +57,46 @@ impl PathKind {
     pub fn parse(name: &str) -> Option<Self> {
         [Self::Files, Self::Merged, Self::Data, Self::Host].into_iter().find(|kind| kind.name() == name)
     }
+}
+
+/// The owner and the mode that a data directory has in the checkout. Its volume gets them while it has no files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Permissions {
+    pub uid: u32,
+    pub gid: u32,
+    pub mode: u32,
+    /// Whether they seem to come from `chown` or `chmod`, and not just from `mkdir`.
+    pub is_chosen: bool,
+}
+
+impl Permissions {
+    pub fn parse(label: &str) -> Option<Self> {
+        let mut words = label.split([':', ' ']);
+        Some(Self {
+            uid: words.next()?.parse().ok()?,
+            gid: words.next()?.parse().ok()?,
+            mode: u32::from_str_radix(words.next()?, 8).ok()? & 0o3777,
+            is_chosen: words.next() == Some(CHOSEN_OWNER),
+        })
+    }
+}
+
+impl std::fmt::Display for Permissions {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}:{} {:o}", self.uid, self.gid, self.mode)?;
+        if self.is_chosen { write!(f, " {CHOSEN_OWNER}") } else { Ok(()) }
+    }
+}
+
+/// Returns the key of the label with the [`Permissions`] of the data directory at `target`.
+pub fn permissions_label(target: &str) -> String {
+    format!("{PATH_LABEL_PREFIX}permissions.{target}")
+}
+
+/// Returns the key of the label which says that the project has no files for the data directory at `target`. The node
+/// then removes those that other releases have brought.
+pub fn no_files_label(target: &str) -> String {
+    format!("{PATH_LABEL_PREFIX}no-files.{target}")
 }
 
 /// Returns the key of the label for the mount at `target`.

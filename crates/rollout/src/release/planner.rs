@@ -5,7 +5,7 @@
 use super::Plan;
 use crate::Result;
 use crate::driver::Standing;
-use crate::specs::merged_files::find_contested_volume;
+use crate::specs::merged_files::may_change_files;
 use crate::specs::overlap::can_run_beside_old_task;
 use crate::specs::renames::is_predecessor;
 use crate::wait::dependencies::DependencyWait;
@@ -214,7 +214,7 @@ fn has_got_new_files(plan: &Plan, state: &State, name: &String) -> bool {
     let Some(old) = plan.before.get(name) else { return false };
     // A restored service brings the earlier files back itself.
     let sent = state.sent.iter().filter(|sent| is_one_shot(plan, sent) || !plan.before.contains_key(*sent));
-    sent.filter_map(|sent| plan.change(sent)).any(|change| find_contested_volume(&old.spec, &change.spec).is_some())
+    sent.filter_map(|sent| plan.change(sent)).any(|change| may_change_files(&change.spec, &old.spec))
 }
 
 fn has_taken_over(plan: &Plan, state: &State, name: &str) -> bool {

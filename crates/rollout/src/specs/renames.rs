@@ -1,6 +1,5 @@
 //! Finds the services that a release must remove before another one can take their place. Does no I/O.
 
-use super::merged_files::find_contested_volume;
 use super::overlap::can_run_beside_old_task;
 use skep_api_types::Lossless;
 use skep_api_types::service::ServiceSpec;
@@ -9,7 +8,6 @@ use skep_model::https_routing::{HttpsRoute, ROUTES_LABEL};
 /// Whether `removed` has to be gone before a service with `spec` is deployed. `is_new` says that it is being created.
 pub fn is_predecessor(removed: &ServiceSpec, spec: &ServiceSpec, is_new: bool) -> bool {
     find_shared_address(removed, spec).is_some()
-        || find_contested_volume(removed, spec).is_some()
         || (is_new && !can_run_beside_old_task(spec) && !can_run_beside_old_task(removed))
 }
 

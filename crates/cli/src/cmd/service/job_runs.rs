@@ -10,7 +10,7 @@ use crate::{Client, CommandError, CommandResult, humanize, list_format_templates
 use anyhow::{Context, anyhow};
 use serde_json::{Value, json};
 use skep_api_types::node::Node;
-use skep_api_types::service::{JobRun, Service};
+use skep_api_types::service::{JobRun, Service, ServiceSpec};
 use skep_api_types::task::Task;
 use skep_model::Timestamp;
 use skep_rollout::specs::merged_files::find_contested_volume;
@@ -38,7 +38,6 @@ fn job_runs(service: &Service) -> &[JobRun] {
 pub(super) async fn run_job(client: &Client, flags: &ServiceNameAndWaitFlags) -> CommandResult {
     let name = &flags.service;
     let before = fetch_service(client, &flags.service).await?;
-    require_present_files(client, &before).await?;
     client.post(&format!("/services/{}/run", encode_path_segment(name)), Value::Null).await?;
     println!("{name}");
     if flags.convergence.detach {
@@ -193,18 +192,18 @@ fn parse_error_reason(message: &[u8]) -> String {
     message.split_once("following reasons: ").map_or(&*message, |(_, reasons)| reasons).trim().to_owned()
 }
 
-/// A rollback leaves a migration as it is, so its next run would bring back the files of the withdrawn release.
-async fn require_present_files(client: &Client, job: &Service) -> CommandResult {
-    let Some(stack) = job.spec.labels.get(STACK_LABEL) else { return Ok(()) };
+/// A rollback leaves a migration as it is, and an update would make the withdrawn release's files the newest again.
+pub(super) async fn require_present_files(client: &Client, job: &ServiceSpec) -> CommandResult {
+    let Some(stack) = job.labels.get(STACK_LABEL).filter(|_| job.mode.is_job()) else { return Ok(()) };
     let filters = encode_filters(&[format!("label={STACK_LABEL}={stack}")])?;
     let path = format!("/services{}", build_query_string(&[("filters", &filters)]));
     for other in client.get_decoded::<Vec<Service>>(&path).await? {
         let name = &other.spec.name;
-        if let Some(volume) = find_contested_volume(&job.spec, &other.spec).filter(|_| !other.spec.mode.is_job()) {
+        if let Some(volume) = find_contested_volume(job, &other.spec).filter(|_| !other.spec.mode.is_job()) {
             return Err(anyhow!(
-                "job {} is not run, because it would put the files of another release into volume {volume} of service \
+                "job {} is not updated, because it would put the files of another release into volume {volume} of service \
                  {name}: deploy the stack again",
-                job.spec.name
+job.name
             )
             .into());
         }

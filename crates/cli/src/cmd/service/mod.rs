@@ -163,6 +163,9 @@ async fn update(client: &Client, flags: &ServiceUpdateFlags) -> CommandResult {
         let (id, version, mut spec) = fetch_spec(client, &flags.service).await?;
         let old = spec.clone();
         update::apply_update_flags(client, &mut spec, flags).await?;
+        if !flags.rollback {
+            job_runs::require_present_files(client, &spec).await?;
+        }
         route_ports::force_update_for_changed_port(&old, &mut spec);
         if flags.image.is_some() && !flags.no_resolve_image {
             pin_image_digest(client, &mut spec).await?;

@@ -1,6 +1,7 @@
 //! `service scale`, `stop`, `start` and `restart`: change the number of tasks or replace them.
 
 use super::api_requests::{fetch_spec, post_service_spec};
+use super::job_runs::require_present_files;
 use super::update::{increment_force_update, set_replicas};
 use super::wait_for_tasks::wait_until_converged;
 use crate::client::build_query_string;
@@ -78,7 +79,11 @@ async fn update_services(
     let all_changed = run_for_each_name(given, |text| async move {
         let (id, line) = retry_on_conflict(|| async move {
             let (id, version, mut spec) = fetch_spec(client, text.split('=').next().unwrap_or(text)).await?;
+            let old_task = spec.task_template.clone();
             let line = edit(text, &mut spec)?;
+            if spec.task_template != old_task {
+                require_present_files(client, &spec).await?;
+            }
             post_service_spec(
                 client,
                 &format!("/services/{id}/update{}", build_query_string(&[("version", &version)])),

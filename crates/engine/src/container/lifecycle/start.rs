@@ -14,7 +14,6 @@ use crate::network::endpoints::ContainerNetworkSetup;
 use crate::plugin;
 use futures_util::future::BoxFuture;
 use skep_model::container::{ContainerInfo, ContainerStatus, Health, HealthStatus};
-use skep_model::project_paths::KEPT_FILES_LABEL;
 use skep_model::shim_protocol::{ExitRecord, ProcessStartRecord};
 use skep_model::{Error, ErrorKind, Result};
 use skep_os::disk_reserve::{self, Claimant};
@@ -191,13 +190,7 @@ impl ContainerLifecycle {
             return Ok(());
         }
         let user = self.launcher.resolve_owner(info)?;
-        let kept = project_files::update_volumes(&self.volumes, info, archives, user).await?;
-        if !kept.is_empty() {
-            container.update_info(|info| {
-                info.config.labels.insert(KEPT_FILES_LABEL.into(), kept.join("\n"));
-            });
-        }
-        Ok(())
+        project_files::update_volumes(&self.volumes, &self.registry, container, info, archives, user).await
     }
 
     async fn spawn_shim_and_start_process(

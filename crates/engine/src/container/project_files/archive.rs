@@ -1,7 +1,7 @@
 //! Reads the archive of a mount. A limited identity can write one, so it is not trusted.
 
 use super::Owner;
-use skep_model::project_paths::{CONTENT, FILES_BYTES_MAX, FILES_COUNT_MAX, OF_CHECKOUT};
+use skep_model::project_paths::{CHOSEN_OWNER, CONTENT, FILES_BYTES_MAX, FILES_COUNT_MAX, OF_CHECKOUT};
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::path::{Component, Path, PathBuf};
@@ -19,11 +19,17 @@ pub(super) struct Entry {
     pub(super) owner: Owner,
     /// See [`OF_CHECKOUT`].
     pub(super) is_of_checkout: bool,
+    /// See [`CHOSEN_OWNER`].
+    pub(super) has_chosen_owner: bool,
 }
 
 impl Entry {
     pub(super) const fn new(content: Content, mode: u32, owner: Owner) -> Self {
-        Self { content, mode, owner, is_of_checkout: false }
+        Self { content, mode, owner, is_of_checkout: false, has_chosen_owner: false }
+    }
+
+    pub(super) const fn is_directory(&self) -> bool {
+        matches!(self.content, Content::Directory)
     }
 }
 
@@ -33,8 +39,8 @@ pub(super) enum Content {
     Symlink(PathBuf),
 }
 
-/// Returns the entries with their paths below `base`. A container's `user` other than root owns them all.
-pub(super) fn read_entries(archive: &[u8], base: &Path, user: Owner) -> io::Result<Entries> {
+/// Returns the entries with their paths below `base`.
+pub(super) fn read_entries(archive: &[u8], base: &Path) -> io::Result<Entries> {
     let mut entries = Entries::new();
     for entry in tar::Archive::new(flate2::read::GzDecoder::new(archive).take(TAR_BYTES_MAX)).entries()? {
         let mut entry = entry?;
@@ -57,10 +63,11 @@ pub(super) fn read_entries(archive: &[u8], base: &Path, user: Owner) -> io::Resu
             _ => return Err(malformed()),
         };
         let header = entry.header();
-        let owner = if user.uid == 0 { Owner { uid: to_id(header.uid()?)?, gid: to_id(header.gid()?)? } } else { user };
+        let owner = Owner { uid: to_id(header.uid()?)?, gid: to_id(header.gid()?)? };
         let path = base.components().chain(inside.components()).collect();
         let is_of_checkout = header.username_bytes() == Some(OF_CHECKOUT.as_bytes());
-        entries.insert(path, Entry { content, mode: header.mode()? & 0o1777, owner, is_of_checkout });
+        let has_chosen_owner = header.groupname_bytes() == Some(CHOSEN_OWNER.as_bytes());
+        entries.insert(path, Entry { content, mode: header.mode()? & 0o1777, owner, is_of_checkout, has_chosen_owner });
     }
     Ok(entries)
 }

@@ -1,45 +1,13 @@
 //! Merges a release's files into a volume. A file is replaced or removed only while it has the content that a release
 //! gave it, so nothing that a container has written is lost.
 
-use super::Owner;
 use super::archive::{Content, Entries, Entry};
+use super::manifest::{Manifest, Written, load_manifest, save_manifest};
+use super::sharers::Sharers;
 use super::tree::{Tree, fingerprint};
-use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
-
-/// The manifest is in the volume, so that it moves and is restored with the files that it describes.
-const MANIFEST: &str = ".skep-files";
-
-/// What releases have written to a volume.
-#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-struct Manifest {
-    files: BTreeMap<PathBuf, Written>,
-    /// The files of a merge that was interrupted. Each may have been written or not.
-    pending: BTreeMap<PathBuf, Written>,
-    /// The file that was being overwritten then, and may be incomplete.
-    torn: Option<PathBuf>,
-    /// What was in the volume before a release brought the same. It may be a container's, so no release removes it.
-    found: BTreeSet<PathBuf>,
-    /// The versions that were not written, because the file had been changed. A user may copy one in by hand.
-    declined: BTreeMap<PathBuf, Written>,
-    /// For a container's version that the project has taken over, the fingerprint that a rollback would bring back.
-    superseded: BTreeMap<PathBuf, String>,
-}
-
-#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-struct Written {
-    fingerprint: String,
-    /// The mode, the user and the group.
-    attributes: [u32; 3],
-    /// The subpath of the mount that brought the file. Only that mount removes it.
-    mount: PathBuf,
-    /// Whether it stays when a release lacks it.
-    is_of_checkout: bool,
-}
 
 /// Creates those of the `entries` at whose path there is nothing.
 pub(super) fn create_missing(tree: &Tree, entries: &Entries) -> io::Result<()> {
@@ -52,8 +20,14 @@ pub(super) fn create_missing(tree: &Tree, entries: &Entries) -> io::Result<()> {
 }
 
 /// Makes the subpath `mount` have the `entries`. Returns the paths that both a container and the project have changed.
-pub(super) fn merge(tree: &Tree, mount: &Path, entries: &Entries) -> io::Result<Vec<PathBuf>> {
+pub(super) fn merge(tree: &Tree, mount: &Path, entries: &Entries, sharers: &Sharers) -> io::Result<Vec<PathBuf>> {
     let stored = load_manifest(tree)?;
+    // A newer mount around this one has brought its files, unless another mount hides them there.
+    if sharers.newer.contains(mount) || stored.files.get(mount).is_some_and(|root| sharers.newer.contains(&root.mount))
+    {
+        return Ok(Vec::new());
+    }
+    let is_own = |path: &Path| !sharers.newer.iter().any(|inner| inner.starts_with(mount) && path.starts_with(inner));
     let mut manifest = settle_interrupted_merge(tree, stored.clone())?;
     for (path, declined) in stored.declined.iter().filter(|(_, declined)| declined.mount == mount) {
         manifest.declined.remove(path);
@@ -61,26 +35,32 @@ pub(super) fn merge(tree: &Tree, mount: &Path, entries: &Entries) -> io::Result<
             manifest.files.insert(path.clone(), declined.clone());
         }
     }
-    for (path, entry) in entries {
+    for (path, entry) in entries.iter().filter(|(path, _)| is_own(path)) {
         let attributes = [entry.mode, entry.owner.uid, entry.owner.gid];
         let wanted = Written {
             fingerprint: fingerprint(&entry.content),
             attributes,
             mount: mount.into(),
             is_of_checkout: entry.is_of_checkout,
+            has_chosen_owner: entry.has_chosen_owner,
         };
         if manifest.files.get(path) != Some(&wanted) || (path == mount && tree.is_missing(path)) {
-            if !manifest.files.contains_key(path)
-                && !matches!(entry.content, Content::Directory)
-                && !tree.is_missing(path)
-            {
+            if !manifest.files.contains_key(path) && !entry.is_directory() && !tree.is_missing(path) {
                 manifest.found.insert(path.clone());
             }
             manifest.pending.insert(path.clone(), wanted);
         }
     }
-    let is_dropped =
-        |(path, old): &(&PathBuf, &Written)| old.mount == mount && !old.is_of_checkout && !entries.contains_key(*path);
+    // A mount that was narrowed or widened to this one leaves its files to it.
+    let is_succeeded = |other: &Path| {
+        let is_covered = entries.contains_key(if mount.starts_with(other) { mount } else { other });
+        is_covered && !sharers.mounted.contains(other)
+    };
+    let is_dropped = |(path, old): &(&PathBuf, &Written)| {
+        let is_inside = path.starts_with(mount) && *path != mount && is_own(path);
+        let is_concerned = old.mount == mount || is_succeeded(&old.mount);
+        is_inside && is_concerned && !old.is_of_checkout && !entries.contains_key(*path)
+    };
     let dropped: Vec<PathBuf> = manifest.files.iter().filter(is_dropped).map(|(path, _)| path.clone()).collect();
     if manifest == stored && manifest.pending.is_empty() && dropped.is_empty() {
         return Ok(Vec::new());
@@ -140,11 +120,7 @@ fn update_entry(tree: &Tree, manifest: &Manifest, path: &Path, entry: &Entry, wa
     };
     let old = manifest.files.get(path);
     if present == wanted.fingerprint {
-        // A directory keeps its owner, which the container's files in it may depend on.
-        let is_concerned = |old: &Written| !matches!(entry.content, Content::Directory) || old.attributes == [0; 3];
-        if old.is_some_and(|old| old.attributes != wanted.attributes && is_concerned(old)) {
-            tree.set_attributes(path, entry)?;
-        }
+        update_attributes(tree, path, entry, old, wanted)?;
         return Ok(true);
     }
     // An empty file only holds the place for what a container writes.
@@ -161,7 +137,7 @@ fn update_entry(tree: &Tree, manifest: &Manifest, path: &Path, entry: &Entry, wa
         Content::File(bytes) if path == wanted.mount && !is_directory => {
             save_manifest(tree, &Manifest { torn: Some(path.into()), ..manifest.clone() })?;
             tree.overwrite(path, bytes)?;
-            tree.set_attributes(path, entry)?;
+            tree.set_attributes(path, entry.owner, entry.mode)?;
         }
         Content::File(_) if !is_directory => tree.create(path, entry)?,
         _ if tree.remove(path)? => tree.create(path, entry)?,
@@ -170,16 +146,26 @@ fn update_entry(tree: &Tree, manifest: &Manifest, path: &Path, entry: &Entry, wa
     Ok(true)
 }
 
-/// Without a readable manifest, every file that differs from the release counts as a container's.
-fn load_manifest(tree: &Tree) -> io::Result<Manifest> {
-    match tree.read(Path::new(MANIFEST)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Manifest::default()),
-        bytes => Ok(serde_json::from_slice(&bytes?).unwrap_or_default()),
+fn update_attributes(
+    tree: &Tree,
+    path: &Path,
+    entry: &Entry,
+    old: Option<&Written>,
+    wanted: &Written,
+) -> io::Result<()> {
+    let Some(old) = old.filter(|old| old.attributes != wanted.attributes) else { return Ok(()) };
+    if !entry.is_directory() || old.attributes == [0; 3] {
+        return tree.set_attributes(path, entry.owner, entry.mode);
     }
-}
-
-fn save_manifest(tree: &Tree, manifest: &Manifest) -> io::Result<()> {
-    let content = Content::File(serde_json::to_vec(manifest)?);
-    tree.create(Path::new(MANIFEST), &Entry::new(content, 0o600, Owner::ROOT))?;
-    tree.sync_directory(Path::new(""))
+    let Some((mut owner, mut mode)) = tree.attributes_at(path)? else { return Ok(()) };
+    // A container may need to own the directory, so a deploy from another user's checkout does not take it away.
+    if entry.has_chosen_owner || owner.uid == 0 {
+        owner = entry.owner;
+    }
+    let [old_mode, ..] = old.attributes;
+    // Git does not store the mode of a directory, so another checkout would undo a `chmod a+w`.
+    if old_mode != entry.mode {
+        mode = entry.mode | (mode & 0o022);
+    }
+    tree.set_attributes(path, owner, mode)
 }

@@ -1,16 +1,25 @@
 //! Gives a container the files of a compose project, which arrive as archives among its injected files.
 
 mod archive;
+mod manifest;
 mod merge;
+mod owners;
+mod sharers;
 #[cfg(test)]
 mod tests;
 mod tree;
 
+use super::index::{Container, ContainerIndex};
 use super::volume_subpaths::VolumeMountSource;
 use crate::volume::VolumeManager;
+use archive::Entries;
+use manifest::ServiceUser;
+use serde::{Deserialize, Serialize};
+use sharers::Sharers;
 use skep_fs::{dedicated_thread, normalize_absolute_path};
 use skep_model::container::{ContainerInfo, InjectedFile, MountKind, MountPoint};
-use skep_model::project_paths::{CONTENT, PathKind};
+use skep_model::project_paths::{CONTENT, KEPT_FILES_LABEL, PathKind, Permissions, no_files_label, permissions_label};
+use skep_model::task::SERVICE_NAME_LABEL;
 use skep_model::{Error, Result};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,7 +28,7 @@ use tree::Tree;
 /// Maximum number of kept files that a container's label names.
 const KEPT_NAMED_MAX: usize = 20;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Owner {
     pub(super) uid: u32,
     pub(super) gid: u32,
@@ -46,55 +55,116 @@ fn find_volume<'a>(info: &'a ContainerInfo, file: &InjectedFile) -> Option<&'a M
 /// Unpacks an archive into the new `directory`, and returns the path to mount.
 pub(super) fn unpack(file: &InjectedFile, directory: &Path, user: Owner) -> Result<PathBuf> {
     std::fs::create_dir(directory)?;
-    let entries = archive::read_entries(&file.data, Path::new(CONTENT), user)?;
+    let mut entries = archive::read_entries(&file.data, Path::new(CONTENT))?;
+    for entry in entries.values_mut().filter(|_| user.uid != 0) {
+        entry.owner = user;
+    }
     let created = merge::create_missing(&Tree::lock(directory)?, &entries);
     created.map_err(|error| Error::from(error).context(format!("cannot unpack the files for {}", file.target)))?;
     Ok(directory.join(CONTENT))
 }
 
-/// Brings the `archives` into the volumes at their targets. Returns the container's paths of the files that were kept.
+/// Brings the `archives` into the volumes at their targets, and labels the container with the files that were kept.
 pub(super) async fn update_volumes(
     volumes: &VolumeManager,
+    all: &ContainerIndex,
+    container: &Container,
     info: &ContainerInfo,
     archives: Vec<InjectedFile>,
     user: Owner,
-) -> Result<Vec<String>> {
+) -> Result<()> {
+    let labels = &info.config.labels;
+    let add_label = |key: String, value: String| {
+        container.update_info(|info| {
+            info.config.labels.insert(key, value);
+        });
+    };
     let mut kept = Vec::new();
     for file in archives {
         let Some(point) = find_volume(info, &file) else { continue };
-        let source = VolumeMountSource::from_mount_point(volumes, info, point)?;
-        let is_writable = point.rw;
-        let updated =
-            dedicated_thread::spawn_and_wait("volume", move || Ok(update_volume(&source, &file, user, is_writable)?));
-        let subject = format!("cannot write the files for {} to volume {}", point.destination, point.name);
-        kept.extend(updated.await.map_err(|error| error.context(subject))?);
+        let VolumeMountSource { root, subpath } = VolumeMountSource::from_mount_point(volumes, info, point)?;
+        let failed = |error: Error| {
+            error.context(format!("cannot write the files for {} to volume {}", point.destination, point.name))
+        };
+        let tree = dedicated_thread::spawn_and_wait("volume", move || Ok(Tree::lock(&root)?)).await.map_err(failed)?;
+        let update = Update {
+            subpath,
+            starting: ServiceUser { service: labels.get(SERVICE_NAME_LABEL).cloned().unwrap_or_default(), user },
+            is_writable: point.rw,
+            permissions: labels.get(&permissions_label(&file.target)).and_then(|label| Permissions::parse(label)),
+            has_no_files: labels.contains_key(&no_files_label(&file.target)),
+            sharers: sharers::find_sharers(info, &point.name, &all.list_container_infos()),
+            file,
+        };
+        let is_merged = update.file.archive_kind == Some(PathKind::Merged);
+        let label = (is_merged || update.has_no_files).then(|| sharers::merged_label(&update.file.target));
+        let updated = dedicated_thread::spawn_and_wait("volume", move || {
+            let kept =
+                if is_merged { update.merge_files(&tree)? } else { update.prepare_data(&tree).map(|()| Vec::new())? };
+            Ok((kept, tree))
+        });
+        // The next start must see the label, so the lock is held until it is set.
+        let (kept_here, _locked) = updated.await.map_err(failed)?;
+        kept.extend(kept_here);
+        if let Some(label) = label {
+            add_label(label, "true".into());
+        }
     }
-    kept.truncate(KEPT_NAMED_MAX);
-    Ok(kept)
+    if !kept.is_empty() {
+        kept.truncate(KEPT_NAMED_MAX);
+        add_label(KEPT_FILES_LABEL.into(), kept.join("\n"));
+    }
+    Ok(())
 }
 
-fn update_volume(
-    source: &VolumeMountSource,
-    file: &InjectedFile,
-    user: Owner,
+/// What one mount of a starting container needs in its volume.
+struct Update {
+    file: InjectedFile,
+    subpath: PathBuf,
+    starting: ServiceUser,
     is_writable: bool,
-) -> io::Result<Vec<String>> {
-    let tree = Tree::lock(&source.root)?;
-    let subpath = source.subpath.as_path();
-    let writer = if is_writable { user } else { Owner::ROOT };
-    tree.create_directories(subpath.parent().unwrap_or(subpath), Owner::ROOT)?;
-    tree.give_away_if_new(subpath, writer, file.archive_kind == Some(PathKind::Merged))?;
-    if file.data.is_empty() {
-        return tree.create_directories(subpath, writer).map(|()| Vec::new());
+    permissions: Option<Permissions>,
+    has_no_files: bool,
+    sharers: Sharers,
+}
+
+impl Update {
+    /// Returns the container's paths of the files that were kept.
+    fn merge_files(&self, tree: &Tree) -> io::Result<Vec<String>> {
+        let subpath = self.subpath.as_path();
+        tree.create_directories(subpath.parent().unwrap_or(subpath), Owner::ROOT)?;
+        let mut entries = archive::read_entries(&self.file.data, subpath)?;
+        owners::assign_merged_files(tree, subpath, &mut entries, &self.starting, self.is_writable)?;
+        let mut kept = Vec::new();
+        for path in merge::merge(tree, subpath, &entries, &self.sharers)? {
+            let inside = path.strip_prefix(subpath).unwrap_or(&path);
+            kept.push(normalize_absolute_path(&format!("{}/{}", self.file.target, inside.display())));
+        }
+        Ok(kept)
     }
-    let entries = archive::read_entries(&file.data, subpath, user)?;
-    if file.archive_kind != Some(PathKind::Merged) {
-        return merge::create_missing(&tree, &entries).map(|()| Vec::new());
+
+    fn prepare_data(&self, tree: &Tree) -> io::Result<()> {
+        let subpath = self.subpath.as_path();
+        let writer = if self.is_writable { self.starting.user } else { Owner::ROOT };
+        if self.has_no_files {
+            merge::merge(tree, subpath, &Entries::new(), &self.sharers)?;
+        }
+        let mut entries = match self.file.data.as_slice() {
+            [] => Entries::new(),
+            bytes => archive::read_entries(bytes, subpath)?,
+        };
+        if let Some(file) = entries.get(subpath).filter(|entry| !entry.is_directory()) {
+            tree.create_directories(subpath.parent().unwrap_or(subpath), Owner::ROOT)?;
+            return owners::create_data_file(tree, subpath, file, writer);
+        }
+        tree.create_directories(subpath, Owner::ROOT)?;
+        owners::assign_new_directories(tree, subpath, self.permissions, writer)?;
+        if let Some((owner, mode)) = tree.attributes_at(subpath)? {
+            for inner in entries.values_mut().filter(|entry| !entry.has_chosen_owner) {
+                inner.owner = owner;
+                inner.mode = mode;
+            }
+        }
+        merge::create_missing(tree, &entries)
     }
-    let mut kept = Vec::new();
-    for path in merge::merge(&tree, subpath, &entries)? {
-        let inside = path.strip_prefix(subpath).unwrap_or(&path);
-        kept.push(normalize_absolute_path(&format!("{}/{}", file.target, inside.display())));
-    }
-    Ok(kept)
 }

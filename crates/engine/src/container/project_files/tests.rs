@@ -1,7 +1,12 @@
 use super::Owner;
 use super::archive::{Content, Entries, Entry};
+use super::manifest::ServiceUser;
 use super::merge::merge;
+use super::owners::{assign_merged_files, assign_new_directories};
+use super::sharers::Sharers;
 use super::tree::Tree;
+use skep_model::project_paths::Permissions;
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -25,21 +30,37 @@ impl Volume {
 
     /// Merges `files` into the mount `c`, and returns the kept ones. The text `/` stands for a directory.
     fn deploy(&self, files: &[(&str, &str)]) -> Vec<PathBuf> {
-        let mut entries = Entries::new();
-        for (name, text) in files {
-            let content = if *text == "/" { Content::Directory } else { Content::File(text.as_bytes().into()) };
-            entries.insert(
-                name.into(),
-                Entry {
-                    content,
-                    mode: 0o755,
-                    owner: Owner { uid: 0, gid: 0 },
-                    is_of_checkout: name.contains("ignored"),
-                },
-            );
-        }
-        merge(&Tree::lock(&self.path("")).unwrap(), Path::new("c"), &entries).unwrap()
+        self.deploy_beside("c", files, &[])
     }
+
+    /// Merges `files` into `mount`, while containers of a newer spec have the mounts `newer`.
+    fn deploy_beside(&self, mount: &str, files: &[(&str, &str)], newer: &[&str]) -> Vec<PathBuf> {
+        let newer: BTreeSet<PathBuf> = newer.iter().map(PathBuf::from).collect();
+        merge(&self.lock(), Path::new(mount), &entries(files, 0), &Sharers { mounted: newer.clone(), newer }).unwrap()
+    }
+
+    fn lock(&self) -> Tree {
+        Tree::lock(&self.path("")).unwrap()
+    }
+
+    fn attributes(&self, name: &str) -> String {
+        let metadata = self.path(name).metadata().unwrap();
+        format!("{}:{} {:o}", metadata.uid(), metadata.gid(), metadata.mode() & 0o777)
+    }
+}
+
+const fn user(id: u32) -> Owner {
+    Owner { uid: id, gid: id }
+}
+
+fn entries(files: &[(&str, &str)], owner: u32) -> Entries {
+    let mut entries = Entries::new();
+    for (name, text) in files {
+        let content = if *text == "/" { Content::Directory } else { Content::File(text.as_bytes().into()) };
+        let entry = Entry { is_of_checkout: name.contains("ignored"), ..Entry::new(content, 0o755, user(owner)) };
+        entries.insert(name.into(), entry);
+    }
+    entries
 }
 
 #[test]
@@ -123,12 +144,86 @@ fn a_writer_gets_the_directories_that_other_mounts_have_created_but_no_data() {
         fs::create_dir(volume.path(name)).unwrap();
     }
     fs::write(volume.path("used/row"), "1").unwrap();
-    fs::write(volume.path("code"), "1").unwrap();
-    let tree = Tree::lock(&volume.path("")).unwrap();
-    for (is_of_release, owners) in [(false, [0, 0, 0]), (true, [7, 7, 0])] {
-        tree.give_away_if_new(Path::new(""), Owner { uid: 7, gid: 7 }, is_of_release).unwrap();
-        assert_eq!(["", "empty", "used"].map(|name| volume.path(name).metadata().unwrap().uid()), owners);
+    assign_new_directories(&volume.lock(), Path::new(""), None, user(7)).unwrap();
+    assert_eq!(["", "empty", "used"].map(|name| volume.path(name).metadata().unwrap().uid()), [7, 7, 0]);
+}
+
+#[test]
+fn a_new_data_directory_suits_the_checkouts_user_and_its_writers() {
+    for (of_checkout, writers, expected) in [
+        ("1000:1000 755", [0, 0], "1000:1000 755"),
+        ("501:20 755", [999, 0], "999:999 755"),
+        ("0:0 777 chosen", [0, 0], "0:0 777"),
+        ("472:0 700 chosen", [33, 472], "472:0 700"),
+        ("1000:1000 755", [1000, 33], "33:1000 775"),
+        ("1000:1000 755", [33, 1000], "33:1000 775"),
+    ] {
+        let volume = Volume::new();
+        for writer in writers {
+            assign_new_directories(&volume.lock(), Path::new(""), Permissions::parse(of_checkout), user(writer))
+                .unwrap();
+        }
+        assert_eq!(volume.attributes(""), expected, "{of_checkout} {writers:?}");
     }
+}
+
+#[test]
+fn merged_files_stay_with_their_writer_whichever_service_starts() {
+    let volume = Volume::new();
+    for (service, id, is_writable, expected) in [
+        ("reader", 101, false, 1000),
+        ("app", 33, true, 33),
+        ("migration", 0, true, 33),
+        ("reader", 101, false, 33),
+        ("worker", 7, true, 33),
+        ("app", 82, true, 82),
+        ("worker", 1000, true, 1000),
+        ("app", 82, true, 1000),
+    ] {
+        let mut entries = entries(&[("c", "/"), ("c/same", "1"), ("c/edited", service)], 1000);
+        let starting = ServiceUser { service: service.into(), user: user(id) };
+        assign_merged_files(&volume.lock(), Path::new("c"), &mut entries, &starting, is_writable).unwrap();
+        merge(&volume.lock(), Path::new("c"), &entries, &Sharers::default()).unwrap();
+        for name in ["c", "c/same", "c/edited"] {
+            assert_eq!(volume.attributes(name), format!("{expected}:{expected} 755"), "{name} after {service}");
+        }
+    }
+}
+
+#[test]
+fn chown_and_chmod_of_a_directory_deploy_and_another_checkout_does_not_undo_them() {
+    let volume = Volume::new();
+    for (owner, has_chosen_owner, mode, expected) in
+        [(1000, false, 0o755, "1000:1000 755"), (33, true, 0o777, "33:33 777"), (1001, false, 0o755, "33:33 777")]
+    {
+        let entry = Entry { has_chosen_owner, ..Entry::new(Content::Directory, mode, user(owner)) };
+        merge(&volume.lock(), Path::new("c"), &[("c".into(), entry)].into(), &Sharers::default()).unwrap();
+        assert_eq!(volume.attributes("c"), expected);
+    }
+}
+
+#[test]
+fn an_older_spec_leaves_the_files_of_a_newer_container() {
+    let old = [("c", "/"), ("c/in", "/"), ("c/in/code", "1"), ("c/in/dropped", "1")];
+    let new = [("c", "/"), ("c/in", "/"), ("c/in/code", "2"), ("c/in/added", "2")];
+    for (old_start, new_start) in [(0, 0), (0, 1), (1, 0)] {
+        let volume = Volume::new();
+        let newer = new[new_start].0;
+        volume.deploy(&old);
+        volume.deploy_beside(newer, &new[new_start..], &[]);
+        volume.deploy_beside(old[old_start].0, &old[old_start..], &[newer]);
+        assert_eq!(["c/in/code", "c/in/added", "c/in/dropped"].map(|name| volume.read(name)), ["2", "2", "missing"]);
+    }
+}
+
+#[test]
+fn a_release_without_files_removes_those_of_others_and_leaves_no_record_in_data() {
+    let volume = Volume::new();
+    volume.deploy(&[]);
+    assert_eq!(volume.read(".skep-files"), "missing");
+    volume.deploy(&[("c", "/"), ("c/first", "1")]);
+    volume.deploy(&[]);
+    assert_eq!(fs::read_dir(volume.path("c")).unwrap().count(), 0);
 }
 
 #[test]

@@ -20,7 +20,7 @@ use std::time::Duration;
 const UNFINISHED: &str = ".skep-unfinished";
 /// The fingerprint of what no release can have written, such as a socket or a very large file.
 const FOREIGN: &str = "foreign";
-const NEW_DIRECTORIES_MAX: usize = 100;
+pub(super) const NEW_DIRECTORIES_MAX: usize = 100;
 const LOCK_INTERVAL: Duration = Duration::from_millis(20);
 const LOCK_ATTEMPTS_MAX: u32 = 3000;
 
@@ -52,25 +52,30 @@ impl Tree {
         Err(io::Error::new(ErrorKind::TimedOut, "another process has locked the directory"))
     }
 
-    /// Lets `user` write to the directory `path` and those in it, as far as they belong to root and have no files yet.
-    /// The mounts of other services may have created them. `is_of_release` says that the files in `path` are no data.
-    pub(super) fn give_away_if_new(&self, path: &Path, user: Owner, is_of_release: bool) -> io::Result<()> {
-        let mut waiting = vec![path.to_owned()];
-        for count in 0..NEW_DIRECTORIES_MAX {
-            let Some(path) = waiting.pop().filter(|_| user.uid != 0) else { break };
-            let directory = match self.open_with(&path, OFlags::PATH | OFlags::DIRECTORY) {
-                Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => continue,
-                opened => opened?,
-            };
-            let opened = proc_fd_path(&directory);
-            let entries = fs::read_dir(&opened)?.take(NEW_DIRECTORIES_MAX).collect::<io::Result<Vec<_>>>()?;
-            let has_no_files = entries.iter().all(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-            if (has_no_files || (is_of_release && count == 0)) && fs::metadata(&opened)?.uid() == 0 {
-                chown(&opened, Some(user.uid), Some(user.gid))?;
-                waiting.extend(entries.iter().map(|entry| path.join(entry.file_name())));
+    /// Returns the directories in `path`, or `None` if it is no directory, or has anything else.
+    pub(super) fn list_if_without_files(&self, path: &Path) -> io::Result<Option<Vec<PathBuf>>> {
+        let directory = match self.open_with(path, OFlags::PATH | OFlags::DIRECTORY) {
+            Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => return Ok(None),
+            opened => opened?,
+        };
+        let mut directories = Vec::new();
+        for entry in fs::read_dir(proc_fd_path(&directory))? {
+            let entry = entry?;
+            if !entry.file_type()?.is_dir() || directories.len() == NEW_DIRECTORIES_MAX {
+                return Ok(None);
             }
+            directories.push(path.join(entry.file_name()));
         }
-        Ok(())
+        Ok(Some(directories))
+    }
+
+    /// Returns the owner and the mode, or `None` if nothing is at `path`.
+    pub(super) fn attributes_at(&self, path: &Path) -> io::Result<Option<(Owner, u32)>> {
+        let metadata = match self.open(path) {
+            Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => return Ok(None),
+            found => File::from(found?).metadata()?,
+        };
+        Ok(Some((Owner { uid: metadata.uid(), gid: metadata.gid() }, metadata.mode() & 0o1777)))
     }
 
     pub(super) fn create_directories(&self, path: &Path, owner: Owner) -> io::Result<()> {
@@ -122,7 +127,7 @@ impl Tree {
             Content::Symlink(target) => Ok(rustix::fs::symlinkat(target, &parent, name)?),
             Content::Directory => {
                 rustix::fs::mkdirat(&parent, name, Mode::RWXU)?;
-                self.set_attributes(path, entry)
+                self.set_attributes(path, entry.owner, entry.mode)
             }
             Content::File(bytes) => {
                 let unfinished = path.with_file_name(UNFINISHED);
@@ -133,7 +138,7 @@ impl Tree {
                     // On a full disk, the rollback needs that space.
                     return self.remove(&unfinished).and(Err(error));
                 }
-                self.set_attributes(&unfinished, entry)?;
+                self.set_attributes(&unfinished, entry.owner, entry.mode)?;
                 file.sync_all()?;
                 Ok(rustix::fs::renameat(&parent, UNFINISHED, &parent, name)?)
             }
@@ -155,14 +160,14 @@ impl Tree {
         file.sync_all()
     }
 
-    pub(super) fn set_attributes(&self, path: &Path, entry: &Entry) -> io::Result<()> {
+    pub(super) fn set_attributes(&self, path: &Path, owner: Owner, mode: u32) -> io::Result<()> {
         let found = File::from(self.open(path)?);
         if found.metadata()?.is_symlink() {
             return Ok(());
         }
         let found = OwnedFd::from(found);
-        chown(proc_fd_path(&found), Some(entry.owner.uid), Some(entry.owner.gid))?;
-        fs::set_permissions(proc_fd_path(&found), Permissions::from_mode(entry.mode))
+        chown(proc_fd_path(&found), Some(owner.uid), Some(owner.gid))?;
+        fs::set_permissions(proc_fd_path(&found), Permissions::from_mode(mode))
     }
 
     /// Returns whether `path` is gone. A directory with content stays.

@@ -41,6 +41,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "deploy_paths_have_the_newest_files_and_their_owners",
+        options: || Options::for_test(1),
+        run: |lab| newest_files(lab),
+        every_client: false,
+    },
+    Scenario {
         name: "deploy_paths_outlast_profiles_scaling_and_drains",
         options: || Options::for_test(2),
         run: |lab| later_operations(lab),
@@ -247,16 +253,52 @@ fn failed_migration(lab: &Lab) -> Result<()> {
     project.succeeds("deploy", &["No service changes"])?;
     project.write("code", "false")?;
     project.fails("deploy", &["The stack runs release 1"])?;
-    project.fails("service run shop_migrate", &["files of another release"])?;
+    project.succeeds("service run shop_migrate", &[])?;
+    project.fails("service update --force shop_migrate", &["files of another release"])?;
     expect(&project, "app.1", "cat /app/code", "true")?;
     project.write(
         "compose.yaml",
         &format!("services: {{app: {{{COMMON}, command: sleep 1000, volumes: ['.:/app'], deploy: {{{QUICK}}}}}}}"),
     )?;
     project.fails("deploy", &["shop_migrate is left out"])?;
-    project.succeeds("deploy --prune", &["Removing service shop_migrate\nUpdating service shop_app"])?;
+    project.succeeds("deploy --prune", &["Removing service shop_migrate"])?;
     project.succeeds("service update -d --replicas 0 --label-add skep.unfinished-restore=1a2b shop_app", &[])?;
     project.fails("stack rm shop", &["has not finished"]).map(drop)
+}
+
+fn newest_files(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    // The second migration makes the old worker exit, and reads its own file once that has started again.
+    let compose = format!(
+        "services:
+  migrate: {{image: busybox, command: sh /app/migration, volumes: ['./app:/app']}}
+  worker:
+    {{{COMMON}, user: '33', command: sh /app/worker, deploy: {{{QUICK}, restart_policy: {{delay: 100ms}}}},
+    volumes: ['./app:/app', './plugins:/plugins'], depends_on: {{migrate: {{condition: service_completed_successfully}}}}}}
+  reader:
+    {{{COMMON}, user: '101', command: sleep 1000, deploy: {{{QUICK}}}, depends_on: [worker],
+    volumes: ['./app:/app:ro', './data:/data']}}
+"
+    );
+    let worker = "rm -f /app/exit; until test -e /app/exit; do sleep 0.1; done";
+    let project = Project::new(lab.node(1), &[("compose.yaml", &compose)])?;
+    for name in ["app", "plugins", "data"] {
+        fs::create_dir(project.directory.join(name))?;
+    }
+    chown(project.directory.join("data"), Some(472), Some(0))?;
+    project.write("app/worker", worker)?;
+    project.write("app/migration", "true")?;
+    project.succeeds("deploy", &[])?;
+    expect(&project, "reader.1", "stat -c %u /app /app/worker /data", "33 33 472")?;
+    project.write("app/migration", "touch /app/exit; while test -e /app/exit; do sleep 0.1; done; cat /app/2.sql")?;
+    project.write("app/2.sql", "select 1")?;
+    project.write("plugins/first", "1")?;
+    project
+        .write("compose.yaml", &compose.replace("user: '33',", "user: '33', x-skep: {paths: {./plugins: merged}},"))?;
+    project.succeeds("deploy", &[])?;
+    expect(&project, "worker.1", "touch /plugins/own; ls /plugins", "first own")?;
+    project.succeeds("stack rollback shop", &[])?;
+    expect(&project, "worker.1", "ls /plugins; ls /app", "own migration worker")
 }
 
 const DATABASE: &str = r#"FROM postgresql-base

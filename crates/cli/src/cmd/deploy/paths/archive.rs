@@ -2,11 +2,11 @@
 
 use super::layout::Placed;
 use super::project_path::join_inside;
-use super::survey::{Origins, Shape, is_database, is_tracked_file};
+use super::survey::{Origins, Shape, has_chosen_owner, is_database, is_tracked_file, permissions_of_directory};
 use anyhow::{Context, Result, bail};
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use skep_model::project_paths::{CONTENT, FILES_BYTES_MAX, FILES_COUNT_MAX, OF_CHECKOUT, PathKind};
+use skep_model::project_paths::{CHOSEN_OWNER, CONTENT, FILES_BYTES_MAX, FILES_COUNT_MAX, OF_CHECKOUT, PathKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -25,7 +25,7 @@ pub(super) fn pack(placed: &Placed, covered: &BTreeSet<PathBuf>, bytes_left: &mu
     let mut listing = match placed.kind {
         _ if placed.path.found.shape == Shape::Missing => Listing::new(),
         PathKind::Files | PathKind::Merged => list_files(placed, covered, bytes_left)?,
-        PathKind::Data | PathKind::Host => list_empty_places(placed),
+        PathKind::Data | PathKind::Host => list_empty_places(placed)?,
     };
     // The runtime cannot create a mount point in a read-only directory.
     for inside in covered.iter().filter(|_| placed.kind == PathKind::Files) {
@@ -96,6 +96,9 @@ fn list_files(placed: &Placed, covered: &BTreeSet<PathBuf>, bytes_left: &mut u64
             header.set_uid(metadata.uid().into());
             header.set_gid(metadata.gid().into());
         }
+        if is_merged && has_chosen_owner(&metadata, placed.path.checkout_uid) {
+            header.set_groupname(CHOSEN_OWNER)?;
+        }
         let is_placeholder =
             is_merged && local == root && metadata.is_file() && metadata.len() == 0 && !is_tracked_file(&root);
         if is_placeholder || origins.as_ref().is_some_and(|origins| origins.may_be_written_by_app(&inside)) {
@@ -108,7 +111,7 @@ fn list_files(placed: &Placed, covered: &BTreeSet<PathBuf>, bytes_left: &mut u64
 }
 
 /// Lists what a program expects to find in place of its data at first.
-fn list_empty_places(placed: &Placed) -> Listing {
+fn list_empty_places(placed: &Placed) -> Result<Listing> {
     let found = &placed.path.found;
     let mut listing = Listing::new();
     if found.shape == Shape::File
@@ -122,7 +125,16 @@ fn list_empty_places(placed: &Placed) -> Listing {
     for inside in &found.kept_directories {
         add_empty_place(&mut listing, inside, false);
     }
-    listing
+    for (inside, (header, _)) in listing.iter_mut().skip(1) {
+        let local = permissions_of_directory(&placed.path.local.join(inside), placed.path.checkout_uid);
+        if let Some(chosen) = local.filter(|local| local.is_chosen) {
+            header.set_uid(chosen.uid.into());
+            header.set_gid(chosen.gid.into());
+            header.set_mode(chosen.mode);
+            header.set_groupname(CHOSEN_OWNER)?;
+        }
+    }
+    Ok(listing)
 }
 
 fn add_empty_place(listing: &mut Listing, inside: &Path, is_file: bool) {

@@ -17,6 +17,8 @@ pub(super) struct Placed {
     pub(super) kind: PathKind,
     /// `None` for [`PathKind::Files`].
     pub(super) volume: Option<PathVolume>,
+    /// False if the volume exists.
+    pub(super) is_new: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,10 +77,9 @@ impl Placed {
     }
 
     /// Whether data outside the project's directory is about to get a new volume, or an empty directory.
-    pub(super) fn may_be_another_projects(&self, existing: &BTreeSet<String>) -> bool {
+    pub(super) fn may_be_another_projects(&self) -> bool {
         let path = &self.path;
-        let is_new = self.volume.as_ref().is_none_or(|volume| !existing.contains(&volume.name));
-        is_new && path.found.is_data && path.chosen.is_none() && !Path::new(&path.key).starts_with(".")
+        self.is_new && path.found.is_data && path.chosen.is_none() && !Path::new(&path.key).starts_with(".")
     }
 
     pub(super) fn describe(&self) -> String {
@@ -102,7 +103,8 @@ pub(super) fn place_paths(stack: &str, paths: Vec<ProjectPath>, existing: &BTree
         let outer = placed.iter().rfind(|outer| path.local.starts_with(&outer.path.local));
         let volume = choose_volume(stack, &path, outer.and_then(|outer| outer.volume.as_ref()), existing);
         let kind = volume.as_ref().map_or(PathKind::Files, |volume| choose_kind(&path, volume, existing));
-        placed.push(Placed { path, kind, volume });
+        let is_new = volume.as_ref().is_none_or(|volume| !existing.contains(&volume.name));
+        placed.push(Placed { path, kind, volume, is_new });
     }
     placed
 }

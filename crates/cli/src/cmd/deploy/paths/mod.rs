@@ -7,6 +7,7 @@ mod anonymous;
 mod archive;
 mod carry_over;
 mod copy_in;
+mod data_labels;
 mod empty_starts;
 mod journals;
 mod layout;
@@ -105,7 +106,7 @@ impl PathPlan {
         for line in lines {
             println!("{line}");
         }
-        for outside in self.placed.iter().filter(|one| one.may_be_another_projects(&self.existing)) {
+        for outside in self.placed.iter().filter(|one| one.may_be_another_projects()) {
             eprintln!(
                 "WARNING: stack {name} gets its own {0}. To share that directory of the server with other stacks, write \
              x-skep: {{paths: {{{0}: host}}}}",

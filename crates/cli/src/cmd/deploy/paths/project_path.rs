@@ -6,6 +6,7 @@ use skep_compose::{MountedPath, MountedPaths, Project, SourcePosition, Stack};
 use skep_model::project_paths::PathKind;
 use skep_rollout::specs::data_protection::path_of_volume;
 use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 pub(super) struct ProjectPath {
@@ -20,6 +21,8 @@ pub(super) struct ProjectPath {
     pub(super) may_create: bool,
     pub(super) chosen: Option<PathKind>,
     pub(super) found: Found,
+    /// The owner of the project's directory.
+    pub(super) checkout_uid: u32,
 }
 
 /// Lists the paths, each directory before those inside it. `earlier` has the keys of the paths that have volumes.
@@ -48,6 +51,7 @@ pub(super) fn list_project_paths(
             is_written: false,
             may_create: given.may_create,
             chosen,
+            checkout_uid: directory.metadata().map_or(0, |metadata| metadata.uid()),
             found: Found::default(),
         });
         path.sources.insert(mount.source.clone());
@@ -89,6 +93,7 @@ fn add_earlier_inner_paths(paths: &mut BTreeMap<PathBuf, ProjectPath>, earlier: 
             is_written: outer.is_written,
             may_create: true,
             chosen: None,
+            checkout_uid: outer.checkout_uid,
             found: Found::default(),
         };
         paths.entry(local).or_insert(inner);

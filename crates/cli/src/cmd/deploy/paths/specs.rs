@@ -1,5 +1,6 @@
 //! Writes the decisions on paths into the specs of a stack.
 
+use super::data_labels::data_labels;
 use super::layout::{LONE_DATABASE_ADVICE, PathVolume, Placed};
 use super::names::{name_after_path, volume_mount};
 use super::project_path::strictly_inside;
@@ -61,6 +62,11 @@ pub(super) fn mount_project_paths(
         for mount in std::mem::take(&mut container.mounts) {
             match find_placed(placed, &mount) {
                 Some(one) => {
+                    container.labels.extend(data_labels(
+                        one,
+                        &mount.target,
+                        deployed_container(deployed, &service.name),
+                    ));
                     add_mount(name, container, &mount, one, pieces.get(&one.path.key).map_or(&[], Vec::as_slice))
                 }
                 None => container.mounts.push(mount),

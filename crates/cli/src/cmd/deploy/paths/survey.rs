@@ -1,8 +1,9 @@
 //! Looks at a path on this machine, to find out whether its content may be sent without a question.
 
 use crate::cmd::deploy::git::git;
+use skep_model::project_paths::Permissions;
 use std::collections::{BTreeSet, VecDeque};
-use std::fs::{self, File};
+use std::fs::{self, File, Metadata};
 use std::io::{ErrorKind, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -133,6 +134,30 @@ pub(super) fn has_write_ahead_log(path: &Path) -> bool {
     File::open(path).and_then(|mut file| file.read_exact(&mut header)).is_ok()
         && header.starts_with(SQLITE_HEADER)
         && header[18] == 2
+}
+
+/// Whether a file has another owner than a new one in the checkout would get. Docker creates missing directories for root.
+pub(super) fn has_chosen_owner(metadata: &Metadata, checkout_uid: u32) -> bool {
+    ![0, checkout_uid].contains(&metadata.uid())
+}
+
+pub(super) fn permissions_of_directory(path: &Path, checkout_uid: u32) -> Option<Permissions> {
+    let metadata = fs::metadata(path).ok().filter(Metadata::is_dir)?;
+    let is_chosen = has_chosen_owner(&metadata, checkout_uid) || metadata.mode() & 0o002 != 0;
+    Some(Permissions { uid: metadata.uid(), gid: metadata.gid(), mode: metadata.mode() & 0o3777, is_chosen })
+}
+
+/// Whether the project has dropped the files of a directory that has none here. Otherwise only this checkout lacks them.
+pub(super) fn is_emptied(directory: &Path) -> bool {
+    let Some(above) = directory.ancestors().find(|above| above.is_dir()) else { return false };
+    if above == directory {
+        return !is_ignored(directory);
+    }
+    // Git removes a directory together with its last file.
+    let lists = |command: &[&str]| {
+        git(above, &[command, &["--", &directory.to_string_lossy()]].concat()).is_some_and(|found| !found.is_empty())
+    };
+    lists(&["rev-list", "-1", "HEAD"]) && !lists(&["ls-files"]) && !lists(&["check-ignore"])
 }
 
 fn is_placeholder(path: &Path) -> bool {

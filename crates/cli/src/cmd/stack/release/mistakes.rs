@@ -30,7 +30,7 @@ pub(super) fn find_mistake_in_update(old: &ServiceSpec, new: &ServiceSpec) -> Op
     ))
 }
 
-/// Explains that the next task of `left_out` would put its earlier files into a volume of `new`.
+/// Explains that the next update of `left_out` would put its earlier files into a volume of `new`.
 pub(super) fn find_outdated_files(left_out: &ServiceSpec, new: &ServiceSpec) -> Option<String> {
     let volume = find_contested_volume(left_out, new)?;
     Some(format!(

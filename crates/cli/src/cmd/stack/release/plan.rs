@@ -59,7 +59,9 @@ pub(super) async fn make_and_print_plan(
             is_one_shot: one_shot.contains(&service.name),
             registry_auth: if sends_auth { deploy::registry_credentials(&service.image) } else { None },
         };
-        if let Some(old) = old.filter(|_| restarts) {
+        let has_new_database = migrations.contains(&service.key)
+            && change.dependencies.iter().any(|wait| gets_other_volume(&wait.needed, &changes, candidate));
+        if let Some(old) = old.filter(|_| restarts || has_new_database) {
             run_once::force_new_run(&mut change.spec, old);
         }
         if let Some(old) = old.filter(|_| migrations.contains(&service.key))
@@ -88,6 +90,14 @@ pub(super) async fn make_and_print_plan(
         plan.bystanders.retain(|name| !is_crash_looping(&candidate.deployed[name].id, &tasks, Utc::now()));
     }
     Ok(plan)
+}
+
+/// Whether the service `name` starts on other data, which the last run of a migration has not seen.
+fn gets_other_volume(name: &str, changes: &[Change], candidate: &Candidate<'_>) -> bool {
+    let old = candidate.deployed.get(name).map(|old| old.spec.task_template.mounts()).unwrap_or_default();
+    let changed = changes.iter().filter(|change| change.spec.name == name);
+    let mut written = changed.flat_map(|change| change.spec.task_template.mounts()).filter(|mount| !mount.read_only);
+    written.any(|mount| old.iter().all(|old| old.source != mount.source))
 }
 
 /// Whether the running tasks of a service are only between two crashes, for which a release must not be blamed.

@@ -1,0 +1,34 @@
+//! The labels that tell a node how to prepare a data directory.
+//!
+//! A service keeps the ones that it has, so that a deploy from another checkout does not restart a database.
+
+use super::layout::{Form, Placed};
+use super::survey::{Shape, is_emptied, permissions_of_directory};
+use skep_api_types::service::ContainerSpec;
+use skep_model::project_paths::{PathKind, no_files_label, path_label, permissions_label};
+
+/// Returns the labels for `placed` at `target`, in a service whose deployed spec is `old`.
+pub(super) fn data_labels(placed: &Placed, target: &str, old: Option<&ContainerSpec>) -> Vec<(String, String)> {
+    let path = &placed.path;
+    let is_directory = placed.kind == PathKind::Data && path.found.shape != Shape::File;
+    let Some(volume) = placed.volume.as_ref().filter(|volume| is_directory && volume.form != Form::File) else {
+        return Vec::new();
+    };
+    let old = old.filter(|old| old.mounts.iter().any(|mount| mount.target == target && mount.source == volume.name));
+    let old_label = |key: String| old.and_then(|old| old.labels.get(&key));
+    let mut labels = Vec::new();
+
+    let local = permissions_of_directory(&path.local, path.checkout_uid);
+    let local = local.filter(|local| old.is_none() || (local.is_chosen && !path.found.has_content));
+    let permissions = local.map(|local| local.to_string()).or_else(|| old_label(permissions_label(target)).cloned());
+    labels.extend(permissions.map(|value| (permissions_label(target), value)));
+
+    let was_merged = old_label(path_label(target)).is_some_and(|kind| kind == PathKind::Merged.name());
+    let may_get_files = path.chosen != Some(PathKind::Data) && !path.found.has_content;
+    if old_label(no_files_label(target)).is_some()
+        || (may_get_files && (placed.is_new || (was_merged && is_emptied(&path.local))))
+    {
+        labels.push((no_files_label(target), "true".into()));
+    }
+    labels
+}
