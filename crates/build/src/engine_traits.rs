@@ -39,6 +39,8 @@ pub struct StepExit {
     pub code: i32,
     /// Whether the kernel has killed any process of the step for lack of memory.
     pub oom_killed: bool,
+    /// Whether the engine has killed the step, to leave the last disk space to the applications.
+    pub filled_disk: bool,
 }
 
 /// A chunk of a command's output, which may end inside a character.

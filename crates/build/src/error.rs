@@ -27,6 +27,8 @@ pub(crate) enum BuildError {
     Command { command: String, code: i32 },
     #[error("The command '{command}' returned a non-zero code: {code}: it ran out of memory. {remedy}")]
     OutOfMemory { command: String, code: i32, remedy: &'static str },
+    #[error("The command '{command}' was stopped: no space left on device. See skep system df")]
+    DiskFull { command: String, code: i32 },
     /// The build was cancelled, for example because the client stopped receiving its output.
     #[error("Build cancelled")]
     Cancelled,
@@ -68,9 +70,9 @@ impl From<BuildError> for Error {
             | BuildError::MissingDockerfile(_)
             | BuildError::Context(_)
             | BuildError::Instruction(_) => Self::invalid(message),
-            BuildError::Command { code, .. } | BuildError::OutOfMemory { code, .. } => {
-                Self { exit_code: Some(code), ..Self::internal(message) }
-            }
+            BuildError::Command { code, .. }
+            | BuildError::OutOfMemory { code, .. }
+            | BuildError::DiskFull { code, .. } => Self { exit_code: Some(code), ..Self::internal(message) },
             BuildError::Cancelled | BuildError::NoImage | BuildError::Io { .. } => Self::internal(message),
         }
     }

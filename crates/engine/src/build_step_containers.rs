@@ -1,6 +1,6 @@
 //! The containers in which `RUN` steps execute.
 
-use crate::build_step_limits::BuildStepLimits;
+use crate::build_step_limits::{BuildStepLimits, wait_until_filling_disk};
 use crate::container::{
     AttachOptions, ContainerIndex, ContainerLifecycle, ContainerStdio, OutputStreamKind, RemoveOptions, WaitCondition,
     wait_for_container,
@@ -12,11 +12,12 @@ use async_trait::async_trait;
 use futures_util::{FutureExt, StreamExt};
 use skep_build::{RunningStep, StepExit, StepOutput, StepRunner};
 use skep_image::{ImageStore, NewLayer};
-use skep_model::container::ContainerSpec;
+use skep_model::container::{ContainerInfo, ContainerSpec};
 use skep_model::id::ContainerId;
 use skep_model::{Error, Result};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio_stream::wrappers::ReceiverStream;
 
 /// The annotation that marks the temporary containers of build steps.
@@ -55,6 +56,27 @@ impl BuildStepContainers {
             }
         }
     }
+
+    /// Watches a step until its `exit`. Returns a flag that is set before the step is killed.
+    fn kill_before_disk_is_full(
+        &self,
+        step: Arc<ContainerInfo>,
+        exit: impl Future<Output = i32> + Send + 'static,
+    ) -> Arc<AtomicBool> {
+        let is_killed = Arc::new(AtomicBool::new(false));
+        let flag = is_killed.clone();
+        let containers = self.containers.clone();
+        self.tasks.spawn_background(async move {
+            tokio::select! {
+                _ = exit => return,
+                () = wait_until_filling_disk(step.upper_dir.clone().into()) => flag.store(true, Ordering::Release),
+            }
+            if let Err(error) = containers.kill(step.id.as_str(), "KILL").await {
+                tracing::debug!(%error, "cannot kill a build step that fills the disk");
+            }
+        });
+        is_killed
+    }
 }
 
 #[async_trait]
@@ -75,8 +97,13 @@ impl StepRunner for BuildStepContainers {
         let id = id.clone();
         self.tasks.run_to_completion(async move { containers.start(id.as_str()).await }).await?;
         self.tasks.spawn_background(self.limits.follow_spare_memory(&container.info()));
-        let exit =
-            exit.map(move |exit| StepExit { code: exit.exit_code, oom_killed: container.info().state.oom_killed });
+        let exit = exit.boxed().map(|exit| exit.exit_code).shared();
+        let filled_disk = self.kill_before_disk_is_full(container.info(), exit.clone());
+        let exit = exit.map(move |code| StepExit {
+            code,
+            oom_killed: container.info().state.oom_killed,
+            filled_disk: filled_disk.load(Ordering::Acquire),
+        });
         let output = ReceiverStream::new(attached.output)
             .map(|chunk| StepOutput { data: chunk.data, is_stderr: chunk.stream == OutputStreamKind::Stderr });
         Ok(RunningStep { output: output.boxed(), exit: exit.boxed() })

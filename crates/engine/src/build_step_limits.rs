@@ -3,7 +3,10 @@
 use crate::shared_engine_context::SharedEngineContext;
 use crate::sys::available_memory::{spare_bytes, unreclaimable_bytes};
 use crate::sys::kernel_features::KernelFeatures;
+use skep_fs::disk_space::DiskSpace;
+use skep_image::dir_walk::total_file_size;
 use skep_model::container::{ContainerInfo, HostConfig};
+use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,6 +20,9 @@ const OOM_SCORE_KILLED_FIRST: i32 = 1000;
 /// A small step runs even on a host without spare memory.
 const MEMORY_BYTES_MIN: u64 = 64 << 20;
 const ADJUST_INTERVAL: Duration = Duration::from_millis(100);
+const DISK_INTERVAL: Duration = Duration::from_millis(20);
+/// A step that has written less is not what fills the disk.
+const WRITTEN_BYTES_MIN: u64 = 16 << 20;
 
 pub(crate) struct BuildStepLimits {
     kernel: Arc<KernelFeatures>,
@@ -61,6 +67,21 @@ impl BuildStepLimits {
                     tracing::trace!(%error, "cannot adjust the memory limit of a build step");
                 }
                 tokio::time::sleep(ADJUST_INTERVAL).await;
+            }
+        }
+    }
+}
+
+/// Completes when a step with the writable layer `upper` is about to take the last disk space from the applications.
+pub(crate) async fn wait_until_filling_disk(upper: PathBuf) {
+    loop {
+        tokio::time::sleep(DISK_INTERVAL).await;
+        // Both measurements fail only while the step's files are being removed.
+        if File::open(&upper).and_then(DiskSpace::measure).is_ok_and(|space| !space.for_images().has_room_for(0)) {
+            let upper = upper.clone();
+            let written = tokio::task::spawn_blocking(move || total_file_size(&upper)).await;
+            if matches!(written, Ok(Ok(WRITTEN_BYTES_MIN..))) {
+                return;
             }
         }
     }

@@ -16,6 +16,7 @@ use super::manifest::{
 use super::store::{self, ContentStore, GcProtectionGuard, TemporaryPath};
 use super::tar_metadata_limit::TarHeaderLimitedReader;
 use crate::progress::{Progress, ProgressSender};
+use skep_fs::disk_space::GuardedImageFile;
 use skep_model::Timestamp;
 use skep_model::image::ImageReference;
 use skep_registry::{Digest, HashingStream, JSON_BYTES_MAX};
@@ -295,7 +296,7 @@ fn extract_archive_entry(
 
 fn write_to_temp_file(mut stream: impl Read, path: PathBuf) -> ImageResult<(ArchiveEntryContent, u64)> {
     let file = File::create(&path).map_err(ImageError::wrap_file_error("making", &path))?;
-    let mut out = HashingStream::new(BufWriter::with_capacity(128 * 1024, file));
+    let mut out = HashingStream::new(BufWriter::with_capacity(128 * 1024, GuardedImageFile::from(file)));
     io::copy(&mut stream, &mut out).map_err(ImageError::Tar)?;
     let (mut file, digest, count) = out.finish();
     file.flush().map_err(ImageError::wrap_file_error("writing", &path))?;

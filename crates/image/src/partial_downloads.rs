@@ -2,6 +2,7 @@
 //! them. Unused ones are removed after a day.
 
 use super::error::{ImageError, ImageResult};
+use skep_fs::disk_space::GuardedImageFile;
 use skep_registry::{Digest, HashingStream};
 use std::fs::File;
 use std::io::{BufWriter, Read};
@@ -14,7 +15,7 @@ const AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 const BUFFER_BYTES: usize = 256 * 1024;
 
 /// Writes and hashes a blob during its download.
-pub(crate) type DownloadWriter = HashingStream<BufWriter<File>>;
+pub(crate) type DownloadWriter = HashingStream<BufWriter<GuardedImageFile>>;
 
 /// Returns the path of a blob's partial download below the store's root.
 pub(crate) fn partial_download_path(root: &Path, digest: &Digest) -> PathBuf {
@@ -54,8 +55,10 @@ pub(crate) fn open_for_resume(path: &Path, size: u64) -> ImageResult<DownloadWri
     }
     let mut file = File::options().read(true).append(true).open(path).map_err(failed("opening"))?;
     let mut buffer = vec![0; BUFFER_BYTES];
-    let mut writer =
-        HashingStream::new(BufWriter::with_capacity(BUFFER_BYTES, file.try_clone().map_err(failed("opening"))?));
+    let mut writer = HashingStream::new(BufWriter::with_capacity(
+        BUFFER_BYTES,
+        GuardedImageFile::from(file.try_clone().map_err(failed("opening"))?),
+    ));
     loop {
         let count = file.read(&mut buffer).map_err(failed("reading"))?;
         if count == 0 {
@@ -68,7 +71,7 @@ pub(crate) fn open_for_resume(path: &Path, size: u64) -> ImageResult<DownloadWri
 /// Starts a download from scratch, truncating any partial file.
 pub(crate) fn start_download(path: &Path) -> ImageResult<DownloadWriter> {
     let file = File::create(path).map_err(ImageError::wrap_file_error("making", path))?;
-    Ok(HashingStream::new(BufWriter::with_capacity(BUFFER_BYTES, file)))
+    Ok(HashingStream::new(BufWriter::with_capacity(BUFFER_BYTES, GuardedImageFile::from(file))))
 }
 
 #[cfg(test)]

@@ -66,7 +66,10 @@ pub(crate) fn unpack_and_record_tar(
 /// Unpacks a volume's tar archive below `root`. Unlike for a layer, whiteouts get no special treatment, only disk space
 /// limits the size, and the tar's end marker is required.
 pub fn unpack_volume(stream: impl Read, root: &Path) -> ImageResult<UnpackSummary> {
-    unpack_all_entries(TarUnpacker { is_volume: true, ..TarUnpacker::new(root, None)? }, stream)
+    unpack_all_entries(
+        TarUnpacker { is_volume: true, reserve: FreeSpaceGuard::default(), ..TarUnpacker::new(root, None)? },
+        stream,
+    )
 }
 
 fn unpack_all_entries(mut unpacker: TarUnpacker<'_>, stream: impl Read) -> ImageResult<UnpackSummary> {
@@ -126,7 +129,7 @@ impl<'a> TarUnpacker<'a> {
             bytes: 0,
             sparse_bytes: 0,
             is_volume: false,
-            reserve: FreeSpaceGuard::default(),
+            reserve: FreeSpaceGuard::for_images(),
             buffer: vec![0; COPY_BUFFER_BYTES],
         })
     }
@@ -359,7 +362,7 @@ impl<'a> TarUnpacker<'a> {
                 mapped.write_data_ranges(entry, &mut file).and_then(|()| file.set_len(size)).map(|()| size)?
             }
             (None, true) => of_volume.copy_from(entry, &mut self.buffer)?,
-            (None, false) => copy_entry_content(entry, &mut file, &mut self.buffer, sparse)?,
+            (None, false) => copy_entry_content(entry, &mut file, &mut self.reserve, &mut self.buffer, sparse)?,
         };
         if written != size {
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the archive ends in the middle of the file"));
@@ -470,6 +473,7 @@ fn set_opaque_xattr(directory: BorrowedFd<'_>) -> io::Result<()> {
 fn copy_entry_content(
     from: &mut impl Read,
     file: &mut std::fs::File,
+    reserve: &mut FreeSpaceGuard,
     buffer: &mut [u8],
     sparse: bool,
 ) -> io::Result<u64> {
@@ -485,6 +489,7 @@ fn copy_entry_content(
         if sparse && data.iter().all(|b| *b == 0) {
             file.seek(SeekFrom::Current(count as i64))?;
         } else {
+            reserve.check_space_for_write(&*file, count)?;
             file.write_all(data)?;
         }
         total += count as u64;

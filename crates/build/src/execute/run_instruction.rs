@@ -209,6 +209,7 @@ impl StageBuilder<'_> {
         let command = command.to_owned();
         match exit.code {
             0 => Ok(()),
+            code if exit.filled_disk => Err(BuildError::DiskFull { command, code }),
             code if exit.oom_killed => {
                 let has_own_limit = self.build.options.resources.memory_bytes > 0;
                 let remedy =

@@ -15,6 +15,7 @@ const fn scenario(name: &'static str, options: fn() -> Options, run: fn(&mut Lab
 pub(crate) const SCENARIOS: &[Scenario] = &[
     scenario("small_node_looks_after_itself", || Options::for_test(1).images(2048), |lab| everything_at_once(lab)),
     scenario("small_node_with_a_full_disk", || Options::for_test(1).images(256), |lab| full_disk(lab)),
+    scenario("small_node_is_not_filled_by_images", || Options::for_test(1).images(256), |lab| large_images(lab)),
     scenario("small_node_without_inodes", || Options::for_test(1).images(256), |lab| no_inodes(lab)),
     scenario("small_node_is_avoided_while_full", || Options::for_test(2).images(256), |lab| full_worker(lab)),
 ];
@@ -29,6 +30,17 @@ fn full_disk(lab: &Lab) -> Result<()> {
     becomes("volume writer (", || run(&own(node), "alert ls --no-trunc"))?;
     becomes("disk:\n  volume writer (", || run(&own(node), "system df"))?;
     stays_manageable(node)
+}
+
+fn large_images(lab: &Lab) -> Result<()> {
+    let node = start_with_a_service(lab)?;
+    let built = build_with(node, "large", "RUN while :; do head -c 5000000 /dev/zero >>/all; usleep 20000; done");
+    ensure!(built.as_ref().is_err_and(|error| format!("{error:#}").contains("was stopped: no space")), "{built:?}");
+    let archive = node.scratch().join("large.tar").display().to_string();
+    shell(node, &format!("truncate -s 300M {archive}.file; tar -cf {archive} {archive}.file"))?;
+    let imported = run(node, &format!("import {archive} large"));
+    ensure!(imported.as_ref().is_err_and(|error| format!("{error:#}").contains("skep keeps free")), "{imported:?}");
+    build_with(node, "small", "RUN touch /small")
 }
 
 fn no_inodes(lab: &Lab) -> Result<()> {
