@@ -57,14 +57,14 @@ impl DiskUsage {
     fn describe(&self, percent: u64) -> String {
         let (state, users) = if self.percent_of_bytes() == Some(percent) {
             let free = format_binary(self.size_bytes.saturating_sub(self.used_bytes) as f64);
-            (format!("its data root is {percent} % full, with {free} left"), &self.users.largest)
+            (format!("{percent} % full, {free} left"), &self.users.largest)
         } else {
-            (format!("its data root has used {percent} % of its inodes"), &self.users.most_files)
+            (format!("{percent} % of its inodes used"), &self.users.most_files)
         };
         if users.is_empty() {
             return state;
         }
-        format!("{state}; the largest users are {}", users[..users.len().min(NAMED_USERS_MAX)].join(", "))
+        format!("{state}; largest: {}", users[..users.len().min(NAMED_USERS_MAX)].join(", "))
     }
 }
 

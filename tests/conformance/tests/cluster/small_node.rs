@@ -27,7 +27,7 @@ fn full_disk(lab: &Lab) -> Result<()> {
     let node = start_with_a_service(lab)?;
     start_script(node, "writer", FILL_VOLUME)?;
     wait_until_none_left(node, "avail")?;
-    becomes("volume writer (", || run(&own(node), "alert ls --no-trunc"))?;
+    becomes("volume writer (", || run(&own(node), "alert ls"))?;
     becomes("disk:\n  volume writer (", || run(&own(node), "system df"))?;
     stays_manageable(node)
 }
