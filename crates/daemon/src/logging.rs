@@ -2,7 +2,8 @@
 
 use crate::config::{Config, LogFormat};
 use skep_recurring::KeyedLogLimiter;
-use std::io::IsTerminal;
+use std::io::{IsTerminal, Stderr};
+use std::os::fd::AsFd;
 use std::sync::OnceLock;
 use std::time::Instant;
 use tracing::{Event, Level, Subscriber};
@@ -17,21 +18,42 @@ const CRATE_PREFIX: &str = "skep";
 /// unanswered message, many times a second, and identifies managers by IDs that no command shows.
 /// `skep_manager::event_log` reports the same events in readable form.
 const RAFT: &str = "openraft";
+const HELPER_LOG_BYTES_MAX: i64 = 8 << 20;
 
 /// Callback that changes the level of the installed log filter.
 static SET_LEVEL: OnceLock<Box<dyn Fn(Level) + Send + Sync>> = OnceLock::new();
 
 /// Initializes logging for this process.
 pub(crate) fn init_from_config(config: &Config) {
-    init_with_level(config.log_level, config.log_format);
+    init(config.log_level, config.log_format, std::io::stderr);
 }
 
 /// Initializes logging with an explicit level and format, for helper processes that have no configuration file.
 pub(crate) fn init_with_level(level: Level, format: LogFormat) {
+    init(level, format, || {
+        // With that variable, the helper shares the daemon's standard error, which is not its own to cut.
+        if std::env::var_os("JOURNAL_STREAM").is_none() {
+            // A failure cannot be logged, and the next line tries again.
+            let _: rustix::io::Result<()> = start_over_if_large(std::io::stderr());
+        }
+        std::io::stderr()
+    });
+}
+
+/// Without a journal, a helper logs to a file in the run directory, which is usually in memory.
+fn start_over_if_large(log: impl AsFd) -> rustix::io::Result<()> {
+    if rustix::fs::fstat(&log)?.st_size > HELPER_LOG_BYTES_MAX {
+        rustix::fs::ftruncate(&log, 0)?;
+        rustix::fs::seek(&log, rustix::fs::SeekFrom::Start(0))?;
+    }
+    Ok(())
+}
+
+fn init(level: Level, format: LogFormat, writer: fn() -> Stderr) {
     let (filter, handle) = reload::Layer::new(log_filter(level));
     let layer = match format {
-        LogFormat::Json => fmt::layer().json().with_writer(std::io::stderr).boxed(),
-        LogFormat::Text => fmt::layer().with_ansi(std::io::stderr().is_terminal()).with_writer(std::io::stderr).boxed(),
+        LogFormat::Json => fmt::layer().json().with_writer(writer).boxed(),
+        LogFormat::Text => fmt::layer().with_ansi(std::io::stderr().is_terminal()).with_writer(writer).boxed(),
     };
     // A second call in the same process fails, which leaves the first setup in place.
     let _ = tracing_subscriber::registry().with(filter).with(RaftLogLimiter::default()).with(layer).try_init();
@@ -76,6 +98,16 @@ impl<S: Subscriber> Layer<S> for RaftLogLimiter {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_large_log_starts_over() {
+        let mut log = tempfile::tempfile().unwrap();
+        for (added, expected) in [(5, 5), (8 << 20, 0), (5, 5)] {
+            std::io::Write::write_all(&mut log, &vec![0; added]).unwrap();
+            start_over_if_large(&log).unwrap();
+            assert_eq!(log.metadata().unwrap().len(), expected);
+        }
+    }
 
     #[test]
     fn libraries_log_from_warn_and_openraft_only_at_debug_level() {
