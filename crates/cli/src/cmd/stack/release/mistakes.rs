@@ -2,9 +2,10 @@
 
 use skep_api_types::service::ServiceSpec;
 use skep_api_types::variable::Variables;
-use skep_compose::TaskEnv;
+use skep_compose::{StackService, TaskEnv};
 use skep_rollout::specs::merged_files::find_contested_volume;
 use skep_rollout::specs::{overlap, renames};
+use skep_settings::AUTOSCALE_MIN;
 
 /// Explains why the service with the spec `old` must not be updated to `new`.
 pub(super) fn find_mistake_in_update(old: &ServiceSpec, new: &ServiceSpec) -> Option<String> {
@@ -66,6 +67,32 @@ pub(super) fn find_dropped_variables(old: &ServiceSpec, new: &ServiceSpec, store
     stored.keys().filter(|name| was_local(name) && !has_value(&new.env, name)).cloned().collect()
 }
 
+/// Warns of the services that seem to call one by name that stops while its routes are idle.
+pub(super) fn find_callers_of_idle_services(services: &[StackService]) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for idle in services.iter().filter(|service| service.spec.labels.get(AUTOSCALE_MIN).is_some_and(|min| min == "0")) {
+        for caller in services.iter().filter(|caller| caller.name != idle.name) {
+            let mut variables = caller.spec.task_template.container_spec.iter().flat_map(|container| &container.env);
+            if caller.depends_on.iter().any(|dependency| dependency.service == idle.key)
+                || variables.any(|variable| names_host(variable, &idle.key))
+            {
+                warnings.push(format!(
+                    "service {} seems to call {} by name, which neither starts it nor keeps it running. Use its route, \
+                     or set autoscale-min to 1",
+                    caller.name, idle.key
+                ));
+            }
+        }
+    }
+    warnings
+}
+
+fn names_host(variable: &str, host: &str) -> bool {
+    let Some((key, value)) = variable.split_once('=') else { return false };
+    let address = value.split_once("://").map(|(_, rest)| rest).or_else(|| key.contains("HOST").then_some(value));
+    address.is_some_and(|address| address.split([':', '/']).next() == Some(host))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -76,6 +103,12 @@ mod tests {
         let mounts = json!([{"Type": "volume", "Source": volume, "Target": "/data"}]);
         let task = json!({"ContainerSpec": {"Mounts": mounts}});
         decode_test_json(json!({"Name": "db", "Mode": mode, "Labels": {"skep.volumes": label}, "TaskTemplate": task}))
+    }
+
+    #[test]
+    fn a_host_is_found_in_urls_and_in_variables_for_hosts() {
+        let variables = ["URL=http://api:80/v1", "API_HOST=api", "URL=https://api.test/api", "ROLE=api"];
+        assert_eq!(variables.map(|variable| names_host(variable, "api")), [true, true, false, false]);
     }
 
     #[test]

@@ -139,6 +139,7 @@ pub(crate) async fn deploy_release(
     }
     defaults::make_migrations_run_once(&mut stack.services, &deployed);
     print_warnings(&run_once::apply_restart_no(&mut stack.services, &deployed));
+    print_warnings(&mistakes::find_callers_of_idle_services(&stack.services));
     let may_end = defaults::restart_only_after_failures(&mut stack.services);
     for service in &mut stack.services {
         defaults::apply_update_defaults(&mut service.spec);
