@@ -6,6 +6,7 @@ use crate::host_conflicts::{command_to_list_rules, format_rule_location};
 use crate::host_firewall::ruleset_evaluator::{DroppingRule, HostRuleset, find_dropping_rule};
 use crate::host_firewall::simulated_packet::{InterfaceId, SimulatedPacket};
 use crate::kernel::uplink::LinkAddress;
+use crate::kernel::xtables::LegacyChain;
 use crate::nft::expression::{CT_NEW, IpFamily};
 use crate::nft::table::{HOOK_FORWARD, HOOK_INPUT, HOOK_PREROUTING};
 use crate::rules::protocol_number;
@@ -22,6 +23,8 @@ const ANY_CLIENT: Ipv4Addr = Ipv4Addr::new(11, 22, 33, 44);
 
 pub(crate) struct FirewallCheck<'a> {
     pub(crate) ruleset: &'a HostRuleset,
+    /// The IPv4 chain INPUT of iptables-legacy.
+    pub(crate) legacy_input: Option<LegacyChain>,
     pub(crate) uplink: &'a [LinkAddress],
     /// Other nodes, each with this host's address that faces it.
     pub(crate) peers: &'a [(IpAddr, LinkAddress)],
@@ -43,6 +46,8 @@ impl FirewallCheck<'_> {
         for (port, path) in self.paths(desired).into_iter().take(PORTS_MAX) {
             if let Some((closed_for, rule)) = self.check_clients(port, path) {
                 closed.push(self.describe(port, path, closed_for, &rule));
+            } else {
+                closed.extend(self.check_legacy_input(port, path));
             }
         }
         let https = PortAndProtocol { port: HTTPS_PORT, protocol: Protocol::Tcp };
@@ -98,6 +103,19 @@ impl FirewallCheck<'_> {
             return Some((ClosedFor::UnlistedClients, rule));
         }
         Some((ClosedFor::Ipv6Clients, self.follow(first_packet(None, self.uplink.get(1)?, port), path)?))
+    }
+
+    fn check_legacy_input(&self, port: PortAndProtocol, path: Path<'_>) -> Option<ClosedPort> {
+        let chain = self.legacy_input.as_ref().filter(|_| !matches!(path, Path::Forwarded { .. }))?;
+        let (number, closed_for) =
+            chain.find_refusing_rule(&self.uplink.first()?.link, protocol_number(port.protocol), port.port)?;
+        Some(ClosedPort {
+            port,
+            is_published: !matches!(path, Path::Proxy),
+            closed_for,
+            rule: format!("rule {number} or the policy of chain INPUT of iptables-legacy"),
+            remedy: format!("iptables-legacy -I INPUT -p {} --dport {} -j ACCEPT", port.protocol.as_str(), port.port),
+        })
     }
 
     fn follow(&self, packet: SimulatedPacket<'_>, path: Path<'_>) -> Option<DroppingRule> {

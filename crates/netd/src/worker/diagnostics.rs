@@ -5,8 +5,11 @@ use crate::closed_ports::FirewallCheck;
 use crate::desired_kernel_state::compute_kernel_state;
 use crate::host_conflicts;
 use crate::kernel::uplink;
+use crate::kernel::xtables;
 use crate::kernel_state::{NamespaceId, ObservedKernelState};
 use crate::kernel_state_diff;
+use crate::nft::expression::IpFamily;
+use crate::nft::table::HOOK_INPUT;
 use crate::packet_path_trace::{self, TraceInputs};
 use crate::rules::{self, anti_spoofing};
 use skep_model::error::Result;
@@ -64,11 +67,16 @@ impl ReconcileWorker {
 
     pub(super) fn find_closed_ports(&mut self, peers: &[IpAddr]) -> Result<Vec<ClosedPort>> {
         let ruleset = self.kernel.read_host_ruleset()?;
-        if ruleset.is_empty() {
+        let legacy_input = xtables::read_chain(IpFamily::V4, HOOK_INPUT).unwrap_or_else(|error| {
+            tracing::debug!(%error, "cannot read the legacy iptables rules");
+            None
+        });
+        if ruleset.is_empty() && legacy_input.is_none() {
             return Ok(Vec::new());
         }
         let check = FirewallCheck {
             ruleset: &ruleset,
+            legacy_input,
             uplink: &uplink::uplink_addresses(),
             peers: &uplink::addresses_facing(peers),
             uses_ipvs: self.balancer.routing_mesh_ipvs_services(&[], &[], &[]).is_some(),

@@ -1,5 +1,7 @@
 //! Read-only access to the legacy xtables packet filter, which `iptables-legacy` writes to and nftables cannot see.
 
+mod closed_ports;
+
 use crate::nft::expression::{INTERFACE_NAME_LENGTH, IpFamily, encode_interface_name};
 use nix::libc;
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
@@ -37,6 +39,17 @@ pub fn interfaces_blocked_by_iptables_legacy<'a>(
     hook: u32,
     ways: Vec<InterfaceDirection<'a>>,
 ) -> io::Result<Option<Vec<InterfaceDirection<'a>>>> {
+    Ok(read_chain(family, hook)?.and_then(|chain| evaluate_chain(&chain.entries, chain.start, family, ways)))
+}
+
+/// A built-in chain of the `filter` table.
+pub(crate) struct LegacyChain {
+    /// The rules of the whole table.
+    entries: Vec<u8>,
+    start: usize,
+}
+
+pub(crate) fn read_chain(family: IpFamily, hook: u32) -> io::Result<Option<LegacyChain>> {
     let list = if family == IpFamily::V4 { "ip_tables_names" } else { "ip6_tables_names" };
     // Querying a table would create it, so check that it exists first.
     let tables = std::fs::read_to_string(format!("/proc/thread-self/net/{list}")).unwrap_or_default();
@@ -49,7 +62,7 @@ pub fn interfaces_blocked_by_iptables_legacy<'a>(
     let mut buffer = vec![0; ENTRIES_OFFSET + size.min(SIZE_MAX)];
     buffer[NAME_LENGTH..NAME_LENGTH + 4].copy_from_slice(&u32::try_from(size).unwrap_or(u32::MAX).to_ne_bytes());
     let entries = query_filter_table(family, GET_ENTRIES, buffer)?;
-    Ok(evaluate_chain(entries.get(ENTRIES_OFFSET..).unwrap_or_default(), start, family, ways))
+    Ok(Some(LegacyChain { entries: entries.get(ENTRIES_OFFSET..).unwrap_or_default().to_vec(), start }))
 }
 
 /// Evaluates the iptables-legacy chain that begins at byte offset `start` of `entries`; its last rule is its policy.
