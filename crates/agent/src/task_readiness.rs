@@ -11,7 +11,7 @@ use std::time::Duration;
 /// How long a stop waits for all nodes' load balancers to drain the task, unless the service has a longer stop grace
 /// period.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
-/// How long a surplus replica may go on with its requests. No other task waits for it.
+/// How long a surplus replica may go on with its requests. It keeps its reservations meanwhile.
 pub(crate) const SURPLUS_DRAIN_MAX: Duration = Duration::from_secs(3600);
 
 /// Time after which a task without a health check is reported as running even if it does not listen on its ports. Some

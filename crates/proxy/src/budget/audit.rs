@@ -1,7 +1,7 @@
 //! Adds up all claims, and carries out what [`fair_share`] decides.
 
 use super::Budget;
-use super::fair_share::{self, Holding};
+use super::fair_share::{self, Usage};
 use super::limits::{Amounts, DESCRIPTOR_BYTES, Resource};
 use super::request_claim::RequestClaim;
 use super::socket_claim::SocketClaim;
@@ -21,21 +21,21 @@ enum Claim {
 
 pub(super) fn run(budget: &Budget) {
     let now = Instant::now();
-    let (claims, mut holdings) = measure_claims(budget, now);
+    let (claims, mut usages) = measure_claims(budget, now);
     let mut refused = HashMap::new();
     let mut room = usize::MAX;
     let mut is_tight = false;
     for resource in Resource::ALL {
-        let used: usize = holdings.iter().map(|holding| holding.amounts.of(resource)).sum();
+        let used: usize = usages.iter().map(|usage| usage.amounts.of(resource)).sum();
         let mut limit = budget.limits.of(resource);
         if resource == Resource::Descriptors && budget.lacks_ports.swap(false, Relaxed) {
             limit = limit.min(fair_share::refusal_threshold(used).max(PORTS_MIN * DESCRIPTOR_BYTES));
         }
         if used > limit {
-            let ended = fair_share::choose_ended(&holdings, resource, used - limit);
-            report_ended(budget, &holdings, &ended, resource, limit);
+            let ended = fair_share::choose_ended(&usages, resource, used - limit);
+            report_ended(budget, &usages, &ended, resource, limit);
             for index in ended {
-                holdings[index].amounts = Amounts::default();
+                usages[index].amounts = Amounts::default();
                 match &claims[index] {
                     Claim::Request(request) => request.end(now),
                     Claim::Socket(socket) => socket.end(),
@@ -44,7 +44,7 @@ pub(super) fn run(budget: &Budget) {
         }
         let free = fair_share::refusal_threshold(limit).saturating_sub(used);
         if free == 0 {
-            for (client, held) in fair_share::choose_refused(&holdings, resource, limit) {
+            for (client, held) in fair_share::choose_refused(&usages, resource, limit) {
                 refused.insert(client, format!("{client} held {}", resource.describe_share(held, limit)));
             }
         }
@@ -57,7 +57,7 @@ pub(super) fn run(budget: &Budget) {
 }
 
 /// Returns the claims that can be ended, and at the same index what each holds. A socket in use is part of its requests.
-fn measure_claims(budget: &Budget, now: Instant) -> (Vec<Claim>, Vec<Holding>) {
+fn measure_claims(budget: &Budget, now: Instant) -> (Vec<Claim>, Vec<Usage>) {
     let mut sockets = Vec::new();
     let mut requests = Vec::new();
     for registry in &budget.registries {
@@ -77,11 +77,11 @@ fn measure_claims(budget: &Budget, now: Instant) -> (Vec<Claim>, Vec<Holding>) {
     of_requests.chain(of_sockets).unzip()
 }
 
-fn report_ended(budget: &Budget, holdings: &[Holding], ended: &[usize], resource: Resource, limit: usize) {
+fn report_ended(budget: &Budget, usages: &[Usage], ended: &[usize], resource: Resource, limit: usize) {
     // Closing an unused connection between proxies or to a task costs no client anything.
-    let Some(client) = ended.iter().find_map(|index| holdings[*index].client) else { return };
-    let own = holdings.iter().filter(|holding| holding.client == Some(client));
-    let held = own.map(|holding| holding.amounts.of(resource)).sum();
+    let Some(client) = ended.iter().find_map(|index| usages[*index].client) else { return };
+    let own = usages.iter().filter(|usage| usage.client == Some(client));
+    let held = own.map(|usage| usage.amounts.of(resource)).sum();
     let mut cause = format!("{client} held {}", resource.describe_share(held, limit));
     if held < limit / 16 {
         cause.push_str(", and many other clients the rest: add memory or nodes");

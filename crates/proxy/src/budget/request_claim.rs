@@ -2,7 +2,7 @@
 //!
 //! A request's lock is taken before that of a socket.
 
-use super::fair_share::Holding;
+use super::fair_share::Usage;
 use super::limits::{HEADER_BYTES, REQUEST_BYTES, STREAM_SLOT_BYTES, WAITING_BYTES};
 use super::socket_claim::{Protocol, SocketClaim};
 use super::{Budget, Progress, STALLED_MAX, register};
@@ -174,7 +174,7 @@ impl RequestClaim {
     }
 
     /// Returns what the request holds, including its share of its sockets, unless it has been ended.
-    pub(super) fn measure(&self, now: Instant) -> Option<Holding> {
+    pub(super) fn measure(&self, now: Instant) -> Option<Usage> {
         let mut state = lock(&self.state);
         if state.ended_at.is_some() {
             return None;
@@ -194,7 +194,7 @@ impl RequestClaim {
             waits_for_client |= connection.waits_for_client;
             quiet = quiet.min(connection.quiet);
         }
-        Some(Holding { client: Some(self.client), amounts, waits_for_client, quiet })
+        Some(Usage { client: Some(self.client), amounts, waits_for_client, quiet })
     }
 }
 

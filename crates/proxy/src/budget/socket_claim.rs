@@ -3,7 +3,7 @@
 //! The kernel's queues are measured. hyper and rustls do not tell the size of their buffers, which is therefore
 //! estimated from what has passed through the socket.
 
-use super::fair_share::Holding;
+use super::fair_share::Usage;
 use super::limits::{
     Amounts, DESCRIPTOR_BYTES, HTTP1_BYTES, HTTP2_BYTES, KERNEL_SOCKET_BYTES, KIB, SOCKET_BYTES, STREAM_SLOT_BYTES,
     TLS_BYTES,
@@ -133,7 +133,7 @@ impl SocketClaim {
     }
 
     /// Returns one request's share of the socket.
-    pub(super) fn measure_share(&self, has_backlog: bool, now: Instant) -> Holding {
+    pub(super) fn measure_share(&self, has_backlog: bool, now: Instant) -> Usage {
         let mut state = lock(&self.state);
         let mut amounts = state.amounts().divided_by(state.users.max(1));
         if has_backlog && let Protocol::Http2 { stream_window, connection_window } = state.protocol {
@@ -141,15 +141,15 @@ impl SocketClaim {
             amounts.memory += share.min(stream_window as usize);
         }
         let quiet = state.progress.quiet_time(now);
-        Holding { client: state.client, amounts, waits_for_client: state.is_blocked, quiet }
+        Usage { client: state.client, amounts, waits_for_client: state.is_blocked, quiet }
     }
 
     /// Returns what the socket holds, unless requests account for that.
-    pub(super) fn finish_audit(&self, now: Instant) -> Option<Holding> {
+    pub(super) fn finish_audit(&self, now: Instant) -> Option<Usage> {
         let mut state = lock(&self.state);
         state.forget_drained_bytes(now);
         let quiet = state.progress.quiet_time(now);
-        (state.users == 0).then(|| Holding {
+        (state.users == 0).then(|| Usage {
             client: state.client,
             amounts: state.amounts(),
             waits_for_client: true,
