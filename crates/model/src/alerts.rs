@@ -10,7 +10,8 @@ use std::time::Duration;
 /// Where a node lists its [`RouteOutage`]s for a manager.
 pub const ROUTE_OUTAGES_PATH: &str = "/skep/https/outages";
 
-/// The server errors with which one proxy has answered a route's requests since the last success.
+/// The server errors with which one proxy has answered a route's requests since it last worked. A client that
+/// has given up waiting counts as 504.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RouteOutage {
@@ -21,6 +22,13 @@ pub struct RouteOutage {
     pub count: u64,
     pub first_ago: Duration,
     pub last_ago: Duration,
+}
+
+impl std::fmt::Display for RouteOutage {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} requests for {} have failed, the latest ", self.count, self.route)?;
+        if self.last_status == 504 { f.write_str("with a timeout") } else { write!(f, "with {}", self.last_status) }
+    }
 }
 
 /// An empty field is not set. The URLs contain tokens, and are never shown.

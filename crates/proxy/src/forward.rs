@@ -72,6 +72,7 @@ pub(crate) async fn handle_request(
     let cached_encoding = entity_tags::unmark_conditions(&mut head.headers);
     let mut cookies = Vec::new();
     let wants_page = !policy.error_page.is_empty() && !headers::is_grpc(&head);
+    let pending = is_first.then(|| routed.counters.outages.begin(&policy.place, &head.uri, began.into_std()));
     let response = match routed.respond(head, body, entry.as_deref_mut(), &mut cookies).await {
         Ok(response) => response,
         Err(error) => routed.error_response(error, wants_page),
@@ -80,9 +81,9 @@ pub(crate) async fn handle_request(
     for cookie in cookies {
         response.headers_mut().append(header::SET_COOKIE, cookie);
     }
-    if is_first {
+    if let Some(pending) = pending {
         routed.counters.record_response(response.status(), began.elapsed());
-        routed.counters.outages.record(&policy.place, response.status(), routed.origin.is_https);
+        pending.record(response.status(), routed.origin.is_https);
         let report = headers::take_report(response.headers_mut());
         policy.rewrite_response(response.headers_mut(), routed.origin);
         if let Some(cached) = cached_encoding.filter(|_| response.status() == StatusCode::NOT_MODIFIED) {

@@ -36,6 +36,10 @@ pub(crate) async fn list_local_problems(State(backend): State<ApiBackend>, query
     let mut status = backend.network.proxy_status().await;
     let errors = status.errors.remove(service).unwrap_or_default();
     problems.extend(errors.iter().map(describe_error));
+    for outage in status.outages.iter().filter(|outage| outage.service == service && errors.is_empty()) {
+        let age = skep_units::duration::format_human_readable(outage.last_ago).to_lowercase();
+        problems.push(format!("reports that {outage} {age} ago: see skep service logs {service}"));
+    }
     status.notices.retain(|notice| notice.service.as_ref().is_none_or(|name| name == service));
     problems.extend(status.notices.iter().map(describe_notice));
     ok_json(&NodeProblems { problems })

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// Long enough for a deploy to create the other services that a route needs.
 const SETTINGS_DELAY: Duration = Duration::from_secs(60);
-/// Requests must have failed for this long while a task ran, and this many in a row.
+/// Requests must have failed for this long while a task ran, and at least this many.
 const OUTAGE_DURATION_MIN: Duration = Duration::from_secs(30);
 const FAILURES_MIN: u64 = 5;
 const OUTAGE_DELAY: Duration = Duration::from_secs(30);
@@ -48,11 +48,7 @@ pub fn observe_outages(
             let known = [AlertKind::RouteFailing, AlertKind::CrashLoop, AlertKind::BelowReplicas];
             let is_known = known.iter().any(|kind| found.alerts.contains_key(&kind.key(&subject)));
             if !is_known && duration_with_task(store, service, outage, now) >= OUTAGE_DURATION_MIN {
-                let RouteOutage { route, count, last_status, .. } = outage;
-                let host = &node.description.hostname;
-                let cause = format!(
-                    "the last {count} requests for {route} at node {host} have failed, the latest with {last_status}"
-                );
+                let cause = format!("{outage}, at node {}", node.description.hostname);
                 found.add(route_alert(service, cause, OUTAGE_DELAY));
             }
         }
