@@ -208,6 +208,10 @@ impl StageBuilder<'_> {
         };
         let command = command.to_owned();
         match exit.code {
+            0 if exit.oom_killed => {
+                let warning = "WARNING: this step ran out of memory, and the kernel killed some of its processes\n";
+                self.output.print_command_output(warning.to_owned(), true).await
+            }
             0 => Ok(()),
             code if exit.filled_disk => Err(BuildError::DiskFull { command, code }),
             code if exit.oom_killed => {
