@@ -1,12 +1,15 @@
 //! Validates a container's requested endpoints and reserves their addresses and DNS names.
 
+use super::ipam::AddressAllocator;
 use crate::id::generate_id;
 use crate::network::{GATEWAY_NETWORK, INTERFACE_NAME_LENGTH_MAX, NetworkManager, NetworkTable, has_embedded_dns};
 use ipnet::IpNet;
 use skep_model::container::{ContainerInfo, EndpointConfig, EndpointInfo};
 use skep_model::id::EndpointId;
 use skep_model::network::{NetworkContainer, NetworkInfo, NetworkScope, NetworkSpec, format_mac, mac_from_ip};
+use skep_model::network_state::bridge_names::DEFAULT_BRIDGE;
 use skep_model::stored::UnknownFields;
+use skep_model::task::SERVICE_ID_LABEL;
 use skep_model::{Error, ErrorKind, Result};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -162,6 +165,9 @@ impl NetworkTable {
             config: requested.config.clone(),
             ..EndpointInfo::default()
         };
+        // A Docker that is installed later shares this bridge, and allocates from the bottom.
+        let avoids_docker = network.bridge == DEFAULT_BRIDGE && info.config.labels.contains_key(SERVICE_ID_LABEL);
+        let allocate = if avoids_docker { AddressAllocator::allocate_high } else { AddressAllocator::allocate };
         let pools = self.pools.get_mut(&network.id).map(Vec::as_mut_slice).unwrap_or_default();
         for (pool, config) in pools.iter_mut().zip(&network.spec.ipam) {
             let is_v4 = matches!(pool.subnet(), IpNet::V4(_));
@@ -175,7 +181,7 @@ impl NetworkTable {
             let address = match wanted {
                 Some(address) if pool.reserve_address(address) => address,
                 Some(_) => return Err(Error::forbidden("Address already in use")),
-                None => pool.allocate().ok_or_else(|| {
+                None => allocate(pool).ok_or_else(|| {
                     Error::internal(format!(
                         "no available {} addresses on this network's address pools: {} ({}): {}",
                         if is_v4 { "IPv4" } else { "IPv6" },

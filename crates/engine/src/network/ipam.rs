@@ -18,6 +18,7 @@ pub(crate) struct AddressAllocator {
     /// The last allocated address. The next search starts after it, which delays the reuse of a released address. Other
     /// containers could still have that address's old MAC address in their ARP caches.
     last: Option<IpAddr>,
+    last_high: Option<IpAddr>,
 }
 
 impl AddressAllocator {
@@ -31,7 +32,7 @@ impl AddressAllocator {
                 used.insert(net.broadcast());
             }
         }
-        Self { net, range: range.unwrap_or(net), used, last: None }
+        Self { net, range: range.unwrap_or(net), used, last: None, last_high: None }
     }
 
     pub(crate) fn subnet(&self) -> IpNet {
@@ -40,17 +41,24 @@ impl AddressAllocator {
 
     /// Allocates the next free address, or returns `None` if there is none.
     pub(crate) fn allocate(&mut self) -> Option<IpAddr> {
-        let first = address_to_number(self.range.network());
-        let size = address_to_number(self.range.broadcast()).saturating_sub(first).saturating_add(1);
-        let start = self.last.map_or(0, |last| address_to_number(last).saturating_sub(first).saturating_add(1));
-        for step in 0..size.min(SCAN_MAX) {
-            let candidate = number_to_address(first + (start + step) % size, self.net);
-            if self.used.insert(candidate) {
-                self.last = Some(candidate);
-                return Some(candidate);
-            }
-        }
-        None
+        self.last = Some(self.allocate_after(self.range, self.last)?);
+        self.last
+    }
+
+    /// Like [`Self::allocate`], but prefers the upper half of the range.
+    pub(crate) fn allocate_high(&mut self) -> Option<IpAddr> {
+        let upper = self.range.subnets(self.range.prefix_len() + 1).ok().and_then(Iterator::last);
+        self.last_high = upper.and_then(|upper| self.allocate_after(upper, self.last_high));
+        self.last_high.or_else(|| self.allocate())
+    }
+
+    fn allocate_after(&mut self, range: IpNet, last: Option<IpAddr>) -> Option<IpAddr> {
+        let first = address_to_number(range.network());
+        let size = address_to_number(range.broadcast()).saturating_sub(first).saturating_add(1);
+        let start = last.map_or(0, |last| address_to_number(last).saturating_sub(first).saturating_add(1));
+        let mut candidates =
+            (0..size.min(SCAN_MAX)).map(|step| number_to_address(first + (start + step) % size, self.net));
+        candidates.find(|candidate| self.used.insert(*candidate))
     }
 
     /// Reserves a specific address. Returns `false` if it is in use or outside this subnet.
@@ -141,6 +149,13 @@ mod tests {
 
     fn ip(text: &str) -> IpAddr {
         text.parse().unwrap()
+    }
+
+    #[test]
+    fn high_addresses_come_from_the_lower_half_only_when_the_upper_is_full() {
+        let mut pool = AddressAllocator::new(net("10.0.0.0/29"), None, []);
+        let given = [(); 4].map(|()| pool.allocate_high().unwrap().to_string());
+        assert_eq!(given, ["10.0.0.4", "10.0.0.5", "10.0.0.6", "10.0.0.1"]);
     }
 
     #[test]
