@@ -13,6 +13,7 @@ const TAR_BYTES_MAX: u64 = FILES_BYTES_MAX + FILES_COUNT_MAX as u64 * 4096;
 /// By path. A directory sorts before its content.
 pub(super) type Entries = BTreeMap<PathBuf, Entry>;
 
+#[derive(Clone)]
 pub(super) struct Entry {
     pub(super) content: Content,
     pub(super) mode: u32,
@@ -33,6 +34,7 @@ impl Entry {
     }
 }
 
+#[derive(Clone)]
 pub(super) enum Content {
     Directory,
     File(Vec<u8>),
@@ -67,7 +69,11 @@ pub(super) fn read_entries(archive: &[u8], base: &Path) -> io::Result<Entries> {
         let path = base.components().chain(inside.components()).collect();
         let is_of_checkout = header.username_bytes() == Some(OF_CHECKOUT.as_bytes());
         let has_chosen_owner = header.groupname_bytes() == Some(CHOSEN_OWNER.as_bytes());
-        entries.insert(path, Entry { content, mode: header.mode()? & 0o1777, owner, is_of_checkout, has_chosen_owner });
+        let allowed_bits = if matches!(content, Content::Directory) { 0o3777 } else { 0o1777 };
+        entries.insert(
+            path,
+            Entry { content, mode: header.mode()? & allowed_bits, owner, is_of_checkout, has_chosen_owner },
+        );
     }
     Ok(entries)
 }

@@ -26,8 +26,18 @@ pub(super) struct Manifest {
     pub(super) declined: BTreeMap<PathBuf, Written>,
     /// For a container's version that the project has taken over, the fingerprint that a rollback would bring back.
     pub(super) superseded: BTreeMap<PathBuf, String>,
-    /// Who owns the files of a mount, by its subpath. Without an entry they have the checkout's owner.
-    pub(super) users: BTreeMap<PathBuf, ServiceUser>,
+    /// By the subpath of their mount.
+    pub(super) writers: BTreeMap<PathBuf, Writers>,
+}
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct Writers {
+    /// The owner of the first checkout.
+    pub(super) checkout: Owner,
+    /// The service that has got the files from that owner, if any.
+    pub(super) owner: Option<ServiceUser>,
+    /// All users that have needed to write.
+    pub(super) uids: BTreeSet<u32>,
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -47,6 +57,13 @@ pub(super) struct Written {
     /// Whether it stays when a release lacks it.
     pub(super) is_of_checkout: bool,
     pub(super) has_chosen_owner: bool,
+}
+
+impl Written {
+    pub(super) const fn owner(&self) -> Owner {
+        let [_, uid, gid] = self.attributes;
+        Owner { uid, gid }
+    }
 }
 
 /// Without a readable manifest, every file that differs from the release counts as a container's.

@@ -3,6 +3,7 @@
 
 use super::archive::{Content, Entries, Entry};
 use super::manifest::{Manifest, Written, load_manifest, save_manifest};
+use super::owners::keep_present_attributes;
 use super::sharers::Sharers;
 use super::tree::{Tree, fingerprint};
 use std::collections::BTreeSet;
@@ -114,13 +115,16 @@ fn settle_interrupted_merge(tree: &Tree, mut manifest: Manifest) -> io::Result<M
 
 /// Returns false if the project's change is not applied, because a container has changed `path` too.
 fn update_entry(tree: &Tree, manifest: &Manifest, path: &Path, entry: &Entry, wanted: &Written) -> io::Result<bool> {
+    let old = manifest.files.get(path);
+    let entry = &keep_present_attributes(tree, path, entry, old)?;
     let Some(present) = tree.fingerprint_at(path)? else {
         tree.create_directories(path.parent().unwrap_or(path), entry.owner)?;
         return tree.create(path, entry).map(|()| true);
     };
-    let old = manifest.files.get(path);
     if present == wanted.fingerprint {
-        update_attributes(tree, path, entry, old, wanted)?;
+        if old.is_some_and(|old| old.attributes != wanted.attributes) {
+            tree.set_attributes(path, entry.owner, entry.mode)?;
+        }
         return Ok(true);
     }
     // An empty file only holds the place for what a container writes.
@@ -144,28 +148,4 @@ fn update_entry(tree: &Tree, manifest: &Manifest, path: &Path, entry: &Entry, wa
         _ => return Ok(false),
     }
     Ok(true)
-}
-
-fn update_attributes(
-    tree: &Tree,
-    path: &Path,
-    entry: &Entry,
-    old: Option<&Written>,
-    wanted: &Written,
-) -> io::Result<()> {
-    let Some(old) = old.filter(|old| old.attributes != wanted.attributes) else { return Ok(()) };
-    if !entry.is_directory() || old.attributes == [0; 3] {
-        return tree.set_attributes(path, entry.owner, entry.mode);
-    }
-    let Some((mut owner, mut mode)) = tree.attributes_at(path)? else { return Ok(()) };
-    // A container may need to own the directory, so a deploy from another user's checkout does not take it away.
-    if entry.has_chosen_owner || owner.uid == 0 {
-        owner = entry.owner;
-    }
-    let [old_mode, ..] = old.attributes;
-    // Git does not store the mode of a directory, so another checkout would undo a `chmod a+w`.
-    if old_mode != entry.mode {
-        mode = entry.mode | (mode & 0o022);
-    }
-    tree.set_attributes(path, owner, mode)
 }

@@ -1,5 +1,6 @@
 //! Gives a container the files of a compose project, which arrive as archives among its injected files.
 
+mod access_lists;
 mod archive;
 mod manifest;
 mod merge;
@@ -140,6 +141,7 @@ impl Update {
             let inside = path.strip_prefix(subpath).unwrap_or(&path);
             kept.push(normalize_absolute_path(&format!("{}/{}", self.file.target, inside.display())));
         }
+        owners::admit_other_writers(tree)?;
         Ok(kept)
     }
 

@@ -2,14 +2,16 @@ use super::Owner;
 use super::archive::{Content, Entries, Entry};
 use super::manifest::ServiceUser;
 use super::merge::merge;
-use super::owners::{assign_merged_files, assign_new_directories};
+use super::owners::{admit_other_writers, assign_merged_files, assign_new_directories};
 use super::sharers::Sharers;
 use super::tree::Tree;
 use skep_model::project_paths::Permissions;
 use std::collections::BTreeSet;
 use std::fs;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 struct Volume(tempfile::TempDir);
 
@@ -155,8 +157,8 @@ fn a_new_data_directory_suits_the_checkouts_user_and_its_writers() {
         ("501:20 755", [999, 0], "999:999 755"),
         ("0:0 777 chosen", [0, 0], "0:0 777"),
         ("472:0 700 chosen", [33, 472], "472:0 700"),
-        ("1000:1000 755", [1000, 33], "33:1000 775"),
-        ("1000:1000 755", [33, 1000], "33:1000 775"),
+        ("1000:1000 755", [1000, 33], "33:33 775"),
+        ("1000:1000 755", [33, 1000], "33:33 775"),
     ] {
         let volume = Volume::new();
         for writer in writers {
@@ -168,26 +170,45 @@ fn a_new_data_directory_suits_the_checkouts_user_and_its_writers() {
 }
 
 #[test]
-fn merged_files_stay_with_their_writer_whichever_service_starts() {
-    let volume = Volume::new();
-    for (service, id, is_writable, expected) in [
-        ("reader", 101, false, 1000),
-        ("app", 33, true, 33),
-        ("migration", 0, true, 33),
-        ("reader", 101, false, 33),
-        ("worker", 7, true, 33),
-        ("app", 82, true, 82),
-        ("worker", 1000, true, 1000),
-        ("app", 82, true, 1000),
+fn no_start_takes_the_merged_files_from_an_earlier_writer() {
+    // Each start has the container's user, the user as which it works, and the owner of the checkout.
+    for starts in [
+        [(0, 1000, 1000), (65534, 65534, 1000), (0, 1000, 1001)],
+        [(65534, 65534, 1000), (0, 1000, 1000), (1000, 1000, 1000)],
+        [(2000, 2000, 501), (1000, 1000, 501), (1000, 1000, 1000)],
     ] {
-        let mut entries = entries(&[("c", "/"), ("c/same", "1"), ("c/edited", service)], 1000);
-        let starting = ServiceUser { service: service.into(), user: user(id) };
-        assign_merged_files(&volume.lock(), Path::new("c"), &mut entries, &starting, is_writable).unwrap();
-        merge(&volume.lock(), Path::new("c"), &entries, &Sharers::default()).unwrap();
-        for name in ["c", "c/same", "c/edited"] {
-            assert_eq!(volume.attributes(name), format!("{expected}:{expected} 755"), "{name} after {service}");
+        let volume = Volume::new();
+        fs::set_permissions(volume.0.path(), PermissionsExt::from_mode(0o755)).unwrap();
+        for (number, (id, _, checkout)) in starts.into_iter().enumerate() {
+            let mut entries = entries(&[("c", "/"), ("c/same", "1"), ("c/edited", &number.to_string())], checkout);
+            let starting = ServiceUser { service: id.to_string(), user: user(id) };
+            assign_merged_files(&volume.lock(), Path::new("c"), &mut entries, &starting, true).unwrap();
+            merge(&volume.lock(), Path::new("c"), &entries, &Sharers::default()).unwrap();
+            admit_other_writers(&volume.lock()).unwrap();
+            let may_write = |id: u32| {
+                let paths = ["c", "c/same", "c/edited"].map(|name| volume.path(name));
+                Command::new("touch").args(paths).uid(id).gid(id).output().unwrap().status.success()
+            };
+            assert!(starts[..=number].iter().all(|(_, id, _)| may_write(*id)), "start {number} of {starts:?}");
+            assert!(!may_write(7));
         }
     }
+}
+
+#[test]
+fn another_checkout_keeps_the_owners_and_what_a_container_has_set() {
+    let volume = Volume::new();
+    let deploy = |files: &[(&str, &str)], owner| {
+        let mut entries = entries(files, owner);
+        let root = ServiceUser { service: "app".into(), user: Owner::ROOT };
+        assign_merged_files(&volume.lock(), Path::new("c"), &mut entries, &root, true).unwrap();
+        merge(&volume.lock(), Path::new("c"), &entries, &Sharers::default()).unwrap();
+    };
+    deploy(&[("c", "/"), ("c/same", "1"), ("c/closed", "1")], 1000);
+    volume.lock().set_attributes(Path::new("c/closed"), user(33), 0o600).unwrap();
+    deploy(&[("c", "/"), ("c/same", "1"), ("c/closed", "2"), ("c/new", "2")], 1001);
+    let found = ["c/same", "c/new", "c/closed"].map(|name| volume.attributes(name));
+    assert_eq!(found, ["1000:1000 755", "1000:1000 755", "33:33 600"]);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Reads and writes a directory that containers can change at any moment. No symlink is followed.
 
-use super::Owner;
 use super::archive::{Content, Entry};
+use super::{Owner, access_lists};
 use rustix::fs::{AtFlags, FlockOperation, Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
 use sha2::{Digest, Sha256};
@@ -75,7 +75,7 @@ impl Tree {
             Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => return Ok(None),
             found => File::from(found?).metadata()?,
         };
-        Ok(Some((Owner { uid: metadata.uid(), gid: metadata.gid() }, metadata.mode() & 0o1777)))
+        Ok(Some((Owner { uid: metadata.uid(), gid: metadata.gid() }, metadata.mode() & 0o3777)))
     }
 
     pub(super) fn create_directories(&self, path: &Path, owner: Owner) -> io::Result<()> {
@@ -168,6 +168,21 @@ impl Tree {
         let found = OwnedFd::from(found);
         chown(proc_fd_path(&found), Some(owner.uid), Some(owner.gid))?;
         fs::set_permissions(proc_fd_path(&found), Permissions::from_mode(mode))
+    }
+
+    /// Lets `uid` write to `path`, if everyone may read it. An ACL shows in the group's bits, and programs refuse their
+    /// private files with those.
+    pub(super) fn admit_writer(&self, path: &Path, uid: u32) -> io::Result<()> {
+        let found = match self.open(path) {
+            Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => return Ok(()),
+            found => File::from(found?),
+        };
+        let metadata = found.metadata()?;
+        if [0, metadata.uid()].contains(&uid) || metadata.is_symlink() || metadata.mode() & 0o006 != 0o004 {
+            return Ok(());
+        }
+        let found = OwnedFd::from(found);
+        access_lists::add_user(proc_fd_path(&found).as_ref(), metadata.mode(), uid)
     }
 
     /// Returns whether `path` is gone. A directory with content stays.

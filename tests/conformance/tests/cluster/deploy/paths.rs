@@ -298,7 +298,20 @@ fn newest_files(lab: &Lab) -> Result<()> {
     project.succeeds("deploy", &[])?;
     expect(&project, "worker.1", "touch /plugins/own; ls /plugins", "first own")?;
     project.succeeds("stack rollback shop", &[])?;
-    expect(&project, "worker.1", "ls /plugins; ls /app", "own migration worker")
+    expect(&project, "worker.1", "ls /plugins; ls /app", "own migration worker")?;
+
+    let clone = Project { manager: project.manager, directory: project.manager.scratch().join("clone/shop") };
+    project.write("app/migration", "true")?;
+    let commit = "git init -q; git add .; git -c user.name=a -c user.email=a@b.test commit -qm all";
+    let script = format!("cd {}; {commit}; git clone -q . ../clone/shop", project.directory.display());
+    shell(project.manager, &script)?;
+    project.write("app/post", "1")?;
+    project.succeeds("deploy", &[])?;
+    clone.fails("deploy", &["would be removed: ./app/post."])?;
+
+    fs::rename(project.directory.join("app"), project.directory.join("src"))?;
+    project.write("compose.yaml", &compose.replace("./app:", "./src:"))?;
+    project.fails("deploy", &["nothing would mount shop_app-"]).map(drop)
 }
 
 const DATABASE: &str = r#"FROM postgresql-base

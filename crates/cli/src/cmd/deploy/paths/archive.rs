@@ -90,13 +90,13 @@ fn list_files(placed: &Placed, covered: &BTreeSet<PathBuf>, bytes_left: &mut u64
                 placed.path.key
             );
         }
-        let mut header = new_header(kind, if kind == EntryType::Symlink { 0o777 } else { metadata.mode() & 0o1777 });
+        let mut header = new_header(kind, if kind == EntryType::Symlink { 0o777 } else { metadata.mode() & 0o3777 });
         // Owners differ between checkouts, so they are sent only where they can matter.
         if is_merged || metadata.mode() & 0o005 != (metadata.mode() >> 6) & 0o005 {
             header.set_uid(metadata.uid().into());
             header.set_gid(metadata.gid().into());
         }
-        if is_merged && has_chosen_owner(&metadata, placed.path.checkout_uid) {
+        if is_merged && has_chosen_owner(&metadata, placed.path.checkout_owner) {
             header.set_groupname(CHOSEN_OWNER)?;
         }
         let is_placeholder =
@@ -126,7 +126,7 @@ fn list_empty_places(placed: &Placed) -> Result<Listing> {
         add_empty_place(&mut listing, inside, false);
     }
     for (inside, (header, _)) in listing.iter_mut().skip(1) {
-        let local = permissions_of_directory(&placed.path.local.join(inside), placed.path.checkout_uid);
+        let local = permissions_of_directory(&placed.path.local.join(inside), placed.path.checkout_owner);
         if let Some(chosen) = local.filter(|local| local.is_chosen) {
             header.set_uid(chosen.uid.into());
             header.set_gid(chosen.gid.into());

@@ -18,7 +18,7 @@ pub(super) fn data_labels(placed: &Placed, target: &str, old: Option<&ContainerS
     let old_label = |key: String| old.and_then(|old| old.labels.get(&key));
     let mut labels = Vec::new();
 
-    let local = permissions_of_directory(&path.local, path.checkout_uid);
+    let local = permissions_of_directory(&path.local, path.checkout_owner);
     let local = local.filter(|local| old.is_none() || (local.is_chosen && !path.found.has_content));
     let permissions = local.map(|local| local.to_string()).or_else(|| old_label(permissions_label(target)).cloned());
     labels.extend(permissions.map(|value| (permissions_label(target), value)));

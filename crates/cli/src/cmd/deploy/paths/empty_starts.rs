@@ -98,7 +98,7 @@ pub(super) fn find_abandoned_data(
         None => format!("{} would be new", find_new_mount(stack, replaced?)?),
     };
     let earlier: BTreeSet<String> = match replaced {
-        Some(replaced) => replaced.values().flat_map(|old| data_volumes(&old.spec)).map(|(_, volume)| volume).collect(),
+        Some(replaced) => replaced.values().flat_map(|old| volumes_to_keep(&old.spec, stack)).collect(),
         None => filled.iter().filter(|volume| is_named_after_path(name, volume)).cloned().collect(),
     };
     let abandoned = Vec::from_iter(earlier.difference(&mounted).map(String::as_str));
@@ -144,6 +144,18 @@ fn find_new_mount(stack: &Stack, replaced: &Deployed) -> Option<String> {
         }
     }
     None
+}
+
+/// Names the data volumes of `old`, and the merged ones in whose place it would write to another volume.
+fn volumes_to_keep(old: &ServiceSpec, stack: &Stack) -> Vec<String> {
+    let mut volumes: Vec<String> = data_volumes(old).into_iter().map(|(_, volume)| volume).collect();
+    for mount in old.task_template.mounts().iter().filter(|mount| path_of_volume(mount).is_some()) {
+        let mut new = stack.services.iter().flat_map(|new| new.spec.task_template.mounts());
+        if !mount.read_only && new.any(|new| new.target == mount.target && !new.read_only) {
+            volumes.push(volume_of_replica(&mount.source, 1));
+        }
+    }
+    volumes
 }
 
 /// Describes each place of `spec` with a volume that stands for data, and names that volume.

@@ -19,6 +19,7 @@ mod survey;
 #[cfg(test)]
 mod tests;
 mod transfers;
+mod untracked;
 
 use crate::cmd::stack::list_objects::{DeployedService, fetch_services_by_name};
 use crate::cmd::stack::release::{ServiceImage, refuse_mistakes};
@@ -116,6 +117,15 @@ impl PathPlan {
         for database in self.placed.iter().filter(|one| one.is_lone_database(&self.placed)) {
             eprintln!("WARNING: {}: {}", database.path.key, layout::LONE_DATABASE_ADVICE);
         }
+        let lost = untracked::record_and_find_lost(stack, &self.placed, deployed).map_err(anyhow::Error::from)?;
+        if !lost.is_empty() && !flags.yes {
+            let question = format!(
+                "Another checkout has deployed files that are neither here nor in Git, and they would be removed: {}. To \
+                 keep them, copy them here.",
+                lost.join(", ")
+            );
+            self.ask(&question, "--yes", flags)?;
+        }
         journals::confirm_loss_of_journals(client, &self.placed, deployed, flags).await?;
         let transfers = transfers::find_transfers(client, stack, &self.placed, deployed).await?;
         let carried: BTreeSet<&str> = transfers.iter().map(|transfer| transfer.volume.as_str()).collect();
@@ -172,14 +182,7 @@ impl PathPlan {
         deployed: &Deployed,
         flags: &ProjectDeployFlags,
     ) -> CommandResult<Vec<Transfer>> {
-        let ask = |question: &str, flag: &str| -> CommandResult {
-            if flags.rollout.diff {
-                eprintln!("WARNING: {question}");
-            } else if !is_confirmed(question) {
-                return Err(anyhow!("stack {} is not deployed. {question} To agree, add {flag}", self.stack).into());
-            }
-            Ok(())
-        };
+        let ask = |question: &str, flag: &str| self.ask(question, flag, flags);
         let mut filled = mounted_volumes(deployed);
         filled.extend(fetch_volumes(client).await?.into_iter().map(|copy| copy.name));
         let mut transfers = transfers::find_transfers(client, stack, &self.placed, deployed).await?;
@@ -215,6 +218,16 @@ impl PathPlan {
             ask(&question, "--yes")?;
         }
         Ok(transfers)
+    }
+
+    /// `flag` is what agrees in a script.
+    fn ask(&self, question: &str, flag: &str, flags: &ProjectDeployFlags) -> CommandResult {
+        if flags.rollout.diff {
+            eprintln!("WARNING: {question}");
+        } else if !is_confirmed(question) {
+            return Err(anyhow!("stack {} is not deployed. {question} To agree, add {flag}", self.stack).into());
+        }
+        Ok(())
     }
 }
 

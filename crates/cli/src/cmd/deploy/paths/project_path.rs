@@ -21,8 +21,8 @@ pub(super) struct ProjectPath {
     pub(super) may_create: bool,
     pub(super) chosen: Option<PathKind>,
     pub(super) found: Found,
-    /// The owner of the project's directory.
-    pub(super) checkout_uid: u32,
+    /// The user and the group of the project's directory.
+    pub(super) checkout_owner: (u32, u32),
 }
 
 /// Lists the paths, each directory before those inside it. `earlier` has the keys of the paths that have volumes.
@@ -51,7 +51,7 @@ pub(super) fn list_project_paths(
             is_written: false,
             may_create: given.may_create,
             chosen,
-            checkout_uid: directory.metadata().map_or(0, |metadata| metadata.uid()),
+            checkout_owner: directory.metadata().map_or((0, 0), |metadata| (metadata.uid(), metadata.gid())),
             found: Found::default(),
         });
         path.sources.insert(mount.source.clone());
@@ -93,7 +93,7 @@ fn add_earlier_inner_paths(paths: &mut BTreeMap<PathBuf, ProjectPath>, earlier: 
             is_written: outer.is_written,
             may_create: true,
             chosen: None,
-            checkout_uid: outer.checkout_uid,
+            checkout_owner: outer.checkout_owner,
             found: Found::default(),
         };
         paths.entry(local).or_insert(inner);

@@ -136,14 +136,15 @@ pub(super) fn has_write_ahead_log(path: &Path) -> bool {
         && header[18] == 2
 }
 
-/// Whether a file has another owner than a new one in the checkout would get. Docker creates missing directories for root.
-pub(super) fn has_chosen_owner(metadata: &Metadata, checkout_uid: u32) -> bool {
-    ![0, checkout_uid].contains(&metadata.uid())
+/// Whether a file has another owner or group than the checkout. Docker creates missing directories for root.
+pub(super) fn has_chosen_owner(metadata: &Metadata, checkout_owner: (u32, u32)) -> bool {
+    let (uid, gid) = checkout_owner;
+    ![0, uid].contains(&metadata.uid()) || ![0, gid].contains(&metadata.gid())
 }
 
-pub(super) fn permissions_of_directory(path: &Path, checkout_uid: u32) -> Option<Permissions> {
+pub(super) fn permissions_of_directory(path: &Path, checkout_owner: (u32, u32)) -> Option<Permissions> {
     let metadata = fs::metadata(path).ok().filter(Metadata::is_dir)?;
-    let is_chosen = has_chosen_owner(&metadata, checkout_uid) || metadata.mode() & 0o002 != 0;
+    let is_chosen = has_chosen_owner(&metadata, checkout_owner) || metadata.mode() & 0o002 != 0;
     Some(Permissions { uid: metadata.uid(), gid: metadata.gid(), mode: metadata.mode() & 0o3777, is_chosen })
 }
 
