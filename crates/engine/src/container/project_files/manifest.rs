@@ -30,7 +30,8 @@ pub(super) struct Manifest {
     pub(super) writers: BTreeMap<PathBuf, Writers>,
 }
 
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 pub(super) struct Writers {
     /// The owner of the first checkout.
     pub(super) checkout: Owner,
@@ -40,7 +41,8 @@ pub(super) struct Writers {
     pub(super) uids: BTreeSet<u32>,
 }
 
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 pub(super) struct ServiceUser {
     pub(super) service: String,
     pub(super) user: Owner,

@@ -29,7 +29,8 @@ use tree::Tree;
 /// Maximum number of kept files that a container's label names.
 const KEPT_NAMED_MAX: usize = 20;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub(super) struct Owner {
     pub(super) uid: u32,
     pub(super) gid: u32,
@@ -135,6 +136,9 @@ impl Update {
         let subpath = self.subpath.as_path();
         tree.create_directories(subpath.parent().unwrap_or(subpath), Owner::ROOT)?;
         let mut entries = archive::read_entries(&self.file.data, subpath)?;
+        for entry in entries.values_mut().filter(|entry| !entry.has_chosen_owner) {
+            entry.owner = self.permissions.map_or(entry.owner, |Permissions { uid, gid, .. }| Owner { uid, gid });
+        }
         owners::assign_merged_files(tree, subpath, &mut entries, &self.starting, self.is_writable)?;
         let mut kept = Vec::new();
         for path in merge::merge(tree, subpath, &entries, &self.sharers)? {

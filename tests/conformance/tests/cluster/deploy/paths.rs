@@ -309,6 +309,8 @@ fn newest_files(lab: &Lab) -> Result<()> {
     project.succeeds("deploy", &[])?;
     clone.fails("deploy", &["would be removed: ./app/post."])?;
 
+    project.write("compose.yaml", &compose.replace(":/app'", ":/app:ro'"))?;
+    project.fails("deploy", &["would no longer see what has been written to /app"])?;
     fs::rename(project.directory.join("app"), project.directory.join("src"))?;
     project.write("compose.yaml", &compose.replace("./app:", "./src:"))?;
     project.fails("deploy", &["nothing would mount shop_app-"]).map(drop)

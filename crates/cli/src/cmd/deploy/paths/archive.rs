@@ -91,12 +91,14 @@ fn list_files(placed: &Placed, covered: &BTreeSet<PathBuf>, bytes_left: &mut u64
             );
         }
         let mut header = new_header(kind, if kind == EntryType::Symlink { 0o777 } else { metadata.mode() & 0o3777 });
-        // Owners differ between checkouts, so they are sent only where they can matter.
-        if is_merged || metadata.mode() & 0o005 != (metadata.mode() >> 6) & 0o005 {
+        // Owners differ between checkouts, so they are sent only where they can matter. A label has that of merged files.
+        let is_chosen = is_merged && has_chosen_owner(&metadata, placed.path.checkout_owner);
+        let is_private = metadata.mode() & 0o005 != (metadata.mode() >> 6) & 0o005;
+        if is_chosen || (is_private && !is_merged) {
             header.set_uid(metadata.uid().into());
             header.set_gid(metadata.gid().into());
         }
-        if is_merged && has_chosen_owner(&metadata, placed.path.checkout_owner) {
+        if is_chosen {
             header.set_groupname(CHOSEN_OWNER)?;
         }
         let is_placeholder =

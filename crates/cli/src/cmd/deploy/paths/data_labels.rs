@@ -1,21 +1,32 @@
-//! The labels that tell a node how to prepare a data directory.
+//! The labels that tell a node how to prepare the volume of a path.
 //!
 //! A service keeps the ones that it has, so that a deploy from another checkout does not restart a database.
 
 use super::layout::{Form, Placed};
 use super::survey::{Shape, is_emptied, permissions_of_directory};
 use skep_api_types::service::ContainerSpec;
-use skep_model::project_paths::{PathKind, no_files_label, path_label, permissions_label};
+use skep_model::project_paths::{PathKind, Permissions, no_files_label, path_label, permissions_label};
 
 /// Returns the labels for `placed` at `target`, in a service whose deployed spec is `old`.
 pub(super) fn data_labels(placed: &Placed, target: &str, old: Option<&ContainerSpec>) -> Vec<(String, String)> {
     let path = &placed.path;
-    let is_directory = placed.kind == PathKind::Data && path.found.shape != Shape::File;
-    let Some(volume) = placed.volume.as_ref().filter(|volume| is_directory && volume.form != Form::File) else {
-        return Vec::new();
-    };
+    let Some(volume) = &placed.volume else { return Vec::new() };
     let old = old.filter(|old| old.mounts.iter().any(|mount| mount.target == target && mount.source == volume.name));
     let old_label = |key: String| old.and_then(|old| old.labels.get(&key));
+    if placed.kind == PathKind::Merged {
+        let (uid, gid) = path.checkout_owner;
+        let earlier = old_label(permissions_label(target)).and_then(|label| Permissions::parse(label));
+        let owner = earlier.filter(|earlier| earlier.uid != 0).unwrap_or(Permissions {
+            uid,
+            gid,
+            mode: 0o755,
+            is_chosen: false,
+        });
+        return vec![(permissions_label(target), owner.to_string())];
+    }
+    if path.found.shape == Shape::File || volume.form == Form::File {
+        return Vec::new();
+    }
     let mut labels = Vec::new();
 
     let local = permissions_of_directory(&path.local, path.checkout_owner);

@@ -117,6 +117,22 @@ pub(super) fn find_abandoned_data(
     ))
 }
 
+/// Describes a merged volume that gives way to the release's read-only files, as after adding `:ro`.
+pub(super) fn find_hidden_writes(stack: &Stack, replaced: &Deployed) -> Option<String> {
+    stack.services.iter().find_map(|service| {
+        let labels = &service.spec.task_template.container_spec.as_ref()?.labels;
+        let is_hidden = |old: &&Mount| {
+            let has_files = labels.get(&path_label(&old.target)).is_some_and(|kind| kind == PathKind::Files.name());
+            has_files && path_of_volume(old).is_some()
+        };
+        let old = replaced.get(&service.name)?.spec.task_template.mounts().iter().find(is_hidden)?;
+        Some(format!(
+            "Service {} would no longer see what has been written to {}, if anything has. Volume {} keeps it.",
+            service.name, old.target, old.source
+        ))
+    })
+}
+
 /// Describes a path of a node to which a service has written, and that is neither `mounted` nor carried over.
 fn find_abandoned_directory(replaced: &Deployed, mounted: &BTreeSet<String>, transfers: &[Transfer]) -> Option<String> {
     for (name, old) in replaced {

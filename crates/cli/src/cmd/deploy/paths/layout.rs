@@ -87,6 +87,9 @@ impl Placed {
         let meaning = match (self.volume.as_ref().map(|volume| &volume.name), self.kind) {
             (None, _) if is_missing => "not found here, so an empty read-only directory".to_owned(),
             (None, _) => "files of the release, read-only".to_owned(),
+            (Some(name), PathKind::Merged) if !self.path.is_written => {
+                format!("files of the release, merged into volume {name}")
+            }
             (Some(name), PathKind::Merged) => {
                 format!("files of the release, merged into volume {name} (add :ro if nothing writes there)")
             }

@@ -211,6 +211,9 @@ impl PathPlan {
         }
         let mut replaced = deployed.clone();
         replaced.retain(|name, _| flags.prune || stack.services.iter().any(|service| service.name == *name));
+        if let Some(question) = empty_starts::find_hidden_writes(stack, deployed).filter(|_| !flags.yes) {
+            ask(&question, "--yes")?;
+        }
         let replaced = (!deployed.is_empty()).then_some(&replaced);
         if let Some(question) =
             empty_starts::find_abandoned_data(&self.stack, stack, replaced, &filled, &transfers).filter(|_| !flags.yes)

@@ -9,11 +9,12 @@ use sha2::{Digest, Sha256};
 use skep_compose::Stack;
 use skep_model::project_paths::{PathKind, path_label};
 use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 /// Followed by the key of a path. It is a label of the service, so that committing a file restarts nothing.
 const LABEL_PREFIX: &str = "skep-untracked.";
-const NAMES_MAX: usize = 20;
+const NAMES_MAX: usize = 50;
 /// The ends of the names of what editors and interpreters leave behind.
 const LITTER: [&str; 5] = [".DS_Store", "__pycache__/", ".pyc", ".swp", "~"];
 
@@ -34,7 +35,7 @@ pub(super) fn record_and_find_lost(
     for one in placed.iter().filter(|one| one.kind != PathKind::Data && one.path.local.is_dir()) {
         let path = &one.path;
         let label = format!("{LABEL_PREFIX}{}", path.key);
-        let checkout = hex::encode(&Sha256::digest(format!("{} {}", path.checkout_owner.0, path.local.display()))[..4]);
+        let checkout = identify_checkout(&path.local);
         let earlier =
             deployed.values().filter_map(|old| serde_json::from_str::<Untracked>(old.spec.labels.get(&label)?).ok());
         for name in earlier.filter(|earlier| earlier.checkout != checkout).flat_map(|earlier| earlier.names) {
@@ -53,10 +54,19 @@ pub(super) fn record_and_find_lost(
     Ok(lost.into_iter().collect())
 }
 
+/// A new clone at the same path counts as another checkout.
+fn identify_checkout(directory: &Path) -> String {
+    let repository = directory.ancestors().find_map(|above| above.join(".git").metadata().ok());
+    let origin = repository.map(|repository| (repository.ino(), repository.created().ok()));
+    hex::encode(&Sha256::digest(format!("{origin:?}"))[..4])
+}
+
 /// Lists the untracked files and directories of `one` that a release without them removes.
 fn list_removable(one: &Placed, all: &[Placed]) -> Vec<String> {
     let root = &one.path.local;
-    let listed = git(root, &["ls-files", "-z", "--others", "--directory", "--no-empty-directory"]).unwrap_or_default();
+    let list = |options: &[&str]| git(root, &[&["ls-files", "-z", "--others", "--exclude-standard"], options].concat());
+    // An ignored directory counts as a whole, because each build gives its files other names.
+    let listed: String = [list(&["--ignored", "--directory"]), list(&[])].into_iter().flatten().collect();
     let is_merged = one.kind == PathKind::Merged;
     let origins = (is_merged && one.path.chosen.is_none() && !listed.is_empty()).then(|| Origins::survey(root));
     let is_removable = |name: &&str| {
