@@ -104,9 +104,26 @@ pub(crate) fn node_subnets() -> BTreeSet<IpNet> {
     for route in procfs::net::route().unwrap_or_default().iter().filter(|route| !own(&route.iface)) {
         routes.extend(IpNet::with_netmask(route.destination.into(), route.mask.into()));
     }
+    routes.extend(parse_other_tables(&std::fs::read_to_string("/proc/net/fib_trie").unwrap_or_default()));
     routes.retain(|route| route.prefix_len() > 0 && !is_loopback_or_link_local(route));
     routes.sort_by_key(|route| (route.prefix_len(), *route));
     subnets.take(ADDRESSES_MAX).chain(routes.into_iter().take(ROUTES_MAX)).collect()
+}
+
+/// Returns the destinations in the numbered routing tables, where VPNs such as Tailscale keep their routes.
+fn parse_other_tables(fib_trie: &str) -> Vec<IpNet> {
+    let mut routes = Vec::new();
+    let mut is_numbered = false;
+    let mut address = "";
+    for line in fib_trie.lines() {
+        match line.split_whitespace().collect::<Vec<_>>()[..] {
+            [table, ..] if line.ends_with(':') => is_numbered = table == "Id",
+            ["|--", leaf] => address = leaf,
+            [length, _, "UNICAST"] if is_numbered => routes.extend(format!("{address}{length}").parse::<IpNet>()),
+            _ => {}
+        }
+    }
+    routes
 }
 
 /// Widens the wildcard `0.0.0.0`, which clients send when the user gives no listen address, to both address families.
@@ -379,6 +396,12 @@ mod tests {
             (Err(error), Err(expect)) => assert!(error.message.contains(expect), "{text}: {error}"),
             (got, expect) => panic!("{text}: {got:?}, not {expect:?}"),
         }
+    }
+
+    #[test]
+    fn the_routes_of_a_vpns_table_are_found() {
+        let text = "Id 52:\n  |-- 10.0.4.0\n     /24 link UNICAST\nMain:\n  |-- 172.17.0.0\n     /16 link UNICAST\n";
+        assert_eq!(parse_other_tables(text), ["10.0.4.0/24".parse::<IpNet>().unwrap()]);
     }
 
     #[test]
