@@ -42,7 +42,8 @@ fn rank(mut users: Vec<DiskUser>) -> DiskReport {
     for user in users.iter().filter(|user| user.bytes > 0).take(NAMED_USERS_MAX) {
         report.largest.push(describe(user, &format_decimal(user.bytes as f64)));
     }
-    users.sort_by_key(|user| Reverse(user.files));
+    // The uncounted files are most likely where there were too many to count.
+    users.sort_by_key(|user| Reverse((user.is_partial, user.files)));
     for user in users.iter().filter(|user| user.files > 0).take(NAMED_USERS_MAX) {
         report.most_files.push(describe(user, &format!("{} files", user.files)));
     }
