@@ -2,11 +2,16 @@
 
 use procfs::net::{TcpState, tcp, tcp6, udp, udp6};
 use procfs::process::{FDTarget, Process, all_processes};
+use skep_model::https_routing::{HTTP_PORT, HTTPS_PORT};
 use skep_model::network::{PortAndProtocol, Protocol};
 use std::collections::BTreeMap;
 
 /// What holds a port that netd has reserved.
 pub(super) const OWN_CONTAINER: &str = "a container of skep";
+pub(super) const PROXY_PORTS: [PortAndProtocol; 2] = [
+    PortAndProtocol { port: HTTP_PORT, protocol: Protocol::Tcp },
+    PortAndProtocol { port: HTTPS_PORT, protocol: Protocol::Tcp },
+];
 
 /// Names the process on each of `ports` that has one, such as `nginx, pid 812`. skep's proxy is left out.
 pub(super) async fn find_holders(ports: Vec<PortAndProtocol>) -> BTreeMap<PortAndProtocol, String> {

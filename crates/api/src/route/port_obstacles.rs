@@ -2,7 +2,7 @@
 //! the published ones.
 
 use super::node_queries::get_json_from_node;
-use super::port_holders::{OWN_CONTAINER, find_holders};
+use super::port_holders::{OWN_CONTAINER, PROXY_PORTS, find_holders};
 use crate::backend::ApiBackend;
 use crate::error::{HandlerResult, ok_json};
 use crate::extractors::QueryParams;
@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use skep_api_types::network::HostFinding;
 use skep_manager::{ControlApi, service_https_routes};
 use skep_model::feature_level::FeatureLevel;
-use skep_model::https_routing::{HTTP_PORT, HTTPS_PORT};
-use skep_model::network::{PortAndProtocol, Protocol};
+use skep_model::https_routing::HTTPS_PORT;
+use skep_model::network::PortAndProtocol;
 use skep_model::network_state::closed_ports::{ClosedFor, ClosedPort};
 use skep_model::node::{Node, NodeState};
 use skep_model::service::Service;
@@ -64,10 +64,9 @@ pub(crate) async fn report_local_obstacles(State(backend): State<ApiBackend>, qu
 }
 
 async fn check_this_node(backend: &ApiBackend, from: &[IpAddr], to: &[IpAddr]) -> Result<NodeReport> {
-    let ports = [HTTP_PORT, HTTPS_PORT].map(|port| PortAndProtocol { port, protocol: Protocol::Tcp });
     let (closed, holders, failures) = tokio::join!(
         tokio::time::timeout(NODE_TIMEOUT, backend.network.find_closed_ports(from)),
-        find_holders(ports.into()),
+        find_holders(PROXY_PORTS.into()),
         join_all(to.iter().copied().map(connection_failure)),
     );
     let closed = closed.map_err(|_| Error::unavailable("the network service does not respond"))??;

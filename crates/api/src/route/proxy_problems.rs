@@ -7,12 +7,13 @@ use crate::extractors::QueryParams;
 use axum::extract::State;
 use futures_util::StreamExt;
 use serde::{Deserialize, Serialize};
+use skep_alerts::outages::PROXY_IS_DOWN;
 use skep_manager::{ControlApi, service_https_routes};
-use skep_model::Timestamp;
 use skep_model::feature_level::FeatureLevel;
 use skep_model::https_routing::{GatewayError, ProxyNotice};
 use skep_model::node::NodeState;
 use skep_model::service::Service;
+use skep_model::{Error, Timestamp};
 use std::time::Duration;
 
 pub(crate) const NODE_PATH: &str = "/skep/https/problems";
@@ -36,7 +37,9 @@ pub(crate) async fn list_local_problems(State(backend): State<ApiBackend>, query
     let mut status = backend.network.proxy_status().await;
     let errors = status.errors.remove(service).unwrap_or_default();
     problems.extend(errors.iter().map(describe_error));
-    for outage in status.outages.iter().filter(|outage| outage.service == service && errors.is_empty()) {
+    let is_explained = |status: u16| errors.iter().any(|error| error.status == status);
+    for outage in status.outages.iter().filter(|outage| outage.service == service && !is_explained(outage.last_status))
+    {
         let age = skep_units::duration::format_human_readable(outage.last_ago).to_lowercase();
         problems.push(format!("reports that {outage} {age} ago: see skep service logs {service}"));
     }
@@ -46,6 +49,9 @@ pub(crate) async fn list_local_problems(State(backend): State<ApiBackend>, query
 }
 
 pub(crate) async fn list_local_outages(State(backend): State<ApiBackend>) -> HandlerResult {
+    if let Some(failure) = backend.network.proxy_failure() {
+        return Err(Error::unavailable(format!("{PROXY_IS_DOWN}{failure}")).into());
+    }
     ok_json(&backend.network.proxy_status().await.outages)
 }
 

@@ -53,7 +53,7 @@ pub(crate) async fn explain_why_service_not_running(
         for obstacle in Box::pin(find_obstacles(&control, Some(&service))).await.iter().take(OBSTACLES_MAX) {
             why.causes.push(format!("{}: {}", obstacle.found, obstacle.remedy));
         }
-        for conflict in Box::pin(find_conflicts(&control, std::slice::from_ref(&service))).await.conflicts {
+        for conflict in Box::pin(find_conflicts(&control, std::slice::from_ref(&service), false)).await.conflicts {
             why.causes.push(format!("{}: {}", conflict.describe(), PortConflict::REMEDY));
         }
     }

@@ -38,6 +38,13 @@ fn closed_ports(lab: &Lab) -> Result<()> {
     becomes("port 80/tcp of h2 is in use by ", || doctor(worker))?;
     create(&skep, "web", "--constraint node.hostname==h2 -p web.test:80/https -p 8080:80 busybox httpd -f")?;
     both_say("port 80/tcp of h2 is in use by ")?;
+    becomes("route-failing node h2", || skep.ok(&["alert", "ls", "--format", "{{.Kind}} {{.Subject}}"]))?;
+    let file = manager.scratch().join("compose.yaml");
+    let service = "image: busybox, command: httpd -f, ports: ['shop.test:80/https'], x-skep: {https-challenge: none}";
+    std::fs::write(&file, format!("name: shop\nservices: {{web: {{{service}}}}}"))?;
+    let refusal = skep.refused(&["deploy", "-f", &file.to_string_lossy()])?;
+    ensure!(refusal.contains("port 80/tcp of service shop_web: address already in use on h2"), "{refusal}");
+    run(&skep, "stack rm shop")?;
     drop(other_server);
 
     shell(worker, FIREWALL)?;

@@ -14,7 +14,7 @@ use skep_api_types::secret::SecretOrConfig;
 use skep_api_types::service::{PortConfig, Service};
 use skep_api_types::task::Task;
 use skep_compose::StackService;
-use skep_model::https_routing::{HttpsRoute, certificate_secret_name};
+use skep_model::https_routing::{HttpsRoute, ROUTES_LABEL, certificate_secret_name};
 use skep_model::route_labels::{CertificateSource, PLAIN, find_setting};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -105,7 +105,9 @@ pub(super) async fn print_summary(
     let deployed = list_objects::fetch_services_by_name(client, stack).await?;
     let mut lines = Vec::new();
     let mut urls = Vec::new();
-    let has_ports = deployed.values().any(|service| !service.endpoint.ports.is_empty());
+    let has_ports = deployed
+        .values()
+        .any(|service| !service.endpoint.ports.is_empty() || service.spec.labels.contains_key(ROUTES_LABEL));
     let conflicts = if has_ports { fetch_port_conflicts(client).await? } else { Vec::new() };
     let mut failures = Vec::new();
     for wanted in services {
@@ -126,15 +128,19 @@ pub(super) async fn print_summary(
         if wanted.spec.task_template.networks.iter().any(|network| network.target == "host") {
             lines.push(format!("{0} on the network of the node that skep service ps {0} shows  {state}", wanted.name));
         }
+        let own_conflicts = || conflicts.iter().filter(|conflict| conflict.service == wanted.name);
+        for conflict in own_conflicts() {
+            if service.spec.labels.contains_key(skep_settings::COMPOSE_READING_LABEL) {
+                failures.push(conflict.describe());
+            } else {
+                // Such a stack may have lived with the conflict since an earlier version.
+                eprintln!("WARNING: {}: {}", conflict.describe(), PortConflict::REMEDY);
+            }
+        }
         for port in &service.endpoint.ports {
             let published = format!("{}/{}", port.published_port, port.protocol);
-            match conflicts.iter().find(|conflict| conflict.service == wanted.name && conflict.port == published) {
-                None => lines.push(describe_port(&wanted.name, port, &state)),
-                Some(conflict) if service.spec.labels.contains_key(skep_settings::COMPOSE_READING_LABEL) => {
-                    failures.push(conflict.describe())
-                }
-                // Such a stack may have lived with the conflict since an earlier version.
-                Some(conflict) => eprintln!("WARNING: {}: {}", conflict.describe(), PortConflict::REMEDY),
+            if own_conflicts().all(|conflict| conflict.port != published) {
+                lines.push(describe_port(&wanted.name, port, &state));
             }
         }
         for route in HttpsRoute::from_labels(&service.spec.labels).map_err(anyhow::Error::from)? {
@@ -165,7 +171,7 @@ pub(super) async fn print_summary(
 }
 
 async fn fetch_port_conflicts(client: &Client) -> CommandResult<Vec<PortConflict>> {
-    let found: PortConflicts = match client.get_decoded(CONFLICTS_PATH).await {
+    let found: PortConflicts = match client.get_decoded(&format!("{CONFLICTS_PATH}?routes=1")).await {
         // A manager of 0.4 forbids an identity what it does not know.
         Err(CommandError::Api(error)) if matches!(error.status, 403 | 404) => return Ok(Vec::new()),
         found => found?,
