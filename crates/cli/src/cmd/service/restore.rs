@@ -23,7 +23,9 @@ pub(super) async fn restore_service(client: &Client, flags: &RestoreFlags) -> Co
         None => None,
     };
     let backup = find_backup(client, name, &flags.backup, node.as_ref()).await?;
-    warn_of_later_jobs(client, &service, &backup).await?;
+    let stack = fetch_services_of_stack(client, &service).await?;
+    warn_of_later_jobs(&stack, &backup);
+    warn_of_shared_volumes(&stack, &service);
     let (_, time) = short_id_and_time(&backup);
     let plan = prepare(client, &service, backup, time, node.as_ref(), flags.timeout.progress_timeout).await?;
     let path = format!("/services/{}/restore", service.id);
@@ -37,12 +39,32 @@ pub(super) async fn restore_service(client: &Client, flags: &RestoreFlags) -> Co
     Ok(outcome.map_err(skep_rollout::Error::new)?)
 }
 
-/// The backup lacks what the stack's migrations have done since, and an unchanged deploy does not run them again.
-async fn warn_of_later_jobs(client: &Client, service: &Service, backup: &RepositoryBackup) -> CommandResult {
-    let Some(stack) = service.spec.labels.get(STACK_LABEL) else { return Ok(()) };
+async fn fetch_services_of_stack(client: &Client, service: &Service) -> CommandResult<Vec<Service>> {
+    let Some(stack) = service.spec.labels.get(STACK_LABEL) else { return Ok(Vec::new()) };
     let filters = encode_filters(&[format!("label={STACK_LABEL}={stack}")])?;
-    let all: Vec<Service> =
-        client.get_decoded(&format!("/services{}", build_query_string(&[("filters", &filters)]))).await?;
+    client.get_decoded(&format!("/services{}", build_query_string(&[("filters", &filters)]))).await
+}
+
+/// A volume is restored as a whole, also if the service mounts only one file of it.
+fn warn_of_shared_volumes(all: &[Service], service: &Service) {
+    let written = |service: &Service| {
+        let mut mounts = service.spec.task_template.mounts().to_vec();
+        mounts.retain(|mount| mount.kind == "volume" && !mount.read_only && !mount.source.is_empty());
+        mounts
+    };
+    let own = written(service);
+    for other in all.iter().filter(|other| other.id != service.id) {
+        for mount in written(other).iter().filter(|mount| own.iter().any(|own| own.source == mount.source)) {
+            eprintln!(
+                "WARNING: restoring volume {} also takes back {} of service {}",
+                mount.source, mount.target, other.spec.name
+            );
+        }
+    }
+}
+
+/// The backup lacks what the stack's migrations have done since, and an unchanged deploy does not run them again.
+fn warn_of_later_jobs(all: &[Service], backup: &RepositoryBackup) {
     for other in all.iter().filter(|other| other.schedule().is_none()) {
         let run_at = other.job_status.as_ref().and_then(|job| Timestamp::parse_rfc3339(&job.last_execution));
         if run_at > Timestamp::parse_rfc3339(&backup.time) {
@@ -53,7 +75,6 @@ async fn warn_of_later_jobs(client: &Client, service: &Service, backup: &Reposit
             );
         }
     }
-    Ok(())
 }
 
 async fn restore_for_older_managers(client: &Client, plan: &Plan) -> CommandResult {
