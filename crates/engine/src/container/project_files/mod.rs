@@ -139,6 +139,10 @@ impl Update {
         for entry in entries.values_mut().filter(|entry| !entry.has_chosen_owner) {
             entry.owner = self.permissions.map_or(entry.owner, |Permissions { uid, gid, .. }| Owner { uid, gid });
         }
+        if self.permissions.is_some_and(|permissions| permissions.is_chosen) {
+            // A writer that runs as root keeps the files with the checkout's owner.
+            owners::assign_merged_files(tree, subpath, &mut entries, &ServiceUser::default(), true)?;
+        }
         owners::assign_merged_files(tree, subpath, &mut entries, &self.starting, self.is_writable)?;
         let mut kept = Vec::new();
         for path in merge::merge(tree, subpath, &entries, &self.sharers)? {

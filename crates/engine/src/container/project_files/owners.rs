@@ -145,7 +145,9 @@ pub(super) fn assign_new_directories(
             && let Some(inner) = tree.list_if_without_files(&path)?
         {
             tree.set_attributes(&path, owner, mode)?;
-            tree.admit_writer(&path, present.0.uid)?;
+            for uid in of_checkout.map(|local| local.uid).into_iter().chain([present.0.uid]) {
+                tree.admit_writer(&path, uid)?;
+            }
             waiting.extend(inner);
         }
     }
@@ -164,8 +166,8 @@ fn choose_attributes((owner, mode): (Owner, u32), of_checkout: Option<Permission
         (if is_open_to_all { writer_or(local_owner) } else { local_owner }, local.mode)
     } else if (owner, mode) == UNTOUCHED {
         (writer_or(local_owner), local.mode)
-    } else if owner == local_owner || owner.uid == 0 {
-        // A database server must own its directory.
+    } else if writer.uid == local.uid || owner.uid == 0 {
+        // A database server must own its directory, as it does under Compose.
         (writer_or(owner), mode)
     } else {
         (owner, mode)

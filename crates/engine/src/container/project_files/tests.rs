@@ -154,11 +154,11 @@ fn a_writer_gets_the_directories_that_other_mounts_have_created_but_no_data() {
 fn a_new_data_directory_suits_the_checkouts_user_and_its_writers() {
     for (of_checkout, writers, expected) in [
         ("1000:1000 755", [0, 0], "1000:1000 755"),
-        ("501:20 755", [999, 0], "999:999 755"),
+        ("501:20 755", [999, 0], "999:999 775"),
         ("0:0 777 chosen", [0, 0], "0:0 777"),
         ("472:0 700 chosen", [33, 472], "472:0 700"),
-        ("1000:1000 755", [1000, 33], "33:33 775"),
-        ("1000:1000 755", [33, 1000], "33:33 775"),
+        ("1000:1000 755", [1000, 33], "1000:1000 775"),
+        ("1000:1000 755", [33, 1000], "1000:1000 775"),
     ] {
         let volume = Volume::new();
         for writer in writers {

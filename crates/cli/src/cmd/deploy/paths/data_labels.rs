@@ -15,13 +15,11 @@ pub(super) fn data_labels(placed: &Placed, target: &str, old: Option<&ContainerS
     let old_label = |key: String| old.and_then(|old| old.labels.get(&key));
     if placed.kind == PathKind::Merged {
         let (uid, gid) = path.checkout_owner;
+        // Any of several writers may depend on the checkout's owner, so none gets the files.
+        let is_chosen = uid != 0 && path.writers.len() > 1;
         let earlier = old_label(permissions_label(target)).and_then(|label| Permissions::parse(label));
-        let owner = earlier.filter(|earlier| earlier.uid != 0).unwrap_or(Permissions {
-            uid,
-            gid,
-            mode: 0o755,
-            is_chosen: false,
-        });
+        let owner =
+            earlier.filter(|earlier| earlier.uid != 0).unwrap_or(Permissions { uid, gid, mode: 0o755, is_chosen });
         return vec![(permissions_label(target), owner.to_string())];
     }
     if path.found.shape == Shape::File || volume.form == Form::File {

@@ -18,6 +18,8 @@ pub(super) struct ProjectPath {
     pub(super) sources: BTreeSet<String>,
     pub(super) targets: BTreeSet<PathBuf>,
     pub(super) is_written: bool,
+    /// The images and users of the services that may write there.
+    pub(super) writers: BTreeSet<(String, String)>,
     pub(super) may_create: bool,
     pub(super) chosen: Option<PathKind>,
     pub(super) found: Found,
@@ -34,7 +36,10 @@ pub(super) fn list_project_paths(
     earlier: &BTreeSet<String>,
 ) -> Vec<ProjectPath> {
     let mut paths = BTreeMap::<PathBuf, ProjectPath>::new();
-    for mount in stack.services.iter().flat_map(|service| service.spec.task_template.mounts()) {
+    let containers = stack.services.iter().filter_map(|service| service.spec.task_template.container_spec.as_ref());
+    for (container, mount) in
+        containers.flat_map(|container| container.mounts.iter().map(move |mount| (container, mount)))
+    {
         let Some(given) = mounted.by_source.get(&mount.source) else { continue };
         let chosen = given.kind.as_deref().and_then(PathKind::parse);
         let (key, local) = match (chosen, locate(project, directory, given)) {
@@ -49,6 +54,7 @@ pub(super) fn list_project_paths(
             sources: BTreeSet::new(),
             targets: BTreeSet::new(),
             is_written: false,
+            writers: BTreeSet::new(),
             may_create: given.may_create,
             chosen,
             checkout_owner: directory.metadata().map_or((0, 0), |metadata| (metadata.uid(), metadata.gid())),
@@ -56,7 +62,10 @@ pub(super) fn list_project_paths(
         });
         path.sources.insert(mount.source.clone());
         path.targets.insert(mount.target.clone().into());
-        path.is_written |= !mount.read_only;
+        if !mount.read_only {
+            path.is_written = true;
+            path.writers.insert((container.image.clone(), container.user.clone()));
+        }
     }
     add_earlier_inner_paths(&mut paths, earlier);
     let all: BTreeSet<PathBuf> = paths.keys().cloned().collect();
@@ -91,6 +100,7 @@ fn add_earlier_inner_paths(paths: &mut BTreeMap<PathBuf, ProjectPath>, earlier: 
             local: local.clone(),
             position: outer.position.clone(),
             is_written: outer.is_written,
+            writers: outer.writers.clone(),
             may_create: true,
             chosen: None,
             checkout_owner: outer.checkout_owner,
