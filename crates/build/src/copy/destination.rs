@@ -7,6 +7,7 @@ use super::owner::{FileOwner, ROOT};
 use super::source::{ResolvedCopySource, SourceEntry, SourceFileType, SourceTree, open_decompressed};
 use super::{Chmod, CopyRequest, DockerfileDialect};
 use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps};
+use skep_fs::disk_space::DiskSpace;
 use skep_image::unpack;
 use skep_model::Error;
 use std::cell::RefCell;
@@ -234,7 +235,7 @@ impl DestinationWriter<'_> {
     fn copy_file(&self, entry: &SourceEntry, path: &Path) -> BuildResult<()> {
         let mut from = self.tree.open_file(&entry.source)?;
         let mut to = create_file(path)?;
-        std::io::copy(&mut from, &mut to).map_err(BuildError::wrap_io_error(format!("write {}", path.display())))?;
+        copy_if_room(&mut from, &mut to).map_err(BuildError::wrap_io_error(format!("write {}", path.display())))?;
         let capability = xattr::FileExt::get_xattr(&from, CAPABILITY_XATTR).ok().flatten();
         // A change of owner clears capabilities, so they come last.
         self.set_owner_and_mode(entry, path)?;
@@ -273,6 +274,15 @@ impl DestinationWriter<'_> {
         std::fs::set_permissions(path, mode)
             .map_err(BuildError::wrap_io_error(format!("set the mode of {}", path.display())))
     }
+}
+
+/// Leaves the last disk space to the applications.
+fn copy_if_room(from: &mut File, to: &mut File) -> std::io::Result<u64> {
+    if !DiskSpace::measure(&*to)?.for_images().has_room_for(from.metadata()?.len()) {
+        let reason = "No space left on device, except for what skep keeps free: see skep system df";
+        return Err(std::io::Error::new(std::io::ErrorKind::StorageFull, reason));
+    }
+    std::io::copy(from, to)
 }
 
 fn create_file(path: &Path) -> BuildResult<File> {

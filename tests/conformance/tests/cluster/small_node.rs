@@ -40,6 +40,11 @@ fn large_images(lab: &Lab) -> Result<()> {
     shell(node, &format!("truncate -s 300M {archive}.file; tar -cf {archive} {archive}.file"))?;
     let imported = run(node, &format!("import {archive} large"));
     ensure!(imported.as_ref().is_err_and(|error| format!("{error:#}").contains("skep keeps free")), "{imported:?}");
+    let file = node.scratch().join("context/large");
+    std::fs::write(&file, vec![1; 120 << 20])?;
+    let copied = build_with(node, "large", "COPY large /");
+    ensure!(copied.as_ref().is_err_and(|error| format!("{error:#}").contains("what skep keeps free")), "{copied:?}");
+    std::fs::remove_file(file)?;
     build_with(node, "small", "RUN touch /small")
 }
 
