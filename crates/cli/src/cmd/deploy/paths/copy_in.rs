@@ -64,7 +64,10 @@ pub(super) async fn choose_volumes(
                 "WARNING: the files in {key} are not sent. To send them, write x-skep: {{paths: {{{key}: merged}}}}"
             );
         } else {
-            println!("The data in {key} on this machine is not copied, because volume {name} exists");
+            println!(
+                "The data in {key} on this machine is not copied, because volume {name} exists. If it is the output of \
+                 a build, write x-skep: {{paths: {{{key}: merged}}}}"
+            );
         }
     }
     let Some(first) = keys.first() else { return Ok(chosen) };

@@ -96,10 +96,15 @@ fn find_placed<'a>(placed: &'a [Placed], mount: &Mount) -> Option<&'a Placed> {
 
 /// Lets a service that mounts a directory see the paths inside it that are stored elsewhere.
 fn add_inner_mounts(mounts: &mut Vec<Mount>, placed: &[Placed]) {
-    for mount in mounts.clone() {
-        let Some(outer) = find_placed(placed, &mount) else { continue };
+    let written = mounts.clone();
+    let is_stored_apart = |inner: &&Placed| {
+        let around = placed.iter().rfind(|around| strictly_inside(&inner.path.local, &around.path.local).is_some());
+        around.is_some_and(|around| around.volume != inner.volume)
+    };
+    for mount in &written {
+        let Some(outer) = find_placed(placed, mount) else { continue };
         let mut inner_mounts = Vec::new();
-        for inner in placed.iter().filter(|inner| inner.volume != outer.volume) {
+        for inner in placed.iter().filter(is_stored_apart) {
             let inside = strictly_inside(&inner.path.local, &outer.path.local);
             if let Some((inside, source)) = inside.zip(inner.path.sources.first()) {
                 inner_mounts.push((inside, Mount::new("bind", source, "")));
@@ -111,7 +116,7 @@ fn add_inner_mounts(mounts: &mut Vec<Mount>, placed: &[Placed]) {
                 target.starts_with(&other.target)
                     && strictly_inside(other.target.as_ref(), mount.target.as_ref()).is_some()
             };
-            if !mounts.iter().any(hides_it) {
+            if !written.iter().any(hides_it) {
                 mounts.push(Mount {
                     target: target.to_string_lossy().into_owned(),
                     read_only: mount.read_only,

@@ -86,6 +86,13 @@ fn nested_paths_see_the_same_data_also_when_mounts_come_and_go() {
 }
 
 #[test]
+fn a_directory_shows_the_volumes_at_every_depth() {
+    let volumes = "['.:/all:ro', './public:/a', './public/system:/b']";
+    let found = mounts(&[("public/page", "1")], volumes, &mut BTreeSet::new());
+    assert!(found.contains(&"/all/public/system data ./public/system".to_owned()), "{found:?}");
+}
+
+#[test]
 fn another_checkout_gets_the_same_volumes() {
     let existing = &mut BTreeSet::new();
     let volumes = "['./state:/a', './acme.json:/b']";

@@ -65,14 +65,18 @@ fn identify_checkout(directory: &Path) -> String {
 fn list_removable(one: &Placed, all: &[Placed]) -> Vec<String> {
     let root = &one.path.local;
     let list = |options: &[&str]| git(root, &[&["ls-files", "-z", "--others", "--exclude-standard"], options].concat());
-    // An ignored directory counts as a whole, because each build gives its files other names.
-    let listed: String = [list(&["--ignored", "--directory"]), list(&[])].into_iter().flatten().collect();
+    // An ignored directory counts as a whole, because each build gives its files other names. Only
+    // `--directory` lists empty directories.
+    let listed: String =
+        [list(&["--ignored", "--directory"]), list(&["--directory"]), list(&[])].into_iter().flatten().collect();
     let is_merged = one.kind == PathKind::Merged;
     let origins = (is_merged && one.path.chosen.is_none() && !listed.is_empty()).then(|| Origins::survey(root));
     let is_removable = |name: &&str| {
         let local = root.join(name);
-        let is_of_other_mount =
-            |other: &Placed| !root.starts_with(&other.path.local) && local.starts_with(&other.path.local);
+        let is_of_other_mount = |other: &Placed| {
+            !root.starts_with(&other.path.local)
+                && (local.starts_with(&other.path.local) || other.path.local.starts_with(&local))
+        };
         // A directory's name decides on the files in it.
         let file = Path::new(name).join(if local.is_dir() { "file" } else { "" });
         let stays = origins.as_ref().is_some_and(|origins| origins.may_be_written_by_app(&file))
@@ -80,5 +84,12 @@ fn list_removable(one: &Placed, all: &[Placed]) -> Vec<String> {
             || all.iter().any(is_of_other_mount);
         !stays && local != *root && !LITTER.iter().any(|end| name.ends_with(end))
     };
-    listed.split_terminator('\0').filter(is_removable).take(NAMES_MAX).map(str::to_owned).collect()
+    let mut seen = BTreeSet::new();
+    listed
+        .split_terminator('\0')
+        .filter(|name| seen.insert(*name))
+        .filter(is_removable)
+        .take(NAMES_MAX)
+        .map(str::to_owned)
+        .collect()
 }
