@@ -186,12 +186,14 @@ async fn an_engine_that_was_killed_finds_its_containers() {
     let mut wanted = shell("echo before; read line; echo got $line; exit 6");
     wanted.config.open_stdin = true;
     let living = machine.start(wanted).await;
-    let ended = machine.start(shell("echo bye; sleep 0.2; exit 8")).await;
+    let ended = machine.start(shell("until test -e /end; do sleep 0.02; done; exit 8")).await;
+    let pid = machine.engine.inspect_container(&ended.0).unwrap().state.pid;
     let lost = machine.start(spec(&["sleep", "1000"])).await;
     // A second engine on the same directories simulates a restart after a kill; the first no longer does anything.
     let dead = machine.engine.clone();
     machine.engine.shutdown().await;
     kill_shim_of(&machine, &lost);
+    std::fs::write(format!("/proc/{pid}/root/end"), "").unwrap();
     let exit = machine.run_dir(&ended).join("exit.json");
     until(|| exit.exists()).await;
     let garbage = machine.config.data_root.join("overlay").join("a".repeat(64));
