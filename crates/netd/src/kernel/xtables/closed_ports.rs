@@ -5,6 +5,8 @@ use crate::nft::expression::{CT_NEW, INTERFACE_NAME_LENGTH, encode_interface_nam
 use skep_model::network_state::closed_ports::ClosedFor;
 
 const VERDICT_RETURN: i32 = -5;
+/// Set in a `conntrack` match that was written as `-m state`.
+const STATE_ALIAS: u16 = 1 << 13;
 const RULES_MAX: usize = 100_000;
 /// Offset of the data of a match or a target, after its size, name and revision.
 const DATA: usize = 32;
@@ -90,7 +92,7 @@ fn match_extension(name: &[u8], data: &[u8], port: u16) -> Option<bool> {
         b"comment" => Some(true),
         b"state" => Some(u32_at(data, 0)? & CT_NEW != 0),
         // `struct xt_conntrack_mtinfo3`: the fields to match, of which the first is the state, the inverted ones, the states.
-        b"conntrack" if (word(73)?, word(74)?) == (1, 0) => Some(u32::from(word(75)?) & CT_NEW != 0),
+        b"conntrack" if (word(73)? & !STATE_ALIAS, word(74)?) == (1, 0) => Some(u32::from(word(75)?) & CT_NEW != 0),
         // The ranges of source and destination ports, then flags and inversions.
         b"tcp" | b"udp" if u32_at(data, 8)? == 0 => Some(word(1)? == u16::MAX && (word(2)?..=word(3)?).contains(&port)),
         // `struct xt_multiport_v1`: 1 for destinations, a count, 15 ports, whether each begins a range, the inversion.
@@ -117,7 +119,7 @@ mod tests {
             "-N user",
             "-A INPUT -i lo -j ACCEPT",
             "-A INPUT -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT",
-            "-A INPUT -m state --state INVALID -j DROP",
+            "-A INPUT -m state --state ESTABLISHED -j ACCEPT",
             "-A INPUT -s 192.0.2.1 -p tcp --dport 443 -j ACCEPT",
             "-A INPUT -m recent --rcheck -j DROP",
             "-A INPUT -j user",
