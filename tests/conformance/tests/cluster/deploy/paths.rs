@@ -221,6 +221,8 @@ fn changed_mounts(lab: &Lab) -> Result<()> {
     project.fails("deploy", &["A node has data in", "--copy-data"])?;
     project.succeeds("deploy --copy-data", &[])?;
     expect(&project, "app.1", "echo new >>/db/rows; cat /view/db/rows", "old new")?;
+    mount("'./data/renamed:/db', './data:/view:ro'")?;
+    project.fails("deploy --no-copy-data", &["would no longer find what it has written to /db"])?;
     mount("'./data:/data'")?;
     project.succeeds("deploy --no-copy-data", &[])?;
     expect(&project, "app.1", "cat /data/db/rows", "old new")?;

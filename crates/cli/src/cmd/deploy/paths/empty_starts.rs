@@ -11,7 +11,7 @@ use skep_api_types::mount::Mount;
 use skep_api_types::node::Node;
 use skep_api_types::service::ServiceSpec;
 use skep_compose::Stack;
-use skep_model::project_paths::{PathKind, path_label, volume_of_replica};
+use skep_model::project_paths::{ANONYMOUS, PathKind, path_label, volume_of_replica};
 use skep_rollout::specs::data_protection::{host_path_of, path_of_volume};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -115,6 +115,27 @@ pub(super) fn find_abandoned_data(
          {advice}.",
         abandoned.join(", ")
     ))
+}
+
+/// Describes a service that gets other data at a target. Another mount may still hold the earlier volume, or both paths.
+pub(super) fn find_exchanged_data(stack: &Stack, deployed: &Deployed, copied: &BTreeSet<String>) -> Option<String> {
+    let place = |mount: &Mount| {
+        path_of_volume(mount).filter(|path| *path != ANONYMOUS && !mount.read_only)?;
+        Some((mount.source.clone(), mount.volume_options.as_ref()?.subpath.clone()))
+    };
+    stack.services.iter().find_map(|service| {
+        let old = deployed.get(&service.name)?.spec.task_template.mounts();
+        let is_exchanged = |new: &&Mount| {
+            let before = old.iter().find(|old| old.target == new.target).and_then(place);
+            !copied.contains(&new.source) && before.zip(place(new)).is_some_and(|(before, now)| before != now)
+        };
+        let new = service.spec.task_template.mounts().iter().find(is_exchanged)?;
+        Some(format!(
+            "Service {} would no longer find what it has written to {}, because another path is mounted there. To go on \
+             with that data, restore the earlier path.",
+            service.name, new.target
+        ))
+    })
 }
 
 /// Describes a merged volume that gives way to the release's read-only files, as after adding `:ro`.

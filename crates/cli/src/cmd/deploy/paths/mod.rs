@@ -215,8 +215,9 @@ impl PathPlan {
             ask(&question, "--yes")?;
         }
         let replaced = (!deployed.is_empty()).then_some(&replaced);
-        if let Some(question) =
-            empty_starts::find_abandoned_data(&self.stack, stack, replaced, &filled, &transfers).filter(|_| !flags.yes)
+        if let Some(question) = empty_starts::find_abandoned_data(&self.stack, stack, replaced, &filled, &transfers)
+            .or_else(|| empty_starts::find_exchanged_data(stack, deployed, &self.to_copy))
+            .filter(|_| !flags.yes)
         {
             ask(&question, "--yes")?;
         }
