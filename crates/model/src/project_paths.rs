@@ -60,12 +60,14 @@ impl PathKind {
 }
 
 /// The owner and the mode that a data directory has in the checkout. Its volume gets them while it has no files.
+/// For merged files, which have their own modes, it names the owner of the checkout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Permissions {
     pub uid: u32,
     pub gid: u32,
     pub mode: u32,
-    /// Whether they seem to come from `chown` or `chmod`, and not just from `mkdir`.
+    /// Whether they take precedence over the first writer's user: they seem to come from `chown` or `chmod`, or several
+    /// writers may depend on them.
     pub is_chosen: bool,
 }
 

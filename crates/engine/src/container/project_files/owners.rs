@@ -93,7 +93,7 @@ pub(super) fn keep_present_attributes(
     if old_mode == entry.mode {
         entry.mode = mode;
     } else if entry.is_directory() && old.fingerprint == fingerprint(&entry.content) {
-        // Git does not store the mode of a directory, so another checkout would undo a `chmod a+w`.
+        // A release from before a `chmod a+w` would lock the app out of what it has written since.
         entry.mode |= mode & 0o022;
     }
     Ok(entry)

@@ -308,8 +308,16 @@ fn newest_files(lab: &Lab) -> Result<()> {
     let script = format!("cd {}; {commit}; git clone -q . ../clone/shop", project.directory.display());
     shell(project.manager, &script)?;
     project.write("app/post", "1")?;
+    fs::create_dir(project.directory.join("app/spool"))?;
+    let chmod = |mode| fs::set_permissions(project.directory.join("app/worker"), fs::Permissions::from_mode(mode));
+    chmod(0o666)?;
     project.succeeds("deploy", &[])?;
-    clone.fails("deploy", &["would be removed: ./app/post."])?;
+    clone.fails("deploy", &["would be removed: ./app/post, ./app/spool/."])?;
+    clone.succeeds("deploy --yes", &["chmod or chown of ./app/worker (666)"])?;
+    expect(&project, "worker.1", "stat -c %a /app/worker", "666")?;
+    chmod(0o644)?;
+    project.succeeds("deploy", &[])?;
+    expect(&project, "worker.1", "stat -c %a /app/worker", "644")?;
 
     project.write("compose.yaml", &compose.replace(":/app'", ":/app:ro'"))?;
     project.fails("deploy", &["would no longer see what has been written to /app"])?;

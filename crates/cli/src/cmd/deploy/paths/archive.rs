@@ -2,6 +2,7 @@
 
 use super::layout::Placed;
 use super::project_path::join_inside;
+use super::set_permissions::SetPermissions;
 use super::survey::{Origins, Shape, has_chosen_owner, is_database, is_tracked_file, permissions_of_directory};
 use anyhow::{Context, Result, bail};
 use flate2::Compression;
@@ -21,7 +22,12 @@ type Listing = BTreeMap<PathBuf, (Header, Option<PathBuf>)>;
 ///
 /// # Errors
 /// A file cannot be read, or there are too many. The message says what to do.
-pub(super) fn pack(placed: &Placed, covered: &BTreeSet<PathBuf>, bytes_left: &mut u64) -> Result<Vec<u8>> {
+pub(super) fn pack(
+    placed: &Placed,
+    covered: &BTreeSet<PathBuf>,
+    permissions: &mut SetPermissions,
+    bytes_left: &mut u64,
+) -> Result<Vec<u8>> {
     let mut listing = match placed.kind {
         _ if placed.path.found.shape == Shape::Missing => Listing::new(),
         PathKind::Files | PathKind::Merged => list_files(placed, covered, bytes_left)?,
@@ -37,6 +43,9 @@ pub(super) fn pack(placed: &Placed, covered: &BTreeSet<PathBuf>, bytes_left: &mu
     let mut archive = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::default()));
     for (inside, (mut header, local)) in listing {
         let name = join_inside(Path::new(CONTENT), &inside);
+        if local.is_some() && !header.entry_type().is_symlink() {
+            permissions.note_or_restore(&inside, &mut header)?;
+        }
         let mut bytes = Vec::new();
         match (header.entry_type(), local) {
             (EntryType::Symlink, Some(local)) => {

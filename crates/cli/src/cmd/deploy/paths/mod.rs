@@ -6,6 +6,7 @@
 mod anonymous;
 mod archive;
 mod carry_over;
+mod checkout;
 mod copy_in;
 mod data_labels;
 mod empty_starts;
@@ -14,6 +15,7 @@ mod layout;
 mod names;
 mod placement;
 mod project_path;
+mod set_permissions;
 mod specs;
 mod survey;
 #[cfg(test)]
@@ -46,6 +48,8 @@ pub(super) struct PathPlan {
     reading: Reading,
     mounted: MountedPaths,
     placed: Vec<Placed>,
+    /// Further lines for the plan.
+    notes: Vec<String>,
     /// The names of the swarm's volumes.
     existing: BTreeSet<String>,
     /// The volumes that get the content of their path on this machine.
@@ -84,7 +88,7 @@ pub(super) async fn plan_paths(
     project_path::note_writers_left_out(&mut paths, stack, deployed);
     plan.placed = layout::place_paths(name, paths, &existing);
     plan.existing = existing;
-    specs::mount_project_paths(name, stack, &plan.placed, deployed, refusals);
+    plan.notes = specs::mount_project_paths(name, stack, &plan.placed, deployed, refusals);
     Ok(plan)
 }
 
@@ -102,6 +106,7 @@ impl PathPlan {
         }
         let name = &self.stack;
         let mut lines: Vec<String> = self.placed.iter().map(Placed::describe).collect();
+        lines.append(&mut self.notes);
         lines.extend(specs::mark_host_paths(stack, &self.mounted, deployed, client.endpoint().is_local()));
         lines.extend(placement::keep_sharers_together(name, stack, deployed)?);
         for line in lines {

@@ -4,6 +4,7 @@ use super::data_labels::data_labels;
 use super::layout::{LONE_DATABASE_ADVICE, PathVolume, Placed};
 use super::names::{name_after_path, volume_mount};
 use super::project_path::strictly_inside;
+use super::set_permissions::SetPermissions;
 use super::survey::{Shape, has_write_ahead_log};
 use super::{Deployed, archive};
 use base64::Engine as _;
@@ -20,19 +21,20 @@ use std::path::{Path, PathBuf};
 /// A little less than a secret can hold.
 const PIECE_BYTES: usize = 500_000;
 
-/// Replaces the mounts of the `placed` paths with volumes and secrets.
+/// Replaces the mounts of the `placed` paths with volumes and secrets. Returns lines for the plan.
 pub(super) fn mount_project_paths(
     name: &str,
     stack: &mut Stack,
     placed: &[Placed],
     deployed: &Deployed,
     refusals: &mut Refusals,
-) {
+) -> Vec<String> {
     for service in &mut stack.services {
         add_inner_mounts(&mut service.spec.container_mut().mounts, placed);
     }
     let mut bytes_left = FILES_BYTES_MAX;
     let mut pieces = BTreeMap::new();
+    let mut notes = Vec::new();
     for one in placed {
         let path = &one.path;
         let covered = covered_paths(one, placed, stack);
@@ -52,9 +54,16 @@ pub(super) fn mount_project_paths(
         if one.is_lone_database(placed) && has_write_ahead_log(&path.local) {
             refusals.add(&path.position, format!("{} is in WAL mode", path.key), LONE_DATABASE_ADVICE);
         }
-        match archive::pack(one, &covered, &mut bytes_left) {
+        let mut permissions = SetPermissions::new(&path.key, &path.local, deployed);
+        match archive::pack(one, &covered, &mut permissions, &mut bytes_left) {
             Ok(archive) => drop(pieces.insert(&path.key, add_secrets(name, stack, &path.key, &archive))),
             Err(error) => refusals.add(&path.position, format!("cannot send {}", path.key), format!("{error:#}")),
+        }
+        notes.extend(permissions.describe());
+        for service in &mut stack.services {
+            if service.spec.task_template.mounts().iter().any(|mount| path.sources.contains(&mount.source)) {
+                service.spec.labels.extend(permissions.to_label());
+            }
         }
     }
     for service in &mut stack.services {
@@ -73,6 +82,7 @@ pub(super) fn mount_project_paths(
             }
         }
     }
+    notes
 }
 
 /// Finds a path in which `one` lies, but at another place than their names say, if a container may write there.

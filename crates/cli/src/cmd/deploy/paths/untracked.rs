@@ -1,28 +1,29 @@
 //! Notices that a deploy would remove files which Git does not have, and another checkout has brought.
 
 use super::Deployed;
+use super::checkout::Checkout;
 use super::layout::Placed;
 use super::survey::{Origins, is_database};
 use crate::cmd::deploy::git::git;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 use skep_compose::Stack;
 use skep_model::project_paths::{PathKind, path_label};
 use std::collections::BTreeSet;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 /// Followed by the key of a path. It is a label of the service, so that committing a file restarts nothing.
 const LABEL_PREFIX: &str = "skep-untracked.";
-const NAMES_MAX: usize = 50;
+const NAMES_MAX: usize = 200;
 /// The ends of the names of what editors and interpreters leave behind.
 const LITTER: [&str; 5] = [".DS_Store", "__pycache__/", ".pyc", ".swp", "~"];
 
 #[derive(Serialize, Deserialize)]
 struct Untracked {
-    /// Tells checkouts apart without naming their directories.
     checkout: String,
     names: Vec<String>,
+    /// Includes those for which `names` has no room.
+    #[serde(default)]
+    count: usize,
 }
 
 /// Labels the services with the untracked files that they get, and returns those of other checkouts that they would lose.
@@ -35,15 +36,18 @@ pub(super) fn record_and_find_lost(
     for one in placed.iter().filter(|one| one.kind != PathKind::Data && one.path.local.is_dir()) {
         let path = &one.path;
         let label = format!("{LABEL_PREFIX}{}", path.key);
-        let checkout = identify_checkout(&path.local);
+        let checkout = Checkout::around(&path.local).id;
         let earlier =
             deployed.values().filter_map(|old| serde_json::from_str::<Untracked>(old.spec.labels.get(&label)?).ok());
-        for name in earlier.filter(|earlier| earlier.checkout != checkout).flat_map(|earlier| earlier.names) {
-            if path.local.join(&name).symlink_metadata().is_err() {
-                lost.insert(format!("{}/{name}", path.key));
+        let names = list_removable(one, placed);
+        for earlier in earlier.filter(|earlier| earlier.checkout != checkout) {
+            let missing = earlier.names.iter().filter(|name| path.local.join(name).symlink_metadata().is_err());
+            lost.extend(missing.map(|name| format!("{}/{name}", path.key)));
+            if earlier.count > earlier.names.len().max(names.len()) {
+                lost.insert(format!("perhaps more in {}", path.key));
             }
         }
-        let untracked = Untracked { checkout, names: list_removable(one, placed) };
+        let untracked = Untracked { checkout, count: names.len(), names: names.into_iter().take(NAMES_MAX).collect() };
         for service in stack.services.iter_mut().filter(|_| !untracked.names.is_empty()) {
             let labels = &service.spec.container_mut().labels;
             if path.targets.iter().any(|target| labels.contains_key(&path_label(&target.to_string_lossy()))) {
@@ -52,13 +56,6 @@ pub(super) fn record_and_find_lost(
         }
     }
     Ok(lost.into_iter().collect())
-}
-
-/// A new clone at the same path counts as another checkout.
-fn identify_checkout(directory: &Path) -> String {
-    let repository = directory.ancestors().find_map(|above| above.join(".git").metadata().ok());
-    let origin = repository.map(|repository| (repository.ino(), repository.created().ok()));
-    hex::encode(&Sha256::digest(format!("{origin:?}"))[..4])
 }
 
 /// Lists the untracked files and directories of `one` that a release without them removes.
@@ -85,11 +82,5 @@ fn list_removable(one: &Placed, all: &[Placed]) -> Vec<String> {
         !stays && local != *root && !LITTER.iter().any(|end| name.ends_with(end))
     };
     let mut seen = BTreeSet::new();
-    listed
-        .split_terminator('\0')
-        .filter(|name| seen.insert(*name))
-        .filter(is_removable)
-        .take(NAMES_MAX)
-        .map(str::to_owned)
-        .collect()
+    listed.split_terminator('\0').filter(|name| seen.insert(*name)).filter(is_removable).map(str::to_owned).collect()
 }

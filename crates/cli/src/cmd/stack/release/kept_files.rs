@@ -16,8 +16,8 @@ pub(super) async fn warn_of_kept_files(client: &Client, services: &[StackService
             Ok(None) => {}
             Ok(Some(files)) => eprintln!(
                 "WARNING: service {name} does not get this release's version of {}, because the node's may be data. To use \
-                 the project's, mount it with :ro, or overwrite it once with skep cp. For later edits to deploy, a file \
-                 that Git ignores also needs merged under x-skep.paths",
+                 the project's, mount it with :ro, or overwrite it once with skep cp and run skep service update \
+                 --force {name}. For later edits to deploy, a file that Git ignores also needs merged under x-skep.paths",
                 files.replace('\n', ", ")
             ),
             Err(error) => eprintln!("WARNING: cannot check that service {name} has all files of this release: {error}"),
