@@ -6,11 +6,13 @@ use crate::cmd::{operation, run_for_each_name};
 use crate::flags::service::ServiceWaitFlags;
 use crate::flags::service_settings::WaitForTasksFlags;
 use crate::{Client, CommandResult, terminal};
+use anyhow::anyhow;
 use skep_api_types::operation::OperationPage;
 use skep_rollout::wait::exit::wait_until_exited;
 use skep_rollout::wait::failure_report::{report_failure, report_timeout};
 use skep_rollout::wait::progress::{ServiceSnapshot, fetch_snapshot, update_monitor_period};
 use skep_rollout::wait::progress_timeout::{ProgressTimeout, timeout_headline};
+use skep_settings::UNFINISHED_RESTORE;
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -21,6 +23,13 @@ pub(super) async fn wait_for_services(client: &Client, flags: &ServiceWaitFlags)
     run_for_each_name(&flags.services, |name| async move {
         let service = fetch_service(client, name).await?;
         wait_for_restore(client, &service.id).await?;
+        // The restore may have failed before this command began.
+        if fetch_service(client, name).await?.spec.labels.contains_key(UNFINISHED_RESTORE) {
+            return Err(anyhow!(
+                "service {name} is stopped, and a restore has not finished: see skep service why {name}"
+            )
+            .into());
+        }
         wait_until_converged(client, &service.id, convergence).await.map(|()| None)
     })
     .await

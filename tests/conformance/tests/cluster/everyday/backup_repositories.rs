@@ -73,6 +73,7 @@ fn restores_all_volumes(manager: &Node, home: &Node) -> Result<()> {
         refused(&skep, start, "a restore has not finished")?;
     }
     ensure!(run(&skep, "service why db")?.contains("repeat it with 'skep service restore db "));
+    refused(&skep, "service wait db", "a restore has not finished")?;
     refused(&skep, "service backup db", "a restore has not finished")?;
     skep.ok(&["service", "update", "-d", "--backup", "* * * * * *", "db"])?;
     becomes("backup: db.1: a restore has not finished", || run(&skep, "service why db"))?;
@@ -80,12 +81,14 @@ fn restores_all_volumes(manager: &Node, home: &Node) -> Result<()> {
     unblock("wal")?;
     run(&skep, "service restore db latest")?;
     ensure!(marks()? == "old old" && run(&skep, "service why db")?.contains("it is stopped"));
+    // The scheduled backup that has failed is retried until one succeeds, and could otherwise save the new marks.
+    run(&skep, "service backup db")?;
 
     run(&skep, "service start -d db")?;
     mark("new")?;
     run(&skep, "service restore db latest")?;
     run(&skep, "service rollback db")?;
-    ensure!(marks()? == "old old");
+    ensure!(marks()? == "old old", "after the rollback: {}", marks()?);
     settled(manager, "db", 1)?;
 
     mark("new")?;
@@ -98,7 +101,7 @@ fn restores_all_volumes(manager: &Node, home: &Node) -> Result<()> {
     manager.start_daemon()?;
     wait::until("the manager", || run(&skep, "swarm update"))?;
     run(&skep, "service wait db")?;
-    ensure!(marks()? == "old old");
+    ensure!(marks()? == "old old", "after the manager's restart: {}", marks()?);
     settled(manager, "db", 1).map(drop)
 }
 
