@@ -6,7 +6,7 @@ use crate::host_conflicts::{command_to_list_rules, format_rule_location};
 use crate::host_firewall::ruleset_evaluator::{DroppingRule, HostRuleset, find_dropping_rule};
 use crate::host_firewall::simulated_packet::{InterfaceId, SimulatedPacket};
 use crate::kernel::uplink::LinkAddress;
-use crate::kernel::xtables::LegacyChain;
+use crate::kernel::xtables::{ClientPacket, LegacyChain};
 use crate::nft::expression::{CT_NEW, IpFamily};
 use crate::nft::table::{HOOK_FORWARD, HOOK_INPUT, HOOK_PREROUTING};
 use crate::rules::protocol_number;
@@ -25,6 +25,7 @@ pub(crate) struct FirewallCheck<'a> {
     pub(crate) ruleset: &'a HostRuleset,
     /// The IPv4 chain INPUT of iptables-legacy.
     pub(crate) legacy_input: Option<LegacyChain>,
+    pub(crate) legacy_forward: Option<LegacyChain>,
     pub(crate) uplink: &'a [LinkAddress],
     /// Other nodes, each with this host's address that faces it.
     pub(crate) peers: &'a [(IpAddr, LinkAddress)],
@@ -47,7 +48,7 @@ impl FirewallCheck<'_> {
             if let Some((closed_for, rule)) = self.check_clients(port, path) {
                 closed.push(self.describe(port, path, closed_for, &rule));
             } else {
-                closed.extend(self.check_legacy_input(port, path));
+                closed.extend(self.check_legacy_rules(port, path));
             }
         }
         let https = PortAndProtocol { port: HTTPS_PORT, protocol: Protocol::Tcp };
@@ -105,16 +106,25 @@ impl FirewallCheck<'_> {
         Some((ClosedFor::Ipv6Clients, self.follow(first_packet(None, self.uplink.get(1)?, port), path)?))
     }
 
-    fn check_legacy_input(&self, port: PortAndProtocol, path: Path<'_>) -> Option<ClosedPort> {
-        let chain = self.legacy_input.as_ref().filter(|_| !matches!(path, Path::Forwarded { .. }))?;
-        let (number, closed_for) =
-            chain.find_refusing_rule(&self.uplink.first()?.link, protocol_number(port.protocol), port.port)?;
+    fn check_legacy_rules(&self, port: PortAndProtocol, path: Path<'_>) -> Option<ClosedPort> {
+        let input = &self.uplink.first()?.link;
+        let packet = ClientPacket { input, output: None, protocol: protocol_number(port.protocol), port: port.port };
+        let (name, chain, packet, conditions) = if let Path::Forwarded { network, port, .. } = path {
+            let NetworkKind::Bridge { bridge, .. } = &network.kind else { return None };
+            let conditions = vec![format!("-i {bridge}"), format!("-o {bridge}")];
+            ("FORWARD", &self.legacy_forward, ClientPacket { output: Some(bridge), port, ..packet }, conditions)
+        } else {
+            ("INPUT", &self.legacy_input, packet, vec![format!("-p {} --dport {}", port.protocol.as_str(), port.port)])
+        };
+        let (number, closed_for) = chain.as_ref()?.find_refusing_rule(packet)?;
+        let commands: Vec<_> =
+            conditions.iter().map(|one| format!("iptables-legacy -I {name} {one} -j ACCEPT")).collect();
         Some(ClosedPort {
             port,
             is_published: !matches!(path, Path::Proxy),
             closed_for,
-            rule: format!("rule {number} or the policy of chain INPUT of iptables-legacy"),
-            remedy: format!("iptables-legacy -I INPUT -p {} --dport {} -j ACCEPT", port.protocol.as_str(), port.port),
+            rule: format!("rule {number} or the policy of chain {name} of iptables-legacy"),
+            remedy: commands.join("; "),
         })
     }
 

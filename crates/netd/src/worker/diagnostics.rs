@@ -9,7 +9,7 @@ use crate::kernel::xtables;
 use crate::kernel_state::{NamespaceId, ObservedKernelState};
 use crate::kernel_state_diff;
 use crate::nft::expression::IpFamily;
-use crate::nft::table::HOOK_INPUT;
+use crate::nft::table::{HOOK_FORWARD, HOOK_INPUT};
 use crate::packet_path_trace::{self, TraceInputs};
 use crate::rules::{self, anti_spoofing};
 use skep_model::error::Result;
@@ -67,9 +67,11 @@ impl ReconcileWorker {
 
     pub(super) fn find_closed_ports(&mut self, peers: &[IpAddr]) -> Result<Vec<ClosedPort>> {
         let ruleset = self.kernel.read_host_ruleset()?;
-        let legacy_input = xtables::read_chain(IpFamily::V4, HOOK_INPUT).unwrap_or_else(|error| {
-            tracing::debug!(%error, "cannot read the legacy iptables rules");
-            None
+        let [legacy_input, legacy_forward] = [HOOK_INPUT, HOOK_FORWARD].map(|hook| {
+            xtables::read_chain(IpFamily::V4, hook).unwrap_or_else(|error| {
+                tracing::debug!(%error, "cannot read the legacy iptables rules");
+                None
+            })
         });
         if ruleset.is_empty() && legacy_input.is_none() {
             return Ok(Vec::new());
@@ -77,6 +79,7 @@ impl ReconcileWorker {
         let check = FirewallCheck {
             ruleset: &ruleset,
             legacy_input,
+            legacy_forward,
             uplink: &uplink::uplink_addresses(),
             peers: &uplink::addresses_facing(peers),
             uses_ipvs: self.balancer.routing_mesh_ipvs_services(&[], &[], &[]).is_some(),

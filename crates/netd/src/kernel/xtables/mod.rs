@@ -3,6 +3,7 @@
 mod closed_ports;
 
 use crate::nft::expression::{INTERFACE_NAME_LENGTH, IpFamily, encode_interface_name};
+pub(crate) use closed_ports::ClientPacket;
 use nix::libc;
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 use std::io;
