@@ -174,7 +174,7 @@ fn diagnose_task(store: &Store, service: &Service, task: &Task, now: Timestamp) 
         }
         (true, _) if task.is_stranded() => "its node is back, and it is about to be kept".into(),
         (true, _) if away => "it should stop, but its node is down".into(),
-        (true, _) => "it should stop, but its node has not confirmed that yet".into(),
+        (true, _) => "it should stop, but its node has not confirmed that yet: it may be finishing requests".into(),
         (false, _) if !task.status.err.is_empty() => task.status.err.clone(),
         (false, TaskState::New) => format!("waits for its addresses and ports since {since} s"),
         (false, TaskState::Pending) => format!("waits for a node since {since} s"),
