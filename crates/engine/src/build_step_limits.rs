@@ -10,7 +10,7 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Marks a step whose memory limit the user has not chosen.
 const SPARE_MEMORY_ANNOTATION: &str = "skep.build.spare-memory";
@@ -78,11 +78,14 @@ pub(crate) async fn wait_until_filling_disk(upper: PathBuf) {
         tokio::time::sleep(DISK_INTERVAL).await;
         // Both measurements fail only while the step's files are being removed.
         if File::open(&upper).and_then(DiskSpace::measure).is_ok_and(|space| !space.for_images().has_room_for(0)) {
+            let began = Instant::now();
             let upper = upper.clone();
             let written = tokio::task::spawn_blocking(move || total_file_size(&upper)).await;
             if matches!(written, Ok(Ok(WRITTEN_BYTES_MIN..))) {
                 return;
             }
+            // A layer of many small files must not keep a CPU busy.
+            tokio::time::sleep(4 * began.elapsed()).await;
         }
     }
 }

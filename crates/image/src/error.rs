@@ -14,9 +14,9 @@ pub enum ImageError {
     File { what: &'static str, path: PathBuf, source: std::io::Error },
     #[error("{what}: {source}")]
     Io { what: &'static str, source: std::io::Error },
-    #[error("invalid tar: {0}")]
+    #[error("{}: {}", unpack_failure(.0), .0)]
     Tar(std::io::Error),
-    #[error("invalid tar: entry \"{name}\": {source}")]
+    #[error("{}: entry \"{name}\": {source}", unpack_failure(.source))]
     Entry { name: String, source: std::io::Error },
     #[error("invalid tar: \"{0}\" is outside of the archive's root")]
     EscapesRoot(String),
@@ -36,6 +36,10 @@ pub enum ImageError {
     Cancelled,
     #[error("{0}")]
     Model(#[from] Error),
+}
+
+fn unpack_failure(error: &std::io::Error) -> &'static str {
+    if error.kind() == std::io::ErrorKind::StorageFull { "cannot unpack" } else { "invalid tar" }
 }
 
 impl ImageError {

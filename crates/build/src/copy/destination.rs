@@ -10,7 +10,7 @@ use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps};
 use skep_fs::disk_space::DiskSpace;
 use skep_image::unpack;
 use skep_model::Error;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::fs::{DirBuilder, File, Metadata, OpenOptions, Permissions};
@@ -24,6 +24,9 @@ const IMPLIED_DIRECTORY_MODE: u32 = 0o755;
 const INLINE_FILE_MODE: u32 = 0o644;
 /// Maximum size of an archive after decompression.
 const ARCHIVE_BYTES_MAX: u64 = 64 << 30;
+/// So much is copied even on a nearly full disk, because it may be the repair of what fills the disk.
+const SMALL_COPY_BYTES: u64 = 4 << 20;
+const BLOCK_BYTES: u64 = 4096;
 /// The only extended attribute that a copy preserves, as in Docker: file capabilities.
 const CAPABILITY_XATTR: &str = "security.capability";
 
@@ -44,6 +47,7 @@ pub(crate) fn copy_to_destination(
         chmod: request.chmod.as_ref(),
         rules: request.rules,
         written: &RefCell::new(HashMap::new()),
+        copied_bytes: &Cell::new(0),
     };
     for item in items {
         match item {
@@ -153,6 +157,7 @@ struct DestinationWriter<'a> {
     /// The path at which each hard-linked source file was first written, by the source's device and inode number, so
     /// that its other names can be linked to that copy.
     written: &'a RefCell<HashMap<(u64, u64), PathBuf>>,
+    copied_bytes: &'a Cell<u64>,
 }
 
 impl DestinationWriter<'_> {
@@ -235,7 +240,8 @@ impl DestinationWriter<'_> {
     fn copy_file(&self, entry: &SourceEntry, path: &Path) -> BuildResult<()> {
         let mut from = self.tree.open_file(&entry.source)?;
         let mut to = create_file(path)?;
-        copy_if_room(&mut from, &mut to).map_err(BuildError::wrap_io_error(format!("write {}", path.display())))?;
+        copy_if_room(&mut from, &mut to, self.copied_bytes)
+            .map_err(BuildError::wrap_io_error(format!("write {}", path.display())))?;
         let capability = xattr::FileExt::get_xattr(&from, CAPABILITY_XATTR).ok().flatten();
         // A change of owner clears capabilities, so they come last.
         self.set_owner_and_mode(entry, path)?;
@@ -277,8 +283,10 @@ impl DestinationWriter<'_> {
 }
 
 /// Leaves the last disk space to the applications.
-fn copy_if_room(from: &mut File, to: &mut File) -> std::io::Result<u64> {
-    if !DiskSpace::measure(&*to)?.for_images().has_room_for(from.metadata()?.len()) {
+fn copy_if_room(from: &mut File, to: &mut File, copied_bytes: &Cell<u64>) -> std::io::Result<u64> {
+    let bytes = from.metadata()?.len().next_multiple_of(BLOCK_BYTES);
+    copied_bytes.set(copied_bytes.get().saturating_add(bytes));
+    if copied_bytes.get() > SMALL_COPY_BYTES && !DiskSpace::measure(&*to)?.for_images().has_room_for(bytes) {
         let reason = "No space left on device, except for what skep keeps free: see skep system df";
         return Err(std::io::Error::new(std::io::ErrorKind::StorageFull, reason));
     }
