@@ -313,7 +313,7 @@ impl ImageStore {
         auth: Option<RegistryAuth>,
     ) -> Result<RegistryManifestSummary> {
         let reference = ImageReference::parse(reference)?.with_default_tag();
-        registry::fetch_remote_descriptor(&self.registry_config(), &reference, auth.as_ref()).await
+        registry::fetch_remote_descriptor(&self.store, &self.registry_config(), &reference, auth.as_ref()).await
     }
 
     /// Lists a repository's tags in its registry.

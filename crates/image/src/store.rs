@@ -13,8 +13,8 @@ use skep_model::Timestamp;
 use skep_model::image::ImageReference;
 use skep_os::lock_ignoring_poison;
 use skep_os::{AtomicFile, Durability};
-use skep_registry::{Digest, HashingStream, JSON_BYTES_MAX, chain_ids};
-use std::collections::{BTreeSet, HashMap};
+use skep_registry::{Digest, FetchedManifest, HashingStream, JSON_BYTES_MAX, chain_ids};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::fs::File;
 use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
@@ -43,6 +43,8 @@ pub(crate) struct ContentStore {
     /// flush to disk, so another flush is needed whenever the two differ.
     written: AtomicU64,
     synced: Mutex<u64>,
+    /// Newest first. A look-up and a failed pull store no image that would keep them.
+    pub(crate) recent_manifests: Mutex<VecDeque<FetchedManifest>>,
 }
 
 /// Protects a layer or blob from garbage collection until dropped.
@@ -89,6 +91,7 @@ impl ContentStore {
             temporary: AtomicU64::new(0),
             written: AtomicU64::new(0),
             synced: Mutex::default(),
+            recent_manifests: Mutex::default(),
         }
     }
 

@@ -5,7 +5,7 @@ use crate::digest::Digest;
 use crate::endpoint::{RegistryEndpoint, RegistryTlsPolicy, TransferLimits};
 use crate::error::{RegistryError, RegistryResult};
 use crate::http::{format_root_causes, read_body, send_with_timeout};
-use crate::media_type::ACCEPTED_MANIFESTS;
+use crate::media_type::{ACCEPTED_MANIFESTS, OCI_INDEX, OCI_MANIFEST};
 use crate::tls_config;
 use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, LINK, RANGE, WWW_AUTHENTICATE};
 use reqwest::{RequestBuilder, Response, StatusCode};
@@ -37,11 +37,23 @@ pub enum RequestedRepositoryScope {
 }
 
 /// The raw manifest that a registry sent, with a digest computed locally from those bytes.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct FetchedManifest {
     pub media_type: String,
     pub digest: Digest,
     pub body: Vec<u8>,
+}
+
+impl FetchedManifest {
+    /// Returns `None` if `body` is no manifest.
+    pub fn from_stored(body: Vec<u8>) -> Option<Self> {
+        let document: serde_json::Value = serde_json::from_slice(&body).ok()?;
+        document.get("schemaVersion")?;
+        // Only the OCI formats may leave out their type.
+        let implied = if document.get("manifests").is_some() { OCI_INDEX } else { OCI_MANIFEST };
+        let media_type = document["mediaType"].as_str().unwrap_or(implied).to_owned();
+        Some(Self { media_type, digest: Digest::compute(&body), body })
+    }
 }
 
 /// An HTTP client for one repository of a registry. It reuses its most recent authentication token for later requests.
@@ -313,7 +325,16 @@ pub(crate) async fn require_success_status(response: Response, url: &str) -> Reg
         return Ok(response);
     }
     let status = response.status().as_u16();
+    // The rest of a redirect's URL may hold a signature.
+    let origin = response.url().origin();
+    let is_redirected = url::Url::parse(url).is_ok_and(|asked| asked.origin() != origin);
     // If the body is unreadable or too large, the status alone describes the failure.
     let body = read_body(response, ERROR_BODY_BYTES_MAX, url).await.unwrap_or_default();
-    Err(RegistryError::from_response(status, &body))
+    let failure = RegistryError::from_response(status, &body);
+    // Some registries redirect all requests, so 401 and 404 keep their meaning.
+    if is_redirected && !matches!(status, 401 | 404) {
+        let text = format!("{}, to which the registry redirects: {failure}", origin.ascii_serialization());
+        return Err(RegistryError::Refused { status, text });
+    }
+    Err(failure)
 }

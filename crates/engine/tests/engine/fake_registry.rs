@@ -80,7 +80,8 @@ async fn serve(mut stream: TcpStream, log: &Mutex<Vec<String>>, handle: &(dyn Fn
         out.push_str(&format!("{key}: {value}\r\n"));
     }
     out.push_str("\r\n");
-    let body = &respond.body[..respond.cut.unwrap_or(respond.body.len())];
+    let length = if request.line.starts_with("HEAD ") { 0 } else { respond.cut.unwrap_or(respond.body.len()) };
+    let body = &respond.body[..length];
     // The client may be gone already.
     let _ = stream.write_all(&[out.as_bytes(), body].concat()).await;
 }

@@ -102,6 +102,38 @@ async fn a_registry_that_cannot_resume_starts_over() {
     open(dir.path()).await.pull(&format!("{}/a:1", fake.address), None, None, progress).await.unwrap();
 }
 
+#[tokio::test]
+async fn failed_and_repeated_pulls_fetch_the_manifest_once() {
+    let remote = remote("content", "amd64");
+    let blocked = Fake::start(|_| respond(403, "blocked")).await;
+    let redirect = Arc::new(Mutex::new(Some(format!("http://{}/blob?signature=x", blocked.address))));
+    let location = Arc::clone(&redirect);
+    let fake = Fake::start(move |request| match location.lock().unwrap().clone().filter(|_| is_blob(request)) {
+        Some(url) => Response { headers: vec![("Location".into(), url)], ..respond(307, "") },
+        None => Response {
+            headers: vec![("Docker-Content-Digest".into(), remote.manifest.clone())],
+            ..remote.find(request)
+        },
+    })
+    .await;
+    let name = format!("{}/a:1", fake.address);
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path()).await;
+    let (progress, _lines) = listen();
+    for _ in 0..2 {
+        let said = store.pull(&name, None, None, progress.clone()).await.unwrap_err().message;
+        assert!(said.contains(&blocked.address) && !said.contains("login") && !said.contains("signature"), "{said}");
+    }
+    *redirect.lock().unwrap() = None;
+    store.fetch_image_volume_paths(&name, None).await.unwrap();
+    store.pull(&name, None, None, progress.clone()).await.unwrap();
+    drop(store);
+    let store = open(dir.path()).await;
+    store.fetch_remote_descriptor(&name, None).await.unwrap();
+    store.pull(&name, None, None, progress).await.unwrap();
+    assert_eq!(fake.count("GET /v2/a/manifests/"), 1);
+}
+
 fn leftovers(dir: &tempfile::TempDir) -> usize {
     let count = |below: &str| std::fs::read_dir(dir.path().join("image").join(below)).unwrap().count();
     let partial = std::fs::read_dir(dir.path().join("image/partial")).map_or(0, Iterator::count);

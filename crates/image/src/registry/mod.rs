@@ -1,6 +1,7 @@
 //! Pulls images into the store and pushes them from it, with the client of [`skep_registry`].
 
 mod download;
+mod known_manifests;
 mod layers;
 pub(crate) mod plugin;
 mod pull;
@@ -15,6 +16,7 @@ use super::store::ContentStore;
 use super::{ImageStore, RegistryAuth, RegistryManifestSummary};
 use crate::progress::{Progress, ProgressSender};
 use futures_util::future::BoxFuture;
+use known_manifests::{ask_for_digest, fetch_manifest};
 use skep_fs::dedicated_thread;
 use skep_model::image::ImageReference;
 use skep_model::{Error, Result};
@@ -22,6 +24,7 @@ use skep_registry::{
     RegistryClient, RegistryError, RegistryResult, RegistrySettings, RequestedRepositoryScope, tag_or_digest,
 };
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use tokio::sync::mpsc::error::TrySendError;
 
 impl ImageStore {
@@ -41,19 +44,22 @@ impl ImageStore {
     ) -> Result<BTreeSet<String>> {
         let registries = self.registry_config();
         let reference = ImageReference::parse(reference)?.with_default_tag();
-        let ask = |client, wanted| Box::pin(query_image_volume_paths(client, wanted)) as BoxFuture<'static, _>;
+        let ask = |client, wanted| {
+            Box::pin(query_image_volume_paths(Arc::clone(&self.store), client, wanted)) as BoxFuture<'static, _>
+        };
         Box::pin(query_mirrors_then_registry(&registries, &reference, auth.as_ref(), ask)).await
     }
 }
 
 /// Fetches a reference's descriptor without pulling it.
 pub(crate) fn fetch_remote_descriptor<'a>(
+    store: &'a Arc<ContentStore>,
     registries: &'a RegistrySettings,
     reference: &'a ImageReference,
     auth: Option<&'a RegistryAuth>,
 ) -> BoxFuture<'a, Result<RegistryManifestSummary>> {
-    Box::pin(query_mirrors_then_registry(registries, reference, auth, |client, wanted| {
-        Box::pin(query_descriptor(client, wanted))
+    Box::pin(query_mirrors_then_registry(registries, reference, auth, move |client, wanted| {
+        Box::pin(query_descriptor(Arc::clone(store), client, wanted))
     }))
 }
 
@@ -63,7 +69,7 @@ async fn query_mirrors_then_registry<T>(
     registries: &RegistrySettings,
     reference: &ImageReference,
     auth: Option<&RegistryAuth>,
-    ask: fn(RegistryClient, String) -> BoxFuture<'static, RegistryResult<T>>,
+    ask: impl Fn(RegistryClient, String) -> BoxFuture<'static, RegistryResult<T>>,
 ) -> Result<T> {
     for mirror in registries.mirror_endpoints(reference) {
         // Credentials are for the registry, not for its mirrors.
@@ -101,16 +107,18 @@ pub(crate) async fn list_remote_tags(
 }
 
 async fn query_manifest_digest(client: RegistryClient, wanted: String) -> RegistryResult<String> {
-    match client.fetch_manifest_digest(&wanted).await {
-        Ok(Some(digest)) => Ok(digest.to_string()),
-        Err(failure @ (RegistryError::Unreachable(_) | RegistryError::BadCredentials(_))) => Err(failure),
-        // Not every registry supports HEAD or states the digest, and only a failed GET has a body with the reason.
-        Ok(None) | Err(_) => Ok(client.fetch_manifest(&wanted).await?.digest.to_string()),
+    match ask_for_digest(&client, &wanted).await? {
+        Some(digest) => Ok(digest.to_string()),
+        None => Ok(client.fetch_manifest(&wanted).await?.digest.to_string()),
     }
 }
 
-async fn query_descriptor(client: RegistryClient, wanted: String) -> RegistryResult<RegistryManifestSummary> {
-    let found = client.fetch_manifest(&wanted).await?;
+async fn query_descriptor(
+    store: Arc<ContentStore>,
+    client: RegistryClient,
+    wanted: String,
+) -> RegistryResult<RegistryManifestSummary> {
+    let found = fetch_manifest(&store, &client, &wanted).await?;
     let platforms = match manifest::parse_manifest_or_list(&found.body)? {
         ManifestOrList::List(list) => list.manifests.into_iter().filter_map(|m| m.platform).collect(),
         ManifestOrList::Image(image) => {
@@ -132,15 +140,19 @@ async fn query_descriptor(client: RegistryClient, wanted: String) -> RegistryRes
 }
 
 /// Returns an image's `VOLUME` paths for the host's platform, or for the first platform if the host's is missing.
-async fn query_image_volume_paths(client: RegistryClient, wanted: String) -> RegistryResult<BTreeSet<String>> {
-    let mut document = manifest::parse_manifest_or_list(&client.fetch_manifest(&wanted).await?.body)?;
+async fn query_image_volume_paths(
+    store: Arc<ContentStore>,
+    client: RegistryClient,
+    wanted: String,
+) -> RegistryResult<BTreeSet<String>> {
+    let mut document = manifest::parse_manifest_or_list(&fetch_manifest(&store, &client, &wanted).await?.body)?;
     if let ManifestOrList::List(list) = &document {
         let platform = manifest::Platform::parse("")?;
         let Some(chosen) = list.best_match_for_platform(&platform).or_else(|| list.manifests.first()) else {
             return Ok(BTreeSet::new());
         };
         let digest = chosen.digest.to_string();
-        document = manifest::parse_manifest_or_list(&client.fetch_manifest(&digest).await?.body)?;
+        document = manifest::parse_manifest_or_list(&fetch_manifest(&store, &client, &digest).await?.body)?;
     }
     let ManifestOrList::Image(image) = document else {
         return Err(RegistryError::Other(Error::invalid("manifest list inside a manifest list")));
@@ -198,8 +210,8 @@ async fn run_on_dedicated_thread<T: Send + 'static>(
 }
 
 /// Garbage-collects what an unfinished transfer left in the store. A failure is only logged.
-async fn remove_transfer_leftovers(store: &std::sync::Arc<ContentStore>) {
-    let store = std::sync::Arc::clone(store);
+async fn remove_transfer_leftovers(store: &Arc<ContentStore>) {
+    let store = Arc::clone(store);
     if let Err(failure) = run_on_blocking_pool(move || store.collect_garbage()).await {
         tracing::warn!(%failure, "leftovers of a transfer stay until the next start");
     }

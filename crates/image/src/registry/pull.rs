@@ -6,6 +6,7 @@ use super::super::index;
 use super::super::manifest::{self, Manifest, ManifestOrList, Platform};
 use super::super::peer_transfer::{ImageConfigAndManifests, PeerLayerSource};
 use super::super::store::{ContentStore, GcProtectionGuard};
+use super::known_manifests::fetch_manifest;
 use super::layers::fetch_layers;
 use super::{remove_transfer_leftovers, report_progress, run_on_blocking_pool};
 use crate::progress::ProgressSender;
@@ -70,7 +71,7 @@ impl ImagePull<'_> {
         let client =
             Arc::new(RegistryClient::open(endpoint, self.reference, auth, RequestedRepositoryScope::Pull).await?);
         let word = tag_or_digest(self.reference);
-        let found = client.fetch_manifest(&word).await?;
+        let found = fetch_manifest(self.store, &client, &word).await?;
         let status = format!("Pulling from {}", self.reference.repository);
         report_progress(self.progress, Some(&word), &status, 0, 0).await?;
         let top = found.digest.clone();
@@ -139,7 +140,7 @@ impl ImagePull<'_> {
                 platform.os, platform.architecture, platform.variant
             )))
         })?;
-        let found = client.fetch_manifest(&chosen.digest.to_string()).await?;
+        let found = fetch_manifest(self.store, client, &chosen.digest.to_string()).await?;
         bodies.push(found.body.clone());
         match manifest::parse_manifest_or_list(&found.body)? {
             ManifestOrList::Image(manifest) => require_image_manifest(manifest),
