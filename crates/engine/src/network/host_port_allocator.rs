@@ -42,23 +42,17 @@ impl HostPortTable {
         usual: Option<IpAddr>,
         is_free: &dyn Fn(u16, Protocol) -> bool,
     ) -> Result<PortBindings, PortInUseError> {
-        let mut bound = PortBindings::new();
-        for (key, bindings) in requested_bindings(info) {
-            for mut binding in bindings {
-                binding.host_ip = binding.host_ip.or(usual);
-                match self.reserve_binding(&info.id, key, &binding, is_free) {
-                    Ok(host_port) => bound.entry(key).or_default().push(PortBinding {
-                        host_ip: binding.host_ip,
-                        host_port,
-                        host_port_end: 0,
-                        unknown: UnknownFields::NONE,
-                    }),
-                    Err(taken) => {
-                        self.release(&info.id);
-                        return Err(taken);
-                    }
-                }
-            }
+        let mut bound = requested_bindings(info);
+        let mut all: Vec<_> =
+            bound.iter_mut().flat_map(|(key, list)| list.iter_mut().map(move |one| (*key, one))).collect();
+        // A free choice must not take a port that a later binding names.
+        all.sort_by_key(|(_, binding)| (binding.host_port == 0, binding.host_port_end != 0));
+        for (key, binding) in all {
+            binding.host_ip = binding.host_ip.or(usual);
+            let host_port =
+                self.reserve_binding(&info.id, key, binding, is_free).inspect_err(|_| self.release(&info.id))?;
+            *binding =
+                PortBinding { host_ip: binding.host_ip, host_port, host_port_end: 0, unknown: UnknownFields::NONE };
         }
         Ok(bound)
     }
@@ -176,6 +170,13 @@ mod tests {
         let local: Option<IpAddr> = "127.0.0.3".parse().ok();
         let bound = table.reserve_container_ports(&container("h", &[("80/tcp", None, 8080, 0)]), local, &free).unwrap();
         assert_eq!(bound.into_values().next().unwrap()[0].host_ip, local);
+    }
+
+    #[test]
+    fn fixed_ports_are_reserved_first() {
+        let all = container("a", &[("80/tcp", None, 0, 0), ("81/tcp", None, 32768, 32769), ("82/tcp", None, 32768, 0)]);
+        let bound = HostPortTable::default().reserve_container_ports(&all, None, &|_, _| true).unwrap();
+        assert_eq!(ports(&bound), [32770, 32769, 32768]);
     }
 
     #[test]
