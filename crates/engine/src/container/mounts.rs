@@ -25,6 +25,8 @@ pub(crate) struct MountRequest {
     pub(crate) options: BTreeMap<String, String>,
     pub(crate) subpath: String,
     pub(crate) reach: BindRecursion,
+    /// Whether it is only the image's `VOLUME`, or `-v` with just a target, which an inherited mount replaces.
+    pub(crate) is_fallback: bool,
 }
 
 /// Returns all mounts requested for a container: `-v` and `--mount` first, then the image's volumes.
@@ -62,6 +64,7 @@ pub(crate) fn collect_mount_requests(config: &ContainerConfig, host: &HostConfig
                 target: normalize_absolute_path(target),
                 rw: true,
                 driver,
+                is_fallback: true,
                 ..MountRequest::default()
             });
         }
@@ -103,6 +106,12 @@ fn parse_bind_spec(text: &str) -> Result<MountRequest> {
         create_source: true,
         ..MountRequest::default()
     };
+    apply_mode(&mut request, mode)?;
+    Ok(request)
+}
+
+fn apply_mode(request: &mut MountRequest, mode: &str) -> Result<()> {
+    let is_path = request.kind == MountKind::Bind;
     for option in mode.split(',').filter(|option| !option.is_empty()) {
         match option {
             "rw" => {}
@@ -113,7 +122,15 @@ fn parse_bind_spec(text: &str) -> Result<MountRequest> {
             _ => return Err(Error::invalid(format!("invalid mode: {mode}"))),
         }
     }
-    Ok(request)
+    Ok(())
+}
+
+/// Parses `container[:options]` of `--volumes-from`. Returns the container, and whether its mounts may be written.
+pub(crate) fn parse_volumes_from(text: &str) -> Result<(&str, bool)> {
+    let (container, mode) = text.split_once(':').unwrap_or((text, ""));
+    let mut request = MountRequest { kind: MountKind::Volume, rw: true, ..MountRequest::default() };
+    apply_mode(&mut request, mode)?;
+    Ok((container, request.rw))
 }
 
 fn validate_mount(mount: &Mount) -> Result<Option<MountRequest>> {
@@ -152,6 +169,7 @@ fn validate_mount(mount: &Mount) -> Result<Option<MountRequest>> {
         options: mount.volume_options.clone(),
         subpath: mount.volume_subpath.clone(),
         reach: mount.reach,
+        is_fallback: false,
     }))
 }
 

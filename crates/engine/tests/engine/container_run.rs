@@ -273,3 +273,17 @@ async fn a_container_that_is_refused_leaves_no_directory_on_the_host() {
     assert!(directory.is_dir());
     machine.close().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_inherited_volume_replaces_an_anonymous_one_and_has_its_mode() {
+    let machine = Machine::new().await;
+    let mut store = shell("echo rows >/data/f");
+    store.name = "store".into();
+    store.config.volumes = ["/data".to_owned()].into();
+    assert_eq!(Box::pin(machine.run(store)).await.0, 0);
+    let mut reader = shell("cat /data/f; touch /data/g || echo read-only");
+    reader.config.volumes = ["/data".to_owned()].into();
+    reader.host.volumes_from = vec!["store:ro,z".into()];
+    assert_eq!(Box::pin(machine.run(reader)).await.1, "rows\nread-only\n");
+    machine.close().await;
+}

@@ -133,7 +133,7 @@ impl ContainerLifecycle {
             warnings
                 .extend(others.map(|name| format!("Network {name} is ignored, because the network mode is {mode}.")));
         }
-        self.validate_volumes_from(&host)?;
+        let inherited = self.inherit_mounts(&host, &mut mount_requests)?;
         let reservation = self.reserve_name(&name, &id)?;
         // Do this last, so that a rejected request creates no directories on the host.
         mount_sources::ensure_bind_sources_exist(&mount_requests).await?;
@@ -157,7 +157,7 @@ impl ContainerLifecycle {
             self.store_in_memory(&info, &mount_requests)?;
         }
         self.set_storage_paths(&mut info, &layers);
-        let made = self.create_volumes_and_files(&mut info, mount_requests, layers).await;
+        let made = self.create_volumes_and_files(&mut info, mount_requests, inherited, layers).await;
         if let Err(error) = made {
             self.roll_back_create(&info).await;
             return Err(error);
@@ -182,6 +182,7 @@ impl ContainerLifecycle {
         self: &Arc<Self>,
         info: &mut ContainerInfo,
         mount_requests: Vec<MountRequest>,
+        inherited: Vec<MountPoint>,
         layers: Vec<PathBuf>,
     ) -> Result<()> {
         let mut fresh = Vec::new();
@@ -197,7 +198,6 @@ impl ContainerLifecycle {
                 fresh.extend(source.open_if_present(&point.name).await?.map(|volume| (volume, point.destination)));
             }
         }
-        let inherited = self.inherited_volume_mounts(info)?;
         info.mounts.extend(inherited);
         let overlay = self.paths.overlay_dir(&info.id);
         let dir = self.paths.container_dir(&info.id);
@@ -329,23 +329,17 @@ impl ContainerLifecycle {
         Ok(warnings)
     }
 
-    fn validate_volumes_from(&self, host: &HostConfig) -> Result<()> {
-        for other in &host.volumes_from {
-            self.registry.find(other.split(':').next().unwrap_or_default())?;
-        }
-        Ok(())
-    }
-
-    /// Returns the mounts inherited through `--volumes-from`, except those whose target the container mounts itself.
-    /// Of two with the same target, the later one applies.
-    fn inherited_volume_mounts(&self, info: &ContainerInfo) -> Result<Vec<MountPoint>> {
+    /// Returns the mounts inherited through `--volumes-from`, and removes the `own` ones that they replace. Of two with
+    /// the same target, the later one applies.
+    fn inherit_mounts(&self, host: &HostConfig, own: &mut Vec<MountRequest>) -> Result<Vec<MountPoint>> {
         let mut out: Vec<MountPoint> = Vec::new();
-        for other in &info.host.volumes_from {
-            let (name, mode) = other.split_once(':').unwrap_or((other, ""));
+        for other in &host.volumes_from {
+            let (name, is_writable) = mounts::parse_volumes_from(other)?;
             for point in &self.registry.find_container_info(name)?.mounts {
-                if info.mounts.iter().all(|own| own.destination != point.destination) {
+                own.retain(|own| !own.is_fallback || own.target != point.destination);
+                if own.iter().all(|own| own.target != point.destination) {
                     out.retain(|earlier| earlier.destination != point.destination);
-                    out.push(MountPoint { rw: point.rw && mode != "ro", mode: String::new(), ..point.clone() });
+                    out.push(MountPoint { rw: point.rw && is_writable, mode: String::new(), ..point.clone() });
                 }
             }
         }
