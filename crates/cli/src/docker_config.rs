@@ -98,9 +98,7 @@ impl DockerConfig {
 
     fn credentials_using_helper(&self, registry: &str, run: &CredentialHelper) -> Option<Value> {
         let registry = normalize_registry_address(registry);
-        let own = self.auth_entries(&registry).into_iter().find_map(|(_, entry)| parse_auth_entry(entry));
-        own.or_else(|| {
-            let program = self.credential_helper_name(&registry)?;
+        let of_helper = self.credential_helper_name(&registry).and_then(|program| {
             let said = run(&program, "get", &registry).and_then(|said| Ok(serde_json::from_str::<Value>(&said)?));
             match said {
                 Ok(response) => parse_helper_credentials(&response),
@@ -110,7 +108,9 @@ impl DockerConfig {
                     None
                 }
             }
-        })
+        });
+        // The file may still have an expired login from before the helper.
+        of_helper.or_else(|| self.auth_entries(&registry).into_iter().find_map(|(_, entry)| parse_auth_entry(entry)))
     }
 
     /// Stores a login with the configured credential helper, or else in the file.
@@ -347,8 +347,8 @@ mod tests {
     }
 
     #[test]
-    fn helpers_keep_what_the_file_does_not() {
-        let text = r#"{"auths": {"b": {}}, "credHelpers": {"https://b/": "own"}, "credsStore": "all"}"#;
+    fn helpers_come_before_the_file() {
+        let text = r#"{"auths": {"b": {"auth": "dTpw"}}, "credHelpers": {"https://b/": "own"}, "credsStore": "all"}"#;
         check(text, "b", json!({"username": "docker-credential-own get", "password": "b"}));
         check(text, "c", json!({"username": "docker-credential-all get", "password": "c"}));
         let token = json!({"Username": "<token>", "Secret": "s"});
