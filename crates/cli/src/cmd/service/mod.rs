@@ -85,7 +85,7 @@ async fn create(client: &Client, flags: &ServiceCreateFlags) -> CommandResult {
     spec.container_mut().secrets = spec_from_flags::resolve_secrets(client, &flags.secret).await?;
     spec.container_mut().configs = spec_from_flags::resolve_configs(client, &flags.config).await?;
     if !flags.no_resolve_image {
-        pin_image_digest(client, &mut spec).await?;
+        pin_image_digest(client, &mut spec, None).await?;
     }
     let headers = registry_auth_header(&spec, flags.with_registry_auth);
     let id = post_service_spec(client, "/services/create", &headers, spec).await?.id;
@@ -98,11 +98,23 @@ fn registry_auth_header(spec: &ServiceSpec, wanted: bool) -> Vec<(&'static str, 
     if wanted { super::pull_push::auth_header(spec.task_template.image()) } else { Vec::new() }
 }
 
+#[derive(PartialEq, Eq)]
+pub(crate) enum Pin {
+    Renewed,
+    Kept,
+}
+
 /// Pins the spec's image to its registry digest, so that all nodes run the same image.
-pub(crate) async fn pin_image_digest(client: &Client, spec: &mut ServiceSpec) -> CommandResult {
+///
+/// If the registry fails, the digest that `deployed` has for the same name stays, and the result is [`Pin::Kept`].
+pub(crate) async fn pin_image_digest(
+    client: &Client,
+    spec: &mut ServiceSpec,
+    deployed: Option<&ServiceSpec>,
+) -> CommandResult<Pin> {
     let image = super::pull_push::with_default_tag(spec.task_template.image());
     if image.contains('@') {
-        return Ok(());
+        return Ok(Pin::Renewed);
     }
     spec.container_mut().image = image.clone();
     let path =
@@ -120,12 +132,24 @@ pub(crate) async fn pin_image_digest(client: &Client, spec: &mut ServiceSpec) ->
         // The image was built on a node, so the managers pin it by its content.
         Err(CommandError::Api(_))
             if find_swarm_built_image(client, &image, "").await.is_ok_and(|built| built.image_id.is_some()) => {}
-        Err(CommandError::Api(_)) => eprintln!(
-            "image {image} could not be accessed on a registry to record\nits digest. Each node will access {image} independently,\npossibly leading to different nodes running different\nversions of the image.\n"
-        ),
+        Err(CommandError::Api(error)) => {
+            let reason = error.message;
+            let old = deployed.map(|old| &old.task_template);
+            if let Some(old) = old.filter(|old| old.image().starts_with(&format!("{image}@"))) {
+                eprintln!("WARNING: image {image} keeps its deployed digest, because its registry fails: {reason}");
+                spec.container_mut().image = old.image().into();
+                if !old.platforms().is_empty() {
+                    spec.placement_mut().platforms = old.platforms().to_vec();
+                }
+                return Ok(Pin::Kept);
+            }
+            eprintln!(
+                "image {image} could not be accessed on a registry to record\nits digest. Each node will access {image} independently,\npossibly leading to different nodes running different\nversions of the image.\nThe reason: {reason}\n"
+            );
+        }
         Err(failure) => return Err(failure),
     }
-    Ok(())
+    Ok(Pin::Renewed)
 }
 
 /// Asks the daemon whether the tag `image` refers to an image that was built on a swarm node, and returns that image's
@@ -168,7 +192,7 @@ async fn update(client: &Client, flags: &ServiceUpdateFlags) -> CommandResult {
         }
         route_ports::force_update_for_changed_port(&old, &mut spec);
         if flags.image.is_some() && !flags.no_resolve_image {
-            pin_image_digest(client, &mut spec).await?;
+            pin_image_digest(client, &mut spec, Some(&old)).await?;
         }
         let rollback = if flags.rollback { "previous" } else { "" };
         let resolve = if flags.image.is_some() && !flags.no_resolve_image { "1" } else { "" };

@@ -77,7 +77,7 @@ async fn resolve_image(
             spec.container_mut().image = pull_push::with_default_tag(&wanted.image);
             Ok(())
         }
-        _ => service::pin_image_digest(client, spec).await,
+        _ => service::pin_image_digest(client, spec, old.map(|old| &old.spec)).await.map(drop),
     }
 }
 

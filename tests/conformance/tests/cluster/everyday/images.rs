@@ -1,7 +1,7 @@
 //! Tests that images are transferred between nodes, kept for rollbacks, and updated when followed tags move.
 
 use super::common::{
-    becomes, build, build_with, configure, create, fill_disk, form, free_disk, holds, own, run, shell,
+    becomes, build, build_with, configure, create, fill_disk, form, free_disk, holds, own, refused, run, shell,
 };
 use crate::swarm::{leader, logged, on_all, settled, tasks};
 use anyhow::{Result, ensure};
@@ -143,7 +143,17 @@ pub(super) fn of_a_registry(lab: &Lab) -> Result<()> {
     becomes("was rolled back, and is not tried again", || run(&skep, "service why web"))?;
     all_have(manager, 2, "second")?;
 
+    let file = manager.scratch().join("compose.yaml");
+    fs::write(&file, format!("name: shop\nservices:\n  db: {{image: '{image}', deploy: {{replicas: 0}}}}\n"))?;
+    let deploy = format!("deploy -f {}", file.display());
+    run(&skep, &deploy)?;
+    let task_spec = || skep.ok(&["service", "inspect", "--format", "{{json .Spec.TaskTemplate}}", "shop_db"]);
+    let deployed = task_spec()?;
+
     shell(manager, "kill -9 $(cat /run/registry.pid)")?;
+    refused(&skep, &format!("{deploy} --pull"), "deploy without --pull")?;
+    run(&skep, &format!("service update -d --image {image} shop_db"))?;
+    ensure!(deployed.contains("@sha256:") && task_spec()? == deployed, "{deployed}\n{}", task_spec()?);
     run(&skep, "service update -d --constraint-rm node.role==worker --replicas 3 web")?;
     all_have(manager, 3, "second")?;
     logged(manager, "came from another node").map(drop)

@@ -38,7 +38,13 @@ pub(super) async fn fix_images(
         let platforms_in_file = service.spec.task_template.platforms().to_vec();
         match deployed.get(&service.name).filter(is_unchanged) {
             Some(old) if !should_pull && !service.always_pulls => keep_deployed_image(old, &mut service.spec),
-            _ => resolve_named_image(client, service, &image).await?,
+            old => {
+                let pin = service::pin_image_digest(client, &mut service.spec, old.map(|old| &old.spec)).await?;
+                if should_pull && pin == service::Pin::Kept {
+                    return Err(anyhow!("cannot pull {image}: try again later, or deploy without --pull").into());
+                }
+                use_build_unless_pinned(client, service, &image).await?;
+            }
         }
         if !platforms_in_file.is_empty() {
             service.spec.placement_mut().platforms = platforms_in_file;
@@ -63,9 +69,8 @@ async fn set_built_image(client: &Client, service: &mut StackService, built: &Se
     Ok(())
 }
 
-/// Pins `image` to its digest in a registry, or else to the build of that name on the connected manager.
-async fn resolve_named_image(client: &Client, service: &mut StackService, image: &str) -> CommandResult {
-    service::pin_image_digest(client, &mut service.spec).await?;
+/// Gives a service whose `image` has no digest the build of that name on the connected manager.
+async fn use_build_unless_pinned(client: &Client, service: &mut StackService, image: &str) -> CommandResult {
     let has_digest = service.spec.task_template.image().contains('@');
     if has_digest || service.spec.labels.contains_key(skep_settings::FOLLOW_TAG) {
         return Ok(());

@@ -3,6 +3,7 @@
 use super::records::running_release;
 use super::report::{Action, Report};
 use super::{Candidate, join_names, names_of_one_shot_services, summary};
+use crate::cmd::pull_push::with_default_tag;
 use crate::cmd::service::route_ports;
 use crate::cmd::stack::json_diff::{self, DiffLine};
 use crate::cmd::stack::list_objects::{DeployedService, list_stack_objects};
@@ -52,7 +53,10 @@ pub(super) async fn make_and_print_plan(
             Some(old) if restarts => old.editable_spec(),
             _ => continue,
         };
-        let sends_auth = candidate.flags.with_registry_auth && spec.task_template.image().contains('@');
+        // A build has got another name. An image of a registry lacks its digest if the look-up has failed.
+        let image = spec.task_template.image();
+        let is_pulled = image.contains('@') || image == with_default_tag(&service.image);
+        let sends_auth = candidate.flags.with_registry_auth && is_pulled;
         let mut change = Change {
             spec,
             dependencies: dependencies::dependencies_of(service, &services),
