@@ -35,11 +35,10 @@ struct Observations {
 pub(super) fn measure(skep: &Path) -> Result<String> {
     say("greedy clients on a small node");
     let stalls = "10,000 stalled streams and 17,000 silent connections";
-    let rows = [
-        measure_stalls(&start(skep, false)?, stalls)?,
-        measure_stalls(&start(skep, true)?, "the same with compression")?,
-        measure_logins(&start(skep, false)?)?,
-    ];
+    // Each lab ends with its statement, because the next one has the same name.
+    let uncompressed = measure_stalls(&start(skep, false)?, stalls)?;
+    let compressed = measure_stalls(&start(skep, true)?, "the same with compression")?;
+    let rows = [uncompressed, compressed, measure_logins(&start(skep, false)?)?];
     let head = ["from one address, on 1 GiB", "peak RSS", "socket queues", "failed for another address", "its slowest"];
     Ok(plain(&head.map(str::to_owned), &rows))
 }
