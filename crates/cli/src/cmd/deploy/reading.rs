@@ -52,7 +52,8 @@ fn suggest(reading: Reading) -> &'static str {
     match reading {
         Reading::Compose => "With --read-as compose, the files are read as docker compose up does, which accepts this",
         Reading::Stack => {
-            "With --read-as stack, the files are read as by skep 0.4 and docker stack deploy, which accept them"
+            "With --read-as stack, the files are read as by skep 0.4 and docker stack deploy, which accept them, but \
+             ignore some keys"
         }
     }
 }

@@ -239,6 +239,9 @@ fn changed_mounts(lab: &Lab) -> Result<()> {
     project.fails("deploy", &["would start empty"])?;
     mount("'./data:/data'")?;
     project.succeeds("deploy", &[])?;
+    mount("'./data:/data', './uploads:/data/up'")?;
+    project.succeeds("deploy", &["hides whatever was written to /data/up"])?;
+    project.succeeds("stack rollback shop", &["keeps what was written to /data/up"])?;
     expect(&project, "app.1", "cat /data/db/rows", "old new")
 }
 

@@ -94,9 +94,11 @@ fn list_files(placed: &Placed, covered: &BTreeSet<PathBuf>, bytes_left: &mut u64
         if bytes > *bytes_left || listing.len() >= FILES_COUNT_MAX {
             bail!(
                 "the files of a release are limited to {} MB, and to {FILES_COUNT_MAX} in one mount: copy them into an \
-                 image with build: and remove the mount. If they are data, write x-skep: {{paths: {{{}: data}}}}",
+                 image with build: and remove the mount. If they are data, write x-skep: {{paths: {{{}: data}}}}. \
+                 The limit is reached at {}",
                 FILES_BYTES_MAX / 1_000_000,
-                placed.path.key
+                placed.path.key,
+                local.display()
             );
         }
         let mut header = new_header(kind, if kind == EntryType::Symlink { 0o777 } else { metadata.mode() & 0o3777 });

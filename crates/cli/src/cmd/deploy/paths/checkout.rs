@@ -12,7 +12,7 @@ pub(super) struct Checkout {
     /// Does not show the directory. A new clone at the same path has another one.
     pub(super) id: String,
     /// What the umask and the file system have given to `.git`, and so to all that Git has created.
-    usual_mode: u32,
+    usual_mode: Option<u32>,
 }
 
 impl Checkout {
@@ -21,12 +21,33 @@ impl Checkout {
         let origin = repository.as_ref().map(|repository| (repository.ino(), repository.created().ok()));
         Self {
             id: hex::encode(&Sha256::digest(format!("{origin:?}"))[..4]),
-            usual_mode: repository.map_or(DEFAULT_MODE, |repository| repository.mode() & NOT_IN_GIT),
+            usual_mode: repository.map(|repository| repository.mode() & NOT_IN_GIT),
         }
     }
 
     /// Whether a file or a directory may have `mode` without a `chmod`.
     pub(super) fn is_usual_mode(&self, mode: u32) -> bool {
-        [self.usual_mode, self.usual_mode & 0o666, DEFAULT_MODE].contains(&(mode & NOT_IN_GIT))
+        let mode = mode & NOT_IN_GIT;
+        match self.usual_mode {
+            Some(usual) => [usual, usual & 0o666, DEFAULT_MODE].contains(&mode),
+            // A copy without Git does not show its umask.
+            None => mode & !0o664 == 0,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_umask_is_no_chmod() {
+        let usual = |usual_mode| {
+            let checkout = Checkout { id: String::new(), usual_mode };
+            [0o755, 0o700, 0o664, 0o666].map(|mode| checkout.is_usual_mode(mode))
+        };
+        assert_eq!(usual(Some(0o644)), [true, false, false, false]);
+        assert_eq!(usual(Some(0o600)), [true, true, false, false]);
+        assert_eq!(usual(None), [true, true, true, false]);
     }
 }

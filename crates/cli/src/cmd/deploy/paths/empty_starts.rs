@@ -107,7 +107,8 @@ pub(super) fn find_abandoned_data(
             format!("mount it as a named volume with {{name: {whole}, external: true}}")
         }
         _in_subpath => {
-            "fetch it with skep cp into the new path while nothing writes to it, and add --copy-data".to_owned()
+            "fetch it with skep cp into the new path while nothing writes to it, and add --copy-data. Among files of the \
+             project it becomes one of them instead, and needs --yes".to_owned()
         }
     };
     Some(format!(

@@ -24,7 +24,7 @@ mod transfers;
 mod untracked;
 
 use crate::cmd::stack::list_objects::{DeployedService, fetch_services_by_name};
-use crate::cmd::stack::release::{ServiceImage, refuse_mistakes};
+use crate::cmd::stack::release::{ServiceImage, hidden_data_warnings, refuse_mistakes};
 use crate::cmd::{ask_confirmation, print_warnings};
 use crate::flags::stack::ProjectDeployFlags;
 use crate::{Client, CommandResult, terminal};
@@ -109,6 +109,7 @@ impl PathPlan {
         lines.append(&mut self.notes);
         lines.extend(specs::mark_host_paths(stack, &self.mounted, deployed, client.endpoint().is_local()));
         lines.extend(placement::keep_sharers_together(name, stack, deployed)?);
+        print_warnings(&placement::prepare_socket_readers(stack));
         for line in lines {
             println!("{line}");
         }
@@ -161,7 +162,7 @@ impl PathPlan {
                 println!("{line}");
             }
         }
-        print_warnings(&unmounted_volume_warnings(stack, &deployed));
+        print_warnings(&hidden_data_warnings(stack, &deployed));
         let specs = stack.services.iter().map(|new| &*new.spec).chain(deployed.values().map(|old| &old.spec));
         if specs.flat_map(|spec| spec.task_template.mounts()).all(|mount| path_of_volume(mount).is_none()) {
             return Ok(());
@@ -273,26 +274,6 @@ async fn require_current_nodes(client: &Client, stack: &str) -> CommandResult {
         .into());
     }
     Ok(())
-}
-
-fn unmounted_volume_warnings(stack: &Stack, deployed: &Deployed) -> Vec<String> {
-    let mut warnings = Vec::new();
-    for service in &stack.services {
-        let Some(old) = deployed.get(&service.name) else { continue };
-        let mounts = service.spec.task_template.mounts();
-        for mount in old.spec.task_template.mounts().iter().filter(|mount| path_of_volume(mount).is_some()) {
-            if !mounts
-                .iter()
-                .any(|new| new.source == mount.source || (new.kind == "volume" && new.target == mount.target))
-            {
-                warnings.push(format!(
-                    "Service {} no longer mounts volume {}, which keeps what was written to {}",
-                    service.name, mount.source, mount.target
-                ));
-            }
-        }
-    }
-    warnings
 }
 
 fn is_confirmed(question: &str) -> bool {

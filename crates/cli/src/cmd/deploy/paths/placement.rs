@@ -32,6 +32,36 @@ pub(super) fn keep_sharers_together(name: &str, stack: &mut Stack, deployed: &De
     Ok(lines)
 }
 
+/// Lets the readers of the API socket look up the port that their node has chosen for them, as a broker does to
+/// advertise it. Returns warnings for those that seem to name another container.
+pub(super) fn prepare_socket_readers(stack: &mut Stack) -> Vec<String> {
+    for reader in stack.services.iter_mut().filter(|service| reads_api_socket(service)) {
+        let ports = reader.spec.endpoint_spec.iter_mut().flat_map(|endpoint| &mut endpoint.ports);
+        for port in
+            ports.filter(|port| port.published_port == 0 && matches!(port.publish_mode.as_str(), "" | "ingress"))
+        {
+            port.publish_mode = "host".into();
+        }
+    }
+    let mut warnings = Vec::new();
+    for reader in stack.services.iter().filter(|service| reads_api_socket(service)) {
+        let container = reader.spec.task_template.container_spec.iter();
+        let texts = container.flat_map(|it| it.command.iter().chain(&it.args).chain(&it.env).chain(it.labels.values()));
+        let words: BTreeSet<&str> = texts.flat_map(|text| text.split([' ', '=', ',', ';'])).collect();
+        for other in stack.services.iter().filter(|other| other.name != reader.name) {
+            let mut aliases = other.spec.task_template.networks.iter().flat_map(|network| &network.aliases);
+            if let Some(alias) = aliases.find(|alias| words.contains(alias.as_str())) {
+                warnings.push(format!(
+                    "Service {} mentions {alias}, which works as a host name, but names no container on the API socket. \
+                     There, use the label com.docker.swarm.service.name={}",
+                    reader.name, other.name
+                ));
+            }
+        }
+    }
+    warnings
+}
+
 /// Services without a common node would each get a copy of their volume.
 fn require_common_constraints(stack: &Stack) -> Result<()> {
     let constraints = |service: &StackService| -> BTreeSet<String> {

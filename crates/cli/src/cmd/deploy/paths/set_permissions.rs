@@ -31,6 +31,7 @@ pub(super) struct SetPermissions {
     deployed: BTreeMap<PathBuf, Setting>,
     /// The settings of the new release, in the order of their files.
     found: Vec<(PathBuf, Setting)>,
+    is_closed_by_umask: bool,
 }
 
 impl SetPermissions {
@@ -43,7 +44,13 @@ impl SetPermissions {
         {
             deployed.extend(files.into_iter().map(|file| (file, setting.clone())));
         }
-        Self { key: key.to_owned(), checkout: Checkout::around(local), deployed, found: Vec::new() }
+        Self {
+            key: key.to_owned(),
+            checkout: Checkout::around(local),
+            deployed,
+            found: Vec::new(),
+            is_closed_by_umask: false,
+        }
     }
 
     /// Notes the setting of the file `inside`. If it has none here, its `header` gets that of another checkout.
@@ -71,6 +78,8 @@ impl SetPermissions {
                 header.set_groupname(CHOSEN_OWNER)?;
             }
             self.found.push((inside.into(), other.clone()));
+        } else if inside.as_os_str().is_empty() {
+            self.is_closed_by_umask = own.mode & 0o004 == 0;
         }
         Ok(())
     }
@@ -85,7 +94,14 @@ impl SetPermissions {
                 count => format!(" and {count} more"),
             };
             let file = join_inside(Path::new(&self.key), inside);
-            lines.push(format!("Keeping another checkout's chmod or chown of {} ({mode:o}){others}", file.display()));
+            lines.push(format!("Keeping another checkout's chmod or chown of {} ({mode:o}){others}. To undo it, deploy once with the same here, \
+                 and then without", file.display()));
+        }
+        if self.is_closed_by_umask {
+            lines.push(format!(
+                "Not every user of a container may read {0}. If one has to, run chmod -R a+rX {0}",
+                self.key
+            ));
         }
         if self.found.len() > FILES_MAX {
             lines.push(format!(

@@ -1,5 +1,5 @@
 use super::names::name_after_path;
-use super::{Deployed, layout, project_path, specs};
+use super::{Deployed, layout, placement, project_path, specs};
 use crate::cmd::local_files::LocalFileReader;
 use skep_compose::{ComposeFileInput, DeployLoadOptions, LoadRequest, Refusals, Stack};
 use std::collections::BTreeSet;
@@ -131,4 +131,16 @@ fn ignored_files_and_untracked_uploads_may_be_the_apps() {
     for (name, expected) in files {
         assert_eq!(origins.may_be_written_by_app(name.as_ref()), expected, "{name}");
     }
+}
+
+#[test]
+fn a_reader_of_the_socket_can_look_up_its_port_and_learns_the_names_of_tasks() {
+    let reader = "['/var/run/docker.sock:/s'], ports: ['9092', '81:80'], command: reload front";
+    let services = format!("{reader}}}\n  web: {{image: web, container_name: front");
+    let mut stack = plan(&[], &services, &mut BTreeSet::new()).unwrap();
+    assert!(placement::prepare_socket_readers(&mut stack)[0].ends_with("name=shop_web"));
+    let ports =
+        stack.services.iter().flat_map(|service| &service.spec.endpoint_spec).flat_map(|endpoint| &endpoint.ports);
+    let on_node: Vec<_> = ports.filter(|port| port.publish_mode == "host").map(|port| port.target_port).collect();
+    assert_eq!(on_node, [9092]);
 }

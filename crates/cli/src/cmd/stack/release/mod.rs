@@ -7,6 +7,7 @@
 mod data_protection;
 mod defaults;
 mod file_versions;
+mod hidden_data;
 pub(super) mod history;
 mod images;
 mod kept_files;
@@ -32,6 +33,7 @@ use crate::flags::stack::{ProjectDeployFlags, RolloutFlags};
 use crate::{Client, CommandResult};
 use anyhow::anyhow;
 use file_versions::NewFile;
+pub(crate) use hidden_data::hidden_data_warnings;
 use report::Report;
 use skep_api_types::release::{BuildOrigin, Release, ReleasedService};
 use skep_api_types::variable::{VariableRevert, VariableSources, Variables};

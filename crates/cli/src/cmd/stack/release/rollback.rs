@@ -1,5 +1,6 @@
 //! `stack rollback`: deploys an earlier release again, as a new one.
 
+use super::hidden_data::hidden_data_warnings;
 use super::records::original_number;
 use super::report::Report;
 use super::{Candidate, history, names_of_one_shot_services, records, rollback_variables, rollout, watch};
@@ -55,6 +56,7 @@ pub(in crate::cmd::stack) async fn roll_back(client: &Client, flags: &RollbackFl
         print_warnings(data_protection::keep_present_protection(&mut service.spec, &present.spec).as_slice());
         print_warnings(data_protection::keep_present_node(&mut service.spec, present).as_slice());
     }
+    print_warnings(&hidden_data_warnings(&stack, &deployed));
     let mut to_remove = services_added_since(&history, target)?;
     to_remove.retain(|name| deployed.contains_key(name));
     let candidate = Candidate {
