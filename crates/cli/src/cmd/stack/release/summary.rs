@@ -184,6 +184,9 @@ async fn fetch_port_conflicts(client: &Client) -> CommandResult<Vec<PortConflict
 
 fn describe_port(service: &str, port: &PortConfig, state: &str) -> String {
     let PortConfig { published_port, target_port, protocol, .. } = port;
+    if *published_port == 0 {
+        return format!("{service} on a port of its node, which skep service ps shows  {state}");
+    }
     if !port.is_loopback() {
         return format!("{service} on port {published_port}/{protocol}  {state}");
     }
