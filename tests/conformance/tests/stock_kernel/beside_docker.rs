@@ -37,7 +37,9 @@ fn remove_skep(host: &mut Host) -> Result<()> {
     })?;
     fs::remove_dir_all(host.exec_root().join("netd"))?;
     fs::remove_dir_all(host.scratch().join("lib"))?;
-    let script = "ip link del docker0; nft flush ruleset; echo 0 >/proc/sys/net/ipv4/ip_forward";
+    // netd may have ended before it created the bridge.
+    let script = "if ip link show docker0; then ip link del docker0; fi
+        nft flush ruleset; echo 0 >/proc/sys/net/ipv4/ip_forward";
     host.inside_ok(&["sh", "-ec", script]).map(drop)
 }
 
