@@ -18,7 +18,7 @@ pub fn run(node: &Node) -> Result<()> {
     fs::create_dir_all(&context)?;
     fs::write(context.join("Dockerfile"), DOCKERFILE)?;
     let said = node.refused(&["build", &context.to_string_lossy()])?;
-    ensure!(said.contains("it ran out of memory"), "{said}");
+    ensure!(said.contains("it ran out of memory"), "the build has failed otherwise, or timed out: {said}");
     Ok(())
 }
 
