@@ -79,7 +79,8 @@ impl SetPermissions {
             }
             self.found.push((inside.into(), other.clone()));
         } else if inside.as_os_str().is_empty() {
-            self.is_closed_by_umask = own.mode & 0o004 == 0;
+            // A single private file is likely a key, which should stay so.
+            self.is_closed_by_umask = own.is_directory && own.mode & 0o004 == 0;
         }
         Ok(())
     }
@@ -94,8 +95,11 @@ impl SetPermissions {
                 count => format!(" and {count} more"),
             };
             let file = join_inside(Path::new(&self.key), inside);
-            lines.push(format!("Keeping another checkout's chmod or chown of {} ({mode:o}){others}. To undo it, deploy once with the same here, \
-                 and then without", file.display()));
+            lines.push(format!(
+                "Keeping another checkout's chmod or chown of {} ({mode:o}){others}. To undo it, repeat it \
+                 here and deploy, then take it back and deploy again",
+                file.display()
+            ));
         }
         if self.is_closed_by_umask {
             lines.push(format!(

@@ -135,7 +135,7 @@ fn ignored_files_and_untracked_uploads_may_be_the_apps() {
 
 #[test]
 fn a_reader_of_the_socket_can_look_up_its_port_and_learns_the_names_of_tasks() {
-    let reader = "['/var/run/docker.sock:/s'], ports: ['9092', '81:80'], command: reload front";
+    let reader = "['/var/run/docker.sock:/s'], ports: ['9092', '81:80', '127.0.0.1::82'], command: reload front";
     let services = format!("{reader}}}\n  web: {{image: web, container_name: front");
     let mut stack = plan(&[], &services, &mut BTreeSet::new()).unwrap();
     assert!(placement::prepare_socket_readers(&mut stack)[0].ends_with("name=shop_web"));
