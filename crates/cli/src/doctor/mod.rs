@@ -97,7 +97,15 @@ async fn run_doctor_on_server(host: &str, ssh: &SshAddress, flags: &DoctorFlags)
 /// Fetches from a manager the API responses that the swarm checks need. A response is empty if the manager is too
 /// old to have that endpoint.
 async fn fetch_swarm_facts(client: &Client) -> CommandResult<SwarmFacts> {
-    let ask = async |path: &str| client.get(path).await.unwrap_or_default();
+    let mut failed_requests = Vec::new();
+    let mut ask = async |path: &str| {
+        client.get(path).await.unwrap_or_else(|error| {
+            if !error.is_not_found() {
+                failed_requests.push(format!("cannot read {path}: {error}"));
+            }
+            Value::Null
+        })
+    };
     Ok(SwarmFacts {
         health: decode(&ask("/skep/nodes/health").await)?,
         services: decode(&ask("/services").await)?,
@@ -106,6 +114,7 @@ async fn fetch_swarm_facts(client: &Client) -> CommandResult<SwarmFacts> {
         alert_settings: decode(&ask("/skep/alerts/settings").await)?,
         nodes: decode(&ask("/nodes").await)?,
         swarm: decode(&ask("/swarm").await)?,
+        failed_requests,
     })
 }
 

@@ -34,6 +34,8 @@ pub(super) struct SwarmFacts {
     /// The responses of `GET /skep/alerts` and `GET /skep/alerts/settings`.
     pub(super) alerts: Vec<Alert>,
     pub(super) alert_settings: AlertSettings,
+    /// Describes the requests that have failed, whose responses above are empty.
+    pub(super) failed_requests: Vec<String>,
 }
 
 /// Runs the swarm checks of `skep doctor`. `section` is the `Swarm` object of `/info`, and `facts` is available only on
@@ -51,12 +53,15 @@ pub(super) fn run_swarm_checks(section: &SwarmInfo, facts: Option<&SwarmFacts>, 
         }
         // A lost quorum also sets `Error`, which does not name the unreachable managers.
         (_, Some(facts)) if !error.is_empty() && facts.health.leader == Some(false) => check_managers(facts),
-        (_, _) if !error.is_empty() => {
-            let cost = "this node gets no tasks";
-            vec![Finding::failed(Severity::Problem, "swarm", error, cost, "see the daemon's log")]
-        }
+        (_, None) if !error.is_empty() => vec![own_error_finding(error)],
         (_, Some(facts)) => {
-            let mut found = check_managers(facts);
+            // A manager knows the swarm's problems even while its own agent reconnects.
+            let mut found = Vec::from_iter((!error.is_empty()).then(|| own_error_finding(error)));
+            found.extend(facts.failed_requests.iter().map(|failure| {
+                let cost = "this report may lack problems of the swarm";
+                Finding::failed(Severity::Warning, "swarm", failure, cost, "run skep doctor again")
+            }));
+            found.extend(check_managers(facts));
             found.extend(check_nodes(facts));
             found.extend(check_clock_skew(facts));
             found.extend(check_certificates(facts, now));
@@ -68,6 +73,10 @@ pub(super) fn run_swarm_checks(section: &SwarmInfo, facts: Option<&SwarmFacts>, 
             vec![Finding::ok("swarm", format!("{state}, a worker: run the doctor on a manager to check the swarm"))]
         }
     }
+}
+
+fn own_error_finding(error: &str) -> Finding {
+    Finding::failed(Severity::Problem, "swarm", error, "this node gets no tasks", "see the daemon's log")
 }
 
 fn node_name(node: &Node) -> &str {
@@ -396,5 +405,19 @@ mod tests {
         let section = decode_test_json(json!({"LocalNodeState": "active", "Error": "no leader"}));
         let found = run_swarm_checks(&section, Some(&facts), Utc::now());
         assert!(found[0].found.contains("n3 (10.0.0.1:2377) cannot be reached"), "{found:?}");
+    }
+
+    #[test]
+    fn an_error_of_the_managers_own_agent_hides_no_problem_of_the_swarm() {
+        let alerts = decode_test_json(json!([{"Kind": "stale-directory", "Subject": "service db"}]));
+        let section = decode_test_json(json!({"LocalNodeState": "active", "Error": "the manager closed the session"}));
+        let mut found = run_swarm_checks(&section, Some(&SwarmFacts { alerts, ..facts() }), DateTime::UNIX_EPOCH);
+        found.retain(|finding| finding.level == Severity::Problem);
+        assert_eq!(found.into_iter().map(|finding| finding.subject).collect::<Vec<_>>(), ["swarm", "service db"]);
+    }
+
+    #[test]
+    fn a_failed_request_is_not_taken_for_a_healthy_swarm() {
+        check(|facts| facts.failed_requests.push("cannot read /nodes".into()), &["warning swarm: cannot read /nodes"]);
     }
 }

@@ -78,7 +78,8 @@ pub(super) fn bind_mounts_through_a_restore(lab: &Lab) -> Result<()> {
     project.succeeds(&restore, &[])?;
     let advice = ["it has run on h3 since", "--constraint-add node.hostname==h3 shop_db"];
     wait::until("the moved service to wait", || project.succeeds("service why shop_db", &advice))?;
-    project.fails("doctor", &["service shop_db", "it has run on h3 since"])?;
+    // The slot is empty for a moment when h2 reports that the backup's task has ended.
+    wait::until("the doctor's finding", || project.fails("doctor", &["service shop_db", "it has run on h3 since"]))?;
     project.succeeds(move_db, &[])?;
     for (number, name, expected) in [(1, "wiki", 2), (3, "db", 2), (2, "db", 1)] {
         wait::until(&format!("{expected} starts of {name} on machine {number}"), || {
