@@ -8,6 +8,7 @@ use rustic_core::repofile::KeyFile;
 use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
 use sha2::{Digest, Sha256};
 use skep_model::Timestamp;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -85,6 +86,30 @@ impl Connection {
         Ok(())
     }
 
+    /// Starts a pool in which a panic ends the operation, and not the daemon.
+    pub(crate) fn start_threads(self: &Arc<Self>, count: usize) -> Result<rayon::ThreadPool> {
+        let threads = rayon::ThreadPoolBuilder::new().num_threads(count).thread_name(|_| "restic".into());
+        let connection = Arc::clone(self);
+        let threads = threads.panic_handler(move |_| {
+            connection.fail(RepositoryError::Failed("a thread has crashed: see the node's log".into()));
+        });
+        Ok(threads.build().map_err(std::io::Error::other)?)
+    }
+
+    /// Reads as much of `range` as a pack has, which must reach at least to `needed_end`.
+    pub(crate) fn read_pack(&self, id: &Id, range: Range<u64>, needed_end: u64) -> Result<Bytes> {
+        self.ensure_no_failure()?;
+        self.read_range(&file_path(FileType::Pack, id), range, needed_end).map_err(|error| self.fail(error))
+    }
+
+    fn read_range(&self, path: &str, range: Range<u64>, needed_end: u64) -> Result<Bytes> {
+        match unless_missing(self.storage.read(path, range.clone()))? {
+            Some(content) if (needed_end..=range.end).contains(&(range.start + content.len() as u64)) => Ok(content),
+            Some(_) => Err(RepositoryError::Damaged(format!("{path} is truncated"))),
+            None => Err(RepositoryError::Damaged(format!("{path} is missing"))),
+        }
+    }
+
     fn ensure_may_change(&self, kind: FileType) -> Result<()> {
         match (&*self.own_lock(), kind) {
             (Some(lock), _) => self.ensure_lock_holds(lock, kind != FileType::Pack),
@@ -147,15 +172,8 @@ impl ReadBackend for Connection {
     }
 
     fn read_partial(&self, kind: FileType, id: &Id, _: bool, offset: u32, length: u32) -> RusticResult<Bytes> {
-        self.serve(|| {
-            let path = file_path(kind, id);
-            let start = u64::from(offset);
-            match unless_missing(self.storage.read(&path, start..start + u64::from(length)))? {
-                Some(content) if content.len() == length as usize => Ok(content),
-                Some(_) => Err(RepositoryError::Damaged(format!("{path} is truncated"))),
-                None => Err(RepositoryError::Damaged(format!("{path} is missing"))),
-            }
-        })
+        let end = u64::from(offset) + u64::from(length);
+        self.serve(|| self.read_range(&file_path(kind, id), offset.into()..end, end))
     }
 
     fn warmup_path(&self, kind: FileType, id: &Id) -> String {

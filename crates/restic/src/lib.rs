@@ -4,19 +4,24 @@
 //! where the library would leave the file out. Nothing is cached on disk. All calls block.
 
 mod backup_list;
+mod blobs;
+mod cipher;
 mod connection;
 mod error;
 mod file_modes;
 mod lock;
+mod read_ahead;
 mod repository;
 mod retention;
 mod source;
 mod storage;
 mod tar_export;
+mod tree_reader;
 
 pub use backup_list::{Backup, BackupList, BackupSelector, IDENTITY_SERIES_SUFFIX, select_whole_backup, swarm_tag};
 pub use connection::{Canceller, Connection};
 pub use error::RepositoryError;
+pub use read_ahead::READS_AT_ONCE_MAX;
 pub use repository::{BackupReader, BackupWriter, NewBackup, Repository};
 pub use retention::RetentionPolicy;
 pub use source::BackupSource;

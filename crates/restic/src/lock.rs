@@ -3,11 +3,10 @@
 //! A process writes its lock first and looks for others afterwards, so of two that conflict at least one sees the
 //! other. That relies on a storage that lists a file as soon as it is written.
 
+use crate::cipher::Cipher;
 use crate::connection::{Connection, LOCKS_DIRECTORY, OwnLockFile, name_of_content};
 use crate::error::{RepositoryError, Result};
 use crate::storage::unless_missing;
-use aes256ctr_poly1305aes::Aes256CtrPoly1305Aes;
-use aes256ctr_poly1305aes::aead::Aead;
 use chrono::{DateTime, Utc};
 use rustic_core::repofile::MasterKey;
 use rustix::io::Errno;
@@ -27,7 +26,6 @@ const STALE_AGE: Duration = Duration::from_secs(30 * 60);
 const LOCK_BYTES_MAX: u64 = 64 << 10;
 /// How often the locks are listed again because one was replaced while they were read.
 const LISTINGS_MAX: usize = 5;
-const NONCE_BYTES: usize = 16;
 /// The first byte of a file whose JSON is compressed.
 const COMPRESSED: u8 = 2;
 
@@ -61,7 +59,7 @@ pub(crate) struct Lock {
 /// Reads and writes the lock files of one repository.
 pub(crate) struct LockFiles {
     connection: Arc<Connection>,
-    cipher: Aes256CtrPoly1305Aes,
+    cipher: Cipher,
 }
 
 impl Lock {
@@ -108,8 +106,7 @@ impl Drop for Lock {
 
 impl LockFiles {
     pub(crate) fn new(connection: Arc<Connection>, key: &MasterKey) -> Self {
-        let key: aes256ctr_poly1305aes::Key = key.encrypt.iter().chain(&key.mac.k).chain(&key.mac.r).copied().collect();
-        Self { connection, cipher: Aes256CtrPoly1305Aes::new(&key) }
+        Self { connection, cipher: Cipher::new(key) }
     }
 
     /// Replaces the own lock with a newer one. A lock that has lapsed ends the operation instead, because another
@@ -173,9 +170,7 @@ impl LockFiles {
     fn write(&self, content: &LockContent) -> Result<OwnLockFile> {
         let failed = |reason: String| RepositoryError::Failed(format!("cannot make a lock: {reason}"));
         let json = serde_json::to_vec(content).map_err(|error| failed(error.to_string()))?;
-        let nonce: [u8; NONCE_BYTES] = rand::random();
-        let sealed = self.cipher.encrypt(&nonce.into(), &json[..]).map_err(|error| failed(error.to_string()))?;
-        let file = [&nonce[..], &sealed].concat();
+        let file = self.cipher.encrypt(&json).map_err(|error| failed(error.to_string()))?;
         let name = name_of_content(&file);
         self.connection.storage.write(&format!("{LOCKS_DIRECTORY}/{name}"), file.into())?;
         Ok(OwnLockFile { name, written_at: Timestamp::from_chrono(content.time) })
@@ -190,8 +185,7 @@ impl LockFiles {
     }
 
     fn decode(&self, file: &[u8]) -> Option<LockContent> {
-        let (nonce, sealed) = file.split_first_chunk::<NONCE_BYTES>()?;
-        let plain = self.cipher.decrypt(&(*nonce).into(), sealed).ok()?;
+        let plain = self.cipher.decrypt(file)?;
         match plain.split_first()? {
             (&COMPRESSED, rest) => serde_json::from_reader(zstd::Decoder::new(rest).ok()?.take(LOCK_BYTES_MAX)).ok(),
             _ => serde_json::from_slice(&plain).ok(),

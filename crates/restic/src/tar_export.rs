@@ -1,14 +1,18 @@
 //! Writes one volume of a backup as a tar, so that it is restored by the same code as every other archive.
 
+use crate::blobs::{BlobDecoder, BlobLocation, IndexedRepository};
+use crate::connection::Connection;
 use crate::error::{RepositoryError, Result};
 use crate::file_modes::to_unix_permissions;
+use crate::read_ahead::{Piece, ReadAhead};
+use crate::tree_reader::TreeReader;
 use rustic_core::repofile::{Node, NodeType};
-use rustic_core::{IndexedFullStatus, Repository};
 use skep_model::xattr_names::escape_xattr_name;
 use std::collections::HashMap;
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use tar::{EntryType, Header};
 
 const BLOCK_BYTES: u64 = 512;
@@ -16,46 +20,88 @@ const HEADER_NAME_BYTES_MAX: usize = 100;
 const NANOSECONDS_PER_SECOND: u128 = 1_000_000_000;
 
 /// Writes the directory `root` and its content. After an error the tar lacks its end marker.
-pub(crate) fn write_tar(repository: &Repository<IndexedFullStatus>, root: Node, out: impl Write) -> Result<()> {
+pub(crate) fn write_tar(
+    repository: &IndexedRepository,
+    connection: &Arc<Connection>,
+    root: Node,
+    out: impl Write,
+) -> Result<()> {
+    let mut walk = Walk {
+        repository,
+        trees: TreeReader::new(repository, connection)?,
+        directories: vec![(None, vec![root].into_iter())],
+        chunks: Vec::new().into_iter(),
+        first_names: HashMap::new(),
+    };
+    let pieces = std::iter::from_fn(|| walk.next_piece().transpose());
+    let mut pieces = ReadAhead::new(pieces, connection, BlobDecoder::new(repository)?)?;
     let mut tar = TarWriter { out, written_bytes: 0 };
-    let mut first_names = HashMap::<(u64, u64), PathBuf>::new();
-    let mut pending = vec![(PathBuf::from("."), root)];
-    while let Some((path, node)) = pending.pop() {
-        if node.meta.links > 1 && !node.is_dir() {
-            let first = first_names.entry((node.meta.device_id, node.meta.inode)).or_insert_with(|| path.clone());
-            if *first != path {
-                tar.write_header(&path, &node, EntryType::Link, Some(first))?;
-                continue;
-            }
-        }
-        match node.node_type {
-            NodeType::File => {
-                tar.write_header(&path, &node, EntryType::Regular, None)?;
-                let end = tar.written_bytes.checked_add(node.meta.size);
-                repository.dump(&node, &mut tar)?;
-                if Some(tar.written_bytes) != end {
-                    return Err(RepositoryError::Damaged(format!("the content of {path:?} has the wrong size")));
-                }
-                tar.pad_to_block()?;
-            }
-            NodeType::Dir => {
-                tar.write_header(&path, &node, EntryType::Directory, None)?;
-                let id = node.subtree.ok_or_else(|| RepositoryError::Damaged(format!("{path:?} has no listing")))?;
-                let children = repository.get_tree(&id)?.nodes.into_iter().rev();
-                let directory = path.strip_prefix(".").unwrap_or(&path);
-                pending.extend(children.map(|child| (directory.join(child.name()), child)));
-            }
-            NodeType::Symlink { .. } => {
-                tar.write_header(&path, &node, EntryType::Symlink, Some(node.node_type.to_link()))?;
-            }
-            NodeType::Dev { .. } => tar.write_header(&path, &node, EntryType::Block, None)?,
-            NodeType::Chardev { .. } => tar.write_header(&path, &node, EntryType::Char, None)?,
-            NodeType::Fifo => tar.write_header(&path, &node, EntryType::Fifo, None)?,
-            NodeType::Socket => {}
+    while let Some(piece) = pieces.next_piece()? {
+        match piece {
+            Piece::Other(entry) => tar.write_entry(&entry)?,
+            Piece::Chunk(content) => tar.write_all(&content)?,
         }
     }
+    tar.pad_to_block()?;
     tar.write_all(&[0; 2 * BLOCK_BYTES as usize])?;
     Ok(tar.flush()?)
+}
+
+/// Visits a backup in the order of its tar: each entry, followed by its chunks or its children.
+struct Walk<'a> {
+    repository: &'a IndexedRepository,
+    trees: TreeReader<'a>,
+    /// The path and the remaining children of each open directory. The first has no path, and holds the root.
+    directories: Vec<(Option<PathBuf>, std::vec::IntoIter<Node>)>,
+    /// The remaining chunks of the last entry.
+    chunks: std::vec::IntoIter<BlobLocation>,
+    /// By device and inode.
+    first_names: HashMap<(u64, u64), PathBuf>,
+}
+
+struct Entry {
+    path: PathBuf,
+    node: Node,
+    hard_link_target: Option<PathBuf>,
+}
+
+impl Walk<'_> {
+    fn next_piece(&mut self) -> Result<Option<Piece<Box<Entry>, BlobLocation>>> {
+        if let Some(chunk) = self.chunks.next() {
+            return Ok(Some(Piece::Chunk(chunk)));
+        }
+        while let Some((directory, children)) = self.directories.last_mut() {
+            if let Some(node) = children.next() {
+                let path = directory.as_ref().map_or_else(|| ".".into(), |directory| directory.join(node.name()));
+                return Ok(Some(Piece::Other(Box::new(self.enter(path, node)?))));
+            }
+            self.directories.pop();
+        }
+        Ok(None)
+    }
+
+    fn enter(&mut self, path: PathBuf, mut node: Node) -> Result<Entry> {
+        let content = node.content.take().unwrap_or_default();
+        if node.meta.links > 1 && !node.is_dir() {
+            let first = self.first_names.entry((node.meta.device_id, node.meta.inode)).or_insert_with(|| path.clone());
+            if *first != path {
+                return Ok(Entry { path, node, hard_link_target: Some(first.clone()) });
+            }
+        }
+        if node.is_dir() {
+            let id = node.subtree.ok_or_else(|| RepositoryError::Damaged(format!("{path:?} has no listing")))?;
+            let directory = path.strip_prefix(".").unwrap_or(&path).to_owned();
+            self.directories.push((Some(directory), self.trees.read(&id)?.into_iter()));
+        } else if node.is_file() {
+            let chunks =
+                content.iter().map(|id| BlobLocation::find(self.repository, id)).collect::<Result<Vec<_>>>()?;
+            if chunks.iter().map(|chunk| u64::from(chunk.plain_bytes)).sum::<u64>() != node.meta.size {
+                return Err(RepositoryError::Damaged(format!("the content of {path:?} has the wrong size")));
+            }
+            self.chunks = chunks.into_iter();
+        }
+        Ok(Entry { path, node, hard_link_target: None })
+    }
 }
 
 /// Unlike `tar::Builder`, this keeps names byte for byte, and does not end an incomplete archive when it is dropped.
@@ -65,6 +111,22 @@ struct TarWriter<W> {
 }
 
 impl<W: Write> TarWriter<W> {
+    /// Ends the content of the previous entry, and writes the headers of this one.
+    fn write_entry(&mut self, Entry { path, node, hard_link_target }: &Entry) -> io::Result<()> {
+        self.pad_to_block()?;
+        let (kind, link) = match node.node_type {
+            NodeType::Socket => return Ok(()),
+            _ if hard_link_target.is_some() => (EntryType::Link, hard_link_target.as_deref()),
+            NodeType::File => (EntryType::Regular, None),
+            NodeType::Dir => (EntryType::Directory, None),
+            NodeType::Symlink { .. } => (EntryType::Symlink, Some(node.node_type.to_link())),
+            NodeType::Dev { .. } => (EntryType::Block, None),
+            NodeType::Chardev { .. } => (EntryType::Char, None),
+            NodeType::Fifo => (EntryType::Fifo, None),
+        };
+        self.write_header(path, node, kind, link)
+    }
+
     fn write_header(&mut self, path: &Path, node: &Node, kind: EntryType, link: Option<&Path>) -> io::Result<()> {
         self.write_extension(EntryType::XHeader, &pax_records(node))?;
         let mut header = new_header(kind, if kind == EntryType::Regular { node.meta.size } else { 0 });

@@ -10,6 +10,7 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -29,6 +30,7 @@ const DESCRIBE: &str = r"
 
 struct Fixture {
     directory: tempfile::TempDir,
+    reads: Arc<AtomicUsize>,
 }
 
 /// The volumes `data` and `wal`, and what happens after each read of them.
@@ -44,8 +46,8 @@ impl BackupSource for Volumes {
     }
 }
 
-/// A directory that refuses to write the paths with a prefix.
-struct Refusing(DirectoryStorage, &'static str);
+/// A directory that refuses to write the paths with a prefix, and counts its reads.
+struct Refusing(DirectoryStorage, &'static str, Arc<AtomicUsize>);
 
 impl Storage for Refusing {
     fn list(&self, directory: &str) -> io::Result<Vec<StoredFile>> {
@@ -53,6 +55,7 @@ impl Storage for Refusing {
     }
 
     fn read(&self, path: &str, range: Range<u64>) -> io::Result<Bytes> {
+        self.2.fetch_add(1, Ordering::SeqCst);
         self.0.read(path, range)
     }
 
@@ -76,7 +79,7 @@ impl Drop for KillOnDrop {
 #[cfg(test)]
 impl Fixture {
     fn new() -> Self {
-        let fixture = Self { directory: tempfile::tempdir().unwrap() };
+        let fixture = Self { directory: tempfile::tempdir().unwrap(), reads: Arc::default() };
         fixture.shell(FILL_VOLUMES);
         fixture
     }
@@ -102,7 +105,8 @@ impl Fixture {
     /// The storage fails to write the paths that start with `refused`.
     fn open_refusing(&self, refused: &'static str) -> Result<(Repository, Canceller), RepositoryError> {
         let canceller = Canceller::default();
-        let storage = Box::new(Refusing(DirectoryStorage::new(self.path("repository")), refused));
+        let storage =
+            Box::new(Refusing(DirectoryStorage::new(self.path("repository")), refused, Arc::clone(&self.reads)));
         Ok((Repository::open_or_create(Connection::new(storage, &canceller), PASSWORD)?, canceller))
     }
 
@@ -371,4 +375,21 @@ fn making_room_rewrites_no_pack_that_is_fully_used() {
     let policy = RetentionPolicy { last: 3, ..RetentionPolicy::default() };
     assert_eq!(full.free_space(&policy, "own", true), Ok(0));
     repository.check().unwrap();
+}
+
+#[test]
+fn a_restore_reads_many_files_of_several_backups_with_few_requests() {
+    let fixture = Fixture::new();
+    fixture.shell("for n in $(seq 50); do mkdir wal/$n; head -c 40000 /dev/urandom | split -b 2000 - wal/$n/; done");
+    let (repository, _running) = fixture.open();
+    fixture.back_up(&repository);
+    fixture.shell("for n in $(seq 25); do echo $n >>wal/$n/ac; cp wal/1/aa wal/$n/copy; done");
+    let backup = fixture.back_up(&repository);
+    let reader = repository.begin_reading().unwrap();
+    fixture.reads.store(0, Ordering::SeqCst);
+    reader.verify_presence(&backup).unwrap();
+    reader.export_volume(&backup, "wal", std::fs::File::create(fixture.path("wal.tar")).unwrap()).unwrap();
+    fixture.shell("mkdir restored; tar -C restored -xf wal.tar; diff -r wal restored");
+    let reads = fixture.reads.load(Ordering::SeqCst);
+    assert!(reads < 50, "{reads} reads for 1,000 files");
 }

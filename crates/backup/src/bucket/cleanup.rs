@@ -77,9 +77,12 @@ impl S3Bucket {
             }
         }
         let kept = &names - &expired;
-        self.remove_expired_versions(series, at, keep, &kept)
-            .await
-            .map_err(|failure| self.convert_s3_error(&failure).context("old versions"))
+        self.remove_expired_versions(series, at, keep, &kept).await.map_err(|failure| {
+            self.convert_s3_error(&failure).context(match failure.is_access_denied() {
+                true => "removing old versions needs s3:ListBucketVersions and s3:DeleteObjectVersion",
+                false => "old versions",
+            })
+        })
     }
 
     /// Returns whether the object `key` is one of the volume backups in `series`, rather than a file in a directory

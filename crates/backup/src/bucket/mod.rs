@@ -139,18 +139,20 @@ impl RawS3Client {
         candidates: &[BucketLocation],
         prefix: &str,
     ) -> Result<BucketLocation, S3Error> {
+        let mut denied = None;
         for location in candidates {
             let prefix = format!("{}{prefix}", location.directory);
             let query = [("list-type", "2"), ("max-keys", "1"), ("prefix", &prefix)];
             match self.request(Method::GET, location, "", &query).await {
                 Ok(text) if text.contains("<ListBucketResult") => return Ok(location.clone()),
-                // The credentials may be write-only. If they are wrong, the upload reports it.
-                Err(failure) if failure.is_access_denied() => return Ok(location.clone()),
-                Err(failure) if failure.code != "NoSuchKey" => return Err(failure),
+                // The credentials may be write-only, or the request was taken for a listing of all buckets. If they are
+                // wrong, the upload reports it.
+                Err(failure) if failure.is_access_denied() => denied = denied.or(Some(location)),
+                Err(failure) if failure.code != "NoSuchKey" && denied.is_none() => return Err(failure),
                 Ok(_) | Err(_) => {}
             }
         }
-        Err(S3Error::from_message("the server does not respond as an S3 store does"))
+        denied.cloned().ok_or_else(|| S3Error::from_message("the server does not respond as an S3 store does"))
     }
 
     /// Sends a request with retries and returns the response body. An empty `key` addresses the bucket itself.

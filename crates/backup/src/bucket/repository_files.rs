@@ -1,7 +1,7 @@
 //! The files of a restic repository in a bucket's directory.
 
 use super::S3Bucket;
-use super::transport::S3Error;
+use super::transport::{RESPONSE_BYTES_MAX, S3Error};
 use crate::repository::BucketFiles;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -13,8 +13,6 @@ use skep_restic::StoredFile;
 use std::io;
 use std::ops::Range;
 
-/// The most that one request reads, which is below the transport's limit for a response.
-const PART_BYTES_MAX: u64 = 4 << 20;
 /// A page has about 1000 keys, so this is enough for 15 TB in packs.
 const PAGES_MAX: usize = 1000;
 
@@ -42,18 +40,18 @@ impl BucketFiles for S3Bucket {
 
     async fn read(&self, path: &str, mut range: Range<u64>) -> io::Result<Bytes> {
         let key = self.file_key(path)?;
-        let mut content = Vec::new();
+        let mut parts = Vec::new();
         while !range.is_empty() {
-            let part = range.start..range.end.min(range.start.saturating_add(PART_BYTES_MAX));
+            let part = range.start..range.end.min(range.start.saturating_add(RESPONSE_BYTES_MAX as u64));
             let options = GetOptions { range: Some(part.clone().into()), ..GetOptions::default() };
             let response = match self.store.get_opts(&key, options).await {
                 Err(error) if is_past_the_end(&error) => break,
                 other => other.map_err(|error| self.file_error(path, &error))?,
             };
             range = part.end..range.end.min(response.meta.size);
-            content.extend_from_slice(&response.bytes().await.map_err(|error| self.file_error(path, &error))?);
+            parts.push(response.bytes().await.map_err(|error| self.file_error(path, &error))?);
         }
-        Ok(content.into())
+        Ok(if let [only] = &parts[..] { only.clone() } else { parts.concat().into() })
     }
 
     async fn write(&self, path: &str, content: Bytes) -> io::Result<()> {

@@ -191,3 +191,17 @@ async fn hidden_backups_lose_their_versions_only_when_they_expire() {
     let queries: Vec<_> = deleted.iter().filter_map(|request| request.head.uri.query()).collect();
     assert_eq!(queries, ["versionId=Version1", "versionId=DeleteMarker1"]);
 }
+
+#[tokio::test]
+async fn a_denied_listing_does_not_end_the_search_for_the_bucket() {
+    let mock = Mock::start(|request| request.is("GET", "/daily?").then(|| refusal(403, "AccessDenied", ""))).await;
+    assert_eq!(mock.open("daily").await.unwrap().location.directory, "daily/");
+}
+
+#[tokio::test]
+async fn missing_permissions_for_versions_are_named() {
+    let denied = || ([("x-amz-version-id", "1")], refusal(403, "AccessDenied", "")).into_response();
+    let mock = Mock::start(move |request| request.is("GET", "versions").then(denied)).await;
+    let error = mock.open("bucket").await.unwrap().remove_old_backups(&series(), Timestamp(1), 1).await.unwrap_err();
+    assert!(error.message.contains("s3:ListBucketVersions"), "{error}");
+}

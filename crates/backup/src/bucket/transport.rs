@@ -21,9 +21,11 @@ use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use tokio::time::timeout;
 use url::Url;
 
-const RESPONSE_BYTES_MAX: usize = 8 << 20;
+/// Enough for a whole pack of a repository.
+pub(super) const RESPONSE_BYTES_MAX: usize = 24 << 20;
 /// Base timeout of an S3 request. Each request also gets the time needed to send its body at the slowest allowed rate.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const BYTES_PER_SECOND_MIN: usize = 32 << 10;
@@ -131,11 +133,11 @@ impl S3Transport {
     }
 
     async fn send_once(&self, request: &Request<Bytes>) -> Result<Response<Bytes>, S3Error> {
-        let sent = self.0.client.execute(self.sign_request(request)?).await;
+        let sent = self.0.client.execute(self.sign_request(request)?);
+        let sent = timeout(response_timeout(request), sent).await.map_err(|_| timeout_error())?;
         let response = sent.map_err(|error| S3Error::from_message(root_cause_message(&error.without_url())))?;
         let (head, body) = Response::<reqwest::Body>::from(response).into_parts();
-        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
-        let body = body.map_err(|error| S3Error::from_message(root_cause_message(&*error)))?.to_bytes();
+        let body = read_body(body, response_timeout(request)).await?;
         let response = Response::from_parts(head, body);
         if response.headers().get("x-amz-version-id").is_some_and(|version| version != "null") {
             self.0.has_seen_version.store(true, Ordering::Relaxed);
@@ -165,10 +167,7 @@ impl S3Transport {
         let mut outgoing = reqwest::Request::new(request.method().clone(), url);
         *outgoing.headers_mut() = signed.into_parts().0.headers;
         *outgoing.body_mut() = (!body.is_empty()).then(|| body.clone().into());
-        *outgoing.timeout_mut() = Some(match *request.method() {
-            Method::POST if !body.is_empty() => COMPLETION_TIMEOUT,
-            _ => RESPONSE_TIMEOUT + Duration::from_secs((body.len() / BYTES_PER_SECOND_MIN) as u64),
-        });
+        *outgoing.timeout_mut() = Some(response_timeout(request) + transfer_time_max(RESPONSE_BYTES_MAX));
         Ok(outgoing)
     }
 
@@ -204,6 +203,32 @@ impl S3Transport {
         let words = text.split_whitespace().map(|word| if is_secret(word) { "***" } else { word });
         words.collect::<Vec<_>>().join(" ").chars().filter(|c| !c.is_control()).take(MESSAGE_LENGTH_MAX).collect()
     }
+}
+
+fn response_timeout(request: &Request<Bytes>) -> Duration {
+    match *request.method() {
+        Method::POST if !request.body().is_empty() => COMPLETION_TIMEOUT,
+        _ => RESPONSE_TIMEOUT + transfer_time_max(request.body().len()),
+    }
+}
+
+fn transfer_time_max(bytes: usize) -> Duration {
+    Duration::from_secs((bytes / BYTES_PER_SECOND_MIN) as u64)
+}
+
+/// A pack takes minutes on a slow line, so the timeout applies to each part of the body.
+async fn read_body(body: reqwest::Body, idle_timeout: Duration) -> Result<Bytes, S3Error> {
+    let mut body = Limited::new(body, RESPONSE_BYTES_MAX);
+    let mut content = Vec::new();
+    while let Some(frame) = timeout(idle_timeout, body.frame()).await.map_err(|_| timeout_error())? {
+        let frame = frame.map_err(|error| S3Error::from_message(root_cause_message(&*error)))?;
+        content.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
+    }
+    Ok(content.into())
+}
+
+fn timeout_error() -> S3Error {
+    S3Error::from_message("operation timed out")
 }
 
 impl fmt::Debug for S3Transport {

@@ -5,7 +5,7 @@ use super::{JobReport, RepositoryAction, RepositoryJob};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{TryStreamExt, stream};
-use skep_restic::{FILE_BYTES_MAX, RepositoryError, StoredFile};
+use skep_restic::{FILE_BYTES_MAX, READS_AT_ONCE_MAX, RepositoryError, StoredFile};
 use std::io;
 use std::ops::Range;
 use std::pin::pin;
@@ -49,7 +49,9 @@ pub async fn run_job(
         io::Result::Ok(Some(((message, content), rest)))
     });
     let steps = messages.map_ok(|(message, content)| take_step(bucket, may_change, message, content));
-    let mut steps = pin!(steps.try_buffered(REQUESTS_AT_ONCE_MAX));
+    // A restore limits the bytes that it asks for by itself.
+    let is_restore = matches!(job.action, RepositoryAction::Restore(_));
+    let mut steps = pin!(steps.try_buffered(if is_restore { READS_AT_ONCE_MAX } else { REQUESTS_AT_ONCE_MAX }));
     loop {
         match steps.try_next().await?.ok_or(io::ErrorKind::UnexpectedEof)? {
             Step::Reply(reply, content) => write_message(&mut output, &reply, &content).await?,

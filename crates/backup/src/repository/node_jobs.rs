@@ -14,7 +14,6 @@ use std::io::{self, BufWriter};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::unix::pipe;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
@@ -143,12 +142,11 @@ fn restore(engine: &Engine, repository: &Repository, request: RestoreRequest) ->
     let RestoreRequest { backup, replica, source_volume, volume, force } = request;
     let backups = repository.list()?;
     let backup = backups.select(&backup.parse()?, &source_volume, &replica)?;
-    // The engine gives up on a stream that is idle for a minute, and reading the index can take longer.
     let reader = repository.begin_reading()?;
-    let (sender, receiver) = pipe::pipe()?;
-    let mut tar = PipeToEngine { pipe: sender.into_blocking_fd()?.into(), is_closed: false };
+    let (receiver, pipe) = io::pipe()?;
+    let mut tar = PipeToEngine { pipe, is_closed: false };
     let engine = engine.clone();
-    let restoring = tokio::spawn(async move { engine.volume_restore(&volume, force, receiver).await });
+    let restoring = tokio::spawn(async move { engine.volume_restore_without_timeout(&volume, force, receiver).await });
     let exported = reader.export_volume(backup, &source_volume, BufWriter::with_capacity(PIPE_BUFFER_BYTES, &mut tar));
     let engine_ended_first = tar.is_closed;
     drop(tar);
@@ -163,7 +161,7 @@ fn restore(engine: &Engine, repository: &Repository, request: RestoreRequest) ->
 
 /// Notes whether the engine has stopped reading, in which case its error is the cause of the export's.
 struct PipeToEngine {
-    pipe: File,
+    pipe: io::PipeWriter,
     is_closed: bool,
 }
 

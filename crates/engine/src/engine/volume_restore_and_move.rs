@@ -49,10 +49,19 @@ impl Engine {
         force: bool,
         tar: impl AsyncRead + Send + Unpin + 'static,
     ) -> Result<Option<String>> {
+        self.volume_restore_without_timeout(name, force, BlockingTimeoutStream::new(tar)).await
+    }
+
+    /// Like [`Self::volume_restore`], for a source that has timeouts of its own.
+    pub async fn volume_restore_without_timeout(
+        &self,
+        name: &str,
+        force: bool,
+        tar: impl Read + Send + 'static,
+    ) -> Result<Option<String>> {
         check_volume_name(name)?;
         let engine = self.clone();
         let name = name.to_owned();
-        let tar = BlockingTimeoutStream::new(tar);
         let replaces = if force { VolumeOverwritePolicy::Anything } else { VolumeOverwritePolicy::EmptyVolume };
         dedicated_thread::spawn_and_wait("volume", move || {
             engine

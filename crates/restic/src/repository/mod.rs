@@ -99,13 +99,8 @@ impl Repository {
         };
         let library = connection.outcome(opened)?;
         let lock_files = Arc::new(LockFiles::new(Arc::clone(&connection), &library.key()));
-        let threads = rayon::ThreadPoolBuilder::new().num_threads(THREADS).thread_name(|_| "restic".into());
-        // Without a handler, a panic in the pool would end the daemon.
-        let failed = Arc::clone(&connection);
-        let threads = threads.panic_handler(move |_| {
-            failed.fail(RepositoryError::Failed("a thread has crashed: see the node's log".into()));
-        });
-        Ok(Self { connection, library, lock_files, threads: threads.build().map_err(std::io::Error::other)? })
+        let threads = connection.start_threads(THREADS)?;
+        Ok(Self { connection, library, lock_files, threads })
     }
 
     /// Returns the random ID that the repository got at its creation.

@@ -2,10 +2,12 @@
 
 use super::{Repository, snapshot_id};
 use crate::backup_list::Backup;
+use crate::blobs::BlobLocation;
 use crate::connection::{Connection, file_path};
 use crate::error::{RepositoryError, Result};
 use crate::lock::Lock;
 use crate::tar_export::write_tar;
+use crate::tree_reader::TreeReader;
 use rustic_core::repofile::{Node, SnapshotFile};
 use rustic_core::{FileType, IndexedFullStatus, ReadBackend};
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,22 +62,21 @@ impl BackupReader {
         let snapshot: SnapshotFile = self.connection.outcome(self.library.get_file(&snapshot_id(backup)?))?;
         let mut pending = vec![snapshot.tree];
         let mut chunks = BTreeSet::new();
+        let mut trees = TreeReader::new(&self.library, &self.connection)?;
         while let Some(tree) = pending.pop() {
-            for node in self.connection.outcome(self.library.get_tree(&tree))?.nodes {
+            for node in trees.read(&tree)? {
                 pending.extend(node.subtree);
                 chunks.extend(node.content.into_iter().flatten());
             }
         }
         let mut bytes = 0;
         for chunk in chunks {
-            let unlisted = |_| RepositoryError::Damaged("its index lacks data of that backup".into());
-            let entry = self.library.get_index_entry(&chunk).map_err(unlisted)?;
-            let end = entry.location.offset.saturating_add(entry.location.length);
-            if pack_sizes.get(&*entry.pack).is_none_or(|size| *size < end) {
-                let path = file_path(FileType::Pack, &entry.pack);
+            let blob = BlobLocation::find(&self.library, &chunk)?;
+            if pack_sizes.get(&blob.pack).is_none_or(|size| u64::from(*size) < blob.range.end) {
+                let path = file_path(FileType::Pack, &blob.pack);
                 return Err(RepositoryError::Damaged(format!("{path} is missing or truncated")));
             }
-            bytes += u64::from(entry.data_length());
+            bytes += u64::from(blob.plain_bytes);
         }
         Ok(bytes)
     }
@@ -93,7 +94,7 @@ impl BackupReader {
     /// # Errors
     /// The repository is damaged or cannot be read, or `out` fails.
     pub fn export_volume(&self, backup: &Backup, volume: &str, out: impl Write) -> Result<()> {
-        write_tar(&self.library, self.find(backup, Path::new(volume))?, out)
+        write_tar(&self.library, &self.connection, self.find(backup, Path::new(volume))?, out)
             .map_err(|error| self.blame_lock(self.connection.fail(error)))
     }
 
