@@ -29,6 +29,7 @@ mod node_assignments;
 mod peer_problem_reports;
 mod project_paths;
 mod proxy_supervisor;
+mod pull_backoff;
 mod reverse_tunnel;
 mod secret_config_cache;
 mod secret_config_files;

@@ -111,6 +111,7 @@ impl StandbyHost {
     /// # Errors
     /// An image is neither on this node nor available.
     pub async fn fetch_images(&self, task: &Task) -> Result<()> {
+        self.images.backoff.reset(&task.spec.container.image);
         let not_pulled = self.images.ensure_all_task_images(task, &CancellationToken::new()).await?;
         // A task also starts with a local image whose registry is unreachable.
         let is_missing = self.engine.images().resolve(&task.spec.container.image).is_err();

@@ -1,6 +1,7 @@
 //! Brings the images of a task to this node: from another node if one has them, else from their registry.
 
 use crate::image_sharing::{ImageFetchOutcome, ImageSharing, SwarmLayerSource};
+use crate::pull_backoff::PullBackoff;
 use skep_engine::Engine;
 use skep_image::progress::Progress;
 use skep_image::{PeerLayerSource, RegistryAuth};
@@ -27,6 +28,7 @@ pub(crate) struct TaskImageFetcher {
     pub(crate) sharing: Option<Arc<ImageSharing>>,
     /// Rate-limits the logging of failed pulls per image, since tasks are recreated repeatedly.
     pulls: KeyedLogLimiter<String>,
+    pub(crate) backoff: PullBackoff,
 }
 
 fn pull_cancelled_error() -> Error {
@@ -35,7 +37,7 @@ fn pull_cancelled_error() -> Error {
 
 impl TaskImageFetcher {
     pub(crate) fn new(engine: Engine) -> Self {
-        Self { engine, sharing: None, pulls: KeyedLogLimiter::default() }
+        Self { engine, sharing: None, pulls: KeyedLogLimiter::default(), backoff: PullBackoff::default() }
     }
 
     /// Returns the id of the local image that has the id or the content digest given in `pin`, if there is one.
@@ -132,7 +134,6 @@ impl TaskImageFetcher {
 
     async fn fetch_from_node_or_registry(&self, task: &Task, image: &str, mut reference: ImageReference) -> Result<()> {
         let images = self.engine.images();
-        let auth = registry_auth_for_image(task, image);
         let local = images.resolve(image).ok();
         let is_tag = reference.digest.is_none();
         if let Some(local) = &local {
@@ -141,8 +142,9 @@ impl TaskImageFetcher {
                 return Ok(());
             }
         }
-        if is_tag {
-            let asked = tokio::time::timeout(REGISTRY_TIMEOUT, images.fetch_tag_digest(image, auth.clone())).await;
+        if is_tag && !self.backoff.is_waiting(task, image) {
+            let auth = registry_auth_for_image(task, image);
+            let asked = tokio::time::timeout(REGISTRY_TIMEOUT, images.fetch_tag_digest(image, auth)).await;
             reference.digest = asked.ok().and_then(Result::ok);
         }
         let is_current =
@@ -150,12 +152,12 @@ impl TaskImageFetcher {
         if local.is_some() && reference.digest.as_ref().is_none_or(is_current) {
             return Ok(());
         }
-        let Some(sharing) = &self.sharing else { return self.pull(image, None, auth).await };
+        let Some(sharing) = &self.sharing else { return self.pull(task, image, None).await };
         let exact = reference.to_familiar_string();
         let is_here = || images.resolve(&exact).is_ok();
         if reference.digest.is_none() {
             // The registry may just be slow, and it is more authoritative about the tag than any node.
-            let Err(error) = self.pull(image, None, auth).await else { return Ok(()) };
+            let Err(error) = self.pull(task, image, None).await else { return Ok(()) };
             return match sharing.fetch_image(task, &exact, None, false, &is_here).await {
                 ImageFetchOutcome::Here => Ok(()),
                 _ => Err(error),
@@ -172,16 +174,16 @@ impl TaskImageFetcher {
             ImageFetchOutcome::Here => Ok(()),
             ImageFetchOutcome::Pull(_turn) => {
                 let layers = SwarmLayerSource::new(sharing, task, &exact);
-                self.pull(image, (!is_tag).then_some(&layers), auth).await?;
+                self.pull(task, image, (!is_tag).then_some(&layers)).await?;
                 // Report before releasing the turn, or the next node would pull too.
                 sharing.report_inventory_now().await;
                 Ok(())
             }
-            ImageFetchOutcome::OldLeader | ImageFetchOutcome::Failed(_) => self.pull(image, None, auth).await,
+            ImageFetchOutcome::OldLeader | ImageFetchOutcome::Failed(_) => self.pull(task, image, None).await,
         }
     }
 
-    async fn pull(&self, image: &str, nearer: Option<&dyn PeerLayerSource>, auth: Option<RegistryAuth>) -> Result<()> {
+    async fn pull(&self, task: &Task, image: &str, nearer: Option<&dyn PeerLayerSource>) -> Result<()> {
         let (sender, mut progress) = mpsc::channel(PULL_PROGRESS_QUEUE);
         let drain = async move {
             while let Some(step) = progress.recv().await {
@@ -191,7 +193,9 @@ impl TaskImageFetcher {
                 }
             }
         };
-        tokio::join!(self.engine.images().pull_preferring_peer_layers(image, nearer, auth, sender), drain).0.map(drop)
+        let auth = registry_auth_for_image(task, image);
+        let pull = self.engine.images().pull_preferring_peer_layers(image, nearer, auth, sender);
+        self.backoff.run(task, image, async { tokio::join!(pull, drain).0 }).await
     }
 }
 

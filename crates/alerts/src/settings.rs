@@ -20,10 +20,12 @@ pub enum MessageFormat {
     Slack,
     Discord,
     Ntfy,
+    Teams,
+    GoogleChat,
 }
 
 impl MessageFormat {
-    const ALL: [Self; 4] = [Self::Json, Self::Slack, Self::Discord, Self::Ntfy];
+    const ALL: [Self; 6] = [Self::Json, Self::Slack, Self::Discord, Self::Ntfy, Self::Teams, Self::GoogleChat];
 
     pub fn name(self) -> &'static str {
         match self {
@@ -31,6 +33,8 @@ impl MessageFormat {
             Self::Slack => "slack",
             Self::Discord => "discord",
             Self::Ntfy => "ntfy",
+            Self::Teams => "teams",
+            Self::GoogleChat => "google-chat",
         }
     }
 
@@ -52,6 +56,10 @@ pub fn message_format(url: &str, chosen: &str) -> MessageFormat {
             ["hooks", "slack", ..] => MessageFormat::Slack,
             [.., "discord" | "discordapp", "com"] => MessageFormat::Discord,
             ["ntfy", ..] => MessageFormat::Ntfy,
+            [.., "logic", "azure", "com"] | [.., "api", "powerplatform", "com"] | [.., "webhook", "office", "com"] => {
+                MessageFormat::Teams
+            }
+            ["chat", "googleapis", "com"] => MessageFormat::GoogleChat,
             _ => MessageFormat::Json,
         }
     })
@@ -80,6 +88,9 @@ pub async fn update_settings(control: &ControlApi, change: impl Fn(&mut AlertSet
         if settings.is_muted(skep_os::now()) || !settings.stacks.is_empty() || !settings.link.is_empty() {
             require_managers_of(control, FeatureLevel::ALERT_ROUTING, "a mute, a link and the webhooks of stacks")?;
         }
+        if let Some(MessageFormat::Teams | MessageFormat::GoogleChat) = MessageFormat::from_name(&settings.format) {
+            require_managers_of(control, FeatureLevel::ALERT_ROUTING, "the formats teams and google-chat")?;
+        }
         if settings.webhook.is_empty() {
             // A later webhook hears of the problems that exist then.
             changes.remove::<AlertLedger>(OF_SWARM);
@@ -104,7 +115,7 @@ fn validate(settings: &AlertSettings) -> Result<()> {
     }
     let mut formats = settings.stacks.values().map(|webhook| &webhook.format).chain([&settings.format]);
     if formats.any(|format| !format.is_empty() && MessageFormat::from_name(format).is_none()) {
-        return Err(Error::invalid("the format is unknown: give json, slack, discord or ntfy"));
+        return Err(Error::invalid("the format is unknown: give json, slack, discord, ntfy, teams or google-chat"));
     }
     if settings.name.chars().count() > NAME_LENGTH_MAX || settings.name.contains(char::is_control) {
         return Err(Error::invalid(format!("the name must be one line of at most {NAME_LENGTH_MAX} characters")));
@@ -164,6 +175,9 @@ mod tests {
             ("https://hooks.slack.com/services/T/B/x", "slack"),
             ("https://canary.discord.com/api/webhooks/1/x", "discord"),
             ("https://:token@ntfy.example.com/topic", "ntfy"),
+            ("https://prod-1.westus.logic.azure.com:443/workflows/x", "teams"),
+            ("https://a.b.environment.api.powerplatform.com/powerautomate/x", "teams"),
+            ("https://chat.googleapis.com/v1/spaces/x/messages?key=y", "google-chat"),
             ("http://example.com/discord.com", "json"),
         ] {
             assert_eq!(message_format(url, "").name(), format);

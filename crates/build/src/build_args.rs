@@ -6,8 +6,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The HTTP proxy build arguments, which a Dockerfile can use without an `ARG` instruction. They appear in the image
 /// history only if an `ARG` declares them.
-const PREDEFINED: [&str; 8] =
-    ["HTTP_PROXY", "http_proxy", "HTTPS_PROXY", "https_proxy", "FTP_PROXY", "ftp_proxy", "NO_PROXY", "no_proxy"];
+const PREDEFINED: [&str; 10] = [
+    "HTTP_PROXY",
+    "http_proxy",
+    "HTTPS_PROXY",
+    "https_proxy",
+    "FTP_PROXY",
+    "ftp_proxy",
+    "ALL_PROXY",
+    "all_proxy",
+    "NO_PROXY",
+    "no_proxy",
+];
 
 /// The build argument that fixes image creation times (in Unix seconds) for reproducible builds.
 const EPOCH: &str = "SOURCE_DATE_EPOCH";

@@ -86,8 +86,6 @@ fn validate_checksum(checksum: &str) -> Result<(), String> {
 
 /// Downloads `url` to `path`. Returns its `Last-Modified` time and the digest of the content.
 async fn download_to_file(url: url::Url, path: &Path) -> Result<(SystemTime, String), String> {
-    // The provider may already be installed.
-    let _ = rustls::crypto::ring::default_provider().install_default();
     let explain = |error: reqwest::Error| {
         let mut text = error.to_string();
         let mut cause = std::error::Error::source(&error);
@@ -97,7 +95,8 @@ async fn download_to_file(url: url::Url, path: &Path) -> Result<(SystemTime, Str
         }
         text
     };
-    let client = reqwest::Client::builder()
+    let client = skep_http_client::builder(None)
+        .map_err(|error| error.message)?
         .connect_timeout(CONNECT_TIMEOUT)
         .read_timeout(READ_TIMEOUT)
         .redirect(reqwest::redirect::Policy::limited(REDIRECTS_MAX))

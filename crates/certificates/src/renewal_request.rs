@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 /// The time that the leader has to begin the order or to refuse it.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// Longer than an order may take.
+/// How long a user waits. The order goes on after that.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -11,7 +11,7 @@ use std::io::{ErrorKind, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
-use std::sync::OnceLock;
+use std::sync::{Once, OnceLock};
 
 /// The key under which Docker clients store Docker Hub credentials.
 pub(crate) const DOCKER_HUB: &str = "https://index.docker.io/v1/";
@@ -62,7 +62,9 @@ impl DockerConfig {
     /// Reads `config.json`. On error, prints a warning and returns an empty config without credentials.
     pub(crate) fn read_or_default_with_warning() -> Self {
         Self::read().unwrap_or_else(|error| {
-            eprintln!("WARNING: no credentials for registries are used: {error:#}");
+            static WARNED: Once = Once::new();
+            WARNED
+                .call_once(|| eprintln!("WARNING: no credentials for registries are used, and no proxies: {error:#}"));
             Self { content: json!({}) }
         })
     }
@@ -79,6 +81,33 @@ impl DockerConfig {
     /// Returns a string setting, such as `psFormat`.
     pub(crate) fn string_setting(&self, name: &str) -> Option<String> {
         Some(find_field_ignore_case(&self.content, name)?.as_str()?.to_owned())
+    }
+
+    /// Returns the proxy variables for containers and builds on the daemon at `host`.
+    pub(crate) fn proxy_variables(&self, host: &str) -> Vec<(String, String)> {
+        let proxies = find_field_ignore_case(&self.content, "proxies");
+        let Some(settings) = proxies.and_then(|all| all.get(host).or_else(|| all.get("default"))) else {
+            return Vec::new();
+        };
+        let mut variables = Vec::new();
+        for kind in ["http", "https", "ftp", "all", "no"] {
+            let value = find_field_ignore_case(settings, &format!("{kind}Proxy")).and_then(Value::as_str);
+            if let Some(value) = value.filter(|value| !value.is_empty()) {
+                let name = format!("{kind}_proxy");
+                variables.extend([name.to_ascii_uppercase(), name].map(|name| (name, value.to_owned())));
+            }
+        }
+        variables
+    }
+
+    /// Adds those of the [proxy variables](Self::proxy_variables) that a container's `env` does not name.
+    pub(crate) fn add_proxy_variables(&self, host: &str, env: &mut Option<Vec<String>>) {
+        for (name, value) in self.proxy_variables(host) {
+            let env = env.get_or_insert_default();
+            if !env.iter().any(|entry| entry.split('=').next() == Some(&name)) {
+                env.push(format!("{name}={value}"));
+            }
+        }
     }
 
     /// Returns the stored credentials for `registry`.
@@ -375,5 +404,18 @@ mod tests {
         for text in ["[]", r#"{"auths": {},}"#, "x"] {
             assert!(DockerConfig::parse(text.as_bytes()).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn a_container_gets_the_proxies_of_its_daemon_unless_it_names_its_own() {
+        let proxies = json!({"default": {"httpProxy": "a", "noProxy": ""}, "ssh://one": {"noProxy": "b"}});
+        let config = DockerConfig { content: json!({"proxies": proxies}) };
+        let env_on = |host| {
+            let mut env = Some(vec!["HTTP_PROXY=".to_owned()]);
+            config.add_proxy_variables(host, &mut env);
+            env.unwrap()
+        };
+        assert_eq!(env_on("ssh://two"), ["HTTP_PROXY=", "http_proxy=a"]);
+        assert_eq!(env_on("ssh://one"), ["HTTP_PROXY=", "NO_PROXY=b", "no_proxy=b"]);
     }
 }

@@ -55,6 +55,7 @@ pub use merged_filesystem::MountedImages;
 pub use peer_transfer::{
     ContentAllowedForPeer, ImageConfigAndManifests, ImageOfferedByPeer, PeerConnection, PeerLayerSource,
 };
+pub use registry::PullFailure;
 pub use registry::plugin::PulledPlugin;
 pub use remove::ContainersUsingImageFn;
 use skep_fs::dedicated_thread;
@@ -207,7 +208,7 @@ impl ImageStore {
         auth: Option<RegistryAuth>,
         progress: ProgressSender,
     ) -> Result<ImageInfo> {
-        self.pull_with_options(reference, platform, true, None, auth, progress).await
+        self.pull_with_options(reference, platform, true, auth, progress).await
     }
 
     /// Pulls an image. As many layers as possible are fetched from `nearer`, a source such as another swarm node, and
@@ -218,19 +219,26 @@ impl ImageStore {
         nearer: Option<&dyn PeerLayerSource>,
         auth: Option<RegistryAuth>,
         progress: ProgressSender,
-    ) -> Result<ImageInfo> {
-        self.pull_with_options(reference, None, true, nearer, auth, progress).await
+    ) -> Result<(), PullFailure> {
+        let pull = registry::ImagePull {
+            store: &self.store,
+            reference: &ImageReference::parse(reference)?.with_default_tag(),
+            platform: None,
+            is_named: true,
+            nearer,
+            progress: &progress,
+            now: now(),
+        };
+        registry::pull_image(pull, &self.registry_config(), auth.as_ref()).await.map(drop)
     }
 
-    /// Pulls an image; the other pull methods are shorthands for this one. `nearer` is a source of layers to try before
-    /// the registry. If `is_named` is false, the pulled image is not tagged as `reference`, and a local image that
-    /// already has this tag keeps it.
+    /// Pulls an image. If `is_named` is false, it is not tagged as `reference`, and a local image that already has this
+    /// tag keeps it.
     pub async fn pull_with_options(
         &self,
         reference: &str,
         platform: Option<&str>,
         is_named: bool,
-        nearer: Option<&dyn PeerLayerSource>,
         auth: Option<RegistryAuth>,
         progress: ProgressSender,
     ) -> Result<ImageInfo> {
@@ -241,12 +249,12 @@ impl ImageStore {
             reference,
             platform,
             is_named,
-            nearer,
+            nearer: None,
             progress: &progress,
             now: now(),
         };
-        let id = registry::pull_image(pull, &self.registry_config(), auth.as_ref()).await?;
-        self.resolve(&id.to_string())
+        let pulled = registry::pull_image(pull, &self.registry_config(), auth.as_ref()).await;
+        self.resolve(&pulled.map_err(|failure| failure.error)?.to_string())
     }
 
     /// Pushes a tagged image. Locally created layers are compressed on their first push, and the result is kept for

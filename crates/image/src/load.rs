@@ -32,8 +32,6 @@ use tokio::sync::mpsc::error::TrySendError;
 const ENTRIES_MAX: usize = 100_000;
 /// Maximum length of a chain of links in an archive.
 const LINKS_MAX: usize = 16;
-/// Maximum nesting depth of OCI indexes.
-const NESTING_MAX: usize = 4;
 /// The archive directory that holds blobs by digest.
 const BLOBS: &str = "blobs/sha256";
 const TAR_HEADER_BYTES: usize = 512;
@@ -207,7 +205,7 @@ impl ExtractedArchive {
     /// that manifest does not describe an image.
     fn resolve_oci_manifest(&self, descriptor: &Descriptor) -> ImageResult<Option<Manifest>> {
         let mut at = descriptor.clone();
-        for _ in 0..NESTING_MAX {
+        for _ in 0..manifest::NESTING_MAX {
             match manifest::parse_manifest_or_list(&self.read_json(&blob_path_in_archive(&at.digest))?)? {
                 ManifestOrList::Image(manifest) => return Ok(is_image_manifest(&manifest).then_some(manifest)),
                 ManifestOrList::List(list) => match self.choose_platform_manifest(&list)? {
@@ -216,7 +214,7 @@ impl ExtractedArchive {
                 },
             }
         }
-        Err(ImageError::Archive("image indexes are nested too deeply".into()))
+        Err(manifest::nesting_error())
     }
 
     /// Chooses among the manifests present in the archive, preferring the host's platform.

@@ -21,6 +21,9 @@ pub(crate) const NAME_ANNOTATION: &str = "io.containerd.image.name";
 /// The annotation that should hold a tag but in practice often holds a full name.
 pub(crate) const REF_NAME_ANNOTATION: &str = "org.opencontainers.image.ref.name";
 
+/// Maximum nesting depth of OCI indexes.
+pub(crate) const NESTING_MAX: usize = 4;
+
 /// An OCI content descriptor: the media type, digest and size of a blob.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -105,19 +108,40 @@ pub(crate) fn parse_manifest_or_list(body: &[u8]) -> ImageResult<ManifestOrList>
     serde_json::from_slice(body).map(ManifestOrList::Image).map_err(bad)
 }
 
+pub(crate) fn nesting_error() -> ImageError {
+    ImageError::Archive("image indexes are nested too deeply".into())
+}
+
 impl ManifestList {
     /// Returns the manifest that best matches the platform `wanted`. Among compatible CPU variants, the highest is
-    /// chosen, such as `arm/v7` over `arm/v6`.
+    /// chosen, such as `arm/v7` over `arm/v6`. An entry without a platform, such as a nested index, comes last.
     pub(crate) fn best_match_for_platform(&self, wanted: &Platform) -> Option<&Descriptor> {
         let runs = wanted.compatible_variants();
         let rank = |descriptor: &Descriptor| {
-            let offered = descriptor.platform.clone()?.normalize();
+            let Some(offered) = descriptor.platform.clone().map(Platform::normalize) else { return Some(runs.len()) };
             let is_same = offered.os == wanted.os && offered.architecture == wanted.architecture;
             runs.iter().position(|variant| *variant == offered.variant).filter(|_| is_same)
         };
         let ranked = self.manifests.iter().filter_map(|descriptor| Some((rank(descriptor)?, descriptor)));
         ranked.min_by_key(|(rank, _)| *rank).map(|(_, descriptor)| descriptor)
     }
+}
+
+/// Returns the level of the x86-64 instruction set that this CPU has, from 1 to 4.
+#[cfg(target_arch = "x86_64")]
+fn host_amd64_level() -> usize {
+    use std::arch::is_x86_feature_detected as has;
+    let levels = [
+        has!("sse4.2") && has!("ssse3") && has!("popcnt"),
+        has!("avx2") && has!("bmi2") && has!("fma") && has!("movbe"),
+        has!("avx512bw") && has!("avx512cd") && has!("avx512dq") && has!("avx512vl"),
+    ];
+    1 + levels.into_iter().take_while(|is_present| *is_present).count()
+}
+
+#[cfg(not(target_arch = "x86_64"))]
+fn host_amd64_level() -> usize {
+    1
 }
 
 /// Architecture aliases, as (alias, canonical name, implied variant).
@@ -166,6 +190,11 @@ impl Platform {
 
     /// Returns the variants whose binaries run on this platform, best first.
     fn compatible_variants(&self) -> Vec<String> {
+        if self.architecture == "amd64" && self.variant.is_empty() {
+            // The lowest comes first, because nodes with other CPUs copy the image from this one.
+            let higher = (2..=host_amd64_level()).map(|level| format!("v{level}"));
+            return [String::new()].into_iter().chain(higher).collect();
+        }
         let Some(highest) = self.variant.strip_prefix('v').and_then(|number| number.parse::<u32>().ok()) else {
             return vec![self.variant.clone()];
         };
@@ -287,7 +316,9 @@ mod tests {
         let levels = [("amd64", "v3"), ("amd64", "v2"), ("amd64", "")];
         check_of(&levels, "linux/amd64", Some("amd64"));
         check_of(&levels, "linux/amd64/v2", Some("amd64v2"));
-        check_of(&levels[..1], "linux/amd64", None);
+        check_of(&levels[..1], "linux/amd64/v2", None);
+        check_of(&levels[..2], "linux/amd64", (host_amd64_level() >= 2).then_some("amd64v2"));
+        check_of(&[("amd64", "v5")], "linux/amd64", None);
         let arm = [("arm", "v5"), ("arm", "v7"), ("arm", "v6")];
         check_of(&arm, "linux/arm", Some("armv7"));
         check_of(&arm, "linux/arm/v6", Some("armv6"));

@@ -352,12 +352,11 @@ fn manifest_resolves_to_image(manifests: &[Vec<u8>], top: &Digest, id: &Digest) 
             .find(|body| Digest::compute(body) == *digest)
             .and_then(|body| manifest::parse_manifest_or_list(body).ok())
     };
-    let document = match find(top) {
-        Some(ManifestOrList::List(list)) => {
-            Platform::parse("").ok().and_then(|here| find(&list.best_match_for_platform(&here)?.digest))
-        }
-        other => other,
-    };
+    let mut document = find(top);
+    for _ in 0..manifest::NESTING_MAX {
+        let Some(ManifestOrList::List(list)) = &document else { break };
+        document = Platform::parse("").ok().and_then(|here| find(&list.best_match_for_platform(&here)?.digest));
+    }
     matches!(document, Some(ManifestOrList::Image(manifest)) if manifest.config.digest == *id)
 }
 

@@ -101,6 +101,12 @@ pub fn set_file_times(fd: impl AsFd, modified: Timespec) -> io::Result<()> {
     Ok(rustix::fs::futimens(fd, &mtime_to_timestamps(modified))?)
 }
 
+/// Returns an entry's type. The oldest format of tar marks a directory only by a slash at the end of its name.
+pub fn entry_type(entry: &tar::Entry<'_, impl std::io::Read>) -> tar::EntryType {
+    let is_old_directory = entry.header().as_old().linkflag == [0] && entry.path_bytes().ends_with(b"/");
+    if is_old_directory { tar::EntryType::Directory } else { entry.header().entry_type() }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -8,8 +8,8 @@ use super::dir_walk::{self, open_dir_in_root};
 use super::error::{ImageError, ImageResult};
 use super::sparse_tar_reader::SparseFile;
 use super::tar_attributes::{
-    DEFAULT_ACL_XATTR, TarEntryAttributes, apply_attributes, mtime_to_timestamps, parse_attributes, set_file_times,
-    set_xattr,
+    DEFAULT_ACL_XATTR, TarEntryAttributes, apply_attributes, entry_type, mtime_to_timestamps, parse_attributes,
+    set_file_times, set_xattr,
 };
 use super::tar_metadata_limit::TarHeaderLimitedReader;
 use super::tar_split::{OriginalTarRecorder, TarRecordingReader};
@@ -139,7 +139,7 @@ impl<'a> TarUnpacker<'a> {
         entry: &mut tar::Entry<'_, impl Read>,
         extended: &[(Vec<u8>, Vec<u8>)],
     ) -> ImageResult<()> {
-        let kind = entry.header().entry_type();
+        let kind = entry_type(entry);
         if kind.is_pax_global_extensions() {
             return Ok(());
         }

@@ -337,3 +337,11 @@ mod random {
         }
     }
 }
+
+#[test]
+fn a_directory_of_the_oldest_format_is_unpacked() {
+    let scratch = Scratch::new();
+    let tar = Tar::new().raw(b"old/", EntryType::Regular, b"", b"", |header| header.as_old_mut().linkflag = [0]);
+    scratch.unpack(tar.file("old/file", "text")).unwrap();
+    assert_eq!(scratch.read("old/file"), "text");
+}

@@ -1,7 +1,6 @@
 //! The HTTP client for servers outside the swarm.
 
 use skep_model::{Error, Result};
-use skep_tls::ServerTrustPolicy;
 use std::path::Path;
 use std::time::Duration;
 
@@ -11,11 +10,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Builds an HTTP client that trusts the system's CA certificates and those in `ca`, and does not follow redirects.
 pub fn build_http_client(ca: Option<&Path>) -> Result<reqwest::Client> {
-    let tls = skep_tls::build_client_config(
-        ServerTrustPolicy::SystemAnd(ca.map(skep_tls::read_pem_certificates).transpose()?.unwrap_or_default()),
-        None,
-    )?;
-    let builder = reqwest::Client::builder().tls_backend_preconfigured(tls).redirect(reqwest::redirect::Policy::none());
-    let builder = builder.user_agent(concat!("skep/", env!("CARGO_PKG_VERSION"))).connect_timeout(CONNECT_TIMEOUT);
+    let builder = skep_http_client::builder(ca)?.redirect(reqwest::redirect::Policy::none());
+    let builder = builder.connect_timeout(CONNECT_TIMEOUT);
     builder.timeout(REQUEST_TIMEOUT).build().map_err(|error| Error::internal(error.to_string()))
 }

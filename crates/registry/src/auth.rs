@@ -141,9 +141,10 @@ pub(crate) async fn answer_auth_challenge(
     };
     let response = http::send_with_timeout(request, realm).await?;
     let status = response.status().as_u16();
+    let headers = response.headers().clone();
     let body = http::read_body(response, TOKEN_BYTES_MAX, realm).await?;
     if status != 200 {
-        return Err(match RegistryError::from_response(status, &body) {
+        return Err(match RegistryError::from_response(status, &headers, &body) {
             RegistryError::Denied(text) if login.is_some() => RegistryError::BadCredentials(text),
             other => other,
         });

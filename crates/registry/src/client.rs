@@ -22,7 +22,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of tag pages read for one repository.
 const TAG_PAGES_MAX: usize = 1000;
-const USER_AGENT: &str = concat!("skep/", env!("CARGO_PKG_VERSION"));
 const CONTENT_DIGEST: &str = "docker-content-digest";
 /// Maximum size of a registry's error response body.
 const ERROR_BODY_BYTES_MAX: u64 = 64 * 1024;
@@ -81,7 +80,7 @@ impl RegistryClient {
         let is_insecure = endpoint.trust != RegistryTlsPolicy::Known;
         let tls = tokio::task::spawn_blocking(move || tls_config::build_tls_config(&directory, is_insecure)).await;
         let tls = tls.map_err(|error| tls_error(&error.to_string()))??;
-        let http = build_http_client(endpoint, tls)?;
+        let http = build_http_client(tls)?;
         Ok(Self::connect(http, endpoint, reference, auth, access).await)
     }
 
@@ -93,7 +92,7 @@ impl RegistryClient {
         auth: Option<&RegistryAuth>,
         access: RequestedRepositoryScope,
     ) -> RegistryResult<Self> {
-        let http = build_http_client(endpoint, tls)?;
+        let http = build_http_client(tls)?;
         Ok(Self::connect(http, endpoint, reference, auth, access).await)
     }
 
@@ -270,14 +269,8 @@ pub fn tag_or_digest(reference: &ImageReference) -> String {
     reference.digest.clone().or_else(|| reference.tag.clone()).unwrap_or_else(|| "latest".to_owned())
 }
 
-fn build_http_client(endpoint: &RegistryEndpoint, tls: ClientConfig) -> RegistryResult<reqwest::Client> {
-    let mut builder = reqwest::Client::builder()
-        .connect_timeout(CONNECT_TIMEOUT)
-        .user_agent(USER_AGENT)
-        .tls_backend_preconfigured(tls);
-    if endpoint.is_loopback {
-        builder = builder.no_proxy();
-    }
+fn build_http_client(tls: ClientConfig) -> RegistryResult<reqwest::Client> {
+    let builder = skep_http_client::builder_with_tls(tls).connect_timeout(CONNECT_TIMEOUT);
     builder.build().map_err(|e| tls_error(&format_root_causes(&e)))
 }
 
@@ -325,16 +318,17 @@ pub(crate) async fn require_success_status(response: Response, url: &str) -> Reg
         return Ok(response);
     }
     let status = response.status().as_u16();
+    let headers = response.headers().clone();
     // The rest of a redirect's URL may hold a signature.
     let origin = response.url().origin();
     let is_redirected = url::Url::parse(url).is_ok_and(|asked| asked.origin() != origin);
     // If the body is unreadable or too large, the status alone describes the failure.
     let body = read_body(response, ERROR_BODY_BYTES_MAX, url).await.unwrap_or_default();
-    let failure = RegistryError::from_response(status, &body);
+    let failure = RegistryError::from_response(status, &headers, &body);
     // Some registries redirect all requests, so 401 and 404 keep their meaning.
     if is_redirected && !matches!(status, 401 | 404) {
         let text = format!("{}, to which the registry redirects: {failure}", origin.ascii_serialization());
-        return Err(RegistryError::Refused { status, text });
+        return Err(RegistryError::Refused { status, text, retry_after: failure.retry_after() });
     }
     Err(failure)
 }

@@ -52,8 +52,6 @@ pub struct RegistryEndpoint {
     /// `host[:port]`, followed by a mirror's path if it has one.
     pub place: String,
     pub trust: RegistryTlsPolicy,
-    /// Whether the registry is on this host, in which case no proxy is used.
-    pub is_loopback: bool,
     /// The directory of certificates for this registry.
     pub certificates: PathBuf,
     pub transfers: TransferLimits,
@@ -63,7 +61,7 @@ impl RegistrySettings {
     /// Returns the endpoint of the registry that a reference names.
     pub async fn endpoint_for_image(&self, reference: &ImageReference) -> RegistryEndpoint {
         if reference.registry == DOCKER_HUB {
-            return self.build_endpoint(DOCKER_HUB_HOST, RegistryTlsPolicy::Known, false);
+            return self.build_endpoint(DOCKER_HUB_HOST, RegistryTlsPolicy::Known);
         }
         let addresses = resolve_addresses(&reference.registry).await;
         self.endpoint_for_resolved_ips(reference, &addresses)
@@ -73,7 +71,7 @@ impl RegistrySettings {
     /// configured as insecure.
     pub fn endpoint_with_tls_policy(&self, reference: &ImageReference, trust: RegistryTlsPolicy) -> RegistryEndpoint {
         let host = if reference.registry == DOCKER_HUB { DOCKER_HUB_HOST } else { &reference.registry };
-        self.build_endpoint(host, trust, is_loopback(host))
+        self.build_endpoint(host, trust)
     }
 
     fn endpoint_for_resolved_ips(&self, reference: &ImageReference, addresses: &[IpAddr]) -> RegistryEndpoint {
@@ -81,17 +79,13 @@ impl RegistrySettings {
         let is_insecure = is_loopback(registry)
             || addresses.iter().any(IpAddr::is_loopback)
             || self.insecure.iter().any(|entry| matches_insecure_entry(entry, registry, addresses));
-        self.build_endpoint(
-            registry,
-            if is_insecure { RegistryTlsPolicy::Any } else { RegistryTlsPolicy::Known },
-            is_loopback(registry),
-        )
+        self.build_endpoint(registry, if is_insecure { RegistryTlsPolicy::Any } else { RegistryTlsPolicy::Known })
     }
 
-    fn build_endpoint(&self, place: &str, trust: RegistryTlsPolicy, is_loopback: bool) -> RegistryEndpoint {
+    fn build_endpoint(&self, place: &str, trust: RegistryTlsPolicy) -> RegistryEndpoint {
         let host = place.split('/').next().unwrap_or_default();
         let certificates = self.certificates.join(host);
-        RegistryEndpoint { place: place.to_owned(), trust, is_loopback, certificates, transfers: self.transfers }
+        RegistryEndpoint { place: place.to_owned(), trust, certificates, transfers: self.transfers }
     }
 
     /// Returns the mirrors to try before the registry itself.
@@ -109,7 +103,7 @@ impl RegistrySettings {
                 (_, true) => RegistryTlsPolicy::Any,
                 (_, false) => RegistryTlsPolicy::Known,
             };
-            self.build_endpoint(place, trust, is_loopback(host))
+            self.build_endpoint(place, trust)
         };
         mirrors.map(endpoint).collect()
     }
@@ -172,12 +166,9 @@ mod tests {
             RegistrySettings::default().endpoint_with_tls_policy(&ImageReference::parse(name).unwrap(), trust)
         };
         let local = origin("127.0.0.1:5000/a", RegistryTlsPolicy::Known);
-        assert_eq!(
-            (local.place.as_str(), local.trust, local.is_loopback),
-            ("127.0.0.1:5000", RegistryTlsPolicy::Known, true)
-        );
+        assert_eq!((local.place.as_str(), local.trust), ("127.0.0.1:5000", RegistryTlsPolicy::Known));
         let hub = origin("busybox", RegistryTlsPolicy::Any);
-        assert_eq!((hub.place.as_str(), hub.trust, hub.is_loopback), (DOCKER_HUB_HOST, RegistryTlsPolicy::Any, false));
+        assert_eq!((hub.place.as_str(), hub.trust), (DOCKER_HUB_HOST, RegistryTlsPolicy::Any));
     }
 
     #[test]

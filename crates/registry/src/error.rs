@@ -1,12 +1,18 @@
 //! Registry errors and their conversion to user-facing errors.
 
+use reqwest::header::HeaderMap;
 use serde::Deserialize;
 use skep_model::image::ImageReference;
 use skep_model::{Error, ErrorKind};
+use std::time::Duration;
 
 /// The result of a registry request.
 pub type RegistryResult<T> = Result<T, RegistryError>;
 
+/// The period of Docker Hub's limit of pulls.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(6 * 3600);
+/// A transfer that is asked to wait for longer fails instead.
+const TRANSFER_PAUSE_MAX: Duration = Duration::from_secs(60);
 const BODY_SHOWN_CHARACTERS: usize = 200;
 
 /// The reason why a registry request or a transfer failed.
@@ -26,7 +32,7 @@ pub enum RegistryError {
     NotFound { code: String, text: String },
     /// Any other unsuccessful response.
     #[error("{text}")]
-    Refused { status: u16, text: String },
+    Refused { status: u16, text: String, retry_after: Duration },
     /// The transferred content is too large, does not match its digest, or cannot be stored.
     #[error("{0}")]
     Content(Error),
@@ -68,7 +74,7 @@ struct ErrorResponseEntry {
 
 impl RegistryError {
     /// Creates a failure from an unsuccessful response.
-    pub(crate) fn from_response(status: u16, body: &[u8]) -> Self {
+    pub(crate) fn from_response(status: u16, headers: &HeaderMap, body: &[u8]) -> Self {
         let envelope: ErrorResponse = serde_json::from_slice(body).unwrap_or_default();
         let first = envelope.errors.first();
         let code = first.map(|error| error.code.clone()).unwrap_or_default();
@@ -83,7 +89,10 @@ impl RegistryError {
         match status {
             401 | 403 => Self::Denied(text),
             404 => Self::NotFound { code, text },
-            _ => Self::Refused { status, text },
+            _ => {
+                let retry_after = skep_http_client::retry_after(headers, RETRY_AFTER_MAX).unwrap_or_default();
+                Self::Refused { status, text, retry_after }
+            }
         }
     }
 
@@ -92,11 +101,18 @@ impl RegistryError {
         Self::Content(Error::invalid(message))
     }
 
+    /// Returns how long the registry has asked to wait, or zero.
+    pub fn retry_after(&self) -> Duration {
+        if let Self::Refused { retry_after, .. } = self { *retry_after } else { Duration::ZERO }
+    }
+
     /// Whether the failure is transient and worth retrying.
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Unreachable(_) => true,
-            Self::Refused { status, .. } => *status >= 500 || matches!(status, 408 | 429),
+            Self::Refused { status, retry_after, .. } => {
+                matches!(status, 408 | 429 | 500..) && *retry_after <= TRANSFER_PAUSE_MAX
+            }
             Self::Denied(_)
             | Self::BadCredentials(_)
             | Self::NotFound { .. }
@@ -153,7 +169,8 @@ mod tests {
 
     fn check(status: u16, body: &str, kind: ErrorKind, text: &str) {
         let reference = ImageReference::parse("127.0.0.1:5000/a:1").unwrap();
-        let error = RegistryError::from_response(status, body.as_bytes()).into_pull_error(&reference);
+        let error =
+            RegistryError::from_response(status, &HeaderMap::new(), body.as_bytes()).into_pull_error(&reference);
         assert_eq!((error.kind, error.message.as_str()), (kind, text));
     }
 

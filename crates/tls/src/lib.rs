@@ -63,15 +63,15 @@ pub enum ServerTrustPolicy {
 /// Builds a TLS client configuration.
 ///
 /// # Errors
-/// The certificate and key do not match, or there is no certificate authority at all.
+/// The certificate and key do not match.
 pub fn build_client_config(trust: ServerTrustPolicy, own: Option<TlsIdentity>) -> Result<ClientConfig> {
     let provider = Arc::new(ring::default_provider());
     let known = match trust {
         ServerTrustPolicy::AnyServer => None,
-        ServerTrustPolicy::These(certificates) => Some(TrustStore::new(certificates, &provider)?),
+        ServerTrustPolicy::These(certificates) => Some(TrustStore::new(certificates, &provider)),
         ServerTrustPolicy::SystemAnd(mut certificates) => {
             certificates.extend(rustls_native_certs::load_native_certs().certs);
-            Some(TrustStore::new(certificates, &provider)?)
+            Some(TrustStore::new(certificates, &provider))
         }
     };
     let verifier = Arc::new(TrustStoreVerifier::new(known, &provider));

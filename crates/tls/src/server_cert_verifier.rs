@@ -7,7 +7,6 @@ use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_sig
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, RootCertStore, SignatureScheme};
-use skep_model::{Error, Result};
 use std::sync::Arc;
 
 #[derive(Debug)]
@@ -30,24 +29,19 @@ impl TrustStoreVerifier {
 /// verification does not accept a CA certificate as a server's own certificate.
 #[derive(Debug)]
 pub(crate) struct TrustStore {
-    signed: Arc<WebPkiServerVerifier>,
+    /// `None` if no certificate is usable. That fails only a handshake, because a client may never need one.
+    signed: Option<Arc<WebPkiServerVerifier>>,
     certificates: Vec<CertificateDer<'static>>,
 }
 
 impl TrustStore {
     /// Creates a verifier that trusts `certificates`.
-    ///
-    /// # Errors
-    /// There is no usable certificate.
-    pub(crate) fn new(certificates: Vec<CertificateDer<'static>>, provider: &Arc<CryptoProvider>) -> Result<Self> {
+    pub(crate) fn new(certificates: Vec<CertificateDer<'static>>, provider: &Arc<CryptoProvider>) -> Self {
         let mut roots = RootCertStore::empty();
         // System stores can contain unparsable certificates; skip them.
         roots.add_parsable_certificates(certificates.iter().cloned());
         let signed = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build();
-        let signed = signed.map_err(|_| {
-            Error::invalid("cannot set up TLS: no certificate authority is known. Install ca-certificates, or name one")
-        })?;
-        Ok(Self { signed, certificates })
+        Self { signed: signed.ok(), certificates }
     }
 }
 
@@ -59,9 +53,12 @@ impl ServerCertVerifier for TrustStoreVerifier {
         server_name: &ServerName<'_>,
         ocsp_response: &[u8],
         now: UnixTime,
-    ) -> std::result::Result<ServerCertVerified, rustls::Error> {
+    ) -> Result<ServerCertVerified, rustls::Error> {
         let Some(known) = &self.known else { return Ok(ServerCertVerified::assertion()) };
-        let outcome = known.signed.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
+        let signed = known.signed.as_ref().ok_or_else(|| {
+            rustls::Error::General("no certificate authority is known. Install ca-certificates, or name one".into())
+        })?;
+        let outcome = signed.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
         // A different CA with the same name results in `BadSignature`.
         let is_unsigned = matches!(
             outcome,
@@ -82,7 +79,7 @@ impl ServerCertVerifier for TrustStoreVerifier {
         message: &[u8],
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
-    ) -> std::result::Result<HandshakeSignatureValid, rustls::Error> {
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
         verify_tls12_signature(message, certificate, signature, &self.algorithms)
     }
 
@@ -91,7 +88,7 @@ impl ServerCertVerifier for TrustStoreVerifier {
         message: &[u8],
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
-    ) -> std::result::Result<HandshakeSignatureValid, rustls::Error> {
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
         verify_tls13_signature(message, certificate, signature, &self.algorithms)
     }
 

@@ -44,13 +44,16 @@ impl Message<'_> {
         let json =
             |body: Value| Payload { headers: vec![("content-type", "application/json")], body: body.to_string() };
         match format {
-            MessageFormat::Json => {
-                let alerts: Vec<Value> = self.notifications.iter().map(to_json).collect();
-                json(json!({
-                    "swarm": self.swarm, "text": self.text(str::to_owned), "alerts": alerts, "dropped": self.dropped,
-                    "link": self.link,
-                }))
+            MessageFormat::Json => json(self.to_json()),
+            MessageFormat::Teams => {
+                // The same hosts serve users' own workflows, which read the fields of the JSON format.
+                let mut body = self.to_json();
+                body["type"] = "message".into();
+                body["attachments"] = json!([adaptive_card(&self.text(str::to_owned))]);
+                json(body)
             }
+            // Google Chat refuses every field that it does not know.
+            MessageFormat::GoogleChat => json(json!({"text": self.text(escape_for_google_chat)})),
             MessageFormat::Slack => json(json!({"text": self.text(escape_for_slack), "mrkdwn": false})),
             MessageFormat::Discord => {
                 json(json!({"content": self.text(escape_for_discord), "allowed_mentions": {"parse": []}}))
@@ -65,6 +68,14 @@ impl Message<'_> {
                 Payload { headers, body: self.text(str::to_owned) }
             }
         }
+    }
+
+    fn to_json(&self) -> Value {
+        let alerts: Vec<Value> = self.notifications.iter().map(to_json).collect();
+        json!({
+            "swarm": self.swarm, "text": self.text(str::to_owned), "alerts": alerts, "dropped": self.dropped,
+            "link": self.link,
+        })
     }
 
     fn text(&self, escape: fn(&str) -> String) -> String {
@@ -125,6 +136,21 @@ fn to_json(one: &Notification) -> Value {
     })
 }
 
+/// Teams accepts a message without such an attachment, but never shows it. Unlike a `TextBlock`, a `TextRun` has no markup.
+fn adaptive_card(text: &str) -> Value {
+    let block = |line| json!({"type": "RichTextBlock", "inlines": [{"type": "TextRun", "text": line}]});
+    let body: Vec<Value> = text.lines().filter(|line| !line.is_empty()).map(block).collect();
+    json!({
+        "contentType": "application/vnd.microsoft.card.adaptive",
+        "content": {"type": "AdaptiveCard", "version": "1.2", "body": body},
+    })
+}
+
+/// Google Chat has no escapes, so the characters of mentions, links and code are replaced by similar ones.
+fn escape_for_google_chat(text: &str) -> String {
+    text.replace('<', "‹").replace('>', "›").replace('`', "'")
+}
+
 fn escape_for_slack(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
@@ -169,5 +195,18 @@ mod tests {
         assert!(text.len() <= 2000 && text.contains("Cause: "), "{text}");
         let shown = text.matches("PROBLEM").count();
         assert!(text.ends_with(&format!("\n{} more are left out. Next: skep alert ls", 100 - shown)), "{text}");
+    }
+
+    #[test]
+    fn teams_gets_a_card_and_google_chat_nothing_but_text() {
+        let notifications = &[problem("<users/all>")];
+        let message = Message { swarm: "live", link: "", notifications, dropped: 0 };
+        let body = |format| serde_json::from_str::<Value>(&message.render(format).body).unwrap();
+        let teams = body(MessageFormat::Teams);
+        assert_eq!([&teams["type"], &teams["swarm"]], ["message", "live"]);
+        let run = &teams["attachments"][0]["content"]["body"][1]["inlines"][0];
+        assert_eq!(*run, json!({"type": "TextRun", "text": "Cause: <users/all>"}));
+        let text = "[live] PROBLEM: service shop_web is in a crash loop\nCause: ‹users/all›\nNext: skep alert ls";
+        assert_eq!(body(MessageFormat::GoogleChat), json!({"text": text}));
     }
 }

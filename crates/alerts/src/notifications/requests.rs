@@ -2,13 +2,13 @@
 
 use super::messages::Payload;
 use crate::settings::origin;
-use http::header::RETRY_AFTER;
-use reqwest::{Client, RequestBuilder};
+use reqwest::{Client, RequestBuilder, Response};
 use skep_identity::root_cause_message;
 use skep_jobs::build_http_client;
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
+const BODY_BYTES_MAX: usize = 4096;
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(900);
 
 pub(super) struct RequestFailure {
@@ -36,7 +36,7 @@ async fn send(url: &str, build: impl FnOnce(Client) -> RequestBuilder) -> Result
         .map_err(|error| failure(format!("cannot be reached: {}", root_cause_message(&error.without_url()))))?;
     let status = response.status();
     if status.is_success() {
-        return Ok(());
+        return refusal_in_body(&read_start(response).await).map_or(Ok(()), |reason| Err(failure(reason.into())));
     }
     let advice = match status.as_u16() {
         300..400 => ": give the URL to which it redirects",
@@ -44,7 +44,50 @@ async fn send(url: &str, build: impl FnOnce(Client) -> RequestBuilder) -> Result
         401 | 403 | 404 | 410 => ": check the URL and its token",
         _ => "",
     };
-    let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
-    let retry_after = Duration::from_secs(seconds.unwrap_or(0)).min(RETRY_AFTER_MAX);
+    let retry_after = skep_http_client::retry_after(response.headers(), RETRY_AFTER_MAX).unwrap_or_default();
     Err(RequestFailure { retry_after, ..failure(format!("responds with {status}{advice}")) })
+}
+
+/// A body that breaks off is no failure, because the status has already confirmed the delivery.
+async fn read_start(mut response: Response) -> Vec<u8> {
+    let mut body = Vec::new();
+    while body.len() < BODY_BYTES_MAX
+        && let Ok(Some(chunk)) = response.chunk().await
+    {
+        body.extend_from_slice(&chunk);
+    }
+    body
+}
+
+/// Recognises the failures that Healthchecks, Slack's API and others report with the status 200.
+fn refusal_in_body(body: &[u8]) -> Option<&'static str> {
+    match body.trim_ascii() {
+        b"OK (not found)" => Some("does not know this check: correct the URL"),
+        b"OK (rate limited)" => Some("has ignored the request, because it gets too many for this check"),
+        other => {
+            let document: serde_json::Value = serde_json::from_slice(other).ok()?;
+            (document["ok"] == false).then_some("responds with \"ok\": false: check the URL, its token and --format")
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_failure_with_the_status_200_is_no_delivery() {
+        let refused = ["OK (not found)", "OK (rate limited)\n", r#"{"ok":false,"error":"not_authed"}"#];
+        for body in ["", "OK", "1", r#"{"ok":true}"#].into_iter().chain(refused) {
+            let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+            let url = format!("http://{}/ping", listener.local_addr().unwrap());
+            std::thread::spawn(move || {
+                use std::io::{BufRead, BufReader, Write};
+                let (mut stream, _) = listener.accept().unwrap();
+                BufReader::new(&stream).lines().map(Result::unwrap).find(String::is_empty).unwrap();
+                write!(stream, "HTTP/1.0 200 OK\r\n\r\n{body}").unwrap();
+            });
+            assert_eq!(get(&url).await.is_err(), refused.contains(&body), "{body}");
+        }
+    }
 }

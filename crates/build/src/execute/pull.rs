@@ -50,7 +50,7 @@ impl StageBuilder<'_> {
         let platform = (!platform.is_empty()).then_some(platform);
         let pulled = self.output.run_pull_and_report_progress(|progress| async {
             tokio::select! {
-                pulled = images.pull_with_options(&name, platform, is_named, None, auth, progress) => Some(pulled),
+                pulled = images.pull_with_options(&name, platform, is_named, auth, progress) => Some(pulled),
                 () = self.build.stopped.cancelled() => None,
             }
         });

@@ -5,7 +5,7 @@ use super::{dns, hosts_to_order};
 use crate::DIRECTORY_LABEL;
 use crate::details::CertificateDetails;
 use crate::orders::context::OrderContext;
-use crate::records::read_record;
+use crate::records::{order_secret_name, read_record};
 use crate::status::host_of_acme_certificate;
 use skep_jobs::TICK;
 use skep_manager::control::RecordChanges;
@@ -87,6 +87,7 @@ fn retire(changes: &mut RecordChanges<'_>, host: &str) -> Result<Option<Timestam
         record.finish_request("the host no longer has a route that needs the certificate");
     }
     changes.remove_secret(&challenge_secret_name(host));
+    changes.remove_secret(&order_secret_name(host));
     let secret =
         changes.secret(&certificate_secret_name(host)).filter(|one| one.spec.labels.contains_key(DIRECTORY_LABEL));
     let mut kept_until = None;

@@ -28,7 +28,7 @@ pub(crate) struct AlertConfigFlags {
     #[arg(long, value_name = "URL")]
     pub(crate) webhook: Option<String>,
     /// Form of the messages (default: by the webhook's host name)
-    #[arg(long, value_parser = one_of(&["json", "slack", "discord", "ntfy"]))]
+    #[arg(long, value_parser = one_of(&["json", "slack", "discord", "ntfy", "teams", "google-chat"]))]
     pub(crate) format: Option<String>,
     /// URL that the leader requests every minute; - reads it from standard input, and '' removes it
     #[arg(long, value_name = "URL")]

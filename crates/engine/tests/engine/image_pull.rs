@@ -405,3 +405,37 @@ async fn a_pull_that_was_broken_off_goes_on_where_it_ended_with_a_new_daemon() {
     let left = std::fs::read_dir(dir.path().join("image/partial")).unwrap().count();
     assert_eq!(left, 0);
 }
+
+#[tokio::test]
+async fn an_index_inside_an_index_is_followed() {
+    let mut remote = remote("content", "amd64");
+    let index = |digest: &str| format!(r#"{{"schemaVersion":2,"manifests":[{{"digest":"{digest}","size":1}}]}}"#);
+    let inner = index(&remote.manifest).into_bytes();
+    remote.parts.insert("/v2/a/manifests/1".into(), index(&sha256(&inner)).into_bytes());
+    remote.parts.insert(format!("/v2/a/manifests/{}", sha256(&inner)), inner);
+    let fake = Fake::start(move |request| remote.find(request)).await;
+    let name = format!("{}/a:1", fake.address);
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path()).await;
+    assert!(store.fetch_image_volume_paths(&name, None).await.unwrap().is_empty());
+    let (progress, _lines) = listen();
+    let image = store.pull(&name, None, None, progress).await.unwrap();
+    assert_eq!(std::fs::read(store.layer_dirs(&image.id).unwrap()[0].join("file")).unwrap(), b"content");
+}
+
+#[tokio::test]
+async fn a_layer_is_not_requested_again_before_a_long_retry_after() {
+    let remote = remote("content", "amd64");
+    let layer = format!("GET /v2/a/blobs/{}", remote.layer);
+    let refused = layer.clone();
+    let fake = Fake::start(move |request| match request.line == refused {
+        true => Response { headers: vec![("Retry-After".into(), "900".into())], ..respond(429, "") },
+        false => remote.find(request),
+    })
+    .await;
+    let dir = tempfile::tempdir().unwrap();
+    let (progress, _lines) = listen();
+    let store = open(dir.path()).await;
+    let pulled = store.pull_preferring_peer_layers(&format!("{}/a:1", fake.address), None, None, progress).await;
+    assert_eq!((pulled.unwrap_err().retry_after.as_secs(), fake.count(&layer)), (900, 1));
+}

@@ -180,7 +180,7 @@ async fn fetch_blob_with_retries(
         if !failure.is_transient() || attempt >= client.transfers.attempts_max || tries >= ATTEMPTS_TOTAL_MAX {
             return Err(failure);
         }
-        let pause = retry_delay(attempt);
+        let pause = retry_delay(attempt).max(failure.retry_after());
         tracing::info!(layer = id, %failure, attempt, "a layer download was interrupted and will be resumed");
         try_report_progress(progress, id, &format!("Retrying in {} seconds", pause.as_secs().max(1)), 0, 0)?;
         tokio::time::sleep(pause).await;

@@ -7,6 +7,7 @@ pub(crate) mod plugin;
 mod pull;
 mod push;
 
+pub use pull::PullFailure;
 pub(crate) use pull::{ImagePull, pull_image};
 pub(crate) use push::{push_plugin, push_tag};
 
@@ -143,21 +144,22 @@ async fn query_descriptor(
 async fn query_image_volume_paths(
     store: Arc<ContentStore>,
     client: RegistryClient,
-    wanted: String,
+    mut wanted: String,
 ) -> RegistryResult<BTreeSet<String>> {
-    let mut document = manifest::parse_manifest_or_list(&fetch_manifest(&store, &client, &wanted).await?.body)?;
-    if let ManifestOrList::List(list) = &document {
-        let platform = manifest::Platform::parse("")?;
-        let Some(chosen) = list.best_match_for_platform(&platform).or_else(|| list.manifests.first()) else {
-            return Ok(BTreeSet::new());
-        };
-        let digest = chosen.digest.to_string();
-        document = manifest::parse_manifest_or_list(&fetch_manifest(&store, &client, &digest).await?.body)?;
+    let platform = manifest::Platform::parse("")?;
+    for _ in 0..manifest::NESTING_MAX {
+        match manifest::parse_manifest_or_list(&fetch_manifest(&store, &client, &wanted).await?.body)? {
+            ManifestOrList::Image(image) => {
+                let config = ImageConfig::parse(&client.fetch_small_blob(&image.config.digest).await?)?;
+                return Ok(config.config.to_container_config().volumes);
+            }
+            ManifestOrList::List(list) => match list.best_match_for_platform(&platform).or(list.manifests.first()) {
+                Some(chosen) => wanted = chosen.digest.to_string(),
+                None => return Ok(BTreeSet::new()),
+            },
+        }
     }
-    let ManifestOrList::Image(image) = document else {
-        return Err(RegistryError::Other(Error::invalid("manifest list inside a manifest list")));
-    };
-    Ok(ImageConfig::parse(&client.fetch_small_blob(&image.config.digest).await?)?.config.to_container_config().volumes)
+    Err(manifest::nesting_error().into())
 }
 
 /// Sends a progress report. Fails with `Cancelled` if the receiver was dropped.

@@ -35,12 +35,26 @@ pub(crate) struct ImagePull<'a> {
     pub(crate) now: Timestamp,
 }
 
+/// A failed pull, for a caller that tries again by itself.
+#[derive(Debug)]
+pub struct PullFailure {
+    pub error: Error,
+    /// How long the registry has asked to wait, or zero.
+    pub retry_after: Duration,
+}
+
+impl From<Error> for PullFailure {
+    fn from(error: Error) -> Self {
+        Self { error, retry_after: Duration::ZERO }
+    }
+}
+
 /// Pulls an image, trying mirrors first, and returns its ID.
 pub(crate) fn pull_image<'a>(
     pull: ImagePull<'a>,
     registries: &'a RegistrySettings,
     auth: Option<&'a RegistryAuth>,
-) -> BoxFuture<'a, Result<Digest>> {
+) -> BoxFuture<'a, Result<Digest, PullFailure>> {
     Box::pin(async move {
         let store = pull.store;
         let reference = pull.reference;
@@ -48,7 +62,7 @@ pub(crate) fn pull_image<'a>(
             // Credentials are for the registry, not for its mirrors.
             match pull.pull_from_registry_or_mirror(&mirror, None).await {
                 Ok(id) => return Ok(id),
-                Err(RegistryError::Cancelled) => return Err(RegistryError::Cancelled.into_error_without_image_name()),
+                Err(RegistryError::Cancelled) => return Err(Error::from(RegistryError::Cancelled).into()),
                 Err(failure) => {
                     tracing::warn!(mirror = mirror.place, %failure, "a request to a registry mirror failed")
                 }
@@ -58,7 +72,10 @@ pub(crate) fn pull_image<'a>(
         if outcome.is_err() {
             remove_transfer_leftovers(store).await;
         }
-        outcome.map_err(|failure| failure.into_pull_error(reference))
+        outcome.map_err(|failure| PullFailure {
+            retry_after: failure.retry_after(),
+            error: failure.into_pull_error(reference),
+        })
     })
 }
 
@@ -122,30 +139,22 @@ impl ImagePull<'_> {
     async fn resolve_platform_manifest(
         &self,
         client: &RegistryClient,
-        found: FetchedManifest,
+        mut found: FetchedManifest,
         bodies: &mut Vec<Vec<u8>>,
     ) -> RegistryResult<Manifest> {
-        let list = match manifest::parse_manifest_or_list(&found.body)? {
-            ManifestOrList::Image(manifest) => return require_image_manifest(manifest),
-            ManifestOrList::List(list) => list,
-        };
-        let platform = match &self.platform {
-            Some(platform) => platform.clone(),
-            None => Platform::parse("")?,
-        };
-        let chosen = list.best_match_for_platform(&platform).ok_or_else(|| {
-            let variant = if platform.variant.is_empty() { "" } else { "/" };
-            RegistryError::Other(Error::not_found(format!(
-                "no matching manifest for {}/{}{variant}{} in the manifest list entries",
-                platform.os, platform.architecture, platform.variant
-            )))
-        })?;
-        let found = fetch_manifest(self.store, client, &chosen.digest.to_string()).await?;
-        bodies.push(found.body.clone());
-        match manifest::parse_manifest_or_list(&found.body)? {
-            ManifestOrList::Image(manifest) => require_image_manifest(manifest),
-            ManifestOrList::List(_) => Err(ImageError::Archive("manifest list inside a manifest list".into()).into()),
+        let platform = self.platform.clone().map_or_else(|| Platform::parse(""), Ok)?;
+        for _ in 0..manifest::NESTING_MAX {
+            let list = match manifest::parse_manifest_or_list(&found.body)? {
+                ManifestOrList::Image(manifest) => return require_image_manifest(manifest),
+                ManifestOrList::List(list) => list,
+            };
+            let missing =
+                || Error::not_found(format!("no matching manifest for {platform} in the manifest list entries"));
+            let chosen = list.best_match_for_platform(&platform).ok_or_else(missing)?;
+            found = fetch_manifest(self.store, client, &chosen.digest.to_string()).await?;
+            bodies.push(found.body.clone());
         }
+        Err(manifest::nesting_error().into())
     }
 
     /// Downloads the config and layers and adds the image to the store.

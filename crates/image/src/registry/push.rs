@@ -282,7 +282,7 @@ impl ImagePush<'_> {
             if !failure.is_transient() || attempt >= self.client.transfers.attempts_max {
                 return Err(failure);
             }
-            let pause = retry_delay(attempt);
+            let pause = retry_delay(attempt).max(failure.retry_after());
             report_progress(self.progress, Some(id), &format!("Retrying in {} seconds", pause.as_secs().max(1)), 0, 0)
                 .await?;
             tokio::time::sleep(pause).await;

@@ -2,6 +2,7 @@
 //! challenges, so the CA may reach any of them.
 
 mod account;
+mod open_order;
 mod renewal_info;
 mod transport;
 
@@ -13,8 +14,8 @@ use crate::dns_provider::PROPAGATION_TIMEOUT_MAX;
 use crate::hosts::Challenge;
 use crate::orders::context::OrderContext;
 use instant_acme::{
-    Account, AuthorizationStatus, CertificateIdentifier, ChallengeType, Identifier, KeyAuthorization, NewOrder, Order,
-    OrderStatus, Problem, RetryPolicy,
+    Account, AuthorizationStatus, CertificateIdentifier, ChallengeStatus, ChallengeType, Identifier, KeyAuthorization,
+    NewOrder, Order, OrderStatus, Problem,
 };
 use rcgen::{CertificateParams, CustomExtension, DistinguishedName, KeyPair};
 use skep_identity::root_cause_message;
@@ -24,14 +25,16 @@ use skep_model::certificate_orders::schedule::{OrderFailure, OrderStage};
 use skep_model::https_routing::challenge_secret_name;
 use skep_model::secret::SecretSpec;
 use skep_model::{Error, Result};
+use skep_recurring::Backoff;
 use std::time::Duration;
 use tokio::time::timeout;
 use transport::Transport;
 
-/// Timeout for the CA's validation, and separately for its signing.
-const STEP_TIMEOUT: Duration = Duration::from_secs(90);
-/// Timeout for an order, not counting the propagation of a TXT record.
-const ORDER_TIMEOUT: Duration = Duration::from_secs(300);
+/// Timeout for an attempt, not counting the propagation of a TXT record. The next attempt goes on with the same order.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(600);
+const POLL_INTERVALS: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(4));
+/// How many polls in a row may fail before the attempt ends.
+const FAILED_POLLS_MAX: u32 = 8;
 
 pub(super) struct IssuedCertificate {
     /// The chain and its new private key.
@@ -53,11 +56,14 @@ pub(super) async fn order_certificate(
     let transport = Transport::new(&context.acme).map_err(|error| failure(error, OrderStage::NoOrder, None))?;
     let txt_record_lock = context.locks.txt_record(host).await;
     let (_alone, time_limit) = match challenge {
-        Challenge::Dns(_) => (Some(txt_record_lock.lock().await), ORDER_TIMEOUT + PROPAGATION_TIMEOUT_MAX),
-        Challenge::Http | Challenge::TlsAlpn => (None, ORDER_TIMEOUT),
+        Challenge::Dns(_) => (Some(txt_record_lock.lock().await), ATTEMPT_TIMEOUT + PROPAGATION_TIMEOUT_MAX * 2),
+        Challenge::Http | Challenge::TlsAlpn => (None, ATTEMPT_TIMEOUT),
     };
-    let mut attempt = Attempt { context, host, challenge, transport, stage: OrderStage::NoOrder };
+    let mut attempt = Attempt { context, host, challenge, transport, stage: OrderStage::NoOrder, is_refused: false };
     let outcome = timeout(time_limit, Box::pin(attempt.run(replaced))).await;
+    if attempt.is_refused {
+        open_order::remove(context, host).await;
+    }
     match challenge {
         Challenge::Http => {}
         Challenge::Dns(_) => Box::pin(dns::remove_txt_record(context, host)).await,
@@ -65,7 +71,8 @@ pub(super) async fn order_certificate(
             .await
             .unwrap_or_else(|error| tracing::warn!(host, %error, "cannot remove the certificate of a challenge")),
     }
-    outcome.unwrap_or_else(|_| Err(Error::unavailable("no response in time"))).map_err(|error| {
+    let undecided = |_| Err(Error::unavailable("the CA has not decided yet; the next attempt asks for the same order"));
+    outcome.unwrap_or_else(undecided).map_err(|error| {
         let retry_after = attempt.transport.throttle().map(|throttle| throttle.scope(host));
         // Later errors are about the name, and the URL would crowd them out of a table's column.
         let error = if attempt.stage == OrderStage::NoOrder { error.context(&context.acme.directory) } else { error };
@@ -84,22 +91,53 @@ struct Attempt<'a> {
     challenge: &'a Challenge,
     transport: Transport,
     stage: OrderStage,
+    /// Whether the order can no longer yield a certificate.
+    is_refused: bool,
 }
 
 impl Attempt<'_> {
     async fn run(&mut self, replaced: Option<&CertificateDetails>) -> Result<IssuedCertificate> {
         let mut account = account::load_or_create(self.context, &self.transport, None).await?;
-        let mut placed = self.place_order(&account, replaced).await;
-        if placed.as_ref().is_err_and(account::is_lost) {
-            account = account::load_or_create(self.context, &self.transport, Some(&account)).await?;
-            placed = self.place_order(&account, None).await;
+        let (mut order, key) = match self.resume_order(&account).await? {
+            Some(open) => open,
+            None => self.begin_order(&mut account, replaced).await?,
+        };
+        self.stage = OrderStage::Ordered;
+        if order.state().status == OrderStatus::Pending {
+            self.answer_challenges(&account, &mut order).await?;
+            self.wait_for_validation(&mut order).await?;
         }
-        let mut order = placed.map_err(acme_error)?;
+        self.finalize(&mut order, &key).await
+    }
+
+    /// Returns the order of an earlier attempt with its key, if the CA still has it.
+    async fn resume_order(&self, account: &Account) -> Result<Option<(Order, KeyPair)>> {
+        let Some((url, key)) = open_order::load(self.context, self.host, self.challenge) else { return Ok(None) };
+        match account.order(url).await {
+            Ok(mut order) => Ok((order.state().status != OrderStatus::Invalid).then_some((order, key))),
+            Err(instant_acme::Error::Api(problem)) => {
+                tracing::debug!(%problem, "an earlier order is gone");
+                Ok(None)
+            }
+            Err(error) => Err(acme_error(error)),
+        }
+    }
+
+    async fn begin_order(
+        &mut self,
+        account: &mut Account,
+        replaced: Option<&CertificateDetails>,
+    ) -> Result<(Order, KeyPair)> {
+        let mut placed = self.place_order(account, replaced).await;
+        if placed.as_ref().is_err_and(account::is_lost) {
+            *account = account::load_or_create(self.context, &self.transport, Some(account)).await?;
+            placed = self.place_order(account, None).await;
+        }
+        let order = placed.map_err(acme_error)?;
         self.stage = OrderStage::Ordered;
-        self.answer_challenges(&account, &mut order).await?;
-        self.wait_for_validation(&mut order).await?;
-        self.stage = OrderStage::Ordered;
-        self.finalize(&mut order).await
+        let key = KeyPair::generate().map_err(rcgen_error)?;
+        open_order::save(self.context, self.host, self.challenge, order.url(), &key).await?;
+        Ok((order, key))
     }
 
     async fn place_order(
@@ -128,17 +166,20 @@ impl Attempt<'_> {
             Challenge::TlsAlpn => ChallengeType::TlsAlpn01,
             Challenge::Dns(_) => ChallengeType::Dns01,
         };
-        let not_offered = || Error::unavailable(format!("it offers no {} challenge", self.challenge.name()));
+        let name = self.challenge.name();
+        let not_offered = || Error::unavailable(format!("it offers no {name} challenge"));
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
-            let mut authorization = authorization.map_err(acme_error)?;
+            let mut authorization = authorization.map_err(|error| self.note_error(error))?;
             if authorization.status == AuthorizationStatus::Pending {
                 let mut offered = authorization.challenge(kind.clone()).ok_or_else(not_offered)?;
                 self.publish_response(account, &offered.key_authorization()).await?;
-                self.stage = OrderStage::Validating;
+                if offered.status != ChallengeStatus::Pending {
+                    continue;
+                }
                 // A fast CA reports a failed validation already in this response.
                 offered.set_ready().await.map_err(|error| match error {
-                    instant_acme::Error::Api(_) => self.validation_error(&acme_error(error).message),
+                    instant_acme::Error::Api(_) => self.fail_validation(&acme_error(error).message),
                     error => acme_error(error),
                 })?;
             }
@@ -170,12 +211,12 @@ impl Attempt<'_> {
         }
     }
 
-    async fn wait_for_validation(&self, order: &mut Order) -> Result<()> {
-        let reason = match order.poll_ready(&RetryPolicy::new().timeout(STEP_TIMEOUT)).await {
-            Ok(OrderStatus::Ready) => return Ok(()),
-            Ok(status) => format!("the order is {status:?}"),
-            Err(error) => acme_error(error).message,
-        };
+    async fn wait_for_validation(&mut self, order: &mut Order) -> Result<()> {
+        self.poll_while(order, OrderStatus::Pending).await?;
+        if order.state().status != OrderStatus::Invalid {
+            return Ok(());
+        }
+        let reason = reason_of_invalid(order);
         // The challenge has more error detail than the order.
         let mut detail = None;
         if let Some(Ok(mut authorization)) = order.authorizations().next().await
@@ -183,10 +224,38 @@ impl Attempt<'_> {
         {
             detail = state.challenges.iter().find_map(|challenge| challenge.error.as_ref()?.detail.clone());
         }
-        Err(self.validation_error(&detail.unwrap_or(reason)))
+        Err(self.fail_validation(&detail.unwrap_or(reason)))
     }
 
-    fn validation_error(&self, reason: &str) -> Error {
+    /// The library's own polling doubles its pause without a limit, and ends at the first error.
+    async fn poll_while(&mut self, order: &mut Order, status: OrderStatus) -> Result<()> {
+        let mut intervals = POLL_INTERVALS;
+        let mut failures = 0;
+        while order.state().status == status {
+            tokio::time::sleep(intervals.next_delay().max(self.transport.poll_delay())).await;
+            match order.refresh().await {
+                Ok(_) => failures = 0,
+                Err(instant_acme::Error::Other(error))
+                    if failures < FAILED_POLLS_MAX && self.transport.throttle().is_none() =>
+                {
+                    tracing::debug!(%error, "cannot read the state of an order");
+                    failures += 1;
+                }
+                Err(error) => return Err(self.note_error(error)),
+            }
+        }
+        Ok(())
+    }
+
+    /// A problem that the CA names ends the order. The transport reports server errors and limits as other errors.
+    fn note_error(&mut self, error: instant_acme::Error) -> Error {
+        self.is_refused |= matches!(error, instant_acme::Error::Api(_));
+        acme_error(error)
+    }
+
+    fn fail_validation(&mut self, reason: &str) -> Error {
+        self.stage = OrderStage::Validating;
+        self.is_refused = true;
         let advice = match self.challenge {
             Challenge::Http => "the name must lead to port 80 of a node",
             Challenge::TlsAlpn => "the name must lead to port 443 of a node, with nothing in front that ends TLS",
@@ -195,18 +264,31 @@ impl Attempt<'_> {
         Error::unavailable(format!("{reason}; {advice}"))
     }
 
-    async fn finalize(&self, order: &mut Order) -> Result<IssuedCertificate> {
-        let key = KeyPair::generate().map_err(rcgen_error)?;
-        let mut subject = CertificateParams::new([self.host.to_owned()]).map_err(rcgen_error)?;
-        subject.distinguished_name = DistinguishedName::new();
-        let request = subject.serialize_request(&key).map_err(rcgen_error)?;
-        order.finalize_csr(request.der()).await.map_err(acme_error)?;
-        let chain = order.poll_certificate(&RetryPolicy::new().timeout(STEP_TIMEOUT)).await.map_err(acme_error)?;
+    async fn finalize(&mut self, order: &mut Order, key: &KeyPair) -> Result<IssuedCertificate> {
+        if order.state().status == OrderStatus::Ready {
+            let mut subject = CertificateParams::new([self.host.to_owned()]).map_err(rcgen_error)?;
+            subject.distinguished_name = DistinguishedName::new();
+            let request = subject.serialize_request(key).map_err(rcgen_error)?;
+            order.finalize_csr(request.der()).await.map_err(|error| self.note_error(error))?;
+            self.poll_while(order, OrderStatus::Ready).await?;
+        }
+        self.poll_while(order, OrderStatus::Processing).await?;
+        if order.state().status == OrderStatus::Invalid {
+            self.is_refused = true;
+            return Err(Error::unavailable(reason_of_invalid(order)));
+        }
+        let chain = order.certificate().await.map_err(|error| self.note_error(error))?.unwrap_or_default();
         let pem = format!("{}\n{}", chain.trim_end(), key.serialize_pem());
         let details = CertificateDetails::from_chain_and_key(pem.as_bytes());
+        self.is_refused = details.is_err();
         let details = details.map_err(|error| error.context("the issued certificate cannot be used"))?;
         Ok(IssuedCertificate { pem, details })
     }
+}
+
+fn reason_of_invalid(order: &mut Order) -> String {
+    let problem = order.state().error.clone().map(instant_acme::Error::Api);
+    problem.map_or_else(|| "the order is invalid".to_owned(), |problem| acme_error(problem).message)
 }
 
 fn acme_error(error: instant_acme::Error) -> Error {

@@ -10,19 +10,23 @@ use skep_identity::root_cause_message;
 use skep_jobs::build_http_client;
 use skep_model::certificate_orders::schedule::RetryAfter;
 use skep_model::{Error, Result, Timestamp};
-use std::sync::{Arc, OnceLock};
-use std::time::{Duration, UNIX_EPOCH};
+use skep_os::lock_ignoring_poison;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
 
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longer than any period of Let's Encrypt's limits. A wrong header must not stop renewals for ever.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(8 * 24 * 3600);
+/// Some CAs ask to poll after a day, although they decide within minutes.
+const POLL_DELAY_MAX: Duration = Duration::from_secs(60);
 
 /// A client for one attempt. After an error with `Retry-After` it sends nothing more.
 #[derive(Clone)]
 pub(super) struct Transport {
     client: reqwest::Client,
     throttle: Arc<OnceLock<Throttle>>,
+    poll_delay: Arc<Mutex<Duration>>,
 }
 
 /// An error response with `Retry-After`.
@@ -34,11 +38,20 @@ pub(super) struct Throttle {
 
 impl Transport {
     pub(super) fn new(settings: &AcmeSettings) -> Result<Self> {
-        Ok(Self { client: build_http_client(settings.ca.as_deref())?, throttle: Arc::default() })
+        Ok(Self {
+            client: build_http_client(settings.ca.as_deref())?,
+            throttle: Arc::default(),
+            poll_delay: Arc::default(),
+        })
     }
 
     pub(super) fn throttle(&self) -> Option<&Throttle> {
         self.throttle.get()
+    }
+
+    /// Returns the `Retry-After` of the last successful response, or zero.
+    pub(super) fn poll_delay(&self) -> Duration {
+        *lock_ignoring_poison(&self.poll_delay)
     }
 
     /// Sends a request. A response that asks to wait, and a server error, become errors.
@@ -56,6 +69,8 @@ impl Transport {
         let response = exchange.await.map_err(|error| Error::unavailable(root_cause_message(&*error)))?;
         let status = response.status();
         if !status.is_client_error() && !status.is_server_error() {
+            let delay = skep_http_client::retry_after(response.headers(), POLL_DELAY_MAX);
+            *lock_ignoring_poison(&self.poll_delay) = delay.unwrap_or_default();
             return Ok(response);
         }
         let detail = serde_json::from_slice::<Problem>(response.body()).ok().and_then(|problem| problem.detail);
@@ -65,6 +80,7 @@ impl Transport {
                 Err(Error::unavailable(&self.throttle.get_or_init(|| Throttle { until, status, detail }).detail))
             }
             (None, None) => Err(Error::unavailable(format!("status {status}"))),
+            (None, Some(detail)) if status.is_server_error() => Err(Error::unavailable(detail)),
             (None, Some(_)) => Ok(response),
         }
     }
@@ -103,31 +119,14 @@ impl Throttle {
     }
 }
 
-/// Reads `Retry-After`, which is a number of seconds or a date (RFC 9110, 10.2.3).
+/// Returns the end of a response's `Retry-After`.
 pub(super) fn parse_retry_after(headers: &HeaderMap, now: Timestamp) -> Option<Timestamp> {
-    let text = headers.get(http::header::RETRY_AFTER)?.to_str().ok()?.trim();
-    let until = match text.parse() {
-        Ok(seconds) => now.saturating_add(Duration::from_secs(seconds)),
-        Err(_) => Timestamp(0).saturating_add(httpdate::parse_http_date(text).ok()?.duration_since(UNIX_EPOCH).ok()?),
-    };
-    Some(until.min(now.saturating_add(RETRY_AFTER_MAX)))
+    skep_http_client::retry_after(headers, RETRY_AFTER_MAX).map(|delay| now.saturating_add(delay))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn retry_after_is_seconds_or_a_date() {
-        let seconds = |text: &str| {
-            let headers = HeaderMap::from_iter([(http::header::RETRY_AFTER, text.parse().unwrap())]);
-            parse_retry_after(&headers, Timestamp(1_000_000_000)).map(Timestamp::as_secs)
-        };
-        assert_eq!(seconds("3600"), Some(3601));
-        assert_eq!(seconds("Thu, 01 Jan 1970 00:02:00 GMT"), Some(120));
-        assert_eq!(seconds("18446744073709551615"), Some(691_201));
-        assert_eq!(seconds("soon"), None);
-    }
 
     #[test]
     fn a_limit_on_one_name_stops_no_other() {

@@ -36,14 +36,32 @@ pub(super) async fn publish_txt_record(
     provider: &str,
     value: String,
 ) -> Result<()> {
-    remove_txt_record(context, host).await;
     let provider = load_provider(context, provider)?;
     let resolver = match provider.resolvers.is_empty() {
         true => Resolver::of_system().await?,
         false => Resolver(provider.resolvers.clone()),
     };
     let start = parse_name(&format!("_acme-challenge.{}", host.trim_start_matches("*.")))?;
-    let name = resolver.follow_cnames(&start).await?;
+    let publish = |name| publish_at(context, host, &provider, &resolver, name, value.clone());
+    // A wildcard's target is tried too: the credentials may cover only its zone.
+    let Err(error) = async { publish(resolver.follow_cnames(&start).await?).await }.await else { return Ok(()) };
+    // If this look-up fails as well, the first error says more.
+    if !resolver.has_wildcard_cname(&start).await.unwrap_or(false) {
+        return Err(error);
+    }
+    tracing::debug!(host, %error, "the target of a wildcard CNAME cannot hold the challenge's record");
+    publish(start).await
+}
+
+async fn publish_at(
+    context: &OrderContext,
+    host: &str,
+    provider: &DnsProvider,
+    resolver: &Resolver,
+    name: Name,
+    value: String,
+) -> Result<()> {
+    remove_txt_record(context, host).await;
     let zone = match &provider.api {
         ProviderApi::Rfc2136(api) => rfc2136::primary(api).await?.find_zone(&name).await?,
         ProviderApi::Cloudflare(_) | ProviderApi::Hook(_) => resolver.find_zone(&name).await?,
@@ -56,8 +74,8 @@ pub(super) async fn publish_txt_record(
         ..TxtRecord::default()
     };
     update_record(&context.control, host, None, |stored, _| stored.txt_record = Some(record.clone())).await?;
-    apply(&provider, Change::Add, &record).await?;
-    wait_for_propagation(&resolver, &zone, &name, &record.value, provider.propagation_timeout).await
+    apply(provider, Change::Add, &record).await?;
+    wait_for_propagation(resolver, &zone, &name, &record.value, provider.propagation_timeout).await
 }
 
 /// Removes the record that is noted for `host`, if there is one. After a failure the note stays, for another try. The

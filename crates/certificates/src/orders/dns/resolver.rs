@@ -46,15 +46,24 @@ impl Resolver {
     pub(super) async fn follow_cnames(&self, start: &Name) -> Result<Name> {
         let mut name = start.clone();
         for _ in 0..CNAMES_MAX {
-            let response = self.query(&name, RecordType::CNAME).await?;
-            let target = response.answers.iter().find_map(|record| match &record.data {
-                RData::CNAME(target) if record.name == name => Some(target.0.clone()),
-                _ => None,
-            });
-            let Some(target) = target else { return Ok(name) };
+            let Some(target) = self.find_cname(&name).await? else { return Ok(name) };
             name = target;
         }
         Err(Error::unavailable(format!("{start} starts a loop or a chain of {CNAMES_MAX} CNAMEs: shorten it")))
+    }
+
+    /// Whether `name` has a CNAME only because a wildcard matches it.
+    pub(super) async fn has_wildcard_cname(&self, name: &Name) -> Result<bool> {
+        let Some(target) = self.find_cname(name).await? else { return Ok(false) };
+        let sibling = parse_name(&format!("_no-such-name.{}", name.base_name().to_ascii()))?;
+        Ok(self.find_cname(&sibling).await? == Some(target))
+    }
+
+    async fn find_cname(&self, name: &Name) -> Result<Option<Name>> {
+        Ok(self.query(name, RecordType::CNAME).await?.answers.iter().find_map(|record| match &record.data {
+            RData::CNAME(target) if record.name == *name => Some(target.0.clone()),
+            _ => None,
+        }))
     }
 
     /// Returns the zone that `name` belongs to.

@@ -10,6 +10,7 @@ pub(crate) use context::hash_directory_context;
 
 use super::pull_push::{push_images, with_default_tag};
 use crate::client::{RequestPayload, append_query_parameter, build_query_string};
+use crate::docker_config::DockerConfig;
 use crate::flags::build_limits::BuildLimitFlags;
 use crate::flags::builder::{BuilderCommand, BuilderPruneFlags};
 use crate::flags::image::ImageBuildFlags;
@@ -219,7 +220,7 @@ fn build_request_query(
     dockerfile: &str,
     steps: bool,
 ) -> anyhow::Result<String> {
-    let arguments: Map<String, Value> = flags
+    let mut arguments: Map<String, Value> = flags
         .build_arg
         .iter()
         .map(|arg| match arg.split_once('=') {
@@ -227,6 +228,9 @@ fn build_request_query(
             None => (arg.clone(), std::env::var(arg).map_or(Value::Null, Value::String)),
         })
         .collect();
+    for (name, value) in DockerConfig::read_or_default_with_warning().proxy_variables(client.host()) {
+        arguments.entry(name).or_insert(value.into());
+    }
     let memory = flags.memory.as_deref().map(parse::parse_byte_size).transpose()?.unwrap_or(0).to_string();
     let shm = flags.shm_size.as_deref().map(parse::parse_byte_size).transpose()?.unwrap_or(0).to_string();
     let one = |on: bool| if on { "1" } else { "" };
@@ -325,7 +329,7 @@ fn parse_ssh_agents(client: &Client, given: &[String]) -> anyhow::Result<String>
 
 fn build_request_headers(flags: &ImageBuildFlags) -> anyhow::Result<Vec<(&'static str, String)>> {
     let mut headers = Vec::new();
-    let auths = crate::docker_config::DockerConfig::read_or_default_with_warning().all_credentials();
+    let auths = DockerConfig::read_or_default_with_warning().all_credentials();
     if !auths.is_empty() {
         headers.push(("X-Registry-Config", URL_SAFE.encode(Value::Object(auths).to_string())));
     }

@@ -9,6 +9,7 @@ use super::progress::{print_message, report_status};
 use super::stop_and_remove::{remove_container, with_error_context};
 use super::{ProjectContext, hooks, stop_timeout_query};
 use crate::client::{RequestPayload, build_query_string};
+use crate::docker_config::DockerConfig;
 use crate::response::require_non_empty_id;
 use crate::{Client, CommandResult};
 use futures_util::future::try_join_all;
@@ -151,9 +152,10 @@ fn build_create_request(
 pub(super) async fn create_container(
     client: &Client,
     name: &str,
-    body: Box<ContainerCreateRequest>,
+    mut body: Box<ContainerCreateRequest>,
     service: &LocalService,
 ) -> CommandResult<String> {
+    DockerConfig::read_or_default_with_warning().add_proxy_variables(client.host(), &mut body.config.env);
     let path = format!("/containers/create{}", build_query_string(&[("name", name), ("platform", &service.platform)]));
     let created: ContainerCreated =
         with_error_context(client.post_decoded(&path, body).await, || format!("failed to create container {name}"))?;

@@ -5,6 +5,7 @@ use super::create_request;
 use crate::client::{ApiError, build_query_string, encode_path_segment};
 use crate::cmd::pull_push;
 use crate::detach_keys::DetachKeys;
+use crate::docker_config::DockerConfig;
 use crate::flags::container::{
     AttachFlags, ContainerConfigFlags, ContainerCreateFlags, ExecFlags, RunFlags, StartFlags,
 };
@@ -169,7 +170,7 @@ fn wait_response_to_command_result(wait: &WaitResponse) -> CommandResult {
 async fn create_container(
     client: &Client,
     flags: &ContainerConfigFlags,
-    body: Box<ContainerCreateRequest>,
+    mut body: Box<ContainerCreateRequest>,
 ) -> CommandResult<String> {
     if !matches!(flags.pull.as_str(), "always" | "missing" | "never") {
         return Err(anyhow!(
@@ -184,6 +185,7 @@ async fn create_container(
     if flags.pull == "always" {
         pull().await?;
     }
+    DockerConfig::read_or_default_with_warning().add_proxy_variables(client.host(), &mut body.config.env);
     let path =
         format!("/containers/create{}", build_query_string(&[("name", &flags.name), ("platform", &flags.platform)]));
     let created: ContainerCreated = match client.post_decoded(&path, body.clone()).await {

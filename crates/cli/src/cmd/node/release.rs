@@ -8,7 +8,6 @@ use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use sha2::{Digest, Sha256};
-use skep_tls::ServerTrustPolicy;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read;
@@ -236,10 +235,8 @@ fn is_loopback(url: &Url) -> bool {
 }
 
 async fn download(url: Url) -> Result<Vec<u8>> {
-    let tls = skep_tls::build_client_config(ServerTrustPolicy::SystemAnd(Vec::new()), None)?;
-    let builder = reqwest::Client::builder().tls_backend_preconfigured(tls).https_only(url.scheme() == "https");
+    let builder = skep_http_client::builder(None)?.https_only(url.scheme() == "https");
     let builder = builder.connect_timeout(DOWNLOAD_IDLE_TIMEOUT).read_timeout(DOWNLOAD_IDLE_TIMEOUT);
-    let builder = if is_loopback(&url) { builder.no_proxy() } else { builder };
     let mut response = builder.build()?.get(url).send().await?.error_for_status()?;
     let mut content = Vec::new();
     while let Some(chunk) = response.chunk().await? {

@@ -5,7 +5,7 @@ use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, StatVfsMountFlags, StatxF
 use skep_fs::detached_mounts::{RootfsHandle, RootfsSubdir, is_mount_point, proc_fd_path};
 use skep_image::sparse_tar_reader::SparseFile;
 use skep_image::tar_attributes::{
-    TarEntryAttributes, apply_attributes, mtime_to_timestamps, parse_attributes, set_file_times,
+    TarEntryAttributes, apply_attributes, entry_type, mtime_to_timestamps, parse_attributes, set_file_times,
 };
 use skep_image::tar_metadata_limit::TarHeaderLimitedReader;
 use skep_image::{decompress, dir_walk};
@@ -89,19 +89,15 @@ impl ExtractTarget {
             attributes.gid = Gid::from_raw(users.to_host_id(attributes.gid.as_raw()));
         }
         let place = ParentDirAndName { parent: parent.as_fd(), name: Path::new(name) };
-        let made = self.remove_existing_entry(entry.header().entry_type().is_dir(), place, &relative).and_then(
-            |present_dir| {
-                let kind = entry.header().entry_type();
-                match kind {
-                    tar::EntryType::Link => create_hard_link(base, entry, place),
-                    tar::EntryType::Directory => create_directory(place, present_dir, &attributes),
-                    tar::EntryType::Regular | tar::EntryType::Continuous | tar::EntryType::GNUSparse => {
-                        create_file(entry, sparse, place, &attributes)
-                    }
-                    _ => create_special_file(entry, place, &attributes),
-                }
-            },
-        );
+        let kind = entry_type(entry);
+        let made = self.remove_existing_entry(kind.is_dir(), place, &relative).and_then(|present_dir| match kind {
+            tar::EntryType::Link => create_hard_link(base, entry, place),
+            tar::EntryType::Directory => create_directory(place, present_dir, &attributes),
+            tar::EntryType::Regular | tar::EntryType::Continuous | tar::EntryType::GNUSparse => {
+                create_file(entry, sparse, place, &attributes)
+            }
+            _ => create_special_file(entry, place, &attributes),
+        });
         made.map_err(|error| error.context(relative.display()))
     }
 

@@ -9,6 +9,7 @@ pub(crate) mod common;
 pub(crate) mod https;
 mod images;
 mod jobs;
+mod limited_registry;
 mod proxy;
 mod routes;
 mod upkeep;
@@ -26,6 +27,8 @@ const fn scenario(name: &'static str, options: fn() -> Options, run: fn(&mut Lab
 
 pub(crate) const SCENARIOS: &[Scenario] = &[
     scenario("everyday_certificates_within_limits", || Options::for_test(3), |lab| certificates::orders::limits(lab)),
+    scenario("everyday_certificates_slow", || Options::for_test(1), |lab| certificates::orders::slow_authority(lab)),
+    scenario("everyday_images_of_a_limited_registry", || Options::for_test(2), |lab| limited_registry::limits(lab)),
     scenario("everyday_certificates_paced", || Options::for_test(1), |lab| certificates::orders::pacing(lab)),
     scenario("everyday_certificates_account", || Options::for_test(1), |lab| certificates::orders::account(lab)),
     scenario(

@@ -41,7 +41,7 @@ impl<'a> Authority<'a> {
         fs::write(directory.join("front.js"), include_str!("front.js"))?;
         let zone = format!(
             "$TTL 1\n@ SOA ns admin 1 60 60 60 1\n@ NS ns\nns A {address}\n*.good A {}\n*.wrong A {NOWHERE}\n\
-             _acme-challenge.alias CNAME delegated\n",
+             _acme-challenge.alias CNAME delegated\n*.hosted CNAME balancer.invalid.\n",
             lab.node(1).address()
         );
         fs::write(directory.join("test.zone"), zone)?;

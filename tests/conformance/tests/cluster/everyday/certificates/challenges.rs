@@ -21,12 +21,13 @@ pub(crate) fn dns(lab: &Lab) -> Result<()> {
 
     let rfc2136 = |key: &str| format!("RFC2136_NAMESERVER={address}\nRFC2136_TSIG_KEY=skep\nRFC2136_TSIG_SECRET={key}");
     secret("create", "knot", &rfc2136("d3Jvbmc="))?;
-    publish(manager, "app", &["site.test", "*.site.test", "www.site.test", "*.alias.test"], &flag("knot"))?;
+    let hosts = ["site.test", "*.site.test", "www.site.test", "*.alias.test", "*.hosted.test"];
+    publish(manager, "app", &hosts, &flag("knot"))?;
     listed(manager, "*.site.test", "check the TSIG key")?;
     refused(&skep, "secret update knot /etc/hostname", "describes no DNS provider")?;
     // The corrected secret ends the back-off.
     secret("update", "knot", &rfc2136(TSIG_SECRET))?;
-    for host in ["site.test", "www.site.test", "any.site.test", "any.alias.test"] {
+    for host in ["site.test", "www.site.test", "any.site.test", "any.alias.test", "any.hosted.test"] {
         ca.trusted(manager, host)?;
     }
     listed(manager, "www.site.test", "valid|*.site.test|")?;

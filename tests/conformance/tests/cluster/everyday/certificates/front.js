@@ -35,6 +35,15 @@ https.createServer(tls, async (request, response) => {
   const options = {host: '127.0.0.1', port: 14001, method, path, headers, rejectUnauthorized: false, agent: false};
   https.request(options, async answer => {
     const text = await collect(answer);
+    // While the file `slow` names a status, an order does not get past it, and every other poll fails.
+    if (read('slow') && /^\/(my|finalize)-order\//.test(path)) {
+      const shown = read('slow');
+      if (JSON.parse(text).status === {pending: 'ready', processing: 'valid'}[shown]) {
+        log(shown, path);
+        if (read(shown).split('\n').length % 2) return response.writeHead(503).end();
+        added = {status: shown, certificate: undefined};
+      }
+    }
     delete answer.headers['content-length'];
     response.writeHead(answer.statusCode, answer.headers);
     response.end(added ? JSON.stringify({...JSON.parse(text), ...added}) : text);

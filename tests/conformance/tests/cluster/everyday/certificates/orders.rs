@@ -58,6 +58,24 @@ pub(crate) fn limits(lab: &Lab) -> Result<()> {
     holds(ca.orders("c.good.test") == 0)
 }
 
+pub(crate) fn slow_authority(lab: &Lab) -> Result<()> {
+    let ca = Authority::start(lab, &json!({}))?;
+    ca.configure_daemons(&json!({}))?;
+    form(lab, 1)?;
+    let manager = lab.node(1);
+    ca.write("slow", "pending")?;
+    publish(manager, "app", &["a.good.test"], "")?;
+    for (status, next) in [("pending", "processing"), ("processing", "")] {
+        wait::until("polls after a failed one", || holds(ca.lines(status).len() >= 3))?;
+        manager.kill_daemon()?;
+        ca.write("slow", next)?;
+        manager.start_daemon()?;
+    }
+    ca.trusted(manager, "a.good.test")?;
+    ensure!(ca.orders("a.good.test") == 1, "{:?}", ca.lines("orders"));
+    holds(!run(manager, "secret ls")?.contains("skep.https-order"))
+}
+
 /// With a limit of 30, there are tokens for 10 orders at once, of which doubtful names get 6.
 pub(crate) fn pacing(lab: &Lab) -> Result<()> {
     let ca = Authority::start(lab, &json!({}))?;

@@ -1,0 +1,59 @@
+//! What all HTTP clients for servers outside the swarm share: the proxy, the CA certificates and `Retry-After`.
+
+mod proxy_rules;
+
+use proxy_rules::ProxyRules;
+use reqwest::header::{HeaderMap, RETRY_AFTER};
+use reqwest::{ClientBuilder, Proxy};
+use skep_model::Result;
+use skep_tls::ServerTrustPolicy;
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+/// Begins a client that trusts the system's CA certificates, and those in the file `ca`.
+///
+/// # Errors
+/// That file cannot be read, or has no certificate.
+pub fn builder(ca: Option<&Path>) -> Result<ClientBuilder> {
+    let more = ca.map(skep_tls::read_pem_certificates).transpose()?.unwrap_or_default();
+    Ok(builder_with_tls(skep_tls::build_client_config(ServerTrustPolicy::SystemAnd(more), None)?))
+}
+
+/// Begins a client that chooses a proxy for each request, also after a redirect, by this process's environment.
+pub fn builder_with_tls(tls: rustls::ClientConfig) -> ClientBuilder {
+    let rules = ProxyRules::from_variables(|name| std::env::var(name).ok());
+    reqwest::Client::builder()
+        .tls_backend_preconfigured(tls)
+        .user_agent(concat!("skep/", env!("CARGO_PKG_VERSION")))
+        .proxy(Proxy::custom(move |url| rules.proxy_for(url)))
+}
+
+/// Reads `Retry-After`, which is a number of seconds or a date (RFC 9110, 10.2.3), and caps it at `limit`.
+#[must_use]
+pub fn retry_after(headers: &HeaderMap, limit: Duration) -> Option<Duration> {
+    parse_retry_after(headers.get(RETRY_AFTER)?.to_str().ok()?, SystemTime::now()).map(|delay| delay.min(limit))
+}
+
+fn parse_retry_after(text: &str, now: SystemTime) -> Option<Duration> {
+    match text.trim().parse() {
+        Ok(seconds) => Some(Duration::from_secs(seconds)),
+        Err(_) => Some(httpdate::parse_http_date(text).ok()?.duration_since(now).unwrap_or_default()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retry_after_is_seconds_or_a_date() {
+        let now = SystemTime::UNIX_EPOCH + Duration::from_secs(20);
+        let seconds = |text| parse_retry_after(text, now).map(|delay| delay.as_secs());
+        assert_eq!(seconds("3600"), Some(3600));
+        assert_eq!(seconds("Thu, 01 Jan 1970 00:02:00 GMT"), Some(100));
+        assert_eq!(seconds("Thu, 01 Jan 1970 00:00:01 GMT"), Some(0));
+        assert_eq!(seconds("soon"), None);
+        let endless = HeaderMap::from_iter([(RETRY_AFTER, u64::MAX.into())]);
+        assert_eq!(retry_after(&endless, Duration::from_secs(9)), Some(Duration::from_secs(9)));
+    }
+}

@@ -1,0 +1,57 @@
+//! Services whose registry limits pulls, blocks layers, or lets its tokens expire.
+
+use super::common::{build, configure, create, form, holds, run};
+use crate::swarm::{on_all, settled};
+use anyhow::{Result, ensure};
+use serde_json::json;
+use skep_conformance::{KillOnDrop, Lab, wait};
+use std::fs;
+
+pub(super) fn limits(lab: &Lab) -> Result<()> {
+    let manager = lab.node(1);
+    let registry = format!("{}:5000", manager.address());
+    on_all(lab, |node| configure(node, &json!({"insecure-registries": [registry]}).to_string()))?;
+    form(lab, 1)?;
+    let write = |name: &str, text: &str| fs::write(manager.scratch().join(name), text);
+    let storage = json!({"filesystem": {"rootdirectory": "/var/lib/registry"}});
+    write("registry.yml", &json!({"version": "0.1", "storage": storage, "http": {"addr": ":5001"}}).to_string())?;
+    write("front.js", include_str!("limited_registry.js"))?;
+    write("mode", "")?;
+    let spawn = |line: &str| {
+        let script = format!("cd {}; exec {line} >>registry.log 2>&1", manager.scratch().display());
+        manager.spawn_inside(&["sh", "-c", &script]).map(KillOnDrop)
+    };
+    let _servers = [spawn("docker-registry serve registry.yml")?, spawn("node front.js")?];
+    wait::until("the registry", || manager.curl(&format!("http://{registry}/v2/")))?;
+    let image = format!("{registry}/web:1");
+    build(manager, &image, "first")?;
+    run(manager, &format!("push {image}"))?;
+    run(manager, &format!("rmi {image}"))?;
+    create(
+        manager,
+        "web",
+        &format!("--replicas 0 --restart-delay 100ms --update-parallelism 0 --constraint node.role==worker {image}"),
+    )?;
+
+    for (mode, command, reason) in [
+        ("limited", "service scale -d web=3", "the limit of pulls is reached; the registry asks to wait until"),
+        ("blocked", "service update -d --force web", "layers are blocked"),
+    ] {
+        write("requests", "")?;
+        write("mode", mode)?;
+        run(manager, command)?;
+        wait::until("each replica to fail repeatedly", || {
+            let tasks = run(manager, "service ps --no-trunc web")?;
+            ensure!(tasks.matches(reason).count() >= 6, "{tasks}");
+            Ok(())
+        })?;
+        let requests = fs::read_to_string(manager.scratch().join("requests"))?;
+        ensure!(requests.matches("GET /v2/web/manifests/").count() == 1, "{mode}: {requests}");
+    }
+    write("mode", "")?;
+    settled(manager, "web", 3)?;
+
+    write("mode", "expired")?;
+    run(manager, "service update -d --constraint-rm node.role==worker --constraint-add node.role==manager web")?;
+    wait::until("the tasks on the manager", || holds(run(manager, "ps -q")?.lines().count() == 3))
+}
