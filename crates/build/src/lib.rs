@@ -82,6 +82,7 @@ impl BuildInput {
 /// Selects which of Docker's two builders to imitate where they interpret a Dockerfile differently.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum DockerfileDialect {
+    /// Builds every stage up to the target, also those that the target does not use.
     #[default]
     Classic,
     /// Behaves like BuildKit: `RUN` treats a `VOLUME` as a plain directory, `WORKDIR` creates directories owned by the

@@ -39,6 +39,7 @@
   differences:
     - {at: '.* status', docker: '400|500', skep: '20[014]', topic: '.* (invalid|zero|absent)\b.*'}
     - {at: 'ContainerCreate status', docker: '400|500', skep: '201', topic: '.*(Sysctls usual|two_networks_of_an_old_client).*'}
+    - {at: 'ContainerCreate status', docker: '400', skep: '201', topic: 'pair network mode: container, exposed'}
     - {at: 'ContainerPrune status', docker: '400', skep: '200', topic: '.*filters\.until.*'}
     - {at: 'ContainerStats status', docker: '400', skep: '200', topic: '.* stream .*'}
     - {at: 'SystemEvents status', docker: '400', skep: '200', topic: '.* until .*'}
@@ -160,9 +161,10 @@
     - {at: 'events kinds\.container die', docker: absent, topic: 'Container(Attach|Wait) .*'}
     - {at: 'events lifecycles\.c1', docker: '"create start "', skep: '"create start die "', topic: 'Container(Attach|Wait) .*'}
     - {at: 'ContainerList body\.lines\[\]\.State', docker: '"running"', skep: '"exited"', topic: 'seed .*', ends_case: true}
-- reason: The response that starts an `exec` ends with the command, even if no output is attached.
+- reason: An `exec` without streams runs in the background, as in Docker, so either engine may finish it first.
   differences:
-    - {at: 'ExecInspect body\.(ExitCode|Running)|events kinds\.container exec_die', topic: 'ContainerExec AttachStdout (absent|zero) .*'}
+    - {at: 'ExecInspect body\.(ExitCode|Running)', docker: &exec_state 'null|0|true|false', skep: *exec_state, topic: &no_streams 'ContainerExec AttachStdout (absent|zero) .*'}
+    - {at: 'events kinds\.container exec_die', docker: &exec_end 'absent|.*"exitCode":"0".*', skep: *exec_end, topic: *no_streams}
 - reason: A network counts as in use while a stopped container is connected to it, so `prune` keeps it.
   differences:
     - {at: 'NetworkPrune body\.NetworksDeleted.*', skep: 'absent|null', ends_case: true}
@@ -172,10 +174,9 @@
     - {at: '.*Networks\.none\.EndpointID'}
     - {at: 'events kinds\.network (dis)?connect none'}
     - {at: 'probe .*|.*Networks\.bridge', docker: absent, topic: '.* NetworkDisabled usual.*'}
-- reason: An internal network or an overlay names its gateway, although no default route leads there. The gateway is the first address of the subnet, also with an `IPRange`.
+- reason: An internal network or an overlay names its gateway, although no default route leads there.
   differences:
     - {at: '.*Networks\.n1\.Gateway', docker: '""', topic: '.*(Internal|internal|overlay|of_a_task).*'}
-    - {at: 'probe (addresses|hosts|routes)\[\]|.*Networks\.n1\.(Gateway|IPAddress)', topic: '.*IPRange usual.*'}
 - reason: A port in `PortBindings` is published even if it is not exposed or its list is empty.
   differences:
     - {at: 'Container(Inspect|List) body.*Ports.*', docker: 'absent|null', topic: '.*PortBindings usual.*'}
@@ -196,6 +197,9 @@
   differences:
     - {at: 'ImageGet(All)? body\.files\.(oci-layout|blobs/.*)'}
     - {at: 'ContainerExport (type|body\.files\.(dev/.*|etc/(hostname|hosts|resolv\.conf)|proc/|sys/))'}
+- reason: Stages are built side by side, so later ones have output even if an earlier one fails.
+  differences:
+    - {at: 'ImageBuild body\.(aux|lines\[\])', docker: absent, skep: '\{"ID":.*|"Step 3/3 .*', topic: 'scenario unused_stage_that_fails'}
 - reason: A step or a commit that changes no file still adds a layer.
   differences:
     - {at: 'ImageInspect body\.RootFS\.Layers\[\]', docker: absent}
@@ -242,13 +246,16 @@
 
 - reason: Failed requests, the steps of a build and the mounts for a copy have no events.
   differences:
-    - {at: 'events kinds\.(network disconnect \w+|volume (un)?mount)', skep: absent, topic: 'scenario port_in_use|seed \d+|.*Subpath invalid .*'}
+    - {at: 'events kinds\.(network disconnect \w+|volume (un)?mount)', skep: absent, topic: 'scenario (port_in_use|empty_command)|pair links: to another network.*|seed \d+|.*Subpath invalid .*'}
     - {at: 'events kinds\.container exec_die', topic: 'ExecStart Detach .*'}
     - {at: 'events (kinds\.(volume create|network (dis)?connect \w+))', topic: 'ContainerCreate .*(invalid|LogConfig\.Type|shared"|StorageOpt|"image"|Soft (absent|zero)).*'}
-    - {at: 'events kinds\.(image pull|volume destroy)', skep: absent, topic: 'Image.*'}
+    - {at: 'events kinds\.(image pull|volume destroy)', skep: absent, topic: 'Image.*|pair mounts: image with .*'}
+- reason: A container is connected to its networks before its command is looked up.
+  differences:
+    - {at: 'events kinds\.network connect bridge', docker: absent, skep: '\{"Action":"connect".*', topic: 'scenario empty_command'}
 - reason: Events may have more attributes, such as the path of a copy.
   differences:
     - {at: 'events kinds\.(container (archive-path|extract-to-dir)|image create)\.Actor\.Attributes\..*', docker: absent}
-- reason: A filter with an empty value matches only events of its kind, and a filter by name needs the whole name.
+- reason: A filter with an empty value matches only events of its kind.
   differences:
-    - {at: 'SystemEvents (type|body.*)', topic: 'SystemEvents filters\.(\w+ zero|container usual "c").*'}
+    - {at: 'SystemEvents (type|body.*)', topic: 'SystemEvents filters\.\w+ zero.*'}

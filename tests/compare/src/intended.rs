@@ -44,7 +44,7 @@ struct Rule {
     reason: String,
     patterns: [Option<Regex>; 4],
     ends_case: bool,
-    was_seen: bool,
+    explained: Vec<Difference>,
 }
 
 impl Rule {
@@ -67,7 +67,7 @@ impl IntendedDifferences {
             for Patterns { at, topic, docker, skep, ends_case } in entry.differences {
                 ensure!(at.is_some() || topic.is_some(), "{}: name a place or a topic", entry.reason);
                 let patterns = [compile(at)?, compile(topic)?, compile(docker)?, compile(skep)?];
-                rules.push(Rule { reason: entry.reason.clone(), patterns, ends_case, was_seen: false });
+                rules.push(Rule { reason: entry.reason.clone(), patterns, ends_case, explained: Vec::new() });
             }
         }
         Ok(Self { rules })
@@ -81,7 +81,7 @@ impl IntendedDifferences {
                 unlisted.push(difference);
                 continue;
             };
-            rule.was_seen = true;
+            rule.explained.push(difference);
             if rule.ends_case {
                 break;
             }
@@ -89,10 +89,20 @@ impl IntendedDifferences {
         unlisted
     }
 
+    /// Prints each rule with the differences that it has explained, which shows whether it could be narrower.
+    pub(crate) fn print_uses(&self) {
+        for rule in &self.rules {
+            println!("rule {}", rule.patterns.iter().flatten().map(Regex::as_str).collect::<Vec<_>>().join(" "));
+            for Difference { place, docker, skep, topic, .. } in &rule.explained {
+                println!("\t{place}\t{docker}\t{skep}\t{topic}");
+            }
+        }
+    }
+
     /// Fails if a reason no longer explains any difference. Single patterns may be unused, since some depend on timing.
     pub(crate) fn require_all_seen(&self) -> Result<()> {
         let reasons = self.rules.chunk_by(|one, other| one.reason == other.reason);
-        let unseen = reasons.filter(|rules| rules.iter().all(|rule| !rule.was_seen));
+        let unseen = reasons.filter(|rules| rules.iter().all(|rule| rule.explained.is_empty()));
         let unseen: Vec<&str> = unseen.map(|rules| rules[0].reason.as_str()).collect();
         ensure!(unseen.is_empty(), "these differences are listed, but did not occur: {unseen:#?}");
         Ok(())

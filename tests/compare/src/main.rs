@@ -63,6 +63,9 @@ struct Options {
     /// Print each case's steps with both engines' results
     #[arg(long)]
     show: bool,
+    /// Print the differences that each rule of intended.yaml has explained
+    #[arg(long)]
+    rules: bool,
     /// Print the coverage of the API's description, and run nothing
     #[arg(long)]
     coverage: bool,
@@ -95,6 +98,9 @@ fn main() -> Result<()> {
         show: options.show,
     };
     let found = comparison.run(&cases)?;
+    if options.rules {
+        comparison.intended.print_uses();
+    }
     let groups = report::group(&cases, found);
     for group in &groups {
         println!("{group}");

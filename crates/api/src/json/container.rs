@@ -71,20 +71,50 @@ impl ContainerCreateBody {
         if config.image.is_empty() {
             return Err(Error::invalid("config cannot be empty in order to create a container: no image was given"));
         }
-        let host = HostConfig(self.0.host_config).into_model(&mut warnings)?;
+        let has_default_mode = matches!(self.0.host_config.network_mode.as_str(), "" | "default");
+        let mut host = HostConfig(self.0.host_config).into_model(&mut warnings)?;
         let mut networks = BTreeMap::new();
         for (network, settings) in self.0.networking.endpoints_config {
             // Clients call the default bridge either "default" or "bridge".
             let network = if network == "default" { DEFAULT_NETWORK.to_owned() } else { network };
             networks.insert(network, settings.unwrap_or_default().into_model()?);
         }
+        // The default bridge would give a container on an internal network a way out.
+        if has_default_mode
+            && !networks.contains_key(DEFAULT_NETWORK)
+            && let Some(first) = networks.keys().find(|name| *name != "host")
+        {
+            host.network_mode.clone_from(first);
+        }
         if !links.is_empty() {
             add_links_to_primary_network(&host.network_mode, links, &mut networks)?;
         }
         let driver_options = networks.iter().map(|(name, config)| (name.as_str(), &config.driver_opts));
         warnings.extend(ignored_option_warnings(&host.log_config.options, driver_options));
-        Ok((ContainerSpec { name: name.into(), config, host, networks, ..ContainerSpec::default() }, warnings))
+        let spec = ContainerSpec { name: name.into(), config, host, networks, ..ContainerSpec::default() };
+        check_shared_network_options(&spec, &mut warnings)?;
+        Ok((spec, warnings))
     }
+}
+
+/// Refuses the options that cannot take effect in the network namespace of another container.
+fn check_shared_network_options(spec: &ContainerSpec, warnings: &mut Vec<String>) -> Result<()> {
+    let ContainerSpec { config, host, .. } = spec;
+    let Some(owner) = host.network_mode.strip_prefix("container:") else { return Ok(()) };
+    let conflicts = [
+        (!host.dns.is_empty(), "dns and the"),
+        (!host.extra_hosts.is_empty(), "custom host-to-IP mapping and the"),
+        (!host.port_bindings.is_empty() || host.publish_all_ports, "port publishing and the container type"),
+    ];
+    if let Some((_, option)) = conflicts.iter().find(|(is_given, _)| *is_given) {
+        return Err(Error::invalid(format!(
+            "conflicting options: {option} network mode. Give that option to container {owner} instead"
+        )));
+    }
+    if !config.exposed_ports.is_empty() {
+        warnings.push(format!("Exposed ports have no effect in the network of container {owner}."));
+    }
+    Ok(())
 }
 
 /// Adds `HostConfig.Links` to the endpoint on the container's primary network.

@@ -83,8 +83,10 @@ fn scope_name(scope: EventScope) -> &'static str {
 /// Whether an event matches a subscriber's filters.
 pub(crate) fn matches_filters(event: &Event, filters: &Filters) -> bool {
     let name = event.attributes.get("name").map(String::as_str);
-    let is_object =
-        |kind: &str, wanted: &str| event.kind == kind && (event.id.starts_with(wanted) || name == Some(wanted));
+    let is_object = |kind: &str, wanted: &str| {
+        let has_name = name.is_some_and(|name| kind != "image" && name.starts_with(wanted));
+        event.kind == kind && (event.id.starts_with(wanted) || has_name)
+    };
     // The `image` filter also matches the events of that image's containers. Without a tag it means all tags.
     let image = |wanted: &str| {
         let image = if event.kind == "image" { name } else { event.attributes.get("image").map(String::as_str) };

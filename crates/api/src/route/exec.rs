@@ -55,10 +55,12 @@ pub(crate) async fn start(
     }
     // The `Tty` flag of this request decides the stream format, whether or not the process has a TTY.
     let conversation = AttachStreamOptions { tty: exec_config.tty, keys, version };
+    // Without a stream to carry, the response ends as soon as the command has started.
+    let is_detached = !(config.attach_stdin || config.attach_stdout || config.attach_stderr);
     let process = async move {
-        let mut attached = match backend.engine.exec_start(&id, false, size).await {
+        let mut attached = match backend.engine.exec_start(&id, is_detached, size).await {
             Ok(Some(attached)) => attached,
-            Ok(None) => start_error_to_output_stream(exec_config.tty, ""),
+            Ok(None) => AttachedStreams { tty: exec_config.tty, output: mpsc::channel(1).1, input: None },
             Err(error) => start_error_to_output_stream(exec_config.tty, &format!("{error}\r\n")),
         };
         attached.tty = exec_config.tty;

@@ -12,6 +12,7 @@ mod run_instruction;
 mod run_mounts;
 mod stage;
 
+use super::DockerfileDialect;
 use super::build_args::BuildArgs;
 use super::client_secrets_and_auth::BuildClient;
 use super::context_sources::{self, ResolvedNamedContext};
@@ -172,8 +173,11 @@ impl<'a> BuildInProgress<'a> {
     }
 
     async fn build_target_stage(&mut self, printer: &mut ProgressPrinter) -> BuildResult<String> {
-        let order = stage_dependencies::required_stages(&self.stages, &self.images, &self.options.target)?;
+        let mut order = stage_dependencies::required_stages(&self.stages, &self.images, &self.options.target)?;
         let target = *order.last().ok_or(BuildError::NoImage)?;
+        if self.options.rules == DockerfileDialect::Classic {
+            order = (0..=target).collect();
+        }
         for index in &order {
             self.outcomes[*index] = Some(watch::Sender::default());
         }

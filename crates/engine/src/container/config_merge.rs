@@ -53,7 +53,7 @@ pub fn merge_with_image_config(mut user: ContainerConfig, image: &ContainerConfi
 pub(crate) fn executable_and_args(config: &ContainerConfig) -> Result<(String, Vec<String>)> {
     let entrypoint = config.entrypoint.iter().flatten();
     let mut words = entrypoint.chain(config.cmd.iter().flatten()).cloned();
-    let path = words.next().filter(|path| !path.is_empty()).ok_or_else(|| Error::invalid("No command specified"))?;
+    let path = words.next().ok_or_else(|| Error::invalid("No command specified"))?;
     Ok((path, words.collect()))
 }
 

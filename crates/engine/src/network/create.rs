@@ -17,6 +17,7 @@ use skep_model::stored::UnknownFields;
 use skep_model::{Error, Result, name_validation};
 use skep_os::now;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::OnceLock;
 
 impl NetworkManager {
@@ -306,8 +307,12 @@ fn assign_subnet_and_bridge(
                 "Pool overlaps with other one on this address space: {subnet} with {other}"
             )));
         }
-        config.gateway = config.gateway.or_else(|| Some(ipam::default_gateway(subnet)));
+        // The gateway of a macvlan is the router of the host's network, which lies outside the range.
+        let in_range = first_free_address_of_range(config).filter(|_| spec.driver == "bridge");
+        config.gateway = config.gateway.or(in_range).or_else(|| Some(ipam::default_gateway(subnet)));
     }
+    // Scripts expect the IPv4 subnet first.
+    spec.ipam.sort_by_key(|config| matches!(config.subnet, Some(IpNet::V6(_))));
     if !spec.disable_ipv4 && !spec.ipam.iter().any(|config| matches!(config.subnet, Some(IpNet::V4(_)))) {
         let mut avoid = taken.clone();
         avoid.extend_from_slice(routes);
@@ -352,6 +357,13 @@ fn assign_subnet_and_bridge(
         subnets_without_requested_gateway,
         ..NetworkInfo::default()
     })
+}
+
+/// Returns `None` without a range, or if no other address would be left in it.
+fn first_free_address_of_range(config: &IpamConfig) -> Option<IpAddr> {
+    let reserved = config.aux_addresses.values().copied();
+    let mut addresses = ipam::AddressAllocator::new(config.subnet?, Some(config.ip_range?), reserved);
+    addresses.allocate().filter(|_| addresses.allocate().is_some())
 }
 
 pub(super) fn ipam_config_for_subnet(subnet: IpNet) -> IpamConfig {

@@ -138,7 +138,7 @@ impl NetworkManager {
             return self.config.defaults.host_gateways.clone();
         }
         let bridge = self.find("bridge").unwrap_or_default();
-        bridge.spec.ipam.first().and_then(|config| config.gateway).into_iter().collect()
+        bridge.spec.ipam.iter().filter_map(|config| config.gateway).collect()
     }
 
     fn container_hosts_file(

@@ -28,7 +28,7 @@ pub(crate) fn has_legacy_links(endpoints: &BTreeMap<String, EndpointInfo>) -> bo
 /// DNS serves the links, and follows a container whose address changes.
 ///
 /// # Errors
-/// A linked container is not running.
+/// A linked container is not running, or shares no network with a container that starts for the first time.
 pub(super) fn hosts_entries(find: FindContainerFn<'_>, info: &ContainerInfo) -> Result<Vec<(String, String)>> {
     let mut entries = Vec::new();
     for link in info.endpoints.get(DEFAULT_BRIDGE).into_iter().flat_map(|endpoint| &endpoint.config.links) {
@@ -41,12 +41,36 @@ pub(super) fn hosts_entries(find: FindContainerFn<'_>, info: &ContainerInfo) -> 
                 other.name, info.name
             )));
         }
-        let mut names = vec![alias, &other.config.hostname];
-        names.extend(Some(other.name.as_str()).filter(|name| *name != alias));
-        let address = other.endpoints.get(DEFAULT_BRIDGE).and_then(|endpoint| endpoint.ip_address);
-        entries.extend(address.map(|address| (names.join(" "), address.to_string())));
+        if !info.state.started_at.is_set() && !info.endpoints.keys().any(|name| other.endpoints.contains_key(name)) {
+            return Err(Error::internal(format!(
+                "Cannot link to /{}, as it does not belong to the default network. Put both containers on one network",
+                other.name
+            )));
+        }
+        entries.extend(hosts_entry(alias, &other));
     }
     Ok(entries)
+}
+
+/// Returns the alias and the line of `/etc/hosts` for each link from `info` to `target`.
+pub(crate) fn hosts_lines_of_links_to<'a>(
+    find: FindContainerFn<'_>,
+    info: &'a ContainerInfo,
+    target: &ContainerInfo,
+) -> Vec<(&'a str, String)> {
+    let links = info.endpoints.get(DEFAULT_BRIDGE).into_iter().flat_map(|endpoint| &endpoint.config.links);
+    let line_of = |link: &'a String| {
+        let (name, alias) = split_name_and_alias(link);
+        find_link_target(find, info, name).filter(|other| other.id == target.id)?;
+        hosts_entry(alias, target).map(|(names, address)| (alias, format!("{address}\t{names}\n")))
+    };
+    links.filter_map(line_of).collect()
+}
+
+fn hosts_entry(alias: &str, target: &ContainerInfo) -> Option<(String, String)> {
+    let mut names = vec![alias, &target.config.hostname];
+    names.extend(Some(target.name.as_str()).filter(|name| *name != alias));
+    Some((names.join(" "), target.endpoints.get(DEFAULT_BRIDGE)?.ip_address?.to_string()))
 }
 
 /// Returns the containers that `info` links to on the default bridge, and that were created before it.

@@ -113,8 +113,9 @@ impl PluginClient {
         }
         // Some plugins write a second value after an error. Docker reads only the first.
         let first = serde_json::Deserializer::from_slice(&body).into_iter::<Value>().next();
-        let reply = first.and_then(|value| value.ok()).filter(Value::is_object);
-        match reply {
+        match first.and_then(|value| value.ok()).filter(|reply| reply.is_object() || reply.is_null()) {
+            // Go encodes an empty response so.
+            Some(Value::Null) if status.is_success() => Ok(Value::Object(serde_json::Map::new())),
             // An error may come with any status.
             Some(reply) if status.is_success() || reply.get("Err").is_some() => Ok(reply),
             _ => Err(self.call_error(method, &format!("unexpected response with status {status}"))),

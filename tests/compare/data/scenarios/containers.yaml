@@ -98,3 +98,20 @@ subpath_made_after_the_creation:
     - exec app ls /etc/app
 resize_without_a_terminal:
   steps: [run c1, 'POST /containers/c1/resize?h=10&w=10']
+unused_stage_that_fails:
+  steps:
+    - 'POST /build?t=app&forcerm=1 @files {"Dockerfile":"FROM base AS test\nRUN exit 1\nFROM base"}'
+    - GET /images/app/json
+empty_home:
+  steps:
+    - 'run c1 {"Env":["HOME="]}'
+    - exec c1 tr '\0' '\n' </proc/1/environ | grep ^HOME
+empty_command:
+  steps:
+    - 'create c1 {"Entrypoint":[],"Cmd":[""]}'
+    - POST /containers/c1/start
+exec_without_streams:
+  steps:
+    - run c1
+    - 'POST /containers/c1/exec {"Cmd":["sleep","1000"]}'
+    - POST /exec/${created}/start {}

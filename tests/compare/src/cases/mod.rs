@@ -1,6 +1,7 @@
-//! The cases: generated from the API's description, written by hand, and random.
+//! The cases: generated from the API's description, written by hand, combined in pairs, and random.
 
 mod generated;
+mod pairs;
 mod random;
 
 use crate::data;
@@ -33,6 +34,7 @@ pub(crate) fn plan(description: &Description, versions: &[u32], seeds: u64) -> R
         case.push(&name, &scenario.steps)?;
         plan.cases.push(case);
     }
+    plan.cases.extend(pairs::generate()?);
     plan.cases.extend(random::generate(seeds)?);
     Ok(plan)
 }

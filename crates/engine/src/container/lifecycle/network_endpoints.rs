@@ -6,14 +6,14 @@ use crate::container::state_file;
 use crate::network::endpoint_config::{clear_endpoint_runtime_fields, dns_names, validate_endpoint_config};
 use crate::network::endpoints::{ContainerNetworkSetup, netns_path};
 use crate::network::etc_files::own_hosts_lines;
-use crate::network::{link_parts, with_renamed_link_target};
+use crate::network::{hosts_lines_of_links_to, link_parts, with_renamed_link_target};
 use skep_model::container::{ContainerInfo, EndpointConfig, EndpointInfo};
 use skep_model::id::NetworkId;
 use skep_model::shim_protocol::ProcessStartRecord;
 use skep_model::{Error, Result};
 use std::fs::File;
 use std::io::Read;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 /// A larger `/etc/hosts` is not updated.
 const HOSTS_BYTES_MAX: u64 = 16 << 20;
@@ -40,6 +40,16 @@ impl ContainerLifecycle {
         }
         if name == "none" {
             return self.connect_to_none(&container, network.id);
+        }
+        if info.state.status.is_running() && info.endpoints.contains_key("none") {
+            return Err(Error::invalid(format!(
+                "container cannot be connected to multiple networks with one of the networks in private (none) mode. \
+                 First run: skep network disconnect none {}",
+                info.name
+            )));
+        }
+        if name == "bridge" && !config.aliases.is_empty() {
+            return Err(Error::invalid("network-scoped aliases are only supported for user-defined networks"));
         }
         // Before the start, an endpoint is only configuration and can be replaced.
         if info.endpoints.get(&name).is_some_and(|endpoint| !endpoint.endpoint_id.is_empty()) {
@@ -68,6 +78,7 @@ impl ContainerLifecycle {
                 info.host.network_mode.clone_from(&name);
             }
         });
+        self.update_links_to(&info);
         state_file::save_container_record(&self.paths.container_dir(&info.id), &info, true)
     }
 
@@ -112,6 +123,11 @@ impl ContainerLifecycle {
         let Some(mut endpoint) = info.endpoints.get(name).cloned() else {
             return Err(Error::internal(format!("container {} is not connected to network {name}", info.id)));
         };
+        if name == "host" && info.host.network_mode == "host" && info.state.status.is_running() {
+            return Err(Error::invalid(
+                "cannot disconnect container from host network - container was created in host network mode",
+            ));
+        }
         let was_connected = !endpoint.endpoint_id.is_empty();
         if was_connected {
             self.networks.disconnect_running_container(&info, &endpoint).await?;
@@ -152,12 +168,19 @@ impl ContainerLifecycle {
         state_file::save_container_record(&self.paths.container_dir(&after.id), &after, true)?;
         let info = container.update_info(|info| info.endpoints = after.endpoints);
         if info.state.status.is_running() {
-            // The lines of links have the alias first, and then at least a host name.
-            let is_of_link =
-                |line: &str| line.split_once('\t').is_some_and(|(_, names)| names.starts_with(&format!("{alias} ")));
-            edit_hosts_file(&info, |hosts| without_lines(&hosts, is_of_link));
+            edit_hosts_file(&info, |hosts| without_lines(&hosts, |line| is_line_of_link(line, alias)));
         }
         Ok(())
+    }
+
+    /// Writes the present address of `target` into `/etc/hosts` of the running containers that link to it.
+    pub(super) fn update_links_to(&self, target: &ContainerInfo) {
+        let find = |name: &str| self.registry.find_container_info(name);
+        for info in self.registry.list_container_infos().iter().filter(|info| info.state.status.is_running()) {
+            for (alias, line) in hosts_lines_of_links_to(&find, info, target) {
+                edit_hosts_file(info, |hosts| without_lines(&hosts, |old| is_line_of_link(old, alias)) + &line);
+            }
+        }
     }
 
     /// Makes the links on the default bridge follow a container that was renamed. Their aliases stay.
@@ -215,6 +238,9 @@ fn hosts_lines(info: &ContainerInfo, endpoint: &EndpointInfo) -> String {
 /// Changes a running container's `/etc/hosts`. A failure is only logged, because the container may have written
 /// anything into that file.
 fn edit_hosts_file(info: &ContainerInfo, edit: impl FnOnce(String) -> String) {
+    // The targets of a container's links may start at the same time, and do not hold its lock.
+    static EDITING: Mutex<()> = Mutex::new(());
+    let _alone = skep_os::lock_ignoring_poison(&EDITING);
     let mut hosts = String::new();
     let read = File::open(&info.hosts_path).and_then(|file| file.take(HOSTS_BYTES_MAX).read_to_string(&mut hosts));
     let written = read.and_then(|count| match count as u64 {
@@ -225,6 +251,11 @@ fn edit_hosts_file(info: &ContainerInfo, edit: impl FnOnce(String) -> String) {
     if let Err(error) = written {
         tracing::warn!(container = info.name, %error, "cannot update /etc/hosts");
     }
+}
+
+/// The lines of links have the alias first, and then at least a host name.
+fn is_line_of_link(line: &str, alias: &str) -> bool {
+    line.split_once('\t').is_some_and(|(_, names)| names.starts_with(&format!("{alias} ")))
 }
 
 fn without_lines(text: &str, is_removed: impl Fn(&str) -> bool) -> String {

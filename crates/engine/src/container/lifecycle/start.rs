@@ -78,6 +78,7 @@ impl ContainerLifecycle {
         owned.run_ended = tokio_util::sync::CancellationToken::new();
         let info = mark_running(container, &started);
         self.apply_oom_kill_disable(&info);
+        self.update_links_to(&info);
         if let Err(error) = state_file::save_container_record(&self.paths.container_dir(&info.id), &info, false) {
             // The container is running anyway, and the shim's record shows that too.
             tracing::error!(id = %info.id, %error, "cannot record a start");

@@ -231,6 +231,7 @@ fn build_process_env(hostname: &str, tty: bool, base: &[String], own: &[String],
             (None, false) => {}
         }
     }
+    out.retain(|entry| entry != "HOME=");
     if !out.iter().any(|entry| entry.starts_with("HOME=")) {
         out.push(format!("HOME={home}"));
     }

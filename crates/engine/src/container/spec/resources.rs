@@ -109,6 +109,9 @@ pub(crate) fn oci_resource_limits(
     if set && !has_cgroup_controller(kernel, "cpuset") {
         warnings.push("Your kernel does not support cpuset. Cpuset discarded.".into());
     }
+    if (1..MEMORY_MIN_BYTES).contains(&resources.memory_reservation_bytes) {
+        warnings.push("A memory reservation below 6MB has almost no effect. Check its unit.".into());
+    }
     if resources.oom_kill_disable && kernel.cgroup_v2 {
         warnings.push("Your kernel does not support OomKillDisable. OomKillDisable discarded.".into());
     }
