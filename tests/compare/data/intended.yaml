@@ -197,6 +197,10 @@
   differences:
     - {at: 'ImageGet(All)? body\.files\.(oci-layout|blobs/.*)'}
     - {at: 'ContainerExport (type|body\.files\.(dev/.*|etc/(hostname|hosts|resolv\.conf)|proc/|sys/))'}
+- reason: A step of a build has a low share of the CPU and a memory limit, unless the request sets them
+  differences:
+    - {at: 'ImageBuild body\.lines\[\]', docker: '"output (shares 1024|memory 9223372036854771712|memory max)"', skep: absent}
+    - {at: 'ImageBuild body\.lines\[\]', docker: absent, skep: '"output (shares 64|memory \d{9,13})"'}
 - reason: Stages are built side by side, so later ones have output even if an earlier one fails.
   differences:
     - {at: 'ImageBuild body\.(aux|lines\[\])', docker: absent, skep: '\{"ID":.*|"Step 3/3 .*', topic: 'scenario unused_stage_that_fails'}

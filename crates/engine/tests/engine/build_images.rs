@@ -1,7 +1,7 @@
 //! End-to-end build tests on a real data root. Requires root. Builds that run containers are in `build_run.rs`.
 
 use crate::build_lab::{Lab, normal, options};
-use skep_build::{BuildOptions, OutputStyle};
+use skep_build::{BuildOptions, DockerfileDialect, OutputStyle};
 use skep_model::ErrorKind;
 
 const WHOLE: &str = "\
@@ -110,7 +110,7 @@ async fn the_cache_holds_until_the_content_changes_and_over_a_restart() {
 }
 
 #[tokio::test]
-async fn stages_are_copied_from_and_unneeded_ones_skipped() {
+async fn stages_are_copied_from_and_only_buildkit_skips_unneeded_ones() {
     let lab = Lab::open().await;
     let dockerfile = "\
 ARG NAME=made
@@ -125,6 +125,10 @@ COPY --from=first /made /from-first
 COPY --from=2 /made /other /both/
 ";
     let files = [("Dockerfile", dockerfile), ("a", "A"), ("b", "B")];
+    let (classic, _) = lab.build(&files, options("x")).await.unwrap_err();
+    assert!(classic.message.contains("missing"), "{classic}");
+
+    let options = |tag| BuildOptions { rules: DockerfileDialect::BuildKit, ..options(tag) };
     let (id, output) = lab.build(&files, options("x")).await.unwrap();
     assert!(output.contains("Step 1/8 : ARG NAME=made\nStep 2/8 : FROM scratch AS first\n"), "{output}");
     assert!(!output.contains("missing"));

@@ -127,7 +127,7 @@ async fn stages_that_do_not_need_each_other_run_side_by_side() {
         )
     };
     let dockerfile = format!(
-        "FROM shell AS one\n{}FROM shell AS two\n{}FROM nope AS unused\nFROM scratch\nCOPY --from=one /one /\nCOPY --from=two /two /\n",
+        "FROM shell AS one\n{}FROM shell AS two\n{}FROM scratch\nCOPY --from=one /one /\nCOPY --from=two /two /\n",
         meet("one", "two"),
         meet("two", "one")
     );

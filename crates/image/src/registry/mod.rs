@@ -153,10 +153,12 @@ async fn query_image_volume_paths(
                 let config = ImageConfig::parse(&client.fetch_small_blob(&image.config.digest).await?)?;
                 return Ok(config.config.to_container_config().volumes);
             }
-            ManifestOrList::List(list) => match list.best_match_for_platform(&platform).or(list.manifests.first()) {
-                Some(chosen) => wanted = chosen.digest.to_string(),
-                None => return Ok(BTreeSet::new()),
-            },
+            ManifestOrList::List(list) => {
+                match list.best_match_for_platform(&platform).or_else(|| list.manifests.first()) {
+                    Some(chosen) => wanted = chosen.digest.to_string(),
+                    None => return Ok(BTreeSet::new()),
+                }
+            }
         }
     }
     Err(manifest::nesting_error().into())

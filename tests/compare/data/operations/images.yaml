@@ -52,7 +52,7 @@ ImageBuild:
     extrahosts: {body: '@files {"Dockerfile":"FROM base\nRUN echo output $(grep -w db /etc/hosts)"}'}
     networkmode: {body: '@files {"Dockerfile":"FROM base\nRUN echo output $(ip route | wc -l)"}'}
     shmsize: {body: '@files {"Dockerfile":"FROM base\nRUN echo output $(df /dev/shm)"}'}
-    mem: &limits {body: '@files {"Dockerfile":"FROM base\nRUN cd /sys/fs/cgroup; echo output $(cat memory/memory.limit_in_bytes memory.max cpu/cpu.shares cpu/cpu.cfs_*d_us cpu/cpu.cfs_quota_us cpu.max cpuset/cpuset.cpus 2>/dev/null)"}'}
+    mem: &limits {body: '@files {"Dockerfile":"FROM base\nRUN cd /sys/fs/cgroup; echo output memory $(cat memory/memory.limit_in_bytes memory.max 2>/dev/null)\nRUN cd /sys/fs/cgroup; echo output shares $(cat cpu/cpu.shares 2>/dev/null)\nRUN cd /sys/fs/cgroup; echo output $(cat cpu/cpu.cfs_*d_us cpu/cpu.cfs_quota_us cpu.max cpuset/cpuset.cpus 2>/dev/null)"}'}
     cpu: *limits
     pull: {body: '@files {"Dockerfile":"FROM localhost:5000/remote:1\nUSER daemon"}'}
   skip: {remote: it would contact a server, version=2: BuildKit needs a session}
