@@ -12,8 +12,8 @@ pub(crate) fn run() -> Result<()> {
     {
         // These checks lock cargo's target directory, so everything that the tests need is built before.
         let checks = [lint::SLOW_CHECKS.as_slice(), &guards::SPECIAL_BUILDS].concat();
-        times.with_background(&checks, &[test::SHORT_TESTS.as_slice(), &[guards::DEBIAN_13]].concat())?;
-        times.measure_each(&guards::TESTS)?;
+        let tests = [test::SHORT_TESTS.as_slice(), &[guards::DEBIAN_13], &guards::TESTS].concat();
+        times.with_background(&checks, &tests)?;
     }
     say(&times.finish()?);
     Ok(())
