@@ -31,6 +31,9 @@ use tonic::{Request, Response, Status, Streaming};
 
 /// How long the leader waits for a node that has just become ready to report its images for the first time.
 const FIRST_REPORT_MAX: Duration = Duration::from_secs(3);
+/// For this long after its election, the leader calls no image missing while a node has not reported. The only copy is
+/// often on the previous leader, whose daemon may be restarting.
+const MISSING_REPORT_WAIT_MAX: Duration = Duration::from_secs(15);
 /// While the leader waits for the managers to report their images for the first time, how often it checks whether one
 /// of those managers has become unreachable.
 const REACHABILITY_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -198,6 +201,7 @@ impl ImageAndVolumeService {
         loop {
             self.require_leadership()?;
             let store = self.replicator.store().snapshot();
+            let lacked_a_report = self.known.borrow().lacks_a_report(&store);
             let mut turn = ImageSourceDecision::Nowhere;
             let pin = authorise_image_request(&store, node, image_request).map_err(error_to_grpc_status)?;
             self.known.send_if_modified(|known| {
@@ -209,6 +213,12 @@ impl ImageAndVolumeService {
                 );
                 false
             });
+            if matches!(turn, ImageSourceDecision::Nowhere | ImageSourceDecision::Undefined)
+                && lacked_a_report
+                && self.replicator.was_elected_within(MISSING_REPORT_WAIT_MAX)
+            {
+                turn = ImageSourceDecision::AwaitSender;
+            }
             drop(store);
             match turn {
                 ImageSourceDecision::Take(source) => {

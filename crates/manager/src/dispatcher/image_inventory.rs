@@ -126,6 +126,12 @@ impl ImageInventory {
         self.layers.retain(|node, _| store.node(node.as_str()).is_some());
     }
 
+    /// Whether a node that could have images to send is not up, or has not reported them to this leader.
+    pub(super) fn lacks_a_report(&self, store: &Store) -> bool {
+        let mut nodes = store.nodes().filter(|node| node.feature_level() >= Some(FeatureLevel::INVENTORIES));
+        nodes.any(|node| !can_send_images(node) || !self.images_by_node.contains_key(&node.id))
+    }
+
     /// Lists the nodes that are up and have `image`, each with its inventory entry for the image. The node given as
     /// `but` is left out.
     fn nodes_with_image<'a>(

@@ -115,6 +115,7 @@ const LONG: &[&str] = &[
     "everyday_destination_is_full",
     "everyday_destination_is_recognised",
     "everyday_https_through_faults",
+    "everyday_images_of_a_restarting_leader",
     "everyday_images_through_faults",
     "everyday_proxy_long_connections",
     "everyday_proxy_routine_steps",

@@ -263,3 +263,18 @@ fn pins_over_a_kept_connection(follower: &Node, image: &str) -> Result<()> {
     ensure!(id.as_str().is_some_and(|id| id.starts_with("sha256:")), "{id}");
     Ok(())
 }
+
+/// A task that is never restarted, such as a migration, needs an image that only the previous leader has.
+pub(super) fn of_a_restarting_leader(lab: &Lab) -> Result<()> {
+    form(lab, 3)?;
+    let holder = leader(lab, lab.node(1))?;
+    let other = lab.node(holder.number() % 3 + 1);
+    holder.import_busybox()?;
+    build(holder, "web", "one")?;
+    create(&own(holder), "web", "--restart-condition none --constraint node.labels.web==yes web")?;
+    holder.kill_daemon()?;
+    wait::until("the next leader", || run(other, &format!("node update --label-add web=yes {}", other.name())))?;
+    becomes("Preparing", || run(other, "service ps --no-trunc web"))?;
+    holder.start_daemon()?;
+    all_have(other, 1, "one")
+}

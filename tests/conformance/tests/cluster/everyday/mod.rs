@@ -61,6 +61,11 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     },
     scenario("everyday_registry_images", || Options::for_test(3), |lab| images::of_a_registry(lab)),
     scenario("everyday_images_through_faults", || Options::for_test(5).images(512), |lab| images::through_faults(lab)),
+    scenario(
+        "everyday_images_of_a_restarting_leader",
+        || Options::for_test(3),
+        |lab| images::of_a_restarting_leader(lab),
+    ),
     scenario("everyday_volumes", || Options::for_test(3), |lab| volumes::stay_and_move(lab)),
     scenario(
         "everyday_volumes_through_faults",
