@@ -72,7 +72,8 @@ pub(super) fn drain(lab: &Lab) -> Result<()> {
     })?;
     primary.power_off()?;
     require_rows(manager)?;
-    holds(in_task(manager, "wc -c </data/large")? == "30000000")
+    // The task moves once more, away from the drained node.
+    wait::until("the large file", || holds(in_task(manager, "wc -c </data/large")? == "30000000"))
 }
 
 /// The standby's machine leaves, and then starts a swarm that knows nothing of it.
