@@ -3,12 +3,14 @@
 use super::StageImageAndConfig;
 use super::stage::StageBuilder;
 use crate::error::BuildResult;
+use skep_model::Timestamp;
 
 /// A possible cache hit from a `--cache-from` image. The image's history starts with the steps built so far, and this
 /// is the step that follows them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct CacheFromCandidate {
     pub(super) created_by: String,
+    created: Timestamp,
     /// The diff ID of the step's layer; `None` if the step has no layer.
     diff_id: Option<String>,
 }
@@ -62,7 +64,10 @@ impl StageBuilder<'_> {
             Some(diff_id) => Some(images.find_layer_to_reuse(state.image.as_deref(), diff_id)?),
             None => None,
         };
-        let image = images.commit_image(self.build.new_image_for_step(state, candidate.created_by, layer)).await?;
+        let mut step = self.build.new_image_for_step(state, candidate.created_by, layer);
+        // With the same dates, an unchanged build gives the same image ID.
+        step.created = candidate.created;
+        let image = images.commit_image(step).await?;
         self.build.lock_step_cache().insert(key.to_owned(), image.clone());
         self.continue_from_cached_image(state, image).await
     }
@@ -80,7 +85,13 @@ impl StageBuilder<'_> {
         let images = self.build.builds.images();
         let made = |image: &str| -> BuildResult<Vec<ImageHistoryEntry>> {
             let entries = images.history(image)?.into_iter().rev();
-            Ok(entries.map(|entry| ImageHistoryEntry { by: entry.created_by, is_empty: entry.empty_layer }).collect())
+            Ok(entries
+                .map(|entry| ImageHistoryEntry {
+                    by: entry.created_by,
+                    is_empty: entry.empty_layer,
+                    created: entry.created,
+                })
+                .collect())
         };
         let (so_far, layers) = match state.image.as_deref() {
             Some(image) => (made(image)?, images.resolve(image)?.diff_ids),
@@ -104,10 +115,11 @@ impl StageBuilder<'_> {
 }
 
 /// One entry of an image's history.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 struct ImageHistoryEntry {
     by: String,
     is_empty: bool,
+    created: Timestamp,
 }
 
 /// Returns the next step of a `--cache-from` image, provided that the image begins with the steps that the stage has
@@ -121,12 +133,13 @@ fn find_next_cache_from_step(
 ) -> Option<CacheFromCandidate> {
     let (beginning, rest) = source.split_at_checked(so_far.len())?;
     let (below, above) = source_layers.split_at_checked(layers.len())?;
-    if beginning != so_far || below != layers {
+    let is_same = beginning.iter().zip(so_far).all(|(one, other)| one.by == other.by && one.is_empty == other.is_empty);
+    if !is_same || below != layers {
         return None;
     }
     let next = rest.first()?;
     let diff_id = if next.is_empty { None } else { Some(above.first()?.clone()) };
-    Some(CacheFromCandidate { created_by: next.by.clone(), diff_id })
+    Some(CacheFromCandidate { created_by: next.by.clone(), created: next.created, diff_id })
 }
 
 #[cfg(test)]
@@ -134,15 +147,18 @@ mod tests {
     use super::*;
 
     fn made(by: &str) -> ImageHistoryEntry {
-        ImageHistoryEntry { by: by.to_owned(), is_empty: by.starts_with('#') }
+        ImageHistoryEntry { by: by.to_owned(), is_empty: by.starts_with('#'), created: Timestamp(7) }
     }
 
     fn check(so_far: &[&str], layers: &[&str], expect: Option<(&str, Option<&str>)>) {
         let source = ["a", "# b", "c"].map(made);
         let so_far: Vec<_> = so_far.iter().map(|by| made(by)).collect();
         let layers: Vec<_> = layers.iter().map(|layer| (*layer).to_owned()).collect();
-        let expect =
-            expect.map(|(by, layer)| CacheFromCandidate { created_by: by.into(), diff_id: layer.map(str::to_owned) });
+        let expect = expect.map(|(by, layer)| CacheFromCandidate {
+            created_by: by.into(),
+            created: Timestamp(7),
+            diff_id: layer.map(str::to_owned),
+        });
         assert_eq!(find_next_cache_from_step(&so_far, &layers, &source, &["1".to_owned(), "2".to_owned()]), expect);
     }
 

@@ -10,6 +10,7 @@ mod history_entry;
 mod pull;
 mod run_instruction;
 mod run_mounts;
+mod source_date;
 mod stage;
 
 use super::DockerfileDialect;
@@ -24,6 +25,7 @@ use super::step_cache::StepCache;
 use super::variable_expansion::{self, ExpandError};
 use super::{BuildOptions, stage_dependencies};
 use crate::ImageBuilder;
+use crate::layer_path_lookup::{MergedLayerEntry, find_in_layers};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use skep_image::{NewImage, NewLayer};
@@ -87,6 +89,8 @@ enum StageStatus {
 struct StageImageAndConfig {
     /// The current image's ID; `None` for `scratch`.
     image: Option<String>,
+    /// The image below all steps of this build; `None` for `scratch`.
+    base_image: Option<String>,
     /// The platform of a stage that is based on `scratch`; empty for the host's platform.
     platform: String,
     config: ContainerConfig,
@@ -98,8 +102,8 @@ struct StageImageAndConfig {
 
 impl StageImageAndConfig {
     fn from_image(image: ImageInfo) -> Self {
-        let platform = String::new();
-        Self { image: Some(image.id), platform, config: image.config, author: image.author, has_own_cmd: false }
+        let base_image = Some(image.id.clone());
+        Self { image: Some(image.id), base_image, config: image.config, author: image.author, ..Self::default() }
     }
 
     fn image_id(&self) -> &str {
@@ -193,16 +197,18 @@ impl<'a> BuildInProgress<'a> {
         let mut builders = Vec::new();
         for (index, output) in order.iter().zip(outputs) {
             let labels = labels.as_ref().filter(|_| *index == target);
-            builders.push(StageBuilder::new(self, *index, labels.cloned(), output, number, count));
+            let mut builder = StageBuilder::new(self, *index, labels.cloned(), output, number, count);
+            builder.is_target = *index == target;
+            builders.push(builder);
             number += 1 + self.stages[*index].steps.len();
         }
         let (built, ()) = tokio::join!(self.run_stages(builders), printer.forward_stage_output(lanes));
         let declared = built?;
         self.warn_of_unused_args(&declared, printer).await?;
-        match self.outcomes[target].as_ref().map(|outcome| outcome.borrow().clone()) {
-            Some(StageStatus::Built(state)) => state.image.clone().ok_or(BuildError::NoImage),
-            _ => Err(BuildError::NoImage),
-        }
+        let state = self.wait_for_stage(target).await?;
+        let image = state.image.clone().ok_or(BuildError::NoImage)?;
+        self.warn_of_volumes_on_files(&state, printer).await?;
+        Ok(image)
     }
 
     /// Runs all stages concurrently; the first error cancels the others. Returns the build arguments declared in any
@@ -286,6 +292,23 @@ impl<'a> BuildInProgress<'a> {
             return Ok(());
         }
         printer.warn(&format!("One or more build-args [{}] were not consumed", unused.join(" "))).await
+    }
+
+    /// Such a volume is no error, because the image starts if a file is mounted there.
+    async fn warn_of_volumes_on_files(
+        &self,
+        state: &StageImageAndConfig,
+        printer: &mut ProgressPrinter,
+    ) -> BuildResult<()> {
+        let layers = self.builds.images().layer_dirs(state.image_id())?;
+        for path in &state.config.volumes {
+            // A path that the image lacks is created at the start.
+            if matches!(find_in_layers(&layers, path), Ok(MergedLayerEntry::File(_))) {
+                let reason = "cannot mount volume over existing file. Name its directory instead";
+                printer.warn(&format!("VOLUME {path}: {reason}")).await?;
+            }
+        }
+        Ok(())
     }
 
     fn lock_step_cache(&self) -> MutexGuard<'_, StepCache> {

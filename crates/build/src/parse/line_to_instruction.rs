@@ -61,6 +61,15 @@ fn parse_instruction(line: &LogicalLine, escape: char) -> Result<Instruction, Pa
         }
         "ARG" => return key_value_pairs::parse_arg_declarations(rest, escape).map(Instruction::Arg).map_err(at),
         "ONBUILD" => return parse_onbuild(line, rest, escape),
+        "RUN" if is_empty_json_array(rest) => {
+            let command = ShellOrExecCommand::Exec(Vec::new());
+            return Ok(Instruction::Run(RunInstruction {
+                command,
+                heredocs: Vec::new(),
+                network: None,
+                mounts: Vec::new(),
+            }));
+        }
         "ENTRYPOINT" if is_empty_json_array(rest) => {
             return Ok(Instruction::Entrypoint(ShellOrExecCommand::Exec(Vec::new())));
         }

@@ -13,6 +13,8 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     ("build_mounts_and_prune", mounts_and_prune),
     ("build_errors_name_the_line", errors_name_the_line),
     ("build_takes_a_long_argument", takes_a_long_argument),
+    ("build_is_reproducible_from_a_cache", is_reproducible_from_a_cache),
+    ("build_warns_of_a_volume_on_a_file", warns_of_a_volume_on_a_file),
 ];
 
 /// Scenarios for the client with built-in BuildKit support.
@@ -68,6 +70,44 @@ CMD cat /log /both /script /inline
     ensure!(pruned.contains("Total") && !pruned.contains("Total reclaimed space: 0B"), "{pruned}");
     let usage = host.ok(&["system", "df", "--format", "{{.Type}} {{.TotalCount}} {{.Active}}"])?;
     ensure!(usage.lines().any(|line| line == "Build Cache 0 0"), "{usage}");
+    Ok(())
+}
+
+fn is_reproducible_from_a_cache(host: &mut Host) -> Result<()> {
+    host.import_busybox()?;
+    let dockerfile = "FROM busybox AS one\nRUN cat /proc/sys/kernel/random/uuid >/id\nFROM one\nENV A=b\nCOPY file /\n";
+    let context = directory(host, "dated", &[("Dockerfile", dockerfile), ("file", "text")])?;
+    let build = |flags: &[&str]| {
+        host.ok(&[&["build", "-t", "app", &context.to_string_lossy()], flags].concat())?;
+        host.ok(&["inspect", "--format", "{{.Created}} {{.Id}}", "app"])
+    };
+    let content = || host.ok(&["run", "--rm", "app", "sh", "-c", "cat /id /file; echo $A"]);
+    let undated = build(&[])?;
+    let first_content = content()?;
+    let archive = host.scratch().join("app.tar").to_string_lossy().into_owned();
+    host.ok(&["save", "-o", &archive, "app"])?;
+
+    let dated = build(&["--build-arg", "SOURCE_DATE_EPOCH=86400"])?;
+    ensure!(dated.starts_with("1970-01-02T00:00:00"), "{dated}");
+    ensure!(content()? == first_content, "another date has made a step run again");
+    ensure!(build(&["--build-arg", "SOURCE_DATE_EPOCH=86400"])? == dated);
+
+    host.ok(&["rmi", "app"])?;
+    host.ok(&["image", "prune", "--force"])?;
+    host.ok(&["builder", "prune", "--all", "--force"])?;
+    host.ok(&["load", "-i", &archive])?;
+    let rebuilt = build(&["--cache-from", "app"])?;
+    ensure!(rebuilt == undated, "{undated} has become {rebuilt}");
+    Ok(())
+}
+
+fn warns_of_a_volume_on_a_file(host: &mut Host) -> Result<()> {
+    host.import_busybox()?;
+    let dockerfile = "FROM busybox\nRUN []\nRUN touch /file\nVOLUME /file /bin /new\n";
+    let context = directory(host, "volumes", &[("Dockerfile", dockerfile)])?;
+    let output = host.command(&["build", &context.to_string_lossy()]).output()?;
+    let shown = success(&output)? + &String::from_utf8_lossy(&output.stderr);
+    ensure!(shown.contains("VOLUME /file: cannot mount") && shown.matches("cannot mount").count() == 1, "{shown}");
     Ok(())
 }
 

@@ -11,7 +11,7 @@ use crate::build_args::BuildArgs;
 use crate::context_sources::ResolvedNamedContext;
 use crate::error::{BuildError, BuildResult};
 use crate::output::StageProgressReporter;
-use crate::parse::{self, BuildStep, Instruction};
+use crate::parse::{self, BuildStep, Instruction, ShellOrExecCommand};
 use crate::{stage_dependencies, step_cache, variable_expansion};
 use skep_image::non_host_platform_or_empty;
 
@@ -24,6 +24,8 @@ const SCRATCH: &str = "scratch";
 pub(super) struct StageBuilder<'b> {
     pub(super) build: &'b BuildInProgress<'b>,
     pub(super) index: usize,
+    /// Whether this stage's image is the result of the build.
+    pub(super) is_target: bool,
     pub(super) args: BuildArgs,
     pub(super) output: StageProgressReporter,
     pub(super) pending: batched_image_writes::UnsavedImageChain,
@@ -54,6 +56,7 @@ impl<'b> StageBuilder<'b> {
         Self {
             build,
             index,
+            is_target: false,
             args: build.args.clone(),
             output,
             pending: batched_image_writes::UnsavedImageChain::default(),
@@ -105,6 +108,9 @@ impl<'b> StageBuilder<'b> {
             self.print_image_id(&state).await?;
         }
         self.flush_unsaved_images(&mut state).await?;
+        if self.is_target {
+            build.apply_source_date(&mut state).await?;
+        }
         if let Some(image) = &state.image {
             self.output.report_image_id(image).await?;
         }
@@ -212,6 +218,9 @@ impl<'b> StageBuilder<'b> {
         }
         self.report_step_started(&step.text).await?;
         let done = match &step.instruction {
+            Instruction::Run(run) if matches!(&run.command, ShellOrExecCommand::Exec(words) if words.is_empty()) => {
+                Ok(())
+            }
             Instruction::Run(run) => self.execute_run_instruction(state, run).await,
             Instruction::Transfer(transfer) => self.execute_copy_or_add(state, transfer).await,
             Instruction::Workdir(path) => self.execute_workdir(state, path).await,
