@@ -40,7 +40,7 @@ impl Control for ControlService {
 
     async fn solve(&self, request: Request<SolveRequest>) -> Result<Response<SolveResponse>, Status> {
         let request = request.into_inner();
-        let exporter = merge_exporters(&request).map_err(error_to_grpc_status)?;
+        let outputs = parse_outputs(&request).map_err(error_to_grpc_status)?;
         let status_log = self
             .0
             .0
@@ -49,8 +49,6 @@ impl Control for ControlService {
             .ok_or_else(|| error_to_grpc_status(too_many_builds_error()))?;
         // Notifies status listeners when the build ends, on every exit path.
         let _over = FinishStatusLogOnDrop { buildkit: self.0.clone(), name: request.build_ref() };
-        let mut build_request = BuildKitRequest::default();
-        build_request.apply_exporter(&exporter.r#type, &exporter.attrs).map_err(error_to_grpc_status)?;
         let built = match request.frontend.as_str() {
             "" if request.definition.is_none() => self.0.run_gateway_build(&request, &status_log).await,
             // An empty definition builds nothing.
@@ -72,17 +70,17 @@ impl Control for ControlService {
         let built = built.map_err(error_to_grpc_status)?;
         let mut exporter_response: HashMap<String, String> = HashMap::new();
         if !built.images.is_empty() {
-            let pushed = self
-                .0
-                .export_build_result(&request, &build_request, &built, &status_log)
-                .await
-                .map_err(error_to_grpc_status)?;
+            let mut pushed = None;
+            for (number, output) in outputs.iter().enumerate() {
+                let exported = self.0.export_build_result(&request, number, output, &built, &status_log).await;
+                pushed = pushed.or(exported.map_err(error_to_grpc_status)?);
+            }
             // A pushed image is identified by its manifest digest.
             exporter_response.insert("containerimage.digest".into(), pushed.unwrap_or_else(|| built.image.clone()));
             exporter_response.insert("containerimage.config.digest".into(), built.image);
         }
-        if let Some(names) = exporter.attrs.get("name") {
-            exporter_response.insert("image.name".into(), names.clone());
+        if let Some(named) = outputs.iter().find(|output| !output.options.tags.is_empty()) {
+            exporter_response.insert("image.name".into(), named.options.tags.join(","));
         }
         Ok(Response::new(SolveResponse { exporter_response }))
     }
@@ -228,23 +226,16 @@ impl Drop for FinishStatusLogOnDrop {
     }
 }
 
-/// Returns the exporter (the `--output`) of a build request. Both BuildKit's current field and its deprecated field are
-/// read. Several exporters must store the image under the same names, as those of `--load --push` do.
-fn merge_exporters(request: &SolveRequest) -> skep_model::Result<Exporter> {
-    let Some((first, others)) = request.exporters.split_first() else {
-        return Ok(Exporter { r#type: request.exporter.clone(), attrs: request.exporter_attrs.clone() });
+/// Returns what each `--output` of a build asks for. Older clients send their only one in deprecated fields.
+fn parse_outputs(request: &SolveRequest) -> skep_model::Result<Vec<BuildKitRequest>> {
+    let deprecated = [Exporter { r#type: request.exporter.clone(), attrs: request.exporter_attrs.clone() }];
+    let exporters = if request.exporters.is_empty() { deprecated.as_slice() } else { &request.exporters };
+    let parse = |exporter: &Exporter| {
+        let mut output = BuildKitRequest::default();
+        output.apply_exporter(&exporter.r#type, &exporter.attrs)?;
+        Ok(output)
     };
-    let stores_image = |exporter: &Exporter| matches!(exporter.r#type.as_str(), "moby" | "image");
-    let mut merged = first.clone();
-    for other in others {
-        if !stores_image(first) || !stores_image(other) || other.attrs.get("name") != first.attrs.get("name") {
-            return Err(Error::not_implemented("a build can have only one output, or --load and --push"));
-        }
-        if other.attrs.get("push").is_some_and(|push| push == "true") {
-            merged = other.clone();
-        }
-    }
-    Ok(merged)
+    exporters.iter().map(parse).collect()
 }
 
 fn add_cache_imports(build: &mut BuildKitRequest, request: &SolveRequest) {

@@ -29,10 +29,18 @@ use tonic::{Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
 const METHOD: &str = "/moby.filesync.v1.FileSend/DiffCopy";
+/// Tells the client which of its outputs a transfer is for.
+const OUTPUT_NUMBER_HEADER: &str = "buildkit-attachable-exporter-id";
 /// Size of one file chunk, in bytes.
 const CHUNK_BYTES: usize = 32 << 10;
 /// Capacity of the queue of messages to the client.
 const MESSAGES_MAX: usize = 64;
+
+/// The client's end of one `--output`.
+struct Destination {
+    session: Session,
+    output_number: usize,
+}
 
 impl BuildKitServer {
     /// Exports a build result as requested: tags it, pushes it or sends it to the client. Returns the manifest digest
@@ -43,13 +51,16 @@ impl BuildKitServer {
     pub(crate) async fn export_build_result(
         &self,
         request: &SolveRequest,
+        output_number: usize,
         build: &BuildKitRequest,
         built: &BuiltImages,
         status_log: &BuildStatusLog,
     ) -> Result<Option<String>> {
         let names = &build.options.tags;
         if build.output != BuildOutputKind::Image {
-            return self.send_result_to_client(&request.session, built, build.output, names).await.map(|()| None);
+            let session = self.0.sessions.wait_for_session(&request.session).await?;
+            let destination = Destination { session, output_number };
+            return self.send_result_to_client(&destination, built, build.output, names).await.map(|()| None);
         }
         for name in names {
             self.0.engine.image_tag(&built.image, name)?;
@@ -64,7 +75,7 @@ impl BuildKitServer {
     /// The client does not accept files, or aborts the transfer.
     async fn send_result_to_client(
         &self,
-        session: &str,
+        destination: &Destination,
         built: &BuiltImages,
         output: BuildOutputKind,
         names: &[String],
@@ -73,32 +84,33 @@ impl BuildKitServer {
         let archive = match output {
             BuildOutputKind::Image => return Ok(()),
             BuildOutputKind::Directory => {
-                let session = self.0.sessions.wait_for_session(session).await?;
                 let images = images.clone();
                 let built = built.images.clone();
                 let files = tokio::task::spawn_blocking(move || images.mount_images(&built)).await;
                 let files = files.map_err(|e| Error::internal(format!("inspect the build result: {e}")))??;
-                return send_directory(&session, files).await;
+                return send_directory(destination, files).await;
             }
             BuildOutputKind::Tar => images.mount_images(&built.images)?.into_tar_stream()?,
             BuildOutputKind::Archive => images.save_with_tag_overrides(&built.images, names).await?,
         };
-        send_file(&self.0.sessions.wait_for_session(session).await?, archive).await
+        send_file(destination, archive).await
     }
 }
 
-async fn open_export_stream<T, U>(session: &Session, messages: mpsc::Receiver<T>) -> Result<Streaming<U>>
+async fn open_export_stream<T, U>(destination: &Destination, messages: mpsc::Receiver<T>) -> Result<Streaming<U>>
 where
     T: prost::Message + Send + Sync + 'static,
     U: prost::Message + Default + Send + Sync + 'static,
 {
+    let session = &destination.session;
     if !session.supports_method(METHOD) {
         return Err(Error::invalid("the client's session does not accept files"));
     }
     let mut client = tonic::client::Grpc::new(session.channel.clone());
     client.ready().await.map_err(|e| Error::internal(format!("the client's session: {e}")))?;
     let codec: ProstCodec<T, U> = ProstCodec::default();
-    let request = Request::new(ReceiverStream::new(messages));
+    let mut request = Request::new(ReceiverStream::new(messages));
+    request.metadata_mut().insert(OUTPUT_NUMBER_HEADER, destination.output_number.into());
     let outcome = client.streaming(request, PathAndQuery::from_static(METHOD), codec).await;
     Ok(outcome.map_err(|status| export_error(&status))?.into_inner())
 }
@@ -111,7 +123,7 @@ fn transfer_aborted_error<T>(_: T) -> Error {
     Error::invalid("the client stopped receiving the build result")
 }
 
-async fn send_file(session: &Session, mut archive: impl AsyncRead + Send + Unpin + 'static) -> Result<()> {
+async fn send_file(destination: &Destination, mut archive: impl AsyncRead + Send + Unpin + 'static) -> Result<()> {
     let (sender, messages) = mpsc::channel(MESSAGES_MAX);
     let sending = async move {
         let mut buffer = vec![0; CHUNK_BYTES];
@@ -127,7 +139,7 @@ async fn send_file(session: &Session, mut archive: impl AsyncRead + Send + Unpin
         }
     };
     let taking = async {
-        let mut responses: Streaming<BytesMessage> = open_export_stream(session, messages).await?;
+        let mut responses: Streaming<BytesMessage> = open_export_stream(destination, messages).await?;
         while responses.message().await.map_err(|status| export_error(&status))?.is_some() {}
         Ok(())
     };
@@ -135,7 +147,7 @@ async fn send_file(session: &Session, mut archive: impl AsyncRead + Send + Unpin
     taken.and(sent)
 }
 
-async fn send_directory(session: &Session, files: MountedImages) -> Result<()> {
+async fn send_directory(destination: &Destination, files: MountedImages) -> Result<()> {
     let roots: Vec<(String, PathBuf)> =
         files.root_dirs().map(|(directory, path)| (directory.to_owned(), path)).collect();
     let list = move || {
@@ -153,7 +165,7 @@ async fn send_directory(session: &Session, files: MountedImages) -> Result<()> {
         listed.send(new_packet(Type::Stat, 0, Vec::new())).await.map_err(transfer_aborted_error)
     };
     let serving = async {
-        let mut asked: Streaming<Packet> = open_export_stream(session, messages).await?;
+        let mut asked: Streaming<Packet> = open_export_stream(destination, messages).await?;
         while let Some(from_client) = asked.message().await.map_err(|status| export_error(&status))? {
             match from_client.r#type() {
                 Type::Req => {

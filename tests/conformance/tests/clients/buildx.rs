@@ -13,6 +13,7 @@ use std::process::{Command, Output, Stdio};
 pub(crate) const SCENARIOS: &[Scenario] = &[
     ("buildx_builds_and_pushes", builds_and_pushes),
     ("buildx_bake", bake),
+    ("buildx_has_several_outputs", has_several_outputs),
     ("buildx_targets_build_on_each_other", targets_build_on_each_other),
     ("buildx_contexts_and_outputs", |host| contexts_and_outputs(host, command)),
 ];
@@ -62,6 +63,18 @@ fn buildx(host: &Host, args: &[&str]) -> Result<Output> {
 
 fn ok(host: &Host, args: &[&str]) -> Result<String> {
     success(&buildx(host, args)?).with_context(|| args.join(" "))
+}
+
+fn has_several_outputs(host: &mut Host) -> Result<()> {
+    let context = directory(host, "outputs", &[("Dockerfile", "FROM scratch\nCOPY file /\n"), ("file", "content")])?;
+    let outputs = ["image,name=first", "local,dest=one", "tar,dest=two.tar", "local,dest=three", "image,name=second"];
+    let mut build = command(host, &["build", "."])?;
+    success(&build.args(outputs.map(|output| format!("--output=type={output}"))).current_dir(&context).output()?)?;
+    for copy in ["one/file", "three/file"] {
+        ensure!(fs::read_to_string(context.join(copy))? == "content", "{copy}");
+    }
+    ensure!(success(&Command::new("tar").arg("-xOf").arg(context.join("two.tar")).output()?)? == "content");
+    host.ok(&["image", "inspect", "first", "second"]).map(drop)
 }
 
 fn builds_and_pushes(host: &mut Host) -> Result<()> {
