@@ -96,6 +96,8 @@ pub trait SwarmLifecycle: Send + Sync + 'static {
     async fn request_network_attachment(&self, request: AttachmentRequest) -> Result<SwarmNetworkAttachment> {
         Err(Error::not_found(format!("network {} not found", request.network)))
     }
+    /// In the first seconds of a daemon, waits until the node has resumed its role in the swarm.
+    async fn wait_until_resumed(&self) {}
     /// Returns the handle for calling the control API of this node's manager. If the node is not a manager, fails with
     /// 503 and Docker's message.
     fn manager_handle(&self) -> Result<ControlApi>;

@@ -20,6 +20,7 @@ pub(crate) async fn sync_with_leader_before_read(
     request: Request,
     next: Next,
 ) -> Response {
+    backend.swarm.wait_until_resumed().await;
     let control = match backend.swarm.manager_handle() {
         Ok(control) if reads_swarm_state(&backend, &request) => control,
         Ok(_) | Err(_) => return next.run(request).await,

@@ -35,10 +35,11 @@ use skep_model::node::Role;
 use skep_model::{Error, ErrorKind, Result};
 use skep_netd::client::NetdClient;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, watch};
+use tokio::time::Instant;
 
 /// Delay between attempts to start this node's agent and manager from its saved swarm settings. Retrying helps because
 /// the cause of a failure, such as a full disk, may be temporary.
@@ -47,6 +48,8 @@ const RESUME_INTERVAL: Duration = Duration::from_secs(30);
 /// them. Notifying the swarm of the shutdown afterwards has its own timeout, `ANNOUNCE_TIMEOUT`.
 const RESUME_WAIT_MAX: Duration = Duration::from_secs(20);
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long after the daemon's start a request about the swarm may be held. Boot scripts wait only for the socket.
+const REQUEST_HOLD_MAX: Duration = Duration::from_secs(10);
 
 /// The name of the agent's state directory.
 const WORKER_DIR: &str = "worker";
@@ -86,6 +89,8 @@ pub(crate) struct MembershipController {
     /// Held while the node joins, changes its address or leaves.
     pub(crate) changing: Mutex<()>,
     state: watch::Sender<MembershipState>,
+    /// Unset if the node was in no swarm when the daemon started.
+    holds_requests_until: OnceLock<Instant>,
 }
 
 #[derive(Clone)]
@@ -145,6 +150,7 @@ impl SwarmMembership {
             vault,
             changing: Mutex::new(()),
             state: watch::Sender::new(MembershipState::Outside),
+            holds_requests_until: OnceLock::new(),
         };
         Self { shared: Arc::new(shared) }
     }
@@ -155,6 +161,7 @@ impl SwarmMembership {
         // Unreadable settings are reported by the background task and do not block the rest of the daemon.
         if !matches!(self.shared.deps.store.load_settings(), Ok(None)) {
             self.shared.set_state(MembershipState::Pending);
+            self.shared.holds_requests_until.get_or_init(|| Instant::now() + REQUEST_HOLD_MAX);
         }
         tokio::spawn(self.shared.clone().resume_with_retry());
         tokio::spawn(self.shared.clone().watch_host_addresses());
@@ -224,6 +231,23 @@ async fn run_on_runtime<T: Send + 'static>(
 impl MembershipController {
     pub(crate) fn state(&self) -> MembershipState {
         self.state.borrow().clone()
+    }
+
+    /// Waits until the agent and the manager have started or failed, but only within [`REQUEST_HOLD_MAX`].
+    pub(crate) async fn wait_until_resumed(&self) {
+        let Some(deadline) = self.holds_requests_until.get().filter(|until| Instant::now() < **until) else { return };
+        let resumed = async {
+            let mut state = self.state.subscribe();
+            let state = state.wait_for(|state| !matches!(state, MembershipState::Pending)).await?.clone();
+            let MembershipState::Participant(participant) = state else { return Ok(()) };
+            let mut manager = participant.manager.clone();
+            let is_settled =
+                |status: &LocalManagerStatus| !status.wanted || status.control.is_some() || !status.error.is_empty();
+            manager.wait_for(is_settled).await.map(drop)
+        };
+        if !matches!(tokio::time::timeout_at(*deadline, resumed).await, Ok(Ok(()))) {
+            tracing::debug!("a request goes on before this node has resumed its role in the swarm");
+        }
     }
 
     fn set_state(&self, state: MembershipState) {

@@ -80,6 +80,10 @@ impl SwarmLifecycle for SwarmMembership {
         Ok(Box::new(skep_backup::BackupRequestHandler::new(deps.engine.clone(), SwarmLifecycle::manager_handle(self)?)))
     }
 
+    async fn wait_until_resumed(&self) {
+        self.shared.wait_until_resumed().await;
+    }
+
     fn manager_handle(&self) -> Result<ControlApi> {
         let participant = match self.shared.state() {
             MembershipState::Participant(participant) => participant,

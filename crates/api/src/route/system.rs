@@ -40,6 +40,7 @@ const TWO_MANAGERS_WARNING: &str = "WARNING: Running Swarm in a two-manager conf
          Swarm for fault-tolerance.";
 
 pub(crate) async fn get_system_info(State(backend): State<ApiBackend>) -> HandlerResult {
+    backend.swarm.wait_until_resumed().await;
     let machine = HostInfo::read();
     let mut warnings = Vec::new();
     let balancer = match backend.network.netd_status().await {

@@ -14,10 +14,24 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     ("service_to_service_by_vip", service_to_service_by_vip),
     ("a_missing_image_is_rejected_with_its_reason", a_missing_image_is_rejected_with_its_reason),
     ("nothing_is_left", nothing_is_left),
+    ("the_first_request_after_a_restart_finds_a_manager", the_first_request_finds_a_manager),
 ];
 
 fn init(host: &Host) -> Result<String> {
     host.ok(&["swarm", "init", "--advertise-addr", HOST_ADDRESS])
+}
+
+fn the_first_request_finds_a_manager(host: &mut Host) -> Result<()> {
+    init(host)?;
+    let info = ["info", "--format", "{{.Swarm.LocalNodeState}} {{.Swarm.ControlAvailable}}"];
+    let nodes = ["node", "ls", "--format", "{{.Self}}"];
+    for (request, expected) in [(info.as_slice(), "active true"), (&nodes, "true")] {
+        host.kill_daemon()?;
+        host.start_daemon()?;
+        let shown = host.ok(request)?;
+        ensure!(shown == expected, "{shown}");
+    }
+    Ok(())
 }
 
 fn init_and_leave(host: &mut Host) -> Result<()> {
