@@ -66,6 +66,7 @@ fn container_routes() -> Router<ApiBackend> {
         .route("/containers/prune", post(containers::prune))
         .route("/containers/{name}", delete(containers::remove))
         .route("/containers/{name}/{alias}", delete(containers::remove_legacy_link))
+        .route("/containers/{name}/{alias}/json", get(containers::inspect_linked))
         .route("/containers/{name}/json", get(containers::inspect))
         .route("/containers/{name}/start", post(containers::start))
         .route("/containers/{name}/stop", post(containers::stop))

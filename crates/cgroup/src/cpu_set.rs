@@ -33,6 +33,13 @@ impl ProcessorSet {
         sets.find(|set| set.count() > 0).unwrap_or_else(own)
     }
 
+    /// Returns the NUMA nodes. A kernel without NUMA lists none, and has the node 0.
+    #[must_use]
+    pub fn memory_nodes() -> Self {
+        let listed = std::fs::read_to_string("/sys/devices/system/node/online").ok();
+        listed.and_then(|list| Self::parse(&list)).unwrap_or_else(|| Self([0].into()))
+    }
+
     /// Parses a CPU list such as `0-3,8`. Returns `None` if it is malformed.
     #[must_use]
     pub fn parse(list: &str) -> Option<Self> {

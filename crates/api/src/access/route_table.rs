@@ -163,6 +163,7 @@ const FOR_ADMINISTRATORS: &[&str] = &[
     "/containers/{name}/update",
     "/containers/{name}/wait",
     "/containers/{name}/{alias}",
+    "/containers/{name}/{alias}/json",
     "/grpc",
     "/images/create",
     "/images/get",

@@ -105,11 +105,25 @@ pub(crate) async fn inspect(
     query: QueryParams,
     Extension(version): Extension<ApiVersion>,
 ) -> HandlerResult {
+    let name = match name.trim_start_matches('/').split_once('/') {
+        Some((name, alias)) => backend.engine.find_linked_container(name, alias)?.0,
+        None => name,
+    };
     let info = backend.engine.inspect_container(&name)?;
     let size = if query.get_bool("size") { Some(backend.engine.container_disk_usage(&name).await?) } else { None };
     let mut inspect = ContainerInspect::from_model(&info, size, version);
     backend.engine.apparmor_profile(&info).clone_into(&mut inspect.app_armor_profile);
     ok_json(&inspect)
+}
+
+/// `GET /containers/NAME/ALIAS/json`: inspects a linked container.
+pub(crate) async fn inspect_linked(
+    backend: State<ApiBackend>,
+    Path((name, alias)): Path<(String, String)>,
+    query: QueryParams,
+    version: Extension<ApiVersion>,
+) -> HandlerResult {
+    inspect(backend, NameParam(format!("{name}/{alias}")), query, version).await
 }
 
 pub(crate) async fn start(

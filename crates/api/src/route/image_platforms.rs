@@ -14,6 +14,7 @@ pub(super) struct WantedPlatforms(Vec<Platform>);
 struct Platform {
     os: String,
     architecture: String,
+    variant: String,
 }
 
 impl WantedPlatforms {
@@ -31,14 +32,32 @@ impl WantedPlatforms {
         let Some(first) = self.0.first() else { return Ok(()) };
         if images.resolve(name).is_ok_and(|image| !self.contains(&image)) {
             let why = "was found but does not provide the specified platform";
-            let Platform { os, architecture } = first;
-            return Err(Error::not_found(format!("image with reference {name} {why} ({os}/{architecture})")));
+            let platform = format!("{}/{}/{}", first.os, first.architecture, first.variant);
+            let platform = platform.trim_end_matches('/');
+            return Err(Error::not_found(format!("image with reference {name} {why} ({platform})")));
         }
         Ok(())
     }
 
     fn contains(&self, image: &ImageInfo) -> bool {
         let fits = |wanted: &str, own: &str| wanted.is_empty() || wanted == own;
-        self.0.iter().any(|wanted| fits(&wanted.os, &image.os) && fits(&wanted.architecture, &image.architecture))
+        self.0.iter().any(|wanted| {
+            fits(&wanted.os, &image.os)
+                && fits(&wanted.architecture, &image.architecture)
+                && (image.variant.is_empty() || fits(&wanted.variant, &image.variant))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_variant_counts_if_both_sides_name_one() {
+        for (wanted, own, fits) in [("v6", "v7", false), ("v7", "v7", true), ("", "v7", true), ("v8", "", true)] {
+            let platforms = WantedPlatforms(vec![Platform { variant: wanted.into(), ..Platform::default() }]);
+            assert_eq!(platforms.contains(&ImageInfo { variant: own.into(), ..ImageInfo::default() }), fits);
+        }
     }
 }

@@ -7,9 +7,9 @@ use crate::container::{
 };
 use crate::shared_engine_context::SharedEngineContext;
 use futures_util::future::BoxFuture;
-use skep_model::Result;
 use skep_model::container::{ContainerInfo, ContainerSpec, Resources, RestartPolicy};
 use skep_model::id::ContainerId;
+use skep_model::{Error, Result};
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
@@ -87,6 +87,16 @@ impl Engine {
         let name = name.to_owned();
         let new_name = new_name.to_owned();
         self.shared.tasks.run_to_completion(async move { containers.rename(&name, &new_name).await }).await
+    }
+
+    /// Returns the ID of the container that the container `name` links to as `alias`.
+    ///
+    /// # Errors
+    /// There is no such link.
+    pub fn find_linked_container(&self, name: &str, alias: &str) -> Result<ContainerId> {
+        let find = |name: &str| self.inspect_container(name);
+        let linked = find(name).ok().and_then(|info| crate::network::find_by_link_alias(&find, &info, alias));
+        linked.map(|info| info.id.clone()).ok_or_else(|| Error::not_found(format!("No such container: {name}/{alias}")))
     }
 
     /// Removes a `--link` alias. A running container keeps the link's environment variables.

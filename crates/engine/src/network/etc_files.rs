@@ -184,4 +184,11 @@ mod tests {
         let text = render_etc_hosts(&extra, &["172.17.0.2".parse().unwrap()], "abc", "");
         assert!(text.ends_with("10.1.1.1\tdb\n172.17.0.1\tup\n172.17.0.2\tabc\n"));
     }
+
+    #[test]
+    fn the_host_gateway_has_a_line_for_each_family() {
+        let host = HostConfig { extra_hosts: vec!["up:host-gateway".into()], ..Default::default() };
+        let extra = extra_hosts(&host, &["172.17.0.1".parse().unwrap(), "fd00::1".parse().unwrap()]);
+        assert!(render_etc_hosts(&extra, &[], "abc", "").contains("172.17.0.1\tup\nfd00::1\tup\n"));
+    }
 }

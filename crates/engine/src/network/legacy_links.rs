@@ -80,6 +80,16 @@ pub(crate) fn older_link_targets(find: FindContainerFn<'_>, info: &ContainerInfo
     targets.filter(|target| target.created < info.created).map(|target| target.id.clone()).collect()
 }
 
+/// Returns the container that `info` knows as `alias` on the default bridge.
+pub(crate) fn find_by_link_alias(
+    find: FindContainerFn<'_>,
+    info: &ContainerInfo,
+    alias: &str,
+) -> Option<Arc<ContainerInfo>> {
+    let mut links = info.endpoints.get(DEFAULT_BRIDGE)?.config.links.iter().map(|link| split_name_and_alias(link));
+    find_link_target(find, info, links.find(|link| link.1 == alias)?.0)
+}
+
 /// A name such as `db` is also a prefix of ids. It cannot mean a container that is newer than the link.
 fn find_link_target(find: FindContainerFn<'_>, info: &ContainerInfo, name: &str) -> Option<Arc<ContainerInfo>> {
     find(name).ok().filter(|other| other.name == name.trim_start_matches('/') || other.created <= info.created)

@@ -19,8 +19,8 @@ pub use create::{host_has_ipv6, host_routes};
 pub use endpoint_config::{ENDPOINT_OPTIONS, dns_names};
 pub use legacy_links::split_name_and_alias as link_parts;
 pub(crate) use legacy_links::{
-    check_linked_containers_exist, env_for_all_links, has_legacy_links, hosts_lines_of_links_to, older_link_targets,
-    with_renamed_link_target,
+    check_linked_containers_exist, env_for_all_links, find_by_link_alias, has_legacy_links, hosts_lines_of_links_to,
+    older_link_targets, with_renamed_link_target,
 };
 pub(crate) use networks_file_repair::repair_networks_file;
 pub use skep_model::network_state::GATEWAY_NETWORK;

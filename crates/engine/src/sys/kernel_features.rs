@@ -27,6 +27,8 @@ pub struct KernelFeatures {
     pub swap_limit: bool,
     /// The set of CPUs available to containers.
     pub processors: ProcessorSet,
+    /// The NUMA nodes, which are listed in the same form.
+    pub memory_nodes: ProcessorSet,
     pub cpus: usize,
     pub memory_bytes: u64,
     /// The sysfs directories of the CPUs' thermal throttling counters. A container could use them as a side channel to
@@ -78,6 +80,7 @@ impl KernelFeatures {
             swap_limit,
             cpus: processors.count(),
             processors,
+            memory_nodes: ProcessorSet::memory_nodes(),
             memory_bytes: total_memory_bytes(),
             thermal_counters: thermal_throttle_dirs(Path::new("/sys/devices/system/cpu")),
         }

@@ -11,6 +11,8 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     ("log_services", log_services),
     ("namespaces_of_others", namespaces_of_others),
     ("addresses_and_ports", addresses_and_ports),
+    ("a_link_names_its_target", a_link_names_its_target),
+    ("the_hosts_network_cannot_be_left", the_hosts_network_cannot_be_left),
 ];
 
 fn log_services(host: &mut Host) -> Result<()> {
@@ -122,5 +124,23 @@ fn addresses_and_ports(host: &mut Host) -> Result<()> {
     ensure!(refusal.contains("port is already allocated"), "{refusal}");
     let refusal = host.refused(&["network", "create", "-d", "weave", "other"])?;
     ensure!(refusal.contains("weave"), "{refusal}");
+    Ok(())
+}
+
+fn a_link_names_its_target(host: &mut Host) -> Result<()> {
+    host.import_busybox()?;
+    host.ok(&["create", "--name", "store", "busybox"])?;
+    host.ok(&["create", "--name", "app", "--link", "store:db", "busybox"])?;
+    ensure!(host.ok(&["inspect", "--format", "{{.Name}}", "app/db"])? == "/store");
+    host.refused(&["container", "inspect", "app/store"])?;
+    host.ok(&["tag", "busybox", "app/image"])?;
+    host.ok(&["inspect", "app/image"]).map(drop)
+}
+
+fn the_hosts_network_cannot_be_left(host: &mut Host) -> Result<()> {
+    host.import_busybox()?;
+    host.ok(&["run", "-d", "--name", "app", "--network", "host", "busybox", "sleep", "1000"])?;
+    let refusal = host.refused(&["network", "disconnect", "host", "app"])?;
+    ensure!(refusal.contains("host network"), "{refusal}");
     Ok(())
 }

@@ -52,19 +52,17 @@ pub(crate) fn validate_resource_limits(resources: &Resources, kernel: &KernelFea
     for limit in &resources.device_rates {
         block_device_numbers(&limit.path)?;
     }
-    if ProcessorSet::parse(&resources.cpuset_mems).is_none() {
-        return Err(Error::invalid(format!("Invalid value {} for cpuset mems", resources.cpuset_mems)));
-    }
-    validate_cpu_set(&resources.cpuset_cpus, &kernel.processors)
+    validate_cpuset("mems", "memory nodes", &resources.cpuset_mems, &kernel.memory_nodes)?;
+    validate_cpuset("cpus", "CPUs", &resources.cpuset_cpus, &kernel.processors)
 }
 
-fn validate_cpu_set(set: &str, available: &ProcessorSet) -> Result<()> {
+fn validate_cpuset(setting: &str, members: &str, set: &str, available: &ProcessorSet) -> Result<()> {
     match ProcessorSet::parse(set) {
         Some(wanted) if available.is_superset_of(&wanted) => Ok(()),
-        Some(_) => {
-            Err(Error::invalid(format!("Requested CPUs are not available - requested {set}, available: {available}")))
-        }
-        None => Err(Error::invalid(format!("Invalid value {set} for cpuset cpus"))),
+        Some(_) => Err(Error::invalid(format!(
+            "Requested {members} are not available - requested {set}, available: {available}"
+        ))),
+        None => Err(Error::invalid(format!("Invalid value {set} for cpuset {setting}"))),
     }
 }
 
@@ -337,6 +335,7 @@ pub(crate) mod tests {
             controllers: ["memory", "cpu", "devices"].iter().map(|&name| name.to_owned()).collect(),
             swap_limit: true,
             processors: ProcessorSet::parse("0-1").unwrap(),
+            memory_nodes: ProcessorSet::parse("0").unwrap(),
             cpus: 2,
             memory_bytes: 1 << 30,
             thermal_counters: vec!["/sys/hot".into()],
@@ -357,6 +356,17 @@ pub(crate) mod tests {
             Resources { cpuset_cpus: "0-7".into(), ..Default::default() },
             "Requested CPUs are not available - requested 0-7, available: 0-1",
         );
+        check(
+            Resources { cpuset_mems: "1".into(), ..Default::default() },
+            "Requested memory nodes are not available - requested 1, available: 0",
+        );
+    }
+
+    #[test]
+    fn a_tiny_reservation_is_a_warning() {
+        let resources = Resources { memory_reservation_bytes: 2048, ..Default::default() };
+        let (_, warnings) = oci_resource_limits(&HostConfig { resources, ..Default::default() }, Vec::new(), &kernel());
+        assert_eq!(warnings, ["A memory reservation below 6MB has almost no effect. Check its unit."]);
     }
 
     #[test]
@@ -388,8 +398,8 @@ pub(crate) mod tests {
     #[test]
     fn a_cpu_set_is_checked_against_the_numbers_and_not_their_count() {
         let available = ProcessorSet::parse("2-3,6").unwrap();
-        assert!(validate_cpu_set("3,6", &available).is_ok());
-        let refusal = validate_cpu_set("0", &available).unwrap_err().message;
+        assert!(validate_cpuset("cpus", "CPUs", "3,6", &available).is_ok());
+        let refusal = validate_cpuset("cpus", "CPUs", "0", &available).unwrap_err().message;
         assert_eq!(refusal, "Requested CPUs are not available - requested 0, available: 2-3,6");
     }
 
