@@ -7,9 +7,13 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::ops::Range;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc::sync_channel;
+use std::time::Duration;
 
 /// The most that is read or written at once. Packs have about 16 MiB, and more only for a very large directory.
 pub const FILE_BYTES_MAX: u64 = 128 << 20;
+/// A restore holds its volume's lock, so it must end even if the directory is on a hung mount.
+const READ_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The files of one repository. Paths are relative to its root, such as `data/3f/3f…`. All methods block, and their
 /// errors name the file.
@@ -79,14 +83,7 @@ impl Storage for DirectoryStorage {
     }
 
     fn read(&self, path: &str, range: Range<u64>) -> io::Result<Bytes> {
-        let read = || {
-            let mut file = File::open(self.root.join(path))?;
-            file.seek(SeekFrom::Start(range.start))?;
-            let mut content = Vec::new();
-            file.take(range.end - range.start).read_to_end(&mut content)?;
-            Ok(content.into())
-        };
-        read().map_err(naming(path))
+        read_with_timeout(self.root.join(path), range, READ_TIMEOUT).map_err(naming(path))
     }
 
     fn write(&self, path: &str, content: Bytes) -> io::Result<()> {
@@ -103,6 +100,22 @@ impl Storage for DirectoryStorage {
     }
 }
 
+/// A read cannot be interrupted, so its thread stays until the kernel returns.
+fn read_with_timeout(path: PathBuf, range: Range<u64>, timeout: Duration) -> io::Result<Bytes> {
+    let (sender, content) = sync_channel(1);
+    std::thread::Builder::new().name("restic".into()).spawn(move || sender.send(read_range(&path, range)))?;
+    let reason = || format!("not read within {} s: check its disk or mount", timeout.as_secs());
+    content.recv_timeout(timeout).map_err(|_| io::Error::new(io::ErrorKind::TimedOut, reason()))?
+}
+
+fn read_range(path: &Path, range: Range<u64>) -> io::Result<Bytes> {
+    let mut file = File::open(path)?;
+    file.seek(SeekFrom::Start(range.start))?;
+    let mut content = Vec::new();
+    file.take(range.end - range.start).read_to_end(&mut content)?;
+    Ok(content.into())
+}
+
 pub(crate) fn unless_missing<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
     match outcome {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -112,4 +125,21 @@ pub(crate) fn unless_missing<T>(outcome: io::Result<T>) -> io::Result<Option<T>>
 
 fn naming(path: &str) -> impl Fn(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("{path}: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rustix::fs::{CWD, Mode, mkfifoat};
+
+    #[test]
+    fn a_read_that_hangs_fails() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("pack");
+        mkfifoat(CWD, &path, Mode::RWXU).unwrap();
+        let error = read_with_timeout(path.clone(), 0..1, Duration::from_millis(10)).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+        // This ends the reading thread.
+        File::create(path).unwrap();
+    }
 }
