@@ -34,6 +34,9 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
 /// Time after which a request is no longer retried.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(15 * 60);
 const PLAIN_RETRY_TIME_MAX: Duration = Duration::from_secs(90);
+/// A longer `Retry-After` fails the operation. A user waits for a check, and a backup may hold containers paused.
+const CHECK_RETRY_AFTER_MAX: Duration = Duration::from_secs(1);
+const BACKUP_RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 /// The characters that S3 percent-encodes in a key or a query.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
@@ -70,11 +73,11 @@ impl S3Bucket {
         let builder = AmazonS3Builder::new()
             .with_access_key_id(&credential.key_id)
             .with_secret_access_key(&credential.secret_key);
-        let transport = S3Transport::new(credential, region.to_owned())?;
-        let (plain_retries, max_retries) = match retry_budget {
-            RetryBudget::Check => (2, 2),
-            RetryBudget::Backup => (7, 14),
+        let (plain_retries, max_retries, pause_max) = match retry_budget {
+            RetryBudget::Check => (2, 2, CHECK_RETRY_AFTER_MAX),
+            RetryBudget::Backup => (7, 14, BACKUP_RETRY_AFTER_MAX),
         };
+        let transport = S3Transport::new(credential, region.to_owned(), pause_max)?;
         let plain = RawS3Client { transport: transport.clone(), retries: plain_retries };
         let location = plain.find_bucket_location(&candidates, &prefix).await;
         let location = location.map_err(|failure| s3_error_with_advice(&candidates[0], &secret.name, &failure))?;

@@ -205,3 +205,21 @@ async fn missing_permissions_for_versions_are_named() {
     let error = mock.open("bucket").await.unwrap().remove_old_backups(&series(), Timestamp(1), 1).await.unwrap_err();
     assert!(error.message.contains("s3:ListBucketVersions"), "{error}");
 }
+
+#[tokio::test]
+async fn no_request_is_sent_before_the_end_of_a_retry_after() {
+    let mut first_part = None;
+    let mock = Mock::start(move |request| {
+        let is_early = request.is("PUT", "/short")
+            && first_part.get_or_insert_with(std::time::Instant::now).elapsed() < Duration::from_secs(2);
+        let seconds = if is_early { "2" } else { request.is("PUT", "/long").then_some("3600")? };
+        Some(([(header::RETRY_AFTER, seconds)], refusal(429, "TooManyRequests", "")).into_response())
+    })
+    .await;
+    let bucket = mock.open("bucket").await.unwrap();
+    upload(&bucket, "short", 1).await.unwrap();
+    assert_eq!(mock.requests("PUT", "/short").len(), 2);
+    let error = upload(&bucket, "long", 1).await.err().unwrap();
+    assert!(error.message.contains("try again in 3600 s"), "{error}");
+    assert_eq!(mock.requests("PUT", "/long").len(), 1);
+}

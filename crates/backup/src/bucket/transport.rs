@@ -16,12 +16,13 @@ use object_store::client::{
 };
 use serde::Deserialize;
 use skep_identity::root_cause_message;
-use skep_jobs::build_http_client;
+use skep_jobs::{build_http_client, retry_after};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until, timeout};
 use url::Url;
 
 /// Enough for a whole pack of a repository.
@@ -57,11 +58,13 @@ pub(super) struct S3Error {
     text: String,
     /// The bucket's region, if the S3 server's response named it.
     region: Option<String>,
+    /// Whether the S3 server asks for a longer pause than the operation can make.
+    is_postponed: bool,
 }
 
 impl S3Error {
     pub(super) fn from_message(text: impl ToString) -> Self {
-        Self { status: None, code: String::new(), text: text.to_string(), region: None }
+        Self { status: None, code: String::new(), text: text.to_string(), region: None, is_postponed: false }
     }
 
     /// Extracts the request failure from an `object_store` error.
@@ -74,6 +77,9 @@ impl S3Error {
     }
 
     pub(super) fn is_transient(&self) -> bool {
+        if self.is_postponed {
+            return false;
+        }
         let Some(status) = self.status else { return true };
         (status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED)
             || [StatusCode::TOO_MANY_REQUESTS, StatusCode::REQUEST_TIMEOUT].contains(&status)
@@ -104,16 +110,25 @@ struct S3TransportInner {
     /// The bucket's region as reported by the S3 server. Once set, it is used instead of the initially assumed region.
     named_region: OnceLock<String>,
     has_seen_version: AtomicBool,
+    /// The end of the latest `Retry-After`, which holds for all requests of this transport.
+    paused_until: watch::Sender<Instant>,
+    pause_max: Duration,
 }
 
 impl S3Transport {
-    pub(super) fn new(credential: AwsCredential, assumed_region: String) -> skep_model::Result<Self> {
+    pub(super) fn new(
+        credential: AwsCredential,
+        assumed_region: String,
+        pause_max: Duration,
+    ) -> skep_model::Result<Self> {
         Ok(Self(Arc::new(S3TransportInner {
             client: build_http_client(None)?,
             credential,
             assumed_region,
             named_region: OnceLock::new(),
             has_seen_version: AtomicBool::new(false),
+            paused_until: watch::Sender::new(Instant::now()),
+            pause_max,
         })))
     }
 
@@ -133,6 +148,8 @@ impl S3Transport {
     }
 
     async fn send_once(&self, request: &Request<Bytes>) -> Result<Response<Bytes>, S3Error> {
+        let paused_until = *self.0.paused_until.borrow();
+        sleep_until(paused_until).await;
         let sent = self.0.client.execute(self.sign_request(request)?);
         let sent = timeout(response_timeout(request), sent).await.map_err(|_| timeout_error())?;
         let response = sent.map_err(|error| S3Error::from_message(root_cause_message(&error.without_url())))?;
@@ -142,7 +159,16 @@ impl S3Transport {
         if response.headers().get("x-amz-version-id").is_some_and(|version| version != "null") {
             self.0.has_seen_version.store(true, Ordering::Relaxed);
         }
-        self.parse_error_response(&response).map_or(Ok(response), Err)
+        let Some(mut failure) = self.parse_error_response(&response) else { return Ok(response) };
+        match retry_after(response.headers(), Duration::MAX) {
+            Some(pause) if pause > self.0.pause_max => {
+                failure.is_postponed = true;
+                failure.text += &format!("; it asks to try again in {} s", pause.as_secs());
+            }
+            Some(pause) => self.0.paused_until.send_modify(|until| *until = (Instant::now() + pause).max(*until)),
+            None => {}
+        }
+        Err(failure)
     }
 
     fn sign_request(&self, request: &Request<Bytes>) -> Result<reqwest::Request, S3Error> {
@@ -191,7 +217,7 @@ impl S3Transport {
         };
         let region = [region.as_deref(), in_header, in_message].into_iter().flatten().find(is_other_region);
         let text = self.redact_credentials(format!("{status} {code}: {message}").trim_end_matches([':', ' ']));
-        Some(S3Error { status: Some(status), text, region: region.map(str::to_owned), code })
+        Some(S3Error { status: Some(status), text, region: region.map(str::to_owned), code, is_postponed: false })
     }
 
     /// Redacts credentials from an error message, because an S3 server may quote the request in it.

@@ -14,6 +14,8 @@ use skep_model::{Error, Result};
 use std::time::Duration;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// A longer `Retry-After` fails the attempt.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// The lowest that Cloudflare allows.
 const CLOUDFLARE_TTL_S: u32 = 60;
@@ -66,16 +68,60 @@ async fn call(request: RequestBuilder, token: &str) -> Result<Value> {
         return Ok(response["result"].take());
     }
     let reason = response["errors"][0]["message"].as_str().unwrap_or("no reason given").replace(token, "…");
-    Err(Error::unavailable(format!(
-        "Cloudflare responds with {status}: {reason}; the token needs the permissions Zone:Read and DNS:Edit"
-    )))
+    let advice = if is_busy(status) { "" } else { "; the token needs the permissions Zone:Read and DNS:Edit" };
+    Err(Error::unavailable(format!("Cloudflare responds with {status}: {reason}{advice}")))
 }
 
+fn is_busy(status: StatusCode) -> bool {
+    status == StatusCode::TOO_MANY_REQUESTS || status.is_server_error()
+}
+
+/// Sends a request, and once more after a short `Retry-After`.
 async fn send(request: RequestBuilder) -> Result<(StatusCode, Bytes)> {
+    let second_try = request.try_clone();
+    let (mut head, mut body) = send_once(request).await?;
+    let pause = skep_http_client::retry_after(&head.headers, Duration::MAX);
+    if let Some(pause) = pause.filter(|pause| is_busy(head.status) && *pause <= RETRY_AFTER_MAX)
+        && let Some(request) = second_try
+    {
+        tokio::time::sleep(pause).await;
+        (head, body) = send_once(request).await?;
+    }
+    Ok((head.status, body))
+}
+
+async fn send_once(request: RequestBuilder) -> Result<(http::response::Parts, Bytes)> {
     // The URL comes from the secret, and may hold a password.
     let sent = request.timeout(REQUEST_TIMEOUT).send().await;
     let response = sent.map_err(|error| Error::unavailable(root_cause_message(&error.without_url())))?;
     let (head, body) = http::Response::from(response).into_parts();
     let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
-    Ok((head.status, body.map_err(|error| Error::unavailable(root_cause_message(&*error)))?.to_bytes()))
+    Ok((head, body.map_err(|error| Error::unavailable(root_cause_message(&*error)))?.to_bytes()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::{BufRead, BufReader, Write};
+
+    /// Calls a provider that asks for a pause, and accepts the next request.
+    async fn call_throttled(pause_s: u32) -> Result<Value> {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        std::thread::spawn(move || {
+            for (status, body) in [(429, "{}"), (200, r#"{"success":true,"result":7}"#)] {
+                let (mut stream, _) = listener.accept().unwrap();
+                BufReader::new(&stream).lines().find(|line| line.as_ref().unwrap().is_empty());
+                write!(stream, "HTTP/1.0 {status} -\r\nRetry-After: {pause_s}\r\n\r\n{body}").unwrap();
+            }
+        });
+        call(build_http_client(None)?.get(url), "token").await
+    }
+
+    #[tokio::test]
+    async fn a_short_pause_is_made_and_a_long_one_is_not_blamed_on_the_token() {
+        assert_eq!(call_throttled(0).await.unwrap(), 7);
+        let error = call_throttled(300).await.unwrap_err();
+        assert_eq!(error.message, "Cloudflare responds with 429 Too Many Requests: no reason given");
+    }
 }
