@@ -20,6 +20,7 @@ use crate::response::decode;
 use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
 use finding::{Finding, Severity};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use skep_api_types::network::HostFinding;
 use skep_api_types::ports::{CONFLICTS_PATH, OBSTACLES_PATH, PortConflicts};
@@ -49,33 +50,49 @@ pub(crate) async fn run_doctor(client: &Client, flags: &DoctorFlags) -> CommandR
         Ok(info) if info.swarm.control_available => Some(fetch_swarm_facts(client).await?),
         _ => None,
     };
-    // Ignore errors: an unreachable daemon is a separate finding, and Docker has no such endpoint.
-    let network =
-        if info.is_ok() { client.get("/skep/networks/verify").await.unwrap_or_default() } else { Value::Null };
-    let facts = host_facts::collect_facts(&PathBuf::from("/"), &data_root, daemon, swarm, decode(&network)?)?;
+    let mut unread = Vec::new();
+    // An unreachable daemon is a separate finding.
+    let network = if info.is_ok() { fetch_report(client, "/skep/networks/verify", &mut unread).await } else { None };
+    let facts = host_facts::collect_facts(&PathBuf::from("/"), &data_root, daemon, swarm, network.unwrap_or_default())?;
     let mut found = host_checks::run_all_checks(&facts);
-    // A daemon before 0.5 has no such endpoint.
-    if info.is_ok()
-        && let Ok(report) = client.get_decoded(skep_api_types::disk::DISK_PATH).await
-    {
-        disk_checks::add_disk_findings(&mut found, &report);
+    if let Ok(info) = info {
+        if let Some(report) = fetch_report(client, skep_api_types::disk::DISK_PATH, &mut unread).await {
+            disk_checks::add_disk_findings(&mut found, &report);
+        }
+        if let Some(obstacles) = fetch_report::<Vec<HostFinding>>(client, OBSTACLES_PATH, &mut unread).await {
+            found.extend(obstacles.iter().map(network_checks::conflict_to_finding));
+        }
+        if info.swarm.control_available
+            && let Some(ports) = fetch_report::<PortConflicts>(client, CONFLICTS_PATH, &mut unread).await
+        {
+            found.extend(ports.conflicts.iter().map(network_checks::port_conflict_finding));
+        }
     }
-    if info.is_ok() {
-        // A daemon before 0.5 has no such endpoint, and a silent network service is a separate finding.
-        let obstacles: Vec<HostFinding> = client.get_decoded(OBSTACLES_PATH).await.unwrap_or_default();
-        found.extend(obstacles.iter().map(network_checks::conflict_to_finding));
-    }
-    if info.is_ok_and(|info| info.swarm.control_available) {
-        // A manager before 0.5 has no such endpoint.
-        let ports: PortConflicts = client.get_decoded(CONFLICTS_PATH).await.unwrap_or_default();
-        found.extend(ports.conflicts.iter().map(network_checks::port_conflict_finding));
-    }
+    found.extend(unread);
     if flags.format == "json" {
         println!("{}", serde_json::to_string_pretty(&found.iter().map(finding_to_json).collect::<Vec<_>>())?);
     } else {
         print!("{}", format_findings(&found));
     }
     if found.iter().any(|finding| finding.level == Severity::Problem) { Err(CommandError::Code(1)) } else { Ok(()) }
+}
+
+/// Adds a finding to `unread` if the request fails, unless the daemon is Docker or too old to have that endpoint.
+async fn fetch_report<T: DeserializeOwned + Default>(
+    client: &Client,
+    path: &str,
+    unread: &mut Vec<Finding>,
+) -> Option<T> {
+    match client.get_decoded(path).await {
+        Ok(report) => Some(report),
+        Err(error) if error.is_not_found() => None,
+        Err(error) => {
+            let failure = format!("cannot read {path}: {error}");
+            let cost = "this report may lack problems of the node";
+            unread.push(Finding::failed(Severity::Warning, "checks", failure, cost, "run skep doctor again"));
+            None
+        }
+    }
 }
 
 /// Runs the doctor on the daemon's host, because most checks read that host's files.
