@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 /// Fields that hold a message for people.
 const MESSAGES: [&str; 6] = ["message", "Message", "Error", "Err", "Warning", "Warnings"];
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Difference {
     pub(crate) topic: String,
     pub(crate) step: String,
@@ -103,7 +103,12 @@ fn outcome(result: &Value) -> String {
     result.get("status").or_else(|| result.get("failure")).map_or_else(|| "success".into(), Value::to_string)
 }
 
-fn compare_values(path: &str, docker: Option<&Value>, skep: Option<&Value>, add: &mut dyn FnMut(&str, String, String)) {
+pub(crate) fn compare_values(
+    path: &str,
+    docker: Option<&Value>,
+    skep: Option<&Value>,
+    add: &mut dyn FnMut(&str, String, String),
+) {
     if docker == skep {
         return;
     }

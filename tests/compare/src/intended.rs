@@ -27,31 +27,55 @@ struct Entry {
     differences: Vec<Patterns>,
 }
 
-/// Regular expressions for the whole text of a [`Difference`]'s fields. A missing one matches anything.
+/// Regular expressions for the whole text of a [`Difference`]'s fields.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Patterns {
-    at: Option<String>,
+    at: String,
+    /// Without it, the rule holds for every case.
     topic: Option<String>,
     docker: Option<String>,
     skep: Option<String>,
     /// The engines are in different states afterwards, so the rest of the case is not compared.
     #[serde(default)]
     ends_case: bool,
+    #[serde(default)]
+    occurs: Occurrence,
+}
+
+/// The runs in which a rule must explain a difference.
+#[derive(Deserialize, Default, Clone, Copy)]
+#[serde(rename_all = "snake_case")]
+enum Occurrence {
+    #[default]
+    Always,
+    AtOlderVersions,
+    /// It depends on timing or on the host.
+    Sometimes,
 }
 
 struct Rule {
-    reason: String,
-    patterns: [Option<Regex>; 4],
+    /// For the place, the topic, Docker's value and skep's.
+    patterns: [Regex; 4],
     ends_case: bool,
+    occurs: Occurrence,
     explained: Vec<Difference>,
 }
 
 impl Rule {
+    fn compile(Patterns { at, topic, docker, skep, ends_case, occurs }: Patterns) -> Result<Self> {
+        let compile = |pattern: Option<String>| Regex::new(&format!("^(?s:{})$", pattern.as_deref().unwrap_or(".*")));
+        let patterns = [compile(Some(at))?, compile(topic)?, compile(docker)?, compile(skep)?];
+        Ok(Self { patterns, ends_case, occurs, explained: Vec::new() })
+    }
+
     fn matches(&self, difference: &Difference) -> bool {
         let texts = [&difference.place, &difference.topic, &difference.docker, &difference.skep];
-        let mut pairs = self.patterns.iter().zip(texts);
-        pairs.all(|(pattern, text)| pattern.as_ref().is_none_or(|pattern| pattern.is_match(text)))
+        self.patterns.iter().zip(texts).all(|(pattern, text)| pattern.is_match(text))
+    }
+
+    fn describe(&self) -> String {
+        self.patterns.each_ref().map(Regex::as_str).join(" ")
     }
 }
 
@@ -59,15 +83,11 @@ impl IntendedDifferences {
     pub(crate) fn read(list: &List) -> Result<Self> {
         let one_line = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
         let manual = one_line(&data::read_text(&data::path("../../..").join(list.page))?);
-        let compile =
-            |pattern: Option<String>| pattern.map(|pattern| Regex::new(&format!("^(?s:{pattern})$"))).transpose();
         let mut rules = Vec::new();
         for entry in data::read_yaml::<Vec<Entry>>(&data::path(list.file))? {
             ensure!(manual.contains(&one_line(&entry.reason)), "{} does not say: {}", list.page, entry.reason);
-            for Patterns { at, topic, docker, skep, ends_case } in entry.differences {
-                ensure!(at.is_some() || topic.is_some(), "{}: name a place or a topic", entry.reason);
-                let patterns = [compile(at)?, compile(topic)?, compile(docker)?, compile(skep)?];
-                rules.push(Rule { reason: entry.reason.clone(), patterns, ends_case, explained: Vec::new() });
+            for patterns in entry.differences {
+                rules.push(Rule::compile(patterns)?);
             }
         }
         Ok(Self { rules })
@@ -92,18 +112,22 @@ impl IntendedDifferences {
     /// Prints each rule with the differences that it has explained, which shows whether it could be narrower.
     pub(crate) fn print_uses(&self) {
         for rule in &self.rules {
-            println!("rule {}", rule.patterns.iter().flatten().map(Regex::as_str).collect::<Vec<_>>().join(" "));
+            println!("rule {}", rule.describe());
             for Difference { place, docker, skep, topic, .. } in &rule.explained {
                 println!("\t{place}\t{docker}\t{skep}\t{topic}");
             }
         }
     }
 
-    /// Fails if a reason no longer explains any difference. Single patterns may be unused, since some depend on timing.
-    pub(crate) fn require_all_seen(&self) -> Result<()> {
-        let reasons = self.rules.chunk_by(|one, other| one.reason == other.reason);
-        let unseen = reasons.filter(|rules| rules.iter().all(|rule| rule.explained.is_empty()));
-        let unseen: Vec<&str> = unseen.map(|rules| rules[0].reason.as_str()).collect();
+    /// Fails if a rule has explained nothing in a run of all cases.
+    pub(crate) fn require_all_seen(&self, has_older_versions: bool) -> Result<()> {
+        let is_expected = |rule: &&Rule| match rule.occurs {
+            Occurrence::Always => true,
+            Occurrence::AtOlderVersions => has_older_versions,
+            Occurrence::Sometimes => false,
+        };
+        let unseen = self.rules.iter().filter(is_expected).filter(|rule| rule.explained.is_empty());
+        let unseen: Vec<String> = unseen.map(Rule::describe).collect();
         ensure!(unseen.is_empty(), "these differences are listed, but did not occur: {unseen:#?}");
         Ok(())
     }
@@ -112,11 +136,55 @@ impl IntendedDifferences {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::difference::compare_values;
+    use crate::normalise::normalise_result;
+    use serde_json::Value;
 
     #[test]
     fn the_manual_gives_the_reason_of_every_intended_difference() {
         for list in [API, PROJECTS] {
             assert!(!IntendedDifferences::read(&list).unwrap().rules.is_empty());
+        }
+    }
+
+    #[test]
+    fn every_rule_names_its_operation_and_both_values() {
+        let wildcard = Regex::new(r"^[^ ]*(\.[*+]|\\[wS])").unwrap();
+        for rule in IntendedDifferences::read(&API).unwrap().rules {
+            let [place, _, docker, skep] = &rule.patterns;
+            let is_open = wildcard.is_match(place.as_str()) || docker.is_match("anything") || skep.is_match("anything");
+            assert!(!is_open, "{}", rule.describe());
+        }
+    }
+
+    #[test]
+    fn an_unused_rule_fails_a_full_run() {
+        let mut intended = IntendedDifferences::read(&API).unwrap();
+        intended.rules.truncate(1);
+        intended.require_all_seen(false).unwrap_err();
+    }
+
+    /// An entry of `planted.yaml`.
+    #[derive(Deserialize)]
+    struct Regression {
+        topic: String,
+        operation: String,
+        docker: Value,
+        skep: Value,
+    }
+
+    #[test]
+    fn planted_regressions_are_reported() {
+        let mut intended = IntendedDifferences::read(&API).unwrap();
+        let regressions: Vec<Regression> = data::read_yaml(&data::path("planted.yaml")).unwrap();
+        for Regression { topic, operation, docker, skep } in regressions {
+            let mut differences = Vec::new();
+            let [docker, skep] = [docker, skep].map(|result| normalise_result(&operation, result));
+            compare_values("", Some(&docker), Some(&skep), &mut |path, docker, skep| {
+                let place = format!("{operation} {}", path.trim_start_matches('.'));
+                differences.push(Difference { topic: topic.clone(), place, docker, skep, ..Difference::default() });
+            });
+            assert!(!intended.remove_from(differences).is_empty(), "{topic}: {skep} passes for {docker}");
         }
     }
 }

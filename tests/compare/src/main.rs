@@ -37,6 +37,9 @@ use recording::Recording;
 use std::path::PathBuf;
 use step::Case;
 
+/// The number of random sequences in a full run.
+const SEEDS: u64 = 200;
+
 #[derive(Parser)]
 #[command(name = "cargo xtask compare")]
 struct Options {
@@ -49,7 +52,7 @@ struct Options {
     #[arg(long, value_delimiter = ',', default_value = "24,41,44,51")]
     api: Vec<u32>,
     /// Number of random sequences
-    #[arg(long, default_value_t = 200)]
+    #[arg(long, default_value_t = SEEDS)]
     seeds: u64,
     /// Run only every Nth generated case
     #[arg(long, value_name = "N", default_value = "1")]
@@ -113,8 +116,11 @@ fn main() -> Result<()> {
     println!("{} cases, {} kinds of difference that are not listed", cases.len(), groups.len());
     ensure!(groups.is_empty(), "correct skep, or list the difference in tests/compare/data/intended.yaml");
     coverage.require_complete()?;
-    let is_full_run = options.filter.is_none() && options.every.get() == 1 && options.api.len() > 3;
-    if is_full_run { comparison.intended.require_all_seen() } else { Ok(()) }
+    let is_full_run = options.filter.is_none()
+        && options.every.get() == 1
+        && options.seeds >= SEEDS
+        && options.api.contains(&step::NEWEST);
+    if is_full_run { comparison.intended.require_all_seen(options.api.len() > 3) } else { Ok(()) }
 }
 
 fn select_cases(options: &Options, mut cases: Vec<Case>) -> Vec<Case> {

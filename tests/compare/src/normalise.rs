@@ -92,7 +92,31 @@ pub(crate) fn normalise_result(operation: &str, mut result: Value) -> Value {
             _ => {}
         }
     }
+    if operation == "probe" && result.is_object() {
+        result["mounts"] = describe_mounts(&result["mounts"]);
+        let has_default_route = texts(&result["routes"]).any(|route| route.starts_with("default "));
+        result["has_default_route"] = has_default_route.into();
+    }
     normalise("", result, false)
+}
+
+fn texts(list: &Value) -> impl Iterator<Item = &str> {
+    list.as_array().into_iter().flatten().filter_map(Value::as_str)
+}
+
+/// Splits the probe's lines into fields, so that a rule about one property of a mount says nothing about the others.
+fn describe_mounts(lines: &Value) -> Value {
+    const FIELDS: [&str; 4] = ["type", "flags", "options", "propagation"];
+    let mut mounts = Map::new();
+    for line in texts(lines) {
+        let mut words = line.split(' ');
+        let mut target = words.next().unwrap_or_default().to_owned();
+        while mounts.contains_key(&target) {
+            target += " again";
+        }
+        mounts.insert(target, FIELDS.into_iter().zip(words).collect());
+    }
+    mounts.into()
 }
 
 /// Returns the phrases of [`PHRASES`] that a message contains.

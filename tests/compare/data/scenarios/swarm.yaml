@@ -36,3 +36,18 @@ interface_prefix_of_an_overlay:
 ingress_is_no_builtin_network:
   swarm: shared
   steps: ['GET /networks?filters={"type":["builtin"]}']
+events_of_a_swarm:
+  swarm: own
+  steps:
+    - 'POST /secrets/create {"Name":"key","Data":"YQ=="}'
+    - 'POST /configs/create {"Name":"key","Data":"YQ=="}'
+    - 'POST /services/create {"Name":"web","TaskTemplate":{"ContainerSpec":{"Image":"base"}},"Mode":{"Replicated":{"Replicas":0}}}'
+    - 'await /events?since=${start}&until=${now}&filters={"type":["secret"],"event":["create"]}#/Action "create"'
+    - 'await /events?since=${start}&until=${now}&filters={"type":["config"],"event":["create"]}#/Action "create"'
+    - 'await /events?since=${start}&until=${now}&filters={"type":["service"],"event":["create"]}#/Action "create"'
+    - DELETE /services/web
+    - DELETE /secrets/key
+    - DELETE /configs/key
+    - 'await /events?since=${start}&until=${now}&filters={"type":["secret"],"event":["remove"]}#/Action "remove"'
+    - 'await /events?since=${start}&until=${now}&filters={"type":["config"],"event":["remove"]}#/Action "remove"'
+    - 'await /events?since=${start}&until=${now}&filters={"type":["service"],"event":["remove"]}#/Action "remove"'
