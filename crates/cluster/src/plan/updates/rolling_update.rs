@@ -43,7 +43,12 @@ pub(crate) fn reconcile_rolling_update(draft: &mut DraftPlan<'_>, service: &Arc<
     let state = service.update_status.as_ref().map(|status| status.state);
     let config = effective_update_config(service);
     let progress = compute_update_progress(draft, service, &slots, &config);
+    let stored = draft.store_before_plan().service(service.id.as_str());
+    let is_state_stored = stored.and_then(|stored| Some(stored.update_status.as_ref()?.state)) == state;
     match state {
+        // The write that begins the update can lose a version conflict. If the old tasks were stopped all the same, no
+        // update would be left to begin, and nothing would roll back.
+        Some(UpdateState::Updating) if !is_state_stored => {}
         Some(UpdateState::Updating | UpdateState::RollbackStarted) => {
             advance_update(draft, service, &config, &progress, is_held)
         }

@@ -87,3 +87,18 @@ fn a_new_replica_without_a_node_does_not_hold_up_the_others() {
     wait(&mut world);
     assert_eq!((state(&world, &id), running(&world, &id, "v2")), (UpdateState::Completed, 3));
 }
+
+#[test]
+fn an_update_is_watched_even_if_its_first_status_loses_a_conflict() {
+    let mut world = TestCluster::with_nodes(1);
+    let id = world.create_service(replicated_spec("web", 1));
+    world.run_until_idle();
+    world.update_service(&id, with_image("v2"));
+    let mut writes = crate::plan::run_planners(&world.store, &Default::default(), world.now, &mut world.ids).writes;
+    writes.retain(|write| !matches!(write, crate::Write::Put { object: crate::Object::Service(_), .. }));
+    if !writes.is_empty() {
+        world.apply_writes(writes).unwrap();
+    }
+    world.plan_until_idle();
+    assert_eq!(state(&world, &id), UpdateState::Updating);
+}
