@@ -7,6 +7,7 @@ use crate::oci_bundle::{self, OciBundle};
 use crate::secret_env::with_secret_values;
 use crate::stdio::{self, ChildPipeEnds};
 use crate::user_namespace::UserNamespace;
+use crate::workdir::create_and_enter_working_dir;
 use crate::{container_init, executable_lookup, old_kernel_mounts, syscalls};
 use libcontainer::container::builder::ContainerBuilder;
 use libcontainer::notify_socket::{NOTIFY_FILE, NotifySocket};
@@ -53,10 +54,11 @@ pub(crate) fn create_container(
     let env = with_secret_values(env, run_dir).map_err(LaunchError::runtime_failure)?;
     let bundle = OciBundle::prepare(run_dir, spec, users, config.apparmor_profile.as_deref())?;
     let covered = bundle.covered.clone();
+    let cwd_in_tmpfs = bundle.cwd_in_tmpfs.clone();
     let init = config.init.then(container_init::open_init_binary).transpose()?;
     let status = status_write.as_raw_fd();
     let init_program = init.as_ref().map(AsRawFd::as_raw_fd);
-    let executor = LibcontainerExecutor { status, init: init_program, confinement, covered, env };
+    let executor = LibcontainerExecutor { status, init: init_program, confinement, covered, cwd_in_tmpfs, env };
     let builder = ContainerBuilder::new(config.container_id.clone(), SyscallType::default())
         .with_executor(executor)
         .with_root_path(&config.runtime_root)
@@ -196,6 +198,7 @@ struct LibcontainerExecutor {
     /// The working directory to enter after unmounting the tmpfs that hides a user-supplied `/dev`; see
     /// [`OciBundle::covered`].
     covered: Option<PathBuf>,
+    cwd_in_tmpfs: Option<PathBuf>,
     /// The environment of the spec, with its secret values.
     env: Vec<String>,
 }
@@ -208,7 +211,9 @@ impl Executor for LibcontainerExecutor {
             .covered
             .as_deref()
             .map_or_else(|| oci_bundle::fix_device_dir_modes(spec), oci_bundle::unmount_tmpfs_over_dev);
-        let found = uncovered.and_then(|()| match args.first() {
+        let entered =
+            uncovered.and_then(|()| self.cwd_in_tmpfs.as_deref().map_or(Ok(()), create_and_enter_working_dir));
+        let found = entered.and_then(|()| match args.first() {
             Some(program) => executable_lookup::find_executable(program, env),
             None => Err(LaunchError::runtime_failure("no command specified")),
         });

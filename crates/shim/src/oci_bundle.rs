@@ -37,6 +37,8 @@ pub(crate) struct OciBundle {
     /// This is set if the user mounts something at `/dev`. A temporary tmpfs then hides that mount during container
     /// creation, and the working directory could be inside it.
     pub(crate) covered: Option<PathBuf>,
+    /// The working directory, if it has yet to be created in a tmpfs.
+    pub(crate) cwd_in_tmpfs: Option<PathBuf>,
     visit: TemporarilyJoinedCgroups,
     groups: Option<PathBuf>,
 }
@@ -57,7 +59,7 @@ impl OciBundle {
         let hierarchies = Hierarchy::list_mounted();
         let visit =
             TemporarilyJoinedCgroups::join_cgroups(&hierarchies, &group).map_err(LaunchError::runtime_failure)?;
-        let mut bundle = Self { path: run_dir.to_owned(), covered: None, visit, groups: None };
+        let mut bundle = Self { path: run_dir.to_owned(), covered: None, cwd_in_tmpfs: None, visit, groups: None };
         let mut revised = spec.clone();
         if let Some(users) = users {
             apply_user_namespace(users, &mut revised, run_dir)?;
@@ -74,6 +76,7 @@ impl OciBundle {
             *wanted = cgroup_tree_bind_mount(&tree, wanted)?;
             bundle.groups = Some(tree);
         }
+        bundle.cwd_in_tmpfs = crate::workdir::take_working_dir_in_tmpfs(&mut revised);
         if has_dev_bind_mount(spec) {
             bundle.covered = Some(mount_tmpfs_over_dev(&mut revised)?);
         }

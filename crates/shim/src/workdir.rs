@@ -1,11 +1,11 @@
 //! Creates the process's working directory if the image lacks it, as Docker does, and enters it.
 
 use crate::error::LaunchError;
-use libcontainer::oci_spec::runtime::Spec;
+use libcontainer::oci_spec::runtime::{Mount, Spec};
 use rustix::fs::{AtFlags, Gid, Mode, OFlags, ResolveFlags, Uid, chownat, mkdirat, openat2};
 use rustix::io::Errno;
 use std::os::fd::OwnedFd;
-use std::path::{Component, Path};
+use std::path::{Component, Path, PathBuf};
 
 const DIRECTORY: OFlags = OFlags::PATH.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
 
@@ -17,24 +17,44 @@ pub(crate) fn ensure_working_dir(rootfs: &Path, spec: &Spec, owner: u32) -> Resu
         return Ok(());
     }
     let made = match find_bind_containing_cwd(&cwd, spec) {
-        Some((source, rest)) => create_dirs_in_root(&source, &rest, 0),
-        None => create_dirs_in_root(rootfs, &cwd, owner),
+        Some((source, rest)) => create_dirs_in_root(&source, &rest, Some(0)),
+        None => create_dirs_in_root(rootfs, &cwd, Some(owner)),
     };
     made.map_err(|errno| LaunchError::runtime_failure(format!("mkdir {}: {errno}", cwd.display())))
 }
 
 /// Finds the deepest bind mount that contains `cwd`. Returns the mount's source and the path of `cwd` relative to it.
-fn find_bind_containing_cwd(cwd: &Path, spec: &Spec) -> Option<(std::path::PathBuf, std::path::PathBuf)> {
-    let mounts = spec.mounts().iter().flatten();
-    let above = mounts.filter(|mount| mount.destination() != Path::new("/") && cwd.starts_with(mount.destination()));
-    let deepest = above.max_by_key(|mount| mount.destination().components().count())?;
+fn find_bind_containing_cwd(cwd: &Path, spec: &Spec) -> Option<(PathBuf, PathBuf)> {
+    let deepest = find_mount_containing(cwd, spec)?;
     let rest = cwd.strip_prefix(deepest.destination()).ok()?.to_owned();
     Some((deepest.source().clone().filter(|source| source.is_dir())?, rest))
 }
 
-fn create_dirs_in_root(root: &Path, path: &Path, owner: u32) -> Result<(), Errno> {
+fn find_mount_containing<'a>(cwd: &Path, spec: &'a Spec) -> Option<&'a Mount> {
+    let mounts = spec.mounts().iter().flatten();
+    let above = mounts.filter(|mount| mount.destination() != Path::new("/") && cwd.starts_with(mount.destination()));
+    above.max_by_key(|mount| mount.destination().components().count())
+}
+
+/// Takes a working directory below a tmpfs out of `spec`, because it can be created only inside the container.
+pub(crate) fn take_working_dir_in_tmpfs(spec: &mut Spec) -> Option<PathBuf> {
+    let cwd = spec.process().as_ref()?.cwd().clone();
+    find_mount_containing(&cwd, spec)
+        .filter(|mount| mount.typ().as_deref() == Some("tmpfs") && *mount.destination() != cwd)?;
+    spec.process_mut().as_mut()?.set_cwd("/".into());
+    Some(cwd)
+}
+
+/// Runs inside the container.
+pub(crate) fn create_and_enter_working_dir(cwd: &Path) -> Result<(), LaunchError> {
+    let made = create_dirs_in_root(Path::new("/"), cwd, None);
+    made.map_err(|errno| LaunchError::runtime_failure(format!("mkdir {}: {errno}", cwd.display())))?;
+    enter_working_dir(cwd)
+}
+
+fn create_dirs_in_root(root: &Path, path: &Path, owner: Option<u32>) -> Result<(), Errno> {
     let root = rustix::fs::open(root, DIRECTORY, Mode::empty())?;
-    let mut so_far = std::path::PathBuf::new();
+    let mut so_far = PathBuf::new();
     for part in path.components().filter(|part| matches!(part, Component::Normal(_))) {
         let parent = open_in_root(&root, &so_far)?;
         so_far.push(part);
@@ -42,9 +62,9 @@ fn create_dirs_in_root(root: &Path, path: &Path, owner: u32) -> Result<(), Errno
             Ok(_) => {}
             Err(Errno::NOENT) => {
                 mkdirat(&parent, part.as_os_str(), Mode::from_raw_mode(0o755))?;
-                let user = Uid::from_raw(owner);
-                let group = Gid::from_raw(owner);
-                chownat(&parent, part.as_os_str(), Some(user), Some(group), AtFlags::SYMLINK_NOFOLLOW)?;
+                let user = owner.map(Uid::from_raw);
+                let group = owner.map(Gid::from_raw);
+                chownat(&parent, part.as_os_str(), user, group, AtFlags::SYMLINK_NOFOLLOW)?;
             }
             Err(errno) => return Err(errno),
         }
