@@ -53,7 +53,7 @@ pub fn merge_with_image_config(mut user: ContainerConfig, image: &ContainerConfi
 pub(crate) fn executable_and_args(config: &ContainerConfig) -> Result<(String, Vec<String>)> {
     let entrypoint = config.entrypoint.iter().flatten();
     let mut words = entrypoint.chain(config.cmd.iter().flatten()).cloned();
-    let path = words.next().ok_or_else(|| Error::invalid("No command specified"))?;
+    let path = words.next().ok_or_else(|| Error::invalid("no command specified"))?;
     Ok((path, words.collect()))
 }
 
@@ -123,7 +123,7 @@ mod tests {
 
     #[test]
     fn nothing_to_run_is_an_error() {
-        assert_eq!(executable_and_args(&ContainerConfig::default()).unwrap_err().message, "No command specified");
+        assert_eq!(executable_and_args(&ContainerConfig::default()).unwrap_err().message, "no command specified");
     }
 
     #[test]

@@ -1,10 +1,10 @@
 //! Checks the host paths that containers mount. A path may be on an unresponsive network file system, so it is accessed
 //! only from dedicated threads with a timeout.
 
-use super::mounts::MountRequest;
+use super::mounts::{MountRequest, parse_bind_spec};
 use super::volume_subpaths::VolumeSubpathMounts;
 use skep_fs::dedicated_thread;
-use skep_model::container::{MountKind, MountPoint};
+use skep_model::container::{ContainerInfo, MountKind, MountPoint};
 use skep_model::{Error, Result};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -30,6 +30,15 @@ pub(super) async fn ensure_bind_sources_exist(mount_requests: &[MountRequest]) -
             .map_err(|error| error.context(format!("error while creating mount source path '{}'", request.source)))?;
     }
     Ok(())
+}
+
+/// Creates the directories of `-v` again, as Docker does: those below `/run` or `/tmp` are gone after each reboot.
+pub(super) async fn recreate_bind_sources(info: &ContainerInfo) -> Result<()> {
+    // A stored container starts even if this version would refuse one of its options.
+    let mut requests: Vec<_> = info.host.binds.iter().filter_map(|bind| parse_bind_spec(bind).ok()).collect();
+    // Some of Docker's paths are replaced by skep's.
+    requests.retain(|request| info.mounts.iter().any(|point| point.source == request.source));
+    ensure_bind_sources_exist(&requests).await
 }
 
 /// Like [`ensure_bind_sources_exist`], but creates nothing.

@@ -2,7 +2,7 @@
 
 use crate::volume::driver::check_volume_name;
 use skep_fs::normalize_absolute_path;
-use skep_model::container::{BindRecursion, ContainerConfig, HostConfig, Mount, MountKind};
+use skep_model::container::{BindRecursion, ContainerConfig, ContainerInfo, HostConfig, Mount, MountKind};
 use skep_model::{Error, Result};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,6 +27,17 @@ pub(crate) struct MountRequest {
     pub(crate) reach: BindRecursion,
     /// Whether it is only the image's `VOLUME`, or `-v` with just a target, which an inherited mount replaces.
     pub(crate) is_fallback: bool,
+}
+
+/// Returns the volumes that may be removed with a container. An anonymous volume that the user has named is not among
+/// them: that is how people get at the data of an earlier container.
+pub(crate) fn volumes_not_named_by_user(info: &ContainerInfo) -> Vec<String> {
+    let is_named = |name: &str| {
+        info.host.mounts.iter().any(|mount| mount.source == name)
+            || info.host.binds.iter().any(|bind| bind.split(':').next() == Some(name))
+    };
+    let volumes = info.mounts.iter().filter(|point| point.kind == MountKind::Volume && !is_named(&point.name));
+    volumes.map(|point| point.name.clone()).collect()
 }
 
 /// Returns all mounts requested for a container: `-v` and `--mount` first, then the image's volumes.
@@ -73,7 +84,7 @@ pub(crate) fn collect_mount_requests(config: &ContainerConfig, host: &HostConfig
 }
 
 /// Parses `source:target[:options]`, or just `target` for an anonymous volume.
-fn parse_bind_spec(text: &str) -> Result<MountRequest> {
+pub(super) fn parse_bind_spec(text: &str) -> Result<MountRequest> {
     let bad = || Error::invalid(format!("invalid volume specification: '{text}'"));
     let parts: Vec<&str> = text.split(':').collect();
     let (source, target, mode) = match parts[..] {

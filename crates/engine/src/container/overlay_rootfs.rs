@@ -8,12 +8,14 @@ use crate::shared_engine_context::SharedEngineContext;
 use skep_fs::detached_mounts::RootfsHandle;
 use skep_image::ImageStore;
 use skep_model::Result;
-use skep_model::container::ContainerInfo;
+use skep_model::container::{ContainerInfo, MountKind};
 use skep_model::shim_protocol::{ImageMount, OverlayMount};
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+const PASSWD_BYTES_MAX: u64 = 16 << 20;
 
 /// Finds the overlayfs layers of containers and opens their root file systems.
 pub(crate) struct ContainerRootfsProvider {
@@ -63,7 +65,11 @@ impl ContainerRootfsProvider {
         let tree = self.open_readonly(info)?;
         let passwd = tree.read_passwd_or_group_file(&info.id.0, "etc/passwd");
         let group = tree.read_passwd_or_group_file(&info.id.0, "etc/group");
-        user::resolve_user(&info.config.user, &info.host.group_add, &passwd, &group)
+        let mut user = user::resolve_user(&info.config.user, &info.host.group_add, &passwd, &group)?;
+        if let Some(passwd) = read_mounted_passwd(info) {
+            user.home = user::resolve_user(&user.uid.to_string(), &[], &passwd, "")?.home;
+        }
+        Ok(user)
     }
 
     /// Returns, for each tmpfs without an explicit mode, the mode of the image directory that it is mounted over.
@@ -112,4 +118,14 @@ fn ensure_dockerenv_layer(data_root: &Path) -> Result<PathBuf> {
     std::fs::write(&mark, "")?;
     std::fs::set_permissions(&mark, std::fs::Permissions::from_mode(0o755))?;
     Ok(layer)
+}
+
+/// People mount the host's accounts to give their own user a name and a home.
+fn read_mounted_passwd(info: &ContainerInfo) -> Option<String> {
+    let mount = info.mounts.iter().find(|mount| mount.kind == MountKind::Bind && mount.destination == "/etc/passwd")?;
+    // The start itself reports a source that cannot be mounted.
+    std::fs::metadata(&mount.source)
+        .ok()
+        .filter(|file| file.is_file() && (1..=PASSWD_BYTES_MAX).contains(&file.len()))?;
+    std::fs::read_to_string(&mount.source).ok()
 }

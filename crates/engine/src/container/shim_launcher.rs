@@ -277,10 +277,16 @@ impl ShimLauncher {
     /// container's IPC namespace.
     fn prepare_shared_shm_dir(&self, info: &ContainerInfo, run_dir: &Path) -> Result<Option<PathBuf>> {
         if let Some(other) = info.host.ipc_mode.strip_prefix("container:") {
-            let shared = self
-                .paths
-                .container_run_dir(&self.registry.find_container_info(other)?.id)
-                .join(injected_files::SHARED_MEMORY);
+            let mut owner = self.registry.find_container_info(other)?;
+            // That container may have joined a third. Renames could make a cycle of them.
+            let mut visited = std::collections::BTreeSet::new();
+            while let Some(next) = owner.host.ipc_mode.strip_prefix("container:")
+                && visited.insert(owner.id.clone())
+                && let Ok(next) = self.registry.find_container_info(next)
+            {
+                owner = next;
+            }
+            let shared = self.paths.container_run_dir(&owner.id).join(injected_files::SHARED_MEMORY);
             return Ok(shared.is_dir().then_some(shared));
         }
         let offers = info.host.ipc_mode == "shareable";

@@ -38,24 +38,18 @@ pub(super) fn validate_sysctls(host: &HostConfig) -> Result<()> {
 /// Returns the sysctls to set in a container's network namespace: the defaults plus the user's `net.*` values. The
 /// result is empty unless the container gets a new namespace (`is_new`).
 pub(super) fn sysctls_for_new_netns(info: &ContainerInfo, is_new: bool) -> BTreeMap<String, String> {
-    let mut out = default_sysctls(info, is_new);
+    let mut out = if is_new { default_sysctls() } else { BTreeMap::new() };
     let own = info.host.sysctls.iter().filter(|(name, _)| is_new && name.starts_with("net."));
     out.extend(own.map(|(name, value)| (name.clone(), value.clone())));
     out
 }
 
 /// Returns Docker's sysctls for new network namespaces, which let any user listen on port 80 and ping.
-fn default_sysctls(info: &ContainerInfo, is_new: bool) -> BTreeMap<String, String> {
+fn default_sysctls() -> BTreeMap<String, String> {
     let ports = ("net.ipv4.ip_unprivileged_port_start", "0");
     let ping = ("net.ipv4.ping_group_range", "0 2147483647");
-    let wanted = match info.host.network_mode.as_str() {
-        _ if !is_new => Vec::new(),
-        // On a host that is itself a container, unmapped GIDs cannot be used in `ping_group_range`.
-        "none" if !is_initial_user_namespace() => Vec::new(),
-        _ if !is_initial_user_namespace() => vec![ports],
-        "none" => vec![ping],
-        _ => vec![ports, ping],
-    };
+    // On a host that is itself a container, unmapped GIDs cannot be used in `ping_group_range`.
+    let wanted = if is_initial_user_namespace() { vec![ports, ping] } else { vec![ports] };
     wanted.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 

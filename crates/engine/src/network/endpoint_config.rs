@@ -168,6 +168,10 @@ impl NetworkTable {
         // A Docker that is installed later shares this bridge, and allocates from the bottom.
         let avoids_docker = network.bridge == DEFAULT_BRIDGE && info.config.labels.contains_key(SERVICE_ID_LABEL);
         let allocate = if avoids_docker { AddressAllocator::allocate_high } else { AddressAllocator::allocate };
+        let has_ipv4 = self.pools.get(&network.id).into_iter().flatten().any(|pool| pool.subnet().addr().is_ipv4());
+        // Other containers would try the address first, and wait for it in vain.
+        let skips_ipv6 =
+            has_ipv4 && info.host.sysctls.get("net.ipv6.conf.all.disable_ipv6").is_some_and(|it| it == "1");
         let pools = self.pools.get_mut(&network.id).map(Vec::as_mut_slice).unwrap_or_default();
         for (pool, config) in pools.iter_mut().zip(&network.spec.ipam) {
             let is_v4 = matches!(pool.subnet(), IpNet::V4(_));
@@ -175,7 +179,8 @@ impl NetworkTable {
             // On a swarm network, only the manager allocates addresses.
             let wanted = wanted.filter(|address| pool.subnet().contains(address));
             let taken = if is_v4 { endpoint.ip_address.is_some() } else { endpoint.ipv6_address.is_some() };
-            if taken || (network.scope == NetworkScope::Swarm && wanted.is_none()) {
+            let only_on_request = network.scope == NetworkScope::Swarm || (skips_ipv6 && !is_v4);
+            if taken || (only_on_request && wanted.is_none()) {
                 continue;
             }
             let address = match wanted {

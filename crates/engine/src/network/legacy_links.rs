@@ -140,7 +140,9 @@ fn env_for_link(name: &str, alias: &str, other: &ContainerInfo, address: IpAddr)
     let prefix = alias.to_uppercase().replace('-', "_");
     let mut out = vec![format!("{prefix}_NAME=/{name}/{alias}")];
     let url = |port: &PortAndProtocol| format!("{}://{address}:{}", port.protocol.as_str(), port.port);
-    if let Some(first) = other.config.exposed_ports.iter().next() {
+    if let Some(first) =
+        other.config.exposed_ports.iter().min_by_key(|port| (port.protocol.as_str() != "tcp", port.port))
+    {
         out.push(format!("{prefix}_PORT={}", url(first)));
     }
     for port in &other.config.exposed_ports {

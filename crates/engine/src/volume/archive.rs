@@ -6,6 +6,7 @@
 
 use super::change_times;
 use super::disk_usage::size_on_disk;
+use super::downloads::Downloads;
 use rustix::fs::{CWD, FileType, RenameFlags, Stat};
 use serde::{Deserialize, Serialize};
 use skep_framing::blocking as frames;
@@ -67,6 +68,7 @@ pub(crate) struct VolumeTransfers {
     sent: Mutex<BTreeMap<String, (String, InodeAndCtimeByPath)>>,
     /// Volumes whose content is being received.
     receiving: Mutex<BTreeSet<String>>,
+    pub(crate) downloads: Downloads,
 }
 
 fn archive_error(error: io::Error) -> ImageError {
@@ -87,7 +89,12 @@ pub(crate) fn write_volume_archive<W: Write>(data: &Path, options: VolumePackOpt
 
 impl VolumeTransfers {
     pub(super) fn new(volumes: PathBuf) -> Self {
-        Self { incoming: volumes.join(INCOMING), sent: Mutex::default(), receiving: Mutex::default() }
+        Self {
+            incoming: volumes.join(INCOMING),
+            sent: Mutex::default(),
+            receiving: Mutex::default(),
+            downloads: Downloads::default(),
+        }
     }
 
     /// Returns the directory for temporary copies of volumes. It is on their disk, and is emptied at startup.

@@ -50,6 +50,12 @@ pub(crate) fn is_host_directory_bind(options: &DriverOptions) -> bool {
     options.get("o").is_some_and(|o| o.split(',').any(|word| matches!(word, "bind" | "rbind")))
 }
 
+/// Whether the options ask for a read-only bind. Since the volume has no mount of its own, each container's must be so.
+pub(crate) fn is_read_only_bind(options: &DriverOptions) -> bool {
+    let access = options.get("o").and_then(|words| words.split(',').rfind(|word| matches!(*word, "ro" | "rw")));
+    is_host_directory_bind(options) && access == Some("ro")
+}
+
 /// Parses the `local` driver's options. Returns `None` if nothing needs mounting.
 ///
 /// # Errors

@@ -2,7 +2,7 @@
 
 use crate::Scenario;
 use anyhow::{Context, Result, ensure};
-use skep_conformance::Host;
+use skep_conformance::{Host, wait};
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use std::time::Duration;
 pub(crate) const SCENARIOS: &[Scenario] = &[
     ("log_services", log_services),
     ("namespaces_of_others", namespaces_of_others),
+    ("options_that_meet", options_that_meet),
     ("addresses_and_ports", addresses_and_ports),
     ("a_link_names_its_target", a_link_names_its_target),
     ("the_hosts_network_cannot_be_left", the_hosts_network_cannot_be_left),
@@ -142,5 +143,49 @@ fn the_hosts_network_cannot_be_left(host: &mut Host) -> Result<()> {
     host.ok(&["run", "-d", "--name", "app", "--network", "host", "busybox", "sleep", "1000"])?;
     let refusal = host.refused(&["network", "disconnect", "host", "app"])?;
     ensure!(refusal.contains("host network"), "{refusal}");
+    Ok(())
+}
+
+fn options_that_meet(host: &mut Host) -> Result<()> {
+    host.import_busybox()?;
+    let run = |line: &str| host.ok(&line.split(' ').collect::<Vec<_>>());
+    ensure!(run("run --rm --tmpfs /t -w /t/a/b --user 5:6 busybox pwd")? == "/t/a/b");
+    ensure!(run("run --rm --network none busybox cat /proc/sys/net/ipv4/ip_unprivileged_port_start")? == "0");
+
+    let scratch = host.scratch().display();
+    std::fs::write(host.scratch().join("passwd"), "own:x:77:77::/own:/bin/sh\n")?;
+    ensure!(run(&format!("run --rm --user 77 -v {scratch}/passwd:/etc/passwd busybox env"))?.contains("HOME=/own"));
+    run(&format!("volume create -o type=none -o o=bind,ro -o device={scratch} bound"))?;
+    ensure!(host.refused(&["run", "--rm", "-v", "bound:/d", "busybox", "touch", "/d/new"])?.contains("Read-only"));
+
+    run("run --name writer -v /data busybox touch /data/row")?;
+    let volume = host.ok(&["inspect", "-f", "{{(index .Mounts 0).Name}}", "writer"])?;
+    run("rm writer")?;
+    for mount in [format!("-v {volume}:/data"), format!("--mount src={volume},dst=/data")].iter().cycle().take(3) {
+        ensure!(run(&format!("run --rm {mount} busybox ls /data"))? == "row");
+    }
+    run(&format!("run --name binder -v {scratch}/gone:/gone busybox true"))?;
+    std::fs::remove_dir(host.scratch().join("gone"))?;
+    run("start -a binder")?;
+
+    run("run -d --name first --ipc shareable --expose 80 --expose 53/udp busybox sleep 1000")?;
+    run("run -d --name second --ipc container:first busybox sleep 1000")?;
+    run("run --rm --ipc container:second busybox touch /dev/shm/third")?;
+    ensure!(run("exec first ls /dev/shm")? == "third");
+    ensure!(run("run --rm --link first busybox env")?.contains("FIRST_PORT=tcp:"));
+
+    run("network create --ipv6 --subnet fd00:5::/64 six")?;
+    let hosts = run("run --rm --network six --sysctl net.ipv6.conf.all.disable_ipv6=1 busybox cat /etc/hosts")?;
+    ensure!(!hosts.contains("fd00:5:"), "{hosts}");
+
+    host.ok(&["create", "--name", "failing", "--restart", "on-failure:1", "busybox", "sh", "-c", "echo ran; false"])?;
+    for runs in [2, 4] {
+        run("start failing")?;
+        wait::until("a retry after each start", || {
+            ensure!(run("logs failing")?.lines().count() == runs);
+            ensure!(run("inspect -f {{.State.Status}} failing")? == "exited");
+            Ok(())
+        })?;
+    }
     Ok(())
 }

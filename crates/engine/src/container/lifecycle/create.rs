@@ -18,6 +18,7 @@ use crate::network::endpoint_config::{network_mode_has_endpoints, requested_endp
 use crate::network::endpoints::check_host_ports_free;
 use crate::network::{check_linked_containers_exist, has_legacy_links};
 use crate::volume::driver::FindOrCreateVolumeRequest;
+use crate::volume::local_driver_mount::is_read_only_bind;
 use skep_fs::detached_mounts::{RootfsHandle, proc_fd_path};
 use skep_model::container::{
     BindRecursion, ContainerConfig, ContainerInfo, ContainerSpec, ContainerState, HostConfig, MountKind, MountPoint,
@@ -106,6 +107,9 @@ impl ContainerLifecycle {
         let (path, args) = config_merge::executable_and_args(&config)?;
         if plugin.is_empty() {
             self.config.defaults.apply_to_host_config(&mut host);
+        }
+        if config.network_disabled && (host.network_mode == "host" || host.network_mode.starts_with("container:")) {
+            host.network_mode = "none".into();
         }
         let host = self.apply_host_config_defaults(host)?;
         let config = self.assign_hostname(config, &host, &id)?;
@@ -221,8 +225,8 @@ impl ContainerLifecycle {
         remove_dir_best_effort(&self.paths.container_dir(&info.id));
         remove_dir_best_effort(&self.paths.overlay_dir(&info.id));
         memory_storage::remove(&self.paths.memory_root(&info.id));
-        for point in info.mounts.iter().filter(|point| point.kind == MountKind::Volume) {
-            self.volumes.remove_if_anonymous(&point.name, &*self.registry).await;
+        for name in mounts::volumes_not_named_by_user(info) {
+            self.volumes.remove_if_anonymous(&name, &*self.registry).await;
         }
     }
 
@@ -381,6 +385,7 @@ impl ContainerLifecycle {
             self.volumes.release_container_mount(&volume.name, &id.0).await;
             source = found?;
         }
+        let rw = request.rw && !(volume.driver == "local" && is_read_only_bind(&volume.options));
         Ok(MountPoint {
             kind: MountKind::Volume,
             name: volume.name,
@@ -388,7 +393,7 @@ impl ContainerLifecycle {
             destination: request.target,
             driver: volume.driver,
             mode,
-            rw: request.rw,
+            rw,
             ..MountPoint::default()
         })
     }

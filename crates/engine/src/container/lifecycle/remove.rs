@@ -2,6 +2,7 @@
 
 use super::ContainerLifecycle;
 use crate::container::index::Container;
+use crate::container::mounts::volumes_not_named_by_user;
 use crate::container::shim_launcher::remove_run_dir;
 use crate::container::{RemoveOptions, containers_using_image, memory_storage};
 use crate::dir_cleanup::remove_dir_tree;
@@ -86,8 +87,8 @@ impl ContainerLifecycle {
         }
         self.registry.remove(&info.id);
         if volumes {
-            for point in info.mounts.iter().filter(|point| point.kind == MountKind::Volume) {
-                self.volumes.remove_if_anonymous(&point.name, &*self.registry).await;
+            for name in volumes_not_named_by_user(&info) {
+                self.volumes.remove_if_anonymous(&name, &*self.registry).await;
             }
         }
         self.release_retained_images().await;

@@ -6,6 +6,7 @@ use crate::container::attach::attach_waiting_clients;
 use crate::container::exec::health_probe_from_config;
 use crate::container::index::{Container, LockedContainerState};
 use crate::container::lifecycle::network_endpoints::record_network_settings;
+use crate::container::mount_sources::recreate_bind_sources;
 use crate::container::shim_client::{self, StartOutcome};
 use crate::container::shim_launcher::{read_saved_network_setup, remove_run_dir};
 use crate::container::volume_subpaths::VolumeSubpathMounts;
@@ -46,7 +47,10 @@ impl ContainerLifecycle {
             _ => {}
         }
         owned.backoff = None;
-        container.update_info(|info| info.manually_stopped = false);
+        container.update_info(|info| {
+            info.manually_stopped = false;
+            info.restart_count = 0;
+        });
         let result = self.start_with_lock_held(&container, &mut owned).await;
         drop(volumes);
         if result.is_err() && container.info().host.auto_remove {
@@ -163,6 +167,7 @@ impl ContainerLifecycle {
             let run_dir = self.paths.container_run_dir(&info.id);
             plugin::run_dir::prepare_plugin_run_dir(&self.paths, info).map_err(start_error_to_exit_record)?;
             self.networks.make_way_for_docker(info).await.map_err(start_error_to_exit_record)?;
+            recreate_bind_sources(info).await.map_err(start_error_to_exit_record)?;
             self.volumes.mount_container_volumes(info).await.map_err(start_error_to_exit_record)?;
             let planned =
                 self.networks.prepare_container_network(info, &|name| self.registry.find_container_info(name));

@@ -4,6 +4,7 @@
 use super::ContainerLifecycle;
 use crate::container::index::{Container, unreadable_state_file_error};
 use crate::container::lifecycle::network_endpoints::record_network_settings;
+use crate::container::mounts::volumes_not_named_by_user;
 use crate::container::shim_launcher::read_saved_network_setup;
 use crate::container::state_file::RECORD;
 use crate::container::{RemoveOptions, shim_client};
@@ -12,7 +13,7 @@ use crate::sys::process;
 use serde_json::{Map, Value};
 use skep_fs::state_file::{self, UnreadableFileError, take_field_or_default};
 use skep_model::Result;
-use skep_model::container::{ContainerInfo, ContainerStatus, MountKind, MountPoint};
+use skep_model::container::{ContainerInfo, ContainerStatus, MountPoint};
 use skep_model::id::ContainerId;
 use skep_model::shim_protocol::ProcessStartRecord;
 use std::path::Path;
@@ -168,8 +169,7 @@ impl ContainerLifecycle {
         self.mark_unreadable_container_exited(container).await;
         self.volumes.release_container_volumes(&info).await;
         let own = self.volumes.list().into_iter().filter(|volume| volume.made_for == info.id).map(|volume| volume.name);
-        let mounted =
-            info.mounts.iter().filter(|point| point.kind == MountKind::Volume).map(|point| point.name.clone());
+        let mounted = volumes_not_named_by_user(&info);
         let volumes: Vec<String> = own.chain(mounted).collect();
         if !options.volumes {
             volumes.iter().try_for_each(|name| self.volumes.keep_after_container_removal(name))?;

@@ -281,9 +281,11 @@ fn oci_mounts(input: &OciSpecInput<'_>, writable_cgroups: bool) -> Vec<Value> {
     }
     let mut own = oci_file_bind_mounts(input);
     own.extend(user_requested_mounts(input.info, input.covered_modes));
-    // Sort parents first so that no mount is hidden. A user's mount replaces ours.
+    // Sort parents first so that no mount is hidden. A user's mount replaces ours. Of two at the same depth, a
+    // link such as `/var/run` can make the tmpfs the parent.
     own.sort_by_key(|mount| {
-        mount["destination"].as_str().map_or(0, |path| path.trim_end_matches('/').matches('/').count())
+        let depth = mount["destination"].as_str().map_or(0, |path| path.trim_end_matches('/').matches('/').count());
+        (depth, mount["type"] != "tmpfs")
     });
     // Drop default mounts that a user's mount would hide, to avoid creating needless mount points.
     let path = |mount: &Value| PathBuf::from(mount["destination"].as_str().unwrap_or_default());
