@@ -4,6 +4,7 @@ use crate::node_built::{
     ImageLookupReason, NodeBuiltImageLookupResult, pull_credentials_to_registry_auth, resolve_node_built_image,
 };
 use skep_engine::Engine;
+use skep_image::PullFailure;
 use skep_jobs::{TICK, record_job_outcome};
 use skep_manager::ControlApi;
 use skep_manager::parse_tag_poll_interval;
@@ -19,24 +20,26 @@ const REGISTRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub async fn follow_image_tag(engine: &Engine, control: &ControlApi, id: &ServiceId) {
     let mut looked_at = Instant::now();
+    let mut retry_after = Duration::ZERO;
+    let mut spec_version = 0;
     while let Ok(service) = control.service(id.as_str()) {
         let Ok(Some(period)) = parse_tag_poll_interval(&service.spec.labels) else { return };
+        // An update may bring another login or registry.
+        if std::mem::replace(&mut spec_version, service.spec_version) != service.spec_version {
+            retry_after = Duration::ZERO;
+        }
         match service.update_status.as_ref().map(|status| status.state) {
             Some(UpdateState::Paused)
                 if current_image_digest(&service.spec.task.container) == Some(service.followed.clone()) =>
             {
-                let back = control.update_service(id.as_str(), service.meta.version, Default::default(), true).await;
+                let back = control.roll_back_paused_update(&service).await;
                 back.unwrap_or_else(|error| tracing::debug!(%error, "a followed tag is not rolled back yet"));
             }
             Some(UpdateState::Updating | UpdateState::RollbackStarted) => {}
-            _ if looked_at.elapsed() >= period => {
-                record_job_outcome(
-                    control,
-                    id,
-                    TOPIC,
-                    &Box::pin(update_if_tag_changed(engine, control, &service)).await,
-                )
-                .await;
+            _ if looked_at.elapsed() >= period.max(retry_after) => {
+                let outcome = Box::pin(update_if_tag_changed(engine, control, &service)).await;
+                retry_after = outcome.as_ref().err().map_or(Duration::ZERO, |failure| failure.retry_after);
+                record_job_outcome(control, id, TOPIC, &outcome.map_err(|failure| failure.error)).await;
                 looked_at = Instant::now();
             }
             _ => {}
@@ -52,11 +55,11 @@ fn current_image_digest(container: &TaskContainerSpec) -> Option<String> {
     pinned.or_else(|| ImageReference::parse(&container.image).ok()?.digest)
 }
 
-async fn update_if_tag_changed(engine: &Engine, control: &ControlApi, service: &Service) -> Result<()> {
+async fn update_if_tag_changed(engine: &Engine, control: &ControlApi, service: &Service) -> Result<(), PullFailure> {
     let present = &service.spec.task.container;
     let reference = ImageReference::parse(&present.image)?;
     if reference.tag.is_none() && reference.digest.is_some() {
-        return Err(Error::invalid("the image is named by a digest alone: give it a tag"));
+        return Err(Error::invalid("the image is named by a digest alone: give it a tag").into());
     }
     let is_in_registry = reference.digest.is_some();
     let tag = ImageReference { digest: None, ..reference }.with_default_tag().to_familiar_string();
@@ -79,13 +82,14 @@ async fn update_if_tag_changed(engine: &Engine, control: &ControlApi, service: &
         }
         (NodeBuiltImageLookupResult::To { pin, .. }, _) => next.image_pin = Some(pin),
         (NodeBuiltImageLookupResult::Refused { pin, .. }, Some(own)) if pin.content == own.content => return Ok(()),
-        (NodeBuiltImageLookupResult::Refused { reason, .. }, Some(_)) => return Err(Error::forbidden(reason)),
+        (NodeBuiltImageLookupResult::Refused { reason, .. }, Some(_)) => return Err(Error::forbidden(reason).into()),
         // An image built on a worker must not keep the service from following a slow registry.
         (NodeBuiltImageLookupResult::Refused { reason, .. }, None) => {
             let digest = fetch_registry_digest(engine, service, &tag).await;
-            next.image = format!("{tag}@{}", digest.map_err(|error| error.context(reason))?);
+            let digest = digest.map_err(|failure| PullFailure { error: failure.error.context(reason), ..failure })?;
+            next.image = format!("{tag}@{digest}");
         }
-        (NodeBuiltImageLookupResult::Unknown { reason }, _) => return Err(Error::unavailable(reason)),
+        (NodeBuiltImageLookupResult::Unknown { reason }, _) => return Err(Error::unavailable(reason).into()),
         (NodeBuiltImageLookupResult::Needless | NodeBuiltImageLookupResult::Nowhere, _) => {
             next.image = format!("{tag}@{}", fetch_registry_digest(engine, service, &tag).await?);
         }
@@ -96,23 +100,18 @@ async fn update_if_tag_changed(engine: &Engine, control: &ControlApi, service: &
         return Ok(());
     }
     if found == service.followed {
-        return Err(Error::conflict(format!("the present {tag} was rolled back, and is not tried again")));
+        return Err(Error::conflict(format!("the present {tag} was rolled back, and is not tried again")).into());
     }
     tracing::info!(service = service.spec.name, tag, "rolling out the image that a tag has moved to");
-    control.update_service_image(service, (&next.image, next.image_pin.as_ref()), &found).await
+    Ok(control.update_service_image(service, (&next.image, next.image_pin.as_ref()), &found).await?)
 }
 
-/// Asks the registry which digest `tag` points to. Uses a HEAD request, and fetches the manifest only if the digest is
-/// new, because registries count each GET against a pull limit.
-async fn fetch_registry_digest(engine: &Engine, service: &Service, tag: &str) -> Result<String> {
-    let images = engine.images();
+/// Asks the registry which digest `tag` points to. A new image counts only if it can be pulled, since its rollout stops
+/// healthy tasks while nobody watches.
+async fn fetch_registry_digest(engine: &Engine, service: &Service, tag: &str) -> Result<String, PullFailure> {
     let present = &service.spec.task.container;
-    let asked = async {
-        let stated = images.fetch_tag_digest(tag, pull_credentials_to_registry_auth(&present.pull_auth)).await?;
-        if current_image_digest(present).as_ref() == Some(&stated) || stated == service.followed {
-            return Ok(stated);
-        }
-        Ok(images.fetch_remote_descriptor(tag, pull_credentials_to_registry_auth(&present.pull_auth)).await?.digest)
-    };
+    let known = [current_image_digest(present).unwrap_or_default(), service.followed.clone()];
+    let asked =
+        engine.images().fetch_digest_if_pullable(tag, &known, pull_credentials_to_registry_auth(&present.pull_auth));
     timeout(REGISTRY_TIMEOUT, asked).await.map_err(|_| Error::unavailable("its registry does not answer"))?
 }

@@ -371,9 +371,9 @@ pub(crate) async fn inspect_distribution(
         return Ok(crate::version::page_not_found_response().await);
     }
     let reference = with_default_tag(name)?;
-    ok_json(&distribution_inspect_json(
-        &backend.engine.images().fetch_remote_descriptor(&reference, parse_registry_auth_header(&headers)).await?,
-    ))
+    let found = backend.engine.images().fetch_remote_descriptor(&reference, parse_registry_auth_header(&headers)).await;
+    super::failed_lookups::record(&reference, found.as_ref().err());
+    ok_json(&distribution_inspect_json(&found?))
 }
 
 /// `POST /commit`: creates an image from a container. The optional body overrides parts of the container's config.

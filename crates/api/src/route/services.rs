@@ -246,7 +246,12 @@ pub(crate) async fn update(
         before.as_ref().filter(|_| backend.limits.is_some() && !rollback).and_then(|it| keep_backups(&mut spec, it));
     let mut warnings = match &before {
         Some(present) if !rollback => {
-            resolve_image_and_collect_warnings(&backend, &control, &mut spec, Some(present), should_resolve).await?
+            let mut warnings = Vec::from_iter(Box::pin(keep_digest(&backend, &control, &mut spec, present)).await);
+            warnings.extend(
+                resolve_image_and_collect_warnings(&backend, &control, &mut spec, Some(present), should_resolve)
+                    .await?,
+            );
+            warnings
         }
         // A rollback takes the previous spec with its pin, and the update itself reports a missing service.
         Some(present) => {
@@ -267,6 +272,24 @@ pub(crate) async fn update(
         service_backups::backup_destination_warning(&backend, &name, before.as_ref().map(|before| &before.spec)).await,
     );
     ok_json(&json!({ "Warnings": none_if_empty_list(warnings) }))
+}
+
+/// Puts back the digest that a client has dropped after a failed look-up, unless a node has built an image of that name.
+/// Returns a warning.
+async fn keep_digest(
+    backend: &ApiBackend,
+    control: &ControlApi,
+    spec: &mut ModelSpec,
+    present: &Model,
+) -> Option<String> {
+    let reason = super::failed_lookups::reason_for_lost_digest(spec, &present.spec)?;
+    let built = resolve_node_built_image(&backend.engine, control, spec, None, ImageLookupReason::Request).await;
+    if matches!(built, NodeBuiltImageLookupResult::To { .. }) {
+        return None;
+    }
+    spec.task.container.image.clone_from(&present.spec.task.container.image);
+    spec.task.placement.platforms.clone_from(&present.spec.task.placement.platforms);
+    Some(format!("service {} keeps the digest of its image: {reason}", spec.name))
 }
 
 /// Adds the backup settings that a limited identity has left out of `spec`, and returns a warning if there are any.

@@ -37,6 +37,26 @@ impl ImageStore {
         Box::pin(query_mirrors_then_registry(&registries, &reference, auth.as_ref(), ask)).await
     }
 
+    /// Returns a tag's digest. Unless that is among `known`, the registry must also begin to send each of its layers.
+    pub async fn fetch_digest_if_pullable(
+        &self,
+        reference: &str,
+        known: &[String],
+        auth: Option<RegistryAuth>,
+    ) -> Result<String, PullFailure> {
+        let registries = self.registry_config();
+        let reference = ImageReference::parse(reference)?.with_default_tag();
+        let ask = |client, wanted| {
+            Box::pin(query_digest_and_layers(Arc::clone(&self.store), client, wanted, known.to_vec()))
+                as BoxFuture<'static, _>
+        };
+        let found = Box::pin(query_endpoints(&registries, &reference, auth.as_ref(), ask)).await;
+        found.map_err(|failure| PullFailure {
+            retry_after: failure.retry_after(),
+            error: failure.into_pull_error(&reference),
+        })
+    }
+
     /// Returns the paths of the `VOLUME` instructions of an image in its registry, without pulling its layers.
     pub async fn fetch_image_volume_paths(
         &self,
@@ -72,6 +92,15 @@ async fn query_mirrors_then_registry<T>(
     auth: Option<&RegistryAuth>,
     ask: impl Fn(RegistryClient, String) -> BoxFuture<'static, RegistryResult<T>>,
 ) -> Result<T> {
+    query_endpoints(registries, reference, auth, ask).await.map_err(|failure| failure.into_pull_error(reference))
+}
+
+async fn query_endpoints<T>(
+    registries: &RegistrySettings,
+    reference: &ImageReference,
+    auth: Option<&RegistryAuth>,
+    ask: impl Fn(RegistryClient, String) -> BoxFuture<'static, RegistryResult<T>>,
+) -> RegistryResult<T> {
     for mirror in registries.mirror_endpoints(reference) {
         // Credentials are for the registry, not for its mirrors.
         let asked = async {
@@ -87,14 +116,8 @@ async fn query_mirrors_then_registry<T>(
         }
     }
     let origin = registries.endpoint_for_image(reference).await;
-    let asked = async {
-        ask(
-            RegistryClient::open(&origin, reference, auth, RequestedRepositoryScope::Pull).await?,
-            tag_or_digest(reference),
-        )
+    ask(RegistryClient::open(&origin, reference, auth, RequestedRepositoryScope::Pull).await?, tag_or_digest(reference))
         .await
-    };
-    asked.await.map_err(|failure| failure.into_pull_error(reference))
 }
 
 /// Lists a repository's tags in its registry.
@@ -140,23 +163,51 @@ async fn query_descriptor(
     })
 }
 
-/// Returns an image's `VOLUME` paths for the host's platform, or for the first platform if the host's is missing.
+async fn query_digest_and_layers(
+    store: Arc<ContentStore>,
+    client: RegistryClient,
+    wanted: String,
+    known: Vec<String>,
+) -> RegistryResult<String> {
+    let digest = match ask_for_digest(&client, &wanted).await? {
+        Some(digest) => digest.to_string(),
+        None => client.fetch_manifest(&wanted).await?.digest.to_string(),
+    };
+    if !known.contains(&digest)
+        && let Some(image) = query_image_manifest(&store, &client, digest.clone()).await?
+    {
+        for layer in &image.layers {
+            // Only a GET reaches the CDN that has the layers.
+            drop(client.request_blob(&layer.digest, 0).await?);
+        }
+    }
+    Ok(digest)
+}
+
 async fn query_image_volume_paths(
     store: Arc<ContentStore>,
     client: RegistryClient,
-    mut wanted: String,
+    wanted: String,
 ) -> RegistryResult<BTreeSet<String>> {
+    let Some(image) = query_image_manifest(&store, &client, wanted).await? else { return Ok(BTreeSet::new()) };
+    let config = ImageConfig::parse(&client.fetch_small_blob(&image.config.digest).await?)?;
+    Ok(config.config.to_container_config().volumes)
+}
+
+/// Returns the manifest for the host's platform, or for the first platform if the host's is missing.
+async fn query_image_manifest(
+    store: &Arc<ContentStore>,
+    client: &RegistryClient,
+    mut wanted: String,
+) -> RegistryResult<Option<manifest::Manifest>> {
     let platform = manifest::Platform::parse("")?;
     for _ in 0..manifest::NESTING_MAX {
-        match manifest::parse_manifest_or_list(&fetch_manifest(&store, &client, &wanted).await?.body)? {
-            ManifestOrList::Image(image) => {
-                let config = ImageConfig::parse(&client.fetch_small_blob(&image.config.digest).await?)?;
-                return Ok(config.config.to_container_config().volumes);
-            }
+        match manifest::parse_manifest_or_list(&fetch_manifest(store, client, &wanted).await?.body)? {
+            ManifestOrList::Image(image) => return Ok(Some(image)),
             ManifestOrList::List(list) => {
                 match list.best_match_for_platform(&platform).or_else(|| list.manifests.first()) {
                     Some(chosen) => wanted = chosen.digest.to_string(),
-                    None => return Ok(BTreeSet::new()),
+                    None => return Ok(None),
                 }
             }
         }

@@ -279,6 +279,10 @@ impl ImagePush<'_> {
                 Err(failure) => failure,
             };
             attempt += 1;
+            if attempt == 1 && matches!(failure, RegistryError::Denied(_)) {
+                // The token may have expired between the two requests of the upload.
+                continue;
+            }
             if !failure.is_transient() || attempt >= self.client.transfers.attempts_max {
                 return Err(failure);
             }

@@ -113,6 +113,24 @@ impl ControlApi {
         .await
     }
 
+    /// Rolls back the paused update of `seen`, with the same result as its failure action `rollback` would have had.
+    pub async fn roll_back_paused_update(&self, seen: &Service) -> Result<()> {
+        self.commit_user_request(|store, now, _| {
+            let mut writes = edit::update_service(store, &seen.id, seen.meta.version, Default::default(), true, now)?;
+            if let Some(skep_cluster::Write::Put { object: skep_cluster::Object::Service(service), .. }) =
+                writes.first_mut()
+            {
+                let service = Arc::make_mut(service);
+                service.previous_spec = None;
+                if let (Some(status), Some(paused)) = (&mut service.update_status, &seen.update_status) {
+                    status.message = paused.message.replace("paused", "rolled back");
+                }
+            }
+            Ok(((), writes))
+        })
+        .await
+    }
+
     /// Returns a secret with its content. This is for the leader's maintenance jobs, and the result must never reach a
     /// client. `name` is either one of the managers' internal secrets, or a secret that is named in a label of the
     /// service given as `of`.

@@ -1,6 +1,6 @@
 //! Services whose registry limits pulls, blocks layers, or lets its tokens expire.
 
-use super::common::{build, configure, create, form, holds, run};
+use super::common::{becomes, build, configure, create, form, holds, own, run};
 use crate::swarm::{on_all, settled};
 use anyhow::{Result, ensure};
 use serde_json::json;
@@ -52,6 +52,23 @@ pub(super) fn limits(lab: &Lab) -> Result<()> {
     settled(manager, "web", 3)?;
 
     write("mode", "expired")?;
+    // This is what Docker's client sends.
+    let pinned_image = || run(manager, "service inspect --format {{.Spec.TaskTemplate.ContainerSpec.Image}} web");
+    let deployed = pinned_image()?;
+    ensure!(deployed.contains('@') && manager.get(&format!("/distribution/{image}/json")).is_err());
+    run(manager, &format!("service update -d --no-resolve-image --image {image} web"))?;
+    ensure!(pinned_image()? == deployed, "the digest is lost");
+
     run(manager, "service update -d --constraint-rm node.role==worker --constraint-add node.role==manager web")?;
-    wait::until("the tasks on the manager", || holds(run(manager, "ps -q")?.lines().count() == 3))
+    wait::until("the tasks on the manager", || holds(run(manager, "ps -q")?.lines().count() == 3))?;
+
+    write("mode", "")?;
+    build(lab.node(2), &image, "second")?;
+    run(lab.node(2), &format!("push {image}"))?;
+    write("mode", "blocked")?;
+    run(&own(manager), "service update -d --follow-tag 1s web")?;
+    becomes("following the tag: ", || run(&own(manager), "service why web"))?;
+    ensure!(pinned_image()? == deployed, "an image that cannot be pulled is rolled out");
+    write("mode", "")?;
+    wait::until("the new image", || holds(pinned_image()? != deployed))
 }
