@@ -7,6 +7,7 @@ use reqwest::header::{HeaderMap, RETRY_AFTER};
 use reqwest::{ClientBuilder, Proxy};
 use skep_model::Result;
 use skep_tls::ServerTrustPolicy;
+use std::error::Error;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
@@ -26,6 +27,26 @@ pub fn builder_with_tls(tls: rustls::ClientConfig) -> ClientBuilder {
         .tls_backend_preconfigured(tls)
         .user_agent(concat!("skep/", env!("CARGO_PKG_VERSION")))
         .proxy(Proxy::custom(move |url| rules.proxy_for(url)))
+}
+
+/// Describes why a request has failed, without its URL, which may be secret.
+#[must_use]
+pub fn failure_reason(error: &(dyn Error + 'static)) -> String {
+    let innermost = causes(error).last().unwrap_or(error);
+    proxy_failure_reason(error).unwrap_or_else(|| innermost.to_string())
+}
+
+/// Returns `None` unless the request has failed at the proxy. The library exports no type for that, and drops the
+/// proxy's response.
+#[must_use]
+pub fn proxy_failure_reason(error: &(dyn Error + 'static)) -> Option<String> {
+    let reason = causes(error).find_map(|cause| Some(cause.to_string().strip_prefix("tunnel error: ")?.to_owned()))?;
+    let reason = if reason == "unsuccessful" { "it refuses the connection" } else { &reason };
+    Some(format!("the HTTPS proxy that skep info shows: {reason}; check the proxy, or add the host to no-proxy"))
+}
+
+fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    std::iter::successors(Some(error), |&cause| cause.source())
 }
 
 /// Reads `Retry-After`, which is a number of seconds or a date (RFC 9110, 10.2.3), and caps it at `limit`.

@@ -7,7 +7,7 @@ mod records_of_0_4;
 pub use http_client::build_http_client;
 pub use outcomes::{TROUBLE_LENGTH_MAX, record_job_outcome};
 pub use records_of_0_4::migrate_records_of_0_4;
-pub use skep_http_client::retry_after;
+pub use skep_http_client::{failure_reason, retry_after};
 
 use skep_manager::ControlApi;
 use skep_model::feature_level::FeatureLevel;

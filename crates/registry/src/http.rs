@@ -54,6 +54,9 @@ pub(crate) fn unreachable_error(url: &str, error: &reqwest::Error) -> RegistryEr
 /// Formats the innermost causes of an HTTP error. The outer causes are left out, because they only say "error sending
 /// request".
 pub(crate) fn format_root_causes(error: &reqwest::Error) -> String {
+    if let Some(reason) = skep_http_client::proxy_failure_reason(error) {
+        return reason;
+    }
     let mut texts: Vec<String> = Vec::new();
     let mut at = error.source();
     while let Some(cause) = at {

@@ -3,7 +3,7 @@
 use super::messages::Payload;
 use crate::settings::origin;
 use reqwest::{Client, RequestBuilder, Response};
-use skep_identity::root_cause_message;
+use skep_http_client::failure_reason;
 use skep_jobs::build_http_client;
 use std::time::Duration;
 
@@ -32,8 +32,8 @@ async fn send(url: &str, build: impl FnOnce(Client) -> RequestBuilder) -> Result
         |reason: String| RequestFailure { reason: format!("{} {reason}", origin(url)), retry_after: Duration::ZERO };
     let client = build_http_client(None).map_err(|error| failure(format!("cannot be called: {error}")))?;
     let response = build(client).timeout(TIMEOUT).send().await;
-    let response = response
-        .map_err(|error| failure(format!("cannot be reached: {}", root_cause_message(&error.without_url()))))?;
+    let response =
+        response.map_err(|error| failure(format!("cannot be reached: {}", failure_reason(&error.without_url()))))?;
     let status = response.status();
     if status.is_success() {
         return refusal_in_body(&read_start(response).await).map_or(Ok(()), |reason| Err(failure(reason.into())));

@@ -50,21 +50,21 @@ impl HostInfo {
             swap_accounting: cgroup_version == 2
                 || Path::new("/sys/fs/cgroup/memory/memory.memsw.limit_in_bytes").exists(),
             open_files: std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count),
-            proxies: ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"]
-                .map(|name| redact_url_credentials(&std::env::var(name).unwrap_or_default())),
+            proxies: ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"].map(|name| {
+                redact_url_credentials(
+                    &std::env::var(name).or_else(|_| std::env::var(name.to_lowercase())).unwrap_or_default(),
+                )
+            }),
         }
     }
 }
 
 fn redact_url_credentials(address: &str) -> String {
-    match url::Url::parse(address) {
-        Ok(mut url) if !url.username().is_empty() || url.password().is_some() => {
-            // These cannot fail on a URL that already has credentials.
-            let _ = url.set_username("xxxxx");
-            let _ = url.set_password(Some("xxxxx"));
-            url.to_string()
-        }
-        _ => address.to_owned(),
+    // The address may lack its scheme, or be no valid URL.
+    let Some((start, host)) = address.rsplit_once('@') else { return address.to_owned() };
+    match start.split_once("://") {
+        Some((scheme, _)) => format!("{scheme}://xxxxx:xxxxx@{host}"),
+        None => format!("xxxxx:xxxxx@{host}"),
     }
 }
 
@@ -370,5 +370,11 @@ mod tests {
         let wire = serde_json::to_value(Version::from_host_info(&HostInfo::default())).unwrap();
         assert_eq!((&wire["ApiVersion"], &wire["MinAPIVersion"]), (&json!("1.52"), &json!("1.24")));
         assert_eq!(wire["Components"][0]["Name"], "Engine");
+    }
+
+    #[test]
+    fn the_login_of_a_proxy_is_hidden_in_every_form() {
+        assert_eq!(redact_url_credentials("http://me:a@b@proxy:3128"), "http://xxxxx:xxxxx@proxy:3128");
+        assert_eq!(redact_url_credentials("me:hush@proxy:3128"), "xxxxx:xxxxx@proxy:3128");
     }
 }

@@ -18,7 +18,7 @@ use instant_acme::{
     NewOrder, Order, OrderStatus, Problem,
 };
 use rcgen::{CertificateParams, CustomExtension, DistinguishedName, KeyPair};
-use skep_identity::root_cause_message;
+use skep_http_client::failure_reason;
 use skep_jobs::TROUBLE_LENGTH_MAX;
 use skep_manager::control::InternalSecretChange;
 use skep_model::certificate_orders::schedule::{OrderFailure, OrderStage};
@@ -296,7 +296,7 @@ fn acme_error(error: instant_acme::Error) -> Error {
         instant_acme::Error::Api(Problem { detail: Some(detail), subproblems, .. }) if subproblems.is_empty() => {
             Error::unavailable(detail)
         }
-        error => Error::unavailable(root_cause_message(&error)),
+        error => Error::unavailable(failure_reason(&error)),
     }
 }
 

@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use http::{HeaderMap, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient, Problem};
-use skep_identity::root_cause_message;
+use skep_http_client::failure_reason;
 use skep_jobs::build_http_client;
 use skep_model::certificate_orders::schedule::RetryAfter;
 use skep_model::{Error, Result, Timestamp};
@@ -59,6 +59,7 @@ impl Transport {
         if let Some(throttle) = self.throttle() {
             return Err(Error::unavailable(&throttle.detail));
         }
+        let host = request.uri().host().unwrap_or_default().to_owned();
         let exchange = async {
             let mut request = reqwest::Request::try_from(request)?;
             *request.timeout_mut() = Some(REQUEST_TIMEOUT);
@@ -66,7 +67,8 @@ impl Transport {
             let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await?.to_bytes();
             Ok::<_, Box<dyn std::error::Error + Send + Sync>>(http::Response::from_parts(head, body))
         };
-        let response = exchange.await.map_err(|error| Error::unavailable(root_cause_message(&*error)))?;
+        let response =
+            exchange.await.map_err(|error| Error::unavailable(format!("{host}: {}", failure_reason(&*error))))?;
         let status = response.status();
         if !status.is_client_error() && !status.is_server_error() {
             let delay = skep_http_client::retry_after(response.headers(), POLL_DELAY_MAX);

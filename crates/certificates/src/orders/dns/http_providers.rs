@@ -7,7 +7,7 @@ use http::StatusCode;
 use http_body_util::{BodyExt, Limited};
 use reqwest::RequestBuilder;
 use serde_json::{Value, json};
-use skep_identity::root_cause_message;
+use skep_http_client::failure_reason;
 use skep_jobs::build_http_client;
 use skep_model::certificate_orders::schedule::TxtRecord;
 use skep_model::{Error, Result};
@@ -93,10 +93,10 @@ async fn send(request: RequestBuilder) -> Result<(StatusCode, Bytes)> {
 async fn send_once(request: RequestBuilder) -> Result<(http::response::Parts, Bytes)> {
     // The URL comes from the secret, and may hold a password.
     let sent = request.timeout(REQUEST_TIMEOUT).send().await;
-    let response = sent.map_err(|error| Error::unavailable(root_cause_message(&error.without_url())))?;
+    let response = sent.map_err(|error| Error::unavailable(failure_reason(&error.without_url())))?;
     let (head, body) = http::Response::from(response).into_parts();
     let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
-    Ok((head, body.map_err(|error| Error::unavailable(root_cause_message(&*error)))?.to_bytes()))
+    Ok((head, body.map_err(|error| Error::unavailable(failure_reason(&*error)))?.to_bytes()))
 }
 
 #[cfg(test)]

@@ -113,6 +113,11 @@ fn print_info(info: &Info) {
     println!(" Name: {}", info.name);
     println!(" ID: {}", info.id);
     println!(" Root Dir: {}", info.docker_root_dir);
+    for (name, value) in [("HTTP", &info.http_proxy), ("HTTPS", &info.https_proxy), ("No", &info.no_proxy)] {
+        if !value.is_empty() {
+            println!(" {name} Proxy: {value}");
+        }
+    }
     println!(" Debug Mode: {}", info.debug);
     println!(" Live Restore Enabled: {}", info.live_restore_enabled);
     for (name, list) in
