@@ -6,6 +6,7 @@
 mod cleanup;
 mod credentials;
 mod location;
+pub(crate) mod postponements;
 mod repository_files;
 #[cfg(test)]
 mod tests;
@@ -77,7 +78,7 @@ impl S3Bucket {
             RetryBudget::Check => (2, 2, CHECK_RETRY_AFTER_MAX),
             RetryBudget::Backup => (7, 14, BACKUP_RETRY_AFTER_MAX),
         };
-        let transport = S3Transport::new(credential, region.to_owned(), pause_max)?;
+        let transport = S3Transport::new(to, credential, region.to_owned(), pause_max)?;
         let plain = RawS3Client { transport: transport.clone(), retries: plain_retries };
         let location = plain.find_bucket_location(&candidates, &prefix).await;
         let location = location.map_err(|failure| s3_error_with_advice(&candidates[0], &secret.name, &failure))?;
@@ -122,7 +123,7 @@ fn s3_error_with_advice(location: &BucketLocation, secret: &str, failure: &S3Err
         "RequestTimeTooSkewed" => " (set the clocks of the managers)".to_owned(),
         _ if failure.is_access_denied() => format!(" (check the keys in secret {secret} and their permissions)"),
         _ if failure.status.is_none() => format!(" (check that the managers can reach {})", location.bucket_url),
-        _ => String::new(),
+        _ => format!(" (from {})", location.bucket_url),
     };
     Error::unavailable(format!("bucket {}: {failure}{advice}", location.name))
 }

@@ -223,3 +223,20 @@ async fn no_request_is_sent_before_the_end_of_a_retry_after() {
     assert!(error.message.contains("try again in 3600 s"), "{error}");
     assert_eq!(mock.requests("PUT", "/long").len(), 1);
 }
+
+#[tokio::test]
+async fn an_upload_whose_last_response_was_lost_counts_if_its_object_is_there() {
+    let mock = Mock::start(|request| {
+        if request.is("HEAD", "") {
+            return Some(
+                ([(header::ETAG, "tag"), (header::LAST_MODIFIED, "Sat, 02 Jan 2027 03:00:00 GMT")], "abc")
+                    .into_response(),
+            );
+        }
+        request.is("POST", "?uploadId").then(|| refusal(404, "NoSuchUpload", ""))
+    })
+    .await;
+    let bucket = mock.open("bucket").await.unwrap();
+    bucket.complete_uploads(vec![upload(&bucket, "a", 3).await.unwrap()]).await.unwrap();
+    bucket.complete_uploads(vec![upload(&bucket, "a", 4).await.unwrap()]).await.unwrap_err();
+}

@@ -2,6 +2,7 @@
 //! configuration.
 
 use super::location::aws_host_in_region;
+use super::postponements;
 use async_trait::async_trait;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -15,8 +16,7 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpService,
 };
 use serde::Deserialize;
-use skep_identity::root_cause_message;
-use skep_jobs::{build_http_client, retry_after};
+use skep_jobs::{build_http_client, failure_reason, retry_after};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -73,7 +73,7 @@ impl S3Error {
         let mut causes = std::iter::successors(Some(first), |cause| cause.source());
         causes
             .find_map(|cause| cause.downcast_ref().cloned())
-            .unwrap_or_else(|| Self::from_message(root_cause_message(error)))
+            .unwrap_or_else(|| Self::from_message(failure_reason(error)))
     }
 
     pub(super) fn is_transient(&self) -> bool {
@@ -104,6 +104,8 @@ struct S3ErrorBody {
 pub(super) struct S3Transport(Arc<S3TransportInner>);
 
 struct S3TransportInner {
+    /// The URL that the user has given.
+    destination: String,
     client: reqwest::Client,
     credential: AwsCredential,
     assumed_region: String,
@@ -117,11 +119,13 @@ struct S3TransportInner {
 
 impl S3Transport {
     pub(super) fn new(
+        destination: &str,
         credential: AwsCredential,
         assumed_region: String,
         pause_max: Duration,
     ) -> skep_model::Result<Self> {
         Ok(Self(Arc::new(S3TransportInner {
+            destination: destination.to_owned(),
             client: build_http_client(None)?,
             credential,
             assumed_region,
@@ -152,9 +156,10 @@ impl S3Transport {
         sleep_until(paused_until).await;
         let sent = self.0.client.execute(self.sign_request(request)?);
         let sent = timeout(response_timeout(request), sent).await.map_err(|_| timeout_error())?;
-        let response = sent.map_err(|error| S3Error::from_message(root_cause_message(&error.without_url())))?;
+        let response = sent.map_err(|error| S3Error::from_message(failure_reason(&error.without_url())))?;
+        let expected_bytes = response.content_length().unwrap_or(0);
         let (head, body) = Response::<reqwest::Body>::from(response).into_parts();
-        let body = read_body(body, response_timeout(request)).await?;
+        let body = read_body(body, expected_bytes, response_timeout(request)).await?;
         let response = Response::from_parts(head, body);
         if response.headers().get("x-amz-version-id").is_some_and(|version| version != "null") {
             self.0.has_seen_version.store(true, Ordering::Relaxed);
@@ -163,6 +168,7 @@ impl S3Transport {
         match retry_after(response.headers(), Duration::MAX) {
             Some(pause) if pause > self.0.pause_max => {
                 failure.is_postponed = true;
+                postponements::begin(&self.0.destination, pause);
                 failure.text += &format!("; it asks to try again in {} s", pause.as_secs());
             }
             Some(pause) => self.0.paused_until.send_modify(|until| *until = (Instant::now() + pause).max(*until)),
@@ -243,11 +249,11 @@ fn transfer_time_max(bytes: usize) -> Duration {
 }
 
 /// A pack takes minutes on a slow line, so the timeout applies to each part of the body.
-async fn read_body(body: reqwest::Body, idle_timeout: Duration) -> Result<Bytes, S3Error> {
+async fn read_body(body: reqwest::Body, expected_bytes: u64, idle_timeout: Duration) -> Result<Bytes, S3Error> {
     let mut body = Limited::new(body, RESPONSE_BYTES_MAX);
-    let mut content = Vec::new();
+    let mut content = Vec::with_capacity(expected_bytes.min(RESPONSE_BYTES_MAX as u64) as usize);
     while let Some(frame) = timeout(idle_timeout, body.frame()).await.map_err(|_| timeout_error())? {
-        let frame = frame.map_err(|error| S3Error::from_message(root_cause_message(&*error)))?;
+        let frame = frame.map_err(|error| S3Error::from_message(failure_reason(&*error)))?;
         content.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
     }
     Ok(content.into())

@@ -1,6 +1,7 @@
 //! S3 multipart uploads. An object appears in the bucket only once its upload is completed.
 
 use super::S3Bucket;
+use super::transport::S3Error;
 use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path;
 use object_store::{MultipartId, ObjectStoreExt};
@@ -25,6 +26,7 @@ pub(crate) struct MultipartUpload {
     part_bytes: usize,
     parts: Vec<PartId>,
     buffer: Vec<u8>,
+    written_bytes: u64,
 }
 
 impl S3Bucket {
@@ -39,6 +41,7 @@ impl S3Bucket {
             part_bytes: PART_BYTES_DEFAULT,
             parts: Vec::new(),
             buffer: Vec::new(),
+            written_bytes: 0,
         })
     }
 
@@ -49,7 +52,9 @@ impl S3Bucket {
         let mut published = Vec::new();
         for mut upload in uploads {
             let parts = std::mem::take(&mut upload.parts);
-            if let Err(error) = self.store.complete_multipart(&upload.path, &upload.id, parts).await {
+            if let Err(error) = self.store.complete_multipart(&upload.path, &upload.id, parts).await
+                && !self.was_completed(&upload, &error).await
+            {
                 self.delete_completed_uploads(&published).await;
                 return Err(self.convert_object_store_error(&error));
             }
@@ -57,6 +62,12 @@ impl S3Bucket {
             published.push(upload.path.clone());
         }
         Ok(())
+    }
+
+    /// If the response to a completion is lost, its retry finds no upload.
+    async fn was_completed(&self, upload: &MultipartUpload, error: &object_store::Error) -> bool {
+        S3Error::from_object_store_error(error).code == "NoSuchUpload"
+            && self.store.head(&upload.path).await.is_ok_and(|object| object.size == upload.written_bytes)
     }
 
     async fn delete_completed_uploads(&self, paths: &[Path]) {
@@ -82,6 +93,7 @@ impl MultipartUpload {
     }
 
     pub(crate) async fn write(&mut self, mut data: &[u8]) -> Result<()> {
+        self.written_bytes += data.len() as u64;
         while !data.is_empty() {
             let (taken, rest) = data.split_at(data.len().min(self.part_bytes - self.buffer.len()));
             self.buffer.extend_from_slice(taken);

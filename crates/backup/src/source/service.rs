@@ -1,6 +1,7 @@
 //! Backs up a service's volumes, on a schedule or on request, to a directory on their node or to an S3 bucket.
 
 use super::replica::back_up_replica_volumes;
+use crate::bucket::postponements::is_postponed;
 use crate::context::BackupContext;
 use crate::driver::{self, Attempts, BackupTrigger, Source};
 use crate::replica_volumes::{Requester, list_replica_volumes, record_backup_time};
@@ -83,6 +84,9 @@ impl Source for ServiceSource<'_> {
         Box::pin(repository_check::check_if_due(context, service, plan, &mut memory.repository_checked_at)).await;
         let at = now();
         if let Some(trigger) = due_backup_trigger(plan, status, at) {
+            if trigger != BackupTrigger::Request && status.failures > 0 && is_postponed(&plan.to) {
+                return None;
+            }
             // A backup from the first second of a series would never be rotated, so wait for the next one.
             if any_backup_series_starts_at(context, service, at) {
                 return None;

@@ -6,6 +6,7 @@ mod local_repository;
 mod repository;
 mod restore;
 
+use crate::bucket::postponements::is_postponed;
 use crate::context::BackupContext;
 use crate::driver::{self, Attempts, Source};
 use crate::known_destinations::{ensure_not_paused, knows_destinations};
@@ -80,6 +81,9 @@ impl Source for SwarmSource<'_> {
 
     async fn prepare(&mut self, plan: &VolumeBackupPlan) -> Option<Self::Due> {
         if self.attempts.is_some_and(|attempts| attempts.due_trigger(plan, now()).is_none()) {
+            return None;
+        }
+        if self.attempts.is_some_and(|attempts| attempts.failures > 0) && is_postponed(&plan.to) {
             return None;
         }
         let turn = ONE_AT_A_TIME.lock().await;
