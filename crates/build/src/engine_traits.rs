@@ -54,6 +54,9 @@ pub trait ImageCatalog: Send + Sync {
     /// Announces that a build has produced the image `id`.
     fn emit_create_event(&self, id: &str);
 
+    /// Announces that a build has pulled the image `reference`, from the repository `name`.
+    fn emit_pull_event(&self, reference: &str, name: &str);
+
     /// Gives the image `id` the tag `name`. Blocks briefly.
     fn tag_image(&self, id: &str, name: &str) -> Result<()>;
 

@@ -105,6 +105,10 @@ impl ImageBuilder {
         self.catalog.emit_create_event(image);
     }
 
+    pub(super) fn emit_pull_event(&self, reference: &str, name: &str) {
+        self.catalog.emit_pull_event(reference, name);
+    }
+
     pub(super) fn tag_image(&self, image: &str, name: &str) -> Result<()> {
         self.catalog.tag_image(image, name)
     }

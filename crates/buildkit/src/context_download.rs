@@ -10,7 +10,7 @@ use crate::session::Session;
 use bytes::Bytes;
 use skep_model::{Error, Result};
 use std::collections::{HashMap, VecDeque};
-use std::io::{self, Read};
+use std::io::{self, BufWriter, Read, Write};
 use tokio::io::{AsyncRead, DuplexStream};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -364,7 +364,7 @@ fn tar_header(stat: &Stat, kind: tar::EntryType) -> tar::Header {
 }
 
 fn write_tar(bridge: SyncIoBridge<DuplexStream>, mut entries: mpsc::Receiver<QueuedTarEntry>) -> io::Result<()> {
-    let mut archive = tar::Builder::new(bridge);
+    let mut archive = tar::Builder::new(BufWriter::with_capacity(PIPE_BYTES, bridge));
     while let Some(item) = entries.blocking_recv() {
         match item {
             QueuedTarEntry::Plain { mut header, path, link } if link.is_empty() => {
@@ -381,7 +381,7 @@ fn write_tar(bridge: SyncIoBridge<DuplexStream>, mut entries: mpsc::Receiver<Que
             }
         }
     }
-    archive.finish()
+    archive.into_inner()?.flush()
 }
 
 /// Adapts a channel of byte chunks to [`Read`].

@@ -79,6 +79,10 @@ impl ImageCatalog for ImageManager {
         self.emit_event("create", id, id);
     }
 
+    fn emit_pull_event(&self, reference: &str, name: &str) {
+        self.emit_event("pull", reference, name);
+    }
+
     fn tag_image(&self, id: &str, name: &str) -> Result<()> {
         self.tag(id, name)
     }

@@ -13,6 +13,9 @@ use skep_registry::Digest;
 use std::io::Read;
 use std::sync::Arc;
 
+/// The digest of a tar without entries.
+const EMPTY_DIFF_ID: &str = "sha256:5f70bf18a086007016e948b04aed3b82103a36bea41755b6cddfaf10ace3c6ef";
+
 pub(super) const ROOTFS_KIND: &str = "layers";
 
 /// The digest algorithms. An image cannot be named after one, because `name:tag` would then look like a digest.
@@ -71,6 +74,11 @@ pub(crate) fn commit_image(store: &Arc<ContentStore>, change: &NewImage) -> Imag
         .as_ref()
         .map(|layer| append_layer_to_config(&mut image, parent.and_then(|p| p.chain.last()), layer));
     let held = held.transpose()?;
+    if image.rootfs.diff_ids.len() > 1 && change.layer.as_ref().is_some_and(|layer| layer.diff_id == EMPTY_DIFF_ID) {
+        // A step that changes no file must not count against the limit of layers.
+        image.rootfs.diff_ids.pop();
+        image.history.last_mut().expect("the step has just been added").empty_layer = true;
+    }
     let parent_id = parent.filter(|parent| !parent.record.is_retained).map(|parent| parent.id.clone());
     let id = store.add_image(&image.to_json_blob()?, parent_id, Vec::new(), change.created)?;
     if let Some(chain_id) = held {

@@ -16,7 +16,7 @@ use super::tar_split::{OriginalTarRecorder, TarRecordingReader};
 use super::unpack_volume::{self, DISK_BLOCK_BYTES, SparseFileWriter, TRAILER_BYTES_MAX, WRITEBACK_BYTES};
 use super::whiteout::{self, WhiteoutKind};
 use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
-use rustix::fs::{AtFlags, FileType, Mode, OFlags, Timespec, XattrFlags};
+use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, Timespec, Uid, XattrFlags};
 use rustix::io::Errno;
 use skep_fs::disk_space::FreeSpaceGuard;
 use skep_fs::writeback;
@@ -52,6 +52,11 @@ pub struct UnpackSummary {
 /// stream. On error the directory is left partly filled, so callers unpack into a temporary one.
 pub fn unpack_layer(stream: impl Read, root: &Path) -> ImageResult<UnpackSummary> {
     unpack_and_record_tar(stream, root, None)
+}
+
+/// Like [`unpack_layer`], but gives all entries the user and group `owner`, if there is one.
+pub fn unpack_with_owner(stream: impl Read, root: &Path, owner: Option<(u32, u32)>) -> ImageResult<UnpackSummary> {
+    unpack_all_entries(TarUnpacker { owner, ..TarUnpacker::new(root, None)? }, stream)
 }
 
 /// Unpacks a layer like [`unpack_layer`], while `recorder` records the tar for later reassembly.
@@ -114,6 +119,7 @@ struct TarUnpacker<'a> {
     bytes: u64,
     sparse_bytes: u64,
     is_volume: bool,
+    owner: Option<(u32, u32)>,
     reserve: FreeSpaceGuard,
     buffer: Vec<u8>,
 }
@@ -129,6 +135,7 @@ impl<'a> TarUnpacker<'a> {
             bytes: 0,
             sparse_bytes: 0,
             is_volume: false,
+            owner: None,
             reserve: FreeSpaceGuard::for_images(),
             buffer: vec![0; COPY_BUFFER_BYTES],
         })
@@ -153,6 +160,10 @@ impl<'a> TarUnpacker<'a> {
         let name = path_to_string(&path);
         let mut attributes = parse_attributes(entry.header(), extended)
             .map_err(|source| ImageError::Entry { name: name.clone(), source })?;
+        if let Some((user, group)) = self.owner {
+            attributes.uid = Uid::from_raw(user);
+            attributes.gid = Gid::from_raw(group);
+        }
         if self.is_volume {
             self.reserve
                 .check_space_for_write(&self.root, DISK_BLOCK_BYTES)

@@ -241,10 +241,6 @@
 - reason: Stages are built side by side, so later ones have output even if an earlier one fails.
   differences:
     - {at: 'ImageBuild body\.(aux|lines\[\])', docker: absent, skep: '\{"ID":.*|"Step 3/3 .*', topic: 'scenario unused_stage_that_fails', occurs: sometimes}
-- reason: A step or a commit that changes no file still adds a layer.
-  differences:
-    - {at: 'ImageInspect body\.RootFS\.Layers\[\]', docker: absent, skep: '"sha256:<id>"'}
-    - {at: 'Image(Delete|Prune) body(\.ImagesDeleted)?\[\]', docker: absent, skep: '\{"Deleted".*'}
 - reason: A pull or a push of all tags reports each tag by name.
   differences:
     - {at: 'ImageCreate body\.lines\[\]|events kinds\.image pu(ll|sh)\.(Actor\.ID|id)', docker: 'absent|".*localhost:5000/(remote|pushed)"', skep: 'absent|".*localhost:5000/(remote|pushed):[12]"', topic: '.*(fromImage usual "localhost:5000/remote"|tag (absent|zero)).*'}
@@ -292,13 +288,9 @@
     - {at: 'events kinds\.(network disconnect \w+|volume (un)?mount)', docker: '\{"Action":.*', skep: absent, topic: 'scenario (port_in_use|empty_command)|pair links: to another network.*|seed \d+|.*Subpath invalid .*'}
     - {at: 'events (kinds\.(volume create|network (dis)?connect \w+))', docker: 'absent|\{"Action":.*', skep: 'absent|\{"Action":.*', topic: 'ContainerCreate .*(invalid|LogConfig\.Type|shared"|StorageOpt|"image"|Soft (absent|zero)).*'}
     - {at: 'events kinds\.volume destroy', docker: '\{"Action":.*', skep: absent, topic: 'Image.*|pair mounts: image with .*'}
-    - {at: 'events kinds\.image pull', docker: '\{"Action":.*', skep: absent, topic: 'ImageBuild pull .*'}
 - reason: A container is connected to its networks before its command is looked up.
   differences:
     - {at: 'events kinds\.network connect bridge', docker: absent, skep: '\{"Action":"connect".*', topic: 'scenario empty_command'}
 - reason: Events may have more attributes, such as the path of a copy.
   differences:
     - {at: 'events kinds\.(container (archive-path|extract-to-dir)|image create)\.Actor\.Attributes\..*', docker: absent, skep: '".*"'}
-- reason: A filter with an empty value matches only events of its kind.
-  differences:
-    - {at: 'SystemEvents (type|body.*)', docker: 'absent|\{.*|".*"', skep: 'absent|\{.*', topic: 'SystemEvents filters\.\w+ zero.*'}

@@ -91,6 +91,9 @@ pub(crate) fn matches_filters(event: &Event, filters: &Filters) -> bool {
     let image = |wanted: &str| {
         let image = if event.kind == "image" { name } else { event.attributes.get("image").map(String::as_str) };
         let repository = image.and_then(|image| image.rsplit_once(':')).map(|(repository, _)| repository);
+        if wanted.is_empty() {
+            return image.is_none();
+        }
         is_object("image", wanted) || image == Some(wanted) || repository == Some(wanted)
     };
     let plain = ["config", "container", "daemon", "network", "node", "plugin", "secret", "service", "volume"];
@@ -100,7 +103,7 @@ pub(crate) fn matches_filters(event: &Event, filters: &Filters) -> bool {
             .matches_any("event", |wanted| event.action == wanted || event.action.split(':').next() == Some(wanted))
         && filters.matches_all_labels("label", &event.attributes)
         && filters.matches_any("image", image)
-        && plain.iter().all(|kind| filters.matches_any(kind, |wanted| is_object(kind, wanted)))
+        && plain.iter().all(|kind| filters.matches_any(kind, |wanted| wanted.is_empty() || is_object(kind, wanted)))
 }
 
 /// The name, version and selected attributes of a swarm object at one moment. Comparing two such snapshots yields the

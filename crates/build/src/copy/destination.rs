@@ -38,6 +38,7 @@ pub(crate) fn copy_to_destination(
     chown: Option<FileOwner>,
 ) -> BuildResult<()> {
     let owner = chown.unwrap_or(ROOT);
+    let archive_owner = chown.filter(|_| request.rules == DockerfileDialect::BuildKit);
     let destination = Path::new(&request.destination);
     let is_directory =
         request.destination.ends_with('/') || request.destination.ends_with("/.") || destination.is_dir();
@@ -66,11 +67,11 @@ pub(crate) fn copy_to_destination(
             }
             ResolvedCopySource::Archive { entry, .. } => {
                 create_dirs_with_owner(destination, owner)?;
-                unpack_archive(tree, entry, destination)?;
+                unpack_archive(tree, entry, destination, archive_owner)?;
             }
             ResolvedCopySource::OtherArchive { tree, entry } => {
                 create_dirs_with_owner(destination, owner)?;
-                unpack_archive(tree, entry, destination)?;
+                unpack_archive(tree, entry, destination, archive_owner)?;
             }
             ResolvedCopySource::OtherDirectory { tree, entries } => {
                 DestinationWriter { tree, ..writer }.copy_directory(entries, destination)?
@@ -138,11 +139,16 @@ fn chown(path: &Path, owner: FileOwner) -> BuildResult<()> {
         .map_err(BuildError::wrap_io_error(format!("set the owner of {}", path.display())))
 }
 
-/// Unpacks an archive into a directory, keeping the owners recorded in the archive.
-fn unpack_archive(tree: &SourceTree, entry: &SourceEntry, destination: &Path) -> BuildResult<()> {
+/// Unpacks an archive into a directory. Without `owner`, the files keep those of the archive.
+fn unpack_archive(
+    tree: &SourceTree,
+    entry: &SourceEntry,
+    destination: &Path,
+    owner: Option<FileOwner>,
+) -> BuildResult<()> {
     let name = entry.source.display();
     let limited = SizeLimitedReader::new(open_decompressed(tree, &entry.source)?, ARCHIVE_BYTES_MAX);
-    unpack::unpack_layer(limited, destination)
+    unpack::unpack_with_owner(limited, destination, owner.map(|owner| (owner.uid, owner.gid)))
         .map(drop)
         .map_err(|error| BuildError::Instruction(format!("unpacking {name}: {}", Error::from(error))))
 }

@@ -63,7 +63,7 @@ impl ContentHasher {
         self.seen.extend(entry.shared.map(|file| (file, name.to_owned())));
         match &entry.kind {
             SourceFileType::Directory => self.hash_field(b"directory"),
-            SourceFileType::File => self.hash_field(&tree.hash_file(&entry.source)?),
+            SourceFileType::File => self.hash_field(tree.hash_file(&entry.source)?.as_ref()),
             SourceFileType::Link(target) => self.hash_field(target.as_bytes()),
             SourceFileType::Fifo => self.hash_field(b"fifo"),
             SourceFileType::Device(is_character, number) => {

@@ -4,10 +4,10 @@ use super::super::DockerfileDialect;
 use super::super::error::{BuildError, BuildResult};
 use super::owner::{self, FileOwner};
 use super::{CopyRequest, ExpandedCopySource};
+use ring::digest::{Context, SHA256};
 use rustix::fd::{AsFd, OwnedFd};
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
-use sha2::{Digest, Sha256};
 use skep_image::decompress;
 use skep_model::Error;
 use skep_model::dockerignore::{DockerignoreRules, clean_path_lexically};
@@ -27,7 +27,7 @@ const HASH_BUFFER_BYTES: usize = 128 * 1024;
 const HEADER_BYTES: u64 = 512;
 const CHECKSUM_FIELD: std::ops::Range<usize> = 148..156;
 
-type Sha256Hash = [u8; 32];
+type Sha256Hash = ring::digest::Digest;
 
 /// A directory that `COPY` and `ADD` read from. Cheap to clone, and clones share the cache of file hashes.
 #[derive(Debug, Clone)]
@@ -210,7 +210,8 @@ impl SourceTree {
             return Ok(*hash);
         }
         let mut file = self.open_file(path)?;
-        let mut hasher = Sha256::new();
+        // On a CPU without SHA instructions, ring is nearly twice as fast as `sha2`.
+        let mut hasher = Context::new(&SHA256);
         let mut buffer = vec![0; HASH_BUFFER_BYTES];
         loop {
             let count =
@@ -220,7 +221,7 @@ impl SourceTree {
             }
             hasher.update(&buffer[..count]);
         }
-        let hash: Sha256Hash = hasher.finalize().into();
+        let hash = hasher.finish();
         hashes().insert(path.to_owned(), hash);
         Ok(hash)
     }

@@ -54,7 +54,9 @@ impl StageBuilder<'_> {
                 () = self.build.stopped.cancelled() => None,
             }
         });
-        Ok(pulled.await.ok_or(crate::error::BuildError::Cancelled)??)
+        let image = pulled.await.ok_or(crate::error::BuildError::Cancelled)??;
+        self.build.builds.emit_pull_event(&name, &reference.familiar_name());
+        Ok(image)
     }
 }
 
