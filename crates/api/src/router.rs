@@ -192,6 +192,7 @@ fn service_routes() -> Router<ApiBackend> {
         .route("/services/{name}/update", post(services::update))
         .route("/services/{name}/backup", post(service_backups::run_backup_now))
         .route("/skep/repository/backups", post(service_backups::list_backups))
+        .route("/skep/repository/download", post(service_backups::download_backup))
         .route("/skep/repository/restore", post(service_backups::restore_backup))
         .route("/services/{name}/logs", get(service_logs::service_logs))
         .route("/services/{name}/access-log", get(access_log::stream_access_log))

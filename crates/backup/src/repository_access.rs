@@ -119,14 +119,14 @@ impl RepositoryAccess {
     ///
     /// Another repository than the known one can be listed, with a warning, and restored from. All else fails.
     pub(crate) async fn run(&self, control: &ControlApi, node: &NodeId, action: RepositoryAction) -> Result<JobReport> {
-        use RepositoryAction::{BackUp, Check, FreeSpace, List, PrepareRestore, Restore, Unlock};
+        use RepositoryAction::{BackUp, Check, Download, FreeSpace, List, PrepareRestore, Restore, Unlock};
         let is_old = !knows_destinations(control, node);
         let known_id = self.known_id(node);
         let (needs_current_node, expected_id) = match &action {
             BackUp { backup, .. } => (backup.is_of_identity, known_id),
             Check => (false, known_id),
             Unlock | FreeSpace { .. } => (true, known_id),
-            PrepareRestore { .. } => (true, None),
+            PrepareRestore { .. } | Download(_) => (true, None),
             List | Restore(_) => (false, None),
         };
         if is_old && needs_current_node {

@@ -132,6 +132,20 @@ pub(crate) async fn prepare_restore(
     Ok(access.run(control, &node.id, action).await?.warnings)
 }
 
+pub(crate) async fn download_backup(
+    control: &ControlApi,
+    reference: &RepositoryReference,
+    request: RestoreRequest,
+) -> Result<()> {
+    let (access, _) = resolve(control, reference)?;
+    let node = control.node(&reference.node)?;
+    if !knows_destinations(control, &node.id) {
+        let host = &node.description.hostname;
+        return Err(Error::not_implemented(format!("node {host} is too old to download a backup ahead: upgrade it")));
+    }
+    access.run(control, &node.id, RepositoryAction::Download(request)).await.map(drop)
+}
+
 pub(crate) async fn restore_backup(
     control: &ControlApi,
     reference: &RepositoryReference,

@@ -23,6 +23,8 @@ pub trait ServiceBackupOperations: Send + Sync {
     /// Checks what can be known before `service` is stopped to restore the backup with this ID, on the node that
     /// `service` names. Returns warnings.
     async fn prepare_restore(&self, service: &RepositoryReference, backup: &str) -> Result<Vec<String>>;
+    /// Downloads one volume to the node that `repository` names, where it waits for the switch.
+    async fn download_backup(&self, repository: &RepositoryReference, request: RestoreRequest) -> Result<()>;
     /// Restores one volume from a restic repository, on the node that `repository` names.
     async fn restore_backup(&self, repository: &RepositoryReference, request: RestoreRequest) -> Result<RestoreReport>;
 }

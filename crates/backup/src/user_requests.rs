@@ -108,6 +108,10 @@ impl ServiceBackupOperations for BackupRequestHandler {
         repository_requests::list_backups(&self.0, repository, verifies).await
     }
 
+    async fn download_backup(&self, repository: &RepositoryReference, request: RestoreRequest) -> Result<()> {
+        repository_requests::download_backup(&self.0.control, repository, request).await
+    }
+
     async fn restore_backup(&self, repository: &RepositoryReference, request: RestoreRequest) -> Result<RestoreReport> {
         repository_requests::restore_backup(&self.0.control, repository, request).await
     }
@@ -124,7 +128,7 @@ impl BackupRequestHandler {
     fn check_backup_can_run(&self, service: &Service, requester: Requester) -> Result<()> {
         backup_plan_and_status(service)?;
         ensure_not_paused(&self.0.control)?;
-        if let Some(reason) = self.0.control.unfinished_restore(&service.id) {
+        if let Some(reason) = self.0.restore_against_backup(&service.id) {
             return Err(Error::conflict(format!("service {} is not backed up: {reason}", service.spec.name)));
         }
         if service.level > FeatureLevel::OWN {

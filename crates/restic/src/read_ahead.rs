@@ -13,7 +13,7 @@ use std::sync::mpsc::{Receiver, sync_channel};
 /// How many reads a restore sends to the storage at once.
 pub const READS_AT_ONCE_MAX: usize = 8;
 /// The limits for what is planned and not yet returned. They bound the memory.
-const PLANNED_BYTES_MAX: u64 = 80 << 20;
+const PLANNED_BYTES_MAX: u64 = 64 << 20;
 const PLANNED_PIECES_MAX: usize = 60_000;
 /// Enough for a whole pack.
 const SPAN_BYTES_MAX: u64 = 24 << 20;

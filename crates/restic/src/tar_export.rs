@@ -4,11 +4,13 @@ use crate::blobs::{BlobDecoder, BlobLocation, IndexedRepository};
 use crate::connection::Connection;
 use crate::error::{RepositoryError, Result};
 use crate::file_modes::to_unix_permissions;
+use crate::large_files::LargeFiles;
+use crate::progress::ExportProgress;
 use crate::read_ahead::{Piece, ReadAhead};
 use crate::tree_reader::TreeReader;
 use rustic_core::repofile::{Node, NodeType};
 use skep_model::xattr_names::escape_xattr_name;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -24,11 +26,15 @@ pub(crate) fn write_tar(
     repository: &IndexedRepository,
     connection: &Arc<Connection>,
     root: Node,
-    out: impl Write,
-) -> Result<()> {
+    out: &mut dyn Write,
+    progress: &dyn ExportProgress,
+) -> Result<LargeFiles> {
+    let mut trees = TreeReader::new(repository, connection)?;
+    announce_total(&mut trees, &root, progress)?;
     let mut walk = Walk {
         repository,
-        trees: TreeReader::new(repository, connection)?,
+        trees,
+        large_files: LargeFiles::default(),
         directories: vec![(None, vec![root].into_iter())],
         chunks: Vec::new().into_iter(),
         first_names: HashMap::new(),
@@ -38,19 +44,45 @@ pub(crate) fn write_tar(
     let mut tar = TarWriter { out, written_bytes: 0 };
     while let Some(piece) = pieces.next_piece()? {
         match piece {
-            Piece::Other(entry) => tar.write_entry(&entry)?,
-            Piece::Chunk(content) => tar.write_all(&content)?,
+            Piece::Other(entry) => {
+                tar.write_entry(&entry)?;
+                progress.advance(1, 0);
+            }
+            Piece::Chunk(content) => {
+                tar.write_all(&content)?;
+                progress.advance(0, content.len() as u64);
+            }
         }
     }
     tar.pad_to_block()?;
     tar.write_all(&[0; 2 * BLOCK_BYTES as usize])?;
-    Ok(tar.flush()?)
+    tar.flush()?;
+    Ok(walk.large_files)
+}
+
+fn announce_total(trees: &mut TreeReader<'_>, root: &Node, progress: &dyn ExportProgress) -> Result<()> {
+    let mut pending = Vec::from_iter(root.subtree);
+    let mut linked = HashSet::new();
+    let mut files = 1;
+    let mut bytes = 0_u64;
+    while let Some(tree) = pending.pop() {
+        for node in trees.read(&tree)? {
+            pending.extend(node.subtree);
+            files += 1;
+            if node.is_file() && (node.meta.links <= 1 || linked.insert((node.meta.device_id, node.meta.inode))) {
+                bytes = bytes.saturating_add(node.meta.size);
+            }
+        }
+    }
+    progress.set_total(files, bytes);
+    Ok(())
 }
 
 /// Visits a backup in the order of its tar: each entry, followed by its chunks or its children.
 struct Walk<'a> {
     repository: &'a IndexedRepository,
     trees: TreeReader<'a>,
+    large_files: LargeFiles,
     /// The path and the remaining children of each open directory. The first has no path, and holds the root.
     directories: Vec<(Option<PathBuf>, std::vec::IntoIter<Node>)>,
     /// The remaining chunks of the last entry.
@@ -98,7 +130,12 @@ impl Walk<'_> {
             if chunks.iter().map(|chunk| u64::from(chunk.plain_bytes)).sum::<u64>() != node.meta.size {
                 return Err(RepositoryError::Damaged(format!("the content of {path:?} has the wrong size")));
             }
-            self.chunks = chunks.into_iter();
+            if LargeFiles::takes(&node) {
+                self.large_files.add(path.clone(), chunks);
+                node.meta.size = 0;
+            } else {
+                self.chunks = chunks.into_iter();
+            }
         }
         Ok(Entry { path, node, hard_link_target: None })
     }

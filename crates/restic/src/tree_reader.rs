@@ -9,7 +9,7 @@ use rustic_core::repofile::{Node, Tree};
 use rustic_core::{Id, TreeId};
 use std::collections::VecDeque;
 
-const BLOCK_BYTES: u64 = 1 << 20;
+const BLOCK_BYTES: u64 = 4 << 20;
 const CACHE_BYTES_MAX: usize = 48 << 20;
 
 pub(crate) struct TreeReader<'a> {

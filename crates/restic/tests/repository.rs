@@ -2,12 +2,15 @@
 
 use bytes::Bytes;
 use skep_restic::{
-    Backup, BackupSource, Canceller, Connection, DirectoryStorage, NewBackup, Repository, RepositoryError,
-    RetentionPolicy, Storage, StoredFile,
+    Backup, BackupReader, BackupSource, Canceller, Connection, DirectoryStorage, ExportProgress, NewBackup, Repository,
+    RepositoryError, RetentionPolicy, Storage, StoredFile,
 };
+use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io;
 use std::ops::Range;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -68,6 +71,20 @@ impl Storage for Refusing {
     }
 }
 
+#[derive(Default)]
+struct WorkLeft(Cell<(u64, u64)>);
+
+impl ExportProgress for WorkLeft {
+    fn set_total(&self, files: u64, bytes: u64) {
+        self.0.set((files, bytes));
+    }
+
+    fn advance(&self, files: u64, bytes: u64) {
+        let (files_left, bytes_left) = self.0.get();
+        self.0.set((files_left - files, bytes_left - bytes));
+    }
+}
+
 struct KillOnDrop(Child);
 
 impl Drop for KillOnDrop {
@@ -124,6 +141,19 @@ impl Fixture {
         repository.begin_backup()?.write(Arc::new(Volumes(self.path(""), Box::new(after_read))), &backup)
     }
 
+    /// Writes a volume to the directory `restored`.
+    fn restore(&self, reader: &BackupReader, backup: &Backup, volume: &str) -> Result<(), RepositoryError> {
+        let left = WorkLeft::default();
+        let large = reader.export_volume(backup, volume, &mut File::create(self.path("tar"))?, &left)?;
+        self.shell("mkdir -p restored; tar --xattrs --numeric-owner -C restored -xpf tar");
+        reader.export_large_files(large, &mut |path, offset, content| {
+            left.advance(0, content.len() as u64);
+            File::options().write(true).open(self.path("restored").join(path))?.write_all_at(content, offset)
+        })?;
+        assert_eq!(left.0.get(), (0, 0));
+        Ok(())
+    }
+
     fn back_up(&self, repository: &Repository) -> Backup {
         self.try_back_up(repository, || Ok(())).unwrap()
     }
@@ -170,10 +200,8 @@ fn restic_checks_and_restores_what_is_left_after_a_prune() {
 
     // A restore needs no write access.
     let (read_only, _running) = fixture.open_refusing("").unwrap();
-    let tar = std::fs::File::create(fixture.path("data.tar")).unwrap();
-    read_only.begin_reading().unwrap().export_volume(&second, "data", tar).unwrap();
-    fixture.shell("mkdir by-tar; tar --xattrs --numeric-owner -C by-tar -xpf data.tar");
-    fixture.assert_equals_data("by-tar");
+    fixture.restore(&read_only.begin_reading().unwrap(), &second, "data").unwrap();
+    fixture.assert_equals_data("restored");
 }
 
 #[test]
@@ -256,7 +284,7 @@ fn damage_fails_the_check_and_the_export() {
     fixture.shell("printf damage | dd of=$(find repository/data -size +1M) bs=1 seek=1000000 conv=notrunc");
     let checked = repository.check().unwrap_err().to_string();
     assert!(checked.starts_with("it is damaged: ") && !checked.contains("rustic"), "{checked}");
-    let exported = repository.begin_reading().unwrap().export_volume(&backup, "data", io::sink());
+    let exported = fixture.restore(&repository.begin_reading().unwrap(), &backup, "data");
     assert!(matches!(exported, Err(RepositoryError::Damaged(_))), "{exported:?}");
 
     fixture.shell("rm $(find repository/data -size +1M)");
@@ -282,7 +310,7 @@ fn a_damaged_snapshot_file_costs_only_its_own_backup() {
     assert_eq!(list.damaged, [format!("snapshots/{}", second.id)]);
     assert!(list.select(&"latest".parse().unwrap(), "data", "").unwrap_err().to_string().contains("give the ID"));
     assert_eq!(list.select(&first.id.parse().unwrap(), "data", ""), Ok(&first));
-    repository.begin_reading().unwrap().export_volume(&first, "data", io::sink()).unwrap();
+    fixture.restore(&repository.begin_reading().unwrap(), &first, "data").unwrap();
     let pruned = repository.remove_expired(&RetentionPolicy::default(), &third);
     assert!(matches!(pruned, Err(RepositoryError::DamagedBackup(_))), "{pruned:?}");
     assert!(repository.check().is_err());
@@ -323,7 +351,7 @@ fn a_dead_lock_stops_no_restore_and_can_be_removed() {
     let reader = repository.begin_reading().unwrap();
     assert!(reader.ignored_lock().is_some());
     assert!(reader.verify_presence(&backup).unwrap() > 2_500_000);
-    reader.export_volume(&backup, "data", io::sink()).unwrap();
+    fixture.restore(&reader, &backup, "data").unwrap();
     assert!(matches!(repository.begin_backup(), Err(RepositoryError::Locked(_))));
     assert_eq!(repository.unlock(), Ok(1));
     let _writer = repository.begin_backup().unwrap();
@@ -388,8 +416,25 @@ fn a_restore_reads_many_files_of_several_backups_with_few_requests() {
     let reader = repository.begin_reading().unwrap();
     fixture.reads.store(0, Ordering::SeqCst);
     reader.verify_presence(&backup).unwrap();
-    reader.export_volume(&backup, "wal", std::fs::File::create(fixture.path("wal.tar")).unwrap()).unwrap();
-    fixture.shell("mkdir restored; tar -C restored -xf wal.tar; diff -r wal restored");
+    fixture.restore(&reader, &backup, "wal").unwrap();
+    fixture.shell("diff -r wal restored");
     let reads = fixture.reads.load(Ordering::SeqCst);
     assert!(reads < 50, "{reads} reads for 1,000 files");
+}
+
+#[test]
+fn large_files_that_share_a_pack_are_restored_with_one_request() {
+    let fixture = Fixture::new();
+    fixture.shell("cd wal; rm log; head -c 10000000 /dev/urandom | split -b 5000000; cp xaa copy; ln xab link");
+    fixture.shell("truncate -s 20M wal/zeros");
+    let (repository, _running) = fixture.open();
+    fixture.shell("rm -r data/*");
+    let backup = fixture.back_up(&repository);
+    let reader = repository.begin_reading().unwrap();
+    fixture.restore(&reader, &backup, "wal").unwrap();
+    fixture.shell("diff -r wal restored");
+    let large = reader.export_volume(&backup, "wal", &mut io::sink(), &WorkLeft::default()).unwrap();
+    fixture.reads.store(0, Ordering::SeqCst);
+    reader.export_large_files(large, &mut |_, _, _| Ok(())).unwrap();
+    assert_eq!(fixture.reads.load(Ordering::SeqCst), 1);
 }

@@ -237,7 +237,7 @@ wire! {
 }
 
 wire! {
-    /// Request of `POST /skep/repository/restore`.
+    /// Request of `POST /skep/repository/restore` and `/skep/repository/download`.
     pub BackupRestoreRequest {
         repository: BackupRepository,
         /// `latest`, an ID or a time.
@@ -248,6 +248,16 @@ wire! {
         source_volume: String,
         volume: String,
         force: bool,
+    }
+}
+
+wire! {
+    /// Response of `GET /skep/volumes/NAME/download`. The totals are zero until they are known.
+    pub DownloadProgress {
+        files: u64,
+        bytes: u64,
+        total_files: u64,
+        total_bytes: u64,
     }
 }
 

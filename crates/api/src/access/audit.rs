@@ -44,8 +44,8 @@ const NAMED_IN_BODY: [&str; 6] = [
     "/volumes/create",
     "/skep/access/identities",
 ];
-/// The route whose body names a volume.
-const RESTORE: &str = "/skep/repository/restore";
+/// The routes whose body names a volume.
+const RESTORES: [&str; 2] = ["/skep/repository/download", "/skep/repository/restore"];
 
 skep_api_types::wire!(Named { name: String, volume: String });
 
@@ -71,10 +71,10 @@ impl PendingAuditEntry {
             return Ok((request, None));
         }
         let query = QueryParams::of_request(&request);
-        let mut subject = if NAMED_IN_BODY.contains(&route.pattern) || route.pattern == RESTORE {
+        let mut subject = if NAMED_IN_BODY.contains(&route.pattern) || RESTORES.contains(&route.pattern) {
             // The handler reports a malformed body.
             let named = decode_json_body::<Named>(&buffer_json_body(&mut request).await?).unwrap_or_default();
-            if route.pattern == RESTORE { named.volume } else { named.name }
+            if RESTORES.contains(&route.pattern) { named.volume } else { named.name }
         } else {
             describe_subject(&control, route, &query)
         };

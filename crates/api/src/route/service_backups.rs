@@ -2,7 +2,7 @@
 //! backup on demand, and listing and restoring the backups in a restic repository.
 
 use crate::backend::ApiBackend;
-use crate::error::{HandlerResult, ok_json};
+use crate::error::{HandlerResult, no_content_response, ok_json};
 use crate::extractors::{JsonBody, NameParam, QueryParams};
 use axum::extract::State;
 use skep_api_types::service as wire;
@@ -69,12 +69,25 @@ pub(crate) async fn restore_backup(
     State(backend): State<ApiBackend>,
     JsonBody(request): JsonBody<wire::BackupRestoreRequest>,
 ) -> HandlerResult {
-    let wire::BackupRestoreRequest { repository, backup, replica, source_volume, volume, force } = request;
-    let source_volume = if source_volume.is_empty() { volume.clone() } else { source_volume };
-    let request = RestoreRequest { backup, replica, source_volume, volume, force };
-    let report = backend.swarm.backup_plans()?.restore_backup(&to_reference(repository), request).await?;
+    let (repository, request) = to_restore_request(request);
+    let report = backend.swarm.backup_plans()?.restore_backup(&repository, request).await?;
     let replaced_volume = report.replaced_volume.unwrap_or_default();
     ok_json(&wire::BackupRestoreResponse { backup: to_wire(report.backup), replaced_volume })
+}
+
+pub(crate) async fn download_backup(
+    State(backend): State<ApiBackend>,
+    JsonBody(request): JsonBody<wire::BackupRestoreRequest>,
+) -> HandlerResult {
+    let (repository, request) = to_restore_request(request);
+    backend.swarm.backup_plans()?.download_backup(&repository, request).await?;
+    no_content_response()
+}
+
+fn to_restore_request(request: wire::BackupRestoreRequest) -> (RepositoryReference, RestoreRequest) {
+    let wire::BackupRestoreRequest { repository, backup, replica, source_volume, volume, force } = request;
+    let source_volume = if source_volume.is_empty() { volume.clone() } else { source_volume };
+    (to_reference(repository), RestoreRequest { backup, replica, source_volume, volume, force })
 }
 
 fn to_reference(repository: wire::BackupRepository) -> RepositoryReference {

@@ -13,9 +13,12 @@ use axum::response::IntoResponse;
 use axum::routing::{get, post};
 use http::{StatusCode, header};
 use serde_json::json;
+use skep_api_types::service::DownloadProgress;
+use skep_backup::repository::download_source;
 use skep_engine::container::RemoveOptions;
 use skep_engine::volume::VolumeTransferOptions;
-use skep_engine::{BackupRequest, Engine, VolumeImport};
+use skep_engine::{BackupRequest, DownloadState, Engine, VolumeImport};
+use skep_fs::dedicated_thread;
 use skep_model::{Error, Timestamp};
 use tokio::io::AsyncRead;
 use tokio_util::io::ReaderStream;
@@ -29,6 +32,7 @@ const REPLACED_HEADER: &str = "skep-replaced-volume";
 pub(crate) fn public_routes() -> Router<ApiBackend> {
     Router::new()
         .route("/skep/volumes/{name}/backup", get(back_up_volume).put(restore_volume))
+        .route("/skep/volumes/{name}/download", get(inspect_download).post(switch_to_download).delete(discard_download))
         .route("/skep/volumes/{name}/import", get(measure_import).post(import_volume))
 }
 
@@ -71,6 +75,29 @@ async fn restore_volume(
         Some(kept) => Ok((StatusCode::NO_CONTENT, [(REPLACED_HEADER, kept)]).into_response()),
         None => no_content_response(),
     }
+}
+
+async fn inspect_download(State(backend): State<ApiBackend>, NameParam(name): NameParam) -> HandlerResult {
+    let missing = || Error::not_found(format!("volume {name} has no download"));
+    let DownloadState { files, bytes, total_files, total_bytes, .. } =
+        backend.engine.volume_download_state(&name).ok_or_else(missing)?;
+    ok_json(&DownloadProgress { files, bytes, total_files, total_bytes })
+}
+
+/// Replaces a volume's content with the download of the `backup` with this full ID.
+async fn switch_to_download(
+    State(backend): State<ApiBackend>,
+    NameParam(name): NameParam,
+    query: QueryParams,
+) -> HandlerResult {
+    let source = download_source(query.get("backup"), &name);
+    let switch = move || backend.engine.switch_volume_to_download(&name, &source, true);
+    ok_json(&json!({"ReplacedVolume": dedicated_thread::spawn_and_wait("volume", switch).await?.unwrap_or_default()}))
+}
+
+async fn discard_download(State(backend): State<ApiBackend>, NameParam(name): NameParam) -> HandlerResult {
+    dedicated_thread::spawn_and_wait("volume", move || backend.engine.discard_volume_download(&name)).await?;
+    no_content_response()
 }
 
 /// Says roughly how much this node has at the path `source`.

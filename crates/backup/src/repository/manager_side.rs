@@ -5,6 +5,7 @@ use super::{JobReport, RepositoryAction, RepositoryJob};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{TryStreamExt, stream};
+use skep_engine::sys::allocator::limit_malloc_thresholds;
 use skep_restic::{FILE_BYTES_MAX, READS_AT_ONCE_MAX, RepositoryError, StoredFile};
 use std::io;
 use std::ops::Range;
@@ -38,6 +39,7 @@ pub async fn run_job(
     job: &RepositoryJob,
     bucket: Option<&dyn BucketFiles>,
 ) -> io::Result<Result<JobReport, RepositoryError>> {
+    limit_malloc_thresholds();
     let (input, mut output) = tokio::io::split(connection);
     write_message(&mut output, job, &[]).await?;
     let may_change = matches!(job.action, RepositoryAction::BackUp { .. } | RepositoryAction::FreeSpace { .. });
@@ -50,7 +52,7 @@ pub async fn run_job(
     });
     let steps = messages.map_ok(|(message, content)| take_step(bucket, may_change, message, content));
     // A restore limits the bytes that it asks for by itself.
-    let is_restore = matches!(job.action, RepositoryAction::Restore(_));
+    let is_restore = matches!(job.action, RepositoryAction::Restore(_) | RepositoryAction::Download(_));
     let mut steps = pin!(steps.try_buffered(if is_restore { READS_AT_ONCE_MAX } else { REQUESTS_AT_ONCE_MAX }));
     loop {
         match steps.try_next().await?.ok_or(io::ErrorKind::UnexpectedEof)? {

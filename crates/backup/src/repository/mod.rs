@@ -6,9 +6,11 @@
 mod manager_side;
 mod messages;
 mod node_jobs;
+mod node_restore;
 mod node_side;
 
 pub use manager_side::{BucketFiles, run_job};
+pub use node_restore::download_source;
 pub use node_side::serve_job;
 pub use skep_restic::Backup;
 
@@ -113,6 +115,8 @@ pub enum RepositoryAction {
         backup: String,
         container_prefix: String,
     },
+    /// The first half of a restore: puts the content beside the volume, which may still be in use.
+    Download(RestoreRequest),
     Unlock,
     /// See [`skep_restic::Repository::free_space`].
     FreeSpace {

@@ -1,7 +1,9 @@
 //! Does the work of a job on a node. Everything here blocks, and runs on a dedicated thread.
 
-use super::{JobReport, RepositoryAction, RepositoryJob, RestoreRequest};
+use super::node_restore::{download, engine_error, restore};
+use super::{JobReport, RepositoryAction, RepositoryJob};
 use crate::NodeBackupRequest;
+use skep_engine::sys::allocator::{limit_malloc_thresholds, release_free_memory};
 use skep_engine::{Engine, HeldVolumes};
 use skep_model::Timestamp;
 use skep_restic::{
@@ -10,7 +12,7 @@ use skep_restic::{
 };
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, BufWriter};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +21,6 @@ use tokio::sync::Semaphore;
 
 /// How long a job waits for others to open their repositories. After that it goes on, since their storage may hang.
 const OPENING_WAIT_MAX: Duration = Duration::from_secs(60);
-const PIPE_BUFFER_BYTES: usize = 64 << 10;
 
 type Result<T> = std::result::Result<T, RepositoryError>;
 
@@ -44,7 +45,8 @@ pub(super) fn run(engine: &Engine, connection: Connection, job: RepositoryJob) -
         }
         RepositoryAction::List => listing(),
         RepositoryAction::Check => repository.check().and_then(|()| listing()),
-        RepositoryAction::Restore(request) => restore(engine, &repository, request),
+        RepositoryAction::Restore(request) => restore(engine, &repository, &request),
+        RepositoryAction::Download(request) => download(engine, &repository, &request),
         RepositoryAction::PrepareRestore { backup, container_prefix } => {
             prepare_restore(engine, &repository, &backup, &container_prefix)
         }
@@ -60,6 +62,8 @@ fn open(connection: Connection, job: &RepositoryJob) -> Result<Repository> {
     // Deriving a key takes 128 MiB, and the backups of many services begin in the same second.
     static OPENING: Semaphore = Semaphore::const_new(1);
     let _turn = Handle::current().block_on(async { tokio::time::timeout(OPENING_WAIT_MAX, OPENING.acquire()).await });
+    limit_malloc_thresholds();
+    release_free_memory();
     if let Some(id) = &job.expected_id {
         return Repository::open_known(connection, &job.password, id);
     }
@@ -135,46 +139,4 @@ impl BackupSource for VolumesToRead {
         self.volumes.confirm_unchanged()?;
         self.destination.as_ref().map_or(Ok(()), |destination| self.volumes.confirm_room(destination))
     }
-}
-
-/// Pipes a volume of a backup into the engine's restore, which changes nothing unless the tar is complete.
-fn restore(engine: &Engine, repository: &Repository, request: RestoreRequest) -> Result<JobReport> {
-    let RestoreRequest { backup, replica, source_volume, volume, force } = request;
-    let backups = repository.list()?;
-    let backup = backups.select(&backup.parse()?, &source_volume, &replica)?;
-    let reader = repository.begin_reading()?;
-    let (receiver, pipe) = io::pipe()?;
-    let mut tar = PipeToEngine { pipe, is_closed: false };
-    let engine = engine.clone();
-    let restoring = tokio::spawn(async move { engine.volume_restore_without_timeout(&volume, force, receiver).await });
-    let exported = reader.export_volume(backup, &source_volume, BufWriter::with_capacity(PIPE_BUFFER_BYTES, &mut tar));
-    let engine_ended_first = tar.is_closed;
-    drop(tar);
-    match (Handle::current().block_on(restoring).map_err(io::Error::other)?, exported) {
-        (Ok(replaced_volume), _) => {
-            Ok(JobReport { backups: vec![backup.clone()], replaced_volume, ..JobReport::default() })
-        }
-        (Err(_truncated), Err(cause)) if !engine_ended_first => Err(cause),
-        (Err(error), _) => Err(engine_error(error)),
-    }
-}
-
-/// Notes whether the engine has stopped reading, in which case its error is the cause of the export's.
-struct PipeToEngine {
-    pipe: io::PipeWriter,
-    is_closed: bool,
-}
-
-impl io::Write for PipeToEngine {
-    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
-        self.pipe.write(data).inspect_err(|error| self.is_closed |= error.kind() == io::ErrorKind::BrokenPipe)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.pipe.flush()
-    }
-}
-
-fn engine_error(error: skep_model::Error) -> RepositoryError {
-    RepositoryError::Volume(error.message)
 }

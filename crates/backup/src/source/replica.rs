@@ -24,7 +24,7 @@ pub(super) async fn back_up_replica_volumes(
     let control = &context.control;
     let node = &unit.node;
     wait_for_node_connection(control, node).await?;
-    if let Some(reason) = control.unfinished_restore(&service.id) {
+    if let Some(reason) = context.restore_against_backup(&service.id) {
         return Err(Error::conflict(reason));
     }
     let backup = NodeBackupRequest {

@@ -10,6 +10,7 @@ mod networks;
 mod plugins;
 mod startup;
 mod volume_backups;
+mod volume_downloads;
 mod volume_import;
 mod volume_mirror_promotion;
 mod volume_mirrors;
@@ -40,6 +41,7 @@ use skep_model::Result;
 use skep_model::container::ContainerInfo;
 use std::sync::{Arc, Mutex, Weak};
 pub use volume_backups::{BackupRequest, HeldVolumes, StagedFiles};
+pub use volume_downloads::VolumeDownload;
 pub use volume_import::VolumeImport;
 pub use volumes::VolumeWatcher;
 

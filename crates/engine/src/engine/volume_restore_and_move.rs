@@ -27,11 +27,17 @@ pub(super) const REPLACED_LABEL: &str = "skep.replaced";
 
 /// Decides whether a restore, or a move from another node, is allowed to overwrite an existing volume of the same name.
 #[derive(Clone, Copy)]
-enum VolumeOverwritePolicy<'a> {
+pub(super) enum VolumeOverwritePolicy<'a> {
     EmptyVolume,
     Anything,
     /// An existing volume is overwritten only if an earlier attempt of the same move created it. Holds the move's ID.
     SameMove(&'a str),
+}
+
+impl VolumeOverwritePolicy<'_> {
+    pub(super) fn of_restore(force: bool) -> Self {
+        if force { Self::Anything } else { Self::EmptyVolume }
+    }
 }
 
 impl Engine {
@@ -49,20 +55,11 @@ impl Engine {
         force: bool,
         tar: impl AsyncRead + Send + Unpin + 'static,
     ) -> Result<Option<String>> {
-        self.volume_restore_without_timeout(name, force, BlockingTimeoutStream::new(tar)).await
-    }
-
-    /// Like [`Self::volume_restore`], for a source that has timeouts of its own.
-    pub async fn volume_restore_without_timeout(
-        &self,
-        name: &str,
-        force: bool,
-        tar: impl Read + Send + 'static,
-    ) -> Result<Option<String>> {
+        let tar = BlockingTimeoutStream::new(tar);
         check_volume_name(name)?;
         let engine = self.clone();
         let name = name.to_owned();
-        let replaces = if force { VolumeOverwritePolicy::Anything } else { VolumeOverwritePolicy::EmptyVolume };
+        let replaces = VolumeOverwritePolicy::of_restore(force);
         dedicated_thread::spawn_and_wait("volume", move || {
             engine
                 .volumes
@@ -92,7 +89,7 @@ impl Engine {
     }
 
     /// `has_root` says that the staging directory has the owner and mode for the volume's root.
-    fn restore_from_staging_dir(
+    pub(super) fn restore_from_staging_dir(
         &self,
         name: &str,
         replaces: VolumeOverwritePolicy<'_>,
@@ -279,7 +276,7 @@ impl Engine {
         Ok(block_on(self.volume_create(name, "local", BTreeMap::new(), labels))?.mountpoint.into())
     }
 
-    fn check_volume_replaceable(&self, name: &str, replaces: VolumeOverwritePolicy<'_>) -> Result<()> {
+    pub(super) fn check_volume_replaceable(&self, name: &str, replaces: VolumeOverwritePolicy<'_>) -> Result<()> {
         let volume = match block_on(self.require_local_volume(name)) {
             Err(error) if error.kind == ErrorKind::NotFound => return Ok(()),
             other => other?,

@@ -1,5 +1,9 @@
 //! Settings of the C library's memory allocator.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
+static HAS_FIXED_THRESHOLDS: AtomicBool = AtomicBool::new(false);
+
 /// Makes glibc's allocator keep returning large freed blocks to the kernel, by fixing its mmap and trim thresholds at
 /// their defaults.
 ///
@@ -10,12 +14,23 @@
 /// Fixed thresholds cause more page faults for large buffers, so only a process that reopens sled databases should call
 /// this.
 pub fn disable_dynamic_malloc_thresholds() {
+    HAS_FIXED_THRESHOLDS.store(true, Ordering::SeqCst);
+    set_thresholds(128 << 10);
+}
+
+/// Keeps the thresholds from rising to the size of a backup's packs, after which each arena would hold on to two of
+/// them. Chunks and compressors stay below the limit, and so cause no page faults.
+pub fn limit_malloc_thresholds() {
+    if !HAS_FIXED_THRESHOLDS.swap(true, Ordering::SeqCst) {
+        set_thresholds(4 << 20);
+    }
+}
+
+fn set_thresholds(bytes: libc::c_int) {
     #[cfg(target_env = "gnu")]
     for parameter in [libc::M_MMAP_THRESHOLD, libc::M_TRIM_THRESHOLD] {
-        /// glibc's default for `M_MMAP_THRESHOLD` and `M_TRIM_THRESHOLD`.
-        const THRESHOLD_BYTES: libc::c_int = 128 * 1024;
         // SAFETY: the call takes no pointers, and glibc itself changes these thresholds while other threads allocate.
-        if unsafe { libc::mallopt(parameter, THRESHOLD_BYTES) } == 0 {
+        if unsafe { libc::mallopt(parameter, bytes) } == 0 {
             tracing::debug!(parameter, "cannot set a threshold of the memory allocator");
         }
     }

@@ -2,10 +2,12 @@
 
 use super::{Repository, snapshot_id};
 use crate::backup_list::Backup;
-use crate::blobs::BlobLocation;
+use crate::blobs::{BlobDecoder, BlobLocation};
 use crate::connection::{Connection, file_path};
 use crate::error::{RepositoryError, Result};
+use crate::large_files::{LargeFiles, WriteAt};
 use crate::lock::Lock;
+use crate::progress::ExportProgress;
 use crate::tar_export::write_tar;
 use crate::tree_reader::TreeReader;
 use rustic_core::repofile::{Node, SnapshotFile};
@@ -89,13 +91,28 @@ impl BackupReader {
         }
     }
 
-    /// Writes one volume of a backup as a tar. After an error, the tar lacks its end marker.
+    /// Writes one volume of a backup as a tar, in which large files are empty. After an error, the tar lacks its end marker.
     ///
     /// # Errors
     /// The repository is damaged or cannot be read, or `out` fails.
-    pub fn export_volume(&self, backup: &Backup, volume: &str, out: impl Write) -> Result<()> {
-        write_tar(&self.library, &self.connection, self.find(backup, Path::new(volume))?, out)
+    pub fn export_volume(
+        &self,
+        backup: &Backup,
+        volume: &str,
+        out: &mut dyn Write,
+        progress: &dyn ExportProgress,
+    ) -> Result<LargeFiles> {
+        write_tar(&self.library, &self.connection, self.find(backup, Path::new(volume))?, out, progress)
             .map_err(|error| self.blame_lock(self.connection.fail(error)))
+    }
+
+    /// Calls `write` with a path of the tar, an offset and the content there, in any order, until `files` are complete.
+    ///
+    /// # Errors
+    /// The repository is damaged or cannot be read, or `write` fails.
+    pub fn export_large_files(&self, files: LargeFiles, write: WriteAt<'_>) -> Result<()> {
+        let read = files.read(&self.connection, BlobDecoder::new(&self.library)?, write);
+        read.map_err(|error| self.blame_lock(self.connection.fail(error)))
     }
 
     /// Lists the names in the top directory of one volume of a backup.

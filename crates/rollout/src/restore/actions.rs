@@ -1,6 +1,8 @@
 //! Carries out the steps of a restore.
 
-use super::planner::Step;
+use super::planner::{STOPPED_BY_USER, Step};
+use super::preparation::state_of;
+use super::progress::{download_path, with_progress};
 use super::targets::{Placement, RestoreTarget, is_chosen};
 use super::{Plan, ServiceState};
 use crate::requests::{Update, service_path, update_service};
@@ -21,10 +23,24 @@ const EARLIER_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(600);
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const CONFLICT: u16 = 409;
+const NOT_IMPLEMENTED: u16 = 501;
 
 pub(super) async fn execute(session: &dyn Session, plan: &Plan, step: &Step, is_repeat: bool) -> Result {
     let name = &plan.service_name;
     match step {
+        Step::Download(target) => {
+            let downloaded = download_volume(session, plan, target, is_repeat).await;
+            downloaded.map_err(|error| error.context(format!("volume {} was not downloaded", target.volume)))
+        }
+        Step::RequireNotMoved => require_not_moved(session, plan).await,
+        Step::RequireRunning => {
+            let present: Box<Service> = session.get(&service_path(&plan.service_id)).await?;
+            if state_of(&present.spec)? == ServiceState::Running { Ok(()) } else { Err(Error::new(STOPPED_BY_USER)) }
+        }
+        Step::DiscardDownloads => {
+            discard_downloads(session, plan).await;
+            Ok(())
+        }
         Step::StopAndLock => {
             session.notify(format!("Stopping {name}."));
             let stop = |spec: &mut ServiceSpec| {
@@ -87,21 +103,73 @@ async fn wait_for_service(session: &dyn Session, plan: &Plan) -> Result {
     wait_for_services(session, None, std::slice::from_ref(&plan.service_name), &[], plan.progress_timeout).await
 }
 
-async fn restore_volume(session: &dyn Session, plan: &Plan, target: &RestoreTarget, is_repeat: bool) -> Result {
-    let RestoreTarget { volume, node_id, hostname, placement } = target;
-    let request = BackupRestoreRequest {
+fn restore_request(plan: &Plan, RestoreTarget { volume, node_id, .. }: &RestoreTarget) -> BackupRestoreRequest {
+    BackupRestoreRequest {
         repository: BackupRepository { source: plan.service_name.clone(), node: node_id.clone(), ..Default::default() },
         backup: plan.backup.id.clone(),
         replica: plan.backup.replica.clone(),
         source_volume: String::new(),
         volume: volume.clone(),
         force: true,
-    };
+    }
+}
+
+async fn download_volume(session: &dyn Session, plan: &Plan, target: &RestoreTarget, is_repeat: bool) -> Result {
+    let RestoreTarget { volume, node_id, hostname, .. } = target;
+    session.notify(format!("Downloading volume {volume} to node {hostname}."));
+    let deadline = Instant::now() + EARLIER_ATTEMPT_TIMEOUT;
+    loop {
+        let request = session.post("/skep/repository/download", restore_request(plan, target));
+        let Err(error) = with_progress(session, node_id, volume, request).await else { return Ok(()) };
+        if error.status == Some(NOT_IMPLEMENTED) || (error.is_not_found() && error.report.ends_with("page not found")) {
+            session
+                .notify("A node has an older skep, so the download has to wait until the service has stopped.".into());
+            // The node must not take the switch for a repeat of an earlier restore's.
+            return discard_download(session, target).await;
+        }
+        let is_busy = error.status == Some(CONFLICT) && error.report.contains("is being restored");
+        if !(is_repeat && is_busy && Instant::now() < deadline) {
+            return Err(error);
+        }
+        tokio::time::sleep(RELEASE_TIMEOUT).await;
+    }
+}
+
+async fn discard_download(session: &dyn Session, target: &RestoreTarget) -> Result {
+    match session.delete(&download_path(&target.node_id, &target.volume)).await {
+        Err(too_old) if too_old.is_not_found() => Ok(()),
+        discarded => discarded,
+    }
+}
+
+async fn discard_downloads(session: &dyn Session, plan: &Plan) {
+    for target @ RestoreTarget { volume, hostname, .. } in &plan.targets {
+        if let Err(error) = discard_download(session, target).await {
+            session.notify(format!("WARNING: a download of {volume} may stay on {hostname} for twelve hours: {error}"));
+        }
+    }
+}
+
+async fn replace_content(session: &dyn Session, plan: &Plan, target: &RestoreTarget) -> Result<BackupRestoreResponse> {
+    let RestoreTarget { volume, node_id, .. } = target;
+    let query = build_query_string(&[("backup", &plan.backup.id)]);
+    match session.post_decoded(&format!("{}{query}", download_path(node_id, volume)), ()).await {
+        // The node is too old for a download, or has lost it in a restart.
+        Err(error) if error.is_not_found() => {
+            let request = session.post_decoded("/skep/repository/restore", restore_request(plan, target));
+            with_progress(session, node_id, volume, request).await
+        }
+        switched => switched,
+    }
+}
+
+async fn restore_volume(session: &dyn Session, plan: &Plan, target: &RestoreTarget, is_repeat: bool) -> Result {
+    let RestoreTarget { volume, hostname, placement, .. } = target;
     session.notify(format!("Restoring volume {volume} on node {hostname}."));
     let deadline = Instant::now() + if is_repeat { EARLIER_ATTEMPT_TIMEOUT } else { RELEASE_TIMEOUT };
     let response: BackupRestoreResponse = loop {
         require_locked(session, plan).await?;
-        match session.post_decoded("/skep/repository/restore", &request).await {
+        match replace_content(session, plan, target).await {
             Err(error) if error.status == Some(CONFLICT) && Instant::now() < deadline => {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }

@@ -1,8 +1,9 @@
-//! Stops a service, restores all volumes of one backup, and starts the service again.
+//! Downloads all volumes of one backup, stops the service, switches its volumes, and starts it again.
 
 mod actions;
 mod planner;
 mod preparation;
+mod progress;
 mod targets;
 
 use crate::driver::{Procedure, Standing};
@@ -10,6 +11,7 @@ use crate::{Result, Session};
 use async_trait::async_trait;
 use planner::State;
 pub use preparation::{find_backup, prepare};
+pub use progress::with_progress;
 use serde::{Deserialize, Serialize};
 use skep_api_types::service::RepositoryBackup;
 use std::time::Duration;

@@ -17,6 +17,11 @@ pub struct State {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Step {
+    Download(RestoreTarget),
+    /// Checks that the volumes are still where the plan has found them, since a download can take hours.
+    RequireNotMoved,
+    /// Fails with [`STOPPED_BY_USER`] if someone has stopped the service during the download.
+    RequireRunning,
     /// Stops the service, and labels it in the same update so that it cannot be started.
     StopAndLock,
     AwaitStop,
@@ -25,8 +30,11 @@ pub(super) enum Step {
     Start,
     /// Waits until the service runs, if it was started, and until its standbys have the restored content.
     AwaitEffect,
+    DiscardDownloads,
     Report(String),
 }
+
+pub(super) const STOPPED_BY_USER: &str = "the service was stopped during the download";
 
 impl State {
     pub(super) fn next_step(&self) -> Option<&Step> {
@@ -44,15 +52,18 @@ impl State {
 
 pub(super) fn first_state(plan: &Plan) -> State {
     let Plan { service_name: name, backup, time, .. } = plan;
-    let mut steps = VecDeque::from([Step::StopAndLock, Step::AwaitStop]);
+    let downloads = plan.targets.iter().cloned().map(Step::Download);
+    let stop = [Step::StopAndLock, Step::AwaitStop];
+    let mut steps: VecDeque<_> = match plan.found {
+        ServiceState::Running => downloads.chain([Step::RequireNotMoved, Step::RequireRunning]).chain(stop).collect(),
+        ServiceState::Stopped | ServiceState::ScaledToZero => stop.into_iter().chain(downloads).collect(),
+    };
     steps.extend(plan.targets.iter().cloned().map(Step::RestoreVolume));
     steps.push_back(Step::Unlock);
     steps.push_back(Step::Report(format!("Restored backup {} of {}, from {time}.", backup.short_id(), backup.replica)));
     steps.push_back(match plan.found {
         ServiceState::Running => Step::Start,
-        ServiceState::Stopped => {
-            Step::Report(format!("WARNING: {name} is still stopped: start it with skep service start {name}"))
-        }
+        ServiceState::Stopped => still_stopped(name),
         ServiceState::ScaledToZero => {
             Step::Report(format!("WARNING: {name} has no replicas: start it with skep service scale {name}=1"))
         }
@@ -61,13 +72,24 @@ pub(super) fn first_state(plan: &Plan) -> State {
     State { steps, errors: Vec::new() }
 }
 
+fn still_stopped(name: &str) -> Step {
+    Step::Report(format!("WARNING: {name} is still stopped: start it with skep service start {name}"))
+}
+
 pub(super) fn advance(plan: &Plan, state: &mut State, result: Result) {
     let step = state.steps.pop_front();
     let Err(error) = result else { return };
-    state.steps.clear();
-    state.errors.push(error.to_string());
     let name = &plan.service_name;
+    if step == Some(Step::RequireRunning) && error.report == STOPPED_BY_USER {
+        state.steps.iter_mut().filter(|step| **step == Step::Start).for_each(|step| *step = still_stopped(name));
+        return;
+    }
+    let skipped = std::mem::take(&mut state.steps);
+    state.errors.push(error.to_string());
     match step {
+        _ if skipped.contains(&Step::StopAndLock) => {
+            state.errors.push(format!("{name} is neither stopped nor restored"))
+        }
         Some(Step::RestoreVolume(target)) if may_be_from_different_times(plan, &target, &error) => {
             state.errors.push(format!(
                 "{name} stays stopped, because its volumes may now be from different times. Remove the cause, and \
@@ -75,13 +97,16 @@ pub(super) fn advance(plan: &Plan, state: &mut State, result: Result) {
                 plan.backup.short_id()
             ));
         }
-        Some(Step::RestoreVolume(_) | Step::AwaitStop) if !plan.was_unfinished => {
+        Some(Step::RestoreVolume(_) | Step::AwaitStop | Step::Download(_)) if !plan.was_unfinished => {
             state.steps.push_back(Step::Unlock);
-            if plan.found == ServiceState::Running {
+            if skipped.contains(&Step::Start) {
                 state.steps.extend([Step::Report(format!("Starting {name} again.")), Step::Start]);
             }
         }
         _ => {}
+    }
+    if skipped.contains(&Step::Unlock) {
+        state.steps.push_back(Step::DiscardDownloads);
     }
 }
 
@@ -95,27 +120,45 @@ mod tests {
     use super::*;
     use crate::restore::targets::Placement;
 
-    /// Whether the service is started after the restore of the volume `failing` has ended with `status`.
-    fn is_started(volumes: &[&str], failing: &str, status: u16) -> bool {
-        let target = |volume: &&str| RestoreTarget {
-            volume: (*volume).to_owned(),
+    fn target(volume: &str) -> RestoreTarget {
+        RestoreTarget {
+            volume: volume.to_owned(),
             node_id: String::new(),
             hostname: String::new(),
             placement: Placement::InPlace,
-        };
-        let plan =
-            Plan { targets: volumes.iter().map(target).collect(), found: ServiceState::Running, ..Plan::default() };
-        let mut state = first_state(&plan);
-        while let Some(step) = state.next_step().filter(|step| **step != Step::Start) {
-            let fails = *step == Step::RestoreVolume(target(&failing));
-            advance(&plan, &mut state, if fails { Err(Error::of_response(status, "")) } else { Ok(()) });
         }
-        state.next_step().is_some()
+    }
+
+    /// Returns the steps that follow the failure of one, in the restore of a running service.
+    fn steps_after(volumes: &[&str], failing: &Step, error: Error) -> VecDeque<Step> {
+        let targets = volumes.iter().copied().map(target).collect();
+        let plan = Plan { targets, found: ServiceState::Running, ..Plan::default() };
+        let mut state = first_state(&plan);
+        while state.next_step().unwrap() != failing {
+            advance(&plan, &mut state, Ok(()));
+        }
+        advance(&plan, &mut state, Err(error));
+        state.steps
+    }
+
+    fn is_started(volumes: &[&str], failing: &str, status: u16) -> bool {
+        steps_after(volumes, &Step::RestoreVolume(target(failing)), Error::of_response(status, ""))
+            .contains(&Step::Start)
+    }
+
+    #[test]
+    fn a_failed_download_leaves_the_service_alone() {
+        assert_eq!(steps_after(&["a", "b"], &Step::Download(target("b")), Error::new("")), [Step::DiscardDownloads]);
+    }
+
+    #[test]
+    fn a_service_that_its_user_stops_during_the_download_is_restored_and_stays_stopped() {
+        let steps = steps_after(&["a"], &Step::RequireRunning, Error::new(STOPPED_BY_USER));
+        assert!(steps.contains(&Step::RestoreVolume(target("a"))) && !steps.contains(&Step::Start), "{steps:?}");
     }
 
     #[test]
     fn a_service_starts_only_on_volumes_of_one_time() {
-        assert!(is_started(&["a", "b"], "none", 0));
         assert!(is_started(&["a"], "a", 500));
         assert!(is_started(&["a", "b"], "a", 400));
         assert!(!is_started(&["a", "b"], "a", 500));

@@ -118,7 +118,7 @@ async fn check_targets(
     Ok(())
 }
 
-fn state_of(spec: &ServiceSpec) -> Result<ServiceState> {
+pub(super) fn state_of(spec: &ServiceSpec) -> Result<ServiceState> {
     let mut stopped = spec.clone();
     scale_spec_to_zero(&spec.name, &mut stopped)?;
     Ok(if stopped != *spec {

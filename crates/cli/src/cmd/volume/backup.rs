@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use skep_api_types::object_metadata::ObjectId;
 use skep_api_types::service::{BackupRestoreRequest, BackupRestoreResponse};
 use skep_api_types::volume::Volume;
+use skep_rollout::restore::with_progress;
 use tokio::io::AsyncRead;
 
 /// The response header of a restore that names the volume in which the previous content was saved.
@@ -280,7 +281,8 @@ async fn restore_from_repository(
         volume: flags.volume.clone(),
         force: flags.force,
     };
-    let response: BackupRestoreResponse = client.post_decoded("/skep/repository/restore", json!(request)).await?;
+    let request = client.post_decoded("/skep/repository/restore", json!(request));
+    let response: BackupRestoreResponse = with_progress(client, &place.node_id, &flags.volume, request).await?;
     let (id, time) = short_id_and_time(&response.backup);
     eprintln!("Restored backup {id} of {}, from {time}.", response.backup.replica);
     Ok((place, Some(response.replaced_volume).filter(|name| !name.is_empty())))

@@ -1,6 +1,7 @@
 //! Finds out whether a node can restore a service's volumes, before the service is stopped for that.
 
 use super::Engine;
+use crate::volume::downloads::staging_name;
 use skep_fs::dedicated_thread;
 use skep_model::{Error, Result};
 use skep_units::size::format_binary;
@@ -20,7 +21,7 @@ impl Engine {
             }
         }
         let store = self.volumes.clone();
-        let names = volumes.to_vec();
+        let names: Vec<_> = volumes.iter().map(|volume| staging_name(volume)).collect();
         let measure = move || Ok(store.copies.available_disk_space(&names)?);
         let space = dedicated_thread::spawn_and_wait("volume", measure).await?;
         if space.has_room_for(bytes) {

@@ -47,6 +47,9 @@ fn restores_all_volumes(manager: &Node, home: &Node) -> Result<()> {
     run(&skep, "service start -d db")?;
     settled(manager, "db", 1)?;
     mark("old")?;
+    let describe_large = "md5sum large; stat -c '%a %u %y' large";
+    in_volume(home, "wal", "head -c 4500000 /dev/urandom >large; chown 999 large; chmod 6750 large")?;
+    let large = in_volume(home, "wal", describe_large)?;
     run(&skep, "service backup db")?;
     mark("new")?;
 
@@ -61,6 +64,12 @@ fn restores_all_volumes(manager: &Node, home: &Node) -> Result<()> {
     run(home, "run -d --name reader --volume wal:/wal busybox sleep 1000")?;
     refused(&skep, "service restore db latest", "volume wal is in use by container reader")?;
     run(home, "rm -f reader")?;
+    // Only the download shows this damage, since the pack keeps its size.
+    let pack = shell(home, &format!("find {REPOSITORY}/data -size +4M"))?;
+    shell(home, &format!("cp {pack} /var/lib/pack; printf damage | dd of={pack} bs=1 seek=3000000 conv=notrunc"))?;
+    refused(&skep, "service restore db latest", "volume wal was not downloaded")?;
+    let left = shell(home, &format!("mv /var/lib/pack {pack}; ls {VOLUMES}/.incoming/.downloads"))?;
+    ensure!(left.is_empty() && marks()? == "new new", "{left}");
     ensure!(run(home, "ps --quiet")? == task, "the service was stopped in vain");
 
     // A mount point cannot be replaced, which shows only during the restore.
@@ -81,6 +90,7 @@ fn restores_all_volumes(manager: &Node, home: &Node) -> Result<()> {
     unblock("wal")?;
     run(&skep, "service restore db latest")?;
     ensure!(marks()? == "old old" && run(&skep, "service why db")?.contains("it is stopped"));
+    ensure!(in_volume(home, "wal", describe_large)? == large);
     // The scheduled backup that has failed is retried until one succeeds, and could otherwise save the new marks.
     run(&skep, "service backup db")?;
 
