@@ -90,7 +90,7 @@ fn pull(node: &Node) -> Result<Measured> {
     Measured::median(seconds, "s")
 }
 
-fn peak_memory(node: &Node) -> Result<Measured> {
+pub(super) fn peak_memory(node: &Node) -> Result<Measured> {
     let script = "awk '/^VmHWM:/ {print $2 / 1024}' /proc/$(pgrep -of '[s]kep daemon')/status";
     Ok(Measured::once(shell(node, script)?.parse()?, "MiB"))
 }

@@ -18,7 +18,8 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     Scenario::new("cached", "9-step build, all cached", build_cached),
     Scenario::new("kit", "the same by BuildKit, `--no-cache`", buildkit_uncached),
     Scenario::new("kitcached", "the same by BuildKit, all cached", buildkit_cached),
-    Scenario::new("copy", "build with `COPY` of 100 MiB", build_copy),
+    Scenario::new("copy", "build with `COPY` of 100 MiB", |bed| build_copy(bed, TestBed::timed)),
+    Scenario::new("kitcopy", "the same by BuildKit", |bed| build_copy(bed, TestBed::timed_by_buildkit)),
     Scenario::new("load", "`load` of a 149 MB image, base present", load),
     Scenario::new("save", "`save` of a 149 MB image", save),
     Scenario::new("rmi", "`rmi` of a 149 MB image", remove_image),
@@ -116,7 +117,7 @@ fn buildkit_cached(bed: &mut TestBed<'_>) -> Result<Measured> {
     nine_steps(bed, &[], 20, TestBed::timed_by_buildkit)
 }
 
-fn build_copy(bed: &mut TestBed<'_>) -> Result<Measured> {
+fn build_copy<'a>(bed: &TestBed<'a>, timed: fn(&TestBed<'a>, &[&str]) -> Result<f64>) -> Result<Measured> {
     let context = bed.scratch().join("copy");
     fs::create_dir_all(&context)?;
     let mut noise = Noise(11);
@@ -126,7 +127,7 @@ fn build_copy(bed: &mut TestBed<'_>) -> Result<Measured> {
     fs::write(context.join("Dockerfile"), "FROM busybox\nCOPY blob /blob\n")?;
     let context = context.to_string_lossy().into_owned();
     let args = ["build", "--no-cache", "-t", "big", &context];
-    let values: Vec<f64> = (0..5).map(|_| bed.timed(&args).map(|ms| ms / 1000.0)).collect::<Result<_>>()?;
+    let values: Vec<f64> = (0..5).map(|_| timed(bed, &args).map(|ms| ms / 1000.0)).collect::<Result<_>>()?;
     bed.docker(&["rmi", "-f", "big"])?;
     Measured::median(values, "s")
 }

@@ -15,6 +15,7 @@ mod greedy_clients;
 mod images;
 mod machines;
 pub(crate) mod network;
+mod outside;
 mod plan;
 mod probes;
 mod proxy;
@@ -66,10 +67,14 @@ pub(crate) enum Group {
     Standby,
     /// A site beside a hungry build, and the memory after 1,000 deploys, on a node with 1 GiB
     SmallNode,
+    /// Backups to a distant bucket and restores from it, compared with restic
+    Backups,
+    /// The requests that a registry counts; takes an hour
+    Pulls,
 }
 
 impl Group {
-    const ALL: [Self; 15] = [
+    const ALL: [Self; 17] = [
         Self::Engine,
         Self::Images,
         Self::Cluster,
@@ -85,6 +90,8 @@ impl Group {
         Self::Probes,
         Self::Standby,
         Self::SmallNode,
+        Self::Backups,
+        Self::Pulls,
     ];
 
     /// Returns the name of the group's table in the benchmark document.
@@ -105,6 +112,8 @@ impl Group {
             Self::Probes => "probes",
             Self::Standby => "standby",
             Self::SmallNode => "small-node",
+            Self::Backups => "backups",
+            Self::Pulls => "pulls",
         }
     }
 }
@@ -214,6 +223,8 @@ impl<'a> Run<'a> {
             Group::Probes => probes::measure(&self.skep.program),
             Group::Standby => standby::measure(&self.skep.program),
             Group::SmallNode => small_node::measure(&self.skep.program),
+            Group::Backups => outside::measure_backups(&self.skep.program),
+            Group::Pulls => outside::count_pulls(&self.skep.program),
             Group::Agents => agents::measure(&self.skep.program, &self.cli, !self.options.no_build),
         }
     }

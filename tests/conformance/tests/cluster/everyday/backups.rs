@@ -5,6 +5,7 @@ use crate::swarm::{all_ready, leader, settled};
 use anyhow::{Context, Result, ensure};
 use skep_conformance::trials::Skipped;
 use skep_conformance::{KillOnDrop, Lab, Node, client, wait};
+use skep_lab::DistantService;
 use std::io::{self, Read};
 use std::process::{Command, Stdio};
 
@@ -285,14 +286,15 @@ fn create_secrets(manager: &Node, store: &Node) -> Result<()> {
 }
 
 /// Starts MinIO on port 9000 of `store`, until the result is dropped.
-pub(super) fn start_minio(store: &Node) -> Result<KillOnDrop> {
+pub(super) fn start_minio(store: &Node) -> Result<DistantService> {
     let program = std::env::var("SKEP_TEST_MINIO").map_err(|_| Skipped("needs MinIO: install micromamba"))?;
     let (user, password) = MINIO_KEYS.split_once(':').context("no password")?;
     let server = format!(
         "MINIO_ROOT_USER={user} MINIO_ROOT_PASSWORD={password} MINIO_REGION=eu-test-1 MINIO_DOMAIN=store.test \
-         MINIO_UPDATE=off MINIO_BROWSER=off HOME=/var/lib/minio-home exec {program} server /var/lib/minio >/var/lib/minio.log 2>&1"
+         MINIO_UPDATE=off MINIO_BROWSER=off HOME=/var/lib/minio-home \
+         exec {program} server --address :9001 /var/lib/minio >/var/lib/minio.log 2>&1"
     );
-    Ok(KillOnDrop(store.spawn_inside(&["sh", "-ec", &server])?))
+    DistantService::start(store, &server, 9000, Some(20))
 }
 
 pub(super) fn in_a_bucket(lab: &Lab) -> Result<()> {
