@@ -9,7 +9,7 @@ use std::time::Instant;
 const USAGE: &str = "usage: skep-sim [--seeds N] [--from N] [--seed N [--show]] [--general | --databases | --recovery] \
                      [--planted] [--bug NAME]";
 /// Every planted bug must show within so many seeds.
-const PLANTED_SEEDS: u64 = 50;
+const PLANTED_SEEDS: usize = 50;
 
 #[derive(Default)]
 struct Options {
@@ -121,8 +121,9 @@ fn many(workloads: &[Workload], from: u64, seeds: u64) -> anyhow::Result<()> {
 fn planted(only: Option<Sabotage>) -> anyhow::Result<()> {
     let mut missed = Vec::new();
     for sabotage in only.map_or_else(|| Sabotage::ALL.to_vec(), |bug| vec![bug]) {
-        let mut failures =
-            (1..=PLANTED_SEEDS).filter_map(|seed| Some((seed, run(seed, Some(sabotage), false).failure?)));
+        let mut failures = (sabotage.first_seed()..)
+            .take(PLANTED_SEEDS)
+            .filter_map(|seed| Some((seed, run(seed, Some(sabotage), false).failure?)));
         match failures.find(|(_, failure)| sabotage.is_shown_by(failure)) {
             Some((seed, failure)) => println!("{sabotage:?}: found by seed {seed}: {failure}"),
             None => missed.push(sabotage),

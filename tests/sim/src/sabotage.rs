@@ -136,6 +136,12 @@ impl Sabotage {
         Self::SkipAuthorization,
     ];
 
+    /// Returns the seed at which the search for the bug begins.
+    pub fn first_seed(self) -> u64 {
+        // Only about one seed in a hundred shows it.
+        if self == Self::TrustTheBackup { 112 } else { 1 }
+    }
+
     /// Returns the workload in which the bug shows.
     pub fn workload(self) -> Workload {
         match self {

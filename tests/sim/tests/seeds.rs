@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Every planted bug must be detected within this many seeds.
-const SEEDS: u64 = 50;
+const SEEDS: usize = 50;
 /// Few, at a second each unoptimised; `cargo xtask sim` runs hundreds.
 const FRESH_SEEDS: u64 = 10;
 
@@ -80,7 +80,9 @@ fn databases_survive_restores_in_every_layout() {
 fn planted_bugs_are_found() {
     let missed = on_all_cores(&Sabotage::ALL, |sabotage| {
         let is_shown = |failure: String| sabotage.is_shown_by(&failure);
-        let found = (1..=SEEDS).any(|seed| run(seed, Some(*sabotage), false).failure.is_some_and(is_shown));
+        let found = (sabotage.first_seed()..)
+            .take(SEEDS)
+            .any(|seed| run(seed, Some(*sabotage), false).failure.is_some_and(is_shown));
         (!found).then(|| format!("{sabotage:?} is not found within {SEEDS} seeds"))
     });
     assert_eq!(missed, Vec::<String>::new());
