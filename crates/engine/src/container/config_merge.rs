@@ -15,7 +15,9 @@ pub fn merge_with_image_config(mut user: ContainerConfig, image: &ContainerConfi
     or(&mut user.working_dir, &image.working_dir);
     or(&mut user.stop_signal, &image.stop_signal);
     user.exposed_ports.extend(image.exposed_ports.iter().copied());
-    user.volumes.extend(image.volumes.iter().cloned());
+    // An image may have `VOLUME data`, although a user's relative target is refused.
+    let absolute = |path: &String| if path.starts_with('/') { path.clone() } else { format!("/{path}") };
+    user.volumes.extend(image.volumes.iter().map(absolute));
     for (key, value) in &image.labels {
         user.labels.entry(key.clone()).or_insert_with(|| value.clone());
     }

@@ -144,6 +144,11 @@ pub(crate) fn parse_volumes_from(text: &str) -> Result<(&str, bool)> {
     Ok((container, request.rw))
 }
 
+pub(crate) fn has_tmpfs_at(host: &HostConfig, path: &str) -> bool {
+    let long = host.mounts.iter().filter(|mount| mount.kind == MountKind::Tmpfs).map(|mount| &mount.target);
+    long.chain(host.tmpfs.keys()).any(|target| normalize_absolute_path(target) == path)
+}
+
 fn validate_mount(mount: &Mount) -> Result<Option<MountRequest>> {
     let kind = mount_type_name(mount.kind);
     validate_mount_target(kind, &mount.target)?;

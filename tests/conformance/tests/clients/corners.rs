@@ -160,6 +160,9 @@ fn options_that_meet(host: &mut Host) -> Result<()> {
 
     run("run --name writer -v /data busybox touch /data/row")?;
     let volume = host.ok(&["inspect", "-f", "{{(index .Mounts 0).Name}}", "writer"])?;
+    ensure!(run("run --rm --volumes-from writer --tmpfs /data/ busybox ls /data")?.is_empty());
+    host.ok(&["commit", "--change", "VOLUME ./logs", "writer", "relative"])?;
+    run("run --rm relative ls /logs")?;
     run("rm writer")?;
     for mount in [format!("-v {volume}:/data"), format!("--mount src={volume},dst=/data")].iter().cycle().take(3) {
         ensure!(run(&format!("run --rm {mount} busybox ls /data"))? == "row");

@@ -341,7 +341,9 @@ impl ContainerLifecycle {
             let (name, is_writable) = mounts::parse_volumes_from(other)?;
             for point in &self.registry.find_container_info(name)?.mounts {
                 own.retain(|own| !own.is_fallback || own.target != point.destination);
-                if own.iter().all(|own| own.target != point.destination) {
+                if own.iter().all(|own| own.target != point.destination)
+                    && !mounts::has_tmpfs_at(host, &point.destination)
+                {
                     out.retain(|earlier| earlier.destination != point.destination);
                     out.push(MountPoint { rw: point.rw && is_writable, mode: String::new(), ..point.clone() });
                 }
