@@ -30,6 +30,19 @@ pub(crate) fn retry_delay(attempt: u32) -> Duration {
     BACKOFF_MIN.saturating_mul(1 << attempt.min(10)).min(BACKOFF_MAX)
 }
 
+/// Fetches an image's config, with as many attempts as a layer gets.
+pub(super) async fn download_config(client: &RegistryClient, digest: &Digest) -> RegistryResult<Vec<u8>> {
+    for attempt in 1..client.transfers.attempts_max {
+        match client.fetch_small_blob(digest).await {
+            Err(failure) if failure.is_transient() => {
+                tokio::time::sleep(retry_delay(attempt).max(failure.retry_after())).await
+            }
+            outcome => return outcome,
+        }
+    }
+    client.fetch_small_blob(digest).await
+}
+
 /// A message to the thread that writes a downloading blob to disk.
 enum BlobWriterMessage {
     Data(Bytes),

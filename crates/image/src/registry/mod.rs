@@ -176,6 +176,7 @@ async fn query_digest_and_layers(
     if !known.contains(&digest)
         && let Some(image) = query_image_manifest(&store, &client, digest.clone()).await?
     {
+        client.fetch_small_blob(&image.config.digest).await?;
         for layer in &image.layers {
             // Only a GET reaches the CDN that has the layers.
             drop(client.request_blob(&layer.digest, 0).await?);

@@ -6,6 +6,7 @@ use super::super::index;
 use super::super::manifest::{self, Manifest, ManifestOrList, Platform};
 use super::super::peer_transfer::{ImageConfigAndManifests, PeerLayerSource};
 use super::super::store::{ContentStore, GcProtectionGuard};
+use super::download::download_config;
 use super::known_manifests::fetch_manifest;
 use super::layers::fetch_layers;
 use super::{remove_transfer_leftovers, report_progress, run_on_blocking_pool};
@@ -164,7 +165,7 @@ impl ImagePull<'_> {
         manifest: &Manifest,
         bodies: &[Vec<u8>],
     ) -> RegistryResult<()> {
-        let blob = client.fetch_small_blob(&manifest.config.digest).await?;
+        let blob = download_config(client, &manifest.config.digest).await?;
         let config = ImageConfig::parse(&blob)?;
         self.check_platform(&config)?;
         let diff_ids = &config.rootfs.diff_ids;

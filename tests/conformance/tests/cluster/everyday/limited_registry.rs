@@ -63,6 +63,7 @@ pub(super) fn limits(lab: &Lab) -> Result<()> {
     wait::until("the tasks on the manager", || holds(run(manager, "ps -q")?.lines().count() == 3))?;
 
     write("mode", "")?;
+    lab.node(2).import_busybox()?;
     build(lab.node(2), &image, "second")?;
     run(lab.node(2), &format!("push {image}"))?;
     write("mode", "blocked")?;
