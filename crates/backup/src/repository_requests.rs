@@ -11,6 +11,7 @@ use skep_manager::{ControlApi, backup_plan};
 use skep_model::id::NodeId;
 use skep_model::node::{Node, NodeState};
 use skep_model::service::Service;
+use skep_model::task::TaskState;
 use skep_model::{Error, Result};
 use skep_restic::{BackupList, BackupSelector};
 use std::collections::BTreeSet;
@@ -122,6 +123,7 @@ pub(crate) async fn prepare_restore(
         ));
     };
     let node = control.node(&reference.node)?;
+    let excluded = check_constraints(control, &service, &node)?;
     let action = match knows_destinations(control, &node.id) {
         true => RepositoryAction::PrepareRestore {
             backup: backup.to_owned(),
@@ -129,7 +131,23 @@ pub(crate) async fn prepare_restore(
         },
         false => RepositoryAction::List,
     };
-    Ok(access.run(control, &node.id, action).await?.warnings)
+    Ok(access.run(control, &node.id, action).await?.warnings.into_iter().chain(excluded).collect())
+}
+
+/// Fails if a running service could not start again on `node`. One that is down anyway only gets a warning.
+fn check_constraints(control: &ControlApi, service: &Service, node: &Node) -> Result<Option<String>> {
+    if control.meets_constraints(&service.spec.task.placement, &node.id) {
+        return Ok(None);
+    }
+    let problem = format!(
+        "the constraints of service {} exclude node {}: change them with skep service update --constraint-rm",
+        service.spec.name, node.description.hostname
+    );
+    let tasks = control.tasks_of_service(&service.id);
+    if tasks.iter().any(|task| task.is_active() && task.status.state == TaskState::Running) {
+        return Err(Error::conflict(problem));
+    }
+    Ok(Some(problem))
 }
 
 pub(crate) async fn download_backup(

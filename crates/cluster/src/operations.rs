@@ -105,6 +105,17 @@ pub(crate) fn require_no_rollout(store: &Store, stack: &str) -> Result<()> {
     )))
 }
 
+/// Returns the number and the error of the service's last restore, if that has failed within the last day, and the
+/// service has not been updated since.
+pub fn failed_restore(store: &Store, service: &Service, now: Timestamp) -> Option<(u64, String)> {
+    let subject = Subject::Restore(service.id.as_str());
+    let number = newest_number(store, subject)?;
+    let journal = store.journal(&journal_id(&subject.id(), number))?;
+    let is_news = journal.meta.version > service.spec_version
+        && now.duration_since(journal.meta.updated_at) <= RESTORE_JOURNAL_AGE_MAX;
+    (is_news && !journal.error.is_empty()).then(|| (number, journal.error.clone()))
+}
+
 fn newest_number(store: &Store, subject: Subject<'_>) -> Option<u64> {
     let prefix = format!("{}/", subject.id());
     store.journals().filter_map(|journal| journal.id.strip_prefix(&prefix)?.parse().ok()).max()

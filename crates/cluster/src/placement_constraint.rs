@@ -25,7 +25,7 @@ pub(crate) fn parse_constraints(expressions: &[String]) -> Result<Vec<Constraint
 }
 
 /// Whether a node satisfies all constraints of a placement. A malformed one matches nothing.
-pub(crate) fn node_satisfies_placement(placement: &Placement, node: &Node) -> bool {
+pub fn node_satisfies_placement(placement: &Placement, node: &Node) -> bool {
     parse_constraints(&placement.constraints).is_ok_and(|constraints| node_satisfies_constraints(&constraints, node))
 }
 

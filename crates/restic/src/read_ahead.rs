@@ -168,7 +168,11 @@ impl<Other, Pieces: Iterator<Item = Result<Piece<Other, BlobLocation>>>> ReadAhe
             let crashed = |_| RepositoryError::Failed("a download has crashed: see the node's log".into());
             span.content = response.recv().map_err(crashed)??;
         }
-        let content = self.decoder.decode(chunk, &span.content, span.range.start)?;
+        let content = self.decoder.decode(chunk, &span.content, span.range.start).or_else(|error| {
+            tracing::warn!(%error, "reading a chunk of a backup again, in case it was damaged on its way");
+            let again = self.connection.read_pack(&chunk.pack, chunk.range.clone(), chunk.range.end)?;
+            self.decoder.decode(chunk, &again, chunk.range.start)
+        })?;
         span.unread_chunks -= 1;
         if span.unread_chunks == 0 {
             self.released_bytes += length(&span.range);

@@ -258,6 +258,8 @@ wire! {
         bytes: u64,
         total_files: u64,
         total_bytes: u64,
+        /// The names of the running containers that use the volume.
+        containers: Vec<String>,
     }
 }
 

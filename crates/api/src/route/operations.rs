@@ -104,7 +104,7 @@ async fn follow_rollout(
     query: QueryParams,
 ) -> HandlerResult {
     let missing = Error::not_found(format!("stack {stack} has no such rollout, or has been removed"));
-    follow(&backend.swarm.manager_handle()?, Subject::Rollout(&stack), &query, missing).await
+    follow(&backend.swarm.manager_handle()?, Subject::Rollout(&stack), &query, None, missing).await
 }
 
 async fn follow_restore(
@@ -114,14 +114,23 @@ async fn follow_restore(
 ) -> HandlerResult {
     let control = backend.swarm.manager_handle()?;
     let missing = Error::not_found(format!("service {name} has no such restore"));
-    follow(&control, Subject::Restore(control.service(&name)?.id.as_str()), &query, missing).await
+    let service = control.service(&name)?;
+    let failed = control.failed_restore(&service).map(|(number, _)| number);
+    follow(&control, Subject::Restore(service.id.as_str()), &query, failed, missing).await
 }
 
-/// Responds with the output after `?from=` lines of the operation `?number=`, or else of the one in progress.
-async fn follow(control: &ControlApi, subject: Subject<'_>, query: &QueryParams, missing: Error) -> HandlerResult {
+/// Responds with the output after `?from=` lines of the operation `?number=`, or else of the one in progress, or else of
+/// the one numbered `fallback`.
+async fn follow(
+    control: &ControlApi,
+    subject: Subject<'_>,
+    query: &QueryParams,
+    fallback: Option<u64>,
+    missing: Error,
+) -> HandlerResult {
     let from = query.get_integer("from")?.unwrap_or(0).unsigned_abs();
     let given = query.get_integer("number")?.map(i64::unsigned_abs);
-    let number = given.or_else(|| Some(control.operation(subject)?.number)).unwrap_or(0);
+    let number = given.or_else(|| Some(control.operation(subject)?.number)).or(fallback).unwrap_or(0);
     let has_news =
         |_: &u64| control.journal(subject, number).is_none_or(|one| one.has_ended || line_count(&one) > from);
     // After the timeout, the page has no lines.

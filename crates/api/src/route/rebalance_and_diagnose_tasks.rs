@@ -58,6 +58,8 @@ pub(crate) async fn explain_why_service_not_running(
         }
     }
     why.warnings = Box::pin(image_volume_warnings(&backend, &control, &service.spec, false)).await;
+    why.warnings
+        .extend(control.failed_restore(&service).map(|(_, error)| format!("its last restore has failed: {error}")));
     // `docker stack deploy` does not print these.
     why.warnings.extend(skep_manager::labels_without_effect(&service.spec));
     why.warnings.extend(tunnel_warnings(&control.tasks_of_service(&service.id), &control.nodes()));

@@ -81,7 +81,8 @@ async fn inspect_download(State(backend): State<ApiBackend>, NameParam(name): Na
     let missing = || Error::not_found(format!("volume {name} has no download"));
     let DownloadState { files, bytes, total_files, total_bytes, .. } =
         backend.engine.volume_download_state(&name).ok_or_else(missing)?;
-    ok_json(&DownloadProgress { files, bytes, total_files, total_bytes })
+    let containers = backend.engine.running_users_of_volume(&name);
+    ok_json(&DownloadProgress { files, bytes, total_files, total_bytes, containers })
 }
 
 /// Replaces a volume's content with the download of the `backup` with this full ID.

@@ -94,7 +94,7 @@ pub(crate) async fn prune(
 ) -> HandlerResult {
     let filters = query.parse_filters(&PRUNE_FILTERS)?;
     let named_too = filters.parse_bool("all")?.unwrap_or_else(|| !version.is_at_least(42));
-    let in_use = volumes_in_use(&backend);
+    let in_use = [backend.engine.volumes_being_restored(), volumes_in_use(&backend)].concat();
     let mut deleted = Vec::new();
     let mut reclaimed = 0;
     for volume in backend.engine.volume_list() {

@@ -21,10 +21,8 @@ pub(super) fn restore(engine: &Engine, repository: &Repository, request: &Restor
     engine.check_volume_can_switch(volume, *force).map_err(engine_error)?;
     download_backup(engine, repository, &backup, request)?;
     let switched = engine.switch_volume_to_download(volume, &download_source(&backup.id, source_volume), *force);
-    if switched.is_err()
-        && let Err(error) = engine.discard_volume_download(volume)
-    {
-        tracing::warn!(%error, "cannot remove the download of a failed restore");
+    if let Err(error) = engine.discard_volume_download(volume) {
+        tracing::warn!(%error, "cannot remove the download of a restore");
     }
     Ok(JobReport { backups: vec![backup], replaced_volume: switched.map_err(engine_error)?, ..JobReport::default() })
 }

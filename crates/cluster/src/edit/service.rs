@@ -159,9 +159,13 @@ pub fn update_service(
         && service.spec.task == before.task
         && (!autoscaling::is_stopped(&service.spec)
             || backups::unfinished_restore::covers_update(&before, &service.spec));
+    // After a bad migration, people restore the data and then roll the code back.
+    let is_restore_after_update = backups::unfinished_restore::covers_update(&before, &service.spec)
+        && service.spec.task == before.task
+        && present.previous_spec.as_ref().is_some_and(|it| it.task != before.task && !autoscaling::is_stopped(it));
     if rollback {
         service.previous_spec = Some(Box::new(before));
-    } else if !(keeps_previous || continues_watch) || service.previous_spec.is_none() {
+    } else if !(keeps_previous || is_restore_after_update || continues_watch) || service.previous_spec.is_none() {
         service.previous_spec = Some(Box::new(spec_for_rollback(store, present, before)));
     }
     put_service_with_feature_level(store, service)

@@ -22,8 +22,8 @@ mod tasks;
 mod updates;
 mod volumes;
 
-pub use crate::placement_constraint::is_constrained_to_one_node;
-pub(crate) use crate::placement_constraint::{node_satisfies_placement as meets_constraints, parse_constraints};
+pub(crate) use crate::placement_constraint::parse_constraints;
+pub use crate::placement_constraint::{is_constrained_to_one_node, node_satisfies_placement as meets_constraints};
 pub(crate) use allocate::{
     VNI_MIN, VNI_OPTION, find_free_subnet, find_free_subnet_ipv6, find_overlapping_subnet, first_host_address,
     has_subnet_of_family, is_network_allocated, next_free_address, parse_requested_vni, record_last_allocated_address,

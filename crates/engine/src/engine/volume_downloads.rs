@@ -81,6 +81,17 @@ impl Engine {
         (!matches!(state.phase, DownloadPhase::Switched(_))).then_some(state)
     }
 
+    /// Lists the volumes whose restore has not ended. Their service may be stopped for the switch, but still needs them.
+    pub fn volumes_being_restored(&self) -> Vec<String> {
+        self.volumes.copies.downloads.by_volume().keys().cloned().collect()
+    }
+
+    /// Lists the names of the running containers that would prevent a switch.
+    pub fn running_users_of_volume(&self, name: &str) -> Vec<String> {
+        let users = self.running_containers_with_volumes(&[name.to_owned()].into());
+        users.iter().map(|user| user.name.trim_start_matches('/').to_owned()).collect()
+    }
+
     /// Fails if a switch would be refused now.
     pub fn check_volume_can_switch(&self, name: &str, force: bool) -> Result<()> {
         check_volume_name(name)?;

@@ -43,6 +43,10 @@ impl ControlApi {
         plan::is_constrained_to_one_node(&self.store_snapshot(), placement)
     }
 
+    pub fn meets_constraints(&self, placement: &Placement, node: &NodeId) -> bool {
+        self.store_snapshot().node(node.as_str()).is_some_and(|node| plan::meets_constraints(placement, node))
+    }
+
     /// Lists the nodes likely to hold a service's volumes; see
     /// [`skep_cluster::backups::volume_plan::candidate_nodes_for_volumes`].
     pub fn candidate_nodes_for_backup(&self, spec: &ServiceSpec) -> Vec<NodeId> {

@@ -94,6 +94,12 @@ impl ControlApi {
         self.store_snapshot().journal(&journal_id(&subject.id(), number)).cloned()
     }
 
+    /// See [`operations::failed_restore`]. A restore that has left the service stopped is shown by its label instead.
+    pub fn failed_restore(&self, service: &skep_model::service::Service) -> Option<(u64, String)> {
+        operations::failed_restore(&self.store_snapshot(), service, skep_os::now())
+            .filter(|_| self.unfinished_restore(&service.id).is_none())
+    }
+
     /// See [`releases::error_of_outdated`].
     pub fn error_of_outdated_operation(&self, operation: &Operation) -> Option<String> {
         releases::error_of_outdated(&self.store_snapshot(), operation, skep_os::now())

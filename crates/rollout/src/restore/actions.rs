@@ -1,7 +1,7 @@
 //! Carries out the steps of a restore.
 
 use super::planner::{STOPPED_BY_USER, Step};
-use super::preparation::state_of;
+use super::preparation::{require_no_other_user, state_of};
 use super::progress::{download_path, with_progress};
 use super::targets::{Placement, RestoreTarget, is_chosen};
 use super::{Plan, ServiceState};
@@ -10,7 +10,9 @@ use crate::specs::stopping::{scale_spec_to_saved_replicas, scale_spec_to_zero};
 use crate::wait::convergence::wait_for_services;
 use crate::{Error, Result, Session};
 use skep_api_types::paths::{build_query_string, encode_path_segment};
-use skep_api_types::service::{BackupRepository, BackupRestoreRequest, BackupRestoreResponse, Service, ServiceSpec};
+use skep_api_types::service::{
+    BackupRepository, BackupRestoreRequest, BackupRestoreResponse, DownloadProgress, Service, ServiceSpec,
+};
 use skep_api_types::volume::VolumeCopy;
 use skep_model::service::UNFINISHED_RESTORE_LABEL;
 use std::time::{Duration, Instant};
@@ -21,6 +23,8 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 const EARLIER_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a restore waits for the next update of a standby.
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(60);
+/// An update can hang on the very volume that is to be restored.
+const UPDATE_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const CONFLICT: u16 = 409;
 const NOT_IMPLEMENTED: u16 = 501;
@@ -32,7 +36,7 @@ pub(super) async fn execute(session: &dyn Session, plan: &Plan, step: &Step, is_
             let downloaded = download_volume(session, plan, target, is_repeat).await;
             downloaded.map_err(|error| error.context(format!("volume {} was not downloaded", target.volume)))
         }
-        Step::RequireNotMoved => require_not_moved(session, plan).await,
+        Step::ConfirmDownloads => confirm_downloads(session, plan, is_repeat).await,
         Step::RequireRunning => {
             let present: Box<Service> = session.get(&service_path(&plan.service_id)).await?;
             if state_of(&present.spec)? == ServiceState::Running { Ok(()) } else { Err(Error::new(STOPPED_BY_USER)) }
@@ -121,7 +125,7 @@ async fn download_volume(session: &dyn Session, plan: &Plan, target: &RestoreTar
     loop {
         let request = session.post("/skep/repository/download", restore_request(plan, target));
         let Err(error) = with_progress(session, node_id, volume, request).await else { return Ok(()) };
-        if error.status == Some(NOT_IMPLEMENTED) || (error.is_not_found() && error.report.ends_with("page not found")) {
+        if is_from_older_node(&error) {
             session
                 .notify("A node has an older skep, so the download has to wait until the service has stopped.".into());
             // The node must not take the switch for a repeat of an earlier restore's.
@@ -133,6 +137,60 @@ async fn download_volume(session: &dyn Session, plan: &Plan, target: &RestoreTar
         }
         tokio::time::sleep(RELEASE_TIMEOUT).await;
     }
+}
+
+fn is_from_older_node(error: &Error) -> bool {
+    error.status == Some(NOT_IMPLEMENTED) || (error.is_not_found() && error.report.ends_with("page not found"))
+}
+
+async fn confirm_downloads(session: &dyn Session, plan: &Plan, is_repeat: bool) -> Result {
+    wait_for_update(session, plan).await?;
+    for target in &plan.targets {
+        match session.get::<DownloadProgress>(&download_path(&target.node_id, &target.volume)).await {
+            Err(error) if is_from_older_node(&error) => {}
+            // The node has restarted during the download of a later volume.
+            Err(error) if error.is_not_found() => download_volume(session, plan, target, is_repeat).await?,
+            Err(error) => return Err(error),
+            // The previous leader may have left one running.
+            Ok(_) if is_repeat => download_volume(session, plan, target, is_repeat).await?,
+            Ok(_) => {}
+        }
+    }
+    let own_prefix = format!("{}.", plan.service_name);
+    for RestoreTarget { volume, node_id, .. } in &plan.targets {
+        let download: DownloadProgress = session.find(&download_path(node_id, volume)).await?.unwrap_or_default();
+        if let Some(other) = download.containers.iter().find(|name| !name.starts_with(&own_prefix)) {
+            return Err(Error::new(format!(
+                "volume {volume} is in use by container {other}: stop it, and restore again"
+            )));
+        }
+    }
+    let copies: Vec<VolumeCopy> = session.get("/skep/volumes?all=1").await?;
+    require_no_other_user(session, &plan.service_name, &plan.targets, &copies).await?;
+    require_not_moved(session, plan).await
+}
+
+/// Stopping the service ends its update, which could then no longer roll back by itself.
+async fn wait_for_update(session: &dyn Session, plan: &Plan) -> Result {
+    let name = &plan.service_name;
+    let is_updating = || async {
+        let present: Box<Service> = session.get(&service_path(&plan.service_id)).await?;
+        Ok::<_, Error>(present.update_status.is_some_and(|status| status.state == "updating"))
+    };
+    if is_updating().await? {
+        session.notify(format!("Waiting for the update of {name}."));
+    }
+    let deadline = Instant::now() + UPDATE_TIMEOUT;
+    while is_updating().await? {
+        if Instant::now() >= deadline {
+            session.notify(format!(
+                "WARNING: the restore ends that update: if it fails, run skep service rollback {name}"
+            ));
+            break;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
 }
 
 async fn discard_download(session: &dyn Session, target: &RestoreTarget) -> Result {

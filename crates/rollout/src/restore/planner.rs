@@ -18,8 +18,8 @@ pub struct State {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Step {
     Download(RestoreTarget),
-    /// Checks that the volumes are still where the plan has found them, since a download can take hours.
-    RequireNotMoved,
+    /// Checks that every volume can still be switched, since a download can take hours.
+    ConfirmDownloads,
     /// Fails with [`STOPPED_BY_USER`] if someone has stopped the service during the download.
     RequireRunning,
     /// Stops the service, and labels it in the same update so that it cannot be started.
@@ -30,6 +30,7 @@ pub(super) enum Step {
     Start,
     /// Waits until the service runs, if it was started, and until its standbys have the restored content.
     AwaitEffect,
+    /// This also ends the protection of the volumes from a prune.
     DiscardDownloads,
     Report(String),
 }
@@ -55,7 +56,7 @@ pub(super) fn first_state(plan: &Plan) -> State {
     let downloads = plan.targets.iter().cloned().map(Step::Download);
     let stop = [Step::StopAndLock, Step::AwaitStop];
     let mut steps: VecDeque<_> = match plan.found {
-        ServiceState::Running => downloads.chain([Step::RequireNotMoved, Step::RequireRunning]).chain(stop).collect(),
+        ServiceState::Running => downloads.chain([Step::ConfirmDownloads, Step::RequireRunning]).chain(stop).collect(),
         ServiceState::Stopped | ServiceState::ScaledToZero => stop.into_iter().chain(downloads).collect(),
     };
     steps.extend(plan.targets.iter().cloned().map(Step::RestoreVolume));
@@ -68,7 +69,7 @@ pub(super) fn first_state(plan: &Plan) -> State {
             Step::Report(format!("WARNING: {name} has no replicas: start it with skep service scale {name}=1"))
         }
     });
-    steps.push_back(Step::AwaitEffect);
+    steps.extend([Step::AwaitEffect, Step::DiscardDownloads]);
     State { steps, errors: Vec::new() }
 }
 
@@ -105,7 +106,7 @@ pub(super) fn advance(plan: &Plan, state: &mut State, result: Result) {
         }
         _ => {}
     }
-    if skipped.contains(&Step::Unlock) {
+    if skipped.contains(&Step::DiscardDownloads) {
         state.steps.push_back(Step::DiscardDownloads);
     }
 }

@@ -73,7 +73,7 @@ pub async fn prepare(
 }
 
 /// The swarm does not switch a running task to another copy, so the restore would stop halfway.
-async fn require_no_other_user(
+pub(super) async fn require_no_other_user(
     session: &dyn Session,
     service: &str,
     targets: &[RestoreTarget],

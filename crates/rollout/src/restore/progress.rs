@@ -68,7 +68,13 @@ mod tests {
 
     #[test]
     fn the_remaining_time_follows_from_the_rate_so_far() {
-        let half = DownloadProgress { files: 5, bytes: 1_000_000, total_files: 10, total_bytes: 2_000_000 };
+        let half = DownloadProgress {
+            files: 5,
+            bytes: 1_000_000,
+            total_files: 10,
+            total_bytes: 2_000_000,
+            ..Default::default()
+        };
         assert_eq!(describe(&half, 0.25, Duration::from_secs(90)), "50%, 1MB of 2MB, 3 minutes left");
         assert_eq!(describe(&half, 0.5, Duration::from_secs(90)), "50%, 1MB of 2MB");
     }

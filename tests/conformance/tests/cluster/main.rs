@@ -119,6 +119,7 @@ const LONG: &[&str] = &[
     "everyday_images_through_faults",
     "everyday_proxy_long_connections",
     "everyday_proxy_routine_steps",
+    "everyday_repository_events_during_a_download",
     "everyday_repository_on_an_earlier_node",
     "everyday_repository_rebuilds_a_swarm",
     "everyday_routes_in_a_browser",

@@ -68,6 +68,7 @@ fn restores_all_volumes(manager: &Node, home: &Node) -> Result<()> {
     let pack = shell(home, &format!("find {REPOSITORY}/data -size +4M"))?;
     shell(home, &format!("cp {pack} /var/lib/pack; printf damage | dd of={pack} bs=1 seek=3000000 conv=notrunc"))?;
     refused(&skep, "service restore db latest", "volume wal was not downloaded")?;
+    refused(&skep, "service wait db", "volume wal was not downloaded")?;
     let left = shell(home, &format!("mv /var/lib/pack {pack}; ls {VOLUMES}/.incoming/.downloads"))?;
     ensure!(left.is_empty() && marks()? == "new new", "{left}");
     ensure!(run(home, "ps --quiet")? == task, "the service was stopped in vain");
@@ -133,6 +134,56 @@ fn stop_waits_for_the_exit(manager: &Node, home: &Node) -> Result<()> {
             .into_iter()
             .try_for_each(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     })
+}
+
+/// What happens on the node during a download costs neither the service nor its volumes.
+pub(super) fn events_during_a_download(lab: &Lab) -> Result<()> {
+    let manager = lab.node(1);
+    let home = lab.node(2);
+    let skep = own(manager);
+    form(lab, 1)?;
+    create_secret(manager, "key", PASSWORD)?;
+    shell(home, "mkdir /var/lib/backups")?;
+    database(manager, home, &["--backup-to", "/var/lib/backups", "--backup-password-secret", "key"])?;
+    in_volume(home, "data", "echo old >mark")?;
+    run(&skep, "service backup db")?;
+    in_volume(home, "data", "echo new >mark")?;
+    let task = run(home, "ps --quiet")?;
+    // Returns the output after the line `start`.
+    let restore_with = |start: &str, event: &dyn Fn() -> Result<()>| {
+        let mut client = skep.command(&["service", "restore", "db", "latest"]).stderr(Stdio::piped()).spawn()?;
+        let mut lines = BufReader::new(client.stderr.take().context("no output")?).lines().map_while(Result::ok);
+        ensure!(lines.any(|line| line.starts_with(start)));
+        event()?;
+        let rest = lines.collect::<Vec<_>>().join("\n");
+        client.wait()?;
+        anyhow::Ok(rest)
+    };
+
+    let output = restore_with("Downloading volume data", &|| {
+        manager.freeze()?;
+        run(home, "run -d --name reader --network none --volume wal:/wal busybox sleep 1000")?;
+        manager.thaw()
+    })?;
+    run(home, "rm -f reader")?;
+    ensure!(output.contains("in use by container reader") && run(home, "ps --quiet")? == task, "{output}");
+
+    let output = restore_with("Downloading volume wal", &|| {
+        home.kill_daemon()?;
+        home.start_daemon()?;
+        wait::until("the switch", || {
+            run(&own(home), "volume prune --all --force")?;
+            holds(in_volume(home, "data", "cat mark")? == "old")
+        })
+    })?;
+    let (before_stop, _) = output.split_once("Stopping db").with_context(|| output.clone())?;
+    ensure!(before_stop.contains("Downloading volume data") && output.contains("Restored backup"), "{output}");
+
+    run(&skep, "service update -d --env-add SCHEMA=2 db")?;
+    run(&skep, "service restore db latest")?;
+    run(&skep, "service rollback db")?;
+    ensure!(!manager.get("/services/db")?["Spec"].to_string().contains("SCHEMA"), "the previous version is lost");
+    settled(manager, "db", 1).map(drop)
 }
 
 pub(super) fn latest_on_an_earlier_node(lab: &Lab) -> Result<()> {
@@ -274,6 +325,7 @@ pub(super) fn rebuild_from_a_bucket(lab: &Lab) -> Result<()> {
     let environment = format!("{} AWS_DEFAULT_REGION=eu-test-1 NO_PROXY='*'", keys.replace('\n', " "));
     verify_with_restic(store, &environment, &format!("s3:{to}/db"))?;
 
+    refused(&skep, "service restore --node h1 db latest", "exclude node h1")?;
     refused(&skep, "swarm backup", "has no backup plan")?;
     refused(&skep, &format!("swarm update {plan} key"), "cannot share the backup password")?;
     run(&skep, &format!("swarm update {} swarm-key", plan.replace("/backups/", "/absent/")))?;

@@ -88,6 +88,11 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |lab| backup_repositories::latest_on_an_earlier_node(lab),
     ),
     scenario(
+        "everyday_repository_events_during_a_download",
+        || Options::for_test(2),
+        |lab| backup_repositories::events_during_a_download(lab),
+    ),
+    scenario(
         "everyday_repository_rebuilds_a_swarm",
         || Options::for_test(4),
         |lab| backup_repositories::rebuild_from_a_bucket(lab),
