@@ -87,7 +87,7 @@ impl ContainerLifecycle {
         }
         self.registry.remove(&info.id);
         if volumes {
-            for name in volumes_not_named_by_user(&info) {
+            for name in self.removable_volumes(&info) {
                 self.volumes.remove_if_anonymous(&name, &*self.registry).await;
             }
         }
@@ -117,8 +117,20 @@ impl ContainerLifecycle {
     /// not delete them as orphans. Does nothing if `remove` is set, which means that the user asked to delete them (`rm
     /// -v`).
     fn preserve_anonymous_volumes(&self, info: &ContainerInfo, remove: bool) -> Result<()> {
-        let mut volumes = info.mounts.iter().filter(|point| point.kind == MountKind::Volume && !remove);
+        let removed = if remove { self.removable_volumes(info) } else { Vec::new() };
+        let mut volumes =
+            info.mounts.iter().filter(|point| point.kind == MountKind::Volume && !removed.contains(&point.name));
         volumes.try_for_each(|point| self.volumes.keep_after_container_removal(&point.name))
+    }
+
+    /// An inherited volume stays if an earlier removal has kept it, since the other container may have named it.
+    fn removable_volumes(&self, info: &ContainerInfo) -> Vec<String> {
+        let mut names = volumes_not_named_by_user(info);
+        if !info.host.volumes_from.is_empty() {
+            let all = self.volumes.list();
+            names.retain(|name| all.iter().any(|volume| volume.name == *name && !volume.made_for.is_empty()));
+        }
+        names
     }
 
     /// Deletes a container's files, starting with its state file. If the daemon crashes halfway, the next startup sees
