@@ -81,7 +81,10 @@ pub(super) fn through_faults(lab: &Lab) -> Result<()> {
 
     // The receiver's disk is full; then it loses power in the middle.
     fill_disk(to, 8)?;
-    refused(&own(manager), "volume move data h5", "node h5 has too little disk space: the move needs 22.")?;
+    // A node opens a new session when its disk fills up or empties, and takes no move in between.
+    wait::until("a refusal", || {
+        refused(&own(manager), "volume move data h5", "node h5 has too little disk space: the move needs 22.")
+    })?;
     let file = manager.scratch().join("data.tar.zst").display().to_string();
     run(&own(manager), &format!("volume backup data {file}"))?;
     refused(
@@ -91,7 +94,7 @@ pub(super) fn through_faults(lab: &Lab) -> Result<()> {
     )?;
     free_disk(to)?;
     from.slow_down(40, Duration::from_millis(50))?;
-    run(&own(manager), "volume move -d data h5")?;
+    wait::until("a move", || run(&own(manager), "volume move -d data h5"))?;
     wait::until("the transfer", || holds(has_partial_copy(to)?))?;
     to.power_off()?;
     wait::within(Duration::from_secs(120), "the move to fail", || {
