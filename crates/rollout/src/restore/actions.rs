@@ -1,7 +1,7 @@
 //! Carries out the steps of a restore.
 
 use super::planner::{STOPPED_BY_USER, Step};
-use super::preparation::{require_no_other_user, state_of};
+use super::preparation::{layout_of, require_no_other_user, state_of};
 use super::progress::{download_path, with_progress};
 use super::targets::{Placement, RestoreTarget, is_chosen};
 use super::{Plan, ServiceState};
@@ -55,7 +55,7 @@ pub(super) async fn execute(session: &dyn Session, plan: &Plan, step: &Step, is_
         }
         Step::AwaitStop => {
             wait_for_service(session, plan).await?;
-            require_not_moved(session, plan).await
+            require_switchable(session, plan).await
         }
         Step::RestoreVolume(target) => {
             let restored = restore_volume(session, plan, target, is_repeat).await;
@@ -156,6 +156,15 @@ async fn confirm_downloads(session: &dyn Session, plan: &Plan, is_repeat: bool) 
             Ok(_) => {}
         }
     }
+    let present: Box<Service> = session.get(&service_path(&plan.service_id)).await?;
+    if layout_of(&present.spec) != plan.layout {
+        return Err(Error::new("the service's volumes or constraints have changed during the download: restore again"));
+    }
+    require_switchable(session, plan).await
+}
+
+/// A switch that is refused after another has succeeded would leave the volumes from different times.
+async fn require_switchable(session: &dyn Session, plan: &Plan) -> Result {
     let own_prefix = format!("{}.", plan.service_name);
     for RestoreTarget { volume, node_id, .. } in &plan.targets {
         let download: DownloadProgress = session.find(&download_path(node_id, volume)).await?.unwrap_or_default();

@@ -29,6 +29,8 @@ pub struct Plan {
     time: String,
     targets: Vec<RestoreTarget>,
     found: ServiceState,
+    /// The volume mounts and constraints for which the targets were chosen.
+    layout: Vec<String>,
     /// Whether an earlier restore has left the volumes from different times.
     was_unfinished: bool,
     progress_timeout: Duration,

@@ -60,12 +60,14 @@ pub async fn prepare(
     let targets = choose_targets(name, &backup, &copies, node)?;
     require_no_other_user(session, name, &targets, &copies).await?;
     check_targets(session, name, &backup, &targets).await?;
+    warn_of_unmounted_volumes(session, &service.spec, &targets);
     Ok(Plan {
         service_id: service.id.clone(),
         service_name: name.clone(),
         backup,
         time,
         targets,
+        layout: layout_of(&service.spec),
         found: state_of(&service.spec)?,
         was_unfinished: service.spec.labels.contains_key(UNFINISHED_RESTORE_LABEL),
         progress_timeout,
@@ -116,6 +118,25 @@ async fn check_targets(
         session.notify_all(list.warnings);
     }
     Ok(())
+}
+
+fn warn_of_unmounted_volumes(session: &dyn Session, spec: &ServiceSpec, targets: &[RestoreTarget]) {
+    for RestoreTarget { volume, .. } in targets {
+        if !spec.task_template.mounts().iter().any(|mount| mount.source == *volume || mount.source.contains("{{")) {
+            session.notify(format!(
+                "WARNING: {} no longer mounts volume {volume}, so it will not see that restored data",
+                spec.name
+            ));
+        }
+    }
+}
+
+pub(super) fn layout_of(spec: &ServiceSpec) -> Vec<String> {
+    let volumes = spec.task_template.mounts().iter().filter(|mount| mount.kind != "bind" && mount.kind != "tmpfs");
+    let mut layout: Vec<_> = volumes.map(|mount| format!("{}:{}", mount.source, mount.target)).collect();
+    layout.extend_from_slice(spec.task_template.constraints());
+    layout.sort();
+    layout
 }
 
 pub(super) fn state_of(spec: &ServiceSpec) -> Result<ServiceState> {

@@ -168,6 +168,13 @@ pub(super) fn events_during_a_download(lab: &Lab) -> Result<()> {
     run(home, "rm -f reader")?;
     ensure!(output.contains("in use by container reader") && run(home, "ps --quiet")? == task, "{output}");
 
+    let output = restore_with("Downloading volume data", &|| {
+        home.freeze()?;
+        run(&skep, "service update -d --constraint-add node.role==worker db")?;
+        home.thaw()
+    })?;
+    ensure!(output.contains("have changed during the download") && run(home, "ps --quiet")? == task, "{output}");
+
     let output = restore_with("Downloading volume wal", &|| {
         home.kill_daemon()?;
         home.start_daemon()?;
