@@ -164,10 +164,10 @@ fn options_that_meet(host: &mut Host) -> Result<()> {
     host.ok(&["commit", "--change", "VOLUME ./logs", "writer", "relative"])?;
     run("run --rm relative ls /logs")?;
     run("rm writer")?;
-    run(&format!("create --name keeper -v {volume}:/data busybox true"))?;
-    run("create --name heir --volumes-from keeper busybox true")?;
-    run("rm -v keeper")?;
-    run("rm -v heir")?;
+    run(&format!("create --name owner -v {volume}:/data busybox true"))?;
+    run("create --name reader --volumes-from owner busybox true")?;
+    run("rm -v owner")?;
+    run("rm -v reader")?;
     for mount in [format!("-v {volume}:/data"), format!("--mount src={volume},dst=/data")].iter().cycle().take(3) {
         ensure!(run(&format!("run --rm {mount} busybox ls /data"))? == "row");
     }
