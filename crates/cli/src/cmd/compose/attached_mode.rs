@@ -20,6 +20,25 @@ use tokio::sync::mpsc;
 /// Exit code after Ctrl-C, by shell convention (128 + SIGINT).
 const INTERRUPTED: i32 = 130;
 
+/// Ctrl-C and SIGTERM. They must be caught before the first container starts, or they would leave it running.
+pub(super) struct StopSignals {
+    interrupts: Signal,
+    terminations: Signal,
+}
+
+impl StopSignals {
+    pub(super) fn catch() -> std::io::Result<Self> {
+        Ok(Self { interrupts: signal(SignalKind::interrupt())?, terminations: signal(SignalKind::terminate())? })
+    }
+
+    pub(super) async fn next(&mut self) {
+        tokio::select! {
+            _ = self.interrupts.recv() => {}
+            _ = self.terminations.recv() => {}
+        }
+    }
+}
+
 /// What to do when a container exits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ContainerExitPolicy {
@@ -114,6 +133,7 @@ pub(super) async fn stream_logs_until_exit(
     context: &ProjectContext<'_>,
     containers: &[ProjectContainer],
     follow: &AttachedModeOptions,
+    signals: &mut StopSignals,
 ) -> CommandResult {
     let shown: Vec<&ProjectContainer> = containers.iter().filter(|one| follow.shown.contains(&one.id)).collect();
     let names: Vec<String> = shown.iter().map(|one| name_without_project(context.project_name(), one)).collect();
@@ -139,8 +159,6 @@ pub(super) async fn stream_logs_until_exit(
     let (sender, mut started) = mpsc::unbounded_channel();
     let events = watch_container_starts(context.client, context.project_name(), sender);
     tokio::pin!(events);
-    let mut interrupts = signal(SignalKind::interrupt())?;
-    let mut terminations = signal(SignalKind::terminate())?;
     let mut exit_code = None;
     loop {
         let (one, code) = tokio::select! {
@@ -157,8 +175,7 @@ pub(super) async fn stream_logs_until_exit(
                 started.close();
                 continue;
             }
-            _ = interrupts.recv() => return stop_gracefully(context, follow, &attached.present, &mut interrupts).await,
-            _ = terminations.recv() => return stop_gracefully(context, follow, &attached.present, &mut interrupts).await,
+            () = signals.next() => return stop_gracefully(context, follow.timeout, &attached.present, signals).await,
         };
         println!("{} exited with code {code}", name_without_project(context.project_name(), &one));
         if follow.exit_code_from.as_ref().is_none_or(|key| *key == one.service) {
@@ -231,18 +248,18 @@ async fn fetch_service_exit_code(
     Ok(Some(context.client.inspect_container(&one.id).await?.state.exit_code))
 }
 
-async fn stop_gracefully(
+pub(super) async fn stop_gracefully(
     context: &ProjectContext<'_>,
-    follow: &AttachedModeOptions,
+    timeout: Option<i64>,
     present: &BTreeSet<String>,
-    interrupts: &mut Signal,
+    signals: &mut StopSignals,
 ) -> CommandResult {
     progress::print_message("Gracefully stopping... (press Ctrl+C again to force)");
     let all = observed_containers::list_project_containers(context.client, context.project_name()).await?;
     let ours: Vec<ProjectContainer> = all.into_iter().filter(|one| present.contains(&one.id)).collect();
     tokio::select! {
-        stopped = shutdown::stop_containers(context, &ours, follow.timeout) => stopped?,
-        _ = interrupts.recv() => {
+        stopped = shutdown::stop_containers(context, &ours, timeout) => stopped?,
+        () = signals.next() => {
             for one in ours.iter().filter(|one| one.is_running()) {
                 stop_and_remove::stop_container(context.client, &one.id, &one.name, Some(0)).await?;
             }

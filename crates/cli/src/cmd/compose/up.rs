@@ -3,7 +3,7 @@
 use super::observed_containers::ProjectContainer;
 use super::reconcile::{ReconcileOptions, reconcile_project};
 use super::start_order::{list_service_containers, start_services};
-use super::{ProjectContext, attached_mode, container_plan, progress, wait_conditions, watch};
+use super::{ProjectContext, attached_mode, container_plan, progress, stop_and_remove, wait_conditions, watch};
 use crate::CommandResult;
 use crate::flags::compose::{ComposeCreateFlags, ContainerCreationFlags, ScaleFlags, StartFlags, UpFlags};
 use anyhow::anyhow;
@@ -34,12 +34,22 @@ pub(super) async fn bring_up_project(context: &ProjectContext<'_>, flags: UpFlag
     if flags.no_start || context.is_dry_run() {
         return Ok(());
     }
-    start_services(context, &chosen, !flags.no_deps).await?;
-    if flags.wait {
-        return wait_for_services(context, &chosen, flags.wait_timeout).await;
+    if flags.wait || flags.detach {
+        start_services(context, &chosen, !flags.no_deps).await?;
+        return if flags.wait { wait_for_services(context, &chosen, flags.wait_timeout).await } else { Ok(()) };
     }
-    if flags.detach {
-        return Ok(());
+    let mut signals = attached_mode::StopSignals::catch()?;
+    tokio::select! {
+        started = start_services(context, &chosen, !flags.no_deps) => started?,
+        () = signals.next() => {
+            let containers = list_service_containers(context, &chosen).await?;
+            // The daemon may be starting these, and then stops them afterwards.
+            for one in containers.iter().filter(|one| !one.is_running()) {
+                stop_and_remove::stop_container(context.client, &one.id, &one.name, flags.timeout).await?;
+            }
+            let ids = containers.into_iter().map(|one| one.id).collect();
+            return attached_mode::stop_gracefully(context, flags.timeout, &ids, &mut signals).await;
+        }
     }
     progress::end_live_display();
     let containers = list_service_containers(context, &chosen).await?;
@@ -65,11 +75,11 @@ pub(super) async fn bring_up_project(context: &ProjectContext<'_>, flags: UpFlag
         timeout: flags.timeout,
     };
     if !flags.watch {
-        return attached_mode::stream_logs_until_exit(context, &containers, &follow).await;
+        return attached_mode::stream_logs_until_exit(context, &containers, &follow, &mut signals).await;
     }
     let rules = watch::WatchOptions { services: flags.services, quiet: flags.making.quiet_build, prune: true };
     tokio::select! {
-        ended = attached_mode::stream_logs_until_exit(context, &containers, &follow) => ended,
+        ended = attached_mode::stream_logs_until_exit(context, &containers, &follow, &mut signals) => ended,
         ended = watch::watch_loop(context, &rules) => ended,
     }
 }
