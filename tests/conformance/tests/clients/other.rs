@@ -57,6 +57,8 @@ fn compose_v1(host: &mut Host) -> Result<()> {
     compose(&["stop"])?;
     compose(&["start"])?;
     compose(&["down", "--volumes", "-t", "5"])?;
+    // Compose gave the replacement its anonymous volume by name, so that one stays.
+    host.ok(&["volume", "rm", &host.ok(&["volume", "ls", "-q"])?])?;
     project.nothing_is_left()
 }
 
