@@ -3,6 +3,7 @@
 //! No function reads beyond its frame, so a stream can go on in another format. A buffering codec would not allow that.
 
 pub mod blocking;
+pub mod fallback;
 
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
