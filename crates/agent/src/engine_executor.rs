@@ -36,6 +36,7 @@ use skep_model::task::{Task, TaskContainerStatus};
 use skep_model::volume_mounts::SlotVolumeMounts;
 use skep_model::{Error, ErrorKind, Result};
 use skep_netd::client::NetdClient;
+use skep_netd::link::keys::LinkKeys;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -55,6 +56,7 @@ pub struct EngineExecutor {
     /// node. A standalone container is listed under the id of its network attachment.
     dns_entries: watch::Sender<BTreeSet<String>>,
     images: TaskImageFetcher,
+    link_keys: Option<Arc<LinkKeys>>,
     proxy: ProxySupervisor,
     /// Creating and starting have a queue each, so that the first tasks run before the last are created.
     creations: StartLimit,
@@ -74,6 +76,7 @@ impl EngineExecutor {
             node,
             created: Mutex::default(),
             dns_entries,
+            link_keys: None,
             images,
             proxy,
             creations: StartLimit::for_this_machine(delay.clone()),
@@ -100,6 +103,13 @@ impl EngineExecutor {
         let standbys = StandbyHost::new(self.engine.clone(), Arc::clone(&sharing), self.node.clone());
         self.images.sharing = Some(sharing);
         (Self { description: Some(description), ..self }, standbys)
+    }
+
+    /// Lets the assignments rotate the keys of the link to other nodes.
+    #[must_use]
+    pub fn with_link_keys(mut self, keys: Arc<LinkKeys>) -> Self {
+        self.link_keys = Some(keys);
+        self
     }
 
     /// Finds the task's container, even if it has been renamed.
@@ -344,6 +354,9 @@ impl Executor for EngineExecutor {
     }
 
     async fn apply_network_state(&self, state: &ClusterNetState) -> Result<()> {
+        if let Some((keys, link)) = self.link_keys.as_ref().zip(state.link.as_ref()) {
+            keys.follow(link).await;
+        }
         self.netd.set_cluster_state(state.clone()).await?;
         self.sync_swarm_networks_to_engine(state).await;
         self.dns_entries.send_replace(state.services.iter().map(|entry| entry.id.0.clone()).collect());

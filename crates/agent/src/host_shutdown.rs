@@ -1,6 +1,7 @@
 //! Coordinates stopping this node's tasks when the host shuts down. Each task is first removed from the load balancers
 //! and then stopped.
 
+use skep_model::address_records::TTL_S;
 use skep_model::task::Task;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,6 +13,8 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 /// How long a host shutdown waits for the load balancers to drain this node's tasks. The limit is needed because no
 /// manager responds when the whole swarm goes down at once.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time that the leader gets to remove the node's addresses from DNS.
+const DNS_UPDATE_TIME: Duration = Duration::from_secs(5);
 
 /// Handle for draining and stopping this node's tasks when the host shuts down. Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -20,6 +23,7 @@ pub struct HostShutdownHandle {
     draining: TaskTracker,
     stopping: TaskTracker,
     has_standby: Arc<AtomicBool>,
+    is_listed_in_dns: Arc<AtomicBool>,
 }
 
 /// One token for each phase of a host shutdown: draining and stopping. Each swarm task's control loop holds both
@@ -49,6 +53,15 @@ impl HostShutdownHandle {
     /// Whether a task that the shutdown has stopped belongs to a service with a standby.
     pub fn has_stopped_task_with_standby(&self) -> bool {
         self.has_standby.load(Ordering::SeqCst)
+    }
+
+    /// Returns for how long after the start of a shutdown clients may still find this node in DNS.
+    pub fn time_in_dns(&self) -> Option<Duration> {
+        self.is_listed_in_dns.load(Ordering::SeqCst).then(|| DNS_UPDATE_TIME + Duration::from_secs(TTL_S.into()))
+    }
+
+    pub(crate) fn set_listed_in_dns(&self, is_listed: bool) {
+        self.is_listed_in_dns.store(is_listed, Ordering::SeqCst);
     }
 
     pub(crate) fn record_stopped_task(&self, task: &Task) {

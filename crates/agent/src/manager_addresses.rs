@@ -3,8 +3,10 @@
 
 use rand::Rng;
 use rand::seq::IteratorRandom;
+use skep_model::node_link::is_public_address;
 use skep_proto::dispatcher::Manager;
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 /// The known manager addresses. Each address that has failed carries a sequence number, so that the one that failed
 /// longest ago can be found. Once filled, the list never becomes empty.
@@ -26,17 +28,23 @@ impl ManagerAddresses {
     }
 
     /// Replaces the list with the one sent by the managers, keeping the failure records of addresses that remain.
-    pub(crate) fn replace_all(&mut self, listed: &[Manager]) {
+    pub(crate) fn replace_all(&mut self, listed: &[Manager], in_use: &str) {
         let addresses = listed.iter().map(|manager| &manager.address).filter(|address| !address.is_empty());
         let mut next: BTreeMap<_, _> =
             addresses.map(|address| (address.clone(), self.0.get(address).copied().flatten())).collect();
         if !next.is_empty() {
-            // A node without IPv4 reaches managers that advertise only IPv4 at the address by which it has joined.
-            let is_ipv6 = |address: &String| address.starts_with('[');
-            if !next.keys().any(is_ipv6) {
-                self.0.retain(|address, failure| is_ipv6(address) && failure.is_none());
-                next.append(&mut self.0);
-            }
+            // Managers that advertise only IPv4, or their addresses behind NAT, may be reachable only at those by which
+            // this node has joined.
+            let kind =
+                |text: &String| text.parse().ok().map(|it: SocketAddr| (it.is_ipv6(), is_public_address(it.ip())));
+            let advertised: Vec<_> = next.keys().map(kind).collect();
+            self.0.retain(|address, failure| {
+                let is_far = kind(address).is_some_and(|(is_ipv6, is_public)| is_ipv6 || is_public);
+                let is_remote = address.parse().is_ok_and(|it: SocketAddr| !it.ip().is_loopback());
+                let may_be_needed = is_far && !advertised.contains(&kind(address));
+                (is_remote && address == in_use) || (may_be_needed && (failure.is_none() || listed.len() > 1))
+            });
+            next.append(&mut self.0);
             self.0 = next;
         }
     }
@@ -86,9 +94,9 @@ mod tests {
     #[test]
     fn the_list_of_the_managers_wins_unless_empty() {
         let mut managers = ManagerAddresses::new(["a".to_owned()]);
-        managers.replace_all(&[]);
+        managers.replace_all(&[], "");
         assert_eq!(managers.addresses(), ["a"]);
-        managers.replace_all(&[manager("b"), manager("c"), manager("")]);
+        managers.replace_all(&[manager("b"), manager("c"), manager("")], "");
         assert_eq!(managers.addresses(), ["b", "c"]);
     }
 
@@ -100,7 +108,16 @@ mod tests {
     #[test]
     fn a_working_ipv6_address_is_kept_among_managers_that_advertise_none() {
         let mut managers = ManagerAddresses::new(["[fd00::1]:2377".to_owned()]);
-        managers.replace_all(&[manager("10.0.0.1:2377")]);
+        managers.replace_all(&[manager("10.0.0.1:2377")], "");
         assert_eq!(managers.addresses(), ["10.0.0.1:2377", "[fd00::1]:2377"]);
+    }
+
+    #[test]
+    fn the_address_of_a_nat_is_kept_while_the_session_uses_it() {
+        let mut managers = ManagerAddresses::new(["10.9.0.1:2377".to_owned()]);
+        for (in_use, count) in [("10.9.0.1:2377", 2), ("172.31.0.1:2377", 1)] {
+            managers.replace_all(&[manager("172.31.0.1:2377")], in_use);
+            assert_eq!(managers.addresses().len(), count);
+        }
     }
 }

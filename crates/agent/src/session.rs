@@ -233,8 +233,8 @@ impl SessionLoop {
             send_heartbeats(client.clone(), session_id.clone(), period, self.contents.clone(), generation.clone());
         let heartbeats = AbortOnDropHandle::new(tokio::spawn(heartbeats.in_current_span()));
         self.view.send_modify(|view| (view.leader, view.sessions) = (address.to_owned(), view.sessions + 1));
-        self.apply_session_message(first).await?;
         self.managers.record_connection_result(address, true);
+        self.apply_session_message(first).await?;
         tracing::info!(manager = address, "session with the manager is up");
 
         let worker = self.worker.clone();
@@ -275,7 +275,7 @@ impl SessionLoop {
     async fn apply_session_message(&mut self, message: SessionMessage) -> Result<(), SessionEndReason> {
         let node: Option<Node> = if message.node.is_empty() { None } else { Some(codec::decode(&message.node)?) };
         let before = self.managers.addresses();
-        self.managers.replace_all(&message.managers);
+        self.managers.replace_all(&message.managers, &self.view.borrow().leader);
         let addresses = self.managers.addresses();
         if addresses != before
             && let Err(error) = self.db.put_manager_addresses(&addresses).await

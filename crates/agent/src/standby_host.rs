@@ -57,7 +57,9 @@ impl StandbyHost {
         mut relay: DuplexStream,
     ) -> Result<Box<dyn PeerConnection>> {
         let listener = &self.sharing.direct_listener;
-        let direct = listener.respond_to_connection_offer(&round.peer, &round.peer_address, &mut relay).await;
+        let direct = listener
+            .respond_to_connection_offer(&round.peer, (&round.peer_address, round.peer_link_address), &mut relay)
+            .await;
         Ok(direct_or_relay(direct.map_err(connection_error)?, relay))
     }
 

@@ -61,6 +61,7 @@ impl TaskSupervisor {
             self.shared.network.set_desired_state(network.clone());
         }
         self.shared.executor.set_proxy_table(&self.assigned.proxy);
+        self.shared.host_shutdown.set_listed_in_dns(self.assigned.proxy.is_listed_in_dns);
         self.shared.network.record_assigned_generation(self.assigned.generation());
         self.shared.contents.set_required_secrets_and_configs(&self.assigned.named);
         let dependencies = self.assigned.dependencies.clone();

@@ -99,6 +99,37 @@ wire! {
         failing: Vec<String>,
         tunnel_problems: Vec<crate::node::TunnelProblem>,
         host_findings: Vec<HostFinding>,
+        link: NodeLink,
+    }
+}
+
+wire! {
+    /// A node's end of the WireGuard link.
+    pub NodeLink {
+        /// `required`, `preferred` or `off`; empty from a node before 0.5.
+        encryption: String,
+        /// `kernel` or `user space`.
+        implementation: String,
+        peers: Vec<LinkPeer>,
+    }
+}
+
+wire! {
+    /// How a node sends to another.
+    pub LinkPeer {
+        hostname: String,
+        /// `direct`, `relayed`, `plain`, or `none` while no path responds.
+        path: String,
+        /// The endpoint, or the manager that relays.
+        via: String,
+        encrypted: bool,
+        /// Whether the link has not worked for several seconds.
+        failed: bool,
+        /// Whether plain VXLAN is known to pass. A linked pair tests that only before encryption is turned off.
+        plain_responds: bool,
+        round_trip_microseconds: Option<u64>,
+        #[serde(rename = "MTU")]
+        mtu: Option<u32>,
     }
 }
 

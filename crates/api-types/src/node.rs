@@ -32,6 +32,8 @@ wire! {
     pub TunnelProblem {
         peer_addr: String,
         blocks_traffic: bool,
+        #[serde(skip_serializing_if = "is_default")]
+        unencrypted: bool,
         description: String,
         remedy: String,
     }

@@ -1,8 +1,10 @@
 //! HTTPS certificates: which hosts need one, when it may be ordered, and what is wrong with it. The leader's jobs
-//! are in [`orders`].
+//! are in [`orders`]. [`address_records`] uses the same DNS providers to keep host names on the live nodes.
 
 mod acme_settings;
+pub mod address_records;
 pub mod details;
+mod dns;
 pub mod dns_provider;
 pub mod hosts;
 pub mod orders;

@@ -4,9 +4,10 @@
 //! certificate is refused only where that cannot stop a working service from being updated or deployed again.
 
 use crate::details::CertificateDetails;
-use crate::dns_provider::DnsProvider;
+use crate::dns_provider::{DnsProvider, ProviderApi};
 use crate::format_time;
 use skep_manager::ControlApi;
+use skep_model::address_records::requested_records;
 use skep_model::https_routing::DEFAULT_SECRET_LABEL;
 use skep_model::https_routing::HttpsRoute;
 use skep_model::route_labels::{AcmeChallenge, CertificateSource};
@@ -59,6 +60,13 @@ pub async fn check_service(
     // The write of the service reports a missing secret.
     for secret in providers.iter().filter_map(|name| find(spec, name)) {
         DnsProvider::from_secret(&secret)?;
+    }
+    for request in requested_records(&spec.labels) {
+        let secret = request.provider.as_ref().and_then(|name| find(spec, name));
+        let api = secret.map(|secret| DnsProvider::from_secret(&secret)).transpose()?.map(|provider| provider.api);
+        if request.provider.is_none() || matches!(api, Some(ProviderApi::Hook(_))) {
+            return Err(crate::address_records::no_provider_error().context(&request.host));
+        }
     }
     let mut warnings = Vec::new();
     for (name, hosts) in &certificates {

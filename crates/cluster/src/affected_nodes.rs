@@ -4,6 +4,7 @@
 use crate::node_assignments::{
     accepts_new_connections, container_aliases, has_dns_names, has_ingress_port, may_task_hold_addresses,
 };
+use crate::node_link::{encryption, usable_key};
 use crate::routes::references::is_auth_service;
 use crate::routes::table::has_https_routes;
 use crate::store::Store;
@@ -11,6 +12,7 @@ use crate::store_command::{Command, ObjectKey, ObjectKind};
 use skep_model::https_routing::SECRETS_PREFIX;
 use skep_model::id::{NetworkId, NodeId};
 use skep_model::node::{Node, NodeState, Role};
+use skep_model::node_link::Encryption;
 use skep_model::service::{ClusterNetwork, Service};
 use skep_model::task::Task;
 use std::collections::BTreeSet;
@@ -137,6 +139,7 @@ impl AffectedNodes {
             let attachments = old.into_iter().chain(new).flat_map(|node| node.container_attachments.values());
             self.networks.extend(attachments.map(|attachment| attachment.network.clone()));
         }
+        self.everyone |= encryption(after) != Encryption::Off && old.map(link_fields) != new.map(link_fields);
         if old.map(node_fields_seen_by_peers) == new.map(node_fields_seen_by_peers) {
             return;
         }
@@ -235,6 +238,14 @@ fn node_fields_seen_by_peers(node: &Node) -> impl PartialEq + use<'_> {
     let addresses = &node.description.addresses;
     let attachments = (&node.attachments, &node.attachments_ipv6);
     (&node.data_path_address, addresses, attachments, node.status.state == NodeState::Down, node.feature_level())
+}
+
+/// Returns the fields of a node from which the other nodes' links derive.
+fn link_fields(node: &Node) -> impl PartialEq + use<'_> {
+    let advertised = node.manager_status.as_ref().map(|status| &status.address);
+    let addresses = (&node.data_path_address, &node.status.address, advertised, &node.description.addresses);
+    let is_down = node.status.state == NodeState::Down;
+    (node.link_number, usable_key(node), &node.description.hostname, node.role, is_down, addresses)
 }
 
 /// Returns the fields of a task that are visible to other nodes.

@@ -17,6 +17,7 @@ pub mod job_records;
 mod job_runs;
 pub mod labels;
 pub mod node_assignments;
+pub mod node_link;
 pub mod node_status;
 pub mod operations;
 mod overlay_network;

@@ -2,11 +2,13 @@
 
 mod starting_tasks_dns;
 
+use crate::node_link::{derive_link_state, is_excluded};
 use crate::node_status::NODE_LEFT_MESSAGE;
 use crate::overlay_network::{IpFamily, is_overlay};
 use crate::store::{AddressOwner, Store};
 use ipnet::IpNet;
 use ring::hmac;
+use skep_model::address_records::requested_records;
 use skep_model::cluster::SecretBytes;
 use skep_model::feature_level::FeatureLevel;
 use skep_model::https_routing::ProxyRoutingTable;
@@ -17,6 +19,7 @@ use skep_model::network_state::{
     PeerEncryptionKeys, RemoteEndpoint, ServiceBackend, Subnet,
 };
 use skep_model::node::{ContainerNetworkAttachment, Node, NodeState};
+use skep_model::node_link::LinkState;
 use skep_model::secret::{Config, Secret};
 use skep_model::service::{ClusterNetwork, EndpointMode, PortConfig, PublishMode, PullCredentials, Service};
 use skep_model::task::{Task, TaskState};
@@ -68,6 +71,10 @@ pub fn derive_assignments(store: &Store, node: &NodeId) -> Assignments {
         assignments.proxy = crate::routes::table::build_proxy_table(store, node, |task| {
             task.status.state == TaskState::Running && !is_on_down_node(store, task) && accepts_new_connections(task)
         });
+        let mut routed = store.services().filter(|service| crate::routes::table::has_https_routes(service));
+        assignments.proxy.is_listed_in_dns = !assignments.proxy.sites.is_empty()
+            && !assignments.proxy.is_relay
+            && routed.any(|service| !requested_records(&service.spec.labels).is_empty());
     }
     assignments
 }
@@ -107,10 +114,13 @@ fn derive_network_state(store: &Store, node: &Node) -> ClusterNetState {
     };
     let services = networks.iter().filter(|network| !network.spec.ingress);
     let serving = nodes_with_ingress_tasks(store);
+    let holders: Vec<_> = networks.iter().map(|network| remote_holders(store, node, network, &serving)).collect();
+    let link = derive_link_state(store, node, holders.iter().flatten().map(|(node, _)| &***node));
     let mut state = ClusterNetState {
         generation: 0,
         data_path_address: data_path_address(node),
-        remotes: remote_endpoints(store, node, &networks, &serving),
+        remotes: remote_endpoints(store, &networks, holders, link.as_ref()),
+        link: link.map(Arc::new),
         load_balancer_addresses: own_addresses(&node.attachments),
         load_balancer_addresses_ipv6: own_addresses(&node.attachments_ipv6),
         node_addresses: routing_mesh_peer_addresses(store, node, &serving),
@@ -194,26 +204,38 @@ fn data_path_address(node: &Node) -> Option<IpAddr> {
     node.data_path_address.parse().ok()
 }
 
-/// Lists, for each of `networks`, the load balancer and task endpoints on all nodes except the node `own`.
+/// Lists the addresses of the load balancers and tasks on `network`, on all nodes except the node `own`.
 ///
 /// `serving` holds the nodes that run a task of a service with an ingress port. If `own` is not one of them, its list
 /// for the ingress network has only the load balancers of those nodes.
+fn remote_holders<'a>(
+    store: &'a Store,
+    own: &Node,
+    network: &ClusterNetwork,
+    serving: &BTreeSet<&NodeId>,
+) -> Vec<NodeWithAddresses<'a>> {
+    let mut holders = match network.spec.ingress && !serving.contains(&own.id) {
+        _ if is_excluded(store, own) => Vec::new(),
+        true => balancer_addresses_of_nodes(store, network, serving),
+        false => network_addresses_by_node(store, network),
+    };
+    holders.retain(|(node, _)| node.id != own.id && !is_excluded(store, node));
+    holders
+}
+
+/// Turns the [`remote_holders`] of each of `networks` into endpoints.
 fn remote_endpoints(
     store: &Store,
-    own: &Node,
     networks: &[Arc<ClusterNetwork>],
-    serving: &BTreeSet<&NodeId>,
+    holders: Vec<Vec<NodeWithAddresses<'_>>>,
+    link: Option<&LinkState>,
 ) -> BTreeMap<NetworkId, Vec<RemoteEndpoint>> {
-    let knows_all = serving.contains(&own.id);
+    let peers = link.iter().flat_map(|link| &link.peers);
+    let tunnels: BTreeMap<u16, IpAddr> = peers.map(|peer| (peer.number, peer.tunnel)).collect();
     let mut remotes: BTreeMap<NetworkId, Vec<RemoteEndpoint>> = BTreeMap::new();
-    for network in networks {
-        let holders = match network.spec.ingress && !knows_all {
-            true => balancer_addresses_of_nodes(store, network, serving),
-            false => network_addresses_by_node(store, network),
-        };
-        let others = holders.into_iter().filter(|(node, _)| node.id != own.id);
-        let endpoints = others.filter_map(|(node, addresses)| {
-            let tunnel = data_path_address(node)?;
+    for (network, holders) in networks.iter().zip(holders) {
+        let endpoints = holders.into_iter().filter_map(|(node, addresses)| {
+            let tunnel = tunnels.get(&node.link_number).copied().or_else(|| data_path_address(node))?;
             let first = *addresses.first()?;
             let responds_to_probes = responds_to_probes(store, node, network, first);
             Some(RemoteEndpoint { addresses, mac: mac_from_ip(first), tunnel, responds_to_probes })

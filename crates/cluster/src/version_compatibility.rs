@@ -11,6 +11,7 @@ use skep_model::cluster::Cluster;
 use skep_model::container::MountKind;
 use skep_model::feature_level::FeatureLevel;
 use skep_model::node::Node;
+use skep_model::node_link::Encryption;
 use skep_model::project_paths::{PathKind, labelled_paths};
 use skep_model::route_labels::setting_labels;
 use skep_model::service::Service;
@@ -143,6 +144,9 @@ pub(crate) fn set_level_required_by_swarm_settings(store: &Store, cluster: &mut 
     let mut all = Vec::new();
     if let Some(label) = crate::labels::proxy::first_proxy_setting(&cluster.spec.labels) {
         all.push((format!("the label {label}"), FeatureLevel::ROUTE_SETTINGS));
+    }
+    if cluster.encryption == Encryption::Required {
+        all.push(("required encryption".to_owned(), FeatureLevel::NODE_LINK));
     }
     for (label, _) in SWARM_BACKUP_FLAGS {
         let level = level_of_label(label);

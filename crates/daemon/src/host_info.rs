@@ -81,19 +81,26 @@ pub(crate) async fn follow_hostname(system: &watch::Sender<SystemInfo>) {
 pub(crate) async fn watch_node_description(
     mut system: watch::Receiver<SystemInfo>,
     engine: Engine,
+    mut link_key: watch::Receiver<Vec<u8>>,
 ) -> watch::Receiver<NodeDescription> {
-    let describe = async move |system: SystemInfo| build_node_description(system, &engine.volume_plugin_names()).await;
+    let describe = async move |system: SystemInfo, link_key: Vec<u8>| NodeDescription {
+        link_key,
+        ..build_node_description(system, &engine.volume_plugin_names()).await
+    };
     let first = system.borrow_and_update().clone();
-    let (sender, receiver) = watch::channel(describe(first).await);
+    let key = link_key.borrow_and_update().clone();
+    let (sender, receiver) = watch::channel(describe(first, key).await);
     tokio::spawn(async move {
         loop {
             tokio::select! {
                 () = sender.closed() => return,
                 Ok(()) = system.changed() => {}
+                Ok(()) = link_key.changed() => {}
                 () = tokio::time::sleep(DESCRIBE_PERIOD) => {}
             }
             let facts = system.borrow_and_update().clone();
-            let now = describe(facts).await;
+            let key = link_key.borrow_and_update().clone();
+            let now = describe(facts, key).await;
             sender.send_if_modified(|reported| std::mem::replace(reported, now) != *reported);
         }
     });

@@ -54,6 +54,7 @@ pub(crate) async fn stop_containers(engine: &Engine, roles: &SwarmMembership, fa
     facts.send_modify(|facts| facts.shutting_down = true);
     let stop = async {
         let tasks = roles.announce_host_shutdown().await.unwrap_or_default();
+        let leaves_dns = tasks.time_in_dns().map(tokio::time::sleep);
         tasks.drain_tasks().await;
         let standalone = engine
             .stop_for_host_shutdown(|info| info.plugin.is_empty() && !info.config.labels.contains_key(TASK_LABEL));
@@ -65,6 +66,10 @@ pub(crate) async fn stop_containers(engine: &Engine, roles: &SwarmMembership, fa
         let updated = engine.wait_for_standby_updates(tasks.has_stopped_task_with_standby());
         if tokio::time::timeout(STANDBY_WAIT_MAX, updated).await.is_err() {
             tracing::warn!("a standby of this node's volumes lacks the last writes, which a failover would lose");
+        }
+        if let Some(leaves_dns) = leaves_dns {
+            tracing::info!("passing requests on until this node's DNS records have expired");
+            leaves_dns.await;
         }
     };
     tokio::select! {

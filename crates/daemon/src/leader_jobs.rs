@@ -13,6 +13,7 @@ use skep_identity::Identity;
 use skep_manager::control::autoscaling::active_policy;
 use skep_manager::volumes::MarkVolumeStaleRequest;
 use skep_manager::{ControlApi, backup_plan, parse_tag_poll_interval, service_https_routes};
+use skep_model::address_records::{self, requested_records};
 use skep_model::id::{NodeId, ServiceId};
 use skep_model::service::Service;
 use skep_replication::standbys;
@@ -28,6 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum LeaderJob {
+    AddressRecords,
     Alerts,
     Autoscaling,
     PeerCertificate,
@@ -133,6 +135,7 @@ fn jobs_for_service(service: &Service) -> Vec<LeaderJob> {
     if !routes.is_empty() {
         jobs.push(LeaderJob::RequestWatches);
         jobs.push(LeaderJob::PeerCertificate);
+        jobs.extend(requested_records(labels).first().map(|_| LeaderJob::AddressRecords));
     }
     jobs.extend(active_policy(service).map(|_| LeaderJob::Autoscaling));
     jobs.extend(parse_tag_poll_interval(labels).ok().flatten().map(|_| LeaderJob::Tag(id())));
@@ -143,6 +146,7 @@ fn jobs_for_service(service: &Service) -> Vec<LeaderJob> {
 /// Returns the keys under which a job's failures are recorded on its service.
 fn status_keys_for_job_errors(job: &LeaderJob) -> Vec<String> {
     match job {
+        LeaderJob::AddressRecords => vec![address_records::TOPIC.into()],
         LeaderJob::Tag(_) => vec![followed_tags::TOPIC.into()],
         LeaderJob::Backups(_) => skep_backup::TOPICS.map(str::to_owned).into(),
         LeaderJob::Alerts
@@ -178,6 +182,7 @@ async fn run_job_in_span(context: Arc<JobContext>, job: LeaderJob) {
 async fn run_job(context: &JobContext, job: LeaderJob) {
     let JobContext { engine, control, identity, backups, certificates } = context;
     match job {
+        LeaderJob::AddressRecords => Box::pin(skep_certificates::address_records::run(control)).await,
         LeaderJob::Alerts => Box::pin(skep_alerts::notifications::run(control)).await,
         LeaderJob::Autoscaling => Box::pin(skep_autoscaling::run(control)).await,
         LeaderJob::PeerCertificate => Box::pin(orders::ensure_proxy_peer_certificate(certificates)).await,

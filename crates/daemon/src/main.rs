@@ -39,6 +39,7 @@ mod watchdog;
 use anyhow::{Context, Result};
 use clap::{Arg, Command};
 use skep_engine::container::THAW_WATCHDOG_ROLE;
+use skep_netd::link::user_space;
 use skep_netd::{LoadBalancerSetting, NetdConfig};
 use startup::DaemonRunMode;
 use std::ffi::OsString;
@@ -57,6 +58,7 @@ fn main() -> ExitCode {
         Some("shim") => run_shim(&args[2..]),
         Some(THAW_WATCHDOG_ROLE) => print_error_and_get_exit_code(run_thaw_watchdog(&args[2..])),
         Some("netd") => print_error_and_get_exit_code(run_netd(args[2..].to_vec())),
+        Some(user_space::ROLE) => print_error_and_get_exit_code(run_wireguard(&args[2..])),
         Some("proxy") => print_error_and_get_exit_code(run_proxy(args[2..].to_vec())),
         Some("lease") => print_error_and_get_exit_code(run_lease_process(args[2..].to_vec())),
         Some("daemon") => print_error_and_get_exit_code(run_daemon(args[2..].to_vec(), DaemonRunMode::Serve)),
@@ -112,7 +114,16 @@ fn run_netd(args: Vec<OsString>) -> Result<()> {
         config::parse_log_format(text("log-format"))?,
     );
     let balancer: LoadBalancerSetting = text("balancer").parse()?;
-    Ok(skep_netd::main(NetdConfig { socket: path("socket"), state: path("state"), balancer })?)
+    let swarm_directory = std::env::var_os(netd_process::SWARM_DIRECTORY_VARIABLE).unwrap_or_default().into();
+    Ok(skep_netd::main(NetdConfig { socket: path("socket"), state: path("state"), swarm_directory, balancer })?)
+}
+
+fn run_wireguard(args: &[OsString]) -> Result<()> {
+    abort_on_panic();
+    match args {
+        [socket] if Path::new(socket).extension().is_some() => Ok(user_space::run_process(Path::new(socket))?),
+        _ => anyhow::bail!("usage: skep {} FILE.sock; started by skep netd", user_space::ROLE),
+    }
 }
 
 fn run_proxy(args: Vec<OsString>) -> Result<()> {

@@ -34,6 +34,7 @@ use skep_model::id::NodeId;
 use skep_model::node::Role;
 use skep_model::{Error, ErrorKind, Result};
 use skep_netd::client::NetdClient;
+use skep_netd::link::keys::LinkKeys;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -408,7 +409,10 @@ impl MembershipController {
             // Tasks that need the network try to create it again.
             tracing::warn!(%error, "cannot create the gateway network");
         }
-        let description = host_info::watch_node_description(self.deps.system.clone(), self.deps.engine.clone()).await;
+        let link_keys = LinkKeys::open(self.deps.store.directory()).await;
+        let system = self.deps.system.clone();
+        let description =
+            host_info::watch_node_description(system, self.deps.engine.clone(), link_keys.watch_public_key()).await;
         let (executor, standbys) = self.build_task_executor(identity.node_id()).with_swarm_membership(
             identity.clone(),
             settings.bind_address().ip(),
@@ -426,7 +430,7 @@ impl MembershipController {
             data_path_address: settings.data_path_addr.clone(),
             lease: Some(self.deps.lease.clone()),
             session_runtime: self.deps.session_runtime.clone(),
-            executor: Arc::new(executor),
+            executor: Arc::new(executor.with_link_keys(link_keys)),
             task_api: Arc::new(TunneledApiRequestHandler(self.build_restricted_node_api(standbys))),
         })
         .await;

@@ -22,6 +22,8 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+/// Tells netd where the keys of the link between the nodes are.
+pub(crate) const SWARM_DIRECTORY_VARIABLE: &str = "SKEP_SWARM_DIRECTORY";
 /// Time within which the network daemon (netd) must respond after starting. It is long because netd inspects all
 /// containers first.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -46,6 +48,7 @@ const STABLE_AFTER: Duration = Duration::from_secs(30);
 pub(crate) struct NetdCommand {
     program: PathBuf,
     directory: PathBuf,
+    swarm_directory: PathBuf,
     log_level: String,
     log_format: LogFormat,
     balancer: LoadBalancerSetting,
@@ -84,6 +87,7 @@ impl NetdCommand {
         Self {
             program,
             directory: config.exec_root.join("netd"),
+            swarm_directory: config.data_root.join("swarm"),
             log_level: config.log_level.to_string().to_lowercase(),
             log_format: config.log_format,
             balancer: config.balancer,
@@ -149,6 +153,8 @@ impl NetdCommand {
             .arg("--state")
             .arg(self.directory.join("state.mpk"))
             .args(["--balancer", self.balancer.as_str()])
+            // No option, because the program on disk may have been replaced by a version that would refuse it.
+            .env(SWARM_DIRECTORY_VARIABLE, &self.swarm_directory)
             // An earlier netd that never responded may still hold the lock.
             .stdin(self.try_acquire_lock_file()?.map_or_else(Stdio::null, Stdio::from))
             .process_group(0)
@@ -414,6 +420,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let command = NetdCommand {
             program: PathBuf::new(),
+            swarm_directory: PathBuf::new(),
             directory: directory.path().to_owned(),
             log_level: String::new(),
             log_format: LogFormat::Text,

@@ -267,7 +267,7 @@ async fn keep_renewing(process: Shared, id: String) {
         let identity = process.borrow().identity();
         let terms = process.borrow().leases.witnessed.get(&id).map(|lease| lease.terms.clone());
         let Some((identity, terms)) = identity.zip(terms) else { return };
-        let holder = Holder { node: &terms.holder, address: &terms.address };
+        let holder = Holder { node: &terms.holder, address: &terms.address, link_address: terms.link_address };
         let may_grant = |_| async {
             process.borrow_mut().leases.witnessed.get_mut(&id).is_some_and(|lease| lease.try_grant(now()))
         };

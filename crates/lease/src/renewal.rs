@@ -3,12 +3,13 @@
 
 use crate::messages::{read_message, write_message};
 use serde::{Deserialize, Serialize};
+use skep_framing::fallback::connect_with_fallback;
 use skep_identity::Identity;
 use skep_identity::node_connection::connect_to_node;
 use skep_model::id::NodeId;
 use skep_model::lease::LEASE_PORT;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -36,6 +37,7 @@ pub enum Grantor {
 pub struct Holder<'a> {
     pub node: &'a NodeId,
     pub address: &'a str,
+    pub link_address: Option<IpAddr>,
 }
 
 /// Renews the lease `id`, if `may_grant` says so after the challenge has arrived. Returns the challenge, or `None` if
@@ -49,8 +51,9 @@ pub async fn renew<F: Future<Output = bool>>(
     (id, grantor): (&str, Grantor),
     may_grant: impl FnOnce(Challenge) -> F,
 ) -> io::Result<Option<Challenge>> {
-    let address = SocketAddr::new(holder.address.parse().map_err(io::Error::other)?, LEASE_PORT);
-    renew_through(connect_to_node(identity, holder.node, address), (id, grantor), may_grant).await
+    let address = holder.address.parse().map_err(io::Error::other)?;
+    let connect = |address| connect_to_node(identity, holder.node, SocketAddr::new(address, LEASE_PORT));
+    renew_through(connect_with_fallback(address, holder.link_address, connect), (id, grantor), may_grant).await
 }
 
 /// Like [`renew`], over the connection that `connect` opens.

@@ -14,6 +14,7 @@ use skep_model::Result;
 use skep_model::cluster::{Cluster, ClusterSpec, RootCa};
 use skep_model::id::{ClusterId, NodeId};
 use skep_model::node::{ManagerStatus, Node, NodeCertificate, NodeSpec, NodeStatus, Role};
+use skep_model::node_link::Encryption;
 use skep_model::stored::UnknownFields;
 use skep_os::now;
 use zeroize::Zeroizing;
@@ -47,6 +48,7 @@ impl NewSwarmCredentials {
             default_address_pools: init.default_address_pools.clone(),
             subnet_size: init.subnet_size,
             data_path_port: init.data_path_port,
+            encryption: Encryption::from_labels(&init.spec.labels)?.unwrap_or(Encryption::Preferred),
             ..Cluster::default()
         };
         let node_id = NodeId(RandomIdSource.next_object_id());

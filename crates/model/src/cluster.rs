@@ -8,6 +8,7 @@ use crate::backup_status::SwarmBackupStatus;
 use crate::bind_mounts::BindMountHomes;
 use crate::feature_level::FeatureLevel;
 use crate::id::{ClusterId, NodeId};
+use crate::node_link::Encryption;
 use crate::stored::{Stored, UnknownFields};
 use crate::time::Timestamp;
 use ipnet::IpNet;
@@ -225,5 +226,8 @@ pub struct Cluster {
     /// its directories.
     #[stored(sparse)]
     pub bind_mount_homes: BTreeMap<String, BindMountHomes>,
+    /// Kept outside the spec, so that a client that replaces the labels does not turn it off.
+    #[stored(sparse)]
+    pub encryption: Encryption,
     pub unknown: UnknownFields,
 }

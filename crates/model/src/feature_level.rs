@@ -55,6 +55,8 @@ impl FeatureLevel {
     pub const STACK_VARIABLES: Self = Self(0, 5);
     /// Nodes publish ports on their loopback addresses, and report the ports that other programs use.
     pub const LOOPBACK_PORTS: Self = Self(0, 5);
+    /// Nodes have a WireGuard link between them.
+    pub const NODE_LINK: Self = Self(0, 5);
     /// The oldest skep version whose nodes can be in the same swarm as this binary.
     pub const OLDEST_PEER: Self = Self::FIRST;
 

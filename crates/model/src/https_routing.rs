@@ -35,6 +35,8 @@ pub const ACCOUNT_SECRET: &str = "skep.https-account";
 /// challenge.
 pub const THUMBPRINT_LABEL: &str = "skep.acme-thumbprint";
 pub const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
+/// Where a proxy that serves clients responds with `ok`.
+pub const HEALTH_PATH: &str = "/.well-known/skep/health";
 pub const HTTP_PORT: u16 = 80;
 pub const HTTPS_PORT: u16 = 443;
 
@@ -175,6 +177,9 @@ pub struct ProxyRoutingTable {
     pub fronts: Vec<IpNet>,
     /// Whether this is not an ingress node, so that its proxy only passes other proxies' requests to its tasks.
     pub is_relay: bool,
+    /// Whether DNS records follow this node, so that clients need time to leave it before a shutdown.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_listed_in_dns: bool,
 }
 
 /// A route and the tasks that serve its requests.
@@ -212,6 +217,9 @@ pub struct RouteBackend {
     /// The address to which the proxy forwards requests. For a task on this node, the agent fills in its container's
     /// address. For any other task, it is the address of the task's node.
     pub address: Option<IpAddr>,
+    /// A second address of the task's node. One of the two is inside the link between the nodes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fallback_address: Option<IpAddr>,
     /// PID of the local container's main process, filled in by the agent. `address` is valid only while this process
     /// lives.
     pub pid: u32,

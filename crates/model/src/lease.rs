@@ -7,6 +7,7 @@
 use crate::id::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::time::Duration;
 
 /// TCP port on which a node listens while it holds a lease.
@@ -38,6 +39,9 @@ pub struct WitnessTerms {
     pub holder: NodeId,
     /// The holder's IP address.
     pub address: String,
+    /// The holder's address inside the link between the nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub link_address: Option<IpAddr>,
     /// Whether the witness must not renew the lease.
     pub is_fenced: bool,
 }

@@ -8,6 +8,7 @@ extern crate self as skep_model;
 
 pub mod access;
 pub mod access_log;
+pub mod address_records;
 pub mod alerts;
 pub mod autoscaling;
 pub mod backup_status;
@@ -32,6 +33,7 @@ pub mod network;
 pub mod network_state;
 pub mod node;
 pub mod node_images_and_volumes;
+pub mod node_link;
 pub mod operation;
 pub mod packet_path_trace;
 pub mod project_paths;

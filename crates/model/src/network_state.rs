@@ -8,12 +8,14 @@
 use crate::cluster::SecretBytes;
 use crate::id::{ContainerId, EndpointId, NetworkId, ServiceId, TaskId};
 use crate::network::{PortAndProtocol, Protocol};
+use crate::node_link::{LinkState, LinkStatus};
 use crate::stored::deserialize_known_items;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 pub mod bridge_names;
 pub mod closed_ports;
@@ -347,6 +349,9 @@ pub struct ClusterNetState {
     /// Encryption keys for the traffic with each node that shares an encrypted network with this one. The map is keyed
     /// by that node's tunnel address, and each list is ordered oldest first.
     pub keys: PeerEncryptionKeys,
+    /// `None` if this node does not encrypt.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub link: Option<Arc<LinkState>>,
 }
 
 /// The network state that the local engine requires.
@@ -383,6 +388,7 @@ pub struct NetdStatus {
     /// kernel's state.
     pub host_findings: Vec<HostNetworkConflict>,
     pub peers: peer_health::PeerHealth,
+    pub link: LinkStatus,
     /// The ports of the routing mesh that another program or a container uses on this node.
     pub taken_ports: Vec<PortAndProtocol>,
 }

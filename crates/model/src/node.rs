@@ -4,6 +4,7 @@ use crate::cluster::ObjectMeta;
 use crate::error::Error;
 use crate::feature_level::FeatureLevel;
 use crate::id::{AttachmentId, NetworkId, NodeId};
+use crate::node_link::{DIRECT_BLOCK, InnerAddresses};
 use crate::stored::{Stored, UnknownFields};
 use crate::time::Timestamp;
 use crate::volume::{VolumeCopy, VolumeMove};
@@ -110,6 +111,9 @@ pub struct NodeDescription {
     /// How full the data root is: 0 with room, 1 if nearly full, 2 if full. New tasks prefer nodes with a lower level.
     #[stored(sparse)]
     pub disk_pressure: u8,
+    /// The public key of the node's WireGuard link; empty if it has none.
+    #[stored(sparse)]
+    pub link_key: Vec<u8>,
     pub engine_labels: BTreeMap<String, String>,
     /// Plugins as (type, name) pairs, e.g. `("Volume", "local")`.
     pub plugins: Vec<(String, String)>,
@@ -167,6 +171,9 @@ pub struct TunnelProblem {
     /// A sentence that names both nodes and the likely cause.
     pub description: String,
     pub remedy: String,
+    /// Whether the problem is only that the traffic is not encrypted.
+    #[stored(sparse)]
+    pub is_unencrypted: bool,
     pub unknown: UnknownFields,
 }
 
@@ -239,10 +246,19 @@ pub struct Node {
     /// What the node last reported about its tunnels to other nodes.
     #[stored(sparse)]
     pub tunnel_problems: Vec<TunnelProblem>,
+    /// The number from which the node's addresses inside the link derive; 0 until the swarm encrypts.
+    #[stored(sparse)]
+    pub link_number: u16,
     pub unknown: UnknownFields,
 }
 
 impl Node {
+    /// Whether other nodes mean this one when they report a problem with `address`.
+    pub fn has_tunnel_address(&self, address: &str) -> bool {
+        let inner = address.parse().ok().and_then(InnerAddresses::split);
+        self.data_path_address == address || inner == Some((DIRECT_BLOCK, self.link_number))
+    }
+
     /// Returns the tunnel problems that the node last reported. Returns none if the node is not READY or its version
     /// does not probe tunnels, because the report may then be outdated.
     pub fn current_tunnel_problems(&self) -> &[TunnelProblem] {

@@ -8,6 +8,7 @@ use crate::time::Timestamp;
 use crate::volume::VolumeCopy;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 /// TCP port on which a node listens while it sends an image or the changes of a volume.
 pub const IMAGE_PORT: u16 = 7946;
@@ -169,6 +170,9 @@ pub struct FindImageSourceResponse {
     /// The node to fetch from. Empty means the image should be pulled from its registry.
     pub node: NodeId,
     pub address: String,
+    /// The node's address inside the link between the nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub link_address: Option<IpAddr>,
     pub image_id: String,
     /// Whether a manager node has this image under the requested name, which makes the image trusted. This is required
     /// if the request named only a tag, because the receiver then has no digest to verify.

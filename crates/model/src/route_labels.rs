@@ -19,6 +19,7 @@ pub const DNS: &str = "dns";
 pub const ERROR_PAGE: &str = "error-page";
 pub const FORWARD_AUTH: &str = "forward-auth";
 pub const PLAIN: &str = "plain";
+pub const RECORDS: &str = "records";
 pub const SECRET: &str = "secret";
 
 /// The settings that say where a host's certificate comes from.

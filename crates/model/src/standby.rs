@@ -180,7 +180,13 @@ impl Standby {
     /// Returns the terms on which the standby's node renews the lease. `address` is that of the primary node.
     pub fn witness_terms(&self, address: &str) -> WitnessTerms {
         let is_fenced = !self.may_renew_lease();
-        WitnessTerms { epoch: self.epoch, holder: self.primary.clone(), address: address.to_owned(), is_fenced }
+        WitnessTerms {
+            epoch: self.epoch,
+            holder: self.primary.clone(),
+            address: address.to_owned(),
+            link_address: None,
+            is_fenced,
+        }
     }
 
     /// Returns the age of the last snapshot, if there is one.

@@ -1,7 +1,9 @@
 //! Explains what a node's probes have found: which two nodes are affected, the likely cause, and what to do.
 
-use crate::network_state::peer_health::{PeerProblem, PeerProblemKind};
+use crate::feature_level::FeatureLevel;
+use crate::network_state::peer_health::{LinkFault, PeerProblem, PeerProblemKind};
 use crate::node::{Node, NodeState, TunnelProblem};
+use crate::node_link::{InnerAddresses, LINK_PORT, is_public_address};
 use crate::stored::UnknownFields;
 use std::net::IpAddr;
 
@@ -9,6 +11,7 @@ use std::net::IpAddr;
 const NETWORKS_NAMED_MAX: usize = 3;
 /// Maximum length of a network's name in a description. The name comes from the reporting node.
 const NETWORK_NAME_LENGTH_MAX: usize = 64;
+const REASON_LENGTH_MAX: usize = 200;
 
 /// The node at one end of an overlay tunnel, as needed to describe a tunnel problem: its display name and, if
 /// available, its node object. On a worker node the object is not available, since it knows only its own name and the
@@ -32,8 +35,8 @@ impl<'a> TunnelEndpointNode<'a> {
     /// not down, because a host that has rejoined the swarm is listed twice.
     pub fn from_address(address: IpAddr, nodes: impl Iterator<Item = &'a Node>) -> Self {
         let address = address.to_string();
-        let candidates = nodes.filter(|node| node.data_path_address == address);
-        let node = candidates.min_by_key(|node| node.status.state == NodeState::Down);
+        let candidates = nodes.filter(|node| node.has_tunnel_address(&address));
+        let node = candidates.min_by_key(|node| (node.status.state == NodeState::Down, node.link_number));
         node.map_or_else(|| Self::from_name(&address), Self::from_node)
     }
 
@@ -53,22 +56,75 @@ pub fn explain_peer_problem(
     own: &TunnelEndpointNode<'_>,
     peer: &TunnelEndpointNode<'_>,
 ) -> TunnelProblem {
-    let blocks_traffic = problem.kind != PeerProblemKind::Mtu;
-    let verb = if blocks_traffic { "reach" } else { "send full-size packets to" };
-    let (cause, remedy) = if blocks_traffic {
-        diagnose_unresponsive_peer(problem, own, peer)
-    } else {
-        diagnose_tunnel_mtu_problem(problem, own, peer)
+    let is_unencrypted = problem.kind == PeerProblemKind::Unencrypted;
+    let blocks_traffic = problem.kind != PeerProblemKind::Mtu && !is_unencrypted;
+    let verb = match problem.kind {
+        PeerProblemKind::Unreachable | PeerProblemKind::OneWay => "reach",
+        PeerProblemKind::Mtu => "send full-size packets to",
+        PeerProblemKind::Unencrypted => "encrypt its traffic to",
     };
-    let description =
-        format!("{} cannot {verb} {} on {}: {cause}", own.name, peer.name, list_networks(&problem.networks));
+    let (cause, remedy) = match &problem.link_fault {
+        Some(fault) => diagnose_link(fault, problem, own, peer),
+        None if blocks_traffic => diagnose_unresponsive_peer(problem, own, peer),
+        None => diagnose_tunnel_mtu_problem(problem, own, peer),
+    };
+    let networks = match problem.networks.is_empty() {
+        true => String::new(),
+        false => format!(" on {}", list_networks(&problem.networks)),
+    };
+    let description = format!("{} cannot {verb} {}{networks}: {cause}", own.name, peer.name);
     TunnelProblem {
         peer_address: problem.peer.to_string(),
         blocks_traffic,
         description,
         remedy,
+        is_unencrypted,
         unknown: UnknownFields::NONE,
     }
+}
+
+fn diagnose_link(
+    fault: &LinkFault,
+    problem: &PeerProblem,
+    own: &TunnelEndpointNode<'_>,
+    peer: &TunnelEndpointNode<'_>,
+) -> (String, String) {
+    let peer_name = &peer.name;
+    let is_required = match fault {
+        LinkFault::Silent { is_required } => *is_required,
+        LinkFault::NoDevice(reason) => {
+            let reason: String = reason.chars().filter(|one| !one.is_control()).take(REASON_LENGTH_MAX).collect();
+            let remedy =
+                format!("give {} the module wireguard or /dev/net/tun, and keep {LINK_PORT}/udp free", own.name);
+            return (format!("WireGuard does not start: {reason}"), remedy);
+        }
+        LinkFault::NoMember if peer.node.is_some_and(|node| node.feature_level() >= Some(FeatureLevel::NODE_LINK)) => {
+            let cause = format!("{peer_name} has no key, or its own network uses {}", InnerAddresses::Ipv4.range());
+            return (cause, format!("see the log and the routes of {peer_name}"));
+        }
+        LinkFault::NoMember => {
+            return (format!("it needs skep {}", FeatureLevel::NODE_LINK), format!("upgrade {peer_name}"));
+        }
+    };
+    let cause = match problem.kind {
+        PeerProblemKind::Unencrypted => format!("nothing passes on {LINK_PORT}/udp, so they use plain VXLAN"),
+        _ if problem.other_networks_work => format!("it must be encrypted, and neither {LINK_PORT}/udp nor ESP passes"),
+        _ if is_required => format!("encryption is required, and nothing passes on {LINK_PORT}/udp"),
+        _ => format!("nothing passes on {LINK_PORT}/udp or {}/udp; unless it is down, UDP is blocked", problem.port),
+    };
+    let mut remedy =
+        format!("allow {LINK_PORT}/udp between {} and {peer_name}, also in the provider's firewall", own.name);
+    let is_public = |address: &String| address.parse().is_ok_and(is_public_address);
+    for (manager, other) in [own.node.zip(peer.node), peer.node.zip(own.node)].into_iter().flatten() {
+        if manager.manager_status.is_some()
+            && !is_public(&manager.data_path_address)
+            && is_public(&other.status.address)
+        {
+            let name = &manager.description.hostname;
+            remedy += &format!("; if {name} is behind NAT, run there: skep swarm address --advertise-addr PUBLIC");
+        }
+    }
+    (cause, remedy)
 }
 
 fn diagnose_unresponsive_peer(
@@ -130,7 +186,7 @@ fn diagnose_unresponsive_peer(
         PeerProblemKind::OneWay => {
             (format!("packets arrive only from {peer_name}, so {port} is probably closed towards it"), open_port)
         }
-        PeerProblemKind::Unreachable | PeerProblemKind::Mtu => {
+        PeerProblemKind::Unreachable | PeerProblemKind::Mtu | PeerProblemKind::Unencrypted => {
             (format!("nothing arrives from it; unless it is down, {port} is probably closed"), open_port)
         }
     }
@@ -180,6 +236,7 @@ mod tests {
         node.description.addresses.insert(peer);
         node.status.address = seen_as.into();
         let mut problem = PeerProblem {
+            link_fault: None,
             peer,
             kind: PeerProblemKind::Unreachable,
             networks: vec!["back".into()],

@@ -7,6 +7,7 @@ use crate::id::NodeId;
 use crate::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 /// Volumes by name, each with the creation time that identifies its copy.
 pub type VolumeCopies = BTreeMap<String, Timestamp>;
@@ -58,6 +59,9 @@ pub struct RoundRequest {
     /// The other node of the mirror.
     pub peer: NodeId,
     pub peer_address: String,
+    /// The other node's address inside the link between the nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peer_link_address: Option<IpAddr>,
 }
 
 /// The state of a mirror on the node that keeps it.

@@ -31,9 +31,13 @@ pub mod incremental_update;
 mod ingress_targets;
 pub mod mesh_tunnel;
 mod overlay_namespace;
+mod tunnel_settings;
+
+pub use tunnel_settings::UnderlayLink;
+pub(crate) use tunnel_settings::tunnel_mtu;
+use tunnel_settings::{tunnel_link_config, tunnel_source};
 
 const BRIDGE_MTU: u32 = 1500;
-const OVERLAY_MTU: u32 = 1450;
 /// The bridge's name in an overlay's namespace.
 pub const OVERLAY_BRIDGE: &str = "br0";
 const LOOPBACK: &str = "lo";
@@ -74,49 +78,12 @@ impl HostNetworkProperties<'_> {
     }
 }
 
-/// The host link that carries the VXLAN tunnels.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct UnderlayLink {
-    pub address: IpAddr,
-    pub mtu: u32,
-    /// Whether `address` belongs to a NAT in front of the link.
-    pub is_translated: bool,
-}
-
-impl UnderlayLink {
-    /// Returns the data path address if the link has it.
-    pub(crate) fn local_address(self) -> Option<IpAddr> {
-        (!self.is_translated).then_some(self.address)
-    }
-
-    /// Returns the largest packet that fits into a VXLAN tunnel over this link.
-    fn inner_mtu(self) -> u32 {
-        // VXLAN 8, UDP 8, inner Ethernet 14, and the outer IP header.
-        let overhead = if self.address.is_ipv4() { 50 } else { 70 };
-        self.mtu.saturating_sub(overhead)
-    }
-
-    /// Returns the largest packet that fits into `network`'s tunnel, allowing for encryption overhead.
-    fn max_mtu_for_network(self, network: &DesiredNetwork) -> u32 {
-        if network.encrypted { ipsec::mtu_with_encryption(self.inner_mtu()) } else { self.inner_mtu() }
-    }
-
-    /// Returns an error message if the network's MTU does not fit this link.
-    pub fn mtu_error(self, network: &DesiredNetwork) -> Option<String> {
-        let room = self.max_mtu_for_network(network);
-        let is_overlay = matches!(network.kind, NetworkKind::Overlay { .. });
-        (is_overlay && network.mtu > room).then(|| {
-            format!("network {}: an MTU of {} does not fit, this node's link takes {room}", network.name, network.mtu)
-        })
-    }
-}
-
 /// Computes the desired kernel state of all network namespaces on this node.
 pub fn compute_kernel_state(desired: &DesiredState, host_properties: &HostNetworkProperties<'_>) -> DesiredKernelState {
     let mut wanted = DesiredKernelState::default();
     for network in desired.networks() {
         match &network.kind {
-            NetworkKind::Bridge { bridge, .. } => add_bridge(network, bridge, host_properties, &mut wanted),
+            NetworkKind::Bridge { bridge, .. } => add_bridge(network, bridge, &mut wanted),
             NetworkKind::Overlay { vni, vxlan_port } => overlay_namespace::add_overlay_namespace(
                 desired,
                 network,
@@ -150,7 +117,7 @@ pub fn compute_kernel_state(desired: &DesiredState, host_properties: &HostNetwor
     }
     let mesh = RoutingMesh::from_desired_state(desired);
     if let Some(mesh) = &mesh {
-        mesh_tunnel::add_mesh_tunnel(mesh, host_properties, &mut wanted);
+        mesh_tunnel::add_mesh_tunnel(desired, mesh, host_properties, &mut wanted);
     }
     let ingress = ingress_targets::compute_ingress_ports(
         desired,
@@ -175,6 +142,7 @@ pub fn compute_kernel_state(desired: &DesiredState, host_properties: &HostNetwor
         let host = wanted.namespaces.entry(NamespaceId::Host).or_default();
         host.table = Some(table);
         host.guard = guard;
+        host.has_node_link = desired.active_link().is_some();
         if !ingress.is_empty() && !host_properties.has_custom_half_closed_timeout {
             host.optional_sysctls.insert(HALF_CLOSED_TIMEOUT_KEY.into(), HALF_CLOSED_TIMEOUT_S.into());
         }
@@ -248,6 +216,8 @@ fn build_host_nft_and_ipvs_rules(
         mesh,
         tunnels: local_vxlan_endpoint(desired, host_properties),
         encrypted: desired.cluster.networks.iter().filter_map(tunnel_id_if_encrypted).collect(),
+        has_ipsec: host_properties.encrypts,
+        link: desired.active_link(),
         marked: balanced.is_some(),
         routed: [IpFamily::V4, IpFamily::V6].map(|family| desired.links_with_preexisting_forwarding(family)),
         docker_bridges: host_properties.docker_bridges,
@@ -350,14 +320,9 @@ fn remove_isolated_default_routes(desired: &DesiredState, wanted: &mut DesiredKe
     }
 }
 
-fn add_bridge(
-    network: &DesiredNetwork,
-    bridge: &str,
-    host_properties: &HostNetworkProperties<'_>,
-    wanted: &mut DesiredKernelState,
-) {
+fn add_bridge(network: &DesiredNetwork, bridge: &str, wanted: &mut DesiredKernelState) {
     let host = wanted.namespaces.entry(NamespaceId::Host).or_default();
-    host.links.insert(bridge.to_owned(), bridge_link_config(network, host_properties));
+    host.links.insert(bridge.to_owned(), bridge_link_config(network));
     for address in gateway_addresses(network) {
         host.addresses.insert((bridge.to_owned(), address));
         match IpFamily::from_address(address.addr()) {
@@ -401,35 +366,27 @@ fn add_link_ipv6_sysctls(link: &str, netns: &mut DesiredNamespace) {
     }
 }
 
-fn bridge_link_config(network: &DesiredNetwork, host_properties: &HostNetworkProperties<'_>) -> LinkConfig {
+fn bridge_link_config(network: &DesiredNetwork) -> LinkConfig {
     let gateway = network.subnets.iter().find_map(|subnet| subnet.gateway);
     let mac = gateway.map_or([0x02, 0x42, 0, 0, 0, 1], mac_from_ip);
     LinkConfig {
         kind: LinkKind::Bridge { mac },
-        mtu: network_mtu(network, host_properties),
+        mtu: if network.mtu == 0 { BRIDGE_MTU } else { network.mtu },
         alias: link_alias("network", network.id.as_str()),
         port: None,
     }
 }
 
-fn network_mtu(network: &DesiredNetwork, host_properties: &HostNetworkProperties<'_>) -> u32 {
+fn network_mtu(desired: &DesiredState, network: &DesiredNetwork, host_properties: &HostNetworkProperties<'_>) -> u32 {
     match (network.mtu, &network.kind) {
         (0, NetworkKind::Bridge { .. }) => BRIDGE_MTU,
         // Inherit the parent link's MTU.
         (0, NetworkKind::Direct { .. }) => 0,
-        (_, NetworkKind::Overlay { .. } | NetworkKind::Mesh { .. }) => tunnel_mtu(network, host_properties.underlay),
+        (_, NetworkKind::Overlay { .. } | NetworkKind::Mesh { .. }) => {
+            tunnel_mtu(desired, network, host_properties.underlay)
+        }
         (mtu, _) => mtu,
     }
-}
-
-/// Returns the MTU of an overlay or of the routing mesh on this node.
-pub(crate) fn tunnel_mtu(network: &DesiredNetwork, underlay: Option<UnderlayLink>) -> u32 {
-    if network.mtu != 0 {
-        return network.mtu;
-    }
-    // Never exceed the default, because the path at the other end may have a smaller MTU.
-    let usual = if network.encrypted { ipsec::mtu_with_encryption(OVERLAY_MTU) } else { OVERLAY_MTU };
-    underlay.map_or(usual, |underlay| usual.min(underlay.max_mtu_for_network(network)))
 }
 
 /// Splits a VLAN link name into its parent and VLAN ID: `eth0.50` is VLAN 50 on `eth0`.
@@ -481,7 +438,7 @@ fn add_endpoint(
         VethPeerConfig { namespace: endpoint.netns.clone(), interface: endpoint.interface.clone(), mac: endpoint.mac };
     let link = LinkConfig {
         kind: LinkKind::Port(port),
-        mtu: network_mtu(network, host_properties),
+        mtu: network_mtu(desired, network, host_properties),
         alias: link_alias("endpoint", endpoint.id.as_str()),
         // Hairpin mode, because a published port may lead a container back to itself.
         port: Some(BridgePort { bridge, hairpin: true, isolated, learning: true }),
@@ -507,7 +464,8 @@ fn add_container_link(
     container: &mut DesiredNamespace,
 ) {
     container.links.insert(LOOPBACK.into(), preexisting_link_config());
-    let attachment = LinkConfig { kind, mtu: network_mtu(network, host_properties), alias: String::new(), port: None };
+    let attachment =
+        LinkConfig { kind, mtu: network_mtu(desired, network, host_properties), alias: String::new(), port: None };
     container.links.insert(endpoint.interface.clone(), attachment);
     container.addresses.extend(endpoint.addresses.iter().map(|address| (endpoint.interface.clone(), *address)));
     if first_address_in_family(&endpoint.addresses, IpFamily::V6).is_some() {

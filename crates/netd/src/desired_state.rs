@@ -4,6 +4,7 @@
 use crate::backend_health::BackendHealth;
 use crate::kernel_state::SysctlChanges;
 use crate::kernel_state::{FORWARDING_IPV4, FORWARDING_IPV6};
+use crate::link_paths::{ActiveLink, ChosenPath, LinkPaths};
 use crate::nft::expression::IpFamily;
 use serde::{Deserialize, Serialize};
 use skep_model::error::{Error, Result};
@@ -14,6 +15,7 @@ use skep_model::network_state::{
     ClusterNetState, ConnectContainerRequest, DesiredEndpoint, DesiredIngressPort, DesiredNetwork, LocalNetState,
     NetworkKind, PeerEncryptionKeys, RemoteEndpoint,
 };
+use skep_model::node_link::LinkState;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -58,6 +60,7 @@ pub struct DesiredState {
     pub internal_networks: BTreeSet<NetworkId>,
     pub health: BackendHealth,
     pub ipv6_relay_ports: Vec<Ipv6RelayPort>,
+    pub link_paths: LinkPaths,
 }
 
 /// A port in a task's network namespace on which netd accepts IPv6 connections to a published port, and relays them to
@@ -118,9 +121,34 @@ impl DesiredState {
         Some(links.filter(|link| !["all", "default", "lo"].contains(link)).collect())
     }
 
-    /// Returns the remote ends of the overlays' tunnels.
+    /// Returns the addresses from which plain VXLAN is accepted.
     pub fn tunnel_peers(&self) -> BTreeSet<IpAddr> {
-        self.tunnels.keys().copied().collect()
+        let tunnels = self.tunnels.keys().copied();
+        let Some(link) = self.active_link() else { return tunnels.collect() };
+        // A node that uses the link for others leaves the source address to its kernel.
+        let plain = link.peers().filter(|(_, chosen)| chosen.accepts_plain).flat_map(|(peer, _)| &peer.endpoints);
+        tunnels.filter(|tunnel| link.state.peer_at(*tunnel).is_none()).chain(plain.copied()).collect()
+    }
+
+    pub fn active_link(&self) -> Option<ActiveLink<'_>> {
+        let state = self.cluster.link.as_deref().filter(|state| !state.peers.is_empty())?;
+        Some(ActiveLink { state, paths: &self.link_paths })
+    }
+
+    /// Returns where the tunnels' packets go for the node with this tunnel address.
+    pub fn tunnel_destination(&self, tunnel: IpAddr) -> IpAddr {
+        self.active_link().and_then(|link| link.inner_destination(tunnel)).unwrap_or(tunnel)
+    }
+
+    /// Prepares the paths for the link's `next` state. A node that has plain tunnels keeps them until its link works.
+    fn carry_over_link_paths(&mut self, next: Option<&LinkState>) {
+        let before = std::mem::take(&mut self.link_paths.by_number);
+        for peer in next.iter().flat_map(|next| &next.peers) {
+            let was_linked = self.cluster.link.as_ref().is_some_and(|link| link.peer_at(peer.tunnel).is_some());
+            let was_plain = !was_linked && self.tunnels.contains_key(&peer.tunnel);
+            let first = if was_plain { ChosenPath::PLAIN } else { ChosenPath::default() };
+            self.link_paths.by_number.insert(peer.number, before.get(&peer.number).copied().unwrap_or(first));
+        }
     }
 
     /// Whether a network is internal. Also true for an internal network that the swarm has withdrawn from this node
@@ -239,6 +267,7 @@ impl DesiredState {
         state.sort();
         self.record_internal_networks();
         self.keys = Some(std::mem::take(&mut state.keys));
+        self.carry_over_link_paths(state.link.as_deref());
         self.cluster = state;
         self.recount_endpoints_per_peer();
         Ok(())
@@ -259,7 +288,8 @@ impl DesiredState {
             });
             touched.map(|remote| remote.tunnel).collect()
         };
-        if change.frame.is_some() {
+        if let Some(frame) = &change.frame {
+            self.carry_over_link_paths(frame.link.as_deref());
             self.record_internal_networks();
         }
         let before = present(&self.cluster);
@@ -280,6 +310,7 @@ impl DesiredState {
         self.record_internal_networks();
         self.cluster = ClusterNetState::default();
         self.keys = None;
+        self.link_paths = LinkPaths::default();
         self.managers_are_silent = false;
         self.tunnels.clear();
     }

@@ -15,6 +15,7 @@ use crate::kernel_state::MESH_TUNNEL;
 use crate::nft::expression::{Rule, Verdict};
 use crate::nft::rule_comparison::dump_matches_sent_rule;
 use crate::nft::table::{BaseChainHook, HOOK_FORWARD, HOOK_INPUT};
+use crate::wireguard::LINK_DEVICE;
 use rule_classifier::{FilterVerdict, PacketsMatchedByRule};
 use skep_model::network_state::{DesiredNetwork, NetworkKind};
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +29,8 @@ const GATES: [FirewallChainsForHook; 2] = [
     FirewallChainsForHook { hook: HOOK_FORWARD, user: "SKEP-USER", accept: "SKEP-FORWARD" },
     FirewallChainsForHook { hook: HOOK_INPUT, user: "SKEP-INPUT-USER", accept: "SKEP-INPUT" },
 ];
+/// Accepts the packets from the link before the host's rules, which may close the same ports to the outside.
+const LINK_CHAIN: &str = "SKEP-LINK";
 /// Maximum depth of nested jumps between nftables chains that the kernel allows.
 const JUMPS_MAX: usize = 16;
 
@@ -48,6 +51,8 @@ pub struct TrafficToAllow {
     /// Whether the host's input filter must accept packets that carry a routing mesh firewall mark, so that they reach
     /// IPVS.
     pub marked: bool,
+    /// Whether packets arrive through the WireGuard link.
+    pub has_node_link: bool,
 }
 
 impl TrafficToAllow {
@@ -62,7 +67,12 @@ impl TrafficToAllow {
         };
         let links: BTreeSet<String> = desired.networks().filter_map(link).collect();
         let marked = balances_mesh && links.contains(MESH_TUNNEL);
-        (!links.is_empty() && !desired.local.leaves_filters).then_some(Self { links, marked })
+        let has_node_link = desired.active_link().is_some();
+        ((has_node_link || !links.is_empty()) && !desired.local.leaves_filters).then_some(Self {
+            links,
+            marked,
+            has_node_link,
+        })
     }
 }
 
@@ -130,7 +140,7 @@ pub fn may_affect_skep_traffic(name: &str, hook: Option<&BaseChainHook>) -> bool
 }
 
 fn is_skep_chain(chain: &str) -> bool {
-    GATES.iter().any(|gate| [gate.user, gate.accept].contains(&chain))
+    chain == LINK_CHAIN || GATES.iter().any(|gate| [gate.user, gate.accept].contains(&chain))
 }
 
 /// Returns the changes that make one of the host's firewall tables accept the traffic described by `passage`. If
@@ -141,8 +151,13 @@ pub fn diff_host_table(passage: Option<&TrafficToAllow>, table: &ObservedTable) 
     for (name, chain) in table {
         let Some(hook) = chain.hook.as_ref().filter(|hook| may_affect_skep_traffic(name, Some(hook))) else { continue };
         let gate = GATES.iter().find(|gate| gate.hook == hook.hook);
-        let ours =
+        let mut ours =
             gate.zip(passage).map(|(gate, passage)| gate.desired_jumps(passage, chain, table)).unwrap_or_default();
+        let filters = chain.drops || non_skep_rules(chain).next().is_some();
+        if gate.is_some() && filters && passage.is_some_and(|passage| passage.has_node_link) {
+            let rules = vec![Rule::new().iif_is(LINK_DEVICE).with_verdict(&Verdict::Accept)];
+            ours.insert(0, JumpToSkepChain { position: 0, target: LINK_CHAIN, rules });
+        }
         jumps.extend(changes_to_replace_skep_jumps(name, chain, &ours));
         wanted.extend(ours.into_iter().map(|jump| (jump.target, jump.rules)));
     }

@@ -16,7 +16,7 @@ fn forward(drops: bool, rules: &[Rule], others: &[(&str, &[Rule])]) -> ObservedT
 }
 
 fn passage() -> TrafficToAllow {
-    TrafficToAllow { links: ["br0".to_owned()].into(), marked: false }
+    TrafficToAllow { links: ["br0".to_owned()].into(), ..TrafficToAllow::default() }
 }
 
 /// Applies changes to a table as the kernel would.
@@ -97,7 +97,7 @@ fn users_rules_are_called_unless_another_chain_calls_them() {
 fn a_new_link_changes_the_chain_of_ours_alone() {
     let table = forward(true, &[], &[]);
     let before = changed(table.clone(), &diff_host_table(Some(&passage()), &table));
-    let two = TrafficToAllow { links: ["br0".to_owned(), "br1".to_owned()].into(), marked: false };
+    let two = TrafficToAllow { links: ["br0".to_owned(), "br1".to_owned()].into(), ..TrafficToAllow::default() };
     let changes = diff_host_table(Some(&two), &before);
     assert_eq!((changes.len(), &changes[0]), (5, &HostTableChange::FlushChain("SKEP-FORWARD".into())));
     assert_eq!(diff_host_table(Some(&two), &changed(before, &changes)), []);

@@ -37,6 +37,7 @@ impl KernelOp {
                 format!("remove the route via {} from table {} ({netns})", route.gateway, route.table)
             }
             Self::SetLoopbackRoute { netns, link } => format!("add the route to ::1 on {link} ({netns})"),
+            Self::SetRouteMtu { netns, destination, .. } => format!("set the MTU towards {destination} ({netns})"),
             Self::Rules { netns, .. } => format!("update the nftables rules ({netns})"),
         }
     }

@@ -65,7 +65,7 @@ pub struct VethPeerConfig {
     pub mac: [u8; 6],
 }
 
-/// The parameters of a VXLAN link, none of which can be changed later.
+/// The parameters of a VXLAN link.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct VxlanConfig {
     pub vni: u32,
@@ -201,6 +201,8 @@ pub struct DesiredNamespace {
     /// Links that need a local route to `::1`, so that replies to connections made from `::1` are accepted. IPv6 has no
     /// `route_localnet`, so each link needs its own route.
     pub loopback_routes: BTreeSet<String>,
+    /// The routes that only limit the size of packets, by link and destination.
+    pub route_mtus: BTreeMap<(String, IpNet), u32>,
     pub sysctls: BTreeMap<String, String>,
     /// Sysctls that are set only if the kernel has them.
     pub optional_sysctls: BTreeMap<String, String>,
@@ -213,6 +215,8 @@ pub struct DesiredNamespace {
     pub balanced: Option<IpvsServices>,
     /// IPsec state; used only for the host namespace.
     pub encryption: DesiredIpsec,
+    /// Whether to keep the WireGuard device, which the link's own thread configures.
+    pub has_node_link: bool,
 }
 
 /// The desired kernel state of all network namespaces on this node.
@@ -266,6 +270,8 @@ pub struct ObservedNamespace {
     pub table_routes: BTreeSet<PolicyTableRoute>,
     /// The links on which netd created a route to `::1`.
     pub loopback_routes: BTreeSet<String>,
+    /// The routes that only limit the size of packets, by link and destination.
+    pub route_mtus: BTreeMap<(String, IpNet), u32>,
     /// The current values of those sysctls that the desired state sets.
     pub sysctls: BTreeMap<String, String>,
     pub table: Option<Table>,
@@ -302,8 +308,24 @@ pub const HALF_CLOSED_TIMEOUT_KEY: &str = "net.netfilter.nf_conntrack_tcp_timeou
 /// Name of the routing mesh's VXLAN link in the host namespace.
 pub const MESH_TUNNEL: &str = "skep-ingress";
 
+/// The kernel turns IPv6 off on a link with a smaller MTU. Where a path has less room, the largest packets are fragmented.
+pub const IPV6_MTU_MIN: u32 = 1280;
+
 /// Prefix of the alias of every link that skep creates.
 pub const ALIAS_PREFIX: &str = "skep ";
+/// Ends the alias of an IPv6 tunnel without a fixed source address, whose IP family the kernel does not report.
+pub const ANY_IPV6_SOURCE_SUFFIX: &str = " over IPv6";
+
+impl VxlanConfig {
+    /// Whether a link with these parameters can get those of `wanted` and keep its connections. From one fixed source
+    /// address to another it cannot, because the kernel caches that address.
+    pub fn can_become(&self, wanted: &Self) -> bool {
+        let is_ipv6 = |tunnel: &Self| tunnel.local.is_some_and(|local| local.is_ipv6());
+        let is_free = |tunnel: &Self| tunnel.local.is_none_or(|local| local.is_unspecified());
+        (self.vni, self.port, is_ipv6(self)) == (wanted.vni, wanted.port, is_ipv6(wanted))
+            && (self.local == wanted.local || is_free(self) || is_free(wanted))
+    }
+}
 
 impl ObservedLink {
     /// Returns whether netd created this link.
@@ -336,6 +358,7 @@ impl ObservedNamespace {
             policy_rules: want.policy_rules.clone(),
             table_routes: want.table_routes.clone(),
             loopback_routes: want.loopback_routes.clone(),
+            route_mtus: want.route_mtus.clone(),
             sysctls: sysctls.iter().chain(optional_sysctls).map(|(key, value)| (key.clone(), value.clone())).collect(),
             table: want.table.clone(),
             guard: want.guard.clone(),

@@ -6,9 +6,10 @@ use crate::ipsec;
 use crate::ipvs::table as ipvs;
 use crate::kernel_state::{
     DefaultRoute, DesiredKernelState, DesiredNamespace, ForwardingEntry, LinkConfig, LinkKind, NamespaceId,
-    ObservedKernelState, ObservedLink, ObservedNamespace, PolicyRoutingRule, PolicyTableRoute, VxlanConfig,
+    ObservedKernelState, ObservedLink, ObservedNamespace, PolicyRoutingRule, PolicyTableRoute,
 };
 use crate::nft::table::{self, NftChange, TableFamily};
+use crate::wireguard::LINK_DEVICE;
 use ipnet::IpNet;
 use skep_model::id::NetworkId;
 use skep_model::network_state::bridge_names::{DEFAULT_BRIDGE, DEFAULT_BRIDGE_BESIDE_DOCKER};
@@ -83,6 +84,13 @@ pub enum KernelOp {
         netns: NamespaceId,
         link: String,
     },
+    /// Adds a route with an MTU, or removes it.
+    SetRouteMtu {
+        netns: NamespaceId,
+        link: String,
+        destination: IpNet,
+        mtu: Option<u32>,
+    },
     Rules {
         netns: NamespaceId,
         family: TableFamily,
@@ -116,6 +124,7 @@ impl KernelOp {
             | Self::SetTableRoute { netns, .. }
             | Self::RemoveTableRoute { netns, .. }
             | Self::SetLoopbackRoute { netns, .. }
+            | Self::SetRouteMtu { netns, .. }
             | Self::Rules { netns, .. }
             | Self::Balance { netns, .. } => Some(netns),
         }
@@ -149,6 +158,7 @@ impl fmt::Display for KernelOp {
                 write!(f, "{netns}: route by {} of table {} is not wanted", route.gateway, route.table)
             }
             Self::SetLoopbackRoute { netns, link } => write!(f, "{netns}: route to ::1 of {link} is missing"),
+            Self::SetRouteMtu { netns, destination, .. } => write!(f, "{netns}: MTU towards {destination} differs"),
             Self::Rules { netns, family, changes } => {
                 let what = if *family == TableFamily::Inet { "packet rules" } else { "rules for frames" };
                 write!(f, "{netns}: {what} differ in {} points", changes.len())
@@ -272,7 +282,7 @@ fn push_stale_routing_removals(
 fn is_leftover_link(netns: &NamespaceId, name: &str, link: &ObservedLink, want: &DesiredNamespace) -> bool {
     // Docker adopts the bridge that skep has left to it.
     let is_left_to_docker = name == DEFAULT_BRIDGE && want.links.contains_key(DEFAULT_BRIDGE_BESIDE_DOCKER);
-    if want.links.contains_key(name) || is_left_to_docker {
+    if want.links.contains_key(name) || is_left_to_docker || (want.has_node_link && name == LINK_DEVICE) {
         return false;
     }
     link.is_created_by_netd() || (matches!(netns, NamespaceId::Overlay(_)) && !link.bridge.is_empty())
@@ -290,7 +300,7 @@ fn links_to_recreate(want: &DesiredNamespace, have: &ObservedNamespace, seen: &O
             }
             LinkKind::Vxlan(tunnel) => {
                 let mac_differs = tunnel.mac.is_some_and(|mac| present.mac != mac);
-                mac_differs || present.tunnel != Some(VxlanConfig { mac: None, encrypted: false, ..tunnel.clone() })
+                mac_differs || !present.tunnel.as_ref().is_some_and(|present| present.can_become(tunnel))
             }
             LinkKind::Bridge { .. } | LinkKind::VethPeer { .. } | LinkKind::Direct { .. } => false,
             LinkKind::Vlan { .. } | LinkKind::Existing => false,
@@ -339,6 +349,18 @@ fn diff_namespace(
     }
     for link in want.loopback_routes.iter().filter(|link| is_new(link) || !have.loopback_routes.contains(*link)) {
         ops.push(KernelOp::SetLoopbackRoute { netns: netns.clone(), link: link.clone() });
+    }
+    let limited: BTreeSet<_> = want.route_mtus.keys().chain(have.route_mtus.keys()).collect();
+    for key @ (link, destination) in limited.into_iter().filter(|(link, _)| want.links.contains_key(link)) {
+        let mtu = want.route_mtus.get(key).copied();
+        if mtu != have.route_mtus.get(key).copied() {
+            ops.push(KernelOp::SetRouteMtu {
+                netns: netns.clone(),
+                link: link.clone(),
+                destination: *destination,
+                mtu,
+            });
+        }
     }
     for rule in want.policy_rules.difference(&have.policy_rules) {
         ops.push(KernelOp::AddPolicyRule { netns: netns.clone(), rule: rule.clone() });
@@ -491,7 +513,11 @@ fn link_matches_desired(link: &LinkConfig, present: &ObservedLink) -> bool {
     // A pre-existing bridge is used but never marked as ours.
     let alias_fits = matches!(link.kind, LinkKind::Bridge { .. }) || present.alias == link.alias;
     let mtu_fits = link.mtu == 0 || present.mtu == link.mtu;
-    present.up && mac_fits && port_fits && alias_fits && mtu_fits
+    let source_fits = match (&link.kind, &present.tunnel) {
+        (LinkKind::Vxlan(wanted), Some(present)) => wanted.local == present.local,
+        _ => true,
+    };
+    present.up && source_fits && mac_fits && port_fits && alias_fits && mtu_fits
 }
 
 #[cfg(test)]

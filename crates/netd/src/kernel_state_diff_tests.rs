@@ -1,4 +1,5 @@
 use super::*;
+use crate::kernel_state::VxlanConfig;
 use crate::kernel_state::{BridgePort, VethPeerConfig};
 use std::path::PathBuf;
 

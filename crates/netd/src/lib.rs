@@ -7,6 +7,7 @@
 //! same desired state always leads to the same kernel state, and stopping netd leaves the kernel unchanged.
 //!
 //! Another thread probes the other nodes ([`peer_probes`]). Its results narrow the backends ([`backend_health`]).
+//! A third keeps the WireGuard [`link`], and chooses the path to each node ([`link_paths`]).
 
 pub mod backend_health;
 pub mod client;
@@ -25,6 +26,8 @@ pub mod kernel;
 mod kernel_op_description;
 pub mod kernel_state;
 pub mod kernel_state_diff;
+pub mod link;
+pub mod link_paths;
 pub mod load_balancer;
 pub mod namespace_names;
 pub mod nft;
@@ -40,6 +43,7 @@ pub mod rules;
 pub mod server;
 pub mod socket_helpers;
 pub mod userland_proxy;
+pub mod wireguard;
 pub mod worker;
 
 use skep_model::error::{Error, Result};
@@ -94,6 +98,8 @@ pub struct NetdConfig {
     /// The file that stores the desired state. Overlay namespaces are mounted in a directory next to it. Should be on a
     /// file system that is cleared on reboot.
     pub state: PathBuf,
+    /// The directory that outlives a reboot, with the keys and the last state of the link between the nodes.
+    pub swarm_directory: PathBuf,
     pub balancer: LoadBalancerSetting,
 }
 

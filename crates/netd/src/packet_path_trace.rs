@@ -121,7 +121,9 @@ fn route_to_overlay_backend(
         ForwardingEntry::Tunnel { mac, node, .. } if Some(*mac) == backend_mac => Some(*node),
         _ => None,
     });
-    node.map_or(RouteToBackend::Nowhere, |node| RouteToBackend::Tunnel { node })
+    // Users know a node by its own address, not by the one inside the link.
+    let known = facts.desired.tunnels.keys().find(|known| Some(facts.desired.tunnel_destination(**known)) == node);
+    known.copied().or(node).map_or(RouteToBackend::Nowhere, |node| RouteToBackend::Tunnel { node })
 }
 
 /// Describes the path to a container on this node for a service trace: the host end of its veth pair, with that

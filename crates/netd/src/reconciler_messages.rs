@@ -1,6 +1,7 @@
 //! Commands for netd's worker thread.
 
 use crate::backend_health::ProbeResults;
+use crate::link_paths::LinkPaths;
 use skep_model::error::Result;
 use skep_model::id::{ContainerId, EndpointId, NetworkId};
 use skep_model::network_state::closed_ports::ClosedPort;
@@ -85,6 +86,7 @@ pub fn send_reply<T>(reply: ReplySender<T>, result: Result<T>) {
 pub enum ReconcilerEvent {
     Command(Box<ReconcilerCommand>),
     KernelChanged,
+    LinkPaths(LinkPaths),
     ProbeResults(Box<ProbeResults>),
     /// The network namespaces of these tasks' containers have disappeared.
     ContainersExited(BTreeSet<ContainerId>),

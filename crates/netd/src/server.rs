@@ -2,7 +2,6 @@
 
 use crate::client::{MESSAGE_BYTES_MAX, error_to_status};
 use crate::kernel::thread_priority::raise_thread_priority;
-use crate::peer_probes::PeerProber;
 use crate::reconciler_messages::{ReconcilerCommand, ReconcilerEvent};
 use crate::worker::ReconcileWorker;
 use crate::{NetdConfig, kernel};
@@ -33,7 +32,10 @@ pub(crate) async fn run_server(config: NetdConfig) -> Result<()> {
     let changed = Arc::new(AtomicBool::new(false));
     let worker = ReconcileWorker::open(&config, changed.clone(), tokio::runtime::Handle::current())?;
     let listener = bind_unix_socket(&config.socket)?;
-    let prober_ended = spawn_prober(worker.create_prober(), inputs.clone())?;
+    let prober = worker.create_prober();
+    let prober_ended = spawn_reporter("probes", inputs.clone(), move |worker| prober.run(worker))?;
+    let link = worker.create_link_thread(&config);
+    let link_ended = spawn_reporter("link", inputs.clone(), move |worker| link.run(worker))?;
     let (finished, mut worker_ended) = oneshot::channel();
     std::thread::Builder::new().name("worker".into()).spawn(move || {
         raise_thread_priority();
@@ -55,6 +57,7 @@ pub(crate) async fn run_server(config: NetdConfig) -> Result<()> {
         outcome = server => outcome.map_err(|error| Error::internal(format!("the socket failed: {error}"))),
         _ = &mut worker_ended => Err(Error::internal("the worker ended")),
         _ = prober_ended => Err(Error::internal("the thread that probes other nodes ended")),
+        _ = link_ended => Err(Error::internal("the thread that keeps the link to other nodes ended")),
         _ = terminate.recv() => Ok(()),
         _ = interrupt.recv() => Ok(()),
     }
@@ -87,13 +90,17 @@ fn bind_unix_socket(path: &Path) -> Result<UnixListener> {
     Ok(listener)
 }
 
-/// Starts the thread that probes other nodes. The returned channel closes when the thread exits or panics. netd must
+/// Starts a thread that probes other nodes. The returned channel closes when the thread exits or panics. netd must
 /// then restart, because nodes marked as unreachable would otherwise stay so forever.
-fn spawn_prober(prober: PeerProber, worker: mpsc::Sender<ReconcilerEvent>) -> Result<oneshot::Receiver<()>> {
+fn spawn_reporter(
+    name: &str,
+    worker: mpsc::Sender<ReconcilerEvent>,
+    run: impl FnOnce(&mpsc::Sender<ReconcilerEvent>) + Send + 'static,
+) -> Result<oneshot::Receiver<()>> {
     let (running, ended) = oneshot::channel();
-    std::thread::Builder::new().name("probes".into()).spawn(move || {
+    std::thread::Builder::new().name(name.into()).spawn(move || {
         raise_thread_priority();
-        prober.run(&worker);
+        run(&worker);
         drop(running);
     })?;
     Ok(ended)

@@ -13,6 +13,7 @@ use crate::kernel::apply_ops::KernelNetworkHandle;
 use crate::kernel::netns::ContainerNamespace;
 use crate::kernel::{sysctl, xfrm};
 use crate::kernel_state::{FlowDestinations, HALF_CLOSED_TIMEOUT_KEY, NamespaceId};
+use crate::link::{self, LinkHandle};
 use crate::load_balancer::LoadBalancer;
 use crate::nft::table::{Table, TableFamily};
 use crate::peer_probes::{PeerProber, ProberHandle};
@@ -73,6 +74,7 @@ mod container_endpoints;
 mod diagnostics;
 mod full_reconciliation;
 mod host_firewall;
+mod node_link;
 mod state_recovery;
 mod sysctls;
 mod underlay;
@@ -89,6 +91,9 @@ pub struct ReconcileWorker {
     ipv6_relays: Ipv6Relays,
     balancer: Box<dyn LoadBalancer>,
     prober: Arc<ProberHandle>,
+    link: Arc<LinkHandle>,
+    /// The MTU of each overlay as of the last reconciliation.
+    overlay_mtus: BTreeMap<NetworkId, u32>,
     /// Backend addresses on unreachable nodes that are briefly removed from IPVS to reset their connections. Each batch
     /// has the time at which it is added back, and the oldest comes first.
     ipvs_suspensions: Vec<(Instant, FlowDestinations)>,
@@ -140,6 +145,9 @@ impl ReconcileWorker {
         let balancer = balancer_selection::choose_load_balancer(config.balancer)?;
         let (files, mut desired) = StateFiles::open(&config.state)?;
         state_recovery::drop_endpoints_without_netns(&mut desired);
+        if desired.cluster.generation == 0 && desired.cluster.link.is_none() {
+            desired.cluster.link = link::saved_state::load(&config.swarm_directory);
+        }
         let desired = Arc::new(RwLock::new(desired));
         let mut worker = Self {
             files,
@@ -152,6 +160,8 @@ impl ReconcileWorker {
             desired,
             balancer,
             prober: Arc::default(),
+            link: Arc::default(),
+            overlay_mtus: BTreeMap::new(),
             ipvs_suspensions: Vec::new(),
             underlay: None,
             source: None,
@@ -201,6 +211,7 @@ impl ReconcileWorker {
                     }
                 }
                 Ok(Some(ReconcilerEvent::KernelChanged)) => self.record_kernel_change(),
+                Ok(Some(ReconcilerEvent::LinkPaths(paths))) => self.apply_link_paths(paths),
                 Ok(Some(ReconcilerEvent::ProbeResults(results))) => self.apply_probe_results(*results),
                 Ok(Some(ReconcilerEvent::ContainersExited(containers))) => {
                     if self.remove_exited_containers_from_backends(&containers) {

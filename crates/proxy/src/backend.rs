@@ -4,6 +4,7 @@ use crate::budget::{Budget, LimitedReads, MeteredSocket, Protocol, RequestClaim,
 use crate::certificates::ClientConfigs;
 use crate::client_turns::ClientTurns;
 use crate::headers::{HEADERS_MAX, PEER_HEADERS_MAX};
+use crate::peer_addresses::PeerAddresses;
 use crate::peer_monitor::{PeerMonitor, RequestInFlight};
 use crate::peer_stream::PeerStream;
 use crate::request_body::RequestBody;
@@ -55,12 +56,13 @@ const SEND_BUFFER_BYTES: usize = 16 * 1024;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum BackendAddress {
     Task(TaskId, SocketAddr),
-    Node(SocketAddr),
+    /// Another node's proxy, with its second address.
+    Node(SocketAddr, Option<SocketAddr>),
 }
 
 impl BackendAddress {
     pub(crate) fn is_node(&self) -> bool {
-        matches!(self, Self::Node(_))
+        matches!(self, Self::Node(..))
     }
 }
 
@@ -68,7 +70,7 @@ impl fmt::Display for BackendAddress {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Task(task, address) => write!(formatter, "task {task} on port {}", address.port()),
-            Self::Node(address) => write!(formatter, "the proxy at {address}"),
+            Self::Node(address, _) => write!(formatter, "the proxy at {address}"),
         }
     }
 }
@@ -87,6 +89,7 @@ pub(crate) struct Backend {
     failed_at: RwLock<Option<Instant>>,
     /// If the backend is another node's proxy, the monitor that tracks whether that node responds.
     monitor: Option<Arc<PeerMonitor>>,
+    node_addresses: Option<Arc<PeerAddresses>>,
 }
 
 pub(crate) struct BackendTls {
@@ -223,13 +226,14 @@ impl Backend {
         tls: Option<BackendTls>,
         task_use: Weak<TaskUse>,
     ) -> Self {
-        let monitor = match place {
-            BackendAddress::Node(address) => Some(PeerMonitor::start(address)),
+        let node_addresses = match place {
+            BackendAddress::Node(address, fallback) => Some(Arc::new(PeerAddresses::new(address, fallback))),
             BackendAddress::Task(..) => None,
         };
         let opening_max = if place.is_node() { OPENING_TO_NODE_MAX } else { OPENING_TO_TASK_MAX };
         Self {
-            monitor,
+            monitor: node_addresses.clone().map(PeerMonitor::start),
+            node_addresses,
             place,
             process,
             tls,
@@ -403,7 +407,10 @@ impl Backend {
             BackendAddress::Task(_, address) => {
                 connect_to_task(address, &self.process, budget.is_tight(), has_alternative).await
             }
-            BackendAddress::Node(address) => timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await?,
+            BackendAddress::Node(..) => {
+                let addresses = self.node_addresses.as_ref().expect("`new` sets them for a node");
+                timeout(CONNECT_TIMEOUT, addresses.connect()).await?
+            }
         };
         if connected.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable) {
             budget.record_lack_of_ports();

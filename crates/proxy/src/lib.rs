@@ -30,6 +30,7 @@ mod machine;
 mod notices;
 mod own_responses;
 mod path_routing;
+mod peer_addresses;
 mod peer_monitor;
 mod peer_stream;
 mod proxy_state;

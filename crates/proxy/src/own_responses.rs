@@ -4,9 +4,8 @@ use crate::error_response::{MALFORMED, ProxyError, ProxyResponse, text_response}
 use crate::headers::encode_non_ascii;
 use http::request::Parts;
 use http::{HeaderValue, StatusCode, Uri, header};
-use skep_model::https_routing::CHALLENGE_PATH;
+use skep_model::https_routing::{CHALLENGE_PATH, HEALTH_PATH};
 
-const HEALTH_PATH: &str = "/.well-known/skep/health";
 const TOKEN_LENGTH_MAX: usize = 256;
 
 /// Tells a load balancer that this node's proxy serves clients.

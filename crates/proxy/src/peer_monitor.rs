@@ -4,12 +4,11 @@
 //! handshake, which the node's kernel completes or refuses whatever its processes are doing. Responses to requests count
 //! as probes, so neither a busy node nor an unused one is probed.
 
+use crate::peer_addresses::PeerAddresses;
 use std::io::ErrorKind;
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::net::TcpStream;
 use tokio::sync::{Mutex, Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -49,10 +48,10 @@ pub(crate) struct RequestInFlight {
 }
 
 impl PeerMonitor {
-    /// Starts a Tokio task that monitors the proxy at `address` until the returned monitor is dropped.
-    pub(crate) fn start(address: SocketAddr) -> Arc<Self> {
+    /// Starts a Tokio task that monitors the proxy at `addresses` until the returned monitor is dropped.
+    pub(crate) fn start(addresses: Arc<PeerAddresses>) -> Arc<Self> {
         let monitor = Arc::new(Self::default());
-        tokio::spawn(watch_peer(Arc::downgrade(&monitor), monitor.wakeup.clone(), address));
+        tokio::spawn(watch_peer(Arc::downgrade(&monitor), monitor.wakeup.clone(), addresses));
         monitor
     }
 
@@ -95,9 +94,9 @@ impl Drop for PeerMonitor {
     }
 }
 
-/// Monitors the node at `address` while requests go to it, and probes it whenever it sends no data. `wakeup` resumes
+/// Monitors the node at `addresses` while requests go to it, and probes it whenever it sends no data. `wakeup` resumes
 /// monitoring after an idle period. Returns `None` once `monitor` is dropped.
-async fn watch_peer(monitor: Weak<PeerMonitor>, wakeup: Arc<Notify>, address: SocketAddr) -> Option<()> {
+async fn watch_peer(monitor: Weak<PeerMonitor>, wakeup: Arc<Notify>, addresses: Arc<PeerAddresses>) -> Option<()> {
     while monitor.strong_count() > 0 {
         wakeup.notified().await;
         let mut idle_checks = 0;
@@ -107,7 +106,7 @@ async fn watch_peer(monitor: Weak<PeerMonitor>, wakeup: Arc<Notify>, address: So
                 idle_checks = 0;
                 continue;
             }
-            probe_until_response(&monitor, address).await?;
+            probe_until_response(&monitor, addresses.clone()).await?;
             sleep(CHECK_INTERVAL).await;
             let has_requests = Arc::strong_count(&wakeup) > 2;
             idle_checks = if has_requests { 0 } else { idle_checks + 2 };
@@ -116,29 +115,30 @@ async fn watch_peer(monitor: Weak<PeerMonitor>, wakeup: Arc<Notify>, address: So
     None
 }
 
-async fn probe_until_response(monitor: &Weak<PeerMonitor>, address: SocketAddr) -> Option<()> {
+async fn probe_until_response(monitor: &Weak<PeerMonitor>, addresses: Arc<PeerAddresses>) -> Option<()> {
     let mut probes = JoinSet::new();
     let mut sent = 0_u32;
     loop {
         let turn = PROBE_RATE_LIMIT.lock().await;
         sleep(PROBE_SPACING).await;
         drop(turn);
-        probes.spawn(probe(address));
+        probes.spawn(probe(addresses.clone()));
         sent = sent.saturating_add(1);
         let interval = if sent <= PROBES_UNTIL_LOST { RETRY_INTERVAL } else { LOST_RETRY_INTERVAL };
         let succeeded = timeout(interval, wait_for_successful_probe(&mut probes)).await.is_ok();
         let monitor = monitor.upgrade()?;
         if succeeded || monitor.take_responded_flag() {
             if monitor.is_silent.send_replace(false) {
-                tracing::info!(%address, "another node's proxy responds again");
+                tracing::info!(address = %addresses.first, "another node's proxy responds again");
             }
             return Some(());
         }
         if sent == PROBES_UNTIL_SILENT {
-            tracing::warn!(%address, "another node's proxy does not respond; requests avoid it");
+            tracing::warn!(address = %addresses.first, "another node's proxy does not respond; requests avoid it");
             monitor.is_silent.send_replace(true);
         } else if sent == PROBES_UNTIL_LOST {
             monitor.losses.send_replace(());
+            addresses.forget_choice();
         }
     }
 }
@@ -152,10 +152,10 @@ async fn wait_for_successful_probe(probes: &mut JoinSet<bool>) {
     std::future::pending().await
 }
 
-/// Probes the proxy at `address`, and returns false if its node does not respond. Returns true even for a refused
+/// Probes the proxy at `addresses`, and returns false if its node does not respond. Returns true even for a refused
 /// connection, which shows that the node is up, and for a local error such as a lack of file descriptors.
-async fn probe(address: SocketAddr) -> bool {
-    match timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await {
+async fn probe(addresses: Arc<PeerAddresses>) -> bool {
+    match timeout(PROBE_TIMEOUT, addresses.connect()).await {
         Ok(Ok(_connection)) => true,
         Ok(Err(error)) => !matches!(error.kind(), ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable),
         Err(_elapsed) => false,

@@ -233,7 +233,7 @@ impl Forwarding<'_> {
     /// this node has none.
     fn note_missing_task(&self, place: &BackendAddress, response: &mut Response<Incoming>) {
         let lacks_task = response.headers_mut().remove(NO_LOCAL_TASK).is_some();
-        if let BackendAddress::Node(node) = *place {
+        if let BackendAddress::Node(node, _) = *place {
             // The response is valid even if its route has been removed meanwhile.
             let _no_route = self.with_route(|route| route.record_whether_node_lacks_task(node, lacks_task));
             if self.facts.hops > 0 {

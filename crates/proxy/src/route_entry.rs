@@ -85,7 +85,7 @@ impl RouteEntry {
         let nodes_without_task = self.nodes_without_task.read().unwrap_or_else(PoisonError::into_inner);
         // Only a first hop tries such a node again, because the node can still pass that request on.
         let lacks_task = |backend: &Backend| match &backend.place {
-            BackendAddress::Node(node) => {
+            BackendAddress::Node(node, _) => {
                 nodes_without_task.get(node).is_some_and(|at| hops > 0 || at.elapsed() < NO_TASK_COOLDOWN)
             }
             BackendAddress::Task(..) => false,

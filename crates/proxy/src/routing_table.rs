@@ -159,7 +159,8 @@ impl Backends {
             (BackendAddress::Task(task.task.clone(), address), name, &tls.task_clients)
         } else {
             let address = SocketAddr::new(task.address?, HTTPS_PORT);
-            (BackendAddress::Node(address), Some(PEER_NAME.to_owned()), &tls.peer_clients)
+            let fallback = task.fallback_address.map(|address| SocketAddr::new(address, HTTPS_PORT));
+            (BackendAddress::Node(address, fallback), Some(PEER_NAME.to_owned()), &tls.peer_clients)
         };
         let key = (place.clone(), server_name.clone());
         let known = self.all.get(&key).or_else(|| reusable?.all.get(&key)).cloned();

@@ -113,6 +113,7 @@ impl Mirror<'_> {
             taken_at: snapshot.taken_at,
             peer: peer.clone(),
             peer_address: self.control.node(peer.as_str())?.status.address.clone(),
+            peer_link_address: self.control.link_address(peer),
         })
     }
 

@@ -4,6 +4,7 @@
 //! presents the token, or writes a byte into the tunnel if it cannot. The port is thus open only while an image or
 //! a round of a volume's mirror is offered, and only to the node that the leader named.
 
+use skep_framing::fallback::connect_with_fallback;
 use skep_identity::Identity;
 use skep_identity::node_connection::{self, NodeTlsStream};
 use skep_identity::tokio_or_simulated_tcp::TcpListener;
@@ -128,7 +129,7 @@ impl ImageTransferListener {
     pub(crate) async fn respond_to_connection_offer(
         &self,
         sender: &NodeId,
-        sender_address: &str,
+        (sender_address, link_address): (&str, Option<IpAddr>),
         tunnel: &mut DuplexStream,
     ) -> io::Result<Option<NodeTlsStream>> {
         let token =
@@ -136,10 +137,9 @@ impl ImageTransferListener {
         let address = sender_address.parse().ok().filter(|_| token != NO_TOKEN);
         // After any failure, the image comes through the tunnel.
         let connect = async {
-            let mut link =
-                node_connection::connect_to_node(&self.identity, sender, SocketAddr::new(address?, IMAGE_PORT))
-                    .await
-                    .ok()?;
+            let connect =
+                |ip| node_connection::connect_to_node(&self.identity, sender, SocketAddr::new(ip, IMAGE_PORT));
+            let mut link = connect_with_fallback(address?, link_address, connect).await.ok()?;
             link.write_u128(token).await.ok()?;
             link.flush().await.ok()?;
             Some(link)

@@ -173,8 +173,10 @@ impl ImageSharing {
         let offered =
             ImageOfferedByPeer { id: source.image_id.clone(), name: name.to_owned(), is_trusted: source.is_manager };
         let received = async {
-            let direct =
-                self.direct_listener.respond_to_connection_offer(&source.node, &source.address, &mut tunnel).await?;
+            let direct = self
+                .direct_listener
+                .respond_to_connection_offer(&source.node, (&source.address, source.link_address), &mut tunnel)
+                .await?;
             let way = if direct.is_some() { "directly" } else { "through the leader" };
             // Keep the tunnel open during a direct transfer: the leader uses it to count the sender as busy.
             let (stream, _tunnel): (Box<dyn PeerConnection>, _) = match direct {

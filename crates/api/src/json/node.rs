@@ -132,6 +132,7 @@ pub(crate) fn tunnel_problem_json(problem: &TunnelProblem) -> shared::TunnelProb
     shared::TunnelProblem {
         peer_addr: problem.peer_address.clone(),
         blocks_traffic: problem.blocks_traffic,
+        unencrypted: problem.is_unencrypted,
         description: problem.description.clone(),
         remedy: problem.remedy.clone(),
     }

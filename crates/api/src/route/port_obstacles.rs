@@ -141,6 +141,11 @@ impl ProxyHops {
         let mut receivers = senders.clone();
         senders.retain(|node| is_ready(node) && control.is_ingress_node(node));
         receivers.retain(|node| is_ready(node) && with_tasks.contains(&node.id));
+        // A proxy uses the link where the port is closed.
+        let is_linked = |node: &Arc<Node>| control.link_address(&node.id).is_some();
+        if senders.iter().all(is_linked) {
+            receivers.retain(|node| !is_linked(node) || !node.current_tunnel_problems().is_empty());
+        }
         Self { senders, receivers }
     }
 

@@ -73,7 +73,8 @@ fn tunnel_warnings(tasks: &[Arc<Task>], nodes: &[Arc<Node>]) -> Vec<String> {
     let node_ids: BTreeSet<_> = serving.map(|task| &task.node_id).collect();
     let addresses: BTreeSet<_> =
         nodes.iter().filter(|node| node_ids.contains(&node.id)).map(|node| &node.data_path_address).collect();
-    let problems = nodes.iter().flat_map(|node| node.current_tunnel_problems());
+    let problems =
+        nodes.iter().flat_map(|node| node.current_tunnel_problems()).filter(|problem| !problem.is_unencrypted);
     problems
         .filter(|problem| addresses.contains(&problem.peer_address))
         .take(TUNNEL_WARNINGS_MAX)

@@ -8,9 +8,11 @@ use crate::json::node::tunnel_problem_json;
 use axum::extract::State;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use skep_api_types::network::LinkPeer;
 use skep_engine::network::host_routes;
 use skep_model::network_state::peer_health::PeerProblem;
 use skep_model::node::Node;
+use skep_model::node_link::{LinkPath, PairStatus};
 use skep_model::tunnel_problem::{TunnelEndpointNode, explain_peer_problem};
 use std::sync::Arc;
 
@@ -74,9 +76,33 @@ pub(crate) async fn verify_local_network_state(State(backend): State<ApiBackend>
         },
         "Differences": lines,
         "HostFindings": findings,
+        "Link": {
+            "Encryption": status.link.encryption,
+            "Implementation": status.link.implementation,
+            "Peers": status.link.pairs.iter().map(link_peer_json).collect::<Vec<_>>(),
+        },
         "FailedProbes": (!problems.is_empty()).then_some(problems),
         "TunnelProblems": explain_peer_problems(problems, &own, &nodes),
     }))
+}
+
+fn link_peer_json(pair: &PairStatus) -> LinkPeer {
+    let path = match pair.path {
+        LinkPath::Plain => "plain",
+        LinkPath::Direct if pair.round_trip_us.is_some() => "direct",
+        LinkPath::Relayed(_) if pair.round_trip_us.is_some() => "relayed",
+        LinkPath::Connecting | LinkPath::Direct | LinkPath::Relayed(_) => "none",
+    };
+    LinkPeer {
+        hostname: pair.name.clone(),
+        path: path.to_owned(),
+        via: pair.via.clone(),
+        encrypted: pair.path != LinkPath::Plain,
+        failed: pair.has_failed,
+        plain_responds: pair.plain_responds,
+        round_trip_microseconds: pair.round_trip_us,
+        mtu: pair.mtu,
+    }
 }
 
 /// Finds the overlays on this node that hide a network to which the host has a route.

@@ -2,8 +2,8 @@
 //! the leader may be unable to reach it, so failing to confirm a name never blocks it.
 
 use super::decision::NameCheck;
-use super::dns::Resolver;
 use super::responders;
+use crate::dns::resolver::Resolver;
 use crate::dns_provider::DnsProvider;
 use crate::hosts::Challenge;
 use crate::orders::context::OrderContext;

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 use multiplexing::{Destination, SessionSlot};
 use percent_encoding::percent_decode_str;
 use std::io;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::process::{Output, Stdio};
 use std::task::{self, Poll};
@@ -33,6 +34,11 @@ pub(crate) struct SshAddress {
 }
 
 impl SshAddress {
+    /// Returns the addresses at which this machine reaches the server.
+    pub(crate) async fn resolve(&self) -> Vec<IpAddr> {
+        self.destination.resolve().await
+    }
+
     /// Parses an `ssh://` address.
     ///
     /// # Errors

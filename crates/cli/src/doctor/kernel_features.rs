@@ -68,7 +68,7 @@ pub(super) const FEATURES: &[KernelFeature] = &[
         "ip_vs",
         "services are balanced by nftables instead, which is slower only with thousands of tasks",
     ),
-    optional_feature("INET_ESP", "esp4", "overlay networks with --opt encrypted cannot be created"),
+    optional_feature("INET_ESP", "esp4", "overlay networks with --opt encrypted work only over WireGuard"),
     optional_feature("MACVLAN", "macvlan", "no macvlan networks"),
     optional_feature("SECCOMP_FILTER", "", "containers may make any system call: do not run untrusted code"),
     optional_feature("USER_NS", "", "no user namespaces"),

@@ -44,6 +44,9 @@ pub(crate) struct NetworkVerifyFlags {
     /// Query every node of the swarm (run on a manager)
     #[arg(long)]
     pub(crate) all_nodes: bool,
+    /// Print the table of the paths between nodes to standard output, not to standard error
+    #[arg(long)]
+    pub(crate) links: bool,
     /// Output format: text or json
     #[arg(long, default_value = "text", value_parser = ["text", "json"])]
     pub(crate) format: String,

@@ -176,6 +176,9 @@ pub(crate) struct InitFlags {
 /// Flags that `init` and `update` share.
 #[derive(Args, Debug)]
 pub(crate) struct SwarmSettingsFlags {
+    /// Whether traffic between nodes uses WireGuard (a new swarm: preferred)
+    #[arg(long, value_parser = ["required", "preferred", "off"])]
+    pub(crate) encryption: Option<String>,
     /// Validity period of node certificates
     #[arg(long)]
     pub(crate) cert_expiry: Option<String>,
@@ -251,6 +254,9 @@ pub(crate) struct SwarmUpdateFlags {
     /// Constraint that selects the nodes which serve HTTPS routes and hold their keys (default: all nodes)
     #[arg(long)]
     pub(crate) https_ingress: Option<String>,
+    /// Have every node replace its WireGuard key
+    #[arg(long)]
+    pub(crate) rotate_link_keys: bool,
     #[command(flatten)]
     pub(crate) backups: SwarmBackupPlanFlags,
     #[command(flatten)]

@@ -67,19 +67,25 @@ fn observe_certificate(store: &Store, node: &Node, subject: String, now: Timesta
 
 /// Both ends of a tunnel report it, and share one alert.
 fn observe_tunnels(store: &Store, node: &Node, found: &mut Observation) {
-    for problem in node.tunnel_problems.iter().filter(|problem| problem.blocks_traffic) {
-        let at_address = store.nodes().filter(|peer| peer.data_path_address == problem.peer_address);
-        let Some(peer) = at_address.min_by_key(|peer| peer.status.state == NodeState::Down) else { continue };
+    for problem in node.tunnel_problems.iter().filter(|problem| problem.blocks_traffic || problem.is_unencrypted) {
+        let (kind, predicate) = match problem.is_unencrypted {
+            true => (AlertKind::TunnelUnencrypted, "is not encrypted"),
+            false => (AlertKind::TunnelBroken, "is broken"),
+        };
+        let at_address = store.nodes().filter(|peer| peer.has_tunnel_address(&problem.peer_address));
+        let Some(peer) = at_address.min_by_key(|peer| (peer.status.state == NodeState::Down, peer.link_number)) else {
+            continue;
+        };
         let mut names = [node.description.hostname.as_str(), peer.description.hostname.as_str()];
         names.sort_unstable();
         let subject = format!("tunnel between {}", names.join(" and "));
         let is_up = |end: &Node| end.status.state == NodeState::Ready && !end.description.shutting_down;
         if is_up(node) && is_up(peer) && !node.current_tunnel_problems().is_empty() {
             let cause = format!("{}; {}", problem.description, problem.remedy);
-            let alert = Alert::new(AlertKind::TunnelBroken, subject, "is broken", cause, "skep doctor".into());
+            let alert = Alert::new(kind, subject, predicate, cause, "skep doctor".into());
             found.add(Alert { delay: TUNNEL_DELAY, ..alert });
         } else {
-            found.leave_undecided(AlertKind::TunnelBroken, &subject);
+            found.leave_undecided(kind, &subject);
         }
     }
 }

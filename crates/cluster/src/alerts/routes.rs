@@ -5,6 +5,7 @@ use crate::labels::routes::parse_route;
 use crate::routes::table::{has_https_routes, route_problems, service_https_routes};
 use crate::store::Store;
 use skep_model::Timestamp;
+use skep_model::address_records;
 use skep_model::alerts::RouteOutage;
 use skep_model::id::NodeId;
 use skep_model::service::Service;
@@ -22,6 +23,12 @@ const OUTAGE_DELAY: Duration = Duration::from_secs(30);
 pub(super) fn observe_settings(store: &Store, service: &Service, found: &mut Observation) {
     if let Some(cause) = route_problems(store, service).failures.pop_first() {
         found.add(route_alert(service, cause, SETTINGS_DELAY));
+    }
+    if let Some(cause) = service.troubles.get(address_records::TOPIC).cloned() {
+        let command = format!("skep service why {}", service.spec.name);
+        let predicate = "has DNS records that do not follow the nodes";
+        let alert = Alert::new(AlertKind::DnsRecords, services::subject(service), predicate, cause, command);
+        found.add(Alert { delay: SETTINGS_DELAY, ..alert });
     }
 }
 

@@ -4,14 +4,18 @@ use super::{not_found_error, require_current_version};
 use crate::backups::swarm_plan::validate_swarm_backup_plan;
 use crate::id_source::IdSource;
 use crate::labels::proxy::validate_proxy_settings;
-use crate::plan::{PREDEFINED, VNI_MIN, build_predefined_network};
+use crate::node_assignments::{is_network_encrypted, networks_used_by_node};
+use crate::node_status::NODE_LEFT_MESSAGE;
+use crate::plan::{PREDEFINED, VNI_MIN, build_predefined_network, supports_encryption};
 use crate::store::Store;
 use crate::store_command::{Object, Write};
 use crate::version_compatibility::set_level_required_by_swarm_settings;
 use ipnet::{IpNet, Ipv4Net};
 use skep_model::cluster::{Cluster, ClusterSpec, ObjectMeta};
+use skep_model::feature_level::FeatureLevel;
 use skep_model::network::{IpamConfig, NetworkSpec};
-use skep_model::node::Node;
+use skep_model::node::{Node, NodeState};
+use skep_model::node_link::{Encryption, KEY_ROTATION_LABEL};
 use skep_model::service::ClusterNetwork;
 use skep_model::stored::UnknownFields;
 use skep_model::{Error, Result, Timestamp};
@@ -50,6 +54,9 @@ pub fn bootstrap_swarm(facts: SwarmInitParams, now: Timestamp, ids: &mut dyn IdS
     }
     if cluster.data_path_port == 0 {
         cluster.data_path_port = DEFAULT_DATA_PATH_PORT;
+    }
+    if cluster.encryption == Encryption::Required {
+        cluster.level_in_use = FeatureLevel::NODE_LINK;
     }
     cluster.meta = ObjectMeta { created_at: now, updated_at: now, ..ObjectMeta::default() };
     node.meta = cluster.meta.clone();
@@ -97,9 +104,52 @@ pub fn update_cluster(store: &Store, version: u64, spec: ClusterSpec) -> Result<
     validate_proxy_settings(store, &spec.labels).map_err(super::invalid_argument_error)?;
     validate_swarm_backup_plan(store, &spec.labels, &present.spec.labels).map_err(super::invalid_argument_error)?;
     let mut cluster = (**present).clone();
+    cluster.encryption = Encryption::from_labels(&spec.labels)?.unwrap_or(present.encryption);
     cluster.spec = ClusterSpec { unknown: cluster.spec.unknown, ..spec };
     set_level_required_by_swarm_settings(store, &mut cluster).map_err(super::invalid_argument_error)?;
+    let rotation = cluster.spec.labels.get(KEY_ROTATION_LABEL);
+    let rotates_keys = rotation.is_some() && rotation != present.spec.labels.get(KEY_ROTATION_LABEL);
+    if rotates_keys || cluster.encryption != present.encryption {
+        require_all_nodes_ready(store)?;
+    }
+    if cluster.encryption != present.encryption {
+        require_traffic_survives(store, cluster.encryption).map_err(super::invalid_argument_error)?;
+    }
     Ok(vec![Write::put(Object::Cluster(cluster.into()))])
+}
+
+/// The tasks of a node without its daemon may be healthy, and its link would not follow the change.
+fn require_all_nodes_ready(store: &Store) -> Result<()> {
+    let may_run = |node: &&Arc<Node>| !node.data_path_address.is_empty() && node.status.message != NODE_LEFT_MESSAGE;
+    let Some(absent) = store.nodes().filter(may_run).find(|node| node.status.state != NodeState::Ready) else {
+        return Ok(());
+    };
+    Err(super::invalid_argument_error(format!(
+        "node {} is not ready, and a change of the encryption or its keys would cut its tasks off: start it or remove it",
+        absent.description.hostname
+    )))
+}
+
+/// Refuses a change of the encryption that is known to cut tasks off.
+fn require_traffic_survives(store: &Store, wanted: Encryption) -> Result<(), String> {
+    for node in store.nodes() {
+        let plain = node.current_tunnel_problems().iter().find(|problem| problem.is_unencrypted);
+        if let Some(problem) = plain.filter(|_| wanted == Encryption::Required) {
+            return Err(format!("encryption cannot be required yet: {}; {}", problem.description, problem.remedy));
+        }
+        if wanted != Encryption::Off || supports_encryption(node) {
+            continue;
+        }
+        let mut used = networks_used_by_node(store, node).into_iter().filter_map(|id| store.network(id.as_str()));
+        if let Some(network) = used.find(|network| is_network_encrypted(&network.spec)) {
+            return Err(format!(
+                "encryption cannot be turned off: network {} is encrypted, and the kernel of {} has no IPsec (ESP); \
+                 first move its tasks from that node",
+                network.spec.name, node.description.hostname
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Validates the settings of a new or existing swarm.

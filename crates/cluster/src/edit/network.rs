@@ -3,6 +3,7 @@
 use super::{not_found_error, precondition_error};
 use crate::id_source::IdSource;
 use crate::node_assignments::{ENCRYPTED_OPTION, MTU_OPTION, is_network_encrypted};
+use crate::node_link::encryption;
 use crate::overlay_network::IpFamily;
 use crate::plan::{
     VNI_OPTION, find_free_subnet, find_free_subnet_ipv6, find_overlapping_subnet, has_subnet_of_family,
@@ -15,6 +16,7 @@ use skep_model::cluster::ObjectMeta;
 use skep_model::id::NetworkId;
 use skep_model::network::{IpamConfig, NetworkSpec};
 use skep_model::node::Node;
+use skep_model::node_link::Encryption;
 use skep_model::service::ClusterNetwork;
 use skep_model::task::TaskState;
 use skep_model::{Error, Result, Timestamp, name_validation};
@@ -109,7 +111,7 @@ fn require_encryption_support(store: &Store, spec: &NetworkSpec) -> Result<()> {
     }
     let unable = |node: &&Arc<Node>| !supports_encryption(node);
     let names: BTreeSet<&str> = store.nodes().filter(unable).map(|node| node.description.hostname.as_str()).collect();
-    if store.nodes().any(|node| supports_encryption(node)) || names.is_empty() {
+    if encryption(store) != Encryption::Off || store.nodes().any(|node| supports_encryption(node)) || names.is_empty() {
         return Ok(());
     }
     let names = Vec::from_iter(names).join(", ");

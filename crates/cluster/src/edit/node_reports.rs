@@ -43,6 +43,11 @@ pub fn mark_node_ready(
 ) -> Result<Vec<Write>> {
     modify_node(store, id, |node| {
         node.description = description;
+        // A node that claims another's key would take its place in the link.
+        let key = &mut node.description.link_key;
+        if !key.is_empty() && store.nodes().any(|other| other.id != *id && other.description.link_key == *key) {
+            key.clear();
+        }
         node.data_path_address = data_path_address.to_owned();
         node.status.state = NodeState::Ready;
         node.status.message =

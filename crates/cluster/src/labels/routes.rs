@@ -1,6 +1,7 @@
 //! Parses and validates the settings of HTTPS routes. [`skep_model::route_labels`] says which label applies to a route.
 
 use ipnet::IpNet;
+use skep_model::address_records::{KEEP, TAKE_OVER};
 use skep_model::https_routing::HttpsRoute;
 use skep_model::route_labels::{self as names, SettingLabel, find_setting, setting_labels};
 use skep_model::route_settings::{
@@ -217,6 +218,7 @@ fn apply_label<'a>(parsed: &mut ParsedRoute<'a>, key: &str, value: &'a str) -> R
         skep_settings::HTTPS_CHALLENGE if !["http", "tls-alpn", "none"].contains(&value) => {
             return Err(wrong("http, tls-alpn or none; for the DNS challenge, set https-dns"));
         }
+        skep_settings::HTTPS_RECORDS if ![KEEP, TAKE_OVER].contains(&value) => return Err(wrong("keep or take-over")),
         skep_settings::HTTPS_COMPRESS => settings.compress = switch()?,
         skep_settings::HTTPS_ERROR_PAGE => parsed.error_page_config = Some(value),
         skep_settings::HTTPS_FORWARD_AUTH => {

@@ -106,6 +106,7 @@ fn run_planning_round(draft: &mut DraftPlan<'_>, scope: &mut PlanScope) {
     networks::predefined::create_predefined_networks(draft);
     allocate::allocate_networks(draft);
     networks::key_rotation::rotate_overlay_keys(draft);
+    networks::link_numbers::assign_link_numbers(draft, &scope.nodes);
     volumes::follow_volumes_after_disk_restore(draft);
     volumes::relink_volumes_of_rejoined_nodes(draft, &scope.nodes);
     nodes::eviction::evict_tasks_from_nodes(draft, &scope.nodes);

@@ -5,6 +5,7 @@ use crate::labels;
 use crate::labels::proxy::{default_certificate, is_ingress_node, trusted_fronts};
 use crate::labels::references::{find_referenced_config, find_referenced_secret, find_referenced_service};
 use crate::labels::routes::{AuthEndpoint, parse_route, parse_routes};
+use crate::node_link::link_address;
 use crate::store::Store;
 use skep_model::cluster::SecretBytes;
 use skep_model::feature_level::FeatureLevel;
@@ -243,7 +244,13 @@ fn task_to_proxy_backend(
         entry.container = Some(task.status.container.as_ref()?.container_id.clone());
         entry.port = port_of_outdated_task(service, route, task).filter(|port| *port != route.port);
     } else {
-        entry.address = Some(store.node(task.node_id.as_str())?.data_path_address.parse().ok()?);
+        let node = store.node(task.node_id.as_str())?;
+        let direct = node.data_path_address.parse().ok()?;
+        let linked = link_address(store, own).and(link_address(store, node));
+        // Behind NAT, a router or another node may respond at the node's address.
+        let is_certain = node.description.addresses.contains(&direct) && !own.description.addresses.contains(&direct);
+        (entry.address, entry.fallback_address) =
+            if is_certain || linked.is_none() { (Some(direct), linked) } else { (linked, Some(direct)) };
     }
     Some(entry)
 }

@@ -2,6 +2,7 @@
 //! copies must be kept. Does no IO; time is an argument.
 
 use skep_cluster::Store;
+use skep_cluster::node_link::link_address;
 use skep_cluster::releases::release_headers;
 use skep_cluster::standbys::standby_tasks;
 use skep_model::container::MountKind;
@@ -199,6 +200,7 @@ impl ImageInventory {
                 let source = FindImageSourceResponse {
                     node: holder.id.clone(),
                     address,
+                    link_address: link_address(store, holder),
                     image_id: held.id.clone(),
                     is_manager,
                     layer: 0,
@@ -247,6 +249,7 @@ impl ImageInventory {
                 ImageSourceDecision::Take(FindImageSourceResponse {
                     node,
                     address,
+                    link_address: link_address(store, holder),
                     layer: image_request.layers[top],
                     ..FindImageSourceResponse::default()
                 })

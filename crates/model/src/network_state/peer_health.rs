@@ -36,6 +36,21 @@ pub struct PeerProblem {
     pub mtu: u32,
     /// The other node's MTU on that network, if it has reported one.
     pub peer_mtu: Option<u32>,
+    /// Set if the two nodes should have the WireGuard link, and have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub link_fault: Option<LinkFault>,
+}
+
+/// Why two nodes have no WireGuard link.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LinkFault {
+    /// No packet passes, directly or through a manager.
+    Silent { is_required: bool },
+    /// The reporting node cannot run WireGuard, for this reason.
+    NoDevice(String),
+    /// The managers do not count the other node as a member of the link.
+    NoMember,
 }
 
 /// The symptom of a [`PeerProblem`].
@@ -48,6 +63,8 @@ pub enum PeerProblemKind {
     OneWay,
     /// Small packets pass, but full-size packets are lost or exceed the other node's MTU.
     Mtu,
+    /// Packets pass only as plain VXLAN, although the swarm prefers encryption.
+    Unencrypted,
 }
 
 impl PeerProblemKind {
@@ -57,6 +74,7 @@ impl PeerProblemKind {
             Self::Unreachable => "unreachable",
             Self::OneWay => "one_way",
             Self::Mtu => "mtu",
+            Self::Unencrypted => "unencrypted",
         }
     }
 }

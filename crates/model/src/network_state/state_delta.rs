@@ -327,6 +327,7 @@ impl ClusterNetState {
             load_balancer_addresses: self.load_balancer_addresses.clone(),
             load_balancer_addresses_ipv6: self.load_balancer_addresses_ipv6.clone(),
             keys: self.keys.clone(),
+            link: self.link.clone(),
             ..Self::default()
         }
     }
@@ -337,6 +338,7 @@ impl ClusterNetState {
             && self.load_balancer_addresses == other.load_balancer_addresses
             && self.load_balancer_addresses_ipv6 == other.load_balancer_addresses_ipv6
             && self.keys == other.keys
+            && self.link == other.link
     }
 }
 

@@ -7,11 +7,13 @@
 //! address. The task's node stores the number of the forwarding node as the connection's conntrack zone. Replies get a
 //! firewall mark with that number, which selects a routing table that leads back through the tunnel.
 
-use super::{HostNetworkProperties, link_alias, network_mtu};
+use super::{HostNetworkProperties, network_mtu, tunnel_link_config, tunnel_source};
+use crate::desired_state::DesiredState;
 use crate::kernel_state::{
-    DesiredKernelState, DesiredNamespace, FORWARDING_IPV4, FORWARDING_IPV6, ForwardingEntry, LinkConfig, LinkKind,
-    MESH_TUNNEL, NamespaceId, PolicyRoutingRule, PolicyRuleAction, PolicyTableRoute, VxlanConfig,
+    DesiredKernelState, DesiredNamespace, FORWARDING_IPV4, FORWARDING_IPV6, ForwardingEntry, IPV6_MTU_MIN, MESH_TUNNEL,
+    NamespaceId, PolicyRoutingRule, PolicyRuleAction, PolicyTableRoute, VxlanConfig,
 };
+use crate::link_paths::ActiveLink;
 use crate::nft::expression::IpFamily;
 use crate::routing_mesh::{
     MARK, MARK_MASK, MARK_PREFIX_MASK, MeshPeer, RoutingMesh, node_number_to_mesh_address, own_mesh_addresses,
@@ -22,25 +24,21 @@ const TABLE: u32 = 79_460_000;
 const PRIORITY_SKIP: u32 = 980;
 const PRIORITY_NODES: u32 = 981;
 const PRIORITY_END: u32 = 982;
-/// The kernel turns IPv6 off on a link with a smaller MTU. If the node's link has no room for this one, the largest
-/// tunnel packets are fragmented.
-const MTU_MIN: u32 = 1280;
 
 pub(super) fn add_mesh_tunnel(
+    desired: &DesiredState,
     mesh: &RoutingMesh<'_>,
     host_properties: &HostNetworkProperties<'_>,
     wanted: &mut DesiredKernelState,
 ) {
-    let local = host_properties.underlay.and_then(|underlay| underlay.local_address());
+    let local = tunnel_source(desired, host_properties);
     let host = wanted.namespaces.entry(NamespaceId::Host).or_default();
     let tunnel =
         VxlanConfig { vni: mesh.vni, port: mesh.port, local, mac: Some(mac_from_ip(mesh.own)), encrypted: false };
-    let link = LinkConfig {
-        kind: LinkKind::Vxlan(tunnel),
-        mtu: network_mtu(mesh.network, host_properties).max(MTU_MIN),
-        alias: link_alias("network", mesh.network.id.as_str()),
-        port: None,
-    };
+    // Clients on the internet may never hear that a packet was too large, so their segments must fit every path.
+    let narrowest = desired.active_link().map_or(u32::MAX, ActiveLink::narrowest_tunnel_mtu);
+    let mtu = network_mtu(desired, mesh.network, host_properties).min(narrowest).max(IPV6_MTU_MIN);
+    let link = tunnel_link_config(mesh.network, tunnel, mtu);
     host.links.insert(MESH_TUNNEL.into(), link);
     let families = host_properties.enabled_ip_families();
     host.addresses.extend(own_mesh_addresses(mesh.number, families).map(|net| (MESH_TUNNEL.to_owned(), net)));
@@ -62,13 +60,14 @@ pub(super) fn add_mesh_tunnel(
     }
     families.iter().for_each(|family| add_rules_skipping_mesh_routing(host, *family));
     for peer in &mesh.peers {
-        if local.is_some_and(|local| local.is_ipv4() != peer.node.is_ipv4()) {
+        let node = desired.tunnel_destination(peer.node);
+        if local.is_some_and(|local| local.is_ipv4() != node.is_ipv4()) {
             let reason = "is not reached from this one: their addresses are of different families";
             wanted.impossible.push(format!("node {} {reason}", peer.node));
             continue;
         }
         let link = || MESH_TUNNEL.to_owned();
-        host.forwarding.insert(ForwardingEntry::Tunnel { link: link(), mac: peer.mac, node: peer.node });
+        host.forwarding.insert(ForwardingEntry::Tunnel { link: link(), mac: peer.mac, node });
         families.iter().for_each(|family| add_mesh_peer(host, peer, *family));
     }
 }

@@ -3,13 +3,15 @@
 
 use super::{
     HostNetworkProperties, LOOPBACK, OVERLAY_BRIDGE, gateway_addresses, link_alias, network_mtu,
-    preexisting_link_config,
+    preexisting_link_config, tunnel_link_config, tunnel_source,
 };
 use crate::desired_state::DesiredState;
+use crate::kernel_state::IPV6_MTU_MIN;
 use crate::kernel_state::{
     BridgePort, DesiredKernelState, DesiredNamespace, FORWARDING_IPV4, FORWARDING_IPV6, ForwardingEntry, LinkConfig,
     LinkKind, NamespaceId, OVERLAY_TUNNEL, VxlanConfig,
 };
+use crate::link_paths::ActiveLink;
 use crate::nft::expression::IpFamily;
 use crate::rules;
 use ipnet::IpNet;
@@ -27,7 +29,7 @@ pub(super) fn add_overlay_namespace(
     host_properties: &HostNetworkProperties<'_>,
     wanted: &mut DesiredKernelState,
 ) {
-    if network.encrypted && !host_properties.encrypts {
+    if network.encrypted && !host_properties.encrypts && desired.cluster.link.is_none() {
         wanted.impossible.push(format!("network {} is encrypted, and the kernel has no IPsec (ESP)", network.name));
         return;
     }
@@ -38,19 +40,27 @@ pub(super) fn add_overlay_namespace(
     let own = desired.cluster.load_balancer_addresses.get(&network.id).copied();
     let mut netns = DesiredNamespace::default();
     netns.links.insert(LOOPBACK.into(), preexisting_link_config());
-    netns.links.insert(OVERLAY_BRIDGE.into(), overlay_bridge_config(network, own, host_properties));
-    let local = host_properties.underlay.and_then(|underlay| underlay.local_address());
+    let mtu = network_mtu(desired, network, host_properties);
+    if let Some(narrowest) = desired.active_link().map(ActiveLink::narrowest_tunnel_mtu).filter(|room| *room < mtu) {
+        limit_balanced_packets(network, narrowest, &mut netns);
+    }
+    netns.links.insert(OVERLAY_BRIDGE.into(), overlay_bridge_config(network, own, mtu));
+    let local = tunnel_source(desired, host_properties);
     let tunnel = LinkConfig {
-        kind: LinkKind::Vxlan(VxlanConfig { vni, port, local, mac: None, encrypted: network.encrypted }),
-        mtu: network_mtu(network, host_properties),
-        alias: link_alias("network", network.id.as_str()),
         // Remote MAC addresses are configured statically, not learned, so that they cannot be spoofed.
         port: Some(BridgePort { bridge: OVERLAY_BRIDGE.into(), hairpin: false, isolated: false, learning: false }),
+        ..tunnel_link_config(network, VxlanConfig { vni, port, local, mac: None, encrypted: network.encrypted }, mtu)
     };
     netns.links.insert(OVERLAY_TUNNEL.into(), tunnel);
     wanted.impossible.extend(host_properties.underlay.and_then(|underlay| underlay.mtu_error(network)));
     for remote in desired.cluster.remotes.get(&network.id).into_iter().flatten() {
-        add_remote_endpoint(remote, local, &mut netns, &mut wanted.impossible);
+        add_remote_endpoint(
+            remote,
+            desired.tunnel_destination(remote.tunnel),
+            local,
+            &mut netns,
+            &mut wanted.impossible,
+        );
     }
     let own_ipv6 = desired.cluster.load_balancer_addresses_ipv6.get(&network.id).copied();
     let own_addresses = || own.into_iter().chain(own_ipv6);
@@ -87,31 +97,31 @@ pub(super) fn add_overlay_namespace(
     wanted.namespaces.insert(id, netns);
 }
 
+/// The tunnel's ICMP error for a packet that is too large gets mangled if the packet was translated. These routes make
+/// the load balancer send that error first. Each covers half a subnet, and so wins over the kernel's own.
+fn limit_balanced_packets(network: &DesiredNetwork, mtu: u32, netns: &mut DesiredNamespace) {
+    for half in network.subnets.iter().flat_map(|subnet| subnet.net.subnets(subnet.net.prefix_len() + 1)).flatten() {
+        let mtu = if half.addr().is_ipv6() { mtu.max(IPV6_MTU_MIN) } else { mtu };
+        netns.route_mtus.insert((OVERLAY_BRIDGE.to_owned(), half), mtu);
+    }
+}
+
 /// Returns the overlay's bridge. Its MAC address derives from this node's load balancer address, because the gateway
 /// address is the same on every node.
-fn overlay_bridge_config(
-    network: &DesiredNetwork,
-    own: Option<IpNet>,
-    host_properties: &HostNetworkProperties<'_>,
-) -> LinkConfig {
+fn overlay_bridge_config(network: &DesiredNetwork, own: Option<IpNet>, mtu: u32) -> LinkConfig {
     let gateway = || network.subnets.iter().find_map(|subnet| subnet.gateway);
     let mac = own.map(|own| own.addr()).or_else(gateway).map_or(FALLBACK_MAC, mac_from_ip);
-    LinkConfig {
-        kind: LinkKind::Bridge { mac },
-        mtu: network_mtu(network, host_properties),
-        alias: link_alias("network", network.id.as_str()),
-        port: None,
-    }
+    LinkConfig { kind: LinkKind::Bridge { mac }, mtu, alias: link_alias("network", network.id.as_str()), port: None }
 }
 
 fn add_remote_endpoint(
     remote: &RemoteEndpoint,
+    node: IpAddr,
     local: Option<IpAddr>,
     netns: &mut DesiredNamespace,
     impossible: &mut Vec<String>,
 ) {
     let mac = remote.mac;
-    let node = remote.tunnel;
     if local.is_some_and(|local| local.is_ipv4() != node.is_ipv4()) {
         impossible.push(format!("node {node} is not reached from this one: their addresses are of different families"));
         return;

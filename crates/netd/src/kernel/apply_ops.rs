@@ -368,6 +368,14 @@ impl KernelNetworkHandle {
             KernelOp::RemoveTableRoute { netns, route } => ignore_not_found(
                 self.open_namespace_or_fail(netns)?.route.send_one(&route::delete_policy_route_request(route)),
             ),
+            KernelOp::SetRouteMtu { netns, link, destination, mtu } => {
+                let netns = self.open_namespace_or_fail(netns)?;
+                let index = netns.link_index(link)?;
+                netns.route.send_one(&match mtu {
+                    Some(mtu) => route::set_mtu_route_request(index, None, *destination, *mtu),
+                    None => route::delete_mtu_route_request(index, *destination),
+                })
+            }
             KernelOp::SetLoopbackRoute { netns, link } => {
                 let netns = self.open_namespace_or_fail(netns)?;
                 let index = netns.link_index(link)?;
@@ -521,6 +529,9 @@ fn bridge_index(netns: &mut NamespaceHandle, link: &LinkConfig) -> io::Result<Op
 fn link_update_requests(netns: &mut NamespaceHandle, name: &str, link: &LinkConfig) -> io::Result<Vec<NetlinkRequest>> {
     let bridge = bridge_index(netns, link)?;
     let mut requests = vec![link_requests::update_link_request(name, link, bridge)];
+    if let LinkKind::Vxlan(tunnel) = &link.kind {
+        requests.push(link_requests::set_tunnel_source_request(name, tunnel.local));
+    }
     requests.extend(link.port.as_ref().map(|port| link_requests::update_bridge_port_request(name, port)));
     Ok(requests)
 }

@@ -4,19 +4,14 @@ use crate::ipvs::netlink_messages;
 use crate::ipvs::table::{
     ConnectionTimeouts, IpvsChange, IpvsDestination, IpvsServiceConfig, IpvsServiceId, ObservedIpvs,
 };
+use crate::kernel::generic_netlink::resolve_family;
 use crate::kernel::namespace_handle::NamespaceHandle;
 use crate::kernel::netlink::{NetlinkRequest, NetlinkSocket};
 use crate::kernel::sysctl;
-use crate::nlattr::{NetlinkAttrWriter, parse_attribute_map};
 use netlink_sys::protocols::NETLINK_GENERIC;
 use std::io;
 use std::path::Path;
 
-const GENERIC_CONTROL: u16 = 16;
-const GET_FAMILY: u8 = 3;
-const FAMILY_ID: u16 = 1;
-const FAMILY_NAME: u16 = 2;
-const CONTROL_HEADER: usize = 4;
 /// Maximum changes per system call, since the kernel queues all their responses before any is read.
 const CHANGES_PER_CALL: usize = 64;
 /// A file that exists in every namespace once ip_vs is loaded.
@@ -71,20 +66,8 @@ pub fn apply_ipvs_changes(netns: &NamespaceHandle, changes: &[IpvsChange]) -> io
     })
 }
 
-/// Returns the id of IPVS's generic netlink family, or `None` if there is none.
 fn resolve_ipvs_genl_family(socket: &mut NetlinkSocket) -> io::Result<Option<u16>> {
-    let mut a = NetlinkAttrWriter::new();
-    a.put_string(FAMILY_NAME, "IPVS");
-    let response = match socket.query_one(&NetlinkRequest::new(GENERIC_CONTROL, 0, &[GET_FAMILY, 1, 0, 0], &a)) {
-        Ok(response) => response,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error),
-    };
-    let number = |body: &[u8]| -> Option<u16> {
-        let found = parse_attribute_map(body, CONTROL_HEADER);
-        Some(u16::from_ne_bytes(found.get(&FAMILY_ID)?.get(..2)?.try_into().ok()?))
-    };
-    Ok(response.and_then(|response| number(&response.body)))
+    resolve_family(socket, "IPVS")
 }
 
 fn generic_netlink_request(family: u16, body: Vec<u8>) -> NetlinkRequest {

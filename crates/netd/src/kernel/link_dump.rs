@@ -6,7 +6,7 @@
 
 use crate::kernel::netlink::NetlinkResponse;
 use crate::kernel::rtnetlink_codec::parse_ip;
-use crate::kernel_state::{ObservedLink, VxlanConfig};
+use crate::kernel_state::{ANY_IPV6_SOURCE_SUFFIX, ObservedLink, VxlanConfig};
 use crate::nlattr::{decode_string, decode_u32_native, parse_attribute_map};
 use nix::libc::{
     IFLA_ADDRESS, IFLA_IFALIAS, IFLA_IFNAME, IFLA_INFO_DATA, IFLA_INFO_KIND, IFLA_INFO_SLAVE_DATA, IFLA_LINKINFO,
@@ -14,6 +14,7 @@ use nix::libc::{
 };
 use rtnetlink::packet_route::link::{LinkFlags, LinkHeader};
 use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv6Addr};
 
 /// The size of `struct ifinfomsg`.
 const LINK_HEADER: usize = 16;
@@ -50,7 +51,7 @@ fn parse_link(response: &NetlinkResponse, names: &BTreeMap<u32, String>) -> Opti
     let port_flag = |kind: u16| port.get(&kind).is_some_and(|value| value.first() == Some(&1));
     let bridge = link_attributes.get(&IFLA_MASTER).and_then(|index| names.get(&decode_u32_native(index)?).cloned());
     let kind = info.get(&IFLA_INFO_KIND).map(|kind| decode_string(kind)).unwrap_or_default();
-    let link = ObservedLink {
+    let mut link = ObservedLink {
         index,
         kind: kind.clone(),
         up: flags.contains(LinkFlags::Up),
@@ -63,6 +64,9 @@ fn parse_link(response: &NetlinkResponse, names: &BTreeMap<u32, String>) -> Opti
         learning: port_flag(BRPORT_LEARNING),
         tunnel: info.get(&IFLA_INFO_DATA).filter(|_| kind == "vxlan").and_then(|data| parse_vxlan_attrs(data)),
     };
+    if let Some(tunnel) = link.tunnel.as_mut().filter(|_| link.alias.ends_with(ANY_IPV6_SOURCE_SUFFIX)) {
+        tunnel.local.get_or_insert(IpAddr::V6(Ipv6Addr::UNSPECIFIED));
+    }
     Some((names.get(&index)?.clone(), link))
 }
 

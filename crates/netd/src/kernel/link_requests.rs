@@ -8,9 +8,10 @@ use rtnetlink::packet_route::link::{BridgeStpState, InfoData, InfoVeth, IpVlanMo
 use rtnetlink::packet_route::nsid::{NsidAttribute, NsidMessage};
 use rtnetlink::{
     LinkBridge, LinkBridgePort, LinkIpVlan, LinkMacVlan, LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVlan, LinkVxlan,
+    LinkWireguard,
 };
 use skep_model::network_state::MacvlanOrIpvlanMode;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::RawFd;
 
 /// Lets the kernel choose the ID of a namespace.
@@ -94,6 +95,21 @@ pub fn update_link_request(name: &str, link: &LinkConfig, bridge: Option<u32>) -
         _ => builder,
     };
     encode_request(&RouteNetlinkMessage::NewLink(build_link_message(builder, link, bridge)), 0)
+}
+
+/// Builds the request that changes a tunnel's source address, within its IP family.
+pub fn set_tunnel_source_request(name: &str, local: Option<IpAddr>) -> NetlinkRequest {
+    let builder = LinkMessageBuilder::<LinkVxlan>::new(name);
+    let builder = match local {
+        Some(IpAddr::V4(local)) => builder.local(local),
+        Some(IpAddr::V6(local)) => builder.local6(local),
+        None => builder.local(Ipv4Addr::UNSPECIFIED),
+    };
+    encode_request(&RouteNetlinkMessage::NewLink(builder.build()), 0)
+}
+
+pub fn create_wireguard_request(name: &str) -> NetlinkRequest {
+    wrap_in_newlink_request(LinkWireguard::new(name).build())
 }
 
 /// Builds the request that sets a bridge port's flags. The link must already be attached to the bridge.

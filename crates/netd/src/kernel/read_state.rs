@@ -42,6 +42,7 @@ pub fn read_namespace_state(netns: &mut NamespaceHandle, want: &DesiredNamespace
         policy_rules,
         table_routes,
         loopback_routes,
+        route_mtus: all_routes.iter().filter_map(ObservedRoute::as_mtu_route).collect(),
         sysctls,
         table,
         guard: None,

@@ -1,14 +1,17 @@
-//! Routes: the default route, the single route of each of skep's routing tables, and local routes to `::1`.
+//! Routes: the default route, the single route of each of skep's routing tables, routes with an MTU, and local
+//! routes to `::1`.
 
 use crate::kernel::netlink::{CREATE, NetlinkRequest, NetlinkResponse, REPLACE};
 use crate::kernel::rtnetlink_codec::{encode_request, parse_attributes};
 use crate::kernel_state::{DefaultRoute, PolicyTableRoute};
+use ipnet::IpNet;
 use nix::libc::RT_TABLE_LOCAL;
 use rtnetlink::RouteMessageBuilder;
 use rtnetlink::packet_core::ParseableParametrized;
 use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::route::{
-    RouteAddress, RouteAttribute, RouteHeader, RouteLwEnCapType, RouteMessage, RouteProtocol, RouteType,
+    RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteLwEnCapType, RouteMessage, RouteMetric, RouteProtocol,
+    RouteType,
 };
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -17,6 +20,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 pub(super) const SKEP_PROTOCOL: RouteProtocol = RouteProtocol::Other(83);
 /// Prefix length of a single IPv6 address.
 const HOST_PREFIX_LENGTH: u8 = 128;
+/// Without this lock, forwarded IPv6 packets ignore a route's MTU.
+const LOCK_MTU: u32 = 1 << 2;
 
 /// The parts of a route in the kernel that netd compares.
 pub struct ObservedRoute {
@@ -27,6 +32,7 @@ pub struct ObservedRoute {
     destination: Option<IpAddr>,
     interface: String,
     gateway: Option<IpAddr>,
+    mtu: Option<u32>,
 }
 
 /// Builds the request that adds or replaces the default route.
@@ -60,6 +66,29 @@ pub fn add_loopback_route_request(index: u32) -> NetlinkRequest {
     encode_request(&RouteNetlinkMessage::NewRoute(message), CREATE)
 }
 
+/// Builds the request that adds or replaces a route with its own MTU.
+pub fn set_mtu_route_request(index: u32, source: Option<IpAddr>, destination: IpNet, mtu: u32) -> NetlinkRequest {
+    let mut message = link_route_message(index, destination);
+    message.attributes.extend(source.map(|source| RouteAttribute::PrefSource(source.into())));
+    message.attributes.push(RouteAttribute::Metrics(vec![RouteMetric::Mtu(mtu), RouteMetric::Lock(LOCK_MTU)]));
+    encode_request(&RouteNetlinkMessage::NewRoute(message), CREATE | REPLACE)
+}
+
+pub fn delete_mtu_route_request(index: u32, destination: IpNet) -> NetlinkRequest {
+    encode_request(&RouteNetlinkMessage::DelRoute(link_route_message(index, destination)), 0)
+}
+
+fn link_route_message(index: u32, destination: IpNet) -> RouteMessage {
+    let length = destination.prefix_len();
+    let mut message = match destination.addr() {
+        IpAddr::V4(address) => RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(address, length).build(),
+        IpAddr::V6(address) => RouteMessageBuilder::<Ipv6Addr>::new().destination_prefix(address, length).build(),
+    };
+    message.header.protocol = SKEP_PROTOCOL;
+    message.attributes.push(RouteAttribute::Oif(index));
+    message
+}
+
 pub fn dump_routes_request() -> NetlinkRequest {
     encode_request(&RouteNetlinkMessage::GetRoute(RouteMessage::default()), 0)
 }
@@ -82,6 +111,16 @@ impl ObservedRoute {
         let gateway = self.gateway?;
         let is_own = self.header.destination_prefix_length == 0 && self.header.protocol == SKEP_PROTOCOL;
         is_own.then(|| PolicyTableRoute { table: self.table, interface: self.interface.clone(), gateway })
+    }
+
+    /// Returns the link, destination and MTU of a route that skep has given one.
+    pub fn as_mtu_route(&self) -> Option<((String, IpNet), u32)> {
+        // The kernel's cache of path MTUs inherits the protocol.
+        let mtu = self.mtu.filter(|_| !self.header.flags.contains(RouteFlags::Cloned))?;
+        Some((
+            (self.interface.clone(), IpNet::new(self.destination?, self.header.destination_prefix_length).ok()?),
+            mtu,
+        ))
     }
 
     /// Returns the link's name if this is skep's route to `::1`.
@@ -117,10 +156,17 @@ fn parse_route_message(response: &NetlinkResponse, links: &BTreeMap<u32, &String
     let mut destination = None;
     let mut interface = None;
     let mut gateway = None;
+    let mut mtu = None;
     for attribute in
         parse_attributes(response, &header, |attribute| RouteAttribute::parse_with_param(attribute, context))
     {
         match attribute {
+            RouteAttribute::Metrics(metrics) => {
+                mtu = metrics.iter().find_map(|metric| match metric {
+                    RouteMetric::Mtu(mtu) => Some(*mtu),
+                    _ => None,
+                });
+            }
             RouteAttribute::Table(id) => table = id,
             RouteAttribute::Destination(address) => destination = route_address_to_ip(&address),
             RouteAttribute::Oif(index) => interface = links.get(&index),
@@ -128,7 +174,7 @@ fn parse_route_message(response: &NetlinkResponse, links: &BTreeMap<u32, &String
             _ => {}
         }
     }
-    Some(ObservedRoute { header, table, destination, interface: (*interface?).clone(), gateway })
+    Some(ObservedRoute { header, table, destination, interface: (*interface?).clone(), gateway, mtu })
 }
 
 fn route_address_to_ip(address: &RouteAddress) -> Option<IpAddr> {

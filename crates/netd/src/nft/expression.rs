@@ -362,10 +362,19 @@ impl Rule {
                     .put_be32(4, 2)
                     .put_be32(5, 2);
             })
-            .push_expression("exthdr", |a| {
-                a.put_be32(7, offset_to_register_number(0)).put_u8(2, TCP_OPTION_MSS).put_be32(3, 2).put_be32(4, 2);
-                a.put_be32(6, HEADER_OPERATION_TCP_OPTION);
-            })
+            .write_mss()
+    }
+
+    /// Lowers the TCP MSS of SYN packets to `mss`.
+    pub fn clamp_mss_to(self, mss: u16) -> Self {
+        self.tcp_flags_are(TCP_SYN | TCP_RST, TCP_SYN).load_immediate(0, &mss.to_be_bytes()).write_mss()
+    }
+
+    fn write_mss(self) -> Self {
+        self.push_expression("exthdr", |a| {
+            a.put_be32(7, offset_to_register_number(0)).put_u8(2, TCP_OPTION_MSS).put_be32(3, 2).put_be32(4, 2);
+            a.put_be32(6, HEADER_OPERATION_TCP_OPTION);
+        })
     }
 
     /// Loads a constant into the nftables registers, starting at the 32-bit register number `word`.

@@ -34,6 +34,8 @@ pub(super) struct ProbeTarget {
     /// Whether the managers say that the remote node answers probes. If this is not set, unanswered probes count as
     /// failures only after the node has answered at least once.
     pub(super) must_respond: bool,
+    /// Whether the tunnel runs inside the WireGuard link, which measures the MTU itself.
+    pub(super) is_linked: bool,
     /// The tasks that this node's load balancer reaches through the tunnel.
     pub(super) tasks: BTreeSet<TaskId>,
 }
@@ -72,17 +74,18 @@ pub(super) fn probe_targets(
     known: &PeersByMac,
 ) -> BTreeMap<TunnelPath, ProbeTarget> {
     let networks = desired.cluster.networks.iter();
-    networks.filter_map(|network| targets_on_network(&desired.cluster, network, underlay, known)).flatten().collect()
+    networks.filter_map(|network| targets_on_network(desired, network, underlay, known)).flatten().collect()
 }
 
 /// Lists the tunnels to other nodes on `network`, each with the load balancer to probe. `known` holds the load
 /// balancers probed so far. Returns `None` while this node has no address on the network to send probes from.
 fn targets_on_network(
-    cluster: &ClusterNetState,
+    desired: &DesiredState,
     network: &DesiredNetwork,
     underlay: Option<UnderlayLink>,
     known: &PeersByMac,
 ) -> Option<Vec<(TunnelPath, ProbeTarget)>> {
+    let cluster = &desired.cluster;
     let own = cluster.load_balancer_addresses.get(&network.id)?.addr();
     let own_ip = balancer_ipv4_inside_tunnel(network, own)?;
     let probed = Arc::new(ProbedNetwork {
@@ -90,7 +93,7 @@ fn targets_on_network(
         is_mesh: matches!(network.kind, NetworkKind::Mesh { .. }),
         encrypted: network.encrypted,
         vxlan_port: network_tunnel_id(network)?.port,
-        mtu: tunnel_mtu(network, underlay),
+        mtu: tunnel_mtu(desired, network, underlay),
     });
     let backends = if probed.is_mesh { mesh_backends(cluster) } else { overlay_backends(cluster, network) };
     let mut endpoints_by_peer: BTreeMap<IpAddr, Vec<&RemoteEndpoint>> = BTreeMap::new();
@@ -118,6 +121,7 @@ fn targets_on_network(
             network: probed.clone(),
             addresses: FrameAddresses { own_mac: mac_from_ip(own), own_ip, peer_mac: balancer.mac, peer_ip, peer_port },
             must_respond: balancer.responds_to_probes,
+            is_linked: desired.active_link().is_some_and(|link| link.inner_destination(peer).is_some()),
             tasks: endpoints
                 .iter()
                 .flat_map(|endpoint| backends.task_ids_for_endpoint(endpoint))

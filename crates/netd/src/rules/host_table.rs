@@ -14,6 +14,7 @@ use super::{
 use crate::ingress_port::IngressPort;
 use crate::internal_network_isolation::EgressBlockedEndpoint;
 use crate::kernel_state::MESH_TUNNEL;
+use crate::link_paths::ActiveLink;
 use crate::nft::expression::{
     CT_ESTABLISHED, CT_RELATED, CT_STATUS_DNAT, IpFamily, Rule, Verdict, encode_interface_name, ip_to_bytes,
 };
@@ -22,6 +23,7 @@ use crate::nft::table::{
     SetKind, Table,
 };
 use crate::routing_mesh::RoutingMesh;
+use crate::wireguard::LINK_DEVICE;
 use skep_model::network_state::bridge_names::DEFAULT_BRIDGE;
 use skep_model::network_state::{DesiredEndpoint, DesiredNetwork, DesiredPortForward, NetworkKind};
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,6 +41,8 @@ pub struct HostTableInputs<'a> {
     pub tunnels: Option<VxlanEndpoint>,
     /// Tunnels whose packets are encrypted.
     pub encrypted: Vec<encrypted_tunnels::TunnelId>,
+    pub has_ipsec: bool,
+    pub link: Option<ActiveLink<'a>>,
     /// Whether IPVS load-balances the ingress ports.
     pub marked: bool,
     pub routed: PreexistingForwardingLinks<'a>,
@@ -62,7 +66,8 @@ pub fn build_host_table<'a>(
     facts: &HostTableInputs<'_>,
 ) -> Option<Table> {
     let bridges: Vec<BridgeNetwork<'_>> = networks.filter_map(BridgeNetwork::from_network).collect();
-    let is_on_swarm = facts.mesh.is_some() || facts.tunnels.is_some() || !facts.encrypted.is_empty();
+    let is_on_swarm =
+        facts.link.is_some() || facts.mesh.is_some() || facts.tunnels.is_some() || !facts.encrypted.is_empty();
     if bridges.is_empty() && facts.ingress.is_empty() && !is_on_swarm {
         return None;
     }
@@ -83,7 +88,10 @@ pub fn build_host_table<'a>(
             ingress::add_backward_compatible_connmark_rules(mesh, &mut table);
         }
     }
-    encrypted_tunnels::add_encryption_rules(&facts.encrypted, &mut table);
+    encrypted_tunnels::add_encryption_rules(&facts.encrypted, facts.has_ipsec, &mut table);
+    if let Some(link) = facts.link {
+        super::node_link::add_link_chains(link, &mut table);
+    }
     Some(table)
 }
 
@@ -279,7 +287,7 @@ fn forward_rules(bridges: &[BridgeNetwork<'_>], facts: &HostTableInputs<'_>, tab
     ]);
     // Docker's own rules decide where its containers may connect.
     rules.extend(facts.docker_bridges.iter().map(|link| Rule::new().iif_is(link).with_verdict(&Verdict::Accept)));
-    let ours: Vec<&str> = bridges.iter().map(|bridge| bridge.name).chain([MESH_TUNNEL]).collect();
+    let ours: Vec<&str> = bridges.iter().map(|bridge| bridge.name).chain([MESH_TUNNEL, LINK_DEVICE]).collect();
     rules.extend(host_forwarding_filter::add_rules_blocking_host_routing(&facts.routed, &ours, table));
     if facts.mesh.is_some() {
         rules.push(ingress::tunnel_forward_filter_rule());

@@ -11,6 +11,7 @@ pub mod host_table;
 pub mod ingress;
 mod ipvs_fwmarks;
 mod loopback_subnets;
+mod node_link;
 pub mod overlay_vips;
 pub mod vxlan_traffic;
 

@@ -7,6 +7,7 @@
 use super::BRIDGES;
 use crate::nft::expression::{IpFamily, PROTOCOL_UDP, Rule, Verdict, ip_to_bytes};
 use crate::nft::table::{Chain, Set, SetDataType, SetElementValue, SetKind, Table};
+use crate::wireguard::LINK_DEVICE;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
@@ -43,7 +44,10 @@ impl VxlanEndpoint {
             false => Rule::new().destination_in(self.address.into()),
         };
         let from_peer = to_us.source_in_set(self.family(), PEERS).with_verdict(&Verdict::Accept);
-        table.chains.insert(SENDERS.into(), Chain::new_regular(vec![from_peer, count_and_drop(Rule::new())]));
+        let from_link = Rule::new().iif_is(LINK_DEVICE).with_verdict(&Verdict::Accept);
+        table
+            .chains
+            .insert(SENDERS.into(), Chain::new_regular(vec![from_peer, from_link, count_and_drop(Rule::new())]));
     }
 
     /// Returns the rules for VXLAN packets in the raw prerouting chain, which runs before connection tracking.

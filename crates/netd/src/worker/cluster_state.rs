@@ -18,6 +18,7 @@ impl ReconcileWorker {
     pub(super) fn set_cluster_state(&mut self, state: ClusterNetState) -> Result<()> {
         let before = self.compute_desired_kernel_state().backends;
         self.try_edit_desired_state(|desired| desired.set_cluster_state(state))?;
+        self.save_link_paths();
         self.save_cluster_state()?;
         self.reconcile_cluster_state(&before)
     }
@@ -42,6 +43,7 @@ impl ReconcileWorker {
             worker.try_edit_desired_state(|desired| desired.apply_cluster_delta(&change))?;
             if let Some(keys) = keys {
                 worker.with_desired_state_mut(|desired| desired.keys = Some(keys));
+                worker.save_link_paths();
             }
             worker.update_ipv6_relays(|relays, desired| {
                 for (port, backends) in &change.ingress.changed {

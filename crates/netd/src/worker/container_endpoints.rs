@@ -113,7 +113,8 @@ impl ReconcileWorker {
         let encrypted = self.with_desired_state(|desired| {
             networks.filter_map(|id| desired.network(id)).find(is_encrypted).map(|network| network.name.clone())
         });
-        match encrypted.filter(|_| !self.uses_encryption()) {
+        let has_link = self.with_desired_state(|desired| desired.cluster.link.is_some());
+        match encrypted.filter(|_| !has_link && !self.uses_encryption()) {
             Some(name) => Err(Error::unavailable(format!(
                 "network {name} is encrypted, and the kernel of this node has no IPsec (ESP) for that"
             ))),

@@ -21,6 +21,7 @@ use std::net::IpAddr;
 
 impl ReconcileWorker {
     pub(super) fn status(&self) -> NetdStatus {
+        let (link, peers) = self.link_status_and_peer_health();
         NetdStatus {
             pid: std::process::id(),
             balancer: self.balancer.name().to_owned(),
@@ -28,7 +29,8 @@ impl ReconcileWorker {
             repairs: self.repairs,
             failing: self.failing.status_lines(),
             host_findings: self.host_findings.clone(),
-            peers: self.prober.peer_health(),
+            peers,
+            link,
             taken_ports: self.ports.taken_ports(self.failing.ports.keys()),
             counters: NetdCounters {
                 forged_frames: self.forged_frames.clone(),
@@ -62,6 +64,7 @@ impl ReconcileWorker {
         self.host_findings = self.with_desired_state(|desired| {
             host_conflicts::diagnose_host_network(desired, &self.host_properties(), host, &tables)
         });
+        self.host_findings.extend(self.find_plain_public_peer());
         Ok(())
     }
 

@@ -42,7 +42,8 @@ impl ReconcileWorker {
             return Vec::new();
         }
         let needs_route = self.recompute_endpoints_without_default_route();
-        let scope = if was_held || needs_route { ReconcileScope::Everything } else { scope };
+        let changes_mtu = self.record_overlay_mtus();
+        let scope = if was_held || needs_route || changes_mtu { ReconcileScope::Everything } else { scope };
         let mut wanted = self.compute_desired_kernel_state();
         if self.save_or_restore_original_sysctls(&wanted) {
             wanted = self.compute_desired_kernel_state();
@@ -66,6 +67,7 @@ impl ReconcileWorker {
             }
         };
         self.reconcile_host_firewall();
+        self.link.wake();
         let names = self
             .with_desired_state(|desired| namespace_names::desired_namespace_names(desired, &self.overlay_directory));
         if let Err(error) = namespace_names::reconcile_namespace_mounts(&self.names_directory, &names) {

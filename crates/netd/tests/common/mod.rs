@@ -433,8 +433,12 @@ pub fn netd_process() {
     let Some(directory) = std::env::var_os(STATE_VARIABLE) else { return };
     let directory = PathBuf::from(directory);
     tracing_to_stderr();
-    let config =
-        NetdConfig { socket: directory.join("netd.sock"), state: directory.join("netd.state"), balancer: balancer() };
+    let config = NetdConfig {
+        socket: directory.join("netd.sock"),
+        state: directory.join("netd.state"),
+        swarm_directory: directory.join("swarm"),
+        balancer: balancer(),
+    };
     skep_netd::main(config).unwrap();
 }
 

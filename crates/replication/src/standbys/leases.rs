@@ -38,7 +38,8 @@ async fn renew(context: &StandbyContext<'_>) -> Result<Option<Challenge>> {
     let primary = control.node(context.standby.primary.as_str())?;
     let lease = (context.id(), Grantor::Leader);
     let may_grant = |challenge| may_grant(context, challenge);
-    let holder = Holder { node: &primary.id, address: &primary.status.address };
+    let holder =
+        Holder { node: &primary.id, address: &primary.status.address, link_address: control.link_address(&primary.id) };
     let mut direct = Box::pin(renewal::renew(context.identity, holder, lease, may_grant));
     let tunnel = async { control.open_tunnel_to_lease_process(&primary).await.map_err(io::Error::other) };
     let mut tunnelled = Box::pin(renewal::renew_through(tunnel, lease, may_grant));
@@ -177,7 +178,8 @@ async fn set_witness_terms(context: &StandbyContext<'_>) -> Result<WitnessStatus
     let standby = context.standby;
     // A node that was removed from the swarm has no address, and gets no more renewals.
     let address = context.control.node(standby.primary.as_str()).map(|node| node.status.address.clone());
-    let terms = standby.witness_terms(&address.unwrap_or_default());
+    let mut terms = standby.witness_terms(&address.unwrap_or_default());
+    terms.link_address = context.control.link_address(&standby.primary);
     context.on_node(&standby.node).set_witness(&terms).await
 }
 

@@ -17,6 +17,7 @@ pub const HTTPS_MAINTENANCE: &str = "skep.https-maintenance";
 pub const HTTPS_MAX_BODY: &str = "skep.https-max-body";
 pub const HTTPS_OPEN_PREFLIGHT: &str = "skep.https-open-preflight";
 pub const HTTPS_PLAIN: &str = "skep.https-plain";
+pub const HTTPS_RECORDS: &str = "skep.https-records";
 pub const HTTPS_REDIRECT: &str = "skep.https-redirect";
 pub const HTTPS_REQUEST_HEADERS: &str = "skep.https-request-headers";
 pub const HTTPS_RESPONSE_HEADERS: &str = "skep.https-response-headers";
@@ -161,6 +162,14 @@ pub const ROUTE_SETTINGS: &[Setting] = &[
         needs: Some(HTTPS),
         level: Level::WhenSet(0, 4),
         access: Access::Deploy,
+        ..Setting::BASE
+    },
+    Setting {
+        label: HTTPS_RECORDS,
+        value_type: ValueType::Choice,
+        help: "Keep the host's A and AAAA records on the live nodes, through https-dns (keep, take-over)",
+        needs: Some(HTTPS),
+        level: Level::WhenSet(0, 5),
         ..Setting::BASE
     },
     Setting {

@@ -6,6 +6,7 @@
 use anyhow::{Context, Result, ensure};
 use futures_util::future::select_all;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -116,6 +117,14 @@ impl Destination {
         command.args(self.arguments()).arg("true").stdin(Stdio::null()).stdout(Stdio::null());
         ensure!(command.status().await.context(CANNOT_START)?.code() != Some(SSH_FAILURE), self.login_failure());
         Ok(Login { config, masters: Masters::Configured })
+    }
+
+    /// Returns the addresses of the host that the user's configuration selects, or none if they cannot be found.
+    pub(super) async fn resolve(&self) -> Vec<IpAddr> {
+        let printed = Command::new("ssh").arg("-G").args(self.arguments()).stdin(Stdio::null()).output().await;
+        let config = printed.map(|printed| String::from_utf8_lossy(&printed.stdout).into_owned()).unwrap_or_default();
+        let host = config.lines().find_map(|line| line.strip_prefix("hostname ")).unwrap_or(&self.host);
+        tokio::net::lookup_host((host, 0)).await.into_iter().flatten().map(|found| found.ip()).collect()
     }
 
     fn login_failure(&self) -> String {

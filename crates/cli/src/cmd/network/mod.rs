@@ -1,5 +1,6 @@
 //! The `network` subcommands.
 
+pub(crate) mod links;
 mod packet_trace;
 
 use super::inspect::{NETWORK, inspect_with_query_parameter};
@@ -55,6 +56,7 @@ async fn verify_network_state(client: &Client, flags: &NetworkVerifyFlags) -> Co
         println!("{}", verification.to_json());
     } else {
         lines.iter().for_each(|(line, _)| println!("{line}"));
+        links::print_pairs(&verification, flags.links);
     }
     match lines.iter().filter(|(_, is_fine)| !is_fine).count() {
         0 => Ok(()),
@@ -77,7 +79,7 @@ fn format_verify_report_for_node(node: &NetworkVerifyResponse, prefix: &str) -> 
     let mut lines: Vec<(String, bool)> =
         node.differences.iter().map(|line| (format!("{prefix}{line}"), false)).collect();
     lines.extend(node.failing.iter().map(|line| (format!("{prefix}failing: {line}"), false)));
-    for problem in &node.tunnel_problems {
+    for problem in node.tunnel_problems.iter().filter(|problem| !problem.unencrypted) {
         lines.push((format!("{prefix}{}\n  to fix it: {}", problem.description, problem.remedy), false));
     }
     if lines.is_empty() {

@@ -8,13 +8,15 @@ use super::release::{Release, skep_version};
 use super::server::{Server, parse_hosts};
 use super::swarm_context::SwarmContext;
 use super::{doctor, port_check, upgrade};
-use crate::Client;
+use crate::cmd::network::links::SwarmLinks;
 use crate::context::{ConnectionSettings, SwarmServer};
 use crate::flags::swarm::NodeAddFlags;
+use crate::{Client, CommandError};
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::{join_all, try_join_all};
 use skep_api_types::node::Node;
 use skep_api_types::system::Info;
+use skep_model::node_link::LINK_PORT;
 use std::net::IpAddr;
 
 /// A server from the command line, as it was found.
@@ -63,23 +65,31 @@ pub(super) async fn add_servers(
         }
     };
     let cluster = fetch_cluster(&manager).await?;
-    let mut entries = Vec::new();
+    let mut servers = Vec::new();
     for Candidate { server, .. } in &candidates {
-        let node = ensure_joined(server, &manager, advertise_address).await?;
+        servers.push((server, server.info().await?.swarm.node_id));
+    }
+    let others = log_in_to_other_servers(&context.known.servers, &servers).await;
+    servers.extend(others.iter().map(|(server, id)| (server, id.clone())));
+    let mut entries = Vec::new();
+    for (index, Candidate { server, .. }) in candidates.iter().enumerate() {
+        let node = ensure_joined(server, &manager, &servers, advertise_address).await?;
         entries.push(server.to_context_entry(&node.id));
+        servers[index].1 = node.id;
     }
     context.save(&cluster.id, &entries, &fetch_nodes(&manager).await?)?;
 
-    let others = log_in_to_other_servers(&context.known.servers, &entries).await;
-    let listed = candidates.iter().zip(&entries).map(|(candidate, entry)| (&candidate.server, entry.node_id.as_str()));
-    let servers: Vec<_> = listed.chain(others.iter().map(|(server, id)| (server, id.as_str()))).collect();
+    let links = SwarmLinks::wait_until_settled(&manager, false).await.map_err(CommandError::into_anyhow)?;
     let nodes = fetch_nodes(&manager).await?;
     doctor::warn_of_closed_ports(&manager).await;
-    let checked = check_ports(&servers, &nodes, cluster.data_path_port).await?;
+    let checked = check_ports(&servers, &nodes, cluster.data_path_port, &links).await?;
     let promoted = promote_workers(&manager, &checked, &nodes, flags.managers.into()).await;
     let nodes = fetch_nodes(&manager).await?;
     context.save(&cluster.id, &entries, &nodes)?;
     promoted?;
+    if nodes.len() > 1 {
+        report_encryption(&links);
+    }
     print_summary(&nodes, context.name(), connection);
     let is_listed = |node: &&Node| entries.iter().any(|entry| entry.node_id == node.id);
     let lost = host_names(nodes.iter().filter(is_listed).filter(|node| node.status.state != "ready"));
@@ -164,11 +174,16 @@ async fn install_on_servers(
     Ok(())
 }
 
-async fn ensure_joined(server: &Server, manager: &Client, advertise_address: &str) -> Result<Node> {
+async fn ensure_joined(
+    server: &Server,
+    manager: &Client,
+    members: &[(&Server, String)],
+    advertise_address: &str,
+) -> Result<Node> {
     let mut swarm = server.info().await?.swarm;
     let is_member = check_membership(server, &swarm, &fetch_nodes(manager).await?)?;
     if !is_member {
-        membership::join_swarm(server, manager, advertise_address).await?;
+        membership::join_swarm(server, manager, members, advertise_address).await?;
         swarm = server.info().await?.swarm;
     }
     let ready = membership::wait_until_ready(manager, &swarm.node_id).await;
@@ -180,8 +195,9 @@ async fn ensure_joined(server: &Server, manager: &Client, advertise_address: &st
 }
 
 /// Logs in to the context's servers that are not on the command line, and returns them with their node IDs.
-async fn log_in_to_other_servers(known: &[SwarmServer], listed: &[SwarmServer]) -> Vec<(Server, String)> {
-    let is_other = |entry: &&SwarmServer| listed.iter().all(|listed| listed.node_id != entry.node_id);
+async fn log_in_to_other_servers(known: &[SwarmServer], listed: &[(&Server, String)]) -> Vec<(Server, String)> {
+    let is_other =
+        |entry: &&SwarmServer| listed.iter().all(|(server, id)| *id != entry.node_id && server.host != entry.host);
     let mut servers = Vec::new();
     for entry in known.iter().filter(is_other).filter(|entry| entry.host.starts_with("ssh://")) {
         match Server::log_in(&entry.host).await {
@@ -192,12 +208,13 @@ async fn log_in_to_other_servers(known: &[SwarmServer], listed: &[SwarmServer]) 
     servers
 }
 
-/// Checks the ports between those of `servers` that can take part, and returns these. Names the nodes that are left
-/// out.
+/// Checks the ports between those of `servers` that can take part, and returns those that can be managers. Names the
+/// nodes that are left out.
 async fn check_ports<'a>(
-    servers: &[(&'a Server, &str)],
+    servers: &[(&'a Server, String)],
     nodes: &'a [Node],
     vxlan_port: u16,
+    links: &SwarmLinks,
 ) -> Result<Vec<(&'a Server, &'a Node)>> {
     let mut members: Vec<(&Server, &Node)> = Vec::new();
     for (server, node_id) in servers {
@@ -208,10 +225,10 @@ async fn check_ports<'a>(
             members.push((server, node));
         }
     }
+    let mut eligible = members.clone();
     if members.len() > 1 {
-        port_check::check_ports(&members, vxlan_port).await?;
-        let names = host_names(members.iter().map(|(_, node)| *node));
-        println!("The swarm's port and the tunnels' port ({vxlan_port}/udp) are open between {names}");
+        eligible = port_check::check_ports(&members, vxlan_port, links).await?;
+        println!("Traffic passes between {}", host_names(members.iter().map(|(_, node)| *node)));
     }
     let skipped = host_names(nodes.iter().filter(|node| members.iter().all(|(_, member)| member.id != node.id)));
     if nodes.len() > 1 && !skipped.is_empty() {
@@ -220,7 +237,22 @@ async fn check_ports<'a>(
              is in the context or on the command line."
         );
     }
-    Ok(members)
+    Ok(eligible)
+}
+
+fn report_encryption(links: &SwarmLinks) {
+    if links.all_work() {
+        let relayed = if links.has_relayed_pair() { "; some of it passes through a manager" } else { "" };
+        println!("Traffic between the nodes is encrypted, on {LINK_PORT}/udp{relayed}");
+        if !links.is_required() {
+            println!("To rule out a fallback to plain traffic, run: skep swarm update --encryption required");
+        }
+    } else if links.is_on() {
+        eprintln!(
+            "WARNING: not all traffic between the nodes is encrypted, which needs {LINK_PORT}/udp: see 'skep network \
+             verify --all-nodes'"
+        );
+    }
 }
 
 /// Promotes workers among `checked`, since a manager that the others cannot reach would endanger the quorum.

@@ -3,10 +3,11 @@
 use super::server::Server;
 use crate::{Client, CommandError};
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use serde_json::json;
+use serde_json::{Value, json};
 use skep_api_types::node::{Node, NodeSpec};
 use skep_api_types::swarm::ClusterInfo;
 use skep_api_types::system::SwarmInfo;
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 /// How long a node may take to become ready, or a manager to become reachable.
@@ -37,22 +38,41 @@ pub(super) async fn create_swarm(server: &Server, advertise_address: &str) -> Re
     outcome.map(drop).map_err(CommandError::into_anyhow).with_context(|| format!("{server}: cannot create the swarm"))
 }
 
-/// Joins `server` as a worker to the swarm of `manager`.
+/// Joins `server` as a worker to the swarm of `manager`. `members` are the nodes that this process is logged in to.
 ///
 /// # Errors
 /// The server reaches no manager, or is refused.
-pub(super) async fn join_swarm(server: &Server, manager: &Client, advertise_address: &str) -> Result<()> {
+pub(super) async fn join_swarm(
+    server: &Server,
+    manager: &Client,
+    members: &[(&Server, String)],
+    advertise_address: &str,
+) -> Result<()> {
     let nodes = fetch_nodes(manager).await?;
     let managers = nodes.iter().filter(|node| is_reachable_manager(node));
     let (names, addresses): (Vec<_>, Vec<_>) =
         managers.filter_map(|node| Some((&*node.description.hostname, &node.manager_status.as_ref()?.addr))).unzip();
     let token = fetch_cluster(manager).await?.join_tokens.unwrap_or_default().worker;
-    let request = json!({
-        "ListenAddr": LISTEN_ADDRESS, "AdvertiseAddr": advertise_address, "RemoteAddrs": addresses, "JoinToken": token,
-    });
-    match server.client.post("/swarm/join", request).await {
+    let join = async |addresses: Value| {
+        let request = json!({
+            "ListenAddr": LISTEN_ADDRESS, "AdvertiseAddr": advertise_address, "RemoteAddrs": addresses,
+            "JoinToken": token,
+        });
+        server.client.post("/swarm/join", request).await
+    };
+    match join(json!(addresses)).await {
         Ok(_) => Ok(()),
         Err(CommandError::Api(error)) if error.message.contains(CANNOT_CONNECT) => {
+            let others = OtherManagerAddresses::find(&nodes, members).await;
+            // If these fail too, the error about the advertised addresses says what to do.
+            if !others.translated.is_empty()
+                && join(others.translated.iter().map(|(.., at)| json!(at)).collect()).await.is_ok()
+            {
+                return others.advertise_translated(manager).await;
+            }
+            if !others.ipv6.is_empty() && join(json!(others.ipv6)).await.is_ok() {
+                return Ok(());
+            }
             let port = addresses.first().and_then(|address| address.rsplit(':').next()).unwrap_or_default();
             bail!(
                 "{server}: {}\nOpen {port}/tcp on {} for the other servers, also in the provider's firewall, and run \
@@ -62,6 +82,38 @@ pub(super) async fn join_swarm(server: &Server, manager: &Client, advertise_addr
             )
         }
         Err(error) => Err(error.into_anyhow().context(format!("{server}: cannot join the swarm"))),
+    }
+}
+
+/// The addresses that the managers have, and do not advertise.
+#[derive(Default)]
+struct OtherManagerAddresses<'a> {
+    /// The managers behind NAT, with their node IDs.
+    translated: Vec<(&'a Server, &'a str, SocketAddr)>,
+    ipv6: Vec<SocketAddr>,
+}
+
+impl<'a> OtherManagerAddresses<'a> {
+    async fn find(nodes: &[Node], members: &'a [(&Server, String)]) -> Self {
+        let mut found = Self::default();
+        for (server, id) in members {
+            let status = nodes.iter().find(|node| node.id == *id).and_then(|node| node.manager_status.as_ref());
+            let Some(advertised) = status.and_then(|status| status.addr.parse::<SocketAddr>().ok()) else { continue };
+            let other = |address| Some(SocketAddr::new(address, advertised.port())).filter(|it| *it != advertised);
+            found.translated.extend(server.translated_address().await.and_then(other).map(|at| (*server, &**id, at)));
+            found.ipv6.extend(server.facts.addresses.iter().copied().find(|it| it.is_ipv6()).and_then(other));
+        }
+        found
+    }
+
+    /// Moves an only manager to its public address. Several stay, because they may not reach each other there.
+    async fn advertise_translated(&self, manager: &Client) -> Result<()> {
+        let managers = fetch_nodes(manager).await?.iter().filter(|node| node.manager_status.is_some()).count();
+        let ([(server, id, address)], 1) = (&self.translated[..], managers) else { return Ok(()) };
+        let moved = server.client.post("/swarm/address", json!({"AdvertiseAddr": address})).await;
+        moved.map_err(CommandError::into_anyhow).with_context(|| format!("{server}: cannot advertise {address}"))?;
+        println!("{server}: is behind NAT, and now advertises {}", address.ip());
+        wait_until_ready(manager, id).await.map(drop)
     }
 }
 

@@ -4,9 +4,11 @@
 use super::port_probe::{LISTENING, ProbeReport, ProbeRequest};
 use super::server::Server;
 use crate::client::ssh::SshSession;
+use crate::cmd::network::links::SwarmLinks;
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::try_join_all;
 use skep_api_types::node::Node;
+use skep_model::node_link::LINK_PORT;
 use std::net::{IpAddr, SocketAddr};
 use std::process::Stdio;
 use std::time::Duration;
@@ -24,24 +26,38 @@ pub(super) async fn can_probe(server: &Server) -> Result<bool> {
     Ok(server.output(&[&PROBE_COMMAND[..], &["--help"]].concat()).await?.status.success())
 }
 
-/// Tests the swarm's TCP port and `vxlan_port` between all of `members`, in both directions.
+/// Tests the swarm's TCP port and `vxlan_port` between all of `members`, in both directions. A pair with a link
+/// needs neither. Returns the members that can be managers together.
 ///
 /// # Errors
 /// A port is closed, or the test cannot be run. The error names each port to open.
-pub(super) async fn check_ports(members: &[(&Server, &Node)], vxlan_port: u16) -> Result<()> {
+pub(super) async fn check_ports<'a>(
+    members: &[(&'a Server, &'a Node)],
+    vxlan_port: u16,
+    links: &SwarmLinks,
+) -> Result<Vec<(&'a Server, &'a Node)>> {
     let addresses = try_join_all(members.iter().map(|(server, node)| swarm_address(server, node))).await?;
     let servers: Vec<&Server> = members.iter().map(|(server, _)| *server).collect();
     let probed = tokio::time::timeout(CHECK_TIMEOUT, run_probes(&servers, &addresses, vxlan_port)).await;
-    let reports = probed.ok().context("the servers did not finish the check of their ports")??;
+    let mut reports = probed.ok().context("the servers did not finish the check of their ports")??;
     let names: Vec<&str> = members.iter().map(|(_, node)| node.description.hostname.as_str()).collect();
-    for (source, report) in names.iter().zip(&reports) {
+    let eligible = select_possible_managers(members, &addresses, &reports);
+    for (own, (source, report)) in names.iter().zip(&mut reports).enumerate() {
+        let is_plain = |other: &usize| names.get(*other).is_some_and(|other| !links.links(source, other));
+        if links.is_required() {
+            report.unheard.extend((0..names.len()).filter(|other| *other != own));
+        }
+        for closed in [&mut report.unreachable, &mut report.unheard, &mut report.without_https] {
+            closed.retain(is_plain);
+        }
         for target in report.without_https.iter().filter_map(|index| names.get(*index)) {
             eprintln!(
                 "WARNING: {source} cannot reach 443/tcp on {target}: open it, or HTTPS routes to tasks there get 502"
             );
         }
     }
-    let closed = describe_closed_ports(&names, &addresses, vxlan_port, &reports);
+    let udp_port = if links.is_on() { LINK_PORT } else { vxlan_port };
+    let closed = describe_closed_ports(&names, &addresses, udp_port, &reports);
     if !closed.is_empty() {
         bail!(
             "the servers have joined, but cannot all reach each other:\n  {}\nCheck their own firewalls and the \
@@ -49,7 +65,34 @@ pub(super) async fn check_ports(members: &[(&Server, &Node)], vxlan_port: u16) -
             closed.join("\n  ")
         );
     }
-    Ok(())
+    Ok(eligible)
+}
+
+/// A manager must have an address of its own, which every other node of its IP family and every manager reaches.
+fn select_possible_managers<'a>(
+    members: &[(&'a Server, &'a Node)],
+    addresses: &[SocketAddr],
+    reports: &[ProbeReport],
+) -> Vec<(&'a Server, &'a Node)> {
+    let is_manager = |index: usize| members[index].1.manager_status.is_some();
+    let mut possible = Vec::new();
+    for (target, address) in addresses.iter().enumerate() {
+        let is_cut_off = |source: &usize| {
+            let is_same_family = addresses[*source].is_ipv4() == address.is_ipv4();
+            addresses[*source] == *address
+                || reports[*source].unreachable.contains(&target) && (is_same_family || is_manager(*source))
+                || is_manager(*source) && reports[target].unreachable.contains(source)
+        };
+        let (server, _) = members[target];
+        match (0..members.len()).filter(|source| *source != target).find(is_cut_off) {
+            Some(source) if !is_manager(target) => {
+                let other = &members[source].1.description.hostname;
+                println!("{server}: stays a worker, because {}/tcp is not open between it and {other}", address.port());
+            }
+            _ => possible.push(members[target]),
+        }
+    }
+    possible
 }
 
 /// Returns the address that a node advertises, with the port on which it listens as a manager.
@@ -99,7 +142,7 @@ async fn exchange_line(session: &mut BufReader<SshSession>, line: &str) -> Resul
 fn describe_closed_ports(
     names: &[&str],
     addresses: &[SocketAddr],
-    vxlan_port: u16,
+    udp_port: u16,
     reports: &[ProbeReport],
 ) -> Vec<String> {
     let describe = |index: usize| format!("{} ({})", names[index], addresses[index].ip());
@@ -112,7 +155,7 @@ fn describe_closed_ports(
             }
         };
         add_line(format!("{}/tcp", addresses[target].port()), &|source| reports[source].unreachable.contains(&target));
-        add_line(format!("{vxlan_port}/udp"), &|source| reports[target].unheard.contains(&source));
+        add_line(format!("{udp_port}/udp"), &|source| reports[target].unheard.contains(&source));
     }
     lines
 }

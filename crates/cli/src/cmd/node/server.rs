@@ -16,6 +16,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 /// Prints what [`HostFacts`] holds. It needs no privileges.
 const FACTS_SCRIPT: &str = r#"echo "uid=$(id -u)"; echo "system=$(uname -s)"; echo "architecture=$(uname -m)"
 echo "identity=$(uname -n) $(cat /proc/sys/kernel/random/boot_id 2>/dev/null)"
+echo "addresses=$(hostname -I 2>/dev/null)"
 echo "connection=$SSH_CONNECTION"; test -d /run/systemd/system && echo systemd=yes
 echo "libc=$(getconf GNU_LIBC_VERSION 2>/dev/null)"; command -v skep >/dev/null && echo skep=yes
 command -v tar >/dev/null && command -v gzip >/dev/null && echo tar=yes
@@ -42,6 +43,8 @@ pub(super) struct HostFacts {
     pub(super) architecture: String,
     /// The server's own address on which the SSH connection arrived.
     pub(super) ssh_address: Option<IpAddr>,
+    /// The addresses of its interfaces, if it tells them.
+    pub(super) addresses: Vec<IpAddr>,
     pub(super) has_systemd: bool,
     /// Whether it has both `tar` and `gzip`.
     pub(super) has_tar: bool,
@@ -94,6 +97,17 @@ impl Server {
             })?;
         }
         Ok(server)
+    }
+
+    /// Returns the address by which SSH reaches the server, if that belongs to a NAT in front of it.
+    pub(super) async fn translated_address(&self) -> Option<IpAddr> {
+        let is_own =
+            |address: &IpAddr| self.facts.addresses.iter().chain(&self.facts.ssh_address).any(|own| own == address);
+        self.ssh
+            .resolve()
+            .await
+            .into_iter()
+            .find(|address| address.is_ipv4() && !address.is_loopback() && !is_own(address))
     }
 
     /// Runs a command as root and returns its output.
@@ -175,6 +189,7 @@ impl HostFacts {
             identity: value("identity").to_owned(),
             architecture: value("architecture").to_owned(),
             ssh_address: value("connection").split(' ').nth(2).and_then(|address| address.parse().ok()),
+            addresses: value("addresses").split(' ').flat_map(str::parse).collect(),
             has_systemd: value("systemd") == "yes",
             has_tar: value("tar") == "yes",
             glibc: parse_glibc_version(value("libc")),

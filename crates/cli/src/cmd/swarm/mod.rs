@@ -2,6 +2,7 @@
 
 mod backup;
 mod ca;
+mod encryption;
 pub(crate) mod unlock;
 
 use super::service::skep_label_flags::set_label;
@@ -17,6 +18,7 @@ use skep_api_types::RedactedString;
 use skep_api_types::container::Warnings;
 use skep_api_types::swarm::{AddressRequest, ClusterInfo, InitRequest, JoinRequest, SwarmSpec};
 use skep_model::https_routing::{DEFAULT_SECRET_LABEL, FRONTS_LABEL, INGRESS_LABEL};
+use skep_model::node_link::{ENCRYPTION_LABEL, KEY_ROTATION_LABEL};
 
 pub(crate) async fn dispatch(client: &Client, verb: SwarmCommand) -> CommandResult {
     match verb {
@@ -36,6 +38,9 @@ pub(crate) async fn dispatch(client: &Client, verb: SwarmCommand) -> CommandResu
 }
 
 async fn init(client: &Client, flags: &InitFlags) -> CommandResult {
+    if flags.settings.encryption.is_some() {
+        encryption::fetch_setting(client).await?;
+    }
     let mut spec = SwarmSpec::default();
     apply_settings(&mut spec, &flags.settings)?;
     spec.encryption_config.auto_lock_managers = flags.autolock;
@@ -62,6 +67,9 @@ async fn init(client: &Client, flags: &InitFlags) -> CommandResult {
 }
 
 fn apply_settings(spec: &mut SwarmSpec, settings: &SwarmSettingsFlags) -> anyhow::Result<()> {
+    if let Some(value) = &settings.encryption {
+        set_label(spec.labels.get_or_insert_default(), ENCRYPTION_LABEL, value.clone());
+    }
     if !settings.external_ca.is_empty() {
         spec.ca_config.external_cas = ca::parse_external_cas(&settings.external_ca)?;
     }
@@ -162,6 +170,7 @@ async fn leave(client: &Client, flags: &LeaveFlags) -> CommandResult {
 }
 
 async fn update(client: &Client, flags: &SwarmUpdateFlags) -> CommandResult {
+    encryption::prepare_update(client, flags).await?;
     // The leader writes to the same object, for example after the first backup of a new plan.
     retry_on_conflict(|| try_update(client, flags)).await
 }
@@ -174,12 +183,13 @@ async fn try_update(client: &Client, flags: &SwarmUpdateFlags) -> CommandResult 
         spec.encryption_config.auto_lock_managers = autolock;
     }
     let fronts = (!flags.https_fronts.is_empty()).then(|| flags.https_fronts.join(","));
-    let proxy_labels = [
+    let labels = [
         (DEFAULT_SECRET_LABEL, flags.https_default_secret.clone()),
         (FRONTS_LABEL, fronts),
+        (KEY_ROTATION_LABEL, flags.rotate_link_keys.then(|| swarm.meta.version.index.to_string())),
         (INGRESS_LABEL, flags.https_ingress.clone()),
     ];
-    for (label, value) in proxy_labels {
+    for (label, value) in labels {
         if let Some(value) = value {
             set_label(spec.labels.get_or_insert_default(), label, value);
         }

@@ -2,11 +2,13 @@
 
 use super::node_load::{NodeLoad, TaskReservation};
 use crate::node_assignments::is_network_encrypted;
+use crate::node_link;
 use crate::placement_constraint::{self, Constraint};
 use crate::plan::tasks::slots::node_accepts_new_tasks;
 use crate::store::Store;
 use skep_model::feature_level::FeatureLevel;
 use skep_model::node::{Availability, ENCRYPTION_PLUGIN, Node, NodeState};
+use skep_model::node_link::Encryption;
 use skep_model::task::Task;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,6 +31,8 @@ pub(crate) struct SchedulerFilters {
     pub(crate) reservation: TaskReservation,
     /// Required plugins as (type, name) pairs.
     pub(crate) plugins: BTreeSet<(String, String)>,
+    /// Whether the swarm has the link, whose members need no IPsec for encrypted networks.
+    has_link: bool,
     /// Placement constraints. `None` if they are malformed, in which case no node matches.
     pub(crate) constraints: Option<Vec<Constraint>>,
     pub(crate) platforms: Vec<skep_model::node::Platform>,
@@ -46,6 +50,7 @@ impl SchedulerFilters {
             level: store.service(task.service_id.as_str()).map_or(FeatureLevel::FIRST, |service| service.level),
             grants: spec.container.host_access.required_node_permissions(),
             plugins: required_plugins(store, task),
+            has_link: node_link::encryption(store) != Encryption::Off,
             constraints: placement_constraint::parse_constraints(&spec.placement.constraints).ok(),
             platforms: placement_constraint::required_platforms(spec),
             max_replicas: u32::try_from(max_replicas).unwrap_or(u32::MAX),
@@ -110,7 +115,12 @@ impl SchedulerFilters {
     fn node_has_plugins(&self, node: &Node) -> bool {
         let known = &node.description.plugins;
         let reported = |kind: &str| known.iter().any(|(reported, _)| reported == kind);
-        self.plugins.iter().all(|plugin| known.contains(plugin) || !reported(&plugin.0))
+        let link_stands_in = |(kind, name): &(String, String)| {
+            (kind.as_str(), name.as_str()) == ENCRYPTION_PLUGIN
+                && self.has_link
+                && node_link::usable_key(node).is_some()
+        };
+        self.plugins.iter().all(|plugin| known.contains(plugin) || !reported(&plugin.0) || link_stands_in(plugin))
     }
 
     fn is_node_version_sufficient(&self, node: &Node) -> bool {

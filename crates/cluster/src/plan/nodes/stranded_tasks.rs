@@ -36,6 +36,9 @@ fn is_machine_gone(store: &Store, node: &Node) -> bool {
         other.status.state != NodeState::Down
             && !other.data_path_address.is_empty()
             && other.data_path_address == node.data_path_address
+            // Behind two NATs, machines may have the same private address, and behind one NAT the same public one.
+            && other.status.address == node.status.address
+            && (node.description.addresses.is_empty() || !other.description.addresses.is_disjoint(&node.description.addresses))
     };
     node.status.state == NodeState::Down
         && (node.status.message == NODE_LEFT_MESSAGE || store.nodes().any(|other| has_its_address(other)))

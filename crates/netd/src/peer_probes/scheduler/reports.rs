@@ -44,7 +44,10 @@ impl ProbeScheduler {
 }
 
 fn problems_with_peer(peer: &ProbedPeer, now: Ticks) -> Vec<PeerProblem> {
-    let problem_of = |path: &ProbedPath| path.state.problem(path.target.network.mtu, now);
+    let problem_of = |path: &ProbedPath| {
+        let problem = path.state.problem(path.target.network.mtu, now);
+        problem.filter(|kind| *kind != PeerProblemKind::Mtu || !path.target.is_linked)
+    };
     let works = |path: &ProbedPath| {
         path.state.expects_responses && path.state.reachability == Reachability::Reachable && problem_of(path).is_none()
     };
@@ -62,9 +65,10 @@ fn problems_with_peer(peer: &ProbedPeer, now: Ticks) -> Vec<PeerProblem> {
             port: network.vxlan_port,
             mtu: network.mtu,
             peer_mtu: path.state.peer_mtu,
+            link_fault: None,
         });
         problem.networks.push(network.name.clone());
-        problem.only_encrypted &= network.encrypted;
+        problem.only_encrypted &= network.encrypted && !path.target.is_linked;
     }
     problems.into_values().collect()
 }

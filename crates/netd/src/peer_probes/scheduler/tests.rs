@@ -68,7 +68,7 @@ fn targets(peers: u32, must_respond: bool) -> BTreeMap<TunnelPath, ProbeTarget> 
             let addresses =
                 FrameAddresses { own_mac: [0; 6], own_ip: Ipv4Addr::LOCALHOST, peer_mac, peer_ip, peer_port: 9 };
             let tasks = [format!("task{number}").into()].into();
-            let target = ProbeTarget { network: network.clone(), addresses, must_respond, tasks };
+            let target = ProbeTarget { is_linked: false, network: network.clone(), addresses, must_respond, tasks };
             targets.insert(TunnelPath { peer: peer_ip.into(), network: name.into() }, target);
         }
     }

@@ -1,26 +1,29 @@
-//! Changes a TXT record with a dynamic update (RFC 2136) that is signed with TSIG (RFC 8945).
+//! Changes records with a dynamic update (RFC 2136) that is signed with TSIG (RFC 8945).
 
-use super::Change;
 use super::resolver::{Resolver, exchange_over_tcp, parse_name};
+use super::{Change, HostRecords, owner_record_name};
 use crate::dns_provider::{Rfc2136, TsigHash};
-use hickory_proto::op::{Message, ResponseCode, update_message};
+use hickory_proto::op::{Message, ResponseCode, UpdateMessage, update_message};
 use hickory_proto::rr::rdata::TXT;
 use hickory_proto::rr::rdata::tsig::TsigAlgorithm;
-use hickory_proto::rr::{RData, Record, RecordSet, TSigner};
+use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordSet, RecordType, TSigner};
+use skep_model::address_records;
 use skep_model::certificate_orders::schedule::TxtRecord;
 use skep_model::{Error, Result};
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 const TTL_S: u32 = 10;
 /// The difference between the clocks that a signature allows, as RFC 8945 recommends.
 const FUDGE_S: u16 = 300;
 
 /// Returns a resolver that asks the server that takes the updates.
-pub(super) async fn primary(api: &Rfc2136) -> Result<Resolver> {
+pub(crate) async fn primary(api: &Rfc2136) -> Result<Resolver> {
     let found = tokio::net::lookup_host(&api.server).await;
     Ok(Resolver(found.map_err(|error| Error::unavailable(format!("RFC2136_NAMESERVER: {error}")))?.collect()))
 }
 
-pub(super) async fn apply(api: &Rfc2136, change: Change, record: &TxtRecord) -> Result<()> {
+pub(crate) async fn apply(api: &Rfc2136, change: Change, record: &TxtRecord) -> Result<()> {
     let zone = parse_name(&record.zone)?;
     let name = parse_name(&record.name)?;
     if !zone.zone_of(&name) {
@@ -28,10 +31,43 @@ pub(super) async fn apply(api: &Rfc2136, change: Change, record: &TxtRecord) -> 
     }
     let data = RData::TXT(TXT::try_from(record.value.clone()).map_err(dns_error)?);
     let records = RecordSet::from(Record::from_rdata(name, TTL_S, data));
-    let mut request = match change {
-        Change::Add => update_message::append(records, zone, false, false),
-        Change::Remove => update_message::delete_by_rdata(records, zone, false),
+    let request = match change {
+        Change::Add => update_message::append(records, zone.clone(), false, false),
+        Change::Remove => update_message::delete_by_rdata(records, zone.clone(), false),
     };
+    send_update(api, request, &zone).await
+}
+
+pub(crate) async fn read_host(api: &Rfc2136, host: &str, owner: &str) -> Result<HostRecords> {
+    let server = primary(api).await?;
+    Ok(HostRecords {
+        addresses: server.addresses(host).await?.into_iter().collect(),
+        is_alias: server.find_cname(&parse_name(host)?).await?.is_some(),
+        is_owned: server.has_txt_value(&parse_name(&owner_record_name(host))?, owner).await?,
+    })
+}
+
+/// Replaces the addresses and the owner of `host` in one transaction.
+pub(crate) async fn write_host(api: &Rfc2136, host: &str, owner: &str, addresses: &BTreeSet<IpAddr>) -> Result<()> {
+    let name = parse_name(host)?;
+    let owner_name = parse_name(&owner_record_name(host))?;
+    let zone = primary(api).await?.find_zone(&name).await?;
+    let record = |name: &Name, data| Record::from_rdata(name.clone(), address_records::TTL_S, data);
+    let owner = record(&owner_name, RData::TXT(TXT::try_from(owner.to_owned()).map_err(dns_error)?));
+    let mut request = update_message::delete_rrset(owner.clone(), zone.clone(), false);
+    request.add_update(owner);
+    // A key may lack the right for CNAME records.
+    let alias = primary(api).await?.find_cname(&name).await?.map(|_| RecordType::CNAME);
+    for kind in [RecordType::A, RecordType::AAAA].into_iter().chain(alias) {
+        let mut deletion = Record::update0(name.clone(), 0, kind);
+        deletion.dns_class = DNSClass::ANY;
+        request.add_update(deletion);
+    }
+    request.add_updates(addresses.iter().map(|address| record(&name, RData::from(*address))));
+    send_update(api, request, &zone).await
+}
+
+async fn send_update(api: &Rfc2136, mut request: Message, zone: &Name) -> Result<()> {
     let verifier = request.finalize(&signer(api)?, skep_os::now().as_secs().unsigned_abs()).map_err(dns_error)?;
     let response = send(api, &request.to_vec().map_err(dns_error)?).await?;
     match Message::from_vec(&response).map_err(dns_error)?.metadata.response_code {
@@ -39,7 +75,7 @@ pub(super) async fn apply(api: &Rfc2136, change: Change, record: &TxtRecord) -> 
         code => {
             return Err(Error::unavailable(format!(
                 "the server responds \"{code}\": check the TSIG key, its right to update the zone {}, and the clocks",
-                record.zone
+                zone.to_ascii()
             )));
         }
     }

@@ -1,18 +1,13 @@
 //! Publishes and removes the TXT record of a DNS-01 challenge. The record is noted in the store before it is added, so
 //! that the next leader can remove it.
 
-mod http_providers;
-mod resolver;
-mod rfc2136;
-
-pub(super) use resolver::Resolver;
-
+use crate::dns::resolver::{Resolver, parse_name};
+use crate::dns::{Change, http_providers, rfc2136};
 use crate::dns_provider::{DnsProvider, ProviderApi};
 use crate::orders::context::OrderContext;
 use crate::records::{read_record, update_record};
 use futures_util::future::join_all;
 use hickory_proto::rr::Name;
-use resolver::parse_name;
 use skep_jobs::TICK;
 use skep_model::certificate_orders::schedule::TxtRecord;
 use skep_model::{Error, Result};
@@ -21,12 +16,6 @@ use tokio::time::Instant;
 
 /// For how long after an order the removal of its record is tried.
 const REMOVAL_PERIOD: Duration = Duration::from_secs(24 * 3600);
-
-#[derive(Debug, Clone, Copy)]
-enum Change {
-    Add,
-    Remove,
-}
 
 /// Adds the record for `host` through the provider in the secret `provider`, and waits until the zone's authoritative
 /// servers have it. The caller holds the host's TXT record lock.

@@ -1,6 +1,6 @@
-//! Changes a TXT record through Cloudflare's API, or through a hook in the format of lego's `httpreq`.
+//! Changes records through Cloudflare's API, or a TXT record through a hook in the format of lego's `httpreq`.
 
-use super::Change;
+use super::{Change, HostRecords, owner_record_name};
 use crate::dns_provider::{Cloudflare, Hook};
 use bytes::Bytes;
 use http::StatusCode;
@@ -11,6 +11,8 @@ use skep_http_client::failure_reason;
 use skep_jobs::build_http_client;
 use skep_model::certificate_orders::schedule::TxtRecord;
 use skep_model::{Error, Result};
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::time::Duration;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -20,7 +22,7 @@ const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// The lowest that Cloudflare allows.
 const CLOUDFLARE_TTL_S: u32 = 60;
 
-pub(super) async fn apply_through_hook(hook: &Hook, change: Change, record: &TxtRecord) -> Result<()> {
+pub(crate) async fn apply_through_hook(hook: &Hook, change: Change, record: &TxtRecord) -> Result<()> {
     let action = match change {
         Change::Add => "present",
         Change::Remove => "cleanup",
@@ -36,7 +38,7 @@ pub(super) async fn apply_through_hook(hook: &Hook, change: Change, record: &Txt
     }
 }
 
-pub(super) async fn apply_at_cloudflare(api: &Cloudflare, change: Change, record: &TxtRecord) -> Result<()> {
+pub(crate) async fn apply_at_cloudflare(api: &Cloudflare, change: Change, record: &TxtRecord) -> Result<()> {
     let client = build_http_client(None)?;
     let zone = record.zone.trim_end_matches('.');
     let name = record.name.trim_end_matches('.');
@@ -57,6 +59,91 @@ pub(super) async fn apply_at_cloudflare(api: &Cloudflare, change: Change, record
         (Change::Remove, Some(id)) => client.delete(format!("{url}/{id}")),
     };
     call(request, &api.dns_token).await.map(drop)
+}
+
+/// The records of a host name at Cloudflare.
+pub(crate) struct CloudflareHost<'a> {
+    api: &'a Cloudflare,
+    client: reqwest::Client,
+    host: &'a str,
+    url: String,
+    /// Its A, AAAA and CNAME records.
+    targets: Vec<Value>,
+    owners: Vec<Value>,
+}
+
+impl<'a> CloudflareHost<'a> {
+    pub(crate) async fn read(api: &'a Cloudflare, host: &'a str) -> Result<Self> {
+        let client = build_http_client(None)?;
+        let mut zone = host.trim_start_matches("*.");
+        let url = loop {
+            let zones =
+                call(client.get(format!("{}/zones", api.url)).query(&[("name", zone)]), &api.zone_token).await?;
+            if let Some(id) = zones[0]["id"].as_str() {
+                break format!("{}/zones/{id}/dns_records", api.url);
+            }
+            let unknown =
+                || Error::unavailable("Cloudflare shows no zone for it: give the token the permission Zone:Read");
+            (_, zone) = zone.split_once('.').ok_or_else(unknown)?;
+        };
+        let list = |name: &str| call(client.get(&url).query(&[("name", name), ("per_page", "1000")]), &api.dns_token);
+        let of_types = |listed: Value, types: &[&str]| {
+            let records = listed.as_array().into_iter().flatten();
+            records.filter(|record| types.iter().any(|kind| record["type"] == *kind)).cloned().collect()
+        };
+        let targets = of_types(list(host).await?, &["A", "AAAA", "CNAME"]);
+        let owners = of_types(list(&owner_record_name(host)).await?, &["TXT"]);
+        Ok(Self { api, client, host, url, targets, owners })
+    }
+
+    pub(crate) fn records(&self, owner: &str) -> HostRecords {
+        HostRecords {
+            addresses: self.targets.iter().flat_map(|record| content(record).parse()).collect(),
+            is_alias: self.targets.iter().any(|record| record["type"] == "CNAME"),
+            is_owned: self.owners.iter().any(|record| content(record) == owner),
+        }
+    }
+
+    /// Adds before it deletes, so that the name always has an address.
+    pub(crate) async fn write(&self, owner: &str, addresses: &BTreeSet<IpAddr>) -> Result<()> {
+        let present = self.records(owner);
+        if !present.is_owned {
+            let record =
+                json!({"type": "TXT", "name": owner_record_name(self.host), "content": format!("\"{owner}\"")});
+            self.put(self.owners.first(), record).await?;
+        }
+        // A site behind Cloudflare's proxy stays behind it.
+        let is_proxied = self.targets.iter().any(|record| record["proxied"] == true);
+        let mut alias = self.targets.iter().find(|record| record["type"] == "CNAME");
+        for address in addresses.difference(&present.addresses) {
+            let kind = if address.is_ipv4() { "A" } else { "AAAA" };
+            self.put(alias.take(), json!({"type": kind, "name": self.host, "content": address, "proxied": is_proxied}))
+                .await?;
+        }
+        for record in &self.targets {
+            let Ok(address) = content(record).parse() else { continue };
+            if !addresses.contains(&address) {
+                call(self.client.delete(self.url_of(record)), &self.api.dns_token).await?;
+            } else if !is_proxied && record["ttl"] != CLOUDFLARE_TTL_S {
+                self.put(Some(record), json!({"type": record["type"], "name": self.host, "content": address})).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn put(&self, replaced: Option<&Value>, mut record: Value) -> Result<()> {
+        record["ttl"] = CLOUDFLARE_TTL_S.into();
+        let request = replaced.map_or_else(|| self.client.post(&self.url), |old| self.client.put(self.url_of(old)));
+        call(request.json(&record), &self.api.dns_token).await.map(drop)
+    }
+
+    fn url_of(&self, record: &Value) -> String {
+        format!("{}/{}", self.url, record["id"].as_str().unwrap_or_default())
+    }
+}
+
+fn content(record: &Value) -> &str {
+    record["content"].as_str().unwrap_or_default().trim_matches('"')
 }
 
 /// Returns the `result` of a call to Cloudflare.

@@ -18,7 +18,7 @@ const DATAGRAM_BYTES_MAX: usize = 4096;
 const CNAMES_MAX: usize = 8;
 
 /// Asks its servers in turn, until one answers.
-pub(crate) struct Resolver(pub(super) Vec<SocketAddr>);
+pub(crate) struct Resolver(pub(crate) Vec<SocketAddr>);
 
 impl Resolver {
     pub(crate) async fn of_system() -> Result<Self> {
@@ -43,7 +43,7 @@ impl Resolver {
     }
 
     /// Returns the end of the chain of CNAMEs that starts at `name`.
-    pub(super) async fn follow_cnames(&self, start: &Name) -> Result<Name> {
+    pub(crate) async fn follow_cnames(&self, start: &Name) -> Result<Name> {
         let mut name = start.clone();
         for _ in 0..CNAMES_MAX {
             let Some(target) = self.find_cname(&name).await? else { return Ok(name) };
@@ -53,13 +53,13 @@ impl Resolver {
     }
 
     /// Whether `name` has a CNAME only because a wildcard matches it.
-    pub(super) async fn has_wildcard_cname(&self, name: &Name) -> Result<bool> {
+    pub(crate) async fn has_wildcard_cname(&self, name: &Name) -> Result<bool> {
         let Some(target) = self.find_cname(name).await? else { return Ok(false) };
         let sibling = parse_name(&format!("_no-such-name.{}", name.base_name().to_ascii()))?;
         Ok(self.find_cname(&sibling).await? == Some(target))
     }
 
-    async fn find_cname(&self, name: &Name) -> Result<Option<Name>> {
+    pub(crate) async fn find_cname(&self, name: &Name) -> Result<Option<Name>> {
         Ok(self.query(name, RecordType::CNAME).await?.answers.iter().find_map(|record| match &record.data {
             RData::CNAME(target) if record.name == *name => Some(target.0.clone()),
             _ => None,
@@ -67,7 +67,7 @@ impl Resolver {
     }
 
     /// Returns the zone that `name` belongs to.
-    pub(super) async fn find_zone(&self, name: &Name) -> Result<Name> {
+    pub(crate) async fn find_zone(&self, name: &Name) -> Result<Name> {
         let mut candidate = name.clone();
         while !candidate.is_root() {
             let response = self.query(&candidate, RecordType::SOA).await?;
@@ -80,7 +80,7 @@ impl Resolver {
     }
 
     /// Returns each authoritative server of `zone` by name. A server whose address cannot be found has none.
-    pub(super) async fn name_servers(&self, zone: &Name) -> Result<Vec<(Name, Self)>> {
+    pub(crate) async fn name_servers(&self, zone: &Name) -> Result<Vec<(Name, Self)>> {
         let mut servers = Vec::new();
         for record in self.query(zone, RecordType::NS).await?.answers {
             let RData::NS(server) = record.data else { continue };
@@ -93,7 +93,7 @@ impl Resolver {
         Ok(servers)
     }
 
-    pub(super) async fn has_txt_value(&self, name: &Name, value: &str) -> Result<bool> {
+    pub(crate) async fn has_txt_value(&self, name: &Name, value: &str) -> Result<bool> {
         let answers = self.query(name, RecordType::TXT).await?.answers;
         let is_wanted = |data: &RData| matches!(data, RData::TXT(text) if text.txt_data.concat() == value.as_bytes());
         Ok(answers.iter().any(|record| is_wanted(&record.data)))
@@ -119,7 +119,7 @@ impl Resolver {
 }
 
 /// Parses a name as fully qualified.
-pub(super) fn parse_name(text: &str) -> Result<Name> {
+pub(crate) fn parse_name(text: &str) -> Result<Name> {
     let mut name = Name::from_ascii(text).map_err(|error| Error::invalid(format!("DNS name {text}: {error}")))?;
     name.set_fqdn(true);
     Ok(name)
@@ -151,7 +151,7 @@ async fn exchange_over_udp(server: SocketAddr, bytes: &[u8], request: &Message) 
     }
 }
 
-pub(super) async fn exchange_over_tcp(server: SocketAddr, request: &[u8]) -> io::Result<Vec<u8>> {
+pub(crate) async fn exchange_over_tcp(server: SocketAddr, request: &[u8]) -> io::Result<Vec<u8>> {
     let exchange = async {
         let length = u16::try_from(request.len()).map_err(io::Error::other)?;
         let mut stream = TcpStream::connect(server).await?;

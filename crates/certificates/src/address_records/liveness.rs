@@ -1,0 +1,137 @@
+//! Finds the public addresses at which the proxy of an ingress node responds.
+
+use futures_util::future::join_all;
+use rustls::pki_types::ServerName;
+use skep_framing::fallback::connect_with_fallback;
+use skep_manager::ControlApi;
+use skep_model::address_records::{PUBLIC_ADDRESS_LABEL, public_addresses};
+use skep_model::https_routing::{HEALTH_PATH, HTTP_PORT, HTTPS_PORT};
+use skep_model::node::{Availability, Node, NodeState};
+use skep_tls::ServerTrustPolicy;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio::time::{MissedTickBehavior, timeout};
+use tokio_rustls::TlsConnector;
+
+/// Also the timeout of a probe.
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+const FAILURES_MAX: u32 = 3;
+/// Keeps a DNS response within one datagram.
+const ADDRESSES_PER_FAMILY_MAX: usize = 24;
+const RESPONSE_BYTES_MAX: u64 = 4096;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Liveness {
+    pub(super) live: BTreeSet<IpAddr>,
+    /// Addresses that have not responded to this leader yet, and have not failed often enough to be removed.
+    pub(super) undecided: BTreeSet<IpAddr>,
+    pub(super) problem: Option<String>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct History {
+    has_responded: bool,
+    has_responded_directly: bool,
+    failures: u32,
+}
+
+/// Where the proxy behind a published address is probed.
+struct Target {
+    direct: IpAddr,
+    /// A port may be closed between the nodes and open for clients. Only a node's label says so.
+    through_link: Option<IpAddr>,
+}
+
+pub(super) async fn watch_nodes(control: &ControlApi, results: watch::Sender<Option<Liveness>>) {
+    let mut histories = BTreeMap::<IpAddr, History>::new();
+    let mut rounds = tokio::time::interval(PROBE_INTERVAL);
+    rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        rounds.tick().await;
+        let mut found = Liveness::default();
+        let targets = list_targets(control, &mut found);
+        let probes = targets.iter().map(|(address, target)| {
+            let is_open = histories.get(address).is_some_and(|history| history.has_responded_directly);
+            let fallback = target.through_link.filter(|_| !is_open);
+            let ask = move |at| async move { Box::pin(probe(at)).await.map(|()| at == target.direct) };
+            timeout(PROBE_INTERVAL, connect_with_fallback(target.direct, fallback, ask))
+        });
+        let responses = join_all(probes).await;
+        histories.retain(|address, _| targets.contains_key(address));
+        for (address, response) in targets.keys().zip(responses) {
+            let history = histories.entry(*address).or_default();
+            match response {
+                Ok(Ok(has_responded_directly)) => {
+                    *history = History { has_responded: true, has_responded_directly, failures: 0 }
+                }
+                _ => history.failures = history.failures.saturating_add(1),
+            }
+            if history.failures == FAILURES_MAX {
+                tracing::warn!(%address, "no proxy responds to the leader at this address, so DNS records leave it out");
+            }
+            let listed = found.live.iter().filter(|live| live.is_ipv4() == address.is_ipv4()).count();
+            if history.failures < FAILURES_MAX && listed < ADDRESSES_PER_FAMILY_MAX {
+                if history.has_responded { &mut found.live } else { &mut found.undecided }.insert(*address);
+            }
+        }
+        if found.live.is_empty() && found.undecided.is_empty() {
+            found.problem.get_or_insert_with(|| match targets.keys().next() {
+                Some(address) => format!("its records stay, because no proxy responds to the leader, as at {address}"),
+                None => {
+                    format!("no active ingress node has a public address: label the nodes {PUBLIC_ADDRESS_LABEL}=IP")
+                }
+            });
+        }
+        results.send_if_modified(|known| known.replace(found) != *known);
+    }
+}
+
+/// Maps each address that may be published to the one to probe.
+fn list_targets(control: &ControlApi, found: &mut Liveness) -> BTreeMap<IpAddr, Target> {
+    let mut targets = BTreeMap::new();
+    for node in control.nodes().iter().filter(|node| is_in_service(node) && control.is_ingress_node(node)) {
+        for address in public_addresses(node).map_err(|problem| found.problem = Some(problem)).unwrap_or_default() {
+            // Many NATs do not lead a machine back to itself.
+            let is_own_nat = node.id == *control.node_id() && !node.description.addresses.contains(&address);
+            let direct = if is_own_nat { Ipv4Addr::LOCALHOST.into() } else { address };
+            let through_link =
+                control.link_address(&node.id).filter(|_| node.spec.labels.contains_key(PUBLIC_ADDRESS_LABEL));
+            targets.insert(address, Target { direct, through_link });
+        }
+    }
+    targets
+}
+
+fn is_in_service(node: &Node) -> bool {
+    node.status.state != NodeState::Down
+        && node.spec.availability != Availability::Drain
+        && !node.description.shutting_down
+}
+
+/// Asks port 443, or port 80 of a proxy that has no certificate to show yet.
+async fn probe(address: IpAddr) -> io::Result<()> {
+    let stream = TcpStream::connect((address, HTTPS_PORT)).await?;
+    let config = skep_tls::build_client_config(ServerTrustPolicy::AnyServer, None).map_err(io::Error::other)?;
+    match Box::pin(TlsConnector::from(Arc::new(config)).connect(ServerName::from(address), stream)).await {
+        Ok(stream) => check_health(stream).await,
+        Err(_no_certificate) => check_health(TcpStream::connect((address, HTTP_PORT)).await?).await,
+    }
+}
+
+async fn check_health(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
+    stream.write_all(format!("GET {HEALTH_PATH} HTTP/1.0\r\n\r\n").as_bytes()).await?;
+    stream.flush().await?;
+    let mut response = Vec::new();
+    let read = stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut response).await;
+    if response.ends_with(b"\r\n\r\nok\n") {
+        return Ok(());
+    }
+    read?;
+    Err(io::Error::other("another server responds"))
+}

@@ -1,0 +1,83 @@
+//! The checks before `swarm update` changes the encryption between the nodes.
+
+use crate::cmd::conflict_retry::retry_on_conflict;
+use crate::cmd::network::links::{SwarmLinks, describe_problem};
+use crate::cmd::service::skep_label_flags::set_label;
+use crate::flags::swarm::SwarmUpdateFlags;
+use crate::{Client, CommandResult};
+use anyhow::anyhow;
+use skep_api_types::network::NetworkVerifyResponse;
+use skep_api_types::node::Node;
+use skep_api_types::swarm::ClusterInfo;
+use skep_model::feature_level::FeatureLevel;
+use skep_model::node_link::{ENCRYPTION_LABEL, PLAIN_CHECK_LABEL};
+
+/// Makes sure that the new setting cuts no pair of nodes off.
+pub(super) async fn prepare_update(client: &Client, flags: &SwarmUpdateFlags) -> CommandResult {
+    let wanted = flags.settings.encryption.as_deref();
+    if wanted.is_none() && !flags.rotate_link_keys {
+        return Ok(());
+    }
+    // On a worker, this gives the usual error.
+    let swarm: ClusterInfo = client.get_decoded("/swarm").await?;
+    let present = fetch_setting(client).await?;
+    if flags.rotate_link_keys && wanted.unwrap_or(&present) == "off" {
+        return Err(anyhow!("the keys are not in use, because encryption is off: add --encryption preferred").into());
+    }
+    let mut outdated: Vec<Node> = client.get_decoded("/nodes").await?;
+    outdated.retain(|node| {
+        FeatureLevel::parse(&node.description.engine.engine_version).is_some_and(|it| it < FeatureLevel::NODE_LINK)
+    });
+    // An older leader would hand out no keys.
+    outdated
+        .retain(|node| wanted == Some("required") || (wanted == Some("preferred") && node.manager_status.is_some()));
+    if let Some(node) = outdated.first() {
+        return Err(anyhow!("this setting needs skep 0.5: first upgrade {}", node.description.hostname).into());
+    }
+    if wanted == Some("off") && present != "off" {
+        return require_plain_paths(client, swarm.data_path_port).await;
+    }
+    if wanted != Some("required") || present == "required" {
+        return Ok(());
+    }
+    if present == "off" {
+        retry_on_conflict(|| set_swarm_label(client, ENCRYPTION_LABEL, "preferred")).await?;
+    }
+    eprintln!("Checking the link between the nodes...");
+    let links = SwarmLinks::wait_until_settled(client, true).await?;
+    if links.all_work() {
+        return Ok(());
+    }
+    let reason = links.problems().next().map_or_else(|| "see skep network verify --all-nodes".into(), describe_problem);
+    Err(anyhow!("encryption is preferred, and cannot be required yet: {reason}").into())
+}
+
+async fn require_plain_paths(client: &Client, port: u16) -> CommandResult {
+    eprintln!("Checking {port}/udp between the nodes...");
+    retry_on_conflict(|| set_swarm_label(client, PLAIN_CHECK_LABEL, "true")).await?;
+    let pair = SwarmLinks::find_pair_that_needs_link(client).await;
+    retry_on_conflict(|| set_swarm_label(client, PLAIN_CHECK_LABEL, "")).await?;
+    let Some([one, other]) = pair? else { return Ok(()) };
+    Err(anyhow!(
+        "encryption stays on, because {one} reaches {other} only through the link: first open {port}/udp between their \
+         advertised addresses"
+    )
+    .into())
+}
+
+/// # Errors
+/// The daemon is of a version that would store the setting and ignore it.
+pub(super) async fn fetch_setting(client: &Client) -> CommandResult<String> {
+    let setting = client.get_decoded::<NetworkVerifyResponse>("/skep/networks/verify").await?.link.encryption;
+    if setting.is_empty() {
+        return Err(anyhow!("encryption between nodes needs skep 0.5: upgrade the daemon").into());
+    }
+    Ok(setting)
+}
+
+async fn set_swarm_label(client: &Client, label: &str, value: &str) -> CommandResult {
+    let swarm = client.get_lossless::<ClusterInfo>("/swarm").await?;
+    let mut spec = swarm.editable_spec();
+    set_label(spec.labels.get_or_insert_default(), label, value.to_owned());
+    client.post(&format!("/swarm/update?version={}", swarm.meta.version.index), spec).await.map(drop)
+}

@@ -1,0 +1,36 @@
+//! The TUN device of WireGuard in user space.
+
+#![allow(unsafe_code)]
+
+use crate::nft::expression::{INTERFACE_NAME_LENGTH, encode_interface_name};
+use nix::errno::Errno;
+use nix::libc;
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::OpenOptionsExt;
+
+/// `struct ifreq` with its member `ifr_flags`.
+#[repr(C, align(8))]
+struct InterfaceRequest {
+    name: [u8; INTERFACE_NAME_LENGTH],
+    flags: libc::c_short,
+    padding: [u8; 22],
+}
+
+const _: () = assert!(size_of::<InterfaceRequest>() >= size_of::<libc::ifreq>());
+
+/// Opens or creates the device, without blocking. It outlives the process, and so keeps its addresses and routes.
+///
+/// # Errors
+/// The host has no TUN driver, or another process has the device.
+pub fn open_tun(name: &str) -> io::Result<File> {
+    let file = File::options().read(true).write(true).custom_flags(libc::O_NONBLOCK).open("/dev/net/tun")?;
+    let flags = (libc::IFF_TUN | libc::IFF_NO_PI) as libc::c_short;
+    let mut request = InterfaceRequest { name: encode_interface_name(name), flags, padding: [0; 22] };
+    // SAFETY: the request is as large as `struct ifreq`, and lives until the call returns.
+    Errno::result(unsafe { libc::ioctl(file.as_raw_fd(), libc::TUNSETIFF, &raw mut request) })?;
+    // SAFETY: this call takes a number, and no pointer.
+    Errno::result(unsafe { libc::ioctl(file.as_raw_fd(), libc::TUNSETPERSIST, 1_usize) })?;
+    Ok(file)
+}

@@ -1,0 +1,122 @@
+//! The node's private keys for the link. The daemon writes the file, and netd reads it.
+//!
+//! A new key is first announced to the managers. netd uses it once the assignments name it, which is when the peers
+//! learn of it too.
+
+use crate::kernel::uplink::uplink_addresses;
+use crate::wireguard::PrivateKey;
+use boringtun::x25519;
+use serde::{Deserialize, Serialize};
+use skep_model::node_link::{LinkState, PublicKey};
+use skep_os::AtomicFile;
+use skep_proto::codec;
+use std::io;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use tokio::sync::{Mutex, watch};
+
+const FILE: &str = "link-keys";
+
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct KeyFile {
+    /// The newest is last.
+    keys: Vec<(PublicKey, PrivateKey)>,
+    /// The last request for a rotation that this node has seen.
+    rotation: Option<String>,
+    /// The host's address when the newest key was made. A server made from a snapshot has another, and must not draw
+    /// the original's traffic with its key.
+    address: Option<IpAddr>,
+}
+
+impl KeyFile {
+    fn read(directory: &Path) -> io::Result<Self> {
+        // The decoder's error could quote a key.
+        codec::decode(&std::fs::read(directory.join(FILE))?).map_err(|_| io::ErrorKind::InvalidData.into())
+    }
+
+    fn newest(&self) -> Option<PublicKey> {
+        self.keys.last().map(|(public, _)| *public)
+    }
+
+    fn add_key(&mut self) {
+        let private: PrivateKey = rand::random();
+        self.keys.push((x25519::PublicKey::from(&x25519::StaticSecret::from(private)).to_bytes(), private));
+        self.address = host_address();
+    }
+}
+
+fn host_address() -> Option<IpAddr> {
+    uplink_addresses().first().map(|first| first.address)
+}
+
+/// The daemon's handle of the keys.
+pub struct LinkKeys {
+    directory: PathBuf,
+    file: Mutex<KeyFile>,
+    announced: watch::Sender<Vec<u8>>,
+}
+
+impl LinkKeys {
+    /// Reads the keys in the swarm's `directory`, and makes one if this machine has none.
+    pub async fn open(directory: &Path) -> Arc<Self> {
+        let file = KeyFile::read(directory).unwrap_or_else(|error| {
+            if error.kind() != io::ErrorKind::NotFound {
+                tracing::warn!(%error, "cannot read the key of the link to other nodes; making a new one");
+            }
+            KeyFile::default()
+        });
+        let announced = watch::Sender::new(file.newest().map(Vec::from).unwrap_or_default());
+        let needs_key = file.keys.is_empty() || host_address().is_some_and(|address| Some(address) != file.address);
+        let keys = Arc::new(Self { directory: directory.to_owned(), file: Mutex::new(file), announced });
+        if needs_key {
+            keys.edit(KeyFile::add_key).await;
+        }
+        keys
+    }
+
+    /// Returns the public key to announce, which is empty if none could be saved.
+    pub fn watch_public_key(&self) -> watch::Receiver<Vec<u8>> {
+        self.announced.subscribe()
+    }
+
+    /// Makes a new key if `link` asks for one, and deletes those that it has replaced.
+    pub async fn follow(&self, link: &LinkState) {
+        self.edit(|file| {
+            let newest = file.newest();
+            file.keys.retain(|(public, _)| *public == link.own.key || Some(*public) == newest);
+            let seen = file.rotation.replace(link.key_rotation.clone());
+            if !link.key_rotation.is_empty() && seen.is_some_and(|seen| seen != link.key_rotation) {
+                file.add_key();
+            }
+        })
+        .await;
+    }
+
+    async fn edit(&self, change: impl FnOnce(&mut KeyFile)) {
+        let mut file = self.file.lock().await;
+        let mut changed = file.clone();
+        change(&mut changed);
+        if changed == *file {
+            return;
+        }
+        let path = self.directory.join(FILE);
+        let bytes = codec::encode(&changed);
+        let written = tokio::task::spawn_blocking(move || AtomicFile::new(&path).mode(0o600).write(&bytes)).await;
+        if let Err(error) = written.unwrap_or_else(|error| Err(error.into())) {
+            return tracing::error!(%error, "cannot save the key of the link to other nodes");
+        }
+        *file = changed;
+        self.announced.send_replace(file.newest().map(Vec::from).unwrap_or_default());
+    }
+}
+
+pub(super) fn read_private_key(directory: &Path, wanted: &PublicKey) -> io::Result<PrivateKey> {
+    let found = KeyFile::read(directory)?.keys.into_iter().find(|(public, _)| public == wanted);
+    found.map(|(_, private)| private).ok_or_else(|| io::Error::other("the managers name a key that this node lacks"))
+}
+
+pub(super) fn was_made_on_this_machine(directory: &Path, key: &PublicKey) -> bool {
+    KeyFile::read(directory).is_ok_and(|file| file.newest() == Some(*key) && file.address == host_address())
+}

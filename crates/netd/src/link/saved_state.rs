@@ -1,0 +1,29 @@
+//! The link's last state on disk, with which it returns after a reboot without a leader.
+
+use super::keys;
+use skep_model::node_link::LinkState;
+use skep_os::AtomicFile;
+use skep_proto::codec;
+use std::io::ErrorKind;
+use std::path::Path;
+use std::sync::Arc;
+
+const FILE: &str = "link-state";
+
+/// Returns `None` without a usable file. The link then waits for the leader.
+pub(crate) fn load(directory: &Path) -> Option<Arc<LinkState>> {
+    let state: LinkState = codec::decode(&std::fs::read(directory.join(FILE)).ok()?).ok()?;
+    keys::was_made_on_this_machine(directory, &state.own.key).then(|| Arc::new(state))
+}
+
+pub(super) fn save(directory: &Path, state: Option<&LinkState>) {
+    let path = directory.join(FILE);
+    let saved = match state {
+        Some(state) => AtomicFile::new(&path).mode(0o600).write(&codec::encode(state)),
+        None => std::fs::remove_file(&path),
+    };
+    // A node in no swarm has no such directory.
+    if let Some(error) = saved.err().filter(|error| error.kind() != ErrorKind::NotFound) {
+        tracing::warn!(%error, "cannot save the state of the link; after a reboot it may need a leader");
+    }
+}
