@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 const BUILD: [(&str, &str); 3] =
     [("gcc", "/usr/bin/gcc"), ("pkg-config", "/usr/bin/pkg-config"), ("libseccomp-dev", "/usr/include/seccomp.h")];
 /// Additional packages needed for testing.
-const TESTS: [(&str, &str); 29] = [
+const TESTS: [(&str, &str); 30] = [
     ("busybox-static", "/bin/busybox"),
     ("curl", "/usr/bin/curl"),
     ("iproute2", "/sbin/ip"),
@@ -40,6 +40,8 @@ const TESTS: [(&str, &str); 29] = [
     ("apache2-utils", "/usr/bin/htpasswd"),
     // An authoritative DNS server, for the DNS-01 challenge.
     ("knot", "/usr/sbin/knotd"),
+    // For what an observer between the nodes sees.
+    ("tcpdump", "/usr/bin/tcpdump"),
     // For simulating clock skew.
     ("libfaketime", "/usr/lib/x86_64-linux-gnu/faketime"),
     // Servers that receive container logs.

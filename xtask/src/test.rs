@@ -69,7 +69,7 @@ echo 1 >/proc/sys/net/ipv4/ip_forward
 \"$1\" --ignored ${5:+\"$5\"} || code=1
 echo 0 >/proc/sys/net/ipv4/ip_forward
 scenarios='the_readme dual_stack course_8_networks open_connections twenty_services_of_ten_tasks
-dead_node_leaves_mesh_and_vip_and_resets_connections
+dead_node_leaves_mesh_and_vip_and_resets_connections link_
 a_storm_leaves_no_difference a_cut_link_and_dead_managers_hurt_nobody_else a_hostile_container_hurts_nobody_else'
 for scenario in ${5:-$scenarios}; do
   \"$4\" \"docker_20_10::$scenario\" || code=1

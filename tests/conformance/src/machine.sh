@@ -17,6 +17,7 @@ mount -t sysfs -o ro sysfs sys
 mkdir -p var/lib/skep
 for folder in dev run srv var/lib/skep; do mount -t tmpfs -o mode=755 tmpfs "$folder"; done
 cp -a /dev/null /dev/zero /dev/full /dev/random /dev/urandom /dev/tty dev
+mkdir dev/net; mknod dev/net/tun c 10 200
 if [ -e /sys/fs/cgroup/cgroup.procs ]; then
     mount --bind /sys/fs/cgroup sys/fs/cgroup
 else

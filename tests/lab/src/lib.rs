@@ -22,6 +22,7 @@ mod guest;
 pub mod history;
 pub mod hungry_build;
 mod inside;
+pub mod internet;
 mod lab;
 mod network;
 mod node;

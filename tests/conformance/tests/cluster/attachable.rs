@@ -104,7 +104,7 @@ fn reaches(node: &Node, from: &str, name: &str, expect: &str) -> Result<()> {
 fn has_a_way_out(node: &Node) -> Result<()> {
     let links = node.ok(&["exec", "three", "ip", "-o", "addr"])?;
     let mtu = node.ok(&["exec", "three", "cat", "/sys/class/net/eth0/mtu"])?;
-    ensure!(links.contains("10.60.0.33/24") && links.contains("eth1") && mtu == "1450", "{links} {mtu}");
+    ensure!(links.contains("10.60.0.33/24") && links.contains("eth1") && mtu == "1370", "{links} {mtu}");
     let route = node.ok(&["exec", "three", "ip", "route", "show", "default"])?;
     ensure!(route.contains("dev eth1"), "{route}");
     Ok(())

@@ -1,6 +1,7 @@
 //! Tests of the host's own links and firewall rules next to skep's, and of internal networks.
 
 use crate::Scenario;
+use crate::everyday::common::set_encryption;
 use crate::everyday::common::{configure, own, shell};
 use crate::everyday::https;
 use crate::network_truth::verified;
@@ -92,6 +93,8 @@ fn the_hosts_own_rules_are_saved_and_diagnosed(lab: &mut Lab) -> Result<()> {
     wait::until("the port after a boot with saved rules", || page(lab, manager, 8080))?;
     verified(lab)?;
 
+    set_encryption(manager, "off")?;
+    wait::until("plain tunnels", || shell(worker, "! ip link show skep-link"))?;
     for (hook, rule, subject) in [
         ("prerouting", "fib saddr . iif oif missing drop", "routing mesh"),
         ("input", "udp dport 4789 drop", "port 4789/udp"),

@@ -23,6 +23,7 @@ mod firewalls;
 mod host_network;
 mod identity;
 mod lab;
+mod link;
 mod load;
 mod manual;
 mod members;
@@ -92,6 +93,14 @@ const LONG: &[&str] = &[
     "dead_node_report_names_nat",
     "dead_node_report_names_the_mtu_of_a_node",
     "dead_node_report_names_the_mtu_of_a_path",
+    "link_falls_back_and_names_its_port",
+    "link_finds_the_mtu",
+    "link_is_switched_on_after_0_4",
+    "link_keys_and_processes",
+    "link_over_ipv6",
+    "everyday_records_follow_the_nodes",
+    "link_prefers_a_private_network",
+    "node_add_takes_servers_behind_nat",
     "deploy_is_unchanged_for_a_client_of_0_4",
     "deploy_keeps_ten_releases",
     "deploy_paths_keep_the_rows_of_postgresql",
@@ -211,6 +220,7 @@ fn main() {
         deploy::paths::SCENARIOS,
         everyday::SCENARIOS,
         dead_nodes::SCENARIOS,
+        link::SCENARIOS,
         monitoring::SCENARIOS,
         console::SCENARIOS,
         failover::SCENARIOS,

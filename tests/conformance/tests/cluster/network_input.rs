@@ -1,6 +1,7 @@
 //! Tests that unavailable networks and ports produce clear errors and leave no partial state.
 
 use crate::Scenario;
+use crate::everyday::common::set_encryption;
 use crate::network_truth::verified;
 use crate::swarm::{create, formed, settled, tasks};
 use anyhow::{Context, Result, ensure};
@@ -65,6 +66,7 @@ fn refused(manager: &Node) -> Result<()> {
     }
     let plugins = manager.ok(&["node", "inspect", "--format", "{{json .Description.Engine.Plugins}}", "self"])?;
     if !plugins.contains("encrypted-overlay") {
+        set_encryption(manager, "off")?;
         let said = manager.refused(&[overlay.as_slice(), &["-o", "encrypted", "wrong"]].concat())?;
         ensure!(said.contains("network wrong cannot be encrypted: no IPsec (ESP) in the kernel of h1, h2"), "{said}");
     }

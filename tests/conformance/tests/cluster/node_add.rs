@@ -1,11 +1,13 @@
 //! `skep node add` and `skep node upgrade`, typed on a laptop that reaches fresh Debian servers only by SSH.
 
 use crate::Scenario;
+use crate::everyday::common::{becomes, shell};
 use crate::readme::on_servers;
 use anyhow::{Context, Result, ensure};
 use skep_conformance::client::failure;
 use skep_conformance::manual::{Step, shows, steps};
 use skep_conformance::{Client, Lab, Machine, Options, wait};
+use skep_lab::internet::Nat;
 use std::time::{Duration, Instant};
 
 pub(crate) const SCENARIOS: &[Scenario] = &[
@@ -19,6 +21,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         name: "node_add_names_each_obstacle_and_continues",
         options: || Options::for_test(6).hosts(&["one", "two", "three", "four", "laptop", "mirror"]),
         run: |lab| with_laptop(lab, |laptop, servers| obstacles(lab, laptop, servers)),
+        every_client: false,
+    },
+    Scenario {
+        name: "node_add_takes_servers_behind_nat",
+        options: || Options::for_test(7).hosts(&["one", "two", "three", "home", "six", "laptop", "mirror"]),
+        run: |lab| with_laptop(lab, |laptop, _| behind_nat(lab, laptop)),
         every_client: false,
     },
     Scenario {
@@ -53,7 +61,7 @@ pub(crate) fn with_laptop(lab: &Lab, work: impl FnOnce(&Machine, &[Machine]) -> 
 
 fn three_managers(lab: &Lab, laptop: &Machine, servers: &[Machine]) -> Result<()> {
     let printed = laptop.shell(&format!("{ADD_THREE} 2>&1"))?;
-    ensure!(!printed.contains("SWMTKN") && printed.contains("4789/udp"), "{printed}");
+    ensure!(!printed.contains("SWMTKN") && printed.contains("--encryption required"), "{printed}");
     ensure!(logins(servers)? == [1, 1, 1], "logins: {:?}", logins(servers)?);
     ensure_managers(laptop, "Leader Reachable Reachable")?;
     wait_until_nothing_is_left(laptop, servers)?;
@@ -88,6 +96,35 @@ fn three_managers(lab: &Lab, laptop: &Machine, servers: &[Machine]) -> Result<()
     Ok(())
 }
 
+/// Two cloud servers with the same private address, an ordinary server, one with no open port, and one without IPv4.
+fn behind_nat(lab: &Lab, laptop: &Machine) -> Result<()> {
+    for (number, private) in [(1, "172.31.0.11"), (2, "172.31.0.11"), (4, "192.168.1.20")] {
+        lab.put_behind_nat(number, Nat::OneToOne, private)?;
+    }
+    shell(
+        lab.node(4),
+        "nsenter --net=/run/netns/router nft insert rule router incoming iifname eth0 th dport != 22 drop",
+    )?;
+    let printed = laptop.shell("skep node add root@one root@home root@two root@three 2>&1")?;
+    for expected in ["one: is behind NAT", "home: stays a worker", "Traffic between the nodes is encrypted", "4 of 4"] {
+        ensure!(printed.contains(expected), "{printed}");
+    }
+    ensure_managers(laptop, "Leader Reachable Reachable")?;
+
+    // Only the third server has IPv6, and a worker must reach the leader.
+    laptop.shell("skep -H ssh://root@three node demote two; skep -H ssh://root@three node demote one")?;
+    wait::until("one manager", || ensure_managers(laptop, "Leader"))?;
+    let six = lab.node(5);
+    shell(six, "ip -4 address flush dev eth0")?;
+    for node in [lab.node(3), six, lab.node(6)] {
+        shell(node, "nft insert rule inet own in meta l4proto icmpv6 accept")?;
+    }
+    laptop.shell(&format!("sed -i 's/{}$/{}/' ~/.ssh/config", six.address(), six.address_ipv6()))?;
+    let printed = laptop.shell("skep node add --managers 1 root@six 2>&1")?;
+    ensure!(printed.contains("some of it passes through a manager") && printed.contains("5 of 5"), "{printed}");
+    Ok(())
+}
+
 fn obstacles(lab: &Lab, laptop: &Machine, servers: &[Machine]) -> Result<()> {
     let [one, _, three, four] = servers else { anyhow::bail!("four servers are needed") };
     let add = "skep node add --release /root admin@one root@two admin@three";
@@ -109,8 +146,8 @@ fn obstacles(lab: &Lab, laptop: &Machine, servers: &[Machine]) -> Result<()> {
     wait_until_nothing_is_left(laptop, servers)?;
 
     with_closed_port(lab, 1, "tcp dport 2377", || expect_failure(laptop, add, "Open 2377/tcp on one"))?;
-    with_closed_port(lab, 2, "udp dport 4789", || expect_failure(laptop, add, "open 4789/udp on two"))?;
-    with_closed_port(lab, 3, "tcp dport 2377", || expect_failure(laptop, add, "open 2377/tcp on three"))?;
+    with_closed_port(lab, 2, "meta l4proto udp", || expect_failure(laptop, add, "open 2377/udp on two"))?;
+    with_closed_port(lab, 3, "tcp dport 2377", || becomes("three: stays a worker", || laptop.shell(add)).map(drop))?;
     ensure_managers(laptop, "Leader")?;
     laptop.shell(add)?;
     ensure_managers(laptop, "Leader Reachable Reachable")?;
@@ -183,12 +220,9 @@ fn expect_failure(laptop: &Machine, line: &str, message: &str) -> Result<()> {
 
 fn with_closed_port(lab: &Lab, number: usize, rule: &str, work: impl FnOnce() -> Result<()>) -> Result<()> {
     // On the switch, like a provider's firewall, which the server's doctor cannot see.
-    let table = format!(
-        "table bridge provider {{ chain filter {{ type filter hook forward priority 0; oifname p{number} {rule} drop; }}; }}"
-    );
-    lab.outside_ok(&["nft", &table])?;
+    lab.set_provider_firewall(&format!("oifname p{number} {rule} drop"))?;
     work()?;
-    lab.outside_ok(&["nft", "delete table bridge provider"]).map(drop)
+    lab.set_provider_firewall("")
 }
 
 fn ensure_managers(laptop: &Machine, expected: &str) -> Result<()> {

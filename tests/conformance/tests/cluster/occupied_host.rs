@@ -1,6 +1,7 @@
 //! Nodes with a firewall, programs, routes and addresses of their own.
 
 use crate::Scenario;
+use crate::everyday::common::set_encryption;
 use crate::everyday::common::{becomes, create, form, holds, own, run, shell};
 use crate::firewalls::FIREWALL;
 use anyhow::{Result, ensure};
@@ -47,6 +48,8 @@ fn closed_ports(lab: &Lab) -> Result<()> {
     run(&skep, "stack rm shop")?;
     drop(other_server);
 
+    // With the link, the proxies need no open port between them.
+    set_encryption(manager, "off")?;
     shell(worker, FIREWALL)?;
     both_say("port 80/tcp of h2 is closed for clients by the policy of chain INPUT in table ip filter")?;
     both_say("h1 cannot connect to port 443/tcp of h2: no response")?;

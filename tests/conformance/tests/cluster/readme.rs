@@ -17,7 +17,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[Scenario {
 const README: &str = include_str!("../../../../README.md");
 /// Lets in only the ports that the README names, and the published ones.
 const FIREWALL: &str = "table inet own { chain in { type filter hook input priority 0; iifname != eth0 accept; \
-                        ct state established,related accept; tcp dport { 80, 443, 8080, 2377 } accept; udp dport 4789 accept; drop; }; }";
+                        ct state established,related accept; tcp dport { 80, 443, 8080, 2377 } accept; udp dport 2377 accept; drop; }; }";
 
 /// Boots fresh Debians on all machines but the last, which serves images. A failure comes with their journals.
 pub(crate) fn on_servers(lab: &Lab, work: impl FnOnce(&[Machine]) -> Result<()>) -> Result<()> {

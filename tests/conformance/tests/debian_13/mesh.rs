@@ -26,7 +26,11 @@ pub(crate) fn run(world: &mut World) -> Result<()> {
     let responses = docker_sh(guest, "run --rm --network app busybox", requests)?;
     let seen: BTreeSet<&str> = responses.lines().filter_map(hostname_in).collect();
     ensure!(seen == NODES.into(), "the VIP leads to {seen:?}");
-    Ok(())
+    wait::until("the kernel's WireGuard to carry this traffic", || {
+        let paths = guest.run("skep network verify --links | grep 'this node'")?;
+        ensure!(paths.matches("yes (kernel)").count() == lab.nodes().len(), "{paths}");
+        Ok(())
+    })
 }
 
 /// Runs the service `web` with one replica on each node, unless it runs, and waits until each is reached by each node.

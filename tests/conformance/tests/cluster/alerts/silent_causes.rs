@@ -25,7 +25,7 @@ pub(super) fn run_scenario(lab: &Lab) -> Result<()> {
     settled(manager, "shop_web", 1)?;
     shell(
         lab.node(2),
-        "iptables -A INPUT -p udp --dport 4789 -j DROP; iptables -A INPUT -p tcp --dport 443 -j REJECT",
+        "iptables -A INPUT -p udp -m multiport --dports 2377,4789 -j DROP; iptables -A INPUT -p tcp --dport 443 -j REJECT",
     )?;
     let resolve = format!("web.test:443:{}", manager.address());
     let request = || lab.outside_ok(&["curl", "-ksSf", "-m", "20", "--resolve", &resolve, "https://web.test/hostname"]);

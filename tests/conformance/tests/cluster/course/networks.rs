@@ -130,7 +130,7 @@ fn task_links(shown: &str) -> Result<String> {
     let [address] = inets(endpoint)[..] else { anyhow::bail!("{endpoint}") };
     let address = address.strip_suffix("/24").with_context(|| endpoint.to_owned())?;
     ensure!(
-        address.starts_with("10.0.1.") && endpoint.contains("mtu 1450") && endpoint.contains("brd 10.0.1.255"),
+        address.starts_with("10.0.1.") && endpoint.contains("mtu 1370") && endpoint.contains("brd 10.0.1.255"),
         "{endpoint}"
     );
     ensure!(endpoint.contains(&format!("link/ether {}", mac_of(address))), "{endpoint}");
@@ -181,7 +181,7 @@ fn mesh_tables(course: &Course, node: &Node) -> Result<()> {
     ensure!(inets(link(&shown, "eth0")?).contains(&format!("{}/24", node.address()).as_str()), "{shown}");
     ensure!(inets(link(&shown, "docker_gwbridge")?) == ["172.18.0.1/16"], "{shown}");
     let tunnel = link(&shown, "skep-ingress")?;
-    ensure!(tunnel.contains("mtu 1450") && tunnel.contains("inet 198.18.0."), "{tunnel}");
+    ensure!(tunnel.contains("mtu 1370") && tunnel.contains("inet 198.18.0."), "{tunnel}");
     let routes = course.on(node.name(), &format!("{enter} route"))?;
     ensure!(routes.contains("172.18.0.0/16 dev docker_gwbridge"), "{routes}");
     let backends = mesh_backends(course, node)?;
@@ -279,7 +279,7 @@ fn balancer(course: &Course, host: &str, vip: &str) -> Result<()> {
     let enter = format!("nsenter --net={NAMESPACES}/{balancer}");
     let shown = course.on(host, &format!("{enter} ip a"))?;
     let bridge = link(&shown, "br0")?;
-    ensure!(bridge.contains("mtu 1450") && inets(bridge).contains(&own), "{bridge}");
+    ensure!(bridge.contains("mtu 1370") && inets(bridge).contains(&own), "{bridge}");
     ensure!(bridge.contains(&format!("inet {vip}/32 ")), "{bridge}");
     // The tasks behind it, which answer on the same network.
     let backends: BTreeSet<String> = task_backends(course, host, &enter, vip)?.into_iter().collect();

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// Name of the service without a VIP.
 const DNSRR: &str = "dnsrr";
-const HTTPS_FLAGS: &str = "--publish app.test:80/https --https-secret app.test";
+pub(crate) const HTTPS_FLAGS: &str = "--publish app.test:80/https --https-secret app.test";
 
 pub(super) fn vanished_node_and_ended_task(lab: &Lab) -> Result<()> {
     form_with_https(lab)?;
@@ -166,7 +166,7 @@ fn wait_until_resolved_to(lab: &Lab, through: &[usize], name: &str, backends: &[
 }
 
 /// Checks that a series of HTTPS requests to each of the nodes `through` is answered by exactly the `backends`.
-fn ensure_proxied_to(lab: &Lab, through: &[usize], backends: &[usize], timeout: Duration) -> Result<()> {
+pub(crate) fn ensure_proxied_to(lab: &Lab, through: &[usize], backends: &[usize], timeout: Duration) -> Result<()> {
     let options = ["--insecure", "--fail", "--fail-early", "--max-time", &timeout.as_secs().to_string()];
     through.iter().try_for_each(|number| {
         get(lab, lab.node(*number), "app.test", "/?[1-12]", &options)

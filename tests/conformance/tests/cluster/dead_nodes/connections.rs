@@ -65,15 +65,15 @@ fn ensure_reset(outcome: &Result<String>) -> Result<()> {
 }
 
 /// One connection through each of several frontends, all to the same task.
-pub(super) struct OpenConnections<'a>(Vec<(&'a Frontend, Connection)>);
+pub(crate) struct OpenConnections<'a>(Vec<(&'a Frontend, Connection)>);
 
 impl<'a> OpenConnections<'a> {
-    pub(super) fn to_host(frontends: &'a [Frontend], host: &str) -> Result<Self> {
+    pub(crate) fn to_host(frontends: &'a [Frontend], host: &str) -> Result<Self> {
         let connections = frontends.iter().map(|frontend| Ok((frontend, frontend.connect_to_host(host)?)));
         connections.collect::<Result<_>>().map(Self)
     }
 
-    pub(super) fn ensure_answered(&mut self) -> Result<()> {
+    pub(crate) fn ensure_answered(&mut self) -> Result<()> {
         self.each(|connection| connection.request(request_timeout()).map(drop))
     }
 

@@ -2,8 +2,8 @@
 //!
 //! The first machine is the only manager. Where it vanishes, no leader can repair the traffic.
 
-mod backends;
-mod connections;
+pub(crate) mod backends;
+pub(crate) mod connections;
 mod frozen;
 mod reports;
 mod stranded;

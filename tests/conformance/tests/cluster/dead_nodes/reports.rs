@@ -1,8 +1,8 @@
-//! The CLI and the metrics name a pair of nodes whose tunnel is broken, and the likely cause. The fault is always at
+//! The CLI and the metrics name a pair of nodes whose plain tunnel is broken, and the likely cause. The fault is always at
 //! the third machine.
 
 use super::{ALL, add_firewall, form, form_with_web, keeps_holding, remove_firewall, request_timeout};
-use crate::everyday::common::{own, shell};
+use crate::everyday::common::{own, set_encryption, shell};
 use anyhow::{Result, ensure};
 use serde_json::json;
 use skep_conformance::{Lab, Node, wait};
@@ -20,6 +20,7 @@ const ROUTER_ADDRESS: &str = "192.168.77.1";
 
 pub(super) fn closed_port(lab: &Lab) -> Result<()> {
     form_with_web(lab)?;
+    set_encryption(lab.node(1), "off")?;
     add_firewall(lab, 3, "udp dport 4789 drop")?;
     WEB.wait_until_served_by(lab, &[1, 2], &[1, 2])?;
     WEB.wait_until_served_by(lab, &[3], &[3])?;
@@ -46,6 +47,12 @@ pub(super) fn masquerading_router(lab: &Lab) -> Result<()> {
     );
     shell(lab.node(3), &move_behind_router)?;
     form(lab)?;
+    // The command would refuse, because of the NAT.
+    let swarm = lab.node(1).get("/swarm")?;
+    let update = format!("/swarm/update?version={}", swarm["Version"]["Index"]);
+    let mut spec = swarm["Spec"].clone();
+    spec["Labels"] = json!({"skep.encryption": "off"});
+    ensure!(lab.node(1).request("POST", &update, Some(&spec), REPORT_DEADLINE)?.0 == 200);
     WEB.create(lab.node(1), "--mode global")?;
     wait_for_report(lab, UNREACHABLE, "NAT", &[PRIVATE_ADDRESS, OUTSIDE_ADDRESS])?;
     WEB.wait_until_served_by(lab, &[1, 2], &[1, 2])?;
@@ -59,6 +66,7 @@ pub(super) fn masquerading_router(lab: &Lab) -> Result<()> {
 
 pub(super) fn large_packets_dropped(lab: &Lab) -> Result<()> {
     form_with_web(lab)?;
+    set_encryption(lab.node(1), "off")?;
     add_firewall(lab, 3, "udp dport 4789 meta length > 1400 drop")?;
     mtu_is_reported_and_removes_no_backend(lab)?;
     remove_firewall(lab, 3)?;
@@ -68,6 +76,7 @@ pub(super) fn large_packets_dropped(lab: &Lab) -> Result<()> {
 pub(super) fn small_mtu(lab: &Lab) -> Result<()> {
     shell(lab.node(3), "ip link set eth0 mtu 1280")?;
     form_with_web(lab)?;
+    set_encryption(lab.node(1), "off")?;
     // A tunnel that fits into this link is too small for IPv6.
     wait::until("the kernel of h3 to have the desired state", || {
         let report = lab.node(3).get("/skep/networks/verify")?;

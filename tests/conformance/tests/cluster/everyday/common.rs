@@ -98,3 +98,11 @@ pub(crate) fn restart_with(node: &Node, variable: &str) -> Result<()> {
     node.stop_daemon()?;
     node.start_daemon()
 }
+
+/// Sets whether the traffic between the nodes uses WireGuard.
+pub(crate) fn set_encryption(manager: &Node, value: &str) -> Result<()> {
+    wait::until("all nodes to be ready", || {
+        holds(run(manager, "node ls --format {{.Status}}")?.lines().all(|status| status == "Ready"))
+    })?;
+    own(manager).ok(&["swarm", "update", "--encryption", value]).map(drop)
+}

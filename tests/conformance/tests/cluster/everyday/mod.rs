@@ -40,6 +40,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     scenario("everyday_certificates_of_users", || Options::for_test(1), |lab| certificates::own::validation(lab)),
     scenario("everyday_certificates_by_dns", || Options::for_test(1), |lab| certificates::challenges::dns(lab)),
     scenario("everyday_certificates_by_alpn", || Options::for_test(2), |lab| certificates::challenges::tls_alpn(lab)),
+    scenario("everyday_records_follow_the_nodes", || Options::for_test(3), certificates::records::follow_the_nodes),
     scenario("everyday_https_by_acme", || Options::for_test(3), |lab| https::by_acme(lab)),
     scenario("everyday_https_through_faults", || Options::for_test(4).images(256), |lab| https::through_faults(lab)),
     scenario("everyday_https_protocols", || Options::for_test(2), |lab| https::protocols(lab)),

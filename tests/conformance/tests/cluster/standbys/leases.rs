@@ -128,7 +128,7 @@ pub(super) fn outlives_a_closed_port_and_hung_processes(lab: &Lab) -> Result<()>
     armed_standby(manager)?;
 
     // The leader renews through the node's session, and names the port.
-    let closed = "table inet own { chain in { type filter hook input priority 0; tcp dport 7947 drop; }; }";
+    let closed = "table inet own { chain in { type filter hook prerouting priority 0; tcp dport 7947 drop; }; }";
     primary.inside_ok(&["nft", closed])?;
     keeps_acknowledging(&recorder)?;
     becomes("open 7947/tcp", || run(&own(manager), "service why db"))?;

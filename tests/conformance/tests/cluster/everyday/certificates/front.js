@@ -81,11 +81,12 @@ require('http').createServer(async (request, response) => {
   if (call === 'POST /zones/z1/dns_records') {
     const record = {...body, id: require('crypto').randomUUID()};
     records.set(`DELETE ${pathname}/${record.id}`, record);
-    addTxt(`${record.name}.`, record.content);
+    if (record.type === 'TXT') addTxt(`${record.name}.`, record.content);
+    else changeZone('zone-set', 'test', `${record.name}.`, '60', record.type, record.content);
     return reply(record);
   }
-  const {id, name, content} = records.get(call);
+  const {id, name, type, content} = records.get(call);
   records.delete(call);
-  removeTxt(`${name}.`, content);
+  changeZone('zone-unset', 'test', `${name}.`, type, content);
   reply({id});
 }).listen(14080);

@@ -4,3 +4,4 @@ mod authority;
 pub(super) mod challenges;
 pub(super) mod orders;
 pub(super) mod own;
+pub(super) mod records;
