@@ -13,6 +13,7 @@ mod floors;
 mod forward;
 mod greedy_clients;
 mod images;
+mod link;
 mod machines;
 pub(crate) mod network;
 mod outside;
@@ -63,6 +64,8 @@ pub(crate) enum Group {
     Faults,
     /// Healthy peers that are dropped in ten minutes, with busy CPUs or over a lossy link
     Probes,
+    /// The WireGuard link between nodes, beside one made by hand
+    Link,
     /// Standbys, failover and moves of PostgreSQL under pgbench
     Standby,
     /// A site beside a hungry build, and the memory after 1,000 deploys, on a node with 1 GiB
@@ -74,7 +77,7 @@ pub(crate) enum Group {
 }
 
 impl Group {
-    const ALL: [Self; 17] = [
+    const ALL: [Self; 18] = [
         Self::Engine,
         Self::Images,
         Self::Cluster,
@@ -88,6 +91,7 @@ impl Group {
         Self::Forward,
         Self::Faults,
         Self::Probes,
+        Self::Link,
         Self::Standby,
         Self::SmallNode,
         Self::Backups,
@@ -110,6 +114,7 @@ impl Group {
             Self::Forward => "forward",
             Self::Faults => "faults",
             Self::Probes => "probes",
+            Self::Link => "link",
             Self::Standby => "standby",
             Self::SmallNode => "small-node",
             Self::Backups => "backups",
@@ -220,6 +225,7 @@ impl<'a> Run<'a> {
             Group::Forward => forward::measure(&self.skep.program),
             Group::Deploy => deploy::measure(&self.skep.program),
             Group::Faults => faults::measure(&self.skep.program),
+            Group::Link => link::measure(&self.skep.program),
             Group::Probes => probes::measure(&self.skep.program),
             Group::Standby => standby::measure(&self.skep.program),
             Group::SmallNode => small_node::measure(&self.skep.program),

@@ -24,7 +24,7 @@ const DEADLINE: Duration = Duration::from_secs(60);
 pub(crate) fn measure(skep: &Path) -> Result<String> {
     setup::install(&TOOLS)?;
     let lab = lab(skep, MACHINES)?;
-    lab.form_swarm(1, &[])?;
+    lab.form_swarm(1, &["--encryption", "off"])?;
     let whoami = images::whoami_context()?;
     for node in lab.nodes() {
         node.ok(&["build", "-q", "-t", "whoami", &whoami.to_string_lossy()])?;
@@ -170,9 +170,19 @@ pub(super) fn measure_alternately(
 fn throughput(lab: &Lab, tasks: &Tasks) -> Result<(Vec<f64>, Vec<f64>)> {
     let client = lab.node(1);
     let server = lab.node(2);
+    make_overlay_by_hand([client, server], Node::address, 1450)?;
+    let hand = "--net=/run/netns/hand";
+    measure_alternately(
+        || overlay_throughput(lab, tasks),
+        || iperf([server, client], [&[hand], &[hand]], &format!("10.96.0.{}", server.number())),
+    )
+}
+
+/// Gives each node a namespace `hand` with the address 10.96.0.NUMBER, and tunnels between their `address`es.
+pub(super) fn make_overlay_by_hand([client, server]: [&Node; 2], address: fn(&Node) -> String, mtu: u32) -> Result<()> {
     for (node, other) in [(client, server), (server, client)] {
-        let own = node.address();
-        let remote = other.address();
+        let own = address(node);
+        let remote = address(other);
         let number = node.number();
         node.inside_ok(&[
             "sh",
@@ -181,17 +191,13 @@ fn throughput(lab: &Lab, tasks: &Tasks) -> Result<(Vec<f64>, Vec<f64>)> {
                 "ip netns add hand; ip netns add switch; ip -n switch link add handbr type bridge
                  ip link add hand0 type vxlan id 7777 dstport 4799 local {own} remote {remote}
                  ip link set hand0 netns switch; ip -n switch link add hand1 type veth peer name eth0 netns hand
-                 for link in hand0 hand1; do ip -n switch link set $link master handbr mtu 1450 up; done
-                 ip -n switch link set handbr up; ip -n hand link set eth0 mtu 1450 up
+                 for link in hand0 hand1; do ip -n switch link set $link master handbr mtu {mtu} up; done
+                 ip -n switch link set handbr up; ip -n hand link set eth0 mtu {mtu} up
                  ip -n hand addr add 10.96.0.{number}/24 dev eth0"
             ),
         ])?;
     }
-    let hand = "--net=/run/netns/hand";
-    measure_alternately(
-        || overlay_throughput(lab, tasks),
-        || iperf([server, client], [&[hand], &[hand]], &format!("10.96.0.{}", server.number())),
-    )
+    Ok(())
 }
 
 /// Measures Gbit/s through the overlay and over the hosts' direct link.
@@ -212,7 +218,7 @@ fn overlay_throughput(lab: &Lab, tasks: &Tasks) -> Result<f64> {
 
 /// Measures Gbit/s from the second host to the first. `to` and `from` are the nsenter arguments that select the network
 /// namespaces.
-fn iperf([server, client]: [&Node; 2], [to, from]: [&[&str]; 2], address: &str) -> Result<f64> {
+pub(super) fn iperf([server, client]: [&Node; 2], [to, from]: [&[&str]; 2], address: &str) -> Result<f64> {
     let listen = ["iperf3", "--server", "--one-off"];
     let _server = KillOnDrop(server.spawn_inside(&[&["nsenter"], to, &listen].concat())?);
     let send = ["iperf3", "--json", "--time", SECONDS, "--client", address];

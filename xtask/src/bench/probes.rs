@@ -157,7 +157,7 @@ fn build_whoami(node: &Node, context: &Path) -> Result<()> {
     node.ok(&["build", "--quiet", "--tag", "whoami", &context.to_string_lossy()]).map(drop)
 }
 
-fn in_parallel(nodes: &[Node], work: impl Fn(&Node) -> Result<()> + Sync) -> Result<()> {
+pub(super) fn in_parallel(nodes: &[Node], work: impl Fn(&Node) -> Result<()> + Sync) -> Result<()> {
     std::thread::scope(|scope| {
         let threads: Vec<_> = nodes.iter().map(|node| scope.spawn(|| work(node))).collect();
         threads
