@@ -54,7 +54,7 @@ pub(crate) async fn stop_containers(engine: &Engine, roles: &SwarmMembership, fa
     facts.send_modify(|facts| facts.shutting_down = true);
     let stop = async {
         let tasks = roles.announce_host_shutdown().await.unwrap_or_default();
-        let leaves_dns = tasks.time_in_dns().map(tokio::time::sleep);
+        let announced = tokio::time::Instant::now();
         tasks.drain_tasks().await;
         let standalone = engine
             .stop_for_host_shutdown(|info| info.plugin.is_empty() && !info.config.labels.contains_key(TASK_LABEL));
@@ -67,9 +67,9 @@ pub(crate) async fn stop_containers(engine: &Engine, roles: &SwarmMembership, fa
         if tokio::time::timeout(STANDBY_WAIT_MAX, updated).await.is_err() {
             tracing::warn!("a standby of this node's volumes lacks the last writes, which a failover would lose");
         }
-        if let Some(leaves_dns) = leaves_dns {
+        if let Some(time) = tasks.time_in_dns() {
             tracing::info!("passing requests on until this node's DNS records have expired");
-            leaves_dns.await;
+            tokio::time::sleep_until(announced + time).await;
         }
     };
     tokio::select! {

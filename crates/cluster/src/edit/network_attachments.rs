@@ -1,6 +1,7 @@
 //! Network attachments of standalone containers.
 
 use crate::node_assignments::is_network_encrypted;
+use crate::node_link::link_address;
 use crate::overlay_network::{IpFamily, is_overlay, network_ip_families};
 use crate::plan::{
     is_network_allocated, next_free_address, record_last_allocated_address, supports_encryption,
@@ -103,7 +104,10 @@ impl AttachmentAllocator {
             let text = format!("rpc error: code = PermissionDenied desc = network {name} not manually attachable");
             return Err(Error::forbidden(format!("Could not attach to network {name}: {text}")));
         }
-        if is_network_encrypted(&network.spec) && !supports_encryption(&self.node) {
+        if is_network_encrypted(&network.spec)
+            && !supports_encryption(&self.node)
+            && link_address(&self.store, &self.node).is_none()
+        {
             let node = &self.node.description.hostname;
             return Err(super::precondition_error(format!(
                 "network {name} is encrypted, which the kernel of {node} does not support"

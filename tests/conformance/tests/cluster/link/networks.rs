@@ -57,7 +57,8 @@ pub(super) fn closed_ports(lab: &Lab) -> Result<()> {
     }
     refused(&own(manager), "swarm update --encryption required", "2377/udp")?;
 
-    run(manager, "network create --driver overlay --opt encrypted secret")?;
+    run(manager, "network create --driver overlay --attachable --opt encrypted secret")?;
+    run(manager, "run --detach --network secret whoami")?;
     for (name, node) in [("vault", "h2"), ("reader", "h3")] {
         run(
             manager,
