@@ -246,7 +246,7 @@ fn task_to_proxy_backend(
     } else {
         let node = store.node(task.node_id.as_str())?;
         let direct = node.data_path_address.parse().ok()?;
-        let linked = link_address(store, own).and(link_address(store, node));
+        let linked = link_address(store, own).and_then(|_| link_address(store, node));
         // Behind NAT, a router or another node may respond at the node's address.
         let is_certain = node.description.addresses.contains(&direct) && !own.description.addresses.contains(&direct);
         (entry.address, entry.fallback_address) =

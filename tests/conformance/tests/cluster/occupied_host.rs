@@ -78,6 +78,7 @@ fn routes_and_addresses(lab: &Lab) -> Result<()> {
     run(worker, &format!("swarm join --token {token} {addresses}"))?;
     shell(manager, "hostname renamed")?;
     create(&skep, "web", "--replicas 0 --no-resolve-image -p 8080:80 busybox true")?;
+    set_encryption(manager, "off")?;
     becomes("mtu 1350", || shell(worker, "ip link show skep-ingress"))?;
     becomes("renamed", || run(&skep, "node ls")).map(drop)
 }
