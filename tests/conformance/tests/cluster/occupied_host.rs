@@ -66,7 +66,7 @@ fn routes_and_addresses(lab: &Lab) -> Result<()> {
     let [manager, worker] = [1, 2].map(|number| lab.node(number));
     let skep = own(manager);
     shell(manager, &format!("ip route add 10.0.0.0/16 via {OUTSIDE_ADDRESS}"))?;
-    run(&skep, &format!("swarm init --advertise-addr {}", manager.address()))?;
+    run(&skep, &format!("swarm init --encryption off --advertise-addr {}", manager.address()))?;
     run(&skep, "network create -d overlay back")?;
     let subnet = becomes("/24", || skep.ok(&["network", "inspect", "-f", "{{json .IPAM.Config}}", "back"]))?;
     ensure!(!subnet.contains("\"10.0."), "{subnet}");
@@ -78,7 +78,6 @@ fn routes_and_addresses(lab: &Lab) -> Result<()> {
     run(worker, &format!("swarm join --token {token} {addresses}"))?;
     shell(manager, "hostname renamed")?;
     create(&skep, "web", "--replicas 0 --no-resolve-image -p 8080:80 busybox true")?;
-    set_encryption(manager, "off")?;
     becomes("mtu 1350", || shell(worker, "ip link show skep-ingress"))?;
     becomes("renamed", || run(&skep, "node ls")).map(drop)
 }
