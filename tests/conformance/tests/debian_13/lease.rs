@@ -11,8 +11,10 @@ const SERVICE: &str = "service create -d --name leased --stop-grace-period 1s --
                        --label skep.standby=1 --label skep.failover=auto --mount src=leased,dst=/data \
                        --publish mode=host,published=7000,target=7000 busybox";
 const SERVER: &str = "echo row >/data/index.html; exec httpd -f -p 7000 -h /data";
-/// Blocks both ways on which renewals arrive: the lease port, and the tunnels to the manager.
-const ISOLATE: &str = "nft 'table inet own { chain in { type filter hook input priority 0; tcp dport 7947 drop; }; \
+/// Blocks both ways on which renewals arrive: the lease port, and the tunnels to the manager. In an input chain, skep
+/// would accept the port inside the link.
+const ISOLATE: &str = "nft 'table inet own { \
+                       chain in { type filter hook prerouting priority 0; tcp dport 7947 drop; }; \
                        chain out { type filter hook output priority 0; tcp dport 2377 reject with tcp reset; }; }'";
 const RECONNECT: &str = "nft delete table inet own";
 
