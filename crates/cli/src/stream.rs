@@ -262,16 +262,15 @@ pub(crate) fn sync_tty_size(client: Client, path: String) -> tokio::task::JoinHa
 
 /// Spawns a task that forwards this process's signals to a container, until aborted.
 pub(crate) fn forward_signals(client: Client, id: String) -> tokio::task::JoinHandle<()> {
+    // The handlers must be in place before the container's first output invites a Control-C.
+    let kinds = [("INT", SignalKind::interrupt()), ("TERM", SignalKind::terminate()), ("HUP", SignalKind::hangup())];
+    let (sender, mut received) = mpsc::channel::<&str>(INPUT_QUEUE);
+    for (name, kind) in kinds {
+        let sender = sender.clone();
+        let Ok(mut stream) = signal(kind) else { continue };
+        tokio::spawn(async move { while stream.recv().await.is_some() && sender.send(name).await.is_ok() {} });
+    }
     tokio::spawn(async move {
-        let kinds =
-            [("INT", SignalKind::interrupt()), ("TERM", SignalKind::terminate()), ("HUP", SignalKind::hangup())];
-        let (sender, mut received) = mpsc::channel::<&str>(INPUT_QUEUE);
-        for (name, kind) in kinds {
-            let sender = sender.clone();
-            let Ok(mut stream) = signal(kind) else { continue };
-            tokio::spawn(async move { while stream.recv().await.is_some() && sender.send(name).await.is_ok() {} });
-        }
-        drop(sender);
         while let Some(name) = received.recv().await {
             let sent = client.post(&format!("/containers/{id}/kill?signal={name}"), Value::Null).await;
             if matches!(sent, Err(crate::CommandError::Api(ApiError { status: 404 | 409, .. }))) {
