@@ -42,8 +42,9 @@ pub fn public_addresses(node: &Node) -> Result<Vec<IpAddr>, String> {
     if let Some(listed) = node.spec.labels.get(PUBLIC_ADDRESS_LABEL).filter(|listed| !listed.trim().is_empty()) {
         let parsed: Result<_, _> = listed.split(',').map(|address| address.trim().parse()).collect();
         let name = &node.description.hostname;
-        return parsed
-            .map_err(|_| format!("the label {PUBLIC_ADDRESS_LABEL} of node {name} is no list of IP addresses"));
+        return parsed.map_err(|_| {
+            format!("the label {PUBLIC_ADDRESS_LABEL} of node {name} must list IP addresses, with commas between them")
+        });
     }
     let advertised = node.manager_status.as_ref().and_then(|status| status.address.parse::<SocketAddr>().ok());
     let known = [advertised.map(|it| it.ip()), node.data_path_address.parse().ok(), node.status.address.parse().ok()];

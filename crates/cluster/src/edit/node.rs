@@ -4,6 +4,7 @@ use super::{not_found_error, precondition_error, require_current_spec_version};
 use crate::store::Store;
 use crate::store_command::{Object, ObjectKey, ObjectKind, Write};
 use skep_model::Result;
+use skep_model::address_records::{PUBLIC_ADDRESS_LABEL, public_addresses};
 use skep_model::id::NodeId;
 use skep_model::node::{ManagerStatus, Node, NodeSpec, NodeState, Role};
 use skep_model::stored::UnknownFields;
@@ -33,6 +34,9 @@ pub fn update_node(store: &Store, id: &NodeId, version: u64, spec: NodeSpec) -> 
     }
     let mut node = (**present).clone();
     node.spec = NodeSpec { unknown: node.spec.unknown, ..spec };
+    if node.spec.labels.get(PUBLIC_ADDRESS_LABEL) != present.spec.labels.get(PUBLIC_ADDRESS_LABEL) {
+        public_addresses(&node).map_err(super::invalid_argument_error)?;
+    }
     let is_ingress = |node: &Node| crate::labels::proxy::is_ingress_node(store, node);
     if is_ingress(present) && !is_ingress(&node) && !store.nodes().any(|other| other.id != *id && is_ingress(other)) {
         return Err(precondition_error(format!(

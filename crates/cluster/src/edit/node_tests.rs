@@ -171,3 +171,13 @@ fn an_admitted_manager_is_not_reachable_yet() {
     world.apply_writes(writes).unwrap();
     assert!(!world.store.node("n2").unwrap().manager_status.as_ref().unwrap().reachable);
 }
+
+#[test]
+fn a_public_address_must_be_an_ip_address() {
+    let world = TestCluster::with_nodes(1);
+    let node = world.store.node("n1").unwrap();
+    for (value, is_valid) in [("192.0.2.1, 2001:db8::1", true), ("one.example.com", false), ("192.0.2.1/24", false)] {
+        let spec = NodeSpec { labels: [("skep.public-address".into(), value.into())].into(), ..node.spec.clone() };
+        assert_eq!(update_node(&world.store, &node.id, node.meta.version, spec).is_ok(), is_valid, "{value}");
+    }
+}
