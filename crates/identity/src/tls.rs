@@ -6,7 +6,7 @@
 use crate::error::{IdentityError, Result};
 use crate::join_token::{JoinToken, RootCaDigest};
 use crate::pem::{CHAIN_LENGTH_MAX, first_certificate, parse_certificates};
-use crate::tokio_or_simulated_tcp::TcpStream;
+use crate::tokio_or_simulated_tcp::{TcpStream, connect_with_small_segments};
 use futures_util::future::BoxFuture;
 use http::Uri;
 use hyper_util::rt::TokioIo;
@@ -199,7 +199,7 @@ fn tls_connector(
         let address = address.clone();
         let config = config();
         Box::pin(async move {
-            let stream = TcpStream::connect(&address).await?;
+            let stream = connect_with_small_segments(&address).await?;
             stream.set_nodelay(true)?;
             let name = ServerName::try_from(SERVER_NAME).map_err(io::Error::other)?;
             TlsConnector::from(config).connect(name, stream).await.map(TokioIo::new)

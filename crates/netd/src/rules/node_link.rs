@@ -50,8 +50,8 @@ pub(super) fn add_link_chains(link: ActiveLink<'_>, table: &mut Table) {
     table.chains.extend(chains.map(|(name, chain)| (name.to_owned(), chain)));
 }
 
-/// A path that silently drops the link's large packets would also hang the session with the leader. Adds the set of such
-/// peers' addresses, and returns an MSS for them: TCP's header is smaller than those of UDP and WireGuard.
+/// A path that silently drops the link's large packets would also hang transfers and the proxies' hop. Adds the set of
+/// such peers' addresses, and returns an MSS for them: TCP's header is smaller than those of UDP and WireGuard.
 fn add_narrow_peers(link: ActiveLink<'_>, family: IpFamily, name: &str, table: &mut Table) -> Option<u16> {
     let narrow = || link.peers().filter(|(_, chosen)| chosen.mtu < LINK_MTU);
     let mss = u16::try_from(narrow().map(|(_, chosen)| chosen.mtu).min()?).ok()?;

@@ -101,8 +101,8 @@ pub(super) fn narrow_paths(lab: &Lab) -> Result<()> {
     // The switch must see TCP's packets in their real size.
     on_all(lab, |node| shell(node, "ip link set eth0 gso_max_segs 1").map(drop))?;
     let narrow = "ip frag-off & 0x3fff != 0 drop; oifname p3 meta length > 1400 drop";
-    form(lab)?;
     lab.set_provider_firewall(narrow)?;
+    form(lab)?;
     wait_for_pair(lab, (1, 3), "MTU", 1278)?;
     wait_for_pair(lab, (2, 1), "MTU", 1166)?;
     lab.part(&[2], &[3])?;
@@ -127,7 +127,9 @@ pub(super) fn narrow_paths(lab: &Lab) -> Result<()> {
     })?;
     wait::until("no report", || run(&own(lab.node(1)), "network verify --all-nodes"))?;
     lab.set_provider_firewall("")?;
-    wait_for_pair(lab, (1, 3), "MTU", 1370)
+    wait_for_pair(lab, (1, 3), "MTU", 1370)?;
+    lab.set_provider_firewall(narrow)?;
+    wait_for_pair(lab, (1, 3), "MTU", 1278)
 }
 
 pub(super) fn ipv6_only(lab: &Lab) -> Result<()> {
