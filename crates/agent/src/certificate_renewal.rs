@@ -99,9 +99,13 @@ async fn renew_via_managers(
     store: &CertStore,
     view: &watch::Receiver<LastKnownSwarmState>,
 ) -> Result<()> {
-    let managers = view.borrow().managers.clone();
+    // Behind NAT, the address of the session may be the only one that works.
+    let mut addresses = vec![view.borrow().leader.clone()];
+    addresses.extend(view.borrow().managers.iter().map(|(_, address)| address.clone()));
+    addresses.retain(|address| !address.is_empty());
+    addresses.dedup();
     let mut failure = Error::unavailable("no manager is known");
-    for (_, address) in managers {
+    for address in addresses {
         let renewed =
             async { join::renew_certificate(store, identity.connect_to_manager(&address).await?, identity).await };
         match renewed.await {

@@ -152,6 +152,8 @@ impl SessionLoop {
                 leader = Some(address);
                 continue;
             }
+            // Also after a redirect: this node may reach the leader only at another address, which must get its turn.
+            self.managers.record_connection_result(&address, false);
             leader = ended.leader_redirect_address().filter(|leader| *leader != address && redirects < REDIRECTS_MAX);
             if leader.is_some() {
                 redirects += 1;
@@ -161,7 +163,6 @@ impl SessionLoop {
             if ended.has_code(Code::AlreadyExists) && !std::mem::replace(&mut self.was_refused, true) {
                 tracing::error!(reason = %ended, "the swarm refuses this machine");
             }
-            self.managers.record_connection_result(&address, false);
             if troubles.record_failure(&address, &ended, Instant::now()).is_some() {
                 tracing::info!(manager = address, reason = %ended, "there is no session with a manager");
             }

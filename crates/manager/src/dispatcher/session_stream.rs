@@ -4,9 +4,10 @@ use super::DispatcherInner;
 use super::session_registry::AgentSession;
 use skep_cluster::Store;
 use skep_model::id::NodeId;
-use skep_model::node::ManagerStatus;
+use skep_model::node::{ManagerStatus, Node, Role};
 use skep_proto::codec::encode;
 use skep_proto::dispatcher::{Manager, SessionMessage};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -67,10 +68,7 @@ fn build_session_message(
 ) -> Option<SessionMessage> {
     let node = store.node(node.as_str())?;
     let cluster = store.cluster()?;
-    let mut managers: Vec<Manager> = store
-        .managers()
-        .filter_map(|node| node.manager_status.as_ref().map(|status| manager_list_entry(&node.id, status)))
-        .collect();
+    let mut managers: Vec<Manager> = store.managers().flat_map(|manager| manager_list_entries(manager, node)).collect();
     if managers.is_empty() {
         managers.push(Manager { node_id: String::new(), address: inner.own_address.clone(), weight: LEADER_WEIGHT });
     }
@@ -83,11 +81,25 @@ fn build_session_message(
     })
 }
 
-fn manager_list_entry(node: &NodeId, status: &ManagerStatus) -> Manager {
+/// Lists `manager` once for each address at which `receiver` may reach it.
+fn manager_list_entries(manager: &Node, receiver: &Node) -> Vec<Manager> {
+    let Some(status) = &manager.manager_status else { return Vec::new() };
     let weight = match (status.leader, status.reachable) {
         (true, _) => LEADER_WEIGHT,
         (false, true) => FOLLOWER_WEIGHT,
         (false, false) => UNREACHABLE_WEIGHT,
     };
-    Manager { node_id: node.0.clone(), address: status.address.clone(), weight }
+    let is_ipv6_worker = receiver.role == Role::Worker && receiver.status.address.parse::<Ipv6Addr>().is_ok();
+    let ipv6 = unadvertised_ipv6_address(manager, status).filter(|_| is_ipv6_worker);
+    let has_ipv4 = receiver.description.addresses.iter().any(IpAddr::is_ipv4);
+    let advertised = (ipv6.is_none() || has_ipv4).then(|| status.address.clone());
+    let addresses = advertised.into_iter().chain(ipv6.map(|address| address.to_string()));
+    addresses.map(|address| Manager { node_id: manager.id.0.clone(), address, weight }).collect()
+}
+
+fn unadvertised_ipv6_address(manager: &Node, status: &ManagerStatus) -> Option<SocketAddr> {
+    let advertised = status.address.parse().ok().filter(SocketAddr::is_ipv4)?;
+    // Global addresses sort before private ones.
+    let address = manager.description.addresses.iter().find(|address| address.is_ipv6())?;
+    Some(SocketAddr::new(*address, advertised.port()))
 }
