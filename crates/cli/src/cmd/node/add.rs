@@ -4,6 +4,7 @@
 
 use super::install::StagedRelease;
 use super::membership::{self, check_membership, fetch_cluster, fetch_nodes};
+use super::port_check::PossibleManager;
 use super::release::{Release, skep_version};
 use super::server::{Server, parse_hosts};
 use super::swarm_context::SwarmContext;
@@ -215,7 +216,7 @@ async fn check_ports<'a>(
     nodes: &'a [Node],
     vxlan_port: u16,
     links: &SwarmLinks,
-) -> Result<Vec<(&'a Server, &'a Node)>> {
+) -> Result<Vec<PossibleManager<'a>>> {
     let mut members: Vec<(&Server, &Node)> = Vec::new();
     for (server, node_id) in servers {
         let Some(node) = nodes.iter().find(|node| node.id == *node_id && node.status.state == "ready") else {
@@ -225,8 +226,10 @@ async fn check_ports<'a>(
             members.push((server, node));
         }
     }
-    let mut eligible = members.clone();
-    if members.len() > 1 {
+    let mut eligible = Vec::new();
+    if let [(server, node)] = members[..] {
+        eligible.push(PossibleManager { server, node, translated_address: None });
+    } else if !members.is_empty() {
         eligible = port_check::check_ports(&members, vxlan_port, links).await?;
         println!("Traffic passes between {}", host_names(members.iter().map(|(_, node)| *node)));
     }
@@ -256,10 +259,19 @@ fn report_encryption(links: &SwarmLinks) {
 }
 
 /// Promotes workers among `checked`, since a manager that the others cannot reach would endanger the quorum.
-async fn promote_workers(manager: &Client, checked: &[(&Server, &Node)], nodes: &[Node], wanted: usize) -> Result<()> {
-    let workers: Vec<_> = checked.iter().filter(|(_, node)| node.spec.role != "manager").collect();
+async fn promote_workers(
+    manager: &Client,
+    checked: &[PossibleManager<'_>],
+    nodes: &[Node],
+    wanted: usize,
+) -> Result<()> {
+    let workers: Vec<_> = checked.iter().filter(|worker| worker.node.spec.role != "manager").collect();
     let managers = nodes.iter().filter(|node| node.spec.role == "manager").count();
-    for (server, node) in workers.iter().take(membership::promotion_count(managers, workers.len(), wanted)) {
+    let count = membership::promotion_count(managers, workers.len(), wanted);
+    for PossibleManager { server, node, translated_address } in workers.into_iter().take(count) {
+        if let Some(address) = translated_address {
+            membership::advertise_nat_address(server, &node.id, *address, manager).await?;
+        }
         membership::promote(manager, &node.id).await.with_context(|| format!("{server}: cannot become a manager"))?;
         println!("{server}: is now a manager");
     }

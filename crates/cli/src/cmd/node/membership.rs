@@ -110,11 +110,24 @@ impl<'a> OtherManagerAddresses<'a> {
     async fn advertise_translated(&self, manager: &Client) -> Result<()> {
         let managers = fetch_nodes(manager).await?.iter().filter(|node| node.manager_status.is_some()).count();
         let ([(server, id, address)], 1) = (&self.translated[..], managers) else { return Ok(()) };
-        let moved = server.client.post("/swarm/address", json!({"AdvertiseAddr": address})).await;
-        moved.map_err(CommandError::into_anyhow).with_context(|| format!("{server}: cannot advertise {address}"))?;
-        println!("{server}: is behind NAT, and now advertises {}", address.ip());
-        wait_until_ready(manager, id).await.map(drop)
+        advertise_nat_address(server, id, *address, manager).await
     }
+}
+
+/// Makes a node advertise the address of the NAT in front of it, and waits until it is ready again.
+///
+/// # Errors
+/// Its daemon refuses, or the node does not return.
+pub(super) async fn advertise_nat_address(
+    server: &Server,
+    node_id: &str,
+    address: SocketAddr,
+    manager: &Client,
+) -> Result<()> {
+    let moved = server.client.post("/swarm/address", json!({"AdvertiseAddr": address})).await;
+    moved.map_err(CommandError::into_anyhow).with_context(|| format!("{server}: cannot advertise {address}"))?;
+    println!("{server}: is behind NAT, and now advertises {}", address.ip());
+    wait_until_ready(manager, node_id).await.map(drop)
 }
 
 /// Checks that a server is in no swarm, or is one of `nodes`. Returns whether it is one of them.

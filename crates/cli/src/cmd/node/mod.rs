@@ -8,6 +8,7 @@ mod membership;
 mod port_check;
 mod port_probe;
 mod release;
+mod roles;
 mod server;
 mod swarm_context;
 mod upgrade;
@@ -41,8 +42,8 @@ pub(crate) async fn dispatch(
         NodeCommand::Add(flags) => Ok(Box::pin(add::add_servers(client, connection, &flags, edition)).await?),
         NodeCommand::Upgrade(flags) => Ok(Box::pin(upgrade::upgrade_swarm(client, connection, &flags, edition)).await?),
         NodeCommand::ProbePorts => Ok(port_probe::serve_probe().await?),
-        NodeCommand::Demote(names) => change_role(client, &names.names, "worker").await,
-        NodeCommand::Promote(names) => change_role(client, &names.names, "manager").await,
+        NodeCommand::Demote(names) => roles::change_role(client, &names.names, "worker").await,
+        NodeCommand::Promote(names) => roles::change_role(client, &names.names, "manager").await,
         NodeCommand::Inspect(flags) if flags.pretty => {
             for name in &resolve_self_to_node_id(client, flags.names).await? {
                 print!("{}", inspect_pretty::format_node(&fetch_node(client, name).await?));
@@ -97,6 +98,7 @@ async fn list(client: &Client, flags: &ListFlags) -> CommandResult {
         .print(&format, flags.quiet)?;
     if format == TABLE {
         warn_of_tunnel_problems(&nodes);
+        nodes.iter().for_each(roles::warn_if_promotion_is_pending);
     }
     Ok(())
 }
@@ -177,28 +179,13 @@ async fn update_spec(client: &Client, name: &str, edit: impl Fn(&mut NodeSpec) -
     .await
 }
 
-async fn change_role(client: &Client, names: &[String], role: &str) -> CommandResult {
-    run_for_each_name(names, |name| async move {
-        if fetch_node(client, name).await?.spec.role == role {
-            return Ok(Some(format!("Node {name} is already a {role}.")));
-        }
-        update_spec(client, name, |spec| {
-            spec.role = role.into();
-            Ok(())
-        })
-        .await?;
-        Ok(Some(match role {
-            "manager" => format!("Node {name} promoted to a manager in the swarm."),
-            _ => format!("Manager {name} demoted in the swarm."),
-        }))
-    })
-    .await
-}
-
 async fn update(client: &Client, flags: &NodeUpdateFlags) -> CommandResult {
     update_spec(client, &flags.node, |spec| apply_update_flags(spec, flags)).await?;
     if flags.availability.as_deref().is_some_and(|availability| availability.eq_ignore_ascii_case("drain")) {
         super::volume::swarm_volumes::warn_of_blocked_drain(client, &flags.node).await?;
+    }
+    if flags.role.as_deref().is_some_and(|role| role.eq_ignore_ascii_case("manager")) {
+        roles::watch_promotion(client, &flags.node).await;
     }
     println!("{}", flags.node);
     Ok(())
@@ -234,7 +221,7 @@ mod tests {
                 false => (200, "", json!({"ID": "n", "Version": {"Index": 1}, "Spec": {"Role": "worker"}}).to_string()),
             }
         });
-        change_role(&client, &["n".to_owned()], "manager").await.unwrap();
+        roles::change_role(&client, &["n".to_owned()], "manager").await.unwrap();
         let writes = seen.lock().unwrap().iter().filter(|request| request.starts_with("POST")).count();
         assert_eq!(writes, 3);
     }

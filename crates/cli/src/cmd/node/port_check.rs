@@ -18,6 +18,14 @@ const PROBE_COMMAND: [&str; 5] = ["skep", "--context", "default", "node", "probe
 const DEFAULT_SWARM_PORT: u16 = 2377;
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// A worker that the other nodes would reach as a manager.
+pub(super) struct PossibleManager<'a> {
+    pub(super) server: &'a Server,
+    pub(super) node: &'a Node,
+    /// The address of its NAT, if it must first advertise that.
+    pub(super) translated_address: Option<SocketAddr>,
+}
+
 /// Whether the server's version of skep can take part in the check.
 ///
 /// # Errors
@@ -27,7 +35,7 @@ pub(super) async fn can_probe(server: &Server) -> Result<bool> {
 }
 
 /// Tests the swarm's TCP port and `vxlan_port` between all of `members`, in both directions. A pair with a link
-/// needs neither. Returns the members that can be managers together.
+/// needs neither. Returns the workers that can be managers together.
 ///
 /// # Errors
 /// A port is closed, or the test cannot be run. The error names each port to open.
@@ -35,13 +43,11 @@ pub(super) async fn check_ports<'a>(
     members: &[(&'a Server, &'a Node)],
     vxlan_port: u16,
     links: &SwarmLinks,
-) -> Result<Vec<(&'a Server, &'a Node)>> {
+) -> Result<Vec<PossibleManager<'a>>> {
     let addresses = try_join_all(members.iter().map(|(server, node)| swarm_address(server, node))).await?;
-    let servers: Vec<&Server> = members.iter().map(|(server, _)| *server).collect();
-    let probed = tokio::time::timeout(CHECK_TIMEOUT, run_probes(&servers, &addresses, vxlan_port)).await;
-    let mut reports = probed.ok().context("the servers did not finish the check of their ports")??;
+    let mut reports = probe(members, &addresses, vxlan_port).await?;
     let names: Vec<&str> = members.iter().map(|(_, node)| node.description.hostname.as_str()).collect();
-    let eligible = select_possible_managers(members, &addresses, &reports);
+    let eligible = select_possible_managers(members, &addresses, &reports, vxlan_port).await?;
     for (own, (source, report)) in names.iter().zip(&mut reports).enumerate() {
         let is_plain = |other: &usize| names.get(*other).is_some_and(|other| !links.links(source, other));
         if links.is_required() {
@@ -68,31 +74,53 @@ pub(super) async fn check_ports<'a>(
     Ok(eligible)
 }
 
-/// A manager must have an address of its own, which every other node of its IP family and every manager reaches.
-fn select_possible_managers<'a>(
+/// `reports` are about the `advertised` addresses. A worker that is cut off there is tried again through its NAT.
+async fn select_possible_managers<'a>(
     members: &[(&'a Server, &'a Node)],
-    addresses: &[SocketAddr],
+    advertised: &[SocketAddr],
     reports: &[ProbeReport],
-) -> Vec<(&'a Server, &'a Node)> {
-    let is_manager = |index: usize| members[index].1.manager_status.is_some();
-    let mut possible = Vec::new();
-    for (target, address) in addresses.iter().enumerate() {
-        let is_cut_off = |source: &usize| {
-            let is_same_family = addresses[*source].is_ipv4() == address.is_ipv4();
-            addresses[*source] == *address
-                || reports[*source].unreachable.contains(&target) && (is_same_family || is_manager(*source))
-                || is_manager(*source) && reports[target].unreachable.contains(source)
-        };
-        let (server, _) = members[target];
-        match (0..members.len()).filter(|source| *source != target).find(is_cut_off) {
-            Some(source) if !is_manager(target) => {
-                let other = &members[source].1.description.hostname;
-                println!("{server}: stays a worker, because {}/tcp is not open between it and {other}", address.port());
-            }
-            _ => possible.push(members[target]),
+    vxlan_port: u16,
+) -> Result<Vec<PossibleManager<'a>>> {
+    let workers = || members.iter().enumerate().filter(|(_, (_, node))| node.manager_status.is_none());
+    let mut addresses = advertised.to_vec();
+    for (index, (server, _)) in workers() {
+        if find_cut_off_member(members, advertised, reports, index).is_some()
+            && let Some(translated) = server.translated_address().await
+        {
+            addresses[index].set_ip(translated);
         }
     }
-    possible
+    let reports = if addresses == advertised { reports } else { &probe(members, &addresses, vxlan_port).await? };
+    let mut possible = Vec::new();
+    for (index, (server, node)) in workers() {
+        let address = addresses[index];
+        if let Some(other) = find_cut_off_member(members, &addresses, reports, index) {
+            let other = &other.description.hostname;
+            println!("{server}: stays a worker, because {}/tcp is not open between it and {other}", address.port());
+        } else {
+            let translated_address = (address != advertised[index]).then_some(address);
+            possible.push(PossibleManager { server, node, translated_address });
+        }
+    }
+    Ok(possible)
+}
+
+/// Finds a node that could not work with `members[target]` as its leader. A manager must have an address of its own,
+/// which every other node of its IP family and every manager reaches.
+fn find_cut_off_member<'a>(
+    members: &[(&Server, &'a Node)],
+    addresses: &[SocketAddr],
+    reports: &[ProbeReport],
+    target: usize,
+) -> Option<&'a Node> {
+    let is_cut_off = |source: &usize| {
+        let is_manager = members[*source].1.manager_status.is_some();
+        let is_same_family = addresses[*source].is_ipv4() == addresses[target].is_ipv4();
+        addresses[*source] == addresses[target]
+            || reports[*source].unreachable.contains(&target) && (is_same_family || is_manager)
+            || is_manager && reports[target].unreachable.contains(source)
+    };
+    (0..members.len()).filter(|source| *source != target).find(is_cut_off).map(|source| members[source].1)
 }
 
 /// Returns the address that a node advertises, with the port on which it listens as a manager.
@@ -103,6 +131,12 @@ async fn swarm_address(server: &Server, node: &Node) -> Result<SocketAddr> {
     let advertised = server.info().await?.swarm.node_addr;
     let address: IpAddr = advertised.parse().with_context(|| format!("{server}: advertises \"{advertised}\""))?;
     Ok(SocketAddr::new(address, DEFAULT_SWARM_PORT))
+}
+
+async fn probe(members: &[(&Server, &Node)], addresses: &[SocketAddr], vxlan_port: u16) -> Result<Vec<ProbeReport>> {
+    let servers: Vec<&Server> = members.iter().map(|(server, _)| *server).collect();
+    let probed = tokio::time::timeout(CHECK_TIMEOUT, run_probes(&servers, addresses, vxlan_port)).await;
+    probed.ok().context("the servers did not finish the check of their ports")?
 }
 
 async fn run_probes(servers: &[&Server], addresses: &[SocketAddr], vxlan_port: u16) -> Result<Vec<ProbeReport>> {

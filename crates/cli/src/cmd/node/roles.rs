@@ -1,0 +1,59 @@
+//! `node promote` and `node demote`.
+
+use super::{fetch_node, update_spec};
+use crate::cmd::run_for_each_name;
+use crate::{Client, CommandResult};
+use skep_api_types::node::Node;
+use std::time::{Duration, Instant};
+
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(super) async fn change_role(client: &Client, names: &[String], role: &str) -> CommandResult {
+    run_for_each_name(names, |name| async move {
+        let node = fetch_node(client, name).await?;
+        if node.spec.role == role {
+            warn_if_promotion_is_pending(&node);
+            return Ok(Some(format!("Node {name} is already a {role}.")));
+        }
+        update_spec(client, name, |spec| {
+            spec.role = role.into();
+            Ok(())
+        })
+        .await?;
+        if role != "manager" {
+            return Ok(Some(format!("Manager {name} demoted in the swarm.")));
+        }
+        watch_promotion(client, name).await;
+        Ok(Some(format!("Node {name} promoted to a manager in the swarm.")))
+    })
+    .await
+}
+
+/// Warns unless the leader admits the node soon. That is no failure, because the node keeps trying, and scripts may
+/// open its port afterwards.
+pub(super) async fn watch_promotion(client: &Client, name: &str) {
+    let started = Instant::now();
+    loop {
+        match fetch_node(client, name).await {
+            Ok(node) if is_promotion_pending(&node) && started.elapsed() < ADMISSION_TIMEOUT => {}
+            Ok(node) => return warn_if_promotion_is_pending(&node),
+            Err(error) => return eprintln!("WARNING: cannot check that {name} has become a manager: {error}"),
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+pub(super) fn warn_if_promotion_is_pending(node: &Node) {
+    if is_promotion_pending(node) {
+        eprintln!(
+            "WARNING: {name} is not a manager yet. The other managers must reach it on 2377/tcp; behind NAT, run 'skep \
+             swarm address --advertise-addr PUBLIC_IP' there. To keep it a worker, run 'skep node demote {name}'.",
+            name = node.description.hostname
+        );
+    }
+}
+
+fn is_promotion_pending(node: &Node) -> bool {
+    node.spec.role == "manager" && node.status.state == "ready" && node.manager_status.is_none()
+}
