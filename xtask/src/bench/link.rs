@@ -123,7 +123,7 @@ fn added_memory_mib(skep: &Path) -> Result<f64> {
     let before = anonymous_memory_kib(worker)?;
     // Ten at a time get their link, so that this host need not carry the probes between all pairs.
     in_parallel(&lab.nodes()[2..], Node::suspend_daemon_and_netd)?;
-    lab.node(1).ok(&["swarm", "update", "--encryption", "preferred"])?;
+    turn_link_on_unchecked(lab.node(1))?;
     for peers in lab.nodes()[2..].chunks(10) {
         in_parallel(peers, |peer| {
             peer.resume_daemon_and_netd()?;
@@ -137,6 +137,16 @@ fn added_memory_mib(skep: &Path) -> Result<f64> {
         })?;
     }
     Ok((anonymous_memory_kib(worker)? - before) / 1024.0)
+}
+
+/// `swarm update` would refuse while daemons are suspended.
+fn turn_link_on_unchecked(manager: &Node) -> Result<()> {
+    let mut swarm = manager.get("/swarm")?;
+    swarm["Spec"]["Labels"]["skep.encryption"] = "preferred".into();
+    let path = format!("/swarm/update?version={}", swarm["Version"]["Index"]);
+    let (status, body) = manager.request("POST", &path, Some(&swarm["Spec"]), Duration::from_secs(60))?;
+    ensure!(status == 200, "{body}");
+    Ok(())
 }
 
 fn anonymous_memory_kib(node: &Node) -> Result<f64> {

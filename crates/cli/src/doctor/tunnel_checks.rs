@@ -17,7 +17,7 @@ fn problem_to_finding(problem: &TunnelProblem) -> Finding {
     let (severity, cost) = match problem.blocks_traffic {
         true => (Severity::Problem, "connections avoid the other node's tasks, and fail if a service has no others"),
         false if problem.unencrypted => {
-            (Severity::Warning, "whoever is between the two can read and change their traffic")
+            (Severity::Warning, "an attacker between the two can read and change their traffic")
         }
         false => (Severity::Warning, "large responses may hang, and large datagrams are lost"),
     };

@@ -24,8 +24,8 @@ pub(super) async fn prepare_update(client: &Client, flags: &SwarmUpdateFlags) ->
     if flags.rotate_link_keys && wanted.unwrap_or(&present) == "off" {
         return Err(anyhow!("the keys are not in use, because encryption is off: add --encryption preferred").into());
     }
-    let mut outdated: Vec<Node> = client.get_decoded("/nodes").await?;
-    outdated.retain(|node| {
+    let nodes: Vec<Node> = client.get_decoded("/nodes").await?;
+    let (mut outdated, current): (Vec<_>, Vec<_>) = nodes.into_iter().partition(|node| {
         FeatureLevel::parse(&node.description.engine.engine_version).is_some_and(|it| it < FeatureLevel::NODE_LINK)
     });
     // An older leader would hand out no keys.
@@ -33,6 +33,9 @@ pub(super) async fn prepare_update(client: &Client, flags: &SwarmUpdateFlags) ->
         .retain(|node| wanted == Some("required") || (wanted == Some("preferred") && node.manager_status.is_some()));
     if let Some(node) = outdated.first() {
         return Err(anyhow!("this setting needs skep 0.5: first upgrade {}", node.description.hostname).into());
+    }
+    if flags.rotate_link_keys || wanted != Some(&present) {
+        require_responses(client, &current).await?;
     }
     if wanted == Some("off") && present != "off" {
         return require_plain_paths(client, swarm.data_path_port).await;
@@ -50,6 +53,21 @@ pub(super) async fn prepare_update(client: &Client, flags: &SwarmUpdateFlags) ->
     }
     let reason = links.problems().next().map_or_else(|| "see skep network verify --all-nodes".into(), describe_problem);
     Err(anyhow!("encryption is preferred, and cannot be required yet: {reason}").into())
+}
+
+/// The leader refuses a change while a node is not ready, but takes some seconds to notice one that hangs.
+async fn require_responses(client: &Client, nodes: &[Node]) -> CommandResult {
+    let all: NetworkVerifyResponse = client.get_decoded("/skep/networks/verify?all=1").await?;
+    for node in nodes.iter().filter(|node| node.status.state == "ready") {
+        let name = &node.description.hostname;
+        if !all.nodes.iter().flatten().any(|report| report.hostname == *name && report.error.is_none()) {
+            return Err(anyhow!(
+                "node {name} does not respond, and the change could cut its tasks off: run 'skep doctor' there"
+            )
+            .into());
+        }
+    }
+    Ok(())
 }
 
 async fn require_plain_paths(client: &Client, port: u16) -> CommandResult {
