@@ -82,6 +82,7 @@ pub(crate) fn derive_link_state<'a>(
         vxlan_port: cluster.data_path_port,
         key_rotation: cluster.spec.labels.get(KEY_ROTATION_LABEL).cloned().unwrap_or_default(),
         checks_plain: cluster.spec.labels.contains_key(PLAIN_CHECK_LABEL),
+        keeps_key_in_memory: cluster.spec.auto_lock_managers && own.role == Role::Manager,
         own: describe(own)?,
         peers: Vec::new(),
         plain_nodes: BTreeMap::new(),

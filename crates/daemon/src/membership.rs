@@ -409,7 +409,7 @@ impl MembershipController {
             // Tasks that need the network try to create it again.
             tracing::warn!(%error, "cannot create the gateway network");
         }
-        let link_keys = LinkKeys::open(self.deps.store.directory()).await;
+        let link_keys = LinkKeys::open(self.deps.store.directory(), &self.deps.netd).await;
         let system = self.deps.system.clone();
         let description =
             host_info::watch_node_description(system, self.deps.engine.clone(), link_keys.watch_public_key()).await;

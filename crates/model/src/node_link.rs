@@ -113,6 +113,9 @@ pub struct LinkState {
     /// Whether [`PLAIN_CHECK_LABEL`] is set.
     #[serde(default)]
     pub checks_plain: bool,
+    /// Set on a manager with autolock, whose disk must give no access to the swarm.
+    #[serde(default)]
+    pub keeps_key_in_memory: bool,
     pub own: LinkNode,
     /// Sorted by `tunnel`.
     pub peers: Vec<LinkNode>,
@@ -120,16 +123,17 @@ pub struct LinkState {
     pub plain_nodes: BTreeMap<IpAddr, String>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// Ordered by `tunnel` first.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LinkNode {
+    /// The address that stands for the node in the network state. It is the data path address, or the inner address if
+    /// another node has the same one, as behind one NAT.
+    pub tunnel: IpAddr,
     pub name: String,
     pub number: u16,
     pub key: PublicKey,
     /// The block that leads through this node.
     pub relay_block: Option<u8>,
-    /// The address that stands for the node in the network state. It is the data path address, or the inner address if
-    /// another node has the same one, as behind one NAT.
-    pub tunnel: IpAddr,
     /// Where the node may be reachable, the best first.
     pub endpoints: Vec<IpAddr>,
     pub is_down: bool,

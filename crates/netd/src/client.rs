@@ -61,6 +61,10 @@ impl NetdClient {
         }
     }
 
+    pub(crate) fn socket_path(&self) -> &Path {
+        &self.inner.path
+    }
+
     pub async fn replace_local_state(&self, state: LocalNetState) -> Result<()> {
         let body = codec::encode(&state);
         self.call_with_retry(|mut rpc| {

@@ -288,8 +288,8 @@ impl DesiredState {
             });
             touched.map(|remote| remote.tunnel).collect()
         };
-        if let Some(frame) = &change.frame {
-            self.carry_over_link_paths(frame.link.as_deref());
+        if change.frame.is_some() {
+            self.carry_over_link_paths(change.link_after(&self.cluster).as_deref());
             self.record_internal_networks();
         }
         let before = present(&self.cluster);

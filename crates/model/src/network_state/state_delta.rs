@@ -6,12 +6,14 @@
 use super::{ClusterNetState, DesiredIngressPort, DesiredService, IngressBackend, RemoteEndpoint, ServiceBackend};
 use crate::error::{Error, Result};
 use crate::id::NetworkId;
+use crate::node_link::{LinkNode, LinkState};
 use crate::stored::deserialize_known_items;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 /// The difference between two generations of a node's swarm network state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,8 +23,9 @@ pub struct ClusterNetDelta {
     pub applies_to: u64,
     pub results_in: u64,
     /// The part of the new state for which no delta is computed: the networks, this node's addresses and the encryption
-    /// keys. It is sent in full if any of it changed, and is otherwise `None`.
+    /// keys. It is sent in full if any of it or `link_peers` changed, and is otherwise `None`.
     pub frame: Option<ClusterNetState>,
+    pub link_peers: ListDelta<LinkNode>,
     pub node_addresses: ListDelta<IpAddr>,
     pub remotes: BTreeMap<NetworkId, ListDelta<RemoteEndpoint>>,
     pub services: ServiceOrPortListDelta<DesiredService, ServiceBackend>,
@@ -257,11 +260,20 @@ impl ClusterNetDelta {
             results_in: after.generation,
             frame: (!before.eq_ignoring_delta_encoded_fields(after))
                 .then(|| after.clone_without_delta_encoded_fields()),
+            link_peers: ListDelta::between(before.link_peers(), after.link_peers()),
             node_addresses: ListDelta::between(&before.node_addresses, &after.node_addresses),
             remotes: remotes.collect(),
             services: ServiceOrPortListDelta::between(&before.services, &after.services),
             ingress: ServiceOrPortListDelta::between(&before.ingress, &after.ingress),
         }
+    }
+
+    /// Returns the link that results from applying this delta to `before`.
+    pub fn link_after(&self, before: &ClusterNetState) -> Option<Arc<LinkState>> {
+        let Some(frame) = &self.frame else { return before.link.clone() };
+        let mut link = LinkState { peers: before.link_peers().to_vec(), ..frame.link.as_deref()?.clone() };
+        self.link_peers.apply(&mut link.peers);
+        Some(Arc::new(link))
     }
 }
 
@@ -294,7 +306,8 @@ impl ClusterNetState {
             )));
         }
         if let Some(frame) = &change.frame {
-            let lists = std::mem::replace(self, frame.clone());
+            let link = change.link_after(self);
+            let lists = std::mem::replace(self, Self { link, ..frame.clone() });
             self.node_addresses = lists.node_addresses;
             self.remotes = lists.remotes;
             self.services = lists.services;
@@ -317,8 +330,12 @@ impl ClusterNetState {
         Ok(())
     }
 
-    /// Returns a copy without the services, ingress ports, remote endpoints and node addresses, whose changes are sent
-    /// as deltas.
+    fn link_peers(&self) -> &[LinkNode] {
+        self.link.as_ref().map_or(&[], |link| &link.peers)
+    }
+
+    /// Returns a copy without the services, ingress ports, remote endpoints, node addresses and the link's peers, whose
+    /// changes are sent as deltas.
     fn clone_without_delta_encoded_fields(&self) -> Self {
         Self {
             generation: self.generation,
@@ -327,7 +344,7 @@ impl ClusterNetState {
             load_balancer_addresses: self.load_balancer_addresses.clone(),
             load_balancer_addresses_ipv6: self.load_balancer_addresses_ipv6.clone(),
             keys: self.keys.clone(),
-            link: self.link.clone(),
+            link: self.link.as_deref().map(|link| Arc::new(LinkState { peers: Vec::new(), ..link.clone() })),
             ..Self::default()
         }
     }
@@ -346,6 +363,7 @@ impl ClusterNetState {
 mod tests {
     use super::*;
     use crate::id::{ContainerId, TaskId};
+    use crate::node_link::InnerAddresses;
 
     /// Services `a`, `b`... each with these backends, and a port for each.
     fn state(generation: u64, services: &[(&str, &[u8])]) -> ClusterNetState {
@@ -452,5 +470,39 @@ mod tests {
         let mut changed = one.clone();
         assert!(changed.apply_delta(&ClusterNetDelta::between(&two, &three)).is_err());
         assert_eq!(changed, one);
+    }
+
+    fn linked_state(peers: &[u8], down: u8) -> ClusterNetState {
+        let node = |number: &u8| LinkNode {
+            tunnel: [10, 0, 0, *number].into(),
+            name: format!("node{number}"),
+            number: (*number).into(),
+            key: [*number; 32],
+            relay_block: None,
+            endpoints: Vec::new(),
+            is_down: *number == down,
+        };
+        let link = LinkState {
+            is_required: false,
+            inner: InnerAddresses::Ipv4,
+            vxlan_port: 4789,
+            key_rotation: String::new(),
+            checks_plain: false,
+            keeps_key_in_memory: false,
+            own: node(&1),
+            peers: peers.iter().map(node).collect(),
+            plain_nodes: BTreeMap::new(),
+        };
+        ClusterNetState { link: Some(Arc::new(link)), ..ClusterNetState::default() }
+    }
+
+    #[test]
+    fn only_the_changed_peers_of_the_link_are_sent() {
+        let states = [linked_state(&[2, 9, 10], 0), linked_state(&[2, 9, 10], 9), linked_state(&[3], 0), state(0, &[])];
+        for before in &states {
+            states.iter().for_each(|after| check(before, after, 0));
+        }
+        let change = ClusterNetDelta::between(&states[0], &states[1]);
+        assert_eq!((change.link_peers.new.len(), change.frame.unwrap().link_peers().len()), (1, 0));
     }
 }

@@ -1,8 +1,9 @@
 //! The node's private keys for the link. The daemon writes the file, and netd reads it.
 //!
 //! A new key is first announced to the managers. netd uses it once the assignments name it, which is when the peers
-//! learn of it too.
+//! learn of it too. Under autolock the file is a symbolic link into the exec root, so a reboot loses the keys.
 
+use crate::client::NetdClient;
 use crate::kernel::uplink::uplink_addresses;
 use crate::wireguard::PrivateKey;
 use boringtun::x25519;
@@ -28,12 +29,26 @@ struct KeyFile {
     /// The host's address when the newest key was made. A server made from a snapshot has another, and must not draw
     /// the original's traffic with its key.
     address: Option<IpAddr>,
+    is_in_memory: bool,
 }
 
 impl KeyFile {
     fn read(directory: &Path) -> io::Result<Self> {
         // The decoder's error could quote a key.
         codec::decode(&std::fs::read(directory.join(FILE))?).map_err(|_| io::ErrorKind::InvalidData.into())
+    }
+
+    fn write(&self, on_disk: &Path, in_memory: &Path) -> io::Result<()> {
+        AtomicFile::new(if self.is_in_memory { in_memory } else { on_disk }).mode(0o600).write(&codec::encode(self))?;
+        if !self.is_in_memory {
+            return Ok(());
+        }
+        let new_link = on_disk.with_extension("new");
+        if new_link.is_symlink() {
+            std::fs::remove_file(&new_link)?;
+        }
+        std::os::unix::fs::symlink(in_memory, &new_link)?;
+        std::fs::rename(new_link, on_disk)
     }
 
     fn newest(&self) -> Option<PublicKey> {
@@ -53,23 +68,26 @@ fn host_address() -> Option<IpAddr> {
 
 /// The daemon's handle of the keys.
 pub struct LinkKeys {
-    directory: PathBuf,
+    on_disk: PathBuf,
+    in_memory: PathBuf,
     file: Mutex<KeyFile>,
     announced: watch::Sender<Vec<u8>>,
 }
 
 impl LinkKeys {
     /// Reads the keys in the swarm's `directory`, and makes one if this machine has none.
-    pub async fn open(directory: &Path) -> Arc<Self> {
+    pub async fn open(directory: &Path, netd: &NetdClient) -> Arc<Self> {
+        let on_disk = directory.join(FILE);
+        let in_memory = netd.socket_path().with_file_name(FILE);
         let file = KeyFile::read(directory).unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
                 tracing::warn!(%error, "cannot read the key of the link to other nodes; making a new one");
             }
-            KeyFile::default()
+            KeyFile { is_in_memory: on_disk.is_symlink(), ..KeyFile::default() }
         });
         let announced = watch::Sender::new(file.newest().map(Vec::from).unwrap_or_default());
         let needs_key = file.keys.is_empty() || host_address().is_some_and(|address| Some(address) != file.address);
-        let keys = Arc::new(Self { directory: directory.to_owned(), file: Mutex::new(file), announced });
+        let keys = Arc::new(Self { on_disk, in_memory, file: Mutex::new(file), announced });
         if needs_key {
             keys.edit(KeyFile::add_key).await;
         }
@@ -84,6 +102,7 @@ impl LinkKeys {
     /// Makes a new key if `link` asks for one, and deletes those that it has replaced.
     pub async fn follow(&self, link: &LinkState) {
         self.edit(|file| {
+            file.is_in_memory = link.keeps_key_in_memory;
             let newest = file.newest();
             file.keys.retain(|(public, _)| *public == link.own.key || Some(*public) == newest);
             let seen = file.rotation.replace(link.key_rotation.clone());
@@ -101,13 +120,13 @@ impl LinkKeys {
         if changed == *file {
             return;
         }
-        let path = self.directory.join(FILE);
-        let bytes = codec::encode(&changed);
-        let written = tokio::task::spawn_blocking(move || AtomicFile::new(&path).mode(0o600).write(&bytes)).await;
-        if let Err(error) = written.unwrap_or_else(|error| Err(error.into())) {
-            return tracing::error!(%error, "cannot save the key of the link to other nodes");
+        let on_disk = self.on_disk.clone();
+        let in_memory = self.in_memory.clone();
+        let written = tokio::task::spawn_blocking(move || changed.write(&on_disk, &in_memory).map(|()| changed)).await;
+        match written.unwrap_or_else(|error| Err(error.into())) {
+            Ok(changed) => *file = changed,
+            Err(error) => return tracing::error!(%error, "cannot save the key of the link to other nodes"),
         }
-        *file = changed;
         self.announced.send_replace(file.newest().map(Vec::from).unwrap_or_default());
     }
 }

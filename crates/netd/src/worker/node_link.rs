@@ -84,7 +84,8 @@ impl ReconcileWorker {
             subject: "encryption".into(),
             severity: ConflictSeverity::Warning,
             found: format!("it is off, and node {peer} has a public address"),
-            cost: "whoever is between the nodes can read and change the traffic of overlays and published ports".into(),
+            cost: "an attacker between the nodes can read and change the traffic of overlays and published ports"
+                .into(),
             remedy: format!("open {LINK_PORT}/udp between the nodes, and run: skep swarm update --encryption required"),
         })
     }
