@@ -22,6 +22,8 @@ use tokio_rustls::TlsConnector;
 /// Also the timeout of a probe.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 const FAILURES_MAX: u32 = 3;
+/// By then a lost node is marked as down, which has its own alert.
+const REPORTED_AFTER_FAILURES: u32 = 15;
 /// Keeps a DNS response within one datagram.
 const ADDRESSES_PER_FAMILY_MAX: usize = 24;
 const RESPONSE_BYTES_MAX: u64 = 4096;
@@ -46,6 +48,8 @@ struct Target {
     direct: IpAddr,
     /// A port may be closed between the nodes and open for clients. Only a node's label says so.
     through_link: Option<IpAddr>,
+    /// The node's name, if it is worth a report that the address is not listed.
+    expected_node: Option<String>,
 }
 
 pub(super) async fn watch_nodes(control: &ControlApi, results: watch::Sender<Option<Liveness>>) {
@@ -88,8 +92,21 @@ pub(super) async fn watch_nodes(control: &ControlApi, results: watch::Sender<Opt
                 }
             });
         }
+        found.problem = found.problem.or_else(|| describe_left_out(&targets, &histories));
         results.send_if_modified(|known| known.replace(found) != *known);
     }
+}
+
+fn describe_left_out(targets: &BTreeMap<IpAddr, Target>, histories: &BTreeMap<IpAddr, History>) -> Option<String> {
+    let silent = targets.iter().filter(|(address, _)| histories[*address].failures >= REPORTED_AFTER_FAILURES);
+    let named = silent.filter_map(|(address, target)| Some(format!("{} ({address})", target.expected_node.as_ref()?)));
+    let names = named.take(ADDRESSES_PER_FAMILY_MAX).collect::<Vec<_>>().join(", ");
+    (!names.is_empty()).then(|| {
+        format!(
+            "it leaves out {names}, where no proxy responds to the leader: open {HTTPS_PORT}/tcp there, or, if clients \
+             reach it, label the node {PUBLIC_ADDRESS_LABEL}=IP"
+        )
+    })
 }
 
 /// Maps each address that may be published to the one to probe.
@@ -100,9 +117,13 @@ fn list_targets(control: &ControlApi, found: &mut Liveness) -> BTreeMap<IpAddr, 
             // Many NATs do not lead a machine back to itself.
             let is_own_nat = node.id == *control.node_id() && !node.description.addresses.contains(&address);
             let direct = if is_own_nat { Ipv4Addr::LOCALHOST.into() } else { address };
-            let through_link =
-                control.link_address(&node.id).filter(|_| node.spec.labels.contains_key(PUBLIC_ADDRESS_LABEL));
-            targets.insert(address, Target { direct, through_link });
+            let is_labelled = node.spec.labels.contains_key(PUBLIC_ADDRESS_LABEL);
+            let through_link = control.link_address(&node.id).filter(|_| is_labelled);
+            // A worker at home has no open port, and the leader may have no IPv6.
+            let is_server = node.manager_status.is_some() || node.description.addresses.contains(&address);
+            let is_expected = is_labelled || (is_server && address.is_ipv4());
+            let expected_node = is_expected.then(|| node.description.hostname.clone());
+            targets.insert(address, Target { direct, through_link, expected_node });
         }
     }
     targets

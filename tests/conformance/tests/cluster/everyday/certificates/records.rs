@@ -51,5 +51,6 @@ pub(crate) fn follow_the_nodes(lab: &mut Lab) -> Result<()> {
     becomes("its records stay", || run(skep, "service why knot"))?;
     point_to(&kept, "10.99.0.1")?;
     lab.mend(&[2])?;
-    point_to(&kept, "10.99.0.2 fd99::2")
+    point_to(&kept, "10.99.0.2 fd99::2")?;
+    becomes("leaves out h1 (10.99.0.1)", || run(skep, "service why knot")).map(drop)
 }
