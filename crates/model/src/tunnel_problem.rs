@@ -64,6 +64,10 @@ pub fn explain_peer_problem(
         PeerProblemKind::Unencrypted => "encrypt its traffic to",
     };
     let (cause, remedy) = match &problem.link_fault {
+        _ if blocks_traffic && peer.node.is_some_and(|node| node.status.state == NodeState::Down) => (
+            format!("{} is down, and learns of no new node or task even if its machine runs", peer.name),
+            format!("start skep on {}", peer.name),
+        ),
         Some(fault) => diagnose_link(fault, problem, own, peer),
         None if blocks_traffic => diagnose_unresponsive_peer(problem, own, peer),
         None => diagnose_tunnel_mtu_problem(problem, own, peer),
@@ -143,10 +147,6 @@ fn diagnose_unresponsive_peer(
             cause,
             "give all nodes addresses of one family: skep swarm address --advertise-addr ADDRESS".to_owned(),
         );
-    }
-    if peer.node.is_some_and(|node| node.status.state == NodeState::Down) {
-        let cause = format!("{peer_name} is down, and learns of no new node or task even if its machine runs");
-        return (cause, format!("start skep on {peer_name}"));
     }
     if problem.other_networks_work && problem.only_encrypted {
         let cause = "unencrypted networks work, so a firewall probably blocks ESP".to_owned();
