@@ -60,6 +60,7 @@ pub use join::join_swarm;
 pub use last_known_swarm_state::LastKnownSwarmState;
 pub use lease_supervisor::LeaseCommand;
 pub use leave::announce_leaving;
+pub use manager_addresses::local_manager_address;
 pub use network_attachments::{NetworkAttachmentGuard, NetworkAttachments};
 pub use proxy_supervisor::ProxyCommand;
 pub use reverse_tunnel::TunnelApiServer;
@@ -207,6 +208,7 @@ impl Agent {
             was_refused: false,
             notices,
             dial,
+            listen_addr: config.listen_addr,
             first: config.managers.first().cloned(),
             managers: ManagerAddresses::new(config.managers.iter().cloned().chain(db.load_manager_addresses()?)),
             description: config.description.clone(),

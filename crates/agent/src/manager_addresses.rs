@@ -6,7 +6,10 @@ use rand::seq::IteratorRandom;
 use skep_model::node_link::is_public_address;
 use skep_proto::dispatcher::Manager;
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The known manager addresses. Each address that has failed carries a sequence number, so that the one that failed
 /// longest ago can be found. Once filled, the list never becomes empty.
@@ -64,6 +67,26 @@ impl ManagerAddresses {
     }
 }
 
+/// Returns the IP address of `HOST:PORT`, if that is found quickly.
+pub(crate) async fn resolve_ip(address: &str) -> Option<IpAddr> {
+    let found = tokio::time::timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host(address)).await;
+    let found = found.unwrap_or_else(|elapsed| Err(elapsed.into()));
+    let mut found =
+        found.inspect_err(|error| tracing::debug!(address, %error, "cannot resolve a manager's name")).ok()?;
+    found.next().map(|address| address.ip())
+}
+
+/// Returns the address at which this node's swarm agent connects to the manager on the same node, which listens on
+/// `listen`.
+pub fn local_manager_address(listen: SocketAddr) -> SocketAddr {
+    let ip = match listen.ip() {
+        IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
+        IpAddr::V6(ip) if ip.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),
+        ip => ip,
+    };
+    SocketAddr::new(ip, listen.port())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -119,5 +142,15 @@ mod tests {
             managers.replace_all(&[manager("172.31.0.1:2377")], in_use);
             assert_eq!(managers.addresses().len(), count);
         }
+    }
+
+    #[test]
+    fn the_agent_reaches_its_own_manager() {
+        let check = |listen: &str, expect: &str| {
+            assert_eq!(local_manager_address(listen.parse().unwrap()).to_string(), expect);
+        };
+        check("0.0.0.0:2377", "127.0.0.1:2377");
+        check("[::]:2377", "[::1]:2377");
+        check("10.0.0.1:2377", "10.0.0.1:2377");
     }
 }

@@ -5,7 +5,7 @@
 use crate::backoff::JitteredBackoff;
 use crate::executor::Executor;
 use crate::last_known_swarm_state::LastKnownSwarmState;
-use crate::manager_addresses::ManagerAddresses;
+use crate::manager_addresses::{ManagerAddresses, local_manager_address, resolve_ip};
 use crate::manager_dialer::ManagerDialer;
 use crate::network_attachments::NetworkAttachments;
 use crate::network_reconciler::NetworkReconciler;
@@ -29,6 +29,7 @@ use skep_proto::{LEADER_METADATA, codec};
 use skep_recurring::KeyedLogLimiter;
 use std::collections::BTreeMap;
 use std::error::Error as _;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -111,6 +112,8 @@ pub(crate) struct SessionLoop {
     /// Address of the manager to connect to first.
     pub(crate) first: Option<String>,
     pub(crate) managers: ManagerAddresses,
+    /// Where this node's own manager listens, whenever it has one.
+    pub(crate) listen_addr: Option<SocketAddr>,
     /// Receives the new addresses that managers announce after they have moved.
     pub(crate) notices: mpsc::Receiver<String>,
     pub(crate) description: watch::Receiver<NodeDescription>,
@@ -198,10 +201,22 @@ impl SessionLoop {
 
     /// Runs one session, and returns why it ended.
     async fn run_session(&mut self, address: &str, backoff: &mut JitteredBackoff) -> SessionEndReason {
-        match self.try_run_session(address, backoff).await {
+        let local =
+            self.listen_addr.filter(|_| self.is_own_nat(address)).map(|it| local_manager_address(it).to_string());
+        match self.try_run_session(local.as_deref().unwrap_or(address), backoff).await {
             Ok(never) => match never {},
             Err(ended) => ended,
         }
+    }
+
+    /// Whether this node's manager advertises `address` without having it. Many NATs do not lead a machine back to itself.
+    fn is_own_nat(&self, address: &str) -> bool {
+        self.view.borrow().node.as_ref().is_some_and(|node| {
+            node.manager_status.as_ref().is_some_and(|status| status.address == address)
+                && address.parse().is_ok_and(|it: SocketAddr| {
+                    !it.ip().is_loopback() && !node.description.addresses.contains(&it.ip())
+                })
+        })
     }
 
     async fn try_run_session(
@@ -252,7 +267,7 @@ impl SessionLoop {
         let mut work = Box::pin(async {
             tokio::select! {
                 ended = heartbeats => ended?,
-                ended = receive_assignments(client.clone(), &session_id, worker, backoff, &generation) => ended,
+                ended = receive_assignments(client.clone(), &session_id, address, worker, backoff, &generation) => ended,
                 fetched = contents.run_fetch_loop(client.clone(), &session_id) => fetched.map_err(SessionEndReason::from),
                 ended = send_status_reports(client.clone(), &session_id, &reporter, &contents) => ended,
                 ended = serve_tunnel_requests(client.clone(), &session_id, address, &opener) => ended,
@@ -346,11 +361,13 @@ async fn send_heartbeats(
 async fn receive_assignments(
     mut client: DispatcherClient<Channel>,
     session_id: &str,
+    leader_address: &str,
     worker: mpsc::Sender<ApplyAssignmentsRequest>,
     backoff: &mut JitteredBackoff,
     generation: &SeenGeneration,
 ) -> Result<std::convert::Infallible, SessionEndReason> {
-    let request = AssignmentsRequest { session_id: session_id.to_owned(), asks_for_contents: true };
+    let leader_ip = resolve_ip(leader_address).await.map(|ip| ip.to_string()).unwrap_or_default();
+    let request = AssignmentsRequest { session_id: session_id.to_owned(), asks_for_contents: true, leader_ip };
     let mut stream = with_call_timeout(client.assignments(request)).await??.into_inner();
     loop {
         let message = stream.message().await?.ok_or(SessionEndReason::Closed)?;

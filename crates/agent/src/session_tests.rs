@@ -67,7 +67,7 @@ impl Dispatcher for FakeManager {
             state.open.push(sender.clone());
             state.sessions
         };
-        let managers = vec![Manager { node_id: "m1".into(), address: "manager:2377".into(), weight: 1 }];
+        let managers = vec![Manager { node_id: "m1".into(), address: "127.0.0.9:2377".into(), weight: 1 }];
         let first = SessionMessage {
             session_id: session.to_string(),
             node: codec::encode(&Node { id: "n1".into(), ..Node::default() }),
@@ -325,7 +325,7 @@ async fn runs_what_is_assigned_and_reports_it() {
     let view = agent.last_known_swarm_state();
     assert!(view.connected);
     assert_eq!(view.node.unwrap().id.as_str(), "n1");
-    assert_eq!(view.managers, [("m1".into(), "manager:2377".to_owned())]);
+    assert_eq!(view.managers, [("m1".into(), "127.0.0.9:2377".to_owned())]);
     let beaten = || manager.state.lock().unwrap().heartbeats > 1;
     while !beaten() {
         tokio::time::sleep(Duration::from_millis(5)).await;

@@ -105,6 +105,18 @@ pub(crate) fn derive_link_state<'a>(
     Some(state)
 }
 
+/// Lets a node's link try the address at which its session has reached the manager that advertises `advertised`.
+pub fn add_manager_endpoint(store: &Store, link: &mut LinkState, advertised: &str, seen_at: IpAddr) {
+    let manager = store.managers().find(|node| node.manager_status.as_ref().is_some_and(|it| it.address == advertised));
+    if let Some(manager) = manager
+        && let Some(peer) = link.peers.iter_mut().find(|peer| peer.number == manager.link_number)
+        && !seen_at.is_loopback()
+        && !peer.endpoints.contains(&seen_at)
+    {
+        peer.endpoints.push(seen_at);
+    }
+}
+
 /// Gives each manager a block. It follows from the manager's number where possible, so that a promotion or demotion
 /// seldom moves the others.
 fn relay_blocks(store: &Store) -> BTreeMap<&NodeId, u8> {

@@ -288,8 +288,8 @@ fn find_sole_host_address(interfaces: &[NetworkInterface], ours: &[IpNet]) -> Re
         let usable =
             |ip: &&IpAddr| !ip.is_loopback() && !ip.is_multicast() && !ip.is_unspecified() && !is_link_local(ip);
         let addresses: Vec<IpAddr> = interface.addresses.iter().filter(usable).copied().collect();
-        if is_docker_bridge_name(&interface.name) || addresses.iter().any(|ip| ours.iter().any(|net| net.contains(ip)))
-        {
+        let is_internal = is_docker_bridge_name(&interface.name) || interface.name.starts_with("skep-");
+        if is_internal || addresses.iter().any(|ip| ours.iter().any(|net| net.contains(ip))) {
             continue;
         }
         for v4 in [true, false] {
@@ -324,17 +324,6 @@ pub(crate) fn is_link_local(ip: &IpAddr) -> bool {
         IpAddr::V4(v4) => v4.is_link_local(),
         IpAddr::V6(v6) => v6.is_unicast_link_local(),
     }
-}
-
-/// Returns the address at which this node's swarm agent connects to the manager on the same node, which listens on
-/// `listen`.
-pub(crate) fn local_manager_address(listen: SocketAddr) -> SocketAddr {
-    let ip = match listen.ip() {
-        IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
-        IpAddr::V6(ip) if ip.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),
-        ip => ip,
-    };
-    SocketAddr::new(ip, listen.port())
 }
 
 /// Returns the local IP address from which this host would connect to the swarm. Uses the first `host:port` in
@@ -409,6 +398,8 @@ mod tests {
         check("", &one(), Ok("10.99.0.1:2377"));
         let beside_docker = [interface("br-lan", &["10.99.0.1"]), interface("br-0123456789ab", &["172.18.0.1"])];
         check("", &beside_docker, Ok("10.99.0.1:2377"));
+        let linked = [interface("eth0", &["10.99.0.1"]), interface("skep-link", &["198.19.0.1", "198.19.16.1"])];
+        check("", &linked, Ok("10.99.0.1:2377"));
         check("", &[interface("lo", &["127.0.0.1"])], Err("could not find the system's IP address"));
     }
 
@@ -466,16 +457,6 @@ mod tests {
     #[test]
     fn this_machine_has_a_loopback() {
         assert!(list_interfaces().iter().any(|interface| interface.loopback));
-    }
-
-    #[test]
-    fn the_agent_reaches_its_own_manager() {
-        let check = |listen: &str, expect: &str| {
-            assert_eq!(local_manager_address(listen.parse().unwrap()).to_string(), expect);
-        };
-        check("0.0.0.0:2377", "127.0.0.1:2377");
-        check("[::]:2377", "[::1]:2377");
-        check("10.0.0.1:2377", "10.0.0.1:2377");
     }
 
     #[tokio::test]

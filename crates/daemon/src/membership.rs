@@ -10,7 +10,6 @@ mod leave_raft;
 pub(crate) mod preconditions;
 mod unlock;
 
-use crate::advertise_address::local_manager_address;
 use crate::host_info;
 use crate::manager_supervisor::{
     LocalManagerStatus, ManagerStartParams, ManagerSupervisor, run_manager_background_jobs,
@@ -403,7 +402,7 @@ impl MembershipController {
         let config = self.manager_config(&settings);
         // The local manager, if there is one, knows how to reach the others.
         let is_manager = manager.is_some() || Manager::has_resumable_raft_state(&config);
-        let own = is_manager.then(|| local_manager_address(settings.bind_address()).to_string());
+        let own = is_manager.then(|| skep_agent::local_manager_address(settings.bind_address()).to_string());
         let managers = own.into_iter().chain(settings.managers.clone()).collect();
         if let Err(error) = self.deps.engine.ensure_gateway_network().await {
             // Tasks that need the network try to create it again.

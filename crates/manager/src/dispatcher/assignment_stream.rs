@@ -5,6 +5,7 @@ use super::DispatcherInner;
 use super::session_registry::AgentSession;
 use super::session_stream::wait_for_session_end;
 use skep_cluster::node_assignments::{Assignments, derive_assignments, networks_affecting_node};
+use skep_cluster::node_link::add_manager_endpoint;
 use skep_cluster::volumes::disk_restore::generation;
 use skep_model::id::NodeId;
 use skep_model::network_state::ClusterNetState;
@@ -14,7 +15,7 @@ use skep_model::task::{Task, TaskStatus};
 use skep_proto::codec::encode;
 use skep_proto::dispatcher::assignment_change::{Action, Item};
 use skep_proto::dispatcher::assignments_message::Kind as MessageKind;
-use skep_proto::dispatcher::{AssignmentChange, AssignmentsMessage, Content};
+use skep_proto::dispatcher::{AssignmentChange, AssignmentsMessage, AssignmentsRequest, Content};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -26,16 +27,15 @@ const INLINE_BYTES_MAX: usize = 16 * 1024;
 /// tasks of an agent on a slow connection, and could exceed the maximum message size.
 const MESSAGE_CONTENT_BYTES_MAX: usize = 128 * 1024;
 
-/// Sends assignments to an agent until it disconnects or the session ends. If `names` is set, large secrets and configs
-/// are sent by id only, because the agent can fetch them separately.
+/// Sends assignments to an agent until it disconnects or the session ends.
 pub(crate) async fn serve_assignment_stream(
     inner: &DispatcherInner,
     node: &NodeId,
     session: &AgentSession,
-    names: bool,
+    request: &AssignmentsRequest,
     sender: mpsc::Sender<Result<AssignmentsMessage, Status>>,
 ) {
-    send_assignments(inner, node, session, names, &sender).await;
+    send_assignments(inner, node, session, request, &sender).await;
     // The last wake-up may have been meant for a later stream of the same session, so pass it on.
     session.wakers.assignments.notify_one();
 }
@@ -44,12 +44,12 @@ async fn send_assignments(
     inner: &DispatcherInner,
     node: &NodeId,
     session: &AgentSession,
-    names: bool,
+    request: &AssignmentsRequest,
     sender: &mpsc::Sender<Result<AssignmentsMessage, Status>>,
 ) {
     // Register before the first snapshot, so that no later change is missed.
     inner.routes.register_session(node, session);
-    let mut sent = SentAssignments { names, ..SentAssignments::default() };
+    let mut sent = SentAssignments { names: request.asks_for_contents, ..SentAssignments::default() };
     let mut complete = true;
     loop {
         // Reserve queue space first, so that the message is computed as late as possible.
@@ -59,7 +59,10 @@ async fn send_assignments(
         };
         let Ok(permit) = permit else { return };
         let store = inner.replicator.store().snapshot();
-        let wanted = derive_assignments(&store, node);
+        let mut wanted = derive_assignments(&store, node);
+        if let Some((link, seen_at)) = wanted.network.link.as_mut().zip(request.leader_ip.parse().ok()) {
+            add_manager_endpoint(&store, Arc::make_mut(link), &inner.own_address, seen_at);
+        }
         let interests = networks_affecting_node(&store, node);
         let is_late = inner.routes.set_watched_networks(node, session, interests, store.applied_index());
         let network_differs = complete || wanted.network != sent.set.network;

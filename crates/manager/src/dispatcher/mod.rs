@@ -371,10 +371,9 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
         let session = self.inner.find_caller_session(&node, &caller, &request.session_id)?;
         let (sender, receiver) = mpsc::channel(STREAM_QUEUE_MAX);
         let inner = self.inner.clone();
-        let names = request.asks_for_contents;
         let span = tracing::debug_span!("assignments", %node);
         let stream =
-            async move { assignment_stream::serve_assignment_stream(&inner, &node, &session, names, sender).await };
+            async move { assignment_stream::serve_assignment_stream(&inner, &node, &session, &request, sender).await };
         self.inner.streams.spawn(stream.instrument(span));
         Ok(Response::new(ReceiverStream::new(receiver)))
     }

@@ -116,8 +116,10 @@ mod tests {
         let request = SessionRequest { description, generation, ..SessionRequest::default() };
         let mut session = client.session(request).await.unwrap().into_inner();
         let session_id = session.message().await.unwrap().unwrap().session_id;
-        let mut assignments =
-            client.assignments(AssignmentsRequest { session_id, asks_for_contents: true }).await.unwrap();
+        let mut assignments = client
+            .assignments(AssignmentsRequest { session_id, asks_for_contents: true, ..Default::default() })
+            .await
+            .unwrap();
         assignments.get_mut().message().await.unwrap().unwrap().results_in
     }
 

@@ -84,6 +84,26 @@ pub(super) fn keys_and_processes(lab: &Lab) -> Result<()> {
         .map(drop)
 }
 
+pub(super) fn autolock(lab: &Lab) -> Result<()> {
+    let frontends = form(lab)?;
+    let manager = lab.node(1);
+    let key_is_below = |root| becomes(root, || shell(manager, "realpath -e /var/lib/skep/swarm/link-keys")).map(drop);
+    fails_no_request(&frontends, || {
+        run(manager, "swarm update --autolock=true")?;
+        key_is_below("/run/")
+    })?;
+    let unlock_key = run(manager, "swarm unlock-key --quiet")?;
+    manager.power_off()?;
+    manager.power_on()?;
+    manager.start_daemon()?;
+    shell(manager, "! test -e /var/lib/skep/swarm/link-keys")?;
+    manager.ok_with_input(&["swarm", "unlock"], &unlock_key)?;
+    ensure!(!is_readable(lab, || wait_for_large_responses(lab))?, "a response was in clear");
+    key_is_below("/run/")?;
+    run(manager, "swarm update --autolock=false")?;
+    key_is_below("/var/lib/")
+}
+
 /// Also checks that open connections to the third machine outlive `work`.
 fn fails_no_request(frontends: &[Frontend], work: impl FnOnce() -> Result<()>) -> Result<()> {
     let mut connections = wait::until("connections", || OpenConnections::to_host(frontends, "h3"))?;

@@ -1,6 +1,7 @@
 //! The WireGuard link between the nodes, judged by requests and by what the switch sees. The first machine is the manager.
 
 mod lifecycle;
+mod managers;
 mod networks;
 
 use crate::Scenario;
@@ -24,6 +25,9 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     scenario("link_prefers_a_private_network", |lab| networks::private_network(lab)),
     scenario("link_is_switched_on_after_0_4", |lab| lifecycle::upgrade_and_switch(lab)),
     scenario("link_keys_and_processes", |lab| lifecycle::keys_and_processes(lab)),
+    scenario("link_key_is_covered_by_autolock", |lab| lifecycle::autolock(lab)),
+    scenario("link_workers_reach_a_manager_behind_nat", |lab| managers::behind_nat(lab)),
+    scenario("link_workers_without_ipv4_follow_the_leader", |lab| managers::without_ipv4(lab)),
 ];
 
 const ALL: &[usize] = &[1, 2, 3];
