@@ -33,6 +33,7 @@ impl Lab {
              ip link set eth0 up; ip address add {private}/24 dev eth0; ip route add default via {gateway}
              nsenter --net=/run/netns/router sysctl -qw net.ipv4.ip_forward=1
              nsenter --net=/run/netns/router nft 'table ip router {{
+               chain former {{ type filter hook prerouting priority -300; iifname eth0 fib daddr type != local drop; }}
                chain incoming {{ type nat hook prerouting priority -100; iifname eth0 {incoming}; }}
                chain outgoing {{ type nat hook postrouting priority 100; oifname eth0 masquerade {ports}; }}
              }}'"

@@ -23,14 +23,16 @@ const PEERS: usize = 100;
 pub(super) fn measure(skep: &Path) -> Result<String> {
     setup::install(&TOOLS)?;
     let mut rows = compare_speed(skep)?;
-    println!("{rows:?}");
+    let header = ["scenario", "skep", "made by hand", "ratio"].map(str::to_owned);
+    // In the emulator, only this part ends in reasonable time.
+    say(&plain(&header, &rows));
     say("a worker's NAT changes its address");
     let resumed = Measured::median(nat_changes(skep)?, "s")?.show();
     rows.push(["traffic resumes after a NAT's address changes", &resumed, "-", "-"].map(str::to_owned).into());
     say(&format!("memory with {PEERS} peers"));
     let added = format!("{} MiB", number(added_memory_mib(skep)?));
     rows.push([&format!("memory added to a node with {PEERS} peers"), &added, "-", "-"].map(str::to_owned).into());
-    Ok(plain(&["scenario", "skep", "made by hand", "ratio"].map(str::to_owned), &rows))
+    Ok(plain(&header, &rows))
 }
 
 fn compare_speed(skep: &Path) -> Result<Vec<Vec<String>>> {
