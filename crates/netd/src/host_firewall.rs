@@ -14,7 +14,7 @@ use crate::ingress_port::{MARK, MARK_MASK};
 use crate::kernel_state::MESH_TUNNEL;
 use crate::nft::expression::{Rule, Verdict};
 use crate::nft::rule_comparison::dump_matches_sent_rule;
-use crate::nft::table::{BaseChainHook, HOOK_FORWARD, HOOK_INPUT};
+use crate::nft::table::{BaseChainHook, HOOK_FORWARD, HOOK_INPUT, HOOK_OUTPUT};
 use crate::wireguard::LINK_DEVICE;
 use rule_classifier::{FilterVerdict, PacketsMatchedByRule};
 use skep_model::network_state::{DesiredNetwork, NetworkKind};
@@ -31,6 +31,8 @@ const GATES: [FirewallChainsForHook; 2] = [
 ];
 /// Accepts the packets from the link before the host's rules, which may close the same ports to the outside.
 const LINK_CHAIN: &str = "SKEP-LINK";
+/// The same for packets into the link. The host's rules still see them once they are encrypted.
+const LINK_OUTPUT_CHAIN: &str = "SKEP-LINK-OUTPUT";
 /// Maximum depth of nested jumps between nftables chains that the kernel allows.
 const JUMPS_MAX: usize = 16;
 
@@ -134,13 +136,15 @@ pub enum HostTableChange {
 /// Whether an nftables chain in one of the host's tables was added by skep, or could filter the packets of skep's
 /// networks.
 pub fn may_affect_skep_traffic(name: &str, hook: Option<&BaseChainHook>) -> bool {
-    let is_filter =
-        |hook: &BaseChainHook| hook.chain_type == "filter" && GATES.iter().any(|gate| gate.hook == hook.hook);
+    let is_filter = |hook: &BaseChainHook| {
+        hook.chain_type == "filter" && [HOOK_INPUT, HOOK_FORWARD, HOOK_OUTPUT].contains(&hook.hook)
+    };
     is_skep_chain(name) || hook.is_some_and(is_filter)
 }
 
 fn is_skep_chain(chain: &str) -> bool {
-    chain == LINK_CHAIN || GATES.iter().any(|gate| [gate.user, gate.accept].contains(&chain))
+    [LINK_CHAIN, LINK_OUTPUT_CHAIN].contains(&chain)
+        || GATES.iter().any(|gate| [gate.user, gate.accept].contains(&chain))
 }
 
 /// Returns the changes that make one of the host's firewall tables accept the traffic described by `passage`. If
@@ -154,9 +158,12 @@ pub fn diff_host_table(passage: Option<&TrafficToAllow>, table: &ObservedTable) 
         let mut ours =
             gate.zip(passage).map(|(gate, passage)| gate.desired_jumps(passage, chain, table)).unwrap_or_default();
         let filters = chain.drops || non_skep_rules(chain).next().is_some();
-        if gate.is_some() && filters && passage.is_some_and(|passage| passage.has_node_link) {
-            let rules = vec![Rule::new().iif_is(LINK_DEVICE).with_verdict(&Verdict::Accept)];
-            ours.insert(0, JumpToSkepChain { position: 0, target: LINK_CHAIN, rules });
+        if filters && passage.is_some_and(|passage| passage.has_node_link) {
+            let (target, rule) = match hook.hook {
+                HOOK_OUTPUT => (LINK_OUTPUT_CHAIN, Rule::new().oif_is(LINK_DEVICE)),
+                _ => (LINK_CHAIN, Rule::new().iif_is(LINK_DEVICE)),
+            };
+            ours.insert(0, JumpToSkepChain { position: 0, target, rules: vec![rule.with_verdict(&Verdict::Accept)] });
         }
         jumps.extend(changes_to_replace_skep_jumps(name, chain, &ours));
         wanted.extend(ours.into_iter().map(|jump| (jump.target, jump.rules)));

@@ -28,9 +28,10 @@ pub(super) fn built(lab: &Lab) -> Result<()> {
     let builder = lab.node(3);
     let table =
         || own(manager).ok(&["image", "ls", "--swarm", "--format", "{{.Repository}} {{.Nodes}}: {{.Services}}"]);
+    // In a filter chain, skep would accept the port inside the link.
     closed.inside_ok(&[
         "nft",
-        "table inet own { chain out { type filter hook output priority 0; tcp dport 7946 reject with tcp reset; }; }",
+        "table inet own { chain out { type route hook output priority 0; tcp dport 7946 reject with tcp reset; }; }",
     ])?;
     builder.import_busybox()?;
     build(builder, "web", "first")?;

@@ -19,6 +19,7 @@ pub(super) fn two_homes(lab: &Lab) -> Result<()> {
     }
     lab.set_provider_firewall("th sport 2377 accept; th dport 2377 accept; meta l4proto { tcp, udp } drop")?;
     shell(lab.node(1), "iptables -A INPUT -p udp --dport 4789 -j DROP; iptables -P FORWARD DROP")?;
+    shell(lab.node(1), "iptables -A OUTPUT -p udp --dport 4789 -j DROP")?;
     ensure!(!is_readable(lab, || form(lab).map(drop))?, "a response was in clear");
     wait_for_pair(lab, (1, 2), "Path", "direct")?;
     wait_for_pair(lab, (2, 3), "Via", "h1")?;

@@ -85,8 +85,9 @@ pub(super) fn relayed(lab: &Lab) -> Result<()> {
     let manager = lab.node(1);
     let worker = lab.node(2);
     let skep = own(manager);
+    // In a filter chain, skep would accept these ports inside the link.
     let closed =
-        "table inet own { chain out { type filter hook output priority 0; tcp dport { 7946, 7947 } reject; }; }";
+        "table inet own { chain out { type route hook output priority 0; tcp dport { 7946, 7947 } reject; }; }";
     manager.inside_ok(&["nft", closed])?;
     run(worker, "volume create data")?;
     create(&skep, "db", &format!("{SERVICE} --failover auto busybox sleep 100000"))?;

@@ -60,8 +60,8 @@ pub(super) fn outlives_daemons(lab: &Lab) -> Result<()> {
     acknowledges_after(&recorder, LONGER_THAN_A_LEASE)?;
     ensure!(!is_frozen(primary)?);
 
-    // Without a renewal the task is frozen, and with the next one it goes on.
-    lab.part(&[2], &[3])?;
+    // Without a renewal the task is frozen, and with the next one it goes on. The manager's machine would relay them.
+    lab.part(&[2], &[1, 3])?;
     wait::until("the task to be frozen", || holds(is_frozen(primary)?))?;
     lab.heal()?;
     acknowledges_after(&recorder, Duration::ZERO)?;
