@@ -25,7 +25,7 @@ use skep_proto::dispatcher::{
     AssignmentsMessage, AssignmentsRequest, AttachContainersRequest, AwaitNetworkRequest, HeartbeatRequest,
     ReportNetworkRequest, SessionMessage, SessionRequest, TunnelRequestsRequest,
 };
-use skep_proto::{LEADER_METADATA, codec};
+use skep_proto::{LEADER_IPV6_METADATA, LEADER_METADATA, codec};
 use skep_recurring::KeyedLogLimiter;
 use std::collections::BTreeMap;
 use std::error::Error as _;
@@ -92,8 +92,12 @@ impl SessionEndReason {
 
     /// Returns the leader's address if the session ended with a redirect.
     fn leader_redirect_address(&self) -> Option<String> {
+        self.address_in_metadata(LEADER_METADATA)
+    }
+
+    fn address_in_metadata(&self, key: &str) -> Option<String> {
         let Self::Call(status) = self else { return None };
-        status.metadata().get(LEADER_METADATA).and_then(|address| address.to_str().ok()).map(str::to_owned)
+        status.metadata().get(key).and_then(|address| address.to_str().ok()).map(str::to_owned)
     }
 }
 
@@ -157,6 +161,9 @@ impl SessionLoop {
             }
             // Also after a redirect: this node may reach the leader only at another address, which must get its turn.
             self.managers.record_connection_result(&address, false);
+            if let Some(other) = ended.address_in_metadata(LEADER_IPV6_METADATA) {
+                self.managers.add(&other);
+            }
             leader = ended.leader_redirect_address().filter(|leader| *leader != address && redirects < REDIRECTS_MAX);
             if leader.is_some() {
                 redirects += 1;

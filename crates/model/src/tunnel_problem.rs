@@ -145,7 +145,9 @@ fn diagnose_unresponsive_peer(
             format!("their data path addresses, {own_address} and {}, are of different IP families", problem.peer);
         return (
             cause,
-            "give all nodes addresses of one family: skep swarm address --advertise-addr ADDRESS".to_owned(),
+            "use encryption, with skep 0.5 on both, or give all nodes addresses of one family: skep swarm address \
+             --advertise-addr ADDRESS"
+                .to_owned(),
         );
     }
     if problem.other_networks_work && problem.only_encrypted {

@@ -6,6 +6,8 @@ pub mod grpc_tunnel;
 
 /// gRPC metadata key with which a non-leader manager that rejects a request reports the leader's `host:port`.
 pub const LEADER_METADATA: &str = "skep-leader";
+/// Accompanies [`LEADER_METADATA`] for a caller that uses IPv6, if the leader advertises IPv4 and has both.
+pub const LEADER_IPV6_METADATA: &str = "skep-leader-ipv6";
 
 /// The dispatcher service, which agents call on managers.
 pub mod dispatcher {

@@ -30,7 +30,6 @@ use skep_model::id::NodeId;
 use skep_model::node::{NodeDescription, NodeState};
 use skep_model::task::TaskStatus;
 use skep_model::{Error, Result as ModelResult};
-use skep_proto::LEADER_METADATA;
 use skep_proto::codec::{decode, decode_dropping_unknown_fields, encode};
 use skep_proto::dispatcher::{
     AssignmentsMessage, AssignmentsRequest, AttachContainersRequest, AttachContainersResponse, AwaitNetworkRequest,
@@ -39,6 +38,7 @@ use skep_proto::dispatcher::{
     SessionRequest, TunnelPiece, TunnelRequest, TunnelRequestsRequest, UpdateTaskStatusRequest,
     UpdateTaskStatusResponse,
 };
+use skep_proto::{LEADER_IPV6_METADATA, LEADER_METADATA};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -234,6 +234,19 @@ impl DispatcherInner {
         }
         Err(status)
     }
+
+    /// A `caller` that has come over IPv6 may be unable to follow a redirect to IPv4.
+    fn with_leader_ipv6(&self, mut redirect: Status, caller: IpAddr) -> Status {
+        if caller.to_canonical().is_ipv6()
+            && let Some(leader) = self.replicator.leader()
+            && let Some(leader) = self.replicator.store().snapshot().node(leader.node_id.as_str())
+            && let Some(address) = session_stream::unadvertised_ipv6_address(leader)
+            && let Ok(value) = address.to_string().parse()
+        {
+            redirect.metadata_mut().insert(LEADER_IPV6_METADATA, value);
+        }
+        redirect
+    }
 }
 
 fn shutting_down_status() -> Status {
@@ -251,8 +264,8 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
 
     async fn session(&self, request: Request<SessionRequest>) -> Result<Response<Self::SessionStream>, Status> {
         let inner = &self.inner;
-        inner.require_leadership()?;
         let (node, caller) = authenticated_caller(&request)?;
+        inner.require_leadership().map_err(|redirect| inner.with_leader_ipv6(redirect, caller.address.ip()))?;
         let request = request.into_inner();
         let description: NodeDescription = decode_dropping_unknown_fields(&request.description)?;
         let period = heartbeat::configured_heartbeat_period(&inner.replicator);

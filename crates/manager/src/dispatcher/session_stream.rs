@@ -4,7 +4,7 @@ use super::DispatcherInner;
 use super::session_registry::AgentSession;
 use skep_cluster::Store;
 use skep_model::id::NodeId;
-use skep_model::node::{ManagerStatus, Node, Role};
+use skep_model::node::{Node, Role};
 use skep_proto::codec::encode;
 use skep_proto::dispatcher::{Manager, SessionMessage};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -90,15 +90,15 @@ fn manager_list_entries(manager: &Node, receiver: &Node) -> Vec<Manager> {
         (false, false) => UNREACHABLE_WEIGHT,
     };
     let is_ipv6_worker = receiver.role == Role::Worker && receiver.status.address.parse::<Ipv6Addr>().is_ok();
-    let ipv6 = unadvertised_ipv6_address(manager, status).filter(|_| is_ipv6_worker);
+    let ipv6 = unadvertised_ipv6_address(manager).filter(|_| is_ipv6_worker);
     let has_ipv4 = receiver.description.addresses.iter().any(IpAddr::is_ipv4);
     let advertised = (ipv6.is_none() || has_ipv4).then(|| status.address.clone());
     let addresses = advertised.into_iter().chain(ipv6.map(|address| address.to_string()));
     addresses.map(|address| Manager { node_id: manager.id.0.clone(), address, weight }).collect()
 }
 
-fn unadvertised_ipv6_address(manager: &Node, status: &ManagerStatus) -> Option<SocketAddr> {
-    let advertised = status.address.parse().ok().filter(SocketAddr::is_ipv4)?;
+pub(super) fn unadvertised_ipv6_address(manager: &Node) -> Option<SocketAddr> {
+    let advertised = manager.manager_status.as_ref()?.address.parse().ok().filter(SocketAddr::is_ipv4)?;
     // Global addresses sort before private ones.
     let address = manager.description.addresses.iter().find(|address| address.is_ipv6())?;
     Some(SocketAddr::new(*address, advertised.port()))

@@ -77,8 +77,8 @@ async fn require_plain_paths(client: &Client, port: u16) -> CommandResult {
     retry_on_conflict(|| set_swarm_label(client, PLAIN_CHECK_LABEL, "")).await?;
     let Some([one, other]) = pair? else { return Ok(()) };
     Err(anyhow!(
-        "encryption stays on, because {one} reaches {other} only through the link: first open {port}/udp between their \
-         advertised addresses"
+        "encryption stays on, because {one} reaches {other} only through the link: their advertised addresses must be \
+         of one IP family, with {port}/udp open between them"
     )
     .into())
 }

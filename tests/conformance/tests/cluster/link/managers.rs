@@ -44,7 +44,15 @@ pub(super) fn without_ipv4(lab: &Lab) -> Result<()> {
     run(first, "node promote h2")?;
     hand_over_to_second(lab)?;
     renew_all_certificates(second)?;
-    wait_for_pair(lab, (3, 2), "Path", "direct")
+    wait_for_pair(lab, (3, 2), "Path", "direct")?;
+
+    // A follower knows the leader by its IPv4 address.
+    run(worker, "swarm leave")?;
+    run(second, "node rm --force h3")?;
+    run(second, "node promote h1")?;
+    wait::until("the follower", || run(first, "node ls"))?;
+    join(lab, 3, &format!("[{}]", first.address_ipv6()))?;
+    all_ready(lab, 2)
 }
 
 fn hand_over_to_second(lab: &Lab) -> Result<()> {
