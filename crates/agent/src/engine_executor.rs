@@ -37,6 +37,7 @@ use skep_model::volume_mounts::SlotVolumeMounts;
 use skep_model::{Error, ErrorKind, Result};
 use skep_netd::client::NetdClient;
 use skep_netd::link::keys::LinkKeys;
+use skep_netd::link::saved_state;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -354,10 +355,15 @@ impl Executor for EngineExecutor {
     }
 
     async fn apply_network_state(&self, state: &ClusterNetState) -> Result<()> {
-        if let Some((keys, link)) = self.link_keys.as_ref().zip(state.link.as_ref()) {
-            keys.follow(link).await;
+        let mut applied = state.clone();
+        match (&self.link_keys, &state.link) {
+            (Some(keys), Some(link)) => keys.follow(link).await,
+            (Some(keys), None) if !state.leader_knows_link => {
+                applied.link = saved_state::load_if_required(keys.directory())
+            }
+            _ => {}
         }
-        self.netd.set_cluster_state(state.clone()).await?;
+        self.netd.set_cluster_state(applied).await?;
         self.sync_swarm_networks_to_engine(state).await;
         self.dns_entries.send_replace(state.services.iter().map(|entry| entry.id.0.clone()).collect());
         Ok(())

@@ -121,6 +121,7 @@ fn derive_network_state(store: &Store, node: &Node) -> ClusterNetState {
         data_path_address: data_path_address(node),
         remotes: remote_endpoints(store, &networks, holders, link.as_ref()),
         link: link.map(Arc::new),
+        leader_knows_link: true,
         load_balancer_addresses: own_addresses(&node.attachments),
         load_balancer_addresses_ipv6: own_addresses(&node.attachments_ipv6),
         node_addresses: routing_mesh_peer_addresses(store, node, &serving),

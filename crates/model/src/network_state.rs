@@ -352,6 +352,8 @@ pub struct ClusterNetState {
     /// `None` if this node does not encrypt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub link: Option<Arc<LinkState>>,
+    /// Unset by a leader before 0.5, whose lack of a `link` does not mean that encryption was turned off.
+    pub leader_knows_link: bool,
 }
 
 /// The network state that the local engine requires.

@@ -2,7 +2,7 @@
 
 use crate::wireguard::LINK_MTU;
 use serde::{Deserialize, Serialize};
-use skep_model::node_link::{InnerAddresses, LinkNode, LinkPath, LinkState};
+use skep_model::node_link::{DIRECT_BLOCK, InnerAddresses, LinkNode, LinkPath, LinkState};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -57,7 +57,10 @@ impl<'a> ActiveLink<'a> {
 
     /// Returns the inner address to use for the node with this tunnel address, unless its traffic is plain.
     pub fn inner_destination(self, tunnel: IpAddr) -> Option<IpAddr> {
-        let peer = self.state.peer_at(tunnel)?;
+        let Some(peer) = self.state.peer_at(tunnel) else {
+            // No node has the number 0, so the link discards these packets.
+            return self.state.is_required.then(|| self.state.inner.address(DIRECT_BLOCK, 0));
+        };
         Some(self.state.inner.address(self.path_to(peer).path.block()?, peer.number))
     }
 

@@ -344,6 +344,7 @@ impl ClusterNetState {
             load_balancer_addresses: self.load_balancer_addresses.clone(),
             load_balancer_addresses_ipv6: self.load_balancer_addresses_ipv6.clone(),
             keys: self.keys.clone(),
+            leader_knows_link: self.leader_knows_link,
             link: self.link.as_deref().map(|link| Arc::new(LinkState { peers: Vec::new(), ..link.clone() })),
             ..Self::default()
         }
@@ -356,6 +357,7 @@ impl ClusterNetState {
             && self.load_balancer_addresses_ipv6 == other.load_balancer_addresses_ipv6
             && self.keys == other.keys
             && self.link == other.link
+            && self.leader_knows_link == other.leader_knows_link
     }
 }
 

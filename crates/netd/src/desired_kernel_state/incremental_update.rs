@@ -96,6 +96,7 @@ pub fn state_affected_by_delta(desired: &DesiredState, change: &ClusterNetDelta)
             ingress,
             keys: PeerEncryptionKeys::new(),
             link: all.link.clone(),
+            leader_knows_link: all.leader_knows_link,
         },
         link_paths: desired.link_paths.clone(),
         tunnels: affected_tunnel_peers(desired, change),

@@ -68,7 +68,7 @@ fn host_address() -> Option<IpAddr> {
 
 /// The daemon's handle of the keys.
 pub struct LinkKeys {
-    on_disk: PathBuf,
+    directory: PathBuf,
     in_memory: PathBuf,
     file: Mutex<KeyFile>,
     announced: watch::Sender<Vec<u8>>,
@@ -77,21 +77,24 @@ pub struct LinkKeys {
 impl LinkKeys {
     /// Reads the keys in the swarm's `directory`, and makes one if this machine has none.
     pub async fn open(directory: &Path, netd: &NetdClient) -> Arc<Self> {
-        let on_disk = directory.join(FILE);
         let in_memory = netd.socket_path().with_file_name(FILE);
         let file = KeyFile::read(directory).unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
                 tracing::warn!(%error, "cannot read the key of the link to other nodes; making a new one");
             }
-            KeyFile { is_in_memory: on_disk.is_symlink(), ..KeyFile::default() }
+            KeyFile { is_in_memory: directory.join(FILE).is_symlink(), ..KeyFile::default() }
         });
         let announced = watch::Sender::new(file.newest().map(Vec::from).unwrap_or_default());
         let needs_key = file.keys.is_empty() || host_address().is_some_and(|address| Some(address) != file.address);
-        let keys = Arc::new(Self { on_disk, in_memory, file: Mutex::new(file), announced });
+        let keys = Arc::new(Self { directory: directory.to_owned(), in_memory, file: Mutex::new(file), announced });
         if needs_key {
             keys.edit(KeyFile::add_key).await;
         }
         keys
+    }
+
+    pub fn directory(&self) -> &Path {
+        &self.directory
     }
 
     /// Returns the public key to announce, which is empty if none could be saved.
@@ -120,7 +123,7 @@ impl LinkKeys {
         if changed == *file {
             return;
         }
-        let on_disk = self.on_disk.clone();
+        let on_disk = self.directory.join(FILE);
         let in_memory = self.in_memory.clone();
         let written = tokio::task::spawn_blocking(move || changed.write(&on_disk, &in_memory).map(|()| changed)).await;
         match written.unwrap_or_else(|error| Err(error.into())) {

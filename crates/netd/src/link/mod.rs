@@ -8,7 +8,7 @@ pub mod keys;
 mod path_choice;
 mod path_mtu;
 mod probes;
-pub(crate) mod saved_state;
+pub mod saved_state;
 mod sockets;
 pub mod user_space;
 

@@ -12,8 +12,16 @@ const FILE: &str = "link-state";
 
 /// Returns `None` without a usable file. The link then waits for the leader.
 pub(crate) fn load(directory: &Path) -> Option<Arc<LinkState>> {
-    let state: LinkState = codec::decode(&std::fs::read(directory.join(FILE)).ok()?).ok()?;
-    keys::was_made_on_this_machine(directory, &state.own.key).then(|| Arc::new(state))
+    read(directory).filter(|state| keys::was_made_on_this_machine(directory, &state.own.key))
+}
+
+/// Returns the last link if encryption was required. It stays in force under a leader that knows of no link.
+pub fn load_if_required(directory: &Path) -> Option<Arc<LinkState>> {
+    read(directory).filter(|state| state.is_required)
+}
+
+fn read(directory: &Path) -> Option<Arc<LinkState>> {
+    codec::decode(&std::fs::read(directory.join(FILE)).ok()?).ok()
 }
 
 pub(super) fn save(directory: &Path, state: Option<&LinkState>) {

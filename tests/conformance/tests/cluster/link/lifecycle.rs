@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use skep_conformance::{Lab, Node, wait};
 use skep_lab::frontend::{ClientTask, Frontend};
 use skep_lab::traffic::Traffic;
-use skep_lab::web_service::CLIENT;
+use skep_lab::web_service::{CLIENT, WEB};
 use std::time::{Duration, Instant};
 
 pub(super) fn upgrade_and_switch(lab: &Lab) -> Result<()> {
@@ -30,7 +30,15 @@ pub(super) fn upgrade_and_switch(lab: &Lab) -> Result<()> {
     ensure!(is_readable(lab, || wait_for_large_responses(lab))?, "the observer is blind");
     fails_no_request(&frontends, || set_encryption(manager, "required").and_then(|()| mtu_becomes("mtu 1370")))?;
     ensure!(!is_readable(lab, || wait_for_large_responses(lab))?, "a response was in clear");
-    Ok(())
+    let downgrade_leader = || {
+        restart_with(manager, "SKEP_TEST_RELEASED_0_4")?;
+        all_ready(lab, 1)?;
+        run(manager, "service create --quiet --name witness --mode global --network back whoami")?;
+        WEB.wait_until_served_by(lab, &[2, 3], &[2, 3]).map(drop)
+    };
+    ensure!(!is_readable(lab, downgrade_leader)?, "a response was in clear under a leader of 0.4");
+    upgrade(manager)?;
+    wait_for_large_responses(lab)
 }
 
 pub(super) fn keys_and_processes(lab: &Lab) -> Result<()> {
