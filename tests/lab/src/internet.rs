@@ -41,7 +41,7 @@ impl Lab {
         node.inside_ok(&["sh", "-ec", &script]).map(drop)
     }
 
-    /// Gives the router in front of a machine another address, which ends all its flows.
+    /// Gives the router in front of a machine another address, which ends the flows that the machine has begun.
     ///
     /// # Errors
     /// The machine has no router.

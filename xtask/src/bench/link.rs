@@ -102,8 +102,10 @@ fn round_trip_us(node: &Node, namespace: &str, address: &str) -> Result<f64> {
 /// Returns the seconds until a task behind the NAT is reached again from the other node.
 fn nat_changes(skep: &Path) -> Result<Vec<f64>> {
     let lab = lab(skep, 2)?;
+    lab.put_behind_nat(2, Nat::Home, "192.168.1.20")?;
     // The clients of `deploy_web` must reach the worker.
-    lab.put_behind_nat(2, Nat::OneToOne, "192.168.1.20")?;
+    let forward_tcp = "insert rule router incoming iifname eth0 meta l4proto tcp dnat to 192.168.1.20";
+    lab.node(2).inside_ok(&["nsenter", "--net=/run/netns/router", "nft", forward_tcp])?;
     deploy_web(&lab, 1)?;
     let (from, _) = client_task(lab.node(1))?;
     let (_, address) = client_task(lab.node(2))?;
