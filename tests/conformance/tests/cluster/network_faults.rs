@@ -217,10 +217,12 @@ fn reaches(lab: &Lab, store: &Store, from: usize, to: &[usize]) -> Result<()> {
 fn cut_link(lab: &Lab, store: &Store) -> Result<()> {
     let all = [1, 2, 3, 4, 5];
     lab.part(&[4], &[5])?;
-    ensure!(reaches(lab, store, 4, &[5]).is_err(), "the link is not cut");
+    let ping = ["busybox", "ping", "-c", "1", "-W", "1", &lab.node(5).address()];
+    ensure!(lab.node(4).inside_ok(&ping).is_err(), "the link is not cut");
     for (from, to) in [(1, &all[..]), (2, &all), (3, &all), (4, &[1, 2, 3, 4]), (5, &[1, 2, 3, 5])] {
         reaches(lab, store, from, to).context("while 4 and 5 are apart")?;
     }
+    wait::until("a manager to relay", || reaches(lab, store, 4, &[5]))?;
     lab.heal()?;
     let healed = Instant::now();
     wait::within(HEALED_WITHIN, "the link to work again", || reaches(lab, store, 4, &[5]))?;

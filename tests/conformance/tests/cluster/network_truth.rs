@@ -2,7 +2,7 @@
 //! standard tools.
 
 use crate::balancing;
-use crate::network_store::{Addresses, Service, Store, Task, addresses};
+use crate::network_store::{Addresses, Service, Store, Task, addresses, bare};
 use crate::say;
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
@@ -170,7 +170,7 @@ fn overlay_agrees(lab: &Lab, store: &Store, own: &Own, node: &Node, id: &str) ->
     same("who is led where", &balancing::ways(balancer)?, &expect)
 }
 
-/// Lists a network's endpoints on other machines, each with its machine's address.
+/// Lists a network's endpoints on other machines, each with its machine's address inside the link.
 fn elsewhere<'a>(
     lab: &Lab,
     store: &'a Store,
@@ -182,7 +182,14 @@ fn elsewhere<'a>(
         own.iter().filter(|((network, _), _)| network == id).map(|((_, host), endpoints)| (host, endpoints));
     let tasks = store.tasks.iter().filter_map(|task| Some((&task.host, task.addresses.get(id)?)));
     let others = balancers.chain(tasks).filter(|(host, _)| *host != node.name());
-    others.map(|(host, addresses)| Ok((addresses, lab.by_name(host)?.address()))).collect()
+    let inner = lab.nodes().iter().map(|other| Ok((other.name(), direct_link_address(other)?)));
+    let inner: BTreeMap<_, _> = inner.collect::<Result<_>>()?;
+    Ok(others.map(|(host, addresses)| (addresses, inner[host.as_str()].clone())).collect())
+}
+
+fn direct_link_address(node: &Node) -> Result<String> {
+    let shown = node.inside_ok(&["ip", "-o", "address", "show", "dev", "skep-link", "to", "198.19.0.0/20"])?;
+    Ok(bare(shown.split_whitespace().nth(3).context("the link has no address")?).to_owned())
 }
 
 fn tunnel_agrees(elsewhere: &[(&Addresses, String)], mac_entries: &str, neighbours: &str) -> Result<()> {
