@@ -28,7 +28,7 @@ pub enum ReconcilerCommand {
     DisconnectEndpoint(EndpointId, ReplySender<()>),
     RenameEndpoints(DnsNamesByEndpoint, ReplySender<()>),
     SetCluster(ClusterNetState, ReplySender<()>),
-    ChangeCluster(ClusterNetDelta, ReplySender<()>),
+    ChangeCluster(Box<ClusterNetDelta>, ReplySender<()>),
     ClearCluster(ReplySender<()>),
     /// Sets whether the managers have been unreachable for a while.
     SetManagersUnreachable(bool, ReplySender<()>),

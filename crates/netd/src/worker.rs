@@ -277,7 +277,7 @@ impl ReconcileWorker {
                 send_reply(reply, self.disconnect_endpoints_where(|endpoint| endpoint.id == id))
             }
             ReconcilerCommand::SetCluster(state, reply) => send_reply(reply, self.set_cluster_state(state)),
-            ReconcilerCommand::ChangeCluster(change, reply) => send_reply(reply, self.apply_cluster_delta(change)),
+            ReconcilerCommand::ChangeCluster(change, reply) => send_reply(reply, self.apply_cluster_delta(*change)),
             ReconcilerCommand::ClearCluster(reply) => send_reply(reply, self.clear_cluster_state()),
             ReconcilerCommand::SetManagersUnreachable(is_silent, reply) => {
                 self.with_desired_state_mut(|desired| desired.managers_are_silent = is_silent);
