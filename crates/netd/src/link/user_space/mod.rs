@@ -1,5 +1,6 @@
 //! WireGuard for kernels that lack it: a process between a TUN device and a UDP socket. It outlives netd.
 
+mod backlog;
 mod process;
 mod sessions;
 

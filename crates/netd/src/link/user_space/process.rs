@@ -1,8 +1,9 @@
 //! The event loop of WireGuard in user space.
 
+use super::backlog::Backlog;
 use super::sessions::{Output, Sessions};
 use super::{MESSAGE_BYTES_MAX, READY};
-use crate::kernel::tun::open_tun;
+use crate::kernel::tun::{open_tun, set_queue_length};
 use crate::link::sockets::bind_dual_stack;
 use crate::wireguard::{DeviceChange, LINK_DEVICE};
 use nix::errno::Errno;
@@ -27,6 +28,8 @@ const NOBODY: u32 = 65534;
 const TIMER_INTERVAL_MS: u8 = 250;
 /// After this many packets in one direction, the other gets its turn.
 const PACKETS_PER_TURN: usize = 64;
+/// The device drops packets regardless of their sender, so it must hold a flood while this process waits for a CPU.
+const DEVICE_QUEUE_PACKETS: u16 = 8192;
 const PACKET_BYTES_MAX: usize = 2048;
 
 struct Ports {
@@ -53,6 +56,8 @@ pub fn run_process(socket: &Path) -> io::Result<()> {
     let udp = bind_dual_stack(LINK_PORT).map_err(|error| io::Error::other(format!("{LINK_PORT}/udp: {error}")))?;
     sockopt::set_ip_mtu_discover(&udp, Ipv4PathMtuDiscovery::DONT)?;
     let tun = open_tun(LINK_DEVICE).map_err(|error| io::Error::other(format!("/dev/net/tun: {error}")))?;
+    // A user namespace may not change the length.
+    let _not_permitted = set_queue_length(&udp, LINK_DEVICE, DEVICE_QUEUE_PACKETS);
     // If a previous process's socket remains, binding fails.
     let _absent = std::fs::remove_file(socket);
     umask(Mode::from_bits_truncate(0o177));
@@ -67,7 +72,10 @@ pub fn run_process(socket: &Path) -> io::Result<()> {
         }
     })?;
     writeln!(io::stderr(), "{READY}")?;
-    forward_packets(Ports { tun, udp }, &sessions)
+    match forward_packets(Ports { tun, udp }, &sessions) {
+        Err(deleted) if deleted.raw_os_error() == Some(Errno::EBADFD as i32) => Ok(()),
+        result => result,
+    }
 }
 
 /// The process parses packets from the internet.
@@ -93,10 +101,11 @@ fn serve_netd(mut stream: UnixStream, sessions: &Mutex<Sessions>) -> io::Result<
 
 fn forward_packets(mut ports: Ports, sessions: &Mutex<Sessions>) -> io::Result<()> {
     let mut buffer = [0; PACKET_BYTES_MAX];
+    let mut backlog = Backlog::default();
     let mut timers_updated = Instant::now();
     loop {
         let mut sources = [ports.tun.as_fd(), ports.udp.as_fd()].map(|source| PollFd::new(source, PollFlags::POLLIN));
-        let _interrupted = poll(&mut sources, TIMER_INTERVAL_MS);
+        let _interrupted = poll(&mut sources, if backlog.is_empty() { TIMER_INTERVAL_MS } else { 0 });
         let has_datagrams = sources[1].any() == Some(true);
         let mut sessions = lock(sessions);
         for _ in 0..if has_datagrams { PACKETS_PER_TURN } else { 0 } {
@@ -104,18 +113,41 @@ fn forward_packets(mut ports: Ports, sessions: &Mutex<Sessions>) -> io::Result<(
             sessions.decrypt(&buffer[..length], SocketAddr::new(from.ip().to_canonical(), from.port()), &mut ports);
         }
         // The kernel responds to many packets while they are delivered, so the device is read in any case.
-        for _ in 0..PACKETS_PER_TURN {
-            match ports.tun.read(&mut buffer) {
-                Ok(length) => sessions.encrypt(&buffer[..length], &mut ports),
-                Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-                Err(error) if error.raw_os_error() == Some(Errno::EBADFD as i32) => return Ok(()),
-                Err(error) => return Err(error),
-            }
-        }
+        send_packets(&mut ports, &mut sessions, &mut backlog, &mut buffer)?;
         if timers_updated.elapsed() >= Duration::from_millis(TIMER_INTERVAL_MS.into()) {
             timers_updated = Instant::now();
             sessions.update_timers(&mut ports);
         }
+    }
+}
+
+/// Encrypts one turn of the host's packets. Reading costs far less than that, so all further ones move to the backlog.
+fn send_packets(
+    ports: &mut Ports,
+    sessions: &mut Sessions,
+    backlog: &mut Backlog,
+    buffer: &mut [u8],
+) -> io::Result<()> {
+    for _ in 0..PACKETS_PER_TURN {
+        if let Some(packet) = backlog.pop() {
+            sessions.encrypt(&packet, ports);
+        } else {
+            let Some(packet) = read_packet(&ports.tun, buffer)? else { return Ok(()) };
+            sessions.encrypt(packet, ports);
+        }
+    }
+    for _ in 0..DEVICE_QUEUE_PACKETS {
+        let Some(packet) = read_packet(&ports.tun, buffer)? else { break };
+        backlog.push(packet);
+    }
+    Ok(())
+}
+
+fn read_packet<'a>(mut tun: &File, buffer: &'a mut [u8]) -> io::Result<Option<&'a [u8]>> {
+    match tun.read(buffer) {
+        Ok(length) => Ok(Some(&buffer[..length])),
+        Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(None),
+        Err(error) => Err(error),
     }
 }
 
