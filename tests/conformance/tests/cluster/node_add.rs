@@ -122,7 +122,10 @@ fn behind_nat(lab: &Lab, laptop: &Machine) -> Result<()> {
     laptop.shell(&format!("sed -i 's/{}$/{}/' ~/.ssh/config", six.address(), six.address_ipv6()))?;
     let printed = laptop.shell("skep node add --managers 1 root@six 2>&1")?;
     ensure!(printed.contains("some of it passes through a manager") && printed.contains("5 of 5"), "{printed}");
-    Ok(())
+
+    let printed = laptop.shell("skep node add root@three root@one root@two root@six 2>&1")?;
+    ensure!(printed.contains("one: stays a worker, because it has no IPv6 address for six"), "{printed}");
+    ensure_managers(laptop, "Leader")
 }
 
 fn obstacles(lab: &Lab, laptop: &Machine, servers: &[Machine]) -> Result<()> {

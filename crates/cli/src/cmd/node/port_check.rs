@@ -84,7 +84,7 @@ async fn select_possible_managers<'a>(
     let workers = || members.iter().enumerate().filter(|(_, (_, node))| node.manager_status.is_none());
     let mut addresses = advertised.to_vec();
     for (index, (server, _)) in workers() {
-        if find_cut_off_member(members, advertised, reports, index).is_some()
+        if find_obstacle_to_leading(members, advertised, reports, index).is_some()
             && let Some(translated) = server.translated_address().await
         {
             addresses[index].set_ip(translated);
@@ -94,9 +94,8 @@ async fn select_possible_managers<'a>(
     let mut possible = Vec::new();
     for (index, (server, node)) in workers() {
         let address = addresses[index];
-        if let Some(other) = find_cut_off_member(members, &addresses, reports, index) {
-            let other = &other.description.hostname;
-            println!("{server}: stays a worker, because {}/tcp is not open between it and {other}", address.port());
+        if let Some(obstacle) = find_obstacle_to_leading(members, &addresses, reports, index) {
+            println!("{server}: stays a worker, because {obstacle}");
         } else {
             let translated_address = (address != advertised[index]).then_some(address);
             possible.push(PossibleManager { server, node, translated_address });
@@ -105,22 +104,32 @@ async fn select_possible_managers<'a>(
     Ok(possible)
 }
 
-/// Finds a node that could not work with `members[target]` as its leader. A manager must have an address of its own,
-/// which every other node of its IP family and every manager reaches.
-fn find_cut_off_member<'a>(
-    members: &[(&Server, &'a Node)],
+/// Says why some node could not work with `members[target]` as its leader. A manager must have an address of its own,
+/// which every other node of its IP family and every manager reaches, and some address for workers of the other family.
+fn find_obstacle_to_leading(
+    members: &[(&Server, &Node)],
     addresses: &[SocketAddr],
     reports: &[ProbeReport],
     target: usize,
-) -> Option<&'a Node> {
-    let is_cut_off = |source: &usize| {
-        let is_manager = members[*source].1.manager_status.is_some();
-        let is_same_family = addresses[*source].is_ipv4() == addresses[target].is_ipv4();
-        addresses[*source] == addresses[target]
-            || reports[*source].unreachable.contains(&target) && (is_same_family || is_manager)
-            || is_manager && reports[target].unreachable.contains(source)
-    };
-    (0..members.len()).filter(|source| *source != target).find(is_cut_off).map(|source| members[source].1)
+) -> Option<String> {
+    let address = addresses[target];
+    members.iter().enumerate().filter(|(source, _)| *source != target).find_map(|(source, (_, node))| {
+        let other = &node.description.hostname;
+        let is_manager = node.manager_status.is_some();
+        let uses_ipv4 = addresses[source].is_ipv4();
+        let is_unreachable = reports[source].unreachable.contains(&target);
+        if addresses[source] == address {
+            Some(format!("it shares the address {} with {other}", address.ip()))
+        } else if is_unreachable && (uses_ipv4 == address.is_ipv4() || is_manager)
+            || is_manager && reports[target].unreachable.contains(&source)
+        {
+            Some(format!("{}/tcp is not open between it and {other}", address.port()))
+        } else if is_unreachable && members[target].0.facts.addresses.iter().all(|own| own.is_ipv4() != uses_ipv4) {
+            Some(format!("it has no {} address for {other}", if uses_ipv4 { "IPv4" } else { "IPv6" }))
+        } else {
+            None
+        }
+    })
 }
 
 /// Returns the address that a node advertises, with the port on which it listens as a manager.
