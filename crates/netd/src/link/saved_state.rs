@@ -21,7 +21,16 @@ pub fn load_if_required(directory: &Path) -> Option<Arc<LinkState>> {
 }
 
 fn read(directory: &Path) -> Option<Arc<LinkState>> {
-    codec::decode(&std::fs::read(directory.join(FILE)).ok()?).ok()
+    let path = directory.join(FILE);
+    match std::fs::read(&path).and_then(|bytes| codec::decode(&bytes).map_err(std::io::Error::other)) {
+        Ok(state) => Some(state),
+        Err(error) if error.kind() == ErrorKind::NotFound => None,
+        Err(error) => {
+            let path = path.display();
+            tracing::error!(%error, %path, "cannot read the link's state; encryption needs a leader of 0.5 or newer");
+            None
+        }
+    }
 }
 
 pub(super) fn save(directory: &Path, state: Option<&LinkState>) {

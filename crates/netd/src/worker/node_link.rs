@@ -8,6 +8,7 @@ use crate::link_paths::LinkPaths;
 use skep_model::network_state::peer_health::{LinkFault, PeerHealth, PeerProblem, PeerProblemKind};
 use skep_model::network_state::{ConflictSeverity, HostNetworkConflict};
 use skep_model::node_link::{Encryption, LINK_PORT, LinkPath, LinkState, LinkStatus, PairStatus, is_public_address};
+use std::net::IpAddr;
 
 impl ReconcileWorker {
     pub fn create_link_thread(&self, config: &NetdConfig) -> LinkThread {
@@ -58,10 +59,11 @@ impl ReconcileWorker {
         };
         let mut status = self.link.status();
         status.encryption = if link.is_required { Encryption::Required } else { Encryption::Preferred };
+        let can_be_plain = |address: &IpAddr| !link.is_required && address.is_ipv4() == link.own.tunnel.is_ipv4();
         status.pairs.extend(link.plain_nodes.iter().map(|(address, name)| PairStatus {
             name: name.clone(),
             tunnel: *address,
-            path: if link.is_required { LinkPath::Connecting } else { LinkPath::Plain },
+            path: if can_be_plain(address) { LinkPath::Plain } else { LinkPath::Connecting },
             via: address.to_string(),
             round_trip_us: None,
             mtu: None,
