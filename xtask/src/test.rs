@@ -35,7 +35,7 @@ pub(crate) const SHORT_TESTS: [Check; 3] = [
 const UPGRADE_ORDERS: [&str; 2] = ["leader_first", "leader_last"];
 const BROWSER_SCENARIO: &str = "docker_20_10::console_in_chromium";
 /// Further scenarios that need the released version in their name.
-const BESIDE_RELEASES: [&str; 8] = [
+const BESIDE_RELEASES: [&str; 9] = [
     "docker_20_10::access_keeps_the_keys_and_releases_of_0_4",
     "docker_20_10::access_with_a_client_of_0_4",
     "docker_20_10::dead_node_beside_0_3",
@@ -43,6 +43,7 @@ const BESIDE_RELEASES: [&str; 8] = [
     "docker_20_10::everyday_backups_beside_0_3",
     "docker_20_10::everyday_certificates_from_0_3",
     "docker_20_10::everyday_destination_beside_0_4",
+    "docker_20_10::link_is_switched_on_after_0_4",
     "docker_20_10::upgraded_from_0_3_with_volumes",
 ];
 const TRAEFIK_SCENARIO: &str = "skep::tools_real_traefik";
@@ -72,7 +73,7 @@ scenarios='the_readme dual_stack course_8_networks open_connections twenty_servi
 dead_node_leaves_mesh_and_vip_and_resets_connections link_
 a_storm_leaves_no_difference a_cut_link_and_dead_managers_hurt_nobody_else a_hostile_container_hurts_nobody_else'
 for scenario in ${5:-$scenarios}; do
-  \"$4\" \"docker_20_10::$scenario\" || code=1
+  \"$4\" \"docker_20_10::$scenario\" --skip _0_4 || code=1
 done
 exit $code";
 
