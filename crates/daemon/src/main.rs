@@ -115,7 +115,14 @@ fn run_netd(args: Vec<OsString>) -> Result<()> {
     );
     let balancer: LoadBalancerSetting = text("balancer").parse()?;
     let swarm_directory = std::env::var_os(netd_process::SWARM_DIRECTORY_VARIABLE).unwrap_or_default().into();
-    Ok(skep_netd::main(NetdConfig { socket: path("socket"), state: path("state"), swarm_directory, balancer })?)
+    let parent_has_resolver_sockets = std::env::var_os(netd_process::RESOLVER_SOCKETS_VARIABLE).is_some();
+    Ok(skep_netd::main(NetdConfig {
+        socket: path("socket"),
+        state: path("state"),
+        swarm_directory,
+        balancer,
+        parent_has_resolver_sockets,
+    })?)
 }
 
 fn run_wireguard(args: &[OsString]) -> Result<()> {

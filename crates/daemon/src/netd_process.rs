@@ -7,8 +7,10 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use skep_model::network_state::NetdStatus;
 use skep_netd::LoadBalancerSetting;
 use skep_netd::client::NetdClient;
+use skep_netd::dns::handover::ResolverSockets;
 use skep_recurring::Backoff;
 use std::fs::{File, OpenOptions};
 use std::os::fd::OwnedFd;
@@ -24,6 +26,8 @@ use tokio_util::sync::CancellationToken;
 
 /// Tells netd where the keys of the link between the nodes are.
 pub(crate) const SWARM_DIRECTORY_VARIABLE: &str = "SKEP_SWARM_DIRECTORY";
+/// Tells netd that the daemon holds the DNS sockets of the previous netd.
+pub(crate) const RESOLVER_SOCKETS_VARIABLE: &str = "SKEP_HAS_RESOLVER_SOCKETS";
 /// Time within which the network daemon (netd) must respond after starting. It is long because netd inspects all
 /// containers first.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -136,7 +140,7 @@ impl NetdCommand {
     }
 
     /// Spawns netd in its own process group, so that Ctrl-C in a terminal stops only the daemon.
-    fn spawn(&self) -> Result<Child> {
+    fn spawn(&self, has_resolver_sockets: bool) -> Result<Child> {
         std::fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
@@ -155,6 +159,7 @@ impl NetdCommand {
             .args(["--balancer", self.balancer.as_str()])
             // No option, because the program on disk may have been replaced by a version that would refuse it.
             .env(SWARM_DIRECTORY_VARIABLE, &self.swarm_directory)
+            .envs(has_resolver_sockets.then_some((RESOLVER_SOCKETS_VARIABLE, "1")))
             // An earlier netd that never responded may still hold the lock.
             .stdin(self.try_acquire_lock_file()?.map_or_else(Stdio::null, Stdio::from))
             .process_group(0)
@@ -189,10 +194,7 @@ impl NetdProcess {
     /// netd cannot be started or does not respond in time.
     pub(crate) async fn start(command: NetdCommand) -> Result<Self> {
         let client = NetdClient::new(&command.socket_path());
-        let running = match adopt_running_netd(&client, &command).await {
-            Some(running) => running,
-            None => launch_netd(&client, &command).await?,
-        };
+        let running = adopt_or_launch_netd(&client, &command).await?;
         let started_here = matches!(running, NetdHandle::Child(_));
         let stop = CancellationToken::new();
         let restarted = Arc::new(Notify::new());
@@ -237,9 +239,25 @@ impl NetdProcess {
 /// Takes over the network daemon (netd) that a previous skep daemon left running, provided that it runs the same binary
 /// as this process.
 ///
-/// If the binary differs, netd is stopped and `None` is returned, so that the caller starts a new one. The new netd
-/// reuses the existing kernel state.
-async fn adopt_running_netd(client: &NetdClient, command: &NetdCommand) -> Option<NetdHandle> {
+/// If the binary differs, netd is replaced. The new one reuses the kernel state and the DNS sockets.
+async fn adopt_or_launch_netd(client: &NetdClient, command: &NetdCommand) -> Result<NetdHandle> {
+    let Some((status, pid, pidfd)) = find_running_netd(client, command).await else {
+        return launch_netd(client, command, None).await;
+    };
+    let mut adopted = NetdHandle::Adopted { pidfd, pid: status.pid };
+    if runs_same_binary(status.pid) && command.balancer.is_satisfied_by(&status.balancer) {
+        tracing::info!(pid = status.pid, "adopting the running network daemon");
+        return Ok(adopted);
+    }
+    tracing::info!(pid = status.pid, "replacing a network daemon of another version or with another balancer");
+    let sockets = ResolverSockets::copy_from(pid);
+    if let Err(error) = terminate_netd(&mut adopted).await {
+        tracing::warn!(%error, "cannot stop the old network daemon");
+    }
+    launch_netd(client, command, Some(&sockets)).await
+}
+
+async fn find_running_netd(client: &NetdClient, command: &NetdCommand) -> Option<(NetdStatus, Pid, OwnedFd)> {
     if !command.is_listening().await {
         return None;
     }
@@ -247,16 +265,7 @@ async fn adopt_running_netd(client: &NetdClient, command: &NetdCommand) -> Optio
     let status = status.inspect_err(|error| tracing::debug!(%error, "cannot query the running network daemon")).ok()?;
     let pid = Pid::from_raw(i32::try_from(status.pid).ok()?)?;
     // If the process has exited in the meantime (ESRCH), there is nothing to adopt.
-    let mut adopted = NetdHandle::Adopted { pidfd: pidfd_open(pid, PidfdFlags::empty()).ok()?, pid: status.pid };
-    if runs_same_binary(status.pid) && command.balancer.is_satisfied_by(&status.balancer) {
-        tracing::info!(pid = status.pid, "adopting the running network daemon");
-        return Some(adopted);
-    }
-    tracing::info!(pid = status.pid, "replacing a network daemon of another version or with another balancer");
-    if let Err(error) = terminate_netd(&mut adopted).await {
-        tracing::warn!(%error, "cannot stop the old network daemon");
-    }
-    None
+    Some((status, pid, pidfd_open(pid, PidfdFlags::empty()).ok()?))
 }
 
 /// Returns whether process `pid` runs the same binary as this one. Compares inodes rather than paths, because an
@@ -267,8 +276,8 @@ fn runs_same_binary(pid: u32) -> bool {
     theirs.is_some() && theirs == file(Path::new("/proc/self/exe"))
 }
 
-async fn launch_netd(client: &NetdClient, command: &NetdCommand) -> Result<NetdHandle> {
-    let mut child = command.spawn()?;
+async fn launch_netd(client: &NetdClient, command: &NetdCommand, held: Option<&ResolverSockets>) -> Result<NetdHandle> {
+    let mut child = command.spawn(held.is_some())?;
     let ready = async {
         while client.status().await.is_err() {
             tokio::time::sleep(READY_POLL).await;
@@ -327,7 +336,7 @@ async fn supervise_netd(
                 () = stop.cancelled() => return running,
                 () = tokio::time::sleep(backoff.next_delay()) => {}
             }
-            match launch_netd(&client, &command).await {
+            match launch_netd(&client, &command, None).await {
                 Ok(again) => {
                     running = again;
                     restarted.notify_one();

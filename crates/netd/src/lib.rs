@@ -101,6 +101,8 @@ pub struct NetdConfig {
     /// The directory that outlives a reboot, with the keys and the last state of the link between the nodes.
     pub swarm_directory: PathBuf,
     pub balancer: LoadBalancerSetting,
+    /// Whether the parent process holds the [sockets of a previous netd](dns::handover).
+    pub parent_has_resolver_sockets: bool,
 }
 
 impl NetdConfig {

@@ -8,6 +8,7 @@ use crate::desired_kernel_state::{
 use crate::desired_state::DesiredState;
 use crate::desired_state::state_files::StateFiles;
 use crate::dns::DnsResolvers;
+use crate::dns::handover::ResolverSockets;
 use crate::ipv6_relays::Ipv6Relays;
 use crate::kernel::apply_ops::KernelNetworkHandle;
 use crate::kernel::netns::ContainerNamespace;
@@ -149,13 +150,15 @@ impl ReconcileWorker {
             desired.cluster.link = link::saved_state::load(&config.swarm_directory);
         }
         let desired = Arc::new(RwLock::new(desired));
+        let parent = rustix::process::getppid().filter(|_| config.parent_has_resolver_sockets);
+        let inherited = parent.map(ResolverSockets::copy_from).unwrap_or_default();
         let mut worker = Self {
             files,
             names_directory: config.named_netns_directory(),
             overlay_directory: config.overlay_netns_directory(),
             kernel: KernelNetworkHandle::open(config.overlay_netns_directory())?,
             ports: ReservedPorts::new(runtime.clone()),
-            resolvers: DnsResolvers::new(runtime.clone(), desired.clone()),
+            resolvers: DnsResolvers::new(runtime.clone(), desired.clone(), inherited),
             ipv6_relays: Ipv6Relays::new(runtime.clone()),
             desired,
             balancer,
@@ -188,6 +191,7 @@ impl ReconcileWorker {
         // The previous netd already had DNAT rules for these destinations.
         worker.udp_destinations = worker.compute_desired_kernel_state().udp_destinations;
         worker.reconcile_kernel_state(ReconcileScope::Everything, ReconcileCause::Drift);
+        worker.resolvers.close_inherited_sockets();
         Ok(worker)
     }
 

@@ -2,6 +2,7 @@
 //! that namespace.
 
 pub mod forwarder;
+pub mod handover;
 pub mod lookup;
 pub mod message;
 mod query_dedup;
@@ -13,6 +14,7 @@ use crate::desired_state::DesiredState;
 use crate::kernel::netns::ContainerNamespace;
 use crate::rules::dns_redirect::ADDRESS;
 use crate::socket_helpers;
+use handover::ResolverSockets;
 use skep_model::network::Protocol;
 use skep_model::network_state::NetdCounters;
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,6 +37,7 @@ pub struct DnsResolvers {
     desired: Arc<RwLock<DesiredState>>,
     open: BTreeMap<PathBuf, ResolverTask>,
     counters: Arc<QueryCounters>,
+    inherited: ResolverSockets,
 }
 
 /// Query counts of all resolvers.
@@ -55,8 +58,13 @@ impl Drop for ResolverTask {
 }
 
 impl DnsResolvers {
-    pub fn new(runtime: Handle, desired: Arc<RwLock<DesiredState>>) -> Self {
-        Self { runtime, desired, open: BTreeMap::new(), counters: Arc::default() }
+    pub fn new(runtime: Handle, desired: Arc<RwLock<DesiredState>>, inherited: ResolverSockets) -> Self {
+        Self { runtime, desired, open: BTreeMap::new(), counters: Arc::default(), inherited }
+    }
+
+    /// Closes the previous netd's sockets that no resolver has taken. They would keep their namespaces alive.
+    pub fn close_inherited_sockets(&mut self) {
+        self.inherited = ResolverSockets::default();
     }
 
     /// Returns the query counts so far.
@@ -79,10 +87,12 @@ impl DnsResolvers {
     /// `NotFound` if the namespace is gone, otherwise the system call's error.
     pub fn start_in_namespace(&mut self, container: &ContainerNamespace, preferred: Option<u16>) -> io::Result<u16> {
         let namespace = container.open()?.ok_or(io::ErrorKind::NotFound)?;
+        let inode = namespace.inode()?;
+        let inherited = preferred.and_then(|port| self.inherited.take(inode, port));
         let (udp, tcp) = namespace.run_inside_netns(|| {
             // A socket bound while loopback is down would respond from another address.
             crate::kernel::namespace_handle::bring_loopback_up()?;
-            bind_preferred_or_free_port(preferred)
+            inherited.map_or_else(|| bind_preferred_or_free_port(preferred), Ok)
         })?;
         let port = udp.local_addr()?.port();
         let view = server::ContainerDnsResolver::new(self.desired.clone(), container.clone(), self.counters.clone());

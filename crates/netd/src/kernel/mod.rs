@@ -25,6 +25,7 @@ pub mod policy_routing;
 pub mod read_state;
 pub mod route;
 pub mod rtnetlink_codec;
+pub mod socket_namespace;
 pub mod sysctl;
 pub mod thread_priority;
 pub mod traffic_gate;

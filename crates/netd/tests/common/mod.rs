@@ -438,6 +438,7 @@ pub fn netd_process() {
         state: directory.join("netd.state"),
         swarm_directory: directory.join("swarm"),
         balancer: balancer(),
+        parent_has_resolver_sockets: false,
     };
     skep_netd::main(config).unwrap();
 }

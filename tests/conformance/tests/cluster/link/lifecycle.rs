@@ -15,7 +15,8 @@ pub(super) fn upgrade_and_switch(lab: &Lab) -> Result<()> {
     on_all(lab, |node| restart_with(node, "SKEP_TEST_RELEASED_0_4"))?;
     let frontends = form(lab)?;
     let manager = lab.node(1);
-    let upgrade = |node| restart_with(node, "SKEP_TEST_SKEP").and_then(|()| all_ready(lab, 1));
+    let upgrade =
+        |node| fails_no_lookup(node, || restart_with(node, "SKEP_TEST_SKEP")).and_then(|()| all_ready(lab, 1));
     let mtu_becomes = |mtu| becomes(mtu, || ClientTask::find(lab.node(2), CLIENT)?.run(&["ip", "link"])).map(drop);
     fails_no_request(&frontends, || lab.nodes()[..2].iter().try_for_each(upgrade))?;
     ensure!(shell(manager, "ip link show skep-link").is_err(), "the upgrade has changed the network");
@@ -121,4 +122,15 @@ fn fails_no_request(frontends: &[Frontend], work: impl FnOnce() -> Result<()>) -
     let failures: Vec<_> = traffic.finish()?.into_iter().filter_map(|request| request.error).collect();
     ensure!(failures.is_empty(), "{failures:?}");
     Ok(())
+}
+
+fn fails_no_lookup(node: &Node, work: impl FnOnce() -> Result<()> + Send) -> Result<()> {
+    let client = ClientTask::find(node, CLIENT)?;
+    std::thread::scope(|scope| {
+        let work = scope.spawn(work);
+        while !work.is_finished() {
+            client.resolve(WEB.name)?;
+        }
+        work.join().unwrap()
+    })
 }
