@@ -124,7 +124,7 @@ fn behind_nat(lab: &Lab, laptop: &Machine) -> Result<()> {
     ensure!(printed.contains("some of it passes through a manager") && printed.contains("5 of 5"), "{printed}");
 
     let printed = laptop.shell("skep node add root@three root@one root@two root@six 2>&1")?;
-    ensure!(printed.contains("one: stays a worker, because it has no IPv6 address for six"), "{printed}");
+    ensure!(printed.contains("one: stays a worker, because six cannot reach it over IPv6"), "{printed}");
     ensure_managers(laptop, "Leader")
 }
 

@@ -9,6 +9,7 @@ use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::try_join_all;
 use skep_api_types::node::Node;
 use skep_model::node_link::LINK_PORT;
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::process::Stdio;
 use std::time::Duration;
@@ -91,10 +92,13 @@ async fn select_possible_managers<'a>(
         }
     }
     let reports = if addresses == advertised { reports } else { &probe(members, &addresses, vxlan_port).await? };
+    let mut by_family = find_family_obstacles(members, &addresses, reports, vxlan_port).await?;
     let mut possible = Vec::new();
     for (index, (server, node)) in workers() {
         let address = addresses[index];
-        if let Some(obstacle) = find_obstacle_to_leading(members, &addresses, reports, index) {
+        if let Some(obstacle) =
+            find_obstacle_to_leading(members, &addresses, reports, index).or(by_family.remove(&index))
+        {
             println!("{server}: stays a worker, because {obstacle}");
         } else {
             let translated_address = (address != advertised[index]).then_some(address);
@@ -105,7 +109,7 @@ async fn select_possible_managers<'a>(
 }
 
 /// Says why some node could not work with `members[target]` as its leader. A manager must have an address of its own,
-/// which every other node of its IP family and every manager reaches, and some address for workers of the other family.
+/// which every other node of its IP family and every manager reaches.
 fn find_obstacle_to_leading(
     members: &[(&Server, &Node)],
     addresses: &[SocketAddr],
@@ -116,20 +120,48 @@ fn find_obstacle_to_leading(
     members.iter().enumerate().filter(|(source, _)| *source != target).find_map(|(source, (_, node))| {
         let other = &node.description.hostname;
         let is_manager = node.manager_status.is_some();
-        let uses_ipv4 = addresses[source].is_ipv4();
+        let is_same_family = addresses[source].is_ipv4() == address.is_ipv4();
         let is_unreachable = reports[source].unreachable.contains(&target);
         if addresses[source] == address {
             Some(format!("it shares the address {} with {other}", address.ip()))
-        } else if is_unreachable && (uses_ipv4 == address.is_ipv4() || is_manager)
+        } else if is_unreachable && (is_same_family || is_manager)
             || is_manager && reports[target].unreachable.contains(&source)
         {
             Some(format!("{}/tcp is not open between it and {other}", address.port()))
-        } else if is_unreachable && members[target].0.facts.addresses.iter().all(|own| own.is_ipv4() != uses_ipv4) {
-            Some(format!("it has no {} address for {other}", if uses_ipv4 { "IPv4" } else { "IPv6" }))
         } else {
             None
         }
     })
+}
+
+/// Tries each member's address of its other IP family, for the nodes that need it. Returns why that fails, by index.
+async fn find_family_obstacles(
+    members: &[(&Server, &Node)],
+    addresses: &[SocketAddr],
+    reports: &[ProbeReport],
+    vxlan_port: u16,
+) -> Result<BTreeMap<usize, String>> {
+    let mut obstacles = BTreeMap::new();
+    if addresses.iter().all(SocketAddr::is_ipv4) || addresses.iter().all(SocketAddr::is_ipv6) {
+        return Ok(obstacles);
+    }
+    // The bridges of several servers have the same address.
+    let is_unique =
+        |ip: &&IpAddr| members.iter().filter(|(server, _)| server.facts.addresses.contains(ip)).count() == 1;
+    let mut others = addresses.to_vec();
+    for (address, (server, _)) in others.iter_mut().zip(members) {
+        if let Some(ip) = server.facts.addresses.iter().filter(is_unique).find(|ip| ip.is_ipv4() != address.is_ipv4()) {
+            address.set_ip(*ip);
+        }
+    }
+    for (source, report) in probe(members, &others, vxlan_port).await?.iter().enumerate() {
+        let name = &members[source].1.description.hostname;
+        let family = if addresses[source].is_ipv4() { "IPv4" } else { "IPv6" };
+        for target in report.unreachable.intersection(&reports[source].unreachable) {
+            obstacles.insert(*target, format!("{name} cannot reach it over {family}"));
+        }
+    }
+    Ok(obstacles)
 }
 
 /// Returns the address that a node advertises, with the port on which it listens as a manager.
