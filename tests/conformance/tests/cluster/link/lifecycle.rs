@@ -126,10 +126,13 @@ fn fails_no_request(frontends: &[Frontend], work: impl FnOnce() -> Result<()>) -
 
 fn fails_no_lookup(node: &Node, work: impl FnOnce() -> Result<()> + Send) -> Result<()> {
     let client = ClientTask::find(node, CLIENT)?;
+    // nslookup would repeat a query that is refused.
+    let query = r"\0\1\1\0\0\1\0\0\0\0\0\0\3web\0\0\1\0\1";
+    let lookup = format!("exec 3<>/dev/udp/127.0.0.11/53; printf '{query}' >&3; timeout 30 head -c1 <&3");
     std::thread::scope(|scope| {
         let work = scope.spawn(work);
         while !work.is_finished() {
-            client.resolve(WEB.name)?;
+            client.run(&["bash", "-ec", &lookup])?;
         }
         work.join().unwrap()
     })
