@@ -97,7 +97,7 @@ async fn select_possible_managers<'a>(
     for (index, (server, node)) in workers() {
         let address = addresses[index];
         if let Some(obstacle) =
-            find_obstacle_to_leading(members, &addresses, reports, index).or(by_family.remove(&index))
+            find_obstacle_to_leading(members, &addresses, reports, index).or_else(|| by_family.remove(&index))
         {
             println!("{server}: stays a worker, because {obstacle}");
         } else {
