@@ -18,7 +18,7 @@ const TURMOIL_TWICE_SEEDS: &str = "2";
 /// Memory of the virtual machine: enough for a few hosts with their containers and all files they write.
 const STOCK_KERNEL_MEMORY_MIB: u32 = 6144;
 /// Timeout for the stock kernel tests. Emulation is ten to twenty times slower.
-const STOCK_KERNEL_TIMEOUT: Duration = Duration::from_secs(3600);
+const STOCK_KERNEL_TIMEOUT: Duration = Duration::from_secs(4 * 3600);
 /// The deadlines of the lab are multiplied by this for the emulated Debian 13.
 const EMULATOR_TIMEOUT_FACTOR: &str = "4";
 /// Number of test binaries run in parallel. A single one leaves two CPUs idle for a third of the time.
