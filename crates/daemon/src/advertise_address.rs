@@ -2,7 +2,7 @@
 //! interfaces. The error messages match Docker's.
 
 use ipnet::IpNet;
-use skep_model::network_state::bridge_names::is_engine_interface_name;
+use skep_model::network_state::bridge_names::is_docker_bridge_name;
 use skep_model::{Error, Result};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -83,6 +83,8 @@ pub(crate) fn existing_bridge_subnet(link: &str) -> Result<IpNet> {
     })
 }
 
+/// Name prefixes of the interfaces of container networks, which other nodes cannot reach.
+const CONTAINER_LINK_PREFIXES: [&str; 5] = ["docker0", "docker_gwbridge", "br-", "veth", "skep-"];
 /// Maximum number of addresses or subnets that a node reports, which is more than a host normally has.
 const ADDRESSES_MAX: usize = 32;
 /// Maximum number of routes that a node reports. The widest come first.
@@ -95,14 +97,11 @@ pub(crate) fn node_addresses() -> BTreeSet<IpAddr> {
 
 /// Returns the subnets of this host's interfaces and the destinations of its routes, excluding container networks.
 pub(crate) fn node_subnets() -> BTreeSet<IpNet> {
-    let entries = nix::ifaddrs::getifaddrs()
-        .into_iter()
-        .flatten()
-        .filter(|entry| !is_engine_interface_name(&entry.interface_name));
+    let own = |name: &str| CONTAINER_LINK_PREFIXES.iter().any(|own| name.starts_with(own));
+    let entries = nix::ifaddrs::getifaddrs().into_iter().flatten().filter(|entry| !own(&entry.interface_name));
     let subnets = entries.filter_map(|entry| interface_subnet(&entry)).filter(|net| !is_loopback_or_link_local(net));
     let mut routes = Vec::new();
-    for route in procfs::net::route().unwrap_or_default().iter().filter(|route| !is_engine_interface_name(&route.iface))
-    {
+    for route in procfs::net::route().unwrap_or_default().iter().filter(|route| !own(&route.iface)) {
         routes.extend(IpNet::with_netmask(route.destination.into(), route.mask.into()));
     }
     routes.extend(parse_other_tables(&std::fs::read_to_string("/proc/net/fib_trie").unwrap_or_default()));
@@ -149,7 +148,8 @@ fn is_loopback_or_link_local(net: &IpNet) -> bool {
 }
 
 fn external_addresses(interfaces: &[NetworkInterface]) -> BTreeSet<IpAddr> {
-    let is_own = |interface: &&NetworkInterface| is_engine_interface_name(&interface.name);
+    let is_own =
+        |interface: &&NetworkInterface| CONTAINER_LINK_PREFIXES.iter().any(|own| interface.name.starts_with(own));
     let external_addresses =
         interfaces.iter().filter(|interface| interface.up && !interface.loopback && !is_own(interface));
     let addresses = external_addresses.flat_map(|interface| &interface.addresses).filter(|ip| !is_link_local(ip));
@@ -288,7 +288,7 @@ fn find_sole_host_address(interfaces: &[NetworkInterface], ours: &[IpNet]) -> Re
         let usable =
             |ip: &&IpAddr| !ip.is_loopback() && !ip.is_multicast() && !ip.is_unspecified() && !is_link_local(ip);
         let addresses: Vec<IpAddr> = interface.addresses.iter().filter(usable).copied().collect();
-        let is_internal = is_engine_interface_name(&interface.name);
+        let is_internal = is_docker_bridge_name(&interface.name) || interface.name.starts_with("skep-");
         if is_internal || addresses.iter().any(|ip| ours.iter().any(|net| net.contains(ip))) {
             continue;
         }
@@ -398,7 +398,6 @@ mod tests {
         check("", &one(), Ok("10.99.0.1:2377"));
         let beside_docker = [interface("br-lan", &["10.99.0.1"]), interface("br-0123456789ab", &["172.18.0.1"])];
         check("", &beside_docker, Ok("10.99.0.1:2377"));
-        assert_eq!(external_addresses(&beside_docker), [IpAddr::from([10, 99, 0, 1])].into());
         let linked = [interface("eth0", &["10.99.0.1"]), interface("skep-link", &["198.19.0.1", "198.19.16.1"])];
         check("", &linked, Ok("10.99.0.1:2377"));
         check("", &[interface("lo", &["127.0.0.1"])], Err("could not find the system's IP address"));

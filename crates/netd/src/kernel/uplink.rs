@@ -1,7 +1,7 @@
 //! Finds the host's addresses at which clients and other nodes arrive.
 
 use crate::socket_helpers::source_address_for;
-use skep_model::network_state::bridge_names::is_engine_interface_name;
+use skep_model::network_state::bridge_names::is_docker_bridge_name;
 use std::net::IpAddr;
 
 #[derive(Debug, Clone)]
@@ -38,7 +38,7 @@ fn external_addresses() -> Vec<LinkAddress> {
     let mut all = Vec::new();
     for entry in nix::ifaddrs::getifaddrs().into_iter().flatten() {
         let link = entry.interface_name;
-        let is_internal = link == "lo" || is_engine_interface_name(&link);
+        let is_internal = link == "lo" || link.starts_with("skep-") || is_docker_bridge_name(&link);
         let Some(socket) = entry.address.filter(|_| !is_internal) else { continue };
         let address = match (socket.as_sockaddr_in(), socket.as_sockaddr_in6()) {
             (Some(v4), _) => IpAddr::V4(v4.ip()),
