@@ -32,8 +32,17 @@ impl Traffic {
     /// Starts the clients. Each request uses a new connection, and its times are counted from `epoch`.
     #[must_use]
     pub fn start(frontends: &[Frontend], epoch: Instant, timeout: Duration) -> Self {
+        Self::start_slower(frontends, epoch, timeout, 1)
+    }
+
+    /// Like [`Self::start`], with `factor` times the interval between requests. The usual rate takes all the CPU of
+    /// an emulator that runs several nodes.
+    #[must_use]
+    pub fn start_slower(frontends: &[Frontend], epoch: Instant, timeout: Duration, factor: u32) -> Self {
+        let interval = INTERVAL * factor;
         let shared = Arc::<Shared>::default();
-        let threads = frontends.iter().map(|frontend| spawn_client(frontend, Arc::clone(&shared), epoch, timeout));
+        let threads =
+            frontends.iter().map(|frontend| spawn_client(frontend, Arc::clone(&shared), epoch, timeout, interval));
         Self { threads: threads.collect(), shared }
     }
 
@@ -68,7 +77,13 @@ impl Shared {
     }
 }
 
-fn spawn_client(frontend: &Frontend, shared: Arc<Shared>, epoch: Instant, timeout: Duration) -> JoinHandle<Result<()>> {
+fn spawn_client(
+    frontend: &Frontend,
+    shared: Arc<Shared>,
+    epoch: Instant,
+    timeout: Duration,
+    interval: Duration,
+) -> JoinHandle<Result<()>> {
     let Frontend { node, access, .. } = *frontend;
     frontend.client_thread(move |target| {
         let request = || {
@@ -82,7 +97,7 @@ fn spawn_client(frontend: &Frontend, shared: Arc<Shared>, epoch: Instant, timeou
             while !shared.stop.load(Ordering::Relaxed) {
                 // A new thread inherits the network namespace. The timeout limits the number of threads.
                 scope.spawn(request);
-                std::thread::sleep(INTERVAL);
+                std::thread::sleep(interval);
             }
         });
         Ok(())

@@ -116,7 +116,8 @@ pub(super) fn autolock(lab: &Lab) -> Result<()> {
 /// Also checks that open connections to the third machine outlive `work`.
 fn fails_no_request(frontends: &[Frontend], work: impl FnOnce() -> Result<()>) -> Result<()> {
     let mut connections = wait::until("connections", || OpenConnections::to_host(frontends, "h3"))?;
-    let traffic = Traffic::start(frontends, Instant::now(), Duration::from_secs(10) * wait::timeout_factor());
+    let factor = wait::timeout_factor();
+    let traffic = Traffic::start_slower(frontends, Instant::now(), Duration::from_secs(10) * factor, factor);
     work()?;
     connections.ensure_answered()?;
     let failures: Vec<_> = traffic.finish()?.into_iter().filter_map(|request| request.error).collect();
