@@ -51,6 +51,7 @@ fn problems_with_peer(peer: &ProbedPeer, now: Ticks) -> Vec<PeerProblem> {
     let works = |path: &ProbedPath| {
         path.state.expects_responses && path.state.reachability == Reachability::Reachable && problem_of(path).is_none()
     };
+    let uses_esp = |path: &ProbedPath| path.target.network.encrypted && !path.target.is_linked;
     let mut problems: BTreeMap<PeerProblemKind, PeerProblem> = BTreeMap::new();
     // A node that the managers have marked as down needs no second report.
     for path in peer.paths.iter().filter(|path| path.target.must_respond || path.has_backends()) {
@@ -61,14 +62,19 @@ fn problems_with_peer(peer: &ProbedPeer, now: Ticks) -> Vec<PeerProblem> {
             kind,
             networks: Vec::new(),
             only_encrypted: true,
-            other_networks_work: peer.paths.iter().any(works),
+            other_networks_work: false,
             port: network.vxlan_port,
             mtu: network.mtu,
             peer_mtu: path.state.peer_mtu,
             link_fault: None,
         });
         problem.networks.push(network.name.clone());
-        problem.only_encrypted &= network.encrypted && !path.target.is_linked;
+        problem.only_encrypted &= uses_esp(path);
+    }
+    for problem in problems.values_mut() {
+        // ESP passes a firewall that blocks UDP, so it says nothing about the networks that do not use it.
+        let mut comparable = peer.paths.iter().filter(|path| problem.only_encrypted || !uses_esp(path));
+        problem.other_networks_work = comparable.any(works);
     }
     problems.into_values().collect()
 }

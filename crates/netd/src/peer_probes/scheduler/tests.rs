@@ -189,6 +189,16 @@ fn one_broken_network_leaves_the_others_in_use() {
 }
 
 #[test]
+fn a_network_that_works_through_esp_does_not_hide_a_closed_udp_port() {
+    let mut simulation = Simulation::new(1, true);
+    for path in simulation.scheduler.peers.values_mut().flat_map(|peer| &mut peer.paths) {
+        Arc::make_mut(&mut path.target.network).encrypted = path.id.network.as_str() == "front";
+    }
+    simulation.run(100, |path, _| path.network.as_str() == "front");
+    assert!(!simulation.scheduler.peer_health().problems[0].other_networks_work);
+}
+
+#[test]
 fn losing_only_full_size_probes_is_reported_and_removes_nothing() {
     let mut simulation = Simulation::new(1, true);
     let results = simulation.run(50, |_, frame| !matches!(frame, OutgoingFrame::Probe { packet_bytes: MTU, .. }));
