@@ -60,9 +60,10 @@ async fn require_responses(client: &Client, nodes: &[Node]) -> CommandResult {
     let all: NetworkVerifyResponse = client.get_decoded("/skep/networks/verify?all=1").await?;
     for node in nodes.iter().filter(|node| node.status.state == "ready") {
         let name = &node.description.hostname;
-        if !all.nodes.iter().flatten().any(|report| report.hostname == *name && report.error.is_none()) {
+        let report = all.nodes.iter().flatten().find(|report| report.hostname == *name);
+        if let Some(reason) = report.map_or(Some("it has sent no report"), |report| report.error.as_deref()) {
             return Err(anyhow!(
-                "node {name} does not respond, and the change could cut its tasks off: run 'skep doctor' there"
+                "node {name} does not respond, and the change could cut its tasks off ({reason}): run 'skep doctor' there"
             )
             .into());
         }
