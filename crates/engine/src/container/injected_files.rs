@@ -33,7 +33,7 @@ pub(super) fn write_injected_files(
     let dir = run_dir.join(DIRECTORY);
     std::fs::create_dir_all(&dir)?;
     std::fs::set_permissions(&dir, Permissions::from_mode(0o700))?;
-    mount_unswappable_fs(&dir, files.iter().any(|file| file.archive_kind.is_some()))?;
+    mount_unswappable_fs(&dir, files.iter().any(|file| file.archive_kind.is_some() || file.mode & 0o111 != 0))?;
     if !secret_env.is_empty() {
         shim_client::write_json_atomically(&run_dir.join(SECRET_ENV), secret_env)?;
     }
