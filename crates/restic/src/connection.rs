@@ -8,6 +8,7 @@ use rustic_core::repofile::KeyFile;
 use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
 use sha2::{Digest, Sha256};
 use skep_model::Timestamp;
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -25,6 +26,8 @@ pub struct Connection {
     failure: Arc<OnceLock<RepositoryError>>,
     own_lock: Mutex<Option<OwnLockFile>>,
     tolerates_damaged_snapshots: AtomicBool,
+    /// The snapshots and index files that the operation has listed or written, and not removed.
+    known_files: Mutex<BTreeSet<String>>,
 }
 
 /// The lock file that the operation has written last.
@@ -47,7 +50,13 @@ impl Connection {
     #[must_use]
     pub fn new(storage: Box<dyn Storage>, canceller: &Canceller) -> Self {
         let failure = Arc::clone(&canceller.0);
-        Self { storage, failure, own_lock: Mutex::default(), tolerates_damaged_snapshots: AtomicBool::new(false) }
+        Self {
+            storage,
+            failure,
+            own_lock: Mutex::default(),
+            tolerates_damaged_snapshots: AtomicBool::new(false),
+            known_files: Mutex::default(),
+        }
     }
 
     /// While this is set, a damaged snapshot file fails only its own read. That is safe only for a listing: a prune
@@ -122,6 +131,25 @@ impl Connection {
         }
     }
 
+    /// Fails if `listed` lacks a `known` file that still exists. A prune would take its data for unused.
+    fn require_complete_listing(&self, kind: FileType, listed: &[(Id, u32)], known: &BTreeSet<String>) -> Result<()> {
+        let listed: BTreeSet<String> = listed.iter().map(|(id, _)| file_path(kind, id)).collect();
+        for path in known.difference(&listed).filter(|path| path.starts_with(kind.dirname())) {
+            if unless_missing(self.storage.read(path, 0..1))?.is_some() {
+                return Err(RepositoryError::Failed(format!(
+                    "its storage has {path}, but does not list it: try again"
+                )));
+            }
+            self.known_files().remove(path);
+        }
+        self.known_files().extend(listed);
+        Ok(())
+    }
+
+    fn known_files(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.known_files.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn read_config(&self) -> Result<Option<Bytes>> {
         Ok(unless_missing(self.storage.read(FileType::Config.dirname(), 0..FILE_BYTES_MAX))?)
     }
@@ -148,9 +176,15 @@ impl ReadBackend for Connection {
             if kind == FileType::Config {
                 return Ok(self.read_config()?.iter().map(|file| (Id::default(), size(file.len() as u64))).collect());
             }
+            let known = self.known_files().clone();
             // Other names belong to temporary files.
             let files = self.storage.list(kind.dirname())?.into_iter();
-            Ok(files.filter_map(|file| Some((file.name.parse().ok()?, size(file.size_bytes)))).collect())
+            let files: Vec<(Id, u32)> =
+                files.filter_map(|file| Some((file.name.parse().ok()?, size(file.size_bytes)))).collect();
+            if decides_pruning(kind) {
+                self.require_complete_listing(kind, &files, &known)?;
+            }
+            Ok(files)
         })
     }
 
@@ -186,16 +220,25 @@ impl WriteBackend for Connection {
         self.serve(|| {
             self.ensure_may_change(kind)?;
             let content = content.into_vec().concat();
-            Ok(self.storage.write(&file_path(kind, id), content.into())?)
+            let path = file_path(kind, id);
+            self.storage.write(&path, content.into())?;
+            self.known_files().extend(decides_pruning(kind).then_some(path));
+            Ok(())
         })
     }
 
     fn remove(&self, kind: FileType, id: &Id, _: bool) -> RusticResult<()> {
         self.serve(|| {
             self.ensure_may_change(kind)?;
-            Ok(self.storage.remove(&file_path(kind, id))?)
+            let path = file_path(kind, id);
+            self.known_files().remove(&path);
+            Ok(self.storage.remove(&path)?)
         })
     }
+}
+
+fn decides_pruning(kind: FileType) -> bool {
+    matches!(kind, FileType::Snapshot | FileType::Index)
 }
 
 pub(crate) fn file_path(kind: FileType, id: &Id) -> String {

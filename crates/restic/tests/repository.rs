@@ -13,7 +13,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicIsize, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -64,6 +64,28 @@ impl Storage for Refusing {
 
     fn write(&self, path: &str, content: Bytes) -> io::Result<()> {
         if path.starts_with(self.1) { Err(io::ErrorKind::StorageFull.into()) } else { self.0.write(path, content) }
+    }
+
+    fn remove(&self, path: &str) -> io::Result<()> {
+        self.0.remove(path)
+    }
+}
+
+/// A directory that counts down with each listing of snapshots or of the index, and returns an empty one at 1.
+struct Forgetful(DirectoryStorage, Arc<AtomicIsize>);
+
+impl Storage for Forgetful {
+    fn list(&self, directory: &str) -> io::Result<Vec<StoredFile>> {
+        let is_wrong = ["snapshots", "index"].contains(&directory) && self.1.fetch_sub(1, Ordering::SeqCst) == 1;
+        if is_wrong { Ok(Vec::new()) } else { self.0.list(directory) }
+    }
+
+    fn read(&self, path: &str, range: Range<u64>) -> io::Result<Bytes> {
+        self.0.read(path, range)
+    }
+
+    fn write(&self, path: &str, content: Bytes) -> io::Result<()> {
+        self.0.write(path, content)
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
@@ -437,4 +459,30 @@ fn large_files_that_share_a_pack_are_restored_with_one_request() {
     fixture.reads.store(0, Ordering::SeqCst);
     reader.export_large_files(large, &mut |_, _, _| Ok(())).unwrap();
     assert_eq!(fixture.reads.load(Ordering::SeqCst), 1);
+}
+
+#[test]
+fn no_wrong_listing_costs_the_data_of_a_backup() {
+    let fixture = Fixture::new();
+    let (repository, _running) = fixture.open();
+    fixture.back_up(&repository);
+    fixture.shell("echo 2 >wal/log");
+    let newest = fixture.back_up(&repository);
+    fixture.shell("cp -a repository intact");
+    let policy = RetentionPolicy::default();
+    for wrong_listing in 1.. {
+        fixture.shell("rm -r repository; cp -a intact repository");
+        let countdown = Arc::new(AtomicIsize::new(wrong_listing));
+        let storage = Box::new(Forgetful(DirectoryStorage::new(fixture.path("repository")), Arc::clone(&countdown)));
+        let canceller = Canceller::default();
+        let misled = Repository::open(Connection::new(storage, &canceller), PASSWORD).unwrap();
+        let pruned = misled.remove_unindexed_packs().and_then(|()| misled.remove_expired(&policy, &newest));
+        let (repository, _running) = fixture.open();
+        assert!(repository.list().unwrap().backups.contains(&newest), "listing {wrong_listing}");
+        assert_eq!(repository.check(), Ok(()), "listing {wrong_listing}: {pruned:?}");
+        if countdown.load(Ordering::SeqCst) > 0 {
+            assert_eq!((pruned, repository.list().unwrap().backups.len()), (Ok(()), 1));
+            break;
+        }
+    }
 }

@@ -7,7 +7,7 @@ use crate::error::Result;
 use crate::lock::LockKind;
 use crate::retention::RetentionPolicy;
 use rustic_core::repofile::IndexFile;
-use rustic_core::{FileType, LimitOption, PruneOptions, ReadBackend};
+use rustic_core::{FileType, Id, LimitOption, PruneOptions, ReadBackend};
 use std::collections::BTreeSet;
 
 impl Repository {
@@ -59,6 +59,24 @@ impl Repository {
         let mut packs: BTreeSet<_> =
             self.connection.outcome(self.connection.list(FileType::Pack))?.into_iter().collect();
         self.lock_files.ensure_no_conflict(LockKind::Exclusive, None)?;
+        self.drop_indexed(&mut packs)?;
+        if packs.is_empty() {
+            return Ok(());
+        }
+        // If an index file is lost, these packs hold the data of backups. The plan then fails.
+        self.run(|| self.library.prune_plan(&PruneOptions::default()).map(drop))?;
+        // The plan may have seen index files that the first listing has lacked.
+        self.drop_indexed(&mut packs)?;
+        // A prune that has begun meanwhile replaces the index files, so some may have been missed.
+        self.lock_files.ensure_no_conflict(LockKind::Exclusive, None)?;
+        tracing::info!(count = packs.len(), "removing packs of failed backups: no backup needs their data");
+        for pack in packs {
+            self.connection.storage.remove(&file_path(FileType::Pack, &pack))?;
+        }
+        Ok(())
+    }
+
+    fn drop_indexed(&self, packs: &mut BTreeSet<Id>) -> Result<()> {
         self.run(|| {
             for file in self.library.stream_files::<IndexFile>()? {
                 let index = file?.1;
@@ -67,19 +85,7 @@ impl Repository {
                 }
             }
             Ok(())
-        })?;
-        if packs.is_empty() {
-            return Ok(());
-        }
-        // If an index file is lost, these packs hold the data of backups. The plan then fails.
-        self.run(|| self.library.prune_plan(&PruneOptions::default()).map(drop))?;
-        // A prune that has begun meanwhile replaces the index files, so some may have been missed.
-        self.lock_files.ensure_no_conflict(LockKind::Exclusive, None)?;
-        tracing::info!(count = packs.len(), "removing packs of failed backups: no backup needs their data");
-        for pack in packs {
-            self.connection.storage.remove(&file_path(FileType::Pack, &pack))?;
-        }
-        Ok(())
+        })
     }
 
     fn forget(&self, expired: &[&Backup], policy: &RetentionPolicy) -> Result<()> {
