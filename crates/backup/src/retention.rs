@@ -67,6 +67,20 @@ impl NodeBackupRequest {
 }
 
 impl VolumeBackupSeries {
+    /// Counts the files that a failed backup has left without those of the replica's other volumes. They are kept beyond
+    /// the limit, or they would push out the complete backups. `file_names` has the files of `all` its series.
+    #[must_use]
+    pub fn count_incomplete(&self, all: &[Self], file_names: &[String]) -> usize {
+        let times = |series: &Self| -> BTreeSet<&str> {
+            file_names.iter().filter_map(|name| series.timestamp_in_file_name(name)).collect()
+        };
+        let others: Vec<BTreeSet<&str>> = all.iter().map(times).collect();
+        // A volume that was added later is missing from no earlier backup.
+        let lacks =
+            |other: &BTreeSet<&str>, time: &str| other.first().is_some_and(|it| *it < time) && !other.contains(time);
+        times(self).into_iter().filter(|time| others.iter().any(|other| lacks(other, time))).count()
+    }
+
     /// Selects the files to remove so that `keep` backups remain, including the one just written at time `at`.
     pub fn expired_files<'a>(
         &self,
@@ -105,6 +119,14 @@ mod tests {
         assert_eq!(expired_days(day(2), 6, 2), [3, 4]);
         assert_eq!(expired_days(day(3), 6, 2), [4], "a backup of the same second may be the earlier volume's");
         assert!(expired_days(day(3), 6, 3).is_empty());
+    }
+
+    #[test]
+    fn the_halves_of_failed_backups_are_counted_and_the_time_before_a_new_volume_is_not() {
+        let all = ["db.1.data", "db.1.wal"].map(|name| VolumeBackupSeries { name: name.into(), ..Default::default() });
+        let mut names = Vec::from_iter((1..=5).map(|number| all[0].file_name(day(number))));
+        names.extend([2, 3].map(|number| all[1].file_name(day(number))));
+        assert_eq!(all.each_ref().map(|series| series.count_incomplete(&all, &names)), [2, 0]);
     }
 
     #[test]

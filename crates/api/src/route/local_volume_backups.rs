@@ -223,6 +223,7 @@ fn remove_partial_files(backup: &NodeBackupRequest) -> io::Result<()> {
 fn rotate_backups(engine: &Engine, backup: &NodeBackupRequest, keep: usize) -> io::Result<()> {
     let names = list_file_names(&backup.directory)?;
     for series in backup.series_since_restore(engine) {
+        let keep = keep.saturating_add(series.count_incomplete(&backup.series, &names));
         for name in series.expired_files(names.iter().map(String::as_str), backup.at, keep) {
             let path = backup.directory.join(name);
             tracing::info!(path = %path.display(), backup.keep, "removing a backup: its series has enough newer ones");

@@ -59,6 +59,16 @@ impl S3Bucket {
         }
     }
 
+    /// Lists the names of the backups of `all` these series.
+    pub(crate) async fn list_file_names(&self, all: &[VolumeBackupSeries]) -> Result<Vec<String>> {
+        let mut names = Vec::new();
+        for series in all {
+            let objects = self.list_backups(series).await.map_err(|failure| self.convert_s3_error(&failure))?;
+            names.extend(objects.iter().map(|path| object_key_to_file_name(path.as_ref()).to_owned()));
+        }
+        Ok(names)
+    }
+
     /// Removes all but the newest `keep` backups of one volume. `at` is the time of the backup that was just written.
     pub(crate) async fn remove_old_backups(
         &self,

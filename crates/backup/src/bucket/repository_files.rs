@@ -20,7 +20,7 @@ const PAGES_MAX: usize = 1000;
 impl BucketFiles for S3Bucket {
     async fn list(&self, directory: &str) -> io::Result<Vec<StoredFile>> {
         let prefix = format!("{}{directory}/", self.location.directory);
-        let mut files = Vec::new();
+        let mut files = Vec::<StoredFile>::new();
         let mut page_token = None;
         for _ in 0..PAGES_MAX {
             let options = PaginatedListOptions { page_token, ..PaginatedListOptions::default() };
@@ -31,6 +31,9 @@ impl BucketFiles for S3Bucket {
             }));
             page_token = page.page_token.filter(|token| !token.is_empty());
             if page_token.is_none() {
+                // Pages may overlap, and a backup that is listed twice would push out another.
+                files.sort_by(|one, other| one.name.cmp(&other.name));
+                files.dedup_by(|one, other| one.name == other.name);
                 return Ok(files);
             }
         }

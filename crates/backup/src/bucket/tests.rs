@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::VolumeBackupSeries;
+use crate::repository::BucketFiles;
 use axum::response::{IntoResponse, Response};
 use http::request::Parts;
 use http::{StatusCode, header};
@@ -239,4 +240,52 @@ async fn an_upload_whose_last_response_was_lost_counts_if_its_object_is_there() 
     let bucket = mock.open("bucket").await.unwrap();
     bucket.complete_uploads(vec![upload(&bucket, "a", 3).await.unwrap()]).await.unwrap();
     bucket.complete_uploads(vec![upload(&bucket, "a", 4).await.unwrap()]).await.unwrap_err();
+}
+
+#[tokio::test]
+async fn a_range_that_breaks_off_is_continued() {
+    const CONTENT: &str = "0123456789";
+    let mock = Mock::start(|request| {
+        let start: usize = request.header("range").strip_prefix("bytes=")?.split('-').next()?.parse().ok()?;
+        let part = futures_util::stream::iter([Ok(&CONTENT[start..CONTENT.len().min(start + 4)])]);
+        // The server sends what it has while the body is pending.
+        let cut = futures_util::stream::once(async {
+            tokio::task::yield_now().await;
+            Err(std::io::Error::other("cut"))
+        });
+        let headers = [
+            (header::ETAG, "tag".to_owned()),
+            (header::CONTENT_RANGE, format!("bytes {start}-9/10")),
+            (header::CONTENT_LENGTH, (CONTENT.len() - start).to_string()),
+        ];
+        let body = axum::body::Body::from_stream(futures_util::StreamExt::chain(part, cut));
+        Some((StatusCode::PARTIAL_CONTENT, headers, body).into_response())
+    })
+    .await;
+    let bucket = mock.open("bucket").await.unwrap();
+    assert_eq!(bucket.read("pack", 0..10).await.unwrap(), CONTENT);
+}
+
+#[tokio::test]
+async fn a_maintenance_page_is_no_empty_listing_and_no_removal() {
+    let mut is_page = false;
+    let mock = Mock::start(move |request| {
+        is_page = !is_page && request.head.uri.to_string().contains("snapshots");
+        is_page.then(|| "<HTML><body>maintenance</body></HTML>".into_response())
+    })
+    .await;
+    let bucket = mock.open("bucket").await.unwrap();
+    bucket.list("snapshots").await.unwrap();
+    bucket.remove("snapshots/a").await.unwrap();
+    assert_eq!(["GET", "DELETE"].map(|method| mock.requests(method, "snapshots").len()), [2, 2]);
+}
+
+#[tokio::test]
+async fn a_file_that_is_listed_twice_counts_once() {
+    let entry =
+        "<Contents><Key>snapshots/a</Key><Size>1</Size><LastModified>2020-01-01T00:00:00Z</LastModified></Contents>";
+    let listing = format!("<ListBucketResult>{entry}{entry}</ListBucketResult>");
+    let mock =
+        Mock::start(move |request| request.is("GET", "snapshots").then(|| listing.clone().into_response())).await;
+    assert_eq!(mock.open("bucket").await.unwrap().list("snapshots").await.unwrap().len(), 1);
 }

@@ -7,13 +7,14 @@ use async_trait::async_trait;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use http::{HeaderValue, Method, Request, Response, StatusCode};
-use http_body_util::{BodyExt, Limited};
+use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use http_body_util::{BodyExt, Full, Limited};
 use md5::{Digest, Md5};
 use object_store::ClientOptions;
 use object_store::aws::{AwsAuthorizer, AwsCredential};
 use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpService,
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpResponseBody,
+    HttpService,
 };
 use serde::Deserialize;
 use skep_jobs::{build_http_client, failure_reason, retry_after};
@@ -159,8 +160,16 @@ impl S3Transport {
         let response = sent.map_err(|error| S3Error::from_message(failure_reason(&error.without_url())))?;
         let expected_bytes = response.content_length().unwrap_or(0);
         let (head, body) = Response::<reqwest::Body>::from(response).into_parts();
-        let body = read_body(body, expected_bytes, response_timeout(request)).await?;
-        let response = Response::from_parts(head, body);
+        let mut content = Vec::with_capacity(expected_bytes.min(RESPONSE_BYTES_MAX as u64) as usize);
+        let read = read_body(body, &mut content, response_timeout(request)).await;
+        let mut response = Response::from_parts(head, Bytes::from(content));
+        if let Err(failure) = read {
+            // The library asks for the rest of a range, if the `ETag` lets it tell that the object is the same.
+            if response.status() != StatusCode::PARTIAL_CONTENT || !response.headers().contains_key(header::ETAG) {
+                return Err(failure);
+            }
+            response.extensions_mut().insert(failure);
+        }
         if response.headers().get("x-amz-version-id").is_some_and(|version| version != "null") {
             self.0.has_seen_version.store(true, Ordering::Relaxed);
         }
@@ -249,14 +258,33 @@ fn transfer_time_max(bytes: usize) -> Duration {
 }
 
 /// A pack takes minutes on a slow line, so the timeout applies to each part of the body.
-async fn read_body(body: reqwest::Body, expected_bytes: u64, idle_timeout: Duration) -> Result<Bytes, S3Error> {
+async fn read_body(body: reqwest::Body, content: &mut Vec<u8>, idle_timeout: Duration) -> Result<(), S3Error> {
     let mut body = Limited::new(body, RESPONSE_BYTES_MAX);
-    let mut content = Vec::with_capacity(expected_bytes.min(RESPONSE_BYTES_MAX as u64) as usize);
     while let Some(frame) = timeout(idle_timeout, body.frame()).await.map_err(|_| timeout_error())? {
         let frame = frame.map_err(|error| S3Error::from_message(failure_reason(&*error)))?;
         content.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
     }
-    Ok(content.into())
+    Ok(())
+}
+
+/// The library would take a front's maintenance page with the status 200 for an empty listing, or for a removal.
+fn refuse_web_page(request: &Request<Bytes>, response: Response<Bytes>) -> Result<Response<Bytes>, S3Error> {
+    let text = || String::from_utf8_lossy(response.body());
+    let is_page = match *request.method() {
+        Method::GET => {
+            request.uri().query().is_some_and(|query| query.contains("list-type=2"))
+                && !text().contains("ListBucketResult")
+        }
+        _ => text().to_ascii_lowercase().contains("<html"),
+    };
+    if is_page { Err(S3Error::from_message("the server does not respond as an S3 store does")) } else { Ok(response) }
+}
+
+/// A range that has broken off has its failure as an extension, and ends with that.
+fn to_library_response(mut response: Response<Bytes>) -> HttpResponse {
+    let Some(failure) = response.extensions_mut().remove::<S3Error>() else { return response.map(Into::into) };
+    let end = std::future::ready(Some(Err(HttpError::new(HttpErrorKind::Interrupted, failure))));
+    response.map(|start| HttpResponseBody::new(Full::new(start).map_err(|never| match never {}).with_trailers(end)))
 }
 
 fn timeout_error() -> S3Error {
@@ -280,8 +308,8 @@ impl HttpService for S3Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let (head, body) = request.into_parts();
         let request = Request::from_parts(head, body.collect().await?.to_bytes());
-        match self.send(&request).await {
-            Ok(response) => Ok(response.map(Into::into)),
+        match self.send(&request).await.and_then(|response| refuse_web_page(&request, response)) {
+            Ok(response) => Ok(to_library_response(response)),
             // The library retries `Request` errors and never retries `Unknown` errors.
             Err(failure) if failure.is_transient() => Err(HttpError::new(HttpErrorKind::Request, failure)),
             Err(failure) => Err(HttpError::new(HttpErrorKind::Unknown, failure)),

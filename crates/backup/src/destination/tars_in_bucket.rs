@@ -78,7 +78,10 @@ async fn rotate_backups_in_bucket(
     keep: usize,
 ) -> Result<()> {
     let mut outcome = Ok(());
-    for series in &fetch_backup_series(control, node, backup).await? {
+    let all = fetch_backup_series(control, node, backup).await?;
+    let names = if all.len() > 1 { bucket.list_file_names(&all).await? } else { Vec::new() };
+    for series in &all {
+        let keep = keep.saturating_add(series.count_incomplete(&all, &names));
         outcome = bucket.remove_old_backups(series, backup.at, keep).await.and(outcome);
     }
     outcome
