@@ -222,7 +222,13 @@ impl RegistryClient {
     pub async fn put_manifest(&self, tag: &str, media_type: &str, body: &[u8]) -> RegistryResult<()> {
         let url = self.repository_url(&format!("manifests/{tag}"));
         let put = || self.http.put(&url).header(CONTENT_TYPE, media_type).body(body.to_vec());
-        self.send_authenticated(&url, put).await.map(drop)
+        let response = self.send_authenticated(&url, put).await?;
+        // A front's login or maintenance page has the status 200 too.
+        if response.status() != reqwest::StatusCode::CREATED && !response.headers().contains_key(CONTENT_DIGEST) {
+            let why = format!("{url} responds with {}, and confirms no manifest: is it a registry?", response.status());
+            return Err(RegistryError::Other(skep_model::Error::invalid(why)));
+        }
+        Ok(())
     }
 
     pub(crate) fn repository_url(&self, rest: &str) -> String {

@@ -371,8 +371,9 @@ pub(crate) async fn inspect_distribution(
         return Ok(crate::version::page_not_found_response().await);
     }
     let reference = with_default_tag(name)?;
-    let found = backend.engine.images().fetch_remote_descriptor(&reference, parse_registry_auth_header(&headers)).await;
-    super::failed_lookups::record(&reference, found.as_ref().err());
+    let login = parse_registry_auth_header(&headers);
+    let found = backend.engine.images().fetch_remote_descriptor(&reference, login.clone()).await;
+    super::failed_lookups::record(&reference, login.as_ref(), found.as_ref().err());
     ok_json(&distribution_inspect_json(&found?))
 }
 

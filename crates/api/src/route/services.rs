@@ -237,11 +237,14 @@ pub(crate) async fn update(
     {
         control.catch_up_for_read().await;
     }
-    spec.task.container.pull_auth = match pull_auth_from_headers(&headers) {
+    let before = control.service(&name).ok();
+    let is_login_refused = parse_registry_auth_header(&headers)
+        .zip(before.as_ref())
+        .is_some_and(|(login, present)| super::failed_lookups::is_login_refused(&login, &spec, &present.spec));
+    spec.task.container.pull_auth = match pull_auth_from_headers(&headers).filter(|_| !is_login_refused) {
         Some(auth) => auth,
         None => stored_pull_auth(&*control.service(&name)?, query.get("registryAuthFrom"))?,
     };
-    let before = control.service(&name).ok();
     let kept =
         before.as_ref().filter(|_| backend.limits.is_some() && !rollback).and_then(|it| keep_backups(&mut spec, it));
     let mut warnings = match &before {
@@ -260,6 +263,9 @@ pub(crate) async fn update(
         None => Vec::new(),
     };
     warnings.extend(kept);
+    if is_login_refused {
+        warnings.push(format!("service {} keeps its registry login, because the new one is refused", spec.name));
+    }
     // The client's object version also guards against changes since the reads above.
     let version = query.swarm_object_version()?;
     if query.get_bool("watchRequests") && !rollback {

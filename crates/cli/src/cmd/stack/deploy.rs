@@ -176,7 +176,9 @@ pub(super) fn warn_of_invalid_constraints(spec: &ServiceSpec) {
 pub(super) fn registry_credentials(image: &str) -> Option<String> {
     let auth = pull_push::encoded_registry_credentials(image);
     if auth.is_none() {
-        eprintln!("No credentials are stored for the registry of {image}: nodes pull it without");
+        eprintln!(
+            "No credentials are stored for the registry of {image}: nodes use the login that the service has, if any"
+        );
     }
     auth
 }
