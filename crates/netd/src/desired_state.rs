@@ -319,9 +319,17 @@ impl DesiredState {
     ///
     /// # Errors
     /// A network or endpoint is malformed.
-    pub fn replace_local_state(&mut self, state: LocalNetState) -> Result<()> {
+    pub fn replace_local_state(&mut self, mut state: LocalNetState) -> Result<()> {
         state.networks.iter().try_for_each(validate_network)?;
         state.endpoints.iter().try_for_each(validate_endpoint)?;
+        // The engine numbers interfaces by position, which is wrong after a `network connect` or `disconnect`.
+        let known: BTreeMap<_, _> = self.local.endpoints.iter().map(|endpoint| (&endpoint.id, endpoint)).collect();
+        for endpoint in &mut state.endpoints {
+            if let Some(known) = known.get(&endpoint.id).filter(|known| known.netns == endpoint.netns) {
+                endpoint.interface.clone_from(&known.interface);
+                endpoint.sysctls.clone_from(&known.sysctls);
+            }
+        }
         self.local = state;
         self.drop_unused_resolvers();
         Ok(())

@@ -212,6 +212,14 @@ fn names_follow_changes(host: &mut Host) -> Result<()> {
     run(host, "network disconnect bridge app")?;
     let addresses = run(host, "exec app hostname -i")?;
     ensure!(addresses == "10.77.0.9", "{addresses}");
+
+    run(host, "rename app retired")?;
+    host.kill_daemon()?;
+    host.start_daemon()?;
+    run(host, "exec retired ip link show eth1")?;
+    run(host, "exec retired ping -c1 retired")?;
+    let names = run(host, "inspect --format {{.NetworkSettings.Networks.own}} retired")?;
+    ensure!(!names.contains("app"), "{names}");
     Ok(())
 }
 

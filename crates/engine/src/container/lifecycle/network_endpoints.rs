@@ -3,7 +3,7 @@
 use super::ContainerLifecycle;
 use crate::container::index::Container;
 use crate::container::state_file;
-use crate::network::endpoint_config::{clear_endpoint_runtime_fields, dns_names, validate_endpoint_config};
+use crate::network::endpoint_config::{clear_endpoint_runtime_fields, validate_endpoint_config};
 use crate::network::endpoints::{ContainerNetworkSetup, netns_path};
 use crate::network::etc_files::own_hosts_lines;
 use crate::network::{hosts_lines_of_links_to, link_parts, with_renamed_link_target};
@@ -198,17 +198,6 @@ impl ContainerLifecycle {
             }
         }
         Ok(())
-    }
-
-    pub(super) async fn rename_endpoints(&self, container: &Container, info: &ContainerInfo) -> Arc<ContainerInfo> {
-        let names = |endpoint: &EndpointInfo| dns_names(info, &endpoint.config);
-        let info = container.update_info(|info| {
-            for endpoint in info.endpoints.values_mut().filter(|endpoint| !endpoint.dns_names.is_empty()) {
-                endpoint.dns_names = names(endpoint);
-            }
-        });
-        self.networks.update_endpoint_dns_names(&info).await;
-        info
     }
 }
 

@@ -3,6 +3,7 @@
 use super::ContainerLifecycle;
 use crate::container::spec::resources;
 use crate::container::{freezer, mounts, state_file};
+use crate::network::dns_names;
 use crate::rootfs::mount_points;
 use skep_image::NewImage;
 use skep_model::container::{ContainerInfo, ContainerSpec, ContainerStatus, Resources, RestartMode, RestartPolicy};
@@ -26,12 +27,12 @@ impl ContainerLifecycle {
         }
         let reservation = self.registry.reserve_name(new_name, &before.id)?;
         let mut after = (*before).clone();
-        after.name = new_name.to_owned();
+        set_name(&mut after, new_name);
         state_file::save_container_record(&self.paths.container_dir(&before.id), &after, true)?;
         reservation.keep_name_reserved();
         self.registry.release_name(&before.name);
-        let info = container.update_info(|info| info.name = new_name.to_owned());
-        let info = self.rename_endpoints(&container, &info).await;
+        let info = container.update_info(|info| set_name(info, new_name));
+        self.networks.update_endpoint_dns_names(&info).await;
         self.events.emit_container_event(&info, "rename", &[("oldName", &format!("/{}", before.name))]);
         drop(owned);
         self.rename_link_target(&before.name, new_name).await
@@ -204,6 +205,16 @@ impl ContainerLifecycle {
         let image = self.images.resolve(&info.image_id).map_or(0, |image| image.size);
         Ok((written, written + image))
     }
+}
+
+/// The names in DNS are stored with the container, and a restarted daemon serves those.
+fn set_name(info: &mut ContainerInfo, name: &str) {
+    name.clone_into(&mut info.name);
+    let mut endpoints = info.endpoints.clone();
+    for endpoint in endpoints.values_mut().filter(|endpoint| !endpoint.dns_names.is_empty()) {
+        endpoint.dns_names = dns_names(info, &endpoint.config);
+    }
+    info.endpoints = endpoints;
 }
 
 /// Merges an update into the current resource limits. Zero or empty values leave a limit unchanged.
