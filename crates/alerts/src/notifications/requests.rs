@@ -1,4 +1,5 @@
-//! HTTP requests to URLs that contain tokens. No error quotes more of a URL than its origin, or a response's body.
+//! HTTP requests to URLs that contain tokens. No error quotes more of a URL than its origin, or more of a response's
+//! body than an error code.
 
 use super::messages::Payload;
 use crate::settings::origin;
@@ -9,6 +10,7 @@ use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const BODY_BYTES_MAX: usize = 4096;
+const ERROR_CODE_LENGTH_MAX: usize = 40;
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(900);
 
 pub(super) struct RequestFailure {
@@ -36,7 +38,9 @@ async fn send(url: &str, build: impl FnOnce(Client) -> RequestBuilder) -> Result
         response.map_err(|error| failure(format!("cannot be reached: {}", failure_reason(&error.without_url()))))?;
     let status = response.status();
     if status.is_success() {
-        return refusal_in_body(&read_start(response).await).map_or(Ok(()), |reason| Err(failure(reason.into())));
+        let body = read_start(response).await;
+        let refuse = |reason| Err(failure(format!("{reason}{}", quote_error_code(&body, url))));
+        return refusal_in_body(&body).map_or(Ok(()), refuse);
     }
     let advice = match status.as_u16() {
         300..400 => ": give the URL to which it redirects",
@@ -45,7 +49,17 @@ async fn send(url: &str, build: impl FnOnce(Client) -> RequestBuilder) -> Result
         _ => "",
     };
     let retry_after = skep_http_client::retry_after(response.headers(), RETRY_AFTER_MAX).unwrap_or_default();
-    Err(RequestFailure { retry_after, ..failure(format!("responds with {status}{advice}")) })
+    let pause = if retry_after.is_zero() { String::new() } else { format!(", for {} s", retry_after.as_secs()) };
+    let code = quote_error_code(&read_start(response).await, url);
+    Err(RequestFailure { retry_after, ..failure(format!("responds with {status}{pause}{advice}{code}")) })
+}
+
+/// Finds a code such as Slack's `channel_not_found`. Any other text may repeat the URL's token.
+fn quote_error_code(body: &[u8], url: &str) -> String {
+    let document: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
+    let code = document["error"].as_str().or_else(|| std::str::from_utf8(body).ok()).unwrap_or_default().trim();
+    let is_code = code.len() <= ERROR_CODE_LENGTH_MAX && code.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'_'));
+    if is_code && !url.contains(code) { format!(" ({code})") } else { String::new() }
 }
 
 /// A body that breaks off is no failure, because the status has already confirmed the delivery.
@@ -74,6 +88,14 @@ fn refusal_in_body(body: &[u8]) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_error_code_is_quoted_and_a_token_is_not() {
+        let quote = |body: &str| quote_error_code(body.as_bytes(), "https://chat.test/hook/hush");
+        assert_eq!(quote(r#"{"ok":false,"error":"channel_not_found"}"#), " (channel_not_found)");
+        assert_eq!(quote("invalid_payload\n"), " (invalid_payload)");
+        assert_eq!([quote(""), quote("hush"), quote("no hook /hook/hush")], ["", "", ""]);
+    }
 
     #[tokio::test]
     async fn a_failure_with_the_status_200_is_no_delivery() {

@@ -93,8 +93,24 @@ impl ContainerCreateBody {
         warnings.extend(ignored_option_warnings(&host.log_config.options, driver_options));
         let spec = ContainerSpec { name: name.into(), config, host, networks, ..ContainerSpec::default() };
         check_shared_network_options(&spec, &mut warnings)?;
+        warnings.extend(overruled_option_warnings(&spec));
         Ok((spec, warnings))
     }
+}
+
+/// Names the options that another one makes void.
+fn overruled_option_warnings(ContainerSpec { host, .. }: &ContainerSpec) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if host.network_mode == "host" && !host.port_bindings.is_empty() {
+        warnings.push("Published ports are discarded when using host network mode".into());
+    }
+    for mount in host.binds.iter().chain(&host.volumes_from) {
+        let modes: Vec<&str> = mount.rsplit_once(':').map_or("", |(_, modes)| modes).split(',').collect();
+        if modes.contains(&"ro") && modes.contains(&"rw") {
+            warnings.push(format!("{mount} is read-only, although it also has the mode rw."));
+        }
+    }
+    warnings
 }
 
 /// Refuses the options that cannot take effect in the network namespace of another container.

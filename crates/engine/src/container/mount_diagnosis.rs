@@ -2,7 +2,7 @@
 
 use rustix::fs::{FileType, OFlags};
 use skep_fs::detached_mounts::RootfsHandle;
-use skep_model::container::{ContainerInfo, MountPoint};
+use skep_model::container::{ContainerInfo, MountKind, MountPoint};
 use std::io::ErrorKind;
 use std::path::Path;
 
@@ -17,7 +17,17 @@ pub(super) fn explain_mount_failure(info: &ContainerInfo, rootfs: &RootfsHandle)
         let problem = find_problem(point, &info.mounts, rootfs)?;
         Some(format!("error mounting \"{}\" to rootfs at \"{}\": {problem}", point.source, point.destination))
     };
-    with_source.find_map(explain).or_else(|| {
+    let explain_tmpfs = |target: &String| {
+        // Like a tmpfs, this source is a directory.
+        let point = MountPoint { source: "/".into(), destination: target.clone(), ..MountPoint::default() };
+        Some(format!(
+            "error mounting \"tmpfs\" to rootfs at \"{target}\": {}",
+            find_problem(&point, &info.mounts, rootfs)?
+        ))
+    };
+    let long_tmpfs = info.host.mounts.iter().filter(|mount| mount.kind == MountKind::Tmpfs);
+    let mut tmpfs = info.host.tmpfs.keys().chain(long_tmpfs.map(|mount| &mount.target));
+    with_source.find_map(explain).or_else(|| tmpfs.find_map(explain_tmpfs)).or_else(|| {
         let with_options = info.host.tmpfs.iter().filter(|(_, options)| !options.is_empty());
         let listed: Vec<String> = with_options.map(|(target, options)| format!("{target}:{options}")).collect();
         (!listed.is_empty()).then(|| format!("a mount failed: check the tmpfs options {}", listed.join(" and ")))

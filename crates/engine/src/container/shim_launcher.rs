@@ -252,6 +252,8 @@ impl ShimLauncher {
             };
             let other = self.registry.find_container_info(other)?;
             if other.state.pid == 0 {
+                // Docker's words, on which programs match.
+                let kind = if kind == "net" { "network".to_owned() } else { kind.to_uppercase() };
                 return Err(Error::conflict(format!("cannot join {kind} of a non running container: {}", other.id)));
             }
             Ok(NamespaceSource::Of(format!("/proc/{}/ns/{kind}", other.state.pid)))

@@ -34,13 +34,17 @@ pub(super) fn download_path(node_id: &str, volume: &str) -> String {
 async fn keep_printing(session: &dyn Session, node_id: &str, volume: &str) -> Infallible {
     let began = Instant::now();
     let mut first = None;
+    let mut last_share = None;
     loop {
         tokio::time::sleep((began.elapsed() / 10).clamp(INTERVAL_MIN, INTERVAL_MAX)).await;
         // The download has not begun, or the node is too old to tell. The request itself reports any other failure.
         let Ok(progress) = session.get::<DownloadProgress>(&download_path(node_id, volume)).await else { continue };
         if progress.total_files > 0 {
-            let (first_at, first_share) = first.get_or_insert_with(|| (Instant::now(), share_done(&progress)));
-            session.notify(format!("{volume}: {}", describe(&progress, *first_share, first_at.elapsed())));
+            let share = share_done(&progress);
+            let (first_at, first_share) = *first.get_or_insert_with(|| (Instant::now(), share));
+            // A range counts only once all of it has arrived, and the estimate would rise until then.
+            let earlier_share = if last_share.replace(share) < Some(share) { first_share } else { share };
+            session.notify(format!("{volume}: {}", describe(&progress, earlier_share, first_at.elapsed())));
         }
     }
 }

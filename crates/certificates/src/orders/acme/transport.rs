@@ -78,10 +78,10 @@ impl Transport {
         let detail = serde_json::from_slice::<Problem>(response.body()).ok().and_then(|problem| problem.detail);
         match (parse_retry_after(response.headers(), skep_os::now()), detail) {
             (Some(until), detail) => {
-                let detail = detail.unwrap_or_else(|| format!("status {status}"));
+                let detail = detail.unwrap_or_else(|| format!("the CA at {host} responds with {status}"));
                 Err(Error::unavailable(&self.throttle.get_or_init(|| Throttle { until, status, detail }).detail))
             }
-            (None, None) => Err(Error::unavailable(format!("status {status}"))),
+            (None, None) => Err(Error::unavailable(format!("the CA at {host} responds with {status}"))),
             (None, Some(detail)) if status.is_server_error() => Err(Error::unavailable(detail)),
             (None, Some(_)) => Ok(response),
         }
