@@ -325,8 +325,9 @@ fn build_log_config(task: &Task) -> LogConfig {
 fn build_health_check(task: &Task) -> Option<HealthConfig> {
     let mut check = task.spec.container.healthcheck.clone();
     let is_set = |label: &&str| task.service_labels.get(*label).is_some_and(|value| !value.is_empty());
-    let is_autoscaled = [skep_settings::AUTOSCALE_MIN, skep_settings::AUTOSCALE_MAX].iter().any(is_set);
-    if is_autoscaled && check.as_ref().is_none_or(|check| check.start_interval.is_zero()) {
+    let starts_on_demand =
+        [skep_settings::AUTOSCALE_MIN, skep_settings::AUTOSCALE_MAX, skep_settings::FORK_ORDER].iter().any(is_set);
+    if starts_on_demand && check.as_ref().is_none_or(|check| check.start_interval.is_zero()) {
         check.get_or_insert_default().start_interval = AUTOSCALED_START_INTERVAL;
     }
     check

@@ -261,5 +261,6 @@ pub(crate) fn overlay_network(id: &str) -> DesiredNetwork {
         mtu: 0,
         dns: true,
         encrypted: false,
+        exits: Vec::new(),
     }
 }

@@ -28,6 +28,9 @@ wire!(pub Identity {
     name: String,
     role: String,
     stacks: Vec<String>,
+    /// The stacks that it may fork.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    forks: Vec<String>,
     hosts: Vec<String>,
     /// Each is a port or a range, such as `8000-8010`.
     ports: Vec<String>,
@@ -43,6 +46,9 @@ wire!(pub IdentityRequest {
     name: String,
     role: String,
     stacks: Vec<String>,
+    /// The stacks that it may fork.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    forks: Vec<String>,
     hosts: Vec<String>,
     ports: Vec<String>,
     /// 0 means that it never expires.

@@ -15,6 +15,7 @@ pub mod certificate;
 pub mod container;
 pub mod container_config;
 pub mod disk;
+pub mod fork;
 pub mod host_config;
 pub mod image;
 mod lossless;

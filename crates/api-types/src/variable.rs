@@ -15,6 +15,12 @@ wire! {
         empty_versions: BTreeSet<u64>,
         /// RFC 3339.
         updated_at: String,
+        /// Whether it is a fork's own. It then wins over the client's value, and over any environment entry of its name.
+        #[serde(skip_serializing_if = "crate::is_default")]
+        overrides: bool,
+        /// For such a variable, the places in the fork that still contain the source's value. Only a listing has them.
+        #[serde(skip_serializing_if = "crate::is_default")]
+        source_value_in: BTreeSet<String>,
     }
 }
 

@@ -102,6 +102,11 @@ pub trait SwarmLifecycle: Send + Sync + 'static {
     /// 503 and Docker's message.
     fn manager_handle(&self) -> Result<ControlApi>;
     fn status(&self) -> SwarmStatus;
+    /// Returns the swarm of which this is a limited view, if it is one.
+    fn without_limits(&self) -> Option<Arc<dyn SwarmLifecycle>> {
+        None
+    }
+
     /// Returns the interface for testing and running services' scheduled volume backups. Fails unless this node is a
     /// manager.
     fn backup_plans(&self) -> Result<Box<dyn ServiceBackupOperations>> {

@@ -56,6 +56,7 @@ impl RestrictedNodeApi {
         let inner = Router::new()
             .route(resource_usage_and_change_feed::LOAD_PATH, get(resource_usage_and_change_feed::local_resource_usage))
             .route(DISK_PATH, get(crate::route::disk_report::get_largest_users))
+            .route(skep_forks::NODE_PATH, post(crate::route::forks::serve_job))
             .route(NODE_LOAD_PATH, get(node_load::report_load))
             .route(REQUEST_SAMPLES_PATH, get(request_samples::report_samples))
             .route(access_log::NODE_PATH, get(access_log::read_local_page))
@@ -138,7 +139,7 @@ fn check_request_allowed(engine: &Engine, method: &Method, path: &str) -> Result
     let is_removal = method == Method::DELETE && ["/images/", "/volumes/"].iter().any(|kind| path.starts_with(kind));
     if is_prune
         || is_removal
-        || path == DISK_PATH
+        || [DISK_PATH, skep_forks::NODE_PATH].contains(&path)
         || path.starts_with(volume_backup_and_move::PREFIX)
         || path.starts_with(local_volume_backups::PREFIX)
         || path.starts_with(volume_mirrors::PREFIX)

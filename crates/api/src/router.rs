@@ -175,6 +175,7 @@ fn swarm_routes() -> Router<ApiBackend> {
         .route("/nodes", get(swarm::list_nodes))
         .route("/nodes/{name}", get(swarm::inspect_node).delete(swarm::remove_node))
         .route("/nodes/{name}/update", post(swarm::update_node))
+        .merge(crate::route::forks::routes())
         .merge(crate::route::operations::routes())
         .merge(crate::route::alerts::routes())
         .merge(crate::route::identities::routes())

@@ -88,9 +88,11 @@ pub async fn serve_api<F: Future>(backend: ApiBackend, listeners: Vec<ApiListene
     }
     let address = backend.system.borrow().access_address;
     let operations = tokio::spawn(skep_releases::run_operations(Arc::new(backend.clone())));
+    let forks = tokio::spawn(skep_forks::run_upkeep(Arc::new(backend.clone())));
     tasks.spawn(serve_identities(backend, address, app, stopped));
     shutdown.await;
     operations.abort();
+    forks.abort();
     stop.send_replace(true);
     while tasks.join_next().await.is_some() {}
     Ok(())

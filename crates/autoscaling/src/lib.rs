@@ -1,5 +1,5 @@
 //! Collects the nodes' load for the autoscaler, and carries out its decisions. Runs on the leader while a service is
-//! autoscaled.
+//! autoscaled, or a fork may have to sleep or wake.
 
 use skep_manager::ControlApi;
 use skep_manager::control::autoscaling::Autoscaler;
@@ -49,6 +49,9 @@ pub async fn run(control: &ControlApi) {
             }
         }
         scale(control, &mut scaler).await;
+        if let Err(error) = control.sleep_and_wake_forks(&scaler).await {
+            tracing::debug!(%error, "cannot stop or start forks yet");
+        }
     }
 }
 

@@ -12,6 +12,7 @@ pub mod backups;
 pub mod bind_mounts;
 mod cluster_object;
 pub mod edit;
+pub mod forks;
 pub mod id_source;
 pub mod job_records;
 mod job_runs;

@@ -127,7 +127,7 @@ fn derive_network_state(store: &Store, node: &Node) -> ClusterNetState {
         node_addresses: routing_mesh_peer_addresses(store, node, &serving),
         services: services.flat_map(|network| services_on_network(store, network)).collect(),
         ingress: ingress_ports(store, node),
-        networks: networks.iter().map(|network| to_desired_network(network, port)).collect(),
+        networks: networks.iter().map(|network| to_desired_network(store, network, port)).collect(),
         keys: PeerEncryptionKeys::new(),
     };
     state.keys = derive_peer_encryption_keys(store, &state);
@@ -175,7 +175,7 @@ pub(crate) fn networks_used_by_node<'a>(store: &'a Store, node: &'a Node) -> BTr
     interfaces.chain(node.container_attachments.values().map(|interface| &interface.network)).collect()
 }
 
-fn to_desired_network(network: &ClusterNetwork, vxlan_port: u16) -> DesiredNetwork {
+fn to_desired_network(store: &Store, network: &ClusterNetwork, vxlan_port: u16) -> DesiredNetwork {
     let subnets =
         network.spec.ipam.iter().filter_map(|config| Some(Subnet { net: config.subnet?, gateway: config.gateway }));
     let vni = network.vni;
@@ -192,6 +192,7 @@ fn to_desired_network(network: &ClusterNetwork, vxlan_port: u16) -> DesiredNetwo
         mtu: network.spec.options.get(MTU_OPTION).and_then(|mtu| mtu.parse().ok()).unwrap_or(0),
         dns: true,
         encrypted: is_network_encrypted(&network.spec),
+        exits: store.fork_of(&network.spec.labels).map(|(_, fork)| fork.allowed.clone()).unwrap_or_default(),
     }
 }
 

@@ -18,7 +18,7 @@ const OUTPUT_BYTES_MAX: usize = 48 * 1024;
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(600);
 /// After this long without a leader that runs it, as after a downgrade, people have dealt with an operation themselves.
 const PAUSE_MAX: Duration = Duration::from_secs(12 * 3600);
-const RESTORE_JOURNAL_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
+const JOURNAL_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 const JOURNAL_REMOVALS_MAX: usize = 50;
 
 /// What a client submits.
@@ -61,12 +61,22 @@ pub fn begin_restore(store: &Store, service: &Service, new: NewOperation, now: T
         )));
     }
     require_restorable(store, &service.spec)?;
+    begin_next(store, subject, new, now)
+}
+
+/// Begins an operation that no release numbers, and removes old journals of such operations. Returns its number.
+pub(crate) fn begin_next(
+    store: &Store,
+    subject: Subject<'_>,
+    new: NewOperation,
+    now: Timestamp,
+) -> Result<(u64, Vec<Write>)> {
     let number = newest_number(store, subject).unwrap_or(0) + 1;
     let mut writes = begin(store, subject, number, new)?;
     let is_expired = |journal: &&Arc<Journal>| {
-        matches!(Subject::parse(&journal.id), Some(Subject::Restore(_)))
+        matches!(Subject::parse(&journal.id), Some(Subject::Restore(_) | Subject::Fork(_)))
             && journal.has_ended
-            && now.duration_since(journal.meta.updated_at) > RESTORE_JOURNAL_AGE_MAX
+            && now.duration_since(journal.meta.updated_at) > JOURNAL_AGE_MAX
     };
     let expired = store.journals().filter(is_expired).take(JOURNAL_REMOVALS_MAX);
     writes.extend(expired.map(|journal| Write::remove(&Object::Journal(journal.clone()))));
@@ -111,8 +121,8 @@ pub fn failed_restore(store: &Store, service: &Service, now: Timestamp) -> Optio
     let subject = Subject::Restore(service.id.as_str());
     let number = newest_number(store, subject)?;
     let journal = store.journal(&journal_id(&subject.id(), number))?;
-    let is_news = journal.meta.version > service.spec_version
-        && now.duration_since(journal.meta.updated_at) <= RESTORE_JOURNAL_AGE_MAX;
+    let is_news =
+        journal.meta.version > service.spec_version && now.duration_since(journal.meta.updated_at) <= JOURNAL_AGE_MAX;
     (is_news && !journal.error.is_empty()).then(|| (number, journal.error.clone()))
 }
 

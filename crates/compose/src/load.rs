@@ -481,6 +481,7 @@ impl<'a> ProjectLoader<'a> {
         all.extend(outside.clone());
         // A copy of an example file, or a CI job that lacks a secret, must not empty a stored password.
         all.retain(|name, value| !(value.is_empty() && self.stored.variables.contains_key(name)));
+        all.retain(|name, _| self.stored.variables.get(name).is_none_or(|stored| !stored.overrides));
         Ok(all)
     }
 

@@ -155,7 +155,7 @@ fn describe_source(text: &str, expansion: Expansion, local: &BTreeMap<String, St
 pub(crate) fn misplaced_variable_message(name: &str, place: &str) -> String {
     format!(
         "the stored variable {name} cannot be used in {place}: its value is write-only, and fills only environment \
-         values and the content of a task's secrets. Set {name} in .env or in the environment, or pass it to the \
-         container in environment and write $${name} in a shell command"
+         values and the content of a task's secrets. Pass it to the container in environment and write $${name} in a \
+         shell command, or set {name} in .env or in the environment, unless it is a fork's own"
     )
 }

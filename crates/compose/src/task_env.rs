@@ -72,7 +72,8 @@ impl TaskEnv {
                     continue;
                 }
             };
-            let local = template.local.iter().map(|(name, value)| (name.clone(), value.0.clone())).collect();
+            let local = template.local.iter().filter(|(name, _)| stored.get(*name).is_none_or(|it| !it.overrides));
+            let local = local.map(|(name, value)| (name.clone(), value.0.clone())).collect();
             let expansion = expand_with_stored(&text, &local, stored)?;
             self.replace(key, &expansion.pieces);
             self.other_variables.extend(expansion.stored);
@@ -85,7 +86,10 @@ impl TaskEnv {
     ///
     /// # Errors
     /// One of them is not in `stored`.
-    pub fn write(self, container: &mut ContainerSpec, stored: &Variables) -> Result<(), String> {
+    pub fn write(mut self, container: &mut ContainerSpec, stored: &Variables) -> Result<(), String> {
+        for (name, _) in stored.iter().filter(|(_, variable)| variable.overrides) {
+            self.replace(name, &[Piece::Reference(name.clone())]);
+        }
         let mut names = self.other_variables;
         for piece in self.entries.iter().flat_map(|(_, pieces)| pieces) {
             if let Piece::Reference(name) = piece {

@@ -101,6 +101,7 @@ async fn desired_jobs(control: &ControlApi) -> BTreeSet<LeaderJob> {
     desired_jobs.insert(LeaderJob::SwarmBackups);
     desired_jobs.extend(read_settings(control).has_receiver().then_some(LeaderJob::Alerts));
     desired_jobs.extend(control.has_job_records_to_migrate().then_some(LeaderJob::RecordMigration));
+    desired_jobs.extend((!control.forks().is_empty()).then_some(LeaderJob::Autoscaling));
     let services = skep_jobs::supported_services(control);
     let hosts = orders::hosts_to_order(control, &services);
     desired_jobs.extend(hosts.into_iter().map(|(host, challenge)| LeaderJob::Certificate { host, challenge }));

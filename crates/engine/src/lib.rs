@@ -43,8 +43,8 @@ pub mod volume;
 
 pub use config::{AddressPool, DefaultBridgeConfig, EngineConfig, EngineDefaults, TransferLimits};
 pub use engine::{
-    BackupRequest, DiskUser, Engine, HeldVolumes, ImageRetentionPolicy, StagedFiles, VolumeDownload, VolumeImport,
-    VolumeWatcher,
+    BackupRequest, DiskUser, Engine, ForkCopy, HeldVolumes, ImageRetentionPolicy, StagedFiles, VolumeDownload,
+    VolumeImport, VolumeWatcher,
 };
 pub use netd::Netd;
 pub use volume::downloads::DownloadState;

@@ -79,6 +79,9 @@ pub struct Grant {
     pub role: AccessRole,
     /// Names, or patterns with `*`. Empty means the whole swarm.
     pub stacks: BTreeSet<String>,
+    /// The stacks that it may fork into one of its own.
+    #[stored(sparse)]
+    pub forks: BTreeSet<String>,
     /// The host names that its routes may have. `*.NAME` covers every name below `NAME`.
     pub hosts: BTreeSet<String>,
     /// The ranges of ports that it may publish, as the first and the last port.

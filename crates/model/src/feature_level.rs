@@ -57,6 +57,8 @@ impl FeatureLevel {
     pub const LOOPBACK_PORTS: Self = Self(0, 5);
     /// Nodes have a WireGuard link between them.
     pub const NODE_LINK: Self = Self(0, 5);
+    /// Managers keep forks sealed, and nodes copy volumes for them.
+    pub const FORKS: Self = Self(0, 5);
     /// The oldest skep version whose nodes can be in the same swarm as this binary.
     pub const OLDEST_PEER: Self = Self::FIRST;
 

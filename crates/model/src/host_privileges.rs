@@ -49,3 +49,30 @@ impl HostPrivileges {
         words.chain(self.devices.iter().map(|device| device.path_on_host.clone())).collect()
     }
 }
+
+/// The default capabilities that may be added again after `cap_drop: [ALL]`.
+const DEFAULT_CAPABILITIES: [&str; 14] = [
+    "AUDIT_WRITE",
+    "CHOWN",
+    "DAC_OVERRIDE",
+    "FOWNER",
+    "FSETID",
+    "KILL",
+    "MKNOD",
+    "NET_BIND_SERVICE",
+    "NET_RAW",
+    "SETFCAP",
+    "SETGID",
+    "SETPCAP",
+    "SETUID",
+    "SYS_CHROOT",
+];
+
+pub fn is_default_capability(name: &str) -> bool {
+    DEFAULT_CAPABILITIES.contains(&name.to_uppercase().trim_start_matches("CAP_"))
+}
+
+/// Whether an option in the syntax of `--security-opt` can give a container nothing beyond the default.
+pub fn is_restricting_option(option: &str) -> bool {
+    option.trim().split(['=', ':']).next() == Some("no-new-privileges")
+}

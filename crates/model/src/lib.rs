@@ -20,6 +20,7 @@ pub mod dockerignore;
 pub mod error;
 pub mod feature_level;
 pub mod fnv_hash;
+pub mod fork;
 pub mod glob;
 pub mod host_privileges;
 pub mod https_routing;

@@ -119,6 +119,9 @@ pub struct DesiredNetwork {
     /// Whether all of the network's traffic between nodes is encrypted.
     #[serde(default)]
     pub encrypted: bool,
+    /// The destinations, as `HOST:PORT`, to which netd relays connections although the network is internal.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub exits: Vec<String>,
 }
 
 /// A host port that is forwarded to an endpoint.

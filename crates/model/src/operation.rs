@@ -1,4 +1,4 @@
-//! What the leader carries out for a client, in many steps: the rollout of a release, or the restore of a service.
+//! What the leader carries out for a client, in many steps: a rollout, a restore, or the preparation of a fork.
 
 use crate::cluster::ObjectMeta;
 use crate::release::ConfidentialJson;
@@ -56,12 +56,15 @@ pub enum Subject<'a> {
     Rollout(&'a str),
     /// By the service's ID.
     Restore(&'a str),
+    /// The preparation of a fork, by its name.
+    Fork(&'a str),
 }
 
 impl<'a> Subject<'a> {
     pub fn id(self) -> String {
         match self {
             Self::Rollout(stack) => format!("rollout/{stack}"),
+            Self::Fork(name) => format!("fork/{name}"),
             Self::Restore(service) => format!("restore/{service}"),
         }
     }
@@ -71,6 +74,7 @@ impl<'a> Subject<'a> {
         match id.split_once('/')? {
             ("rollout", stack) => Some(Self::Rollout(stack)),
             ("restore", service) => Some(Self::Restore(service)),
+            ("fork", name) => Some(Self::Fork(name)),
             _ => None,
         }
     }

@@ -8,18 +8,21 @@ type Labels = BTreeMap<String, String>;
 const BACKUP: &str = "skep.backup";
 const STANDBY: &str = "skep.standby";
 const FAILOVER: &str = "skep.failover";
+const FORK_SCRUB: &str = "skep.fork-scrub";
 
-/// Gives the labels that a rollback restores the backups, the standby and the tie to bind mounts that the service has
-/// at `present`. What it lacks at present comes back as it was. `can_have_standby` says whether the restored spec has
+/// Gives the labels that a rollback restores the backups, the standby, the tie to bind mounts and the scrubbing of forks
+/// that the service has at `present`.
+/// What it lacks at present comes back as it was. `can_have_standby` says whether the restored spec has
 /// the volumes and networks that the present standby needs.
 ///
 /// Returns the names of the settings in which the result differs from the earlier labels.
 pub fn keep_data_protection(restored: &mut Labels, present: &Labels, can_have_standby: bool) -> Vec<&'static str> {
     let value = |key: &str| present.get(key).map_or("", |value| value.trim());
-    let groups: [(&str, bool, &[&str]); 3] = [
+    let groups: [(&str, bool, &[&str]); 4] = [
         ("backups", !value(BACKUP).is_empty(), &[BACKUP]),
         ("standby", can_have_standby && value(STANDBY) == "1", &[STANDBY, FAILOVER]),
         ("bind-mounts", value(BIND_MOUNTS_LABEL) == STAY, &[BIND_MOUNTS_LABEL]),
+        ("fork-scrub", !value(FORK_SCRUB).is_empty(), &[FORK_SCRUB]),
     ];
     let mut kept = Vec::new();
     for (name, is_in_use, prefixes) in groups {
@@ -68,6 +71,12 @@ mod tests {
         let mut restored = labels(earlier);
         keep_data_protection(&mut restored, &labels(present), can_have_standby);
         restored
+    }
+
+    #[test]
+    fn a_rollback_lets_no_personal_data_into_forks() {
+        let present = "fork-scrub=anonymise fork-scrub-needs=db";
+        assert_eq!(restored("", present, true), labels(present));
     }
 
     #[test]

@@ -11,6 +11,9 @@ pub struct RouteSettings {
     pub allow: Vec<IpNet>,
     /// The htpasswd file of the users who may use the route. An empty file admits nobody.
     pub basic_auth: Option<SecretBytes>,
+    /// Whether that password is a fork's, which the task must not see.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_in_fork: bool,
     pub forward_auth: Option<ForwardAuth>,
     /// Whether CORS preflights pass without authentication.
     #[serde(skip_serializing_if = "std::ops::Not::not")]

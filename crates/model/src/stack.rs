@@ -1,6 +1,7 @@
 //! Stacks, and the variables that the swarm keeps for them.
 
 use crate::cluster::{ObjectMeta, SecretBytes};
+use crate::fork::{Fork, ForkOutcome};
 use crate::id::{SecretId, ServiceId};
 use crate::stored::{Stored, UnknownFields};
 use crate::time::Timestamp;
@@ -12,6 +13,12 @@ pub struct Stack {
     pub id: String,
     pub meta: ObjectMeta,
     pub variables: BTreeMap<String, Variable>,
+    #[stored(sparse)]
+    pub fork: Option<Fork>,
+    #[stored(sparse)]
+    pub last_drill: Option<ForkOutcome>,
+    #[stored(sparse)]
+    pub last_rehearsal: Option<ForkOutcome>,
     pub unknown: UnknownFields,
 }
 
@@ -45,8 +52,11 @@ impl Stack {
         self.variables.values().flat_map(|variable| &variable.versions).map(|version| version.value.0.len()).sum()
     }
 
-    /// Empties every value.
+    /// Empties every value, and drops what tasks have printed.
     pub fn redact_values(&mut self) {
+        for outcome in self.last_drill.iter_mut().chain(&mut self.last_rehearsal) {
+            outcome.failure.truncate(outcome.failure.find('\n').unwrap_or(usize::MAX));
+        }
         for version in self.variables.values_mut().flat_map(|variable| &mut variable.versions) {
             version.value = SecretBytes::default();
         }

@@ -170,6 +170,7 @@ fn build_cluster_state(services: u32) -> ClusterNetState {
             mtu: 0,
             dns: true,
             encrypted: false,
+            exits: Vec::new(),
         }],
         remotes: BTreeMap::from([(
             network.clone(),

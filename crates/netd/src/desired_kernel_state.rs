@@ -487,6 +487,9 @@ fn add_container_link(
     let is_foreign = desired.local.resolvers.get(&endpoint.netns).is_some_and(|resolver| resolver.is_foreign);
     container.table = port.map(|port| match is_foreign {
         true => rules::dns_redirect::build_dnat_redirect_table(*port),
-        false => rules::dns_redirect::build_stateless_redirect_table(*port),
+        false => {
+            let table = rules::dns_redirect::build_stateless_redirect_table(*port);
+            rules::dns_redirect::with_exits(table, &crate::exits::exits_of(desired, &endpoint.netns))
+        }
     });
 }

@@ -15,6 +15,7 @@ mod closed_ports;
 pub mod desired_kernel_state;
 pub mod desired_state;
 pub mod dns;
+mod exits;
 mod host_conflicts;
 pub mod host_firewall;
 pub mod ingress_port;

@@ -4,18 +4,21 @@
 use crate::socket_helpers;
 use skep_model::network::Protocol;
 use std::collections::HashMap;
+use std::fmt::Display;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::net::{TcpListener, TcpStream, ToSocketAddrs, UdpSocket};
 use tokio::runtime::Handle;
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 
 /// Maximum number of TCP connections or UDP clients per proxied port. Further TCP connections wait. For UDP, the
 /// clients that have been idle the longest are evicted.
 const CLIENTS_MAX: usize = 4096;
+/// The same for a target with a name, whose lookups each take a thread.
+const NAMED_CLIENTS_MAX: usize = 128;
 /// Number of UDP clients evicted at a time.
 const EVICTION_BATCH: usize = CLIENTS_MAX / 8;
 /// A UDP client is dropped when the container has sent it no response for this long.
@@ -42,26 +45,37 @@ impl UserlandProxy {
     pub fn start(runtime: &Handle, protocol: Protocol, socket: OwnedFd, target: SocketAddr) -> io::Result<Self> {
         let _entered = runtime.enter();
         let task = match protocol {
-            Protocol::Tcp => runtime.spawn(proxy_tcp(TcpListener::from_std(socket.into())?, target)),
+            Protocol::Tcp => runtime.spawn(proxy_tcp(TcpListener::from_std(socket.into())?, target, CLIENTS_MAX)),
             Protocol::Udp => runtime.spawn(proxy_udp(UdpSocket::from_std(socket.into())?, target)),
             Protocol::Sctp => return Err(io::ErrorKind::Unsupported.into()),
         };
         Ok(Self(task))
     }
+
+    /// Like [`Self::start`] for TCP, to a `HOST:PORT` that is resolved for each connection.
+    pub(crate) fn start_to_name(runtime: &Handle, socket: OwnedFd, target: String) -> io::Result<Self> {
+        let _entered = runtime.enter();
+        Ok(Self(runtime.spawn(proxy_tcp(TcpListener::from_std(socket.into())?, target, NAMED_CLIENTS_MAX))))
+    }
 }
 
-async fn proxy_tcp(listener: TcpListener, target: SocketAddr) {
+async fn proxy_tcp(
+    listener: TcpListener,
+    target: impl ToSocketAddrs + Display + Clone + Send + Sync + 'static,
+    clients_max: usize,
+) {
     let mut connections = JoinSet::new();
     loop {
         while connections.try_join_next().is_some() {}
-        if connections.len() >= CLIENTS_MAX {
+        if connections.len() >= clients_max {
             connections.join_next().await;
         }
         match listener.accept().await {
             Ok((client, _)) => {
+                let target = target.clone();
                 connections.spawn(async move {
                     // If nothing listens in the container, the client's connection is simply closed.
-                    if let Err(error) = relay_connection(client, target).await {
+                    if let Err(error) = relay_connection(client, target.clone()).await {
                         tracing::debug!(%target, %error, "a relayed connection failed");
                     }
                 });
@@ -74,7 +88,7 @@ async fn proxy_tcp(listener: TcpListener, target: SocketAddr) {
     }
 }
 
-async fn relay_connection(mut client: TcpStream, target: SocketAddr) -> io::Result<()> {
+async fn relay_connection(mut client: TcpStream, target: impl ToSocketAddrs) -> io::Result<()> {
     let mut server = TcpStream::connect(target).await?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;

@@ -406,7 +406,7 @@ impl ReconcileWorker {
             (desired.needs_dns_resolver(path), desired.resolver_ports.get(path).copied())
         });
         if !is_wanted || self.resolvers.is_running_in_namespace(path) {
-            return Ok(());
+            return self.resolvers.ensure_exits(path);
         }
         let namespace =
             self.with_desired_state(|desired| desired.endpoint_in_namespace(path).map(ContainerNamespace::of));
@@ -414,7 +414,7 @@ impl ReconcileWorker {
         if port != Some(taken) {
             self.with_desired_state_mut(|desired| desired.resolver_ports.insert(path.clone(), taken));
         }
-        Ok(())
+        self.resolvers.ensure_exits(path)
     }
 
     fn host_properties(&self) -> HostNetworkProperties<'_> {

@@ -121,6 +121,12 @@ impl BasicAuth {
         Ok(user)
     }
 
+    /// Whether the request names one of the users, with any password.
+    pub(crate) fn knows_user_of(&self, headers: &HeaderMap) -> bool {
+        let credentials = decode_credentials(headers).unwrap_or_default();
+        credentials.split(|byte| *byte == b':').next().is_some_and(|user| self.hashes.contains_key(user))
+    }
+
     fn recent_failures(&self, client: ClientAddress) -> u64 {
         let counted = lock(&self.failures).get(&client).copied();
         counted.filter(|(_, last)| last.elapsed() < REPORTED_AGE_MAX).map_or(0, |(count, _)| count)

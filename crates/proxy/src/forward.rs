@@ -5,6 +5,7 @@
 
 use crate::access_log::entry::AccessEntry;
 use crate::backend::BackendLease;
+use crate::basic_auth::BasicAuth;
 use crate::budget::{EncoderSlot, RequestClaim};
 use crate::error_response::{
     BAD_RESPONSE, BROKEN_BODY, MALFORMED, NO_ROUTE, ProxyError, ProxyResponse, TOO_LARGE, TOO_MANY_HEADERS, TOO_SLOW,
@@ -166,7 +167,7 @@ fn find_route<'a>(
 }
 
 impl RoutedRequest<'_> {
-    /// Leaves the authentication service's cookies in `cookies`. They go with an error too, as the old ones may be spent.
+    /// Leaves the authentication's cookies in `cookies`. They go with an error too, as the old ones may be spent.
     async fn respond(
         &self,
         mut head: Parts,
@@ -186,9 +187,7 @@ impl RoutedRequest<'_> {
         }
         let needs_login = is_first && !is_exempt;
         let user = match policy.basic_auth.as_ref().filter(|_| needs_login) {
-            Some(users) => {
-                Some(Box::pin(users.authenticate(&head.headers, self.claim.client, &self.state.budget.notices)).await?)
-            }
+            Some(users) => Box::pin(self.log_in(users, &mut head.headers, cookies)).await?,
             None => None,
         };
         let hop = headers::Hop { origin: self.origin, is_from_peer: self.is_from_peer, wants_http2: policy.is_h2c() };
@@ -213,6 +212,25 @@ impl RoutedRequest<'_> {
             return Box::pin(self.send_within_prefix(head, body, &facts)).await;
         }
         self.send_to_backend(head, body, &facts).await
+    }
+
+    /// Checks the route's password. Returns the user's name if the task is to get it.
+    async fn log_in(
+        &self,
+        users: &BasicAuth,
+        headers: &mut http::HeaderMap,
+        cookies: &mut Vec<HeaderValue>,
+    ) -> Result<Option<HeaderValue>, ProxyError> {
+        let notices = &self.state.budget.notices;
+        let Some(login) = &self.policy.fork_login else {
+            return users.authenticate(headers, self.claim.client, notices).await.map(Some);
+        };
+        if !login.has_cookie(headers) {
+            users.authenticate(headers, self.claim.client, notices).await?;
+            cookies.extend(login.cookie(self.origin.is_https));
+        }
+        crate::fork_login::remove_credentials(users, headers);
+        Ok(None)
     }
 
     /// Keeps the client inside a route whose prefix is stripped. A page at the bare prefix is redirected, because its

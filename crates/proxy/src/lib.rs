@@ -16,6 +16,7 @@ pub mod control_protocol;
 mod encoded_body;
 mod entity_tags;
 mod error_response;
+mod fork_login;
 mod forward;
 mod forward_auth;
 mod fronts;

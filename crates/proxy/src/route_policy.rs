@@ -3,6 +3,7 @@
 use crate::access_log::writer::{RouteLog, ServiceLog};
 use crate::basic_auth::BasicAuth;
 use crate::error_response::{FORBIDDEN, MAINTENANCE, MALFORMED, NO_ROUTE, ProxyError, ProxyResponse};
+use crate::fork_login::ForkLogin;
 use crate::fronts::is_in_ranges;
 use crate::headers::{self, Origin};
 use crate::own_responses::{redirect, redirect_to_https};
@@ -29,6 +30,7 @@ pub(crate) struct RoutePolicy {
     redirect: Option<Redirect>,
     is_in_maintenance: bool,
     pub(crate) basic_auth: Option<BasicAuth>,
+    pub(crate) fork_login: Option<ForkLogin>,
     pub(crate) forward_auth: Option<AuthService>,
     pub(crate) has_open_preflight: bool,
     pub(crate) body_bytes_max: u64,
@@ -72,6 +74,7 @@ impl RoutePolicy {
             redirect: settings.redirect.clone(),
             is_in_maintenance: settings.maintenance,
             basic_auth: settings.basic_auth.as_ref().map(|file| BasicAuth::new(&file.0, &site.service)),
+            fork_login: settings.basic_auth.iter().find(|_| settings.is_in_fork).and_then(|it| ForkLogin::new(&it.0)),
             forward_auth: settings.forward_auth.as_ref().map(AuthService::new).transpose()?,
             has_open_preflight: settings.open_preflight,
             body_bytes_max: site.body_bytes_max,

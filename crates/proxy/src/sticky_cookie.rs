@@ -10,11 +10,12 @@ pub(crate) fn task_key(task: &TaskId) -> u64 {
 
 /// Lists the task keys in the cookies called `name`. There are several if routes of one host use the same name.
 pub(crate) fn keys_in_request<'a>(headers: &'a HeaderMap, name: &'a str) -> impl Iterator<Item = u64> {
+    cookie_values(headers, name).filter_map(|value| u64::from_str_radix(std::str::from_utf8(value).ok()?, 16).ok())
+}
+
+pub(crate) fn cookie_values<'a>(headers: &'a HeaderMap, name: &'a str) -> impl Iterator<Item = &'a [u8]> {
     let cookies = headers.get_all(header::COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-    cookies.filter_map(move |cookie| {
-        let value = cookie.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"=")?;
-        u64::from_str_radix(std::str::from_utf8(value).ok()?, 16).ok()
-    })
+    cookies.filter_map(move |cookie| cookie.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"="))
 }
 
 /// Adds the cookie to a response. `route_path` is the route's prefix.

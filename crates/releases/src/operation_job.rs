@@ -9,7 +9,7 @@ use skep_manager::control::operations::HEARTBEAT_INTERVAL;
 use skep_model::operation::{Operation, Subject};
 use skep_model::release::ConfidentialJson;
 use skep_rollout::driver::{Host, Outcome, Procedure, drive};
-use skep_rollout::{Error, Request, Result, Session, release, restore};
+use skep_rollout::{Error, Request, Result, Session, fork, release, restore};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -65,6 +65,7 @@ impl OperationJob<'_> {
         let outcome = match (self.control.error_of_outdated_operation(self.operation), self.subject) {
             (Some(error), _) => Err(error),
             (None, Subject::Rollout(_)) => self.drive::<release::Plan>().await?,
+            (None, Subject::Fork(_)) => self.drive::<fork::Plan>().await?,
             (None, Subject::Restore(_)) => self.drive::<restore::Plan>().await?,
         };
         self.save(None).await?;

@@ -18,8 +18,8 @@ pub mod variables;
 
 pub use setting::{Access, Flag, Level, PREFIX, Section, Setting, ValueType};
 pub use table::{
-    SECTIONS, autoscaling::*, backups::*, compose_keys::*, host_access::*, image_tags::*, jobs::*, networks::*,
-    releases::*, routes::*, standbys::*, state::*, volumes::*,
+    SECTIONS, autoscaling::*, backups::*, compose_keys::*, forks::*, host_access::*, image_tags::*, jobs::*,
+    networks::*, releases::*, routes::*, standbys::*, state::*, volumes::*,
 };
 
 /// Docker's label that names the stack of an object.

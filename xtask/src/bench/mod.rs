@@ -10,6 +10,7 @@ mod engine;
 mod everyday;
 mod faults;
 mod floors;
+mod forks;
 mod forward;
 mod greedy_clients;
 mod images;
@@ -68,6 +69,8 @@ pub(crate) enum Group {
     Link,
     /// Standbys, failover and moves of PostgreSQL under pgbench
     Standby,
+    /// Forks of PostgreSQL under pgbench, beside cp
+    Forks,
     /// A site beside a hungry build, and the memory after 1,000 deploys, on a node with 1 GiB
     SmallNode,
     /// Backups to a distant bucket and restores from it, compared with restic
@@ -77,7 +80,7 @@ pub(crate) enum Group {
 }
 
 impl Group {
-    const ALL: [Self; 18] = [
+    const ALL: [Self; 19] = [
         Self::Engine,
         Self::Images,
         Self::Cluster,
@@ -93,6 +96,7 @@ impl Group {
         Self::Probes,
         Self::Link,
         Self::Standby,
+        Self::Forks,
         Self::SmallNode,
         Self::Backups,
         Self::Pulls,
@@ -115,6 +119,7 @@ impl Group {
             Self::Faults => "faults",
             Self::Probes => "probes",
             Self::Link => "link",
+            Self::Forks => "forks",
             Self::Standby => "standby",
             Self::SmallNode => "small-node",
             Self::Backups => "backups",
@@ -227,6 +232,7 @@ impl<'a> Run<'a> {
             Group::Faults => faults::measure(&self.skep.program),
             Group::Link => link::measure(&self.skep.program),
             Group::Probes => probes::measure(&self.skep.program),
+            Group::Forks => forks::measure(&self.skep.program),
             Group::Standby => standby::measure(&self.skep.program),
             Group::SmallNode => small_node::measure(&self.skep.program),
             Group::Backups => outside::measure_backups(&self.skep.program),

@@ -23,8 +23,9 @@ const REVOKED_PERIOD: Duration = Duration::from_secs(60);
 const REVOKED_ENTRIES_MAX: usize = 30;
 /// The endings of the routes that change nothing although they are not read with GET, or that only continue a request
 /// which has its own entry.
-const UNRECORDED: [&str; 10] = [
+const UNRECORDED: [&str; 11] = [
     "/resize",
+    "/fork/wake",
     "/wait",
     "/compare",
     "/build/check",

@@ -6,7 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn describe_identity(request: &IdentityRequest) -> String {
     let mut parts = vec![format!("role {}", request.role)];
-    for (name, values) in [("stacks", &request.stacks), ("hosts", &request.hosts), ("ports", &request.ports)] {
+    for (name, values) in
+        [("stacks", &request.stacks), ("forks", &request.forks), ("hosts", &request.hosts), ("ports", &request.ports)]
+    {
         parts.extend((!values.is_empty()).then(|| format!("{name} {}", values.join(" "))));
     }
     parts.join(", ")

@@ -56,6 +56,10 @@ impl SwarmLifecycle for LimitedSwarm {
         })
     }
 
+    fn without_limits(&self) -> Option<Arc<dyn SwarmLifecycle>> {
+        Some(self.swarm.clone())
+    }
+
     fn status(&self) -> SwarmStatus {
         self.swarm.status()
     }

@@ -86,6 +86,7 @@ fn to_grant(request: &wire::IdentityRequest) -> Result<Grant> {
         id: request.name.clone(),
         role,
         stacks: request.stacks.iter().cloned().collect(),
+        forks: request.forks.iter().cloned().collect(),
         hosts: request.hosts.iter().cloned().collect(),
         ports: request.ports.iter().map(ports).collect::<Result<_>>()?,
         expires_at: match request.lifetime_seconds {
@@ -119,6 +120,7 @@ fn identity_json(grant: &Grant) -> wire::Identity {
         name: grant.id.clone(),
         role: grant.role.as_str().into(),
         stacks: grant.stacks.iter().cloned().collect(),
+        forks: grant.forks.iter().cloned().collect(),
         hosts: grant.hosts.iter().cloned().collect(),
         ports: grant.ports.iter().map(ports).collect(),
         created_at: grant.meta.created_at.to_rfc3339(),

@@ -15,6 +15,7 @@ pub(crate) mod disk_usage;
 pub(crate) mod events;
 pub(crate) mod exec;
 mod failed_lookups;
+pub(crate) mod forks;
 pub(crate) mod identities;
 mod image_platforms;
 pub(crate) mod images;

@@ -94,7 +94,7 @@ async fn submit_restore(
     accepted(control.begin_restore(&plan.service_id, NewOperation { submitter, plan: to_json(&plan)? }).await?)
 }
 
-fn accepted(number: u64) -> HandlerResult {
+pub(super) fn accepted(number: u64) -> HandlerResult {
     Ok(json_reply(StatusCode::ACCEPTED, &OperationPage { number, ..OperationPage::default() }))
 }
 
@@ -121,7 +121,7 @@ async fn follow_restore(
 
 /// Responds with the output after `?from=` lines of the operation `?number=`, or else of the one in progress, or else of
 /// the one numbered `fallback`.
-async fn follow(
+pub(super) async fn follow(
     control: &ControlApi,
     subject: Subject<'_>,
     query: &QueryParams,

@@ -25,7 +25,12 @@ pub(crate) fn routes() -> Router<ApiBackend> {
 
 async fn list(State(backend): State<ApiBackend>, NameParam(stack): NameParam) -> HandlerResult {
     let stack = backend.swarm.manager_handle()?.unredacted_stack(&stack).unwrap_or_default();
-    ok_json(&describe_variables(&stack))
+    let mut variables = describe_variables(&stack);
+    let root = backend.swarm.without_limits().unwrap_or(backend.swarm).manager_handle()?;
+    for (name, variable) in variables.iter_mut().filter(|(_, variable)| variable.overrides) {
+        variable.source_value_in = skep_forks::find_source_value(&root, &stack.id, name);
+    }
+    ok_json(&variables)
 }
 
 async fn change(
@@ -110,7 +115,11 @@ fn describe_variables(stack: &Stack) -> Variables {
         let empty = variable.versions.iter().filter(|version| version.value.0.is_empty());
         let empty_versions = empty.map(|version| version.number).collect();
         let updated_at = variable.updated_at.to_rfc3339();
-        described.insert(name.clone(), Variable { version: variable.current, empty_versions, updated_at });
+        let overrides = stack.fork.as_ref().is_some_and(|fork| !fork.has_inherited(name, variable.current));
+        described.insert(
+            name.clone(),
+            Variable { version: variable.current, empty_versions, updated_at, overrides, ..Variable::default() },
+        );
     }
     described
 }

@@ -100,6 +100,8 @@ pub(crate) async fn prune(
     for volume in backend.engine.volume_list() {
         let spared = in_use.contains(&volume.name)
             || !(volume.anonymous || named_too)
+            // A sleeping fork has no containers. Its volumes go at its expiry.
+            || volume.labels.contains_key(skep_model::fork::FORK_VOLUME_LABEL)
             // The options of a local volume name a disk or a share, which a prune must not forget.
             || (matches!(volume.driver.as_str(), "" | "local") && !volume.options.is_empty())
             || !filters.matches_label_filters(&volume.labels);

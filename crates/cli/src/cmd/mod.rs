@@ -12,6 +12,7 @@ mod console_commands;
 pub(crate) mod container;
 mod context;
 mod deploy;
+mod forks;
 mod forward;
 mod image;
 mod image_platform;

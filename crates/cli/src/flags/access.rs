@@ -65,6 +65,9 @@ pub(crate) struct AccessCreateFlags {
     /// Stack that it is limited to, or a pattern such as 'pr-*' (repeatable)
     #[arg(long)]
     pub(crate) stack: Vec<String>,
+    /// Stack that it may fork into one of its own, with the data and secrets (repeatable)
+    #[arg(long, value_name = "STACK")]
+    pub(crate) fork: Vec<String>,
     /// Host name that its routes may have, or *.DOMAIN (repeatable)
     #[arg(long)]
     pub(crate) host: Vec<String>,

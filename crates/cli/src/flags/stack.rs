@@ -18,6 +18,8 @@ pub(crate) enum StackCommand {
     /// Deploy a new stack or update one
     #[command(visible_alias = "up")]
     Deploy(DeployFlags),
+    /// Prove the latest backups of a stack, by starting a temporary fork from them
+    Drill(DrillFlags),
     /// List the releases that skep deploy made of a stack
     History(HistoryFlags),
     /// Show the logs of a stack's services, merged in time order
@@ -94,7 +96,7 @@ pub(crate) struct DeployFlags {
 }
 
 /// Flags of `skep deploy`.
-#[derive(Args, Debug)]
+#[derive(Args, Debug, Clone)]
 pub(crate) struct ProjectDeployFlags {
     #[command(flatten)]
     pub(crate) project: ProjectFlags,
@@ -131,11 +133,49 @@ pub(crate) struct ProjectDeployFlags {
     #[arg(short, long)]
     pub(crate) yes: bool,
     #[command(flatten)]
+    pub(crate) fork: ForkFlags,
+    #[command(flatten)]
     pub(crate) rollout: RolloutFlags,
 }
 
-/// Flags of the commands that roll out a release.
+/// Flags of `skep deploy` for forks.
+#[derive(Args, Debug, Clone)]
+pub(crate) struct ForkFlags {
+    /// Deploy to a sealed fork with a copy of this stack's data; -p names the fork
+    #[arg(long, value_name = "STACK")]
+    pub(crate) from: Option<String>,
+    /// Take a new fork's data from the latest backups instead of the volumes
+    #[arg(long)]
+    pub(crate) from_backup: bool,
+    /// Discard the fork's data, and copy the source's again
+    #[arg(long, conflicts_with_all = ["diff", "rehearse"])]
+    pub(crate) fresh: bool,
+    /// Time from now after which the fork is removed with its data (default for a new one: 7d)
+    #[arg(long, value_name = "DURATION", value_parser = parse_seconds)]
+    pub(crate) expires: Option<u64>,
+    /// Time without use after which the fork stops (default 15m)
+    #[arg(long, value_name = "DURATION", value_parser = parse_seconds)]
+    pub(crate) idle: Option<u64>,
+    /// Try the release and its migrations in a temporary fork, and leave the stack as it is
+    #[arg(long, conflicts_with_all = ["detach", "diff"])]
+    pub(crate) rehearse: bool,
+}
+
+fn parse_seconds(text: &str) -> Result<u64, &'static str> {
+    let seconds = skep_units::duration::parse_ns_with_days(text).and_then(|ns| u64::try_from(ns / 1_000_000_000).ok());
+    seconds.filter(|seconds| *seconds > 0).ok_or("give a time such as 30m, 12h or 3d")
+}
+
 #[derive(Args, Debug)]
+pub(crate) struct DrillFlags {
+    #[command(flatten)]
+    pub(crate) timeout: ProgressTimeoutFlag,
+    /// Name of the stack (default: that of this directory's compose file)
+    pub(crate) stack: Option<String>,
+}
+
+/// Flags of the commands that roll out a release.
+#[derive(Args, Debug, Clone)]
 pub(crate) struct RolloutFlags {
     /// Exit once the swarm has accepted the release
     #[arg(short, long)]

@@ -248,6 +248,9 @@ pub(crate) struct SwarmUpdateFlags {
     /// Secret with the certificate for clients that name no host, and for hosts without one
     #[arg(long)]
     pub(crate) https_default_secret: Option<String>,
+    /// Domain below which the routes of forks get their names, such as preview.example.com
+    #[arg(long, value_name = "DOMAIN")]
+    pub(crate) fork_domain: Option<String>,
     /// Addresses and ranges of the trusted CDNs and load balancers (repeatable; replaces the list)
     #[arg(long)]
     pub(crate) https_fronts: Vec<String>,

@@ -45,7 +45,8 @@ pub(super) fn check_labels(
                 return Err(format!("only an administrator may set or change the label {label}"));
             }
         }
-        if key == HTTPS {
+        // A fork has only its own host names.
+        if key == HTTPS && store.fork_of(labels).is_none() {
             check_hosts(store, grant, labels, earlier)?;
         }
     }

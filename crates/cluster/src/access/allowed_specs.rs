@@ -5,8 +5,8 @@
 use super::allowed_labels::{check_labels, check_references};
 use super::generated_names::{has_stack_prefix, stack_of_service};
 use super::names::{
-    NewClaims, choose_owner, is_lent, require_name_in_stack, require_usable_image, require_usable_replica_volumes,
-    require_usable_volume,
+    NewClaims, choose_owner, is_lent, require_name_in_stack, require_prepared, require_usable_image,
+    require_usable_replica_volumes, require_usable_volume,
 };
 use crate::labels::lookup::{STACK_LABEL, non_empty_label, stack_of};
 use crate::labels::service::parse_host_privileges;
@@ -14,7 +14,7 @@ use crate::store::Store;
 use skep_model::access::{Grant, includes_stack, is_stack_name};
 use skep_model::cluster::ObjectMeta;
 use skep_model::container::{Mount, MountKind, Ulimit};
-use skep_model::host_privileges::HostPrivileges;
+use skep_model::host_privileges::{HostPrivileges, is_default_capability, is_restricting_option};
 use skep_model::network::NetworkSpec;
 use skep_model::project_paths::{PATH_LABEL_PREFIX, PER_REPLICA_SUFFIX};
 use skep_model::service::{
@@ -26,23 +26,6 @@ use skep_settings::PREFIX;
 use skep_settings::variables::PIN_PREFIX;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The default capabilities that may be added again after `cap_drop: [ALL]`.
-const CAPABILITIES: [&str; 14] = [
-    "AUDIT_WRITE",
-    "CHOWN",
-    "DAC_OVERRIDE",
-    "FOWNER",
-    "FSETID",
-    "KILL",
-    "MKNOD",
-    "NET_BIND_SERVICE",
-    "NET_RAW",
-    "SETFCAP",
-    "SETGID",
-    "SETPCAP",
-    "SETUID",
-    "SYS_CHROOT",
-];
 const ULIMITS: [&str; 3] = ["nofile", "nproc", "stack"];
 const LOG_DRIVERS: [&str; 4] = ["", "json-file", "local", "none"];
 const LOG_OPTIONS: [&str; 4] = ["compress", "max-file", "max-size", "tag"];
@@ -196,6 +179,10 @@ impl SpecChecker<'_> {
         if !has_same_label && non_empty_label(labels, STACK_LABEL).is_some_and(|_| labels[STACK_LABEL] != self.owner) {
             return Err(format!("its label {STACK_LABEL} must be {}", self.owner));
         }
+        // The label is what makes the managers check the seal.
+        if self.store.fork(self.owner).is_some() && non_empty_label(labels, STACK_LABEL) != Some(self.owner) {
+            return Err(format!("in a fork, it needs the label {STACK_LABEL}={}", self.owner));
+        }
         check_labels(self.store, self.grant, labels, earlier)?;
         check_privileges(&parse_host_privileges(labels)?)?;
         let is_kept = |port: &PortConfig| earlier.iter().any(|spec| spec.endpoint.ports.contains(port));
@@ -219,6 +206,7 @@ impl SpecChecker<'_> {
             force_update: _,
             unknown: _,
         } = task;
+        require_prepared(self.store, self.owner)?;
         let is_plain_log = |(driver, options): &(String, BTreeMap<String, String>)| {
             LOG_DRIVERS.contains(&driver.as_str()) && options.keys().all(|key| LOG_OPTIONS.contains(&key.as_str()))
         };
@@ -305,10 +293,9 @@ impl SpecChecker<'_> {
             image_pin: _,
             unknown: _,
         } = container;
-        let is_default = |name: &String| CAPABILITIES.contains(&name.to_uppercase().trim_start_matches("CAP_"));
         refuse_first(&[
             (!sysctls.is_empty(), "sysctls"),
-            (!capability_add.iter().all(is_default), "added capabilities"),
+            (!capability_add.iter().all(|name| is_default_capability(name)), "added capabilities"),
             (ulimits.iter().any(|limit| !is_allowed_ulimit(limit)), "ulimits but nofile, nproc, stack and core=0"),
             (*oom_score_adj < 0, "a negative oom_score_adj"),
             (
@@ -430,6 +417,6 @@ fn check_privileges(privileges: &HostPrivileges) -> Result<(), String> {
 }
 
 fn check_security_options(options: &[String]) -> Result<(), String> {
-    let is_other = |option: &String| option.split(['=', ':']).next() != Some("no-new-privileges");
+    let is_other = |option: &String| !is_restricting_option(option);
     refuse_first(&[(options.iter().any(is_other), "security options other than no-new-privileges")])
 }

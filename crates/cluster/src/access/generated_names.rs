@@ -111,7 +111,10 @@ fn named_repositories(spec: &ServiceSpec) -> impl Iterator<Item = String> {
 
 pub(super) fn is_image_used_outside(store: &Store, repository: &str, stack: &str) -> bool {
     let mut others = store.services().filter(|other| stack_of_service(other) != stack);
-    others.any(|other| named_repositories(&other.spec).any(|name| name == repository))
+    // A fork runs the images of its source, which does not make them shared.
+    others.any(|other| {
+        store.fork_of(&other.spec.labels).is_none() && named_repositories(&other.spec).any(|name| name == repository)
+    })
 }
 
 /// Only services without an owner count: an identity can write any image's name into its own, and has claims.

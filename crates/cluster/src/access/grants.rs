@@ -33,6 +33,7 @@ pub fn create_grant(store: &Store, mut grant: Grant, ids: &mut dyn IdSource) -> 
         return Err(Error::invalid(format!("the swarm has {GRANTS_MAX} identities: remove those that have expired")));
     }
     let (feature, since) = match grant.stacks.iter().any(|stack| stack.contains('*')) {
+        _ if !grant.forks.is_empty() => ("the right to fork", FeatureLevel::FORKS),
         true => ("a pattern of stacks", FeatureLevel::STACK_SHARING),
         false => ("limited access", FeatureLevel::LIMITED_ACCESS),
     };
@@ -65,7 +66,13 @@ fn validate(grant: &mut Grant) -> Result<(), String> {
     if grant.ports.iter().any(|(first, last)| *first == 0 || first > last) {
         return Err("give a port as a number from 1 to 65535, or as a range such as 8000-8010".into());
     }
+    if let Some(source) = grant.forks.iter().find(|source| !is_stack_name(source)) {
+        return Err(format!("{source:?} is not the name of a stack: give one --fork for each"));
+    }
     match grant.role {
+        AccessRole::View | AccessRole::Admin if !grant.forks.is_empty() => {
+            Err("only the role deploy takes --fork".into())
+        }
         AccessRole::Deploy if grant.stacks.is_empty() => Err("the role deploy needs at least one --stack".into()),
         AccessRole::Admin if !grant.stacks.is_empty() => {
             Err("the role admin cannot be limited to stacks: use the role deploy".into())

@@ -14,6 +14,7 @@ use skep_model::Error;
 use skep_model::access::{Claim, Grant, is_stack_name};
 use skep_model::cluster::ObjectMeta;
 use skep_model::container::Mount;
+use skep_model::fork::ForkPhase;
 use skep_model::release::RELEASE_PREFIX;
 use skep_model::service::Service;
 use std::collections::BTreeMap;
@@ -82,6 +83,14 @@ pub(super) fn stack_of_image<'a>(store: &'a Store, repository: &str) -> Option<&
 
 pub(super) fn is_granted(store: &Store, stack: &str) -> bool {
     store.grants().any(|grant| grant.has_stack(stack))
+}
+
+/// An identity must neither read a fork's data before it is scrubbed, nor change what scrubs it.
+pub(super) fn require_prepared(store: &Store, stack: &str) -> Result<(), String> {
+    match store.fork(stack).map(|fork| fork.phase) {
+        None | Some(ForkPhase::Ready) => Ok(()),
+        Some(ForkPhase::Preparing | ForkPhase::Removing) => Err(format!("fork {stack} is being prepared or removed")),
+    }
 }
 
 pub(super) fn volume_exists(store: &Store, name: &str) -> bool {
@@ -228,7 +237,7 @@ pub fn require_usable_image(store: &Store, grant: &Grant, image: &str) -> Result
         return Err(format!("the image {image:?} may be an ID; give it as NAME:TAG"));
     }
     match stack_of_image(store, &repository_of(image)) {
-        Some(stack) if !grant.sees(stack) => {
+        Some(stack) if !grant.sees(stack) && !grant.forks.contains(stack) => {
             Err(format!("the image {image} is another stack's: it belongs to stack {stack}"))
         }
         _ => Ok(()),

@@ -6,7 +6,9 @@ use super::generated_names::{
     has_stack_prefix, is_declared_by, mounts_volume, private_repositories, remember_stacks_of_volumes,
     stack_of_service, volume_mounts,
 };
-use super::names::{NewClaims, choose_owner, is_granted, labelled_objects, stack_of_volume, volume_exists};
+use super::names::{
+    NewClaims, choose_owner, is_granted, labelled_objects, require_prepared, stack_of_volume, volume_exists,
+};
 use super::reference_updates::{Author, update_affected_references};
 use crate::labels::lookup::{STACK_LABEL, non_empty_label};
 use crate::labels::references::{current_references, name_and_labels};
@@ -32,6 +34,9 @@ pub fn authorize_writes(store: &Store, grant: &Grant, writes: &mut Vec<Write>) -
             let reason = "it would change an object that is not in one of its stacks";
             Error::forbidden(format!("{} may not do this: {reason}; ask an administrator", grant.id))
         };
+        if let Some(old) = old.as_ref().filter(|old| is_own(old)) {
+            require_prepared(store, &old.meta().owner).map_err(Error::conflict)?;
+        }
         match (write, &old) {
             _ if grant.role != AccessRole::Deploy => return Err(refusal()),
             (Write::Put { object: Object::Cluster(new), .. }, Some(Object::Cluster(old)))
@@ -40,6 +45,7 @@ pub fn authorize_writes(store: &Store, grant: &Grant, writes: &mut Vec<Write>) -
             (Write::Remove { .. }, _) => {}
             (Write::Put { object, .. }, old) => {
                 let owner = authorize_put(store, grant, object, old.as_ref(), &mut claims)?.ok_or_else(refusal)?;
+                require_prepared(store, &owner).map_err(Error::conflict)?;
                 object.meta_mut().owner = owner;
             }
         }

@@ -43,6 +43,7 @@ pub enum AlertKind {
     DiskFull,
     BackupFailed,
     BackupOverdue,
+    DrillFailed,
     StandbyUnusable,
     StandbySlow,
     Failover,
@@ -68,6 +69,7 @@ impl AlertKind {
             Self::DiskFull => "disk-full",
             Self::BackupFailed => "backup-failed",
             Self::BackupOverdue => "backup-overdue",
+            Self::DrillFailed => "drill-failed",
             Self::StandbyUnusable => "standby-unusable",
             Self::StandbySlow => "standby-slow",
             Self::Failover => "failover",
@@ -143,11 +145,15 @@ pub struct Observation {
     pub undecided: BTreeSet<String>,
     /// The subject of every service, job, stack and node, with its stack or an empty name.
     subjects: BTreeMap<String, String>,
+    /// The subjects in forks. Things are meant to break there.
+    unwatched: BTreeSet<String>,
 }
 
 impl Observation {
     pub fn add(&mut self, alert: Alert) {
-        self.alerts.insert(alert.kind.key(&alert.subject), alert);
+        if !self.unwatched.contains(&alert.subject) {
+            self.alerts.insert(alert.kind.key(&alert.subject), alert);
+        }
     }
 
     fn is_removed(&self, subject: &str) -> bool {
@@ -163,6 +169,10 @@ impl Observation {
 /// Finds the problems that the store shows.
 pub fn observe(store: &Store, now: Timestamp) -> Observation {
     let mut found = Observation::default();
+    found.unwatched.extend(store.forks().map(|(name, _)| format!("stack {name}")));
+    for service in store.services().filter(|service| store.fork_of(&service.spec.labels).is_some()) {
+        found.unwatched.extend([services::subject(service), jobs::subject(service)]);
+    }
     nodes::observe_nodes(store, now, &mut found);
     let in_releases = releases::observe_releases(store, now, &mut found);
     for service in store.services().filter(|service| !service.pending_delete) {
@@ -174,6 +184,7 @@ pub fn observe(store: &Store, now: Timestamp) -> Observation {
         }
         volumes::observe_bind_mounts(store, service, &mut found);
         volumes::observe_backups(service, now, &mut found);
+        volumes::observe_drill(store, service, &mut found);
     }
     volumes::observe_standbys(store, now, &mut found);
     reboots::expect_consequences(store, now, &mut found);

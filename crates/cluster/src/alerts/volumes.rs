@@ -126,3 +126,14 @@ fn why_command(record: &Volume) -> String {
     let service = record.last_user.rsplit_once('.').map_or(record.last_user.as_str(), |(service, _slot)| service);
     format!("skep service why {service}")
 }
+
+/// Reports a stack with scheduled drills until one succeeds.
+pub(super) fn observe_drill(store: &Store, service: &Service, found: &mut Observation) {
+    let is_scheduled = matches!(crate::labels::forks::parse_drill_schedule(&service.spec.labels), Ok(Some(_)));
+    let Some(drill) = crate::forks::last_drill(store, service).filter(|_| is_scheduled) else { return };
+    // The other lines have what tasks have printed, which must not leave the swarm.
+    let Some(cause) = drill.failure.lines().next() else { return };
+    let subject = format!("stack {}", crate::bind_mounts::stack_of(&service.spec));
+    let command = format!("skep service why {}", service.spec.name);
+    found.add(Alert::new(AlertKind::DrillFailed, subject, "has failed its backup drill", cause.into(), command));
+}

@@ -40,6 +40,11 @@ impl Autoscaler {
         self.samples.record(node, load, now);
     }
 
+    /// Whether a proxy has just had a request for `service`, or holds one.
+    pub fn has_requests(&self, store: &Store, service: &Service, now: Timestamp) -> bool {
+        self.samples.load_of_service(store, service, now).has_requests
+    }
+
     /// Returns the services whose replica count should change now.
     pub fn decide(&mut self, store: &Store, now: Timestamp) -> Vec<(ServiceId, ScalingDecision)> {
         self.samples.forget_removed_nodes(store);

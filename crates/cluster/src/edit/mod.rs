@@ -3,6 +3,7 @@
 
 mod background_job_writes;
 mod cluster_settings;
+mod forks;
 mod network;
 mod network_attachments;
 mod node;
@@ -24,6 +25,7 @@ mod volumes;
 
 pub use background_job_writes::{put_internal_secret, update_registry_credentials, update_service_status};
 pub use cluster_settings::{SwarmInitParams, bootstrap_swarm, update_cluster, validate_cluster_spec};
+pub use forks::{copy_config_to_fork, copy_secret_to_fork, remove_next_fork_objects};
 pub use network::{create_network, remove_network};
 pub use network_attachments::replace_node_attachments;
 pub use node::{

@@ -44,6 +44,7 @@ pub fn create_service(
     backups::volume_plan::validate_new_backup_plan(&spec, None)?;
     let mut spec = resolve_network_names(store, spec)?;
     spec.mode = autoscaling::mode_to_store(&spec, None);
+    crate::forks::inherit_image(store, &mut spec);
     reject_ingress_on_host_network(store, &spec)?;
     reject_port_conflicts(store, &spec.endpoint, None)?;
     require_ingress_network(store, &spec.endpoint)?;
@@ -213,6 +214,7 @@ fn validate_and_apply_label_settings(
     before: Option<&ServiceSpec>,
     now: Timestamp,
 ) -> Result<()> {
+    crate::forks::require_seal_intact(store, service, before).map_err(invalid_argument_error)?;
     service_labels::validate_secrets_and_routes(store, service)?;
     crate::static_addresses::validate_static_addresses(store, service).map_err(invalid_argument_error)?;
     crate::variables::validate_pins(store, service).map_err(invalid_argument_error)?;

@@ -5,7 +5,8 @@ use crate::labels::routes::parse_address_ranges;
 use crate::placement_constraint::{node_satisfies_placement, parse_constraints};
 use crate::store::Store;
 use ipnet::IpNet;
-use skep_model::https_routing::{DEFAULT_SECRET_LABEL, FRONTS_LABEL, INGRESS_LABEL};
+use skep_model::fork::FORK_DOMAIN_LABEL;
+use skep_model::https_routing::{DEFAULT_SECRET_LABEL, FRONTS_LABEL, HttpsRoute, INGRESS_LABEL};
 use skep_model::node::Node;
 use skep_model::secret::Secret;
 use skep_model::service::Placement;
@@ -26,6 +27,12 @@ pub(crate) fn validate_proxy_settings(store: &Store, labels: &Labels) -> Result<
     let changed = |key| non_empty_label(labels, key).filter(|value| setting(store, key) != Some(value));
     if let Some(fronts) = changed(FRONTS_LABEL) {
         parse_address_ranges(fronts).map_err(|reason| format!("https-fronts: {reason}"))?;
+    }
+    if let Some(domain) = changed(FORK_DOMAIN_LABEL) {
+        let host = format!("fork.{domain}");
+        if !HttpsRoute::parse_place(&host).is_ok_and(|route| route.host == host) {
+            return Err(format!("fork-domain: {domain:?} is not a name in lower case, such as preview.example.com"));
+        }
     }
     if let Some(name) = changed(DEFAULT_SECRET_LABEL) {
         let secret = store.secret_by_name(name).ok_or_else(|| format!("secret not found: {name}"))?;
@@ -55,6 +62,10 @@ pub(crate) fn require_certificate_and_key(secret_name: &str, data: &[u8]) -> Res
 
 fn setting<'a>(store: &'a Store, key: &str) -> Option<&'a str> {
     non_empty_label(&store.cluster()?.spec.labels, key)
+}
+
+pub fn fork_domain(store: &Store) -> Option<&str> {
+    setting(store, FORK_DOMAIN_LABEL)
 }
 
 pub(crate) fn trusted_fronts(store: &Store) -> Vec<IpNet> {

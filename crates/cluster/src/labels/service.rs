@@ -53,6 +53,7 @@ fn split_list_label<'a>(labels: &'a Labels, key: &str) -> impl Iterator<Item = &
 pub(crate) fn validate_labels(labels: &Labels) -> Result<(), String> {
     validate_route_labels(labels)?;
     super::request_watch::parse_watch_length(labels)?;
+    super::forks::validate_fork_labels(labels)?;
     parse_tag_poll_interval(labels)?;
     parse_backup_plan(labels)?;
     parse_bind_mount_policy(labels)?;

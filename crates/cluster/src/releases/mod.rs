@@ -63,6 +63,7 @@ pub fn create_release(
     validate_stack_name(&stack)?;
     operations::require_no_rollout(store, &stack)?;
     require_no_restore(store, &stack)?;
+    crate::forks::require_ready(store, &stack)?;
     let newest = releases_of(store, &stack).last().map_or(0, |last| last.number);
     let number = newest.saturating_add(1);
     let mut writes = Vec::new();
@@ -187,7 +188,10 @@ pub fn remove_release(store: &Store, release: &Arc<Release>) -> Vec<Write> {
         store.operation(&id).filter(|rollout| rollout.number == release.number).cloned().map(Object::Operation);
     let journal = store.journal(&journal_id(&id, release.number)).cloned().map(Object::Journal);
     let is_last = release_headers(store).all(|other| other.stack != release.stack || other.id == release.id);
-    let stack = store.stack(&release.stack).filter(|stack| is_last && stack.variables.is_empty()).cloned();
+    let stack = store
+        .stack(&release.stack)
+        .filter(|stack| is_last && stack.variables.is_empty() && stack.fork.is_none())
+        .cloned();
     [Some(record), rollout, journal, stack.map(Object::Stack)].iter().flatten().map(Write::remove).collect()
 }
 
@@ -217,6 +221,7 @@ pub fn cancel_rollout(store: &Store, stack: &str, who: &str, force: bool) -> Res
 /// It has ended already.
 pub fn end_operation(store: &Store, operation: &Operation, error: &str) -> Result<Vec<Write>> {
     let mut writes = operations::end(store, operation, error)?;
+    writes.extend(crate::forks::end_preparation(store, operation, error));
     if let Some(Subject::Rollout(stack)) = Subject::parse(&operation.id) {
         let is_open = |one: &Arc<Release>| one.number == operation.number && one.status == ReleaseStatus::Unfinished;
         if releases_of(store, stack).iter().any(is_open) {
@@ -242,6 +247,7 @@ fn describe_abandonment(operation: &Operation, reason: &str) -> String {
             "the rollout has not finished, because {reason}\nStack {stack} may run parts of two releases: deploy \
              again, or use skep stack rollback {stack}"
         ),
+        Some(Subject::Fork(_)) => format!("the fork was not completed, because {reason}"),
         _ => format!("the restore has not finished, because {reason}: see skep service why"),
     }
 }

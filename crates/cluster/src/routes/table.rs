@@ -2,6 +2,7 @@
 
 use crate::autoscaling::active_policy;
 use crate::labels;
+use crate::labels::forks::wake_order;
 use crate::labels::proxy::{default_certificate, is_ingress_node, trusted_fronts};
 use crate::labels::references::{find_referenced_config, find_referenced_secret, find_referenced_service};
 use crate::labels::routes::{AuthEndpoint, parse_route, parse_routes};
@@ -52,6 +53,7 @@ pub(crate) fn build_proxy_table(
     for service in store.services().filter(|service| has_https_routes(service)) {
         let labels = &service.spec.labels;
         let scaling = active_policy(service);
+        let sleeps_with_fork = wake_order(&service.spec).is_some();
         for (route, mut parsed) in parse_routes(labels, service_https_routes(service)) {
             if let Some(endpoint) = parsed.auth_endpoint {
                 let site = builder.auth_site(service, endpoint, parsed.timeout);
@@ -66,6 +68,7 @@ pub(crate) fn build_proxy_table(
                 parsed.settings.basic_auth =
                     parsed.basic_auth_secret.map(|name| secret_content(find_referenced_secret(store, service, name)));
             }
+            parsed.settings.is_in_fork = store.fork_of(labels).is_some();
             if let Some(page) = parsed.error_page_config.and_then(|name| find_referenced_config(store, service, name)) {
                 parsed.settings.error_page = String::from_utf8_lossy(&page.spec.data).into_owned();
             }
@@ -79,8 +82,8 @@ pub(crate) fn build_proxy_table(
                 timeout: parsed.timeout,
                 settings: parsed.settings,
                 is_watched: service.active_request_watch().is_some(),
-                is_autoscaled: scaling.is_some(),
-                starts_on_demand: scaling.is_some_and(|policy| policy.min == 0),
+                is_autoscaled: sleeps_with_fork || scaling.is_some(),
+                starts_on_demand: sleeps_with_fork || scaling.is_some_and(|policy| policy.min == 0),
             });
         }
     }

@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use skep_model::Timestamp;
 use skep_model::access::{AuditEntry, Claim, Grant};
 use skep_model::cluster::Cluster;
+use skep_model::fork::Fork;
 use skep_model::job_records::StoredCertificateOrder;
 use skep_model::network::Protocol;
 use skep_model::node::Node;
@@ -382,6 +383,21 @@ impl Store {
 
     pub fn stack(&self, name: &str) -> Option<&Arc<Stack>> {
         self.tables.stacks.get(name)
+    }
+
+    /// Lists the forks with their names.
+    pub fn forks(&self) -> impl Iterator<Item = (&str, &Fork)> {
+        self.tables.stacks.values().filter_map(|stack| Some((stack.id.as_str(), stack.fork.as_ref()?)))
+    }
+
+    pub fn fork(&self, name: &str) -> Option<&Fork> {
+        self.stack(name)?.fork.as_ref()
+    }
+
+    /// Finds the fork of an object with these labels, and its name.
+    pub fn fork_of<'a>(&'a self, labels: &'a BTreeMap<String, String>) -> Option<(&'a str, &'a Fork)> {
+        let name = labels.get(skep_settings::STACK_LABEL)?.trim();
+        Some((name, self.fork(name)?))
     }
 
     pub fn grant(&self, name: &str) -> Option<&Arc<Grant>> {

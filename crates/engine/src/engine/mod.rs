@@ -40,7 +40,7 @@ use skep_image::ImageStore;
 use skep_model::Result;
 use skep_model::container::ContainerInfo;
 use std::sync::{Arc, Mutex, Weak};
-pub use volume_backups::{BackupRequest, HeldVolumes, StagedFiles};
+pub use volume_backups::{BackupRequest, ForkCopy, HeldVolumes, StagedFiles};
 pub use volume_downloads::VolumeDownload;
 pub use volume_import::VolumeImport;
 pub use volumes::VolumeWatcher;

@@ -1,10 +1,12 @@
 //! The engine's volume backup operations. All volumes of one backup are captured at the same point in time: by a
 //! snapshot if possible, and otherwise, if that is allowed, by keeping their containers paused until it is written.
 
+mod fork_copies;
 mod held_volumes;
 mod restore_check;
 mod staged_files;
 
+pub use fork_copies::ForkCopy;
 pub use held_volumes::HeldVolumes;
 pub use staged_files::StagedFiles;
 

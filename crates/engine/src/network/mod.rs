@@ -302,6 +302,7 @@ pub(crate) fn desired_network(info: &NetworkInfo) -> Option<DesiredNetwork> {
         mtu: option(OPTION_MTU).and_then(|mtu| mtu.parse().ok()).unwrap_or(0),
         dns: has_embedded_dns(info),
         encrypted: false,
+        exits: Vec::new(),
     })
 }
 

@@ -6,6 +6,7 @@
 
 mod alert_queries;
 mod demotion;
+mod forks;
 mod https_routes;
 mod images_and_jobs;
 mod internal_secrets;
@@ -53,6 +54,7 @@ pub use request_watches::NodeSamples;
 pub use service_operations::{RebalanceReport, ServiceDiagnosis, TaskDiagnosis, TaskMove};
 pub use skep_cluster::access::{is_image_id, missing_backup_labels};
 pub use skep_cluster::backups::volume_plan::{CHECK_TOPIC, DESTINATION_TOPIC, FAILURE_TOPIC};
+pub use skep_cluster::forks::{NewFork, SourceVolume};
 pub use skep_cluster::job_records::{RecordChanges, secrets_of_0_4::is_record_secret};
 pub use skep_cluster::labels::service::{
     VolumeBackupPlan, ineffective_label_warnings as labels_without_effect, parse_backup_plan as backup_plan,

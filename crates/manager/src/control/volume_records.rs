@@ -24,6 +24,10 @@ impl ControlApi {
     /// service of the same name.
     pub fn volume_warnings(&self, spec: &ServiceSpec) -> Vec<String> {
         let store = self.store_snapshot();
+        // A fork is meant to take over its copies, and its source has had the other warnings.
+        if store.fork_of(&spec.labels).is_some() {
+            return Vec::new();
+        }
         let before = store.service_by_name(&spec.name).map(|service| &**service);
         let mut warnings = volumes::concurrent_writer_warnings(&store, spec, before);
         warnings.extend(plan::volume_reuse_warnings(&store, spec, before));

@@ -81,6 +81,7 @@ mod tests {
             mtu: 0,
             dns: true,
             encrypted: false,
+            exits: Vec::new(),
         };
         let endpoints = vec![
             attachment("web", "a", "172.30.1.2/24", Some(80)),

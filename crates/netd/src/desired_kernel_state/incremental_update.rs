@@ -187,6 +187,7 @@ mod tests {
             mtu: 0,
             dns: true,
             encrypted: false,
+            exits: Vec::new(),
         }
     }
 

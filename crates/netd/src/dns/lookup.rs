@@ -1,6 +1,9 @@
 //! Looks up a name for one namespace: a pure function of the desired state.
 
 use crate::desired_state::DesiredState;
+use crate::exits::exits_of;
+use crate::rules::dns_redirect::ADDRESS;
+use skep_model::id::NetworkId;
 use skep_model::network_state::{DesiredEndpoint, DesiredNetwork, DesiredService, NetworkKind, ServiceBackend};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
@@ -45,15 +48,29 @@ fn unknown_name_result(
     networks: &[&DesiredNetwork],
     name: &str,
 ) -> LookupResult {
-    // A container's own name server may be on one of its internal networks.
-    let has_servers = desired.local.resolvers.get(namespace).is_some_and(|resolver| !resolver.upstream.is_empty());
-    if !has_servers && !networks.is_empty() && networks.iter().all(|network| network.internal) {
+    if let Some(exit) = exits_of(desired, namespace).iter().find(|exit| exit.host == name) {
+        return LookupResult::Addresses(vec![IpAddr::V4(*exit.listener.ip())]);
+    }
+    if !may_forward(desired, namespace) {
         LookupResult::Unreachable
     } else if desired.managers_are_silent && may_be_swarm_name(networks, name) {
         LookupResult::Unsure
     } else {
         LookupResult::Foreign
     }
+}
+
+/// Whether a container's queries may go upstream. Through the host's servers, they would leave an internal network.
+pub(super) fn may_forward(desired: &DesiredState, namespace: &Path) -> bool {
+    // A container's own name server may be on one of its internal networks.
+    let mut servers = desired.local.resolvers.get(namespace).into_iter().flat_map(|resolver| &resolver.upstream);
+    // The address of this resolver stands for the host's servers.
+    let has_servers = servers.any(|server| *server != ADDRESS);
+    let attachments = desired.local.endpoints.iter().filter(|endpoint| endpoint.netns == namespace);
+    // The swarm may withdraw a network before its tasks have stopped.
+    let has_dns = |id: &&NetworkId| desired.network(id).is_none_or(|network| network.dns);
+    let mut networks = attachments.map(|endpoint| &endpoint.network).filter(has_dns).peekable();
+    has_servers || networks.peek().is_none() || networks.any(|id| !desired.is_network_internal(id))
 }
 
 /// Whether `name` could be that of a service or container on one of the overlays in `networks`.
@@ -309,5 +326,30 @@ mod tests {
         check("/one", "8.8.8.8.in-addr.arpa", "Foreign");
         check("/one", "300.1.0.10.in-addr.arpa", "Foreign");
         check("/one", "1.ip6.arpa", "Foreign");
+    }
+
+    #[test]
+    fn naming_the_embedded_resolver_as_a_server_opens_no_internal_network() {
+        let mut world = world();
+        world.local.resolvers.get_mut(Path::new("/five")).unwrap().upstream = vec![ADDRESS.into()];
+        check_in(&world, "/five", "example.com", "Unreachable");
+    }
+
+    #[test]
+    fn a_withdrawn_internal_network_stays_closed() {
+        let mut world = world();
+        world.cluster.networks[0].internal = true;
+        world.clear_cluster_state();
+        check_in(&world, "/task", "example.com", "Unreachable");
+    }
+
+    #[test]
+    fn only_the_exact_names_of_exits_resolve_and_only_on_their_network() {
+        let mut world = world();
+        world.local.networks[2].exits = ["a.test:80", "a.test:443", "b.test:25"].map(String::from).into();
+        check_in(&world, "/four", "a.test", "127.0.12.1");
+        check_in(&world, "/four", "b.test", "127.0.12.3");
+        check_in(&world, "/four", "data.a.test", "Unreachable");
+        check_in(&world, "/one", "a.test", "Foreign");
     }
 }

@@ -1,6 +1,6 @@
 //! DNS message handling: turns a query's bytes into a response, or a decision to forward it. Handles arbitrary input.
 
-use super::lookup::{LookupResult, lookup_name};
+use super::lookup::{LookupResult, lookup_name, may_forward};
 use crate::desired_state::DesiredState;
 use rand::seq::SliceRandom;
 use simple_dns::rdata::{A, AAAA, OPT, PTR, RData};
@@ -45,6 +45,16 @@ pub enum QueryOutcome {
 
 /// Handles a query from a container's namespace.
 pub fn handle_query(desired: &DesiredState, namespace: &Path, query: &[u8], transport: DnsTransport) -> QueryOutcome {
+    match answer_or_forward(desired, namespace, query, transport) {
+        // Queries of other classes and of unknown types are not looked up, and carry a name just as well.
+        QueryOutcome::Forward { .. } if !may_forward(desired, namespace) => {
+            QueryOutcome::Reply(build_servfail_response(query))
+        }
+        outcome => outcome,
+    }
+}
+
+fn answer_or_forward(desired: &DesiredState, namespace: &Path, query: &[u8], transport: DnsTransport) -> QueryOutcome {
     let is_query = query.get(2).is_some_and(|flags| flags & 0x80 == 0);
     if query.len() < HEADER_LENGTH || !is_query {
         return QueryOutcome::Ignore;
@@ -212,6 +222,7 @@ mod tests {
             mtu: 0,
             dns: true,
             encrypted: false,
+            exits: Vec::new(),
         }];
         desired.local.endpoints = (1..=count)
             .map(|last| DesiredEndpoint {
@@ -261,6 +272,19 @@ mod tests {
         check(1, "1.0.0.10.in-addr.arpa", TYPE::PTR, (RCODE::NoError, 1, false));
         let foreign = ask(&world(1), &query("example.com", TYPE::A), DnsTransport::Udp);
         assert_eq!(foreign, QueryOutcome::Forward { may_be_ours: false });
+    }
+
+    #[test]
+    fn no_class_or_type_of_query_leaves_an_internal_network() {
+        let mut internal = world(1);
+        internal.local.networks[0].internal = true;
+        for type_and_class in [[0, 1, 0, 1], [0, 16, 0, 3], [0xff, 0x10, 0, 1], [0, 1, 0xff, 0x10]] {
+            let mut query = query("rows.example.com", TYPE::A);
+            query.splice(query.len() - 4.., type_and_class);
+            assert_eq!(ask(&world(1), &query, DnsTransport::Udp), QueryOutcome::Forward { may_be_ours: false });
+            let refusal = QueryOutcome::Reply(build_servfail_response(&query));
+            assert_eq!(ask(&internal, &query, DnsTransport::Udp), refusal, "{type_and_class:?}");
+        }
     }
 
     #[test]

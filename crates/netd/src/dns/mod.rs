@@ -11,9 +11,11 @@ mod server;
 mod test_fixture;
 
 use crate::desired_state::DesiredState;
+use crate::exits::{Exit, exits_of};
 use crate::kernel::netns::ContainerNamespace;
 use crate::rules::dns_redirect::ADDRESS;
 use crate::socket_helpers;
+use crate::userland_proxy::UserlandProxy;
 use handover::ResolverSockets;
 use skep_model::network::Protocol;
 use skep_model::network_state::NetdCounters;
@@ -22,7 +24,7 @@ use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, RwLock};
+use std::sync::{Arc, PoisonError, RwLock};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
@@ -36,6 +38,8 @@ pub struct DnsResolvers {
     runtime: Handle,
     desired: Arc<RwLock<DesiredState>>,
     open: BTreeMap<PathBuf, ResolverTask>,
+    /// The relays for the names that a resolver answers with a loopback address; see [`crate::exits`].
+    exits: BTreeMap<PathBuf, Vec<UserlandProxy>>,
     counters: Arc<QueryCounters>,
     inherited: ResolverSockets,
 }
@@ -59,7 +63,7 @@ impl Drop for ResolverTask {
 
 impl DnsResolvers {
     pub fn new(runtime: Handle, desired: Arc<RwLock<DesiredState>>, inherited: ResolverSockets) -> Self {
-        Self { runtime, desired, open: BTreeMap::new(), counters: Arc::default(), inherited }
+        Self { runtime, desired, open: BTreeMap::new(), exits: BTreeMap::new(), counters: Arc::default(), inherited }
     }
 
     /// Closes the previous netd's sockets that no resolver has taken. They would keep their namespaces alive.
@@ -101,9 +105,36 @@ impl DnsResolvers {
         Ok(port)
     }
 
+    /// Starts the relays of a namespace's exits, if it has exits and no relays yet.
+    ///
+    /// # Errors
+    /// As for [`Self::start_in_namespace`].
+    pub fn ensure_exits(&mut self, path: &Path) -> io::Result<()> {
+        let desired = self.desired.read().unwrap_or_else(PoisonError::into_inner);
+        let exits = exits_of(&desired, path);
+        if exits.is_empty() || self.exits.contains_key(path) {
+            return Ok(());
+        }
+        let container = desired.endpoint_in_namespace(path).map(ContainerNamespace::of);
+        let namespace = container.ok_or(io::ErrorKind::NotFound)?.open()?.ok_or(io::ErrorKind::NotFound)?;
+        let mut relays = Vec::new();
+        for Exit { host, port, listener } in exits {
+            let socket = namespace.run_inside_netns(|| {
+                crate::kernel::namespace_handle::bring_loopback_up()?;
+                // This sets `SO_REUSEADDR`, without which the connections of the previous netd would hold the port.
+                TcpListener::bind(listener)
+            })?;
+            socket.set_nonblocking(true)?;
+            relays.push(UserlandProxy::start_to_name(&self.runtime, socket.into(), format!("{host}:{port}"))?);
+        }
+        self.exits.insert(path.to_owned(), relays);
+        Ok(())
+    }
+
     /// Stops the resolvers of all namespaces not in `paths`.
     pub fn retain_namespaces(&mut self, paths: &BTreeSet<PathBuf>) {
         self.open.retain(|path, _| paths.contains(path));
+        self.exits.retain(|path, _| paths.contains(path));
     }
 }
 

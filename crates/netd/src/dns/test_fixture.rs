@@ -48,6 +48,7 @@ fn test_network(id: &str, name: &str, kind: NetworkKind, third: u8) -> DesiredNe
         mtu: 0,
         dns: true,
         encrypted: false,
+        exits: Vec::new(),
     }
 }
 

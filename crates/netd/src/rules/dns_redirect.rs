@@ -5,6 +5,7 @@
 //! track all of the container's other traffic too, at a cost for every packet.
 
 use super::{PRIORITY_DESTINATION_NAT, PRIORITY_RAW};
+use crate::exits::Exit;
 use crate::nft::expression::{IpFamily, PROTOCOL_ICMP, PROTOCOL_TCP, PROTOCOL_UDP, Rule, Verdict};
 use crate::nft::table::{Chain, HOOK_OUTPUT, Table};
 use ipnet::{IpNet, Ipv4Net};
@@ -52,4 +53,18 @@ pub fn build_stateless_redirect_table(port: u16) -> Table {
     ];
     let output = Chain::new_base("filter", HOOK_OUTPUT, PRIORITY_RAW, rules);
     Table { sets: std::collections::BTreeMap::new(), chains: [("output".to_owned(), output)].into() }
+}
+
+/// Adds to a stateless table the rules that lead connections to the listeners of `exits`.
+pub(crate) fn with_exits(mut table: Table, exits: &[Exit<'_>]) -> Table {
+    for chain in table.chains.values_mut() {
+        for Exit { port, listener, .. } in exits {
+            let net: IpNet = Ipv4Net::new_assert(*listener.ip(), 32).into();
+            let request = Rule::new().destination_in(net).protocol_is(PROTOCOL_TCP).destination_port_is(*port);
+            let response = Rule::new().source_in(net).protocol_is(PROTOCOL_TCP).source_port_is(listener.port());
+            chain.rules.push(request.notrack().rewrite_destination_port(PROTOCOL_TCP, listener.port()));
+            chain.rules.push(response.notrack().rewrite_source_port(PROTOCOL_TCP, *port));
+        }
+    }
+    table
 }

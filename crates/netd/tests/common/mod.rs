@@ -478,6 +478,7 @@ pub fn bridge_network(number: u8) -> DesiredNetwork {
         mtu: 0,
         dns: true,
         encrypted: false,
+        exits: Vec::new(),
     }
 }
 

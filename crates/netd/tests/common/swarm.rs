@@ -26,6 +26,7 @@ pub fn overlay() -> DesiredNetwork {
         mtu: 0,
         dns: true,
         encrypted: false,
+        exits: Vec::new(),
     }
 }
 

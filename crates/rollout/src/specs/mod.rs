@@ -6,5 +6,6 @@ pub mod files;
 pub mod images;
 pub mod merged_files;
 pub mod overlap;
+pub mod path_names;
 pub mod renames;
 pub mod stopping;

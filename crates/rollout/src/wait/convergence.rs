@@ -12,7 +12,7 @@ use crate::{Error, Result, Session};
 use serde_json::json;
 use skep_api_types::service::Service as ApiService;
 use skep_api_types::task::Task;
-use skep_settings::{AUTOSCALE_MIN, STACK_LABEL};
+use skep_settings::{AUTOSCALE_MIN, FORK_ORDER, STACK_LABEL};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -94,7 +94,8 @@ pub async fn wait_for_services(
 
 /// The update of a service that was scaled to zero has replaced no task, so the managers do not judge the new ones.
 fn keeps_crashing_after_idle_update(ServiceSnapshot { service, tasks, progress, .. }: &ServiceSnapshot) -> bool {
-    service.spec.labels.get(AUTOSCALE_MIN).is_some_and(|min| min.trim() == "0")
+    let labels = &service.spec.labels;
+    (labels.contains_key(FORK_ORDER) || labels.get(AUTOSCALE_MIN).is_some_and(|min| min.trim() == "0"))
         && service.spec.update_config.as_ref().is_some_and(|config| config.failure_action == "rollback")
         && service.previous_spec.is_some()
         && !(progress.updating || progress.has_converged())

@@ -18,6 +18,7 @@ const HEALTH_WAIT_MAX: Duration = Duration::from_secs(20);
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct DependencyWait {
+    /// Empty if the whole stack waits.
     pub service: String,
     pub needed: String,
     pub condition: Condition,
@@ -63,13 +64,16 @@ async fn wait_for_condition(session: &dyn Session, dependency: &DependencyWait, 
         Condition::Completed => ProgressTimeout::awaiting_completion(limit),
         Condition::Healthy | Condition::Started => ProgressTimeout::new(limit),
     };
-    let waits = format!("service {service} waits for {needed} {goal}");
+    let subject = match service.as_str() {
+        "" => needed.clone(),
+        _ => format!("service {service} waits for {needed} {goal}, which"),
+    };
     loop {
         let snapshot = progress::fetch_snapshot(session, needed).await?;
         let line = match evaluate_depends_on(&snapshot.progress, dependency.condition) {
             ConditionStatus::Reached => return Ok(()),
             ConditionStatus::Failed(reason) => {
-                return Err(report_failure(session, &snapshot, &format!("{waits}, which failed: {reason}")).await);
+                return Err(report_failure(session, &snapshot, &format!("{subject} failed: {reason}")).await);
             }
             ConditionStatus::Wait(_)
                 if dependency.condition == Condition::Started
@@ -94,7 +98,7 @@ async fn wait_for_condition(session: &dyn Session, dependency: &DependencyWait, 
         }
         last_printed = line;
         if timeout.has_expired(session, std::slice::from_ref(&snapshot)).await {
-            let headline = format!("{waits}, which has made {}", timeout.describe());
+            let headline = format!("{subject} has made {}", timeout.describe());
             return Err(report_timeout(session, &[(&snapshot, headline)]).await);
         }
         tokio::time::sleep(POLL_INTERVAL).await;

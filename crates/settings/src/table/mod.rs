@@ -3,6 +3,7 @@
 pub(crate) mod autoscaling;
 pub(crate) mod backups;
 pub(crate) mod compose_keys;
+pub(crate) mod forks;
 pub(crate) mod host_access;
 pub(crate) mod image_tags;
 pub(crate) mod jobs;
@@ -34,5 +35,7 @@ pub const SECTIONS: &[Section] = &[
     Section { title: "Volumes", page: Some("volumes.md"), settings: volumes::VOLUME_SETTINGS },
     Section { title: "Bind mounts", page: Some("deploy.md#bind-mounts"), settings: volumes::BIND_MOUNT_SETTINGS },
     Section { title: "Standbys and failover", page: Some("standbys.md"), settings: standbys::STANDBY_SETTINGS },
+    Section { title: "Forks", page: Some("forks.md"), settings: forks::FORK_SETTINGS },
+    Section { title: "Drills", page: Some("drills.md"), settings: forks::DRILL_SETTINGS },
     Section { title: "Labels that commands set", page: None, settings: state::STATE_SETTINGS },
 ];

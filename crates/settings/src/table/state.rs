@@ -4,6 +4,7 @@ use crate::setting::{Access, Flag, Setting, ValueType};
 
 pub const STOPPED_REPLICAS: &str = "skep.stopped-replicas";
 pub const UNFINISHED_RESTORE: &str = "skep.unfinished-restore";
+pub const FORK_ORDER: &str = "skep.fork-order";
 pub const IMPORT: &str = "skep.import";
 
 pub const STATE_SETTINGS: &[Setting] = &[
@@ -22,6 +23,15 @@ pub const STATE_SETTINGS: &[Setting] = &[
         help: "ID of the backup from which \"service restore\" is replacing the volumes",
         flag: Flag::None,
         is_in_x_skep: false,
+        ..Setting::BASE
+    },
+    Setting {
+        label: FORK_ORDER,
+        value_type: ValueType::Number,
+        help: "The service's turn when its fork wakes; lower numbers start first",
+        flag: Flag::None,
+        is_in_x_skep: false,
+        access: Access::Deploy,
         ..Setting::BASE
     },
     Setting {

@@ -1,7 +1,7 @@
 //! Benchmarks standbys, failovers and moves: with PostgreSQL under pgbench, and with plain files.
 
 mod files;
-mod postgresql;
+pub(super) mod postgresql;
 
 use super::network::lab;
 use super::table::plain;
@@ -12,13 +12,13 @@ use skep_lab::{Lab, Node, wait};
 use std::path::Path;
 use std::time::Duration;
 
-const VOLUMES: &str = "/var/lib/skep/volumes";
-const STEP_MAX: Duration = Duration::from_secs(900);
+pub(super) const VOLUMES: &str = "/var/lib/skep/volumes";
+pub(super) const STEP_MAX: Duration = Duration::from_secs(900);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The file system that the workers keep their volumes on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum FileSystem {
+pub(super) enum FileSystem {
     Xfs,
     Ext4,
 }
@@ -44,7 +44,7 @@ pub(super) fn measure(skep: &Path) -> Result<String> {
 }
 
 /// Starts a manager and two workers with default settings. Each worker has its volumes on a loop device.
-fn swarm(skep: &Path, file_system: FileSystem) -> Result<Lab> {
+pub(super) fn swarm(skep: &Path, file_system: FileSystem) -> Result<Lab> {
     let lab = lab(skep, 3)?;
     let format = match file_system {
         FileSystem::Xfs => "mkfs.xfs -q",
@@ -66,11 +66,11 @@ fn swarm(skep: &Path, file_system: FileSystem) -> Result<Lab> {
     Ok(lab)
 }
 
-fn shell(node: &Node, script: &str) -> Result<String> {
+pub(super) fn shell(node: &Node, script: &str) -> Result<String> {
     node.inside_ok(&["sh", "-ec", script])
 }
 
-fn run(node: &Node, line: &str) -> Result<String> {
+pub(super) fn run(node: &Node, line: &str) -> Result<String> {
     node.ok(&line.split_whitespace().collect::<Vec<_>>())
 }
 

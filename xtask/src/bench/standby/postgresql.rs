@@ -37,7 +37,7 @@ pub(super) fn measure(lab: &Lab) -> Result<Rows> {
     Ok(rows)
 }
 
-fn start_database(lab: &Lab) -> Result<()> {
+pub(in crate::bench) fn start_database(lab: &Lab) -> Result<()> {
     let manager = lab.node(1);
     manager.ok(&["import", &course::bases()?.postgresql.to_string_lossy(), "postgresql-base"])?;
     let context = manager.scratch().join("postgres");
@@ -69,7 +69,7 @@ fn wait_until_writable(lab: &Lab) -> Result<()> {
 }
 
 /// Returns the transactions per second.
-fn pgbench(lab: &Lab) -> Result<f64> {
+pub(in crate::bench) fn pgbench(lab: &Lab) -> Result<f64> {
     let report = client(lab, &["pgbench", "--client", "4", "--no-vacuum", "--time", &LOAD.as_secs().to_string()])?;
     let rate = report.lines().find_map(|line| line.strip_prefix("tps = ")?.split(' ').next());
     Ok(rate.with_context(|| report.clone())?.parse()?)

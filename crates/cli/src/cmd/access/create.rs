@@ -28,6 +28,7 @@ pub(super) async fn create_identity(client: &Client, flags: &AccessCreateFlags) 
         name: flags.name.clone(),
         role: flags.role.clone(),
         stacks: flags.stack.clone(),
+        forks: flags.fork.clone(),
         hosts: flags.host.clone(),
         ports: flags.port.clone(),
         lifetime_seconds: flags.expires.as_deref().map(parse_lifetime).transpose()?.unwrap_or(0),

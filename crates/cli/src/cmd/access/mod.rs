@@ -61,9 +61,11 @@ async fn list(client: &Client, flags: &ListFlags) -> CommandResult {
             _ if identity.has_expired => "expired".to_owned(),
             at => whole_seconds(at),
         };
+        let mut stacks = identity.stacks.clone();
+        stacks.extend(identity.forks.iter().map(|source| format!("forks of {source}")));
         json!({
             "Name": identity.name, "Role": identity.role, "Hosts": identity.hosts.join(", "),
-            "Stacks": if identity.stacks.is_empty() { "all".to_owned() } else { identity.stacks.join(", ") },
+            "Stacks": if stacks.is_empty() { "all".to_owned() } else { stacks.join(", ") },
             "Ports": identity.ports.join(", "), "Expires": expires, "ExpiresAt": identity.expires_at,
             "Created": humanize::format_time_ago(&identity.created_at, Utc::now()), "Actor": identity.actor,
         })

@@ -279,6 +279,12 @@ fn detach_error() -> CommandError {
 }
 
 pub(crate) async fn exec_in_container(client: &Client, flags: ExecFlags) -> CommandResult {
+    // Only the name of a task has a dot, so other containers cost no further request.
+    let service = flags.words[0].split_once('.').map_or("", |(service, _)| service).to_owned();
+    crate::cmd::forks::while_awake(client, &service, Box::pin(run_exec(client, flags))).await
+}
+
+async fn run_exec(client: &Client, flags: ExecFlags) -> CommandResult {
     if flags.tty && flags.interactive && !terminal::input_is_terminal() {
         return Err(anyhow!("the input device is not a TTY").into());
     }

@@ -11,8 +11,10 @@ use crate::{Client, CommandError, CommandResult};
 use anyhow::Context;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
+use skep_api_types::fork::BUILD_TAG;
 use skep_api_types::release::{BuildOrigin, Release, ReleasedService, SUCCEEDED};
 use skep_compose::{BuildSpec, LocalService, Project};
+use skep_settings::stack_names::name_in_stack;
 use std::collections::BTreeMap;
 
 /// What the stack has been built as so far.
@@ -35,9 +37,15 @@ pub(super) async fn build_images(
     client: &Client,
     project: &Project,
     earlier: &EarlierBuilds<'_>,
+    is_fork: bool,
     flags: &ProjectDeployFlags,
 ) -> CommandResult<BTreeMap<String, ServiceImage>> {
-    let services = project.services_to_build().map_err(anyhow::Error::from)?;
+    let mut services = project.services_to_build().map_err(anyhow::Error::from)?;
+    for service in services.iter_mut().filter(|_| is_fork) {
+        let Some(build) = &mut service.build else { continue };
+        service.image = format!("{}:{BUILD_TAG}", name_in_stack(project.name(), &service.key).to_lowercase());
+        build.tags = vec![service.image.clone()];
+    }
     let flags = ComposeBuildFlags {
         build_arg: flags.build_arg.clone(),
         no_cache: flags.no_cache,

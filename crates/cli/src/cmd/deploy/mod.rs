@@ -2,9 +2,14 @@
 
 mod builds;
 mod env_files;
+mod fork;
+mod fork_checks;
+mod fork_password;
 mod git;
 mod paths;
 mod reading;
+mod rehearsal;
+mod sealing;
 mod swarm_checks;
 
 use super::compose::project_loader::{StackFiles, find_stack_files};
@@ -17,6 +22,7 @@ use crate::flags::stack::ProjectDeployFlags;
 use crate::output::{StdoutRedirectGuard, collect_warnings};
 use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
+use skep_api_types::fork::Fork;
 use skep_api_types::variable::VariableSources;
 use skep_compose::{Reading, Stack};
 use skep_settings::stack_names::name_in_stack;
@@ -25,7 +31,7 @@ use std::path::Path;
 pub(crate) async fn deploy_project(client: &Client, flags: &ProjectDeployFlags) -> CommandResult {
     let mut report = Report::default();
     let redirect = flags.format.is_some().then(StdoutRedirectGuard::to_stderr);
-    let (result, warnings) = collect_warnings(Box::pin(build_and_deploy(client, flags, &mut report))).await;
+    let (result, warnings) = collect_warnings(Box::pin(deploy_to_stack_or_fork(client, flags, &mut report))).await;
     report.warnings = warnings;
     drop(redirect);
     if flags.format.is_some() {
@@ -39,10 +45,38 @@ pub(crate) async fn deploy_project(client: &Client, flags: &ProjectDeployFlags) 
     result
 }
 
-async fn build_and_deploy(client: &Client, flags: &ProjectDeployFlags, report: &mut Report) -> CommandResult {
-    let mut files = find_stack_files(&flags.project)?
-        .ok_or_else(|| anyhow!("no configuration file provided: not found (compose.yaml here or above, or -f FILE)"))?;
+async fn deploy_to_stack_or_fork(client: &Client, flags: &ProjectDeployFlags, report: &mut Report) -> CommandResult {
+    let Some(mut files) = find_stack_files(&flags.project)? else {
+        if flags.fork.from.is_some() && !flags.fork.rehearse {
+            return Box::pin(fork::fork_without_files(client, flags, report)).await;
+        }
+        return Err(
+            anyhow!("no configuration file provided: not found (compose.yaml here or above, or -f FILE)").into()
+        );
+    };
     report.stack.clone_from(&files.name);
+    if flags.fork.rehearse {
+        return Box::pin(rehearsal::rehearse(client, files, flags, report)).await;
+    }
+    if flags.fork.from.is_some() || flags.fork.fresh {
+        Box::pin(fork_checks::check_files(client, &mut files, flags)).await?;
+    }
+    let Some(found) = Box::pin(fork::find_or_create(client, &files.name, flags, Some(&files), report)).await? else {
+        return Box::pin(build_and_deploy(client, files, None, flags, report)).await;
+    };
+    let result =
+        Box::pin(build_and_deploy(client, files, Some(&found.fork), &fork::flags_in_fork(flags), report)).await;
+    Box::pin(fork::conclude_deploy(client, &found, flags, result, report)).await
+}
+
+/// `fork` is the stack, if that is a fork.
+async fn build_and_deploy(
+    client: &Client,
+    mut files: StackFiles,
+    fork: Option<&Fork>,
+    flags: &ProjectDeployFlags,
+    report: &mut Report,
+) -> CommandResult {
     files.options.stored = fetch_variables(client, &files.name).await?;
     for path in &files.skipped_overrides {
         eprintln!("{path} is not deployed: to include it, name both files with -f");
@@ -57,8 +91,12 @@ async fn build_and_deploy(client: &Client, flags: &ProjectDeployFlags, report: &
         eprintln!("WARNING: {key} is not supported and will be ignored");
     }
     warn_of_shadowed_variables(&project);
+    let seal = match fork {
+        Some(fork) => Some(sealing::seal_stack(client, fork, &mut stack).await?),
+        None => None,
+    };
     swarm_checks::check_stack(client, &project, &stack, &deployed, &mut refusals).await?;
-    if refusals.is_empty() && flags.read_as.is_none() && project.reading() == Reading::Stack {
+    if refusals.is_empty() && fork.is_none() && flags.read_as.is_none() && project.reading() == Reading::Stack {
         reading::warn_of_differences(&files, &stack);
     }
     let mut paths =
@@ -67,6 +105,7 @@ async fn build_and_deploy(client: &Client, flags: &ProjectDeployFlags, report: &
     if let Err(refused) = refusals.into_result() {
         return Err(reading::explain_refusal(client, &files, present_reading, &deployed, &refused).await);
     }
+    sealing::seal_mounts(seal.as_ref(), &mut stack)?;
     let StackFiles { name, request, options, .. } = files;
     let directory = request.directory;
     if stack.services.is_empty() {
@@ -92,9 +131,11 @@ async fn build_and_deploy(client: &Client, flags: &ProjectDeployFlags, report: &
     let images = if flags.no_build {
         Default::default()
     } else {
-        Box::pin(builds::build_images(client, &project, &earlier, flags)).await?
+        Box::pin(builds::build_images(client, &project, &earlier, fork.is_some(), flags)).await?
     };
     Box::pin(paths.carry_out(client, &mut stack, &images, flags)).await?;
+    // The volumes of the images have only now got their names.
+    sealing::seal_mounts(seal.as_ref(), &mut stack)?;
     let inactive = project.services_disabled_by_profile().filter(|_| project.reading() == Reading::Compose);
     let inactive = inactive.map(|key| name_in_stack(&name, key)).collect();
     let built = BuiltProject { name, stack, images, commit, variables, stored: options.stored, inactive };

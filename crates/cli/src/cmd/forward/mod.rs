@@ -28,12 +28,16 @@ const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 /// Runs until it is interrupted or loses its access.
 pub(super) async fn forward_port(client: &Client, flags: &ForwardFlags) -> CommandResult {
     let service = find_service_name(client, &flags.service).await?;
+    super::forks::while_awake(client, &service, Box::pin(forward_to_service(client, &service, flags))).await
+}
+
+async fn forward_to_service(client: &Client, service: &str, flags: &ForwardFlags) -> CommandResult {
     let port = flags.ports.target;
     let listeners = listen(flags.ports.local).await.map_err(|error| {
         let ForwardedPorts { local, target } = flags.ports;
         anyhow!("cannot listen on port {local} of this machine: {error}; name another, or 0 for any: skep forward {service} 0:{target}")
     })?;
-    let target = Target::new(client, &service, port);
+    let target = Target::new(client, service, port);
     Box::pin(target.session()).await?;
     raise_open_file_limit();
     println!("Forwarding {} to port {port} of {service}. Press Control-C to stop", listeners[0].local_addr()?);

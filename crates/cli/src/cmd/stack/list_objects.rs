@@ -51,7 +51,7 @@ pub(crate) async fn fetch_services_by_name(
 }
 
 /// Fetches the IDs of a stack's `services`, `networks`, `secrets` or `configs`, keyed by name.
-pub(super) async fn fetch_ids_by_name(
+pub(crate) async fn fetch_ids_by_name(
     client: &Client,
     kind: &str,
     stack: &str,

@@ -4,6 +4,7 @@ mod compose_files;
 mod dependencies;
 pub(super) mod deploy;
 mod diff;
+mod drill;
 pub(crate) mod env;
 pub(crate) mod image_tags;
 pub(crate) mod json_diff;
@@ -18,7 +19,7 @@ pub(crate) mod started_tasks;
 pub(crate) mod stored_variables;
 mod volume_conflicts;
 
-use super::{service, task_table};
+use super::{forks, service, task_table};
 use crate::client::{build_query_string, encode_filters};
 use crate::flags::stack::{
     ConfigFlags, LsFlags, PsFlags, StackCommand, StackLogsFlags, StackRunLine, StackServicesFlags,
@@ -31,6 +32,8 @@ use skep_api_types::service::Service;
 use skep_compose::NAMESPACE_LABEL;
 use std::collections::BTreeMap;
 
+const FORK_COLUMNS: [(&str, &str); 3] = [("ForkOf", "FORK OF"), ("State", "STATE"), ("Expires", "EXPIRES")];
+
 pub(crate) async fn dispatch(client: &Client, verb: StackCommand) -> CommandResult {
     match verb {
         StackCommand::Cancel(flags) => {
@@ -39,7 +42,11 @@ pub(crate) async fn dispatch(client: &Client, verb: StackCommand) -> CommandResu
         }
         StackCommand::Config(flags) => print_merged_config(&flags),
         StackCommand::Deploy(flags) => deploy::deploy(client, &flags).await,
-        StackCommand::History(flags) => release::history::print_history(client, &flags).await,
+        StackCommand::Drill(flags) => Box::pin(drill::run_drill(client, &flags)).await,
+        StackCommand::History(flags) => {
+            release::history::print_history(client, &flags).await?;
+            drill::print_outcomes(client, &flags).await
+        }
         StackCommand::Logs(flags) => show_logs(client, flags).await,
         StackCommand::Ls(flags) => list(client, &flags).await,
         StackCommand::Ps(flags) => list_tasks(client, &flags).await,
@@ -98,12 +105,27 @@ async fn list(client: &Client, flags: &LsFlags) -> CommandResult {
     for service in &services {
         *counts.entry(service.spec.labels.get(NAMESPACE_LABEL).cloned().unwrap_or_default()).or_default() += 1;
     }
+    let forks = forks::fetch_forks(client).await?;
+    for fork in &forks {
+        counts.entry(fork.name.clone()).or_default();
+    }
     let mut names: Vec<(String, u64)> = counts.into_iter().collect();
     names.sort_by(|a, b| task_table::natural_cmp(&a.0, &b.0));
-    let row =
-        |(name, count): (String, u64)| json!({"Name": name, "Services": count.to_string(), "Orchestrator": "Swarm"});
+    let mut columns = vec![("Name", "NAME"), ("Services", "SERVICES")];
+    // Without forks, the list is Docker's.
+    let shows_forks = !forks.is_empty() || FORK_COLUMNS.iter().any(|(field, _)| flags.format.contains(field));
+    columns.extend(FORK_COLUMNS.iter().filter(|_| shows_forks));
+    let row = |(name, count): (String, u64)| {
+        let mut row = json!({"Name": name, "Services": count.to_string(), "Orchestrator": "Swarm"});
+        if shows_forks {
+            let fork = forks.iter().find(|fork| fork.name == name);
+            row["ForkOf"] = fork.map_or("", |fork| &fork.source).into();
+            row["State"] = fork.map_or("", |fork| &fork.state).into();
+            row["Expires"] = fork.map(|it| forks::describe_expiry(it, chrono::Utc::now())).unwrap_or_default().into();
+        }
+        row
+    };
     let rows = names.into_iter().map(row).collect();
-    let columns = [("Name", "NAME"), ("Services", "SERVICES")];
     PrintableList { columns: &columns, rows, id: "Name", formats: list_format_templates::NONE }
         .print(&flags.format, false)
 }

@@ -2,6 +2,7 @@
 
 use super::{list_objects, validate_stack_name};
 use crate::client::{build_query_string, encode_filters, encode_path_segment};
+use crate::cmd::forks;
 use crate::flags::stack::RmFlags;
 use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
@@ -23,6 +24,13 @@ pub(super) async fn remove(client: &Client, flags: &RmFlags) -> CommandResult {
     let mut failed = Vec::new();
     for name in &flags.stacks.names {
         let stack = validate_stack_name(name)?;
+        if forks::find_fork(client, stack).await?.is_some() {
+            forks::request_removal(client, stack, false).await?;
+            if !flags.detach {
+                forks::wait_until_removed(client, stack).await?;
+            }
+            continue;
+        }
         require_no_unfinished_restore(client, stack).await?;
         let mut found = Vec::new();
         for (word, kind) in KINDS {

@@ -49,8 +49,20 @@ async fn lacks_route(client: &Client, status: u16) -> CommandResult<bool> {
 }
 
 /// Returns the versions of stored variables that a service uses, by name.
-pub(super) fn pins_of(spec: &ServiceSpec) -> BTreeMap<String, u64> {
+pub(crate) fn pins_of(spec: &ServiceSpec) -> BTreeMap<String, u64> {
     spec.task_template.container_spec.as_ref().map(|container| pinned_versions(&container.labels)).unwrap_or_default()
+}
+
+/// Names the places in which a fork still has production's values of its own `variables`.
+pub(crate) fn warn_of_source_values(variables: &Variables) {
+    for (name, variable) in variables.iter().filter(|(_, variable)| !variable.source_value_in.is_empty()) {
+        let places: Vec<&str> = variable.source_value_in.iter().map(String::as_str).collect();
+        eprintln!(
+            "WARNING: the fork still has its source's value of {name} in {}. Give the fork its own variables for \
+             those, or deploy it from files without that value",
+            places.join(", ")
+        );
+    }
 }
 
 pub(crate) fn warn_of_shadowed_variables(project: &Project) {

@@ -185,6 +185,7 @@ async fn try_update(client: &Client, flags: &SwarmUpdateFlags) -> CommandResult 
     let fronts = (!flags.https_fronts.is_empty()).then(|| flags.https_fronts.join(","));
     let labels = [
         (DEFAULT_SECRET_LABEL, flags.https_default_secret.clone()),
+        (skep_model::fork::FORK_DOMAIN_LABEL, flags.fork_domain.clone()),
         (FRONTS_LABEL, fronts),
         (KEY_ROTATION_LABEL, flags.rotate_link_keys.then(|| swarm.meta.version.index.to_string())),
         (INGRESS_LABEL, flags.https_ingress.clone()),

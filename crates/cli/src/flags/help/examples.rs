@@ -138,7 +138,7 @@ pub(super) const EXAMPLES: &[(&[&str], &str)] = &[
     (&["stack deploy"], "-c compose.yaml shop"),
     (&["forward"], "db 15432:5432"),
     (&["deploy"], "--env-file production.env"),
-    (&["stack cancel", "stack history", "stack watch"], "shop"),
+    (&["stack cancel", "stack drill", "stack history", "stack watch"], "shop"),
     (&["stack rollback"], "shop 7"),
     (&["stack logs"], "-f --since 10m shop web worker"),
     (&["stack ls"], ""),

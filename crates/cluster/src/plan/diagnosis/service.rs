@@ -72,6 +72,8 @@ pub fn diagnose_service(store: &Store, service: &Service, now: Timestamp) -> Ser
     let mut waiting: Vec<String> = report.iter().filter(about).cloned().collect();
     waiting.extend(describe_slots_not_restarted(store, service, now));
     waiting.extend(autoscaling::explain_scaling(store, service, now));
+    waiting.extend(crate::forks::describe_sleep(store, service));
+    waiting.extend(crate::forks::describe_last_drill(store, service));
     waiting.dedup();
     let mut reasons: Vec<TaskDiagnosis> =
         tasks.iter().filter_map(|task| diagnose_task(store, service, task, now)).collect();

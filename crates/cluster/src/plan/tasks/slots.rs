@@ -324,7 +324,8 @@ pub(crate) fn new_task(draft: &mut DraftPlan<'_>, service: &Service, key: &SlotK
         desired_state: desired_state_for_service_mode(service),
         shares_volumes: crate::volumes::allows_concurrent_writers(&service.spec),
         is_isolated: service.spec.task.networks.is_empty() && skep_model::access::is_stack_name(&service.meta.owner),
-        must_listen: crate::autoscaling::active_policy(service).is_some(),
+        must_listen: crate::autoscaling::active_policy(service).is_some()
+            || crate::labels::forks::wake_order(&service.spec).is_some(),
         status: TaskStatus { timestamp: draft.now, message: "created".into(), ..TaskStatus::default() },
         ..Task::default()
     };

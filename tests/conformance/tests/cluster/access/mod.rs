@@ -133,14 +133,14 @@ impl<'a> User<'a> {
         client::success(&self.output(line)?).with_context(|| line.to_owned())
     }
 
-    fn refused(&self, line: &str, reason: &str) -> Result<()> {
+    pub(crate) fn refused(&self, line: &str, reason: &str) -> Result<()> {
         let output = self.output(line)?;
         let said = String::from_utf8_lossy(&output.stderr) + String::from_utf8_lossy(&output.stdout);
         ensure!(!output.status.success() && said.contains(reason), "{line}: {reason:?} is not in: {said}");
         Ok(())
     }
 
-    fn write(&self, name: &str, text: &str) -> Result<()> {
+    pub(crate) fn write(&self, name: &str, text: &str) -> Result<()> {
         Ok(fs::write(self.directory.join(name), text)?)
     }
 

@@ -1,6 +1,7 @@
 //! `skep deploy`, releases, and what `stack deploy` does with builds and migrations.
 
 mod data_protection;
+pub(crate) mod forks;
 mod interruptions;
 mod older_client;
 pub(crate) mod paths;

@@ -34,7 +34,7 @@ ENV PATH=/usr/lib/postgresql/15/bin:/usr/bin PGHOST=db PGUSER=postgres
 COPY start schema.sql /app/
 COPY --chmod=755 page /app/cgi-bin/
 ";
-const DATABASE: &str = r#"FROM postgresql-base
+pub(super) const DATABASE: &str = r#"FROM postgresql-base
 RUN echo postgres:x:999:999::/data:/bin/sh >>/etc/passwd && \
     mkdir -p /data /var/run/postgresql && chown postgres /data /var/run/postgresql
 ENV PATH=/usr/lib/postgresql/15/bin:/usr/bin PGDATA=/data/database

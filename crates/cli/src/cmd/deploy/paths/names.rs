@@ -1,25 +1,12 @@
-//! Names volumes and secrets after paths. Deployed stacks find their data by these names, so they must never change.
+//! Recognises and mounts the volumes that are named after paths.
 
-use sha2::{Digest, Sha256};
 use skep_api_types::mount::{Mount, VolumeOptions};
 use skep_compose::NAMESPACE_LABEL;
 use skep_model::project_paths::VOLUME_PATH_LABEL;
+pub(super) use skep_rollout::specs::path_names::name_after_path;
 
-/// Leaves room in a secret's name for the hash, the number of the piece and the version.
-const READABLE_LENGTH_MAX: usize = 44;
 const SEPARATORS: [&str; 5] = ["/", "/.", "-", "_", "."];
 const WORDS_TRIED_MAX: usize = 6;
-
-/// Returns a name such as `shop_db-data-1a2b3c4d`. The hash keeps `./db/data` and `./db-data` apart.
-pub(super) fn name_after_path(stack: &str, path: &str) -> String {
-    let words = path.split(|letter: char| !letter.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
-    let mut readable = words.collect::<Vec<_>>().join("-");
-    if readable.is_empty() {
-        readable.push_str("project");
-    }
-    readable.truncate(READABLE_LENGTH_MAX.saturating_sub(stack.len() + 1));
-    format!("{stack}_{readable}-{}", hex::encode(&Sha256::digest(path)[..4]))
-}
 
 /// Whether `name` has the form that [`name_after_path`] gives.
 pub(super) fn is_named_after_path(stack: &str, name: &str) -> bool {

@@ -7,12 +7,11 @@ use skep_api_types::service::ServiceSpec;
 use skep_compose::{NAMESPACE_LABEL, Stack, StackService};
 use skep_model::project_paths::{PathKind, path_label};
 use skep_rollout::specs::data_protection::has_volumes_anywhere;
+use skep_rollout::specs::path_names::SAME_NODE_TARGET;
 use skep_rollout::specs::stopping::is_autoscaled;
 use std::collections::BTreeSet;
 
 const PROXY_IMAGES: [&str; 4] = ["traefik", "nginx-proxy", "docker-gen", "caddy"];
-/// Where a proxy and its services mount an empty volume. The swarm places and moves the users of a volume together.
-const SAME_NODE_TARGET: &str = "/.skep-same-node";
 
 /// Returns the lines that tell the user.
 ///

@@ -46,6 +46,9 @@ pub(super) async fn run_one_off(client: &Client, flags: &StackRunFlags) -> Comma
         .or_else(|| services.get(&flags.service));
     let service = service
         .ok_or_else(|| anyhow!("stack {stack} has no service {}: see skep stack services {stack}", flags.service))?;
+    if let Some(fork) = crate::cmd::forks::find_fork(client, stack).await? {
+        crate::cmd::forks::wake(client, &fork).await?;
+    }
     let spec = prepare_spec(client, service, flags).await?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;

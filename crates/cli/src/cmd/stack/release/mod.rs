@@ -40,6 +40,7 @@ use skep_api_types::variable::{VariableRevert, VariableSources, Variables};
 use skep_compose::{Reading, Stack, StackService};
 use skep_rollout::specs::overlap::single_writer_volumes;
 use std::collections::{BTreeMap, BTreeSet};
+pub(crate) use summary::print_fork_summary;
 
 /// A stack as `skep deploy` has read and built it.
 pub(crate) struct BuiltProject {

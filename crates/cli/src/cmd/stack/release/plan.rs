@@ -185,7 +185,11 @@ fn complete_plan(candidate: &Candidate<'_>, services: &[StackService], changes: 
 /// Whether the stack had services that are worth restoring. Those of a failed first release are not.
 fn has_state_to_return_to(Candidate { deployed, history, .. }: &Candidate<'_>) -> bool {
     let has_succeeded = history.iter().any(|release| release.status == SUCCEEDED);
-    !deployed.is_empty() && (has_succeeded || history.last().is_none_or(|release| release.status != FAILED))
+    let is_fork = deployed.values().any(|service| service.spec.labels.contains_key(skep_settings::FORK_ORDER));
+    // Before its first release, a fork has only the stopped services of its source.
+    !deployed.is_empty()
+        && (has_succeeded || !is_fork)
+        && (has_succeeded || history.last().is_none_or(|release| release.status != FAILED))
 }
 
 /// Lists the differences between two service specs. The values of environment variables are hidden, because every

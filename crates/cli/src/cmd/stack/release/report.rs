@@ -8,22 +8,28 @@ use serde::Serialize;
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct Report {
     pub(crate) stack: String,
-    pub(super) status: Status,
+    pub(crate) status: Status,
     /// The release that was made, or the running one if nothing has changed.
     pub(super) release: Option<u64>,
     pub(super) changes: Vec<ReportedChange>,
     #[serde(rename = "URLs")]
-    pub(super) urls: Vec<String>,
+    pub(crate) urls: Vec<String>,
+    /// `USER:PASSWORD` for the routes of a fork that this command has created.
+    #[serde(skip_serializing_if = "skep_api_types::is_default")]
+    pub(crate) login: skep_api_types::RedactedString,
+    /// After a rehearsal, how long each migration ran, by its key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) migration_seconds: Option<std::collections::BTreeMap<String, f64>>,
     pub(crate) warnings: Vec<String>,
     /// Why the release has failed, in one line.
-    pub(super) cause: String,
+    pub(crate) cause: String,
     /// Empty exactly if the command exits with 0.
     pub(crate) error: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Status {
+pub(crate) enum Status {
     /// No service was changed.
     #[default]
     Refused,

@@ -26,6 +26,8 @@ pub(super) async fn compare_with_present(
 ) -> CommandResult {
     let number = target.number;
     let stored = fetch_variables(client, stack).await?;
+    // An earlier release of a fork may have production's keys.
+    let keeps = keeps || stored.values().any(|variable| variable.overrides);
     let differences = list_differences(target, deployed)?;
     if keeps {
         let secrets = file_versions::list_files(client, stack, FileKind::Secret).await?;

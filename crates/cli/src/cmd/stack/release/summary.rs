@@ -2,11 +2,13 @@
 
 use super::names_of_one_shot_services;
 use crate::client::encode_path_segment;
+use crate::cmd::forks;
 use crate::cmd::stack::list_objects;
 use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
 use chrono::{DateTime, Utc};
 use skep_api_types::certificate::Certificate;
+use skep_api_types::fork::{CLOSED_DOMAIN, Fork};
 use skep_api_types::node::Node;
 use skep_api_types::ports::{CONFLICTS_PATH, PortConflict, PortConflicts};
 use skep_api_types::release::Release;
@@ -103,6 +105,7 @@ pub(super) async fn print_summary(
 ) -> CommandResult<Vec<String>> {
     let deadline = Instant::now() + CERTIFICATE_WAIT_MAX;
     let deployed = list_objects::fetch_services_by_name(client, stack).await?;
+    let fork = forks::find_fork(client, stack).await?.map(|fork| forks::describe(&fork, Utc::now()));
     let mut lines = Vec::new();
     let mut urls = Vec::new();
     let has_ports = deployed
@@ -123,7 +126,10 @@ pub(super) async fn print_summary(
                 format!("release {number}, stopped until skep service start {}", wanted.name)
             }
             0 if starts_on_demand => format!("release {number}, idle until the next request"),
-            desired => format!("release {number}, {running} of {desired} {word}"),
+            desired => match &fork {
+                Some(fork) => format!("release {number}, {fork}"),
+                None => format!("release {number}, {running} of {desired} {word}"),
+            },
         };
         if wanted.spec.task_template.networks.iter().any(|network| network.target == "host") {
             lines.push(format!("{0} on the network of the node that skep service ps {0} shows  {state}", wanted.name));
@@ -143,20 +149,13 @@ pub(super) async fn print_summary(
                 lines.push(describe_port(&wanted.name, port, &state));
             }
         }
-        for route in HttpsRoute::from_labels(&service.spec.labels).map_err(anyhow::Error::from)? {
-            let place = format!("{}{}", route.host, route.path);
-            if find_setting(&service.spec.labels, &route, PLAIN).is_some_and(|label| label.value == "only") {
-                urls.push(format!("http://{place}"));
-                lines.push(format!("http://{place}  {state}"));
-                continue;
-            }
-            let certificate = wait_for_certificate(client, &service.id, &route, deadline).await?;
-            urls.push(format!("https://{place}"));
-            lines.push(format!("https://{place}  {state}, {certificate}"));
+        for (url, line) in describe_routes(client, service, &state, deadline).await? {
+            urls.push(url);
+            lines.push(line);
         }
     }
     if lines.is_empty() && failures.is_empty() {
-        println!("Stack {stack} runs release {number}");
+        println!("Stack {stack} runs release {number}{}", fork.map(|fork| format!(", {fork}")).unwrap_or_default());
     }
     lines.iter().for_each(|line| println!("{line}"));
     if !failures.is_empty() {
@@ -168,6 +167,46 @@ pub(super) async fn print_summary(
         .into());
     }
     Ok(urls)
+}
+
+/// Prints the last lines for a fork that runs the services of its source. Returns the URLs.
+pub(crate) async fn print_fork_summary(client: &Client, fork: &Fork) -> CommandResult<Vec<String>> {
+    let deadline = Instant::now() + CERTIFICATE_WAIT_MAX;
+    let state = forks::describe(fork, Utc::now());
+    let mut urls = Vec::new();
+    for service in list_objects::fetch_services_by_name(client, &fork.name).await?.values() {
+        for (url, line) in describe_routes(client, service, &state, deadline).await? {
+            println!("{line}");
+            urls.push(url);
+        }
+    }
+    if urls.is_empty() {
+        println!("Fork {0} has the {state}; reach it with: skep forward {0}_SERVICE PORT", fork.name);
+    }
+    Ok(urls)
+}
+
+/// Returns the URL and the line of each route.
+async fn describe_routes(
+    client: &Client,
+    service: &Service,
+    state: &str,
+    deadline: Instant,
+) -> CommandResult<Vec<(String, String)>> {
+    let mut described = Vec::new();
+    for route in HttpsRoute::from_labels(&service.spec.labels).map_err(anyhow::Error::from)? {
+        if route.host.ends_with(CLOSED_DOMAIN) {
+            continue;
+        }
+        let place = format!("{}{}", route.host, route.path);
+        if find_setting(&service.spec.labels, &route, PLAIN).is_some_and(|label| label.value == "only") {
+            described.push((format!("http://{place}"), format!("http://{place}  {state}")));
+            continue;
+        }
+        let certificate = wait_for_certificate(client, &service.id, &route, deadline).await?;
+        described.push((format!("https://{place}"), format!("https://{place}  {state}, {certificate}")));
+    }
+    Ok(described)
 }
 
 async fn fetch_port_conflicts(client: &Client) -> CommandResult<Vec<PortConflict>> {

@@ -4,7 +4,7 @@ use super::report::{Report, Status};
 use super::variable_release::RunningStack;
 use super::{Candidate, join_names, records, rollout};
 use crate::cmd::stack::list_objects;
-use crate::cmd::stack::stored_variables::{change_variables, fetch_variables, pins_of};
+use crate::cmd::stack::stored_variables::{change_variables, fetch_variables, pins_of, warn_of_source_values};
 use crate::flags::env::ChangeFlags;
 use crate::{Client, CommandResult};
 use anyhow::anyhow;
@@ -145,6 +145,9 @@ async fn report_what_is_not_deployed(
     named: &BTreeSet<String>,
     stored: &Variables,
 ) -> CommandResult {
+    if stored.values().any(|variable| variable.overrides) {
+        warn_of_source_values(&fetch_variables(client, stack).await?);
+    }
     let mut unused: BTreeSet<&String> = named.iter().filter(|name| stored.contains_key(*name)).collect();
     for (service, deployed) in list_objects::fetch_services_by_name(client, stack).await? {
         for (name, version) in pins_of(&deployed.spec) {

@@ -2,6 +2,7 @@
 
 use super::records::{fetch_releases, release_to_stack, running_release};
 use super::{history, names_of_one_shot_services, summary};
+use crate::cmd::forks;
 use crate::cmd::operation::{self, is_unsupported, unless_interrupted};
 use crate::cmd::stack::dependencies;
 use crate::cmd::stack::list_objects::{self, DeployedService};
@@ -131,6 +132,10 @@ pub(super) async fn fetch_settled_releases(client: &Client, stack: &str) -> Comm
     loop {
         let history = fetch_releases(client, stack).await?;
         let Some(Release { number, author, .. }) = history.iter().find(|release| release.is_in_progress) else {
+            // A release may need services that it does not update. The first one of a fork updates them all.
+            if let Some(fork) = forks::find_fork(client, stack).await?.filter(|_| !history.is_empty()) {
+                forks::wake(client, &fork).await?;
+            }
             return Ok(history);
         };
         eprintln!(

@@ -1,0 +1,108 @@
+//! `skep deploy --rehearse`: deploys to a temporary fork, and reports how its migrations went.
+
+use super::fork::{flags_in_fork, request_from_flags, wait_until_prepared};
+use super::{reading, swarm_checks};
+use crate::cmd::compose::project_loader::StackFiles;
+use crate::cmd::forks;
+use crate::cmd::operation::unless_interrupted;
+use crate::cmd::stack::list_objects::fetch_services_by_name;
+use crate::cmd::stack::release::report::{Report, Status};
+use crate::cmd::stack::release::{records, refuse_mistakes};
+use crate::cmd::stack::started_tasks::{fetch_tasks, last_started_tasks};
+use crate::cmd::stack::stored_variables::fetch_variables;
+use crate::flags::stack::ProjectDeployFlags;
+use crate::{Client, CommandResult};
+use anyhow::anyhow;
+use chrono::{DateTime, Utc};
+use skep_api_types::fork::{ForkRequest, REHEARSAL};
+use skep_model::fork::temporary_fork_name;
+
+pub(super) async fn rehearse(
+    client: &Client,
+    mut files: StackFiles,
+    flags: &ProjectDeployFlags,
+    report: &mut Report,
+) -> CommandResult {
+    let source = flags.fork.from.clone().unwrap_or_else(|| files.name.clone());
+    if flags.project.project_name.is_none() || files.name == source {
+        files.name = temporary_fork_name(&source, REHEARSAL, rand::random());
+    }
+    let name = files.name.clone();
+    check_against_source(client, &mut files, &source, flags).await?;
+    files.name.clone_from(&name);
+    files.options.name = Some(name.clone());
+    let request = ForkRequest { purpose: REHEARSAL.into(), ..request_from_flags(&source, flags) };
+    let number = forks::submit_fork(client, &name, &request).await?;
+    let deploy = async {
+        let fork = wait_until_prepared(client, &name, number, report).await?;
+        Box::pin(super::build_and_deploy(client, files, Some(&fork), &flags_in_fork(flags), report)).await
+    };
+    let result = unless_interrupted(Box::pin(deploy), "interrupted".into()).await;
+    if let Err(error) = report_migrations(client, &name, report).await {
+        eprintln!("WARNING: cannot find out how long the migrations ran: {error}");
+    }
+    if let Err(error) = remove(client, &name).await {
+        eprintln!("WARNING: fork {name} is left for now: {error}");
+    }
+    match result {
+        Ok(()) => {
+            println!("The rehearsal has succeeded. Stack {source} is unchanged");
+            Ok(())
+        }
+        // The rollout has printed the cause, and its advice is about services that are gone.
+        Err(_) if matches!(report.status, Status::Failed | Status::Unfinished) => {
+            Err(anyhow!("the rehearsal has not succeeded. Stack {source} is unchanged").into())
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Finds the refusals that a fork would miss, because it has one replica, no ports and other routes.
+async fn check_against_source(
+    client: &Client,
+    files: &mut StackFiles,
+    source: &str,
+    flags: &ProjectDeployFlags,
+) -> CommandResult {
+    let deployed = fetch_services_by_name(client, source).await?;
+    // An identity may be allowed to fork a stack that it cannot see.
+    if deployed.is_empty() {
+        return Ok(());
+    }
+    files.name = source.into();
+    files.options.name = Some(source.into());
+    files.options.stored = fetch_variables(client, source).await?;
+    let history = records::fetch_releases(client, source).await?;
+    let read_as = flags.read_as.or_else(|| records::present_reading(&history, &deployed)).unwrap_or_default();
+    let (project, stack, mut refusals) = reading::read_files(files, read_as)?;
+    swarm_checks::check_stack(client, &project, &stack, &deployed, &mut refusals).await?;
+    refusals.into_result().map_err(anyhow::Error::from)?;
+    refuse_mistakes(source, &stack.services, &deployed, flags.prune)
+}
+
+async fn remove(client: &Client, name: &str) -> CommandResult {
+    forks::request_removal(client, name, true).await?;
+    forks::wait_until_removed(client, name).await
+}
+
+/// The times are those of the containers, without the wait for a node and an image.
+async fn report_migrations(client: &Client, fork: &str, report: &mut Report) -> CommandResult {
+    if report.status == Status::Refused {
+        return Ok(());
+    }
+    let times = report.migration_seconds.insert(Default::default());
+    let services = fetch_services_by_name(client, fork).await?;
+    for (name, job) in services.iter().filter(|(_, service)| service.spec.mode.is_job()) {
+        let Some((_, task)) = last_started_tasks(fetch_tasks(client, &job.id).await?).pop_last() else { continue };
+        let container = client.get(&format!("/containers/{}/json", task.id)).await?;
+        let time = |field: &str| container["State"][field].as_str()?.parse::<DateTime<Utc>>().ok();
+        let Some((start, end)) = time("StartedAt").zip(time("FinishedAt")) else { continue };
+        // It may still run, or never have started.
+        let Some(duration) = (end - start).to_std().ok().filter(|_| start.timestamp() > 0) else { continue };
+        let key = name.strip_prefix(&format!("{fork}_")).unwrap_or(name);
+        let verb = if task.status.state == "complete" { "took" } else { "failed after" };
+        println!("Migration {key} {verb} {:.1} s", duration.as_secs_f64());
+        times.insert(key.to_owned(), duration.as_secs_f64());
+    }
+    Ok(())
+}
