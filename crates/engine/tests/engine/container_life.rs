@@ -296,13 +296,10 @@ async fn health_becomes_known() {
     assert_eq!(machine.exec(&id, &["touch", "/sick"]).await.0, 0);
     until(|| status().status == HealthStatus::Unhealthy).await;
     assert_eq!(status().log.last().unwrap().output, "ill\n");
-    let mut seen = Vec::new();
-    while let Ok(event) = events.try_recv() {
-        seen.push(event.action);
+    // An event follows the change that it reports, so the last one may still be on its way.
+    for action in ["health_status: healthy", "health_status: unhealthy"] {
+        while tokio::time::timeout(TIMEOUT, events.recv()).await.unwrap().unwrap().action != action {}
     }
-    assert!(
-        seen.contains(&"health_status: healthy".to_owned()) && seen.contains(&"health_status: unhealthy".to_owned())
-    );
     machine.close().await;
 }
 
