@@ -9,6 +9,17 @@ use tokio::io::Interest;
 use tokio_util::sync::CancellationToken;
 
 impl ContainerLifecycle {
+    /// Reports a kill between the start of a container and [`Self::watch_for_oom_kills`], which sees only later ones.
+    pub(super) fn report_early_oom_kill(&self, container: &Container) {
+        let info = container.info();
+        if info.host.resources.memory_bytes > 0
+            && CgroupDirs::from_cgroup_path(Path::new(&self.paths.cgroup_path(&info))).oom_kill_count() > 0
+            && !container.mark_oom_reported()
+        {
+            self.events.emit_container_event(&info, "oom", &[]);
+        }
+    }
+
     /// Watches a container that has a memory limit for OOM kills until it exits.
     pub(super) fn watch_for_oom_kills(self: &Arc<Self>, container: &Arc<Container>, run_ended: &CancellationToken) {
         container.reset_oom_reported();

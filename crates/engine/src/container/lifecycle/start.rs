@@ -102,6 +102,7 @@ impl ContainerLifecycle {
         self.spawn_exit_watcher(container.clone(), started);
         self.execs.spawn_health_checks(container, &owned.run_ended);
         self.watch_for_oom_kills(container, &owned.run_ended);
+        self.report_early_oom_kill(container);
         Ok(())
     }
 
