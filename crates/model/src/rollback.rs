@@ -10,10 +10,9 @@ const STANDBY: &str = "skep.standby";
 const FAILOVER: &str = "skep.failover";
 const FORK_SCRUB: &str = "skep.fork-scrub";
 
-/// Gives the labels that a rollback restores the backups, the standby, the tie to bind mounts and the scrubbing of forks
-/// that the service has at `present`.
-/// What it lacks at present comes back as it was. `can_have_standby` says whether the restored spec has
-/// the volumes and networks that the present standby needs.
+/// Gives the labels that a rollback restores the backups, the standby, the tie to bind mounts and the scrubbing of
+/// forks that the service has at `present`. What it lacks at present comes back as it was. `can_have_standby` says
+/// whether the restored spec has the volumes and networks that the present standby needs.
 ///
 /// Returns the names of the settings in which the result differs from the earlier labels.
 pub fn keep_data_protection(restored: &mut Labels, present: &Labels, can_have_standby: bool) -> Vec<&'static str> {
