@@ -506,11 +506,15 @@ mod tests {
             first.control_api().create_config(spec).await.unwrap();
         }
         let raft = first.replicator.openraft_handle();
-        raft.trigger().snapshot().await.unwrap();
-        let snapshotted = raft.wait(Some(Duration::from_secs(20)));
         let index = first.replicator.store().snapshot().applied_index();
-        snapshotted.metrics(|m| m.snapshot.is_some_and(|id| id.index >= index), "snapshot").await.unwrap();
-        let upto = raft.metrics().borrow_watched().snapshot.unwrap().index;
+        let mut upto = raft.metrics().borrow_watched().snapshot.map_or(0, |id| id.index);
+        // The large configs make the log's compaction take snapshots too, and openraft drops a request during one.
+        while upto < index {
+            raft.trigger().snapshot().await.unwrap();
+            let snapshotted = raft.wait(Some(Duration::from_secs(20)));
+            let seen = snapshotted.metrics(|m| m.snapshot.is_some_and(|id| id.index > upto), "snapshot").await.unwrap();
+            upto = seen.snapshot.unwrap().index;
+        }
         raft.trigger().purge_log(upto).await.unwrap();
         let purged = raft.wait(Some(Duration::from_secs(20)));
         purged.metrics(|m| m.purged.is_some_and(|id| id.index >= upto), "purge").await.unwrap();
