@@ -81,7 +81,8 @@ impl VolumeBackupSeries {
         times(self).into_iter().filter(|time| others.iter().any(|other| lacks(other, time))).count()
     }
 
-    /// Selects the files to remove so that `keep` backups remain, including the one just written at time `at`.
+    /// Selects the files to remove so that `keep` backups remain, including the one just written at time `at`. Files
+    /// of a later time are neither removed nor counted, because it is unknown which of the two clocks was wrong.
     pub fn expired_files<'a>(
         &self,
         file_names: impl IntoIterator<Item = &'a str>,
@@ -90,8 +91,9 @@ impl VolumeBackupSeries {
     ) -> BTreeSet<&'a str> {
         let since = format_backup_timestamp(self.since);
         let newest = format_backup_timestamp(at);
-        let is_rotated =
-            |name: &&str| self.timestamp_in_file_name(name).is_some_and(|time| time > since.as_str() && time != newest);
+        let is_rotated = |name: &&str| {
+            self.timestamp_in_file_name(name).is_some_and(|time| time > since.as_str() && time < newest.as_str())
+        };
         let others: BTreeSet<&str> = file_names.into_iter().filter(is_rotated).collect();
         others.into_iter().rev().skip(keep.saturating_sub(1)).collect()
     }
@@ -130,7 +132,8 @@ mod tests {
     }
 
     #[test]
-    fn the_backup_just_written_stays_also_when_the_clock_was_set_back() {
-        assert_eq!(expired_days(Timestamp::NEVER, 1, 2), [2, 3, 4, 5]);
+    fn backups_from_the_future_are_neither_removed_nor_counted() {
+        assert!(expired_days(Timestamp::NEVER, 1, 2).is_empty());
+        assert_eq!(expired_days(Timestamp::NEVER, 4, 2), [1, 2]);
     }
 }
