@@ -10,13 +10,14 @@ use std::path::{Component, Path, PathBuf};
 const DIRECTORY: OFlags = OFlags::PATH.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
 
 /// Creates the process's working directory if it is missing. If the path lies within a bind mount, it is created in
-/// that mount's source. Otherwise it is created in `rootfs`, owned by the UID `owner`.
+/// that mount's source, unless the mount is read-only. Otherwise it is created in `rootfs`, owned by the UID `owner`.
 pub(crate) fn ensure_working_dir(rootfs: &Path, spec: &Spec, owner: u32) -> Result<(), LaunchError> {
     let Some(cwd) = spec.process().as_ref().map(|process| process.cwd().clone()) else { return Ok(()) };
     if cwd == Path::new("/") {
         return Ok(());
     }
     let made = match find_bind_containing_cwd(&cwd, spec) {
+        Some((source, rest)) if is_in_read_only_mount(&cwd, spec) => require_dir_in_root(&source, &rest),
         Some((source, rest)) => create_dirs_in_root(&source, &rest, Some(0)),
         None => create_dirs_in_root(rootfs, &cwd, Some(owner)),
     };
@@ -34,6 +35,17 @@ fn find_mount_containing<'a>(cwd: &Path, spec: &'a Spec) -> Option<&'a Mount> {
     let mounts = spec.mounts().iter().flatten();
     let above = mounts.filter(|mount| mount.destination() != Path::new("/") && cwd.starts_with(mount.destination()));
     above.max_by_key(|mount| mount.destination().components().count())
+}
+
+fn is_in_read_only_mount(cwd: &Path, spec: &Spec) -> bool {
+    let options = find_mount_containing(cwd, spec).and_then(|mount| mount.options().as_deref()).unwrap_or_default();
+    options.iter().any(|option| option == "ro" || option == "rro")
+}
+
+/// Fails as mkdir(2) would inside the container, if `path` is missing.
+fn require_dir_in_root(root: &Path, path: &Path) -> Result<(), Errno> {
+    let root = rustix::fs::open(root, DIRECTORY, Mode::empty())?;
+    open_in_root(&root, path).map(drop).map_err(|errno| if errno == Errno::NOENT { Errno::ROFS } else { errno })
 }
 
 /// Takes a working directory below a tmpfs out of `spec`, because it can be created only inside the container.

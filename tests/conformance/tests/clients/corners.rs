@@ -150,6 +150,9 @@ fn options_that_meet(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
     let run = |line: &str| host.ok(&line.split(' ').collect::<Vec<_>>());
     ensure!(run("run --rm --tmpfs /t -w /t/a/b --user 5:6 busybox pwd")? == "/t/a/b");
+    let refusal = host.refused(&["run", "--rm", "-v", "kept:/v:ro", "-w", "/v/new", "busybox", "true"])?;
+    ensure!(refusal.contains("mkdir /v/new: Read-only file system"), "{refusal}");
+    ensure!(run("run --rm -v kept:/v:ro -w /v busybox ls")?.is_empty());
     ensure!(run("run --rm --network none busybox cat /proc/sys/net/ipv4/ip_unprivileged_port_start")? == "0");
 
     let scratch = host.scratch().display();
