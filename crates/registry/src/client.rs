@@ -138,7 +138,13 @@ impl RegistryClient {
     /// Checks that the registry responds at `/v2/` and accepts our credentials.
     pub(crate) async fn ping(&self) -> RegistryResult<()> {
         let url = format!("{}/v2/", self.base);
-        self.send_authenticated(&url, || self.http.get(&url)).await.map(drop)
+        let response = self.send_authenticated(&url, || self.http.get(&url)).await?;
+        let headers = response.headers();
+        let is_page = headers.get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"text/html"));
+        if is_page && !headers.contains_key("docker-distribution-api-version") {
+            return Err(skep_model::Error::invalid(format!("{url} responds with a web page: is it a registry?")).into());
+        }
+        Ok(())
     }
 
     /// Fetches a manifest by tag or digest.
@@ -182,11 +188,15 @@ impl RegistryClient {
     /// Requests a blob starting at `offset`. The registry may ignore the range and respond with 200 instead of 206.
     pub async fn request_blob(&self, digest: &Digest, offset: u64) -> RegistryResult<Response> {
         let url = self.repository_url(&format!("blobs/{digest}"));
-        self.send_authenticated(&url, || match offset {
+        let request = || match offset {
             0 => self.http.get(&url),
             _ => self.http.get(&url).header(RANGE, format!("bytes={offset}-")),
+        };
+        self.send_authenticated(&url, request).await.map_err(|failure| match failure {
+            // Callers take any other 404 for a missing manifest.
+            RegistryError::NotFound { .. } => skep_model::Error::not_found(format!("unknown blob: {url}")).into(),
+            failure => failure,
         })
-        .await
     }
 
     pub async fn has_blob(&self, digest: &Digest) -> RegistryResult<bool> {

@@ -190,7 +190,12 @@ impl ImagePush<'_> {
     ) -> RegistryResult<PushedManifest> {
         let body = serde_json::to_vec(manifest).map_err(|e| ImageError::Archive(e.to_string()))?;
         let digest = Digest::compute(&body);
-        self.client.put_manifest(tag.unwrap_or(&digest.to_string()), media_type, &body).await?;
+        let name = tag.map_or_else(|| digest.to_string(), str::to_owned);
+        let mut attempt = 0;
+        while let Err(failure) = self.client.put_manifest(&name, media_type, &body).await {
+            attempt += 1;
+            self.pause_or_give_up(None, attempt, failure).await?;
+        }
         Ok(PushedManifest { media_type, digest, size: body.len() as u64, bodies: vec![body] })
     }
 
@@ -283,14 +288,19 @@ impl ImagePush<'_> {
                 // The token may have expired between the two requests of the upload.
                 continue;
             }
-            if !failure.is_transient() || attempt >= self.client.transfers.attempts_max {
-                return Err(failure);
-            }
-            let pause = retry_delay(attempt).max(failure.retry_after());
-            report_progress(self.progress, Some(id), &format!("Retrying in {} seconds", pause.as_secs().max(1)), 0, 0)
-                .await?;
-            tokio::time::sleep(pause).await;
+            self.pause_or_give_up(Some(id), attempt, failure).await?;
         }
+    }
+
+    /// Waits until the next attempt is due, or returns `failure` if there is to be none. `id` names the progress line.
+    async fn pause_or_give_up(&self, id: Option<&str>, attempt: u32, failure: RegistryError) -> RegistryResult<()> {
+        if !failure.is_transient() || attempt >= self.client.transfers.attempts_max {
+            return Err(failure);
+        }
+        let pause = retry_delay(attempt).max(failure.retry_after());
+        report_progress(self.progress, id, &format!("Retrying in {} seconds", pause.as_secs().max(1)), 0, 0).await?;
+        tokio::time::sleep(pause).await;
+        Ok(())
     }
 
     async fn try_upload_blob(&self, id: &str, blob: &BlobToPush<'_>) -> RegistryResult<UploadOutcome> {
