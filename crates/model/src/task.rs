@@ -214,6 +214,10 @@ pub struct Task {
     /// service, whose tasks start under load and must get no request before they listen.
     #[stored(sparse)]
     pub must_listen: bool,
+    /// For a fork's task, the TCP ports that its source publishes and serves. A fork publishes none, but its task must
+    /// still begin to listen. New code may do so on another port.
+    #[stored(sparse)]
+    pub source_ports: BTreeSet<u16>,
     /// Set when the node of a started task goes down; see [`Self::is_stranded`].
     #[stored(sparse)]
     pub stranded: bool,

@@ -63,8 +63,13 @@ pub fn require_forkable(store: &Store, name: &str, source: &str) -> Result<()> {
         return Err(Error::conflict(format!("fork {name} exists already: see skep stack ls")));
     }
     if let Some(object) = find_object_of(store, name) {
+        // After `swarm restore`, nothing says that a volume was a fork's.
+        let or_remove = match object.strip_prefix("volume ") {
+            Some(volume) => format!(", or, if its data is not needed, run skep volume rm {volume} on its node"),
+            None => String::new(),
+        };
         return Err(Error::conflict(format!(
-            "stack {name} is no fork, and has the {object}: give the fork another name with -p"
+            "stack {name} is no fork, and has the {object}: give the fork another name with -p{or_remove}"
         )));
     }
     if store.forks().count() >= FORKS_MAX {

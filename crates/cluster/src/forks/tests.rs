@@ -9,7 +9,7 @@ use skep_model::cluster::SecretBytes;
 use skep_model::container::{Mount, MountKind};
 use skep_model::fork::{FORK_VOLUME_LABEL, Fork, ForkPhase, ForkPurpose};
 use skep_model::network::NetworkSpec;
-use skep_model::service::{NetworkAttachmentConfig, PortConfig, ServiceMode, ServiceSpec};
+use skep_model::service::{NetworkAttachmentConfig, PortConfig, PublishMode, ServiceMode, ServiceSpec};
 use skep_model::volume::Volume;
 use skep_settings::{BACKUP_DRILL, FORK_ORDER, HTTPS, PRIVILEGED, STACK_LABEL};
 use std::time::Duration;
@@ -169,4 +169,22 @@ fn a_fork_has_its_own_variables_although_its_source_stores_none() {
     let changes = [("KEY".into(), VariableChange::Set(SecretBytes("test".into())))].into();
     world.apply_writes(change_variables(&world.store, "pr", &changes, &[].into(), world.now).unwrap().1).unwrap();
     assert_eq!(own_variable_versions(&world.store, "pr", "shop"), [("KEY".into(), 1)].into());
+}
+
+#[test]
+fn a_forks_task_is_told_the_ports_that_its_source_serves() {
+    let mut world = swarm_with_fork();
+    let source = world.store.service_by_name("shop_db").unwrap().id.clone();
+    let port = PortConfig {
+        target_port: 5432,
+        published_port: 5432,
+        publish_mode: PublishMode::Host,
+        ..PortConfig::default()
+    };
+    world.update_service(&source, |spec| spec.endpoint.ports = vec![port]);
+    world.run_with_volumes_until_idle();
+    let copy = world.create_service(sealed_spec("pr_db", "0"));
+    world.plan_until_idle();
+    assert_eq!(world.service_tasks(&copy)[0].source_ports, [5432].into());
+    assert!(world.running_tasks(&source)[0].source_ports.is_empty());
 }
