@@ -17,7 +17,7 @@ use skep_model::address_records::{self, requested_records};
 use skep_model::id::{NodeId, ServiceId};
 use skep_model::service::Service;
 use skep_replication::standbys;
-use skep_swarm_images::followed_tags;
+use skep_swarm_images::{UpdateDownload, followed_tags};
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -42,6 +42,7 @@ enum LeaderJob {
     RecordMigration,
     RequestWatches,
     Tag(ServiceId),
+    Download(UpdateDownload),
     Backups(ServiceId),
     SwarmBackups,
     /// The job that runs one phase of moving volumes to another node. Holds the source node, the move's ID and the
@@ -118,6 +119,8 @@ async fn desired_jobs(control: &ControlApi) -> BTreeSet<LeaderJob> {
         }
         desired_jobs.extend(jobs);
     }
+    desired_jobs
+        .extend(control.services().iter().filter_map(|it| UpdateDownload::pending_for(it)).map(LeaderJob::Download));
     for node in control.nodes() {
         desired_jobs.extend(
             node.moves.iter().map(|moving| LeaderJob::Move(node.id.clone(), moving.id.clone(), moving.phase as u8)),
@@ -158,6 +161,7 @@ fn status_keys_for_job_errors(job: &LeaderJob) -> Vec<String> {
         | LeaderJob::CertificateCleanup
         | LeaderJob::RecordMigration
         | LeaderJob::RequestWatches
+        | LeaderJob::Download(_)
         | LeaderJob::SwarmBackups
         | LeaderJob::Move(..)
         | LeaderJob::Standby(_)
@@ -195,6 +199,7 @@ async fn run_job(context: &JobContext, job: LeaderJob) {
         LeaderJob::RecordMigration => Box::pin(skep_jobs::migrate_records_of_0_4(control)).await,
         LeaderJob::RequestWatches => Box::pin(skep_request_watch::run(control)).await,
         LeaderJob::Tag(service) => Box::pin(followed_tags::follow_image_tag(engine, control, &service)).await,
+        LeaderJob::Download(download) => Box::pin(download.run(control)).await,
         LeaderJob::Backups(service) => Box::pin(skep_backup::run_backup_schedule(backups, &service)).await,
         LeaderJob::SwarmBackups => Box::pin(skep_backup::run_swarm_backup_schedule(backups)).await,
         LeaderJob::Move(from, id, _) => Box::pin(skep_replication::run_move_phase(control, &from, &id)).await,

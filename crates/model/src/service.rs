@@ -257,6 +257,19 @@ pub struct Service {
     /// Read it through [`Service::last_request_watch`].
     #[stored(sparse)]
     pub request_watch: Option<Box<RequestWatch>>,
+    #[stored(sparse)]
+    pub image_download: Option<Box<ImageDownload>>,
+    pub unknown: UnknownFields,
+}
+
+/// The download of a service's new image, for which a stop-first update waits. It is removed once the node has the image.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
+pub struct ImageDownload {
+    pub node: NodeId,
+    /// Whether it has lasted long enough to tell the user.
+    pub is_slow: bool,
+    /// Why the node cannot get the image. Empty while it tries.
+    pub failure: String,
     pub unknown: UnknownFields,
 }
 

@@ -27,6 +27,11 @@ impl<'a> NodeClient<'a> {
     pub async fn fetch_images(self, task: &Task) -> Result<()> {
         self.mirror("none").fetch_images(task).await
     }
+
+    /// Whether the node would have to fetch the image of `task`. Nodes before 0.5 lack the route.
+    pub async fn lacks_image(self, task: &Task) -> Result<bool> {
+        Ok(self.mirror("none").check_task(task).await?.lacks_image)
+    }
 }
 
 impl MirrorClient<'_> {

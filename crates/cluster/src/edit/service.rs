@@ -118,6 +118,7 @@ pub fn update_service(
     }
     require_free_generated_names(store, &service.spec)?;
     service.is_previous_replaced_by_identity = false;
+    service.image_download = None;
     // Scaling must neither end the judgement of the new tasks, nor make them the version to roll back to.
     let continues_watch = !rollback && present.active_request_watch().is_some() && service.spec.task == before.task;
     if continues_watch {

@@ -107,6 +107,7 @@ impl ControlApi {
             spec.task.container.image = image.to_owned();
             spec.task.container.image_pin = pin.cloned();
             let mut writes = edit::update_service(store, &seen.id, seen.meta.version, spec, false, now)?;
+            plan::add_image_download(store, &mut writes);
             if let Some(skep_cluster::Write::Put { object: skep_cluster::Object::Service(service), .. }) =
                 writes.first_mut()
             {

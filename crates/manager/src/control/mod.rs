@@ -141,7 +141,9 @@ impl ControlApi {
     pub async fn update_service(&self, name: &str, version: u64, spec: ServiceSpec, rollback: bool) -> Result<()> {
         self.commit_user_request(|store, now, _| {
             let id = self.seen_service(store, name)?.id.clone();
-            Ok(((), edit::update_service(store, &id, version, spec.clone(), rollback, now)?))
+            let mut writes = edit::update_service(store, &id, version, spec.clone(), rollback, now)?;
+            plan::add_image_download(store, &mut writes);
+            Ok(((), writes))
         })
         .await
     }

@@ -1,8 +1,8 @@
 //! Starts updates that requests judge, and gives their watchers the store.
 
 use super::ControlApi;
-use skep_cluster::edit;
 use skep_cluster::request_watch::{RequestWatcher, add_watch};
+use skep_cluster::{edit, plan};
 use skep_model::id::NodeId;
 use skep_model::request_watch::{RequestSample, RequestWatch, SampleQuery};
 use skep_model::service::{Service, ServiceSpec};
@@ -23,6 +23,7 @@ impl ControlApi {
             let id = self.seen_service(store, name)?.id.clone();
             let mut writes = edit::update_service(store, &id, version, spec.clone(), false, now)?;
             add_watch(store, &mut writes);
+            plan::add_image_download(store, &mut writes);
             Ok(((), writes))
         })
         .await

@@ -14,7 +14,7 @@ use skep_model::node_images_and_volumes::{
     ChainIdPrefix, FindImageSourceRequest, FindImageSourceResponse, ImageOnNode, ImagesByNode, PinnedImageRef,
     find_most_recently_tagged, normalise_image_name,
 };
-use skep_model::service::TaskContainerSpec;
+use skep_model::service::{Service, TaskContainerSpec};
 use skep_model::task::Task;
 use skep_model::{Error, Result};
 use std::cmp::Reverse;
@@ -68,8 +68,8 @@ fn task_images(container: &TaskContainerSpec) -> impl Iterator<Item = (&str, Opt
         .chain(mounted.map(|mount| (mount.source.as_str(), None)))
 }
 
-/// Checks that the image that a node requests belongs to one of its own tasks. Returns the exact build that the task is
-/// pinned to, if any.
+/// Checks that the image that a node requests belongs to one of its own tasks, or to a service whose update waits for
+/// its download. Returns the exact build that the image is pinned to, if any.
 pub(super) fn authorise_image_request(
     store: &Store,
     node: &NodeId,
@@ -81,6 +81,9 @@ pub(super) fn authorise_image_request(
     }
     let own = store.task(image_request.task.as_str()).filter(|task| task.node_id == *node && task.is_active());
     let task = own.or_else(|| tasks_kept_ready(store, node).find(|task| task.id == image_request.task));
+    let downloads = |service: &&Arc<Service>| service.image_download.as_ref().is_some_and(|it| it.node == *node);
+    let updated = || Some(&store.service(image_request.task.as_str()).filter(downloads)?.spec.task.container);
+    let container = task.map(|task| &task.spec.container).or_else(updated);
     let asked = ImageReference::parse(&image_request.image)?.with_default_tag();
     let is_it = |image: &str| {
         let own = ImageReference::parse(image).map(ImageReference::with_default_tag);
@@ -90,7 +93,7 @@ pub(super) fn authorise_image_request(
             false => own == asked && own.digest.is_some(),
         })
     };
-    let found = task.and_then(|task| task_images(&task.spec.container).find(|(image, _)| is_it(image)));
+    let found = container.and_then(|container| task_images(container).find(|(image, _)| is_it(image)));
     found.map(|(_, pin)| pin.cloned()).ok_or_else(|| Error::forbidden("no task of this node uses that image"))
 }
 

@@ -143,16 +143,6 @@ pub(crate) async fn pin_image_digest(
                 }
                 return Ok(Pin::Kept);
             }
-            // An update may stop the old task before the node tries to pull.
-            if let Some(deployed) =
-                deployed.filter(|old| old.task_template.image() != image && is_registry_busy(&reason))
-            {
-                let name = &deployed.name;
-                return Err(anyhow::anyhow!(
-                    "service {name} is not updated to {image}, because its registry fails: {reason}. Try again later"
-                )
-                .into());
-            }
             eprintln!(
                 "image {image} could not be accessed on a registry to record\nits digest. Each node will access {image} independently,\npossibly leading to different nodes running different\nversions of the image.\nThe reason: {reason}\n"
             );
@@ -160,12 +150,6 @@ pub(crate) async fn pin_image_digest(
         Err(failure) => return Err(failure),
     }
     Ok(Pin::Renewed)
-}
-
-/// Whether the registry has responded with 429 or a server error. The API passes only its words on. Any other failure may be the
-/// manager's alone, as when only the workers can reach the registry.
-fn is_registry_busy(reason: &str) -> bool {
-    ["toomanyrequests", "HTTP status: 429", "HTTP status: 5"].iter().any(|words| reason.contains(words))
 }
 
 /// Asks the daemon whether the tag `image` refers to an image that was built on a swarm node, and returns that image's

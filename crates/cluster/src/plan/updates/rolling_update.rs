@@ -1,6 +1,7 @@
 //! Rolling updates, which replace outdated tasks a few slots at a time. All progress is derived from the tasks, so a
 //! new leader continues where the previous one stopped.
 
+use super::image_download::{self, DownloadOutcome};
 use super::progress::{
     UpdateProgress, compute_update_progress, effective_update_config, monitoring_period, task_kept_during_replacement,
 };
@@ -137,6 +138,11 @@ fn advance_update(
         && apply_failure_action(draft, service, config, &cause)
     {
         return;
+    }
+    match image_download::take_outcome(draft, service, config, progress) {
+        DownloadOutcome::Pending(obstacle) => return set_update_blocked_reason(draft, service, obstacle),
+        DownloadOutcome::Failed(cause) if apply_failure_action(draft, service, config, &cause) => return,
+        DownloadOutcome::Failed(_) | DownloadOutcome::Proceed => {}
     }
     retry_start_first_replacements(draft, service, config, progress);
     let parallelism =

@@ -71,5 +71,35 @@ pub(super) fn limits(lab: &Lab) -> Result<()> {
     becomes("following the tag: ", || run(&own(manager), "service why web"))?;
     ensure!(pinned_image()? == deployed, "an image that cannot be pulled is rolled out");
     write("mode", "")?;
-    wait::until("the new image", || holds(pinned_image()? != deployed))
+    wait::until("the new image", || holds(pinned_image()? != deployed))?;
+    update_stops_nothing_without_its_image(lab, &registry)
+}
+
+fn update_stops_nothing_without_its_image(lab: &Lab, registry: &str) -> Result<()> {
+    let manager = lab.node(1);
+    let set_mode = |mode: &str| fs::write(manager.scratch().join("mode"), mode);
+    create(manager, "db", &format!("--update-monitor 100ms --constraint node.role==manager {registry}/web:1"))?;
+    settled(manager, "db", 1)?;
+    let image = format!("{registry}/web:2");
+    build(lab.node(2), &image, "third")?;
+    run(lab.node(2), &format!("push {image}"))?;
+    run(lab.node(2), &format!("rmi {image}"))?;
+    let tasks = || run(manager, "service ps -q --filter desired-state=running db");
+    let status = || run(manager, "service inspect --format {{.UpdateStatus.Message}} db");
+    let first = tasks()?;
+    for (mode, image, reason) in [
+        ("", format!("{registry}/web:mistyped"), "not found"),
+        ("blocked", image.clone(), "layers are blocked"),
+        ("expired", image.clone(), "denied"),
+    ] {
+        set_mode(mode)?;
+        run(manager, &format!("service update -d --image {image} db"))?;
+        becomes("update paused with no task stopped", status)?;
+        ensure!(status()?.contains(reason) && tasks()? == first, "{mode}: {}", status()?);
+    }
+    set_mode("")?;
+    run(manager, &format!("service update -d --image {image} db"))?;
+    becomes("update completed", status)?;
+    ensure!(tasks()? != first);
+    Ok(())
 }

@@ -1,0 +1,167 @@
+//! Makes a stop-first update wait until one node has the new image, so that a failing registry or a mistyped tag stops no
+//! healthy task. The other nodes can then take the image from that one. A job of the leader runs the download.
+
+use super::progress::{UpdateProgress, effective_update_config};
+use crate::node_status::node_display_name;
+use crate::placement_constraint::node_satisfies_placement;
+use crate::plan::draft_plan::DraftPlan;
+use crate::store::Store;
+use crate::store_command::{Object, Write};
+use crate::volumes::must_update_stop_first;
+use skep_model::feature_level::FeatureLevel;
+use skep_model::node::{Node, NodeState};
+use skep_model::service::{ImageDownload, Service, UpdateConfig, UpdateOrder, UpdateState};
+use skep_model::task::{Task, TaskState};
+use std::sync::Arc;
+
+/// The first level whose nodes say whether they have an image.
+const IMAGE_CHECKS: FeatureLevel = FeatureLevel(0, 5);
+
+/// Adds a download to the `writes` of a service's update, if the update would stop a running task of another image
+/// before its replacement has started.
+pub fn add_image_download(store: &Store, writes: &mut [Write]) {
+    for write in writes {
+        if let Write::Put { object: Object::Service(service), .. } = write
+            && let Some(node) = choose_node(store, service)
+        {
+            let download = ImageDownload { node: node.id.clone(), ..ImageDownload::default() };
+            Arc::make_mut(service).image_download = Some(Box::new(download));
+        }
+    }
+}
+
+/// Chooses the node of a task that the update replaces, because its replacement is likely to run there too.
+fn choose_node<'a>(store: &'a Store, service: &Service) -> Option<&'a Node> {
+    if service.spec.mode.is_job() || is_rollback(service) {
+        return None;
+    }
+    let new = &service.spec.task.container;
+    let has_other_image =
+        |task: &Task| (&task.spec.container.image, &task.spec.container.image_pin) != (&new.image, &new.image_pin);
+    let order = effective_update_config(service).order;
+    let is_stopped_first = |task: &Task| order == UpdateOrder::StopFirst || must_update_stop_first(service, task);
+    let tasks = store.tasks_of_service(service.id.as_str());
+    let running = tasks.filter(|task| task.is_active() && task.status.state == TaskState::Running);
+    let replaced = running.filter(|task| has_other_image(task) && is_stopped_first(task));
+    replaced.filter_map(|task| store.node(task.node_id.as_str())).map(Arc::as_ref).find(|node| {
+        node.status.state == NodeState::Ready
+            && node.feature_level() >= Some(IMAGE_CHECKS)
+            && node_satisfies_placement(&service.spec.task.placement, node)
+    })
+}
+
+/// A rollback does not wait, because the running tasks are the ones that the user wants to be rid of.
+fn is_rollback(service: &Service) -> bool {
+    service.update_status.as_ref().is_some_and(|status| status.state == UpdateState::RollbackStarted)
+}
+
+pub(super) enum DownloadOutcome {
+    Proceed,
+    /// Holds what the update waits for, once that is worth saying.
+    Pending(Option<String>),
+    /// Holds the end of the update's status message.
+    Failed(String),
+}
+
+/// Says what the download means for the update, and removes one that has failed. A failure counts like that of one task.
+pub(super) fn take_outcome(
+    draft: &mut DraftPlan<'_>,
+    service: &Service,
+    config: &UpdateConfig,
+    progress: &UpdateProgress<'_>,
+) -> DownloadOutcome {
+    let Some(download) = service.image_download.as_ref().filter(|_| !is_rollback(service)) else {
+        return DownloadOutcome::Proceed;
+    };
+    let node = draft.store.node(download.node.as_str());
+    let node = node.map_or(download.node.as_str(), |node| node_display_name(node)).to_owned();
+    let image = &service.spec.task.container.image;
+    let image = image.split_once('@').map_or(image.as_str(), |(name, _digest)| name);
+    if download.failure.is_empty() {
+        let obstacle = format!("node {node} is downloading the image {image}, and the old tasks keep running");
+        draft.record_wait_reason(|| format!("service {}: {obstacle}", service.spec.name));
+        return DownloadOutcome::Pending(download.is_slow.then_some(obstacle));
+    }
+    draft.edit_service(service.id.as_str(), |service| service.image_download = None);
+    if 1.0 / progress.total.max(1) as f32 <= config.max_failure_ratio {
+        return DownloadOutcome::Proceed;
+    }
+    let failure = &download.failure;
+    DownloadOutcome::Failed(format!(
+        "with no task stopped, because node {node} cannot get the image {image}: {failure}"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::edit;
+    use crate::testing::{TestCluster, replicated_spec};
+    use skep_model::id::ServiceId;
+    use skep_model::service::FailureAction;
+
+    /// Returns a service of two replicas whose update to the image `v2` has begun.
+    fn updating(config: UpdateConfig) -> (TestCluster, ServiceId) {
+        let mut world = TestCluster::with_current_version_nodes(1);
+        let mut spec = replicated_spec("web", 2);
+        spec.update = Some(config);
+        let id = world.create_service(spec);
+        world.run_until_idle();
+        let present = world.store.service(id.as_str()).unwrap().clone();
+        let mut spec = present.spec.clone();
+        spec.task.container.image = "v2".into();
+        let mut writes = edit::update_service(&world.store, &id, present.meta.version, spec, false, world.now).unwrap();
+        add_image_download(&world.store, &mut writes);
+        world.apply_writes(writes).unwrap();
+        settle(&mut world);
+        (world, id)
+    }
+
+    fn settle(world: &mut TestCluster) {
+        for _ in 0..4 {
+            world.advance_clock(6);
+            world.run_until_idle();
+        }
+    }
+
+    fn end_download(world: &mut TestCluster, id: &ServiceId, failure: Option<&str>) {
+        let download = failure.map(|failure| ImageDownload { failure: failure.into(), ..ImageDownload::default() });
+        let store = |service: &mut Service| service.image_download = download.clone().map(Box::new);
+        world.apply_writes(edit::update_service_status(&world.store, id, &store)).unwrap();
+        settle(world);
+    }
+
+    /// Returns the update's state, and the number of tasks that the service has ever had.
+    fn outcome(world: &TestCluster, id: &ServiceId) -> (UpdateState, usize) {
+        assert_eq!(world.running_tasks(id).len(), 2);
+        let status = world.store.service(id.as_str()).unwrap().update_status.as_ref().unwrap();
+        (status.state, world.service_tasks(id).len())
+    }
+
+    #[test]
+    fn only_a_stop_first_update_waits_for_its_image() {
+        let (mut world, id) = updating(UpdateConfig::default());
+        assert_eq!(outcome(&world, &id), (UpdateState::Updating, 2));
+        end_download(&mut world, &id, None);
+        assert_eq!(outcome(&world, &id), (UpdateState::Completed, 4));
+
+        let (world, id) = updating(UpdateConfig { order: UpdateOrder::StartFirst, ..UpdateConfig::default() });
+        assert_eq!(outcome(&world, &id), (UpdateState::Completed, 4));
+    }
+
+    #[test]
+    fn a_failed_download_counts_like_a_failed_task_but_stops_none() {
+        for (failure_action, max_failure_ratio, expected) in [
+            (FailureAction::Pause, 0.0, (UpdateState::Paused, 2)),
+            (FailureAction::Rollback, 0.4, (UpdateState::RollbackCompleted, 2)),
+            (FailureAction::Pause, 0.5, (UpdateState::Completed, 4)),
+            (FailureAction::Continue, 0.0, (UpdateState::Completed, 4)),
+        ] {
+            let (mut world, id) =
+                updating(UpdateConfig { failure_action, max_failure_ratio, ..UpdateConfig::default() });
+            end_download(&mut world, &id, Some("toomanyrequests"));
+            assert_eq!(outcome(&world, &id), expected, "{failure_action:?}");
+            assert_eq!(world.store.service(id.as_str()).unwrap().image_download, None);
+        }
+    }
+}
