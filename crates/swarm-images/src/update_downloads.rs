@@ -5,7 +5,7 @@ use skep_manager::ControlApi;
 use skep_model::id::{NodeId, ServiceId};
 use skep_model::service::{ImageDownload, Service, TaskContainerSpec, TaskSpec};
 use skep_model::task::Task;
-use skep_model::{Error, Result};
+use skep_model::{Error, ErrorKind, Result};
 use skep_node_client::NodeClient;
 use std::pin::pin;
 use std::sync::Arc;
@@ -16,6 +16,8 @@ use tokio::time::{Instant, sleep, timeout};
 const SLOW_DOWNLOAD: Duration = Duration::from_secs(3);
 /// How long a node may fail to respond before the update goes on without its download. It covers a change of leader.
 const NODE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often a download is started if a node that it needs becomes unavailable.
+const ATTEMPTS_MAX: u32 = 3;
 
 /// Identifies a download. A later update of the service needs another one.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -88,14 +90,18 @@ fn stand_in_task(service: &Service) -> Task {
 /// must not hold the update up.
 async fn fetch_image(node: NodeClient<'_>, task: &Task) -> Result<()> {
     let mut failure = None;
+    let mut attempts = 0;
     let mut deadline = Instant::now() + NODE_TIMEOUT;
     while Instant::now() < deadline {
         match timeout(NODE_TIMEOUT, node.lacks_image(task)).await {
             Ok(Ok(false)) => return Ok(()),
             Ok(Ok(true)) => {
-                if let Some(error) = failure {
+                // A stream that broke off says nothing about the image, although the node is back.
+                let is_final = |error: &Error| error.kind != ErrorKind::Unavailable || attempts >= ATTEMPTS_MAX;
+                if let Some(error) = failure.filter(is_final) {
                     return Err(without_node_name(error));
                 }
+                attempts += 1;
                 let Err(error) = node.fetch_images(task).await else { return Ok(()) };
                 failure = Some(error);
                 deadline = Instant::now() + NODE_TIMEOUT;

@@ -165,9 +165,13 @@ pub fn update_service(
     let is_restore_after_update = backups::unfinished_restore::covers_update(&before, &service.spec)
         && service.spec.task == before.task
         && present.previous_spec.as_ref().is_some_and(|it| it.task != before.task && !autoscaling::is_stopped(it));
+    // No task has run a spec whose image is still being downloaded.
+    let has_never_run = present.image_download.is_some();
     if rollback {
         service.previous_spec = Some(Box::new(before));
-    } else if !(keeps_previous || is_restore_after_update || continues_watch) || service.previous_spec.is_none() {
+    } else if !(keeps_previous || is_restore_after_update || continues_watch || has_never_run)
+        || service.previous_spec.is_none()
+    {
         service.previous_spec = Some(Box::new(spec_for_rollback(store, present, before)));
     }
     put_service_with_feature_level(store, service)

@@ -171,6 +171,9 @@ fn join_frames(mut rest: &[u8]) -> Vec<u8> {
 fn next_step(service: &Service) -> Option<String> {
     let name = &service.spec.name;
     match service.update_state() {
+        _ if service.update_message().contains("with no task stopped") => {
+            Some(format!("Service {name} is as it was. Correct the image or the login, or try again later"))
+        }
         "paused" => Some(format!(
             "The replicas that were already replaced keep failing. To restore the previous version: skep service \
              rollback {name}"

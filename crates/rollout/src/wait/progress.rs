@@ -229,7 +229,9 @@ pub fn paused_or_rolled_back_message(service: &Service) -> Option<String> {
         _ => false,
     };
     stopped.then(|| match service.update_state() {
-        "rollback_completed" => format!("update failed and was rolled back: {}", service.update_message()),
+        "rollback_completed" if !service.update_message().starts_with("update rolled back") => {
+            format!("update failed and was rolled back: {}", service.update_message())
+        }
         _ => service.update_message().to_owned(),
     })
 }

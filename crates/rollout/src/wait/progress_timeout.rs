@@ -97,7 +97,7 @@ impl ProgressTimeout {
     fn observe(&mut self, services: &[ServiceSnapshot], now: Instant) {
         let mut previous = std::mem::take(&mut self.tasks);
         for snapshot in services {
-            if snapshot.progress.awaits_requests {
+            if snapshot.progress.awaits_requests || is_downloading_image(snapshot.service.update_message()) {
                 self.last_progress = now;
             }
             for task in &snapshot.tasks {
@@ -191,6 +191,11 @@ fn is_moving_volumes(message: &str) -> bool {
     message.contains(" are being copied to node ") || message.contains(", and moves to ")
 }
 
+/// Whether the managers' message about an update says that it waits for the download of its image.
+fn is_downloading_image(message: &str) -> bool {
+    message.contains(" is downloading the image ")
+}
+
 /// Returns the time until a starting task's first health check that counts has run, or `None` if it has no health check
 /// or its container cannot be inspected.
 async fn fetch_start_period(session: &dyn Session, task: &Task) -> Option<Duration> {
@@ -277,6 +282,9 @@ mod tests {
         assert_eq!(expiry_of(&web(), |_| json!([task(1, "preparing", "")])), None);
         assert_eq!(expiry_of(&web(), |_| json!([task(1, "preparing", "cannot reach netd")])), Some(120));
         assert_eq!(expiry_of(&web(), |_| json!([task(1, "pending", "volume v is on node a, and moves to b")])), None);
+        let mut updating = web();
+        updating["UpdateStatus"] = json!({"Message": "update waits: node a is downloading the image db"});
+        assert_eq!(expiry_of(&updating, |_| json!([])), None);
         let running = |_| json!([task(1, "running", "")]);
         assert_eq!(expiry(ProgressTimeout::awaiting_completion(LIMIT), &web(), running), None);
     }

@@ -5,6 +5,7 @@ use crate::placement_constraint;
 use crate::plan::node_suitability::{explain_unschedulable, format_node_names, node_display_name};
 use crate::plan::tasks::recent_failures::FAILURES_WINDOW;
 use crate::plan::tasks::slots::{SlotKey, SlotTasks, has_exited_on_its_own, node_accepts_new_tasks, tasks_by_slot};
+use crate::plan::updates::image_download::NO_TASK_STOPPED;
 use crate::store::Store;
 use skep_model::Timestamp;
 use skep_model::node::Node;
@@ -76,6 +77,10 @@ fn explain_rolled_back_update(
 ) -> Option<String> {
     use UpdateState::{RollbackCompleted, RollbackPaused, RollbackStarted};
     let status = service.update_status.as_ref()?;
+    // Any failed task is then one of an earlier update.
+    if status.message.contains(NO_TASK_STOPPED) {
+        return (status.state == RollbackCompleted).then(|| status.message.clone());
+    }
     // Only a rollback that a user requested leaves a previous spec.
     if !matches!(status.state, RollbackStarted | RollbackPaused | RollbackCompleted) || service.previous_spec.is_some()
     {

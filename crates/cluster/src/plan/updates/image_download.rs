@@ -5,6 +5,7 @@ use super::progress::{UpdateProgress, effective_update_config};
 use crate::node_status::node_display_name;
 use crate::placement_constraint::node_satisfies_placement;
 use crate::plan::draft_plan::DraftPlan;
+use crate::rollback::roll_back_failed_update;
 use crate::store::Store;
 use crate::store_command::{Object, Write};
 use crate::volumes::must_update_stop_first;
@@ -16,6 +17,9 @@ use std::sync::Arc;
 
 /// The first level whose nodes say whether they have an image.
 const IMAGE_CHECKS: FeatureLevel = FeatureLevel(0, 5);
+
+/// Marks the status messages of an update that has failed at its download. Clients look for it.
+pub(crate) const NO_TASK_STOPPED: &str = "with no task stopped";
 
 /// Adds a download to the `writes` of a service's update, if the update would stop a running task of another image
 /// before its replacement has started.
@@ -32,7 +36,7 @@ pub fn add_image_download(store: &Store, writes: &mut [Write]) {
 
 /// Chooses the node of a task that the update replaces, because its replacement is likely to run there too.
 fn choose_node<'a>(store: &'a Store, service: &Service) -> Option<&'a Node> {
-    if service.spec.mode.is_job() || is_rollback(service) {
+    if service.spec.mode.is_job() {
         return None;
     }
     let new = &service.spec.task.container;
@@ -50,11 +54,6 @@ fn choose_node<'a>(store: &'a Store, service: &Service) -> Option<&'a Node> {
     })
 }
 
-/// A rollback does not wait, because the running tasks are the ones that the user wants to be rid of.
-fn is_rollback(service: &Service) -> bool {
-    service.update_status.as_ref().is_some_and(|status| status.state == UpdateState::RollbackStarted)
-}
-
 pub(super) enum DownloadOutcome {
     Proceed,
     /// Holds what the update waits for, once that is worth saying.
@@ -70,7 +69,7 @@ pub(super) fn take_outcome(
     config: &UpdateConfig,
     progress: &UpdateProgress<'_>,
 ) -> DownloadOutcome {
-    let Some(download) = service.image_download.as_ref().filter(|_| !is_rollback(service)) else {
+    let Some(download) = &service.image_download else {
         return DownloadOutcome::Proceed;
     };
     let node = draft.store.node(download.node.as_str());
@@ -87,9 +86,21 @@ pub(super) fn take_outcome(
         return DownloadOutcome::Proceed;
     }
     let failure = &download.failure;
-    DownloadOutcome::Failed(format!(
-        "with no task stopped, because node {node} cannot get the image {image}: {failure}"
-    ))
+    DownloadOutcome::Failed(format!("{NO_TASK_STOPPED}, because node {node} cannot get the image {image}: {failure}"))
+}
+
+/// Gives a paused service its previous spec back. Otherwise a task that crashes or moves would get the missing image.
+pub(super) fn undo_paused_update(draft: &mut DraftPlan<'_>, service: &Service) {
+    let Some(present) = draft.store.service(service.id.as_str()) else { return };
+    let mut restored = roll_back_failed_update(&draft.store, present, draft.now);
+    // `service rollback` then repeats a rollback that has failed, and changes nothing after an update.
+    let previous = match present.update_status.as_ref().map(|status| status.state) {
+        Some(UpdateState::Paused) => &restored.spec,
+        Some(UpdateState::RollbackPaused) if present.previous_spec.is_some() => &present.spec,
+        _ => return,
+    };
+    restored.previous_spec = Some(Box::new(previous.clone()));
+    draft.edit_service(service.id.as_str(), |service| *service = restored);
 }
 
 #[cfg(test)]
@@ -107,14 +118,23 @@ mod tests {
         spec.update = Some(config);
         let id = world.create_service(spec);
         world.run_until_idle();
+        update(&mut world, &id, "v2", false);
+        (world, id)
+    }
+
+    fn update(world: &mut TestCluster, id: &ServiceId, image: &str, rollback: bool) {
         let present = world.store.service(id.as_str()).unwrap().clone();
         let mut spec = present.spec.clone();
-        spec.task.container.image = "v2".into();
-        let mut writes = edit::update_service(&world.store, &id, present.meta.version, spec, false, world.now).unwrap();
+        spec.task.container.image = image.into();
+        let mut writes =
+            edit::update_service(&world.store, id, present.meta.version, spec, rollback, world.now).unwrap();
         add_image_download(&world.store, &mut writes);
         world.apply_writes(writes).unwrap();
-        settle(&mut world);
-        (world, id)
+        settle(world);
+    }
+
+    fn image<'a>(world: &'a TestCluster, id: &ServiceId) -> &'a str {
+        &world.store.service(id.as_str()).unwrap().spec.task.container.image
     }
 
     fn settle(world: &mut TestCluster) {
@@ -127,7 +147,7 @@ mod tests {
     fn end_download(world: &mut TestCluster, id: &ServiceId, failure: Option<&str>) {
         let download = failure.map(|failure| ImageDownload { failure: failure.into(), ..ImageDownload::default() });
         let store = |service: &mut Service| service.image_download = download.clone().map(Box::new);
-        world.apply_writes(edit::update_service_status(&world.store, id, &store)).unwrap();
+        world.apply_writes(edit::update_service_status(&world.store, id, store)).unwrap();
         settle(world);
     }
 
@@ -150,6 +170,28 @@ mod tests {
     }
 
     #[test]
+    fn after_failed_downloads_a_crash_or_a_rollback_brings_the_image_that_ran() {
+        let (mut world, id) = updating(UpdateConfig::default());
+        update(&mut world, &id, "v3", false);
+        end_download(&mut world, &id, Some("not found"));
+        assert_eq!((outcome(&world, &id), image(&world, &id)), ((UpdateState::Paused, 2), "busybox"));
+        update(&mut world, &id, "", true);
+        assert_eq!(outcome(&world, &id), (UpdateState::RollbackCompleted, 2));
+    }
+
+    #[test]
+    fn a_rollback_stops_no_task_without_its_image_and_can_be_repeated() {
+        let (mut world, id) = updating(UpdateConfig::default());
+        end_download(&mut world, &id, None);
+        update(&mut world, &id, "", true);
+        end_download(&mut world, &id, Some("not found"));
+        assert_eq!((outcome(&world, &id), image(&world, &id)), ((UpdateState::RollbackPaused, 4), "v2"));
+        update(&mut world, &id, "", true);
+        end_download(&mut world, &id, None);
+        assert_eq!((outcome(&world, &id), image(&world, &id)), ((UpdateState::RollbackCompleted, 6), "busybox"));
+    }
+
+    #[test]
     fn a_failed_download_counts_like_a_failed_task_but_stops_none() {
         for (failure_action, max_failure_ratio, expected) in [
             (FailureAction::Pause, 0.0, (UpdateState::Paused, 2)),
@@ -161,7 +203,10 @@ mod tests {
                 updating(UpdateConfig { failure_action, max_failure_ratio, ..UpdateConfig::default() });
             end_download(&mut world, &id, Some("toomanyrequests"));
             assert_eq!(outcome(&world, &id), expected, "{failure_action:?}");
-            assert_eq!(world.store.service(id.as_str()).unwrap().image_download, None);
+            let service = world.store.service(id.as_str()).unwrap();
+            assert_eq!(service.image_download, None);
+            let has_cause = service.update_status.as_ref().unwrap().message.ends_with("toomanyrequests");
+            assert_eq!(has_cause, expected.0 != UpdateState::Completed);
         }
     }
 }

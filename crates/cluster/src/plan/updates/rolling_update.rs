@@ -1,7 +1,7 @@
 //! Rolling updates, which replace outdated tasks a few slots at a time. All progress is derived from the tasks, so a
 //! new leader continues where the previous one stopped.
 
-use super::image_download::{self, DownloadOutcome};
+use super::image_download::{self, DownloadOutcome, NO_TASK_STOPPED};
 use super::progress::{
     UpdateProgress, compute_update_progress, effective_update_config, monitoring_period, task_kept_during_replacement,
 };
@@ -141,7 +141,9 @@ fn advance_update(
     }
     match image_download::take_outcome(draft, service, config, progress) {
         DownloadOutcome::Pending(obstacle) => return set_update_blocked_reason(draft, service, obstacle),
-        DownloadOutcome::Failed(cause) if apply_failure_action(draft, service, config, &cause) => return,
+        DownloadOutcome::Failed(cause) if apply_failure_action(draft, service, config, &cause) => {
+            return image_download::undo_paused_update(draft, service);
+        }
         DownloadOutcome::Failed(_) | DownloadOutcome::Proceed => {}
     }
     retry_start_first_replacements(draft, service, config, progress);
@@ -333,9 +335,10 @@ fn complete_update(draft: &mut DraftPlan<'_>, service: &Service, config: &Update
         });
         return;
     }
-    let rolling_back = service.update_status.as_ref().is_some_and(|s| s.state == UpdateState::RollbackStarted);
-    if rolling_back {
-        set_update_status(draft, service, UpdateState::RollbackCompleted, "rollback completed");
+    if let Some(status) = service.update_status.as_ref().filter(|s| s.state == UpdateState::RollbackStarted) {
+        // A failed download leaves no task that would show the cause.
+        let message = if status.message.contains(NO_TASK_STOPPED) { &status.message } else { "rollback completed" };
+        set_update_status(draft, service, UpdateState::RollbackCompleted, message);
     } else {
         set_update_status(draft, service, UpdateState::Completed, "update completed");
     }

@@ -96,6 +96,7 @@ fn update_stops_nothing_without_its_image(lab: &Lab, registry: &str) -> Result<(
         run(manager, &format!("service update -d --image {image} db"))?;
         becomes("update paused with no task stopped", status)?;
         ensure!(status()?.contains(reason) && tasks()? == first, "{mode}: {}", status()?);
+        ensure!(run(manager, "service ls --filter name=db")?.contains("/web:1"), "{mode}: the image is not reset");
     }
     set_mode("")?;
     run(manager, &format!("service update -d --image {image} db"))?;
