@@ -43,6 +43,14 @@ pub(super) async fn fix_images(
                 if should_pull && pin == service::Pin::Kept {
                     return Err(anyhow!("cannot pull {image}: try again later, or deploy without --pull").into());
                 }
+                // The rollback of such a release would restart the other services twice.
+                let is_new_name = |old: &DeployedService| old.spec.labels.get(IMAGE_LABEL) != Some(&service.image);
+                if pin == service::Pin::UnknownTag && deployed.get(&service.name).is_some_and(is_new_name) {
+                    let name = &service.name;
+                    return Err(
+                        anyhow!("service {name}: the registry has no {image}: correct the tag, or push it").into()
+                    );
+                }
                 use_build_unless_pinned(client, service, &image).await?;
             }
         }
