@@ -17,8 +17,6 @@ pub(crate) struct ExpectedPorts {
     routed: BTreeSet<u16>,
     /// The TCP ports behind published ports.
     published: BTreeSet<u16>,
-    /// Whether a listener on another port will do; see [`Task::source_ports`].
-    accepts_any_port: bool,
 }
 
 /// The finding that a task does not listen on all its expected ports.
@@ -64,7 +62,6 @@ impl ExpectedPorts {
         Self {
             routed: routes.iter().map(|route| route.port).collect(),
             published: tcp.map(|port| port.target_port).chain(task.source_ports.iter().copied()).collect(),
-            accepts_any_port: routes.is_empty() && !task.source_ports.is_empty(),
         }
     }
 
@@ -108,9 +105,6 @@ impl ExpectedPorts {
         let local_only = loopback.iter().find(|listener| closed.contains(&listener.port()));
         let is_own = |listener: &&&SocketAddr| listener.is_ipv4() || listener.ip().is_unspecified();
         let others: BTreeSet<u16> = reachable.iter().filter(is_own).map(|listener| listener.port()).collect();
-        if self.accepts_any_port && !others.is_empty() {
-            return None;
-        }
         let nothing = format!("{NOT_LISTENING}{}", format_ports(&closed));
         let problem = match local_only {
             Some(address) => PortProblem::Error(format!(
@@ -141,11 +135,8 @@ mod tests {
 
     /// Returns `None` if all ports are open, and otherwise the problem, if there is one.
     fn compare(routed: &[u16], published: &[u16], listeners: &[&str]) -> Option<Option<PortProblem>> {
-        let expected = ExpectedPorts {
-            routed: routed.iter().copied().collect(),
-            published: published.iter().copied().collect(),
-            accepts_any_port: false,
-        };
+        let expected =
+            ExpectedPorts { routed: routed.iter().copied().collect(), published: published.iter().copied().collect() };
         let dns = "127.0.0.11:40000";
         let listeners: Vec<SocketAddr> = listeners.iter().chain([&dns]).map(|text| text.parse().unwrap()).collect();
         expected.compare(&listeners).map(|closed| closed.problem)
@@ -170,13 +161,6 @@ mod tests {
     fn no_listener_at_all_is_an_error_only_behind_a_route() {
         assert_eq!(compare(&[80], &[], &[]), error("nothing listens on 80; the task listens on no port"));
         assert_eq!(compare(&[], &[80], &[]), Some(Some(PortProblem::Warning("nothing listens on 80".into()))));
-    }
-
-    #[test]
-    fn a_forks_task_must_listen_if_its_source_does_but_may_change_the_port() {
-        let expected = ExpectedPorts::of_task(&Task { source_ports: [80].into(), ..Task::default() });
-        assert!(expected.compare(&[]).is_some_and(|closed| closed.problem.is_some()));
-        assert_eq!(expected.compare(&["0.0.0.0:8000".parse().unwrap()]), None);
     }
 
     #[test]

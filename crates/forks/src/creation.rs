@@ -53,7 +53,7 @@ pub async fn create_fork(
     // Scrubbing can repair the very rows on which a migration would fail, so a rehearsal avoids it if it can.
     let is_rehearsal = purpose == ForkPurpose::Rehearsal;
     let outsider = control.find_grant(|grant| is_rehearsal && grant.sees(name) && !grant.sees(&request.source));
-    let options = Options {
+    let mut options = Options {
         skips_scrub: is_rehearsal && outsider.is_none(),
         scrub_notice: outsider.map(|grant| {
             format!(
@@ -63,7 +63,9 @@ pub async fn create_fork(
             )
         }),
         starts: request.starts || is_drill,
+        copy_notice: None,
         is_drill,
+        requires_repositories: request.dry_run && request.from_backup,
         is_for_identity: is_limited && !request.starts,
         progress_timeout: seconds_or(request.progress_timeout_seconds, PROGRESS_TIMEOUT),
         users: if domain.is_some() { request.users.0.clone() } else { NO_USERS.into() },
@@ -82,6 +84,10 @@ pub async fn create_fork(
     if is_drill {
         source.keep_backed_up_volumes();
         require_no_anonymous_volume(&reader, &source).await.map_err(|error| Error::invalid(error.report))?;
+    } else if let Err(error) = require_no_anonymous_volume(&reader, &source).await {
+        // Such a volume is also empty in each new task of the source, so it is often a cache.
+        options.copy_notice =
+            Some(Vec::from_iter(error.report.lines().map(|line| format!("WARNING: {line}"))).join("\n"));
     }
     let fork = Fork {
         allowed: match purpose {

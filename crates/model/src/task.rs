@@ -214,8 +214,8 @@ pub struct Task {
     /// service, whose tasks start under load and must get no request before they listen.
     #[stored(sparse)]
     pub must_listen: bool,
-    /// For a fork's task, the TCP ports that its source publishes and serves. A fork publishes none, but its task must
-    /// still begin to listen. New code may do so on another port.
+    /// For a fork's task, the TCP ports that it would publish in its source. A fork publishes none, but its task must
+    /// still listen on one of them. Empty unless the source's task listens.
     #[stored(sparse)]
     pub source_ports: BTreeSet<u16>,
     /// Set when the node of a started task goes down; see [`Self::is_stranded`].

@@ -8,9 +8,9 @@ use crate::store::Store;
 use crate::store_command::{Object, Write};
 use skep_model::Timestamp;
 use skep_model::fork::{ForkOutcome, ForkPhase, ForkPurpose};
-use skep_model::service::Service;
+use skep_model::service::{Service, ServiceMode};
 use skep_model::stack::Stack;
-use skep_settings::BACKUP;
+use skep_settings::{BACKUP, DRILL_COMMAND};
 use skep_units::text::truncate_with_ellipsis;
 
 const FAILURE_LENGTH_MAX: usize = 8000;
@@ -80,7 +80,18 @@ pub(crate) fn describe_last_drill(store: &Store, service: &Service) -> Vec<Strin
     };
     let day = drill.at.to_chrono().format("%-d %B");
     if drill.failure.is_empty() {
-        return vec![format!("drill: restored and healthy on {day}, in {} s", drill.duration.as_secs())];
+        let has_command = non_empty_label(&service.spec.labels, DRILL_COMMAND).is_some();
+        let check = service.spec.task.container.healthcheck.as_ref();
+        let has_health_check = check.and_then(|check| check.test.first()).is_some_and(|kind| kind != "NONE");
+        let state = if has_command || has_health_check { "healthy" } else { "running" };
+        let mut lines = vec![format!("drill: restored and {state} on {day}, in {} s", drill.duration.as_secs())];
+        if !has_command && !has_health_check {
+            lines.push("drill: nothing has read the restored data: give the service a drill-command".into());
+        }
+        if !matches!(service.spec.mode, ServiceMode::Replicated { replicas: ..=1 }) && !service.spec.mode.is_job() {
+            lines.push("drill: only the backup of one replica is restored".into());
+        }
+        return lines;
     }
     format!("drill: failed on {day}: {}", drill.failure).lines().map(str::to_owned).collect()
 }

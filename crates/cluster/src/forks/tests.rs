@@ -172,7 +172,7 @@ fn a_fork_has_its_own_variables_although_its_source_stores_none() {
 }
 
 #[test]
-fn a_forks_task_is_told_the_ports_that_its_source_serves() {
+fn a_forks_task_is_told_its_ports_if_its_source_listens() {
     let mut world = swarm_with_fork();
     let source = world.store.service_by_name("shop_db").unwrap().id.clone();
     let port = PortConfig {
@@ -183,8 +183,8 @@ fn a_forks_task_is_told_the_ports_that_its_source_serves() {
     };
     world.update_service(&source, |spec| spec.endpoint.ports = vec![port]);
     world.run_with_volumes_until_idle();
-    let copy = world.create_service(sealed_spec("pr_db", "0"));
+    let copy = world.create_service(spec_with_label(sealed_spec("pr_db", "0"), skep_settings::FORK_PORTS, "80,5433"));
     world.plan_until_idle();
-    assert_eq!(world.service_tasks(&copy)[0].source_ports, [5432].into());
+    assert_eq!(world.service_tasks(&copy)[0].source_ports, [80, 5433].into());
     assert!(world.running_tasks(&source)[0].source_ports.is_empty());
 }

@@ -1,4 +1,4 @@
-//! Finds the volumes that each task gets empty. No backup has them, and a database in one would pass a drill.
+//! Finds the volumes that each task gets empty. No backup or fork has them, and a database in one would pass a drill.
 
 use super::seal::{is_left_out, replacements_of};
 use super::source::Source;
@@ -19,7 +19,7 @@ pub async fn require_no_anonymous_volume(session: &dyn Session, source: &Source)
         let of_image = session.get(&format!("/skep/images/volumes{query}")).await.unwrap_or_default();
         for target in anonymous_targets(spec, of_image)? {
             problems.push(format!(
-                "service {} has an anonymous volume at {target}, which no backup has: mount a named volume there, or \
+                "service {} has an anonymous volume at {target}, which no backup or fork has: mount a named volume there, or \
                  give the service the setting fork-replace: {target}=empty",
                 spec.name
             ));

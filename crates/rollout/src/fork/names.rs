@@ -10,7 +10,7 @@ use skep_settings::stack_names::to_swarm_name;
 const FILE_NAME_LENGTH_MAX: usize = 64;
 
 /// Gives `name` the fork's prefix. One that is no stack's own, as with `name:` or `external:`, is marked with `ext-`.
-pub(super) fn own_name(fork: &Fork, name: &str) -> String {
+pub fn own_name(fork: &Fork, name: &str) -> String {
     let key_in = |stack: &str| name.strip_prefix(stack)?.strip_prefix('_');
     match key_in(&fork.name).or_else(|| key_in(&fork.source)) {
         Some(key) => format!("{}_{key}", fork.name),

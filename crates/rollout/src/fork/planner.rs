@@ -13,10 +13,16 @@ use crate::{Error, Result};
 use skep_api_types::container::Healthcheck;
 use skep_api_types::fork::Fork;
 use skep_api_types::service::{Mode, RestartPolicy, ServiceSpec};
+use skep_model::container::{Mount, MountKind};
 use skep_model::fork::MountReplacement;
 use skep_model::project_paths::ANONYMOUS;
+use skep_model::service::TaskSpec;
+use skep_model::volume_mounts::SlotVolumeMounts;
 use skep_settings::stack_names::{name_in_stack, to_swarm_name};
-use skep_settings::{BACKUP, DRILL_COMMAND, FORK_ORDER, FORK_SCRUB, FORK_SCRUB_NEEDS, STACK_LABEL, STOPPED_REPLICAS};
+use skep_settings::{
+    BACKUP, BACKUP_PASSWORD_SECRET, DRILL_COMMAND, FORK_ORDER, FORK_SCRUB, FORK_SCRUB_NEEDS, STACK_LABEL,
+    STOPPED_REPLICAS,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -35,10 +41,14 @@ pub struct Options {
     /// Whether the services start. Otherwise they are created without replicas, for a release to update.
     pub starts: bool,
     pub is_drill: bool,
+    /// Whether to refuse volumes without a backup repository now. The copy does so in any case.
+    pub requires_repositories: bool,
     /// Whether the data stays as it is. That of a drill always does.
     pub skips_scrub: bool,
     /// What the user is told before the scrubbing.
     pub scrub_notice: Option<String>,
+    /// What the user is told after the copy.
+    pub copy_notice: Option<String>,
     /// Whether a limited identity is going to deploy to the fork.
     pub is_for_identity: bool,
     pub progress_timeout: Duration,
@@ -82,8 +92,12 @@ pub fn make_plan(fork: &Fork, source: &Source, options: &Options) -> Result<Plan
         seal.rename_volumes(&mut sealed);
         copies.volumes.extend(volumes_to_copy(&Member { source: service, sealed, is_created: false })?);
     }
+    if options.requires_repositories {
+        require_repositories(source, &copies.volumes)?;
+    }
     let networks = seal.networks(members.iter().map(|member| &member.sealed), &source.networks);
     let mut steps = vec![Step::Copy(copies), Step::CreateNetworks(networks)];
+    steps.extend(options.copy_notice.clone().map(Step::Notify));
     let with_command = || members.iter().filter(|member| !label(&member.source.spec, command_label).is_empty());
     let mut started = BTreeSet::new();
     steps.extend(options.scrub_notice.clone().filter(|_| source.has_scrub()).map(Step::Notify));
@@ -114,6 +128,9 @@ pub fn make_plan(fork: &Fork, source: &Source, options: &Options) -> Result<Plan
         let needed = with_dependencies(vec![&member.source.key], &members);
         steps.extend(job_steps(member, "check", DRILL_COMMAND, &needed));
     }
+    for member in members.iter().filter(|member| options.is_drill && member.is_created) {
+        steps.push(Step::RequireRunning { name: member.sealed.name.clone(), source: member.source.spec.name.clone() });
+    }
     Ok(Plan { stack: fork.name.clone(), progress_timeout: options.progress_timeout, steps })
 }
 
@@ -140,6 +157,19 @@ fn seal_services<'a>(fork: &Fork, seal: &Seal<'_>, source: &'a Source, command_l
         return Ok(members);
     }
     Err(Error::new(format!("stack {} cannot be forked: {}", fork.source, refusals.join("\n"))))
+}
+
+fn require_repositories(source: &Source, volumes: &[VolumeCopy]) -> Result {
+    let with_repository = source.services.iter().filter(|it| !label(&it.spec, BACKUP_PASSWORD_SECRET).is_empty());
+    let saved: BTreeSet<&String> =
+        with_repository.flat_map(|it| it.spec.task_template.mounts()).map(|mount| &mount.source).collect();
+    match volumes.iter().find(|copy| !saved.contains(&copy.source_volume)) {
+        Some(VolumeCopy { source_volume, source_service, target, .. }) => Err(Error::new(format!(
+            "volume {source_volume} has no backup in a repository: back up service {source_service} with \
+             backup-password-secret, or give it the setting fork-replace: {target}=empty"
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// An identity cannot update a service that has one, not even to remove it.
@@ -300,6 +330,10 @@ fn job_steps(member: &Member<'_>, verb: &str, command_label: &str, needed: &[&Me
     let container = spec.container_mut();
     container.healthcheck = Some(Healthcheck::disabled());
     container.hostname.clear();
+    // In a template, the job's own name and slot would stand for a new, empty volume.
+    for mount in container.mounts.iter_mut().filter(|mount| mount.kind == "volume" && mount.source.contains("{{")) {
+        mount.source = volume_of_first_replica(&member.sealed, &mount.source);
+    }
     container.command = match needed.iter().all(|other| has_health_check(&other.sealed)) {
         true => vec!["sh".into(), "-ec".into()],
         false => vec!["sh".into(), "-c".into(), REPEATING_SCRIPT.into(), "sh".into()],
@@ -308,7 +342,17 @@ fn job_steps(member: &Member<'_>, verb: &str, command_label: &str, needed: &[&Me
     [Step::Deploy(spec.into()), Step::AwaitJob(name.clone()), Step::Remove(name)]
 }
 
-fn has_health_check(spec: &ServiceSpec) -> bool {
+fn volume_of_first_replica(service: &ServiceSpec, template: &str) -> String {
+    let mut spec = TaskSpec::default();
+    spec.container.mounts.push(Mount { kind: MountKind::Volume, source: template.into(), ..Mount::default() });
+    let ServiceSpec { name, labels, .. } = service;
+    let mounts =
+        SlotVolumeMounts { spec: &spec, service_id: "", service_name: name, service_labels: labels, public_slot: 1 };
+    mounts.volume_names().pop_first().unwrap_or_else(|| template.into())
+}
+
+/// Whether the spec has one. That of its image is not known here.
+pub fn has_health_check(spec: &ServiceSpec) -> bool {
     let check = spec.task_template.container_spec.as_ref().and_then(|container| container.healthcheck.as_ref());
     check.is_some_and(|check| *check != Healthcheck::disabled())
 }

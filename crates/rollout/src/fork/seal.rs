@@ -94,7 +94,9 @@ impl<'a> Seal<'a> {
             spec.labels.insert(FORK_ORDER.into(), wake_order.to_string());
         }
         if let Some(endpoint) = &mut spec.endpoint_spec {
-            endpoint.ports.clear();
+            let tcp = endpoint.ports.drain(..).filter(|port| matches!(port.protocol.as_str(), "" | "tcp"));
+            let ports = Vec::from_iter(tcp.map(|port| port.target_port.to_string())).join(",");
+            spec.labels.extend((!ports.is_empty()).then(|| (settings::FORK_PORTS.into(), ports)));
         }
         // A fork must not keep production's tasks from being placed.
         if let Some(resources) = &mut spec.task_template.resources {
@@ -262,7 +264,9 @@ fn into_result(refusals: &[String]) -> Result {
     if refusals.is_empty() { Ok(()) } else { Err(Error::new(refusals.join("\n"))) }
 }
 
-pub(super) fn replacements_of(spec: &ServiceSpec) -> Result<Replacements> {
+/// # Errors
+/// The service's `fork-replace` is malformed.
+pub fn replacements_of(spec: &ServiceSpec) -> Result<Replacements> {
     Replacements::parse(label(spec, FORK_REPLACE))
         .map_err(|reason| Error::new(format!("service {}: {reason}", spec.name)))
 }

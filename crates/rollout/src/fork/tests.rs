@@ -118,7 +118,7 @@ fn a_drill_starts_a_stopped_service_and_restores_a_skipped_one() {
     let services = vec![db, service("mailer", json!({"skep.fork-skip": "true"}), mounts, &[])];
     let options = Options { starts: true, is_drill: true, ..Options::default() };
     let steps = make_plan(&fork(), &Source { services, ..Source::default() }, &options).unwrap().steps;
-    let [Step::Copy(copies), _, Step::Deploy(db), _] = &steps[..] else { panic!() };
+    let [Step::Copy(copies), _, Step::Deploy(db), _, Step::RequireRunning { .. }] = &steps[..] else { panic!() };
     assert_eq!(copies.volumes[0].source_volume, "shop_spool");
     assert_eq!(json!(db.mode), json!({"Replicated": {"Replicas": 1}}));
 }
@@ -158,4 +158,34 @@ fn a_drill_restores_a_backed_up_volume_that_previews_leave_empty() {
     source.keep_backed_up_volumes();
     let Step::Copy(copies) = &plan(source.services).unwrap()[0] else { panic!() };
     assert_eq!(copies.volumes[0].source_volume, "shop_uploads");
+}
+
+#[test]
+fn the_scrubbing_gets_the_volume_of_the_first_replica() {
+    let mounts = json!({"Mounts": [{"Type": "volume", "Source": "{{.Service.Name}}-{{.Task.Slot}}", "Target": "/d"}]});
+    let steps = plan(vec![service("db", json!({"skep.fork-scrub": "true"}), mounts, &[])]).unwrap();
+    let is_job = |step: &Step| matches!(step, Step::Deploy(spec) if spec.mode.is_job());
+    let Some(Step::Deploy(job)) = steps.into_iter().find(is_job) else { panic!() };
+    assert_eq!(job.task_template.mounts()[0].source, "shop-pr-42_ext-shop-pr-42_db-1");
+}
+
+#[test]
+fn a_fork_from_backups_can_be_refused_before_anything_is_removed() {
+    let mounts = json!({"Mounts": [{"Type": "volume", "Source": "shop_data", "Target": "/d"}]});
+    let check = |labels| {
+        let source = Source { services: vec![service("db", labels, mounts.clone(), &[])], ..Source::default() };
+        make_plan(&fork(), &source, &Options { requires_repositories: true, ..Options::default() }).map(drop)
+    };
+    assert!(check(json!({})).unwrap_err().report.contains("has no backup"));
+    check(json!({"skep.backup-password-secret": "key"})).unwrap();
+}
+
+#[test]
+fn a_fork_publishes_no_port_but_remembers_those_of_tcp() {
+    let mut web = service("web", json!({}), json!({}), &[]);
+    let ports = json!({"Ports": [{"TargetPort": 80, "PublishedPort": 8080}, {"TargetPort": 53, "Protocol": "udp"}]});
+    web.spec.endpoint_spec = serde_json::from_value(ports).unwrap();
+    let Step::Deploy(spec) = &plan(vec![web]).unwrap()[2] else { panic!() };
+    assert!(spec.endpoint_spec.as_ref().unwrap().ports.is_empty());
+    assert_eq!(spec.labels["skep.fork-ports"], "80");
 }

@@ -5,6 +5,7 @@ use crate::setting::{Access, Flag, Setting, ValueType};
 pub const STOPPED_REPLICAS: &str = "skep.stopped-replicas";
 pub const UNFINISHED_RESTORE: &str = "skep.unfinished-restore";
 pub const FORK_ORDER: &str = "skep.fork-order";
+pub const FORK_PORTS: &str = "skep.fork-ports";
 pub const IMPORT: &str = "skep.import";
 
 pub const STATE_SETTINGS: &[Setting] = &[
@@ -29,6 +30,15 @@ pub const STATE_SETTINGS: &[Setting] = &[
         label: FORK_ORDER,
         value_type: ValueType::Number,
         help: "The service's turn when its fork wakes; lower numbers start first",
+        flag: Flag::None,
+        is_in_x_skep: false,
+        access: Access::Deploy,
+        ..Setting::BASE
+    },
+    Setting {
+        label: FORK_PORTS,
+        value_type: ValueType::Text,
+        help: "The container's TCP ports that the service would publish outside its fork",
         flag: Flag::None,
         is_in_x_skep: false,
         access: Access::Deploy,

@@ -92,7 +92,7 @@ async fn build_and_deploy(
     }
     warn_of_shadowed_variables(&project);
     let seal = match fork {
-        Some(fork) => Some(sealing::seal_stack(client, fork, &mut stack).await?),
+        Some(fork) => Some(sealing::seal_stack(client, fork, &mut stack, flags.fork.rehearse).await?),
         None => None,
     };
     swarm_checks::check_stack(client, &project, &stack, &deployed, &mut refusals).await?;

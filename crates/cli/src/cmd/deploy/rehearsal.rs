@@ -16,6 +16,7 @@ use anyhow::anyhow;
 use chrono::{DateTime, Utc};
 use skep_api_types::fork::{ForkRequest, REHEARSAL};
 use skep_model::fork::temporary_fork_name;
+use skep_rollout::fork::require_running;
 
 pub(super) async fn rehearse(
     client: &Client,
@@ -35,7 +36,12 @@ pub(super) async fn rehearse(
     let number = forks::submit_fork(client, &name, &request).await?;
     let deploy = async {
         let fork = wait_until_prepared(client, &name, number, report).await?;
-        Box::pin(super::build_and_deploy(client, files, Some(&fork), &flags_in_fork(flags), report)).await
+        Box::pin(super::build_and_deploy(client, files, Some(&fork), &flags_in_fork(flags), report)).await?;
+        require_servers_running(client, &name, &source).await.inspect_err(|error| {
+            eprintln!("{error}");
+            report.status = Status::Failed;
+            report.cause = error.to_string().lines().next().unwrap_or_default().into();
+        })
     };
     let result = unless_interrupted(Box::pin(deploy), "interrupted".into()).await;
     if let Err(error) = report_migrations(client, &name, report).await {
@@ -78,6 +84,19 @@ async fn check_against_source(
     swarm_checks::check_stack(client, &project, &stack, &deployed, &mut refusals).await?;
     refusals.into_result().map_err(anyhow::Error::from)?;
     refuse_mistakes(source, &stack.services, &deployed, flags.prune)
+}
+
+/// In production, an update fails if a service that kept running now exits with 0. In a fork it has never run before.
+async fn require_servers_running(client: &Client, fork: &str, source: &str) -> CommandResult {
+    let originals = fetch_services_by_name(client, source).await?;
+    for (name, service) in fetch_services_by_name(client, fork).await? {
+        let original = name.replacen(fork, source, 1);
+        let is_started = service.spec.mode.replicated.as_ref().is_some_and(|mode| mode.replicas != Some(0));
+        if is_started && originals.contains_key(&original) {
+            require_running(client, &name, &original).await?;
+        }
+    }
+    Ok(())
 }
 
 async fn remove(client: &Client, name: &str) -> CommandResult {

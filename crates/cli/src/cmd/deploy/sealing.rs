@@ -2,18 +2,24 @@
 
 use crate::cmd::stack::list_objects::{fetch_ids_by_name, fetch_services_by_name};
 use crate::{Client, CommandResult};
+use anyhow::anyhow;
 use skep_api_types::fork::Fork;
 use skep_api_types::service::ServiceSpec;
 use skep_api_types::volume::VolumeCopy;
 use skep_compose::{SecretOrConfigSpec, Stack, StackService};
-use skep_model::fork::FORK_VOLUME_LABEL;
+use skep_model::fork::{FORK_VOLUME_LABEL, MountReplacement};
 use skep_model::https_routing::HttpsRoute;
-use skep_rollout::fork::{Seal, is_left_out, wake_orders};
+use skep_rollout::fork::{Seal, is_left_out, own_name, replacements_of, wake_orders};
 use skep_settings::stack_names::name_in_stack;
 use std::collections::BTreeSet;
 
 /// Seals all but the mounts that may still become volumes or files of the release. [`seal_mounts`] must follow.
-pub(super) async fn seal_stack<'a>(client: &Client, fork: &'a Fork, stack: &mut Stack) -> CommandResult<Seal<'a>> {
+pub(super) async fn seal_stack<'a>(
+    client: &Client,
+    fork: &'a Fork,
+    stack: &mut Stack,
+    is_rehearsal: bool,
+) -> CommandResult<Seal<'a>> {
     let orders = wake_orders(stack.services.iter().map(|service| (service.key.as_str(), needed_keys(service))));
     let is_skipped = |key: &str| fork.skipped.contains(&name_in_stack(&fork.source, key));
     for service in stack.services.extract_if(.., |service| is_left_out(&service.spec) || is_skipped(&service.key)) {
@@ -36,7 +42,7 @@ pub(super) async fn seal_stack<'a>(client: &Client, fork: &'a Fork, stack: &mut 
     }
     stack.networks = seal.networks(stack.services.iter().map(|service| &*service.spec), &stack.networks);
     stack.external_networks.clear();
-    warn_of_empty_volumes(client, fork, stack).await?;
+    check_empty_volumes(client, fork, stack, is_rehearsal).await?;
     Ok(seal)
 }
 
@@ -53,15 +59,29 @@ async fn find_main_service(client: &Client, fork: &Fork, stack: &Stack) -> Comma
     Ok(main.map(|service| service.key.clone()))
 }
 
-/// In production, a volume that the stack has not used so far may have data.
-async fn warn_of_empty_volumes(client: &Client, fork: &Fork, stack: &Stack) -> CommandResult {
+/// In production, a volume that the stack has not used so far may have data. A rehearsal without that data
+/// would prove nothing.
+async fn check_empty_volumes(client: &Client, fork: &Fork, stack: &Stack, is_rehearsal: bool) -> CommandResult {
     let copies: Vec<VolumeCopy> = client.get_decoded("/skep/volumes?all=1").await?;
     let deployed = fetch_services_by_name(client, &fork.name).await?;
     let known = deployed.values().flat_map(|service| service.spec.task_template.mounts()).map(|mount| &mount.source);
     let mut known: BTreeSet<&String> = known.chain(copies.iter().map(|copy| &copy.name)).collect();
-    for mount in stack.services.iter().flat_map(|service| service.spec.task_template.mounts()) {
+    let specs = stack.services.iter().map(|service| &service.spec);
+    for (spec, mount) in specs.flat_map(|spec| spec.task_template.mounts().iter().map(move |mount| (spec, mount))) {
         let is_own = mount.volume_options.as_ref().is_some_and(|it| it.labels.contains_key(FORK_VOLUME_LABEL));
         if is_own && known.insert(&mount.source) {
+            let original = copies.iter().map(|copy| &copy.name).find(|name| own_name(fork, name) == mount.source);
+            if let Some(original) = original.filter(|_| is_rehearsal)
+                && replacements_of(spec)?.of_mount(&mount.target) != Some(MountReplacement::EmptyVolume)
+            {
+                return Err(anyhow!(
+                    "the release adds the existing volume {original}, which a rehearsal does not copy: mount it in \
+                     stack {} first, or rehearse without its data, with fork-replace: {}=empty",
+                    fork.source,
+                    mount.target
+                )
+                .into());
+            }
             eprintln!("WARNING: volume {} is no copy from stack {}, and starts empty", mount.source, fork.source);
         }
     }

@@ -1,5 +1,6 @@
 //! `stack drill`, and the outcomes of the last drill and rehearsal below `stack history`.
 
+use super::list_objects::fetch_services_by_name;
 use super::stack_name::given_or_of_project;
 use crate::cmd::forks;
 use crate::cmd::operation::is_unsupported;
@@ -10,6 +11,8 @@ use chrono::Utc;
 use skep_api_types::fork::{DRILL, ForkOutcome, ForkRequest};
 use skep_api_types::paths::stack_path;
 use skep_model::fork::temporary_fork_name;
+use skep_rollout::fork::has_health_check;
+use skep_settings::{BACKUP, DRILL_COMMAND};
 use std::time::Instant;
 
 pub(super) async fn run_drill(client: &Client, flags: &DrillFlags) -> CommandResult {
@@ -29,7 +32,20 @@ pub(super) async fn run_drill(client: &Client, flags: &DrillFlags) -> CommandRes
         eprintln!("WARNING: {error}");
     }
     outcome.map_err(|failure| anyhow!("the drill of stack {stack} has failed: {failure}"))?;
-    println!("Stack {stack} was restored and healthy in {seconds} s");
+    let mut state = "healthy";
+    for spec in fetch_services_by_name(client, &stack).await?.values().map(|service| &service.spec) {
+        let is_set = |label: &str| spec.labels.get(label).is_some_and(|value| !value.is_empty());
+        let name = &spec.name;
+        if is_set(BACKUP) && !is_set(DRILL_COMMAND) && !has_health_check(spec) {
+            state = "running";
+            eprintln!("WARNING: nothing has read the restored data of service {name}: give it a drill-command");
+        }
+        let replicas = spec.mode.replicated.as_ref().and_then(|mode| mode.replicas);
+        if is_set(BACKUP) && (spec.mode.global.is_some() || replicas > Some(1)) {
+            eprintln!("WARNING: only the backup of one replica of service {name} was restored");
+        }
+    }
+    println!("Stack {stack} was restored and {state} in {seconds} s");
     Ok(())
 }
 

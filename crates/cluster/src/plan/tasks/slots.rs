@@ -13,6 +13,7 @@ use skep_model::network::Protocol;
 use skep_model::node::{Availability, Node, NodeState};
 use skep_model::service::{RestartCondition, Service, TaskSpec, UpdateState};
 use skep_model::task::{STARTED_WITHOUT_LISTENER, Task, TaskState, TaskStatus};
+use skep_settings::FORK_PORTS;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -326,7 +327,7 @@ pub(crate) fn new_task(draft: &mut DraftPlan<'_>, service: &Service, key: &SlotK
         is_isolated: service.spec.task.networks.is_empty() && skep_model::access::is_stack_name(&service.meta.owner),
         must_listen: crate::autoscaling::active_policy(service).is_some()
             || crate::labels::forks::wake_order(&service.spec).is_some(),
-        source_ports: ports_served_by_source(&draft.store, service),
+        source_ports: ports_to_await_in_fork(&draft.store, service),
         status: TaskStatus { timestamp: draft.now, message: "created".into(), ..TaskStatus::default() },
         ..Task::default()
     };
@@ -340,14 +341,15 @@ pub(crate) fn new_task(draft: &mut DraftPlan<'_>, service: &Service, key: &SlotK
 }
 
 /// Returns [`Task::source_ports`], which are empty unless `service` is a server in a fork.
-fn ports_served_by_source(store: &Store, service: &Service) -> BTreeSet<u16> {
+fn ports_to_await_in_fork(store: &Store, service: &Service) -> BTreeSet<u16> {
     let source = crate::labels::forks::wake_order(&service.spec).and_then(|_| {
         let (fork, name) = service.spec.name.split_once('_')?;
         store.service_by_name(&format!("{}_{name}", store.fork(fork)?.source))
     });
-    let tasks = source.into_iter().flat_map(|source| store.tasks_of_service(source.id.as_str()));
-    let ports = tasks.filter(|task| is_known_to_listen(store, task)).flat_map(|task| &task.endpoint.ports);
-    ports.filter(|port| port.protocol == Protocol::Tcp).map(|port| port.target_port).collect()
+    let mut tasks = source.into_iter().flat_map(|source| store.tasks_of_service(source.id.as_str()));
+    // Some tasks never listen on a published port, such as one for a debugger.
+    let ports = service.spec.labels.get(FORK_PORTS).filter(|_| tasks.any(|task| is_known_to_listen(store, task)));
+    ports.into_iter().flat_map(|ports| ports.split(',')).filter_map(|port| port.parse().ok()).collect()
 }
 
 /// Whether a node satisfies the placement constraints of either the task's spec or its service's current spec. A
