@@ -2,6 +2,7 @@
 
 use crate::from_backups::restore_volumes;
 use crate::messages::{Job, NewVolume, NodeJob};
+use crate::removal::removal_job;
 use futures_util::future::try_join_all;
 use skep_backup::ServiceBackupOperations;
 use skep_manager::ControlApi;
@@ -37,7 +38,7 @@ pub async fn copy_data(
     control.update_fork(name, &|fork| fork.nodes.extend(by_node.keys().cloned())).await?;
     // An earlier attempt may have used a node from which the source has moved since.
     for node in fork.nodes.iter().filter(|node| !by_node.contains_key(*node)) {
-        NodeJob::begin(control, node, &Job::Remove { fork_id: fork.id.clone(), name: name.into() }).await?;
+        NodeJob::begin(control, node, &removal_job(control, name, &fork)).await?;
     }
     let data_at = match fork.is_from_backup {
         true => restore_volumes(control, backups, &fork.id, &by_node).await?,

@@ -11,7 +11,7 @@ use skep_manager::ControlApi;
 use skep_model::id::NodeId;
 use skep_model::{Error, Result, Timestamp};
 use skep_node_client::{Connection, NodeClient};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -37,6 +37,8 @@ pub(crate) enum Job {
     Remove {
         fork_id: String,
         name: String,
+        /// The ordinary stacks whose names begin like those of the fork's objects. Their builds stay.
+        other_stacks: BTreeSet<String>,
     },
 }
 

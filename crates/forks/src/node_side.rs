@@ -5,6 +5,7 @@ use skep_api_types::fork::BUILD_TAG;
 use skep_engine::Engine;
 use skep_model::fork::fork_in_name;
 use skep_model::{Error, ErrorKind, Result};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -23,7 +24,7 @@ pub async fn serve_job(engine: &Engine, mut connection: impl AsyncRead + AsyncWr
         Job::CreateEmpty { fork_id, volumes, backup_bytes } => {
             create_empty_volumes(engine, &fork_id, volumes, backup_bytes).await
         }
-        Job::Remove { fork_id, name } => remove(engine, &fork_id, &name).await,
+        Job::Remove { fork_id, name, other_stacks } => remove(engine, &fork_id, &name, &other_stacks).await,
     };
     send(&mut connection, &result.map_err(|error| error.message)).await
 }
@@ -64,15 +65,10 @@ async fn create_empty_volumes(
     Ok(())
 }
 
-async fn remove(engine: &Engine, fork_id: &str, name: &str) -> Result<()> {
+async fn remove(engine: &Engine, fork_id: &str, name: &str, other_stacks: &BTreeSet<String>) -> Result<()> {
     engine.remove_fork_volumes(fork_id).await?;
     for image in engine.images().list() {
-        let is_build_of_fork = |tag: &&String| {
-            let suffix = tag.rsplit_once(':').map_or("", |(_, suffix)| suffix);
-            let is_generated = suffix == BUILD_TAG || suffix == skep_units::text::short_id(&image.id);
-            fork_in_name(tag) == Some(name) && is_generated
-        };
-        for tag in image.repo_tags.iter().filter(is_build_of_fork) {
+        for tag in image.repo_tags.iter().filter(|tag| is_build_of_fork(tag, &image.id, name, other_stacks)) {
             match engine.image_remove(tag, false).await {
                 // Someone else's container uses it.
                 Err(error) if matches!(error.kind, ErrorKind::Conflict | ErrorKind::NotFound) => {}
@@ -81,4 +77,24 @@ async fn remove(engine: &Engine, fork_id: &str, name: &str) -> Result<()> {
         }
     }
     Ok(())
+}
+
+fn is_build_of_fork(tag: &str, image_id: &str, fork: &str, other_stacks: &BTreeSet<String>) -> bool {
+    let suffix = tag.rsplit_once(':').map_or("", |(_, suffix)| suffix);
+    let is_generated = suffix == BUILD_TAG || suffix == skep_units::text::short_id(image_id);
+    let is_of_other = other_stacks.iter().any(|stack| tag.starts_with(&format!("{}_", stack.to_lowercase())));
+    fork_in_name(tag) == Some(fork) && is_generated && !is_of_other
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_builds_of_a_stack_whose_name_begins_with_the_forks_stay() {
+        let others = ["pr_Docs".to_owned()].into();
+        let is_removed = |tag| is_build_of_fork(tag, "sha256:0123456789abcdef", "pr", &others);
+        assert!(is_removed("pr_web:0123456789ab") && is_removed("pr_docs:fork-build"));
+        assert!(!is_removed("pr_docs_web:0123456789ab") && !is_removed("pr_web:latest"));
+    }
 }

@@ -9,6 +9,7 @@ use skep_model::node::{Node, NodeState};
 use skep_model::operation::Subject;
 use skep_model::release::ReleaseStatus;
 use skep_model::{Error, Result};
+use skep_settings::STACK_LABEL;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -64,7 +65,7 @@ async fn take_next_step(control: &ControlApi, name: &str, fork: &Fork) -> Result
     if !control.remove_next_fork_objects(name).await? {
         return Ok(());
     }
-    let job = Job::Remove { fork_id: fork.id.clone(), name: name.into() };
+    let job = removal_job(control, name, fork);
     let nodes = control.nodes();
     let mut removals = Vec::new();
     for node in nodes.iter().filter(|node| node.status.state != NodeState::Down) {
@@ -80,6 +81,13 @@ async fn take_next_step(control: &ControlApi, name: &str, fork: &Fork) -> Result
     control.finish_fork_removal(name, &fork.id).await?;
     tracing::info!("the fork is removed");
     Ok(())
+}
+
+pub(crate) fn removal_job(control: &ControlApi, name: &str, fork: &Fork) -> Job {
+    let services = control.services();
+    let stacks = services.iter().filter_map(|service| service.spec.labels.get(STACK_LABEL));
+    let other_stacks = stacks.filter(|stack| fork_in_name(stack) == Some(name)).cloned().collect();
+    Job::Remove { fork_id: fork.id.clone(), name: name.into(), other_stacks }
 }
 
 fn may_have_volumes(node: &Node, name: &str, fork: &Fork) -> bool {
