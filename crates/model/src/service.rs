@@ -262,7 +262,7 @@ pub struct Service {
     pub unknown: UnknownFields,
 }
 
-/// The download of a service's new image, for which a stop-first update waits. It is removed once the node has the image.
+/// The download of a service's new image, for which a stop-first update waits. It is removed when it succeeds.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct ImageDownload {
     pub node: NodeId,

@@ -1,5 +1,5 @@
-//! Makes a stop-first update wait until one node has the new image, so that a failing registry or a mistyped tag stops no
-//! healthy task. The other nodes can then take the image from that one. A job of the leader runs the download.
+//! Makes a stop-first update wait until one node has the new image, so that a failing registry or a mistyped tag stops
+//! no healthy task. The other nodes can then take the image from that one. A job of the leader runs the download.
 
 use super::progress::{UpdateProgress, effective_update_config};
 use crate::node_status::node_display_name;
@@ -62,7 +62,7 @@ pub(super) enum DownloadOutcome {
     Failed(String),
 }
 
-/// Says what the download means for the update, and removes one that has failed. A failure counts like that of one task.
+/// Says what the download means for the update, and removes one that has failed. It counts like one failed task.
 pub(super) fn take_outcome(
     draft: &mut DraftPlan<'_>,
     service: &Service,
