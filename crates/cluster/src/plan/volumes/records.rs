@@ -7,7 +7,7 @@ use crate::plan::tasks::slots::{may_still_be_running, task_age_sort_key};
 use crate::store::Store;
 use crate::store_command::{ObjectKey, ObjectKind, Write};
 use crate::version_compatibility;
-use crate::volumes::disk_restore::is_from_before_restore;
+use crate::volumes::disk_restore::{is_from_before_restore, possible_successors};
 use crate::volumes::{
     VolumeAvailability, find_volume_record_on_node, has_volume_affinity, is_volume_copy_stale, is_volume_used_by_slot,
     node_has_current_copy, node_has_volume, set_current_copy, slots_mounting_volume, task_volumes_on_node,
@@ -354,6 +354,9 @@ pub(crate) fn relink_volumes_of_rejoined_nodes(draft: &mut DraftPlan<'_>, change
         };
         found.extend(node.map(|node| (record.id.clone(), Arc::clone(node))));
     }
+    let abandoned = store.volumes().filter(|record| record.node.is_empty());
+    found
+        .extend(abandoned.filter_map(|record| Some((record.id.clone(), find_node_of_refilled_volume(store, record)?))));
     for (id, node) in found {
         draft.add_action_to_report(|| format!("volume {id} is found again on node {}", node.id));
         draft.edit_volume(id.as_str(), |record| {
@@ -361,4 +364,14 @@ pub(crate) fn relink_volumes_of_rejoined_nodes(draft: &mut DraftPlan<'_>, change
             update_record_from_node_report(record, &node);
         });
     }
+}
+
+/// A volume that a restored store knows as abandoned may have been created and filled again since. If several nodes have
+/// such a copy, the others keep the record in doubt until a user chooses.
+fn find_node_of_refilled_volume(store: &Store, record: &Volume) -> Option<Arc<Node>> {
+    let is_free = |node: &&Arc<Node>| {
+        !is_volume_copy_stale(store, node, &record.name)
+            && find_volume_record_on_node(store, node, &record.name).is_none()
+    };
+    possible_successors(store, record).into_iter().map(|(node, _)| node).find(is_free).cloned()
 }
