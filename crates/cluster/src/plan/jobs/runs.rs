@@ -4,8 +4,8 @@
 use crate::plan::draft_plan::DraftPlan;
 use crate::plan::tasks::slots::{
     SlotKey, SlotRestartDecision, SlotTasks, active_tasks, create_task_in_slot, current_job_iteration,
-    decide_slot_restart, is_eligible_for_global_task, is_slot_filled, is_task_stopping, is_task_up_to_date,
-    node_accepts_new_tasks, tasks_by_slot,
+    decide_slot_restart, is_eligible_for_global_task, is_returning, is_slot_filled, is_task_stopping,
+    is_task_up_to_date, node_accepts_new_tasks, tasks_by_slot,
 };
 use skep_model::node::{Availability, Node};
 use skep_model::service::{Service, ServiceMode};
@@ -91,6 +91,15 @@ fn plan_replicated_job(draft: &mut DraftPlan<'_>, service: &Service, max_concurr
     let done = count(JobSlotState::Done);
     let given_up = count(JobSlotState::GivenUp);
     let left = total.saturating_sub(done + active + given_up);
+    // A stranded task that is back takes its place from one that has no node yet.
+    let without_returning = slots.values().filter(|slot| !slot.iter().any(|task| is_returning(&draft.store, task)));
+    let unplaced: Vec<_> = without_returning
+        .flat_map(|slot| active_tasks(slot))
+        .filter(|task| task.status.state <= TaskState::Pending)
+        .collect();
+    for (_, task) in (max_concurrent..active).zip(unplaced.into_iter().rev()) {
+        draft.advance_desired_state(task.id.as_str(), TaskState::Remove);
+    }
     let mut new = max_concurrent.saturating_sub(active).min(left);
     for number in (1..=total).filter(|number| !taken.contains_key(number)) {
         if new == 0 {

@@ -180,3 +180,17 @@ fn no_task_is_kept_on_a_machine_that_cannot_be_probed() {
         assert!(!should_run(&world, &task), "case {case}");
     }
 }
+
+#[test]
+fn a_returning_task_of_a_job_is_kept_and_the_next_slot_waits_unless_it_has_a_node() {
+    for nodes in [1, 2] {
+        let mut world = swarm(nodes);
+        let mut spec = replicated_spec("job", 1);
+        spec.mode = ServiceMode::ReplicatedJob { max_concurrent: 1, total_completions: 3 };
+        spec.task.restart.condition = RestartCondition::None;
+        let (id, task) = run_on(&mut world, "n1", spec);
+        go_down(&mut world, "n1");
+        come_back(&mut world, "n1");
+        assert_eq!((active_ids(&world, &id).len(), should_run(&world, &task)), (nodes, true));
+    }
+}

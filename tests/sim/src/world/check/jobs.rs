@@ -6,6 +6,7 @@ use skep_cluster::Write;
 use skep_cluster::store::Store;
 use skep_cluster::store_command::Object;
 use skep_model::Timestamp;
+use skep_model::id::TaskId;
 use skep_model::service::{Service, ServiceMode};
 use skep_model::task::{Task, TaskState};
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +20,8 @@ pub(super) struct Jobs {
     done: BTreeSet<JobSlot>,
     /// The largest numbers that each iteration has had: a scheduled job may be changed during a run.
     limits: BTreeMap<(String, Option<u64>), (u64, u64)>,
+    /// The tasks that were stranded while other slots used up their job's limit. Nothing replaces them, so they run on.
+    overtaken: BTreeSet<TaskId>,
     seen: u64,
 }
 
@@ -69,7 +72,16 @@ impl Jobs {
             let (max_concurrent, total_completions) = *limits;
             // What is still held does not run yet.
             let let_go = |task: &&&Arc<Task>| task.is_active() && task.desired_state == TaskState::Complete;
-            let active = tasks.iter().filter(let_go).count() as u64;
+            for task in tasks.iter().filter(|task| task.is_stranded()) {
+                let is_other_slot =
+                    |other: &&Arc<Task>| other.slot != task.slot && other.status.state >= TaskState::Assigned;
+                if tasks.iter().filter(|other| other.is_active() && is_other_slot(other)).count() as u64
+                    >= max_concurrent
+                {
+                    self.overtaken.insert(task.id.clone());
+                }
+            }
+            let active = tasks.iter().filter(let_go).filter(|task| !self.overtaken.contains(&task.id)).count() as u64;
             let beyond = tasks.iter().any(|task| task.slot == 0 || task.slot > total_completions);
             if active > max_concurrent || beyond || results.len() as u64 > total_completions {
                 let name = &service.spec.name;
