@@ -68,7 +68,9 @@ impl Renewal<'_> {
             return self.resume().await;
         }
         let certificate = self.present_certificate();
-        match certificate.as_ref().filter(|present| !record.is_requested && now() < renewal_time(&record, present)) {
+        // A user's request ends with its first attempt, but its order goes on.
+        let is_wanted = record.is_requested || acme::has_open_order(self.context, self.host, self.challenge);
+        match certificate.as_ref().filter(|present| !is_wanted && now() < renewal_time(&record, present)) {
             // A requested order has failed, or a manager of an older version has renewed the certificate.
             Some(_)
                 if record.hold.is_some()

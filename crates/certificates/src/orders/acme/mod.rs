@@ -80,6 +80,11 @@ pub(super) async fn order_certificate(
     })
 }
 
+/// Whether an earlier attempt has left an order on which the CA has not decided.
+pub(super) fn has_open_order(context: &OrderContext, host: &str, challenge: &Challenge) -> bool {
+    open_order::load(context, host, challenge).is_some()
+}
+
 pub(super) async fn remove_challenge_certificate(context: &OrderContext, host: &str) -> Result<()> {
     let removal = || vec![InternalSecretChange::Remove(challenge_secret_name(host))];
     Box::pin(context.control.change_internal_secrets(|_| Ok(((), removal())))).await
@@ -280,7 +285,8 @@ impl Attempt<'_> {
         let chain = order.certificate().await.map_err(|error| self.note_error(error))?.unwrap_or_default();
         let pem = format!("{}\n{}", chain.trim_end(), key.serialize_pem());
         let details = CertificateDetails::from_chain_and_key(pem.as_bytes());
-        self.is_refused = details.is_err();
+        // A maintenance page says nothing about the certificate.
+        self.is_refused = details.is_err() && chain.contains("-----BEGIN CERTIFICATE-----");
         let details = details.map_err(|error| error.context("the issued certificate cannot be used"))?;
         Ok(IssuedCertificate { pem, details })
     }

@@ -38,6 +38,7 @@ https.createServer(tls, async (request, response) => {
     // While the file `slow` names a status, an order does not get past it, and every other poll fails.
     if (read('slow') && /^\/(my|finalize)-order\//.test(path)) {
       const shown = read('slow');
+      if (shown === 'unavailable') return response.writeHead(503).end();
       if (JSON.parse(text).status === {pending: 'ready', processing: 'valid'}[shown]) {
         log(shown, path);
         if (read(shown).split('\n').length % 2) return response.writeHead(503).end();

@@ -71,8 +71,15 @@ pub(crate) fn slow_authority(lab: &Lab) -> Result<()> {
         ca.write("slow", next)?;
         manager.start_daemon()?;
     }
-    ca.trusted(manager, "a.good.test")?;
+    let serial = ca.trusted(manager, "a.good.test")?;
     ensure!(ca.orders("a.good.test") == 1, "{:?}", ca.lines("orders"));
+
+    ca.write("slow", "unavailable")?;
+    refused(&own(manager), "certificate renew a.good.test", "503")?;
+    ca.write("slow", "")?;
+    let is_renewed = || holds(ca.trusted(manager, "a.good.test")? != serial);
+    wait::within(std::time::Duration::from_secs(180), "the end of the requested order", is_renewed)?;
+    ensure!(ca.orders("a.good.test") == 2, "{:?}", ca.lines("orders"));
     holds(!run(manager, "secret ls")?.contains("skep.https-order"))
 }
 
