@@ -200,7 +200,8 @@ impl RepositoryAccess {
             },
             RepositoryError::Damaged(_) => {
                 let command = self.backup_command("--accept-destination");
-                let advice = format!("move the repository aside, and start a new one with {command}");
+                let advice =
+                    format!("if a second try fails too, move the repository aside, and start a new one with {command}");
                 (ErrorKind::Internal, format!(": other backups in it may still be whole; {advice}"))
             }
             RepositoryError::Locked(_) => {

@@ -12,7 +12,7 @@ use skep_model::id::NodeId;
 use skep_model::node::{Node, NodeState};
 use skep_model::service::Service;
 use skep_model::task::TaskState;
-use skep_model::{Error, Result};
+use skep_model::{Error, Result, Timestamp};
 use skep_restic::{BackupList, BackupSelector};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -54,6 +54,8 @@ pub(crate) async fn list_backups(
     backups.dedup();
     warnings.dedup();
     warnings.extend(failures.into_iter().map(|error| error.message));
+    let expected = service.as_ref().and_then(|service| last_backup_in_bucket(service, &access.location));
+    warnings.extend(expected.and_then(|at| describe_unlisted_backup(at, &backups)));
     if let Some(service) = service.filter(|_| reference.node.is_empty()) {
         let others = other_nodes_with_backups(control, &service, &access, &nodes);
         let newest_at = backups.last().map(|newest| newest.time);
@@ -68,6 +70,20 @@ pub(crate) async fn list_backups(
         warnings.push(format!("{count} of these backups are of another swarm; the newest is {:.8}", newest.id));
     }
     Ok(BackupListing { backups, warnings, is_complete })
+}
+
+/// Returns when the service was last backed up, if `location` is the bucket that got that backup.
+fn last_backup_in_bucket(service: &Service, location: &str) -> Option<Timestamp> {
+    let status = service.backup.as_ref().filter(|status| status.succeeded_at.is_set())?;
+    status.destinations.as_ref()?.id_at(location, &NodeId::default()).map(|_| status.succeeded_at)
+}
+
+/// Some buckets list a new object only after a while. `latest` would then be an older backup.
+fn describe_unlisted_backup(at: Timestamp, listed: &[Backup]) -> Option<String> {
+    let is_listed = listed.iter().any(|backup| backup.time.as_secs() >= at.as_secs());
+    let time = at.to_chrono().format("%F %T UTC");
+    (!is_listed)
+        .then(|| format!("the bucket does not list the backup of {time}, which was removed or may appear later"))
 }
 
 /// Lists the nodes besides `listed` in whose directory a move may have left backups of the service.
@@ -183,7 +199,8 @@ pub(crate) async fn restore_backup(
     Ok(RestoreReport { backup, replaced_volume: report.replaced_volume })
 }
 
-/// Fails if `selector` would choose a later backup of the volume, were the directories of all nodes one repository.
+/// Fails if `selector` would choose a later backup of the volume, were the directories of all nodes one repository, and
+/// the listing of a bucket complete.
 async fn ensure_no_newer_backup(
     control: &ControlApi,
     service: &Service,
@@ -193,7 +210,9 @@ async fn ensure_no_newer_backup(
     selector: &BackupSelector,
 ) -> Result<()> {
     let others = other_nodes_with_backups(control, service, access, &[node.id.clone()].into());
-    if others.is_empty() || matches!(selector, BackupSelector::IdPrefix(_)) {
+    let expected =
+        last_backup_in_bucket(service, &access.location).filter(|_| matches!(selector, BackupSelector::Latest));
+    if (others.is_empty() && expected.is_none()) || matches!(selector, BackupSelector::IdPrefix(_)) {
         return Ok(());
     }
     let backups = access.run(control, &node.id, RepositoryAction::List).await?.backups;
@@ -201,7 +220,8 @@ async fn ensure_no_newer_backup(
     // The restore itself says why it cannot choose a backup.
     let Ok(chosen) = list.select(selector, &request.source_volume, &request.replica) else { return Ok(()) };
     let is_newer = |other: &Backup| is_better_choice(other, chosen, &request.source_volume, selector);
-    let newer = describe_newer_backups(control, access, &others, is_newer).await;
+    let mut newer = describe_newer_backups(control, access, &others, is_newer).await;
+    newer.extend(expected.and_then(|at| describe_unlisted_backup(at, &list.backups)));
     if newer.is_empty() {
         return Ok(());
     }
@@ -255,7 +275,6 @@ fn resolve(control: &ControlApi, reference: &RepositoryReference) -> Result<(Rep
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_model::Timestamp;
 
     fn backup(replica: &str, volume: &str, day: u32) -> Backup {
         let time = Timestamp::parse_rfc3339(&format!("2027-01-{day:02}T03:00:00Z")).unwrap();
@@ -276,5 +295,13 @@ mod tests {
         assert!(!stops_restore(&backup("db.1", "data", 2), "latest"), "nodes may mount the same directory");
         assert!(!stops_restore(&backup("db.2", "data", 4), "latest"));
         assert!(!stops_restore(&backup("db.1", "wal", 4), "latest"));
+    }
+
+    #[test]
+    fn a_listing_must_have_the_last_backup_that_was_written() {
+        let backups = [backup("db.1", "data", 2), backup("db.1", "data", 4)];
+        assert!(describe_unlisted_backup(backups[1].time, &backups[..1]).is_some());
+        assert_eq!(describe_unlisted_backup(backups[1].time, &backups), None);
+        assert_eq!(describe_unlisted_backup(backups[0].time, &backups[1..]), None, "it may have expired since");
     }
 }
