@@ -30,7 +30,7 @@ const ALLOWED: [(&str, Option<i64>, Option<i64>, &str); 12] = [
 /// A device does not exist, or a rule is malformed.
 pub(crate) fn oci_devices_and_cgroup_rules(host: &HostConfig) -> Result<(Vec<Value>, Vec<Value>)> {
     if host.privileged {
-        return Ok((host_devices(), vec![json!({"allow": true, "access": "rwm"})]));
+        return Ok((devices_of_privileged(host), vec![json!({"allow": true, "access": "rwm"})]));
     }
     let mut rules = vec![json!({"allow": false, "access": "rwm"})];
     rules.extend(ALLOWED.iter().map(|(kind, major, minor, access)| device_cgroup_rule(kind, *major, *minor, access)));
@@ -52,6 +52,24 @@ pub(crate) fn oci_devices_and_cgroup_rules(host: &HostConfig) -> Result<(Vec<Val
         rules.push(parse_device_cgroup_rule(text)?);
     }
     Ok((nodes, rules))
+}
+
+/// Lists all devices of the host, and those that `--device` gives another name.
+fn devices_of_privileged(host: &HostConfig) -> Vec<Value> {
+    let mut nodes = host_devices();
+    for mapping in
+        host.devices.iter().filter(|it| ![it.path_on_host.as_str(), ""].contains(&it.path_in_container.as_str()))
+    {
+        match find_device_nodes(Path::new(&mapping.path_on_host), Path::new(&mapping.path_in_container)) {
+            Ok(mut renamed) => {
+                renamed.retain(|new| nodes.iter().all(|node| node["path"] != new["path"]));
+                nodes.extend(renamed);
+            }
+            // A stored container that names a missing device must still start.
+            Err(error) => tracing::warn!(%error, "a privileged container starts without one of its devices"),
+        }
+    }
+    nodes
 }
 
 fn device_cgroup_rule(kind: &str, major: Option<i64>, minor: Option<i64>, access: &str) -> Value {
@@ -172,5 +190,14 @@ mod tests {
         for bad in ["", "c 1 rwm", "x 1:2 r", "c 1:2 q", "c 1:2 r r", "c a:b r"] {
             assert!(parse_device_cgroup_rule(bad).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn a_privileged_container_gets_a_device_under_its_given_name() {
+        let mut host = HostConfig { privileged: true, devices: vec![Default::default()], ..HostConfig::default() };
+        host.devices[0].path_on_host = "/dev/zero".into();
+        host.devices[0].path_in_container = "/dev/radio".into();
+        let (nodes, _) = oci_devices_and_cgroup_rules(&host).unwrap();
+        assert!(nodes.iter().any(|node| node["path"] == "/dev/radio" && node["minor"] == 5));
     }
 }
