@@ -58,10 +58,11 @@ impl PullBackoff {
         };
         if !retry_after.is_zero() {
             let until = skep_os::now().saturating_add(retry_after).to_chrono().format("%H:%M:%S UTC");
-            let service = &task.service_name;
-            error.message += &format!(
-                "; the registry asks to wait until {until}. To try now: skep service update --force {service}"
-            );
+            error.message += &format!("; the registry asks to wait until {until}");
+            // The download before an update has the service's id. After its failure, `--force` would restart the old image.
+            if task.id.as_str() != task.service_id.as_str() {
+                error.message += &format!(". To try now: skep service update --force {}", task.service_name);
+            }
         }
         let mut delays = last.take().map_or(DELAYS, |failure| failure.delays);
         let until = Instant::now() + delays.next_delay().max(retry_after);

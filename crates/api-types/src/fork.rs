@@ -62,8 +62,12 @@ wire! {
         allowed: Vec<String>,
         /// The services of the source that have `fork-skip`.
         skipped: Vec<String>,
+        /// For a rehearsal or a drill, the services of the source that run now, and so must not exit in the fork.
+        servers: Vec<String>,
         /// The nodes that are down, and have a part of it.
         down_nodes: Vec<String>,
+        /// Whether the source has got `fork-scrub` only after this fork was made.
+        misses_scrub: bool,
     }
 }
 
@@ -75,5 +79,9 @@ wire! {
         seconds: u64,
         /// Empty after a success.
         failure: String,
+        /// Whether a drill has restored data that no health check and no command has read.
+        has_unread_data: bool,
+        /// What a successful drill has not proved.
+        warnings: Vec<String>,
     }
 }

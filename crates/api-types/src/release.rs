@@ -108,6 +108,8 @@ wire! {
 wire! {
     /// The body of `POST /skep/stacks/NAME/check`, which changes nothing. Images, secrets and configs need not exist.
     pub StackCheckRequest {
+        /// Whether a service is also refused if the nodes have no room for its replicas.
+        requires_room: bool,
         networks: Vec<crate::network::NetworkCreateRequest>,
         /// In dependency order.
         services: Vec<crate::service::ServiceSpec>,

@@ -129,17 +129,24 @@ pub(crate) fn force_update_referencing_services(
             (found == id).then(|| previous_version.to_owned())
         });
     };
+    let uses_it = |spec: &ServiceSpec| file.referenced_ids(&spec.task.container).into_iter().any(is_it);
+    let use_new_version = |spec: &mut ServiceSpec| {
+        file.rewrite_referenced_ids(&mut spec.task.container, |found| is_it(found).then(|| id.to_owned()));
+        spec.task.force_update += 1;
+    };
     let renewed = |service: &Arc<Service>| {
         let mut changed = (**service).clone();
-        if let Some(previous) = &mut changed.previous_spec {
-            use_previous_version(previous);
+        match &mut changed.previous_spec {
+            // That spec still runs, and stays if the download fails.
+            Some(running) if service.image_download.is_some() && uses_it(running) => use_new_version(running),
+            Some(previous) => use_previous_version(previous),
+            None => {}
         }
-        if !service.spec.mode.is_job() && file.referenced_ids(&service.spec.task.container).into_iter().any(is_it) {
+        if !service.spec.mode.is_job() && uses_it(&service.spec) {
             let mut before = service.spec.clone();
             use_previous_version(&mut before);
             changed.previous_spec = Some(Box::new(spec_for_rollback(store, &changed, before)));
-            file.rewrite_referenced_ids(&mut changed.spec.task.container, |found| is_it(found).then(|| id.to_owned()));
-            changed.spec.task.force_update += 1;
+            use_new_version(&mut changed.spec);
             changed.update_status = None;
             changed.restarts.clear();
         }
@@ -164,6 +171,8 @@ pub(crate) fn is_needed_for_rollback(store: &Store, file: SecretOrConfigKind, id
 pub(crate) fn spec_for_rollback(store: &Store, service: &Service, before: ServiceSpec) -> ServiceSpec {
     let is_through = service.update_status.as_ref().is_some_and(|status| status.state == UpdateState::Completed);
     match service.previous_spec.as_deref() {
+        // No task has run a spec whose image is still being downloaded.
+        Some(previous) if service.image_download.is_some() => previous.clone(),
         Some(previous) if !is_through && differs_only_in_secrets_or_configs(store, previous, &service.spec) => {
             previous.clone()
         }

@@ -98,6 +98,7 @@ pub async fn create_fork(
         id: format!("{:032x}", rand::random::<u128>()),
         source: request.source.clone(),
         purpose,
+        has_scrub: source.has_scrub(),
         is_from_backup: request.from_backup || is_drill,
         expires_at: skep_os::now().saturating_add(seconds_or(request.lifetime_seconds, lifetime)),
         domain: domain.unwrap_or_else(|| api::CLOSED_DOMAIN.into()),
@@ -148,6 +149,8 @@ pub fn describe_fork(control: &ControlApi, name: &str, fork: &Fork) -> api::Fork
         domain: if fork.domain == api::CLOSED_DOMAIN { String::new() } else { fork.domain.clone() },
         allowed: fork.allowed.clone(),
         skipped: control.services_skipped_in_forks(&fork.source),
+        servers: control.servers_required_in_fork(fork),
+        misses_scrub: control.fork_misses_scrub(fork),
         down_nodes: down_nodes(control, name, fork),
     }
 }

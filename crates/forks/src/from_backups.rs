@@ -57,7 +57,15 @@ pub(crate) async fn restore_volumes(
     }
     for (repository, request) in restores {
         let what = format!("backup {:.8} of volume {}", request.backup, request.source_volume);
-        backups.restore_backup(&repository, request).await.map_err(|error| error.context(what))?;
+        let Err(error) = backups.restore_backup(&repository, request.clone()).await else { continue };
+        // A backup that is due at the same time can make the chosen one expire. The copy is then repeated.
+        let listing = backups.list_backups(&repository, false).await;
+        let has_expired = listing.is_ok_and(|it| it.is_complete && it.backups.iter().all(|it| it.id != request.backup));
+        return Err(if has_expired {
+            Error::unavailable(format!("{what} has just expired"))
+        } else {
+            error.context(what)
+        });
     }
     Ok(oldest)
 }

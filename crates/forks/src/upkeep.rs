@@ -4,9 +4,10 @@ use crate::creation::create_fork;
 use crate::removal::{remove_fork, request_removal};
 use skep_api_types::fork::{DRILL, ForkRequest};
 use skep_manager::ControlApi;
-use skep_model::fork::{ForkOutcome, ForkPhase, ForkPurpose, temporary_fork_name};
+use skep_model::fork::{ForkOutcome, ForkPhase, ForkPurpose};
 use skep_model::{ErrorKind, Result};
 use skep_releases::LeaderApi;
+use skep_rollout::fork::private_fork_name;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -46,7 +47,7 @@ pub async fn run_upkeep(api: Arc<dyn LeaderApi>) -> Infallible {
 
 /// A drill that is refused has failed.
 async fn start_drill(api: &dyn LeaderApi, control: &ControlApi, stack: &str) -> Result<()> {
-    let name = temporary_fork_name(stack, DRILL, rand::random());
+    let name = private_fork_name(stack, DRILL, rand::random());
     let request = ForkRequest { source: stack.into(), purpose: DRILL.into(), ..ForkRequest::default() };
     match create_fork(api, control, &name, &request, "the schedule", false).await {
         Err(error) if error.kind != ErrorKind::Unavailable => {

@@ -46,6 +46,11 @@ pub struct Fork {
     pub inherited_variables: BTreeMap<String, BTreeSet<u64>>,
     /// Whether its own variables outlast its removal, for the next fork of its name.
     pub keeps_variables: bool,
+    /// Whether its source had `fork-scrub` when it was made.
+    #[stored(sparse)]
+    pub has_scrub: bool,
+    #[stored(sparse)]
+    pub drill_gaps: DrillGaps,
     pub unknown: UnknownFields,
 }
 
@@ -82,7 +87,29 @@ pub struct ForkOutcome {
     pub duration: Duration,
     /// Empty after a success. The first line has the cause, and only later ones have what tasks have printed.
     pub failure: String,
+    #[stored(sparse)]
+    pub drill_gaps: DrillGaps,
     pub unknown: UnknownFields,
+}
+
+/// What a drill does not prove, by the settings that the source's services had when it began.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
+pub struct DrillGaps {
+    /// The services whose restored data no health check and no command reads.
+    pub unread: BTreeSet<String>,
+    /// The services with more replicas than the one that is restored.
+    pub partly_restored: BTreeSet<String>,
+    pub unknown: UnknownFields,
+}
+
+impl DrillGaps {
+    /// Returns a warning for each gap, with the name of its service.
+    pub fn warnings(&self) -> impl Iterator<Item = (&String, String)> {
+        let unread = |name| format!("nothing has read the restored data of service {name}: give it a drill-command");
+        let partial = |name| format!("only the backup of one replica of service {name} was restored");
+        let unread = self.unread.iter().map(move |name| (name, unread(name)));
+        unread.chain(self.partly_restored.iter().map(move |name| (name, partial(name))))
+    }
 }
 
 /// What a fork has in place of a way out; the value of `fork-replace`.

@@ -262,15 +262,24 @@ pub struct Service {
     pub unknown: UnknownFields,
 }
 
-/// The download of a service's new image, for which a stop-first update waits. It is removed when it succeeds.
+/// The download of a service's new image, for which an update waits. It is removed when it succeeds.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct ImageDownload {
     pub node: NodeId,
+    /// The version of the service's previous spec, which new tasks get in the meantime.
+    #[stored(sparse)]
+    pub previous_version: u64,
     /// Whether it has lasted long enough to tell the user.
     pub is_slow: bool,
     /// Why the node cannot get the image. Empty while it tries.
     pub failure: String,
     pub unknown: UnknownFields,
+}
+
+/// Docker's API has only a message for an update's cause, so clients recognise a download by these parts of it.
+impl ImageDownload {
+    pub const PENDING_MARKER: &str = "is downloading the image";
+    pub const FAILED_MARKER: &str = "with no task stopped";
 }
 
 #[derive(Debug, Clone, PartialEq, Default, Stored)]

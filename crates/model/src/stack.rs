@@ -19,6 +19,9 @@ pub struct Stack {
     pub last_drill: Option<ForkOutcome>,
     #[stored(sparse)]
     pub last_rehearsal: Option<ForkOutcome>,
+    /// The names of its last forks that have expired, oldest first.
+    #[stored(sparse)]
+    pub expired_forks: Vec<String>,
     pub unknown: UnknownFields,
 }
 

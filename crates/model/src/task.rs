@@ -215,7 +215,7 @@ pub struct Task {
     #[stored(sparse)]
     pub must_listen: bool,
     /// For a fork's task, the TCP ports that it would publish in its source. A fork publishes none, but its task must
-    /// still listen on one of them. Empty unless the source's task listens.
+    /// still listen on one of them. Empty unless the source's task listens, or the fork is a rehearsal.
     #[stored(sparse)]
     pub source_ports: BTreeSet<u16>,
     /// Set when the node of a started task goes down; see [`Self::is_stranded`].

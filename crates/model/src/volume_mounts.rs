@@ -12,6 +12,16 @@ const NAME_TEMPLATE_BYTES_MAX: usize = 4096;
 /// Limits for rendering a volume's name. They are low because the planner renders it for every task.
 const NAME_RENDER_LIMITS: RenderLimits = RenderLimits { output_bytes: NAME_TEMPLATE_BYTES_MAX, steps: 10_000 };
 
+/// Renders the name of a volume for the first replica of a service that may have no id yet.
+pub fn volume_of_first_replica(
+    service_name: &str,
+    service_labels: &BTreeMap<String, String>,
+    template: &str,
+) -> String {
+    SlotVolumeMounts { spec: &TaskSpec::default(), service_id: "ID", service_name, service_labels, public_slot: 1 }
+        .expand_volume_name(template)
+}
+
 /// The volume mounts of one replica (slot) of a service, with the values needed to render templated volume names.
 #[derive(Debug, Clone, Copy)]
 pub struct SlotVolumeMounts<'a> {
@@ -86,17 +96,16 @@ impl<'a> SlotVolumeMounts<'a> {
         let mounts = self.spec.container.mounts.iter();
         mounts
             .filter(|mount| is_named_volume(mount) && is_chosen(mount))
-            .map(|mount| self.expand_volume_name(mount))
+            .map(|mount| self.expand_volume_name(&mount.source))
             .collect()
     }
 
-    fn expand_volume_name(self, mount: &Mount) -> String {
-        if !mount.source.contains("{{") {
-            return mount.source.clone();
+    fn expand_volume_name(self, template: &str) -> String {
+        if !template.contains("{{") {
+            return template.to_owned();
         }
         // Plain placeholders are the usual case, and replacing them is much cheaper than parsing a template.
-        let mut name = mount
-            .source
+        let mut name = template
             .replace(' ', "")
             .replace("{{.Service.Name}}", self.service_name)
             .replace("{{.Service.ID}}", self.service_id);
@@ -106,7 +115,7 @@ impl<'a> SlotVolumeMounts<'a> {
         if !name.contains("{{") {
             return name;
         }
-        self.render_volume_name(&mount.source).unwrap_or(name)
+        self.render_volume_name(template).unwrap_or(name)
     }
 
     /// Returns the replica number as the value of the template field `.Task.Slot`. Returns `None` for a task without a

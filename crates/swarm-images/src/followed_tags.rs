@@ -10,13 +10,17 @@ use skep_manager::ControlApi;
 use skep_manager::parse_tag_poll_interval;
 use skep_model::id::ServiceId;
 use skep_model::image::ImageReference;
-use skep_model::service::{Service, TaskContainerSpec, UpdateState};
+use skep_model::service::{
+    ImageDownload, STOPPED_REPLICAS_LABEL, Service, ServiceMode, TaskContainerSpec, UpdateState,
+};
 use skep_model::{Error, Result};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 pub const TOPIC: &str = "following the tag";
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Each update ends the nodes' back-off, so a failed download is not repeated at every check of its tag.
+const DOWNLOAD_INTERVAL_MIN: Duration = Duration::from_secs(120);
 
 pub async fn follow_image_tag(engine: &Engine, control: &ControlApi, id: &ServiceId) {
     let mut looked_at = Instant::now();
@@ -36,6 +40,10 @@ pub async fn follow_image_tag(engine: &Engine, control: &ControlApi, id: &Servic
                 back.unwrap_or_else(|error| tracing::debug!(%error, "a followed tag is not rolled back yet"));
             }
             Some(UpdateState::Updating | UpdateState::RollbackStarted) => {}
+            // No task would try the image, and the next start would depend on it.
+            _ if service.spec.labels.contains_key(STOPPED_REPLICAS_LABEL)
+                && service.spec.mode == (ServiceMode::Replicated { replicas: 0 }) => {}
+            _ if has_failed_download(&service) && looked_at.elapsed() < DOWNLOAD_INTERVAL_MIN => {}
             _ if looked_at.elapsed() >= period.max(retry_after) => {
                 let outcome = Box::pin(update_if_tag_changed(engine, control, &service)).await;
                 retry_after = outcome.as_ref().err().map_or(Duration::ZERO, |failure| failure.retry_after);
@@ -46,6 +54,10 @@ pub async fn follow_image_tag(engine: &Engine, control: &ControlApi, id: &Servic
         }
         tokio::time::sleep(TICK).await;
     }
+}
+
+fn has_failed_download(service: &Service) -> bool {
+    service.update_status.as_ref().is_some_and(|status| status.message.contains(ImageDownload::FAILED_MARKER))
 }
 
 /// Returns the digest of the image that a container spec uses. For an image built on a swarm node, this is the digest
@@ -113,5 +125,7 @@ async fn fetch_registry_digest(engine: &Engine, service: &Service, tag: &str) ->
     let known = [current_image_digest(present).unwrap_or_default(), service.followed.clone()];
     let asked =
         engine.images().fetch_digest_if_pullable(tag, &known, pull_credentials_to_registry_auth(&present.pull_auth));
-    timeout(REGISTRY_TIMEOUT, asked).await.map_err(|_| Error::unavailable("its registry does not answer"))?
+    let digest =
+        timeout(REGISTRY_TIMEOUT, asked).await.map_err(|_| Error::unavailable("its registry does not answer"))?;
+    digest.map_err(|failure| PullFailure { error: failure.error.context(tag), ..failure })
 }

@@ -1,4 +1,4 @@
-//! Brings a service's new image to a node, before a stop-first update stops the first task.
+//! Brings a service's new image to a node, before an update replaces the first task.
 
 use skep_jobs::{TICK, TROUBLE_LENGTH_MAX};
 use skep_manager::ControlApi;
@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// After this time, the update's status says that it waits for the download.
 const SLOW_DOWNLOAD: Duration = Duration::from_secs(3);
-/// How long a node may fail to respond before the update goes on without its download. It covers a change of leader.
+/// How long a node may fail to respond before its download fails. It covers a change of leader.
 const NODE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a download is started if a node that it needs becomes unavailable.
 const ATTEMPTS_MAX: u32 = 3;
@@ -24,6 +24,7 @@ const ATTEMPTS_MAX: u32 = 3;
 pub struct UpdateDownload {
     service: ServiceId,
     spec_version: u64,
+    previous_version: u64,
     node: NodeId,
 }
 
@@ -31,7 +32,12 @@ impl UpdateDownload {
     /// Returns the download that the service's update waits for.
     pub fn pending_for(service: &Service) -> Option<Self> {
         let download = service.image_download.as_ref().filter(|download| download.failure.is_empty())?;
-        Some(Self { service: service.id.clone(), spec_version: service.spec_version, node: download.node.clone() })
+        Some(Self {
+            service: service.id.clone(),
+            spec_version: service.spec_version,
+            previous_version: download.previous_version,
+            node: download.node.clone(),
+        })
     }
 
     /// Runs the download, and stores its outcome for the planner.
@@ -51,7 +57,7 @@ impl UpdateDownload {
     }
 
     fn record(&self) -> ImageDownload {
-        ImageDownload { node: self.node.clone(), ..ImageDownload::default() }
+        ImageDownload { node: self.node.clone(), previous_version: self.previous_version, ..ImageDownload::default() }
     }
 
     async fn store(&self, control: &ControlApi, download: Option<ImageDownload>) {
@@ -86,8 +92,7 @@ fn stand_in_task(service: &Service) -> Task {
     }
 }
 
-/// Fails only if the node responds, has tried, and still lacks the image. A node that is lost, and its task with it,
-/// must not hold the update up.
+/// If the node is marked as down meanwhile, the planner gives the download to another one, which ends this job.
 async fn fetch_image(node: NodeClient<'_>, task: &Task) -> Result<()> {
     let mut failure = None;
     let mut attempts = 0;
@@ -113,8 +118,7 @@ async fn fetch_image(node: NodeClient<'_>, task: &Task) -> Result<()> {
             }
         }
     }
-    tracing::warn!(service = task.service_name, "the node that should download a new image does not respond");
-    Ok(())
+    Err(Error::unavailable("the node does not respond"))
 }
 
 /// The update's status names the node itself.

@@ -2,6 +2,7 @@
 //! checked.
 
 pub mod check;
+mod downloads;
 pub mod faults;
 pub mod load;
 mod membership;

@@ -119,6 +119,8 @@ async fn list_outcomes(State(backend): State<ApiBackend>, NameParam(name): NameP
             at: last.at.to_rfc3339(),
             seconds: last.duration.as_secs(),
             failure: last.failure.clone(),
+            has_unread_data: !last.drill_gaps.unread.is_empty(),
+            warnings: last.drill_gaps.warnings().map(|(_, warning)| warning).collect(),
         }));
     }
     ok_json(&outcomes)

@@ -28,7 +28,7 @@ pub(crate) async fn check_stack(
     let control = backend.swarm.manager_handle()?;
     control.catch_up_for_read().await;
     let mut response = StackCheckResponse::default();
-    let mut draft = StackDraft { name, ..StackDraft::default() };
+    let mut draft = StackDraft { name, requires_room: request.requires_room, ..StackDraft::default() };
     for network in request.networks {
         let name = network.name.clone();
         match CreateBody::new(network).into_model() {

@@ -44,6 +44,15 @@ pub(crate) async fn find_settled_fork(client: &Client, name: &str) -> CommandRes
     }
 }
 
+pub(crate) fn warn_of_missed_scrub(Fork { name, source, misses_scrub, .. }: &Fork) {
+    if *misses_scrub {
+        eprintln!(
+            "WARNING: fork {name} was made before stack {source} had fork-scrub, and still has its personal data: run \
+             skep deploy -p {name} --fresh"
+        );
+    }
+}
+
 /// Returns the number of the fork's preparation.
 pub(crate) async fn submit_fork(client: &Client, name: &str, request: &ForkRequest) -> CommandResult<u64> {
     let number = operation::submit(client, &fork_path(name), request, "skep stack ls").await?;

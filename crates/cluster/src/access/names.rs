@@ -180,7 +180,9 @@ pub(super) fn require_usable_volume(
         store.services().filter(|other| other.meta.owner != owner).flat_map(|other| volume_mounts(&other.spec));
     let mut templates = mounts.filter_map(|mount| mount.source.split_once("{{"));
     let fits_template = templates.any(|(start, _)| has_stack_prefix(start, owner) && name.starts_with(start));
-    if fits_template || volume_exists(store, name) || !known_owner.is_empty() {
+    // The managers have copied a fork's volumes, also for a migration that only the identity's release creates.
+    let is_foreign = volume_exists(store, name) && store.fork(owner).is_none();
+    if fits_template || is_foreign || !known_owner.is_empty() {
         return Err(format!("volume {name} is not the stack's (access give volume {name} {owner})"));
     }
     claims.add_volume(name, owner);

@@ -21,7 +21,7 @@ use skep_model::Timestamp;
 use skep_model::autoscaling::{NodeLoad, ScalingDecision};
 use skep_model::feature_level::FeatureLevel;
 use skep_model::id::{NodeId, ServiceId};
-use skep_model::service::{STOPPED_REPLICAS_LABEL, Service, ServiceMode, ServiceSpec, UpdateState};
+use skep_model::service::{ImageDownload, STOPPED_REPLICAS_LABEL, Service, ServiceMode, ServiceSpec, UpdateState};
 use skep_model::task::TaskState;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -87,7 +87,9 @@ fn replica_count(spec: &ServiceSpec) -> u64 {
 
 /// More replicas of a failing version would spread the failure, and fewer would remove tasks that still work.
 fn may_scale_during_update(store: &Store, service: &Service, is_up: bool) -> bool {
-    match service.update_status.as_ref().map(|status| status.state) {
+    // After a failed download the service has its working spec again.
+    let status = service.update_status.as_ref().filter(|status| !status.message.contains(ImageDownload::FAILED_MARKER));
+    match status.map(|status| status.state) {
         None | Some(UpdateState::Completed | UpdateState::RollbackCompleted) => true,
         Some(UpdateState::Paused | UpdateState::RollbackStarted | UpdateState::RollbackPaused) => false,
         Some(UpdateState::Updating) => {

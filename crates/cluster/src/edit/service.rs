@@ -165,16 +165,30 @@ pub fn update_service(
     let is_restore_after_update = backups::unfinished_restore::covers_update(&before, &service.spec)
         && service.spec.task == before.task
         && present.previous_spec.as_ref().is_some_and(|it| it.task != before.task && !autoscaling::is_stopped(it));
-    // No task has run a spec whose image is still being downloaded.
-    let has_never_run = present.image_download.is_some();
     if rollback {
         service.previous_spec = Some(Box::new(before));
-    } else if !(keeps_previous || is_restore_after_update || continues_watch || has_never_run)
-        || service.previous_spec.is_none()
-    {
+    } else if !(keeps_previous || is_restore_after_update || continues_watch) || service.previous_spec.is_none() {
         service.previous_spec = Some(Box::new(spec_for_rollback(store, present, before)));
     }
+    if present.image_download.is_some() && !rollback {
+        keep_change_after_failed_download(&present.spec, &mut service);
+    }
     put_service_with_feature_level(store, service)
+}
+
+/// A download that fails restores the previous spec. That must not undo a later update of only the replicas or labels.
+fn keep_change_after_failed_download(before: &ServiceSpec, service: &mut Service) {
+    let Service { spec, previous_spec: Some(previous), .. } = service else { return };
+    // A rollback after a later start would stop the service again, so the planner keeps a stop.
+    if spec.task != before.task || autoscaling::is_stopped(spec) {
+        return;
+    }
+    if spec.mode != before.mode {
+        previous.mode = spec.mode;
+    }
+    previous.labels.retain(|key, _| spec.labels.contains_key(key) || !before.labels.contains_key(key));
+    let changed = spec.labels.iter().filter(|(key, value)| before.labels.get(*key) != Some(value));
+    previous.labels.extend(changed.map(|(key, value)| (key.clone(), value.clone())));
 }
 
 /// Runs a job now, independently of its schedule.

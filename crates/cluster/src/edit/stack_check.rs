@@ -8,6 +8,7 @@ use super::service_validation::validate_service_spec;
 use crate::access::{require_allowed_network, require_allowed_service};
 use crate::id_source::IdSource;
 use crate::placement_constraint::{node_satisfies_placement, platform_matches};
+use crate::plan::find_services_without_room;
 use crate::static_addresses::validate_static_addresses;
 use crate::store::Store;
 use crate::store_command::{Object, Write};
@@ -28,6 +29,8 @@ pub struct StackDraft {
     pub networks: Vec<NetworkSpec>,
     /// In the order of their deployment.
     pub services: Vec<ServiceSpec>,
+    /// Whether it is a problem that a replica would have to wait for room on a node.
+    pub requires_room: bool,
 }
 
 /// The first problem of each network and service, by name.
@@ -58,6 +61,10 @@ pub fn check_stack(
         if let Err(error) = add_network(&mut copy, grant, spec, now, ids) {
             problems.networks.insert(name, error);
         }
+    }
+    if draft.requires_room {
+        let cramped = find_services_without_room(store, &draft.name, &draft.services);
+        problems.services.extend(cramped.into_iter().map(|(name, reason)| (name, Error::conflict(reason))));
     }
     for mut spec in draft.services {
         spec.task.container.secrets.clear();

@@ -3,7 +3,7 @@
 use super::{StackDraft, check_stack, create_network};
 use crate::testing::{TestCluster, replicated_spec};
 use skep_model::network::{IpamConfig, NetworkSpec};
-use skep_model::service::{NetworkAttachmentConfig, RestartCondition, ServiceSpec, UpdateState};
+use skep_model::service::{NetworkAttachmentConfig, RestartCondition, ServiceSpec, UpdateOrder, UpdateState};
 use skep_model::task::TaskState;
 use skep_settings::{ADDRESSES, COMPOSE_READING_LABEL, HTTPS, PID, STACK_LABEL};
 
@@ -27,7 +27,7 @@ fn a_check_finds_the_problem_of_each_service() {
         labelled("s_c", HTTPS, "b.test:80"),
         labelled("s_d", PID, "host"),
     ];
-    let draft = StackDraft { name: "s".into(), services, networks: Vec::new() };
+    let draft = StackDraft { name: "s".into(), services, ..StackDraft::default() };
     let problems = check_stack(&world.store, None, draft, world.now, &mut world.ids).services;
     assert_eq!(Vec::from_iter(problems.keys()), ["s_a", "s_c", "s_d"]);
     assert!(problems["s_d"].message.contains(r#""allow-services": ["pid"]"#));
@@ -85,5 +85,34 @@ fn exit_code_0_fails_an_update_only_of_a_service_that_kept_running() {
         world.advance_clock(60);
         world.run_until_idle();
         assert_eq!(world.store.service(seed.as_str()).unwrap().update_status.as_ref().unwrap().state, expected);
+    }
+}
+
+#[test]
+fn a_release_has_the_room_of_the_tasks_that_it_replaces_and_no_more() {
+    let mut world = TestCluster::with_current_version_nodes(1);
+    let tenth = world.store.nodes().next().unwrap().description.memory_bytes / 10;
+    let reserving = |name: &str, tenths: i64| {
+        let mut spec = labelled(name, STACK_LABEL, "s");
+        spec.task.resources.reserve_memory_bytes = tenths * tenth;
+        spec
+    };
+    world.create_service(reserving("s_db", 6));
+    world.run_until_idle();
+    for (db, web, refused) in [(6, 4, None), (8, 2, None), (6, 5, Some("s_web")), (11, 1, Some("s_db"))] {
+        let services = vec![reserving("s_db", db), reserving("s_web", web)];
+        let draft = StackDraft { name: "s".into(), services, requires_room: true, ..StackDraft::default() };
+        let problems = check_stack(&world.store, None, draft, world.now, &mut world.ids).services;
+        assert_eq!(Vec::from_iter(problems.keys()), Vec::from_iter(refused), "{problems:?}");
+        assert!(problems.values().all(|problem| problem.message.contains("insufficient resources")));
+    }
+
+    for (image, is_refused) in [("busybox", false), ("next", true)] {
+        let mut spec = reserving("s_db", 6);
+        spec.task.container.image = image.into();
+        spec.update.get_or_insert_default().order = UpdateOrder::StartFirst;
+        let draft = StackDraft { name: "s".into(), services: vec![spec], requires_room: true, ..StackDraft::default() };
+        let problems = check_stack(&world.store, None, draft, world.now, &mut world.ids).services;
+        assert_eq!(problems.contains_key("s_db"), is_refused);
     }
 }

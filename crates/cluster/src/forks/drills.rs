@@ -1,15 +1,14 @@
 //! Decides when a drill is due, and keeps the outcomes of drills and rehearsals with their source.
 
-use super::services_of;
+use super::{is_skipped, services_of, update_source};
 use crate::bind_mounts::stack_of;
 use crate::labels::forks::parse_drill_schedule;
 use crate::labels::lookup::non_empty_label;
 use crate::store::Store;
-use crate::store_command::{Object, Write};
+use crate::store_command::Write;
 use skep_model::Timestamp;
-use skep_model::fork::{ForkOutcome, ForkPhase, ForkPurpose};
+use skep_model::fork::{DrillGaps, ForkOutcome, ForkPhase, ForkPurpose};
 use skep_model::service::{Service, ServiceMode};
-use skep_model::stack::Stack;
 use skep_settings::{BACKUP, DRILL_COMMAND};
 use skep_units::text::truncate_with_ellipsis;
 
@@ -54,6 +53,23 @@ fn services_with_backups<'a>(store: &'a Store, stack: &'a str) -> impl Iterator<
     services_of(store, stack).filter(|service| non_empty_label(&service.spec.labels, BACKUP).is_some())
 }
 
+/// Finds what a drill of `stack` that begins now would not prove.
+pub(super) fn find_drill_gaps(store: &Store, stack: &str) -> DrillGaps {
+    let mut gaps = DrillGaps::default();
+    for Service { spec, .. } in services_with_backups(store, stack) {
+        let check = spec.task.container.healthcheck.as_ref();
+        let has_health_check = check.and_then(|check| check.test.first()).is_some_and(|kind| kind != "NONE");
+        let is_started = !spec.mode.is_job() && !is_skipped(spec);
+        if !(is_started && has_health_check) && non_empty_label(&spec.labels, DRILL_COMMAND).is_none() {
+            gaps.unread.insert(spec.name.clone());
+        }
+        if matches!(spec.mode, ServiceMode::Replicated { replicas: 2.. } | ServiceMode::Global) {
+            gaps.partly_restored.insert(spec.name.clone());
+        }
+    }
+    gaps
+}
+
 /// Returns the last drill of the service's stack, unless that is older than the service.
 pub(crate) fn last_drill<'a>(store: &'a Store, service: &Service) -> Option<&'a ForkOutcome> {
     store.stack(stack_of(&service.spec))?.last_drill.as_ref().filter(|last| last.at >= service.meta.created_at)
@@ -61,16 +77,12 @@ pub(crate) fn last_drill<'a>(store: &'a Store, service: &Service) -> Option<&'a 
 
 /// Returns the write that keeps `outcome` with the stack `source`. A preview has none.
 pub fn record_outcome(store: &Store, source: &str, purpose: ForkPurpose, mut outcome: ForkOutcome) -> Option<Write> {
-    services_of(store, source).next()?;
-    let mut stack = store.stack(source).map(|stack| Stack::clone(stack)).unwrap_or_default();
-    stack.id = source.into();
     outcome.failure = truncate_with_ellipsis(&outcome.failure, FAILURE_LENGTH_MAX);
     match purpose {
-        ForkPurpose::Preview => return None,
-        ForkPurpose::Rehearsal => stack.last_rehearsal = Some(outcome),
-        ForkPurpose::Drill => stack.last_drill = Some(outcome),
+        ForkPurpose::Preview => None,
+        ForkPurpose::Rehearsal => update_source(store, source, |stack| stack.last_rehearsal = Some(outcome)),
+        ForkPurpose::Drill => update_source(store, source, |stack| stack.last_drill = Some(outcome)),
     }
-    Some(Write::put(Object::Stack(stack.into())))
 }
 
 /// Returns the lines for `service why`.
@@ -80,17 +92,11 @@ pub(crate) fn describe_last_drill(store: &Store, service: &Service) -> Vec<Strin
     };
     let day = drill.at.to_chrono().format("%-d %B");
     if drill.failure.is_empty() {
-        let has_command = non_empty_label(&service.spec.labels, DRILL_COMMAND).is_some();
-        let check = service.spec.task.container.healthcheck.as_ref();
-        let has_health_check = check.and_then(|check| check.test.first()).is_some_and(|kind| kind != "NONE");
-        let state = if has_command || has_health_check { "healthy" } else { "running" };
+        let name = &service.spec.name;
+        let state = if drill.drill_gaps.unread.contains(name) { "running" } else { "healthy" };
         let mut lines = vec![format!("drill: restored and {state} on {day}, in {} s", drill.duration.as_secs())];
-        if !has_command && !has_health_check {
-            lines.push("drill: nothing has read the restored data: give the service a drill-command".into());
-        }
-        if !matches!(service.spec.mode, ServiceMode::Replicated { replicas: ..=1 }) && !service.spec.mode.is_job() {
-            lines.push("drill: only the backup of one replica is restored".into());
-        }
+        let warnings = drill.drill_gaps.warnings().filter(|(service, _)| *service == name);
+        lines.extend(warnings.map(|(_, warning)| format!("drill: {warning}")));
         return lines;
     }
     format!("drill: failed on {day}: {}", drill.failure).lines().map(str::to_owned).collect()

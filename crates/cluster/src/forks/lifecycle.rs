@@ -1,8 +1,8 @@
 //! Stores a fork, and takes it through its phases.
 
-use super::drills::record_outcome;
+use super::drills::{find_drill_gaps, record_outcome};
 use super::variables::{inherit_variables, keep_own_variables};
-use super::{require_settled, services_of};
+use super::{require_settled, services_of, update_source};
 use crate::labels::lookup::{STACK_LABEL, non_empty_label};
 use crate::labels::references::{is_removed, name_and_labels};
 use crate::operations::{self, NewOperation};
@@ -10,7 +10,7 @@ use crate::store::Store;
 use crate::store_command::{Object, Write};
 use crate::version_compatibility::begin_to_use_feature;
 use skep_model::feature_level::FeatureLevel;
-use skep_model::fork::{Fork, ForkOutcome, ForkPhase, ForkPurpose, NAME_LENGTH_MAX, fork_in_name};
+use skep_model::fork::{DrillGaps, Fork, ForkOutcome, ForkPhase, ForkPurpose, NAME_LENGTH_MAX, fork_in_name};
 use skep_model::operation::{Operation, Subject, journal_id};
 use skep_model::stack::Stack;
 use skep_model::{Error, Result, Timestamp};
@@ -36,6 +36,9 @@ pub fn begin_fork(store: &Store, new: NewFork, now: Timestamp) -> Result<(u64, V
     let (number, mut writes) = operations::begin_next(store, Subject::Fork(&name), preparation, now)?;
     writes.retain(|write| !matches!(write, Write::Put { object: Object::Cluster(_), .. }));
     writes.extend(level);
+    if fork.purpose == ForkPurpose::Drill {
+        fork.drill_gaps = find_drill_gaps(store, &fork.source);
+    }
     let mut stack = store.stack(&name).map(|staged| Stack::clone(staged)).unwrap_or_default();
     if let Some(source) = store.stack(&fork.source) {
         fork.inherited_variables = inherit_variables(&mut stack, source);
@@ -99,9 +102,23 @@ fn find_object_of(store: &Store, stack: &str) -> Option<String> {
 /// Fails if `stack` is a fork that takes no release now.
 pub(crate) fn require_ready(store: &Store, stack: &str) -> Result<()> {
     match store.fork(stack).map(|fork| fork.phase) {
-        None | Some(ForkPhase::Ready) => Ok(()),
+        None => refuse_expired_fork(store, stack),
+        Some(ForkPhase::Ready) => Ok(()),
         Some(ForkPhase::Preparing) => Err(Error::conflict(format!("fork {stack} is being prepared: try again later"))),
         Some(ForkPhase::Removing) => Err(Error::conflict(format!("fork {stack} is being removed"))),
+    }
+}
+
+/// The command that has updated a fork would now run its files unsealed, and on production's volumes if they have names.
+fn refuse_expired_fork(store: &Store, name: &str) -> Result<()> {
+    let has_services = |stack: &str| services_of(store, stack).next().is_some();
+    let source = store.stacks().find(|it| it.expired_forks.iter().any(|fork| fork == name) && has_services(&it.id));
+    match source.filter(|_| !has_services(name)) {
+        Some(source) => Err(Error::conflict(format!(
+            "fork {name} has expired: make it again with --from {}, or give an ordinary stack another name",
+            source.id
+        ))),
+        None => Ok(()),
     }
 }
 
@@ -129,7 +146,8 @@ pub(crate) fn end_preparation(store: &Store, operation: &Operation, error: &str)
     }));
     if is_over {
         let duration = at.duration_since(operation.meta.created_at);
-        let outcome = ForkOutcome { at, duration, failure: error.into(), ..ForkOutcome::default() };
+        let drill_gaps = if error.is_empty() { fork.drill_gaps.clone() } else { DrillGaps::default() };
+        let outcome = ForkOutcome { at, duration, failure: error.into(), drill_gaps, ..ForkOutcome::default() };
         writes.extend(record_outcome(store, &fork.source, fork.purpose, outcome));
     }
     writes
@@ -168,5 +186,13 @@ pub fn finish_removal(store: &Store, name: &str, id: &str) -> Vec<Write> {
         true => Write::put(Object::Stack(left.into())),
         false => Write::remove(&Object::Stack(stack.clone())),
     });
+    // The last change of the record has begun the removal.
+    if fork.purpose == ForkPurpose::Preview && stack.meta.updated_at >= fork.expires_at {
+        writes.extend(update_source(store, &fork.source, |source| {
+            source.expired_forks.retain(|earlier| earlier != name);
+            source.expired_forks.push(name.into());
+            source.expired_forks.drain(..source.expired_forks.len().saturating_sub(FORKS_MAX));
+        }));
+    }
     writes
 }

@@ -23,22 +23,54 @@ use crate::bind_mounts::stack_of;
 use crate::labels::lookup::non_empty_label;
 use crate::operations;
 use crate::store::Store;
-use skep_model::service::Service;
+use crate::store_command::{Object, Write};
+use skep_model::fork::{Fork, ForkPurpose};
+use skep_model::service::{Service, ServiceSpec};
+use skep_model::stack::Stack;
+use skep_model::task::TaskState;
 use skep_model::{Error, Result};
-use skep_settings::{FORK_SKIP, UNFINISHED_RESTORE};
+use skep_settings::{FORK_SCRUB, FORK_SKIP, UNFINISHED_RESTORE};
 
 /// Names the services of the stack `source` that no fork runs.
 pub fn skipped_services(store: &Store, source: &str) -> Vec<String> {
-    let is_skipped = |service: &&Service| {
-        non_empty_label(&service.spec.labels, FORK_SKIP).is_some_and(|value| value.eq_ignore_ascii_case("true"))
+    let specs = services_of(store, source).map(|service| &service.spec);
+    specs.filter(|spec| is_skipped(spec)).map(|spec| spec.name.clone()).collect()
+}
+
+fn is_skipped(spec: &ServiceSpec) -> bool {
+    non_empty_label(&spec.labels, FORK_SKIP).is_some_and(|value| value.eq_ignore_ascii_case("true"))
+}
+
+/// Names the services of the source that must not exit in `fork`. In a preview they may, as for lack of a way out.
+pub fn required_servers(store: &Store, fork: &Fork) -> Vec<String> {
+    if fork.purpose == ForkPurpose::Preview {
+        return Vec::new();
+    }
+    let is_server = |service: &&Service| {
+        let mut tasks = store.tasks_of_service(service.id.as_str());
+        !service.spec.mode.is_job() && tasks.any(|task| task.is_active() && task.status.state == TaskState::Running)
     };
-    services_of(store, source).filter(is_skipped).map(|service| service.spec.name.clone()).collect()
+    services_of(store, &fork.source).filter(is_server).map(|service| service.spec.name.clone()).collect()
+}
+
+/// Whether the source has got `fork-scrub` only after `fork` was made.
+pub fn misses_scrub(store: &Store, fork: &Fork) -> bool {
+    !fork.has_scrub && services_of(store, &fork.source).any(|it| non_empty_label(&it.spec.labels, FORK_SCRUB).is_some())
 }
 
 /// Lists the services of a stack, except those that are being removed.
 fn services_of<'a>(store: &'a Store, stack: &'a str) -> impl Iterator<Item = &'a Service> {
     let all = store.services().map(|service| &**service);
     all.filter(move |service| !service.pending_delete && stack_of(&service.spec) == stack)
+}
+
+/// Returns the write that applies `edit` to the record of the stack `source`, unless that stack is gone.
+fn update_source(store: &Store, source: &str, edit: impl FnOnce(&mut Stack)) -> Option<Write> {
+    services_of(store, source).next()?;
+    let mut stack = store.stack(source).map(|stack| Stack::clone(stack)).unwrap_or_default();
+    stack.id = source.into();
+    edit(&mut stack);
+    Some(Write::put(Object::Stack(stack.into())))
 }
 
 /// During a rollout or a restore, a stack's code and data may not belong together.

@@ -1,7 +1,6 @@
 use super::*;
 use crate::edit;
 use crate::releases::end_operation;
-use crate::store_command::{Object, Write};
 use crate::testing::TestCluster;
 use crate::variables::{VariableChange, change_variables};
 use crate::volume_test_helpers::{spec_with_label, spec_with_volumes};
@@ -30,6 +29,12 @@ fn add_fork(world: &mut TestCluster, purpose: ForkPurpose, error: &str) {
     world.apply_writes(begin_fork(&world.store, new, world.now).unwrap().1).unwrap();
     let operation = world.store.operation("fork/pr").unwrap().clone();
     world.apply_writes(end_operation(&world.store, &operation, error).unwrap()).unwrap();
+}
+
+fn label_source(world: &mut TestCluster, label: &str, value: &str) {
+    let mut service = Service::clone(world.store.service_by_name("shop_db").unwrap());
+    service.spec.labels.insert(label.into(), value.into());
+    world.apply_writes(vec![Write::put(Object::Service(service.into()))]).unwrap();
 }
 
 fn swarm_with_fork() -> TestCluster {
@@ -152,9 +157,7 @@ fn a_failed_drill_alerts_without_its_log_and_is_repeated_on_schedule() {
 #[test]
 fn a_failed_drill_is_repeated_with_the_next_backup() {
     let mut world = swarm_with_shop();
-    let mut service = Service::clone(world.store.service_by_name("shop_db").unwrap());
-    service.spec.labels.insert(skep_settings::BACKUP.into(), "@daily".into());
-    world.apply_writes(vec![Write::put(Object::Service(service.into()))]).unwrap();
+    label_source(&mut world, skep_settings::BACKUP, "@daily");
     add_fork(&mut world, ForkPurpose::Drill, "volume shop_data has no backup");
     world.advance_clock(60);
     assert_eq!(find_due_drill(&world.store, world.now), None);
@@ -187,4 +190,59 @@ fn a_forks_task_is_told_its_ports_if_its_source_listens() {
     world.plan_until_idle();
     assert_eq!(world.service_tasks(&copy)[0].source_ports, [80, 5433].into());
     assert!(world.running_tasks(&source)[0].source_ports.is_empty());
+}
+
+#[test]
+fn a_command_that_is_added_later_does_not_make_a_past_drill_healthy() {
+    let mut world = swarm_with_shop();
+    label_source(&mut world, skep_settings::BACKUP, "@daily");
+    add_fork(&mut world, ForkPurpose::Drill, "");
+    label_source(&mut world, skep_settings::DRILL_COMMAND, "true");
+    let verdict =
+        |world: &TestCluster| describe_last_drill(&world.store, world.store.service_by_name("shop_db").unwrap());
+    assert!(
+        matches!(&verdict(&world)[..], [state, gap] if state.contains("running") && gap.contains("nothing has read"))
+    );
+
+    world.apply_writes(finish_removal(&world.store, "pr", "1")).unwrap();
+    add_fork(&mut world, ForkPurpose::Drill, "");
+    assert!(matches!(&verdict(&world)[..], [state] if state.contains("healthy")));
+}
+
+#[test]
+fn a_fork_is_known_to_be_older_than_the_scrub_of_its_source() {
+    let mut world = swarm_with_fork();
+    let fork = world.store.fork("pr").unwrap().clone();
+    assert!(!misses_scrub(&world.store, &fork));
+    label_source(&mut world, FORK_SCRUB, "true");
+    assert!(misses_scrub(&world.store, &fork));
+    assert!(!misses_scrub(&world.store, &Fork { has_scrub: true, ..fork }));
+}
+
+#[test]
+fn the_name_of_an_expired_fork_takes_no_unsealed_release() {
+    for (seconds, is_refused) in [(99, false), (101, true)] {
+        let mut world = swarm_with_shop();
+        add_fork(&mut world, ForkPurpose::Preview, "");
+        let expiry = world.now.saturating_add(Duration::from_secs(100));
+        world.apply_writes(Vec::from_iter(update_fork(&world.store, "pr", |fork| fork.expires_at = expiry))).unwrap();
+        world.advance_clock(seconds);
+        world.apply_writes(begin_removal(&world.store, "pr", false).unwrap()).unwrap();
+        world.apply_writes(finish_removal(&world.store, "pr", "1")).unwrap();
+        world.plan_until_idle();
+        assert_eq!(require_ready(&world.store, "pr").is_err(), is_refused);
+        add_fork(&mut world, ForkPurpose::Preview, "");
+        require_ready(&world.store, "pr").unwrap();
+    }
+}
+
+#[test]
+fn a_rehearsal_checks_a_new_port_as_production_would() {
+    let mut world = swarm_with_fork();
+    let rehearse = update_fork(&world.store, "pr", |fork| fork.purpose = ForkPurpose::Rehearsal);
+    world.apply_writes(Vec::from_iter(rehearse)).unwrap();
+    let id = world.create_service(spec_with_label(sealed_spec("pr_new", "0"), skep_settings::FORK_PORTS, "80"));
+    world.plan_until_idle();
+    let task = &world.service_tasks(&id)[0];
+    assert_eq!((&task.source_ports, task.must_listen), (&[80].into(), false));
 }

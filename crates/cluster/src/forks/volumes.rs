@@ -2,12 +2,10 @@
 
 use crate::store::Store;
 use crate::volumes::{VolumeAvailability, volume_availability};
-use skep_model::container::{Mount, MountKind};
 use skep_model::id::NodeId;
-use skep_model::service::{Service, ServiceSpec};
 use skep_model::task::TaskState;
 use skep_model::volume::Volume;
-use skep_model::volume_mounts::SlotVolumeMounts;
+use skep_model::volume_mounts::volume_of_first_replica;
 use skep_model::{Error, Result, Timestamp};
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,7 +26,8 @@ pub fn find_source_volume(store: &Store, source: (&str, &str), target: (&str, &s
     let (service_name, template) = source;
     let removed = || Error::conflict(format!("service {service_name} was removed: try again"));
     let service = store.service_by_name(service_name).ok_or_else(removed)?;
-    let name = render_name(service, source);
+    let render_name = |(name, template)| volume_of_first_replica(name, &service.spec.labels, template);
+    let name = render_name(source);
     let uncopyable = |reason: &str| {
         Error::invalid(format!(
             "volume {name} of service {service_name} cannot be copied, because {reason}: give the service the setting \
@@ -51,13 +50,6 @@ pub fn find_source_volume(store: &Store, source: (&str, &str), target: (&str, &s
             record.hostname
         )));
     }
-    let name_in_fork = render_name(service, target);
+    let name_in_fork = render_name(target);
     Ok(Some(SourceVolume { node: record.node.clone(), name, created: record.copy, name_in_fork }))
-}
-
-fn render_name(service: &Service, (service_name, template): (&str, &str)) -> String {
-    let mut spec =
-        ServiceSpec { name: service_name.into(), labels: service.spec.labels.clone(), ..ServiceSpec::default() };
-    spec.task.container.mounts.push(Mount { kind: MountKind::Volume, source: template.into(), ..Mount::default() });
-    SlotVolumeMounts::for_service_spec(&spec, 1).volume_names().pop_first().unwrap_or_default()
 }

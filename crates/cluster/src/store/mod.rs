@@ -385,6 +385,10 @@ impl Store {
         self.tables.stacks.get(name)
     }
 
+    pub(crate) fn stacks(&self) -> impl Iterator<Item = &Arc<Stack>> {
+        self.tables.stacks.values()
+    }
+
     /// Lists the forks with their names.
     pub fn forks(&self) -> impl Iterator<Item = (&str, &Fork)> {
         self.tables.stacks.values().filter_map(|stack| Some((stack.id.as_str(), stack.fork.as_ref()?)))

@@ -37,6 +37,9 @@ pub(super) fn convert_x_skep_to_labels(service: &Node) -> Result<BTreeMap<String
         };
         let values = values
             .ok_or_else(|| value.error_at_node(&format!("x-skep: {key} must be a value, or a list of values")))?;
+        if values.len() > 1 && [skep_settings::FORK_SCRUB, skep_settings::DRILL_COMMAND].contains(&setting.label) {
+            return Err(value.error_at_node(&format!("x-skep: {key} is a shell command: write it as one string")));
+        }
         let mut lists = BTreeMap::<&str, Vec<&str>>::new();
         for text in &values {
             // As in a flag, a value may begin with its place. Variables are interpolated there, and not in a key.

@@ -30,6 +30,16 @@ impl ControlApi {
         forks::skipped_services(&self.store_snapshot(), source)
     }
 
+    /// See [`forks::required_servers`].
+    pub fn servers_required_in_fork(&self, fork: &Fork) -> Vec<String> {
+        forks::required_servers(&self.store_snapshot(), fork)
+    }
+
+    /// See [`forks::misses_scrub`].
+    pub fn fork_misses_scrub(&self, fork: &Fork) -> bool {
+        forks::misses_scrub(&self.store_snapshot(), fork)
+    }
+
     pub fn fork_domain(&self) -> Option<String> {
         labels::proxy::fork_domain(&self.store_snapshot()).map(str::to_owned)
     }

@@ -6,13 +6,15 @@ mod names;
 mod planner;
 mod routes;
 mod seal;
+mod servers;
 mod source;
 mod variables;
 
 pub use anonymous_volumes::require_no_anonymous_volume;
-pub use names::own_name;
-pub use planner::{Options, has_health_check, make_plan};
+pub use names::{own_name, private_fork_name};
+pub use planner::{Options, make_plan};
 pub use seal::{Seal, is_left_out, replacements_of, wake_orders};
+pub(crate) use servers::require_rehearsed_servers;
 pub use source::fetch_source;
 
 use crate::driver::{Procedure, Standing};
@@ -20,8 +22,6 @@ use crate::requests::{self, Update, find_service, service_path};
 use crate::specs::comparison::{replace_network_names_with_ids, specs_are_equal};
 use crate::wait::convergence::wait_for_services;
 use crate::wait::dependencies::{Condition, DependencyWait, wait_for_dependency};
-use crate::wait::failure_report::report_failure;
-use crate::wait::progress::fetch_snapshot;
 use crate::{Result, Session};
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
@@ -54,10 +54,7 @@ enum Step {
     AwaitJob(String),
     Remove(String),
     AwaitServices(Vec<String>),
-    RequireRunning {
-        name: String,
-        source: String,
-    },
+    RequireServers,
 }
 
 /// The body of `POST /skep/stacks/NAME/fork/copy`.
@@ -141,7 +138,7 @@ impl Procedure for Plan {
                 None => Ok(()),
             },
             Step::AwaitServices(names) => wait_for_services(session, Some(stack), names, &[], *limit).await,
-            Step::RequireRunning { name, source } => require_running(session, name, source).await,
+            Step::RequireServers => servers::require_restored_servers(session, stack, *limit).await,
         }
     }
 
@@ -168,19 +165,6 @@ async fn copy(session: &dyn Session, stack: &str, copies: &Copies) -> Result {
             Err(_) => session.show_progress(format!("Still copying after {} s", began.elapsed().as_secs())),
         }
     }
-}
-
-/// Fails if the fork's service `name` has ended, although the service `source` keeps running.
-///
-/// # Errors
-/// Also if one of them cannot be read.
-pub async fn require_running(session: &dyn Session, name: &str, source: &str) -> Result {
-    let copy = fetch_snapshot(session, name).await?;
-    if copy.progress.over > 0 && fetch_snapshot(session, source).await?.progress.running > 0 {
-        let headline = format!("service {name} has exited, while {source} keeps running");
-        return Err(report_failure(session, &copy, &headline).await);
-    }
-    Ok(())
 }
 
 async fn deploy(session: &dyn Session, stack: &str, mut spec: Lossless<ServiceSpec>) -> Result {

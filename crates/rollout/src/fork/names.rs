@@ -34,3 +34,8 @@ pub(super) fn path_volume_name(fork: &Fork, volume: &str, path: &str) -> Option<
     let suffix = volume.strip_prefix(&name_after_path(&fork.source, path))?;
     Some(format!("{}{suffix}", name_after_path(&fork.name, path)))
 }
+
+/// Names a fork whose data is not scrubbed, so that the pattern of an identity, such as `shop-*`, does not match it.
+pub fn private_fork_name(source: &str, purpose: &str, random: u16) -> String {
+    skep_model::fork::temporary_fork_name(&format!("admin-{source}"), purpose, random)
+}

@@ -13,11 +13,9 @@ use crate::{Error, Result};
 use skep_api_types::container::Healthcheck;
 use skep_api_types::fork::Fork;
 use skep_api_types::service::{Mode, RestartPolicy, ServiceSpec};
-use skep_model::container::{Mount, MountKind};
 use skep_model::fork::MountReplacement;
 use skep_model::project_paths::ANONYMOUS;
-use skep_model::service::TaskSpec;
-use skep_model::volume_mounts::SlotVolumeMounts;
+use skep_model::volume_mounts::volume_of_first_replica;
 use skep_settings::stack_names::{name_in_stack, to_swarm_name};
 use skep_settings::{
     BACKUP, BACKUP_PASSWORD_SECRET, DRILL_COMMAND, FORK_ORDER, FORK_SCRUB, FORK_SCRUB_NEEDS, STACK_LABEL,
@@ -76,7 +74,7 @@ pub fn make_plan(fork: &Fork, source: &Source, options: &Options) -> Result<Plan
     }
     let mut copies = Copies { users: options.users.clone(), ..Copies::default() };
     for member in &mut members {
-        if options.is_drill && !member.is_created {
+        if (options.is_drill || fork.from_backup) && !member.is_created {
             // A migration keeps nothing in the volumes of its image, which is often that of the database.
             member.sealed.container_mut().mounts.retain(|mount| path_of_volume(mount) != Some(ANONYMOUS));
         }
@@ -128,9 +126,7 @@ pub fn make_plan(fork: &Fork, source: &Source, options: &Options) -> Result<Plan
         let needed = with_dependencies(vec![&member.source.key], &members);
         steps.extend(job_steps(member, "check", DRILL_COMMAND, &needed));
     }
-    for member in members.iter().filter(|member| options.is_drill && member.is_created) {
-        steps.push(Step::RequireRunning { name: member.sealed.name.clone(), source: member.source.spec.name.clone() });
-    }
+    steps.extend(options.is_drill.then_some(Step::RequireServers));
     Ok(Plan { stack: fork.name.clone(), progress_timeout: options.progress_timeout, steps })
 }
 
@@ -332,7 +328,7 @@ fn job_steps(member: &Member<'_>, verb: &str, command_label: &str, needed: &[&Me
     container.hostname.clear();
     // In a template, the job's own name and slot would stand for a new, empty volume.
     for mount in container.mounts.iter_mut().filter(|mount| mount.kind == "volume" && mount.source.contains("{{")) {
-        mount.source = volume_of_first_replica(&member.sealed, &mount.source);
+        mount.source = volume_of_first_replica(&member.sealed.name, &member.sealed.labels, &mount.source);
     }
     container.command = match needed.iter().all(|other| has_health_check(&other.sealed)) {
         true => vec!["sh".into(), "-ec".into()],
@@ -342,17 +338,8 @@ fn job_steps(member: &Member<'_>, verb: &str, command_label: &str, needed: &[&Me
     [Step::Deploy(spec.into()), Step::AwaitJob(name.clone()), Step::Remove(name)]
 }
 
-fn volume_of_first_replica(service: &ServiceSpec, template: &str) -> String {
-    let mut spec = TaskSpec::default();
-    spec.container.mounts.push(Mount { kind: MountKind::Volume, source: template.into(), ..Mount::default() });
-    let ServiceSpec { name, labels, .. } = service;
-    let mounts =
-        SlotVolumeMounts { spec: &spec, service_id: "", service_name: name, service_labels: labels, public_slot: 1 };
-    mounts.volume_names().pop_first().unwrap_or_else(|| template.into())
-}
-
 /// Whether the spec has one. That of its image is not known here.
-pub fn has_health_check(spec: &ServiceSpec) -> bool {
+pub(super) fn has_health_check(spec: &ServiceSpec) -> bool {
     let check = spec.task_template.container_spec.as_ref().and_then(|container| container.healthcheck.as_ref());
     check.is_some_and(|check| *check != Healthcheck::disabled())
 }

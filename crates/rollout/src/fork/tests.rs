@@ -118,7 +118,7 @@ fn a_drill_starts_a_stopped_service_and_restores_a_skipped_one() {
     let services = vec![db, service("mailer", json!({"skep.fork-skip": "true"}), mounts, &[])];
     let options = Options { starts: true, is_drill: true, ..Options::default() };
     let steps = make_plan(&fork(), &Source { services, ..Source::default() }, &options).unwrap().steps;
-    let [Step::Copy(copies), _, Step::Deploy(db), _, Step::RequireRunning { .. }] = &steps[..] else { panic!() };
+    let [Step::Copy(copies), _, Step::Deploy(db), _, Step::RequireServers] = &steps[..] else { panic!() };
     assert_eq!(copies.volumes[0].source_volume, "shop_spool");
     assert_eq!(json!(db.mode), json!({"Replicated": {"Replicas": 1}}));
 }

@@ -5,6 +5,7 @@ use super::outside_changes::{require_release_intact, warn_of_overwritten_change}
 use super::planner::Step;
 use super::verdicts::{explain_failure, print_verdicts};
 use super::{Change, Plan, cleanup};
+use crate::fork::require_rehearsed_servers;
 use crate::requests::{self, Update, deploy_service, find_service, service_path};
 use crate::specs::comparison::{replace_network_names_with_ids, specs_are_equal};
 use crate::specs::data_protection::{keep_present_node, keep_present_protection, keep_present_volumes};
@@ -50,6 +51,9 @@ pub(super) async fn execute(session: &dyn Session, plan: &Plan, step: &Step, is_
             explain_failure(session, plan, waited).await?;
             require_release_intact(session, plan).await?;
             require_migrations_intact(session, plan).await?;
+            if plan.changes.iter().any(|change| change.spec.labels.contains_key(skep_settings::FORK_ORDER)) {
+                require_rehearsed_servers(session, &plan.stack).await?;
+            }
             print_verdicts(session, plan).await
         }
         Step::CheckRoutes => require_routes_served(session, &plan.routed).await,

@@ -182,15 +182,19 @@ async fn require_switchable(session: &dyn Session, plan: &Plan) -> Result {
 /// Stopping the service ends its update, which could then no longer roll back by itself.
 async fn wait_for_update(session: &dyn Session, plan: &Plan) -> Result {
     let name = &plan.service_name;
-    let is_updating = || async {
+    let fetch_update = || async {
         let present: Box<Service> = session.get(&service_path(&plan.service_id)).await?;
-        Ok::<_, Error>(present.update_status.is_some_and(|status| status.state == "updating"))
+        Ok::<_, Error>(present.update_status.filter(|status| status.state == "updating"))
     };
-    if is_updating().await? {
+    if fetch_update().await?.is_some() {
         session.notify(format!("Waiting for the update of {name}."));
     }
-    let deadline = Instant::now() + UPDATE_TIMEOUT;
-    while is_updating().await? {
+    let mut deadline = Instant::now() + UPDATE_TIMEOUT;
+    while let Some(update) = fetch_update().await? {
+        // The managers refuse a restore during the download, which has its own timeouts.
+        if update.message.contains(skep_model::service::ImageDownload::PENDING_MARKER) {
+            deadline = Instant::now() + UPDATE_TIMEOUT;
+        }
         if Instant::now() >= deadline {
             session.notify(format!(
                 "WARNING: the restore ends that update: if it fails, run skep service rollback {name}"

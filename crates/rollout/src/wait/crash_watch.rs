@@ -9,7 +9,7 @@ use std::time::Duration;
 /// A task that lived longer than this is no sign of a crash loop.
 const LIFETIME_MAX: Duration = Duration::from_secs(60);
 /// Allows for the next task starting more slowly than the one that crashed.
-const MARGIN: Duration = Duration::from_secs(2);
+pub(crate) const MARGIN: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(super) struct CrashWatch {
@@ -43,7 +43,7 @@ impl CrashWatch {
     }
 }
 
-fn lifetime(task: &Task) -> Option<Duration> {
+pub(crate) fn lifetime(task: &Task) -> Option<Duration> {
     let created = Timestamp::parse_rfc3339(&task.meta.created_at)?;
     Some(Timestamp::parse_rfc3339(&task.status.timestamp)?.duration_since(created))
 }

@@ -9,6 +9,7 @@ use skep_api_types::rebalance_and_explain::WhyResponse;
 use skep_api_types::service::Service;
 use skep_api_types::task::Task;
 use skep_model::Timestamp;
+use skep_model::service::ImageDownload;
 use skep_units::text::{short_id, truncate_with_ellipsis};
 use std::time::Duration;
 
@@ -25,7 +26,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Returns the error for a service whose tasks will not reach their desired state. `headline` is its first line.
 pub async fn report_failure(session: &dyn Session, snapshot: &ServiceSnapshot, headline: &str) -> Error {
     let mut lines = vec![headline.to_owned()];
-    lines.extend(explain(session, snapshot).await);
+    let is_repetition = |line: &String| !line.starts_with("    ") && headline.contains(line.trim());
+    lines.extend(explain(session, snapshot).await.into_iter().filter(|line| !is_repetition(line)));
     Error { status: None, report: lines.join("\n"), next_step: next_step(&snapshot.service) }
 }
 
@@ -171,7 +173,7 @@ fn join_frames(mut rest: &[u8]) -> Vec<u8> {
 fn next_step(service: &Service) -> Option<String> {
     let name = &service.spec.name;
     match service.update_state() {
-        _ if service.update_message().contains("with no task stopped") => {
+        _ if service.update_message().contains(ImageDownload::FAILED_MARKER) => {
             Some(format!("Service {name} is as it was. Correct the image or the login, or try again later"))
         }
         "paused" => Some(format!(

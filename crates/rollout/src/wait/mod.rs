@@ -1,7 +1,7 @@
 //! A service's progress, the waits for it, and the cause of its failure.
 
 pub mod convergence;
-mod crash_watch;
+pub(crate) mod crash_watch;
 pub mod dependencies;
 pub mod exit;
 pub mod failure_report;

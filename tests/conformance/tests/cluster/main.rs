@@ -106,6 +106,7 @@ const LONG: &[&str] = &[
     "node_add_takes_servers_behind_nat",
     "deploy_is_unchanged_for_a_client_of_0_4",
     "fork_by_an_identity",
+    "fork_fails_as_production_would",
     "fork_outlives_kills_or_leaves_nothing",
     "fork_rehearses_and_drills_postgresql",
     "deploy_keeps_ten_releases",

@@ -4,8 +4,8 @@
 use crate::dice::Dice;
 use crate::raft::Origin;
 use crate::sabotage::Sabotage;
-use crate::world::World;
 use crate::world::update_state::is_update_able_to_advance;
+use crate::world::{World, downloads};
 use skep_cluster::store::{ApplyOutcome, CommandRejection, Store};
 use skep_cluster::{Command, Write, edit, plan};
 use skep_model::network::{IpamConfig, NetworkSpec, Protocol};
@@ -28,6 +28,8 @@ const CONTAINERS_PER_MILLE: u32 = 300;
 const SCHEDULES_PER_MILLE: u32 = 300;
 /// Share of simulations whose updates are slow and often fail.
 const FAILING_UPDATES_PER_MILLE: u32 = 400;
+/// Share of simulations whose updates wait for their images.
+const DOWNLOADS_PER_MILLE: u32 = 300;
 /// An update delay in which a slot can fail more often than its task history records.
 const LONG_UPDATE_DELAY: Duration = Duration::from_secs(12);
 const SCHEDULE_LABELS: [&str; 2] = ["skep.schedule", "skep.schedule-overlap"];
@@ -50,6 +52,8 @@ pub struct Load {
     /// Random source for job schedules; `None` if this simulation has none, as most do.
     schedules: Option<Dice>,
     has_failing_updates: bool,
+    /// Random source for the downloads before updates; `None` if the updates of this simulation wait for none.
+    downloads: Option<Dice>,
     requests: Vec<Request>,
     /// IDs of the commands that were acknowledged to users.
     pub acked: BTreeSet<String>,
@@ -61,7 +65,9 @@ impl Load {
     pub fn new(seed: u64) -> Self {
         let mut containers = Dice::new(seed, "containers");
         let mut schedules = Dice::new(seed, "schedules");
+        let mut downloads = Dice::new(seed, "downloads");
         Self {
+            downloads: downloads.chance(DOWNLOADS_PER_MILLE).then_some(downloads),
             dice: Dice::new(seed, "load"),
             containers: containers.chance(CONTAINERS_PER_MILLE).then_some(containers),
             schedules: schedules.chance(SCHEDULES_PER_MILLE).then_some(schedules),
@@ -83,6 +89,10 @@ impl Load {
             return;
         };
         self.ask_again(world, leader);
+        if let Some(dice) = &mut self.downloads {
+            let writes = downloads::end_any_download(dice, &world.managers[leader].store);
+            self.submit(world, leader, "ends a download", Ok(writes));
+        }
         if self.healed {
             self.repair(world, leader);
             return;
@@ -276,6 +286,7 @@ impl Load {
         change(&mut self.dice, &mut spec);
         let now = world.clock(leader);
         let writes = edit::update_service(store, &service.id, service.meta.version, spec, false, now);
+        let writes = writes.map(|writes| self.with_download(store, writes));
         self.submit(world, leader, &format!("changes {}", service.spec.name), writes);
     }
 
@@ -284,7 +295,15 @@ impl Load {
         let spec = service.spec.clone();
         let now = world.clock(leader);
         let writes = edit::update_service(store, &service.id, service.meta.version, spec, true, now);
+        let writes = writes.map(|writes| self.with_download(store, writes));
         self.submit(world, leader, &format!("rolls {} back", service.spec.name), writes);
+    }
+
+    fn with_download(&self, store: &Store, mut writes: Vec<Write>) -> Vec<Write> {
+        if self.downloads.is_some() {
+            plan::add_image_download(store, &mut writes);
+        }
+        writes
     }
 
     fn remove(&mut self, world: &mut World, leader: usize, store: &Store) {

@@ -42,7 +42,7 @@ pub(super) async fn find_or_create(
     client: &Client,
     name: &str,
     flags: &ProjectDeployFlags,
-    files: Option<&StackFiles>,
+    mut files: Option<&mut StackFiles>,
     report: &mut Report,
 ) -> CommandResult<Option<FoundFork>> {
     let ForkFlags { from, from_backup, fresh, expires, idle, .. } = &flags.fork;
@@ -55,7 +55,7 @@ pub(super) async fn find_or_create(
         }
         return Ok(None);
     };
-    let requires_scrub = files.is_some_and(|files| asks_for_scrub(files, flags));
+    let requires_scrub = files.as_mut().is_some_and(|files| asks_for_scrub(files, flags));
     let mut request = ForkRequest { starts: files.is_none(), requires_scrub, ..request_from_flags(source, flags) };
     match &present {
         Some(fork) if fork.source != *source => {
@@ -68,6 +68,9 @@ pub(super) async fn find_or_create(
             forks::request_removal(client, name, true).await?;
             forks::wait_until_removed(client, name).await?;
         }
+        Some(fork) if *from_backup && !fork.from_backup => {
+            return Err(anyhow!("fork {name} has live data: add --fresh to replace it with that of the backups").into());
+        }
         Some(_) if fetch_services_by_name(client, name).await?.is_empty() => {
             return Err(
                 anyhow!("fork {name} has no services, as after Docker's stack rm: make it again with --fresh").into()
@@ -79,6 +82,7 @@ pub(super) async fn find_or_create(
                 client.post(&format!("{}/update", fork_path(name)), &request).await?;
             }
             let fork = find_ready(client, name).await?;
+            forks::warn_of_missed_scrub(&fork);
             if files.is_some() && !flags.rollout.diff {
                 renew_unseen_password(client, &fork, flags, report).await?;
             }

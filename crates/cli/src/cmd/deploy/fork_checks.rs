@@ -29,11 +29,18 @@ pub(super) async fn check_files(client: &Client, files: &mut StackFiles, flags: 
 }
 
 /// Whether the files ask for scrubbing. The deploy itself reports why they cannot be read.
-pub(super) fn asks_for_scrub(files: &StackFiles, flags: &ProjectDeployFlags) -> bool {
+pub(super) fn asks_for_scrub(files: &mut StackFiles, flags: &ProjectDeployFlags) -> bool {
     let has_scrub =
         |service: &StackService| service.spec.labels.get(FORK_SCRUB).is_some_and(|it| !it.trim().is_empty());
-    let read = reading::read_files(files, flags.read_as.unwrap_or_default());
-    read.is_ok_and(|(_, stack, _)| stack.services.iter().any(has_scrub))
+    let finds_scrub = |files: &StackFiles| {
+        let read = reading::read_files(files, flags.read_as.unwrap_or_default());
+        read.is_ok_and(|(_, stack, _)| stack.services.iter().any(has_scrub))
+    };
+    // The command may be that of a tool which no profile enables.
+    files.request.profiles.push("*".into());
+    let is_in_any_profile = finds_scrub(files);
+    files.request.profiles.pop();
+    is_in_any_profile || finds_scrub(files)
 }
 
 /// The user takes the fork to have its own values, while it may have production's under other names.

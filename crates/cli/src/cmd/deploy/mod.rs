@@ -33,6 +33,8 @@ pub(crate) async fn deploy_project(client: &Client, flags: &ProjectDeployFlags) 
     let redirect = flags.format.is_some().then(StdoutRedirectGuard::to_stderr);
     let (result, warnings) = collect_warnings(Box::pin(deploy_to_stack_or_fork(client, flags, &mut report))).await;
     report.warnings = warnings;
+    // Scripts take the first URL of a fork for its main one.
+    report.urls.sort_by_key(|url| url.contains(&format!("://{}--", report.stack)));
     drop(redirect);
     if flags.format.is_some() {
         report.error = match &result {
@@ -61,7 +63,8 @@ async fn deploy_to_stack_or_fork(client: &Client, flags: &ProjectDeployFlags, re
     if flags.fork.from.is_some() || flags.fork.fresh {
         Box::pin(fork_checks::check_files(client, &mut files, flags)).await?;
     }
-    let Some(found) = Box::pin(fork::find_or_create(client, &files.name, flags, Some(&files), report)).await? else {
+    let name = files.name.clone();
+    let Some(found) = Box::pin(fork::find_or_create(client, &name, flags, Some(&mut files), report)).await? else {
         return Box::pin(build_and_deploy(client, files, None, flags, report)).await;
     };
     let result =
@@ -95,7 +98,7 @@ async fn build_and_deploy(
         Some(fork) => Some(sealing::seal_stack(client, fork, &mut stack, flags.fork.rehearse).await?),
         None => None,
     };
-    swarm_checks::check_stack(client, &project, &stack, &deployed, &mut refusals).await?;
+    swarm_checks::check_stack(client, &project, &stack, &deployed, swarm_checks::Room::Awaited, &mut refusals).await?;
     if refusals.is_empty() && fork.is_none() && flags.read_as.is_none() && project.reading() == Reading::Stack {
         reading::warn_of_differences(&files, &stack);
     }

@@ -71,7 +71,9 @@ pub(super) async fn explain_refusal(
     let mut refusals = Refusals::default();
     if (present, other) != (Some(Reading::Compose), Reading::Stack)
         && let Ok((project, stack)) = read_whole(files, other)
-        && swarm_checks::check_stack(client, &project, &stack, deployed, &mut refusals).await.is_ok()
+        && swarm_checks::check_stack(client, &project, &stack, deployed, swarm_checks::Room::Awaited, &mut refusals)
+            .await
+            .is_ok()
         && refusals.is_empty()
         && check_external_networks(client, &stack).await.is_ok()
     {

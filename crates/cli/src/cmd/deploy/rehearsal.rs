@@ -1,22 +1,24 @@
 //! `skep deploy --rehearse`: deploys to a temporary fork, and reports how its migrations went.
 
 use super::fork::{flags_in_fork, request_from_flags, wait_until_prepared};
-use super::{reading, swarm_checks};
+use super::reading;
+use super::swarm_checks::{self, Room};
 use crate::cmd::compose::project_loader::StackFiles;
 use crate::cmd::forks;
 use crate::cmd::operation::unless_interrupted;
 use crate::cmd::stack::list_objects::fetch_services_by_name;
 use crate::cmd::stack::release::report::{Report, Status};
-use crate::cmd::stack::release::{records, refuse_mistakes};
+use crate::cmd::stack::release::{apply_update_defaults, records, refuse_mistakes};
 use crate::cmd::stack::started_tasks::{fetch_tasks, last_started_tasks};
 use crate::cmd::stack::stored_variables::fetch_variables;
+use crate::cmd::stack::volume_conflicts::reject_renamed_service_sharing_volume;
 use crate::flags::stack::ProjectDeployFlags;
 use crate::{Client, CommandResult};
 use anyhow::anyhow;
 use chrono::{DateTime, Utc};
 use skep_api_types::fork::{ForkRequest, REHEARSAL};
 use skep_model::fork::temporary_fork_name;
-use skep_rollout::fork::require_running;
+use skep_rollout::fork::private_fork_name;
 
 pub(super) async fn rehearse(
     client: &Client,
@@ -25,23 +27,18 @@ pub(super) async fn rehearse(
     report: &mut Report,
 ) -> CommandResult {
     let source = flags.fork.from.clone().unwrap_or_else(|| files.name.clone());
+    let request = ForkRequest { purpose: REHEARSAL.into(), ..request_from_flags(&source, flags) };
     if flags.project.project_name.is_none() || files.name == source {
-        files.name = temporary_fork_name(&source, REHEARSAL, rand::random());
+        files.name = choose_name(client, &request).await;
     }
     let name = files.name.clone();
     check_against_source(client, &mut files, &source, flags).await?;
     files.name.clone_from(&name);
     files.options.name = Some(name.clone());
-    let request = ForkRequest { purpose: REHEARSAL.into(), ..request_from_flags(&source, flags) };
     let number = forks::submit_fork(client, &name, &request).await?;
     let deploy = async {
         let fork = wait_until_prepared(client, &name, number, report).await?;
-        Box::pin(super::build_and_deploy(client, files, Some(&fork), &flags_in_fork(flags), report)).await?;
-        require_servers_running(client, &name, &source).await.inspect_err(|error| {
-            eprintln!("{error}");
-            report.status = Status::Failed;
-            report.cause = error.to_string().lines().next().unwrap_or_default().into();
-        })
+        Box::pin(super::build_and_deploy(client, files, Some(&fork), &flags_in_fork(flags), report)).await
     };
     let result = unless_interrupted(Box::pin(deploy), "interrupted".into()).await;
     if let Err(error) = report_migrations(client, &name, report).await {
@@ -63,7 +60,18 @@ pub(super) async fn rehearse(
     }
 }
 
-/// Finds the refusals that a fork would miss, because it has one replica, no ports and other routes.
+/// A fork that an outside identity can see is scrubbed, which may hide why a migration fails. So it gets a private name if
+/// the caller may use one.
+async fn choose_name(client: &Client, request: &ForkRequest) -> String {
+    let private = private_fork_name(&request.source, REHEARSAL, rand::random());
+    match forks::submit_fork(client, &private, &ForkRequest { dry_run: true, ..request.clone() }).await {
+        Ok(_) => private,
+        // Unless it is the name that is refused, the real request reports the same error.
+        Err(_) => temporary_fork_name(&request.source, REHEARSAL, rand::random()),
+    }
+}
+
+/// Finds the refusals that a fork would miss, because it has one replica, no reservations, no ports and other routes.
 async fn check_against_source(
     client: &Client,
     files: &mut StackFiles,
@@ -80,23 +88,15 @@ async fn check_against_source(
     files.options.stored = fetch_variables(client, source).await?;
     let history = records::fetch_releases(client, source).await?;
     let read_as = flags.read_as.or_else(|| records::present_reading(&history, &deployed)).unwrap_or_default();
-    let (project, stack, mut refusals) = reading::read_files(files, read_as)?;
-    swarm_checks::check_stack(client, &project, &stack, &deployed, &mut refusals).await?;
+    let (project, mut stack, mut refusals) = reading::read_files(files, read_as)?;
+    stack.services.iter_mut().for_each(|service| apply_update_defaults(&mut service.spec));
+    swarm_checks::check_files_in_settings(client, source, &stack, &deployed, &mut refusals).await?;
+    swarm_checks::check_stack(client, &project, &stack, &deployed, Room::Required, &mut refusals).await?;
     refusals.into_result().map_err(anyhow::Error::from)?;
-    refuse_mistakes(source, &stack.services, &deployed, flags.prune)
-}
-
-/// In production, an update fails if a service that kept running now exits with 0. In a fork it has never run before.
-async fn require_servers_running(client: &Client, fork: &str, source: &str) -> CommandResult {
-    let originals = fetch_services_by_name(client, source).await?;
-    for (name, service) in fetch_services_by_name(client, fork).await? {
-        let original = name.replacen(fork, source, 1);
-        let is_started = service.spec.mode.replicated.as_ref().is_some_and(|mode| mode.replicas != Some(0));
-        if is_started && originals.contains_key(&original) {
-            require_running(client, &name, &original).await?;
-        }
+    if !flags.prune {
+        reject_renamed_service_sharing_volume(client, source, &stack).await?;
     }
-    Ok(())
+    refuse_mistakes(source, &stack.services, &deployed, flags.prune)
 }
 
 async fn remove(client: &Client, name: &str) -> CommandResult {

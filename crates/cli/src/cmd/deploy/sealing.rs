@@ -1,6 +1,7 @@
 //! Seals the stack of a compose file for a fork.
 
 use crate::cmd::stack::list_objects::{fetch_ids_by_name, fetch_services_by_name};
+use crate::cmd::stack::run_once::{awaited_service_keys, convert_to_job};
 use crate::{Client, CommandResult};
 use anyhow::anyhow;
 use skep_api_types::fork::Fork;
@@ -21,10 +22,7 @@ pub(super) async fn seal_stack<'a>(
     is_rehearsal: bool,
 ) -> CommandResult<Seal<'a>> {
     let orders = wake_orders(stack.services.iter().map(|service| (service.key.as_str(), needed_keys(service))));
-    let is_skipped = |key: &str| fork.skipped.contains(&name_in_stack(&fork.source, key));
-    for service in stack.services.extract_if(.., |service| is_left_out(&service.spec) || is_skipped(&service.key)) {
-        println!("Service {} does not run in a fork", service.key);
-    }
+    leave_out_services(fork, stack);
     let main = find_main_service(client, fork, stack).await?;
     let candidates = stack.services.iter().filter(|service| main.as_ref().is_none_or(|key| service.key == *key));
     let seal = Seal::new(fork, candidates.map(|service| &*service.spec));
@@ -44,6 +42,20 @@ pub(super) async fn seal_stack<'a>(
     stack.external_networks.clear();
     check_empty_volumes(client, fork, stack, is_rehearsal).await?;
     Ok(seal)
+}
+
+fn leave_out_services(fork: &Fork, stack: &mut Stack) {
+    let migrations = awaited_service_keys(&stack.services);
+    let is_skipped = |key: &str| fork.skipped.contains(&name_in_stack(&fork.source, key));
+    for service in stack.services.extract_if(.., |service| is_left_out(&service.spec) || is_skipped(&service.key)) {
+        println!("Service {} does not run in a fork", service.key);
+    }
+    // A migration runs once even if the services that await it are left out.
+    let unawaited = &migrations - &awaited_service_keys(&stack.services);
+    for service in stack.services.iter_mut().filter(|service| unawaited.contains(&service.key)) {
+        service.has_restart_no |= service.spec.task_template.restart_policy.is_none();
+        convert_to_job(&mut service.spec);
+    }
 }
 
 /// Returns the key of the service that has the fork's plain host name. A new service must not take that from it.
@@ -83,6 +95,12 @@ async fn check_empty_volumes(client: &Client, fork: &Fork, stack: &Stack, is_reh
                 .into());
             }
             eprintln!("WARNING: volume {} is no copy from stack {}, and starts empty", mount.source, fork.source);
+        } else if is_rehearsal && replacements_of(spec)?.of_mount(&mount.target) == Some(MountReplacement::EmptyVolume)
+        {
+            eprintln!(
+                "WARNING: service {} is rehearsed without the data in {}, as fork-replace says",
+                spec.name, mount.target
+            );
         }
     }
     Ok(())

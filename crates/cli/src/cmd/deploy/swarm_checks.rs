@@ -12,8 +12,17 @@ use skep_api_types::release::{StackCheckRequest, StackCheckResponse};
 use skep_api_types::service::ServiceSpec;
 use skep_api_types::volume::VolumeCopy;
 use skep_compose::{Error, NAMESPACE_LABEL, Project, Reading, Refusals, Stack};
-use skep_settings::{COMPOSE_KEY_SETTINGS, STANDBY_SETTINGS};
+use skep_model::route_labels::OFF;
+use skep_settings::{COMPOSE_KEY_SETTINGS, STANDBY_SETTINGS, ValueType};
 use std::collections::BTreeMap;
+
+/// What happens if the nodes have no room for all replicas.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Room {
+    /// The release waits, since a node may still come.
+    Awaited,
+    Required,
+}
 
 /// Adds the problems of `stack` to `refusals`.
 ///
@@ -24,9 +33,10 @@ pub(super) async fn check_stack(
     project: &Project,
     stack: &Stack,
     deployed: &BTreeMap<String, DeployedService>,
+    room: Room,
     refusals: &mut Refusals,
 ) -> CommandResult {
-    let mut problems = ask_managers(client, project.name(), stack).await?;
+    let mut problems = ask_managers(client, project.name(), stack, room).await?;
     if project.reading() == Reading::Compose {
         let present: Vec<Network> = client.get_decoded("/networks").await?;
         for (name, wanted) in &stack.networks {
@@ -56,8 +66,8 @@ pub(super) async fn check_stack(
     Ok(())
 }
 
-async fn ask_managers(client: &Client, name: &str, stack: &Stack) -> CommandResult<StackCheckResponse> {
-    let mut request = StackCheckRequest::default();
+async fn ask_managers(client: &Client, name: &str, stack: &Stack, room: Room) -> CommandResult<StackCheckResponse> {
+    let mut request = StackCheckRequest { requires_room: room == Room::Required, ..StackCheckRequest::default() };
     for (name, network) in &stack.networks {
         request.networks.push(NetworkCreateRequest { name: name.clone(), ..NetworkCreateRequest::clone(network) });
     }
@@ -173,6 +183,38 @@ async fn check_external_files(
                     format!("external {kind} not found: {name}"),
                     format!("run skep {kind} create {name} FILE"),
                 );
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Finds the new settings that name a secret or config which neither the swarm nor the files have. The managers refuse
+/// those when a service is updated.
+pub(super) async fn check_files_in_settings(
+    client: &Client,
+    stack_name: &str,
+    stack: &Stack,
+    deployed: &BTreeMap<String, DeployedService>,
+    refusals: &mut Refusals,
+) -> CommandResult {
+    for service in &stack.services {
+        let old = deployed.get(&service.name);
+        for (key, value) in service.spec.labels.iter().filter(|(_, value)| !["", OFF].contains(&value.as_str())) {
+            let (kind, files) = match skep_settings::find(key).map(|setting| setting.value_type) {
+                Some(ValueType::Secret) => ("secret", &stack.secrets),
+                Some(ValueType::Config) => ("config", &stack.configs),
+                _ => continue,
+            };
+            let mut is_found = old.is_some_and(|old| old.spec.labels.get(key) == Some(value));
+            let given = value.trim_start_matches('/');
+            for name in [&format!("{stack_name}_{given}"), given] {
+                is_found = is_found || files.iter().any(|file| file.name == name) || exists(client, kind, name).await?;
+            }
+            if !is_found {
+                let advice = format!("run skep {kind} create {given} FILE");
+                refusals
+                    .add_error(Error::Whole(format!("service {}: {kind} not found: {given}: {advice}", service.name)));
             }
         }
     }

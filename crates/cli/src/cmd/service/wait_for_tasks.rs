@@ -58,6 +58,8 @@ pub(in crate::cmd) async fn wait_until_converged(
     let mut output = ProgressOutput::new(flags.quiet);
     let mut timeout = ProgressTimeout::new(flags.timeout.progress_timeout);
     let mut stable_since: Option<Instant> = None;
+    let mut was_updating = false;
+    let mut awaited_image: Option<String> = None;
     loop {
         let snapshot = fetch_snapshot(client, id).await?;
         let ServiceSnapshot { service, progress, .. } = &snapshot;
@@ -71,6 +73,17 @@ pub(in crate::cmd) async fn wait_until_converged(
         if let Some(message) = &progress.ended {
             return Err(report_failure(client, &snapshot, &format!("service {name}: {message}")).await.into());
         }
+        if was_updating && service.update_state().starts_with("rollback") {
+            return Err(anyhow!("service {name} is not updated, because another command has rolled it back").into());
+        }
+        let image = service.spec.task_template.image();
+        if awaited_image.is_some_and(|awaited| awaited != image) {
+            return Err(
+                anyhow!("service {name} is not updated, because another command has set the image {image}").into()
+            );
+        }
+        awaited_image = (progress.updating && snapshot.tasks.is_empty()).then(|| image.to_owned());
+        was_updating |= service.update_state() == "updating";
         output.show_progress(&snapshot);
         // A completed job needs no monitoring period.
         if progress.is_job && progress.wanted > 0 && progress.has_converged() {

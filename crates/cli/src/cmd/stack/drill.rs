@@ -1,6 +1,5 @@
 //! `stack drill`, and the outcomes of the last drill and rehearsal below `stack history`.
 
-use super::list_objects::fetch_services_by_name;
 use super::stack_name::given_or_of_project;
 use crate::cmd::forks;
 use crate::cmd::operation::is_unsupported;
@@ -10,14 +9,12 @@ use anyhow::anyhow;
 use chrono::Utc;
 use skep_api_types::fork::{DRILL, ForkOutcome, ForkRequest};
 use skep_api_types::paths::stack_path;
-use skep_model::fork::temporary_fork_name;
-use skep_rollout::fork::has_health_check;
-use skep_settings::{BACKUP, DRILL_COMMAND};
+use skep_rollout::fork::private_fork_name;
 use std::time::Instant;
 
 pub(super) async fn run_drill(client: &Client, flags: &DrillFlags) -> CommandResult {
     let stack = given_or_of_project(flags.stack.as_deref())?;
-    let name = temporary_fork_name(&stack, DRILL, rand::random());
+    let name = private_fork_name(&stack, DRILL, rand::random());
     let request = ForkRequest {
         source: stack.clone(),
         purpose: DRILL.into(),
@@ -32,19 +29,11 @@ pub(super) async fn run_drill(client: &Client, flags: &DrillFlags) -> CommandRes
         eprintln!("WARNING: {error}");
     }
     outcome.map_err(|failure| anyhow!("the drill of stack {stack} has failed: {failure}"))?;
-    let mut state = "healthy";
-    for spec in fetch_services_by_name(client, &stack).await?.values().map(|service| &service.spec) {
-        let is_set = |label: &str| spec.labels.get(label).is_some_and(|value| !value.is_empty());
-        let name = &spec.name;
-        if is_set(BACKUP) && !is_set(DRILL_COMMAND) && !has_health_check(spec) {
-            state = "running";
-            eprintln!("WARNING: nothing has read the restored data of service {name}: give it a drill-command");
-        }
-        let replicas = spec.mode.replicated.as_ref().and_then(|mode| mode.replicas);
-        if is_set(BACKUP) && (spec.mode.global.is_some() || replicas > Some(1)) {
-            eprintln!("WARNING: only the backup of one replica of service {name} was restored");
-        }
-    }
+    let outcomes = fetch_outcomes(client, &stack).await?;
+    let drill = outcomes.iter().find(|outcome| outcome.purpose == DRILL);
+    let drill = drill.ok_or_else(|| anyhow!("stack {stack} was removed during its drill"))?;
+    print_gaps(drill);
+    let state = if drill.has_unread_data { "running" } else { "healthy" };
     println!("Stack {stack} was restored and {state} in {seconds} s");
     Ok(())
 }
@@ -54,15 +43,25 @@ pub(super) async fn print_outcomes(client: &Client, flags: &HistoryFlags) -> Com
     if !flags.format.is_empty() {
         return Ok(());
     }
-    let path = format!("{}/outcomes", stack_path(&given_or_of_project(flags.stack.as_deref())?));
-    let outcomes: Vec<ForkOutcome> = match client.get_decoded(&path).await {
-        Err(error) if is_unsupported(&error) => Vec::new(),
-        fetched => fetched?,
-    };
-    for ForkOutcome { purpose, at, seconds, failure } in outcomes {
+    for outcome in &fetch_outcomes(client, &given_or_of_project(flags.stack.as_deref())?).await? {
+        let ForkOutcome { purpose, at, seconds, failure, .. } = outcome;
         let result =
             if failure.is_empty() { format!("succeeded in {seconds} s") } else { format!("failed: {failure}") };
-        eprintln!("\nThe last {purpose}, {}, {result}", humanize::format_time_ago(&at, Utc::now()).to_lowercase());
+        eprintln!("\nThe last {purpose}, {}, {result}", humanize::format_time_ago(at, Utc::now()).to_lowercase());
+        print_gaps(outcome);
     }
     Ok(())
+}
+
+async fn fetch_outcomes(client: &Client, stack: &str) -> CommandResult<Vec<ForkOutcome>> {
+    match client.get_decoded(&format!("{}/outcomes", stack_path(stack))).await {
+        Err(error) if is_unsupported(&error) => Ok(Vec::new()),
+        fetched => fetched,
+    }
+}
+
+fn print_gaps(outcome: &ForkOutcome) {
+    for warning in &outcome.warnings {
+        eprintln!("WARNING: {warning}");
+    }
 }

@@ -15,13 +15,18 @@ pub(super) struct FixedImage {
 
 /// Gives the image `id` its fixed name for `service`. Returns `None` if the connected manager does not have the image.
 pub(super) async fn tag_for_service(client: &Client, id: &str, service: &str) -> CommandResult<Option<FixedImage>> {
-    let identity: ImageIdentity = match client.get_decoded(&format!("/images/{}/json", encode_path_segment(id))).await {
-        Err(CommandError::Api(error)) if error.status == 404 => return Ok(None),
-        found => found?,
-    };
+    let Some(identity) = find_image(client, id).await? else { return Ok(None) };
     let name = fixed_image_name(service, &identity.id);
     add_tag(client, &identity.id, &name).await?;
     Ok(Some(FixedImage { name, identity }))
+}
+
+/// Looks an image up on the connected manager.
+pub(super) async fn find_image(client: &Client, image: &str) -> CommandResult<Option<ImageIdentity>> {
+    match client.get_decoded(&format!("/images/{}/json", encode_path_segment(image))).await {
+        Err(CommandError::Api(error)) if error.status == 404 => Ok(None),
+        found => found.map(Some),
+    }
 }
 
 /// Gives the image `id` the further name `name`.

@@ -13,11 +13,11 @@ mod one_off;
 pub(crate) mod release;
 mod remove;
 mod resolve_ids_and_digests;
-mod run_once;
+pub(super) mod run_once;
 pub(super) mod stack_name;
 pub(crate) mod started_tasks;
 pub(crate) mod stored_variables;
-mod volume_conflicts;
+pub(super) mod volume_conflicts;
 
 use super::{forks, service, task_table};
 use crate::client::{build_query_string, encode_filters};
@@ -108,6 +108,7 @@ async fn list(client: &Client, flags: &LsFlags) -> CommandResult {
     let forks = forks::fetch_forks(client).await?;
     for fork in &forks {
         counts.entry(fork.name.clone()).or_default();
+        forks::warn_of_missed_scrub(fork);
     }
     let mut names: Vec<(String, u64)> = counts.into_iter().collect();
     names.sort_by(|a, b| task_table::natural_cmp(&a.0, &b.0));

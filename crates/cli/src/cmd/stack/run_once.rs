@@ -11,7 +11,7 @@ use skep_rollout::wait::progress::{UP_TO_DATE, fetch_snapshot, is_job_without_re
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Returns the keys of the services that another one awaits with `service_completed_successfully`.
-pub(super) fn awaited_service_keys(services: &[StackService]) -> BTreeSet<String> {
+pub(crate) fn awaited_service_keys(services: &[StackService]) -> BTreeSet<String> {
     let dependencies = services.iter().flat_map(|service| &service.depends_on);
     let awaited = dependencies.filter(|dependency| dependency.condition == DependsOnCondition::Completed);
     awaited.map(|dependency| dependency.service.clone()).collect()
@@ -55,7 +55,7 @@ pub(super) fn apply_restart_no(
 }
 
 /// Turns the spec of a replicated service into that of a job with one completion for each replica.
-pub(super) fn convert_to_job(spec: &mut ServiceSpec) {
+pub(crate) fn convert_to_job(spec: &mut ServiceSpec) {
     if let Some(replicated) = &spec.mode.replicated {
         spec.mode = Mode::replicated_job(replicated.replicas, replicated.replicas);
         // The daemon refuses these for a job.

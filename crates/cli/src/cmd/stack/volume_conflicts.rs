@@ -36,7 +36,7 @@ pub(super) async fn check_compose_volume_conflict(client: &Client, name: &str, s
 /// Rejects a deployment that appears to rename a service without `--prune`, because the old and the new service would
 /// write to the same volume. A rename is assumed if a new service has the same image, command and volume as a service
 /// that is no longer in the compose file. If the file is read as Compose does, the same volume is enough.
-pub(super) async fn reject_renamed_service_sharing_volume(client: &Client, name: &str, stack: &Stack) -> CommandResult {
+pub(crate) async fn reject_renamed_service_sharing_volume(client: &Client, name: &str, stack: &Stack) -> CommandResult {
     let present = list_objects::fetch_services_by_name(client, name).await?;
     let left_out = || present.iter().filter(|(name, _)| stack.services.iter().all(|service| service.name != **name));
     for new in stack.services.iter().filter(|service| !present.contains_key(&service.name)) {

@@ -5,11 +5,10 @@ use crate::placement_constraint;
 use crate::plan::node_suitability::{explain_unschedulable, format_node_names, node_display_name};
 use crate::plan::tasks::recent_failures::FAILURES_WINDOW;
 use crate::plan::tasks::slots::{SlotKey, SlotTasks, has_exited_on_its_own, node_accepts_new_tasks, tasks_by_slot};
-use crate::plan::updates::image_download::NO_TASK_STOPPED;
 use crate::store::Store;
 use skep_model::Timestamp;
 use skep_model::node::Node;
-use skep_model::service::{Service, ServiceMode, UpdateState};
+use skep_model::service::{ImageDownload, Service, ServiceMode, UpdateState};
 use skep_model::task::{CRASH_LOOP_FAILURES, STARTED_WITHOUT_LISTENER, Task, TaskState, UNHEALTHY};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -78,7 +77,7 @@ fn explain_rolled_back_update(
     use UpdateState::{RollbackCompleted, RollbackPaused, RollbackStarted};
     let status = service.update_status.as_ref()?;
     // Any failed task is then one of an earlier update.
-    if status.message.contains(NO_TASK_STOPPED) {
+    if status.message.contains(ImageDownload::FAILED_MARKER) {
         return (status.state == RollbackCompleted).then(|| status.message.clone());
     }
     // Only a rollback that a user requested leaves a previous spec.

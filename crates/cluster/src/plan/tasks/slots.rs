@@ -8,13 +8,14 @@ use crate::store::Store;
 use skep_model::Timestamp;
 use skep_model::container::separate_anonymous_volumes;
 use skep_model::feature_level::FeatureLevel;
+use skep_model::fork::ForkPurpose;
 use skep_model::https_routing::ROUTES_LABEL;
 use skep_model::network::Protocol;
 use skep_model::node::{Availability, Node, NodeState};
-use skep_model::service::{RestartCondition, Service, TaskSpec, UpdateState};
+use skep_model::service::{RestartCondition, Service, ServiceSpec, TaskSpec, UpdateState};
 use skep_model::task::{STARTED_WITHOUT_LISTENER, Task, TaskState, TaskStatus};
 use skep_settings::FORK_PORTS;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Identifies a slot, which is the place of one replica in a service and is filled by one task after another. The key
@@ -65,7 +66,7 @@ pub(crate) fn are_all_replicas_up_to_date(store: &Store, service: &Service, repl
     let tasks = numbers.len();
     numbers.sort_unstable();
     numbers.dedup();
-    numbers.len() == tasks && tasks as u64 == replicas
+    numbers.len() == tasks && tasks as u64 == replicas && service.image_download.is_none()
 }
 
 /// Returns a key that sorts tasks oldest first. Tasks created by the current plan sort last.
@@ -168,7 +169,7 @@ pub(crate) fn evaluate_restart_policy(
 /// its replacement waits for the end of that delay, because it would otherwise be retried in a tight loop. There is no
 /// wait if the service's spec has changed since.
 pub(crate) fn earliest_retry_time(service: &Service, failed: &Task, now: Timestamp) -> Option<Timestamp> {
-    let same_spec = failed.spec_version == service.spec_version;
+    let same_spec = has_spec_of_new_tasks(service, failed);
     Some(failed.start_not_before).filter(|until| same_spec && *until > now)
 }
 
@@ -224,7 +225,7 @@ pub(crate) fn create_task_in_slot(
     let mut task = new_task(draft, service, key);
     match predecessor {
         // The failure of another spec version does not delay this one.
-        Some(old) if has_exited_on_its_own(old) && old.spec_version != service.spec_version => {}
+        Some(old) if has_exited_on_its_own(old) && !has_spec_of_new_tasks(service, old) => {}
         Some(old) if has_exited_on_its_own(old) => apply_restart_delay_and_history(draft, service, &mut task, old),
         // Wait even if the old task's node is down, since the write that stops the old task may be dropped.
         Some(old) if is_assigned_and_not_terminated(old) => {
@@ -313,24 +314,39 @@ pub(crate) fn may_still_be_running(store: &Store, task: &Task) -> bool {
         && store.node(task.node_id.as_str()).is_some_and(|node| node.status.state != NodeState::Down)
 }
 
+/// Returns the spec that a new task gets, with its version. That is the previous one while no node has the new image.
+pub(crate) fn spec_for_new_tasks(service: &Service) -> (&ServiceSpec, u64) {
+    match service.image_download.as_ref().zip(service.previous_spec.as_deref()) {
+        Some((download, previous)) => (previous, download.previous_version),
+        None => (&service.spec, service.spec_version),
+    }
+}
+
+fn has_spec_of_new_tasks(service: &Service, task: &Task) -> bool {
+    let (_, version) = spec_for_new_tasks(service);
+    task.spec_version == version
+}
+
 pub(crate) fn new_task(draft: &mut DraftPlan<'_>, service: &Service, key: &SlotKey) -> Task {
+    let (spec, spec_version) = spec_for_new_tasks(service);
     let mut task = Task {
         id: draft.generate_id().into(),
         service_id: service.id.clone(),
         service_name: service.spec.name.clone(),
-        service_labels: draft.shared.intern_labels(&service.spec.labels),
-        spec: draft.shared.intern_spec(&service.spec.task),
-        spec_version: service.spec_version,
+        service_labels: draft.shared.intern_labels(&spec.labels),
+        spec: draft.shared.intern_spec(&spec.task),
+        spec_version,
         job_iteration: current_job_iteration(service),
         desired_state: desired_state_for_service_mode(service),
-        shares_volumes: crate::volumes::allows_concurrent_writers(&service.spec),
-        is_isolated: service.spec.task.networks.is_empty() && skep_model::access::is_stack_name(&service.meta.owner),
-        must_listen: crate::autoscaling::active_policy(service).is_some()
-            || crate::labels::forks::wake_order(&service.spec).is_some(),
-        source_ports: ports_to_await_in_fork(&draft.store, service),
+        shares_volumes: crate::volumes::allows_concurrent_writers(spec),
+        is_isolated: spec.task.networks.is_empty() && skep_model::access::is_stack_name(&service.meta.owner),
+        must_listen: crate::autoscaling::active_policy(service).is_some(),
         status: TaskStatus { timestamp: draft.now, message: "created".into(), ..TaskStatus::default() },
         ..Task::default()
     };
+    if crate::labels::forks::wake_order(&service.spec).is_some() {
+        expect_ports_in_fork(&draft.store, service, &mut task);
+    }
     task.meta.created_at = draft.now;
     task.meta.updated_at = draft.now;
     match key {
@@ -340,16 +356,18 @@ pub(crate) fn new_task(draft: &mut DraftPlan<'_>, service: &Service, key: &SlotK
     task
 }
 
-/// Returns [`Task::source_ports`], which are empty unless `service` is a server in a fork.
-fn ports_to_await_in_fork(store: &Store, service: &Service) -> BTreeSet<u16> {
-    let source = crate::labels::forks::wake_order(&service.spec).and_then(|_| {
-        let (fork, name) = service.spec.name.split_once('_')?;
-        store.service_by_name(&format!("{}_{name}", store.fork(fork)?.source))
-    });
-    let mut tasks = source.into_iter().flat_map(|source| store.tasks_of_service(source.id.as_str()));
+/// Sets [`Task::source_ports`] and [`Task::must_listen`] for the task of a server in a fork.
+fn expect_ports_in_fork(store: &Store, service: &Service, task: &mut Task) {
+    let ServiceSpec { name, labels, .. } = &service.spec;
+    let Some((fork, key)) = name.split_once('_').and_then(|(fork, key)| Some((store.fork(fork)?, key))) else { return };
+    let source = store.service_by_name(&format!("{}_{key}", fork.source));
+    let mut originals = source.into_iter().flat_map(|source| store.tasks_of_service(source.id.as_str()));
     // Some tasks never listen on a published port, such as one for a debugger.
-    let ports = service.spec.labels.get(FORK_PORTS).filter(|_| tasks.any(|task| is_known_to_listen(store, task)));
-    ports.into_iter().flat_map(|ports| ports.split(',')).filter_map(|port| port.parse().ok()).collect()
+    let source_listens = originals.any(|original| is_known_to_listen(store, original));
+    task.must_listen = source_listens || labels.contains_key(ROUTES_LABEL);
+    let ports = labels.get(FORK_PORTS).filter(|_| source_listens || fork.purpose == ForkPurpose::Rehearsal);
+    task.source_ports =
+        ports.into_iter().flat_map(|ports| ports.split(',')).filter_map(|port| port.parse().ok()).collect();
 }
 
 /// Whether a node satisfies the placement constraints of either the task's spec or its service's current spec. A
@@ -368,11 +386,12 @@ pub(crate) fn can_node_keep_tasks(node: &Node) -> bool {
 
 /// Whether a global service should have a task on a node.
 pub(crate) fn is_eligible_for_global_task(service: &Service, node: &Node) -> bool {
-    let placement = &service.spec.task.placement;
+    let (spec, _) = spec_for_new_tasks(service);
+    let placement = &spec.task.placement;
     can_node_keep_tasks(node)
-        && service.spec.task.container.host_access.required_node_permissions().is_subset(&node.description.grants)
+        && spec.task.container.host_access.required_node_permissions().is_subset(&node.description.grants)
         && placement_constraint::node_satisfies_placement(placement, node)
-        && placement_constraint::platform_matches(&placement_constraint::required_platforms(&service.spec.task), node)
+        && placement_constraint::platform_matches(&placement_constraint::required_platforms(&spec.task), node)
 }
 
 /// Whether a task matches its service's current spec. If only the placement changed, tasks on nodes that still match

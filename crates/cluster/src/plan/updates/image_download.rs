@@ -1,57 +1,112 @@
-//! Makes a stop-first update wait until one node has the new image, so that a failing registry or a mistyped tag stops
-//! no healthy task. The other nodes can then take the image from that one. A job of the leader runs the download.
+//! Makes an update wait until one node has the new image, so that a failing registry or a mistyped tag takes no service
+//! down. The other nodes can then take the image from that one. A job of the leader runs the download.
 
 use super::progress::{UpdateProgress, effective_update_config};
 use crate::node_status::node_display_name;
-use crate::placement_constraint::node_satisfies_placement;
+use crate::placement_constraint::{node_satisfies_placement, platform_matches, required_platforms};
 use crate::plan::draft_plan::DraftPlan;
+use crate::plan::tasks::slots::spec_for_new_tasks;
 use crate::rollback::roll_back_failed_update;
 use crate::store::Store;
 use crate::store_command::{Object, Write};
 use crate::volumes::must_update_stop_first;
 use skep_model::feature_level::FeatureLevel;
+use skep_model::id::NodeId;
 use skep_model::node::{Node, NodeState};
-use skep_model::service::{ImageDownload, Service, UpdateConfig, UpdateOrder, UpdateState};
+use skep_model::service::{
+    FailureAction, ImageDownload, Service, ServiceMode, TaskSpec, UpdateConfig, UpdateOrder, UpdateState,
+};
 use skep_model::task::{Task, TaskState};
+use skep_settings::STOPPED_REPLICAS;
 use std::sync::Arc;
 
 /// The first level whose nodes say whether they have an image.
 const IMAGE_CHECKS: FeatureLevel = FeatureLevel(0, 5);
 
-/// Marks the status messages of an update that has failed at its download. Clients look for it.
-pub(crate) const NO_TASK_STOPPED: &str = "with no task stopped";
-
-/// Adds a download to the `writes` of a service's update, if the update would stop a running task of another image
-/// before its replacement has started.
+/// Adds a download to the `writes` of a service's update, if the update would replace a task of another image.
 pub fn add_image_download(store: &Store, writes: &mut [Write]) {
     for write in writes {
         if let Write::Put { object: Object::Service(service), .. } = write
-            && let Some(node) = choose_node(store, service)
+            && let Some(present) = store.service(service.id.as_str())
+            && let Some(mut download) = plan_download(store, present, service)
         {
-            let download = ImageDownload { node: node.id.clone(), ..ImageDownload::default() };
-            Arc::make_mut(service).image_download = Some(Box::new(download));
+            let service = Arc::make_mut(service);
+            // If the download of a fix fails, the service must not go back to the version that needs the fix.
+            if let Some(survivor) =
+                find_survivor_of_paused_update(store, present).filter(|_| service.update_status.is_none())
+            {
+                service.previous_spec.clone_from(&present.previous_spec);
+                download.previous_version = survivor.spec_version;
+            }
+            service.image_download = Some(Box::new(download));
         }
     }
 }
 
-/// Chooses the node of a task that the update replaces, because its replacement is likely to run there too.
-fn choose_node<'a>(store: &'a Store, service: &Service) -> Option<&'a Node> {
-    if service.spec.mode.is_job() {
-        return None;
+/// Finds a task that still runs the previous spec, although the service's update has failed.
+fn find_survivor_of_paused_update<'a>(store: &'a Store, service: &Service) -> Option<&'a Arc<Task>> {
+    service.update_status.as_ref().filter(|status| status.state == UpdateState::Paused)?;
+    let previous = service.previous_spec.as_deref().filter(|previous| previous.task != service.spec.task)?;
+    let mut tasks = store.tasks_of_service(service.id.as_str());
+    tasks.find(|task| task.is_active() && task.status.state == TaskState::Running && *task.spec == previous.task)
+}
+
+fn plan_download(store: &Store, present: &Service, updated: &Service) -> Option<ImageDownload> {
+    let (_, previous_version) = spec_for_new_tasks(present);
+    let on = |node: &NodeId| ImageDownload { node: node.clone(), previous_version, ..ImageDownload::default() };
+    let nodes = nodes_at_risk(store, present, updated);
+    if let Some(node) = nodes.first().filter(|_| !store.nodes().any(|node| has_platform(updated, node))) {
+        return Some(ImageDownload { failure: "it is for a platform that no node has".into(), ..on(&node.id) });
+    }
+    let must_move = nodes.iter().any(|node| !node_satisfies_placement(&updated.spec.task.placement, node));
+    let mut candidates = nodes.into_iter().chain(store.nodes().filter(|_| must_move));
+    let chosen = candidates.find(|node| can_download(updated, node)).map(|node| &node.id);
+    chosen.or_else(|| node_of_same_download(present, updated)).map(on)
+}
+
+/// Lists the nodes of the tasks that the update replaces, because their replacements are likely to run there too.
+fn nodes_at_risk<'a>(store: &'a Store, present: &Service, service: &Service) -> Vec<&'a Arc<Node>> {
+    if service.spec.mode.is_job() || has_no_replicas(service) {
+        return Vec::new();
     }
     let new = &service.spec.task.container;
+    // An idle service has no task, but still serves requests.
+    let is_idle = has_no_replicas(present) && crate::autoscaling::active_policy(present).is_some();
+    if is_idle && new.image_pin.is_none() && new.image != present.spec.task.container.image {
+        return store.nodes().collect();
+    }
     let has_other_image =
         |task: &Task| (&task.spec.container.image, &task.spec.container.image_pin) != (&new.image, &new.image_pin);
     let order = effective_update_config(service).order;
     let is_stopped_first = |task: &Task| order == UpdateOrder::StopFirst || must_update_stop_first(service, task);
     let tasks = store.tasks_of_service(service.id.as_str());
-    let running = tasks.filter(|task| task.is_active() && task.status.state == TaskState::Running);
-    let replaced = running.filter(|task| has_other_image(task) && is_stopped_first(task));
-    replaced.filter_map(|task| store.node(task.node_id.as_str())).map(Arc::as_ref).find(|node| {
-        node.status.state == NodeState::Ready
-            && node.feature_level() >= Some(IMAGE_CHECKS)
-            && node_satisfies_placement(&service.spec.task.placement, node)
-    })
+    // A task that waits out its restart delay is about to run again.
+    let runs = |task: &Task| task.status.state >= TaskState::Ready || task.start_not_before.is_set();
+    let outdated = tasks.filter(|task| task.is_active() && runs(task) && has_other_image(task));
+    // A node has a build already, so a start-first update to one need not wait.
+    let at_risk = outdated.filter(|task| new.image_pin.is_none() || is_stopped_first(task));
+    at_risk.filter_map(|task| store.node(task.node_id.as_str())).collect()
+}
+
+fn has_no_replicas(service: &Service) -> bool {
+    service.spec.mode == ServiceMode::Replicated { replicas: 0 }
+}
+
+fn can_download(service: &Service, node: &Node) -> bool {
+    node.status.state == NodeState::Ready
+        && node.feature_level() >= Some(IMAGE_CHECKS)
+        && node_satisfies_placement(&service.spec.task.placement, node)
+        && has_platform(service, node)
+}
+
+fn has_platform(service: &Service, node: &Node) -> bool {
+    platform_matches(&required_platforms(&service.spec.task), node)
+}
+
+/// Scaling continues a download, even at a moment when no task runs.
+fn node_of_same_download<'a>(present: &'a Service, updated: &Service) -> Option<&'a NodeId> {
+    let is_same = present.spec.task == updated.spec.task;
+    present.image_download.as_ref().filter(|_| is_same).map(|download| &download.node)
 }
 
 pub(super) enum DownloadOutcome {
@@ -60,6 +115,8 @@ pub(super) enum DownloadOutcome {
     Pending(Option<String>),
     /// Holds the end of the update's status message.
     Failed(String),
+    /// It has failed, which the update's failure ratio allows.
+    Tolerated,
 }
 
 /// Says what the download means for the update, and removes one that has failed. It counts like one failed task.
@@ -77,16 +134,60 @@ pub(super) fn take_outcome(
     let image = &service.spec.task.container.image;
     let image = image.split_once('@').map_or(image.as_str(), |(name, _digest)| name);
     if download.failure.is_empty() {
-        let obstacle = format!("node {node} is downloading the image {image}, and the old tasks keep running");
+        replace_lost_node(draft, service, download);
+        let obstacle = format!("node {node} {} {image}, and the old tasks keep running", ImageDownload::PENDING_MARKER);
         draft.record_wait_reason(|| format!("service {}: {obstacle}", service.spec.name));
         return DownloadOutcome::Pending(download.is_slow.then_some(obstacle));
     }
     draft.edit_service(service.id.as_str(), |service| service.image_download = None);
     if 1.0 / progress.total.max(1) as f32 <= config.max_failure_ratio {
-        return DownloadOutcome::Proceed;
+        return DownloadOutcome::Tolerated;
+    }
+    if config.failure_action != FailureAction::Continue {
+        draft.edit_service(service.id.as_str(), |service| {
+            // The image itself has not failed, so a followed tag tries it again.
+            service.followed.clear();
+            keep_stopped(service);
+        });
     }
     let failure = &download.failure;
-    DownloadOutcome::Failed(format!("{NO_TASK_STOPPED}, because node {node} cannot get the image {image}: {failure}"))
+    let marker = ImageDownload::FAILED_MARKER;
+    DownloadOutcome::Failed(format!("{marker}, because node {node} cannot get the image {image}: {failure}"))
+}
+
+fn replace_lost_node(draft: &mut DraftPlan<'_>, service: &Service, download: &ImageDownload) {
+    if draft.store.node(download.node.as_str()).is_none_or(|node| node.status.state == NodeState::Down) {
+        let other = draft.store.nodes().find(|node| can_download(service, node));
+        let Some(node) = other.map(|node| node.id.clone()) else { return };
+        let moved = Box::new(ImageDownload { node, ..download.clone() });
+        draft.edit_service(service.id.as_str(), |service| service.image_download = Some(moved));
+    }
+}
+
+/// A service that was stopped during its download must not start when it gets its previous spec back.
+fn keep_stopped(service: &mut Service) {
+    if has_no_replicas(service)
+        && let Some(previous) = &mut service.previous_spec
+    {
+        previous.mode = service.spec.mode;
+        let label = service.spec.labels.get(STOPPED_REPLICAS);
+        previous.labels.extend(label.map(|replicas| (STOPPED_REPLICAS.to_owned(), replicas.clone())));
+    }
+}
+
+/// Returns the settings with which a failed download ends its update. If tasks still have to restart for a changed secret
+/// or config, a pause becomes a rollback, which replaces them.
+pub(super) fn config_after_failure(store: &Store, service: &Service, config: &UpdateConfig) -> UpdateConfig {
+    let awaits_restart = |task: &Task| {
+        let Some(previous) = service.previous_spec.as_deref().map(|previous| &previous.task) else { return false };
+        task.spec.force_update < previous.force_update
+            && TaskSpec { force_update: previous.force_update, ..TaskSpec::clone(&task.spec) } == *previous
+    };
+    let mut tasks = store.tasks_of_service(service.id.as_str());
+    match config.failure_action == FailureAction::Pause && tasks.any(|task| task.is_active() && awaits_restart(task)) {
+        true => UpdateConfig { failure_action: FailureAction::Rollback, ..config.clone() },
+        false => config.clone(),
+    }
 }
 
 /// Gives a paused service its previous spec back. Otherwise a task that crashes or moves would get the missing image.
@@ -104,109 +205,5 @@ pub(super) fn undo_paused_update(draft: &mut DraftPlan<'_>, service: &Service) {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::edit;
-    use crate::testing::{TestCluster, replicated_spec};
-    use skep_model::id::ServiceId;
-    use skep_model::service::FailureAction;
-
-    /// Returns a service of two replicas whose update to the image `v2` has begun.
-    fn updating(config: UpdateConfig) -> (TestCluster, ServiceId) {
-        let mut world = TestCluster::with_current_version_nodes(1);
-        let mut spec = replicated_spec("web", 2);
-        spec.update = Some(config);
-        let id = world.create_service(spec);
-        world.run_until_idle();
-        update(&mut world, &id, "v2", false);
-        (world, id)
-    }
-
-    fn update(world: &mut TestCluster, id: &ServiceId, image: &str, rollback: bool) {
-        let present = world.store.service(id.as_str()).unwrap().clone();
-        let mut spec = present.spec.clone();
-        spec.task.container.image = image.into();
-        let mut writes =
-            edit::update_service(&world.store, id, present.meta.version, spec, rollback, world.now).unwrap();
-        add_image_download(&world.store, &mut writes);
-        world.apply_writes(writes).unwrap();
-        settle(world);
-    }
-
-    fn image<'a>(world: &'a TestCluster, id: &ServiceId) -> &'a str {
-        &world.store.service(id.as_str()).unwrap().spec.task.container.image
-    }
-
-    fn settle(world: &mut TestCluster) {
-        for _ in 0..4 {
-            world.advance_clock(6);
-            world.run_until_idle();
-        }
-    }
-
-    fn end_download(world: &mut TestCluster, id: &ServiceId, failure: Option<&str>) {
-        let download = failure.map(|failure| ImageDownload { failure: failure.into(), ..ImageDownload::default() });
-        let store = |service: &mut Service| service.image_download = download.clone().map(Box::new);
-        world.apply_writes(edit::update_service_status(&world.store, id, store)).unwrap();
-        settle(world);
-    }
-
-    /// Returns the update's state, and the number of tasks that the service has ever had.
-    fn outcome(world: &TestCluster, id: &ServiceId) -> (UpdateState, usize) {
-        assert_eq!(world.running_tasks(id).len(), 2);
-        let status = world.store.service(id.as_str()).unwrap().update_status.as_ref().unwrap();
-        (status.state, world.service_tasks(id).len())
-    }
-
-    #[test]
-    fn only_a_stop_first_update_waits_for_its_image() {
-        let (mut world, id) = updating(UpdateConfig::default());
-        assert_eq!(outcome(&world, &id), (UpdateState::Updating, 2));
-        end_download(&mut world, &id, None);
-        assert_eq!(outcome(&world, &id), (UpdateState::Completed, 4));
-
-        let (world, id) = updating(UpdateConfig { order: UpdateOrder::StartFirst, ..UpdateConfig::default() });
-        assert_eq!(outcome(&world, &id), (UpdateState::Completed, 4));
-    }
-
-    #[test]
-    fn after_failed_downloads_a_crash_or_a_rollback_brings_the_image_that_ran() {
-        let (mut world, id) = updating(UpdateConfig::default());
-        update(&mut world, &id, "v3", false);
-        end_download(&mut world, &id, Some("not found"));
-        assert_eq!((outcome(&world, &id), image(&world, &id)), ((UpdateState::Paused, 2), "busybox"));
-        update(&mut world, &id, "", true);
-        assert_eq!(outcome(&world, &id), (UpdateState::RollbackCompleted, 2));
-    }
-
-    #[test]
-    fn a_rollback_stops_no_task_without_its_image_and_can_be_repeated() {
-        let (mut world, id) = updating(UpdateConfig::default());
-        end_download(&mut world, &id, None);
-        update(&mut world, &id, "", true);
-        end_download(&mut world, &id, Some("not found"));
-        assert_eq!((outcome(&world, &id), image(&world, &id)), ((UpdateState::RollbackPaused, 4), "v2"));
-        update(&mut world, &id, "", true);
-        end_download(&mut world, &id, None);
-        assert_eq!((outcome(&world, &id), image(&world, &id)), ((UpdateState::RollbackCompleted, 6), "busybox"));
-    }
-
-    #[test]
-    fn a_failed_download_counts_like_a_failed_task_but_stops_none() {
-        for (failure_action, max_failure_ratio, expected) in [
-            (FailureAction::Pause, 0.0, (UpdateState::Paused, 2)),
-            (FailureAction::Rollback, 0.4, (UpdateState::RollbackCompleted, 2)),
-            (FailureAction::Pause, 0.5, (UpdateState::Completed, 4)),
-            (FailureAction::Continue, 0.0, (UpdateState::Completed, 4)),
-        ] {
-            let (mut world, id) =
-                updating(UpdateConfig { failure_action, max_failure_ratio, ..UpdateConfig::default() });
-            end_download(&mut world, &id, Some("toomanyrequests"));
-            assert_eq!(outcome(&world, &id), expected, "{failure_action:?}");
-            let service = world.store.service(id.as_str()).unwrap();
-            assert_eq!(service.image_download, None);
-            let has_cause = service.update_status.as_ref().unwrap().message.ends_with("toomanyrequests");
-            assert_eq!(has_cause, expected.0 != UpdateState::Completed);
-        }
-    }
-}
+#[path = "image_download_tests.rs"]
+mod tests;

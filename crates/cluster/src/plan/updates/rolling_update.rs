@@ -1,7 +1,7 @@
 //! Rolling updates, which replace outdated tasks a few slots at a time. All progress is derived from the tasks, so a
 //! new leader continues where the previous one stopped.
 
-use super::image_download::{self, DownloadOutcome, NO_TASK_STOPPED};
+use super::image_download::{self, DownloadOutcome};
 use super::progress::{
     UpdateProgress, compute_update_progress, effective_update_config, monitoring_period, task_kept_during_replacement,
 };
@@ -15,7 +15,7 @@ use crate::plan::tasks::slots::{
 use crate::plan::volumes::{self, VolumeMoveRequestOutcome};
 use skep_model::Timestamp;
 use skep_model::id::TaskId;
-use skep_model::service::{FailureAction, Service, UpdateConfig, UpdateState, UpdateStatus};
+use skep_model::service::{FailureAction, ImageDownload, Service, UpdateConfig, UpdateState, UpdateStatus};
 use skep_model::stored::UnknownFields;
 use skep_model::task::{Task, TaskState};
 use std::collections::BTreeMap;
@@ -60,7 +60,9 @@ pub(crate) fn reconcile_rolling_update(draft: &mut DraftPlan<'_>, service: &Arc<
             });
         }
         None | Some(UpdateState::Completed | UpdateState::RollbackCompleted) => {
-            if !progress.outdated.is_empty() || (state.is_none() && has_restarted_outdated_task(draft, service)) {
+            // Only an update takes the outcome of a download, even if the old tasks are gone meanwhile.
+            let has_work = !progress.outdated.is_empty() || service.image_download.is_some();
+            if has_work || (state.is_none() && has_restarted_outdated_task(draft, service)) {
                 set_update_status(draft, service, UpdateState::Updating, "update in progress");
             } else {
                 retry_start_first_replacements(draft, service, &config, &progress);
@@ -141,10 +143,16 @@ fn advance_update(
     }
     match image_download::take_outcome(draft, service, config, progress) {
         DownloadOutcome::Pending(obstacle) => return set_update_blocked_reason(draft, service, obstacle),
-        DownloadOutcome::Failed(cause) if apply_failure_action(draft, service, config, &cause) => {
-            return image_download::undo_paused_update(draft, service);
+        DownloadOutcome::Failed(cause) => {
+            let config = image_download::config_after_failure(&draft.store, service, config);
+            if apply_failure_action(draft, service, &config, &cause) {
+                image_download::undo_paused_update(draft, service);
+            }
+            return;
         }
-        DownloadOutcome::Failed(_) | DownloadOutcome::Proceed => {}
+        // `service` still has the download, so only the next round would give new tasks the new spec.
+        DownloadOutcome::Tolerated => return,
+        DownloadOutcome::Proceed => {}
     }
     retry_start_first_replacements(draft, service, config, progress);
     let parallelism =
@@ -337,7 +345,8 @@ fn complete_update(draft: &mut DraftPlan<'_>, service: &Service, config: &Update
     }
     if let Some(status) = service.update_status.as_ref().filter(|s| s.state == UpdateState::RollbackStarted) {
         // A failed download leaves no task that would show the cause.
-        let message = if status.message.contains(NO_TASK_STOPPED) { &status.message } else { "rollback completed" };
+        let message =
+            if status.message.contains(ImageDownload::FAILED_MARKER) { &status.message } else { "rollback completed" };
         set_update_status(draft, service, UpdateState::RollbackCompleted, message);
     } else {
         set_update_status(draft, service, UpdateState::Completed, "update completed");

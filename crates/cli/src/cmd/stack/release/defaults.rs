@@ -50,7 +50,7 @@ fn is_server_or_job(spec: &ServiceSpec) -> bool {
 
 /// Makes an update of the service start each new task before it stops the old one, where both can run at once, and roll
 /// back if a task fails.
-pub(super) fn apply_update_defaults(spec: &mut ServiceSpec) {
+pub(crate) fn apply_update_defaults(spec: &mut ServiceSpec) {
     if spec.mode.is_job() {
         return;
     }

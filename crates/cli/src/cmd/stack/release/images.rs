@@ -45,7 +45,10 @@ pub(super) async fn fix_images(
                 }
                 // The rollback of such a release would restart the other services twice.
                 let is_new_name = |old: &DeployedService| old.spec.labels.get(IMAGE_LABEL) != Some(&service.image);
-                if pin == service::Pin::UnknownTag && deployed.get(&service.name).is_some_and(is_new_name) {
+                if pin == service::Pin::UnknownTag
+                    && deployed.get(&service.name).is_some_and(is_new_name)
+                    && image_tags::find_image(client, &image).await?.is_none()
+                {
                     let name = &service.name;
                     return Err(
                         anyhow!("service {name}: the registry has no {image}: correct the tag, or push it").into()

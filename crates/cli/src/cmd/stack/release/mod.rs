@@ -32,6 +32,7 @@ use crate::cmd::print_warnings;
 use crate::flags::stack::{ProjectDeployFlags, RolloutFlags};
 use crate::{Client, CommandResult};
 use anyhow::anyhow;
+pub(crate) use defaults::apply_update_defaults;
 use file_versions::NewFile;
 pub(crate) use hidden_data::hidden_data_warnings;
 use report::Report;
@@ -145,7 +146,7 @@ pub(crate) async fn deploy_release(
     print_warnings(&mistakes::find_callers_of_idle_services(&stack.services));
     let may_end = defaults::restart_only_after_failures(&mut stack.services);
     for service in &mut stack.services {
-        defaults::apply_update_defaults(&mut service.spec);
+        apply_update_defaults(&mut service.spec);
         if images.contains_key(&service.key) {
             defaults::check_health_early(service);
         }

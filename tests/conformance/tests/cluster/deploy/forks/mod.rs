@@ -3,6 +3,7 @@
 mod faults;
 mod postgresql;
 mod preview;
+mod verdicts;
 
 use super::Project;
 use crate::Scenario;
@@ -33,6 +34,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         name: "fork_rehearses_and_drills_postgresql",
         options: || Options::for_test(1),
         run: |lab| postgresql::rehearsals_and_drills(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "fork_fails_as_production_would",
+        options: || Options::for_test(1),
+        run: |lab| verdicts::fail_as_production_would(lab),
         every_client: false,
     },
 ];

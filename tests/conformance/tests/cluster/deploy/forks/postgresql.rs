@@ -27,6 +27,7 @@ services:
     ports: [shop.test:80/https]
     x-skep: {https-plain: only}
     depends_on: {migrate: {condition: service_completed_successfully}}
+  worker: {image: busybox, stop_signal: SIGKILL, command: sleep 1d}
 volumes: {data: {}}
 "#;
 
@@ -48,11 +49,20 @@ pub(super) fn rehearsals_and_drills(lab: &Lab) -> Result<()> {
     let late_crash = COMPOSE.replace("httpd -f", "sh -c 'sleep 15; exit 3'").replace("MIGRATION", "table users");
     project.write("compose.yaml", &late_crash)?;
     project.fails("deploy --rehearse", &["the rehearsal has not succeeded"])?;
+    let greedy = COMPOSE.replace("init: true", "deploy: {resources: {reservations: {memory: 9000g}}}");
+    project.write("compose.yaml", &greedy)?;
+    project.fails("deploy --rehearse", &["only 0 of 1 replicas would run", "insufficient resources"])?;
+    project.write("compose.yaml", &COMPOSE.replace("sleep 1d", "'true'").replace("MIGRATION", "table users"))?;
+    project.fails("deploy --rehearse", &["while shop_worker keeps running"])?;
+    project.succeeds("stack history", &["The last rehearsal", "while shop_worker keeps running"])?;
+    project.succeeds("access create ci --role deploy --stack shop-rehearsal-* --fork shop", &[])?;
     set_migration("create unique index on users (mail)")?;
     project.fails("deploy --rehearse", &["is duplicated", "Migration migrate failed after", "shop is unchanged"])?;
     project.succeeds("stack history", &["The last rehearsal", "is duplicated"])?;
-    project.succeeds("access create ci --role deploy --stack shop-rehearsal-* --fork shop", &[])?;
-    project.succeeds("deploy --rehearse", &["the data is scrubbed, because identity ci", "has succeeded"])?;
+    project.succeeds(
+        "deploy --rehearse -p shop-rehearsal-1 --from shop",
+        &["the data is scrubbed, because identity ci", "has succeeded"],
+    )?;
     project.succeeds("access rm ci", &[])?;
     set_migration("alter table users add age int")?;
     project.succeeds("deploy --rehearse", &["Migration migrate took", "The rehearsal has succeeded"])?;

@@ -139,7 +139,9 @@ fn try_ways_out(lab: &Lab, project: &Project<'_>) -> Result<()> {
 
 pub(super) fn by_an_identity(lab: &Lab) -> Result<()> {
     form(lab, 1)?;
-    let compose = "name: shop\nvolumes: {data: {}}\nservices:\n  web: {build: ., init: true, command: httpd -f, \
+    let compose = "name: shop\nvolumes: {data: {}, state: {}}\nservices:\n  \
+        migrate: {image: busybox, command: 'true', volumes: [state:/state]}\n  \
+        web: {build: ., init: true, command: httpd -f, depends_on: {migrate: {condition: service_completed_successfully}}, \
         volumes: [data:/data], ports: [shop.test:80/https], x-skep: {https-plain: only, fork-scrub: 'sh /data/scrub'}}";
     let files = [("compose.yaml", compose), ("Dockerfile", "FROM busybox")];
     let project = Project::new(lab.node(1), &files)?;
@@ -198,6 +200,9 @@ pub(super) fn by_an_identity(lab: &Lab) -> Result<()> {
     ci.refused("deploy -p pr-1 --fresh", "privileges=none")?;
     ci.ok("exec pr-1_web.1 cat /data/name")?;
     project.succeeds("service update --detach --label-add skep.fork-skip=true shop_web", &[])?;
+    let printed = ci.ok("deploy -p pr-1")?;
+    ensure!(printed.contains("Service web does not run in a fork"), "{printed}");
+    project.succeeds("service update --detach --label-add skep.fork-skip=true shop_migrate", &[])?;
     ci.refused("deploy -p pr-1", "no service to deploy")?;
     ci.ok("stack rm pr-1")?;
     wait_until_gone(lab, &project, "pr-1")

@@ -1,0 +1,43 @@
+//! Rehearsals and drills must fail where the real deploy or restore would.
+
+use super::Project;
+use crate::everyday::common::{form, shell};
+use anyhow::Result;
+use skep_conformance::Lab;
+
+const COMPOSE: &str = r#"
+name: shop
+services:
+  app:
+    image: busybox
+    stop_signal: SIGKILL
+    command: sh -c 'if [ -e /data/damaged ]; then sleep 9; exit 1; fi; exec httpd -f'
+    volumes: ["data:/data"]
+    x-skep: {backup: "@yearly", backup-to: /var/lib/backups, backup-password-secret: key, drill-command: sleep 12}
+volumes: {data: {}}
+"#;
+
+pub(super) fn fail_as_production_would(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let project = Project::new(lab.node(1), &[("compose.yaml", COMPOSE), ("key", "a long password for the tests")])?;
+    shell(lab.node(1), "mkdir /var/lib/backups")?;
+    project.succeeds("secret create key key", &[])?;
+    project.succeeds("deploy", &[])?;
+    for (old, new, cause) in [
+        ("  app:", "  renamed:", "deploy with --prune"),
+        ("secret: key", "secret: missing", "secret not found: missing"),
+        ("sleep 12", "[sleep, 12]", "write it as one string"),
+        ("exec httpd", "mkdir /data/once && exit 1; exec httpd", "has crashed before it ran"),
+        ("    volumes:", "    ports: ['8080:3000']\n    volumes:", "nothing listens on 3000"),
+    ] {
+        project.write("compose.yaml", &COMPOSE.replace(old, new))?;
+        project.fails("deploy --rehearse --progress-timeout 30s", &[cause])?;
+    }
+    let tool = "services:\n  tool: {image: busybox, profiles: [tools], x-skep: {fork-scrub: rm /data/users}}";
+    project.write("compose.yaml", &COMPOSE.replace("services:", tool))?;
+    project.fails("deploy -p preview --from shop", &["would get its personal data"])?;
+
+    project.exec("shop_app.1", "touch /data/damaged")?;
+    project.succeeds("service backup shop_app", &[])?;
+    project.fails("stack drill", &["does not stay up"]).map(drop)
+}
