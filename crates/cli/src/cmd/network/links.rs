@@ -7,7 +7,6 @@ use skep_api_types::node::TunnelProblem;
 use std::time::{Duration, Instant};
 
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
-const PLAIN_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Prints one row for each direction of each pair. Scripts read one line per node from standard output, so the table
@@ -68,22 +67,6 @@ impl SwarmLinks {
             let is_settled = !waits_for_setting && links.pairs().all(|peer| works(peer) || peer.failed);
             if is_settled || started.elapsed() >= SETTLE_TIMEOUT {
                 return Ok(links);
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    /// Returns the names of two linked nodes between which plain VXLAN does not pass, while the nodes test that.
-    pub(crate) async fn find_pair_that_needs_link(manager: &Client) -> CommandResult<Option<[String; 2]>> {
-        let started = Instant::now();
-        loop {
-            let is_last_try = started.elapsed() >= PLAIN_TIMEOUT;
-            let pair = Self::fetch(manager).await?.0.into_iter().find_map(|node| {
-                let peer = node.link.peers.into_iter().find(|peer| works(peer) && !peer.plain_responds)?;
-                Some([node.hostname, peer.hostname])
-            });
-            if pair.is_none() || is_last_try {
-                return Ok(pair);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

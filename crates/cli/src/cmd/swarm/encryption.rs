@@ -1,5 +1,6 @@
 //! The checks before `swarm update` changes the encryption between the nodes.
 
+use super::plain_check::{Obstacle, find_obstacle};
 use crate::cmd::conflict_retry::retry_on_conflict;
 use crate::cmd::network::links::{SwarmLinks, describe_problem};
 use crate::cmd::service::skep_label_flags::set_label;
@@ -38,7 +39,7 @@ pub(super) async fn prepare_update(client: &Client, flags: &SwarmUpdateFlags) ->
         require_responses(client, &current).await?;
     }
     if wanted == Some("off") && present != "off" {
-        return require_plain_paths(client, swarm.data_path_port).await;
+        return require_plain_paths(client, &current, swarm.data_path_port).await;
     }
     if wanted != Some("required") || present == "required" {
         return Ok(());
@@ -71,17 +72,21 @@ async fn require_responses(client: &Client, nodes: &[Node]) -> CommandResult {
     Ok(())
 }
 
-async fn require_plain_paths(client: &Client, port: u16) -> CommandResult {
+async fn require_plain_paths(client: &Client, nodes: &[Node], port: u16) -> CommandResult {
     eprintln!("Checking {port}/udp between the nodes...");
     retry_on_conflict(|| set_swarm_label(client, PLAIN_CHECK_LABEL, "true")).await?;
-    let pair = SwarmLinks::find_pair_that_needs_link(client).await;
+    let ready = nodes.iter().filter(|node| node.status.state == "ready");
+    let obstacle = find_obstacle(client, ready.map(|node| node.description.hostname.clone()).collect()).await;
     retry_on_conflict(|| set_swarm_label(client, PLAIN_CHECK_LABEL, "")).await?;
-    let Some([one, other]) = pair? else { return Ok(()) };
-    Err(anyhow!(
-        "encryption stays on, because {one} reaches {other} only through the link: their advertised addresses must be \
-         of one IP family, with {port}/udp open between them"
-    )
-    .into())
+    let reason = match obstacle? {
+        None => return Ok(()),
+        Some(Obstacle::NoReport(name)) => format!("node {name} does not respond: run 'skep doctor' there"),
+        Some(Obstacle::NeedsLink([one, other])) => format!(
+            "{one} reaches {other} only through the link: their advertised addresses must be of one IP family, with \
+             {port}/udp open between them"
+        ),
+    };
+    Err(anyhow!("encryption stays on, because {reason}").into())
 }
 
 /// # Errors

@@ -3,6 +3,7 @@
 mod backup;
 mod ca;
 mod encryption;
+mod plain_check;
 pub(crate) mod unlock;
 
 use super::service::skep_label_flags::set_label;
