@@ -20,6 +20,8 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(3);
+/// The kernel's WireGuard clears this setting of the host when a device comes up, and never restores it.
+const SEND_REDIRECTS: &str = "net/ipv4/conf/all/send_redirects";
 
 enum Implementation {
     Kernel(KernelWireguard),
@@ -117,7 +119,11 @@ impl Device {
         self.index = present.index;
         if !present.up || present.mtu != LINK_MTU || present.alias != LINK_ALIAS {
             let config = LinkConfig { kind: LinkKind::Existing, mtu: LINK_MTU, alias: LINK_ALIAS.into(), port: None };
+            let sent_redirects = sysctl::read_sysctl(SEND_REDIRECTS);
             self.netlink.send_one(&link_requests::update_link_request(LINK_DEVICE, &config, None))?;
+            if let Some(before) = sent_redirects.filter(|it| sysctl::read_sysctl(SEND_REDIRECTS).as_ref() != Some(it)) {
+                sysctl::write_sysctl(SEND_REDIRECTS, &before)?;
+            }
             self.routes.clear();
         }
         let forwarding = format!("net/ipv4/conf/{LINK_DEVICE}/forwarding");
