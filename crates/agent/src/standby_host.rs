@@ -100,12 +100,15 @@ impl StandbyHost {
         let checked = async {
             self.engine.check_host_requirements(build_container_spec(task, &self.node, None, Vec::new())?).await
         };
-        let container = &task.spec.container;
-        let lacks_image = match &container.image_pin {
-            Some(pin) => self.images.find_pinned_image_locally(pin).is_none(),
-            None => self.engine.images().resolve(&container.image).is_err(),
-        };
+        let lacks_image = self.lacks_an_image(task);
         TaskCheck { rejection: checked.await.err().map(|error| error.message), lacks_image }
+    }
+
+    fn lacks_an_image(&self, task: &Task) -> bool {
+        task.spec.container.images().any(|(image, pin)| match pin {
+            Some(pin) => self.images.find_pinned_image_locally(pin).is_none(),
+            None => self.engine.images().resolve(image).is_err(),
+        })
     }
 
     /// Brings the images of a task to this node.
@@ -113,11 +116,10 @@ impl StandbyHost {
     /// # Errors
     /// An image is neither on this node nor available.
     pub async fn fetch_images(&self, task: &Task) -> Result<()> {
-        self.images.backoff.reset(&task.spec.container.image);
+        task.spec.container.images().for_each(|(image, _)| self.images.backoff.reset(image));
         let not_pulled = self.images.ensure_all_task_images(task, &CancellationToken::new()).await?;
         // A task also starts with a local image whose registry is unreachable.
-        let is_missing = self.engine.images().resolve(&task.spec.container.image).is_err();
-        not_pulled.filter(|_| is_missing).map_or(Ok(()), Err)
+        not_pulled.filter(|_| self.lacks_an_image(task)).map_or(Ok(()), Err)
     }
 }
 

@@ -169,6 +169,7 @@ fn swarm_routes() -> Router<ApiBackend> {
         .route("/skep/nodes/{name}/{*rest}", any(swarm_images_and_node_requests::forward_to_node))
         .route("/skep/images", get(swarm_images_and_node_requests::list_images_on_all_nodes))
         .route("/skep/images/pin", get(swarm_images_and_node_requests::preview_service_image_id))
+        .route("/skep/images/download", post(swarm_images_and_node_requests::download_service_images))
         .route("/skep/images/volumes", get(crate::route::data_loss_warnings::list_image_volumes))
         .merge(crate::route::swarm_volumes::routes())
         .merge(crate::route::standbys::routes())

@@ -22,6 +22,7 @@ pub mod node_link;
 pub mod node_status;
 pub mod operations;
 mod overlay_network;
+pub mod pending_updates;
 mod placement_constraint;
 pub mod plan;
 pub mod recovery;

@@ -85,8 +85,8 @@ pub(crate) fn begin_next(
 
 /// A restore during a rollout could leave new code on an old schema.
 pub(crate) fn require_restorable(store: &Store, spec: &ServiceSpec) -> Result<()> {
-    // After the restore, the service would start with an image that no node may get.
-    if store.service_by_name(&spec.name).is_some_and(|service| service.image_download.is_some()) {
+    // The update would begin in the middle of the restore.
+    if store.service_by_name(&spec.name).is_some_and(|service| service.waiting_update().is_some()) {
         return Err(Error::conflict(format!(
             "service {0} is not restored: its update waits for an image. Wait for that, or run skep service rollback {0}",
             spec.name

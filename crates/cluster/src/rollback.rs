@@ -42,7 +42,7 @@ pub(crate) fn roll_back_failed_update(store: &Store, service: &Service, now: Tim
         sync_backup_status(&mut restored, Some(&service.spec), now);
     }
     restored.restarts.clear();
-    restored.image_download = None;
+    restored.keep_waiting_update(service);
     restored
 }
 

@@ -136,11 +136,8 @@ pub(crate) fn force_update_referencing_services(
     };
     let renewed = |service: &Arc<Service>| {
         let mut changed = (**service).clone();
-        match &mut changed.previous_spec {
-            // That spec still runs, and stays if the download fails.
-            Some(running) if service.image_download.is_some() && uses_it(running) => use_new_version(running),
-            Some(previous) => use_previous_version(previous),
-            None => {}
+        if let Some(previous) = &mut changed.previous_spec {
+            use_previous_version(previous);
         }
         if !service.spec.mode.is_job() && uses_it(&service.spec) {
             let mut before = service.spec.clone();
@@ -149,6 +146,10 @@ pub(crate) fn force_update_referencing_services(
             use_new_version(&mut changed.spec);
             changed.update_status = None;
             changed.restarts.clear();
+            changed.keep_waiting_update(service);
+        }
+        if let Some(pending) = changed.pending_update.as_mut().filter(|pending| uses_it(&pending.spec)) {
+            use_new_version(&mut pending.spec);
         }
         (changed != **service).then(|| Write::put(Object::Service(Arc::new(changed))))
     };
@@ -159,7 +160,7 @@ pub(crate) fn force_update_referencing_services(
 pub(crate) fn is_needed_for_rollback(store: &Store, file: SecretOrConfigKind, id: &str) -> bool {
     let refers = |spec: &ServiceSpec| file.referenced_ids(&spec.task.container).contains(&id);
     let services = store.services().filter(|service| !service.pending_delete);
-    services.into_iter().any(|service| refers(&service.spec) || service.previous_spec.as_deref().is_some_and(refers))
+    services.into_iter().any(|service| service.specs().any(refers))
 }
 
 /// Returns the spec that a rollback of a service update should restore. Normally that is `before`, the spec being
@@ -171,8 +172,6 @@ pub(crate) fn is_needed_for_rollback(store: &Store, file: SecretOrConfigKind, id
 pub(crate) fn spec_for_rollback(store: &Store, service: &Service, before: ServiceSpec) -> ServiceSpec {
     let is_through = service.update_status.as_ref().is_some_and(|status| status.state == UpdateState::Completed);
     match service.previous_spec.as_deref() {
-        // No task has run a spec whose image is still being downloaded.
-        Some(previous) if service.image_download.is_some() => previous.clone(),
         Some(previous) if !is_through && differs_only_in_secrets_or_configs(store, previous, &service.spec) => {
             previous.clone()
         }

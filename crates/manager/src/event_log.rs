@@ -289,6 +289,7 @@ impl NodeAndRollingUpdateLogger {
     }
 
     fn track_service_update_state(&mut self, service: &Service, should_log: bool) {
+        let service = service.as_requested();
         let Some(status) = &service.update_status else { return };
         let before = self.updates.insert(service.id.clone(), status.state);
         let has_failed =

@@ -98,7 +98,7 @@ fn add_service_metrics(page: &mut MetricsPage, control: &ControlApi, service: &S
     page.add_integer_sample("skep_service_tasks_running", &[own], running);
     let mode = if service.spec.mode.is_job() { "job" } else { "service" };
     page.add_integer_sample("skep_service_tasks_desired", &[own, ("mode", mode)], desired);
-    let update = service.update_status.as_ref().map(|status| status.state);
+    let update = service.as_requested().update_status.as_ref().map(|status| status.state);
     page.add_bool_sample(
         "skep_service_update_paused",
         &[own],

@@ -1,12 +1,13 @@
 //! Services: what should run, how many, where and how it changes.
 
+mod pending_update;
 mod port_config;
 mod watched_update;
 
 use crate::access::Reference;
 use crate::autoscaling::ScalingDecision;
 use crate::cluster::ObjectMeta;
-use crate::container::{HealthConfig, Mount, Ulimit};
+use crate::container::{HealthConfig, Mount, MountKind, Ulimit};
 use crate::feature_level::FeatureLevel;
 use crate::host_privileges::HostPrivileges;
 use crate::id::{ConfigId, NetworkId, NodeId, SecretId, ServiceId};
@@ -18,6 +19,7 @@ use crate::request_watch::RequestWatch;
 use crate::stored::{Stored, UnknownFields};
 use crate::time::Timestamp;
 use ipnet::IpNet;
+pub use pending_update::PendingUpdate;
 pub use port_config::{PortConfig, PublishMode};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -257,29 +259,10 @@ pub struct Service {
     /// Read it through [`Service::last_request_watch`].
     #[stored(sparse)]
     pub request_watch: Option<Box<RequestWatch>>,
+    /// Read it through [`Service::waiting_update`] and [`Service::abandoned_update`].
     #[stored(sparse)]
-    pub image_download: Option<Box<ImageDownload>>,
+    pub pending_update: Option<Box<PendingUpdate>>,
     pub unknown: UnknownFields,
-}
-
-/// The download of a service's new image, for which an update waits. It is removed when it succeeds.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
-pub struct ImageDownload {
-    pub node: NodeId,
-    /// The version of the service's previous spec, which new tasks get in the meantime.
-    #[stored(sparse)]
-    pub previous_version: u64,
-    /// Whether it has lasted long enough to tell the user.
-    pub is_slow: bool,
-    /// Why the node cannot get the image. Empty while it tries.
-    pub failure: String,
-    pub unknown: UnknownFields,
-}
-
-/// Docker's API has only a message for an update's cause, so clients recognise a download by these parts of it.
-impl ImageDownload {
-    pub const PENDING_MARKER: &str = "is downloading the image";
-    pub const FAILED_MARKER: &str = "with no task stopped";
 }
 
 #[derive(Debug, Clone, PartialEq, Default, Stored)]
@@ -346,6 +329,15 @@ pub struct TaskContainerSpec {
     #[stored(sparse)]
     pub host_access: HostPrivileges,
     pub unknown: UnknownFields,
+}
+
+impl TaskContainerSpec {
+    /// Lists the container's own image and those that it mounts, each with the build that it is pinned to, if any.
+    pub fn images(&self) -> impl Iterator<Item = (&str, Option<&PinnedImageRef>)> {
+        let mounted = self.mounts.iter().filter(|mount| mount.kind == MountKind::Image);
+        let own = (self.image.as_str(), self.image_pin.as_ref());
+        std::iter::once(own).chain(mounted.map(|mount| (mount.source.as_str(), None)))
+    }
 }
 
 /// Registry credentials for pulling a service's image. They exist only in the replicated store and in agents' memory,

@@ -10,9 +10,7 @@ use skep_manager::ControlApi;
 use skep_manager::parse_tag_poll_interval;
 use skep_model::id::ServiceId;
 use skep_model::image::ImageReference;
-use skep_model::service::{
-    ImageDownload, STOPPED_REPLICAS_LABEL, Service, ServiceMode, TaskContainerSpec, UpdateState,
-};
+use skep_model::service::{STOPPED_REPLICAS_LABEL, Service, ServiceMode, TaskContainerSpec, UpdateState};
 use skep_model::{Error, Result};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -33,6 +31,7 @@ pub async fn follow_image_tag(engine: &Engine, control: &ControlApi, id: &Servic
             retry_after = Duration::ZERO;
         }
         match service.update_status.as_ref().map(|status| status.state) {
+            _ if service.waiting_update().is_some() => {}
             Some(UpdateState::Paused)
                 if current_image_digest(&service.spec.task.container) == Some(service.followed.clone()) =>
             {
@@ -43,7 +42,7 @@ pub async fn follow_image_tag(engine: &Engine, control: &ControlApi, id: &Servic
             // No task would try the image, and the next start would depend on it.
             _ if service.spec.labels.contains_key(STOPPED_REPLICAS_LABEL)
                 && service.spec.mode == (ServiceMode::Replicated { replicas: 0 }) => {}
-            _ if has_failed_download(&service) && looked_at.elapsed() < DOWNLOAD_INTERVAL_MIN => {}
+            _ if service.abandoned_update().is_some() && looked_at.elapsed() < DOWNLOAD_INTERVAL_MIN => {}
             _ if looked_at.elapsed() >= period.max(retry_after) => {
                 let outcome = Box::pin(update_if_tag_changed(engine, control, &service)).await;
                 retry_after = outcome.as_ref().err().map_or(Duration::ZERO, |failure| failure.retry_after);
@@ -54,10 +53,6 @@ pub async fn follow_image_tag(engine: &Engine, control: &ControlApi, id: &Servic
         }
         tokio::time::sleep(TICK).await;
     }
-}
-
-fn has_failed_download(service: &Service) -> bool {
-    service.update_status.as_ref().is_some_and(|status| status.message.contains(ImageDownload::FAILED_MARKER))
 }
 
 /// Returns the digest of the image that a container spec uses. For an image built on a swarm node, this is the digest

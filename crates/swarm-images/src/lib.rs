@@ -8,4 +8,4 @@ mod replaceable_images;
 mod update_downloads;
 
 pub use pruning::{ImagePruning, auto_prune_images};
-pub use update_downloads::UpdateDownload;
+pub use update_downloads::{UpdateDownload, download_in_advance};

@@ -1,11 +1,14 @@
-//! Brings a service's new image to a node, before an update replaces the first task.
+//! Brings a service's new images to a node, before an update or a release changes anything.
 
 use skep_jobs::{TICK, TROUBLE_LENGTH_MAX};
 use skep_manager::ControlApi;
-use skep_model::id::{NodeId, ServiceId};
-use skep_model::service::{ImageDownload, Service, TaskContainerSpec, TaskSpec};
+use skep_manager::control::DownloadNode;
+use skep_model::container::MountKind;
+use skep_model::id::ServiceId;
+use skep_model::node::Node;
+use skep_model::service::{PendingUpdate, Service, ServiceSpec, TaskContainerSpec, TaskSpec};
 use skep_model::task::Task;
-use skep_model::{Error, ErrorKind, Result};
+use skep_model::{Error, ErrorKind, Result, Timestamp};
 use skep_node_client::NodeClient;
 use std::pin::pin;
 use std::sync::Arc;
@@ -19,80 +22,133 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a download is started if a node that it needs becomes unavailable.
 const ATTEMPTS_MAX: u32 = 3;
 
-/// Identifies a download. A later update of the service needs another one.
+/// Identifies the download for which an update waits.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct UpdateDownload {
     service: ServiceId,
-    spec_version: u64,
-    previous_version: u64,
-    node: NodeId,
+    requested_at: Timestamp,
+}
+
+enum Download {
+    Done,
+    /// Holds the reason, which names the node and the image.
+    Failed(String),
+    NodeLost,
 }
 
 impl UpdateDownload {
-    /// Returns the download that the service's update waits for.
     pub fn pending_for(service: &Service) -> Option<Self> {
-        let download = service.image_download.as_ref().filter(|download| download.failure.is_empty())?;
-        Some(Self {
-            service: service.id.clone(),
-            spec_version: service.spec_version,
-            previous_version: download.previous_version,
-            node: download.node.clone(),
-        })
+        Some(Self { service: service.id.clone(), requested_at: service.waiting_update()?.requested_at })
     }
 
-    /// Runs the download, and stores its outcome for the planner.
+    /// Runs the download, and then begins or abandons the update.
     pub async fn run(&self, control: &ControlApi) {
-        let Ok(service) = control.service(self.service.as_str()) else { return };
-        let task = stand_in_task(&service);
-        let mut fetched = pin!(fetch_image(NodeClient::new(control, &self.node), &task));
-        let outcome = match timeout(SLOW_DOWNLOAD, &mut fetched).await {
-            Ok(outcome) => outcome,
-            Err(_still_running) => {
-                self.store(control, Some(ImageDownload { is_slow: true, ..self.record() })).await;
-                fetched.await
+        let failure = loop {
+            let Ok(service) = control.service(self.service.as_str()) else { return };
+            let Some(PendingUpdate { spec, .. }) = service.waiting_update() else { return };
+            match control.choose_download_node(spec) {
+                DownloadNode::Up(node) => match self.download_and_say_so(control, &node, spec).await {
+                    Download::Done => break None,
+                    Download::Failed(reason) => break Some(reason),
+                    Download::NodeLost => {}
+                },
+                DownloadNode::Away(node) => {
+                    let name = &node.description.hostname;
+                    self.show_obstacle(control, format!("node {name} is down, and no other may run the service")).await;
+                    sleep(TICK).await;
+                }
+                DownloadNode::None => break None,
             }
         };
-        let failure = outcome.err().map(|error| error.message.chars().take(TROUBLE_LENGTH_MAX).collect());
-        self.store(control, failure.map(|failure| ImageDownload { failure, ..self.record() })).await;
+        if let Err(error) = control.end_download(&self.service, self.requested_at, failure.as_deref()).await {
+            // The update still waits, so the leader runs this job again.
+            tracing::debug!(service = %self.service, %error, "cannot store the end of an image's download");
+        }
     }
 
-    fn record(&self) -> ImageDownload {
-        ImageDownload { node: self.node.clone(), previous_version: self.previous_version, ..ImageDownload::default() }
+    async fn download_and_say_so(&self, control: &ControlApi, node: &Node, spec: &ServiceSpec) -> Download {
+        let mut running = pin!(download(control, node, spec));
+        if let Ok(outcome) = timeout(SLOW_DOWNLOAD, &mut running).await {
+            return outcome;
+        }
+        let (name, marker) = (&node.description.hostname, PendingUpdate::DOWNLOAD_MARKER);
+        let obstacle = format!("node {name} {marker} {}, and the old tasks keep running", describe_images(spec));
+        self.show_obstacle(control, obstacle).await;
+        running.await
     }
 
-    async fn store(&self, control: &ControlApi, download: Option<ImageDownload>) {
+    async fn show_obstacle(&self, control: &ControlApi, obstacle: String) {
         let change = |service: &mut Service| {
-            if Self::pending_for(service).as_ref() == Some(self) {
-                service.image_download = download.clone().map(Box::new);
+            if let Some(pending) = service.pending_update.as_mut().filter(|it| it.requested_at == self.requested_at) {
+                pending.obstacle.clone_from(&obstacle);
             }
         };
         if let Err(error) = control.update_service_status(&self.service, &change).await {
-            // The download stays pending, so the leader runs this job again.
-            tracing::debug!(service = %self.service, %error, "cannot store the state of an image's download");
+            tracing::debug!(service = %self.service, %error, "cannot store what an update waits for");
         }
     }
 }
 
-/// Describes the new image to a node. The leader knows by the id, which is the service's, that the node may have it.
-fn stand_in_task(service: &Service) -> Task {
-    let new = &service.spec.task.container;
+/// Brings the images of a service, which need not exist yet, to a node that could run it. Does nothing if none is up.
+///
+/// # Errors
+/// Why the node cannot get them.
+pub async fn download_in_advance(control: &ControlApi, spec: &ServiceSpec) -> Result<(), String> {
+    while let DownloadNode::Up(node) = control.choose_download_node(spec) {
+        match download(control, &node, spec).await {
+            Download::Done => break,
+            Download::Failed(reason) => return Err(reason),
+            Download::NodeLost => {}
+        }
+    }
+    Ok(())
+}
+
+async fn download(control: &ControlApi, node: &Node, spec: &ServiceSpec) -> Download {
+    let task = stand_in_task(node, spec);
+    let fetched = control.allow_download(&task, fetch_image(NodeClient::new(control, &node.id), &task));
+    let lost = async {
+        while !control.is_node_down(&node.id) {
+            sleep(TICK).await;
+        }
+    };
+    tokio::select! {
+        () = lost => Download::NodeLost,
+        outcome = fetched => outcome.map_or_else(|error| describe_failure(node, spec, &error), |()| Download::Done),
+    }
+}
+
+fn describe_failure(node: &Node, spec: &ServiceSpec, error: &Error) -> Download {
+    let reason: String = error.message.chars().take(TROUBLE_LENGTH_MAX).collect();
+    let name = &node.description.hostname;
+    Download::Failed(format!("node {name} cannot get the image {}: {reason}", describe_images(spec)))
+}
+
+fn describe_images(spec: &ServiceSpec) -> String {
+    let names = spec.task.container.images().map(|(image, _)| image.split_once('@').map_or(image, |(name, _)| name));
+    names.collect::<Vec<_>>().join(" or ")
+}
+
+/// Describes the images to a node.
+fn stand_in_task(node: &Node, spec: &ServiceSpec) -> Task {
+    let new = &spec.task.container;
     let container = TaskContainerSpec {
         image: new.image.clone(),
         image_pin: new.image_pin.clone(),
         pull_auth: new.pull_auth.clone(),
+        mounts: new.mounts.iter().filter(|mount| mount.kind == MountKind::Image).cloned().collect(),
         ..TaskContainerSpec::default()
     };
     Task {
-        id: service.id.as_str().into(),
-        service_id: service.id.clone(),
-        service_name: service.spec.name.clone(),
-        spec_version: service.spec_version,
+        id: spec.name.as_str().into(),
+        service_id: spec.name.as_str().into(),
+        service_name: spec.name.clone(),
+        node_id: node.id.clone(),
         spec: Arc::new(TaskSpec { container, ..TaskSpec::default() }),
         ..Task::default()
     }
 }
 
-/// If the node is marked as down meanwhile, the planner gives the download to another one, which ends this job.
 async fn fetch_image(node: NodeClient<'_>, task: &Task) -> Result<()> {
     let mut failure = None;
     let mut attempts = 0;

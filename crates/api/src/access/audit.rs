@@ -23,7 +23,7 @@ const REVOKED_PERIOD: Duration = Duration::from_secs(60);
 const REVOKED_ENTRIES_MAX: usize = 30;
 /// The endings of the routes that change nothing although they are not read with GET, or that only continue a request
 /// which has its own entry.
-const UNRECORDED: [&str; 11] = [
+const UNRECORDED: [&str; 12] = [
     "/resize",
     "/fork/wake",
     "/wait",
@@ -31,6 +31,7 @@ const UNRECORDED: [&str; 11] = [
     "/build/check",
     "/stacks/{name}/check",
     "/exec/{id}/start",
+    "/images/download",
     "/releases/finish",
     "/repository/backups",
     "/access/login",

@@ -142,6 +142,7 @@ const ALLOWED: &[(&str, &str, Audience, Check)] = &[
     ("DELETE", "/images/{*name}", Deploy, Check::Nothing),
     ("GET", "/skep/images", View, Check::Nothing),
     ("GET", "/skep/images/pin", Deploy, Check::ImageParameter),
+    ("POST", "/skep/images/download", Deploy, Check::ServiceSpec),
     ("GET", "/skep/images/volumes", Deploy, Check::ImageParameter),
     ("DELETE", "/skep/nodes/{name}/{*rest}", Deploy, Check::ImageRemoval),
     ("POST", "/build", Deploy, Check::Build),

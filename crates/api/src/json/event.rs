@@ -152,6 +152,7 @@ fn changed_attributes(old: &SwarmObjectSnapshot, new: &SwarmObjectSnapshot) -> B
 }
 
 pub(crate) fn snapshot_service(service: &Service) -> SwarmObjectSnapshot {
+    let service = service.as_requested();
     let mut facts = BTreeMap::from([("image", service.spec.task.container.image.clone())]);
     if let ServiceMode::Replicated { replicas } = service.spec.mode {
         facts.insert("replicas", replicas.to_string());

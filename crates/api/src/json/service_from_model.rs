@@ -29,6 +29,7 @@ impl Service {
     /// Converts a service to the API type. If `defaults` is set, unset spec fields show their defaults. `status` holds
     /// the task counts.
     pub(crate) fn from_model(service: &model::Service, defaults: bool, status: Option<ServiceStatus>) -> Self {
+        let service = &*service.as_requested();
         let write = if defaults { spec_with_defaults } else { ServiceSpec::from_model };
         Self(shared::Service {
             id: service.id.to_string(),

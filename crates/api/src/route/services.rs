@@ -19,7 +19,7 @@ use skep_certificates::validation;
 use skep_image::RegistryAuth;
 use skep_manager::ControlApi;
 use skep_manager::control::autoscaling::ignored_count_warning;
-use skep_manager::control::missing_backup_labels;
+use skep_manager::control::{is_undone_already, missing_backup_labels};
 use skep_model::container::MountKind;
 use skep_model::node_images_and_volumes::{ImagesByNode, normalise_image_name};
 use skep_model::rollback::describe_kept_settings;
@@ -210,7 +210,7 @@ fn ineffective_setting_warnings(spec: &ModelSpec, networks: &[Arc<ClusterNetwork
     warnings
 }
 
-fn pull_auth_from_headers(headers: &HeaderMap) -> Option<PullCredentials> {
+pub(super) fn pull_auth_from_headers(headers: &HeaderMap) -> Option<PullCredentials> {
     let RegistryAuth { username, password, identity_token } = parse_registry_auth_header(headers)?;
     Some(PullCredentials { username, password, identity_token, unknown: UnknownFields::NONE })
 }
@@ -237,13 +237,14 @@ pub(crate) async fn update(
     {
         control.catch_up_for_read().await;
     }
-    let before = control.service(&name).ok();
+    let stored = control.service(&name).ok();
+    let before = stored.as_ref().map(|stored| stored.as_requested());
     let is_login_refused = parse_registry_auth_header(&headers)
         .zip(before.as_ref())
         .is_some_and(|(login, present)| super::failed_lookups::is_login_refused(&login, &spec, &present.spec));
     spec.task.container.pull_auth = match pull_auth_from_headers(&headers).filter(|_| !is_login_refused) {
         Some(auth) => auth,
-        None => stored_pull_auth(&*control.service(&name)?, query.get("registryAuthFrom"))?,
+        None => stored_pull_auth(&control.service(&name)?.as_requested(), query.get("registryAuthFrom"))?,
     };
     let kept =
         before.as_ref().filter(|_| backend.limits.is_some() && !rollback).and_then(|it| keep_backups(&mut spec, it));
@@ -256,6 +257,11 @@ pub(crate) async fn update(
             );
             warnings
         }
+        Some(present) if stored.as_deref().is_some_and(is_undone_already) => vec![format!(
+            "service {} stays as it is, because its failed update has changed nothing. Roll back again for the version \
+             before this one.",
+            present.spec.name
+        )],
         // A rollback takes the previous spec with its pin, and the update itself reports a missing service.
         Some(present) => {
             Vec::from_iter(describe_kept_settings(&present.spec.name, &control.settings_kept_by_rollback(present)))

@@ -1,18 +1,22 @@
 //! Manager endpoints that Docker does not have, such as listing the images on all nodes and forwarding a request to a
 //! given node.
 
+use super::services::pull_auth_from_headers;
 use crate::backend::ApiBackend;
 use crate::error::{HandlerResult, no_content_response, ok_json};
-use crate::extractors::{NameParam, QueryParams};
+use crate::extractors::{JsonBody, NameParam, QueryParams};
 use crate::node_forwarding::forward_request_to_node;
 use axum::extract::{Path, Request, State};
+use http::HeaderMap;
 use serde_json::json;
 use skep_api_types::image::BuiltImage;
 use skep_manager::ControlApi;
 use skep_model::Error;
 use skep_model::feature_level::FeatureLevel;
 use skep_model::id::NodeId;
+use skep_model::image::ImageReference;
 use skep_model::service::{ServiceSpec, TaskContainerSpec};
+use skep_swarm_images::download_in_advance;
 use skep_swarm_images::node_built::{
     ImageLookupReason, NodeBuiltImageLookupResult, is_build_newer_than_tasks, resolve_node_built_image,
 };
@@ -72,6 +76,30 @@ pub(crate) async fn preview_service_image_id(State(backend): State<ApiBackend>, 
         worker,
         is_newer_than_tasks,
     })
+}
+
+/// Brings the images of the service in the body to a node that could run it. The leader asks for this before a release
+/// changes anything; another manager does nothing.
+pub(crate) async fn download_service_images(
+    State(backend): State<ApiBackend>,
+    headers: HeaderMap,
+    JsonBody(body): JsonBody<crate::json::service::ServiceSpec>,
+) -> HandlerResult {
+    let control = backend.swarm.manager_handle()?;
+    let mut spec = body.into_model()?;
+    let present = control.service(&spec.name).ok().filter(|present| present.spec.name == spec.name);
+    let registry = |spec: &ServiceSpec| ImageReference::parse(&spec.task.container.image).ok().map(|it| it.registry);
+    // An identity must not send a stored login to a registry of its own.
+    let stored = present.as_ref().filter(|it| backend.limits.is_none() || registry(&it.spec) == registry(&spec));
+    let stored = stored.map(|present| present.spec.task.container.pull_auth.clone());
+    spec.task.container.pull_auth = pull_auth_from_headers(&headers).or(stored).unwrap_or_default();
+    let built = resolve_node_built_image(&backend.engine, &control, &spec, None, ImageLookupReason::Request).await;
+    spec.task.container.image_pin = built.into_pinned_image_ref(None);
+    if control.is_leader() {
+        // Clients repeat a request that has failed as unavailable, and a registry counts each attempt.
+        Box::pin(download_in_advance(&control, &spec)).await.map_err(Error::conflict)?;
+    }
+    no_content_response()
 }
 
 pub(crate) async fn run_job_service_now(

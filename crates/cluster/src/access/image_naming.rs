@@ -50,8 +50,8 @@ pub fn claim_image_name(store: &Store, grant: &Grant, image: &str, exists: bool,
             )));
         }
         let others = store.services().filter(|other| !other.pending_delete && !grant.has_stack(&other.meta.owner));
-        let mut previous_specs = others.filter_map(|other| other.previous_spec.as_deref());
-        if previous_specs.any(|spec| repository_of(&spec.task.container.image) == repository) {
+        let mut other_specs = others.flat_map(|other| other.specs().skip(1));
+        if other_specs.any(|spec| repository_of(&spec.task.container.image) == repository) {
             return Err(refusal("a rollback of another stack's service would run it; choose another name"));
         }
         claims.add_image(&repository, &stack);

@@ -27,7 +27,7 @@ pub(crate) use collisions::{describe_other_stack, require_free_generated_names, 
 pub use grants::{create_grant, lost_reach_warnings, remove_grant, services_out_of_reach, shared_host_warnings};
 pub use image_naming::{claim_built_image, claim_image_name};
 pub use names::{image_owner, is_image_id, require_removable_volume, require_usable_image, volume_owner};
-pub use ownership::{authorize_writes, record_owners};
+pub use ownership::{authorize, authorize_writes, record_owners};
 #[cfg(doc)]
 use skep_model::{access::Claim, cluster::ObjectMeta};
 pub use transfers::{OwnedObject, give_labelled_volume, list_owned, set_network_sharing, set_owner};

@@ -21,6 +21,18 @@ use skep_model::service::{PullCredentials, Service};
 use skep_model::{Error, Result};
 use std::sync::Arc;
 
+/// Checks the writes of a request by `grant`, or by an administrator if that is `None`, and records their owners.
+///
+/// # Errors
+/// As for [`authorize_writes`].
+pub fn authorize(store: &Store, grant: Option<&Grant>, writes: &mut Vec<Write>) -> Result<()> {
+    match grant {
+        Some(grant) => authorize_writes(store, grant, writes)?,
+        None => record_owners(store, writes),
+    }
+    Ok(())
+}
+
 /// Checks the writes that a request of a limited identity results in, and records the owners of its new objects.
 ///
 /// # Errors
@@ -114,7 +126,7 @@ fn record_identity_as_author(store: &Store, grant: &Grant, service: &mut Service
 fn forget_login_for_other_registry(service: &mut Arc<Service>, present: &Service) {
     let registry = |image: &str| ImageReference::parse(image).ok().map(|reference| reference.registry);
     let new = &service.spec.task.container;
-    let stored = [Some(&present.spec), present.previous_spec.as_deref()].into_iter().flatten();
+    let stored = present.specs();
     let mut sources =
         stored.map(|spec| &spec.task.container).filter(|old| old.pull_auth.has_same_credentials(&new.pull_auth));
     let is_stored = sources.clone().next().is_some();

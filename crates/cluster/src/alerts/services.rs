@@ -116,6 +116,8 @@ fn count_replicas(store: &Store, service: &Service, tasks: &[Arc<Task>]) -> (u64
 }
 
 fn observe_update(service: &Service, found: &mut Observation) {
+    let is_abandoned = service.abandoned_update().is_some();
+    let service = &*service.as_requested();
     let Some(status) = &service.update_status else { return };
     // Only a rollback that a user has requested leaves a previous spec.
     let is_manual_rollback = service.previous_spec.is_some();
@@ -125,6 +127,7 @@ fn observe_update(service: &Service, found: &mut Observation) {
         UpdateState::Updating | UpdateState::RollbackStarted => {
             return found.leave_undecided(AlertKind::DeployFailed, &subject(service));
         }
+        _ if is_abandoned => ("it runs as before", "why"),
         UpdateState::Paused => ("the update is paused", "rollback"),
         UpdateState::RollbackPaused => ("the rollback has failed too", "why"),
         UpdateState::RollbackCompleted => ("it runs the previous version", "why"),

@@ -21,7 +21,7 @@ use skep_model::Timestamp;
 use skep_model::autoscaling::{NodeLoad, ScalingDecision};
 use skep_model::feature_level::FeatureLevel;
 use skep_model::id::{NodeId, ServiceId};
-use skep_model::service::{ImageDownload, STOPPED_REPLICAS_LABEL, Service, ServiceMode, ServiceSpec, UpdateState};
+use skep_model::service::{STOPPED_REPLICAS_LABEL, Service, ServiceMode, ServiceSpec, UpdateState};
 use skep_model::task::TaskState;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -87,9 +87,7 @@ fn replica_count(spec: &ServiceSpec) -> u64 {
 
 /// More replicas of a failing version would spread the failure, and fewer would remove tasks that still work.
 fn may_scale_during_update(store: &Store, service: &Service, is_up: bool) -> bool {
-    // After a failed download the service has its working spec again.
-    let status = service.update_status.as_ref().filter(|status| !status.message.contains(ImageDownload::FAILED_MARKER));
-    match status.map(|status| status.state) {
+    match service.update_status.as_ref().map(|status| status.state) {
         None | Some(UpdateState::Completed | UpdateState::RollbackCompleted) => true,
         Some(UpdateState::Paused | UpdateState::RollbackStarted | UpdateState::RollbackPaused) => false,
         Some(UpdateState::Updating) => {
@@ -108,8 +106,8 @@ pub fn apply_decision(store: &Store, id: &ServiceId, decision: &ScalingDecision)
     };
     let Some(present) = store.service(id.as_str()).filter(applies) else { return Vec::new() };
     let mut service = Service { last_scaling: Some(decision.clone()), ..Service::clone(present) };
-    // The previous spec follows, so that a rollback keeps the count.
-    for spec in [Some(&mut service.spec), service.previous_spec.as_deref_mut()].into_iter().flatten() {
+    // The other specs follow, so that a rollback keeps the count.
+    for spec in service.specs_mut() {
         if let Some(policy) = policy_of_spec(spec) {
             spec.mode = ServiceMode::Replicated { replicas: decision.to.clamp(policy.min, policy.max) };
         }

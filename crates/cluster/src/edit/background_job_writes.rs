@@ -34,7 +34,7 @@ pub fn update_registry_credentials(
     {
         let mut service = Service::clone(present);
         let mut is_changed = false;
-        for spec in [Some(&mut service.spec), service.previous_spec.as_deref_mut()].into_iter().flatten() {
+        for spec in service.specs_mut() {
             let container = &mut spec.task.container;
             let is_there = ImageReference::parse(&container.image).is_ok_and(|image| image.registry == registry);
             let known = &mut container.pull_auth;

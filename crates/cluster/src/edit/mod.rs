@@ -36,6 +36,7 @@ pub use node_blocklist::{blocklist_removed_node, is_node_blocklisted};
 pub use node_reports::{add_joining_node, mark_node_ready, record_peer_problems, record_task_statuses, set_node_state};
 pub use secret::{create_config, create_secret, remove_config, remove_secret};
 pub use secret_update::{update_config, update_secret};
+pub(crate) use service::{change_service, find_service_to_update};
 pub use service::{create_service, remove_service, run_job_now, update_service};
 pub use service_schedules::cronjob_warnings;
 pub use stack_check::{StackDraft, StackProblems, check_stack};

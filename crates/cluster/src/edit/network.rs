@@ -223,7 +223,7 @@ pub fn remove_network(store: &Store, id: &NetworkId) -> Result<Vec<Write>> {
             let text = format!("ingress network cannot be removed because service {} depends on it", service.id);
             return Err(precondition_error(text));
         }
-        if uses(&service.spec.task.networks) {
+        if uses(&service.spec.task.networks) || uses(&service.as_requested().spec.task.networks) {
             return Err(precondition_error(format!("network {id} is in use by service {}", service.id)));
         }
     }

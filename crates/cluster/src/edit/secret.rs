@@ -135,7 +135,8 @@ pub(super) fn validate_data_size(kind: &str, length: usize, limit: usize) -> Res
 
 /// Fails if a service uses the secret or config. As in Docker Swarm, only current specs count, not previous ones.
 fn require_unused_by_services(store: &Store, kind: &str, name: &str, uses: impl Fn(&TaskSpec) -> bool) -> Result<()> {
-    let users = store.service_names_where(|service: &Service| uses(&service.spec.task));
+    // What only the replaced spec of a waiting update uses is kept like that of a previous spec.
+    let users = store.service_names_where(|service: &Service| uses(&service.as_requested().spec.task));
     if users.is_empty() {
         return Ok(());
     }

@@ -78,12 +78,28 @@ pub fn update_service(
     rollback: bool,
     now: Timestamp,
 ) -> Result<Vec<Write>> {
+    change_service(store, find_service_to_update(store, id, version)?, spec, rollback, now)
+}
+
+pub(crate) fn find_service_to_update<'a>(store: &'a Store, id: &ServiceId, version: u64) -> Result<&'a Arc<Service>> {
     let present = find_service(store, id)?;
     if let Some(reason) = version_compatibility::service_too_new_reason(present) {
         return Err(precondition_error(reason));
     }
     require_current_spec_version(store, id.as_str(), present.meta.version, version)?;
-    let mut service = (**present).clone();
+    Ok(present)
+}
+
+/// Does the work of [`update_service`], which also discards a pending update.
+pub(crate) fn change_service(
+    store: &Store,
+    present: &Service,
+    spec: ServiceSpec,
+    rollback: bool,
+    now: Timestamp,
+) -> Result<Vec<Write>> {
+    let id = &present.id;
+    let mut service = present.clone();
     let before = service.spec.clone();
     if rollback {
         let Some((previous, _)) = spec_to_restore(store, present) else {
@@ -118,7 +134,7 @@ pub fn update_service(
     }
     require_free_generated_names(store, &service.spec)?;
     service.is_previous_replaced_by_identity = false;
-    service.image_download = None;
+    service.pending_update = None;
     // Scaling must neither end the judgement of the new tasks, nor make them the version to roll back to.
     let continues_watch = !rollback && present.active_request_watch().is_some() && service.spec.task == before.task;
     if continues_watch {
@@ -170,25 +186,7 @@ pub fn update_service(
     } else if !(keeps_previous || is_restore_after_update || continues_watch) || service.previous_spec.is_none() {
         service.previous_spec = Some(Box::new(spec_for_rollback(store, present, before)));
     }
-    if present.image_download.is_some() && !rollback {
-        keep_change_after_failed_download(&present.spec, &mut service);
-    }
     put_service_with_feature_level(store, service)
-}
-
-/// A download that fails restores the previous spec. That must not undo a later update of only the replicas or labels.
-fn keep_change_after_failed_download(before: &ServiceSpec, service: &mut Service) {
-    let Service { spec, previous_spec: Some(previous), .. } = service else { return };
-    // A rollback after a later start would stop the service again, so the planner keeps a stop.
-    if spec.task != before.task || autoscaling::is_stopped(spec) {
-        return;
-    }
-    if spec.mode != before.mode {
-        previous.mode = spec.mode;
-    }
-    previous.labels.retain(|key, _| spec.labels.contains_key(key) || !before.labels.contains_key(key));
-    let changed = spec.labels.iter().filter(|(key, value)| before.labels.get(*key) != Some(value));
-    previous.labels.extend(changed.map(|(key, value)| (key.clone(), value.clone())));
 }
 
 /// Runs a job now, independently of its schedule.

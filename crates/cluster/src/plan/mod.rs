@@ -19,7 +19,7 @@ mod scheduler;
 mod services;
 mod standbys;
 mod tasks;
-mod updates;
+pub(crate) mod updates;
 mod volumes;
 
 pub(crate) use crate::placement_constraint::parse_constraints;
@@ -40,7 +40,6 @@ pub use standbys::automatic_failover::{AutomaticFailover, decide_automatic_failo
 pub use standbys::placement::standby_node_problem;
 pub use tasks::recent_failures::most_recent_failures_of_a_replica;
 pub use tasks::slots::is_task_up_to_date;
-pub use updates::image_download::add_image_download;
 pub(crate) use volumes::manual_move_rejection_reason as move_refusal;
 pub use volumes::{create_missing_volume_records, drain_blocked_reason};
 

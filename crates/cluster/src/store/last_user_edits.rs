@@ -66,8 +66,13 @@ fn has_same_user_editable_fields(old: &Object, new: &Object) -> bool {
                 |service: &Service| service.job_status.as_ref().filter(|_| by_user(service)).map(|job| job.iteration);
             // The autoscaler changes only the replica count, which a user's update keeps.
             let is_by_autoscaler = old.last_scaling != new.last_scaling;
+            // Users saw the spec of an update from when they requested it.
+            let has_begun =
+                new.pending_update.is_none() && old.waiting_update().is_some_and(|waiting| waiting.spec == new.spec);
+            let (old, new) = (old.as_requested(), new.as_requested());
             is_by_autoscaler
-                || (runs(old) == runs(new) && old.spec == new.spec && old.previous_spec == new.previous_spec)
+                || has_begun
+                || (runs(&old) == runs(&new) && old.spec == new.spec && old.previous_spec == new.previous_spec)
         }
         _ => false,
     }

@@ -120,7 +120,7 @@ fn find_or_add_version(variable: &mut Variable, name: &str, value: &SecretBytes)
 fn versions_in_use(store: &Store, stack: &str) -> PinnedVersions {
     let mut used = PinnedVersions::new();
     for service in store.services() {
-        let specs = std::iter::once(&service.spec).chain(service.previous_spec.as_deref());
+        let specs = service.specs();
         let tasks = store.tasks_of_service(service.id.as_str()).map(|task| (&*task.service_labels, &*task.spec));
         for (labels, task) in specs.map(|spec| (&spec.labels, &spec.task)).chain(tasks) {
             if stack_of(service, labels) == stack {

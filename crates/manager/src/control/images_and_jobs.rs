@@ -3,7 +3,7 @@
 use super::ControlApi;
 use skep_cluster::{edit, labels, plan};
 use skep_model::id::{NodeId, ServiceId};
-use skep_model::node_images_and_volumes::{ImagesByNode, PinnedImageRef};
+use skep_model::node_images_and_volumes::ImagesByNode;
 use skep_model::secret::{Secret, SecretSpec};
 use skep_model::service::{Placement, PullCredentials, Service, ServiceSpec};
 use skep_model::task::Task;
@@ -92,48 +92,6 @@ impl ControlApi {
             return Ok(());
         }
         self.commit_user_request(|store, _, _| Ok(((), edit::update_service_status(store, id, note)))).await
-    }
-
-    /// Updates a service to the new `image` that its tag now points to. `seen` is the service as the caller last read
-    /// it. The same write records `tried` as the last image rolled out, so that a failed rollout is not repeated.
-    pub async fn update_service_image(
-        &self,
-        seen: &Service,
-        (image, pin): (&str, Option<&PinnedImageRef>),
-        tried: &str,
-    ) -> Result<()> {
-        self.commit_user_request(|store, now, _| {
-            let mut spec = seen.spec.clone();
-            spec.task.container.image = image.to_owned();
-            spec.task.container.image_pin = pin.cloned();
-            let mut writes = edit::update_service(store, &seen.id, seen.meta.version, spec, false, now)?;
-            plan::add_image_download(store, &mut writes);
-            if let Some(skep_cluster::Write::Put { object: skep_cluster::Object::Service(service), .. }) =
-                writes.first_mut()
-            {
-                tried.clone_into(&mut Arc::make_mut(service).followed);
-            }
-            Ok(((), writes))
-        })
-        .await
-    }
-
-    /// Rolls back the paused update of `seen`, with the same result as its failure action `rollback` would have had.
-    pub async fn roll_back_paused_update(&self, seen: &Service) -> Result<()> {
-        self.commit_user_request(|store, now, _| {
-            let mut writes = edit::update_service(store, &seen.id, seen.meta.version, Default::default(), true, now)?;
-            if let Some(skep_cluster::Write::Put { object: skep_cluster::Object::Service(service), .. }) =
-                writes.first_mut()
-            {
-                let service = Arc::make_mut(service);
-                service.previous_spec = None;
-                if let (Some(status), Some(paused)) = (&mut service.update_status, &seen.update_status) {
-                    status.message = paused.message.replace("paused", "rolled back");
-                }
-            }
-            Ok(((), writes))
-        })
-        .await
     }
 
     /// Returns a secret with its content. This is for the leader's maintenance jobs, and the result must never reach a

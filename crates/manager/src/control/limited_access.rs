@@ -74,11 +74,7 @@ impl ControlApi {
     }
 
     pub(super) fn authorize(&self, store: &Store, writes: &mut Vec<Write>) -> Result<()> {
-        match &self.limits {
-            Some(grant) => access::authorize_writes(store, grant, writes)?,
-            None => access::record_owners(store, writes),
-        }
-        Ok(())
+        access::authorize(store, self.limits.as_deref(), writes)
     }
 
     pub fn grants(&self) -> Vec<Arc<Grant>> {

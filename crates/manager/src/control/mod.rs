@@ -21,6 +21,7 @@ mod releases;
 mod request_watches;
 mod scaling;
 mod service_operations;
+mod service_updates;
 pub mod stack_check;
 mod stack_variables;
 mod standby_records;
@@ -61,6 +62,7 @@ pub use skep_cluster::labels::service::{
     parse_tag_poll_interval,
 };
 pub use skep_cluster::operations;
+pub use skep_cluster::pending_updates::{DownloadNode, is_undone_already};
 pub use skep_cluster::plan::AutomaticFailover;
 pub use skep_cluster::plan::most_recent_failures_of_a_replica;
 pub use skep_cluster::releases::{NewRelease, older_managers::is_release};
@@ -137,17 +139,6 @@ impl ControlApi {
         self.commit_user_request(|store, now, ids| edit::create_service(store, spec.clone(), now, ids)).await
     }
 
-    /// Updates a service. With `rollback`, restores the previous spec instead of applying `spec`.
-    pub async fn update_service(&self, name: &str, version: u64, spec: ServiceSpec, rollback: bool) -> Result<()> {
-        self.commit_user_request(|store, now, _| {
-            let id = self.seen_service(store, name)?.id.clone();
-            let mut writes = edit::update_service(store, &id, version, spec.clone(), rollback, now)?;
-            plan::add_image_download(store, &mut writes);
-            Ok(((), writes))
-        })
-        .await
-    }
-
     pub async fn remove_service(&self, name: &str) -> Result<()> {
         self.commit_user_request(|store, now, _| {
             let id = self.seen_service(store, name)?.id.clone();
@@ -186,7 +177,8 @@ impl ControlApi {
     /// Whether a task matches its service's current spec, including tasks that an update did not need to replace.
     pub fn is_task_up_to_date(&self, task: &Task) -> bool {
         let store = self.store_snapshot();
-        store.service(task.service_id.as_str()).is_some_and(|service| plan::is_task_up_to_date(&store, service, task))
+        let service = store.service(task.service_id.as_str());
+        service.is_some_and(|service| plan::is_task_up_to_date(&store, &service.as_requested(), task))
     }
 
     pub fn nodes(&self) -> Vec<Arc<Node>> {
@@ -325,10 +317,18 @@ impl ControlApi {
         &self,
         mut decide: impl FnMut(&Store, Timestamp, &mut dyn IdSource) -> Result<(T, Vec<Write>)>,
     ) -> Result<T> {
-        let mut decide = |store: &Store, now, ids: &mut dyn IdSource| {
+        self.commit_authorized(|store, now, ids| {
             let (value, mut writes) = decide(store, now, ids)?;
             self.authorize(store, &mut writes).map(|()| (value, writes))
-        };
+        })
+        .await
+    }
+
+    /// Like [`Self::commit_user_request`], for writes that `decide` has authorised itself.
+    async fn commit_authorized<T>(
+        &self,
+        mut decide: impl FnMut(&Store, Timestamp, &mut dyn IdSource) -> Result<(T, Vec<Write>)>,
+    ) -> Result<T> {
         if self.writes_as_leader {
             return commit_as_leader(&self.replicator, decide).await;
         }

@@ -1,12 +1,11 @@
-//! Starts updates that requests judge, and gives their watchers the store.
+//! Gives the store to the watchers of updates that requests judge.
 
 use super::ControlApi;
-use skep_cluster::request_watch::{RequestWatcher, add_watch};
-use skep_cluster::{edit, plan};
+use skep_cluster::request_watch::RequestWatcher;
+use skep_model::Timestamp;
 use skep_model::id::NodeId;
 use skep_model::request_watch::{RequestSample, RequestWatch, SampleQuery};
-use skep_model::service::{Service, ServiceSpec};
-use skep_model::{Result, Timestamp};
+use skep_model::service::Service;
 use std::collections::BTreeMap;
 
 /// A node's answer to a [`SampleQuery`].
@@ -17,18 +16,6 @@ pub struct NodeSamples {
 }
 
 impl ControlApi {
-    /// Updates a service, and lets the update fail if its new tasks fail more requests than the old ones.
-    pub async fn update_service_and_watch_requests(&self, name: &str, version: u64, spec: ServiceSpec) -> Result<()> {
-        self.commit_user_request(|store, now, _| {
-            let id = self.seen_service(store, name)?.id.clone();
-            let mut writes = edit::update_service(store, &id, version, spec.clone(), false, now)?;
-            add_watch(store, &mut writes);
-            plan::add_image_download(store, &mut writes);
-            Ok(((), writes))
-        })
-        .await
-    }
-
     /// See [`RequestWatcher::next_queries`].
     pub fn next_sample_queries(
         &self,

@@ -16,6 +16,7 @@ use skep_model::node::{Node, NodeState, Role};
 use skep_model::node_images_and_volumes::{
     FindImageSourceRequest, FindImageSourceResponse, ImagesByNode, NodeImagesAndVolumes, normalise_image_name,
 };
+use skep_model::task::Task;
 use skep_model::{Error, Result};
 use skep_proto::codec::{decode, encode};
 use skep_proto::dispatcher::inventories_client::InventoriesClient;
@@ -73,6 +74,18 @@ impl Drop for ImageTransferGuard<'_> {
     }
 }
 
+/// Lets a node fetch the images of a task that does not exist yet, until it is dropped.
+struct DownloadPermit {
+    known: Arc<watch::Sender<ImageInventory>>,
+    task: Arc<Task>,
+}
+
+impl Drop for DownloadPermit {
+    fn drop(&mut self) {
+        self.known.send_modify(|known| known.advance_downloads.retain(|task| !Arc::ptr_eq(task, &self.task)));
+    }
+}
+
 impl ImageAndVolumeService {
     pub(crate) fn new(replicator: RaftNode, identity: Identity, tunnels: NodeTunnels, stop: CancellationToken) -> Self {
         Self { replicator, identity, tunnels, known: Arc::default(), stop }
@@ -80,6 +93,13 @@ impl ImageAndVolumeService {
 
     pub(crate) fn tunnels(&self) -> &NodeTunnels {
         &self.tunnels
+    }
+
+    /// Lets the node of `task` fetch its images while `download` runs.
+    pub(crate) async fn allow_download<T>(&self, task: &Task, download: impl Future<Output = T>) -> T {
+        let permit = DownloadPermit { known: Arc::clone(&self.known), task: Arc::new(task.clone()) };
+        self.known.send_modify(|known| known.advance_downloads.push(Arc::clone(&permit.task)));
+        download.await
     }
 
     /// Whether each worker is down or has reported to this manager since its start. Always true with several managers.
@@ -203,7 +223,8 @@ impl ImageAndVolumeService {
             let store = self.replicator.store().snapshot();
             let lacked_a_report = self.known.borrow().lacks_a_report(&store);
             let mut turn = ImageSourceDecision::Nowhere;
-            let pin = authorise_image_request(&store, node, image_request).map_err(error_to_grpc_status)?;
+            let pin = authorise_image_request(&store, &self.known.borrow().advance_downloads, node, image_request);
+            let pin = pin.map_err(error_to_grpc_status)?;
             self.known.send_if_modified(|known| {
                 turn = known.begin_image_fetch(
                     &store,

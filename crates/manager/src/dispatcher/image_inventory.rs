@@ -5,7 +5,6 @@ use skep_cluster::Store;
 use skep_cluster::node_link::link_address;
 use skep_cluster::releases::release_headers;
 use skep_cluster::standbys::standby_tasks;
-use skep_model::container::MountKind;
 use skep_model::feature_level::FeatureLevel;
 use skep_model::id::NodeId;
 use skep_model::image::ImageReference;
@@ -14,7 +13,6 @@ use skep_model::node_images_and_volumes::{
     ChainIdPrefix, FindImageSourceRequest, FindImageSourceResponse, ImageOnNode, ImagesByNode, PinnedImageRef,
     find_most_recently_tagged, normalise_image_name,
 };
-use skep_model::service::{Service, TaskContainerSpec};
 use skep_model::task::Task;
 use skep_model::{Error, Result};
 use std::cmp::Reverse;
@@ -44,6 +42,8 @@ pub(super) struct ImageInventory {
     pub(super) layers: BTreeMap<NodeId, BTreeSet<ChainIdPrefix>>,
     /// The layers that each pulling node is downloading.
     downloading: Vec<(NodeId, Vec<ChainIdPrefix>)>,
+    /// Stand-ins for tasks that do not exist yet, whose images their nodes may fetch.
+    pub(super) advance_downloads: Vec<Arc<Task>>,
 }
 
 /// The leader's current decision on an image request.
@@ -60,18 +60,11 @@ pub(super) enum ImageSourceDecision {
     Undefined,
 }
 
-/// Lists the images of a task, each with the exact build that it is pinned to, if any.
-fn task_images(container: &TaskContainerSpec) -> impl Iterator<Item = (&str, Option<&PinnedImageRef>)> {
-    let mounted = container.mounts.iter().filter(|mount| mount.kind == MountKind::Image);
-    [(container.image.as_str(), container.image_pin.as_ref())]
-        .into_iter()
-        .chain(mounted.map(|mount| (mount.source.as_str(), None)))
-}
-
-/// Checks that the image that a node requests belongs to one of its own tasks, or to a service whose update waits for
-/// its download. Returns the exact build that the image is pinned to, if any.
+/// Checks that the image that a node requests belongs to one of its own tasks, or to one of the `downloads` that the
+/// leader has asked of it. Returns the exact build that the image is pinned to, if any.
 pub(super) fn authorise_image_request(
     store: &Store,
+    downloads: &[Arc<Task>],
     node: &NodeId,
     image_request: &FindImageSourceRequest,
 ) -> Result<Option<PinnedImageRef>> {
@@ -81,9 +74,7 @@ pub(super) fn authorise_image_request(
     }
     let own = store.task(image_request.task.as_str()).filter(|task| task.node_id == *node && task.is_active());
     let task = own.or_else(|| tasks_kept_ready(store, node).find(|task| task.id == image_request.task));
-    let downloads = |service: &&Arc<Service>| service.image_download.as_ref().is_some_and(|it| it.node == *node);
-    let updated = || Some(&store.service(image_request.task.as_str()).filter(downloads)?.spec.task.container);
-    let container = task.map(|task| &task.spec.container).or_else(updated);
+    let downloads = downloads.iter().filter(|task| task.id == image_request.task && task.node_id == *node);
     let asked = ImageReference::parse(&image_request.image)?.with_default_tag();
     let is_it = |image: &str| {
         let own = ImageReference::parse(image).map(ImageReference::with_default_tag);
@@ -93,7 +84,8 @@ pub(super) fn authorise_image_request(
             false => own == asked && own.digest.is_some(),
         })
     };
-    let found = container.and_then(|container| task_images(container).find(|(image, _)| is_it(image)));
+    let mut images = task.into_iter().chain(downloads).flat_map(|task| task.spec.container.images());
+    let found = images.find(|(image, _)| is_it(image));
     found.map(|(_, pin)| pin.cloned()).ok_or_else(|| Error::forbidden("no task of this node uses that image"))
 }
 
@@ -297,14 +289,13 @@ impl ImageInventory {
         ids: &BTreeSet<String>,
         now: Instant,
     ) -> BTreeSet<String> {
-        let specs =
-            store.services().flat_map(|service| [Some(&service.spec), service.previous_spec.as_deref()]).flatten();
+        let specs = store.services().flat_map(|service| service.specs());
         let releases: Vec<_> = release_headers(store).collect();
         let of_releases = releases.iter().flat_map(|release| &release.images).map(|image| (image.as_str(), None));
-        let named: Vec<_> = specs.flat_map(|spec| task_images(&spec.task.container)).chain(of_releases).collect();
+        let named: Vec<_> = specs.flat_map(|spec| spec.task.container.images()).chain(of_releases).collect();
         let tasks =
             store.tasks_of_node(node.as_str()).filter(|task| task.is_active()).chain(tasks_kept_ready(store, node));
-        let used: Vec<_> = tasks.flat_map(|task| task_images(&task.spec.container)).collect();
+        let used: Vec<_> = tasks.flat_map(|task| task.spec.container.images()).collect();
         let is_last = |held: &ImageOnNode, image: &str, pin: Option<&PinnedImageRef>| {
             let holders = self.nodes_with_image(store, node, image, pin);
             // Copies cannot replace the manager's image that defines a bare tag.
@@ -422,7 +413,7 @@ mod tests {
     fn a_node_gets_only_the_images_of_its_own_tasks() {
         let store = swarm();
         let may =
-            |node: &str, image: &str| authorise_image_request(&store, &node.into(), &image_request(image)).is_ok();
+            |node: &str, image: &str| authorise_image_request(&store, &[], &node.into(), &image_request(image)).is_ok();
         let digest = format!("sha256:{}", "a".repeat(64));
         assert!(may("n5", "web:latest") && may("n5", &format!("web:latest@{digest}")));
         assert!(!may("n4", "web") && !may("n5", "web:2") && !may("n5", &format!("other@{digest}")));
@@ -489,6 +480,7 @@ mod tests {
         assert!(
             [made_up, of(&[1])].iter().all(|image_request| authorise_image_request(
                 &store,
+                &[],
                 &"n5".into(),
                 image_request
             )

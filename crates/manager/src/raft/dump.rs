@@ -126,7 +126,7 @@ fn object_to_redacted_json(mut object: Object) -> Value {
         Object::Config(config) => data_bytes = Some(std::mem::take(&mut Arc::make_mut(config).spec.data).len()),
         Object::Service(service) => {
             let service = Arc::make_mut(service);
-            for spec in [&mut service.spec].into_iter().chain(service.previous_spec.as_deref_mut()) {
+            for spec in service.specs_mut() {
                 spec.task.container.pull_auth = PullCredentials::default();
             }
         }

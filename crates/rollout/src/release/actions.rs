@@ -1,5 +1,6 @@
 //! Carries out the steps of a rollout.
 
+use super::downloads::download_images;
 use super::lost_migrations::require_migrations_intact;
 use super::outside_changes::{require_release_intact, warn_of_overwritten_change};
 use super::planner::Step;
@@ -31,6 +32,7 @@ pub(super) async fn execute(session: &dyn Session, plan: &Plan, step: &Step, is_
     let stack = Some(plan.stack.as_str());
     let limit = plan.progress_timeout;
     match step {
+        Step::DownloadImages => download_images(session, plan).await,
         Step::CreateNetworks => requests::create_networks(session, &plan.stack, &plan.networks).await,
         Step::AwaitDependency(dependency) => {
             explain_failure(session, plan, wait_for_dependency(session, dependency, limit).await).await

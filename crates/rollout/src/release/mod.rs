@@ -2,6 +2,7 @@
 
 mod actions;
 mod cleanup;
+mod downloads;
 pub mod lost_migrations;
 mod outside_changes;
 mod planner;
@@ -82,6 +83,13 @@ pub struct Change {
 impl Plan {
     fn change(&self, name: &str) -> Option<&Change> {
         self.changes.iter().find(|change| change.spec.name == name)
+    }
+
+    fn changes_with_new_images(&self) -> impl Iterator<Item = &Change> {
+        let has_new_image = |change: &&Change| {
+            downloads::needs_download(&change.spec, self.before.get(&change.spec.name).map(|old| &old.spec))
+        };
+        self.changes.iter().filter(has_new_image)
     }
 
     fn describe_previous(&self) -> String {

@@ -41,6 +41,8 @@ enum Phase {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Step {
+    /// Brings the new images to a node, so that a missing one fails the release before it has changed anything.
+    DownloadImages,
     CreateNetworks,
     AwaitDependency(DependencyWait),
     /// Creates a renamed service while its predecessor still has their routes and ports.
@@ -77,11 +79,13 @@ impl State {
         match self.next_step() {
             None if self.errors.is_empty() => Standing::Ended(Ok(())),
             None => Standing::Ended(Err(self.errors.join("\n"))),
-            Some(Step::AwaitDependency(_) | Step::AwaitServices(_) | Step::AwaitRelease | Step::CheckRoutes)
-                if self.phase == Phase::Deploying =>
-            {
-                Standing::Cancellable
-            }
+            Some(
+                Step::DownloadImages
+                | Step::AwaitDependency(_)
+                | Step::AwaitServices(_)
+                | Step::AwaitRelease
+                | Step::CheckRoutes,
+            ) if self.phase == Phase::Deploying => Standing::Cancellable,
             Some(_) => Standing::Busy,
         }
     }
@@ -89,6 +93,9 @@ impl State {
 
 pub(super) fn first_state(plan: &Plan) -> State {
     let mut steps = VecDeque::from([Step::CreateNetworks]);
+    if plan.can_roll_back && plan.changes_with_new_images().next().is_some() {
+        steps.push_front(Step::DownloadImages);
+    }
     let mut removals: Vec<&String> = plan.removals.iter().collect();
     for change in &plan.changes {
         let name = &change.spec.name;

@@ -192,7 +192,7 @@ async fn wait_for_update(session: &dyn Session, plan: &Plan) -> Result {
     let mut deadline = Instant::now() + UPDATE_TIMEOUT;
     while let Some(update) = fetch_update().await? {
         // The managers refuse a restore during the download, which has its own timeouts.
-        if update.message.contains(skep_model::service::ImageDownload::PENDING_MARKER) {
+        if update.message.contains(skep_model::service::PendingUpdate::DOWNLOAD_MARKER) {
             deadline = Instant::now() + UPDATE_TIMEOUT;
         }
         if Instant::now() >= deadline {

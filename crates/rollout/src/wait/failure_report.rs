@@ -9,7 +9,7 @@ use skep_api_types::rebalance_and_explain::WhyResponse;
 use skep_api_types::service::Service;
 use skep_api_types::task::Task;
 use skep_model::Timestamp;
-use skep_model::service::ImageDownload;
+use skep_model::service::PendingUpdate;
 use skep_units::text::{short_id, truncate_with_ellipsis};
 use std::time::Duration;
 
@@ -173,7 +173,7 @@ fn join_frames(mut rest: &[u8]) -> Vec<u8> {
 fn next_step(service: &Service) -> Option<String> {
     let name = &service.spec.name;
     match service.update_state() {
-        _ if service.update_message().contains(ImageDownload::FAILED_MARKER) => {
+        _ if service.update_message().contains(PendingUpdate::FAILED_MARKER) => {
             Some(format!("Service {name} is as it was. Correct the image or the login, or try again later"))
         }
         "paused" => Some(format!(

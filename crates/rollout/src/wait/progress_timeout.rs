@@ -193,7 +193,7 @@ fn is_moving_volumes(message: &str) -> bool {
 
 /// Whether the managers' message about an update says that it waits for the download of its image.
 fn is_downloading_image(message: &str) -> bool {
-    message.contains(skep_model::service::ImageDownload::PENDING_MARKER)
+    message.contains(skep_model::service::PendingUpdate::DOWNLOAD_MARKER)
 }
 
 /// Returns the time until a starting task's first health check that counts has run, or `None` if it has no health check

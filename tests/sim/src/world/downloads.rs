@@ -2,20 +2,16 @@
 
 use crate::dice::Dice;
 use skep_cluster::store::Store;
-use skep_cluster::{Write, edit};
-use skep_model::service::Service;
+use skep_cluster::{Write, pending_updates};
+use skep_model::Timestamp;
 
 /// Probability per tick that a download ends. It is low, so that tasks and nodes fail in the meantime.
 const END_PER_MILLE: u32 = 30;
 
-/// Returns the writes with the outcome of one pending download, or none.
-pub(super) fn end_any_download(dice: &mut Dice, store: &Store) -> Vec<Write> {
-    let is_pending = |service: &Service| service.image_download.as_ref().is_some_and(|it| it.failure.is_empty());
-    let Some(service) = store.services().find(|service| is_pending(service) && dice.chance(END_PER_MILLE)) else {
-        return Vec::new();
-    };
-    edit::update_service_status(store, &service.id, |service| match &mut service.image_download {
-        Some(download) if service.spec.task.container.image == "missing" => download.failure = "not found".into(),
-        download => *download = None,
-    })
+/// Returns the writes with the outcome of one download, or none.
+pub(super) fn end_any_download(dice: &mut Dice, store: &Store, now: Timestamp) -> Vec<Write> {
+    let mut waiting = store.services().filter_map(|service| Some((&service.id, service.waiting_update()?)));
+    let Some((id, update)) = waiting.find(|_| dice.chance(END_PER_MILLE)) else { return Vec::new() };
+    let failure = (update.spec.task.container.image == "missing").then_some("not found");
+    pending_updates::end_download(store, id, update.requested_at, failure, now)
 }

@@ -6,8 +6,10 @@ use crate::raft::Origin;
 use crate::sabotage::Sabotage;
 use crate::world::update_state::is_update_able_to_advance;
 use crate::world::{World, downloads};
+use skep_cluster::pending_updates::{UpdateRequest, request_update};
 use skep_cluster::store::{ApplyOutcome, CommandRejection, Store};
 use skep_cluster::{Command, Write, edit, plan};
+use skep_model::Timestamp;
 use skep_model::network::{IpamConfig, NetworkSpec, Protocol};
 use skep_model::node::{AttachmentRequest, Availability, NodeSpec, NodeState};
 use skep_model::secret::SecretSpec;
@@ -90,7 +92,7 @@ impl Load {
         };
         self.ask_again(world, leader);
         if let Some(dice) = &mut self.downloads {
-            let writes = downloads::end_any_download(dice, &world.managers[leader].store);
+            let writes = downloads::end_any_download(dice, &world.managers[leader].store, world.clock(leader));
             self.submit(world, leader, "ends a download", Ok(writes));
         }
         if self.healed {
@@ -282,28 +284,31 @@ impl Load {
 
     fn change(&mut self, world: &mut World, leader: usize, store: &Store, change: fn(&mut Dice, &mut ServiceSpec)) {
         let Some(service) = self.any_of(store) else { return };
-        let mut spec = service.spec.clone();
+        let mut spec = service.as_requested().spec.clone();
         change(&mut self.dice, &mut spec);
-        let now = world.clock(leader);
-        let writes = edit::update_service(store, &service.id, service.meta.version, spec, false, now);
-        let writes = writes.map(|writes| self.with_download(store, writes));
+        let writes = self.update(store, &service, spec, false, world.clock(leader));
         self.submit(world, leader, &format!("changes {}", service.spec.name), writes);
     }
 
     fn roll_back(&mut self, world: &mut World, leader: usize, store: &Store) {
         let Some(service) = self.any_of(store) else { return };
-        let spec = service.spec.clone();
-        let now = world.clock(leader);
-        let writes = edit::update_service(store, &service.id, service.meta.version, spec, true, now);
-        let writes = writes.map(|writes| self.with_download(store, writes));
+        let writes = self.update(store, &service, service.spec.clone(), true, world.clock(leader));
         self.submit(world, leader, &format!("rolls {} back", service.spec.name), writes);
     }
 
-    fn with_download(&self, store: &Store, mut writes: Vec<Write>) -> Vec<Write> {
-        if self.downloads.is_some() {
-            plan::add_image_download(store, &mut writes);
+    fn update(
+        &self,
+        store: &Store,
+        service: &Service,
+        spec: ServiceSpec,
+        is_rollback: bool,
+        now: Timestamp,
+    ) -> skep_model::Result<Vec<Write>> {
+        let (id, version) = (&service.id, service.meta.version);
+        if self.downloads.is_none() {
+            return edit::update_service(store, id, version, spec, is_rollback, now);
         }
-        writes
+        request_update(store, id, version, &UpdateRequest { spec, is_rollback, ..UpdateRequest::default() }, now)
     }
 
     fn remove(&mut self, world: &mut World, leader: usize, store: &Store) {

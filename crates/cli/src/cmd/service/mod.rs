@@ -33,7 +33,6 @@ use serde_json::{Value, json};
 use skep_api_types::Lossless;
 use skep_api_types::image::{BuiltImage, DistributionInspect, ImagePlatform};
 use skep_api_types::service::{Platform, PortConfig, Service, ServiceSpec, ServiceStatus};
-use skep_model::service::ImageDownload;
 use wait_for_tasks::wait_until_converged;
 
 pub(crate) async fn dispatch(client: &Client, verb: ServiceCommand) -> CommandResult {
@@ -215,15 +214,6 @@ async fn update(client: &Client, flags: &ServiceUpdateFlags) -> CommandResult {
 
 async fn rollback(client: &Client, flags: &ServiceNameAndWaitFlags) -> CommandResult {
     let (id, version, spec) = fetch_spec(client, &flags.service).await?;
-    let present = api_requests::fetch_service(client, &id).await?;
-    if present.update_state() == "paused" && present.update_message().contains(ImageDownload::FAILED_MARKER) {
-        eprintln!(
-            "WARNING: service {} keeps the image {}, because its failed update is undone already. For an earlier one, use \
-             service update --image",
-            flags.service,
-            present.spec.task_template.image()
-        );
-    }
     let path =
         format!("/services/{id}/update{}", build_query_string(&[("version", &version), ("rollback", "previous")]));
     post_service_spec(client, &path, &[], spec).await?;

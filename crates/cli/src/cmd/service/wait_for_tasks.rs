@@ -12,7 +12,7 @@ use skep_rollout::wait::exit::wait_until_exited;
 use skep_rollout::wait::failure_report::{report_failure, report_timeout};
 use skep_rollout::wait::progress::{ServiceSnapshot, fetch_snapshot, update_monitor_period};
 use skep_rollout::wait::progress_timeout::{ProgressTimeout, timeout_headline};
-use skep_settings::UNFINISHED_RESTORE;
+use skep_settings::{STOPPED_REPLICAS, UNFINISHED_RESTORE};
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -72,6 +72,10 @@ pub(in crate::cmd) async fn wait_until_converged(
         }
         if let Some(message) = &progress.ended {
             return Err(report_failure(client, &snapshot, &format!("service {name}: {message}")).await.into());
+        }
+        // No task of a stopped service depends on the image for which its update may wait.
+        if progress.updating && progress.wanted == 0 && service.spec.labels.contains_key(STOPPED_REPLICAS) {
+            return Ok(wait_until_exited(client, &snapshot).await?);
         }
         if was_updating && service.update_state().starts_with("rollback") {
             return Err(anyhow!("service {name} is not updated, because another command has rolled it back").into());

@@ -8,7 +8,7 @@ use crate::plan::tasks::slots::{SlotKey, SlotTasks, has_exited_on_its_own, node_
 use crate::store::Store;
 use skep_model::Timestamp;
 use skep_model::node::Node;
-use skep_model::service::{ImageDownload, Service, ServiceMode, UpdateState};
+use skep_model::service::{Service, ServiceMode, UpdateState};
 use skep_model::task::{CRASH_LOOP_FAILURES, STARTED_WITHOUT_LISTENER, Task, TaskState, UNHEALTHY};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -76,10 +76,6 @@ fn explain_rolled_back_update(
 ) -> Option<String> {
     use UpdateState::{RollbackCompleted, RollbackPaused, RollbackStarted};
     let status = service.update_status.as_ref()?;
-    // Any failed task is then one of an earlier update.
-    if status.message.contains(ImageDownload::FAILED_MARKER) {
-        return (status.state == RollbackCompleted).then(|| status.message.clone());
-    }
     // Only a rollback that a user requested leaves a previous spec.
     if !matches!(status.state, RollbackStarted | RollbackPaused | RollbackCompleted) || service.previous_spec.is_some()
     {

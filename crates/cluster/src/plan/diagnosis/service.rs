@@ -118,8 +118,9 @@ fn format_task_count_summary(service: &Service, tasks: &[&Arc<Task>]) -> String 
     } else if autoscaling::is_stopped(&service.spec) {
         text.push_str(&format!("; it is stopped: start it with 'skep service start {}'", service.spec.name));
     }
-    if let Some(status) = &service.update_status {
-        let shown = !matches!(status.state, UpdateState::Completed | UpdateState::RollbackCompleted);
+    if let Some(status) = &service.as_requested().update_status {
+        let is_over = matches!(status.state, UpdateState::Completed | UpdateState::RollbackCompleted);
+        let shown = !is_over || service.abandoned_update().is_some();
         text.push_str(&if shown { format!("; {}", status.message) } else { String::new() });
     }
     text

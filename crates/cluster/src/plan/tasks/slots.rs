@@ -66,7 +66,7 @@ pub(crate) fn are_all_replicas_up_to_date(store: &Store, service: &Service, repl
     let tasks = numbers.len();
     numbers.sort_unstable();
     numbers.dedup();
-    numbers.len() == tasks && tasks as u64 == replicas && service.image_download.is_none()
+    numbers.len() == tasks && tasks as u64 == replicas
 }
 
 /// Returns a key that sorts tasks oldest first. Tasks created by the current plan sort last.
@@ -169,7 +169,7 @@ pub(crate) fn evaluate_restart_policy(
 /// its replacement waits for the end of that delay, because it would otherwise be retried in a tight loop. There is no
 /// wait if the service's spec has changed since.
 pub(crate) fn earliest_retry_time(service: &Service, failed: &Task, now: Timestamp) -> Option<Timestamp> {
-    let same_spec = has_spec_of_new_tasks(service, failed);
+    let same_spec = failed.spec_version == service.spec_version;
     Some(failed.start_not_before).filter(|until| same_spec && *until > now)
 }
 
@@ -225,7 +225,7 @@ pub(crate) fn create_task_in_slot(
     let mut task = new_task(draft, service, key);
     match predecessor {
         // The failure of another spec version does not delay this one.
-        Some(old) if has_exited_on_its_own(old) && !has_spec_of_new_tasks(service, old) => {}
+        Some(old) if has_exited_on_its_own(old) && old.spec_version != service.spec_version => {}
         Some(old) if has_exited_on_its_own(old) => apply_restart_delay_and_history(draft, service, &mut task, old),
         // Wait even if the old task's node is down, since the write that stops the old task may be dropped.
         Some(old) if is_assigned_and_not_terminated(old) => {
@@ -314,28 +314,15 @@ pub(crate) fn may_still_be_running(store: &Store, task: &Task) -> bool {
         && store.node(task.node_id.as_str()).is_some_and(|node| node.status.state != NodeState::Down)
 }
 
-/// Returns the spec that a new task gets, with its version. That is the previous one while no node has the new image.
-pub(crate) fn spec_for_new_tasks(service: &Service) -> (&ServiceSpec, u64) {
-    match service.image_download.as_ref().zip(service.previous_spec.as_deref()) {
-        Some((download, previous)) => (previous, download.previous_version),
-        None => (&service.spec, service.spec_version),
-    }
-}
-
-fn has_spec_of_new_tasks(service: &Service, task: &Task) -> bool {
-    let (_, version) = spec_for_new_tasks(service);
-    task.spec_version == version
-}
-
 pub(crate) fn new_task(draft: &mut DraftPlan<'_>, service: &Service, key: &SlotKey) -> Task {
-    let (spec, spec_version) = spec_for_new_tasks(service);
+    let spec = &service.spec;
     let mut task = Task {
         id: draft.generate_id().into(),
         service_id: service.id.clone(),
         service_name: service.spec.name.clone(),
         service_labels: draft.shared.intern_labels(&spec.labels),
         spec: draft.shared.intern_spec(&spec.task),
-        spec_version,
+        spec_version: service.spec_version,
         job_iteration: current_job_iteration(service),
         desired_state: desired_state_for_service_mode(service),
         shares_volumes: crate::volumes::allows_concurrent_writers(spec),
@@ -386,7 +373,7 @@ pub(crate) fn can_node_keep_tasks(node: &Node) -> bool {
 
 /// Whether a global service should have a task on a node.
 pub(crate) fn is_eligible_for_global_task(service: &Service, node: &Node) -> bool {
-    let (spec, _) = spec_for_new_tasks(service);
+    let spec = &service.spec;
     let placement = &spec.task.placement;
     can_node_keep_tasks(node)
         && spec.task.container.host_access.required_node_permissions().is_subset(&node.description.grants)

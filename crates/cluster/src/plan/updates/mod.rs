@@ -1,7 +1,6 @@
 //! Rolling updates and their rollbacks.
 
-pub(super) mod image_download;
-pub(super) mod progress;
+pub(crate) mod progress;
 mod request_hold;
 pub(super) mod rolling_update;
 

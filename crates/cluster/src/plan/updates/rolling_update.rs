@@ -1,7 +1,6 @@
 //! Rolling updates, which replace outdated tasks a few slots at a time. All progress is derived from the tasks, so a
 //! new leader continues where the previous one stopped.
 
-use super::image_download::{self, DownloadOutcome};
 use super::progress::{
     UpdateProgress, compute_update_progress, effective_update_config, monitoring_period, task_kept_during_replacement,
 };
@@ -15,7 +14,7 @@ use crate::plan::tasks::slots::{
 use crate::plan::volumes::{self, VolumeMoveRequestOutcome};
 use skep_model::Timestamp;
 use skep_model::id::TaskId;
-use skep_model::service::{FailureAction, ImageDownload, Service, UpdateConfig, UpdateState, UpdateStatus};
+use skep_model::service::{FailureAction, Service, UpdateConfig, UpdateState, UpdateStatus};
 use skep_model::stored::UnknownFields;
 use skep_model::task::{Task, TaskState};
 use std::collections::BTreeMap;
@@ -60,9 +59,7 @@ pub(crate) fn reconcile_rolling_update(draft: &mut DraftPlan<'_>, service: &Arc<
             });
         }
         None | Some(UpdateState::Completed | UpdateState::RollbackCompleted) => {
-            // Only an update takes the outcome of a download, even if the old tasks are gone meanwhile.
-            let has_work = !progress.outdated.is_empty() || service.image_download.is_some();
-            if has_work || (state.is_none() && has_restarted_outdated_task(draft, service)) {
+            if !progress.outdated.is_empty() || (state.is_none() && has_restarted_outdated_task(draft, service)) {
                 set_update_status(draft, service, UpdateState::Updating, "update in progress");
             } else {
                 retry_start_first_replacements(draft, service, &config, &progress);
@@ -141,18 +138,10 @@ fn advance_update(
     {
         return;
     }
-    match image_download::take_outcome(draft, service, config, progress) {
-        DownloadOutcome::Pending(obstacle) => return set_update_blocked_reason(draft, service, obstacle),
-        DownloadOutcome::Failed(cause) => {
-            let config = image_download::config_after_failure(&draft.store, service, config);
-            if apply_failure_action(draft, service, &config, &cause) {
-                image_download::undo_paused_update(draft, service);
-            }
-            return;
-        }
-        // `service` still has the download, so only the next round would give new tasks the new spec.
-        DownloadOutcome::Tolerated => return,
-        DownloadOutcome::Proceed => {}
+    // The next update may be the fix of this one, which must then not spread.
+    let is_rollback = service.update_status.as_ref().is_some_and(|it| it.state == UpdateState::RollbackStarted);
+    if service.waiting_update().is_some() && !is_rollback && !progress.outdated.is_empty() {
+        return draft.record_wait_reason(|| format!("service {}: its next update awaits an image", service.spec.name));
     }
     retry_start_first_replacements(draft, service, config, progress);
     let parallelism =
@@ -343,11 +332,8 @@ fn complete_update(draft: &mut DraftPlan<'_>, service: &Service, config: &Update
         });
         return;
     }
-    if let Some(status) = service.update_status.as_ref().filter(|s| s.state == UpdateState::RollbackStarted) {
-        // A failed download leaves no task that would show the cause.
-        let message =
-            if status.message.contains(ImageDownload::FAILED_MARKER) { &status.message } else { "rollback completed" };
-        set_update_status(draft, service, UpdateState::RollbackCompleted, message);
+    if service.update_status.as_ref().is_some_and(|status| status.state == UpdateState::RollbackStarted) {
+        set_update_status(draft, service, UpdateState::RollbackCompleted, "rollback completed");
     } else {
         set_update_status(draft, service, UpdateState::Completed, "update completed");
     }

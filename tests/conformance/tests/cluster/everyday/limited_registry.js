@@ -2,9 +2,10 @@
 const fs = require('fs');
 const http = require('http');
 
-http.createServer((request, response) => {
+function serve(request, response) {
   const {method, url: path, headers} = request;
   const mode = fs.readFileSync('mode', 'utf8');
+  if (mode === 'stalled' && path.includes('/blobs/')) return setTimeout(serve, 100, request, response);
   fs.appendFileSync('requests', `${method} ${path}\n`);
   const refuse = (status, code, message, more) =>
     response.writeHead(status, more).end(JSON.stringify({errors: [{code, message}]}));
@@ -17,4 +18,6 @@ http.createServer((request, response) => {
   const forwarded = http.request({host: '127.0.0.1', port: 5001, method, path, headers, agent: false}, answer =>
     answer.pipe(response.writeHead(answer.statusCode, answer.headers)));
   request.pipe(forwarded.on('error', () => response.destroy()));
-}).listen(5000);
+}
+
+http.createServer(serve).listen(5000);

@@ -72,7 +72,8 @@ pub(super) fn limits(lab: &Lab) -> Result<()> {
     ensure!(pinned_image()? == deployed, "an image that cannot be pulled is rolled out");
     write("mode", "")?;
     wait::until("the new image", || holds(pinned_image()? != deployed))?;
-    update_stops_nothing_without_its_image(lab, &registry)
+    update_stops_nothing_without_its_image(lab, &registry)?;
+    release_changes_nothing_without_its_images(lab, &registry)
 }
 
 fn update_stops_nothing_without_its_image(lab: &Lab, registry: &str) -> Result<()> {
@@ -98,9 +99,49 @@ fn update_stops_nothing_without_its_image(lab: &Lab, registry: &str) -> Result<(
         ensure!(status()?.contains(reason) && tasks()? == first, "{mode}: {}", status()?);
         ensure!(run(manager, "service ls --filter name=db")?.contains("/web:1"), "{mode}: the image is not reset");
     }
+    set_mode("stalled")?;
+    run(manager, &format!("service update -d --image {image} --publish-add 8080:80 db"))?;
+    becomes("is downloading the image", status)?;
+    run(manager, "service scale -d db=2")?;
+    let on_manager = || run(manager, "ps --filter name=db. --format {{.Image}}");
+    wait::until("a second task of the old image", || holds(on_manager()?.matches("/web:1").count() == 2))?;
+    ensure!(!run(manager, "service inspect --format {{.Endpoint.Ports}} db")?.contains("8080"));
     set_mode("")?;
-    run(manager, &format!("service update -d --image {image} db"))?;
     becomes("update completed", status)?;
-    ensure!(tasks()? != first);
+    ensure!(on_manager()?.matches("/web:2").count() == 2, "{}", on_manager()?);
+    ensure!(run(manager, "service inspect --format {{.Endpoint.Ports}} db")?.contains("8080"));
+    Ok(())
+}
+
+fn release_changes_nothing_without_its_images(lab: &Lab, registry: &str) -> Result<()> {
+    let manager = lab.node(1);
+    let set_mode = |mode: &str| fs::write(manager.scratch().join("mode"), mode);
+    let file = manager.scratch().join("shop.yaml");
+    let deploy = |version: u32, name: &str, tag: &str| {
+        let on_worker =
+            json!({"placement": {"constraints": ["node.role==worker"]}, "update_config": {"monitor": "1s"}});
+        let db =
+            json!({"image": format!("{registry}/web:1"), "environment": {"VERSION": version}, "deploy": on_worker});
+        let app = json!({"image": format!("{registry}/web:{tag}"), "depends_on": ["db"], "deploy": on_worker});
+        fs::write(&file, json!({"services": {"db": db, name: app}}).to_string())?;
+        run(&own(manager), &format!("deploy --prune --yes -p shop -f {}", file.display()))
+    };
+    let tasks = || run(manager, "stack ps -q shop");
+    let image = format!("{registry}/web:3");
+    build(manager, &image, "fourth")?;
+    run(manager, &format!("push {image}"))?;
+    run(manager, &format!("rmi {image}"))?;
+
+    deploy(1, "app", "1")?;
+    let first = tasks()?;
+    set_mode("blocked")?;
+    for name in ["app", "renamed"] {
+        let error = format!("{:#}", deploy(2, name, "3").unwrap_err());
+        ensure!(error.contains("layers are blocked") && error.contains("The stack runs release 1"), "{error}");
+        ensure!(tasks()? == first, "{name}: {}", run(manager, "stack ps shop")?);
+    }
+    set_mode("")?;
+    deploy(2, "renamed", "3")?;
+    ensure!(run(manager, "stack services shop")?.contains("/web:3"));
     Ok(())
 }

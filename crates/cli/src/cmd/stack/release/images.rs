@@ -54,7 +54,16 @@ pub(super) async fn fix_images(
                         anyhow!("service {name}: the registry has no {image}: correct the tag, or push it").into()
                     );
                 }
-                use_build_unless_pinned(client, service, &image).await?;
+                let gains_digest =
+                    !should_pull && !service.always_pulls && service.spec.task_template.image().contains('@');
+                match deployed.get(&service.name).filter(|old| gains_digest && runs_without_digest(old, &service.image))
+                {
+                    Some(old) => {
+                        service.spec.placement_mut().platforms.clear();
+                        keep_deployed_image(old, &mut service.spec);
+                    }
+                    None => use_build_unless_pinned(client, service, &image).await?,
+                }
             }
         }
         if !platforms_in_file.is_empty() {
@@ -62,6 +71,13 @@ pub(super) async fn fix_images(
         }
     }
     Ok(())
+}
+
+/// Whether the service runs `image` from a deploy during which its registry failed. Adding the digest would restart it.
+fn runs_without_digest(old: &DeployedService, image: &str) -> bool {
+    old.spec.labels.get(IMAGE_LABEL).is_some_and(|named| named == image)
+        && old.pinned_image_id().is_none()
+        && old.status.as_ref().is_some_and(|status| status.running_tasks > 0)
 }
 
 async fn set_built_image(client: &Client, service: &mut StackService, built: &ServiceImage) -> CommandResult {

@@ -1,0 +1,90 @@
+//! Decides whether an update needs a download, and which node makes it.
+
+use crate::placement_constraint::{node_satisfies_placement, platform_matches, required_platforms};
+use crate::plan::updates::progress::effective_update_config;
+use crate::store::Store;
+use crate::volumes::must_update_stop_first;
+use skep_model::feature_level::FeatureLevel;
+use skep_model::node::{Availability, Node, NodeState, Role};
+use skep_model::service::{Service, ServiceMode, ServiceSpec, TaskContainerSpec, UpdateOrder};
+use skep_model::task::{Task, TaskState};
+use std::sync::Arc;
+
+/// The first level whose nodes say whether they have an image, and whose managers know pending updates.
+const DOWNLOADS: FeatureLevel = FeatureLevel(0, 5);
+
+#[derive(Debug, PartialEq)]
+pub enum DownloadNode {
+    Up(Arc<Node>),
+    /// Every node that could make the download is away, as this one is.
+    Away(Arc<Node>),
+    /// No node could run the service, or those that could are too old to download in advance.
+    None,
+}
+
+/// Chooses the node that gets the images of `spec` first. It prefers the nodes of the service's tasks, because their
+/// replacements are likely to run there too.
+pub fn choose_download_node(store: &Store, spec: &ServiceSpec) -> DownloadNode {
+    let service = store.service_by_name(&spec.name);
+    let rank = |node: &&Arc<Node>| {
+        let tasks = || store.tasks_of_node(node.id.as_str()).filter(|task| task.is_active());
+        let has_own_task = service.is_some_and(|service| tasks().any(|task| task.service_id == service.id));
+        let is_inactive = node.spec.availability != Availability::Active;
+        let is_away = node.status.state != NodeState::Ready;
+        (is_away, !has_own_task, is_inactive, node.description.disk_pressure > 0, tasks().count())
+    };
+    let can_download = |node: &&Arc<Node>| {
+        node.feature_level() >= Some(DOWNLOADS)
+            && node_satisfies_placement(&spec.task.placement, node)
+            && has_platform(spec, node)
+    };
+    match store.nodes().filter(can_download).min_by_key(rank).cloned() {
+        Some(node) if node.status.state == NodeState::Ready => DownloadNode::Up(node),
+        Some(node) => DownloadNode::Away(node),
+        None => DownloadNode::None,
+    }
+}
+
+/// Whether the update from `present` to `updated` would replace a task of another image.
+pub(super) fn needs_download(store: &Store, present: &Service, updated: &Service) -> bool {
+    // An older leader would run no download.
+    let is_older_manager = |node: &Arc<Node>| node.role == Role::Manager && node.feature_level() < Some(DOWNLOADS);
+    if updated.spec.task == present.spec.task
+        || updated.spec.mode.is_job()
+        || has_no_replicas(updated)
+        || store.nodes().any(is_older_manager)
+    {
+        return false;
+    }
+    let new = &updated.spec.task.container;
+    // An idle service has no task, but still serves requests.
+    if has_no_replicas(present) && crate::autoscaling::active_policy(present).is_some() {
+        return has_new_image(&present.spec.task.container, new, false);
+    }
+    let order = effective_update_config(updated).order;
+    let is_at_risk = |task: &Task| {
+        // A task that waits out its restart delay is about to run again.
+        let runs = task.status.state >= TaskState::Ready || task.start_not_before.is_set();
+        let is_stopped_first = order == UpdateOrder::StopFirst || must_update_stop_first(updated, task);
+        (task.is_active() || task.is_stranded()) && runs && has_new_image(&task.spec.container, new, is_stopped_first)
+    };
+    store.tasks_of_service(updated.id.as_str()).any(|task| is_at_risk(task))
+}
+
+/// Some node has a build already, so its copy is worth waiting for only with `counts_builds`.
+fn has_new_image(old: &TaskContainerSpec, new: &TaskContainerSpec, counts_builds: bool) -> bool {
+    let mut wanted = new.images().filter(|(_, pin)| counts_builds || pin.is_none());
+    wanted.any(|image| !old.images().any(|present| present == image))
+}
+
+fn has_no_replicas(service: &Service) -> bool {
+    service.spec.mode == ServiceMode::Replicated { replicas: 0 }
+}
+
+pub(super) fn lacks_platform(store: &Store, spec: &ServiceSpec) -> bool {
+    !store.nodes().any(|node| has_platform(spec, node))
+}
+
+fn has_platform(spec: &ServiceSpec, node: &Node) -> bool {
+    platform_matches(&required_platforms(&spec.task), node)
+}

@@ -1,0 +1,98 @@
+//! Brings the new images of a release to the nodes, before the release changes anything.
+
+use super::{Change, Plan};
+use crate::specs::images::has_fixed_image;
+use crate::{Request, Result, Session};
+use futures_util::future::try_join_all;
+use http::Method;
+use serde_json::json;
+use skep_api_types::mount::Mount;
+use skep_api_types::service::ServiceSpec;
+use skep_settings::{AUTOSCALE_MAX, STACK_LABEL, STOPPED_REPLICAS};
+use std::pin::pin;
+use std::time::Duration;
+
+/// A download that takes longer is shown, and again each time that it has taken twice as long.
+const SLOW_DOWNLOAD: Duration = Duration::from_secs(3);
+
+/// Whether a service that gets `spec` in place of `old` will need an image from a registry.
+pub(super) fn needs_download(spec: &ServiceSpec, old: Option<&ServiceSpec>) -> bool {
+    let has_no_replicas = spec.mode.replicated.as_ref().is_some_and(|mode| mode.replicas == Some(0));
+    let may_start = [STOPPED_REPLICAS, AUTOSCALE_MAX].iter().any(|label| spec.labels.contains_key(*label));
+    let is_new = |image: &str| old.is_none_or(|old| pulled_images(old).all(|present| present != image));
+    (may_start || !has_no_replicas) && pulled_images(spec).any(is_new)
+}
+
+fn pulled_images(spec: &ServiceSpec) -> impl Iterator<Item = &str> {
+    let own = (!has_fixed_image(spec)).then(|| spec.task_template.image());
+    own.into_iter().chain(image_mounts(spec).map(|mount| mount.source.as_str()))
+}
+
+fn image_mounts(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
+    spec.task_template.mounts().iter().filter(|mount| mount.kind == "image")
+}
+
+pub(super) async fn download_images(session: &dyn Session, plan: &Plan) -> Result {
+    let downloads = plan.changes_with_new_images().map(|change| download_and_say_so(session, plan, change));
+    try_join_all(downloads).await.map(drop)
+}
+
+async fn download_and_say_so(session: &dyn Session, plan: &Plan, change: &Change) -> Result {
+    let name = &change.spec.name;
+    let mut running = pin!(download(session, plan, change));
+    let mut waited = Duration::ZERO;
+    loop {
+        let interval = waited.max(SLOW_DOWNLOAD);
+        if let Ok(outcome) = tokio::time::timeout(interval, &mut running).await {
+            return outcome.map_err(|error| error.context(format!("service {name}")));
+        }
+        waited += interval;
+        let seconds = waited.as_secs();
+        session.show_progress(format!("{name}: downloading its image for {seconds} s; no service has changed yet"));
+    }
+}
+
+async fn download(session: &dyn Session, plan: &Plan, change: &Change) -> Result {
+    let spec = &change.spec;
+    // The rest of the spec may name networks and secrets that do not exist yet.
+    let container = json!({"Image": spec.task_template.image(), "Mounts": image_mounts(spec).collect::<Vec<_>>()});
+    let task = json!({"ContainerSpec": container, "Placement": spec.task_template.placement});
+    let body = json!({"Name": spec.name, "Labels": {STACK_LABEL: plan.stack}, "TaskTemplate": task});
+    let registry_auth = change.registry_auth.as_deref();
+    match session.request(Request { method: Method::POST, path: "/skep/images/download", registry_auth, body }).await {
+        // A manager before 0.5 lacks the route. What an identity may do is decided when the service is deployed.
+        Err(error) if matches!(error.status, Some(403 | 404)) => Ok(()),
+        response => response.map(drop),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::decode_test_json;
+    use serde_json::Value;
+
+    fn spec(image: &str, mounted: &str, replicas: u64, labels: Value) -> ServiceSpec {
+        let container = json!({"Image": image, "Mounts": [{"Type": "image", "Source": mounted}]});
+        let mode = json!({"Replicated": {"Replicas": replicas}});
+        decode_test_json(
+            json!({"Name": "web", "Labels": labels, "Mode": mode, "TaskTemplate": {"ContainerSpec": container}}),
+        )
+    }
+
+    #[test]
+    fn only_images_that_are_new_and_will_run_are_downloaded() {
+        let old = spec("app:1", "assets:1", 1, json!({}));
+        for (new, expected) in [
+            (spec("app:1", "assets:1", 3, json!({})), false),
+            (spec("app:2", "assets:1", 1, json!({})), true),
+            (spec("app:1", "assets:2", 1, json!({})), true),
+            (spec("web:abababababab", "assets:1", 1, json!({})), false),
+            (spec("app:2", "assets:1", 0, json!({})), false),
+            (spec("app:2", "assets:1", 0, json!({STOPPED_REPLICAS: "1"})), true),
+        ] {
+            assert_eq!(needs_download(&new, Some(&old)), expected, "{new:?}");
+        }
+        assert!(needs_download(&old, None));
+    }
+}
