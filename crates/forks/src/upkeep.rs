@@ -32,7 +32,8 @@ pub async fn run_upkeep(api: Arc<dyn LeaderApi>) -> Infallible {
                 let removal = remove_fork(control.clone(), name.clone());
                 removals.entry(name).or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(removal)));
             } else if fork.expires_at <= skep_os::now()
-                && let Err(error) = request_removal(&control, &name, false).await
+                && let Err(error) =
+                    request_removal(&control, &name, control.fork_awaits_deploy_of_variables(&name)).await
             {
                 tracing::debug!(fork = name, %error, "cannot begin to remove an expired fork yet");
             }

@@ -16,7 +16,7 @@ pub(crate) use lifecycle::{end_preparation, require_ready};
 pub(crate) use seal::{inherit_image, require_seal_intact};
 pub(crate) use sleep::describe_sleep;
 pub use sleep::{is_asleep, plan_sleep};
-pub use variables::own_variable_versions;
+pub use variables::{awaits_deploy_of_variables, own_variable_versions};
 pub use volumes::{SourceVolume, find_source_volume};
 
 use crate::bind_mounts::stack_of;
@@ -25,7 +25,7 @@ use crate::operations;
 use crate::store::Store;
 use crate::store_command::{Object, Write};
 use skep_model::fork::{Fork, ForkPurpose};
-use skep_model::service::{Service, ServiceSpec};
+use skep_model::service::{Service, ServiceMode, ServiceSpec};
 use skep_model::stack::Stack;
 use skep_model::task::TaskState;
 use skep_model::{Error, Result};
@@ -48,7 +48,9 @@ pub fn required_servers(store: &Store, fork: &Fork) -> Vec<String> {
     }
     let is_server = |service: &&Service| {
         let mut tasks = store.tasks_of_service(service.id.as_str());
-        !service.spec.mode.is_job() && tasks.any(|task| task.is_active() && task.status.state == TaskState::Running)
+        let runs = tasks.any(|task| task.is_active() && task.status.state == TaskState::Running);
+        // A fork also starts a service that is idle, and a drill one that is stopped.
+        (runs && !service.spec.mode.is_job()) || service.spec.mode == ServiceMode::Replicated { replicas: 0 }
     };
     services_of(store, &fork.source).filter(is_server).map(|service| service.spec.name.clone()).collect()
 }

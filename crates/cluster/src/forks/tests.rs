@@ -140,6 +140,35 @@ fn only_own_variables_outlast_a_failed_fork() {
 }
 
 #[test]
+fn variables_that_are_set_for_the_next_deploy_outlast_an_expiry() {
+    let mut world = swarm_with_fork();
+    let set = |world: &mut TestCluster| {
+        let changes = [("KEY".into(), VariableChange::Set(SecretBytes("test".into())))].into();
+        world.apply_writes(change_variables(&world.store, "pr", &changes, &[].into(), world.now).unwrap().1).unwrap();
+    };
+    set(&mut world);
+    world.advance_clock(7200);
+    assert!(!awaits_deploy_of_variables(&world.store, "pr", world.now));
+    set(&mut world);
+    assert!(awaits_deploy_of_variables(&world.store, "pr", world.now));
+
+    world.apply_writes(begin_removal(&world.store, "pr", false).unwrap()).unwrap();
+    set(&mut world);
+    world.apply_writes(finish_removal(&world.store, "pr", "1")).unwrap();
+    assert!(world.store.stack("pr").unwrap().variables.contains_key("KEY"));
+}
+
+#[test]
+fn a_stopped_database_must_stay_up_in_a_drill() {
+    let mut world = swarm_with_shop();
+    let id = world.store.service_by_name("shop_db").unwrap().id.clone();
+    world.update_service(&id, |spec| spec.mode = ServiceMode::Replicated { replicas: 0 });
+    world.run_with_volumes_until_idle();
+    let drill = Fork { source: "shop".into(), purpose: ForkPurpose::Drill, ..Fork::default() };
+    assert_eq!(required_servers(&world.store, &drill), ["shop_db"]);
+}
+
+#[test]
 fn a_failed_drill_alerts_without_its_log_and_is_repeated_on_schedule() {
     let mut world = swarm_with_shop();
     world.advance_clock(1);

@@ -1,9 +1,14 @@
 //! A fork has the variables of its source, except where it has its own.
 
 use crate::store::Store;
+use skep_model::Timestamp;
 use skep_model::fork::Fork;
 use skep_model::stack::{Stack, VariableVersion};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// How long a script may take from setting a variable to its deploy.
+const DEPLOY_DELAY_MAX: Duration = Duration::from_secs(3600);
 
 /// Adds the variables of `source` under their numbers, which its services pin. The stack's own values become later
 /// versions. Returns the inherited versions.
@@ -39,4 +44,16 @@ pub fn own_variable_versions(store: &Store, name: &str, source: &str) -> BTreeMa
     let fork = Fork { inherited_variables: inherited.unwrap_or_default(), ..Fork::default() };
     keep_own_variables(&mut stack, &fork);
     stack.variables.into_iter().map(|(name, variable)| (name, variable.current)).collect()
+}
+
+/// Whether the fork `name` has just got a variable for a deploy that has not come yet. If its expiry removed that
+/// variable, the deploy would make a new fork with production's value.
+pub fn awaits_deploy_of_variables(store: &Store, name: &str, now: Timestamp) -> bool {
+    let Some((stack, fork)) = store.stack(name).zip(store.fork(name)) else { return false };
+    let deployed_at = store.releases().filter(|it| it.stack == name).map(|it| it.meta.created_at).max();
+    stack.variables.iter().any(|(key, variable)| {
+        !fork.has_inherited(key, variable.current)
+            && Some(variable.updated_at) > deployed_at
+            && now.duration_since(variable.updated_at) < DEPLOY_DELAY_MAX
+    })
 }

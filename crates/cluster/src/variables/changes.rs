@@ -6,6 +6,7 @@ use crate::store_command::{Object, Write};
 use crate::version_compatibility::begin_to_use_feature;
 use skep_model::cluster::SecretBytes;
 use skep_model::feature_level::FeatureLevel;
+use skep_model::fork::ForkPhase;
 use skep_model::stack::{Stack, Variable, VariableVersion};
 use skep_model::{Error, Result, Timestamp};
 use skep_settings::variables::{NAME_LENGTH_MAX, VALUE_BYTES_MAX, is_valid_name, pinned_versions};
@@ -77,8 +78,13 @@ pub fn change_variables(
             }
             VariableChange::Revert { .. } => previous,
         };
-        if variable.current != previous {
+        // A script sets a fork's variables before each deploy, and they must outlast an expiry in between.
+        let is_for_fork = before.fork.is_some() && matches!(change, VariableChange::Set(_));
+        if variable.current != previous || is_for_fork {
             variable.updated_at = now;
+        }
+        if let Some(fork) = stack.fork.as_mut().filter(|fork| is_for_fork && fork.phase == ForkPhase::Removing) {
+            fork.keeps_variables = true;
         }
     }
     for (key, Variable { current, versions, .. }) in &mut stack.variables {

@@ -88,6 +88,11 @@ impl ControlApi {
         .await
     }
 
+    /// See [`forks::awaits_deploy_of_variables`].
+    pub fn fork_awaits_deploy_of_variables(&self, name: &str) -> bool {
+        forks::awaits_deploy_of_variables(&self.store_snapshot(), name, skep_os::now())
+    }
+
     pub async fn begin_fork_removal(&self, name: &str, keeps_variables: bool) -> Result<()> {
         self.with_all_rights()
             .commit_user_request(|store, _, _| Ok(((), forks::begin_removal(store, name, keeps_variables)?)))

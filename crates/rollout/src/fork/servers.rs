@@ -71,7 +71,7 @@ async fn fetch_running_servers(session: &dyn Session, stack: &str) -> Result<Vec
         }
         let server = fetch_snapshot(session, &name).await?;
         if server.progress.over > 0 {
-            let headline = format!("service {name} has exited, while {source} keeps running");
+            let headline = format!("service {name} has exited, but {source} is a server");
             return Err(report_failure(session, &server, &headline).await);
         }
         servers.push(server);
