@@ -52,7 +52,7 @@ mod tests {
     use crate::testing::{TestCluster, replicated_spec};
     use crate::volume_test_helpers::{cluster_with_database, spec_with_volumes};
     use skep_model::id::ServiceId;
-    use skep_model::service::{FailureAction, Service, ServiceSpec, UpdateConfig};
+    use skep_model::service::{FailureAction, STOPPED_REPLICAS_LABEL, Service, ServiceMode, ServiceSpec, UpdateConfig};
     use skep_model::task::TaskState;
     use std::sync::Arc;
 
@@ -103,6 +103,20 @@ mod tests {
             let service = fail_update(&mut world, &id, change);
             assert!(service.backup.is_some() && service.spec.labels.len() == 3, "{service:?}");
         }
+    }
+
+    #[test]
+    fn a_rollback_does_not_stop_a_service_that_was_updated_while_it_was_stopped() {
+        let mut world = TestCluster::with_current_version_nodes(1);
+        let id = world.create_service(replicated_spec("web", 2));
+        let started = world.store.service(id.as_str()).unwrap().spec.clone();
+        world.update_service(&id, |spec| {
+            spec.mode = ServiceMode::Replicated { replicas: 0 };
+            spec.labels.insert(STOPPED_REPLICAS_LABEL.into(), "2".into());
+        });
+        world.update_service(&id, |spec| spec.task.container.image = "missing".into());
+        world.update_service(&id, |spec| (spec.mode, spec.labels) = (started.mode, started.labels.clone()));
+        assert_eq!(roll_back(&mut world, &id).spec, started);
     }
 
     #[test]

@@ -1,13 +1,12 @@
-//! Brings the new images of a release to the nodes, before the release changes anything.
+//! Brings the new images of a stack to the nodes, before its deploy changes anything.
 
-use super::{Change, Plan};
 use crate::specs::images::has_fixed_image;
 use crate::{Request, Result, Session};
 use futures_util::future::try_join_all;
 use http::Method;
 use serde_json::json;
 use skep_api_types::mount::Mount;
-use skep_api_types::service::ServiceSpec;
+use skep_api_types::service::{Service, ServiceSpec};
 use skep_settings::{AUTOSCALE_MAX, STACK_LABEL, STOPPED_REPLICAS};
 use std::pin::pin;
 use std::time::Duration;
@@ -15,8 +14,30 @@ use std::time::Duration;
 /// A download that takes longer is shown, and again each time that it has taken twice as long.
 const SLOW_DOWNLOAD: Duration = Duration::from_secs(3);
 
-/// Whether a service that gets `spec` in place of `old` will need an image from a registry.
-pub(super) fn needs_download(spec: &ServiceSpec, old: Option<&ServiceSpec>) -> bool {
+/// A service that is about to be created or updated.
+pub struct Wanted<'a> {
+    pub spec: &'a ServiceSpec,
+    pub old: Option<&'a Service>,
+    /// The value of `X-Registry-Auth`.
+    pub registry_auth: Option<&'a str>,
+}
+
+/// Has one node download each image that the `services` will need from a registry and do not have yet.
+///
+/// # Errors
+/// The first image that its node cannot get.
+pub async fn download_images(session: &dyn Session, stack: &str, services: &[Wanted<'_>]) -> Result {
+    let new = services.iter().filter(|wanted| wanted.needs_download());
+    try_join_all(new.map(|wanted| download_and_say_so(session, stack, wanted))).await.map(drop)
+}
+
+impl Wanted<'_> {
+    pub(crate) fn needs_download(&self) -> bool {
+        needs_download(self.spec, self.old.map(Service::spec_in_force))
+    }
+}
+
+fn needs_download(spec: &ServiceSpec, old: Option<&ServiceSpec>) -> bool {
     let has_no_replicas = spec.mode.replicated.as_ref().is_some_and(|mode| mode.replicas == Some(0));
     let may_start = [STOPPED_REPLICAS, AUTOSCALE_MAX].iter().any(|label| spec.labels.contains_key(*label));
     let is_new = |image: &str| old.is_none_or(|old| pulled_images(old).all(|present| present != image));
@@ -32,14 +53,9 @@ fn image_mounts(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
     spec.task_template.mounts().iter().filter(|mount| mount.kind == "image")
 }
 
-pub(super) async fn download_images(session: &dyn Session, plan: &Plan) -> Result {
-    let downloads = plan.changes_with_new_images().map(|change| download_and_say_so(session, plan, change));
-    try_join_all(downloads).await.map(drop)
-}
-
-async fn download_and_say_so(session: &dyn Session, plan: &Plan, change: &Change) -> Result {
-    let name = &change.spec.name;
-    let mut running = pin!(download(session, plan, change));
+async fn download_and_say_so(session: &dyn Session, stack: &str, wanted: &Wanted<'_>) -> Result {
+    let name = &wanted.spec.name;
+    let mut running = pin!(download(session, stack, wanted));
     let mut waited = Duration::ZERO;
     loop {
         let interval = waited.max(SLOW_DOWNLOAD);
@@ -52,13 +68,12 @@ async fn download_and_say_so(session: &dyn Session, plan: &Plan, change: &Change
     }
 }
 
-async fn download(session: &dyn Session, plan: &Plan, change: &Change) -> Result {
-    let spec = &change.spec;
+async fn download(session: &dyn Session, stack: &str, wanted: &Wanted<'_>) -> Result {
+    let Wanted { spec, registry_auth, .. } = *wanted;
     // The rest of the spec may name networks and secrets that do not exist yet.
     let container = json!({"Image": spec.task_template.image(), "Mounts": image_mounts(spec).collect::<Vec<_>>()});
     let task = json!({"ContainerSpec": container, "Placement": spec.task_template.placement});
-    let body = json!({"Name": spec.name, "Labels": {STACK_LABEL: plan.stack}, "TaskTemplate": task});
-    let registry_auth = change.registry_auth.as_deref();
+    let body = json!({"Name": spec.name, "Labels": {STACK_LABEL: stack}, "TaskTemplate": task});
     match session.request(Request { method: Method::POST, path: "/skep/images/download", registry_auth, body }).await {
         // A manager before 0.5 lacks the route. What an identity may do is decided when the service is deployed.
         Err(error) if matches!(error.status, Some(403 | 404)) => Ok(()),

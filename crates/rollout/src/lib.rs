@@ -4,6 +4,7 @@
 //! They reach the swarm only through the HTTP API of a [`Session`]. So the leader runs them with exactly the rights of
 //! their submitter, and a client can run the same code against managers that are too old for that.
 
+pub mod downloads;
 pub mod driver;
 mod error;
 pub mod fork;

@@ -54,7 +54,11 @@ impl UpdateDownload {
                 },
                 DownloadNode::Away(node) => {
                     let name = &node.description.hostname;
-                    self.show_obstacle(control, format!("node {name} is down, and no other may run the service")).await;
+                    self.show_obstacle(
+                        control,
+                        format!("node {name} is not ready, nor is any other that may run the service"),
+                    )
+                    .await;
                     sleep(TICK).await;
                 }
                 DownloadNode::None => break None,
@@ -90,11 +94,16 @@ impl UpdateDownload {
 }
 
 /// Brings the images of a service, which need not exist yet, to a node that could run it. Does nothing if none is up.
+/// Only the leader can let a worker have an image, so another manager takes them itself.
 ///
 /// # Errors
 /// Why the node cannot get them.
 pub async fn download_in_advance(control: &ControlApi, spec: &ServiceSpec) -> Result<(), String> {
-    while let DownloadNode::Up(node) = control.choose_download_node(spec) {
+    while let DownloadNode::Up(mut node) = control.choose_download_node(spec) {
+        if !control.is_leader() {
+            let Some(own) = control.own_node_for_download(spec) else { break };
+            node = own;
+        }
         match download(control, &node, spec).await {
             Download::Done => break,
             Download::Failed(reason) => return Err(reason),
@@ -105,7 +114,9 @@ pub async fn download_in_advance(control: &ControlApi, spec: &ServiceSpec) -> Re
 }
 
 async fn download(control: &ControlApi, node: &Node, spec: &ServiceSpec) -> Download {
-    let task = stand_in_task(node, spec);
+    // The leader gives a manager any image that it asks for without a task.
+    let id = if control.is_leader() { spec.name.as_str() } else { "" };
+    let task = stand_in_task(id, node, spec);
     let fetched = control.allow_download(&task, fetch_image(NodeClient::new(control, &node.id), &task));
     let lost = async {
         while !control.is_node_down(&node.id) {
@@ -130,7 +141,7 @@ fn describe_images(spec: &ServiceSpec) -> String {
 }
 
 /// Describes the images to a node.
-fn stand_in_task(node: &Node, spec: &ServiceSpec) -> Task {
+fn stand_in_task(id: &str, node: &Node, spec: &ServiceSpec) -> Task {
     let new = &spec.task.container;
     let container = TaskContainerSpec {
         image: new.image.clone(),
@@ -140,8 +151,8 @@ fn stand_in_task(node: &Node, spec: &ServiceSpec) -> Task {
         ..TaskContainerSpec::default()
     };
     Task {
-        id: spec.name.as_str().into(),
-        service_id: spec.name.as_str().into(),
+        id: id.into(),
+        service_id: id.into(),
         service_name: spec.name.clone(),
         node_id: node.id.clone(),
         spec: Arc::new(TaskSpec { container, ..TaskSpec::default() }),

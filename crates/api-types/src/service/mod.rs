@@ -39,6 +39,15 @@ impl HasSpec for Service {
 }
 
 impl Service {
+    pub fn is_update_waiting(&self) -> bool {
+        self.extensions.as_ref().is_some_and(|extensions| extensions.update_waiting)
+    }
+
+    /// Returns the spec that new tasks get.
+    pub fn spec_in_force(&self) -> &ServiceSpec {
+        self.previous_spec.as_ref().filter(|_| self.is_update_waiting()).unwrap_or(&self.spec)
+    }
+
     /// Returns the schedule if this is a scheduled job.
     pub fn schedule(&self) -> Option<&Schedule> {
         self.extensions.as_ref()?.schedule.as_ref()
@@ -126,6 +135,9 @@ wire! {
         backup: Option<BackupStatus>,
         #[serde(skip_serializing_if = "is_default")]
         request_verdict: Option<RequestVerdict>,
+        /// Whether the spec is that of an update which waits for its image, while the previous spec is in force.
+        #[serde(skip_serializing_if = "is_default")]
+        update_waiting: bool,
         /// The error messages of this service's failing background jobs, such as backups or certificate renewals, keyed
         /// by job.
         #[serde(skip_serializing_if = "is_default")]

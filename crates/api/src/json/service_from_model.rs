@@ -29,6 +29,7 @@ impl Service {
     /// Converts a service to the API type. If `defaults` is set, unset spec fields show their defaults. `status` holds
     /// the task counts.
     pub(crate) fn from_model(service: &model::Service, defaults: bool, status: Option<ServiceStatus>) -> Self {
+        let is_update_waiting = service.waiting_update().is_some();
         let service = &*service.as_requested();
         let write = if defaults { spec_with_defaults } else { ServiceSpec::from_model };
         Self(shared::Service {
@@ -44,7 +45,7 @@ impl Service {
                 .as_ref()
                 .map(JobStatus::from_model)
                 .filter(|_| !service.spec.left_out.contains(SENT_AS_SERVICE)),
-            extensions: super::service_skep_extensions::build_service_extensions(service),
+            extensions: super::service_skep_extensions::build_service_extensions(service, is_update_waiting),
         })
     }
 }

@@ -8,7 +8,7 @@ use skep_model::service::Service;
 
 /// Builds the `Skep` field of a service's JSON, which holds the state that Docker's API has no field for. Returns
 /// `None` if the service has no such state.
-pub(super) fn build_service_extensions(service: &Service) -> Option<ServiceExtensions> {
+pub(super) fn build_service_extensions(service: &Service, update_waiting: bool) -> Option<ServiceExtensions> {
     let extensions = ServiceExtensions {
         image_id: service.spec.task.container.image_pin.as_ref().map(|pin| pin.id.clone()),
         schedule: service.schedule.as_ref().map(schedule_to_json),
@@ -16,6 +16,7 @@ pub(super) fn build_service_extensions(service: &Service) -> Option<ServiceExten
         volume_risk: skep_manager::volumes::concurrent_write_risk_warning(service),
         backup: service.backup.as_ref().map(|backup| BackupStatus { succeeded_at: format_time(backup.succeeded_at) }),
         request_verdict: request_verdict_to_json(service),
+        update_waiting,
         troubles: service.troubles.clone(),
     };
     (extensions != ServiceExtensions::default()).then_some(extensions)

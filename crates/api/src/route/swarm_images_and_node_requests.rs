@@ -78,8 +78,7 @@ pub(crate) async fn preview_service_image_id(State(backend): State<ApiBackend>, 
     })
 }
 
-/// Brings the images of the service in the body to a node that could run it. The leader asks for this before a release
-/// changes anything; another manager does nothing.
+/// Brings the images of the service in the body to a node, before a deploy changes anything.
 pub(crate) async fn download_service_images(
     State(backend): State<ApiBackend>,
     headers: HeaderMap,
@@ -95,10 +94,8 @@ pub(crate) async fn download_service_images(
     spec.task.container.pull_auth = pull_auth_from_headers(&headers).or(stored).unwrap_or_default();
     let built = resolve_node_built_image(&backend.engine, &control, &spec, None, ImageLookupReason::Request).await;
     spec.task.container.image_pin = built.into_pinned_image_ref(None);
-    if control.is_leader() {
-        // Clients repeat a request that has failed as unavailable, and a registry counts each attempt.
-        Box::pin(download_in_advance(&control, &spec)).await.map_err(Error::conflict)?;
-    }
+    // Clients repeat a request that has failed as unavailable, and a registry counts each attempt.
+    Box::pin(download_in_advance(&control, &spec)).await.map_err(Error::conflict)?;
     no_content_response()
 }
 

@@ -22,7 +22,8 @@ use skep_model::job_schedule::RunOverlapPolicy;
 use skep_model::network::Protocol;
 use skep_model::node::Node;
 use skep_model::service::{
-    EndpointSpec, JobStatus, PortConfig, PublishMode, Service, ServiceMode, ServiceSpec, UpdateState, UpdateStatus,
+    EndpointSpec, JobStatus, PortConfig, PublishMode, STOPPED_REPLICAS_LABEL, Service, ServiceMode, ServiceSpec,
+    UpdateState, UpdateStatus,
 };
 use skep_model::stored::UnknownFields;
 use skep_model::{Error, Result, Timestamp};
@@ -185,6 +186,12 @@ pub(crate) fn change_service(
         service.previous_spec = Some(Box::new(before));
     } else if !(keeps_previous || is_restore_after_update || continues_watch) || service.previous_spec.is_none() {
         service.previous_spec = Some(Box::new(spec_for_rollback(store, present, before)));
+    } else if let Some(previous) = service.previous_spec.as_mut().filter(|it| autoscaling::is_stopped(it))
+        && !autoscaling::is_stopped(&service.spec)
+    {
+        // The service was updated while it was stopped.
+        previous.mode = service.spec.mode;
+        previous.labels.remove(STOPPED_REPLICAS_LABEL);
     }
     put_service_with_feature_level(store, service)
 }
@@ -369,7 +376,8 @@ fn require_ingress_address(store: &Store, spec: &ServiceSpec) -> Result<()> {
 
 /// Lists a service's published ports, both requested and allocated.
 fn published_ports(service: &Service) -> impl Iterator<Item = (Protocol, u16, PublishMode)> + '_ {
-    let ports = service.spec.endpoint.ports.iter().chain(&service.endpoint.ports);
+    let awaited = service.waiting_update().into_iter().flat_map(|waiting| &waiting.spec.endpoint.ports);
+    let ports = service.spec.endpoint.ports.iter().chain(&service.endpoint.ports).chain(awaited);
     let known = ports.filter(|port: &&PortConfig| port.published_port != 0);
     known.map(|port| (port.protocol, port.published_port, port.publish_mode))
 }

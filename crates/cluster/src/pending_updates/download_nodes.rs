@@ -45,36 +45,47 @@ pub fn choose_download_node(store: &Store, spec: &ServiceSpec) -> DownloadNode {
     }
 }
 
-/// Whether the update from `present` to `updated` would replace a task of another image.
+/// Whether the update from `present` to `updated` would give a service that works another image. That must not depend on
+/// a task running at this moment, since one may just be restarting.
 pub(super) fn needs_download(store: &Store, present: &Service, updated: &Service) -> bool {
-    // An older leader would run no download.
-    let is_older_manager = |node: &Arc<Node>| node.role == Role::Manager && node.feature_level() < Some(DOWNLOADS);
-    if updated.spec.task == present.spec.task
-        || updated.spec.mode.is_job()
-        || has_no_replicas(updated)
-        || store.nodes().any(is_older_manager)
-    {
+    // An idle service has no task, but still serves requests.
+    let is_idle = has_no_replicas(present) && crate::autoscaling::active_policy(present).is_some();
+    let is_stopped = has_no_replicas(updated) || (has_no_replicas(present) && !is_idle);
+    if updated.spec.task == present.spec.task || updated.spec.mode.is_job() || is_stopped || has_older_manager(store) {
         return false;
     }
-    let new = &updated.spec.task.container;
-    // An idle service has no task, but still serves requests.
-    if has_no_replicas(present) && crate::autoscaling::active_policy(present).is_some() {
-        return has_new_image(&present.spec.task.container, new, false);
+    let tasks: Vec<&Task> = store.tasks_of_service(present.id.as_str()).map(|task| &**task).collect();
+    if is_only_rejected(&tasks) {
+        return false;
     }
-    let order = effective_update_config(updated).order;
-    let is_at_risk = |task: &Task| {
-        // A task that waits out its restart delay is about to run again.
-        let runs = task.status.state >= TaskState::Ready || task.start_not_before.is_set();
-        let is_stopped_first = order == UpdateOrder::StopFirst || must_update_stop_first(updated, task);
-        (task.is_active() || task.is_stranded()) && runs && has_new_image(&task.spec.container, new, is_stopped_first)
-    };
-    store.tasks_of_service(updated.id.as_str()).any(|task| is_at_risk(task))
+    let stops_first = effective_update_config(updated).order == UpdateOrder::StopFirst
+        || tasks.iter().any(|task| task.is_active() && must_update_stop_first(updated, task));
+    // After a paused update, some tasks have an earlier image than the spec.
+    let running = tasks.iter().filter(|task| task.should_run()).map(|task| &task.spec.container);
+    let mut replaced = running.chain([&present.spec.task.container]);
+    replaced.any(|old| has_new_image(old, &updated.spec.task.container, stops_first && !is_idle))
+}
+
+/// Whether the nodes reject the service's tasks, as for a wrong image, and none has got further.
+fn is_only_rejected(tasks: &[&Task]) -> bool {
+    let is_rejected = |task: &&Task| task.status.state == TaskState::Rejected;
+    tasks.iter().any(is_rejected) && tasks.iter().all(|task| is_rejected(task) || task.status.state < TaskState::Ready)
 }
 
 /// Some node has a build already, so its copy is worth waiting for only with `counts_builds`.
 fn has_new_image(old: &TaskContainerSpec, new: &TaskContainerSpec, counts_builds: bool) -> bool {
     let mut wanted = new.images().filter(|(_, pin)| counts_builds || pin.is_none());
     wanted.any(|image| !old.images().any(|present| present == image))
+}
+
+/// Whether the `manager` can download the images of `spec` for the nodes that would run them.
+pub fn can_stand_in(store: &Store, spec: &ServiceSpec, manager: &Node) -> bool {
+    manager.status.state == NodeState::Ready && has_platform(spec, manager) && !has_older_manager(store)
+}
+
+/// An older leader takes no part in downloads.
+fn has_older_manager(store: &Store) -> bool {
+    store.nodes().any(|node| node.role == Role::Manager && node.feature_level() < Some(DOWNLOADS))
 }
 
 fn has_no_replicas(service: &Service) -> bool {

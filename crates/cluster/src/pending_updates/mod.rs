@@ -5,7 +5,7 @@ mod download_nodes;
 #[cfg(test)]
 mod tests;
 
-pub use download_nodes::{DownloadNode, choose_download_node};
+pub use download_nodes::{DownloadNode, can_stand_in, choose_download_node};
 
 use crate::store::Store;
 use crate::store_command::{Object, Write};

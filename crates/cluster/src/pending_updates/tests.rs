@@ -182,12 +182,14 @@ fn the_secret_of_an_update_that_waits_is_in_use() {
 }
 
 #[test]
-fn an_update_whose_port_is_taken_during_the_download_stops_no_task() {
+fn an_update_reserves_its_port_and_stops_no_task_if_an_older_manager_gives_that_away() {
     let (mut world, id) = updating(UpdateConfig::default());
     let mut other = replicated_spec("other", 0);
     other.endpoint.ports.push(PortConfig { target_port: 80, published_port: 8080, ..PortConfig::default() });
     change(&mut world, &id, false, |spec| spec.endpoint = other.endpoint.clone());
-    world.create_service(other);
+    assert!(world.try_create_service(other.clone()).is_err());
+    let other = Service { id: "other".into(), spec: other, ..Service::default() };
+    world.apply_writes(vec![Write::put(Object::Service(Arc::new(other)))]).unwrap();
     end(&mut world, &id, None);
     assert_eq!(outcome(&world, &id), (UpdateState::Paused, 2));
     assert!(shown(&world, &id).update_status.unwrap().message.contains("port '8080' is already in use"));
@@ -209,6 +211,28 @@ fn the_routes_of_an_update_apply_only_with_its_image() {
     end(&mut world, &id, None);
     assert_eq!(stored(&world, &id).spec.labels, route(81));
     assert_eq!(stored(&world, &id).previous_spec.as_deref(), Some(&before));
+}
+
+#[test]
+fn an_update_waits_while_the_only_task_is_being_replaced() {
+    let mut world = TestCluster::with_current_version_nodes(1);
+    let id = world.create_service(replicated_spec("web", 1));
+    world.run_until_idle();
+    world.update_service(&id, |spec| spec.task.force_update += 1);
+    world.plan_until_idle();
+    update(&mut world, &id, "v2", false);
+    end(&mut world, &id, Some("not found"));
+    assert_eq!(running_images(&world, &id), ["busybox"]);
+}
+
+#[test]
+fn a_service_whose_tasks_are_all_rejected_gets_its_new_image_at_once() {
+    let mut world = TestCluster::with_current_version_nodes(1);
+    let id = world.create_service(replicated_spec("web", 1));
+    world.plan_until_idle();
+    world.report_task_state(&world.service_tasks(&id)[0], TaskState::Rejected);
+    update(&mut world, &id, "v2", false);
+    assert_eq!(running_images(&world, &id), ["v2"]);
 }
 
 #[test]

@@ -4,10 +4,12 @@ use super::ControlApi;
 use skep_cluster::edit;
 use skep_cluster::pending_updates::{self, DownloadNode, UpdateRequest, written_service};
 use skep_model::id::ServiceId;
+use skep_model::node::Node;
 use skep_model::node_images_and_volumes::PinnedImageRef;
 use skep_model::service::{Service, ServiceSpec};
 use skep_model::task::Task;
 use skep_model::{Result, Timestamp};
+use std::sync::Arc;
 
 impl ControlApi {
     /// Updates a service. With `rollback`, restores the previous spec instead of applying `spec`.
@@ -68,6 +70,12 @@ impl ControlApi {
     /// See [`pending_updates::choose_download_node`].
     pub fn choose_download_node(&self, spec: &ServiceSpec) -> DownloadNode {
         pending_updates::choose_download_node(&self.store_snapshot(), spec)
+    }
+
+    /// Returns this manager's node if it can download the images of `spec` in place of a node that would run them.
+    pub fn own_node_for_download(&self, spec: &ServiceSpec) -> Option<Arc<Node>> {
+        let store = self.store_snapshot();
+        store.node(self.node_id.as_str()).filter(|node| pending_updates::can_stand_in(&store, spec, node)).cloned()
     }
 
     /// Lets the node of `task`, which is not stored, fetch that task's images while `download` runs.

@@ -1,11 +1,11 @@
 //! Carries out the steps of a rollout.
 
-use super::downloads::download_images;
 use super::lost_migrations::require_migrations_intact;
 use super::outside_changes::{require_release_intact, warn_of_overwritten_change};
 use super::planner::Step;
 use super::verdicts::{explain_failure, print_verdicts};
 use super::{Change, Plan, cleanup};
+use crate::downloads::download_images;
 use crate::fork::require_rehearsed_servers;
 use crate::requests::{self, Update, deploy_service, find_service, service_path};
 use crate::specs::comparison::{replace_network_names_with_ids, specs_are_equal};
@@ -32,7 +32,7 @@ pub(super) async fn execute(session: &dyn Session, plan: &Plan, step: &Step, is_
     let stack = Some(plan.stack.as_str());
     let limit = plan.progress_timeout;
     match step {
-        Step::DownloadImages => download_images(session, plan).await,
+        Step::DownloadImages => download_images(session, &plan.stack, &plan.wanted_services()).await,
         Step::CreateNetworks => requests::create_networks(session, &plan.stack, &plan.networks).await,
         Step::AwaitDependency(dependency) => {
             explain_failure(session, plan, wait_for_dependency(session, dependency, limit).await).await
@@ -63,7 +63,7 @@ pub(super) async fn execute(session: &dyn Session, plan: &Plan, step: &Step, is_
             session.notify(cause.clone());
             Ok(())
         }
-        Step::Recreate(name) => recreate(session, plan, earlier_state_of(plan, name)?).await,
+        Step::Recreate(name) => recreate(session, plan, &earlier_state_of(plan, name)?).await,
         Step::AwaitRecreated(name) => {
             // The last wait of the rollback reports the cause.
             if wait_for_services(session, stack, std::slice::from_ref(name), &[], limit).await.is_err() {
@@ -72,10 +72,10 @@ pub(super) async fn execute(session: &dyn Session, plan: &Plan, step: &Step, is_
             Ok(())
         }
         Step::Restore(name) => {
-            let restored = restore(session, earlier_state_of(plan, name)?).await;
+            let restored = restore(session, &earlier_state_of(plan, name)?).await;
             restored.map_err(|error| error.context(format!("service {name}")))
         }
-        Step::RestoreFiles(name) => restore_files(session, earlier_state_of(plan, name)?).await,
+        Step::RestoreFiles(name) => restore_files(session, &earlier_state_of(plan, name)?).await,
         Step::RevertVariables => requests::revert_variables(session, &plan.stack, &plan.variable_reverts).await,
         Step::Record { status, cause } => record(session, plan, status, cause).await,
     }
@@ -85,8 +85,16 @@ fn change_of<'a>(plan: &'a Plan, name: &str) -> Result<&'a Change> {
     plan.change(name).ok_or_else(|| Error::new(format!("the plan has no spec of service {name}")))
 }
 
-fn earlier_state_of<'a>(plan: &'a Plan, name: &str) -> Result<&'a Lossless<Service>> {
-    plan.before.get(name).ok_or_else(|| Error::new(format!("the plan has no earlier spec of service {name}")))
+/// Returns the service as it ran before the release, and so without an update that was waiting for its image.
+fn earlier_state_of(plan: &Plan, name: &str) -> Result<Lossless<Service>> {
+    let old = plan.before.get(name);
+    let old = old.ok_or_else(|| Error::new(format!("the plan has no earlier spec of service {name}")))?;
+    if !old.is_update_waiting() {
+        return Ok(old.clone());
+    }
+    let mut running = old.to_json();
+    running["Spec"] = running["PreviousSpec"].take();
+    Ok(serde_json::from_value(running)?)
 }
 
 async fn deploy(

@@ -2,7 +2,6 @@
 
 mod actions;
 mod cleanup;
-mod downloads;
 pub mod lost_migrations;
 mod outside_changes;
 mod planner;
@@ -10,6 +9,7 @@ mod planner;
 mod planner_tests;
 mod verdicts;
 
+use crate::downloads::Wanted;
 use crate::driver::{Procedure, Standing};
 use crate::wait::dependencies::DependencyWait;
 use crate::{Result, Session};
@@ -85,11 +85,13 @@ impl Plan {
         self.changes.iter().find(|change| change.spec.name == name)
     }
 
-    fn changes_with_new_images(&self) -> impl Iterator<Item = &Change> {
-        let has_new_image = |change: &&Change| {
-            downloads::needs_download(&change.spec, self.before.get(&change.spec.name).map(|old| &old.spec))
-        };
-        self.changes.iter().filter(has_new_image)
+    fn wanted_services(&self) -> Vec<Wanted<'_>> {
+        let wanted = self.changes.iter().map(|change| Wanted {
+            spec: &change.spec,
+            old: self.before.get(&change.spec.name).map(|old| &**old),
+            registry_auth: change.registry_auth.as_deref(),
+        });
+        wanted.collect()
     }
 
     fn describe_previous(&self) -> String {

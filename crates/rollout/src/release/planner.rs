@@ -4,6 +4,7 @@
 
 use super::Plan;
 use crate::Result;
+use crate::downloads::Wanted;
 use crate::driver::Standing;
 use crate::specs::merged_files::may_change_files;
 use crate::specs::overlap::can_run_beside_old_task;
@@ -93,7 +94,7 @@ impl State {
 
 pub(super) fn first_state(plan: &Plan) -> State {
     let mut steps = VecDeque::from([Step::CreateNetworks]);
-    if plan.can_roll_back && plan.changes_with_new_images().next().is_some() {
+    if plan.can_roll_back && plan.wanted_services().iter().any(Wanted::needs_download) {
         steps.push_front(Step::DownloadImages);
     }
     let mut removals: Vec<&String> = plan.removals.iter().collect();

@@ -27,7 +27,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 pub async fn report_failure(session: &dyn Session, snapshot: &ServiceSnapshot, headline: &str) -> Error {
     let mut lines = vec![headline.to_owned()];
     let is_repetition = |line: &String| !line.starts_with("    ") && headline.contains(line.trim());
-    lines.extend(explain(session, snapshot).await.into_iter().filter(|line| !is_repetition(line)));
+    // No task has had a part in an update that has failed before it began.
+    if !snapshot.service.update_message().contains(PendingUpdate::FAILED_MARKER) {
+        lines.extend(explain(session, snapshot).await.into_iter().filter(|line| !is_repetition(line)));
+    }
     Error { status: None, report: lines.join("\n"), next_step: next_step(&snapshot.service) }
 }
 
@@ -174,7 +177,7 @@ fn next_step(service: &Service) -> Option<String> {
     let name = &service.spec.name;
     match service.update_state() {
         _ if service.update_message().contains(PendingUpdate::FAILED_MARKER) => {
-            Some(format!("Service {name} is as it was. Correct the image or the login, or try again later"))
+            Some(format!("This update has not changed service {name}. Correct the cause, or try again later"))
         }
         "paused" => Some(format!(
             "The replicas that were already replaced keep failing. To restore the previous version: skep service \

@@ -1,6 +1,7 @@
 //! `stack deploy`: creates missing objects, updates changed ones and leaves the rest alone.
 
-use super::resolve_ids_and_digests::resolve_spec;
+use super::list_objects::DeployedService;
+use super::resolve_ids_and_digests::{resolve_image, resolve_references, resolve_spec};
 use super::{compose_files, dependencies, diff, list_objects, remove, run_once, validate_stack_name, volume_conflicts};
 use crate::client::{build_query_string, encode_path_segment};
 use crate::cmd::local_files::LocalFileReader;
@@ -13,12 +14,14 @@ use skep_api_types::network::Network;
 use skep_api_types::secret::SecretOrConfig;
 use skep_api_types::service::{Service as ApiService, ServiceSpec};
 use skep_compose::{SecretOrConfigSpec, Stack};
+use skep_rollout::downloads::{Wanted, download_images};
 use skep_rollout::requests::{Update, create_networks, deploy_service, fetch_network_ids};
 use skep_rollout::specs::comparison;
 use skep_rollout::wait::convergence::wait_for_services;
 use skep_rollout::wait::dependencies::wait_for_dependency;
 use skep_rollout::wait::progress::paused_or_rolled_back_message;
 use skep_rollout::wait::routes::require_routes_served;
+use std::collections::BTreeMap;
 
 /// The predefined networks that exist on every node.
 const NODE_LOCAL: [&str; 4] = ["bridge", "default", "host", "none"];
@@ -40,6 +43,10 @@ pub(super) async fn deploy(client: &Client, flags: &DeployFlags) -> CommandResul
         return diff::print_diff(client, flags, name, &stack).await;
     }
     volume_conflicts::check_compose_volume_conflict(client, name, &stack).await?;
+    let has_images = changes_services_before_updates(flags, &stack, &deployed);
+    if has_images {
+        resolve_and_download_images(client, flags, name, &mut stack, &deployed).await?;
+    }
     if flags.prune {
         prune_services(client, name, &stack).await?;
     } else {
@@ -49,7 +56,7 @@ pub(super) async fn deploy(client: &Client, flags: &DeployFlags) -> CommandResul
     create_networks(client, name, &stack.networks).await?;
     deploy_secrets_or_configs(client, "secret", &stack.secrets).await?;
     deploy_secrets_or_configs(client, "config", &stack.configs).await?;
-    deploy_services(client, flags, name, &stack).await?;
+    deploy_services(client, flags, name, &stack, has_images).await?;
     if flags.detach {
         return Ok(());
     }
@@ -64,6 +71,42 @@ pub(super) async fn deploy(client: &Client, flags: &DeployFlags) -> CommandResul
         println!("verify: Stack {name} converged");
     }
     Ok(())
+}
+
+/// Whether a service may be removed, or restarted with a changed secret or config. The managers hold back only an update
+/// until its image has come.
+fn changes_services_before_updates(
+    flags: &DeployFlags,
+    stack: &Stack,
+    deployed: &BTreeMap<String, DeployedService>,
+) -> bool {
+    let is_left_out = |name: &String| stack.services.iter().all(|service| service.name != *name);
+    let has_files = !deployed.is_empty() && !(stack.secrets.is_empty() && stack.configs.is_empty());
+    flags.resolve_image != "never" && (has_files || (flags.prune && deployed.keys().any(is_left_out)))
+}
+
+async fn resolve_and_download_images(
+    client: &Client,
+    flags: &DeployFlags,
+    name: &str,
+    stack: &mut Stack,
+    deployed: &BTreeMap<String, DeployedService>,
+) -> CommandResult {
+    let mut logins = Vec::new();
+    for service in &mut stack.services {
+        let mut spec = service.spec.clone();
+        resolve_image(client, flags, service, deployed.get(&service.name), &mut spec).await?;
+        service.spec = spec;
+        logins.push(pull_push::encoded_registry_credentials(&service.image).filter(|_| flags.with_registry_auth));
+    }
+    let wanted = stack.services.iter().zip(&logins).map(|(service, login)| Wanted {
+        spec: &service.spec,
+        old: deployed.get(&service.name).map(|old| &**old),
+        registry_auth: login.as_deref(),
+    });
+    download_images(client, name, &Vec::from_iter(wanted)).await.map_err(|error| {
+        anyhow!("{error}\nStack {name} is unchanged. Correct the image or the login, or try again later").into()
+    })
 }
 
 async fn prune_services(client: &Client, name: &str, stack: &Stack) -> CommandResult {
@@ -129,12 +172,22 @@ async fn deploy_secrets_or_configs(client: &Client, kind: &str, wanted: &[Secret
     Ok(())
 }
 
-async fn deploy_services(client: &Client, flags: &DeployFlags, name: &str, stack: &Stack) -> CommandResult {
+/// `has_images` says that the specs have their digests already.
+async fn deploy_services(
+    client: &Client,
+    flags: &DeployFlags,
+    name: &str,
+    stack: &Stack,
+    has_images: bool,
+) -> CommandResult {
     let present = list_objects::fetch_services_by_name(client, name).await?;
     let networks = fetch_network_ids(client).await?;
     for wanted in &stack.services {
         let old = present.get(&wanted.name);
-        let mut spec = resolve_spec(client, flags, wanted, old, &[]).await?;
+        let mut spec = match has_images {
+            true => resolve_references(client, wanted, old, &[]).await?,
+            false => resolve_spec(client, flags, wanted, old, &[]).await?,
+        };
         let auth = if flags.with_registry_auth { registry_credentials(&wanted.image) } else { None };
         if let Some(old) = old {
             let same = comparison::specs_are_equal(

@@ -60,7 +60,7 @@ async fn keep_administrators_backups(client: &Client, old: &DeployedService, spe
 
 /// Pins the image to its registry digest, or keeps the digest from an earlier deployment, according to
 /// `--resolve-image`.
-async fn resolve_image(
+pub(super) async fn resolve_image(
     client: &Client,
     flags: &DeployFlags,
     wanted: &StackService,

@@ -70,6 +70,9 @@ pub fn diagnose_service(store: &Store, service: &Service, now: Timestamp) -> Ser
             || tasks.iter().any(|task| line.contains(task.id.as_str()))
     };
     let mut waiting: Vec<String> = report.iter().filter(about).cloned().collect();
+    let image = service.waiting_update().map(|waiting| &waiting.spec.task.container.image);
+    let name = &service.spec.name;
+    waiting.extend(image.map(|image| format!("the update waits for {image}: skep service rollback {name} cancels it")));
     waiting.extend(describe_slots_not_restarted(store, service, now));
     waiting.extend(autoscaling::explain_scaling(store, service, now));
     waiting.extend(crate::forks::describe_sleep(store, service));

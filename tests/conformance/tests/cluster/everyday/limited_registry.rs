@@ -1,6 +1,6 @@
 //! Services whose registry limits pulls, blocks layers, or lets its tokens expire.
 
-use super::common::{becomes, build, configure, create, form, holds, own, run};
+use super::common::{becomes, build, configure, create, form, holds, own, refused, run};
 use crate::swarm::{on_all, settled};
 use anyhow::{Result, ensure};
 use serde_json::json;
@@ -140,6 +140,8 @@ fn release_changes_nothing_without_its_images(lab: &Lab, registry: &str) -> Resu
         ensure!(error.contains("layers are blocked") && error.contains("The stack runs release 1"), "{error}");
         ensure!(tasks()? == first, "{name}: {}", run(manager, "stack ps shop")?);
     }
+    refused(&own(manager), &format!("stack deploy --prune -c {} shop", file.display()), "Stack shop is unchanged")?;
+    ensure!(tasks()? == first, "{}", run(manager, "stack ps shop")?);
     set_mode("")?;
     deploy(2, "renamed", "3")?;
     ensure!(run(manager, "stack services shop")?.contains("/web:3"));
