@@ -93,24 +93,40 @@ impl UpdateDownload {
     }
 }
 
-/// Brings the images of a service, which need not exist yet, to a node that could run it. Does nothing if none is up.
-/// Only the leader can let a worker have an image, so another manager takes them itself.
+/// Brings the images of a service, which need not exist yet, to a node that could run it. This manager takes them itself
+/// if no such node is up, or if it is not the leader: only that can let a worker have an image.
 ///
 /// # Errors
 /// Why the node cannot get them.
 pub async fn download_in_advance(control: &ControlApi, spec: &ServiceSpec) -> Result<(), String> {
-    while let DownloadNode::Up(mut node) = control.choose_download_node(spec) {
-        if !control.is_leader() {
-            let Some(own) = control.own_node_for_download(spec) else { break };
-            node = own;
-        }
+    let began = Instant::now();
+    loop {
+        let node = match control.choose_download_node(spec) {
+            DownloadNode::None if lacks_only_the_platform(control, spec) => {
+                let image = &spec.task.container.image;
+                return Err(format!("the image {image} is for a platform that none of its nodes has"));
+            }
+            DownloadNode::Up(node) if control.is_leader() => Some(node),
+            // After an election, no node is ready until it has reached the new leader.
+            DownloadNode::Away(node) if !control.is_node_down(&node.id) && began.elapsed() < NODE_TIMEOUT => {
+                sleep(TICK).await;
+                continue;
+            }
+            _ => control.own_node_for_download(spec),
+        };
+        let Some(node) = node else { return Ok(()) };
         match download(control, &node, spec).await {
-            Download::Done => break,
+            Download::Done => return Ok(()),
             Download::Failed(reason) => return Err(reason),
             Download::NodeLost => {}
         }
     }
-    Ok(())
+}
+
+fn lacks_only_the_platform(control: &ControlApi, spec: &ServiceSpec) -> bool {
+    let mut on_any_platform = spec.clone();
+    on_any_platform.task.placement.platforms.clear();
+    control.choose_download_node(&on_any_platform) != DownloadNode::None
 }
 
 async fn download(control: &ControlApi, node: &Node, spec: &ServiceSpec) -> Download {

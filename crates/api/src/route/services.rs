@@ -257,11 +257,9 @@ pub(crate) async fn update(
             );
             warnings
         }
-        Some(present) if stored.as_deref().is_some_and(is_undone_already) => vec![format!(
-            "service {} stays as it is, because its failed update has changed nothing. Roll back again for the version \
-             before this one.",
-            present.spec.name
-        )],
+        Some(_) if stored.as_deref().is_some_and(is_undone_already) => {
+            Vec::from_iter(stored.as_deref().map(describe_needless_rollback))
+        }
         // A rollback takes the previous spec with its pin, and the update itself reports a missing service.
         Some(present) => {
             Vec::from_iter(describe_kept_settings(&present.spec.name, &control.settings_kept_by_rollback(present)))
@@ -284,6 +282,14 @@ pub(crate) async fn update(
         service_backups::backup_destination_warning(&backend, &name, before.as_ref().map(|before| &before.spec)).await,
     );
     ok_json(&json!({ "Warnings": none_if_empty_list(warnings) }))
+}
+
+fn describe_needless_rollback(service: &Model) -> String {
+    let next = service.previous_spec.as_ref().map(|previous| {
+        format!(" Another rollback restores its previous spec, with the image {}.", previous.task.container.image)
+    });
+    let name = &service.spec.name;
+    format!("service {name} stays as it is, because its failed update has changed nothing.{}", next.unwrap_or_default())
 }
 
 /// Puts back the digest that a client has dropped after a failed look-up, unless a node has built an image of that name.

@@ -31,7 +31,8 @@ pub fn choose_download_node(store: &Store, spec: &ServiceSpec) -> DownloadNode {
         let has_own_task = service.is_some_and(|service| tasks().any(|task| task.service_id == service.id));
         let is_inactive = node.spec.availability != Availability::Active;
         let is_away = node.status.state != NodeState::Ready;
-        (is_away, !has_own_task, is_inactive, node.description.disk_pressure > 0, tasks().count())
+        let is_down = node.status.state == NodeState::Down;
+        (is_away, is_down, !has_own_task, is_inactive, node.description.disk_pressure > 0, tasks().count())
     };
     let can_download = |node: &&Arc<Node>| {
         node.feature_level() >= Some(DOWNLOADS)
@@ -80,7 +81,7 @@ fn has_new_image(old: &TaskContainerSpec, new: &TaskContainerSpec, counts_builds
 
 /// Whether the `manager` can download the images of `spec` for the nodes that would run them.
 pub fn can_stand_in(store: &Store, spec: &ServiceSpec, manager: &Node) -> bool {
-    manager.status.state == NodeState::Ready && has_platform(spec, manager) && !has_older_manager(store)
+    manager.status.state != NodeState::Down && has_platform(spec, manager) && !has_older_manager(store)
 }
 
 /// An older leader takes no part in downloads.

@@ -13,7 +13,7 @@ use crate::{access, edit, request_watch};
 use skep_model::access::Grant;
 use skep_model::id::ServiceId;
 use skep_model::service::{FailureAction, PendingUpdate, Service, ServiceMode, ServiceSpec, UpdateState};
-use skep_model::{Result, Timestamp};
+use skep_model::{Error, Result, Timestamp};
 use std::borrow::Cow;
 use std::sync::Arc;
 
@@ -53,7 +53,7 @@ pub fn request_update(
         spec: updated.spec.clone(),
         is_rollback: request.is_rollback,
         watches_requests: request.watches_requests,
-        author: request.author.clone(),
+        author: request.author.clone().map(without_credentials),
         requested_at: now,
         ..PendingUpdate::default()
     };
@@ -116,11 +116,19 @@ pub fn end_download(
 /// Checks the update once more, because what it refers to may have changed during the download.
 fn begin_update(store: &Store, stored: &Service, waiting: &PendingUpdate, now: Timestamp) -> Result<Vec<Write>> {
     let PendingUpdate { spec, is_rollback, watches_requests, author, .. } = waiting.clone();
+    let is_removed = |author: &&Grant| store.grant(&author.id).is_none_or(|grant| grant.serial != author.serial);
+    if let Some(author) = author.as_ref().filter(is_removed) {
+        return Err(Error::forbidden(format!("the identity {} has been removed", author.id)));
+    }
     let mut present = stored.clone();
     if is_rollback {
         present.previous_spec = Some(Box::new(spec.clone()));
     }
     carry_out(store, &present, &UpdateRequest { spec, is_rollback, watches_requests, author }, now)
+}
+
+fn without_credentials(grant: Grant) -> Grant {
+    Grant { certificate_digest: String::new(), password_digest: String::new(), ..grant }
 }
 
 fn carry_out(store: &Store, present: &Service, request: &UpdateRequest, now: Timestamp) -> Result<Vec<Write>> {

@@ -259,6 +259,17 @@ fn the_version_that_a_client_has_read_during_a_download_holds_unless_the_downloa
 }
 
 #[test]
+fn the_update_of_an_identity_that_was_removed_meanwhile_does_not_begin() {
+    let (mut world, id) = updating(UpdateConfig::default());
+    let author = Grant { id: "ci".into(), ..Grant::default() };
+    let sign = |service: &mut Service| service.pending_update.as_mut().unwrap().author = Some(author.clone());
+    world.apply_writes(edit::update_service_status(&world.store, &id, sign)).unwrap();
+    end(&mut world, &id, None);
+    assert_eq!(outcome(&world, &id), (UpdateState::Paused, 2));
+    assert!(shown(&world, &id).update_status.unwrap().message.ends_with("the identity ci has been removed"));
+}
+
+#[test]
 fn a_rollback_cancels_an_update_that_waits() {
     let (mut world, id) = updating(UpdateConfig::default());
     let requested_at = stored(&world, &id).waiting_update().unwrap().requested_at;

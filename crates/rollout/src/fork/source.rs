@@ -66,7 +66,7 @@ pub async fn fetch_source(session: &dyn Session, stack: &str) -> Result<Source> 
     let mut services: Vec<Service> = list_of_stack(session, "services", stack).await?;
     services.sort_by_key(|it| (released.iter().position(|one| one.name() == it.spec.name), it.spec.name.clone()));
     let mut source = Source::default();
-    for Service { mut spec, .. } in services {
+    for mut spec in services.iter().map(|service| service.spec_in_force().clone()) {
         if spec.container_mut().labels.contains_key(ONE_OFF_LABEL) {
             continue;
         }

@@ -58,7 +58,8 @@ fn share_done(progress: &DownloadProgress) -> f64 {
 fn describe(progress: &DownloadProgress, earlier_share: f64, elapsed: Duration) -> String {
     let share = share_done(progress);
     let [bytes, total_bytes] = [progress.bytes, progress.total_bytes].map(|bytes| format_decimal(bytes as f64));
-    let done = format!("{}%, {bytes} of {total_bytes}", (share * 100.0).floor());
+    let DownloadProgress { files, total_files, .. } = progress;
+    let done = format!("{}%, {files} of {total_files} files, {bytes} of {total_bytes}", (share * 100.0).floor());
     match Duration::try_from_secs_f64(elapsed.as_secs_f64() * (1.0 - share) / (share - earlier_share)) {
         _ if share >= 1.0 => format!("{done}, waiting for the disk"),
         Ok(left) => format!("{done}, {} left", format_human_readable(left).to_lowercase()),
@@ -79,7 +80,7 @@ mod tests {
             total_bytes: 2_000_000,
             ..Default::default()
         };
-        assert_eq!(describe(&half, 0.25, Duration::from_secs(90)), "50%, 1MB of 2MB, 3 minutes left");
-        assert_eq!(describe(&half, 0.5, Duration::from_secs(90)), "50%, 1MB of 2MB");
+        assert_eq!(describe(&half, 0.25, Duration::from_secs(90)), "50%, 5 of 10 files, 1MB of 2MB, 3 minutes left");
+        assert_eq!(describe(&half, 0.5, Duration::from_secs(90)), "50%, 5 of 10 files, 1MB of 2MB");
     }
 }

@@ -81,8 +81,9 @@ fn changes_services_before_updates(
     deployed: &BTreeMap<String, DeployedService>,
 ) -> bool {
     let is_left_out = |name: &String| stack.services.iter().all(|service| service.name != *name);
-    let has_files = !deployed.is_empty() && !(stack.secrets.is_empty() && stack.configs.is_empty());
-    flags.resolve_image != "never" && (has_files || (flags.prune && deployed.keys().any(is_left_out)))
+    let has_files = !stack.secrets.is_empty() || !stack.configs.is_empty();
+    let prunes = flags.prune && deployed.keys().any(is_left_out);
+    flags.resolve_image != "never" && !deployed.is_empty() && (has_files || prunes)
 }
 
 async fn resolve_and_download_images(

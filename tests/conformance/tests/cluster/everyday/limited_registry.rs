@@ -142,7 +142,26 @@ fn release_changes_nothing_without_its_images(lab: &Lab, registry: &str) -> Resu
     }
     refused(&own(manager), &format!("stack deploy --prune -c {} shop", file.display()), "Stack shop is unchanged")?;
     ensure!(tasks()? == first, "{}", run(manager, "stack ps shop")?);
+    set_mode("stalled")?;
+    std::thread::scope(|scope| {
+        let client = scope.spawn(|| deploy(2, "app", "3"));
+        becomes("in progress", || run(&own(manager), "stack history shop"))?;
+        manager.kill_daemon()?;
+        manager.start_daemon()?;
+        set_mode("blocked")?;
+        ensure!(client.join().unwrap().is_err());
+        Ok(())
+    })?;
+    wait::until("the end of the release", || {
+        holds(!run(&own(manager), "stack history shop")?.contains("in progress"))
+    })?;
+    ensure!(tasks()? == first, "after the leader's restart: {}", run(manager, "stack ps shop")?);
     set_mode("")?;
+    let foreign = format!("{registry}/web:foreign");
+    run(manager, &format!("import --platform linux/s390x {} {foreign}", std::env::var("SKEP_TEST_BUSYBOX_TAR")?))?;
+    run(manager, &format!("push {foreign}"))?;
+    let error = format!("{:#}", deploy(2, "renamed", "foreign").unwrap_err());
+    ensure!(error.contains("is for a platform") && tasks()? == first, "{error}");
     deploy(2, "renamed", "3")?;
     ensure!(run(manager, "stack services shop")?.contains("/web:3"));
     Ok(())
