@@ -73,7 +73,7 @@ async fn download(session: &dyn Session, stack: &str, wanted: &Wanted<'_>) -> Re
     // The rest of the spec may name networks and secrets that do not exist yet.
     let container = json!({"Image": spec.task_template.image(), "Mounts": image_mounts(spec).collect::<Vec<_>>()});
     let task = json!({"ContainerSpec": container, "Placement": spec.task_template.placement});
-    let body = json!({"Name": spec.name, "Labels": {STACK_LABEL: stack}, "TaskTemplate": task});
+    let body = json!({"Name": spec.name, "Labels": {STACK_LABEL: stack}, "Mode": spec.mode, "TaskTemplate": task});
     match session.request(Request { method: Method::POST, path: "/skep/images/download", registry_auth, body }).await {
         // A manager before 0.5 lacks the route. What an identity may do is decided when the service is deployed.
         Err(error) if matches!(error.status, Some(403 | 404)) => Ok(()),

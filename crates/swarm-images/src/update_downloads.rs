@@ -93,8 +93,8 @@ impl UpdateDownload {
     }
 }
 
-/// Brings the images of a service, which need not exist yet, to a node that could run it. This manager takes them itself
-/// if no such node is up, or if it is not the leader: only that can let a worker have an image.
+/// Brings the images of a service, which need not exist yet, to a node that could run it, or to this manager if no such
+/// node is up.
 ///
 /// # Errors
 /// Why the node cannot get them.
@@ -102,11 +102,15 @@ pub async fn download_in_advance(control: &ControlApi, spec: &ServiceSpec) -> Re
     let began = Instant::now();
     loop {
         let node = match control.choose_download_node(spec) {
+            // A global service may be meant for nodes that the swarm does not have.
+            DownloadNode::None if spec.mode.is_one_task_per_node() && !has_tasks(control, spec) => None,
             DownloadNode::None if lacks_only_the_platform(control, spec) => {
                 let image = &spec.task.container.image;
                 return Err(format!("the image {image} is for a platform that none of its nodes has"));
             }
-            DownloadNode::Up(node) if control.is_leader() => Some(node),
+            // Some node has the build, and only the leader could let this one copy it.
+            DownloadNode::Up(_) if spec.task.container.image_pin.is_some() && !control.is_leader() => None,
+            DownloadNode::Up(node) => Some(node),
             // After an election, no node is ready until it has reached the new leader.
             DownloadNode::Away(node) if !control.is_node_down(&node.id) && began.elapsed() < NODE_TIMEOUT => {
                 sleep(TICK).await;
@@ -117,10 +121,24 @@ pub async fn download_in_advance(control: &ControlApi, spec: &ServiceSpec) -> Re
         let Some(node) = node else { return Ok(()) };
         match download(control, &node, spec).await {
             Download::Done => return Ok(()),
+            Download::Failed(_) if !control.is_leader() && is_available_to_manager(control, &node, spec).await => {
+                return Ok(());
+            }
             Download::Failed(reason) => return Err(reason),
             Download::NodeLost => {}
         }
     }
+}
+
+/// Without the leader's permit a worker can only ask the registry, whereas its task could also ask other nodes.
+async fn is_available_to_manager(control: &ControlApi, failed: &Node, spec: &ServiceSpec) -> bool {
+    let Some(own) = control.own_node_for_download(spec).filter(|own| own.id != failed.id) else { return false };
+    matches!(download(control, &own, spec).await, Download::Done)
+}
+
+fn has_tasks(control: &ControlApi, spec: &ServiceSpec) -> bool {
+    let service = control.service(&spec.name);
+    service.is_ok_and(|service| control.tasks_of_service(&service.id).iter().any(|task| task.should_run()))
 }
 
 fn lacks_only_the_platform(control: &ControlApi, spec: &ServiceSpec) -> bool {

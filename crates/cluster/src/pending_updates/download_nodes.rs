@@ -56,7 +56,8 @@ pub(super) fn needs_download(store: &Store, present: &Service, updated: &Service
         return false;
     }
     let tasks: Vec<&Task> = store.tasks_of_service(present.id.as_str()).map(|task| &**task).collect();
-    if is_only_rejected(&tasks) {
+    let has_no_node = present.spec.mode == ServiceMode::Global && !tasks.iter().any(|task| task.should_run());
+    if has_no_node || is_only_rejected(&tasks) {
         return false;
     }
     let stops_first = effective_update_config(updated).order == UpdateOrder::StopFirst

@@ -376,6 +376,17 @@ fn an_image_for_another_platform_stops_no_task() {
 }
 
 #[test]
+fn a_global_service_for_nodes_that_the_swarm_lacks_is_updated_at_once() {
+    let mut world = TestCluster::with_current_version_nodes(1);
+    let mut spec = ServiceSpec { mode: ServiceMode::Global, ..replicated_spec("agent", 1) };
+    spec.task.placement.platforms = vec![Platform { architecture: "s390x".into(), ..Platform::default() }];
+    let id = world.create_service(spec);
+    world.run_until_idle();
+    update(&mut world, &id, "v2", false);
+    assert_eq!(stored(&world, &id).spec.task.container.image, "v2");
+}
+
+#[test]
 fn an_idle_service_keeps_its_image_after_a_failed_download() {
     use skep_settings::{AUTOSCALE_MAX, AUTOSCALE_MIN, HTTPS};
     let mut world = TestCluster::with_current_version_nodes(1);

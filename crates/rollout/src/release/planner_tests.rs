@@ -62,7 +62,7 @@ fn run(plan: &Plan, failing: &[usize], error: &Error) -> Ending {
     Ending { services: services.into_iter().collect(), status: recorded, outcome }
 }
 
-const DEPLOY_STEPS: usize = 11;
+const DEPLOY_STEPS: usize = 12;
 
 #[test]
 fn a_rollout_without_failures_ends_with_only_the_new_services() {
@@ -99,6 +99,7 @@ fn a_recorded_release_is_not_undone_if_a_removal_fails() {
 
 #[test]
 fn a_failed_first_release_keeps_its_services() {
-    let ending = run(&Plan { can_roll_back: false, ..plan() }, &[DEPLOY_STEPS - 1], &Error::new("crash"));
+    // It has no step for downloads.
+    let ending = run(&Plan { can_roll_back: false, ..plan() }, &[DEPLOY_STEPS - 2], &Error::new("crash"));
     assert!(ending.services.contains(&("site".to_owned(), "new")) && ending.status == "failed");
 }

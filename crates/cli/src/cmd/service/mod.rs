@@ -102,8 +102,6 @@ fn registry_auth_header(spec: &ServiceSpec, wanted: bool) -> Vec<(&'static str, 
 pub(crate) enum Pin {
     Renewed,
     Kept,
-    /// The registry has responded that it has no such tag.
-    UnknownTag,
 }
 
 /// Pins the spec's image to its registry digest, so that all nodes run the same image.
@@ -148,9 +146,6 @@ pub(crate) async fn pin_image_digest(
             eprintln!(
                 "image {image} could not be accessed on a registry to record\nits digest. Each node will access {image} independently,\npossibly leading to different nodes running different\nversions of the image.\nThe reason: {reason}\n"
             );
-            if reason.contains("manifest unknown") {
-                return Ok(Pin::UnknownTag);
-            }
         }
         Err(failure) => return Err(failure),
     }

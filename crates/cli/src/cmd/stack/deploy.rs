@@ -106,7 +106,7 @@ async fn resolve_and_download_images(
         registry_auth: login.as_deref(),
     });
     download_images(client, name, &Vec::from_iter(wanted)).await.map_err(|error| {
-        anyhow!("{error}\nStack {name} is unchanged. Correct the image or the login, or try again later").into()
+        anyhow!("{error}\nStack {name} is unchanged. Correct the cause, or try again later").into()
     })
 }
 

@@ -163,6 +163,8 @@ fn release_changes_nothing_without_its_images(lab: &Lab, registry: &str) -> Resu
     let error = format!("{:#}", deploy(2, "renamed", "foreign").unwrap_err());
     ensure!(error.contains("is for a platform") && tasks()? == first, "{error}");
     deploy(2, "renamed", "3")?;
-    ensure!(run(manager, "stack services shop")?.contains("/web:3"));
+    run(manager, &format!("service update -d --image {registry}/web:2 shop_renamed"))?;
+    deploy(2, "renamed", "3")?;
+    ensure!(run(manager, "stack services shop")?.contains("/web:3"), "the deploy has kept another tag");
     Ok(())
 }

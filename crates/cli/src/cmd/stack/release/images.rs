@@ -10,6 +10,7 @@ use crate::{Client, CommandResult};
 use anyhow::anyhow;
 use skep_api_types::service::{Platform, ServiceSpec};
 use skep_compose::{IMAGE_LABEL, StackService};
+use skep_model::node_images_and_volumes::normalise_image_name;
 use std::collections::BTreeMap;
 
 /// Sets the image of each of the `services`. `built` has the images of those with a `build` section, by service key.
@@ -33,7 +34,7 @@ pub(super) async fn fix_images(
             continue;
         }
         let is_unchanged = |old: &&DeployedService| {
-            old.spec.labels.get(IMAGE_LABEL) == Some(&service.image) && old.spec.task_template.image().contains('@')
+            has_image_name(old, &service.image) && old.spec.task_template.image().contains('@')
         };
         let platforms_in_file = service.spec.task_template.platforms().to_vec();
         match deployed.get(&service.name).filter(is_unchanged) {
@@ -42,17 +43,6 @@ pub(super) async fn fix_images(
                 let pin = service::pin_image_digest(client, &mut service.spec, old.map(|old| &old.spec)).await?;
                 if should_pull && pin == service::Pin::Kept {
                     return Err(anyhow!("cannot pull {image}: try again later, or deploy without --pull").into());
-                }
-                // The rollback of such a release would restart the other services twice.
-                let is_new_name = |old: &DeployedService| old.spec.labels.get(IMAGE_LABEL) != Some(&service.image);
-                if pin == service::Pin::UnknownTag
-                    && deployed.get(&service.name).is_some_and(is_new_name)
-                    && image_tags::find_image(client, &image).await?.is_none()
-                {
-                    let name = &service.name;
-                    return Err(
-                        anyhow!("service {name}: the registry has no {image}: correct the tag, or push it").into()
-                    );
                 }
                 let gains_digest =
                     !should_pull && !service.always_pulls && service.spec.task_template.image().contains('@');
@@ -73,9 +63,16 @@ pub(super) async fn fix_images(
     Ok(())
 }
 
+/// Whether the service was deployed with `image`, and has not been updated to another name or tag since.
+fn has_image_name(old: &DeployedService, image: &str) -> bool {
+    let name = |image: &str| image.split('@').next().and_then(normalise_image_name);
+    old.spec.labels.get(IMAGE_LABEL).is_some_and(|named| named == image)
+        && name(old.spec.task_template.image()) == name(image)
+}
+
 /// Whether the service runs `image` from a deploy during which its registry failed. Adding the digest would restart it.
 fn runs_without_digest(old: &DeployedService, image: &str) -> bool {
-    old.spec.labels.get(IMAGE_LABEL).is_some_and(|named| named == image)
+    has_image_name(old, image)
         && old.pinned_image_id().is_none()
         && old.status.as_ref().is_some_and(|status| status.running_tasks > 0)
 }
