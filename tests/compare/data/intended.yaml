@@ -45,6 +45,8 @@
     - {at: 'ServiceCreate status', docker: '201', skep: '400', topic: '.*(NamedResourceSpec|Seccomp\.Mode usual "custom").*'}
     - {at: 'ContainerCreate status', docker: '201', skep: '400', topic: '.*(DeviceRequests\[\].*|PathOnHost usual "/var/lib/scratch/nosuch") at 1\.(24|41|44)', occurs: at_older_versions}
     - {at: 'ServiceCreate status', docker: '201', skep: '400', topic: '.*(Isolation usual "(hyperv|process)"|Type usual "tmpfs") at 1\.(24|41|44)', occurs: at_older_versions}
+    - {at: 'ContainerCreate status', docker: '201', skep: '400', topic: '.*(BlkioDevice\w+\[\]\.(Path|Rate) zero|(PathOnHost|Ulimits\[\]\.(Hard|Name)|ContainerCreate Image) (absent|zero))\b.* at 1\.(24|41|44)', occurs: at_older_versions}
+    - {at: 'ServiceCreate status', docker: '201', skep: '400', topic: '.*Mounts\[\]\.Target (absent|zero) at 1\.(24|41|44)', occurs: at_older_versions}
     - {at: 'ContainerUpdate status', docker: '200', skep: '400', topic: '.* Memory(Reservation|Swap) .*'}
     - {at: 'ContainerResize status', docker: '200', skep: '400', topic: '.* h .*70000.*'}
     - {at: 'NetworkConnect status', docker: '200', skep: '404', topic: 'NetworkConnect of nosuch.*|seed .*'}
@@ -72,6 +74,10 @@
   differences:
     - {at: '(Container|Service)Inspect body\..*(Annotations|CapabilityAdd|CapabilityDrop|Configs|GwPriority|Init|Isolation|MaxReplicas|NoNewPrivileges|OomScoreAdj|Order|Pids|Platforms|Privileges.*|StartInterval|Sysctls|Ulimits)', docker: 'absent|0', skep: '".*"|\{.*|\[.*|-?\d+|true|false', topic: '.* at 1\.(24|41|44)', occurs: at_older_versions}
     - {at: 'Image(History|Get|GetAll|Push|Load) status', docker: '200', skep: '40[04]', topic: '.* platform .* at 1\.(24|41|44)', occurs: at_older_versions}
+    - {at: 'BuildPrune status', docker: '200', skep: '400', topic: '.* (max-used|reserved)-space invalid .* at 1\.(24|41|44)', occurs: at_older_versions}
+    - {at: 'ContainerCreate status', docker: '400', skep: '201', topic: '.*ImageOptions\.Subpath (absent|zero) at 1\.(24|41|44)', occurs: at_older_versions}
+    - {at: 'ContainerInspect body\.HostConfig\.Mounts\[\]\.BindOptions\.NonRecursive', docker: absent, skep: 'true', topic: '.*\.NonRecursive usual true at 1\.24', occurs: at_older_versions}
+    - {at: 'ServiceUpdate status', docker: '200', skep: '400', topic: 'ServiceUpdate Mode\.(GlobalJob|ReplicatedJob\.\w+) zero at 1\.24', occurs: at_older_versions}
     - {at: 'ContainerCreate status', docker: '201', skep: '404', topic: '.* platform usual .* at 1\.24', occurs: at_older_versions}
     - {at: 'ContainerCreate status', docker: '400', skep: '201', topic: '.*(ReadOnlyForceRecursive|Subpath) usual .* at 1\.(24|41|44)', occurs: at_older_versions}
     - {at: 'ContainerInspect body\.HostConfig\.(AutoRemove|PidsLimit)', docker: 'false|null|\d+', skep: 'true|null|-?\d+', topic: '.* (HostConfig\.AutoRemove|PidsLimit) .* at 1\.24', occurs: at_older_versions}
@@ -151,6 +157,7 @@
     - {at: 'ContainerList body\.lines\[\]\.HostConfig\.Annotations', docker: absent, skep: '\{.*', topic: '.* at 1\.(24|41|44)', occurs: at_older_versions}
     - {at: 'ContainerStats type', docker: '""', skep: '"application/json"', topic: '.* at 1\.24', occurs: at_older_versions}
     - {at: 'Service(Inspect|List) body(\[\])?\.Skep', docker: absent, skep: '\{"ImageID":.*'}
+    - {at: 'ImageInspect body\.ContainerConfig\.Shell', docker: absent, skep: '\[".*"\]', topic: 'ImageCommit Shell .* at 1\.(24|41|44)', occurs: at_older_versions}
 - reason: Fields that describe the engine itself, its storage and its paths have skep's values.
   differences:
     - {at: '(Container|Image)Inspect body\.(Driver|GraphDriver\.Name)', docker: '"overlay2"', skep: '"overlayfs"'}
