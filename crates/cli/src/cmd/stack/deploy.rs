@@ -105,9 +105,9 @@ async fn resolve_and_download_images(
         old: deployed.get(&service.name).map(|old| &**old),
         registry_auth: login.as_deref(),
     });
-    download_images(client, name, &Vec::from_iter(wanted)).await.map_err(|error| {
-        anyhow!("{error}\nStack {name} is unchanged. Correct the cause, or try again later").into()
-    })
+    download_images(client, name, &Vec::from_iter(wanted))
+        .await
+        .map_err(|error| anyhow!("{error}\nStack {name} is unchanged. Correct the cause, or try again later").into())
 }
 
 async fn prune_services(client: &Client, name: &str, stack: &Stack) -> CommandResult {
