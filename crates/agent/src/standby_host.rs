@@ -7,6 +7,7 @@ use crate::task_images::TaskImageFetcher;
 use crate::template::NodeTemplateFields;
 use skep_engine::Engine;
 use skep_image::PeerConnection;
+use skep_image::binfmt_emulators::can_run_architecture;
 use skep_lease::control::Command;
 use skep_model::lease::{LeaseTerms, WitnessStatus, WitnessTerms};
 use skep_model::task::Task;
@@ -101,7 +102,18 @@ impl StandbyHost {
             self.engine.check_host_requirements(build_container_spec(task, &self.node, None, Vec::new())?).await
         };
         let lacks_image = self.lacks_an_image(task);
-        TaskCheck { rejection: checked.await.err().map(|error| error.message), lacks_image }
+        let foreign_architecture = self.find_foreign_architecture(task);
+        TaskCheck { rejection: checked.await.err().map(|error| error.message), lacks_image, foreign_architecture }
+    }
+
+    fn find_foreign_architecture(&self, task: &Task) -> Option<String> {
+        let container = &task.spec.container;
+        let name = match &container.image_pin {
+            Some(pin) => self.images.find_pinned_image_locally(pin)?,
+            None => container.image.clone(),
+        };
+        let image = self.engine.images().resolve(&name).ok()?;
+        Some(image.architecture).filter(|architecture| !can_run_architecture(architecture))
     }
 
     fn lacks_an_image(&self, task: &Task) -> bool {

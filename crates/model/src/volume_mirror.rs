@@ -115,6 +115,8 @@ pub struct TaskCheck {
     /// Why the node would reject the task.
     pub rejection: Option<String>,
     pub lacks_image: bool,
+    /// The architecture of the task's image, if the node has that image and can neither run nor emulate it.
+    pub foreign_architecture: Option<String>,
 }
 
 /// Tells a node to turn its mirror into volumes.

@@ -28,9 +28,9 @@ impl<'a> NodeClient<'a> {
         self.mirror("none").fetch_images(task).await
     }
 
-    /// Whether the node would have to fetch the image of `task`. Nodes before 0.5 lack the route.
-    pub async fn lacks_image(self, task: &Task) -> Result<bool> {
-        Ok(self.mirror("none").check_task(task).await?.lacks_image)
+    /// Asks whether the node has the images of `task`, and can run them. Nodes before 0.5 lack the route.
+    pub async fn check_task(self, task: &Task) -> Result<TaskCheck> {
+        self.mirror("none").check_task(task).await
     }
 }
 

@@ -1,4 +1,4 @@
-//! Brings the new images of a stack to the nodes, before its deploy changes anything.
+//! Before the deploy of a stack changes anything, brings its new images to the nodes, and checks that those can run them.
 
 use crate::specs::images::has_fixed_image;
 use crate::{Request, Result, Session};
@@ -6,7 +6,7 @@ use futures_util::future::try_join_all;
 use http::Method;
 use serde_json::json;
 use skep_api_types::mount::Mount;
-use skep_api_types::service::{Service, ServiceSpec};
+use skep_api_types::service::{Service, ServiceSpec, TaskSpec};
 use skep_settings::{AUTOSCALE_MAX, STACK_LABEL, STOPPED_REPLICAS};
 use std::pin::pin;
 use std::time::Duration;
@@ -20,28 +20,46 @@ pub struct Wanted<'a> {
     pub old: Option<&'a Service>,
     /// The value of `X-Registry-Auth`.
     pub registry_auth: Option<&'a str>,
+    /// Whether running tasks are stopped before the first new one has a node.
+    pub stops_tasks: bool,
 }
 
 /// Has one node download each image that the `services` will need from a registry and do not have yet.
 ///
 /// # Errors
-/// The first image that its node cannot get.
+/// The first image that its node cannot get, or service that has no node.
 pub async fn download_images(session: &dyn Session, stack: &str, services: &[Wanted<'_>]) -> Result {
-    let new = services.iter().filter(|wanted| wanted.needs_download());
+    let new = services.iter().filter(|wanted| wanted.needs_check());
     try_join_all(new.map(|wanted| download_and_say_so(session, stack, wanted))).await.map(drop)
 }
 
 impl Wanted<'_> {
-    pub(crate) fn needs_download(&self) -> bool {
-        needs_download(self.spec, self.old.map(Service::spec_in_force))
+    pub(crate) fn needs_check(&self) -> bool {
+        let has_new_image = self.old_spec().is_none_or(|old| old.task_template.image() != self.image());
+        self.stops_tasks || self.needs_download() || (has_new_image && may_run(self.spec))
+    }
+
+    fn needs_download(&self) -> bool {
+        needs_download(self.spec, self.old_spec())
+    }
+
+    fn old_spec(&self) -> Option<&ServiceSpec> {
+        self.old.map(Service::spec_in_force)
+    }
+
+    fn image(&self) -> &str {
+        self.spec.task_template.image()
     }
 }
 
 fn needs_download(spec: &ServiceSpec, old: Option<&ServiceSpec>) -> bool {
-    let has_no_replicas = spec.mode.replicated.as_ref().is_some_and(|mode| mode.replicas == Some(0));
-    let may_start = [STOPPED_REPLICAS, AUTOSCALE_MAX].iter().any(|label| spec.labels.contains_key(*label));
     let is_new = |image: &str| old.is_none_or(|old| pulled_images(old).all(|present| present != image));
-    (may_start || !has_no_replicas) && pulled_images(spec).any(is_new)
+    may_run(spec) && pulled_images(spec).any(is_new)
+}
+
+fn may_run(spec: &ServiceSpec) -> bool {
+    let has_no_replicas = spec.mode.replicated.as_ref().is_some_and(|mode| mode.replicas == Some(0));
+    !has_no_replicas || [STOPPED_REPLICAS, AUTOSCALE_MAX].iter().any(|label| spec.labels.contains_key(*label))
 }
 
 fn pulled_images(spec: &ServiceSpec) -> impl Iterator<Item = &str> {
@@ -64,17 +82,19 @@ async fn download_and_say_so(session: &dyn Session, stack: &str, wanted: &Wanted
         }
         waited += interval;
         let seconds = waited.as_secs();
-        session.show_progress(format!("{name}: downloading its image for {seconds} s; no service has changed yet"));
+        session.show_progress(format!("{name}: waiting for its image for {seconds} s; no service has changed yet"));
     }
 }
 
 async fn download(session: &dyn Session, stack: &str, wanted: &Wanted<'_>) -> Result {
-    let Wanted { spec, registry_auth, .. } = *wanted;
+    let Wanted { spec, registry_auth, stops_tasks, .. } = *wanted;
     // The rest of the spec may name networks and secrets that do not exist yet.
-    let container = json!({"Image": spec.task_template.image(), "Mounts": image_mounts(spec).collect::<Vec<_>>()});
-    let task = json!({"ContainerSpec": container, "Placement": spec.task_template.placement});
+    let container = json!({"Image": wanted.image(), "Mounts": image_mounts(spec).collect::<Vec<_>>()});
+    let TaskSpec { placement, resources, .. } = &spec.task_template;
+    let task = json!({"ContainerSpec": container, "Placement": placement, "Resources": resources});
     let body = json!({"Name": spec.name, "Labels": {STACK_LABEL: stack}, "Mode": spec.mode, "TaskTemplate": task});
-    match session.request(Request { method: Method::POST, path: "/skep/images/download", registry_auth, body }).await {
+    let path = format!("/skep/images/download?stopsTasks={stops_tasks}&hasImages={}", !wanted.needs_download());
+    match session.request(Request { method: Method::POST, path: &path, registry_auth, body }).await {
         // A manager before 0.5 lacks the route. What an identity may do is decided when the service is deployed.
         Err(error) if matches!(error.status, Some(403 | 404)) => Ok(()),
         response => response.map(drop),

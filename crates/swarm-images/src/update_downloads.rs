@@ -2,7 +2,7 @@
 
 use skep_jobs::{TICK, TROUBLE_LENGTH_MAX};
 use skep_manager::ControlApi;
-use skep_manager::control::DownloadNode;
+use skep_manager::control::{AdvanceDownload, AdvanceRequest, DownloadNode};
 use skep_model::container::MountKind;
 use skep_model::id::ServiceId;
 use skep_model::node::Node;
@@ -33,6 +33,8 @@ enum Download {
     Done,
     /// Holds the reason, which names the node and the image.
     Failed(String),
+    /// The node has the image, which is for another architecture.
+    CannotRun(String),
     NodeLost,
 }
 
@@ -49,7 +51,7 @@ impl UpdateDownload {
             match control.choose_download_node(spec) {
                 DownloadNode::Up(node) => match self.download_and_say_so(control, &node, spec).await {
                     Download::Done => break None,
-                    Download::Failed(reason) => break Some(reason),
+                    Download::Failed(reason) | Download::CannotRun(reason) => break Some(reason),
                     Download::NodeLost => {}
                 },
                 DownloadNode::Away(node) => {
@@ -71,7 +73,7 @@ impl UpdateDownload {
     }
 
     async fn download_and_say_so(&self, control: &ControlApi, node: &Node, spec: &ServiceSpec) -> Download {
-        let mut running = pin!(download(control, node, spec));
+        let mut running = pin!(download_and_check(control, node, spec));
         if let Ok(outcome) = timeout(SLOW_DOWNLOAD, &mut running).await {
             return outcome;
         }
@@ -93,38 +95,30 @@ impl UpdateDownload {
     }
 }
 
-/// Brings the images of a service, which need not exist yet, to a node that could run it, or to this manager if no such
-/// node is up.
+/// Checks that a service, which need not exist yet, has a node, and brings its images to one.
 ///
 /// # Errors
-/// Why the node cannot get them.
-pub async fn download_in_advance(control: &ControlApi, spec: &ServiceSpec) -> Result<(), String> {
+/// Why the service could not start.
+pub async fn download_in_advance(control: &ControlApi, request: &AdvanceRequest) -> Result<(), String> {
+    let spec = &request.spec;
     let began = Instant::now();
     loop {
-        let node = match control.choose_download_node(spec) {
-            // A global service may be meant for nodes that the swarm does not have.
-            DownloadNode::None if spec.mode.is_one_task_per_node() && !has_tasks(control, spec) => None,
-            DownloadNode::None if lacks_only_the_platform(control, spec) => {
-                let image = &spec.task.container.image;
-                return Err(format!("the image {image} is for a platform that none of its nodes has"));
-            }
-            // Some node has the build, and only the leader could let this one copy it.
-            DownloadNode::Up(_) if spec.task.container.image_pin.is_some() && !control.is_leader() => None,
-            DownloadNode::Up(node) => Some(node),
-            // After an election, no node is ready until it has reached the new leader.
-            DownloadNode::Away(node) if !control.is_node_down(&node.id) && began.elapsed() < NODE_TIMEOUT => {
+        let (outcome, node) = match control.plan_advance_download(request, began.elapsed() < NODE_TIMEOUT) {
+            AdvanceDownload::OnNode(node) => (download_and_check(control, &node, spec).await, node),
+            AdvanceDownload::OnManager(node) => (download(control, &node, spec).await, node),
+            AdvanceDownload::Later => {
                 sleep(TICK).await;
                 continue;
             }
-            _ => control.own_node_for_download(spec),
+            AdvanceDownload::Needless => return Ok(()),
+            AdvanceDownload::Refused(reason) => return Err(reason),
         };
-        let Some(node) = node else { return Ok(()) };
-        match download(control, &node, spec).await {
+        match outcome {
             Download::Done => return Ok(()),
             Download::Failed(_) if !control.is_leader() && is_available_to_manager(control, &node, spec).await => {
                 return Ok(());
             }
-            Download::Failed(reason) => return Err(reason),
+            Download::Failed(reason) | Download::CannotRun(reason) => return Err(reason),
             Download::NodeLost => {}
         }
     }
@@ -136,21 +130,42 @@ async fn is_available_to_manager(control: &ControlApi, failed: &Node, spec: &Ser
     matches!(download(control, &own, spec).await, Download::Done)
 }
 
-fn has_tasks(control: &ControlApi, spec: &ServiceSpec) -> bool {
-    let service = control.service(&spec.name);
-    service.is_ok_and(|service| control.tasks_of_service(&service.id).iter().any(|task| task.should_run()))
+/// A spec lacks its image's platform if the image is a build, or if no registry was asked.
+async fn download_and_check(control: &ControlApi, node: &Node, spec: &ServiceSpec) -> Download {
+    let outcome = download(control, node, spec).await;
+    if !matches!(outcome, Download::Done) || find_foreign_architecture(control, node, spec).await.is_none() {
+        return outcome;
+    }
+    // The node may have had the tag already, from before it was corrected.
+    let task = stand_in_task(control, node, spec);
+    if let Err(error) = control.allow_download(&task, NodeClient::new(control, &node.id).fetch_images(&task)).await {
+        tracing::debug!(service = spec.name, %error, "cannot look for a newer image of another architecture");
+    }
+    let Some(architecture) = find_foreign_architecture(control, node, spec).await else { return Download::Done };
+    // Some images name the wrong architecture, and run all the same.
+    if let Ok(present) = control.service(&spec.name)
+        && find_foreign_architecture(control, node, &present.spec).await.as_ref() == Some(&architecture)
+    {
+        return Download::Done;
+    }
+    Download::CannotRun(format!(
+        "node {} cannot run the image {}, which is for {architecture}: build it for {}",
+        node.description.hostname,
+        without_digest(&spec.task.container.image),
+        node.description.platform.architecture
+    ))
 }
 
-fn lacks_only_the_platform(control: &ControlApi, spec: &ServiceSpec) -> bool {
-    let mut on_any_platform = spec.clone();
-    on_any_platform.task.placement.platforms.clear();
-    control.choose_download_node(&on_any_platform) != DownloadNode::None
+async fn find_foreign_architecture(control: &ControlApi, node: &Node, spec: &ServiceSpec) -> Option<String> {
+    let task = stand_in_task(control, node, spec);
+    let response = timeout(NODE_TIMEOUT, NodeClient::new(control, &node.id).check_task(&task)).await;
+    let check = response.unwrap_or_else(|_| Err(Error::unavailable("the node does not respond")));
+    let log = |error: &Error| tracing::warn!(service = spec.name, %error, "cannot check an image's architecture");
+    check.inspect_err(log).ok()?.foreign_architecture
 }
 
 async fn download(control: &ControlApi, node: &Node, spec: &ServiceSpec) -> Download {
-    // The leader gives a manager any image that it asks for without a task.
-    let id = if control.is_leader() { spec.name.as_str() } else { "" };
-    let task = stand_in_task(id, node, spec);
+    let task = stand_in_task(control, node, spec);
     let fetched = control.allow_download(&task, fetch_image(NodeClient::new(control, &node.id), &task));
     let lost = async {
         while !control.is_node_down(&node.id) {
@@ -170,12 +185,17 @@ fn describe_failure(node: &Node, spec: &ServiceSpec, error: &Error) -> Download 
 }
 
 fn describe_images(spec: &ServiceSpec) -> String {
-    let names = spec.task.container.images().map(|(image, _)| image.split_once('@').map_or(image, |(name, _)| name));
-    names.collect::<Vec<_>>().join(" or ")
+    Vec::from_iter(spec.task.container.images().map(|(image, _)| without_digest(image))).join(" or ")
+}
+
+fn without_digest(image: &str) -> &str {
+    image.split_once('@').map_or(image, |(name, _)| name)
 }
 
 /// Describes the images to a node.
-fn stand_in_task(id: &str, node: &Node, spec: &ServiceSpec) -> Task {
+fn stand_in_task(control: &ControlApi, node: &Node, spec: &ServiceSpec) -> Task {
+    // The leader gives a manager any image that it asks for without a task.
+    let id = if control.is_leader() { spec.name.as_str() } else { "" };
     let new = &spec.task.container;
     let container = TaskContainerSpec {
         image: new.image.clone(),
@@ -199,9 +219,9 @@ async fn fetch_image(node: NodeClient<'_>, task: &Task) -> Result<()> {
     let mut attempts = 0;
     let mut deadline = Instant::now() + NODE_TIMEOUT;
     while Instant::now() < deadline {
-        match timeout(NODE_TIMEOUT, node.lacks_image(task)).await {
-            Ok(Ok(false)) => return Ok(()),
-            Ok(Ok(true)) => {
+        match timeout(NODE_TIMEOUT, node.check_task(task)).await {
+            Ok(Ok(check)) if !check.lacks_image => return Ok(()),
+            Ok(Ok(_)) => {
                 // A stream that broke off says nothing about the image, although the node is back.
                 let is_final = |error: &Error| error.kind != ErrorKind::Unavailable || attempts >= ATTEMPTS_MAX;
                 if let Some(error) = failure.filter(is_final) {

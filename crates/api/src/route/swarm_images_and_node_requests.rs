@@ -11,6 +11,7 @@ use http::HeaderMap;
 use serde_json::json;
 use skep_api_types::image::BuiltImage;
 use skep_manager::ControlApi;
+use skep_manager::control::AdvanceRequest;
 use skep_model::Error;
 use skep_model::feature_level::FeatureLevel;
 use skep_model::id::NodeId;
@@ -78,9 +79,11 @@ pub(crate) async fn preview_service_image_id(State(backend): State<ApiBackend>, 
     })
 }
 
-/// Brings the images of the service in the body to a node, before a deploy changes anything.
+/// Brings the images of the service in the body to a node, before a deploy changes anything. The parameters are those
+/// of [`AdvanceRequest`].
 pub(crate) async fn download_service_images(
     State(backend): State<ApiBackend>,
+    query: QueryParams,
     headers: HeaderMap,
     JsonBody(body): JsonBody<crate::json::service::ServiceSpec>,
 ) -> HandlerResult {
@@ -92,10 +95,14 @@ pub(crate) async fn download_service_images(
     let stored = present.as_ref().filter(|it| backend.limits.is_none() || registry(&it.spec) == registry(&spec));
     let stored = stored.map(|present| present.spec.task.container.pull_auth.clone());
     spec.task.container.pull_auth = pull_auth_from_headers(&headers).or(stored).unwrap_or_default();
-    let built = resolve_node_built_image(&backend.engine, &control, &spec, None, ImageLookupReason::Request).await;
-    spec.task.container.image_pin = built.into_pinned_image_ref(None);
+    let has_images = query.get_bool("hasImages");
+    if !has_images {
+        let built = resolve_node_built_image(&backend.engine, &control, &spec, None, ImageLookupReason::Request).await;
+        spec.task.container.image_pin = built.into_pinned_image_ref(None);
+    }
+    let request = AdvanceRequest { spec, stops_tasks: query.get_bool("stopsTasks"), has_images };
     // Clients repeat a request that has failed as unavailable, and a registry counts each attempt.
-    Box::pin(download_in_advance(&control, &spec)).await.map_err(Error::conflict)?;
+    Box::pin(download_in_advance(&control, &request)).await.map_err(Error::conflict)?;
     no_content_response()
 }
 

@@ -1,10 +1,12 @@
 //! Keeps an update aside until one node has its images, so that a failing registry or a mistyped tag changes nothing
 //! that runs. The other nodes can then take the images from that one. A job of the leader runs the download.
 
+mod advance_downloads;
 mod download_nodes;
 #[cfg(test)]
 mod tests;
 
+pub use advance_downloads::{AdvanceDownload, AdvanceRequest, AskedManager, plan_advance_download};
 pub use download_nodes::{DownloadNode, can_stand_in, choose_download_node};
 
 use crate::store::Store;

@@ -33,7 +33,7 @@ pub use diagnosis::service::{ServiceDiagnosis, TaskDiagnosis, diagnose_service};
 pub use diagnosis::volume_reuse::volume_reuse_warnings;
 pub(crate) use networks::key_rotation::supports_encryption;
 pub(crate) use networks::predefined::{PREDEFINED, build_predefined_network};
-pub(crate) use node_suitability::find_services_without_room;
+pub(crate) use node_suitability::{find_reason_for_no_node, find_services_without_room};
 pub(crate) use scheduler::bind_mounts::find_stale_directory;
 pub use scheduler::rebalance::{RebalancePlan, TaskMove, plan_rebalance};
 pub use standbys::automatic_failover::{AutomaticFailover, decide_automatic_failover, run_obstacle};

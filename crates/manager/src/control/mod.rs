@@ -62,7 +62,7 @@ pub use skep_cluster::labels::service::{
     parse_tag_poll_interval,
 };
 pub use skep_cluster::operations;
-pub use skep_cluster::pending_updates::{DownloadNode, is_undone_already};
+pub use skep_cluster::pending_updates::{AdvanceDownload, AdvanceRequest, DownloadNode, is_undone_already};
 pub use skep_cluster::plan::AutomaticFailover;
 pub use skep_cluster::plan::most_recent_failures_of_a_replica;
 pub use skep_cluster::releases::{NewRelease, older_managers::is_release};

@@ -2,7 +2,9 @@
 
 use super::ControlApi;
 use skep_cluster::edit;
-use skep_cluster::pending_updates::{self, DownloadNode, UpdateRequest, written_service};
+use skep_cluster::pending_updates::{
+    self, AdvanceDownload, AdvanceRequest, AskedManager, DownloadNode, UpdateRequest, written_service,
+};
 use skep_model::id::ServiceId;
 use skep_model::node::Node;
 use skep_model::node_images_and_volumes::PinnedImageRef;
@@ -70,6 +72,12 @@ impl ControlApi {
     /// See [`pending_updates::choose_download_node`].
     pub fn choose_download_node(&self, spec: &ServiceSpec) -> DownloadNode {
         pending_updates::choose_download_node(&self.store_snapshot(), spec)
+    }
+
+    /// See [`pending_updates::plan_advance_download`].
+    pub fn plan_advance_download(&self, request: &AdvanceRequest, can_wait: bool) -> AdvanceDownload {
+        let manager = AskedManager { id: &self.node_id, is_leader: self.is_leader(), can_wait };
+        pending_updates::plan_advance_download(&self.store_snapshot(), request, manager)
     }
 
     /// Returns this manager's node if it can download the images of `spec` in place of a node that would run them.

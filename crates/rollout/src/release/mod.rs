@@ -90,6 +90,7 @@ impl Plan {
             spec: &change.spec,
             old: self.before.get(&change.spec.name).map(|old| &**old),
             registry_auth: change.registry_auth.as_deref(),
+            stops_tasks: planner::stops_tasks_first(self, &change.spec),
         });
         wanted.collect()
     }

@@ -98,16 +98,29 @@ fn registry_auth_header(spec: &ServiceSpec, wanted: bool) -> Vec<(&'static str, 
     if wanted { super::pull_push::auth_header(spec.task_template.image()) } else { Vec::new() }
 }
 
-#[derive(PartialEq, Eq)]
 pub(crate) enum Pin {
     Renewed,
-    Kept,
+    /// The registry has failed for this reason.
+    Kept(String),
 }
 
 /// Pins the spec's image to its registry digest, so that all nodes run the same image.
 ///
-/// If the registry fails, the digest that `deployed` has for the same name stays, and the result is [`Pin::Kept`].
+/// If the registry fails, the digest that `deployed` has for the same name stays, with a warning.
 pub(crate) async fn pin_image_digest(
+    client: &Client,
+    spec: &mut ServiceSpec,
+    deployed: Option<&ServiceSpec>,
+) -> CommandResult {
+    let image = super::pull_push::with_default_tag(spec.task_template.image());
+    if let Pin::Kept(reason) = pin_or_keep_digest(client, spec, deployed).await? {
+        eprintln!("WARNING: image {image} keeps its deployed digest, because its registry fails: {reason}");
+    }
+    Ok(())
+}
+
+/// Like [`pin_image_digest`], but leaves it to the caller to report a kept digest.
+pub(crate) async fn pin_or_keep_digest(
     client: &Client,
     spec: &mut ServiceSpec,
     deployed: Option<&ServiceSpec>,
@@ -136,12 +149,11 @@ pub(crate) async fn pin_image_digest(
             let reason = error.message;
             let old = deployed.map(|old| &old.task_template);
             if let Some(old) = old.filter(|old| old.image().starts_with(&format!("{image}@"))) {
-                eprintln!("WARNING: image {image} keeps its deployed digest, because its registry fails: {reason}");
                 spec.container_mut().image = old.image().into();
                 if !old.platforms().is_empty() {
                     spec.placement_mut().platforms = old.platforms().to_vec();
                 }
-                return Ok(Pin::Kept);
+                return Ok(Pin::Kept(reason));
             }
             eprintln!(
                 "image {image} could not be accessed on a registry to record\nits digest. Each node will access {image} independently,\npossibly leading to different nodes running different\nversions of the image.\nThe reason: {reason}\n"

@@ -96,7 +96,7 @@ async fn resolve_and_download_images(
     let mut logins = Vec::new();
     for service in &mut stack.services {
         let mut spec = service.spec.clone();
-        resolve_image(client, flags, service, deployed.get(&service.name), &mut spec).await?;
+        resolve_image(client, flags, service, deployed, &mut spec).await?;
         service.spec = spec;
         logins.push(pull_push::encoded_registry_credentials(&service.image).filter(|_| flags.with_registry_auth));
     }
@@ -104,6 +104,8 @@ async fn resolve_and_download_images(
         spec: &service.spec,
         old: deployed.get(&service.name).map(|old| &**old),
         registry_auth: login.as_deref(),
+        // As with Docker, the command does not wait for nodes, which a script may provide next.
+        stops_tasks: false,
     });
     download_images(client, name, &Vec::from_iter(wanted))
         .await
@@ -187,7 +189,7 @@ async fn deploy_services(
         let old = present.get(&wanted.name);
         let mut spec = match has_images {
             true => resolve_references(client, wanted, old, &[]).await?,
-            false => resolve_spec(client, flags, wanted, old, &[]).await?,
+            false => resolve_spec(client, flags, wanted, &present, &[]).await?,
         };
         let auth = if flags.with_registry_auth { registry_credentials(&wanted.image) } else { None };
         if let Some(old) = old {

@@ -39,7 +39,7 @@ pub(super) async fn print_diff(client: &Client, flags: &DeployFlags, name: &str,
     for wanted in &stack.services {
         let old = present.get(&wanted.name);
         let to_come: Vec<&SecretOrConfigSpec> = stack.secrets.iter().chain(&stack.configs).collect();
-        let spec = resolve_ids_and_digests::resolve_spec(client, flags, wanted, old, &to_come).await?;
+        let spec = resolve_ids_and_digests::resolve_spec(client, flags, wanted, &present, &to_come).await?;
         let Some(old) = old else {
             print(format!("Service {} would be created", wanted.name), Vec::new());
             continue;

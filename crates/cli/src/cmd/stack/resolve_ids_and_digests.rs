@@ -10,6 +10,7 @@ use skep_api_types::service::ServiceSpec;
 use skep_compose::{IMAGE_LABEL, SecretOrConfigSpec, StackService};
 use skep_rollout::requests::resolve_file_ids;
 use skep_rollout::specs::stopping::is_autoscaled;
+use std::collections::BTreeMap;
 
 /// Returns a service's spec with the IDs of its secrets and configs and the image digest filled in. `to_come` lists
 /// secrets and configs that the deployment has yet to create, so their absence is not an error.
@@ -17,11 +18,11 @@ pub(super) async fn resolve_spec(
     client: &Client,
     flags: &DeployFlags,
     wanted: &StackService,
-    old: Option<&DeployedService>,
+    deployed: &BTreeMap<String, DeployedService>,
     to_come: &[&SecretOrConfigSpec],
 ) -> CommandResult<Lossless<ServiceSpec>> {
-    let mut spec = resolve_references(client, wanted, old, to_come).await?;
-    resolve_image(client, flags, wanted, old, &mut spec).await?;
+    let mut spec = resolve_references(client, wanted, deployed.get(&wanted.name), to_come).await?;
+    resolve_image(client, flags, wanted, deployed, &mut spec).await?;
     Ok(spec)
 }
 
@@ -64,10 +65,10 @@ pub(super) async fn resolve_image(
     client: &Client,
     flags: &DeployFlags,
     wanted: &StackService,
-    old: Option<&DeployedService>,
+    deployed: &BTreeMap<String, DeployedService>,
     spec: &mut ServiceSpec,
 ) -> CommandResult {
-    let unchanged = old.filter(|old| old.spec.labels.get(IMAGE_LABEL) == Some(&wanted.image));
+    let unchanged = deployed.get(&wanted.name).filter(|old| old.spec.labels.get(IMAGE_LABEL) == Some(&wanted.image));
     match (flags.resolve_image.as_str(), unchanged) {
         ("changed" | "never", Some(old)) => {
             keep_deployed_image(old, spec);
@@ -77,8 +78,23 @@ pub(super) async fn resolve_image(
             spec.container_mut().image = pull_push::with_default_tag(&wanted.image);
             Ok(())
         }
-        _ => service::pin_image_digest(client, spec, old.map(|old| &old.spec)).await.map(drop),
+        _ => service::pin_image_digest(client, spec, find_spec_with_digest(wanted, deployed)).await,
     }
+}
+
+/// Finds the deployed spec whose digest `wanted` gets if its registry fails: its own, or that of another service of the
+/// stack with the same image.
+pub(super) fn find_spec_with_digest<'a>(
+    wanted: &StackService,
+    deployed: &'a BTreeMap<String, DeployedService>,
+) -> Option<&'a ServiceSpec> {
+    let prefix = format!("{}@", pull_push::with_default_tag(&wanted.image));
+    let has_digest = |old: &&DeployedService| old.spec.task_template.image().starts_with(&prefix);
+    let own = deployed.get(&wanted.name);
+    // A digest would restart a service that runs this image without one.
+    let is_unchanged = own.is_some_and(|own| prefix.strip_suffix('@') == Some(own.spec.task_template.image()));
+    let others = deployed.values().filter(|_| !is_unchanged);
+    own.into_iter().chain(others).find(has_digest).map(|old| &old.spec)
 }
 
 /// Gives `spec` the image of the deployed service `old`, with its digest and platforms.

@@ -3,6 +3,7 @@
 mod data_protection;
 pub(crate) mod forks;
 mod interruptions;
+mod missing_nodes;
 mod older_client;
 pub(crate) mod paths;
 mod ports_and_names;
@@ -27,6 +28,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         name: "deploy_of_an_app_with_postgresql_fails_no_request",
         options: || Options::for_test(5).hosts(&["one", "two", "three", "laptop", "mirror"]),
         run: |lab| postgresql::two_commands(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "deploy_stops_nothing_that_no_node_can_replace",
+        options: || Options::for_test(1),
+        run: |lab| missing_nodes::stops_nothing(lab),
         every_client: false,
     },
     Scenario {
@@ -190,7 +197,9 @@ impl<'a> Project<'a> {
     }
 
     fn write(&self, name: &str, text: &str) -> Result<()> {
-        Ok(fs::write(self.directory.join(name), text)?)
+        let path = self.directory.join(name);
+        fs::create_dir_all(path.parent().unwrap())?;
+        Ok(fs::write(path, text)?)
     }
 
     /// Runs a command line of `skep` that must succeed and print each of the `expected` texts. Returns all its output.

@@ -162,6 +162,10 @@ fn release_changes_nothing_without_its_images(lab: &Lab, registry: &str) -> Resu
     run(manager, &format!("push {foreign}"))?;
     let error = format!("{:#}", deploy(2, "renamed", "foreign").unwrap_err());
     ensure!(error.contains("is for a platform") && tasks()? == first, "{error}");
+    set_mode("expired")?;
+    // A new service takes the digest that the stack runs.
+    deploy(1, "other", "1")?;
+    set_mode("")?;
     deploy(2, "renamed", "3")?;
     run(manager, &format!("service update -d --image {registry}/web:2 shop_renamed"))?;
     deploy(2, "renamed", "3")?;

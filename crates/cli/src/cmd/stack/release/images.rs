@@ -1,10 +1,11 @@
 //! Replaces the image names of a compose file with names that always mean the same image.
 
 use super::ServiceImage;
+use crate::cmd::pull_push;
+use crate::cmd::service::{self, Pin};
 use crate::cmd::stack::image_tags::{self, FixedImage};
 use crate::cmd::stack::list_objects::DeployedService;
-use crate::cmd::stack::resolve_ids_and_digests::keep_deployed_image;
-use crate::cmd::{pull_push, service};
+use crate::cmd::stack::resolve_ids_and_digests::{find_spec_with_digest, keep_deployed_image};
 use crate::response::decode;
 use crate::{Client, CommandResult};
 use anyhow::anyhow;
@@ -39,10 +40,13 @@ pub(super) async fn fix_images(
         let platforms_in_file = service.spec.task_template.platforms().to_vec();
         match deployed.get(&service.name).filter(is_unchanged) {
             Some(old) if !should_pull && !service.always_pulls => keep_deployed_image(old, &mut service.spec),
-            old => {
-                let pin = service::pin_image_digest(client, &mut service.spec, old.map(|old| &old.spec)).await?;
-                if should_pull && pin == service::Pin::Kept {
-                    return Err(anyhow!("cannot pull {image}: try again later, or deploy without --pull").into());
+            _ => {
+                let old = find_spec_with_digest(service, deployed);
+                if !should_pull {
+                    service::pin_image_digest(client, &mut service.spec, old).await?;
+                } else if let Pin::Kept(reason) = service::pin_or_keep_digest(client, &mut service.spec, old).await? {
+                    let advice = "Try again later, or deploy without --pull";
+                    return Err(anyhow!("cannot pull {image}: {reason}. {advice}").into());
                 }
                 let gains_digest =
                     !should_pull && !service.always_pulls && service.spec.task_template.image().contains('@');

@@ -1,0 +1,46 @@
+//! A service keeps running if no node can run its next version.
+
+use super::Project;
+use crate::everyday::common::form;
+use anyhow::{Result, ensure};
+use skep_conformance::Lab;
+
+const COMPOSE: &str = r#"
+name: shop
+services:
+  db:
+    image: busybox
+    stop_signal: SIGKILL
+    command: sleep 1000
+    volumes: ["data:/data"]
+    deploy: {update_config: {monitor: 1s}}
+volumes: {data: {}}
+"#;
+
+pub(super) fn stops_nothing(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let project = Project::new(lab.node(1), &[("compose.yaml", COMPOSE), ("Dockerfile", "FROM foreign\nENV A=1")])?;
+    project.succeeds("deploy", &[])?;
+    let tasks = || project.succeeds("stack ps -q shop", &[]);
+    let first = tasks()?;
+    project
+        .succeeds(&format!("import --platform linux/s390x {} foreign", std::env::var("SKEP_TEST_BUSYBOX_TAR")?), &[])?;
+
+    for name in ["  db:", "  renamed:"] {
+        for (old, new, cause) in [
+            ("deploy: {", "deploy: {placement: {constraints: [node.labels.disk==ssd]}, ", "constraints not satisfied"),
+            ("deploy: {", "deploy: {resources: {reservations: {memory: 9000G}}, ", "insufficient resources"),
+            ("image: busybox", "build: .\n    platform: linux/s390x", "is for a platform"),
+        ] {
+            project.write("compose.yaml", &COMPOSE.replace("  db:", name).replace(old, new))?;
+            project.fails("deploy --prune --yes", &[cause, "The stack runs release 1"])?;
+            ensure!(tasks()? == first, "{name} {new}: {}", project.succeeds("stack ps shop", &[])?);
+        }
+    }
+    project.fails(
+        "service update --image foreign shop_db",
+        &["cannot run the image foreign:latest, which is for s390x"],
+    )?;
+    ensure!(tasks()? == first, "{}", project.succeeds("stack ps shop", &[])?);
+    Ok(())
+}
