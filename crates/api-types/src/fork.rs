@@ -49,6 +49,8 @@ wire! {
         #[serde(rename = "ID")]
         id: String,
         source: String,
+        /// As in [`ForkRequest`].
+        purpose: String,
         /// [`PREPARING`], [`AWAKE`], [`ASLEEP`] or [`REMOVING`].
         state: String,
         from_backup: bool,
@@ -64,6 +66,8 @@ wire! {
         skipped: Vec<String>,
         /// For a rehearsal or a drill, the services of the source that run now, and so must not exit in the fork.
         servers: Vec<String>,
+        /// In a rehearsal, the services of the source that have run to their end there, as migrations do.
+        completed: Vec<String>,
         /// The nodes that are down, and have a part of it.
         down_nodes: Vec<String>,
         /// Whether the source has got `fork-scrub` only after this fork was made.

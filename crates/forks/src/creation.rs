@@ -137,10 +137,16 @@ pub fn describe_fork(control: &ControlApi, name: &str, fork: &Fork) -> api::Fork
         ForkPhase::Ready if fork.is_waking || control.is_fork_asleep(name) => api::ASLEEP,
         ForkPhase::Ready => api::AWAKE,
     };
+    let purpose = match fork.purpose {
+        ForkPurpose::Preview => "",
+        ForkPurpose::Rehearsal => api::REHEARSAL,
+        ForkPurpose::Drill => api::DRILL,
+    };
     api::Fork {
         name: name.into(),
         id: fork.id.clone(),
         source: fork.source.clone(),
+        purpose: purpose.into(),
         state: state.into(),
         from_backup: fork.is_from_backup,
         data_at: if fork.data_at.is_set() { fork.data_at.to_rfc3339() } else { String::new() },
@@ -150,6 +156,7 @@ pub fn describe_fork(control: &ControlApi, name: &str, fork: &Fork) -> api::Fork
         allowed: fork.allowed.clone(),
         skipped: control.services_skipped_in_forks(&fork.source),
         servers: control.servers_required_in_fork(fork),
+        completed: control.completed_services_of_fork_source(fork),
         misses_scrub: control.fork_misses_scrub(fork),
         down_nodes: down_nodes(control, name, fork),
     }

@@ -35,6 +35,11 @@ impl ControlApi {
         forks::required_servers(&self.store_snapshot(), fork)
     }
 
+    /// See [`forks::completed_services`].
+    pub fn completed_services_of_fork_source(&self, fork: &Fork) -> Vec<String> {
+        forks::completed_services(&self.store_snapshot(), fork)
+    }
+
     /// See [`forks::misses_scrub`].
     pub fn fork_misses_scrub(&self, fork: &Fork) -> bool {
         forks::misses_scrub(&self.store_snapshot(), fork)

@@ -2,6 +2,7 @@
 //! fork, here and for each later release.
 
 mod anonymous_volumes;
+mod migrations;
 mod names;
 mod planner;
 mod routes;
@@ -11,6 +12,8 @@ mod source;
 mod variables;
 
 pub use anonymous_volumes::require_no_anonymous_volume;
+pub(crate) use migrations::await_rehearsed_migrations;
+pub use migrations::may_be_migration;
 pub use names::{own_name, private_fork_name};
 pub use planner::{Options, make_plan};
 pub use seal::{Seal, is_left_out, replacements_of, wake_orders};

@@ -61,11 +61,10 @@ pub(super) async fn require_restored_servers(session: &dyn Session, stack: &str,
 
 /// Fails if one has ended with exit code 0.
 async fn fetch_running_servers(session: &dyn Session, stack: &str) -> Result<Vec<ServiceSnapshot>> {
-    let forks: Vec<Fork> = session.get(FORKS_PATH).await?;
     let mut servers = Vec::new();
-    let Some(fork) = forks.iter().find(|fork| fork.name == stack) else { return Ok(servers) };
+    let Some(fork) = find_fork(session, stack).await? else { return Ok(servers) };
     for source in &fork.servers {
-        let name = own_name(fork, source);
+        let name = own_name(&fork, source);
         if find_service(session, stack, &name).await?.is_none_or(|service| service.spec.mode.is_job()) {
             continue;
         }
@@ -79,7 +78,12 @@ async fn fetch_running_servers(session: &dyn Session, stack: &str) -> Result<Vec
     Ok(servers)
 }
 
-fn last_crash(server: &ServiceSnapshot) -> Option<&Task> {
+pub(super) async fn find_fork(session: &dyn Session, name: &str) -> Result<Option<Fork>> {
+    let forks: Vec<Fork> = session.get(FORKS_PATH).await?;
+    Ok(forks.into_iter().find(|fork| fork.name == name))
+}
+
+pub(super) fn last_crash(server: &ServiceSnapshot) -> Option<&Task> {
     let failed = server.tasks.iter().filter(|task| task.status.state == "failed");
     failed.max_by_key(|task| Timestamp::parse_rfc3339(&task.meta.created_at))
 }

@@ -6,7 +6,7 @@ use super::planner::Step;
 use super::verdicts::{explain_failure, print_verdicts};
 use super::{Change, Plan, cleanup};
 use crate::downloads::download_images;
-use crate::fork::require_rehearsed_servers;
+use crate::fork::{await_rehearsed_migrations, require_rehearsed_servers};
 use crate::requests::{self, Update, deploy_service, find_service, service_path};
 use crate::specs::comparison::{replace_network_names_with_ids, specs_are_equal};
 use crate::specs::data_protection::{keep_present_node, keep_present_protection, keep_present_volumes};
@@ -54,6 +54,7 @@ pub(super) async fn execute(session: &dyn Session, plan: &Plan, step: &Step, is_
             require_release_intact(session, plan).await?;
             require_migrations_intact(session, plan).await?;
             if plan.changes.iter().any(|change| change.spec.labels.contains_key(skep_settings::FORK_ORDER)) {
+                await_rehearsed_migrations(session, &plan.stack, limit).await?;
                 require_rehearsed_servers(session, &plan.stack).await?;
             }
             print_verdicts(session, plan).await

@@ -1,8 +1,8 @@
 //! `skep deploy --rehearse`: deploys to a temporary fork, and reports how its migrations went.
 
 use super::fork::{flags_in_fork, request_from_flags, wait_until_prepared};
-use super::reading;
 use super::swarm_checks::{self, Room};
+use super::{paths, reading};
 use crate::cmd::compose::project_loader::StackFiles;
 use crate::cmd::forks;
 use crate::cmd::operation::unless_interrupted;
@@ -17,8 +17,9 @@ use crate::{Client, CommandResult};
 use anyhow::anyhow;
 use chrono::{DateTime, Utc};
 use skep_api_types::fork::{ForkRequest, REHEARSAL};
+use skep_compose::{Reading, Refusals};
 use skep_model::fork::temporary_fork_name;
-use skep_rollout::fork::private_fork_name;
+use skep_rollout::fork::{may_be_migration, private_fork_name};
 
 pub(super) async fn rehearse(
     client: &Client,
@@ -96,7 +97,24 @@ async fn check_against_source(
     if !flags.prune {
         reject_renamed_service_sharing_volume(client, source, &stack).await?;
     }
-    refuse_mistakes(source, &stack.services, &deployed, flags.prune)
+    refuse_mistakes(source, &stack.services, &deployed, flags.prune)?;
+    if read_as == Reading::Stack || flags.no_copy_data {
+        return Ok(());
+    }
+    // The fork's release meets the same refusals.
+    let mut refusals = Refusals::default();
+    let directory = &files.request.directory;
+    let plan = Box::pin(paths::plan_paths(client, &project, directory, &mut stack, &deployed, &mut refusals)).await?;
+    let sources = plan.find_data_to_copy(client, &stack, &deployed).await?;
+    if sources.is_empty() {
+        return Ok(());
+    }
+    Err(anyhow!(
+        "the release would copy the data in {} to a new volume, which a rehearsal does not do: deploy that change \
+         first, or rehearse without the data, with --no-copy-data",
+        sources.join(", ")
+    )
+    .into())
 }
 
 async fn remove(client: &Client, name: &str) -> CommandResult {
@@ -111,7 +129,9 @@ async fn report_migrations(client: &Client, fork: &str, report: &mut Report) -> 
     }
     let times = report.migration_seconds.insert(Default::default());
     let services = fetch_services_by_name(client, fork).await?;
-    for (name, job) in services.iter().filter(|(_, service)| service.spec.mode.is_job()) {
+    for (name, job) in
+        services.iter().filter(|(_, service)| service.spec.mode.is_job() || may_be_migration(&service.spec))
+    {
         let Some((_, task)) = last_started_tasks(fetch_tasks(client, &job.id).await?).pop_last() else { continue };
         let container = client.get(&format!("/containers/{}/json", task.id)).await?;
         let time = |field: &str| container["State"][field].as_str()?.parse::<DateTime<Utc>>().ok();

@@ -85,7 +85,7 @@ pub(super) async fn choose_volumes(
     .into())
 }
 
-fn has_local_data(placed: &Placed) -> bool {
+pub(super) fn has_local_data(placed: &Placed) -> bool {
     let found = &placed.path.found;
     found.has_database || (placed.kind == PathKind::Data && found.has_content)
 }

@@ -141,6 +141,27 @@ impl PathPlan {
         Ok(())
     }
 
+    /// Lists the paths, on this machine or on nodes, whose data the release would copy to new volumes.
+    pub(super) async fn find_data_to_copy(
+        &self,
+        client: &Client,
+        stack: &Stack,
+        deployed: &Deployed,
+    ) -> CommandResult<Vec<String>> {
+        let mut transfers = transfers::find_transfers(client, stack, &self.placed, deployed).await?;
+        let mut filled = self.existing.clone();
+        filled.extend(transfers.iter().map(|transfer| transfer.volume.clone()));
+        let mut sources = Vec::new();
+        for one in self.placed.iter().filter(|one| copy_in::has_local_data(one)) {
+            if one.volume.as_ref().is_some_and(|volume| filled.insert(volume.name.clone())) {
+                sources.push(one.path.key.clone());
+            }
+        }
+        transfers.extend(empty_starts::find_data_on_nodes(client, &self.stack, &self.placed, &filled).await?);
+        sources.extend(transfers.into_iter().map(|transfer| transfer.source));
+        Ok(sources)
+    }
+
     /// Names the anonymous volumes, which depend on the `images`, and brings existing data into the new volumes.
     pub(super) async fn carry_out(
         &self,

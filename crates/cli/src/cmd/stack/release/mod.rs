@@ -37,7 +37,7 @@ use file_versions::NewFile;
 pub(crate) use hidden_data::hidden_data_warnings;
 use report::Report;
 use skep_api_types::release::{BuildOrigin, Release, ReleasedService};
-use skep_api_types::variable::{VariableRevert, VariableSources, Variables};
+use skep_api_types::variable::{Variable, VariableRevert, VariableSources, Variables};
 use skep_compose::{Reading, Stack, StackService};
 use skep_rollout::specs::overlap::single_writer_volumes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -127,7 +127,7 @@ pub(crate) async fn deploy_release(
     } else {
         watch::wait_until_deployable(client, &name, &stack.services).await?
     };
-    if stored_variables::fetch_variables(client, &name).await? != stored {
+    if !have_same_values(&stored_variables::fetch_variables(client, &name).await?, &stored) {
         return Err(
             anyhow!("stack {name} is not deployed, because its variables have just changed: deploy again").into()
         );
@@ -195,6 +195,12 @@ pub(crate) async fn deploy_release(
         run_once::print_ended_services(client, &may_end).await;
     }
     Ok(())
+}
+
+/// Ignores the times, which change when an overlapping CI job sets a fork's variables to the values that they have.
+fn have_same_values(one: &Variables, other: &Variables) -> bool {
+    let value = |(name, variable): (&String, &Variable)| (name.clone(), variable.version, variable.overrides);
+    one.iter().map(value).eq(other.iter().map(value))
 }
 
 /// Returns the images that the deployed services with a single-writer volume run, such as databases, by service key.

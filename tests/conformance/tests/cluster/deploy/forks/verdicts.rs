@@ -33,6 +33,7 @@ pub(super) fn fail_as_production_would(lab: &Lab) -> Result<()> {
         project.write("compose.yaml", &COMPOSE.replace(old, new))?;
         project.fails("deploy --rehearse --progress-timeout 30s", &[cause])?;
     }
+    migrations_and_data_are_not_missed(&project)?;
     let tool = "services:\n  tool: {image: busybox, profiles: [tools], x-skep: {fork-scrub: rm /data/users}}";
     project.write("compose.yaml", &COMPOSE.replace("services:", tool))?;
     project.fails("deploy -p preview --from shop", &["would get its personal data"])?;
@@ -40,4 +41,23 @@ pub(super) fn fail_as_production_would(lab: &Lab) -> Result<()> {
     project.exec("shop_app.1", "touch /data/damaged")?;
     project.succeeds("service backup shop_app", &[])?;
     project.fails("stack drill", &["does not stay up"]).map(drop)
+}
+
+fn migrations_and_data_are_not_missed(project: &Project<'_>) -> Result<()> {
+    let with_migration = |script: &str| {
+        let migration = format!("services:\n  migrate: {{image: busybox, restart: 'no', command: sh -c '{script}'}}");
+        project.write("compose.yaml", &COMPOSE.replace("services:", &migration))
+    };
+    // No service awaits it, and it outlasts the release's monitor period.
+    let failing = "sleep 12; exit 3";
+    with_migration(failing)?;
+    project.fails("deploy --rehearse", &["Migration migrate failed after"])?;
+    with_migration("true")?;
+    project.succeeds("deploy", &[])?;
+    with_migration(failing)?;
+    project.fails("deploy --rehearse --progress-timeout 6s", &["Migration migrate failed after"])?;
+
+    project.write("state/app.db", "SQLite format 3\0")?;
+    project.write("compose.yaml", &COMPOSE.replace(r#"["data:/data"]"#, r#"["data:/data", "./state:/state"]"#))?;
+    project.fails("deploy --rehearse", &["would copy the data in ./state"]).map(drop)
 }
