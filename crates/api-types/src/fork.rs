@@ -66,7 +66,7 @@ wire! {
         skipped: Vec<String>,
         /// For a rehearsal or a drill, the services of the source that run now, and so must not exit in the fork.
         servers: Vec<String>,
-        /// In a rehearsal, the services of the source that have run to their end there, as migrations do.
+        /// The services of the source that have run to their end there, as migrations do.
         completed: Vec<String>,
         /// The nodes that are down, and have a part of it.
         down_nodes: Vec<String>,

@@ -55,11 +55,11 @@ pub fn required_servers(store: &Store, fork: &Fork) -> Vec<String> {
     services_of(store, &fork.source).filter(is_server).map(|service| service.spec.name.clone()).collect()
 }
 
-/// Names the services of a rehearsal's source whose newest task has ended with success and is not restarted.
+/// Names the services of the source whose newest task has ended with success and is not restarted.
 pub fn completed_services(store: &Store, fork: &Fork) -> Vec<String> {
     let has_completed = |service: &&Service| {
         let newest = store.tasks_of_service(service.id.as_str()).max_by_key(|task| task.meta.created_at);
-        fork.purpose == ForkPurpose::Rehearsal && newest.is_some_and(|task| task.status.state == TaskState::Complete)
+        newest.is_some_and(|task| task.status.state == TaskState::Complete)
     };
     services_of(store, &fork.source).filter(has_completed).map(|service| service.spec.name.clone()).collect()
 }

@@ -275,3 +275,15 @@ fn a_rehearsal_checks_a_new_port_as_production_would() {
     let task = &world.service_tasks(&id)[0];
     assert_eq!((&task.source_ports, task.must_listen), (&[80].into(), false));
 }
+
+#[test]
+fn a_variable_that_is_set_during_the_preparation_keeps_the_versions_of_its_plan() {
+    let mut world = swarm_with_fork();
+    world.apply_writes(Vec::from_iter(update_fork(&world.store, "pr", |it| it.phase = ForkPhase::Preparing))).unwrap();
+    for value in ["live", "test", "test"] {
+        let changes = [("KEY".to_owned(), VariableChange::Set(SecretBytes(value.into())))].into();
+        let (_, writes) = change_variables(&world.store, "pr", &changes, &Default::default(), world.now).unwrap();
+        world.apply_writes(writes).unwrap();
+    }
+    assert!(world.store.stack("pr").unwrap().value("KEY", 1).is_some());
+}

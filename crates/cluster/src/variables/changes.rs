@@ -52,6 +52,12 @@ pub fn change_variables(
     let mut stack = before.clone();
     let mut needed = versions_in_use(store, name);
     needed.extend(released.iter().cloned());
+    // The plan of a fork that is being prepared pins versions for services that do not exist yet.
+    if before.fork.as_ref().is_some_and(|fork| fork.phase == ForkPhase::Preparing) {
+        for (key, variable) in &before.variables {
+            needed.extend(variable.versions.iter().map(|version| (key.clone(), version.number)));
+        }
+    }
     for (key, change) in changes {
         // The name is not quoted, because it may be a misplaced value.
         if !is_valid_name(key) {

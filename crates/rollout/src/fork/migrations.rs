@@ -2,7 +2,7 @@
 //! would be removed before they fail.
 
 use super::names::own_name;
-use super::planner::has_health_check;
+use super::planner::may_be_migration;
 use super::servers::{find_fork, last_crash};
 use crate::requests::list_of_stack;
 use crate::wait::dependencies::{Condition, DependencyWait, wait_for_dependency};
@@ -10,9 +10,7 @@ use crate::wait::failure_report::report_failure;
 use crate::wait::progress::fetch_snapshot;
 use crate::{Result, Session};
 use skep_api_types::fork::REHEARSAL;
-use skep_api_types::service::{Service, ServiceSpec};
-use skep_model::https_routing::ROUTES_LABEL;
-use skep_settings::FORK_PORTS;
+use skep_api_types::service::Service;
 use std::time::Duration;
 
 /// How long a new service is watched if the release has no progress timeout.
@@ -31,16 +29,6 @@ pub(crate) async fn await_rehearsed_migrations(session: &dyn Session, stack: &st
         }
     }
     Ok(())
-}
-
-/// Whether the sealed `spec` lets a service that is no job end, and has no sign of a server.
-pub fn may_be_migration(spec: &ServiceSpec) -> bool {
-    let policy = spec.task_template.restart_policy.as_ref();
-    let has_address = spec.labels.keys().any(|key| key == FORK_PORTS || key.starts_with(ROUTES_LABEL));
-    policy.is_some_and(|policy| matches!(policy.condition.as_str(), "none" | "on-failure"))
-        && !spec.mode.is_job()
-        && !has_address
-        && !has_health_check(spec)
 }
 
 fn completion_of(name: &str) -> DependencyWait {
@@ -70,25 +58,4 @@ async fn watch_new_service(session: &dyn Session, name: &str, limit: Duration) -
         period.as_secs()
     ));
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::testing::decode_test_json;
-    use serde_json::json;
-
-    #[test]
-    fn a_service_that_is_restarted_or_has_an_address_is_no_migration() {
-        for (condition, labels, expected) in [
-            ("none", json!({}), true),
-            ("on-failure", json!({}), true),
-            ("any", json!({}), false),
-            ("on-failure", json!({FORK_PORTS: "80"}), false),
-            ("none", json!({ROUTES_LABEL: "shop.fork.invalid"}), false),
-        ] {
-            let spec = json!({"Labels": labels, "TaskTemplate": {"RestartPolicy": {"Condition": condition}}});
-            assert_eq!(may_be_migration(&decode_test_json(spec)), expected, "{condition} {labels}");
-        }
-    }
 }

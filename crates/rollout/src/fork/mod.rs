@@ -13,9 +13,8 @@ mod variables;
 
 pub use anonymous_volumes::require_no_anonymous_volume;
 pub(crate) use migrations::await_rehearsed_migrations;
-pub use migrations::may_be_migration;
 pub use names::{own_name, private_fork_name};
-pub use planner::{Options, make_plan};
+pub use planner::{Options, make_plan, may_be_migration};
 pub use seal::{Seal, is_left_out, replacements_of, wake_orders};
 pub(crate) use servers::require_rehearsed_servers;
 pub use source::fetch_source;

@@ -14,11 +14,12 @@ use skep_api_types::container::Healthcheck;
 use skep_api_types::fork::Fork;
 use skep_api_types::service::{Mode, RestartPolicy, ServiceSpec};
 use skep_model::fork::MountReplacement;
+use skep_model::https_routing::ROUTES_LABEL;
 use skep_model::project_paths::ANONYMOUS;
 use skep_model::volume_mounts::volume_of_first_replica;
 use skep_settings::stack_names::{name_in_stack, to_swarm_name};
 use skep_settings::{
-    BACKUP, BACKUP_PASSWORD_SECRET, DRILL_COMMAND, FORK_ORDER, FORK_SCRUB, FORK_SCRUB_NEEDS, STACK_LABEL,
+    BACKUP, BACKUP_PASSWORD_SECRET, DRILL_COMMAND, FORK_ORDER, FORK_PORTS, FORK_SCRUB, FORK_SCRUB_NEEDS, STACK_LABEL,
     STOPPED_REPLICAS,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -143,7 +144,9 @@ fn seal_services<'a>(fork: &Fork, seal: &Seal<'_>, source: &'a Source, command_l
         let mut sealed = with_renamed_path_volumes(fork, source, spec);
         let results = [seal.seal_service(&mut sealed, key, orders[key]), seal.seal_mounts(&mut sealed, key)];
         refusals.extend(results.into_iter().filter_map(|result| Some(result.err()?.report)));
-        let is_created = !is_left_out(spec) && !spec.mode.is_job() && !migrations.contains(key);
+        let has_ended =
+            fork.completed.contains(&spec.name) && may_be_migration(&sealed) && label(spec, BACKUP).is_empty();
+        let is_created = !is_left_out(spec) && !spec.mode.is_job() && !migrations.contains(key) && !has_ended;
         members.push(Member { source: service, sealed, is_created });
     }
     if members.is_empty() {
@@ -336,6 +339,19 @@ fn job_steps(member: &Member<'_>, verb: &str, command_label: &str, needed: &[&Me
     };
     container.args = vec![format!("{PIPEFAIL}\n{}", label(&member.source.spec, command_label))];
     [Step::Deploy(spec.into()), Step::AwaitJob(name.clone()), Step::Remove(name)]
+}
+
+/// Whether the sealed `spec` lets a service that is no job end, and has no sign of a server.
+pub fn may_be_migration(spec: &ServiceSpec) -> bool {
+    let policy = spec.task_template.restart_policy.as_ref();
+    let has_address = spec.labels.keys().any(|key| key == FORK_PORTS || key.starts_with(ROUTES_LABEL));
+    let may_end = match policy.map(|policy| policy.condition.as_str()) {
+        // A migration often shares the app's health check through a YAML anchor.
+        Some("none") => true,
+        Some("on-failure") => !has_health_check(spec),
+        _ => false,
+    };
+    may_end && !spec.mode.is_job() && !has_address
 }
 
 /// Whether the spec has one. That of its image is not known here.

@@ -189,3 +189,17 @@ fn a_fork_publishes_no_port_but_remembers_those_of_tcp() {
     assert!(spec.endpoint_spec.as_ref().unwrap().ports.is_empty());
     assert_eq!(spec.labels["skep.fork-ports"], "80");
 }
+
+#[test]
+fn a_service_that_is_restarted_or_has_an_address_is_no_migration() {
+    for (condition, labels, expected) in [
+        ("none", json!({}), true),
+        ("on-failure", json!({}), true),
+        ("any", json!({}), false),
+        ("on-failure", json!({skep_settings::FORK_PORTS: "80"}), false),
+        ("none", json!({skep_settings::HTTPS: "shop.fork.invalid"}), false),
+    ] {
+        let spec = json!({"Labels": labels, "TaskTemplate": {"RestartPolicy": {"Condition": condition}}});
+        assert_eq!(may_be_migration(&serde_json::from_value(spec).unwrap()), expected, "{condition} {labels}");
+    }
+}

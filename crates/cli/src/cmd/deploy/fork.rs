@@ -9,7 +9,7 @@ use crate::cmd::stack::release::print_fork_summary;
 use crate::cmd::stack::release::records::fetch_releases;
 use crate::cmd::stack::release::report::{Report, Status};
 use crate::flags::stack::{ForkFlags, ProjectDeployFlags};
-use crate::{Client, CommandResult};
+use crate::{Client, CommandError, CommandResult};
 use anyhow::{Context, anyhow};
 use skep_api_types::RedactedString;
 use skep_api_types::fork::{Fork, ForkRequest, fork_path};
@@ -39,6 +39,22 @@ pub(super) async fn fork_without_files(
 /// Returns `None` if the stack `name` is no fork, and is not to become one. Without `files`, the fork runs the
 /// services of its source.
 pub(super) async fn find_or_create(
+    client: &Client,
+    name: &str,
+    flags: &ProjectDeployFlags,
+    mut files: Option<&mut StackFiles>,
+    report: &mut Report,
+) -> CommandResult<Option<FoundFork>> {
+    match Box::pin(find_or_create_once(client, name, flags, files.as_deref_mut(), report)).await {
+        // Another CI job for the same branch has just created it.
+        Err(CommandError::Api(error)) if error.message.contains(&format!("fork {name} exists already")) => {
+            Box::pin(find_or_create_once(client, name, flags, files, report)).await
+        }
+        found => found,
+    }
+}
+
+async fn find_or_create_once(
     client: &Client,
     name: &str,
     flags: &ProjectDeployFlags,

@@ -19,7 +19,7 @@ use chrono::{DateTime, Utc};
 use skep_api_types::fork::{ForkRequest, REHEARSAL};
 use skep_compose::{Reading, Refusals};
 use skep_model::fork::temporary_fork_name;
-use skep_rollout::fork::{may_be_migration, private_fork_name};
+use skep_rollout::fork::{fetch_source, may_be_migration, own_name, private_fork_name, require_no_anonymous_volume};
 
 pub(super) async fn rehearse(
     client: &Client,
@@ -82,6 +82,10 @@ async fn check_against_source(
     let deployed = fetch_services_by_name(client, source).await?;
     // An identity may be allowed to fork a stack that it cannot see.
     if deployed.is_empty() {
+        eprintln!(
+            "WARNING: you see no service of stack {source}, so its deploy may still be refused for its ports, modes, \
+             replicas or data directories"
+        );
         return Ok(());
     }
     files.name = source.into();
@@ -96,23 +100,40 @@ async fn check_against_source(
     refusals.into_result().map_err(anyhow::Error::from)?;
     if !flags.prune {
         reject_renamed_service_sharing_volume(client, source, &stack).await?;
+        for name in deployed.keys().filter(|name| stack.services.iter().all(|service| service.name != **name)) {
+            eprintln!(
+                "WARNING: service {name} is not in the files, so it is not rehearsed, although a deploy keeps it"
+            );
+        }
     }
-    refuse_mistakes(source, &stack.services, &deployed, flags.prune)?;
-    if read_as == Reading::Stack || flags.no_copy_data {
-        return Ok(());
+    if read_as == Reading::Compose {
+        // The fork's release meets the same refusals.
+        let mut refusals = Refusals::default();
+        let directory = &files.request.directory;
+        let plan =
+            Box::pin(paths::plan_paths(client, &project, directory, &mut stack, &deployed, &mut refusals)).await?;
+        if !flags.no_copy_data {
+            let is_switch = records::present_reading(&history, &deployed) == Some(Reading::Stack);
+            refuse_missing_data(client, source, &plan.find_data_to_copy(client, &stack, &deployed).await?, is_switch)
+                .await?;
+        }
     }
-    // The fork's release meets the same refusals.
-    let mut refusals = Refusals::default();
-    let directory = &files.request.directory;
-    let plan = Box::pin(paths::plan_paths(client, &project, directory, &mut stack, &deployed, &mut refusals)).await?;
-    let sources = plan.find_data_to_copy(client, &stack, &deployed).await?;
-    if sources.is_empty() {
+    refuse_mistakes(source, &stack.services, &deployed, flags.prune)
+}
+
+/// A release would copy the data in `paths` to new volumes, and that of anonymous volumes if it `is_switch` of the reading.
+async fn refuse_missing_data(client: &Client, source: &str, paths: &[String], is_switch: bool) -> CommandResult {
+    let mut places = paths.to_vec();
+    if is_switch && require_no_anonymous_volume(client, &fetch_source(client, source).await?).await.is_err() {
+        places.push("the stack's anonymous volumes".into());
+    }
+    if places.is_empty() {
         return Ok(());
     }
     Err(anyhow!(
         "the release would copy the data in {} to a new volume, which a rehearsal does not do: deploy that change \
          first, or rehearse without the data, with --no-copy-data",
-        sources.join(", ")
+        places.join(", ")
     )
     .into())
 }
@@ -128,7 +149,10 @@ async fn report_migrations(client: &Client, fork: &str, report: &mut Report) -> 
         return Ok(());
     }
     let times = report.migration_seconds.insert(Default::default());
-    let services = fetch_services_by_name(client, fork).await?;
+    let mut services = fetch_services_by_name(client, fork).await?;
+    if let Some(fork) = forks::find_fork(client, fork).await? {
+        services.retain(|name, _| fork.servers.iter().all(|server| own_name(&fork, server) != *name));
+    }
     for (name, job) in
         services.iter().filter(|(_, service)| service.spec.mode.is_job() || may_be_migration(&service.spec))
     {

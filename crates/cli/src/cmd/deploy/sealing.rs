@@ -22,7 +22,7 @@ pub(super) async fn seal_stack<'a>(
     is_rehearsal: bool,
 ) -> CommandResult<Seal<'a>> {
     let orders = wake_orders(stack.services.iter().map(|service| (service.key.as_str(), needed_keys(service))));
-    leave_out_services(fork, stack);
+    leave_out_services(fork, stack, is_rehearsal);
     let main = find_main_service(client, fork, stack).await?;
     let candidates = stack.services.iter().filter(|service| main.as_ref().is_none_or(|key| service.key == *key));
     let seal = Seal::new(fork, candidates.map(|service| &*service.spec));
@@ -44,11 +44,15 @@ pub(super) async fn seal_stack<'a>(
     Ok(seal)
 }
 
-fn leave_out_services(fork: &Fork, stack: &mut Stack) {
+fn leave_out_services(fork: &Fork, stack: &mut Stack, is_rehearsal: bool) {
     let migrations = awaited_service_keys(&stack.services);
     let is_skipped = |key: &str| fork.skipped.contains(&name_in_stack(&fork.source, key));
     for service in stack.services.extract_if(.., |service| is_left_out(&service.spec) || is_skipped(&service.key)) {
-        println!("Service {} does not run in a fork", service.key);
+        if is_rehearsal {
+            eprintln!("WARNING: service {} does not run in a fork, so it is not rehearsed", service.key);
+        } else {
+            println!("Service {} does not run in a fork", service.key);
+        }
     }
     // A migration runs once even if the services that await it are left out.
     let unawaited = &migrations - &awaited_service_keys(&stack.services);

@@ -1,6 +1,7 @@
 //! Keeps the records of volumes up to date with tasks and with the nodes' reports.
 
 use super::placement::{find_volume_used_by_slot, last_use_sort_key, volume_records_of_slot};
+use crate::bind_mounts::stack_of;
 use crate::id_source::IdSource;
 use crate::plan::draft_plan::DraftPlan;
 use crate::plan::tasks::slots::{may_still_be_running, task_age_sort_key};
@@ -57,7 +58,21 @@ pub(crate) fn record_service_volumes(draft: &mut DraftPlan<'_>, service: &Servic
         record_past_volume_use(draft, service, task.slot, task.node_id.as_str(), SlotVolumeMounts::for_task(task));
     }
     if has_volume_affinity(service) {
+        record_copies_of_fork(draft, service);
         update_slot_to_node_map(draft, service, &tasks);
+    }
+}
+
+/// A fork's volumes exist before its first task. Without a record, they would stay behind if its release has other
+/// constraints than its source, and the task would start on empty ones.
+fn record_copies_of_fork(draft: &mut DraftPlan<'_>, service: &Service) {
+    let Some(fork) = draft.store.fork(stack_of(&service.spec)) else { return };
+    let nodes: Vec<Arc<Node>> = fork.nodes.iter().filter_map(|id| draft.store.node(id.as_str())).cloned().collect();
+    for name in SlotVolumeMounts::for_service_slot(service, 1).volume_names() {
+        let is_recorded = draft.store.volumes_by_name(&name).next().is_some();
+        if let Some(node) = nodes.iter().find(|node| !is_recorded && node_has_volume(node, &name)) {
+            record_volume_use(draft, service, 1, node, &name);
+        }
     }
 }
 

@@ -37,6 +37,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "fork_takes_its_copy_to_another_node",
+        options: || Options::for_test(2),
+        run: |lab| verdicts::copy_follows_new_constraints(lab),
+        every_client: false,
+    },
+    Scenario {
         name: "fork_fails_as_production_would",
         options: || Options::for_test(1),
         run: |lab| verdicts::fail_as_production_would(lab),

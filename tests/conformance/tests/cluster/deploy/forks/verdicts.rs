@@ -2,7 +2,7 @@
 
 use super::Project;
 use crate::everyday::common::{form, shell};
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use skep_conformance::Lab;
 
 const COMPOSE: &str = r#"
@@ -40,7 +40,9 @@ pub(super) fn fail_as_production_would(lab: &Lab) -> Result<()> {
 
     project.exec("shop_app.1", "touch /data/damaged")?;
     project.succeeds("service backup shop_app", &[])?;
-    project.fails("stack drill", &["does not stay up"]).map(drop)
+    let drill = project.fails("stack drill", &["does not stay up"])?;
+    ensure!(!drill.contains("_migrate"), "a migration could fill an empty database: {drill}");
+    Ok(())
 }
 
 fn migrations_and_data_are_not_missed(project: &Project<'_>) -> Result<()> {
@@ -60,4 +62,21 @@ fn migrations_and_data_are_not_missed(project: &Project<'_>) -> Result<()> {
     project.write("state/app.db", "SQLite format 3\0")?;
     project.write("compose.yaml", &COMPOSE.replace(r#"["data:/data"]"#, r#"["data:/data", "./state:/state"]"#))?;
     project.fails("deploy --rehearse", &["would copy the data in ./state"]).map(drop)
+}
+
+pub(super) fn copy_follows_new_constraints(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let compose = |role: &str| {
+        let placement = format!("    deploy: {{placement: {{constraints: [node.role=={role}]}}}}\n    volumes:");
+        let without_backups = COMPOSE.lines().filter(|line| !line.contains("x-skep"));
+        Vec::from_iter(without_backups).join("\n").replace("    volumes:", &placement)
+    };
+    let project = Project::new(lab.node(1), &[("compose.yaml", &compose("worker"))])?;
+    project.succeeds("deploy", &[])?;
+    project.exec("shop_app.1", "echo 42 >/data/rows")?;
+    project.write("compose.yaml", &compose("manager"))?;
+    project.succeeds("deploy -p preview --from shop", &[])?;
+    ensure!(project.exec("preview_app.1", "cat /data/rows")? == "42");
+    project.succeeds("stack rm preview", &[])?;
+    super::wait_until_gone(lab, &project, "preview")
 }
