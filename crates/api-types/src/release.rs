@@ -117,6 +117,15 @@ wire! {
 }
 
 wire! {
+    /// The body of `POST /skep/stacks/NAME/room`, which fails unless each of the services would find a node.
+    pub RoomRequest {
+        services: Vec<crate::service::ServiceSpec>,
+        /// The names of the stack's services whose present tasks make way.
+        vacating: Vec<String>,
+    }
+}
+
+wire! {
     /// Why the managers would refuse networks and services, by their names.
     pub StackCheckResponse {
         networks: BTreeMap<String, String>,

@@ -1,6 +1,7 @@
 //! Finds the foreign CPU architectures whose binaries this host can run, because an emulator for them is registered
 //! with `binfmt_misc`.
 
+use crate::manifest::canonical_architecture;
 use skep_model::image::host_architecture;
 use std::path::Path;
 
@@ -38,6 +39,7 @@ pub fn emulated_architectures() -> Vec<&'static str> {
 /// Whether binaries of this architecture run on this host, natively or emulated.
 #[must_use]
 pub fn can_run_architecture(architecture: &str) -> bool {
+    let architecture = canonical_architecture(architecture);
     let own = host_architecture();
     // 64-bit CPUs run their 32-bit counterparts natively.
     let narrow = matches!((own, architecture), ("amd64", "386") | ("arm64", "arm"));

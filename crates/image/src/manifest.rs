@@ -158,6 +158,11 @@ const ALIASES: [(&str, &str, &str); 8] = [
 /// Architectures that are recognised without an `os/` prefix.
 const ARCHITECTURES: [&str; 9] = ["amd64", "arm64", "arm", "386", "ppc64le", "s390x", "riscv64", "loong64", "mips64le"];
 
+/// Returns Go's name for an architecture that may have the kernel's.
+pub(crate) fn canonical_architecture(name: &str) -> &str {
+    ALIASES.iter().find(|(alias, ..)| *alias == name).map_or(name, |(_, canonical, _)| canonical)
+}
+
 impl Platform {
     /// Returns the platform that an image declares.
     pub(crate) fn from_image_config(config: &ImageConfig) -> Self {

@@ -6,7 +6,7 @@ use futures_util::future::try_join_all;
 use http::Method;
 use serde_json::json;
 use skep_api_types::mount::Mount;
-use skep_api_types::service::{Service, ServiceSpec, TaskSpec};
+use skep_api_types::service::{Service, ServiceSpec};
 use skep_settings::{AUTOSCALE_MAX, STACK_LABEL, STOPPED_REPLICAS};
 use std::pin::pin;
 use std::time::Duration;
@@ -20,14 +20,12 @@ pub struct Wanted<'a> {
     pub old: Option<&'a Service>,
     /// The value of `X-Registry-Auth`.
     pub registry_auth: Option<&'a str>,
-    /// Whether running tasks are stopped before the first new one has a node.
-    pub stops_tasks: bool,
 }
 
 /// Has one node download each image that the `services` will need from a registry and do not have yet.
 ///
 /// # Errors
-/// The first image that its node cannot get, or service that has no node.
+/// The first image that its node cannot get or run.
 pub async fn download_images(session: &dyn Session, stack: &str, services: &[Wanted<'_>]) -> Result {
     let new = services.iter().filter(|wanted| wanted.needs_check());
     try_join_all(new.map(|wanted| download_and_say_so(session, stack, wanted))).await.map(drop)
@@ -36,7 +34,7 @@ pub async fn download_images(session: &dyn Session, stack: &str, services: &[Wan
 impl Wanted<'_> {
     pub(crate) fn needs_check(&self) -> bool {
         let has_new_image = self.old_spec().is_none_or(|old| old.task_template.image() != self.image());
-        self.stops_tasks || self.needs_download() || (has_new_image && may_run(self.spec))
+        self.needs_download() || (has_new_image && may_run(self.spec))
     }
 
     fn needs_download(&self) -> bool {
@@ -87,13 +85,12 @@ async fn download_and_say_so(session: &dyn Session, stack: &str, wanted: &Wanted
 }
 
 async fn download(session: &dyn Session, stack: &str, wanted: &Wanted<'_>) -> Result {
-    let Wanted { spec, registry_auth, stops_tasks, .. } = *wanted;
+    let Wanted { spec, registry_auth, .. } = *wanted;
     // The rest of the spec may name networks and secrets that do not exist yet.
     let container = json!({"Image": wanted.image(), "Mounts": image_mounts(spec).collect::<Vec<_>>()});
-    let TaskSpec { placement, resources, .. } = &spec.task_template;
-    let task = json!({"ContainerSpec": container, "Placement": placement, "Resources": resources});
+    let task = json!({"ContainerSpec": container, "Placement": spec.task_template.placement});
     let body = json!({"Name": spec.name, "Labels": {STACK_LABEL: stack}, "Mode": spec.mode, "TaskTemplate": task});
-    let path = format!("/skep/images/download?stopsTasks={stops_tasks}&hasImages={}", !wanted.needs_download());
+    let path = format!("/skep/images/download?hasImages={}", !wanted.needs_download());
     match session.request(Request { method: Method::POST, path: &path, registry_auth, body }).await {
         // A manager before 0.5 lacks the route. What an identity may do is decided when the service is deployed.
         Err(error) if matches!(error.status, Some(403 | 404)) => Ok(()),

@@ -33,8 +33,6 @@ enum Download {
     Done,
     /// Holds the reason, which names the node and the image.
     Failed(String),
-    /// The node has the image, which is for another architecture.
-    CannotRun(String),
     NodeLost,
 }
 
@@ -51,7 +49,7 @@ impl UpdateDownload {
             match control.choose_download_node(spec) {
                 DownloadNode::Up(node) => match self.download_and_say_so(control, &node, spec).await {
                     Download::Done => break None,
-                    Download::Failed(reason) | Download::CannotRun(reason) => break Some(reason),
+                    Download::Failed(reason) => break Some(reason),
                     Download::NodeLost => {}
                 },
                 DownloadNode::Away(node) => {
@@ -103,9 +101,9 @@ pub async fn download_in_advance(control: &ControlApi, request: &AdvanceRequest)
     let spec = &request.spec;
     let began = Instant::now();
     loop {
-        let (outcome, node) = match control.plan_advance_download(request, began.elapsed() < NODE_TIMEOUT) {
-            AdvanceDownload::OnNode(node) => (download_and_check(control, &node, spec).await, node),
-            AdvanceDownload::OnManager(node) => (download(control, &node, spec).await, node),
+        let outcome = match control.plan_advance_download(request, began.elapsed() < NODE_TIMEOUT) {
+            AdvanceDownload::OnNode(node) => download_and_check(control, &node, spec).await,
+            AdvanceDownload::OnManager(node) => download(control, &node, spec).await,
             AdvanceDownload::Later => {
                 sleep(TICK).await;
                 continue;
@@ -115,24 +113,15 @@ pub async fn download_in_advance(control: &ControlApi, request: &AdvanceRequest)
         };
         match outcome {
             Download::Done => return Ok(()),
-            Download::Failed(_) if !control.is_leader() && is_available_to_manager(control, &node, spec).await => {
-                return Ok(());
-            }
-            Download::Failed(reason) | Download::CannotRun(reason) => return Err(reason),
+            Download::Failed(reason) => return Err(reason),
             Download::NodeLost => {}
         }
     }
 }
 
-/// Without the leader's permit a worker can only ask the registry, whereas its task could also ask other nodes.
-async fn is_available_to_manager(control: &ControlApi, failed: &Node, spec: &ServiceSpec) -> bool {
-    let Some(own) = control.own_node_for_download(spec).filter(|own| own.id != failed.id) else { return false };
-    matches!(download(control, &own, spec).await, Download::Done)
-}
-
 /// A spec lacks its image's platform if the image is a build, or if no registry was asked.
 async fn download_and_check(control: &ControlApi, node: &Node, spec: &ServiceSpec) -> Download {
-    let outcome = download(control, node, spec).await;
+    let outcome = download_with_help(control, node, spec).await;
     if !matches!(outcome, Download::Done) || find_foreign_architecture(control, node, spec).await.is_none() {
         return outcome;
     }
@@ -148,12 +137,25 @@ async fn download_and_check(control: &ControlApi, node: &Node, spec: &ServiceSpe
     {
         return Download::Done;
     }
-    Download::CannotRun(format!(
+    Download::Failed(format!(
         "node {} cannot run the image {}, which is for {architecture}: build it for {}",
         node.description.hostname,
         without_digest(&spec.task.container.image),
         node.description.platform.architecture
     ))
+}
+
+/// If the download fails, lets a second node get the images and pass them on.
+async fn download_with_help(control: &ControlApi, node: &Node, spec: &ServiceSpec) -> Download {
+    let outcome = download(control, node, spec).await;
+    let Download::Failed(_) = outcome else { return outcome };
+    let Some(second) = control.choose_second_download_node(spec, &node.id) else { return outcome };
+    match download(control, &second, spec).await {
+        Download::Done if control.is_leader() => download(control, node, spec).await,
+        // Without the leader's permit a worker can only ask the registry, whereas its task will also ask other nodes.
+        Download::Done => Download::Done,
+        Download::Failed(_) | Download::NodeLost => outcome,
+    }
 }
 
 async fn find_foreign_architecture(control: &ControlApi, node: &Node, spec: &ServiceSpec) -> Option<String> {

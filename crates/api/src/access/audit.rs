@@ -23,13 +23,14 @@ const REVOKED_PERIOD: Duration = Duration::from_secs(60);
 const REVOKED_ENTRIES_MAX: usize = 30;
 /// The endings of the routes that change nothing although they are not read with GET, or that only continue a request
 /// which has its own entry.
-const UNRECORDED: [&str; 12] = [
+const UNRECORDED: [&str; 13] = [
     "/resize",
     "/fork/wake",
     "/wait",
     "/compare",
     "/build/check",
     "/stacks/{name}/check",
+    "/stacks/{name}/room",
     "/exec/{id}/start",
     "/images/download",
     "/releases/finish",

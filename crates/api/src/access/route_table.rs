@@ -83,6 +83,7 @@ const ALLOWED: &[(&str, &str, Audience, Check)] = &[
     ("GET", "/skep/stacks/{name}/rollout", View, Check::Stack),
     ("POST", "/skep/stacks/{name}/rollout", Deploy, Check::Rollout),
     ("POST", "/skep/stacks/{name}/check", Deploy, Check::Stack),
+    ("POST", "/skep/stacks/{name}/room", Deploy, Check::Stack),
     ("POST", "/skep/stacks/{name}/cancel", Deploy, Check::Stack),
     ("POST", "/skep/stacks/{name}/releases/resolve", Deploy, Check::Stack),
     ("GET", "/skep/stacks/{name}/releases", View, Check::Stack),

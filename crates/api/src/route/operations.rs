@@ -25,6 +25,7 @@ pub(crate) fn routes() -> Router<ApiBackend> {
     Router::new()
         .route("/skep/stacks/{name}/rollout", get(follow_rollout).post(submit_rollout))
         .route("/skep/stacks/{name}/check", post(super::stack_check::check_stack))
+        .route("/skep/stacks/{name}/room", post(super::stack_check::check_room))
         .route("/skep/stacks/{name}/cancel", post(cancel_rollout))
         .route("/services/{name}/restore", get(follow_restore).post(submit_restore))
 }

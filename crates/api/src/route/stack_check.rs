@@ -1,12 +1,12 @@
-//! `POST /skep/stacks/NAME/check`: says what the managers would refuse in a stack.
+//! `POST /skep/stacks/NAME/check` and `room`: say what the managers would refuse in a stack, or could not schedule.
 
 use crate::backend::ApiBackend;
-use crate::error::{HandlerResult, ok_json};
+use crate::error::{HandlerResult, no_content_response, ok_json};
 use crate::extractors::{JsonBody, NameParam};
 use crate::json::IntoModel;
 use crate::json::network::CreateBody;
 use axum::extract::State;
-use skep_api_types::release::{StackCheckRequest, StackCheckResponse};
+use skep_api_types::release::{RoomRequest, StackCheckRequest, StackCheckResponse};
 use skep_manager::control::stack_check::StackDraft;
 use skep_model::Error;
 use skep_model::network::NetworkScope;
@@ -19,12 +19,7 @@ pub(crate) async fn check_stack(
     NameParam(name): NameParam,
     JsonBody(request): JsonBody<StackCheckRequest>,
 ) -> HandlerResult {
-    if request.networks.len() + request.services.len() > OBJECTS_MAX {
-        return Err(Error::invalid(format!(
-            "stack {name} has more than {OBJECTS_MAX} services and networks: split it"
-        ))
-        .into());
-    }
+    require_few_objects(&name, request.networks.len() + request.services.len())?;
     let control = backend.swarm.manager_handle()?;
     control.catch_up_for_read().await;
     let mut response = StackCheckResponse::default();
@@ -48,6 +43,28 @@ pub(crate) async fn check_stack(
     response.networks.extend(problems.networks.into_iter().map(describe));
     response.services.extend(problems.services.into_iter().map(describe));
     ok_json(&response)
+}
+
+pub(crate) async fn check_room(
+    State(backend): State<ApiBackend>,
+    NameParam(name): NameParam,
+    JsonBody(request): JsonBody<RoomRequest>,
+) -> HandlerResult {
+    require_few_objects(&name, request.services.len().max(request.vacating.len()))?;
+    let control = backend.swarm.manager_handle()?;
+    control.catch_up_for_read().await;
+    let specs = request.services.into_iter().map(IntoModel::into_model).collect::<Result<Vec<_>, _>>()?;
+    control.require_nodes_for_release(&name, &specs, &request.vacating)?;
+    no_content_response()
+}
+
+fn require_few_objects(name: &str, count: usize) -> Result<(), Error> {
+    if count > OBJECTS_MAX {
+        return Err(Error::invalid(format!(
+            "stack {name} has more than {OBJECTS_MAX} services and networks: split it"
+        )));
+    }
+    Ok(())
 }
 
 /// Leaves out the gRPC code that Docker's clients expect.

@@ -79,8 +79,8 @@ pub(crate) async fn preview_service_image_id(State(backend): State<ApiBackend>, 
     })
 }
 
-/// Brings the images of the service in the body to a node, before a deploy changes anything. The parameters are those
-/// of [`AdvanceRequest`].
+/// Brings the images of the service in the body to a node, before a deploy changes anything. With `hasImages`, only
+/// its platform is checked.
 pub(crate) async fn download_service_images(
     State(backend): State<ApiBackend>,
     query: QueryParams,
@@ -100,7 +100,7 @@ pub(crate) async fn download_service_images(
         let built = resolve_node_built_image(&backend.engine, &control, &spec, None, ImageLookupReason::Request).await;
         spec.task.container.image_pin = built.into_pinned_image_ref(None);
     }
-    let request = AdvanceRequest { spec, stops_tasks: query.get_bool("stopsTasks"), has_images };
+    let request = AdvanceRequest { spec, has_images };
     // Clients repeat a request that has failed as unavailable, and a registry counts each attempt.
     Box::pin(download_in_advance(&control, &request)).await.map_err(Error::conflict)?;
     no_content_response()

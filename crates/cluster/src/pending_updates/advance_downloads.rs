@@ -1,7 +1,6 @@
 //! Decides what is checked and downloaded for a service before its deploy changes anything.
 
 use super::download_nodes::{DownloadNode, can_stand_in, choose_download_node};
-use crate::plan::find_reason_for_no_node;
 use crate::store::Store;
 use skep_model::id::NodeId;
 use skep_model::node::{Node, NodeState};
@@ -12,8 +11,6 @@ use std::sync::Arc;
 pub struct AdvanceRequest {
     /// Has only the images and what decides on the node.
     pub spec: ServiceSpec,
-    /// Whether a running task is stopped before the first new one has a node.
-    pub stops_tasks: bool,
     /// Whether all its images are on some node already.
     pub has_images: bool,
 }
@@ -53,17 +50,6 @@ pub fn plan_advance_download(store: &Store, request: &AdvanceRequest, manager: A
             return AdvanceDownload::Refused(format!("the image {image} is for a platform that none of its nodes has"));
         }
     }
-    if request.stops_tasks
-        && let Some(reason) = find_reason_for_no_node(store, spec)
-    {
-        if manager.can_wait && store.nodes().any(|node| is_reconnecting(node)) {
-            return AdvanceDownload::Later;
-        }
-        return AdvanceDownload::Refused(format!(
-            "the running version would be stopped, and the new one would have {reason}. Change its placement or \
-             reservations, or first provide such a node"
-        ));
-    }
     match chosen {
         _ if request.has_images => AdvanceDownload::Needless,
         // Some node has the build, and only the leader could let this one copy it.
@@ -71,7 +57,7 @@ pub fn plan_advance_download(store: &Store, request: &AdvanceRequest, manager: A
             AdvanceDownload::Needless
         }
         DownloadNode::Up(node) => AdvanceDownload::OnNode(node),
-        DownloadNode::Away(node) if manager.can_wait && is_reconnecting(&node) => AdvanceDownload::Later,
+        DownloadNode::Away(node) if manager.can_wait && node.status.state != NodeState::Down => AdvanceDownload::Later,
         DownloadNode::Away(_) | DownloadNode::None => {
             let own = store.node(manager.id.as_str()).filter(|node| can_stand_in(store, spec, node));
             own.cloned().map_or(AdvanceDownload::Needless, AdvanceDownload::OnManager)
@@ -91,10 +77,6 @@ fn lacks_only_the_platform(store: &Store, spec: &ServiceSpec) -> bool {
     choose_download_node(store, &on_any_platform) != DownloadNode::None
 }
 
-fn is_reconnecting(node: &Node) -> bool {
-    matches!(node.status.state, NodeState::Unknown | NodeState::Disconnected)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -103,17 +85,16 @@ mod tests {
     use skep_model::node::Platform;
     use skep_model::service::ServiceMode;
 
-    /// Plans for a change of the service `db`, which runs on the only node and reserves most of its memory.
+    /// Plans for a change of the service `db`, which runs on the only node.
     fn plan(state: NodeState, can_wait: bool, edit: impl FnOnce(&mut AdvanceRequest)) -> String {
         let mut world = TestCluster::with_current_version_nodes(1);
         let mut node = Node::clone(world.store.nodes().next().unwrap());
-        let mut spec = replicated_spec("db", 1);
-        spec.task.resources.reserve_memory_bytes = node.description.memory_bytes / 4 * 3;
+        let spec = replicated_spec("db", 1);
         world.create_service(spec.clone());
         world.run_until_idle();
         node.status.state = state;
         world.store.put_in_working_copy(Object::Node(Arc::new(node.clone())));
-        let mut request = AdvanceRequest { spec, stops_tasks: true, has_images: false };
+        let mut request = AdvanceRequest { spec, has_images: false };
         edit(&mut request);
         let manager = AskedManager { id: &node.id, is_leader: true, can_wait };
         match plan_advance_download(&world.store, &request, manager) {
@@ -125,32 +106,19 @@ mod tests {
         }
     }
 
-    fn constrain_to_no_node(request: &mut AdvanceRequest) {
-        request.spec.task.placement.constraints = vec!["node.labels.disk==ssd".into()];
-    }
-
     #[test]
-    fn a_service_is_not_stopped_for_a_version_that_no_node_can_run() {
+    fn the_manager_stands_in_if_no_node_meets_the_constraints() {
         assert_eq!(plan(NodeState::Ready, true, |_| ()), "on the node");
-        assert!(plan(NodeState::Ready, true, constrain_to_no_node).contains("constraints not satisfied"));
-        let reserve_too_much = |request: &mut AdvanceRequest| request.spec.task.resources.reserve_memory_bytes *= 2;
-        assert!(plan(NodeState::Ready, true, reserve_too_much).contains("insufficient resources"));
-    }
-
-    #[test]
-    fn a_service_that_stops_nothing_may_wait_for_its_node() {
-        let start_first = |request: &mut AdvanceRequest| {
-            constrain_to_no_node(request);
-            request.stops_tasks = false;
+        let constrain = |request: &mut AdvanceRequest| {
+            request.spec.task.placement.constraints = vec!["node.labels.disk==ssd".into()];
         };
-        assert_eq!(plan(NodeState::Ready, true, start_first), "on the manager");
+        assert_eq!(plan(NodeState::Ready, true, constrain), "on the manager");
     }
 
     #[test]
     fn an_election_delays_the_decision() {
         assert_eq!(plan(NodeState::Unknown, true, |_| ()), "later");
-        assert_eq!(plan(NodeState::Unknown, true, |request| request.stops_tasks = false), "later");
-        assert_eq!(plan(NodeState::Unknown, false, |request| request.stops_tasks = false), "on the manager");
+        assert_eq!(plan(NodeState::Unknown, false, |_| ()), "on the manager");
     }
 
     #[test]
@@ -162,7 +130,6 @@ mod tests {
                 request.spec.name = "new".into();
                 request.spec.mode = mode;
                 request.has_images = true;
-                request.stops_tasks = false;
             })
         };
         assert_eq!(build("", ServiceMode::Replicated { replicas: 1 }), "needless");

@@ -5,6 +5,7 @@ use crate::plan::updates::progress::effective_update_config;
 use crate::store::Store;
 use crate::volumes::must_update_stop_first;
 use skep_model::feature_level::FeatureLevel;
+use skep_model::id::NodeId;
 use skep_model::node::{Availability, Node, NodeState, Role};
 use skep_model::service::{Service, ServiceMode, ServiceSpec, TaskContainerSpec, UpdateOrder};
 use skep_model::task::{Task, TaskState};
@@ -34,12 +35,7 @@ pub fn choose_download_node(store: &Store, spec: &ServiceSpec) -> DownloadNode {
         let is_down = node.status.state == NodeState::Down;
         (is_away, is_down, !has_own_task, is_inactive, node.description.disk_pressure > 0, tasks().count())
     };
-    let can_download = |node: &&Arc<Node>| {
-        node.feature_level() >= Some(DOWNLOADS)
-            && node_satisfies_placement(&spec.task.placement, node)
-            && has_platform(spec, node)
-    };
-    match store.nodes().filter(can_download).min_by_key(rank).cloned() {
+    match store.nodes().filter(|node| can_download(spec, node)).min_by_key(rank).cloned() {
         Some(node) if node.status.state == NodeState::Ready => DownloadNode::Up(node),
         Some(node) => DownloadNode::Away(node),
         None => DownloadNode::None,
@@ -81,8 +77,22 @@ fn has_new_image(old: &TaskContainerSpec, new: &TaskContainerSpec, counts_builds
 }
 
 /// Whether the `manager` can download the images of `spec` for the nodes that would run them.
-pub fn can_stand_in(store: &Store, spec: &ServiceSpec, manager: &Node) -> bool {
+pub(super) fn can_stand_in(store: &Store, spec: &ServiceSpec, manager: &Node) -> bool {
     manager.status.state != NodeState::Down && has_platform(spec, manager) && !has_older_manager(store)
+}
+
+/// Chooses a node to try after the one that has `failed`, since a registry may refuse a single address: the `manager`, or
+/// else a node that may run the service. No other one may get the service's login.
+pub fn choose_second_node(store: &Store, spec: &ServiceSpec, failed: &NodeId, manager: &NodeId) -> Option<Arc<Node>> {
+    let own = store.node(manager.as_str()).filter(|node| can_stand_in(store, spec, node));
+    let others = store.nodes().filter(|node| node.status.state == NodeState::Ready && can_download(spec, node));
+    own.into_iter().chain(others).find(|node| node.id != *failed).cloned()
+}
+
+fn can_download(spec: &ServiceSpec, node: &Node) -> bool {
+    node.feature_level() >= Some(DOWNLOADS)
+        && node_satisfies_placement(&spec.task.placement, node)
+        && has_platform(spec, node)
 }
 
 /// An older leader takes no part in downloads.

@@ -7,7 +7,7 @@ mod download_nodes;
 mod tests;
 
 pub use advance_downloads::{AdvanceDownload, AdvanceRequest, AskedManager, plan_advance_download};
-pub use download_nodes::{DownloadNode, can_stand_in, choose_download_node};
+pub use download_nodes::{DownloadNode, choose_download_node, choose_second_node};
 
 use crate::store::Store;
 use crate::store_command::{Object, Write};

@@ -5,7 +5,7 @@ use skep_cluster::edit;
 use skep_cluster::pending_updates::{
     self, AdvanceDownload, AdvanceRequest, AskedManager, DownloadNode, UpdateRequest, written_service,
 };
-use skep_model::id::ServiceId;
+use skep_model::id::{NodeId, ServiceId};
 use skep_model::node::Node;
 use skep_model::node_images_and_volumes::PinnedImageRef;
 use skep_model::service::{Service, ServiceSpec};
@@ -80,10 +80,9 @@ impl ControlApi {
         pending_updates::plan_advance_download(&self.store_snapshot(), request, manager)
     }
 
-    /// Returns this manager's node if it can download the images of `spec` in place of a node that would run them.
-    pub fn own_node_for_download(&self, spec: &ServiceSpec) -> Option<Arc<Node>> {
-        let store = self.store_snapshot();
-        store.node(self.node_id.as_str()).filter(|node| pending_updates::can_stand_in(&store, spec, node)).cloned()
+    /// See [`pending_updates::choose_second_node`].
+    pub fn choose_second_download_node(&self, spec: &ServiceSpec, failed: &NodeId) -> Option<Arc<Node>> {
+        pending_updates::choose_second_node(&self.store_snapshot(), spec, failed, &self.node_id)
     }
 
     /// Lets the node of `task`, which is not stored, fetch that task's images while `download` runs.

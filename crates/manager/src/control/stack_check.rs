@@ -4,11 +4,18 @@ use super::ControlApi;
 use crate::random_ids::RandomIdSource;
 pub use skep_cluster::edit::StackDraft;
 use skep_cluster::edit::{self, StackProblems};
-use skep_model::Timestamp;
+use skep_cluster::plan::require_nodes_for_release;
+use skep_model::service::ServiceSpec;
+use skep_model::{Result, Timestamp};
 
 impl ControlApi {
     /// See [`edit::check_stack`].
     pub fn check_stack(&self, draft: StackDraft, now: Timestamp) -> StackProblems {
         edit::check_stack(&self.store_snapshot(), self.limits.as_deref(), draft, now, &mut RandomIdSource)
+    }
+
+    /// See [`require_nodes_for_release`].
+    pub fn require_nodes_for_release(&self, stack: &str, specs: &[ServiceSpec], vacating: &[String]) -> Result<()> {
+        require_nodes_for_release(&self.store_snapshot(), stack, specs, vacating)
     }
 }

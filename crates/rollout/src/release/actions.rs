@@ -4,7 +4,7 @@ use super::lost_migrations::require_migrations_intact;
 use super::outside_changes::{require_release_intact, warn_of_overwritten_change};
 use super::planner::Step;
 use super::verdicts::{explain_failure, print_verdicts};
-use super::{Change, Plan, cleanup};
+use super::{Change, Plan, cleanup, room};
 use crate::downloads::download_images;
 use crate::fork::{await_rehearsed_migrations, require_rehearsed_servers};
 use crate::requests::{self, Update, deploy_service, find_service, service_path};
@@ -33,6 +33,7 @@ pub(super) async fn execute(session: &dyn Session, plan: &Plan, step: &Step, is_
     let limit = plan.progress_timeout;
     match step {
         Step::DownloadImages => download_images(session, &plan.stack, &plan.wanted_services()).await,
+        Step::CheckRoom => room::require_room(session, plan).await,
         Step::CreateNetworks => requests::create_networks(session, &plan.stack, &plan.networks).await,
         Step::AwaitDependency(dependency) => {
             explain_failure(session, plan, wait_for_dependency(session, dependency, limit).await).await

@@ -7,6 +7,7 @@ mod outside_changes;
 mod planner;
 #[cfg(test)]
 mod planner_tests;
+mod room;
 mod verdicts;
 
 use crate::downloads::Wanted;
@@ -90,7 +91,6 @@ impl Plan {
             spec: &change.spec,
             old: self.before.get(&change.spec.name).map(|old| &**old),
             registry_auth: change.registry_auth.as_deref(),
-            stops_tasks: planner::stops_tasks_first(self, &change.spec),
         });
         wanted.collect()
     }

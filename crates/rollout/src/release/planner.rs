@@ -2,20 +2,16 @@
 //!
 //! The managers roll back only the service whose tasks failed, which would leave the others on the new release.
 
-use super::Plan;
+use super::{Plan, room};
 use crate::Result;
 use crate::downloads::Wanted;
 use crate::driver::Standing;
-use crate::specs::comparison::specs_are_equal;
 use crate::specs::merged_files::may_change_files;
-use crate::specs::overlap::{can_run_beside_old_task, single_writer_volumes};
+use crate::specs::overlap::can_run_beside_old_task;
 use crate::specs::renames::is_predecessor;
 use crate::wait::dependencies::DependencyWait;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
-use skep_api_types::Lossless;
 use skep_api_types::release::{FAILED, ROLLED_BACK, SUCCEEDED};
-use skep_api_types::service::{Service, ServiceSpec, TaskSpec};
 use std::collections::VecDeque;
 
 /// How far a rollout has come. It is stored, and the next leader may have another version.
@@ -46,8 +42,10 @@ enum Phase {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Step {
-    /// Brings the new images to a node, so that a missing image or node fails the release before it has changed anything.
+    /// Brings the new images to a node, so that a missing one fails the release before it has changed anything.
     DownloadImages,
+    /// Fails if a running service would be stopped, and then have no node.
+    CheckRoom,
     CreateNetworks,
     AwaitDependency(DependencyWait),
     /// Creates a renamed service while its predecessor still has their routes and ports.
@@ -86,6 +84,7 @@ impl State {
             None => Standing::Ended(Err(self.errors.join("\n"))),
             Some(
                 Step::DownloadImages
+                | Step::CheckRoom
                 | Step::AwaitDependency(_)
                 | Step::AwaitServices(_)
                 | Step::AwaitRelease
@@ -98,6 +97,9 @@ impl State {
 
 pub(super) fn first_state(plan: &Plan) -> State {
     let mut steps = VecDeque::from([Step::CreateNetworks]);
+    if !room::describe_needs(plan).services.is_empty() {
+        steps.push_front(Step::CheckRoom);
+    }
     if plan.can_roll_back && plan.wanted_services().iter().any(Wanted::needs_check) {
         steps.push_front(Step::DownloadImages);
     }
@@ -123,26 +125,6 @@ pub(super) fn first_state(plan: &Plan) -> State {
     steps.extend(plan.completions.iter().cloned().map(Step::AwaitDependency));
     steps.extend([Step::AwaitRelease, Step::CheckRoutes]);
     State { steps, ..State::default() }
-}
-
-/// Whether deploying `spec` stops running tasks before it is known that a node takes the new ones.
-pub(super) fn stops_tasks_first(plan: &Plan, spec: &ServiceSpec) -> bool {
-    let is_running = |old: &&Lossless<Service>| old.status.as_ref().is_some_and(|status| status.running_tasks > 0);
-    if spec.mode.replicated.as_ref().is_none_or(|mode| mode.replicas == Some(0)) {
-        return false;
-    }
-    let Some(old) = plan.before.get(&spec.name) else {
-        let mut removed = plan.removals.iter().filter_map(|name| plan.before.get(name)).filter(is_running);
-        return !can_run_beside_old_task(spec) && removed.any(|old| is_predecessor(&old.spec, spec, true));
-    };
-    let demands = |spec: &ServiceSpec| {
-        let TaskSpec { placement, resources, .. } = &spec.task_template;
-        let container = json!({"Image": spec.task_template.image()});
-        json!({"TaskTemplate": {"ContainerSpec": container, "Placement": placement, "Resources": resources}})
-    };
-    let starts_first = spec.update_config.as_ref().is_some_and(|update| update.order == "start-first")
-        && single_writer_volumes(spec).next().is_none();
-    is_running(&old) && !starts_first && !specs_are_equal(&demands(old.spec_in_force()), &demands(spec))
 }
 
 pub(super) fn advance(plan: &Plan, state: &mut State, result: Result) {

@@ -104,8 +104,6 @@ async fn resolve_and_download_images(
         spec: &service.spec,
         old: deployed.get(&service.name).map(|old| &**old),
         registry_auth: login.as_deref(),
-        // As with Docker, the command does not wait for nodes, which a script may provide next.
-        stops_tasks: false,
     });
     download_images(client, name, &Vec::from_iter(wanted))
         .await

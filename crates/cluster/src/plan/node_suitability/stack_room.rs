@@ -43,22 +43,6 @@ pub(crate) fn find_services_without_room(
     problems
 }
 
-/// Returns the scheduler's message if no node could take a task of `spec`, even with no other task of its stack.
-pub(crate) fn find_reason_for_no_node(store: &Store, spec: &ServiceSpec) -> Option<String> {
-    let mut rest = store.clone();
-    for service in store.services().filter(|service| stack_of(&service.spec) == stack_of(spec)) {
-        for task in store.tasks_of_service(service.id.as_str()) {
-            rest.remove_from_working_copy(&Object::Task(Arc::clone(task)).key());
-        }
-    }
-    let task = Task { slot: 1, spec: Arc::new(spec.task.clone()), ..Task::default() };
-    let filters = SchedulerFilters::for_task(&rest, &task);
-    let loads = NodeLoads::from_store(&rest);
-    // A drained node may keep a task whose volumes cannot move.
-    let failed: Option<Vec<_>> = loads.0.iter().map(|load| filters.failed_filter_ignoring_drain(load, 0)).collect();
-    failed.map(|failed| no_suitable_node_message(&failed))
-}
-
 /// A start-first update needs room for one new task beside all old ones.
 fn find_problem_of_overlap(store: &Store, present: &Service, spec: &ServiceSpec) -> Option<String> {
     let starts_first = spec.update.as_ref().is_some_and(|update| update.order == UpdateOrder::StartFirst);

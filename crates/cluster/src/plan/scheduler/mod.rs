@@ -2,6 +2,7 @@
 
 pub(super) mod bind_mounts;
 pub(super) mod rebalance;
+pub(super) mod release_room;
 mod spread_tree;
 mod volume_bound_tasks;
 

@@ -116,6 +116,9 @@ pub(super) async fn print_summary(
     for wanted in services {
         let Some(service) = deployed.get(&wanted.name) else { continue };
         let counts = service.status.clone().unwrap_or_default();
+        if service.spec.mode.global.is_some() && counts.desired_tasks == 0 {
+            eprintln!("WARNING: global service {0} runs on no node: see skep service why {0}", wanted.name);
+        }
         // A replaced task may still be finishing its requests.
         let running = counts.running_tasks.min(counts.desired_tasks);
         let word = if wanted.has_health_check { "healthy" } else { "running" };

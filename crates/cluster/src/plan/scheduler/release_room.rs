@@ -1,0 +1,189 @@
+//! Finds the running services that a release would stop, and then leave without a node.
+//!
+//! A wrong refusal would block a valid release, so each doubt counts in its favour: one task of each service is tried,
+//! and first on a node where the service runs.
+
+use super::bind_mounts::{BindMountPlacement, decide_bind_mount_placement};
+use crate::bind_mounts::stack_of;
+use crate::placement_constraint::node_satisfies_placement;
+use crate::plan::node_suitability::{NodeLoads, SchedulerFilters, format_failed_filter, no_suitable_node_message};
+use crate::plan::volumes::{VolumePlacement, decide_volume_placement};
+use crate::store::Store;
+use crate::store_command::Object;
+use crate::volumes::has_volume_affinity;
+use skep_model::id::NodeId;
+use skep_model::node::{Availability, Node, NodeState};
+use skep_model::service::{Service, ServiceMode, ServiceSpec};
+use skep_model::task::Task;
+use skep_model::{Error, Result};
+use std::sync::Arc;
+
+/// Checks the next `specs` of services in `stack`. They have the room of the services in `vacating`.
+///
+/// # Errors
+/// No node could take a task of one of them.
+pub fn require_nodes_for_release(store: &Store, stack: &str, specs: &[ServiceSpec], vacating: &[String]) -> Result<()> {
+    let find = |name: &str| store.service_by_name(name).filter(|service| stack_of(&service.spec) == stack);
+    let mut rest = store.clone();
+    for service in vacating.iter().filter_map(|name| find(name)) {
+        for task in store.tasks_of_service(service.id.as_str()) {
+            rest.remove_from_working_copy(&Object::Task(Arc::clone(task)).key());
+        }
+    }
+    // After an election, no node is ready until it has reached the new leader.
+    for node in store.nodes().filter(|node| matches!(node.status.state, NodeState::Unknown | NodeState::Disconnected)) {
+        let mut node = Node::clone(node);
+        node.status.state = NodeState::Ready;
+        rest.put_in_working_copy(Object::Node(Arc::new(node)));
+    }
+    let mut loads = NodeLoads::from_store(&rest);
+    for spec in specs.iter().filter(|spec| !is_switched_off(store, spec)) {
+        let present = find(&spec.name).map(|present| Service::clone(present)).unwrap_or_default();
+        place_one_task(store, &mut loads, &Service { spec: spec.clone(), ..present }).map_err(|reason| {
+            Error::conflict(format!(
+                "service {} would have {reason}. Change its placement, reservations or ports, or first provide the node",
+                spec.name
+            ))
+        })?;
+    }
+    Ok(())
+}
+
+/// A global service cannot be scaled to 0, so people give it a constraint that no node meets.
+fn is_switched_off(store: &Store, spec: &ServiceSpec) -> bool {
+    spec.mode == ServiceMode::Global && !store.nodes().any(|node| node_satisfies_placement(&spec.task.placement, node))
+}
+
+fn place_one_task(store: &Store, loads: &mut NodeLoads, service: &Service) -> Result<(), String> {
+    let task = first_task(service);
+    let filters = SchedulerFilters::for_task(store, &task);
+    let node_of_data = find_node_of_data(store, service, &task);
+    let has_own_task =
+        |node: &NodeId| store.tasks_of_node(node.as_str()).any(|own| own.service_id == service.id && own.is_active());
+    let can_move_freely = node_of_data.is_none() && !has_volume_affinity(service);
+    let mut failed = Vec::new();
+    let mut suitable = Vec::new();
+    for load in loads.0.iter_mut().filter(|load| node_of_data.as_ref().is_none_or(|node| *node == load.node.id)) {
+        // A drained node keeps a task whose data cannot move.
+        let filter = match can_move_freely {
+            true => filters.find_failed_filter(load, 0),
+            false => filters.failed_filter_ignoring_drain(load, 0),
+        };
+        match filter {
+            Some(filter) => failed.push(filter),
+            None => suitable.push(load),
+        }
+    }
+    match (suitable.into_iter().max_by_key(|load| (has_own_task(&load.node.id), load.memory_bytes_left)), &failed[..]) {
+        (Some(load), _) => {
+            load.reserve_resources(&filters.reservation);
+            Ok(())
+        }
+        (None, [filter]) if node_of_data.is_some() => {
+            Err(format!("no suitable node (it needs the node of its data: {})", format_failed_filter(*filter, 1)))
+        }
+        (None, _) => Err(no_suitable_node_message(&failed)),
+    }
+}
+
+fn first_task(service: &Service) -> Task {
+    let mut task = Task {
+        service_id: service.id.clone(),
+        service_name: service.spec.name.clone(),
+        service_labels: service.spec.labels.clone().into(),
+        slot: u64::from(service.spec.mode != ServiceMode::Global),
+        spec: Arc::new(service.spec.task.clone()),
+        ..Task::default()
+    };
+    task.endpoint.ports.clone_from(&service.spec.endpoint.ports);
+    task
+}
+
+/// Returns `None` also if the data is going to move.
+fn find_node_of_data(store: &Store, service: &Service, task: &Task) -> Option<NodeId> {
+    if service.spec.mode == ServiceMode::Global {
+        return None;
+    }
+    if let BindMountPlacement::At { node, .. } = decide_bind_mount_placement(store, service, task) {
+        return Some(node.id.clone());
+    }
+    match has_volume_affinity(service).then(|| decide_volume_placement(store, service, task))? {
+        // Volumes leave a drained node if they can.
+        VolumePlacement::At { node, .. } if node.spec.availability != Availability::Drain => Some(node.id.clone()),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{TestCluster, replicated_spec};
+    use crate::volume_test_helpers::{spec_with_label, spec_with_volumes};
+    use skep_settings::STACK_LABEL;
+
+    /// Two nodes, of which one runs `s_db` on a volume. Returns that node too.
+    fn swarm_with_database() -> (TestCluster, ServiceSpec, Node) {
+        let mut world = TestCluster::with_current_version_nodes(2);
+        let spec = spec_with_label(spec_with_volumes("s_db", 1, &["s_data"]), STACK_LABEL, "s");
+        let id = world.create_service(spec.clone());
+        world.run_with_volumes_until_idle();
+        let node = Node::clone(world.store.node(world.service_tasks(&id)[0].node_id.as_str()).unwrap());
+        (world, spec, node)
+    }
+
+    fn check(world: &TestCluster, specs: &[ServiceSpec]) -> String {
+        let vacating = Vec::from_iter(specs.iter().map(|spec| spec.name.clone()));
+        let checked = require_nodes_for_release(&world.store, "s", specs, &vacating);
+        checked.err().map(|error| error.message).unwrap_or_default()
+    }
+
+    fn reserving(mut spec: ServiceSpec, node: &Node, percent: i64) -> ServiceSpec {
+        spec.task.resources.reserve_memory_bytes = node.description.memory_bytes / 100 * percent;
+        spec
+    }
+
+    fn constrained(mut spec: ServiceSpec, constraint: String) -> ServiceSpec {
+        spec.task.placement.constraints = vec![constraint];
+        spec
+    }
+
+    #[test]
+    fn a_database_needs_room_on_the_node_of_its_volume() {
+        let (mut world, db, node) = swarm_with_database();
+        let on_node = constrained(replicated_spec("s_other", 1), format!("node.id=={}", node.id));
+        let other = spec_with_label(reserving(on_node, &node, 50), STACK_LABEL, "s");
+        world.create_service(other.clone());
+        world.run_with_volumes_until_idle();
+        assert_eq!(check(&world, &[reserving(db.clone(), &node, 40)]), "");
+        let large = reserving(db, &node, 80);
+        assert!(check(&world, std::slice::from_ref(&large)).contains("node of its data: insufficient resources"));
+        assert!(check(&world, &[large.clone(), other.clone()]).starts_with("service s_other"));
+        assert_eq!(check(&world, &[large.clone(), reserving(other, &node, 10)]), "");
+        assert_eq!(check(&world, &[constrained(large, format!("node.id!={}", node.id))]), "", "the volume moves");
+    }
+
+    #[test]
+    fn a_paused_node_takes_no_task_and_an_election_refuses_nothing() {
+        for (state, availability, is_refused) in [
+            (NodeState::Ready, Availability::Pause, true),
+            (NodeState::Ready, Availability::Drain, false),
+            (NodeState::Unknown, Availability::Active, false),
+        ] {
+            let (mut world, db, mut node) = swarm_with_database();
+            node.status.state = state;
+            node.spec.availability = availability;
+            world.store.put_in_working_copy(Object::Node(Arc::new(node)));
+            assert_eq!(!check(&world, &[db]).is_empty(), is_refused, "{state:?} {availability:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_global_service_may_be_constrained_to_no_node() {
+        let (world, db, node) = swarm_with_database();
+        let nowhere = constrained(db, "node.labels.disk==ssd".into());
+        assert!(check(&world, std::slice::from_ref(&nowhere)).contains("constraints not satisfied"));
+        assert_eq!(check(&world, &[ServiceSpec { mode: ServiceMode::Global, ..nowhere }]), "");
+        let global = ServiceSpec { mode: ServiceMode::Global, ..replicated_spec("s_agent", 1) };
+        assert!(check(&world, &[reserving(global, &node, 200)]).contains("insufficient resources"));
+    }
+}
