@@ -157,7 +157,13 @@ async fn report_migrations(client: &Client, fork: &str, report: &mut Report) -> 
         services.iter().filter(|(_, service)| service.spec.mode.is_job() || may_be_migration(&service.spec))
     {
         let Some((_, task)) = last_started_tasks(fetch_tasks(client, &job.id).await?).pop_last() else { continue };
-        let container = client.get(&format!("/containers/{}/json", task.id)).await?;
+        let container = match client.get(&format!("/containers/{}/json", task.id)).await {
+            Err(error) if error.is_not_found() => {
+                eprintln!("WARNING: the time of {name} is unknown, because its container is gone, as after a move");
+                continue;
+            }
+            found => found?,
+        };
         let time = |field: &str| container["State"][field].as_str()?.parse::<DateTime<Utc>>().ok();
         let Some((start, end)) = time("StartedAt").zip(time("FinishedAt")) else { continue };
         // It may still run, or never have started.

@@ -58,16 +58,16 @@ fn place_one_task(store: &Store, loads: &mut NodeLoads, service: &Service) -> Re
     let task = first_task(service);
     let filters = SchedulerFilters::for_task(store, &task);
     let node_of_data = find_node_of_data(store, service, &task);
+    // Data leaves a drained node if it can, and otherwise keeps its task there.
+    let only_node = node_of_data.as_ref().filter(|node| node.spec.availability != Availability::Drain);
     let has_own_task =
         |node: &NodeId| store.tasks_of_node(node.as_str()).any(|own| own.service_id == service.id && own.is_active());
-    let can_move_freely = node_of_data.is_none() && !has_volume_affinity(service);
     let mut failed = Vec::new();
     let mut suitable = Vec::new();
-    for load in loads.0.iter_mut().filter(|load| node_of_data.as_ref().is_none_or(|node| *node == load.node.id)) {
-        // A drained node keeps a task whose data cannot move.
-        let filter = match can_move_freely {
-            true => filters.find_failed_filter(load, 0),
-            false => filters.failed_filter_ignoring_drain(load, 0),
+    for load in loads.0.iter_mut().filter(|load| only_node.is_none_or(|node| node.id == load.node.id)) {
+        let filter = match node_of_data.as_ref().is_some_and(|node| node.id == load.node.id) {
+            true => filters.failed_filter_ignoring_drain(load, 0),
+            false => filters.find_failed_filter(load, 0),
         };
         match filter {
             Some(filter) => failed.push(filter),
@@ -79,7 +79,7 @@ fn place_one_task(store: &Store, loads: &mut NodeLoads, service: &Service) -> Re
             load.reserve_resources(&filters.reservation);
             Ok(())
         }
-        (None, [filter]) if node_of_data.is_some() => {
+        (None, [filter]) if only_node.is_some() => {
             Err(format!("no suitable node (it needs the node of its data: {})", format_failed_filter(*filter, 1)))
         }
         (None, _) => Err(no_suitable_node_message(&failed)),
@@ -99,17 +99,16 @@ fn first_task(service: &Service) -> Task {
     task
 }
 
-/// Returns `None` also if the data is going to move.
-fn find_node_of_data(store: &Store, service: &Service, task: &Task) -> Option<NodeId> {
+/// Returns `None` also if the constraints make the data move.
+fn find_node_of_data(store: &Store, service: &Service, task: &Task) -> Option<Arc<Node>> {
     if service.spec.mode == ServiceMode::Global {
         return None;
     }
     if let BindMountPlacement::At { node, .. } = decide_bind_mount_placement(store, service, task) {
-        return Some(node.id.clone());
+        return Some(node);
     }
     match has_volume_affinity(service).then(|| decide_volume_placement(store, service, task))? {
-        // Volumes leave a drained node if they can.
-        VolumePlacement::At { node, .. } if node.spec.availability != Availability::Drain => Some(node.id.clone()),
+        VolumePlacement::At { node, .. } => Some(node),
         _ => None,
     }
 }
@@ -175,6 +174,17 @@ mod tests {
             world.store.put_in_working_copy(Object::Node(Arc::new(node)));
             assert_eq!(!check(&world, &[db]).is_empty(), is_refused, "{state:?} {availability:?}");
         }
+    }
+
+    #[test]
+    fn a_drained_node_keeps_a_database_and_takes_no_other() {
+        let (mut world, db, own) = swarm_with_database();
+        for mut node in Vec::from_iter(world.store.nodes().map(|node| Node::clone(node))) {
+            node.spec.availability = Availability::Drain;
+            world.store.put_in_working_copy(Object::Node(Arc::new(node)));
+        }
+        assert_eq!(check(&world, std::slice::from_ref(&db)), "");
+        assert_ne!(check(&world, &[constrained(db, format!("node.id!={}", own.id))]), "");
     }
 
     #[test]

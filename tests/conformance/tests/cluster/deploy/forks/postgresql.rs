@@ -53,8 +53,8 @@ pub(super) fn rehearsals_and_drills(lab: &Lab) -> Result<()> {
     project.write("compose.yaml", &greedy)?;
     project.fails("deploy --rehearse", &["only 0 of 1 replicas would run", "insufficient resources"])?;
     project.write("compose.yaml", &COMPOSE.replace("sleep 1d", "'true'").replace("MIGRATION", "table users"))?;
-    project.fails("deploy --rehearse", &["while shop_worker keeps running"])?;
-    project.succeeds("stack history", &["The last rehearsal", "while shop_worker keeps running"])?;
+    project.fails("deploy --rehearse", &["but shop_worker is a server"])?;
+    project.succeeds("stack history", &["The last rehearsal", "but shop_worker is a server"])?;
     project.succeeds("access create ci --role deploy --stack shop-rehearsal-* --fork shop", &[])?;
     set_migration("create unique index on users (mail)")?;
     project.fails("deploy --rehearse", &["is duplicated", "Migration migrate failed after", "shop is unchanged"])?;
