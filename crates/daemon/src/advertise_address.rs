@@ -83,8 +83,11 @@ pub(crate) fn existing_bridge_subnet(link: &str) -> Result<IpNet> {
     })
 }
 
-/// Name prefixes of the interfaces of container networks, which other nodes cannot reach.
-const CONTAINER_LINK_PREFIXES: [&str; 5] = ["docker0", "docker_gwbridge", "br-", "veth", "skep-"];
+/// Whether skep or Docker has made the interface `name`. Other nodes cannot reach its addresses.
+fn is_internal_interface(name: &str) -> bool {
+    is_docker_bridge_name(name) || name.starts_with("skep-")
+}
+
 /// Maximum number of addresses or subnets that a node reports, which is more than a host normally has.
 const ADDRESSES_MAX: usize = 32;
 /// Maximum number of routes that a node reports. The widest come first.
@@ -97,11 +100,11 @@ pub(crate) fn node_addresses() -> BTreeSet<IpAddr> {
 
 /// Returns the subnets of this host's interfaces and the destinations of its routes, excluding container networks.
 pub(crate) fn node_subnets() -> BTreeSet<IpNet> {
-    let own = |name: &str| CONTAINER_LINK_PREFIXES.iter().any(|own| name.starts_with(own));
-    let entries = nix::ifaddrs::getifaddrs().into_iter().flatten().filter(|entry| !own(&entry.interface_name));
+    let entries = nix::ifaddrs::getifaddrs().into_iter().flatten();
+    let entries = entries.filter(|entry| !is_internal_interface(&entry.interface_name));
     let subnets = entries.filter_map(|entry| interface_subnet(&entry)).filter(|net| !is_loopback_or_link_local(net));
     let mut routes = Vec::new();
-    for route in procfs::net::route().unwrap_or_default().iter().filter(|route| !own(&route.iface)) {
+    for route in procfs::net::route().unwrap_or_default().iter().filter(|route| !is_internal_interface(&route.iface)) {
         routes.extend(IpNet::with_netmask(route.destination.into(), route.mask.into()));
     }
     routes.extend(parse_other_tables(&std::fs::read_to_string("/proc/net/fib_trie").unwrap_or_default()));
@@ -148,11 +151,10 @@ fn is_loopback_or_link_local(net: &IpNet) -> bool {
 }
 
 fn external_addresses(interfaces: &[NetworkInterface]) -> BTreeSet<IpAddr> {
-    let is_own =
-        |interface: &&NetworkInterface| CONTAINER_LINK_PREFIXES.iter().any(|own| interface.name.starts_with(own));
-    let external_addresses =
-        interfaces.iter().filter(|interface| interface.up && !interface.loopback && !is_own(interface));
-    let addresses = external_addresses.flat_map(|interface| &interface.addresses).filter(|ip| !is_link_local(ip));
+    let external = interfaces
+        .iter()
+        .filter(|interface| interface.up && !interface.loopback && !is_internal_interface(&interface.name));
+    let addresses = external.flat_map(|interface| &interface.addresses).filter(|ip| !is_link_local(ip));
     addresses.copied().take(ADDRESSES_MAX).collect()
 }
 
@@ -288,8 +290,8 @@ fn find_sole_host_address(interfaces: &[NetworkInterface], ours: &[IpNet]) -> Re
         let usable =
             |ip: &&IpAddr| !ip.is_loopback() && !ip.is_multicast() && !ip.is_unspecified() && !is_link_local(ip);
         let addresses: Vec<IpAddr> = interface.addresses.iter().filter(usable).copied().collect();
-        let is_internal = is_docker_bridge_name(&interface.name) || interface.name.starts_with("skep-");
-        if is_internal || addresses.iter().any(|ip| ours.iter().any(|net| net.contains(ip))) {
+        if is_internal_interface(&interface.name) || addresses.iter().any(|ip| ours.iter().any(|net| net.contains(ip)))
+        {
             continue;
         }
         for v4 in [true, false] {
@@ -401,6 +403,16 @@ mod tests {
         let linked = [interface("eth0", &["10.99.0.1"]), interface("skep-link", &["198.19.0.1", "198.19.16.1"])];
         check("", &linked, Ok("10.99.0.1:2377"));
         check("", &[interface("lo", &["127.0.0.1"])], Err("could not find the system's IP address"));
+    }
+
+    #[test]
+    fn a_node_reports_the_address_of_its_own_bridge() {
+        let interfaces = [
+            interface("br-lan", &["192.168.1.2"]),
+            interface("br-0123456789ab", &["172.18.0.1"]),
+            interface("skep-link", &["198.19.0.1"]),
+        ];
+        assert_eq!(external_addresses(&interfaces), ["192.168.1.2".parse().unwrap()].into());
     }
 
     #[test]
