@@ -1,6 +1,6 @@
 //! Finds out which services a release changes, and shows that.
 
-use super::records::running_release;
+use super::records::{names_as_last_succeeded, running_release};
 use super::report::{Action, Report};
 use super::{Candidate, join_names, names_of_one_shot_services, summary};
 use crate::cmd::pull_push::with_default_tag;
@@ -155,8 +155,12 @@ fn complete_plan(candidate: &Candidate<'_>, services: &[StackService], changes: 
     let is_changed = |name: &String| changes.iter().any(|change| change.spec.name == *name);
     // After an unfinished release, a service that needs no change may still be on its way.
     let is_resumed = !history.is_empty() && previous.is_none();
+    // One that runs its proven spec lacks tasks for another reason, such as a drained node, and must block no deploy.
+    let mut proven = names_as_last_succeeded(history, &candidate.stack);
+    proven.retain(|name| deployed.get(name).is_some_and(|old| summary::runs_one_version(old)));
     let names = services.iter().map(|service| service.name.clone());
-    let (awaited, mut bystanders): (Vec<_>, Vec<_>) = names.partition(|name| is_resumed || is_changed(name));
+    let (awaited, mut bystanders): (Vec<_>, Vec<_>) =
+        names.partition(|name| is_changed(name) || (is_resumed && !proven.contains(name)));
     bystanders.retain(|name| deployed.get(name).is_some_and(|old| summary::runs_steadily(old)));
     let mut completions = dependencies::completions(services);
     completions.retain(|completion| awaited.contains(&completion.needed));

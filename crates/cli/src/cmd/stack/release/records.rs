@@ -94,6 +94,14 @@ pub(super) fn has_services_of(release: &Release, stack: &Stack) -> CommandResult
     Ok(services == stack_to_release(&release_to_stack(release)?).services)
 }
 
+/// Names the services of `stack` that have the spec with which they were last released successfully.
+pub(super) fn names_as_last_succeeded(history: &[Release], stack: &Stack) -> Vec<String> {
+    let Some(release) = history.iter().rfind(|release| release.status == SUCCEEDED) else { return Vec::new() };
+    let services = stack_to_release(stack).services;
+    let same = services.iter().filter(|new| release.services.iter().any(|old| is_same_spec(&old.spec, &new.spec)));
+    same.map(|service| service.name().to_owned()).collect()
+}
+
 /// Whether two releases deploy the same specs.
 pub(super) fn have_same_specs(one: &Release, other: &Release) -> bool {
     let is_in_other =
@@ -211,6 +219,18 @@ mod tests {
         );
         let stack = release_to_stack(&release).unwrap();
         assert_eq!((stack.services[0].name.as_str(), stack_to_release(&stack)), ("shop_web", release));
+    }
+
+    #[test]
+    fn only_a_successful_release_vouches_for_a_spec() {
+        let release = |status: &str, image: &str| -> Release {
+            let spec = json!({"Name": "web", "TaskTemplate": {"ContainerSpec": {"Image": image}}});
+            decode_test_json(json!({"Status": status, "Services": [{"Key": "web", "Spec": spec}]}))
+        };
+        let history = [release(SUCCEEDED, "one"), release(SUCCEEDED, "two"), release("failed", "three")];
+        let counts =
+            history.each_ref().map(|it| names_as_last_succeeded(&history, &release_to_stack(it).unwrap()).len());
+        assert_eq!(counts, [0, 1, 0]);
     }
 
     #[test]

@@ -59,6 +59,13 @@ pub(super) fn runs_steadily(service: &Service) -> bool {
         && matches!(service.update_state(), "" | "completed")
 }
 
+/// Whether a service that is no job has a running task, and no update or rollback that is unfinished.
+pub(super) fn runs_one_version(service: &Service) -> bool {
+    service.job_status.is_none()
+        && service.status.as_ref().is_some_and(|counts| counts.running_tasks > 0)
+        && matches!(service.update_state(), "" | "completed" | "rollback_completed")
+}
+
 /// After a rollback, warns of each migration that an interrupted deploy has left running.
 pub(super) async fn warn_of_running_jobs(client: &Client, stack: &str, history: &[Release]) -> CommandResult {
     let mut one_shot = BTreeSet::new();
