@@ -17,6 +17,8 @@ use crate::{Client, CommandResult};
 use anyhow::anyhow;
 use chrono::{DateTime, Utc};
 use skep_api_types::fork::{ForkRequest, REHEARSAL};
+use skep_api_types::mount::Mount;
+use skep_api_types::service::ServiceSpec;
 use skep_compose::{Reading, Refusals};
 use skep_model::fork::temporary_fork_name;
 use skep_rollout::fork::{fetch_source, may_be_migration, own_name, private_fork_name, require_no_anonymous_volume};
@@ -118,7 +120,35 @@ async fn check_against_source(
                 .await?;
         }
     }
+    let specs = Vec::from_iter(deployed.values().map(|service| &service.spec));
+    for service in &stack.services {
+        if let Some(warning) = warn_of_shared_move(&service.spec, &specs) {
+            eprintln!("WARNING: {warning}");
+        }
+    }
     refuse_mistakes(source, &stack.services, &deployed, flags.prune)
+}
+
+/// A fork moves a volume while none of its users runs. In production, each must allow the new node before the move.
+fn warn_of_shared_move(new: &ServiceSpec, deployed: &[&ServiceSpec]) -> Option<String> {
+    let old = deployed.iter().find(|old| old.name == new.name)?;
+    let constraints = new.task_template.constraints();
+    if constraints.is_empty() || constraints == old.task_template.constraints() {
+        return None;
+    }
+    let is_volume = |mount: &&Mount| mount.kind == "volume" && !mount.source.is_empty();
+    new.task_template.mounts().iter().filter(is_volume).find_map(|Mount { source, .. }| {
+        let other = deployed.iter().find(|other| {
+            other.name != new.name
+                && !other.task_template.constraints().is_empty()
+                && other.task_template.mounts().iter().any(|mount| mount.source == *source)
+        })?;
+        Some(format!(
+            "service {} gets other constraints, and shares volume {source} with {}. The rehearsal does not show whether \
+             that volume can move: if the constraints of {1} exclude the new node, first deploy it without them",
+            new.name, other.name
+        ))
+    })
 }
 
 /// A release would copy the data in `paths` to new volumes, and that of anonymous volumes if it `is_switch` of the reading.
@@ -174,4 +204,27 @@ async fn report_migrations(client: &Client, fork: &str, report: &mut Report) -> 
         times.insert(key.to_owned(), duration.as_secs_f64());
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::response::decode_test_json;
+    use serde_json::json;
+
+    fn spec(name: &str, volume: &str, constraints: &[&str]) -> ServiceSpec {
+        let container = json!({"Mounts": [{"Type": "volume", "Source": volume, "Target": "/data"}]});
+        let task = json!({"ContainerSpec": container, "Placement": {"Constraints": constraints}});
+        decode_test_json(json!({"Name": name, "TaskTemplate": task}))
+    }
+
+    #[test]
+    fn a_move_that_another_service_may_prevent_gets_a_warning() {
+        let db = spec("db", "data", &["node.id==a"]);
+        let warns = |new: &[&str], other: ServiceSpec| warn_of_shared_move(&spec("db", "data", new), &[&db, &other]);
+        assert!(warns(&["node.id==b"], spec("app", "data", &["node.id==a"])).unwrap().contains("volume data with app"));
+        assert_eq!(warns(&["node.id==a"], spec("app", "data", &["node.id==a"])), None);
+        assert_eq!(warns(&["node.id==b"], spec("app", "data", &[])), None);
+        assert_eq!(warns(&["node.id==b"], spec("app", "other", &["node.id==a"])), None);
+    }
 }
