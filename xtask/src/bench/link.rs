@@ -24,8 +24,10 @@ pub(super) fn measure(skep: &Path) -> Result<String> {
     setup::install(&TOOLS)?;
     let mut rows = compare_speed(skep)?;
     let header = ["scenario", "skep", "made by hand", "ratio"].map(str::to_owned);
-    // In the emulator, only this part ends in reasonable time.
-    say(&plain(&header, &rows));
+    // On an emulated machine, only this part ends in reasonable time.
+    if wait::timeout_factor() > 1 {
+        return Ok(plain(&header, &rows));
+    }
     say("a worker's NAT changes its address");
     let resumed = Measured::median(nat_changes(skep)?, "s")?.show();
     rows.push(["traffic resumes after a NAT's address changes", &resumed, "-", "-"].map(str::to_owned).into());

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use skep_lab::{Client, Disk, KillOnDrop, Lab, Node, Options, wait};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const MACHINES: usize = 5;
@@ -76,7 +76,7 @@ pub(super) fn lab_options(skep: &Path, machines: usize) -> Options {
         disk: Disk::Directory,
         client: Client { label: "skep", program: skep.to_owned() },
         program: skep.to_owned(),
-        home: target(),
+        home: std::env::var_os("SKEP_TEST_SCRATCH").map_or_else(target, PathBuf::from),
         daemon_options: Vec::new(),
         ends_with_process: true,
     }
