@@ -64,6 +64,8 @@ pub struct HostNetworkProperties<'a> {
     pub foreign_tunnels: &'a BTreeMap<String, TunnelId>,
     /// The bridges of a Docker on the same host.
     pub docker_bridges: &'a BTreeSet<String>,
+    /// The priorities of the host's policy routing rules that skep did not create.
+    pub foreign_rule_priorities: &'a BTreeSet<u32>,
     /// Whether netd is about to be replaced by a version before 0.4, and so adds rules that let open routing mesh
     /// connections survive that downgrade.
     pub prepares_downgrade: bool,

@@ -266,6 +266,8 @@ pub struct ObservedNamespace {
     pub forwarding: BTreeSet<ForwardingEntry>,
     /// The policy routing rules that netd created.
     pub policy_rules: BTreeSet<PolicyRoutingRule>,
+    /// The priorities of all other policy routing rules, of both IP families.
+    pub foreign_rule_priorities: BTreeSet<u32>,
     /// The routes that netd created in its dedicated tables.
     pub table_routes: BTreeSet<PolicyTableRoute>,
     /// The links on which netd created a route to `::1`.
@@ -356,6 +358,7 @@ impl ObservedNamespace {
             routes: want.routes.clone(),
             forwarding: want.forwarding.clone(),
             policy_rules: want.policy_rules.clone(),
+            foreign_rule_priorities: BTreeSet::new(),
             table_routes: want.table_routes.clone(),
             loopback_routes: want.loopback_routes.clone(),
             route_mtus: want.route_mtus.clone(),

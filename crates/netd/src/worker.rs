@@ -105,6 +105,7 @@ pub struct ReconcileWorker {
     /// VXLAN links on the host that skep did not create, as of the last reconciliation.
     foreign_tunnels: BTreeMap<String, TunnelId>,
     docker_bridges: BTreeSet<String>,
+    foreign_rule_priorities: BTreeSet<u32>,
     /// Whether netd is about to be replaced by a version before 0.4, and so adds rules that let open routing mesh
     /// connections survive that downgrade.
     prepares_downgrade: bool,
@@ -170,6 +171,7 @@ impl ReconcileWorker {
             source: None,
             foreign_tunnels: BTreeMap::new(),
             docker_bridges: BTreeSet::new(),
+            foreign_rule_priorities: BTreeSet::new(),
             prepares_downgrade: false,
             routeless: BTreeSet::new(),
             host_findings: Vec::new(),
@@ -428,6 +430,7 @@ impl ReconcileWorker {
             foreign_ports: self.ports.ports_used_by_other_programs(),
             foreign_tunnels: &self.foreign_tunnels,
             docker_bridges: &self.docker_bridges,
+            foreign_rule_priorities: &self.foreign_rule_priorities,
             prepares_downgrade: self.prepares_downgrade,
             has_custom_half_closed_timeout: has_custom_half_closed_timeout(),
         }

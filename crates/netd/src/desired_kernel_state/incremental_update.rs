@@ -312,6 +312,7 @@ mod tests {
                 foreign_ports: &BTreeSet::new(),
                 foreign_tunnels: &BTreeMap::new(),
                 docker_bridges: &BTreeSet::new(),
+                foreign_rule_priorities: &BTreeSet::new(),
                 prepares_downgrade: false,
                 has_custom_half_closed_timeout: false,
             };

@@ -19,11 +19,13 @@ use crate::routing_mesh::{
     MARK, MARK_MASK, MARK_PREFIX_MASK, MeshPeer, RoutingMesh, node_number_to_mesh_address, own_mesh_addresses,
 };
 use skep_model::network::mac_from_ip;
+use std::collections::BTreeSet;
 
 const TABLE: u32 = 79_460_000;
-const PRIORITY_SKIP: u32 = 980;
-const PRIORITY_NODES: u32 = 981;
-const PRIORITY_END: u32 = 982;
+/// The usual priority of the rules for the nodes. The rules that jump past them take the one before and the one after.
+const PRIORITY: u32 = 981;
+/// The kernel numbers a new rule down from the first one, so some priorities must stay free for other programs.
+const FOREIGN_PRIORITY_MIN: u32 = 10;
 
 pub(super) fn add_mesh_tunnel(
     desired: &DesiredState,
@@ -58,7 +60,8 @@ pub(super) fn add_mesh_tunnel(
     ] {
         host.sysctls.insert(format!("net/ipv4/conf/{MESH_TUNNEL}/{key}"), value.into());
     }
-    families.iter().for_each(|family| add_rules_skipping_mesh_routing(host, *family));
+    let priority = choose_priority(host_properties.foreign_rule_priorities);
+    families.iter().for_each(|family| add_rules_skipping_mesh_routing(host, *family, priority));
     for peer in &mesh.peers {
         let node = desired.tunnel_destination(peer.node);
         if local.is_some_and(|local| local.is_ipv4() != node.is_ipv4()) {
@@ -68,19 +71,26 @@ pub(super) fn add_mesh_tunnel(
         }
         let link = || MESH_TUNNEL.to_owned();
         host.forwarding.insert(ForwardingEntry::Tunnel { link: link(), mac: peer.mac, node });
-        families.iter().for_each(|family| add_mesh_peer(host, peer, *family));
+        families.iter().for_each(|family| add_mesh_peer(host, peer, *family, priority));
     }
+}
+
+/// Stays ahead of other programs' rules, which would take the replies elsewhere. A VPN such as wg-quick names no priority,
+/// and so gets ahead of whichever rule is first when it starts.
+fn choose_priority(foreign: &BTreeSet<u32>) -> u32 {
+    foreign.range(FOREIGN_PRIORITY_MIN..).next().map_or(PRIORITY, |first| PRIORITY.min(first - 2))
 }
 
 /// Adds policy routing rules that make packets without a routing mesh firewall mark jump past the mesh's routing rules.
 /// This saves time, because the mesh has one such rule per node.
-fn add_rules_skipping_mesh_routing(host: &mut DesiredNamespace, family: IpFamily) {
+fn add_rules_skipping_mesh_routing(host: &mut DesiredNamespace, family: IpFamily, priority: u32) {
+    let end = priority + 1;
     let rule = |priority, mark, mask, action| PolicyRoutingRule { family, priority, mark, mask, action };
-    host.policy_rules.insert(rule(PRIORITY_SKIP, MARK, MARK_PREFIX_MASK, PolicyRuleAction::OthersGoto(PRIORITY_END)));
-    host.policy_rules.insert(rule(PRIORITY_END, 0, 0, PolicyRuleAction::Nothing));
+    host.policy_rules.insert(rule(priority - 1, MARK, MARK_PREFIX_MASK, PolicyRuleAction::OthersGoto(end)));
+    host.policy_rules.insert(rule(end, 0, 0, PolicyRuleAction::Nothing));
 }
 
-fn add_mesh_peer(host: &mut DesiredNamespace, peer: &MeshPeer, family: IpFamily) {
+fn add_mesh_peer(host: &mut DesiredNamespace, peer: &MeshPeer, family: IpFamily, priority: u32) {
     let link = || MESH_TUNNEL.to_owned();
     let gateway = node_number_to_mesh_address(family, peer.number);
     host.forwarding.insert(ForwardingEntry::Neighbour { link: link(), address: gateway, mac: peer.mac });
@@ -88,7 +98,7 @@ fn add_mesh_peer(host: &mut DesiredNamespace, peer: &MeshPeer, family: IpFamily)
     host.table_routes.insert(PolicyTableRoute { table, interface: link(), gateway });
     host.policy_rules.insert(PolicyRoutingRule {
         family,
-        priority: PRIORITY_NODES,
+        priority,
         mark: peer.reply_fwmark(),
         mask: MARK_MASK,
         action: PolicyRuleAction::Table(table),

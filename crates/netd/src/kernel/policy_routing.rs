@@ -8,6 +8,7 @@ use crate::nft::expression::IpFamily;
 use rtnetlink::packet_core::Parseable;
 use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::rule::{RuleAction as KernelAction, RuleAttribute, RuleFlags, RuleHeader, RuleMessage};
+use std::collections::BTreeSet;
 
 pub fn add_rule_request(rule: &PolicyRoutingRule) -> NetlinkRequest {
     encode_request(&RouteNetlinkMessage::NewRule(rule_message(rule)), CREATE | EXCLUSIVE)
@@ -24,6 +25,20 @@ pub fn dump_rules_request() -> NetlinkRequest {
 /// Parses skep's policy routing rules from a dump.
 pub fn parse_rule_dump(responses: &[NetlinkResponse]) -> Vec<PolicyRoutingRule> {
     responses.iter().filter_map(parse_rule_message).collect()
+}
+
+/// Returns the priorities of other programs' rules in a dump. The kernel omits that of its first rule, which is 0.
+pub fn parse_foreign_priorities(responses: &[NetlinkResponse]) -> BTreeSet<u32> {
+    let priority = |response: &NetlinkResponse| {
+        let header = RuleHeader::parse(&response.body).ok()?;
+        let attributes = parse_attributes(response, &header, |attribute| RuleAttribute::parse(attribute));
+        let is_foreign = !attributes.contains(&RuleAttribute::Protocol(SKEP_PROTOCOL));
+        attributes.into_iter().find_map(|attribute| match attribute {
+            RuleAttribute::Priority(priority) if is_foreign => Some(priority),
+            _ => None,
+        })
+    };
+    responses.iter().filter_map(priority).collect()
 }
 
 fn rule_message(rule: &PolicyRoutingRule) -> RuleMessage {

@@ -24,9 +24,7 @@ pub fn read_namespace_state(netns: &mut NamespaceHandle, want: &DesiredNamespace
     let routes = all_routes.iter().filter_map(ObservedRoute::as_default_route).collect();
     let table_routes = all_routes.iter().filter_map(ObservedRoute::as_policy_route).collect();
     let loopback_routes = all_routes.iter().filter_map(ObservedRoute::ipv6_loopback_route_interface).collect();
-    let policy_rules = policy_routing::parse_rule_dump(&netns.route.dump(&policy_routing::dump_rules_request())?)
-        .into_iter()
-        .collect();
+    let rule_dump = netns.route.dump(&policy_routing::dump_rules_request())?;
     let is_tunnel = |name: &str| want.links.get(name).is_some_and(|link| matches!(link.kind, LinkKind::Vxlan(_)));
     let tunnels: BTreeMap<u32, &String> =
         names.iter().filter(|(_, name)| is_tunnel(name)).map(|(index, name)| (*index, *name)).collect();
@@ -39,7 +37,8 @@ pub fn read_namespace_state(netns: &mut NamespaceHandle, want: &DesiredNamespace
         addresses,
         routes,
         forwarding,
-        policy_rules,
+        policy_rules: policy_routing::parse_rule_dump(&rule_dump).into_iter().collect(),
+        foreign_rule_priorities: policy_routing::parse_foreign_priorities(&rule_dump),
         table_routes,
         loopback_routes,
         route_mtus: all_routes.iter().filter_map(ObservedRoute::as_mtu_route).collect(),

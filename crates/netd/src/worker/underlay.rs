@@ -11,12 +11,16 @@ use std::io;
 use std::net::IpAddr;
 
 impl ReconcileWorker {
-    /// Records the links of other programs on which skep's rules depend, and returns whether they changed.
+    /// Records the links and routing rules of other programs on which skep's rules depend, and returns whether they changed.
     pub(super) fn record_foreign_links(&mut self, seen: &ObservedKernelState) -> bool {
         let host = seen.namespaces.get(&NamespaceId::Host);
         let bridges = host.map(|host| self.with_desired_state(|desired| docker_bridges(desired, host)));
         let before = std::mem::replace(&mut self.docker_bridges, bridges.unwrap_or_default());
-        self.record_non_skep_vxlan_links(seen) || before != self.docker_bridges
+        let priorities = host.map(|host| host.foreign_rule_priorities.clone()).unwrap_or_default();
+        let priorities_before = std::mem::replace(&mut self.foreign_rule_priorities, priorities);
+        self.record_non_skep_vxlan_links(seen)
+            || before != self.docker_bridges
+            || priorities_before != self.foreign_rule_priorities
     }
 
     fn record_non_skep_vxlan_links(&mut self, seen: &ObservedKernelState) -> bool {

@@ -78,6 +78,7 @@ fn every_rule_is_listed_in_a_form_that_loads_again() {
             foreign_ports: &BTreeSet::new(),
             foreign_tunnels: &BTreeMap::new(),
             docker_bridges: &BTreeSet::new(),
+            foreign_rule_priorities: &Default::default(),
             prepares_downgrade: true,
             has_custom_half_closed_timeout: false,
         };

@@ -579,3 +579,22 @@ async fn the_meshes_own_damage_is_repaired() {
         assert_eq!(cluster.outside().get("10.99.0.1", 8080).unwrap(), format!("12 {OUTSIDE}"), "{damage}");
     }
 }
+
+#[tokio::test]
+async fn a_vpn_that_starts_later_takes_no_reply_of_the_mesh() {
+    let cluster = Cluster::start(2, &[task(12, 2)]).await;
+    let host = &cluster.host(2).host;
+    let before = host.run("ip rule");
+    host.run("ip route add blackhole default table 51820");
+    for _ in 0..2 {
+        host.run("ip rule add not fwmark 51820 table 51820; ip rule add table main suppress_prefixlength 0");
+        wait_for("the mesh's rules to come first", || {
+            let rules = host.run("ip rule");
+            rules.find(" nop").zip(rules.find("lookup main")).is_some_and(|(own, foreign)| own < foreign)
+        });
+        cluster.host(2).wait_converged().await;
+        assert_eq!(cluster.outside().get("10.99.0.1", 8080).unwrap(), format!("12 {OUTSIDE}"));
+        host.run("ip rule del table 51820; ip rule del table main suppress_prefixlength 0");
+        wait_for("the usual priorities", || host.run("ip rule") == before);
+    }
+}
