@@ -201,6 +201,9 @@ pub struct PairStatus {
     /// Whether a probe outside the link has just passed.
     #[serde(default)]
     pub plain_responds: bool,
+    /// Whether only small packets pass, so that no MTU helps.
+    #[serde(default)]
+    pub is_too_narrow: bool,
 }
 
 /// Whether packets to an address may cross the internet.

@@ -207,6 +207,11 @@ fn diagnose_tunnel_mtu_problem(
                 "give all nodes' links the same MTU, or create the networks with --opt com.docker.network.driver.mtu={peer_mtu}"
             ),
         ),
+        // The link has tried every size.
+        None if problem.networks.is_empty() => (
+            "only packets below 700 bytes pass, so large responses hang".to_owned(),
+            format!("repair the path that skep network verify shows for {}, or close {LINK_PORT}/udp on it", peer.name),
+        ),
         None => (
             format!("small packets pass and those of {mtu} bytes are lost, so the path has a smaller MTU"),
             "lower the MTU of the nodes' links to that of the path: ip link set LINK mtu BYTES".to_owned(),

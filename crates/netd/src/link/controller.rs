@@ -291,6 +291,7 @@ impl Controller {
             mtu: is_linked.then(|| mtu_in_tunnel(self.state.inner, mtu.mtu)),
             has_failed: choice.has_failed(self.now) && !is_heard && !node.is_down,
             plain_responds: choice.responds(LinkPath::Plain, self.now, self.probe_interval()),
+            is_too_narrow: is_linked && choice.round_trip_us.is_some() && mtu.loses_all_sizes(),
         }
     }
 }

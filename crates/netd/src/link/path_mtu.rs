@@ -10,6 +10,8 @@ const CHECK_INTERVAL: Ticks = 5 * SECOND;
 const ROUND: Ticks = 5;
 /// So many rounds must lose a size, so that ordinary loss does not lower the MTU.
 const ROUNDS_PER_SEARCH: u32 = 4;
+/// One search may lose all sizes because an outage has begun.
+const EMPTY_SEARCHES_MAX: u32 = 1;
 /// Every so many checks try larger sizes again.
 const CHECKS_PER_RAISE: u32 = 6;
 
@@ -20,12 +22,19 @@ pub(super) struct PathMtu {
     rounds: u32,
     largest: Option<u32>,
     checks: u32,
+    /// The searches in a row in which no size has passed.
+    empty_searches: u32,
 }
 
 impl PathMtu {
     /// Starts with a check of `mtu` and all larger sizes.
     pub(super) fn new(mtu: u32) -> Self {
-        Self { mtu, next_round: 0, rounds: 0, largest: None, checks: 0 }
+        Self { mtu, next_round: 0, rounds: 0, largest: None, checks: 0, empty_searches: 0 }
+    }
+
+    /// Whether the path is too narrow for every size, although it responds to small probes.
+    pub(super) fn loses_all_sizes(&self) -> bool {
+        self.empty_searches > EMPTY_SEARCHES_MAX
     }
 
     /// Returns the sizes to probe now. `limit` returns the room on the first hop.
@@ -34,7 +43,9 @@ impl PathMtu {
             return Vec::new();
         }
         if self.rounds == ROUNDS_PER_SEARCH {
+            let empty_searches = if self.largest.is_none() { self.empty_searches.saturating_add(1) } else { 0 };
             self.finish_check(self.largest.unwrap_or(self.mtu), now);
+            self.empty_searches = empty_searches;
             return Vec::new();
         }
         let limit = limit();
@@ -81,7 +92,7 @@ mod tests {
                     search.record_response(size, now);
                 }
             }
-            assert_eq!(search.mtu, expected);
+            assert_eq!((search.mtu, search.loses_all_sizes()), (expected, room == 0));
         }
     }
 }

@@ -69,10 +69,13 @@ impl ReconcileWorker {
             mtu: None,
             has_failed: true,
             plain_responds: false,
+            is_too_narrow: false,
         }));
         for pair in status.pairs.iter().filter(|pair| pair.has_failed || pair.round_trip_us.is_none()) {
             add_link_problem(&link, &status, pair, &mut health.problems);
         }
+        let narrow = status.pairs.iter().filter(|pair| pair.is_too_narrow);
+        health.problems.extend(narrow.map(|pair| problem_of_pair(&link, pair, PeerProblemKind::Mtu)));
         // The managers keep only the first few.
         health.problems.sort_by_key(|problem| (problem.kind == PeerProblemKind::Unencrypted, problem.peer));
         (status, health)
@@ -113,15 +116,20 @@ fn add_link_problem(link: &LinkState, status: &LinkStatus, pair: &PairStatus, pr
     if !pair.has_failed {
         return;
     }
-    problems.push(PeerProblem {
+    let kind = if is_plain { PeerProblemKind::Unencrypted } else { PeerProblemKind::Unreachable };
+    problems.push(PeerProblem { link_fault: Some(fault), ..problem_of_pair(link, pair, kind) });
+}
+
+fn problem_of_pair(link: &LinkState, pair: &PairStatus, kind: PeerProblemKind) -> PeerProblem {
+    PeerProblem {
         peer: pair.tunnel,
-        kind: if is_plain { PeerProblemKind::Unencrypted } else { PeerProblemKind::Unreachable },
+        kind,
         networks: Vec::new(),
         only_encrypted: false,
         other_networks_work: false,
         port: link.vxlan_port,
         mtu: 0,
         peer_mtu: None,
-        link_fault: Some(fault),
-    });
+        link_fault: None,
+    }
 }

@@ -127,6 +127,8 @@ pub(super) fn narrow_paths(lab: &Lab) -> Result<()> {
         Ok(())
     })?;
     wait::until("no report", || run(&own(lab.node(1)), "network verify --all-nodes"))?;
+    lab.set_provider_firewall("oifname p3 udp dport 2377 meta length > 600 drop")?;
+    wait_until_printed(lab, &["network", "verify", "--all-nodes"], "only packets below 700 bytes pass")?;
     lab.set_provider_firewall("")?;
     wait_for_pair(lab, (1, 3), "MTU", 1370)?;
     lab.set_provider_firewall(narrow)?;
