@@ -120,6 +120,8 @@ wire! {
     /// The body of `POST /skep/stacks/NAME/room`, which fails unless each of the services would find a node.
     pub RoomRequest {
         services: Vec<crate::service::ServiceSpec>,
+        /// The other services that are new, or need other room. They compete with those for the nodes.
+        competing: Vec<crate::service::ServiceSpec>,
         /// The names of the stack's services whose present tasks make way.
         vacating: Vec<String>,
     }

@@ -50,11 +50,12 @@ pub(crate) async fn check_room(
     NameParam(name): NameParam,
     JsonBody(request): JsonBody<RoomRequest>,
 ) -> HandlerResult {
-    require_few_objects(&name, request.services.len().max(request.vacating.len()))?;
+    require_few_objects(&name, (request.services.len() + request.competing.len()).max(request.vacating.len()))?;
     let control = backend.swarm.manager_handle()?;
     control.catch_up_for_read().await;
     let specs = request.services.into_iter().map(IntoModel::into_model).collect::<Result<Vec<_>, _>>()?;
-    control.require_nodes_for_release(&name, &specs, &request.vacating)?;
+    let competing = request.competing.into_iter().map(IntoModel::into_model).collect::<Result<Vec<_>, _>>()?;
+    control.require_nodes_for_release(&name, &specs, &competing, &request.vacating)?;
     no_content_response()
 }
 

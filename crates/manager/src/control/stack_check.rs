@@ -15,7 +15,13 @@ impl ControlApi {
     }
 
     /// See [`require_nodes_for_release`].
-    pub fn require_nodes_for_release(&self, stack: &str, specs: &[ServiceSpec], vacating: &[String]) -> Result<()> {
-        require_nodes_for_release(&self.store_snapshot(), stack, specs, vacating)
+    pub fn require_nodes_for_release(
+        &self,
+        stack: &str,
+        specs: &[ServiceSpec],
+        competing: &[ServiceSpec],
+        vacating: &[String],
+    ) -> Result<()> {
+        require_nodes_for_release(&self.store_snapshot(), stack, specs, competing, vacating)
     }
 }

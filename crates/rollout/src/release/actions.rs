@@ -184,7 +184,12 @@ async fn recreate(session: &dyn Session, plan: &Plan, old: &Lossless<Service>) -
     if find_service(session, &plan.stack, &old.spec.name).await?.is_some() {
         return Ok(());
     }
-    deploy_service(session, None, Update { spec: old.editable_spec(), ..Update::default() }).await
+    deploy_service(
+        session,
+        None,
+        Update { spec: room::spec_to_recreate(session, plan, old).await, ..Update::default() },
+    )
+    .await
 }
 
 /// Gives a service the spec that it had in `old`, with its present backups and standby.

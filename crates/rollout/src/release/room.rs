@@ -3,7 +3,7 @@
 use super::Plan;
 use crate::specs::comparison::specs_are_equal;
 use crate::specs::overlap::{can_run_beside_old_task, single_writer_volumes};
-use crate::specs::renames::is_predecessor;
+use crate::specs::renames::{find_shared_address, is_predecessor};
 use crate::{Result, Session};
 use serde_json::{Value, json};
 use skep_api_types::Lossless;
@@ -16,7 +16,41 @@ pub(super) async fn require_room(session: &dyn Session, plan: &Plan) -> Result {
     if request.services.is_empty() {
         return Ok(());
     }
-    match session.post(&format!("{}/room", stack_path(&plan.stack)), &request).await {
+    ask(session, plan, &request).await
+}
+
+/// Returns the spec with which a rollback brings back the removed service `old`. If no node can take it, as after a
+/// drain, it gets the constraints of the renamed service that has taken its place.
+pub(super) async fn spec_to_recreate(
+    session: &dyn Session,
+    plan: &Plan,
+    old: &Lossless<Service>,
+) -> Lossless<ServiceSpec> {
+    let mut spec = old.editable_spec();
+    let mut changed = plan.changes.iter().map(|change| &*change.spec);
+    let has_its_volume =
+        |new| single_writer_volumes(new).any(|name| single_writer_volumes(&old.spec).any(|it| it == name));
+    let Some(successor) = changed.find(|new| has_its_volume(new) || find_shared_address(&old.spec, new).is_some())
+    else {
+        return spec;
+    };
+    let constraints = successor.task_template.constraints();
+    if constraints == spec.task_template.constraints() {
+        return spec;
+    }
+    let request = RoomRequest { services: vec![old.spec.clone()], ..RoomRequest::default() };
+    if ask(session, plan, &request).await.is_err_and(|error| error.status == Some(409)) {
+        spec.task_template.placement.get_or_insert_default().constraints = constraints.to_vec();
+        session.notify(format!(
+            "WARNING: service {} gets the constraints of {}, because no node that meets its own can take it",
+            spec.name, successor.name
+        ));
+    }
+    spec
+}
+
+async fn ask(session: &dyn Session, plan: &Plan, request: &RoomRequest) -> Result {
+    match session.post(&format!("{}/room", stack_path(&plan.stack)), request).await {
         // A manager before 0.5 lacks the route, and forbids unknown ones to an identity.
         Err(error) if matches!(error.status, Some(403 | 404)) => Ok(()),
         response => response.map(drop),
@@ -34,10 +68,13 @@ pub(super) fn describe_needs(plan: &Plan) -> RoomRequest {
             Some(old) => is_running(old) && !starts_first(spec) && !are_equal(old.spec_in_force(), spec, task_of),
             None => !can_run_beside_old_task(spec) && predecessors.iter().any(|old| is_running(old)),
         };
+        let needs_other_room = old.is_none_or(|old| !are_equal(old.spec_in_force(), spec, room_of));
         if replaces_tasks && spec.mode.replicated.as_ref().is_none_or(|mode| mode.replicas != Some(0)) {
             request.services.push(spec.clone());
+        } else if needs_other_room {
+            request.competing.push(spec.clone());
         }
-        if replaces_tasks || old.is_some_and(|old| !are_equal(old.spec_in_force(), spec, room_of)) {
+        if replaces_tasks || needs_other_room {
             request.vacating.push(spec.name.clone());
         }
         request.vacating.extend(predecessors.iter().map(|old| old.spec.name.clone()));
@@ -109,6 +146,7 @@ mod tests {
             };
             let request = describe_needs(&plan);
             let found = (!request.services.is_empty(), !request.vacating.is_empty());
+            assert_eq!(!request.competing.is_empty(), vacates && !needs_node);
             assert_eq!(found, (needs_node, vacates), "{order} {variable} {memory_bytes} {running}");
         }
     }

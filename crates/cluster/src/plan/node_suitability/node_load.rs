@@ -132,7 +132,7 @@ impl NodeLoad {
     }
 
     /// Subtracts CPU and memory from the node's free resources. Saturates, since nodes may report arbitrary values.
-    fn subtract_resources(&mut self, nano_cpus: i64, memory_bytes: i64) {
+    pub(crate) fn subtract_resources(&mut self, nano_cpus: i64, memory_bytes: i64) {
         self.nano_cpus_left = self.nano_cpus_left.saturating_sub(nano_cpus);
         self.memory_bytes_left = self.memory_bytes_left.saturating_sub(memory_bytes);
     }

@@ -1,7 +1,7 @@
 //! Finds the running services that a release would stop, and then leave without a node.
 //!
 //! A wrong refusal would block a valid release, so each doubt counts in its favour: one task of each service is tried,
-//! and first on a node where the service runs.
+//! and first on a node where the service runs. Other tasks of the release take room only if they have no choice of node.
 
 use super::bind_mounts::{BindMountPlacement, decide_bind_mount_placement};
 use crate::bind_mounts::stack_of;
@@ -18,11 +18,18 @@ use skep_model::task::Task;
 use skep_model::{Error, Result};
 use std::sync::Arc;
 
-/// Checks the next `specs` of services in `stack`. They have the room of the services in `vacating`.
+/// Checks the next `specs` of services in `stack`. They have the room of the services in `vacating`, and
+/// share it with those in `competing`.
 ///
 /// # Errors
 /// No node could take a task of one of them.
-pub fn require_nodes_for_release(store: &Store, stack: &str, specs: &[ServiceSpec], vacating: &[String]) -> Result<()> {
+pub fn require_nodes_for_release(
+    store: &Store,
+    stack: &str,
+    specs: &[ServiceSpec],
+    competing: &[ServiceSpec],
+    vacating: &[String],
+) -> Result<()> {
     let find = |name: &str| store.service_by_name(name).filter(|service| stack_of(&service.spec) == stack);
     let mut rest = store.clone();
     for service in vacating.iter().filter_map(|name| find(name)) {
@@ -37,14 +44,22 @@ pub fn require_nodes_for_release(store: &Store, stack: &str, specs: &[ServiceSpe
         rest.put_in_working_copy(Object::Node(Arc::new(node)));
     }
     let mut loads = NodeLoads::from_store(&rest);
-    for spec in specs.iter().filter(|spec| !is_switched_off(store, spec)) {
+    let next = |spec: &ServiceSpec| {
         let present = find(&spec.name).map(|present| Service::clone(present)).unwrap_or_default();
-        place_one_task(store, &mut loads, &Service { spec: spec.clone(), ..present }).map_err(|reason| {
+        Service { spec: spec.clone(), ..present }
+    };
+    for spec in competing {
+        reserve_on_only_node(store, &mut loads, &next(spec), 0);
+    }
+    for spec in specs.iter().filter(|spec| !is_switched_off(store, spec)) {
+        let service = next(spec);
+        place_one_task(store, &mut loads, &service).map_err(|reason| {
             Error::conflict(format!(
                 "service {} would have {reason}. Change its placement, reservations or ports, or first provide the node",
                 spec.name
             ))
         })?;
+        reserve_on_only_node(store, &mut loads, &service, 1);
     }
     Ok(())
 }
@@ -52,6 +67,21 @@ pub fn require_nodes_for_release(store: &Store, stack: &str, specs: &[ServiceSpe
 /// A global service cannot be scaled to 0, so people give it a constraint that no node meets.
 fn is_switched_off(store: &Store, spec: &ServiceSpec) -> bool {
     spec.mode == ServiceMode::Global && !store.nodes().any(|node| node_satisfies_placement(&spec.task.placement, node))
+}
+
+/// Reserves the CPUs and memory of all but the `placed` replicas, if the constraints allow them only one node.
+fn reserve_on_only_node(store: &Store, loads: &mut NodeLoads, service: &Service, placed: u64) {
+    let placement = &service.spec.task.placement;
+    let ServiceMode::Replicated { mut replicas } = service.spec.mode else { return };
+    if placement.max_replicas_per_node > 0 {
+        replicas = replicas.min(placement.max_replicas_per_node);
+    }
+    let mut allowed = loads.0.iter_mut().filter(|load| node_satisfies_placement(placement, &load.node));
+    if let (Some(load), None) = (allowed.next(), allowed.next()) {
+        let each = SchedulerFilters::for_task(store, &first_task(service)).reservation;
+        let count = i64::try_from(replicas.saturating_sub(placed)).unwrap_or(i64::MAX);
+        load.subtract_resources(each.nano_cpus.saturating_mul(count), each.memory_bytes.saturating_mul(count));
+    }
 }
 
 fn place_one_task(store: &Store, loads: &mut NodeLoads, service: &Service) -> Result<(), String> {
@@ -132,7 +162,7 @@ mod tests {
 
     fn check(world: &TestCluster, specs: &[ServiceSpec]) -> String {
         let vacating = Vec::from_iter(specs.iter().map(|spec| spec.name.clone()));
-        let checked = require_nodes_for_release(&world.store, "s", specs, &vacating);
+        let checked = require_nodes_for_release(&world.store, "s", specs, &[], &vacating);
         checked.err().map(|error| error.message).unwrap_or_default()
     }
 
@@ -174,6 +204,17 @@ mod tests {
             world.store.put_in_working_copy(Object::Node(Arc::new(node)));
             assert_eq!(!check(&world, &[db]).is_empty(), is_refused, "{state:?} {availability:?}");
         }
+    }
+
+    #[test]
+    fn a_database_is_not_stopped_for_services_that_would_take_its_room() {
+        let (world, db, node) = swarm_with_database();
+        let db = [reserving(db, &node, 60)];
+        let fits = |other| require_nodes_for_release(&world.store, "s", &db, &[other], &["s_db".into()]).is_ok();
+        let web = |replicas| reserving(replicated_spec("s_web", replicas), &node, 30);
+        let beside = |spec| constrained(spec, format!("node.id=={}", node.id));
+        assert_eq!([beside(web(1)), beside(web(2)), web(2)].map(fits), [true, false, true]);
+        assert!(check(&world, &[beside(web(2)), db[0].clone()]).contains("insufficient resources"));
     }
 
     #[test]

@@ -42,5 +42,30 @@ pub(super) fn stops_nothing(lab: &Lab) -> Result<()> {
         &["cannot run the image foreign:latest, which is for s390x"],
     )?;
     ensure!(tasks()? == first, "{}", project.succeeds("stack ps shop", &[])?);
+
+    let reserving = COMPOSE.replace("deploy: {", "deploy: {resources: {reservations: {memory: 10M}}, ");
+    let greedy = "  web: {image: busybox, deploy: {resources: {reservations: {memory: 9000G}}, placement: {constraints: \
+                  [node.hostname==h1]}}}\n  db:";
+    let pinned = reserving.replace("deploy: {", "deploy: {placement: {constraints: [node.hostname==h1]}, ");
+    project.write("compose.yaml", &pinned.replace("  db:", greedy))?;
+    project.fails("deploy", &["service shop_db would have no suitable node", "The stack runs release 1"])?;
+    ensure!(tasks()? == first, "{}", project.succeeds("stack ps shop", &[])?);
     Ok(())
+}
+
+pub(super) fn rolls_back_without_the_old_node(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let on = |host: &str| {
+        COMPOSE.replace("deploy: {", &format!("deploy: {{placement: {{constraints: [node.hostname=={host}]}}, "))
+    };
+    let project = Project::new(lab.node(1), &[("compose.yaml", &on("h2"))])?;
+    project.succeeds("deploy", &[])?;
+    project.succeeds("exec shop_db.1 touch /data/row", &[])?;
+    project.succeeds("node update --availability drain h2", &[])?;
+    let failing = "  migrate: {image: busybox, command: 'false', depends_on: [renamed]}
+  web: {image: busybox, depends_on: {migrate: {condition: service_completed_successfully}}}
+  renamed:";
+    project.write("compose.yaml", &on("h1").replace("  db:", failing))?;
+    project.fails("deploy --prune --yes", &["gets the constraints of shop_renamed", "The stack runs release 1"])?;
+    project.succeeds("exec shop_db.1 ls /data", &["row"]).map(drop)
 }

@@ -37,6 +37,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "deploy_rolls_a_rename_back_without_the_old_node",
+        options: || Options::for_test(2),
+        run: |lab| missing_nodes::rolls_back_without_the_old_node(lab),
+        every_client: false,
+    },
+    Scenario {
         name: "deploy_is_unchanged_for_a_client_of_0_4",
         options: || Options::for_test(1),
         run: |lab| older_client::records_no_release(lab),
