@@ -12,7 +12,9 @@ use skep_model::network_state::OPTION_IN_HOSTS;
 use skep_model::service::{PublishMode, TaskContainerSpec, TaskResources};
 use skep_model::stored::Stored;
 use skep_model::stored::UnknownFields;
-use skep_model::task::{AssignedGenericResource, JOB_RUN_LABEL, SERVICE_ID_LABEL, SERVICE_NAME_LABEL, Task};
+use skep_model::task::{
+    AssignedGenericResource, JOB_RUN_LABEL, SERVICE_ID_LABEL, SERVICE_NAME_LABEL, TASK_NAME_LABEL, Task,
+};
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -180,7 +182,7 @@ fn container_labels(task: &Task, node: &NodeTemplateFields) -> BTreeMap<String, 
     let own = [
         (TASK_LABEL, String::new()),
         (TASK_ID_LABEL, task.id.to_string()),
-        ("com.docker.swarm.task.name", task.container_name()),
+        (TASK_NAME_LABEL, task.container_name()),
         ("com.docker.swarm.node.id", node.id.to_string()),
         (SERVICE_ID_LABEL, task.service_id.to_string()),
         (SERVICE_NAME_LABEL, task.service_name.clone()),

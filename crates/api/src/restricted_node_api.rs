@@ -1,6 +1,6 @@
 //! The restricted API that a node serves to managers through tunnels. It covers only task containers, network
-//! verification and tracing, resource usage, the HTTPS proxy's logs, volume copies and the removal of unused objects.
-//! No call can access or stop other containers on the node.
+//! verification and tracing, resource usage, the logs of the HTTPS proxy and of ended tasks, volume copies and the
+//! removal of unused objects. No call can access or stop other containers on the node.
 
 use crate::backend::{
     ApiBackend, NetworkDiagnostics, SwarmInitRequest, SwarmJoinRequest, SwarmLifecycle, SwarmStatus, SystemInfo,
@@ -98,6 +98,7 @@ impl RestrictedNodeApi {
             .merge(volume_backup_and_move::public_routes())
             .merge(volume_backup_and_move::routes_called_by_leader())
             .merge(local_volume_backups::routes())
+            .merge(crate::node_forwarding::log_history::routes())
             .merge(volume_mirrors::routes(mirrors))
             .fallback(page_not_found_response)
             .method_not_allowed_fallback(page_not_found_response)
@@ -143,6 +144,7 @@ fn check_request_allowed(engine: &Engine, method: &Method, path: &str) -> Result
         || path.starts_with(volume_backup_and_move::PREFIX)
         || path.starts_with(local_volume_backups::PREFIX)
         || path.starts_with(volume_mirrors::PREFIX)
+        || path.starts_with(skep_model::log_history::PREFIX)
         || [port_conflicts::NODE_PATH, port_obstacles::NODE_PATH, ROUTE_OUTAGES_PATH].contains(&path)
         || [access_log::NODE_PATH, proxy_problems::NODE_PATH, NODE_LOAD_PATH, REQUEST_SAMPLES_PATH].contains(&path)
         || [resource_usage_and_change_feed::LOAD_PATH, packet_trace::PATH, verify_kernel_network_state::PATH]

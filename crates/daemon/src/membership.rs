@@ -380,6 +380,9 @@ impl MembershipController {
         for task in executor.tasks_with_containers().await? {
             executor.remove(&task).await?;
         }
+        for service in self.deps.engine.services_with_logs()? {
+            self.deps.engine.forget_log_history(service).await?;
+        }
         self.deps.lease.clear().await?;
         self.deps.engine.drop_mirror_snapshots().await?;
         executor.clear_network_state().await?;

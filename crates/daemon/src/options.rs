@@ -130,6 +130,11 @@ pub(crate) const OPTIONS: &[OptionSpec] = &[
         "Disk usage in percent above which unused images are removed, or never (new data roots: 80)",
     ),
     supported_option(
+        "log-history",
+        OptionValueType::Text,
+        "How long the logs of ended tasks are kept, or off (default 7d)",
+    ),
+    supported_option(
         "access-addr",
         OptionValueType::Text,
         "Address and port for the keys of identities (default: port 2378 on all addresses)",

@@ -7,6 +7,7 @@ pub use skep_registry::TransferLimits;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
+use std::time::Duration;
 
 #[derive(Debug, Clone)]
 pub struct EngineConfig {
@@ -50,6 +51,8 @@ pub struct EngineDefaults {
     pub log: LogConfig,
     /// Whether a `json-file` log without a `max-size` is rotated like those of the other drivers.
     pub limits_logs: bool,
+    /// How long the log of a task is kept after its container is removed. Zero keeps none.
+    pub log_history: Duration,
     /// The cgroup namespace mode, `host` or `private`. Empty uses Docker's default for this host.
     pub cgroupns_mode: String,
     /// The IPC mode, `private` or `shareable`. Empty means private.

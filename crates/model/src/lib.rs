@@ -29,6 +29,7 @@ pub mod image;
 pub mod job_records;
 pub mod job_schedule;
 pub mod lease;
+pub mod log_history;
 pub mod name_validation;
 pub mod network;
 pub mod network_state;

@@ -111,6 +111,8 @@ pub struct TaskContainerStatus {
 /// Label on a task's container that holds the service id.
 pub const SERVICE_ID_LABEL: &str = "com.docker.swarm.service.id";
 pub const SERVICE_NAME_LABEL: &str = "com.docker.swarm.service.name";
+/// Label on a task's container that holds [`Task::container_name`].
+pub const TASK_NAME_LABEL: &str = "com.docker.swarm.task.name";
 /// Label on a job task's container that holds the run number. Such containers are never pruned.
 pub const JOB_RUN_LABEL: &str = "skep.job-run";
 /// Container label of a task that `stack run` created. Its container starts only once a client has attached to it, and

@@ -11,6 +11,11 @@ use crate::object_metadata::{HasSpec, swarm_object};
 use crate::{is_default, wire};
 use std::collections::BTreeMap;
 
+/// The header of a log stream whose daemon knows the parameters `history` and `grep`. Such a stream always has frames.
+pub const LOG_HISTORY_HEADER: &str = "skep-log-history";
+/// The detail of a log line that holds its task's slot: a replica's number, or the node's id for a global service.
+pub const LOG_SLOT_DETAIL: &str = "skep.slot";
+
 swarm_object! {
     /// A stored service, as returned by the API.
     pub Service {

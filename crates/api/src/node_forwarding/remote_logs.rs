@@ -17,6 +17,7 @@ use http::{HeaderValue, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use skep_engine::container::{LogLine, LogOptions, OutputStreamKind};
 use skep_manager::ControlApi;
+use skep_model::id::NodeId;
 use skep_model::task::Task;
 use skep_model::{Error, Result, Timestamp};
 
@@ -53,11 +54,19 @@ pub(crate) async fn serve_log_lines(
 ///
 /// # Errors
 /// The node is unreachable or no longer has the container.
-pub(crate) async fn open_remote_log(control: &ControlApi, task: &Task, options: LogOptions) -> Result<RemoteLogStream> {
+pub(crate) async fn open_remote_log(
+    control: &ControlApi,
+    task: &Task,
+    options: &LogOptions,
+) -> Result<RemoteLogStream> {
     let container = task.status.container.as_ref().map(|container| container.container_id.as_str());
     let container = container.ok_or_else(|| Error::invalid("the task has not been started yet"))?;
-    let path = format!("/v{API_VERSION}/containers/{container}/log-lines?{}", log_query_string(options));
-    let response = http_get_from_node(control, &task.node_id, &path).await?;
+    let path = format!("/containers/{container}/log-lines?{}", log_query_string(options));
+    open_log_stream(control, &task.node_id, &path).await
+}
+
+pub(super) async fn open_log_stream(control: &ControlApi, node: &NodeId, path: &str) -> Result<RemoteLogStream> {
+    let response = http_get_from_node(control, node, &format!("/v{API_VERSION}{path}")).await?;
     if response.status() == StatusCode::OK {
         let details = response.headers().get(DETAILS_HEADER).map_or(&[][..], HeaderValue::as_bytes);
         // A space would end the details, and hide the task's id from the client.
@@ -72,7 +81,7 @@ pub(crate) async fn open_remote_log(control: &ControlApi, task: &Task, options: 
     Err(if status == StatusCode::NOT_FOUND { Error::not_found(message) } else { Error::internal(message) })
 }
 
-fn log_query_string(options: LogOptions) -> String {
+pub(super) fn log_query_string(options: &LogOptions) -> String {
     let mut query = url::form_urlencoded::Serializer::new(String::new());
     for (key, value) in [("stdout", options.stdout), ("stderr", options.stderr), ("follow", options.follow)] {
         query.append_pair(key, if value { "1" } else { "0" });
@@ -85,6 +94,9 @@ fn log_query_string(options: LogOptions) -> String {
     }
     if let Some(tail) = options.tail {
         query.append_pair("tail", &tail.to_string());
+    }
+    if let Some(pattern) = &options.pattern {
+        query.append_pair("grep", pattern.as_str());
     }
     query.finish()
 }
@@ -117,13 +129,15 @@ impl RemoteLogStream {
     }
 }
 
-/// Removes and parses the first frame in `buffer`. Returns `None` if the frame is incomplete.
+/// Removes and parses the first frame in `buffer`. Returns `None` if the frame is incomplete, and the error that
+/// a frame of stream 3 holds.
 fn take_log_frame(buffer: &mut BytesMut) -> Result<Option<LogLine>> {
     let malformed = || Error::internal("the node's log stream is malformed");
     let Some((header, rest)) = buffer.split_at_checked(HEADER_BYTES) else { return Ok(None) };
     let stream = match header[0] {
-        1 => OutputStreamKind::Stdout,
-        2 => OutputStreamKind::Stderr,
+        1 => Some(OutputStreamKind::Stdout),
+        2 => Some(OutputStreamKind::Stderr),
+        3 => None,
         _ => return Err(malformed()),
     };
     let length = u32::from_be_bytes([header[4], header[5], header[6], header[7]]) as usize;
@@ -135,6 +149,7 @@ fn take_log_frame(buffer: &mut BytesMut) -> Result<Option<LogLine>> {
     }
     buffer.advance(HEADER_BYTES);
     let line: Bytes = buffer.split_to(length).freeze();
+    let stream = stream.ok_or_else(|| Error::internal(String::from_utf8_lossy(&line)))?;
     let space = line.iter().position(|byte| *byte == b' ').ok_or_else(malformed)?;
     let time = std::str::from_utf8(&line[..space]).ok().and_then(Timestamp::parse_rfc3339);
     Ok(Some(LogLine { stream, at: time.ok_or_else(malformed)?, data: line.slice(space + 1..) }))
@@ -186,7 +201,8 @@ mod tests {
             since: Some(Timestamp(1_500_000_000_000_000_012)),
             until: None,
             tail: Some(3),
+            pattern: skep_engine::container::LogPattern::new("a&b +%").ok(),
         };
-        assert_eq!(parse_log_options(&QueryParams::parse(&log_query_string(options))).unwrap(), options);
+        assert_eq!(parse_log_options(&QueryParams::parse(&log_query_string(&options))).unwrap(), options);
     }
 }

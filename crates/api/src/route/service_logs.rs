@@ -1,5 +1,8 @@
 //! `GET /services/ID/logs`, `/tasks/ID/logs` and `/skep/stacks/NAME/logs`: merges the logs of containers on many nodes
 //! into one stream, in time order. An unreachable node delays the others only briefly.
+//!
+//! With `history=1`, the stream also has the lines that nodes keep of removed containers. Docker's client cannot print
+//! those, because it looks up the task of each line.
 
 use crate::backend::ApiBackend;
 use crate::error::HandlerResult;
@@ -7,6 +10,7 @@ use crate::extractors::{NameParam, QueryParams};
 use crate::log_details::container_log_details;
 use crate::log_merge::{LogMerge, LogMergeInput};
 use crate::log_query::parse_log_options;
+use crate::node_forwarding::log_history::HistoryStream;
 use crate::node_forwarding::{RemoteLogStream, open_remote_log};
 use crate::streaming_responses::{
     LogFormat, encode_error_frame, encode_log_line, stream_content_type, streaming_response,
@@ -14,15 +18,18 @@ use crate::streaming_responses::{
 use crate::version::ApiVersion;
 use axum::Extension;
 use axum::extract::State;
-use axum::response::Response;
 use bytes::Bytes;
-use skep_engine::container::{LogLine, LogOptions, OutputStreamKind};
+use http::HeaderValue;
+use skep_api_types::service::{LOG_HISTORY_HEADER, LOG_SLOT_DETAIL};
+use skep_engine::container::{LogLine, LogOptions, LogOrigin, OutputStreamKind};
 use skep_manager::ControlApi;
 use skep_model::access::AccessRole;
-use skep_model::id::{ServiceId, TaskId};
+use skep_model::feature_level::FeatureLevel;
+use skep_model::id::{NodeId, ServiceId, TaskId};
 use skep_model::service::Service;
 use skep_model::task::Task;
 use skep_model::{Error, ErrorKind, Result, Timestamp};
+use skep_node_client::NodeClient;
 use skep_settings::STACK_LABEL;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -38,6 +45,8 @@ const LINES_MAX: usize = 256;
 const READERS_MAX: usize = 32;
 /// How long the other logs wait for one that is being opened or has stalled, before they go on without it.
 const STALL_MAX: Duration = Duration::from_secs(3);
+/// The same for a log that is being searched, in which the next line may be far away.
+const SEARCH_STALL_MAX: Duration = Duration::from_secs(30);
 /// A followed log that has no further line for this long has reached the present.
 const CAUGHT_UP_AFTER: Duration = Duration::from_millis(500);
 /// Minimum interval between checks for new tasks when following.
@@ -55,7 +64,7 @@ pub(crate) async fn service_logs(
     let service = control.service(&name)?;
     let tty = service.spec.task.container.tty;
     let subject = LogSubject::Service(service.id.clone());
-    Ok(stream_logs(backend, control, subject, parse_log_options(&query)?, log_format_from_query(&query, tty), version))
+    stream_logs(backend, control, subject, &query, tty, version)
 }
 
 /// Streams the logs of all services of a stack, or of those that `?service=` names by their keys in the compose file.
@@ -77,8 +86,7 @@ pub(crate) async fn stack_logs(
         );
     }
     // Always in frames, because only some of the services may have a terminal.
-    let format = log_format_from_query(&query, false);
-    Ok(stream_logs(backend, control, LogSubject::Stack { name, keys }, parse_log_options(&query)?, format, version))
+    stream_logs(backend, control, LogSubject::Stack { name, keys }, &query, false, version)
 }
 
 /// Lists the services of `stack` that have one of the `keys`, or all of them if there are no keys.
@@ -107,36 +115,45 @@ pub(crate) async fn task_logs(
         return Err(Error::invalid(format!("task {name} has not been started yet")).into());
     }
     let tty = task.spec.container.tty;
-    Ok(stream_logs(
-        backend,
-        control,
-        LogSubject::Task(task.id.clone()),
-        options,
-        log_format_from_query(&query, tty),
-        version,
-    ))
-}
-
-fn log_format_from_query(query: &QueryParams, tty: bool) -> LogFormat {
-    LogFormat { tty, timestamps: query.get_bool("timestamps"), details: query.get_bool("details") }
+    stream_logs(backend, control, LogSubject::Task(task.id.clone()), &query, tty, version)
 }
 
 fn stream_logs(
     backend: ApiBackend,
     control: ControlApi,
     subject: LogSubject,
-    options: LogOptions,
-    format: LogFormat,
+    query: &QueryParams,
+    tty: bool,
     version: ApiVersion,
-) -> Response {
+) -> HandlerResult {
+    let options = parse_log_options(query)?;
+    let has_history = query.get_bool("history");
+    let names_slots = has_history || query.get_bool("slots");
+    // Only frames can tell the client which nodes are missing.
+    let tty = tty && !has_history;
+    let format = LogFormat { tty, timestamps: query.get_bool("timestamps"), details: query.get_bool("details") };
     let (lines, body) = mpsc::channel(LINES_MAX);
     let slots = Arc::new(Semaphore::new(if options.follow { Semaphore::MAX_PERMITS } else { READERS_MAX }));
     let skips_removed_containers = options.follow || !matches!(subject, LogSubject::Task(_));
     tokio::spawn(collect_logs(
         subject,
-        TaskLogReader { backend, control, options, format, lines, slots, skips_removed_containers },
+        TaskLogReader {
+            backend,
+            control,
+            options,
+            format,
+            lines,
+            slots,
+            skips_removed_containers,
+            has_history,
+            names_slots,
+        },
     ));
-    streaming_response(stream_content_type(format.tty, version), ReceiverStream::new(body))
+    let mut response = streaming_response(stream_content_type(tty, version), ReceiverStream::new(body));
+    if has_history {
+        response.headers_mut().insert(LOG_HISTORY_HEADER, HeaderValue::from_static("1"));
+    }
+    Ok(response)
 }
 
 /// The stack, service or task whose logs are asked for.
@@ -147,6 +164,17 @@ enum LogSubject {
 }
 
 impl LogSubject {
+    /// Returns the requested services. A task has none, because its own reader finds its kept log.
+    fn service_ids(&self, control: &ControlApi) -> Vec<ServiceId> {
+        match self {
+            Self::Stack { name, keys } => {
+                services_of_stack(control, name, keys).iter().map(|service| service.id.clone()).collect()
+            }
+            Self::Service(id) => vec![id.clone()],
+            Self::Task(_) => Vec::new(),
+        }
+    }
+
     /// Returns the requested task, or the tasks of the requested services, but only those that have a container.
     /// Returns `None` if there are no such tasks and none can appear later.
     fn tasks_with_containers(&self, control: &ControlApi) -> Option<Vec<Arc<Task>>> {
@@ -182,6 +210,14 @@ async fn collect_logs(subject: LogSubject, reader: TaskLogReader) {
     for task in subject.tasks_with_containers(&reader.control).into_iter().flatten() {
         known.insert(task.id.clone());
         readers.spawn(reader.clone().stream_task_log(task, reader.options.tail, merge.add_input()));
+    }
+    let services = subject.service_ids(&reader.control);
+    if reader.has_history && !services.is_empty() {
+        let known = Arc::new(known.iter().map(TaskId::to_string).collect());
+        for node in reader.control.nodes().iter().filter(|node| reader.keeps_logs(&node.id)) {
+            let input = merge.add_input();
+            readers.spawn(reader.clone().stream_history(node.id.clone(), services.clone(), Arc::clone(&known), input));
+        }
     }
     let later = merge.unmerged_input();
     readers.spawn(async move {
@@ -253,27 +289,90 @@ struct TaskLogReader {
     /// Whether a task whose container was removed is skipped instead of causing an error. Set when following logs or
     /// reading the logs of a whole service.
     skips_removed_containers: bool,
+    /// Whether the kept logs of removed containers are read too.
+    has_history: bool,
+    /// Whether each line's details name its task's slot, which spares the client a look-up.
+    names_slots: bool,
 }
 
 impl TaskLogReader {
+    fn keeps_logs(&self, node: &NodeId) -> bool {
+        NodeClient::new(&self.control, node).has_level(FeatureLevel::LOG_HISTORY)
+    }
+
+    /// Sends the lines that `node` keeps of `services`, except those of the `known` tasks, which have their own readers.
+    async fn stream_history(
+        self,
+        node: NodeId,
+        services: Vec<ServiceId>,
+        known: Arc<BTreeSet<String>>,
+        mut input: LogMergeInput,
+    ) -> Result<()> {
+        let open = HistoryStream::open(&self.control, &node, &services, None, &self.options);
+        let copied = self.copy_history(&node, Box::pin(open), &known, &mut input).await;
+        match copied.map_err(|error| NodeClient::new(&self.control, &node).name_in_error(error)) {
+            Err(error) if self.options.follow => {
+                drop(input);
+                let _client_left =
+                    self.lines.send(encode_error_frame(&incomplete_logs_warning(&[error.message]))).await;
+                Ok(())
+            }
+            copied => copied,
+        }
+    }
+
+    async fn copy_history(
+        &self,
+        node: &NodeId,
+        open: impl Future<Output = Result<HistoryStream>>,
+        skipped_tasks: &BTreeSet<String>,
+        input: &mut LogMergeInput,
+    ) -> Result<()> {
+        let slot = self.slots.acquire().await;
+        let mut source = input.wait_for(STALL_MAX, open).await?;
+        drop(slot);
+        loop {
+            let next = tokio::select! {
+                next = input.wait_for(SEARCH_STALL_MAX, source.next()) => next?,
+                () = self.lines.closed() => return Ok(()),
+            };
+            let Some((origin, line)) = next else { return Ok(()) };
+            if !skipped_tasks.contains(&origin.task) {
+                let details = format_details(node, &origin, true, "");
+                // If the client has disconnected, the next round notices that.
+                input.send(line.at, encode_log_line(&line, &details, self.format)).await;
+            }
+        }
+    }
+
     /// Sends a task's log lines to the client. With `--follow`, if the connection to the task's node is lost, this
     /// warns the client, reconnects and resumes after the last line received.
     async fn stream_task_log(self, task: Arc<Task>, tail: Option<u64>, mut input: LogMergeInput) -> Result<()> {
-        let mut options = LogOptions { tail, ..self.options };
-        let details = task_log_details(&task, "");
+        let mut options = LogOptions { tail, ..self.options.clone() };
+        let origin = origin_of(&task);
+        let details = format_details(&task.node_id, &origin, self.names_slots, "");
         let mut away = false;
         loop {
             // The slot is not held while reading, because the merge needs the next line of every log.
             let slot = self.slots.acquire().await;
-            let opened = input.wait_for(STALL_MAX, Box::pin(self.open_task_log(&task, options))).await;
+            let opened = input.wait_for(STALL_MAX, Box::pin(self.open_task_log(&task, &options))).await;
             drop(slot);
             let copied = match opened {
                 Ok((container_details, source)) => {
                     away = false;
                     // A container's details may hold environment variables.
                     let hides = self.backend.limits.as_ref().is_some_and(|grant| grant.role == AccessRole::View);
-                    let details = task_log_details(&task, if hides { "" } else { &container_details });
+                    let shown = if hides { "" } else { &container_details };
+                    let details = format_details(&task.node_id, &origin, self.names_slots, shown);
                     self.copy_lines_to_client(source, &details, &mut options, &mut input).await
+                }
+                Err(error)
+                    if error.kind == ErrorKind::NotFound && self.has_history && self.keeps_logs(&task.node_id) =>
+                {
+                    let services = [task.service_id.clone()];
+                    let open = HistoryStream::open(&self.control, &task.node_id, &services, Some(&task.id), &options);
+                    let copied = self.copy_history(&task.node_id, Box::pin(open), &BTreeSet::new(), &mut input).await;
+                    return copied.map_err(|error| error.context(format!("task {}", task.slot_name())));
                 }
                 Err(error) => Err(error),
             };
@@ -302,14 +401,14 @@ impl TaskLogReader {
 
     /// Opens a task's log. Returns the container's log attributes, as shown by `logs --details`, and the source of its
     /// lines.
-    async fn open_task_log(&self, task: &Task, options: LogOptions) -> Result<(String, LogSource)> {
+    async fn open_task_log(&self, task: &Task, options: &LogOptions) -> Result<(String, LogSource)> {
         if task.node_id != *self.control.node_id() {
             let lines = open_remote_log(&self.control, task, options).await?;
             return Ok((lines.details.clone(), LogSource::There(lines)));
         }
         let container = task.status.container.as_ref().map_or("", |container| container.container_id.as_str());
         let details = container_log_details(&*self.backend.engine.inspect_container(container)?);
-        Ok((details, LogSource::Here(self.backend.engine.container_logs(container, options).await?)))
+        Ok((details, LogSource::Here(self.backend.engine.container_logs(container, options.clone()).await?)))
     }
 
     /// Copies lines until the source ends. Advances `options` so that a retry resumes after the last line.
@@ -320,7 +419,11 @@ impl TaskLogReader {
         options: &mut LogOptions,
         input: &mut LogMergeInput,
     ) -> Result<()> {
-        let timeout = if options.follow { CAUGHT_UP_AFTER } else { STALL_MAX };
+        let timeout = match options.pattern {
+            _ if options.follow => CAUGHT_UP_AFTER,
+            Some(_) => SEARCH_STALL_MAX,
+            None => STALL_MAX,
+        };
         loop {
             let line = tokio::select! {
                 line = input.wait_for(timeout, source.next()) => line?,
@@ -329,7 +432,10 @@ impl TaskLogReader {
             let Some(line) = line else { return Ok(()) };
             options.since = Some(Timestamp(line.at.0.saturating_add(1)));
             options.tail = None;
-            if !input.send(line.at, encode_log_line(&line, details, self.format)).await {
+            // A node before 0.5 ignores the pattern.
+            if options.selects_text(&line.data)
+                && !input.send(line.at, encode_log_line(&line, details, self.format)).await
+            {
                 return Ok(());
             }
         }
@@ -363,12 +469,18 @@ impl LogSource {
 /// Returns the `name=value` attributes to send with each log line of a task: `container_details`, followed by the node,
 /// service and task IDs. The client turns these IDs into a prefix such as `web.1.id@node | `. The IDs come last
 /// because, if a name occurs twice, clients use its last value.
-fn task_log_details(task: &Task, container_details: &str) -> String {
+fn format_details(node: &NodeId, origin: &LogOrigin, names_slot: bool, container_details: &str) -> String {
+    let LogOrigin { service, task, slot } = origin;
     let separator = if container_details.is_empty() { "" } else { "," };
+    let slot = if names_slot { format!("{LOG_SLOT_DETAIL}={slot},") } else { String::new() };
     format!(
-        "{container_details}{separator}com.docker.swarm.node.id={},com.docker.swarm.service.id={},com.docker.swarm.task.id={}",
-        task.node_id, task.service_id, task.id
+        "{container_details}{separator}{slot}com.docker.swarm.node.id={node},com.docker.swarm.service.id={service},com.docker.swarm.task.id={task}"
     )
+}
+
+fn origin_of(task: &Task) -> LogOrigin {
+    let slot = task.slot_name().rsplit('.').next().unwrap_or_default().to_owned();
+    LogOrigin { service: task.service_id.to_string(), task: task.id.to_string(), slot }
 }
 
 #[cfg(test)]
@@ -378,10 +490,9 @@ mod tests {
     #[test]
     fn details_name_node_service_and_task() {
         let task = Task { id: "t".into(), service_id: "s".into(), node_id: "n".into(), ..Task::default() };
-        assert_eq!(task_log_details(&task, "a=1"), format!("a=1,{}", task_log_details(&task, "")));
-        assert_eq!(
-            task_log_details(&task, ""),
-            "com.docker.swarm.node.id=n,com.docker.swarm.service.id=s,com.docker.swarm.task.id=t"
-        );
+        let details = |names_slot, own| format_details(&task.node_id, &origin_of(&task), names_slot, own);
+        let ids = "com.docker.swarm.node.id=n,com.docker.swarm.service.id=s,com.docker.swarm.task.id=t";
+        assert_eq!(details(false, ""), ids);
+        assert_eq!(details(true, "a=1"), format!("a=1,skep.slot=n,{ids}"));
     }
 }

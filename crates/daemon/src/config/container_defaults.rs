@@ -77,6 +77,7 @@ pub(super) fn read_defaults(values: &OptionValues, warnings: &mut Vec<String>) -
         log: parse_log_config(text("log-driver"), list("log-opt"), warnings)?,
         // This depends on the data root.
         limits_logs: false,
+        log_history: super::skep_specific_options::parse_log_history(text("log-history"))?,
         cgroupns_mode: parse_enum_option("default-cgroupns-mode", text("default-cgroupns-mode"), &["host", "private"])?,
         ipc_mode: parse_enum_option("default-ipc-mode", text("default-ipc-mode"), &["private", "shareable"])?,
         seccomp_profile: text("seccomp-profile").map(load_seccomp_profile).transpose()?.unwrap_or_default(),

@@ -1,5 +1,5 @@
-//! Parses the skep-specific daemon options: the host privileges that services may use, automatic image pruning, and
-//! ACME certificates.
+//! Parses the skep-specific daemon options: the host privileges that services may use, automatic image pruning, the
+//! history of logs, and ACME certificates.
 
 use anyhow::{Context, Result, bail, ensure};
 use skep_certificates::{AcmeSettings, ExternalAccount};
@@ -7,7 +7,9 @@ use skep_model::certificate_orders::pacing::{ORDER_LIMIT_DEFAULT, ORDER_LIMIT_MI
 use skep_model::host_privileges::GRANT_KEYWORDS;
 use skep_swarm_images::ImagePruning;
 use std::collections::BTreeSet;
+use std::time::Duration;
 
+const LOG_HISTORY_DEFAULT: &str = "7d";
 const ACME_DIRECTORY: &str = "https://acme-v02.api.letsencrypt.org/directory";
 
 pub(super) fn parse_allowed_host_privileges(given: &[String]) -> Result<BTreeSet<String>> {
@@ -32,6 +34,17 @@ pub(super) fn parse_image_pruning(text: &str) -> Result<ImagePruning> {
     percent
         .map(ImagePruning::AtPercent)
         .with_context(|| format!("invalid prune-images-at {text:?}: want a percentage from 1 to 99, or never"))
+}
+
+pub(super) fn parse_log_history(text: Option<&str>) -> Result<Duration> {
+    let text = text.unwrap_or(LOG_HISTORY_DEFAULT);
+    if text == "off" {
+        return Ok(Duration::ZERO);
+    }
+    let nanoseconds = skep_units::duration::parse_ns_with_days(text).and_then(|count| u64::try_from(count).ok());
+    nanoseconds
+        .map(Duration::from_nanos)
+        .with_context(|| format!("invalid log-history {text:?}: want a duration such as 30d or 12h, or off"))
 }
 
 pub(super) fn parse_acme_settings<'a>(text: impl Fn(&str) -> Option<&'a str>) -> Result<AcmeSettings> {

@@ -39,18 +39,15 @@ pub(super) struct LogReadCursor {
 /// disconnected or a line is newer than the `until` option.
 pub(super) async fn send_existing_lines(
     path: &Path,
-    options: LogOptions,
+    options: &LogOptions,
     sender: &mpsc::Sender<LogLine>,
 ) -> std::io::Result<Option<LogReadCursor>> {
     let path = path.to_owned();
     let sender = sender.clone();
+    let options = options.clone();
     let work = move || {
         let mut current = open_log(&path)?;
-        let mut files: Vec<PathBuf> = (1..ROTATED_MAX)
-            .map(|number| PathBuf::from(format!("{}.{number}", path.display())))
-            .take_while(|path| path.exists())
-            .collect();
-        files.reverse();
+        let files = rotated_files(&path);
         // Stop at the current end, because a container may write faster than the client reads.
         let end = current.metadata()?.len();
         let skip = match options.since {
@@ -58,12 +55,20 @@ pub(super) async fn send_existing_lines(
             None => (0, 0),
         };
         let skip = match options.tail {
-            Some(count) => find_tail_start(&files, &mut current, end, count, skip, options)?,
+            Some(count) => find_tail_start(&files, &mut current, end, count, skip, &options)?,
             None => skip,
         };
-        send_lines_from_offset(&files, current, end, skip, options, &sender)
+        send_lines_from_offset(&files, current, end, skip, &options, &sender)
     };
     dedicated_thread::spawn("log", work)?.await.map_err(std::io::Error::other)?
+}
+
+/// Lists the rotated files of the log at `path`, oldest first.
+pub(super) fn rotated_files(path: &Path) -> Vec<PathBuf> {
+    let paths = (1..ROTATED_MAX).map(|number| PathBuf::from(format!("{}.{number}", path.display())));
+    let mut files = Vec::from_iter(paths.take_while(|path| path.exists()));
+    files.reverse();
+    files
 }
 
 /// Opens the log, creating an empty one if it does not exist yet.
@@ -138,7 +143,7 @@ fn find_tail_start(
     end: u64,
     count: u64,
     first: LogFileIndexAndOffset,
-    options: LogOptions,
+    options: &LogOptions,
 ) -> std::io::Result<LogFileIndexAndOffset> {
     let mut missing = count;
     if missing == 0 {
@@ -168,7 +173,7 @@ fn find_tail_start_in_file(
     file: &mut File,
     part: Range<u64>,
     count: u64,
-    options: LogOptions,
+    options: &LogOptions,
 ) -> std::io::Result<(u64, u64)> {
     let Range { start: begin, mut end } = part;
     let mut carried: Vec<u8> = Vec::new();
@@ -212,7 +217,7 @@ fn send_lines_from_offset(
     current: File,
     end: u64,
     (first, offset): (usize, u64),
-    options: LogOptions,
+    options: &LogOptions,
     sender: &mpsc::Sender<LogLine>,
 ) -> std::io::Result<Option<LogReadCursor>> {
     for (index, path) in files.iter().enumerate().skip(first) {
@@ -265,7 +270,7 @@ enum LogStreamEndReason {
 fn send_lines(
     reader: &mut impl BufRead,
     rest: &mut Vec<u8>,
-    options: LogOptions,
+    options: &LogOptions,
     lines: &mut LogLineSender<'_>,
 ) -> std::io::Result<LogStreamEndReason> {
     loop {
@@ -284,31 +289,36 @@ fn send_lines(
                     return Ok(LogStreamEndReason::Enough);
                 }
                 lines.room = lines.room.map(|room| room - 1);
+            } else if lines.sender.is_closed() {
+                return Ok(LogStreamEndReason::Enough);
             }
         }
         rest.clear();
     }
 }
 
-fn parse_log_line(bytes: &[u8]) -> Option<LogLine> {
+pub(super) fn parse_log_line(bytes: &[u8]) -> Option<LogLine> {
     let entry: LogEntry = serde_json::from_slice(bytes).ok()?;
     let stream = if entry.stream == "stderr" { OutputStreamKind::Stderr } else { OutputStreamKind::Stdout };
     Some(LogLine { stream, at: Timestamp::parse_rfc3339(&entry.time)?, data: Bytes::from(entry.log) })
 }
 
-fn line_matches_log_options(line: &LogLine, options: LogOptions) -> bool {
+pub(super) fn line_matches_log_options(line: &LogLine, options: &LogOptions) -> bool {
     let stream = match line.stream {
         OutputStreamKind::Stdout => options.stdout,
         OutputStreamKind::Stderr => options.stderr,
     };
-    stream && options.since.is_none_or(|since| line.at >= since) && options.until.is_none_or(|until| line.at <= until)
+    stream
+        && options.since.is_none_or(|since| line.at >= since)
+        && options.until.is_none_or(|until| line.at <= until)
+        && options.selects_text(&line.data)
 }
 
 /// Streams new log lines, across rotations, until the container exits.
 pub(super) async fn follow_log(
     path: &Path,
     mut position: LogReadCursor,
-    options: LogOptions,
+    options: &LogOptions,
     sender: &mpsc::Sender<LogLine>,
     ended: impl Future<Output = ()>,
 ) -> std::io::Result<()> {
@@ -327,11 +337,11 @@ pub(super) async fn follow_log(
             return Ok(());
         }
         let moved = path.to_owned();
-        let options_now = options;
+        let options_now = options.clone();
         let sender_now = sender.clone();
         let step = tokio::task::spawn_blocking(move || {
             let room = Some(sender_now.capacity());
-            send_new_lines(&moved, position, options_now, &mut LogLineSender { sender: &sender_now, room })
+            send_new_lines(&moved, position, &options_now, &mut LogLineSender { sender: &sender_now, room })
         });
         let Some((reached, is_all)) = step.await.map_err(std::io::Error::other)?? else { return Ok(()) };
         position = reached;
@@ -358,7 +368,7 @@ pub(super) async fn follow_log(
 fn send_new_lines(
     path: &Path,
     mut position: LogReadCursor,
-    options: LogOptions,
+    options: &LogOptions,
     lines: &mut LogLineSender<'_>,
 ) -> std::io::Result<Option<(LogReadCursor, bool)>> {
     if position.file.metadata()?.len() < position.file.stream_position()? {
@@ -377,7 +387,7 @@ fn send_new_lines(
 
 fn send_lines_from_position(
     position: LogReadCursor,
-    options: LogOptions,
+    options: &LogOptions,
     lines: &mut LogLineSender<'_>,
 ) -> std::io::Result<Option<(LogReadCursor, bool)>> {
     let LogReadCursor { file, mut rest } = position;
@@ -411,7 +421,7 @@ mod tests {
     async fn read(path: &Path, options: LogOptions) -> String {
         let (sender, mut receiver) = mpsc::channel(LINES_MAX);
         let path = path.to_owned();
-        tokio::spawn(async move { send_existing_lines(&path, options, &sender).await.unwrap() });
+        tokio::spawn(async move { send_existing_lines(&path, &options, &sender).await.unwrap() });
         let mut out = Vec::new();
         while let Some(line) = receiver.recv().await {
             out.extend_from_slice(&line.data);
@@ -420,7 +430,7 @@ mod tests {
     }
 
     const BOTH: LogOptions =
-        LogOptions { stdout: true, stderr: true, follow: false, since: None, until: None, tail: None };
+        LogOptions { stdout: true, stderr: true, follow: false, since: None, until: None, tail: None, pattern: None };
 
     #[tokio::test]
     async fn tail_counts_wanted_lines_over_rotated_files() {
@@ -429,23 +439,25 @@ mod tests {
         write_log(&path, 6..9);
         write_log(&dir.path().join("x.log.1"), 3..6);
         write_log(&dir.path().join("x.log.2"), 0..3);
-        let check = |options, expect: &str| {
+        let check = |options: LogOptions, expect: &str| {
             let expect = expect.to_owned();
             let path = path.clone();
-            async move { assert_eq!(read(&path, options).await, expect, "{options:?}") }
+            async move { assert_eq!(read(&path, options.clone()).await, expect, "{options:?}") }
         };
         check(BOTH, "0 1 2 3 4 5 6 7 8").await;
         check(LogOptions { tail: Some(4), ..BOTH }, "5 6 7 8").await;
         check(LogOptions { tail: Some(2), stdout: false, ..BOTH }, "5 7").await;
         check(LogOptions { tail: Some(0), ..BOTH }, "").await;
         check(LogOptions { tail: Some(99), ..BOTH }, "0 1 2 3 4 5 6 7 8").await;
+        let pattern = crate::container::LogPattern::new("^[0-47]$").ok();
+        check(LogOptions { tail: Some(3), pattern, ..BOTH }, "3 4 7").await;
         let at = |text: &str| Timestamp::parse_rfc3339(text);
         check(LogOptions { since: at("2017-07-14T02:40:07Z"), ..BOTH }, "7 8").await;
         check(LogOptions { until: at("2017-07-14T02:40:01Z"), ..BOTH }, "0 1").await;
         for (since, expect) in [(0, "0 1 2 3 4 5 6 7 8"), (3, "3 4 5 6 7 8"), (5, "5 6 7 8"), (6, "6 7 8"), (9, "")] {
             let options = LogOptions { since: at(&format!("2017-07-14T02:40:{since:02}Z")), ..BOTH };
-            check(options, expect).await;
-            check(LogOptions { tail: Some(99), ..options }, expect).await;
+            check(options.clone(), expect).await;
+            check(LogOptions { tail: Some(99), ..options.clone() }, expect).await;
             let last: Vec<&str> = expect.split(' ').rev().take(2).collect();
             let last = last.into_iter().rev().collect::<Vec<_>>().join(" ");
             check(LogOptions { tail: Some(2), ..options }, &last).await;
@@ -468,7 +480,7 @@ mod tests {
         // More lines than the channel holds, so the reader is not done when the first line arrives.
         write_log(&path, 0..1000);
         let (sender, mut receiver) = mpsc::channel(LINES_MAX);
-        let reading = tokio::spawn(async move { send_existing_lines(&path, BOTH, &sender).await.unwrap().is_some() });
+        let reading = tokio::spawn(async move { send_existing_lines(&path, &BOTH, &sender).await.unwrap().is_some() });
         assert!(receiver.recv().await.is_some());
         let mut log = File::options().append(true).open(dir.path().join("x.log")).unwrap();
         log.write_all(&std::fs::read(dir.path().join("x.log")).unwrap()).unwrap();

@@ -35,7 +35,7 @@ impl ContainerLogReader {
         let (sender, receiver) = mpsc::channel(LINES_MAX);
         let mut snapshots = container.subscribe();
         self.tasks.spawn_background(async move {
-            let position = match send_existing_lines(&path, options, &sender).await {
+            let position = match send_existing_lines(&path, &options, &sender).await {
                 Ok(Some(position)) if options.follow => position,
                 Ok(_) => return,
                 Err(error) => {
@@ -50,7 +50,7 @@ impl ContainerLogReader {
             };
             tokio::select! {
                 () = sender.closed() => {}
-                result = follow_log(&path, position, options, &sender, ended) => {
+                result = follow_log(&path, position, &options, &sender, ended) => {
                     if let Err(error) = result {
                         tracing::warn!(path = %path.display(), %error, "cannot follow log");
                     }

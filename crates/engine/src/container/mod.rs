@@ -17,7 +17,9 @@ mod injected_files;
 mod lifecycle;
 mod log_driver;
 mod log_file;
+mod log_history;
 mod log_options;
+mod log_pattern;
 mod log_shipping;
 mod logs;
 mod memory_storage;
@@ -56,6 +58,9 @@ pub(crate) use lifecycle::{BackupPauseHandle, ContainerLifecycle, LifecycleDepen
 pub use lifecycle::{ContainerHandles, ContainerStartGuard};
 pub(crate) use log_driver::effective_rotation_limits;
 pub use log_driver::{LOG_DRIVERS, log_line_attributes};
+pub(crate) use log_history::LogHistory;
+pub use log_history::{KeptLine, LogOrigin};
+pub use log_pattern::LogPattern;
 pub(crate) use log_shipping::LogShipper;
 pub(crate) use logs::ContainerLogReader;
 pub(crate) use overlay_rootfs::ContainerRootfsProvider;
@@ -115,7 +120,7 @@ pub struct AttachOptions {
     pub stream: bool,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LogOptions {
     pub stdout: bool,
     pub stderr: bool,
@@ -124,6 +129,14 @@ pub struct LogOptions {
     pub until: Option<Timestamp>,
     /// The number of lines to show from the end; `None` shows all.
     pub tail: Option<u64>,
+    /// Only the lines in which this occurs are shown, and counted by `tail`.
+    pub pattern: Option<LogPattern>,
+}
+
+impl LogOptions {
+    pub fn selects_text(&self, text: &[u8]) -> bool {
+        self.pattern.as_ref().is_none_or(|pattern| pattern.is_match(text))
+    }
 }
 
 /// One log line (or part of one) with its time; the newline is part of `data`.

@@ -6,6 +6,7 @@ mod containers;
 mod disk_users;
 mod execs;
 mod images;
+mod log_history;
 mod networks;
 mod plugins;
 mod startup;
@@ -21,7 +22,7 @@ use crate::build_step_containers::BuildStepContainers;
 use crate::config::EngineConfig;
 use crate::container::{
     AppArmorProfiles, AppArmorStatus, ContainerFileOperations, ContainerIndex, ContainerLifecycle, ContainerLogReader,
-    ContainerStdio, ExecRunner, LogShipper,
+    ContainerStdio, ExecRunner, LogHistory, LogShipper,
 };
 use crate::events::EventBus;
 use crate::netd::Netd;
@@ -58,6 +59,7 @@ pub struct Engine {
     execs: Arc<ExecRunner>,
     archives: Arc<ContainerFileOperations>,
     logs: Arc<ContainerLogReader>,
+    log_history: Arc<LogHistory>,
     stdio: Arc<ContainerStdio>,
     shipper: Arc<LogShipper>,
     plugins: Arc<PluginManager>,
@@ -79,6 +81,7 @@ impl Engine {
         Box::pin(async move {
             let engine = Self::create_components(config, netd).await?;
             engine.recover_previous_state().await?;
+            engine.log_history.start_upkeep(&engine.shared.tasks);
             Ok(engine)
         })
     }

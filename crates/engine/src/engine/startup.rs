@@ -5,7 +5,7 @@ use crate::build_step_containers::BuildStepContainers;
 use crate::config::EngineConfig;
 use crate::container::{
     ContainerFileOperations, ContainerIndex, ContainerLifecycle, ContainerLogReader, ContainerRootfsProvider,
-    ContainerStdio, ExecRunner, LifecycleDependencies, LogShipper, ShimLauncher,
+    ContainerStdio, ExecRunner, LifecycleDependencies, LogHistory, LogShipper, ShimLauncher,
 };
 use crate::data_dir_permissions;
 use crate::netd::Netd;
@@ -49,7 +49,13 @@ impl Engine {
         let logs = Arc::new(ContainerLogReader::new(&shared, registry.clone()));
         let stdio = Arc::new(ContainerStdio::new(&shared, registry.clone(), logs.clone()));
         let shipper = Arc::new(LogShipper::new(&shared, registry.clone(), logs.clone()));
-        let processes = LifecycleDependencies { launcher, execs: execs.clone(), shipper: shipper.clone() };
+        let log_history = Arc::new(LogHistory::new(&shared.config.data_root, shared.config.defaults.log_history));
+        let processes = LifecycleDependencies {
+            launcher,
+            execs: execs.clone(),
+            shipper: shipper.clone(),
+            log_history: log_history.clone(),
+        };
         let containers = Arc::new(ContainerLifecycle::new(
             &shared,
             registry.clone(),
@@ -94,6 +100,7 @@ impl Engine {
             execs,
             archives,
             logs,
+            log_history,
             stdio,
             shipper,
             plugins,

@@ -2,12 +2,14 @@
 
 use super::api_requests::fetch_service;
 use crate::client::{append_query_parameter, build_query_string, encode_path_segment};
+use crate::cmd::system::parse_time_argument;
 use crate::flags::service::LogsFlags;
 use crate::{Client, CommandError, CommandResult, output, stream};
+use anyhow::anyhow;
 use chrono::Utc;
 use serde::de::DeserializeOwned;
 use skep_api_types::node::Node;
-use skep_api_types::service::Service;
+use skep_api_types::service::{LOG_HISTORY_HEADER, LOG_SLOT_DETAIL, Service};
 use skep_api_types::task::Task;
 use skep_model::task::SERVICE_ID_LABEL;
 use std::collections::BTreeMap;
@@ -44,7 +46,11 @@ pub(crate) async fn show_stack_logs(client: &Client, flags: &LogsFlags, services
 
 fn log_query(flags: &LogsFlags) -> CommandResult<String> {
     let one = |on: bool| if on { "1" } else { "" };
-    let since = crate::cmd::system::parse_time_argument(&flags.since, Utc::now())?;
+    let since = parse_time_argument(&flags.since, Utc::now())?;
+    let until = parse_time_argument(&flags.until, Utc::now())?;
+    if since.parse::<f64>().is_ok_and(|since| until.parse().is_ok_and(|until: f64| until < since)) {
+        return Err(anyhow!("--until {} is earlier than --since {}: swap them", flags.until, flags.since).into());
+    }
     Ok(build_query_string(&[
         ("stdout", "1"),
         ("stderr", "1"),
@@ -53,12 +59,20 @@ fn log_query(flags: &LogsFlags) -> CommandResult<String> {
         ("details", one(flags.details || !flags.raw)),
         ("tail", &flags.tail),
         ("since", &since),
+        ("until", &until),
+        ("grep", &flags.grep),
+        ("history", one([&since, &until, &flags.grep].iter().any(|text| !text.is_empty()))),
     ]))
 }
 
 /// Prints the log at `path`. With `tty`, the stream has no frames.
 async fn print_log_stream(client: &Client, path: &str, flags: &LogsFlags, tty: bool) -> CommandResult {
     let response = stream::get_streaming_response(client, path).await?;
+    let has_history = response.headers().contains_key(LOG_HISTORY_HEADER);
+    if !has_history && !flags.grep.is_empty() {
+        return Err(anyhow!("--grep needs skep 0.5 on the manager: upgrade it, or pipe the output to grep").into());
+    }
+    let tty = tty && !has_history;
     let reader = stream::body_reader(response);
     if flags.raw || tty {
         return stream::copy_output(reader, !tty).await;
@@ -102,7 +116,11 @@ impl NameResolver<'_> {
         let details = String::from_utf8_lossy(details);
         let details = parse_log_details(&details);
         let detail = |key: &str| details.get(key).map_or("", String::as_str);
-        let prefix = self.format_line_prefix(detail(TASK), detail(NODE), detail(SERVICE_ID_LABEL)).await?;
+        let slot = match details.get(LOG_SLOT_DETAIL) {
+            Some(slot) => slot.clone(),
+            None => self.task_slot(detail(TASK)).await?,
+        };
+        let prefix = self.format_line_prefix(detail(TASK), &slot, detail(NODE), detail(SERVICE_ID_LABEL)).await?;
         out.extend_from_slice(format!("{prefix}    | ").as_bytes());
         if self.flags.details {
             out.extend_from_slice(format!("{} ", format_extra_log_details(&details)).as_bytes());
@@ -111,10 +129,9 @@ impl NameResolver<'_> {
         Ok(out)
     }
 
-    async fn format_line_prefix(&mut self, task: &str, node: &str, service: &str) -> CommandResult<String> {
+    async fn format_line_prefix(&mut self, task: &str, slot: &str, node: &str, service: &str) -> CommandResult<String> {
         let id = if self.flags.no_trunc { task } else { task.get(..SHORT_ID_LENGTH).unwrap_or(task) };
         let id = if self.flags.no_task_ids { String::new() } else { format!(".{id}") };
-        let slot = self.task_slot(task).await?;
         let (service, node) = if self.flags.no_resolve {
             (service.to_owned(), node.to_owned())
         } else {
@@ -170,9 +187,10 @@ fn parse_log_details(text: &str) -> BTreeMap<&str, String> {
     text.split(',').filter_map(|pair| pair.split_once('=')).map(|(key, value)| (key, value.to_owned())).collect()
 }
 
-/// Formats a line's log details, except for the task, node and service IDs.
+/// Formats a line's log details, except for those that its prefix shows.
 fn format_extra_log_details(details: &BTreeMap<&str, String>) -> String {
-    let other_details = details.iter().filter(|(key, _)| ![TASK, NODE, SERVICE_ID_LABEL].contains(key));
+    let other_details =
+        details.iter().filter(|(key, _)| ![TASK, NODE, SERVICE_ID_LABEL, LOG_SLOT_DETAIL].contains(key));
     other_details.map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",")
 }
 

@@ -10,7 +10,7 @@ use crate::flags::system::{EventsFlags, SystemCommand, SystemPruneFlags};
 use crate::format::report_template_error;
 use crate::response::decode;
 use crate::template::FormatTemplate;
-use crate::{Client, CommandResult, parse, stream};
+use crate::{Client, CommandResult, stream};
 use anyhow::anyhow;
 use chrono::{DateTime, Local, NaiveDateTime, SecondsFormat, Utc};
 use serde_json::{Value, json};
@@ -174,7 +174,7 @@ pub(crate) fn parse_time_argument(given: &str, now: DateTime<Utc>) -> anyhow::Re
     if given.is_empty() || given.parse::<f64>().is_ok() {
         return Ok(given.to_owned());
     }
-    if let Ok(span) = parse::parse_duration_ns(given) {
+    if let Some(span) = skep_units::duration::parse_ns_with_days(given) {
         let at = now - chrono::Duration::nanoseconds(span);
         return Ok(format!("{}.{:09}", at.timestamp(), at.timestamp_subsec_nanos()));
     }

@@ -20,7 +20,7 @@ mod stop;
 mod unreadable_state_files;
 
 use crate::config::EngineConfig;
-use crate::container::{ContainerIndex, ExecRunner, LogShipper, ShimLauncher};
+use crate::container::{ContainerIndex, ExecRunner, LogHistory, LogShipper, ShimLauncher};
 use crate::events::EventBus;
 use crate::network::NetworkManager;
 use crate::paths::EnginePaths;
@@ -41,6 +41,7 @@ pub(crate) struct LifecycleDependencies {
     pub(crate) launcher: Arc<ShimLauncher>,
     pub(crate) execs: Arc<ExecRunner>,
     pub(crate) shipper: Arc<LogShipper>,
+    pub(crate) log_history: Arc<LogHistory>,
 }
 
 /// Creates, starts, stops and removes containers.
@@ -52,6 +53,7 @@ pub(crate) struct ContainerLifecycle {
     launcher: Arc<ShimLauncher>,
     execs: Arc<ExecRunner>,
     shipper: Arc<LogShipper>,
+    log_history: Arc<LogHistory>,
     config: Arc<EngineConfig>,
     kernel: Arc<KernelFeatures>,
     paths: Arc<EnginePaths>,
@@ -74,7 +76,7 @@ impl ContainerLifecycle {
         images: ImageStore,
         networks: Arc<NetworkManager>,
         volumes: Arc<VolumeManager>,
-        LifecycleDependencies { launcher, execs, shipper }: LifecycleDependencies,
+        LifecycleDependencies { launcher, execs, shipper, log_history }: LifecycleDependencies,
     ) -> Self {
         Self {
             registry,
@@ -84,6 +86,7 @@ impl ContainerLifecycle {
             launcher,
             execs,
             shipper,
+            log_history,
             config: shared.config.clone(),
             kernel: shared.kernel.clone(),
             paths: shared.paths.clone(),

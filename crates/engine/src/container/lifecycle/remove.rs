@@ -8,6 +8,7 @@ use crate::container::{RemoveOptions, containers_using_image, memory_storage};
 use crate::dir_cleanup::remove_dir_tree;
 use skep_fs::dedicated_thread;
 use skep_model::container::{ContainerInfo, ContainerStatus, MountKind};
+use skep_model::task::SERVICE_ID_LABEL;
 use skep_model::{Error, Result};
 use std::path::Path;
 use std::sync::Arc;
@@ -73,6 +74,7 @@ impl ContainerLifecycle {
         container.update_info(|info| info.state.status = ContainerStatus::Removing);
         drop(container.take_pending_stdio_clients());
         self.shipper.flush_before_removal(container).await;
+        self.keep_log(&info).await;
         let removed = match self.preserve_anonymous_volumes(&info, volumes) {
             Ok(()) => self.delete_files(&info).await,
             failed => failed,
@@ -95,6 +97,20 @@ impl ContainerLifecycle {
         self.events.emit_container_event(&info, "destroy", &[]);
         container.mark_removed();
         Ok(())
+    }
+
+    /// A failure stops no removal, which may be what frees the disk.
+    async fn keep_log(&self, info: &Arc<ContainerInfo>) {
+        if !info.config.labels.contains_key(SERVICE_ID_LABEL) {
+            return;
+        }
+        let history = Arc::clone(&self.log_history);
+        let path = self.paths.log_path(info);
+        let container = Arc::clone(info);
+        let kept = tokio::task::spawn_blocking(move || history.keep(&container, &path)).await;
+        if let Err(error) = kept.unwrap_or_else(|error| Err(Error::internal(error.to_string()))) {
+            tracing::warn!(container = info.name, %error, "cannot keep the log of an ended task");
+        }
     }
 
     /// Deletes the images that were removed by force and were kept only for containers that are now gone. After a

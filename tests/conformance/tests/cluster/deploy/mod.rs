@@ -3,6 +3,7 @@
 mod data_protection;
 pub(crate) mod forks;
 mod interruptions;
+mod log_history;
 mod missing_nodes;
 mod older_client;
 pub(crate) mod paths;
@@ -172,6 +173,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         name: "deploy_has_merged_logs_and_one_off_commands",
         options: || Options::for_test(2),
         run: |lab| stack_commands::logs_and_one_offs(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "deploy_keeps_the_logs_of_ended_tasks",
+        options: || Options::for_test(2),
+        run: |lab| log_history::outlives_tasks(lab),
         every_client: false,
     },
     Scenario {

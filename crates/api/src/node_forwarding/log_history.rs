@@ -1,0 +1,85 @@
+//! The logs that nodes keep of ended tasks: their routes on a node, and a manager's calls to those.
+//!
+//! A node sends its lines like those of a [remote log](super::remote_logs), each with `SERVICE.TASK.SLOT` as details.
+
+use super::remote_logs::{RemoteLogStream, log_query_string, open_log_stream};
+use crate::backend::ApiBackend;
+use crate::error::{HandlerResult, no_content_response, ok_json};
+use crate::extractors::QueryParams;
+use crate::log_query::parse_log_options;
+use crate::streaming_responses::{
+    LogFormat, MULTIPLEXED_STREAM, encode_error_frame, encode_log_line, streaming_response,
+};
+use axum::Router;
+use axum::extract::State;
+use axum::routing::{get, post};
+use futures_util::StreamExt;
+use skep_engine::container::{KeptLine, LogLine, LogOptions, LogOrigin};
+use skep_manager::ControlApi;
+use skep_model::id::{NodeId, ServiceId, TaskId};
+use skep_model::log_history::{FORGET_PATH, LINES_PATH, SERVICES_PATH};
+use skep_model::{Error, Result};
+use tokio_stream::wrappers::ReceiverStream;
+
+const LINES_PER_CHUNK_MAX: usize = 256;
+
+pub(crate) fn routes() -> Router<ApiBackend> {
+    Router::new()
+        .route(LINES_PATH, get(serve_lines))
+        .route(SERVICES_PATH, get(list_services))
+        .route(FORGET_PATH, post(forget_service))
+}
+
+async fn serve_lines(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerResult {
+    let task = query.get_nonempty("task").map(str::to_owned);
+    let lines = backend.engine.read_log_history(query.get_all("service"), task, parse_log_options(&query)?)?;
+    let frames = ReceiverStream::new(lines).map(|kept| match kept {
+        Ok(KeptLine { origin, line }) => {
+            let details = format!("{}.{}.{}", origin.service, origin.task, origin.slot);
+            encode_log_line(&line, &details, LogFormat { tty: false, timestamps: true, details: true })
+        }
+        Err(error) => encode_error_frame(&error.message),
+    });
+    let chunks = frames.ready_chunks(LINES_PER_CHUNK_MAX).map(|frames| frames.concat().into());
+    Ok(streaming_response(MULTIPLEXED_STREAM, chunks))
+}
+
+async fn list_services(State(backend): State<ApiBackend>) -> HandlerResult {
+    ok_json(&backend.engine.services_with_logs()?)
+}
+
+async fn forget_service(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerResult {
+    backend.engine.forget_log_history(query.get("service").to_owned()).await?;
+    no_content_response()
+}
+
+/// The kept lines of one node.
+pub(crate) struct HistoryStream(RemoteLogStream);
+
+impl HistoryStream {
+    /// Asks `node` for the lines of `services`, or only of their `task`.
+    pub(crate) async fn open(
+        control: &ControlApi,
+        node: &NodeId,
+        services: &[ServiceId],
+        task: Option<&TaskId>,
+        options: &LogOptions,
+    ) -> Result<Self> {
+        let mut path = format!("{LINES_PATH}?{}", log_query_string(options));
+        path.extend(services.iter().map(|service| format!("&service={service}")));
+        path.extend(task.map(|task| format!("&task={task}")));
+        open_log_stream(control, node, &path).await.map(Self)
+    }
+
+    pub(crate) async fn next(&mut self) -> Result<Option<(LogOrigin, LogLine)>> {
+        let Some(line) = self.0.next().await? else { return Ok(None) };
+        split_origin(line).map(Some).ok_or_else(|| Error::internal("the node's log stream is malformed"))
+    }
+}
+
+fn split_origin(line: LogLine) -> Option<(LogOrigin, LogLine)> {
+    let space = line.data.iter().position(|byte| *byte == b' ')?;
+    let mut ids = std::str::from_utf8(&line.data[..space]).ok()?.split('.');
+    let origin = LogOrigin::new(ids.next()?, ids.next()?, ids.next()?)?;
+    Some((origin, LogLine { data: line.data.slice(space + 1..), ..line }))
+}
