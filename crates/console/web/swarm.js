@@ -37,6 +37,7 @@ export const imageOf = template => template.ContainerSpec.Image.split('@')[0];
 export function replicas(service) {
   const {RunningTasks: running, DesiredTasks: desired, CompletedTasks: completed} = service.ServiceStatus;
   if (service.JobStatus || service.Skep?.Schedule) return toned('soft', `${running} running, ${completed ?? 0} completed`);
+  if (!running && !desired) return toned('soft', '0/0');
   return toned(running === desired ? 'good' : running ? 'busy' : 'bad', `${running}/${desired}`);
 }
 

@@ -1,7 +1,8 @@
 // The panes that services and containers share: logs, events and settings.
 
 import {get, path, pause, pieces, request, session} from '../api.js';
-import {h, moment, reason, show, table} from '../dom.js';
+import {h, moment, reason, show, table, toned} from '../dom.js';
+import {byId, hostOf} from '../swarm.js';
 
 /** @import {Item} from '../api.js' */
 
@@ -9,6 +10,7 @@ const LINES_FIRST = 500;
 const LINES_MAX = 5000;
 const LINE_LENGTH_MAX = 16_384;
 const FRAME_HEAD = 8;
+const ERROR_STREAM = 3;
 const EVENTS_MAX = 200;
 const HOUR_S = 3600;
 // eslint-disable-next-line no-control-regex -- Colours are for terminals.
@@ -16,9 +18,9 @@ const ESCAPES = /\x1b\[[0-9;?]*[a-zA-Z]|\r/g;
 
 /**
  * Yields a log's lines in batches. Without a terminal they come in frames, whose first byte no timestamp has.
- * @param {Response} answer
+ * @param {Response} answer @param {(text: string) => void} warn Gets the daemon's report of missing lines.
  */
-async function* lines(answer) {
+async function* lines(answer, warn) {
   const decoder = new TextDecoder();
   let [waiting, text] = [new Uint8Array(), ''];
   /** @type {boolean | undefined} */
@@ -27,13 +29,15 @@ async function* lines(answer) {
     const all = new Uint8Array(waiting.length + piece.length);
     all.set(waiting);
     all.set(piece, waiting.length);
-    isFramed ??= all[0] < 3;
+    isFramed ??= all[0] <= ERROR_STREAM;
     let at = isFramed ? 0 : all.length;
     if (!isFramed) text += decoder.decode(all, {stream: true});
     while (at + FRAME_HEAD <= all.length) {
       const end = at + FRAME_HEAD + new DataView(all.buffer).getUint32(at + 4);
       if (end > all.length) break;
-      text += decoder.decode(all.subarray(at + FRAME_HEAD, end), {stream: true});
+      const content = all.subarray(at + FRAME_HEAD, end);
+      if (all[at] === ERROR_STREAM) warn(new TextDecoder().decode(content));
+      else text += decoder.decode(content, {stream: true});
       at = end;
     }
     waiting = all.slice(at);
@@ -44,21 +48,40 @@ async function* lines(answer) {
   if (text) yield [text];
 }
 
+/** Splits a text at its first space. @param {string} text */
+function splitWord(text) {
+  const blank = text.indexOf(' ');
+  return [text.slice(0, blank), text.slice(blank + 1)];
+}
+
+/** Names the replica that wrote a line, as `2@host`. @param {string} details @param {Map<string, Item>} nodes */
+function replicaOf(details, nodes) {
+  const values = new Map(details.split(',').map(pair => /** @type {[string, string]} */ (pair.split('='))));
+  const [slot = '', node = ''] = [values.get('skep.slot'), values.get('com.docker.swarm.node.id')];
+  const host = hostOf(nodes.get(node)) || node;
+  return slot === node ? host : `${slot}@${host}`;
+}
+
 /** @param {HTMLElement} pane @param {AbortSignal} signal @param {string} url Of a service or container. */
 export async function logs(pane, signal, url) {
+  const nodes = url.startsWith('/services/') ? byId(await get('/nodes')) : undefined;
   const box = h('div', {class: 'log', role: 'log', 'aria-live': 'off', 'aria-label': 'Log', tabindex: 0});
   const state = h('span', {class: 'soft', role: 'status'});
   const sift = (/** @type {Element} */ row) => row.toggleAttribute('hidden', !row.lastChild?.textContent?.toLowerCase().includes(search.value.toLowerCase()));
-  const search = h('input', {type: 'search', oninput: () => [...box.children].forEach(sift)});
+  // Typing filters the lines on the page. Enter searches all that the nodes have of a service.
+  const search = h('input', {type: 'search', oninput: () => [...box.children].forEach(sift), onchange: () => nodes && read()});
+  const gaps = h('p', {role: 'status'});
   const [since, until] = [0, 1].map(() => h('input', {type: 'datetime-local', onchange: () => read()}));
   const fields = [h('label', {}, 'Search', search), h('label', {}, 'From', since), h('label', {}, 'To', until)];
-  pane.append(h('div', {class: 'bar'}, fields, state), box);
+  pane.append(h('div', {class: 'bar'}, fields, state), gaps, box);
 
   const add = (/** @type {string[]} */ batch) => {
     const isAtEnd = box.scrollHeight - box.scrollTop - box.clientHeight < 40;
     for (const line of batch.slice(-LINES_MAX)) {
-      const blank = line.indexOf(' ');
-      const row = h('div', {}, h('time', {}, moment(line.slice(0, blank))), h('span', {}, line.slice(blank + 1, LINE_LENGTH_MAX).replace(ESCAPES, '')));
+      const [time, rest] = splitWord(line);
+      const [details, text] = nodes ? splitWord(rest) : ['', rest];
+      const replica = nodes && h('span', {class: 'replica'}, replicaOf(details, nodes));
+      const row = h('div', {}, h('time', {}, moment(time)), replica, h('span', {}, text.slice(0, LINE_LENGTH_MAX).replace(ESCAPES, '')));
       sift(box.appendChild(row));
     }
     while (box.childElementCount > LINES_MAX) box.firstElementChild?.remove();
@@ -71,12 +94,15 @@ export async function logs(pane, signal, url) {
     const own = AbortSignal.any([signal, reading.signal]);
     const [from, to] = [since, until].map(input => (input.value ? new Date(input.value).getTime() / 1000 : ''));
     const span = path`&since=${from}&until=${to}&tail=${to ? 'all' : from ? LINES_MAX : LINES_FIRST}&follow=${to ? 0 : 1}`;
+    const grep = search.value && `(?i)${search.value.replace(/[\\.+*?()|[\]{}^$]/g, '\\$&')}`;
+    const ofService = nodes ? path`&details=1&slots=1&grep=${grep}&history=${from || to || grep ? 1 : 0}` : '';
     while (!own.aborted) {
       try {
-        const answer = await request(`/api${url}/logs?stdout=1&stderr=1&timestamps=1${span}`, {signal: own});
+        const answer = await request(`/api${url}/logs?stdout=1&stderr=1&timestamps=1${span}${ofService}`, {signal: own});
         box.replaceChildren();
+        show(gaps, '');
         show(state, to ? '' : 'live');
-        for await (const batch of lines(answer)) add(batch);
+        for await (const batch of lines(answer, text => show(gaps, toned('bad', text)))) add(batch);
         return show(state, 'end of the log');
       } catch (error) {
         if (!own.aborted) show(state, `${reason(error)}; trying again`);

@@ -122,7 +122,7 @@ const SECRET_LABELS = /^skep\.(https-(secret|basic-auth|dns)(@.*)?|backup-(passw
 
 /** @param {Item} service @param {RegExp} keys @param {string} name */
 function namesSecret({Spec: {Labels: labels = {}}}, keys, name) {
-  return Object.entries(labels).some(([key, own]) => keys.test(key) && [own, `${labels['com.docker.stack.namespace']}_${own}`].includes(name));
+  return Object.entries(labels).some(([key, own]) => keys.test(key) && [own.replace(/^\/+/, ''), `${labels['com.docker.stack.namespace']}_${own}`].includes(name));
 }
 
 /** Lists the releases that the stacks of `services` can be rolled back to. @param {Item[]} services @returns {Promise<Item[]>} */

@@ -216,6 +216,12 @@ async function service() {
   assert.equal(skep('exec shop_web.1 cat /www/index.html'), 'first');
   await go('Logs');
   await see('response:200');
+  assert.match(await page.getByRole('log').locator('.replica').first().innerText(), /^[1-3]@[a-z]+$/);
+  const searched = page.waitForResponse(/logs.*grep=\(%3Fi\).*history=1/);
+  await page.getByLabel('Search').fill('RESPONSE:200');
+  await page.keyboard.press('Enter');
+  await searched;
+  await see('response:200');
   await go('Events');
   await see('replicas.new=3');
   await check();
