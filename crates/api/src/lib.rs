@@ -36,6 +36,7 @@ mod streaming_responses;
 mod swarm_events;
 mod swarm_network_attachment;
 mod upload_reader;
+mod usage_recording;
 mod version;
 
 pub use backend::ApiBackend;
@@ -44,4 +45,5 @@ pub use restricted_node_api::RestrictedNodeApi;
 pub use route::volume_mirrors::MirrorHost;
 pub use server::{ApiListener, build_router, serve_api};
 pub use swarm_events::publish_swarm_events;
+pub use usage_recording::record_usage;
 pub use version::{API_VERSION, API_VERSION_MIN, SERVER_VERSION};

@@ -98,7 +98,7 @@ impl RestrictedNodeApi {
             .merge(volume_backup_and_move::public_routes())
             .merge(volume_backup_and_move::routes_called_by_leader())
             .merge(local_volume_backups::routes())
-            .merge(crate::node_forwarding::log_history::routes())
+            .merge(crate::node_forwarding::history::routes())
             .merge(volume_mirrors::routes(mirrors))
             .fallback(page_not_found_response)
             .method_not_allowed_fallback(page_not_found_response)
@@ -144,7 +144,7 @@ fn check_request_allowed(engine: &Engine, method: &Method, path: &str) -> Result
         || path.starts_with(volume_backup_and_move::PREFIX)
         || path.starts_with(local_volume_backups::PREFIX)
         || path.starts_with(volume_mirrors::PREFIX)
-        || path.starts_with(skep_model::log_history::PREFIX)
+        || path.starts_with(skep_model::history::PREFIX)
         || [port_conflicts::NODE_PATH, port_obstacles::NODE_PATH, ROUTE_OUTAGES_PATH].contains(&path)
         || [access_log::NODE_PATH, proxy_problems::NODE_PATH, NODE_LOAD_PATH, REQUEST_SAMPLES_PATH].contains(&path)
         || [resource_usage_and_change_feed::LOAD_PATH, packet_trace::PATH, verify_kernel_network_state::PATH]

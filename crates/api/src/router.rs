@@ -197,6 +197,8 @@ fn service_routes() -> Router<ApiBackend> {
         .route("/skep/repository/download", post(service_backups::download_backup))
         .route("/skep/repository/restore", post(service_backups::restore_backup))
         .route("/services/{name}/logs", get(service_logs::service_logs))
+        .route("/services/{name}/usage", get(crate::route::usage_history::of_service))
+        .route("/nodes/{name}/usage", get(crate::route::usage_history::of_node))
         .route("/services/{name}/access-log", get(access_log::stream_access_log))
         .route("/services/{name}/rebalance", post(rebalance_and_diagnose_tasks::rebalance_service))
         .route("/services/{name}/run", post(swarm_images_and_node_requests::run_job_service_now))

@@ -4,7 +4,7 @@ use http::{HeaderMap, Method, header};
 
 /// The API paths that users with the read-only role (named `look`) are allowed to request. `*` matches one object name.
 /// None of these paths exposes a token, file or terminal.
-const READ_ONLY_PATHS: [&str; 25] = [
+const READ_ONLY_PATHS: [&str; 27] = [
     "info",
     "events",
     "nodes",
@@ -12,6 +12,7 @@ const READ_ONLY_PATHS: [&str; 25] = [
     "services/*",
     "services/*/why",
     "services/*/logs",
+    "services/*/usage",
     "tasks",
     "tasks/*",
     "tasks/*/why",
@@ -30,6 +31,7 @@ const READ_ONLY_PATHS: [&str; 25] = [
     "skep/networks/trace",
     "skep/stacks/*/releases",
     "nodes/*",
+    "nodes/*/usage",
 ];
 
 /// Returns whether the read-only role may send this request. `path` is the API path without its leading slash.

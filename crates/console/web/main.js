@@ -13,6 +13,7 @@ import {cluster} from './views/cluster.js';
 /** The other views' files are fetched when they are first shown. @type {Map<string, () => Promise<View>>} */
 const VIEWS = new Map(Object.entries({
   cluster: async () => cluster,
+  node: async () => (await import('./views/usage.js')).node,
   services: async () => (await import('./views/services.js')).services,
   service: async () => (await import('./views/services.js')).service,
   stack: async () => (await import('./views/stack.js')).stack,
@@ -31,7 +32,7 @@ const VIEWS = new Map(Object.entries({
 }));
 const MENU = ['Cluster', 'Services', 'Containers', 'Network', 'Images', 'Volumes', 'Secrets', 'Configs', 'Certificates', 'Alerts', 'Audit'];
 const FOR_THE_WHOLE_SWARM = ['Network', 'Alerts'];
-const SECTIONS = new Map([['service', 'services'], ['stack', 'services'], ['deploy', 'services'], ['task', 'services'], ['container', 'containers']]);
+const SECTIONS = new Map([['node', 'cluster'], ['service', 'services'], ['stack', 'services'], ['deploy', 'services'], ['task', 'services'], ['container', 'containers']]);
 
 const [top, main] = ['top', 'view'].map(id => document.getElementById(id) ?? document.body);
 const trouble = h('p', {class: 'bad', role: 'alert'});

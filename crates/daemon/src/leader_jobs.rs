@@ -39,7 +39,7 @@ enum LeaderJob {
     },
     CertificateReports,
     CertificateCleanup,
-    LogHistory,
+    HistoryCleanup,
     RecordMigration,
     RequestWatches,
     Tag(ServiceId),
@@ -100,7 +100,7 @@ pub(crate) async fn run_leader_jobs(
 /// Lists the jobs that should be running, and clears the recorded failures of jobs that no longer exist.
 async fn desired_jobs(control: &ControlApi) -> BTreeSet<LeaderJob> {
     let mut desired_jobs = BTreeSet::from([LeaderJob::CertificateReports, LeaderJob::CertificateCleanup]);
-    desired_jobs.extend([LeaderJob::SwarmBackups, LeaderJob::LogHistory]);
+    desired_jobs.extend([LeaderJob::SwarmBackups, LeaderJob::HistoryCleanup]);
     desired_jobs.extend(read_settings(control).has_receiver().then_some(LeaderJob::Alerts));
     desired_jobs.extend(control.has_job_records_to_migrate().then_some(LeaderJob::RecordMigration));
     desired_jobs.extend((!control.forks().is_empty()).then_some(LeaderJob::Autoscaling));
@@ -160,7 +160,7 @@ fn status_keys_for_job_errors(job: &LeaderJob) -> Vec<String> {
         | LeaderJob::Certificate { .. }
         | LeaderJob::CertificateReports
         | LeaderJob::CertificateCleanup
-        | LeaderJob::LogHistory
+        | LeaderJob::HistoryCleanup
         | LeaderJob::RecordMigration
         | LeaderJob::RequestWatches
         | LeaderJob::Download(_)
@@ -198,7 +198,7 @@ async fn run_job(context: &JobContext, job: LeaderJob) {
         }
         LeaderJob::CertificateReports => Box::pin(orders::report_certificate_problems(certificates)).await,
         LeaderJob::CertificateCleanup => Box::pin(orders::clean_up_certificates(certificates)).await,
-        LeaderJob::LogHistory => Box::pin(skep_history::run(control)).await,
+        LeaderJob::HistoryCleanup => Box::pin(skep_history::cleanup::run(control)).await,
         LeaderJob::RecordMigration => Box::pin(skep_jobs::migrate_records_of_0_4(control)).await,
         LeaderJob::RequestWatches => Box::pin(skep_request_watch::run(control)).await,
         LeaderJob::Tag(service) => Box::pin(followed_tags::follow_image_tag(engine, control, &service)).await,

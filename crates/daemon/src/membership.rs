@@ -383,6 +383,7 @@ impl MembershipController {
         for service in self.deps.engine.services_with_logs()? {
             self.deps.engine.forget_log_history(service).await?;
         }
+        skep_history::usage::UsageFiles::new(self.deps.engine.data_root()).clear()?;
         self.deps.lease.clear().await?;
         self.deps.engine.drop_mirror_snapshots().await?;
         executor.clear_network_state().await?;

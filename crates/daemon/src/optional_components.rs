@@ -1,4 +1,4 @@
-//! Starts the optional components that the configuration enables: image pruning, metrics and the console.
+//! Starts the components that no other depends on: the recording of usage, image pruning, metrics and the console.
 
 use crate::config::{ApiListenAddress, Config};
 use anyhow::{Context, Result};
@@ -14,8 +14,8 @@ use tokio::task::JoinSet;
 
 const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(30));
 
-/// Starts those of automatic image pruning, the metrics endpoint and the web console that the configuration enables.
-/// They stop when the returned set of tasks is dropped.
+/// Starts the recording of usage, and those of automatic image pruning, the metrics endpoint and the web console that
+/// the configuration enables. They stop when the returned set of tasks is dropped.
 pub(crate) fn start_enabled_components(
     config: &Config,
     program: PathBuf,
@@ -23,6 +23,7 @@ pub(crate) fn start_enabled_components(
     listeners: &[ApiListener],
 ) -> Result<JoinSet<Infallible>> {
     let mut extras = JoinSet::new();
+    extras.spawn(skep_api::record_usage(backend.clone()));
     if let Some(pruning) = config.image_pruning {
         let engine = backend.engine.clone();
         let data_root = config.data_root.clone();

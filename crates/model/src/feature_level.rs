@@ -59,8 +59,8 @@ impl FeatureLevel {
     pub const NODE_LINK: Self = Self(0, 5);
     /// Managers keep forks sealed, and nodes copy volumes for them.
     pub const FORKS: Self = Self(0, 5);
-    /// Nodes keep the logs of ended tasks, and filter logs by a pattern.
-    pub const LOG_HISTORY: Self = Self(0, 5);
+    /// Nodes keep the logs of ended tasks and their past usage, and filter logs by a pattern.
+    pub const HISTORY: Self = Self(0, 5);
     /// The oldest skep version whose nodes can be in the same swarm as this binary.
     pub const OLDEST_PEER: Self = Self::FIRST;
 

@@ -277,9 +277,11 @@ pub struct GatewayError {
     pub count: u64,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RequestCounts {
+    /// Empty from a proxy before 0.5.
+    pub service_id: String,
     /// Response counts by status class, 1xx to 5xx.
     pub answers: [u64; 5],
     /// Total time spent waiting for responses to begin.

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 pub(crate) struct RequestCounters {
     service: String,
+    pub(crate) service_id: String,
     answers: [AtomicU64; 5],
     waited_us: AtomicU64,
     pub(crate) load: Arc<ServiceLoad>,
@@ -27,9 +28,10 @@ pub(crate) struct RequestCounters {
 }
 
 impl RequestCounters {
-    pub(crate) fn new(service: String) -> Self {
+    pub(crate) fn new(service: String, service_id: String) -> Self {
         Self {
             service,
+            service_id,
             answers: Default::default(),
             waited_us: AtomicU64::new(0),
             load: Arc::new(ServiceLoad::new()),
@@ -68,7 +70,7 @@ impl RequestCounters {
 
     pub(crate) fn current_counts(&self) -> RequestCounts {
         let answers = self.answers.each_ref().map(|count| count.load(Relaxed));
-        RequestCounts { answers, waited_us: self.waited_us.load(Relaxed) }
+        RequestCounts { service_id: self.service_id.clone(), answers, waited_us: self.waited_us.load(Relaxed) }
     }
 }
 

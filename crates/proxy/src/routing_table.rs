@@ -70,7 +70,10 @@ impl RoutingTable {
             };
             let counted = || {
                 let known = before.and_then(|before| before.counts.get(&site.service).cloned());
-                known.unwrap_or_else(|| Arc::new(RequestCounters::new(site.service.clone())))
+                let known = known.filter(|known| known.service_id == site.service_id.as_str());
+                known.unwrap_or_else(|| {
+                    Arc::new(RequestCounters::new(site.service.clone(), site.service_id.to_string()))
+                })
             };
             let counts = counts.entry(site.service.clone()).or_insert_with(counted).clone();
             let tasks = tasks.iter().filter_map(|task| {

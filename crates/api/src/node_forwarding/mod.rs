@@ -2,7 +2,7 @@
 //! task ID). The call is then forwarded through a tunnel to [`RestrictedNodeApi`] on the task's node.
 
 pub(crate) mod forwardable_call;
-pub(crate) mod log_history;
+pub(crate) mod history;
 pub(crate) mod remote_logs;
 mod tunnel_request;
 

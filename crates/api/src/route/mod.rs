@@ -50,6 +50,7 @@ pub(crate) mod swarm_backup;
 pub(crate) mod swarm_images_and_node_requests;
 pub(crate) mod swarm_volumes;
 pub(crate) mod system;
+pub(crate) mod usage_history;
 pub(crate) mod verify_kernel_network_state;
 pub(crate) mod volume_backup_and_move;
 pub(crate) mod volume_mirrors;

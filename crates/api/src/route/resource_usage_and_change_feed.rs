@@ -55,11 +55,12 @@ async fn measure_resource_usage(backend: &ApiBackend, is_shown: fn(&ContainerInf
         };
         let running = engine.list_containers().into_iter().filter(|info| info.state.pid != 0 && is_shown(info));
         let containers: Vec<Value> = running.filter_map(|info| container(&info)).collect();
-        let mut node = host_cpu_and_memory_usage();
+        let HostUsage { ticks, busy_ticks, total_bytes, used_bytes } = read_host_usage();
+        let mut node =
+            json!({"Ticks": ticks, "BusyTicks": busy_ticks, "Memory": used_bytes, "MemoryLimit": total_bytes});
         if let Ok(disk) = rustix::fs::statvfs(engine.images().root_dir()) {
-            let used = disk.f_blocks - disk.f_bfree;
-            node["Disk"] = json!(used * disk.f_frsize);
-            node["DiskLimit"] = json!((used + disk.f_bavail) * disk.f_frsize);
+            node["Disk"] = json!(disk_used_bytes(&disk));
+            node["DiskLimit"] = json!(disk_used_bytes(&disk) + disk.f_bavail * disk.f_frsize);
             node["Inodes"] = json!(disk.f_files.saturating_sub(disk.f_ffree));
             node["InodeLimit"] = json!(disk.f_files);
         }
@@ -74,8 +75,21 @@ async fn measure_resource_usage(backend: &ApiBackend, is_shown: fn(&ContainerInf
     Ok(node)
 }
 
-/// Returns the host's CPU and memory usage. Figures that cannot be read are 0.
-fn host_cpu_and_memory_usage() -> Value {
+pub(crate) fn disk_used_bytes(disk: &rustix::fs::StatVfs) -> u64 {
+    disk.f_blocks.saturating_sub(disk.f_bfree) * disk.f_frsize
+}
+
+/// The host's CPU time in clock ticks, and its memory.
+#[derive(Debug)]
+pub(crate) struct HostUsage {
+    ticks: u64,
+    pub(crate) busy_ticks: u64,
+    total_bytes: u64,
+    pub(crate) used_bytes: u64,
+}
+
+/// Figures that cannot be read are 0.
+pub(crate) fn read_host_usage() -> HostUsage {
     let (ticks, busy_ticks) = match KernelStats::current() {
         Ok(stats) => total_and_busy_ticks(&stats.total),
         Err(error) => {
@@ -91,7 +105,7 @@ fn host_cpu_and_memory_usage() -> Value {
             (0, 0)
         }
     };
-    json!({"Ticks": ticks, "BusyTicks": busy_ticks, "Memory": used_bytes, "MemoryLimit": total_bytes})
+    HostUsage { ticks, busy_ticks, total_bytes, used_bytes }
 }
 
 /// Returns the total and the busy CPU time in clock ticks. Waiting for I/O counts as idle. Guest time is not added,
@@ -140,8 +154,7 @@ mod tests {
 
     #[test]
     fn this_host_uses_part_of_its_memory() {
-        let usage = host_cpu_and_memory_usage();
-        let limit = usage["MemoryLimit"].as_u64().unwrap();
-        assert!((1..limit).contains(&usage["Memory"].as_u64().unwrap()), "{usage}");
+        let usage = read_host_usage();
+        assert!((1..usage.total_bytes).contains(&usage.used_bytes), "{usage:?}");
     }
 }

@@ -10,7 +10,7 @@ use crate::extractors::{NameParam, QueryParams};
 use crate::log_details::container_log_details;
 use crate::log_merge::{LogMerge, LogMergeInput};
 use crate::log_query::parse_log_options;
-use crate::node_forwarding::log_history::HistoryStream;
+use crate::node_forwarding::history::HistoryStream;
 use crate::node_forwarding::{RemoteLogStream, open_remote_log};
 use crate::streaming_responses::{
     LogFormat, encode_error_frame, encode_log_line, stream_content_type, streaming_response,
@@ -297,7 +297,7 @@ struct TaskLogReader {
 
 impl TaskLogReader {
     fn keeps_logs(&self, node: &NodeId) -> bool {
-        NodeClient::new(&self.control, node).has_level(FeatureLevel::LOG_HISTORY)
+        NodeClient::new(&self.control, node).has_level(FeatureLevel::HISTORY)
     }
 
     /// Sends the lines that `node` keeps of `services`, except those of the `known` tasks, which have their own readers.

@@ -69,6 +69,7 @@ function card(node, tasks, services, load) {
     h('p', {class: 'soft'}, [...facts, ...Object.entries(labels ?? {}).map(pair => pair.join('='))].join(' · ')),
     tunnelProblems.map(problem => h('p', {class: problem.BlocksTraffic ? 'bad' : 'busy'}, problem.Description)),
     h('div', {class: 'gauges'}, gauge('Processor', load?.CPU), gauge('Memory', load?.Memory / load?.MemoryLimit), gauge('Disk', load?.Disk / load?.DiskLimit)),
+    !session.isLimited && h('p', {}, h('a', {href: address('node', node.ID), 'aria-label': `Past usage of ${hostOf(node)}`}, 'Past usage')),
     h('ul', {class: 'tasks'}, entries(node, tasks, services)),
     isAdministrator() && h('div', {class: 'bar'}, actions(node)),
   );

@@ -62,8 +62,19 @@ function replicaOf(details, nodes) {
   return slot === node ? host : `${slot}@${host}`;
 }
 
-/** @param {HTMLElement} pane @param {AbortSignal} signal @param {string} url Of a service or container. */
-export async function logs(pane, signal, url) {
+/** Writes a time as the value of a `datetime-local` input. @param {number} seconds */
+function localTime(seconds) {
+  const offsetMs = new Date(seconds * 1000).getTimezoneOffset() * 60_000;
+  return new Date(seconds * 1000 - offsetMs).toISOString().slice(0, 'YYYY-MM-DDTHH:MM'.length);
+}
+
+/**
+ * @param {HTMLElement} pane
+ * @param {AbortSignal} signal
+ * @param {string} url Of a service or container.
+ * @param {number[]} first The first and last time to show at first, in Unix seconds.
+ */
+export async function logs(pane, signal, url, first = []) {
   const nodes = url.startsWith('/services/') ? byId(await get('/nodes')) : undefined;
   const box = h('div', {class: 'log', role: 'log', 'aria-live': 'off', 'aria-label': 'Log', tabindex: 0});
   const state = h('span', {class: 'soft', role: 'status'});
@@ -71,7 +82,7 @@ export async function logs(pane, signal, url) {
   // Typing filters the lines on the page. Enter searches all that the nodes have of a service.
   const search = h('input', {type: 'search', oninput: () => [...box.children].forEach(sift), onchange: () => nodes && read()});
   const gaps = h('p', {role: 'status'});
-  const [since, until] = [0, 1].map(() => h('input', {type: 'datetime-local', onchange: () => read()}));
+  const [since, until] = [0, 1].map(at => h('input', {type: 'datetime-local', value: first[at] ? localTime(first[at]) : '', onchange: () => read()}));
   const fields = [h('label', {}, 'Search', search), h('label', {}, 'From', since), h('label', {}, 'To', until)];
   pane.append(h('div', {class: 'bar'}, fields, state), gaps, box);
 

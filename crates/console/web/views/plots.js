@@ -3,8 +3,17 @@
 import {h, show} from '../dom.js';
 
 const HEIGHT = 130;
+const DAY_S = 24 * 3600;
 /** Seen on light and on dark. */
 const [FIRST, SECOND, AXIS] = ['#3b82d6', '#e0524a', '#85868c'];
+
+/** Names the ticks of an axis by their time, or by their day if they are far apart. @param {number[]} times */
+function labelTimes(times) {
+  const apart = times[1] - times[0];
+  /** @type {Intl.DateTimeFormatOptions} */
+  const style = apart >= DAY_S ? {month: 'short', day: 'numeric'} : {timeStyle: apart >= 60 ? 'short' : 'medium'};
+  return times.map(at => new Date(at * 1000).toLocaleString([], style));
+}
 
 /** Loads a style sheet once. @param {string} href */
 export function style(href) {
@@ -17,8 +26,9 @@ export function style(href) {
  * @param {HTMLElement} parent
  * @param {AbortSignal} signal
  * @param {{title: string, format: (value: number) => string, second?: string}[]} kinds
+ * @param {(at: number) => void} [choose] Gets the time of a click, in Unix seconds.
  */
-export async function plots(parent, signal, kinds) {
+export async function plots(parent, signal, kinds, choose) {
   const [{default: Plot}] = await Promise.all([import('../vendor/uplot.js'), style('/vendor/uplot.css')]);
   const all = kinds.map(({title, format, second}) => {
     const [last, box] = [h('span', {}, '–'), h('div', {class: 'plot', 'aria-hidden': 'true'})];
@@ -28,22 +38,23 @@ export async function plots(parent, signal, kinds) {
       width: 0,
       height: HEIGHT,
       legend: {show: false},
-      cursor: {show: false},
+      cursor: {show: Boolean(choose), y: false, drag: {x: false}, points: {show: false}},
       scales: {y: {range: (_plot, _least, most) => [0, most * 1.2 || 1]}},
       axes: [
-        {...axis, size: 24, space: 110, values: (_plot, times) => times.map(at => new Date(at * 1000).toLocaleTimeString())},
+        {...axis, size: 24, space: 110, values: (_plot, times) => labelTimes(times)},
         {...axis, size: 70, values: (_plot, values) => values.map(format)},
       ],
       series: [{}, {stroke: FIRST, fill: `${FIRST}22`, width: 2}, ...(second ? [{stroke: SECOND, width: 2}] : [])],
     }, undefined, box);
+    if (choose) plot.over.onclick = event => plot.data[0]?.length && choose(plot.posToVal(event.offsetX, 'x'));
     const sizes = new ResizeObserver(() => plot.setSize({width: box.clientWidth, height: HEIGHT}));
     sizes.observe(box);
     signal.addEventListener('abort', () => (sizes.disconnect(), plot.destroy()));
-    return (/** @type {number[]} */ times, /** @type {number[][]} */ lines) => {
+    return (/** @type {number[]} */ times, /** @type {(number | null)[][]} */ lines) => {
       plot.setData([times, ...lines]);
-      const [first, other] = lines.map(line => format(line[line.length - 1]));
-      show(last, first, second && `, ${other} ${second}`);
+      const [first, other] = lines.map(line => line.findLast(value => value !== null)).map(value => (value === undefined ? '' : format(value)));
+      show(last, first || '–', second && other && `, ${other} ${second}`);
     };
   });
-  return (/** @type {number[]} */ times, /** @type {number[][][]} */ lines) => all.forEach((draw, at) => draw(times, lines[at]));
+  return (/** @type {number[]} */ times, /** @type {(number | null)[][][]} */ lines) => all.forEach((draw, at) => draw(times, lines[at]));
 }

@@ -1,12 +1,12 @@
 // Services by stack, and one service.
 
 import {action, awaitUpdate, edit, get, isAdministrator, notifyDone, path, run, send, session} from '../api.js';
-import {address, ask, byText, bytes, h, link, notify, show, table, tabs} from '../dom.js';
+import {address, ask, byText, h, link, notify, show, table, tabs} from '../dom.js';
 import {follow, followLoad} from '../live.js';
 import {STACK_LABEL, byId, imageOf, ports, replicas, taskTable, taskTone, tasksWith, updateState} from '../swarm.js';
 import {backups, environment} from './service_data.js';
 import {eventTable, eventsOfService, logs, settings} from './panes.js';
-import {plots} from './plots.js';
+import {KINDS, usagePlots} from './usage.js';
 
 /** @import {Item} from '../api.js' */
 
@@ -39,7 +39,7 @@ function stack(name, members) {
 }
 
 /** @type {import('../main.js').View} */
-export async function service(root, signal, [name, tab = 'tasks']) {
+export async function service(root, signal, [name, tab = 'tasks', ...span]) {
   const [head, pane] = [h('div'), h('div')];
   const {ID: id, Spec: spec} = await get(path`/services/${name}`);
   const titles = ['Tasks', 'Logs', 'Events', 'Environment', ...(spec.Labels?.['skep.backup'] ? ['Backups'] : []), 'Settings'];
@@ -48,7 +48,7 @@ export async function service(root, signal, [name, tab = 'tasks']) {
     const [one] = await get(path`/services?status=true&filters=${JSON.stringify({id: [id]})}`);
     show(head, one ? heading(one) : [h('h1', {}, spec.Name), h('p', {}, 'This service was removed.')]);
   });
-  if (tab === 'logs') return logs(pane, signal, path`/services/${id}`);
+  if (tab === 'logs') return logs(pane, signal, path`/services/${id}`, span.map(Number));
   if (tab === 'events') return follow(signal, async () => show(pane, eventTable(await eventsOfService(id))));
   if (tab === 'environment') return environment(pane, signal, id);
   if (tab === 'backups') return backups(pane, signal, id);
@@ -108,7 +108,7 @@ function heading(one) {
 
 /** @param {HTMLElement} pane @param {AbortSignal} signal @param {string} id @param {Item} spec */
 async function tasks(pane, signal, id, spec) {
-  const [why, drawn, list] = [h('div'), h('div', {class: 'cards'}), h('div')];
+  const [why, drawn, list] = [h('div'), h('div'), h('div')];
   pane.append(why, drawn, h('h2', {}, 'Tasks'), list);
   /** Also of those that are gone: the plots show the past. @type {Set<string>} */
   const own = new Set();
@@ -123,15 +123,13 @@ async function tasks(pane, signal, id, spec) {
     show(why, progress, reasons.slice(0, 8).map(([tone, text]) => h('p', {class: tone}, text)));
     show(list, taskTable('Tasks', all, byId([one]), byId(nodes)));
   });
-  const kinds = [
-    {title: 'Processors', format: (/** @type {number} */ value) => value.toFixed(2)},
-    {title: 'Memory', format: bytes},
-    {title: 'HTTPS requests per second', format: (/** @type {number} */ value) => value.toFixed(1), second: 'failed'},
-  ];
-  const draw = await plots(drawn, signal, kinds.slice(0, spec.Labels?.['skep.https'] ? 3 : 2));
-  followLoad(signal, samples => {
-    const sum = (/** @type {'cpu' | 'memory'} */ key) => samples.map(sample => [...own].reduce((sum, task) => sum + (sample.tasks.get(task)?.[key] ?? 0), 0));
-    const asked = (/** @type {'all' | 'failed'} */ key) => samples.map(sample => sample.requests.get(spec.Name)?.[key] ?? 0);
-    draw(samples.map(sample => sample.at), [[sum('cpu')], [sum('memory')], [asked('all'), asked('failed')]]);
-  });
+  const {processors, memory, starts, requests, responses} = KINDS;
+  const kinds = [processors, memory, starts, ...(spec.Labels?.['skep.https'] ? [requests, responses] : [])];
+  const showLogs = (/** @type {number} */ from, /** @type {number} */ to) => (location.hash = address('service', id, 'logs', `${from}`, `${to}`));
+  const draw = await usagePlots(drawn, signal, path`/services/${id}`, kinds, showLogs);
+  followLoad(signal, samples => draw(samples.map(sample => {
+    const sum = (/** @type {'cpu' | 'memory'} */ key) => [...own].reduce((sum, task) => sum + (sample.tasks.get(task)?.[key] ?? 0), 0);
+    const {all = 0, failed = 0} = sample.requests.get(spec.Name) ?? {};
+    return {Start: sample.at, Processors: sum('cpu'), MemoryBytes: sum('memory'), Requests: all, Errors: failed};
+  })));
 }

@@ -13,11 +13,12 @@ const DIRECTORY_TIME_MAX: Duration = Duration::from_millis(500);
 /// This many files of each directory are counted even when the time is up.
 const FILES_MIN: u64 = 1000;
 const STAT_BLOCK_BYTES: u64 = 512;
-const OWN_DIRECTORIES: [(&str, &str); 6] = [
+const OWN_DIRECTORIES: [(&str, &str); 7] = [
     ("swarm", "the swarm's state"),
     ("reserve", "skep's reserve"),
     ("access-logs", "access logs"),
     ("log-history", "logs of ended tasks"),
+    ("usage-history", "past usage"),
     ("build", "build cache"),
     ("image", "images"),
 ];

@@ -40,6 +40,7 @@ use skep_build::ImageBuilder;
 use skep_image::ImageStore;
 use skep_model::Result;
 use skep_model::container::ContainerInfo;
+use std::path::Path;
 use std::sync::{Arc, Mutex, Weak};
 pub use volume_backups::{BackupRequest, ForkCopy, HeldVolumes, StagedFiles};
 pub use volume_downloads::VolumeDownload;
@@ -106,6 +107,10 @@ impl Engine {
     /// gets its own stop signal and timeout, and its restart policy applies again at the next boot.
     pub async fn stop_for_host_shutdown(&self, is_selected: impl Fn(&ContainerInfo) -> bool) {
         self.containers.stop_for_host_shutdown(is_selected).await;
+    }
+
+    pub fn data_root(&self) -> &Path {
+        &self.shared.config.data_root
     }
 
     pub fn images(&self) -> &ImageStore {

@@ -79,6 +79,7 @@ const LONG: &[&str] = &[
     "autoscaling_follows_the_load",
     "autoscaling_wakes_early_and_lets_requests_finish",
     "autoscaling_holds_requests_for_a_slow_start",
+    "deploy_has_a_history_of_usage",
     "deploy_is_judged_by_requests_on_three_managers",
     "console_in_chromium",
     "course_8_networks",

@@ -222,6 +222,11 @@ async function service() {
   await page.keyboard.press('Enter');
   await searched;
   await see('response:200');
+  await go('Tasks');
+  await see(/Response time: [\d.]+ ms/);
+  await page.locator('.plot .u-over').first().click();
+  await see('end of the log');
+  assert.notEqual(await page.getByLabel('From').inputValue(), '');
   await go('Events');
   await see('replicas.new=3');
   await check();
@@ -233,6 +238,11 @@ async function service() {
 }
 
 async function task() {
+  await go('Cluster');
+  await go('Past usage of one');
+  await press('24 hours');
+  await see(/Disk: [\d.]+ [MG]iB/);
+  await check();
   await go('Cluster');
   await go('shop_db.1');
   await see('checkpoint 12 written');

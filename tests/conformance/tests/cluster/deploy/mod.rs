@@ -14,6 +14,7 @@ mod releases;
 mod request_watch;
 mod side_effects;
 mod stack_commands;
+mod usage_history;
 mod variables;
 
 use crate::Scenario;
@@ -179,6 +180,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         name: "deploy_keeps_the_logs_of_ended_tasks",
         options: || Options::for_test(2),
         run: |lab| log_history::outlives_tasks(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "deploy_has_a_history_of_usage",
+        options: || Options::for_test(2),
+        run: |lab| usage_history::adds_up_and_survives_restarts(lab),
         every_client: false,
     },
     Scenario {

@@ -1,4 +1,4 @@
-//! The logs that nodes keep of ended tasks: their routes on a node, and a manager's calls to those.
+//! The routes of a node's history, and a manager's call for the logs of ended tasks.
 //!
 //! A node sends its lines like those of a [remote log](super::remote_logs), each with `SERVICE.TASK.SLOT` as details.
 
@@ -15,9 +15,11 @@ use axum::extract::State;
 use axum::routing::{get, post};
 use futures_util::StreamExt;
 use skep_engine::container::{KeptLine, LogLine, LogOptions, LogOrigin};
+use skep_fs::dedicated_thread;
+use skep_history::usage::{Periods, UsageFiles};
 use skep_manager::ControlApi;
+use skep_model::history::{FORGET_PATH, LINES_PATH, SERVICES_PATH, USAGE_PATH};
 use skep_model::id::{NodeId, ServiceId, TaskId};
-use skep_model::log_history::{FORGET_PATH, LINES_PATH, SERVICES_PATH};
 use skep_model::{Error, Result};
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -26,6 +28,7 @@ const LINES_PER_CHUNK_MAX: usize = 256;
 pub(crate) fn routes() -> Router<ApiBackend> {
     Router::new()
         .route(LINES_PATH, get(serve_lines))
+        .route(USAGE_PATH, get(serve_usage))
         .route(SERVICES_PATH, get(list_services))
         .route(FORGET_PATH, post(forget_service))
 }
@@ -44,12 +47,23 @@ async fn serve_lines(State(backend): State<ApiBackend>, query: QueryParams) -> H
     Ok(streaming_response(MULTIPLEXED_STREAM, chunks))
 }
 
+async fn serve_usage(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerResult {
+    let number = |key| query.get(key).parse().map_err(|_| Error::invalid(format!("{key} must be a number")));
+    let periods = Periods { step_seconds: number("step")?, first: number("first")?, last: number("last")? };
+    let files = UsageFiles::new(backend.engine.data_root());
+    let subject = query.get("subject").to_owned();
+    ok_json(&dedicated_thread::spawn_and_wait("usage", move || Ok(files.read(&subject, periods)?)).await?)
+}
+
 async fn list_services(State(backend): State<ApiBackend>) -> HandlerResult {
-    ok_json(&backend.engine.services_with_logs()?)
+    let mut services = backend.engine.services_with_logs()?;
+    services.extend(UsageFiles::new(backend.engine.data_root()).list_services().map_err(Error::from)?);
+    ok_json(&services)
 }
 
 async fn forget_service(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerResult {
     backend.engine.forget_log_history(query.get("service").to_owned()).await?;
+    UsageFiles::new(backend.engine.data_root()).forget(query.get("service")).map_err(Error::from)?;
     no_content_response()
 }
 

@@ -1,0 +1,89 @@
+//! Reads this node's counters at fixed times, and stores the usage of each minute.
+
+use crate::backend::{ApiBackend, LocalNodeState};
+use crate::route::resource_usage_and_change_feed::{disk_used_bytes, read_host_usage};
+use skep_engine::Engine;
+use skep_engine::events::Event;
+use skep_history::usage::{READING_INTERVAL, Reading, Recorder, TaskReading, Usage, UsageFiles};
+use skep_model::Timestamp;
+use skep_model::task::SERVICE_ID_LABEL;
+use skep_recurring::LogLimiter;
+use std::convert::Infallible;
+use std::io;
+use std::time::{Duration, Instant, SystemTime};
+use tokio::runtime::Handle;
+use tokio::sync::broadcast::{self, error::RecvError};
+use tokio::task::spawn_blocking;
+
+/// Records for as long as the node is in a swarm.
+pub async fn record_usage(backend: ApiBackend) -> Infallible {
+    let files = UsageFiles::new(backend.engine.data_root());
+    let (_, mut events) = backend.engine.events().subscribe(None);
+    let mut recorder = Recorder::default();
+    let failures = LogLimiter::default();
+    loop {
+        let now = skep_os::now().duration_since(Timestamp(0));
+        let at_seconds = (now.as_secs() + 1).next_multiple_of(READING_INTERVAL.as_secs());
+        let starts = collect_starts(&mut events, Duration::from_secs(at_seconds) - now).await;
+        if backend.swarm.status().state == LocalNodeState::Inactive {
+            recorder = Recorder::default();
+            continue;
+        }
+        let requests = backend.network.proxy_status().await.requests.into_values().collect();
+        let engine = backend.engine.clone();
+        let Ok(reading) = spawn_blocking(move || read_counters(&engine)).await else { continue };
+        let ended = recorder.observe(Reading { at_seconds, starts, requests, ..reading });
+        let files = files.clone();
+        if !ended.is_empty()
+            && let Ok(Err(error)) = spawn_blocking(move || store(&files, &ended)).await
+            && failures.record_failure(&error, Instant::now()).is_some()
+        {
+            tracing::warn!(%error, "cannot record the usage of a service, so its plots will have a gap");
+        }
+    }
+}
+
+/// Waits for `span`, and returns the service's id for each task that has started meanwhile.
+async fn collect_starts(events: &mut broadcast::Receiver<Event>, span: Duration) -> Vec<String> {
+    let end = tokio::time::Instant::now() + span;
+    let mut starts = Vec::new();
+    while let Ok(received) = tokio::time::timeout_at(end, events.recv()).await {
+        match received {
+            Ok(mut event) if event.kind == "container" && event.action == "start" => {
+                starts.extend(event.attributes.remove(SERVICE_ID_LABEL));
+            }
+            Ok(_) | Err(RecvError::Lagged(_)) => {}
+            Err(RecvError::Closed) => std::future::pending().await,
+        }
+    }
+    starts
+}
+
+fn read_counters(engine: &Engine) -> Reading {
+    let running = engine.list_containers().into_iter().filter(|info| info.state.pid != 0);
+    let tasks = running.filter_map(|info| {
+        let service = info.config.labels.get(SERVICE_ID_LABEL)?.clone();
+        // It fails only for a container that has just been removed.
+        let stats = Handle::current().block_on(engine.container_stats(info.id.as_str())).ok()?;
+        let cpu_seconds = Duration::from_nanos(stats.cpu.total_ns).as_secs_f64();
+        let memory_bytes = stats.memory.usage_bytes.saturating_sub(stats.memory.inactive_file_bytes);
+        Some((info.id.to_string(), TaskReading { service, cpu_seconds, memory_bytes }))
+    });
+    let host = read_host_usage();
+    Reading {
+        cpu_seconds: host.busy_ticks as f64 / procfs::ticks_per_second() as f64,
+        memory_bytes: host.used_bytes,
+        disk_bytes: rustix::fs::statvfs(engine.data_root()).map_or(0, |disk| disk_used_bytes(&disk)),
+        tasks: tasks.collect(),
+        ..Reading::default()
+    }
+}
+
+/// One subject's failure does not keep the others from being stored.
+fn store(files: &UsageFiles, ended: &[(u64, String, Usage)]) -> io::Result<()> {
+    let mut outcome = files.remove_expired(SystemTime::now());
+    for (minute, subject, usage) in ended {
+        outcome = files.add(subject, *minute, usage).and(outcome);
+    }
+    outcome
+}
