@@ -74,7 +74,11 @@ pub(super) async fn execute(session: &dyn Session, plan: &Plan, step: &Step, is_
             Ok(())
         }
         Step::Restore(name) => {
-            let restored = restore(session, &earlier_state_of(plan, name)?).await;
+            let old = earlier_state_of(plan, name)?;
+            if let Some(present) = find_with_status(session, plan, name).await? {
+                room::require_room_to_restore(session, plan, &present, &old.spec).await?;
+            }
+            let restored = restore(session, &old).await;
             restored.map_err(|error| error.context(format!("service {name}")))
         }
         Step::RestoreFiles(name) => restore_files(session, &earlier_state_of(plan, name)?).await,
@@ -172,7 +176,10 @@ async fn add_addresses(session: &dyn Session, plan: &Plan, change: &Change) -> R
 }
 
 async fn remove(session: &dyn Session, plan: &Plan, name: &str) -> Result {
-    let Some(present) = find_service(session, &plan.stack, name).await? else { return Ok(()) };
+    let Some(present) = find_with_status(session, plan, name).await? else { return Ok(()) };
+    if !plan.removals.contains(name) {
+        room::require_room_to_rename_back(session, plan, &present).await?;
+    }
     session.announce(format!("Removing service {name}"));
     match session.delete(&service_path(&present.id)).await {
         Err(error) if error.is_not_found() => Ok(()),
@@ -180,9 +187,24 @@ async fn remove(session: &dyn Session, plan: &Plan, name: &str) -> Result {
     }
 }
 
+/// Only a list has the number of a service's running tasks.
+async fn find_with_status(session: &dyn Session, plan: &Plan, name: &str) -> Result<Option<Lossless<Service>>> {
+    let Some(service) = find_service(session, &plan.stack, name).await? else { return Ok(None) };
+    let filters = serde_json::json!({"id": [service.id]}).to_string();
+    let query = build_query_string(&[("status", "true"), ("filters", &filters)]);
+    Ok(session.get::<Vec<_>>(&format!("/services{query}")).await?.pop())
+}
+
 async fn recreate(session: &dyn Session, plan: &Plan, old: &Lossless<Service>) -> Result {
     if find_service(session, &plan.stack, &old.spec.name).await?.is_some() {
         return Ok(());
+    }
+    let added =
+        plan.changes.iter().filter(|change| !change.is_one_shot && !plan.before.contains_key(&change.spec.name));
+    for change in added.filter(|change| room::is_renamed_to(&old.spec, &change.spec)) {
+        if find_service(session, &plan.stack, &change.spec.name).await?.is_some() {
+            return Err(Error::new(format!("service {} is not created beside {}", old.spec.name, change.spec.name)));
+        }
     }
     deploy_service(
         session,

@@ -1,10 +1,11 @@
 //! Keeps a release from stopping a service whose next version would wait for a node until the timeout.
 
-use super::Plan;
+use super::{Change, Plan};
+use crate::requests::find_service;
 use crate::specs::comparison::specs_are_equal;
 use crate::specs::overlap::{can_run_beside_old_task, single_writer_volumes};
 use crate::specs::renames::{find_shared_address, is_predecessor};
-use crate::{Result, Session};
+use crate::{Error, Result, Session};
 use serde_json::{Value, json};
 use skep_api_types::Lossless;
 use skep_api_types::paths::stack_path;
@@ -12,11 +13,72 @@ use skep_api_types::release::RoomRequest;
 use skep_api_types::service::{Service, ServiceSpec};
 
 pub(super) async fn require_room(session: &dyn Session, plan: &Plan) -> Result {
-    let request = describe_needs(plan);
-    if request.services.is_empty() {
+    for request in [describe_needs(plan)].into_iter().chain(describe_interim_needs(plan)) {
+        if !request.services.is_empty() {
+            ask(session, plan, &request).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Fails if a rollback would stop the running service `present`, and no node could take its earlier spec `old`.
+pub(super) async fn require_room_to_restore(
+    session: &dyn Session,
+    plan: &Plan,
+    present: &Lossless<Service>,
+    old: &ServiceSpec,
+) -> Result {
+    if !stops_running_tasks(present, old) || !wants_tasks(old) {
         return Ok(());
     }
-    ask(session, plan, &request).await
+    // The other changed services are rolled back too.
+    let vacating = plan.before.keys().filter(|name| !plan.change(name).is_some_and(|it| it.is_one_shot));
+    let request =
+        RoomRequest { services: vec![old.clone()], vacating: vacating.cloned().collect(), ..RoomRequest::default() };
+    refusal_of(session, plan, &request).await.map_or(Ok(()), |reason| Err(keeps_running(present, &reason)))
+}
+
+/// Fails if a rollback would remove the renamed service `present`, and no node could take the service of the old name.
+pub(super) async fn require_room_to_rename_back(
+    session: &dyn Session,
+    plan: &Plan,
+    present: &Lossless<Service>,
+) -> Result {
+    let removed = plan.removals.iter().filter_map(|name| plan.before.get(name));
+    for old in removed.filter(|old| is_running(present) && is_renamed_to(&old.spec, &present.spec)) {
+        if find_service(session, &plan.stack, &old.spec.name).await?.is_some() {
+            continue;
+        }
+        let mut moved = old.spec.clone();
+        moved.task_template.placement.get_or_insert_default().constraints =
+            present.spec.task_template.constraints().to_vec();
+        let request = |spec| RoomRequest {
+            services: vec![spec],
+            vacating: plan.changes.iter().map(|change| change.spec.name.clone()).collect(),
+            ..RoomRequest::default()
+        };
+        if refusal_of(session, plan, &request(old.spec.clone())).await.is_some()
+            && let Some(reason) = refusal_of(session, plan, &request(moved)).await
+        {
+            return Err(keeps_running(present, &reason));
+        }
+    }
+    Ok(())
+}
+
+/// Whether `new` has the volume or an address of `old`.
+pub(super) fn is_renamed_to(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+    single_writer_volumes(new).any(|name| single_writer_volumes(old).any(|it| it == name))
+        || find_shared_address(old, new).is_some()
+}
+
+fn keeps_running(service: &Lossless<Service>, reason: &str) -> Error {
+    Error::new(format!("{} keeps running the new version, because {reason}", service.spec.name))
+}
+
+/// A check that cannot be made does not hold up a rollback.
+async fn refusal_of(session: &dyn Session, plan: &Plan, request: &RoomRequest) -> Option<String> {
+    ask(session, plan, request).await.err().filter(|error| error.status == Some(409)).map(|error| error.report)
 }
 
 /// Returns the spec with which a rollback brings back the removed service `old`. If no node can take it, as after a
@@ -28,18 +90,13 @@ pub(super) async fn spec_to_recreate(
 ) -> Lossless<ServiceSpec> {
     let mut spec = old.editable_spec();
     let mut changed = plan.changes.iter().map(|change| &*change.spec);
-    let has_its_volume =
-        |new| single_writer_volumes(new).any(|name| single_writer_volumes(&old.spec).any(|it| it == name));
-    let Some(successor) = changed.find(|new| has_its_volume(new) || find_shared_address(&old.spec, new).is_some())
-    else {
-        return spec;
-    };
+    let Some(successor) = changed.find(|new| is_renamed_to(&old.spec, new)) else { return spec };
     let constraints = successor.task_template.constraints();
     if constraints == spec.task_template.constraints() {
         return spec;
     }
     let request = RoomRequest { services: vec![old.spec.clone()], ..RoomRequest::default() };
-    if ask(session, plan, &request).await.is_err_and(|error| error.status == Some(409)) {
+    if refusal_of(session, plan, &request).await.is_some() {
         spec.task_template.placement.get_or_insert_default().constraints = constraints.to_vec();
         session.notify(format!(
             "WARNING: service {} gets the constraints of {}, because no node that meets its own can take it",
@@ -59,17 +116,31 @@ async fn ask(session: &dyn Session, plan: &Plan, request: &RoomRequest) -> Resul
 
 /// Lists the services that take the place of running tasks, and those that give up their room at once.
 pub(super) fn describe_needs(plan: &Plan) -> RoomRequest {
+    describe_needs_of(plan, &plan.changes)
+}
+
+/// A service that waits for others frees no room for them. Returns their needs at the time of each such wait.
+fn describe_interim_needs(plan: &Plan) -> impl Iterator<Item = RoomRequest> {
+    let needs_at = |(index, change): (usize, &Change)| {
+        let mut request = describe_needs_of(plan, &plan.changes[..index]);
+        request.services.retain(|spec| change.dependencies.iter().any(|wait| wait.needed == spec.name));
+        request
+    };
+    plan.changes.iter().enumerate().map(needs_at)
+}
+
+fn describe_needs_of(plan: &Plan, changes: &[Change]) -> RoomRequest {
     let mut request = RoomRequest::default();
-    for spec in plan.changes.iter().map(|change| &*change.spec).filter(|spec| !spec.mode.is_job()) {
+    for spec in changes.iter().map(|change| &*change.spec).filter(|spec| !spec.mode.is_job()) {
         let old = plan.before.get(&spec.name);
         let removed = plan.removals.iter().filter_map(|name| plan.before.get(name));
         let predecessors = Vec::from_iter(removed.filter(|it| is_predecessor(&it.spec, spec, old.is_none())));
         let replaces_tasks = match old {
-            Some(old) => is_running(old) && !starts_first(spec) && !are_equal(old.spec_in_force(), spec, task_of),
+            Some(old) => stops_running_tasks(old, spec),
             None => !can_run_beside_old_task(spec) && predecessors.iter().any(|old| is_running(old)),
         };
         let needs_other_room = old.is_none_or(|old| !are_equal(old.spec_in_force(), spec, room_of));
-        if replaces_tasks && spec.mode.replicated.as_ref().is_none_or(|mode| mode.replicas != Some(0)) {
+        if replaces_tasks && wants_tasks(spec) {
             request.services.push(spec.clone());
         } else if needs_other_room {
             request.competing.push(spec.clone());
@@ -80,6 +151,14 @@ pub(super) fn describe_needs(plan: &Plan) -> RoomRequest {
         request.vacating.extend(predecessors.iter().map(|old| old.spec.name.clone()));
     }
     request
+}
+
+fn stops_running_tasks(service: &Lossless<Service>, next: &ServiceSpec) -> bool {
+    is_running(service) && !starts_first(next) && !are_equal(service.spec_in_force(), next, task_of)
+}
+
+fn wants_tasks(spec: &ServiceSpec) -> bool {
+    !spec.mode.is_job() && spec.mode.replicated.as_ref().is_none_or(|mode| mode.replicas != Some(0))
 }
 
 fn is_running(service: &Lossless<Service>) -> bool {
@@ -116,7 +195,6 @@ fn room_of(spec: &ServiceSpec) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::release::Change;
     use crate::testing::decode_test_json;
 
     fn spec(name: &str, order: &str, variable: &str, memory_bytes: u64) -> Value {

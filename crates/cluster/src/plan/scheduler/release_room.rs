@@ -1,12 +1,14 @@
 //! Finds the running services that a release would stop, and then leave without a node.
 //!
 //! A wrong refusal would block a valid release, so each doubt counts in its favour: one task of each service is tried,
-//! and first on a node where the service runs. Other tasks of the release take room only if they have no choice of node.
+//! and first on a node where the service runs. Other tasks of the release take room only where they have no choice of node.
 
 use super::bind_mounts::{BindMountPlacement, decide_bind_mount_placement};
 use crate::bind_mounts::stack_of;
 use crate::placement_constraint::node_satisfies_placement;
-use crate::plan::node_suitability::{NodeLoads, SchedulerFilters, format_failed_filter, no_suitable_node_message};
+use crate::plan::node_suitability::{
+    NodeLoad, NodeLoads, SchedulerFilters, TaskReservation, format_failed_filter, no_suitable_node_message,
+};
 use crate::plan::volumes::{VolumePlacement, decide_volume_placement};
 use crate::store::Store;
 use crate::store_command::Object;
@@ -14,7 +16,7 @@ use crate::volumes::has_volume_affinity;
 use skep_model::id::NodeId;
 use skep_model::node::{Availability, Node, NodeState};
 use skep_model::service::{Service, ServiceMode, ServiceSpec};
-use skep_model::task::Task;
+use skep_model::task::{Task, TaskState};
 use skep_model::{Error, Result};
 use std::sync::Arc;
 
@@ -37,6 +39,12 @@ pub fn require_nodes_for_release(
             rest.remove_from_working_copy(&Object::Task(Arc::clone(task)).key());
         }
     }
+    // Stopping tasks make way too, such as those of a service that a rollback has just removed.
+    for task in
+        store.tasks().filter(|task| task.desired_state >= TaskState::Shutdown && !task.status.state.is_terminal())
+    {
+        rest.remove_from_working_copy(&Object::Task(Arc::clone(task)).key());
+    }
     // After an election, no node is ready until it has reached the new leader.
     for node in store.nodes().filter(|node| matches!(node.status.state, NodeState::Unknown | NodeState::Disconnected)) {
         let mut node = Node::clone(node);
@@ -49,7 +57,7 @@ pub fn require_nodes_for_release(
         Service { spec: spec.clone(), ..present }
     };
     for spec in competing {
-        reserve_on_only_node(store, &mut loads, &next(spec), 0);
+        reserve_forced_shares(store, &mut loads, &next(spec), 0);
     }
     for spec in specs.iter().filter(|spec| !is_switched_off(store, spec)) {
         let service = next(spec);
@@ -59,7 +67,7 @@ pub fn require_nodes_for_release(
                 spec.name
             ))
         })?;
-        reserve_on_only_node(store, &mut loads, &service, 1);
+        reserve_forced_shares(store, &mut loads, &service, 1);
     }
     Ok(())
 }
@@ -69,19 +77,41 @@ fn is_switched_off(store: &Store, spec: &ServiceSpec) -> bool {
     spec.mode == ServiceMode::Global && !store.nodes().any(|node| node_satisfies_placement(&spec.task.placement, node))
 }
 
-/// Reserves the CPUs and memory of all but the `placed` replicas, if the constraints allow them only one node.
-fn reserve_on_only_node(store: &Store, loads: &mut NodeLoads, service: &Service, placed: u64) {
-    let placement = &service.spec.task.placement;
-    let ServiceMode::Replicated { mut replicas } = service.spec.mode else { return };
-    if placement.max_replicas_per_node > 0 {
-        replicas = replicas.min(placement.max_replicas_per_node);
+/// Reserves room on each node for the tasks that fit on no other node. The `placed` ones have theirs already.
+fn reserve_forced_shares(store: &Store, loads: &mut NodeLoads, service: &Service, placed: u64) {
+    let task = first_task(service);
+    let filters = SchedulerFilters::for_task(store, &task);
+    let (replicas, per_node_max) = match (&service.spec.mode, task.spec.placement.max_replicas_per_node) {
+        (ServiceMode::Replicated { replicas }, 0) => (*replicas, u64::MAX),
+        (ServiceMode::Replicated { replicas }, limit) => (*replicas, limit),
+        (ServiceMode::Global, _) if placed == 0 => (u64::MAX, 1),
+        _ => return,
+    };
+    let only_node = find_node_of_data(store, service, &task)
+        .filter(|node| replicas == 1 && node.spec.availability != Availability::Drain);
+    let is_allowed = |load: &NodeLoad| only_node.as_ref().is_none_or(|node| node.id == load.node.id);
+    let mut candidates = Vec::new();
+    for load in loads.0.iter_mut().filter(|load| is_allowed(load) && filters.find_failed_filter(load, 0).is_none()) {
+        candidates.push((count_fitting(load, &filters.reservation).min(per_node_max).min(replicas), load));
     }
-    let mut allowed = loads.0.iter_mut().filter(|load| node_satisfies_placement(placement, &load.node));
-    if let (Some(load), None) = (allowed.next(), allowed.next()) {
-        let each = SchedulerFilters::for_task(store, &first_task(service)).reservation;
-        let count = i64::try_from(replicas.saturating_sub(placed)).unwrap_or(i64::MAX);
-        load.subtract_resources(each.nano_cpus.saturating_mul(count), each.memory_bytes.saturating_mul(count));
+    let capacity = candidates.iter().fold(0, |sum: u64, (count, _)| sum.saturating_add(*count));
+    let wanted = replicas.min(per_node_max.saturating_mul(candidates.len() as u64)).saturating_sub(placed);
+    for (count, load) in candidates {
+        let forced = wanted.saturating_sub(capacity - count).min(count);
+        if forced > 0 {
+            load.reserve_resources(&filters.reservation);
+            let more = i64::try_from(forced - 1).unwrap_or(i64::MAX);
+            let TaskReservation { nano_cpus, memory_bytes, .. } = filters.reservation;
+            load.subtract_resources(nano_cpus.saturating_mul(more), memory_bytes.saturating_mul(more));
+        }
     }
+}
+
+/// Counts the tasks that a node has room for, if it has room for one.
+fn count_fitting(load: &NodeLoad, each: &TaskReservation) -> u64 {
+    let fit = |left: i64, need: i64| left.checked_div(need).map_or(u64::MAX, |count| count.try_into().unwrap_or(0));
+    let by_ports = if each.host_ports.is_empty() { u64::MAX } else { 1 };
+    fit(load.nano_cpus_left, each.nano_cpus).min(fit(load.memory_bytes_left, each.memory_bytes)).min(by_ports)
 }
 
 fn place_one_task(store: &Store, loads: &mut NodeLoads, service: &Service) -> Result<(), String> {
@@ -214,6 +244,12 @@ mod tests {
         let web = |replicas| reserving(replicated_spec("s_web", replicas), &node, 30);
         let beside = |spec| constrained(spec, format!("node.id=={}", node.id));
         assert_eq!([beside(web(1)), beside(web(2)), web(2)].map(fits), [true, false, true]);
+        let large = |mode| ServiceSpec { mode, ..reserving(web(1), &node, 55) };
+        let nodes = world.store.nodes().count() as u64;
+        let modes = [nodes - 1, nodes].map(|replicas| ServiceMode::Replicated { replicas });
+        assert_eq!(modes.map(large).map(fits), [true, false]);
+        assert!(!fits(large(ServiceMode::Global)));
+        assert!(!fits(ServiceSpec { name: "s_sidecar".into(), ..db[0].clone() }), "it shares the volume");
         assert!(check(&world, &[beside(web(2)), db[0].clone()]).contains("insufficient resources"));
     }
 

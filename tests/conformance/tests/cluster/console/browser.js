@@ -169,7 +169,7 @@ async function nodes() {
     await becomes('node inspect --format {{.Spec.Role}} four', role);
   }
   await act('Drain three');
-  await page.getByRole('region', {name: 'Node three'}).getByRole('link').waitFor({state: 'detached'});
+  await page.getByRole('region', {name: 'Node three'}).getByRole('listitem').waitFor({state: 'detached'});
   await act('Activate three');
   await becomes('node inspect --format {{.Spec.Availability}} three', 'active');
 }

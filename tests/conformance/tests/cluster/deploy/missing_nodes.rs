@@ -3,7 +3,7 @@
 use super::Project;
 use crate::everyday::common::form;
 use anyhow::{Result, ensure};
-use skep_conformance::Lab;
+use skep_conformance::{Lab, wait};
 
 const COMPOSE: &str = r#"
 name: shop
@@ -43,11 +43,9 @@ pub(super) fn stops_nothing(lab: &Lab) -> Result<()> {
     )?;
     ensure!(tasks()? == first, "{}", project.succeeds("stack ps shop", &[])?);
 
-    let reserving = COMPOSE.replace("deploy: {", "deploy: {resources: {reservations: {memory: 10M}}, ");
-    let greedy = "  web: {image: busybox, deploy: {resources: {reservations: {memory: 9000G}}, placement: {constraints: \
-                  [node.hostname==h1]}}}\n  db:";
-    let pinned = reserving.replace("deploy: {", "deploy: {placement: {constraints: [node.hostname==h1]}, ");
-    project.write("compose.yaml", &pinned.replace("  db:", greedy))?;
+    let port = "ports: [{target: 80, published: 5432, mode: host}]";
+    let rival = format!("  web: {{image: busybox, {port}, deploy: {{mode: global}}}}\n  db:\n    {port}");
+    project.write("compose.yaml", &COMPOSE.replace("  db:", &rival))?;
     project.fails("deploy", &["service shop_db would have no suitable node", "The stack runs release 1"])?;
     ensure!(tasks()? == first, "{}", project.succeeds("stack ps shop", &[])?);
     Ok(())
@@ -68,4 +66,31 @@ pub(super) fn rolls_back_without_the_old_node(lab: &Lab) -> Result<()> {
     project.write("compose.yaml", &on("h1").replace("  db:", failing))?;
     project.fails("deploy --prune --yes", &["gets the constraints of shop_renamed", "The stack runs release 1"])?;
     project.succeeds("exec shop_db.1 ls /data", &["row"]).map(drop)
+}
+
+pub(super) fn rollback_stops_nothing(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let on_worker = COMPOSE.replace("deploy: {", "deploy: {placement: {constraints: [node.hostname==h2]}, ");
+    let project = Project::new(lab.node(1), &[("compose.yaml", &on_worker)])?;
+    project.succeeds("deploy", &[])?;
+    for (name, seconds) in [("db", "2000"), ("renamed", "3000")] {
+        let waiting = format!(
+            "  migrate: {{image: busybox, command: sh -c 'echo {seconds}; exec sleep 1000', init: true, depends_on: [{name}]}}
+  web: {{image: busybox, depends_on: {{migrate: {{condition: service_completed_successfully}}}}}}
+  {name}:"
+        );
+        project.write("compose.yaml", &on_worker.replace("1000", seconds).replace("  db:", &waiting))?;
+        project.succeeds("deploy --detach --prune --yes", &[])?;
+        let runs_new_version = || project.succeeds(&format!("exec shop_{name}.1 cat /proc/1/cmdline"), &[seconds]);
+        wait::until("the new version", runs_new_version)?;
+        wait::until("the migration", || project.succeeds("service logs shop_migrate", &[seconds]))?;
+        project.succeeds("node update --availability pause h2", &[])?;
+        project.fails("stack cancel shop", &[&format!("shop_{name} keeps running the new version")])?;
+        runs_new_version()?;
+        project.succeeds("node update --availability active h2", &[])?;
+        project.succeeds("service rm shop_migrate", &[])?;
+        project.write("compose.yaml", &on_worker)?;
+        project.succeeds("deploy --prune --yes", &[])?;
+    }
+    Ok(())
 }

@@ -45,6 +45,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "deploy_keeps_the_new_version_if_the_old_has_no_node",
+        options: || Options::for_test(2),
+        run: |lab| missing_nodes::rollback_stops_nothing(lab),
+        every_client: false,
+    },
+    Scenario {
         name: "deploy_is_unchanged_for_a_client_of_0_4",
         options: || Options::for_test(1),
         run: |lab| older_client::records_no_release(lab),
