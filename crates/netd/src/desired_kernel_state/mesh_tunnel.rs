@@ -24,8 +24,8 @@ use std::collections::BTreeSet;
 const TABLE: u32 = 79_460_000;
 /// The usual priority of the rules for the nodes. The rules that jump past them take the one before and the one after.
 const PRIORITY: u32 = 981;
-/// The kernel numbers a new rule down from the first one, so some priorities must stay free for other programs.
-const FOREIGN_PRIORITY_MIN: u32 = 10;
+/// No earlier rule leaves three priorities between itself and the kernel's own, which has 0.
+const FOREIGN_PRIORITY_MIN: u32 = 4;
 
 pub(super) fn add_mesh_tunnel(
     desired: &DesiredState,
