@@ -1,4 +1,4 @@
-//! Reads this node's counters at fixed times, and stores the usage of each minute.
+//! Reads this node's counters at fixed times, and stores the usage between them.
 
 use crate::backend::{ApiBackend, LocalNodeState};
 use crate::route::resource_usage_and_change_feed::{disk_used_bytes, read_host_usage};
@@ -8,6 +8,7 @@ use skep_history::usage::{READING_INTERVAL, Reading, Recorder, TaskReading, Usag
 use skep_model::Timestamp;
 use skep_model::task::SERVICE_ID_LABEL;
 use skep_recurring::LogLimiter;
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
 use std::time::{Duration, Instant, SystemTime};
@@ -17,30 +18,34 @@ use tokio::task::spawn_blocking;
 
 /// Records for as long as the node is in a swarm.
 pub async fn record_usage(backend: ApiBackend) -> Infallible {
-    let files = UsageFiles::new(backend.engine.data_root());
-    let (_, mut events) = backend.engine.events().subscribe(None);
+    let (earlier, mut events) = backend.engine.events().subscribe(Some(Timestamp(0)));
+    let mut starts = Vec::from_iter(earlier.into_iter().filter_map(service_of_start));
+    let mut at_seconds = skep_os::now().duration_since(Timestamp(0)).as_secs() + 1;
     let mut recorder = Recorder::default();
     let failures = LogLimiter::default();
     loop {
-        let now = skep_os::now().duration_since(Timestamp(0));
-        let at_seconds = (now.as_secs() + 1).next_multiple_of(READING_INTERVAL.as_secs());
-        let starts = collect_starts(&mut events, Duration::from_secs(at_seconds) - now).await;
         if backend.swarm.status().state == LocalNodeState::Inactive {
             recorder = Recorder::default();
-            continue;
-        }
-        let requests = backend.network.proxy_status().await.requests.into_values().collect();
-        let engine = backend.engine.clone();
-        let Ok(reading) = spawn_blocking(move || read_counters(&engine)).await else { continue };
-        let ended = recorder.observe(Reading { at_seconds, starts, requests, ..reading });
-        let files = files.clone();
-        if !ended.is_empty()
-            && let Ok(Err(error)) = spawn_blocking(move || store(&files, &ended)).await
+        } else if let Err(error) = record(&backend, &mut recorder, at_seconds, starts).await
             && failures.record_failure(&error, Instant::now()).is_some()
         {
             tracing::warn!(%error, "cannot record the usage of a service, so its plots will have a gap");
         }
+        let now = skep_os::now().duration_since(Timestamp(0));
+        at_seconds = (now.as_secs() + 1).next_multiple_of(READING_INTERVAL.as_secs());
+        starts = collect_starts(&mut events, Duration::from_secs(at_seconds) - now).await;
     }
+}
+
+/// Stores each reading at once, because the time before a crash is the one that people look at.
+async fn record(backend: &ApiBackend, recorder: &mut Recorder, at_seconds: u64, starts: Vec<String>) -> io::Result<()> {
+    let requests = backend.network.proxy_status().await.requests.into_values().collect();
+    let engine = backend.engine.clone();
+    let reading = spawn_blocking(move || read_counters(&engine)).await?;
+    let used = recorder.observe(Reading { at_seconds, starts, requests, ..reading });
+    let files = UsageFiles::new(backend.engine.data_root());
+    // A reading on the minute ends the minute before.
+    spawn_blocking(move || store(&files, at_seconds - 1, &used)).await?
 }
 
 /// Waits for `span`, and returns the service's id for each task that has started meanwhile.
@@ -49,14 +54,16 @@ async fn collect_starts(events: &mut broadcast::Receiver<Event>, span: Duration)
     let mut starts = Vec::new();
     while let Ok(received) = tokio::time::timeout_at(end, events.recv()).await {
         match received {
-            Ok(mut event) if event.kind == "container" && event.action == "start" => {
-                starts.extend(event.attributes.remove(SERVICE_ID_LABEL));
-            }
-            Ok(_) | Err(RecvError::Lagged(_)) => {}
+            Ok(event) => starts.extend(service_of_start(event)),
+            Err(RecvError::Lagged(_)) => {}
             Err(RecvError::Closed) => std::future::pending().await,
         }
     }
     starts
+}
+
+fn service_of_start(mut event: Event) -> Option<String> {
+    event.attributes.remove(SERVICE_ID_LABEL).filter(|_| event.kind == "container" && event.action == "start")
 }
 
 fn read_counters(engine: &Engine) -> Reading {
@@ -80,10 +87,10 @@ fn read_counters(engine: &Engine) -> Reading {
 }
 
 /// One subject's failure does not keep the others from being stored.
-fn store(files: &UsageFiles, ended: &[(u64, String, Usage)]) -> io::Result<()> {
+fn store(files: &UsageFiles, at_seconds: u64, used: &BTreeMap<String, Usage>) -> io::Result<()> {
     let mut outcome = files.remove_expired(SystemTime::now());
-    for (minute, subject, usage) in ended {
-        outcome = files.add(subject, *minute, usage).and(outcome);
+    for (subject, usage) in used {
+        outcome = files.add(subject, at_seconds, usage).and(outcome);
     }
     outcome
 }

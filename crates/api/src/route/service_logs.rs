@@ -126,7 +126,8 @@ fn stream_logs(
     tty: bool,
     version: ApiVersion,
 ) -> HandlerResult {
-    let options = parse_log_options(query)?;
+    let mut options = parse_log_options(query)?;
+    options.follow &= !time_left(&options).is_zero();
     let has_history = query.get_bool("history");
     let names_slots = has_history || query.get_bool("slots");
     // Only frames can tell the client which nodes are missing.
@@ -154,6 +155,11 @@ fn stream_logs(
         response.headers_mut().insert(LOG_HISTORY_HEADER, HeaderValue::from_static("1"));
     }
     Ok(response)
+}
+
+/// Returns how long a log can still get lines that are asked for.
+fn time_left(options: &LogOptions) -> Duration {
+    options.until.map_or(Duration::MAX, |until| until.duration_since(skep_os::now()))
 }
 
 /// The stack, service or task whose logs are asked for.
@@ -243,6 +249,7 @@ async fn collect_logs(subject: LogSubject, reader: TaskLogReader) {
             () = reader.lines.closed() => return,
             Some(ended) = readers.join_next() => missing.extend(log_reader_error_message(ended)),
             () = wait_for_swarm_state_change(&mut version) => {}
+            () = tokio::time::sleep(time_left(&reader.options)) => break,
         }
     }
     while let Some(ended) = readers.join_next().await {
@@ -291,7 +298,7 @@ struct TaskLogReader {
     skips_removed_containers: bool,
     /// Whether the kept logs of removed containers are read too.
     has_history: bool,
-    /// Whether each line's details name its task's slot, which spares the client a look-up.
+    /// Whether each line's details name its task's slot, which spares the client a look-up, and each line gets an end.
     names_slots: bool,
 }
 
@@ -340,7 +347,7 @@ impl TaskLogReader {
             if !skipped_tasks.contains(&origin.task) {
                 let details = format_details(node, &origin, true, "");
                 // If the client has disconnected, the next round notices that.
-                input.send(line.at, encode_log_line(&line, &details, self.format)).await;
+                input.send(line.at, encode_log_line(&with_line_end(line), &details, self.format)).await;
             }
         }
     }
@@ -393,7 +400,7 @@ impl TaskLogReader {
                 () = self.lines.closed() => return Ok(()),
                 () = tokio::time::sleep(RETRY_INTERVAL) => {}
             }
-            if self.control.task(task.id.as_str()).is_err() {
+            if self.control.task(task.id.as_str()).is_err() || time_left(&options).is_zero() {
                 return Ok(());
             }
         }
@@ -432,6 +439,8 @@ impl TaskLogReader {
             let Some(line) = line else { return Ok(()) };
             options.since = Some(Timestamp(line.at.0.saturating_add(1)));
             options.tail = None;
+            let is_continued = line.is_fragment() && options.pattern.is_none();
+            let line = if self.names_slots && !is_continued { with_line_end(line) } else { line };
             // A node before 0.5 ignores the pattern.
             if options.selects_text(&line.data)
                 && !input.send(line.at, encode_log_line(&line, details, self.format)).await
@@ -449,6 +458,11 @@ impl TaskLogReader {
         // If the client has disconnected, the caller notices that next.
         input.send(line.at, encode_log_line(&line, details, self.format)).await;
     }
+}
+
+/// A task that is killed may end in the middle of a line, which would run into the next task's.
+fn with_line_end(line: LogLine) -> LogLine {
+    if line.data.ends_with(b"\n") { line } else { LogLine { data: [&line.data[..], b"\n"].concat().into(), ..line } }
 }
 
 /// The source of a task's log lines.

@@ -253,9 +253,9 @@ pub(crate) struct LogsFlags {
     /// Show logs before a timestamp, or a duration such as 10m or 2d, also of ended tasks
     #[arg(long, default_value = "")]
     pub(crate) until: String,
-    /// Show only the lines that match a regular expression, also of ended tasks
-    #[arg(long, default_value = "", value_name = "PATTERN", allow_hyphen_values = true)]
-    pub(crate) grep: String,
+    /// Show only the lines that match one of these regular expressions, also of ended tasks
+    #[arg(long, value_name = "PATTERN", allow_hyphen_values = true)]
+    pub(crate) grep: Vec<String>,
     /// Number of lines to show from the end of the logs, or "all"
     #[arg(short = 'n', long, default_value = "all")]
     pub(crate) tail: String,

@@ -101,7 +101,7 @@ export async function logs(pane, signal, url, first = []) {
   let reading = new AbortController();
   async function read() {
     reading.abort();
-    reading = new AbortController();
+    const thisReading = (reading = new AbortController());
     const own = AbortSignal.any([signal, reading.signal]);
     const [from, to] = [since, until].map(input => (input.value ? new Date(input.value).getTime() / 1000 : ''));
     const span = path`&since=${from}&until=${to}&tail=${to ? 'all' : from ? LINES_MAX : LINES_FIRST}&follow=${to ? 0 : 1}`;
@@ -113,8 +113,15 @@ export async function logs(pane, signal, url, first = []) {
         box.replaceChildren();
         show(gaps, '');
         show(state, to ? '' : 'live');
-        for await (const batch of lines(answer, text => show(gaps, toned('bad', text)))) add(batch);
-        return show(state, 'end of the log');
+        let count = 0;
+        for await (const batch of lines(answer, text => show(gaps, toned('bad', text)))) {
+          add(to ? batch.slice(0, LINES_MAX - count) : batch);
+          count += batch.length;
+          if (count < LINES_MAX) continue;
+          show(state, `only the ${to ? 'first' : 'last'} ${LINES_MAX} lines: choose a shorter time, or search`);
+          if (to) return thisReading.abort();
+        }
+        return show(state, count ? 'end of the log' : 'end of the log: no lines');
       } catch (error) {
         if (!own.aborted) show(state, `${reason(error)}; trying again`);
         await pause(2000, own);

@@ -9,7 +9,7 @@ const [FIRST, SECOND, AXIS] = ['#3b82d6', '#e0524a', '#85868c'];
 
 /** Names the ticks of an axis by their time, or by their day if they are far apart. @param {number[]} times */
 function labelTimes(times) {
-  const apart = times[1] - times[0];
+  const apart = times[1] - times[0] || 60;
   /** @type {Intl.DateTimeFormatOptions} */
   const style = apart >= DAY_S ? {month: 'short', day: 'numeric'} : {timeStyle: apart >= 60 ? 'short' : 'medium'};
   return times.map(at => new Date(at * 1000).toLocaleString([], style));
@@ -41,7 +41,7 @@ export async function plots(parent, signal, kinds, choose) {
       cursor: {show: Boolean(choose), y: false, drag: {x: false}, points: {show: false}},
       scales: {y: {range: (_plot, _least, most) => [0, most * 1.2 || 1]}},
       axes: [
-        {...axis, size: 24, space: 110, values: (_plot, times) => labelTimes(times)},
+        {...axis, size: 24, space: 75, values: (_plot, times) => labelTimes(times)},
         {...axis, size: 70, values: (_plot, values) => values.map(format)},
       ],
       series: [{}, {stroke: FIRST, fill: `${FIRST}22`, width: 2}, ...(second ? [{stroke: SECOND, width: 2}] : [])],

@@ -16,14 +16,17 @@ const SPANS = new Map([['1 hour', HOUR_S], ['24 hours', 24 * HOUR_S], ['14 days'
  * @typedef {{title: string, format: (value: number) => string, second?: string, lines: (period: Item, step: number) => number[]}} Kind
  */
 
+/** @param {number} value */
+const rounded = value => `${value < 100 ? Number(value.toPrecision(2)) : Math.round(value)}`;
+
 /** @type {Record<string, Kind>} */
 export const KINDS = {
-  processors: {title: 'Processors', format: value => value.toFixed(2), lines: period => [period.Processors]},
+  processors: {title: 'Processors', format: rounded, lines: period => [period.Processors]},
   memory: {title: 'Memory', format: bytes, lines: period => [period.MemoryBytes]},
   disk: {title: 'Disk', format: bytes, lines: period => [period.DiskBytes]},
-  starts: {title: 'Task starts', format: value => `${Number(value.toFixed(1))}`, lines: period => [period.TaskStarts]},
-  requests: {title: 'HTTPS requests per second', format: value => value.toFixed(1), second: 'failed', lines: (period, step) => [period.Requests / step, period.Errors / step]},
-  responses: {title: 'Response time', format: value => `${Number(value.toPrecision(2))} ms`, lines: period => [period.Requests ? period.ResponseSeconds * 1000 : NaN]},
+  starts: {title: 'Task starts', format: rounded, lines: period => [period.TaskStarts]},
+  requests: {title: 'HTTPS requests per second', format: rounded, second: 'failed', lines: (period, step) => [period.Requests / step, period.Errors / step]},
+  responses: {title: 'Response time', format: value => `${rounded(value)} ms`, lines: period => [period.Requests ? period.ResponseSeconds * 1000 : NaN]},
 };
 
 /**
@@ -42,7 +45,10 @@ export async function usagePlots(parent, signal, url, kinds, choose) {
   let past = {StepSeconds: 60, Periods: []};
   /** @type {Item[]} */
   let live = [];
-  const chooseAround = (/** @type {number} */ at) => choose?.(Math.floor(at - 2 * past.StepSeconds), Math.ceil(at + 2 * past.StepSeconds));
+  const chooseAround = (/** @type {number} */ at) => {
+    const from = at - (at % past.StepSeconds);
+    choose?.(Math.round(from), Math.round(from) + 2 * past.StepSeconds);
+  };
   const drawAll = await plots(cards, signal, kinds, choose && chooseAround);
 
   function draw() {
@@ -55,6 +61,8 @@ export async function usagePlots(parent, signal, url, kinds, choose) {
       points.push({at: period.Start, period, step});
     }
     const end = (points.at(-1)?.at ?? 0) + step;
+    // The longer spans are drawn whole, however young the service is.
+    if (span > HOUR_S && points[0]?.at > end - span) points.unshift({at: end - span, step});
     if (span === HOUR_S) points.push(...live.filter(period => period.Start >= end).map(period => ({at: period.Start, period, step: 1})));
     const line = (/** @type {Kind} */ kind, /** @type {number} */ index) =>
       points.map(point => (point.period ? kind.lines(point.period, point.step)[index] : NaN)).map(value => (Number.isFinite(value) ? value : null));
@@ -85,6 +93,6 @@ export async function usagePlots(parent, signal, url, kinds, choose) {
 /** @type {import('../main.js').View} */
 export async function node(root, signal, [id]) {
   root.append(h('h1', {}, `Node ${hostOf(await get(path`/nodes/${id}`))}`));
-  const {processors, memory, disk, starts, requests} = KINDS;
-  await usagePlots(root, signal, path`/nodes/${id}`, [processors, memory, disk, starts, requests]);
+  const {processors, memory, disk, starts, requests, responses} = KINDS;
+  await usagePlots(root, signal, path`/nodes/${id}`, [processors, memory, disk, starts, requests, responses]);
 }

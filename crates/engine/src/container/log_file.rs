@@ -1,5 +1,6 @@
 //! Reads a container's json-file log, including rotated files, with support for `--tail` and `--follow`.
 
+use crate::container::log_joiner::LineJoiner;
 use crate::container::{LogLine, LogOptions, OutputStreamKind};
 use bytes::Bytes;
 use serde::Deserialize;
@@ -32,7 +33,14 @@ struct LogEntry {
 /// A read position in the log: the open file and any incomplete last line.
 pub(super) struct LogReadCursor {
     file: File,
-    rest: Vec<u8>,
+    rest: Unfinished,
+}
+
+#[derive(Default)]
+struct Unfinished {
+    entry: Vec<u8>,
+    /// Used only with a pattern. Otherwise a long line is sent in its parts, as by Docker.
+    lines: LineJoiner,
 }
 
 /// Sends the existing log lines to the client and returns the position reached. Returns `None` if the client
@@ -220,22 +228,30 @@ fn send_lines_from_offset(
     options: &LogOptions,
     sender: &mpsc::Sender<LogLine>,
 ) -> std::io::Result<Option<LogReadCursor>> {
+    let mut rest = Unfinished::default();
     for (index, path) in files.iter().enumerate().skip(first) {
         let mut file = File::open(path)?;
         file.seek(SeekFrom::Start(if index == first { offset } else { 0 }))?;
-        if send_lines(&mut BufReader::new(file), &mut Vec::new(), options, &mut LogLineSender::unlimited(sender))?
+        if send_lines(&mut BufReader::new(file), &mut rest, options, &mut LogLineSender::unlimited(sender))?
             == LogStreamEndReason::Enough
         {
             return Ok(None);
         }
+        rest.entry.clear();
     }
     let mut file = current;
     let begin = file.seek(SeekFrom::Start(if first == files.len() { offset } else { 0 }))?;
-    let mut rest = Vec::new();
     let mut reader = BufReader::new(file.take(end.saturating_sub(begin)));
     if send_lines(&mut reader, &mut rest, options, &mut LogLineSender::unlimited(sender))? == LogStreamEndReason::Enough
     {
         return Ok(None);
+    }
+    while !options.follow
+        && let Some(line) = rest.lines.take_unfinished()
+    {
+        if line_matches_log_options(&line, options) && sender.blocking_send(line).is_err() {
+            return Ok(None);
+        }
     }
     Ok(Some(LogReadCursor { file: reader.into_inner().into_inner(), rest }))
 }
@@ -269,7 +285,7 @@ enum LogStreamEndReason {
 /// buffer `rest` for the next call.
 fn send_lines(
     reader: &mut impl BufRead,
-    rest: &mut Vec<u8>,
+    rest: &mut Unfinished,
     options: &LogOptions,
     lines: &mut LogLineSender<'_>,
 ) -> std::io::Result<LogStreamEndReason> {
@@ -277,10 +293,11 @@ fn send_lines(
         if lines.room == Some(0) {
             return Ok(LogStreamEndReason::Full);
         }
-        if reader.read_until(b'\n', rest)? == 0 || !rest.ends_with(b"\n") {
+        if reader.read_until(b'\n', &mut rest.entry)? == 0 || !rest.entry.ends_with(b"\n") {
             return Ok(LogStreamEndReason::All);
         }
-        if let Some(line) = parse_log_line(rest) {
+        let entry = parse_log_line(&rest.entry);
+        if let Some(line) = if options.pattern.is_some() { entry.and_then(|it| rest.lines.push(it)) } else { entry } {
             if options.until.is_some_and(|until| line.at > until) {
                 return Ok(LogStreamEndReason::Enough);
             }
@@ -293,11 +310,36 @@ fn send_lines(
                 return Ok(LogStreamEndReason::Enough);
             }
         }
-        rest.clear();
+        rest.entry.clear();
     }
 }
 
-pub(super) fn parse_log_line(bytes: &[u8]) -> Option<LogLine> {
+/// Reads the whole lines of one file that no longer grows.
+pub(super) struct FinishedLog {
+    reader: BufReader<File>,
+    rest: Unfinished,
+}
+
+impl FinishedLog {
+    pub(super) fn new(file: File) -> Self {
+        Self { reader: BufReader::new(file), rest: Unfinished::default() }
+    }
+
+    /// Leaves out an entry that a power cut or a full disk has torn.
+    pub(super) fn next_line(&mut self) -> std::io::Result<Option<LogLine>> {
+        loop {
+            self.rest.entry.clear();
+            if self.reader.read_until(b'\n', &mut self.rest.entry)? == 0 {
+                return Ok(self.rest.lines.take_unfinished());
+            }
+            if let Some(line) = parse_log_line(&self.rest.entry).and_then(|entry| self.rest.lines.push(entry)) {
+                return Ok(Some(line));
+            }
+        }
+    }
+}
+
+fn parse_log_line(bytes: &[u8]) -> Option<LogLine> {
     let entry: LogEntry = serde_json::from_slice(bytes).ok()?;
     let stream = if entry.stream == "stderr" { OutputStreamKind::Stderr } else { OutputStreamKind::Stdout };
     Some(LogLine { stream, at: Timestamp::parse_rfc3339(&entry.time)?, data: Bytes::from(entry.log) })
@@ -374,7 +416,7 @@ fn send_new_lines(
     if position.file.metadata()?.len() < position.file.stream_position()? {
         // The file was truncated, which is how a single-file log rotates.
         position.file.seek(SeekFrom::Start(0))?;
-        position.rest.clear();
+        position.rest.entry.clear();
     }
     let Some((position, is_all)) = send_lines_from_position(position, options, lines)? else { return Ok(None) };
     let is_rotated =
@@ -382,7 +424,8 @@ fn send_new_lines(
     if !is_all || !is_rotated {
         return Ok(Some((position, is_all)));
     }
-    send_lines_from_position(LogReadCursor { file: File::open(path)?, rest: Vec::new() }, options, lines)
+    let rest = Unfinished { entry: Vec::new(), ..position.rest };
+    send_lines_from_position(LogReadCursor { file: File::open(path)?, rest }, options, lines)
 }
 
 fn send_lines_from_position(
@@ -462,6 +505,22 @@ mod tests {
             let last = last.into_iter().rev().collect::<Vec<_>>().join(" ");
             check(LogOptions { tail: Some(2), ..options }, &last).await;
         }
+    }
+
+    #[tokio::test]
+    async fn a_pattern_sees_the_whole_of_a_long_line() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("x.log");
+        let entry = |text: &str| {
+            format!("{}\n", serde_json::json!({"log": text, "stream": "stdout", "time": "2017-07-14T02:40:00Z"}))
+        };
+        let long = "a".repeat(16_384);
+        std::fs::write(dir.path().join("x.log.1"), entry(&long)).unwrap();
+        std::fs::write(&path, [entry("b\n"), entry("b\n"), entry(&long)].concat()).unwrap();
+        let grep = |text| LogOptions { pattern: crate::container::LogPattern::new(text).ok(), ..BOTH };
+        assert!(read(&path, grep("ab")).await == format!("{long}b"));
+        assert!(read(&path, grep("^b")).await == "b");
+        assert!(read(&path, grep("a$")).await == long);
     }
 
     #[tokio::test]

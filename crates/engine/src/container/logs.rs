@@ -8,6 +8,7 @@ use crate::shared_engine_context::SharedEngineContext;
 use crate::task_spawner::AsyncTaskSpawner;
 use skep_model::{Error, Result};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// Opens containers' logs.
@@ -43,10 +44,12 @@ impl ContainerLogReader {
                     return;
                 }
             };
+            let until = options.until;
             let ended = async move {
                 let over = |s: &ContainerStateSnapshot| s.removed || !s.info.state.status.is_running();
-                // Fails only if the container is gone, which also ends the log.
-                let _ = snapshots.wait_for(over).await;
+                let left = until.map_or(Duration::MAX, |until| until.duration_since(skep_os::now()));
+                // Waiting fails only if the container is gone, which also ends the log.
+                let _ = tokio::time::timeout(left, snapshots.wait_for(over)).await;
             };
             tokio::select! {
                 () = sender.closed() => {}

@@ -18,6 +18,7 @@ mod lifecycle;
 mod log_driver;
 mod log_file;
 mod log_history;
+mod log_joiner;
 mod log_options;
 mod log_pattern;
 mod log_shipping;

@@ -1,6 +1,6 @@
-//! Turns a node's readings of cumulative counters into the usage of each minute. Pure.
+//! Turns a node's readings of cumulative counters into the usage between them. Pure.
 
-use super::{MINUTES, NODE_SUBJECT, Usage};
+use super::{NODE_SUBJECT, Usage};
 use skep_model::https_routing::RequestCounts;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +12,7 @@ const COUNTS_AGE_MAX_SECONDS: u64 = 3600;
 
 #[derive(Debug, Clone, Default)]
 pub struct Reading {
-    /// Unix time, a multiple of [`READING_INTERVAL`].
+    /// Unix time.
     pub at_seconds: u64,
     /// The host's busy time since its boot.
     pub cpu_seconds: f64,
@@ -38,39 +38,31 @@ pub struct Recorder {
     previous: Option<Reading>,
     /// By service id, with the time of the reading.
     counts: BTreeMap<String, (u64, RequestCounts)>,
-    /// The usage by minute and subject that is not stored yet.
-    unfinished: BTreeMap<(u64, String), Usage>,
 }
 
 impl Recorder {
-    /// Takes in a reading. Returns the usage of the minutes that have ended, each with its start and its subject.
-    pub fn observe(&mut self, reading: Reading) -> Vec<(u64, String, Usage)> {
-        let step = MINUTES.step_seconds;
-        let minute = reading.at_seconds.saturating_sub(1) / step * step;
-        let mut services = self.count_requests(&reading);
-        if let Some(previous) = &self.previous {
-            for (id, task) in &reading.tasks {
-                let before = previous.tasks.get(id).map_or(0.0, |task| task.cpu_seconds);
-                let usage = services.entry(task.service.clone()).or_default();
-                usage.cpu_seconds += (task.cpu_seconds - before).max(0.0);
-                usage.memory_bytes += task.memory_bytes as f64;
-            }
-            for service in &reading.starts {
-                services.entry(service.clone()).or_default().task_starts += 1.0;
-            }
-            let mut node = Usage::default();
-            services.values().for_each(|usage| node.add_share(usage));
-            node.cpu_seconds = (reading.cpu_seconds - previous.cpu_seconds).max(0.0);
-            node.memory_bytes = reading.memory_bytes as f64;
-            node.disk_bytes = reading.disk_bytes as f64;
-            for (subject, usage) in services.into_iter().chain([(NODE_SUBJECT.to_owned(), node)]) {
-                self.unfinished.entry((minute, subject)).or_default().add_later(&usage);
-            }
+    /// Takes in a reading. Returns the usage of each subject since the previous one.
+    pub fn observe(&mut self, reading: Reading) -> BTreeMap<String, Usage> {
+        let mut subjects = self.count_requests(&reading);
+        // The first reading only serves as a base for the counters.
+        let previous = self.previous.as_ref().unwrap_or(&reading);
+        for (id, task) in &reading.tasks {
+            let before = previous.tasks.get(id).map_or(0.0, |task| task.cpu_seconds);
+            let usage = subjects.entry(task.service.clone()).or_default();
+            usage.cpu_seconds += (task.cpu_seconds - before).max(0.0);
+            usage.memory_bytes += task.memory_bytes as f64;
         }
-        let current = reading.at_seconds / step * step;
+        for service in &reading.starts {
+            subjects.entry(service.clone()).or_default().task_starts += 1.0;
+        }
+        let mut node = Usage::default();
+        subjects.values().for_each(|usage| node.add_share(usage));
+        node.cpu_seconds = (reading.cpu_seconds - previous.cpu_seconds).max(0.0);
+        node.memory_bytes = reading.memory_bytes as f64;
+        node.disk_bytes = reading.disk_bytes as f64;
+        subjects.insert(NODE_SUBJECT.to_owned(), node);
         self.previous = Some(reading);
-        let ended = self.unfinished.extract_if(.., |(minute, _), _| *minute != current);
-        ended.map(|((minute, subject), usage)| (minute, subject, usage)).collect()
+        subjects
     }
 
     /// A proxy outlives the daemon, so the first counts of a service may be days old, and only serve as a base.
@@ -118,13 +110,18 @@ mod tests {
     }
 
     #[test]
-    fn a_minute_has_only_its_own_share_of_counters_that_are_old_or_begin_again() {
+    fn only_what_is_new_counts_of_counters_that_are_old_or_begin_again() {
+        let readings = [
+            Reading { starts: vec!["web".into()], ..reading(600, &[("old", 900.0, 10)], Some((5000, 50))) },
+            reading(620, &[("old", 901.0, 10), ("new", 2.0, 30)], None),
+            reading(640, &[("new", 3.0, 20)], Some((5010, 51))),
+            reading(660, &[("new", 4.0, 20)], Some((3, 1))),
+        ];
         let mut recorder = Recorder::default();
-        assert_eq!(recorder.observe(reading(600, &[("old", 900.0, 10)], Some((5000, 50)))), []);
-        assert_eq!(recorder.observe(reading(620, &[("old", 901.0, 10), ("new", 2.0, 30)], None)), []);
-        let restarted = Reading { starts: vec!["web".into()], ..reading(640, &[("new", 3.0, 20)], Some((5010, 51))) };
-        assert_eq!(recorder.observe(restarted), []);
-        let ended = recorder.observe(reading(660, &[("new", 4.0, 20)], Some((3, 1))));
+        let mut sums = BTreeMap::<String, Usage>::new();
+        for (subject, usage) in readings.into_iter().flat_map(|reading| recorder.observe(reading)) {
+            sums.entry(subject).or_default().add_later(&usage);
+        }
         let web = Usage {
             cpu_seconds: 5.0,
             memory_bytes: 40.0,
@@ -134,15 +131,6 @@ mod tests {
             ..Usage::default()
         };
         let node = Usage { cpu_seconds: 30.0, memory_bytes: 0.0, ..web };
-        assert_eq!(ended, [(600, "node".into(), node), (600, "web".into(), web)]);
-    }
-
-    #[test]
-    fn a_step_of_the_clock_loses_no_unfinished_minute() {
-        let mut recorder = Recorder::default();
-        recorder.observe(reading(600, &[], None));
-        recorder.observe(reading(620, &[], None));
-        let minutes = Vec::from_iter(recorder.observe(reading(320, &[], None)).iter().map(|(minute, ..)| *minute));
-        assert_eq!(minutes, [600]);
+        assert_eq!(sums, [("node".into(), node), ("web".into(), web)].into());
     }
 }

@@ -51,6 +51,10 @@ fn log_query(flags: &LogsFlags) -> CommandResult<String> {
     if since.parse::<f64>().is_ok_and(|since| until.parse().is_ok_and(|until: f64| until < since)) {
         return Err(anyhow!("--until {} is earlier than --since {}: swap them", flags.until, flags.since).into());
     }
+    let grep = match flags.grep.as_slice() {
+        [pattern] => pattern.clone(),
+        patterns => Vec::from_iter(patterns.iter().map(|pattern| format!("(?:{pattern})"))).join("|"),
+    };
     Ok(build_query_string(&[
         ("stdout", "1"),
         ("stderr", "1"),
@@ -60,8 +64,8 @@ fn log_query(flags: &LogsFlags) -> CommandResult<String> {
         ("tail", &flags.tail),
         ("since", &since),
         ("until", &until),
-        ("grep", &flags.grep),
-        ("history", one([&since, &until, &flags.grep].iter().any(|text| !text.is_empty()))),
+        ("grep", &grep),
+        ("history", one(!since.is_empty() || !until.is_empty() || !flags.grep.is_empty())),
     ]))
 }
 

@@ -178,7 +178,7 @@ pub(crate) fn parse_time_argument(given: &str, now: DateTime<Utc>) -> anyhow::Re
         let at = now - chrono::Duration::nanoseconds(span);
         return Ok(format!("{}.{:09}", at.timestamp(), at.timestamp_subsec_nanos()));
     }
-    let at = parse_date_and_time(given)
+    let at = parse_date_and_time(&given.replacen(' ', "T", 1))
         .ok_or_else(|| anyhow!("invalid time \"{given}\": use a span such as 10m, RFC 3339 or unix seconds"))?;
     Ok(format!("{}.{:09}", at.timestamp(), at.timestamp_subsec_nanos()))
 }

@@ -1,7 +1,7 @@
 //! The content of a piece: zstd around lines in the log format of Kubernetes' CRI, `TIME STREAM F|P TEXT`. `P` marks
 //! text without a line end. Unlike JSON, this can be searched without decoding it, also with `zstdgrep`.
 
-use crate::container::log_file::parse_log_line;
+use crate::container::log_file::FinishedLog;
 use crate::container::{LogLine, OutputStreamKind};
 use bytes::Bytes;
 use skep_model::Timestamp;
@@ -19,18 +19,15 @@ const TIME_LENGTH: usize = "2006-01-02T15:04:05.999999999Z".len();
 const PREFIX_LENGTH: usize = TIME_LENGTH + " stdout F ".len();
 
 /// Reads the next piece of a json-file log. Returns the times of its lines and its content, or `None` at the end.
-pub(super) fn compress_next(log: &mut impl BufRead) -> io::Result<Option<(RangeInclusive<Timestamp>, Vec<u8>)>> {
+pub(super) fn compress_next(log: &mut FinishedLog) -> io::Result<Option<(RangeInclusive<Timestamp>, Vec<u8>)>> {
     let mut text = Vec::new();
     let mut times: Option<RangeInclusive<Timestamp>> = None;
-    let mut entry = Vec::new();
-    while text.len() < PIECE_BYTES && log.read_until(b'\n', &mut entry)? > 0 {
-        // An entry that a power cut or a full disk has torn is left out.
-        if let Some(line) = parse_log_line(&entry) {
-            append_line(&mut text, &line);
-            let (first, last) = times.map_or((line.at, line.at), RangeInclusive::into_inner);
-            times = Some(first.min(line.at)..=last.max(line.at));
-        }
-        entry.clear();
+    while text.len() < PIECE_BYTES
+        && let Some(line) = log.next_line()?
+    {
+        append_line(&mut text, &line);
+        let (first, last) = times.map_or((line.at, line.at), RangeInclusive::into_inner);
+        times = Some(first.min(line.at)..=last.max(line.at));
     }
     let Some(times) = times else { return Ok(None) };
     let mut compressor = zstd::bulk::Compressor::new(zstd::DEFAULT_COMPRESSION_LEVEL)?;

@@ -3,12 +3,12 @@
 
 use super::files::{LogOrigin, NEW_DIRECTORY, Part, Piece, is_id, list_names, unless_removed};
 use super::{failure, pieces};
-use crate::container::log_file::{line_matches_log_options, parse_log_line};
+use crate::container::log_file::{FinishedLog, line_matches_log_options};
 use crate::container::{LogLine, LogOptions};
 use skep_model::{Result, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::{self, BufRead, BufReader};
+use std::io::{self, BufRead};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -31,9 +31,12 @@ type FileOrder = (Part, usize);
 struct Cursor {
     origin: Arc<LogOrigin>,
     path: PathBuf,
-    reader: Box<dyn BufRead>,
-    is_piece: bool,
-    buffer: Vec<u8>,
+    reader: Reader,
+}
+
+enum Reader {
+    Part(Box<FinishedLog>),
+    Piece { lines: Box<dyn BufRead>, buffer: Vec<u8> },
 }
 
 impl Search<'_> {
@@ -127,13 +130,14 @@ struct Merge<'a> {
 impl Merge<'_> {
     /// Adds a part, or the `piece` of it with that number. Returns whether the file could be opened.
     fn open(&mut self, path: PathBuf, part: Part, piece: Option<usize>) -> bool {
-        let opened = File::open(&path).and_then(|file| -> io::Result<Box<dyn BufRead>> {
-            Ok(if piece.is_some() { Box::new(pieces::open(file)?) } else { Box::new(BufReader::new(file)) })
+        let opened = File::open(&path).and_then(|file| match piece {
+            Some(_) => Ok(Reader::Piece { lines: Box::new(pieces::open(file)?), buffer: Vec::new() }),
+            None => Ok(Reader::Part(Box::new(FinishedLog::new(file)))),
         });
         match unless_removed(opened) {
             Ok(Some(reader)) => {
                 let origin = Arc::new(part.origin.clone());
-                let cursor = Cursor { origin, path, reader, is_piece: piece.is_some(), buffer: Vec::new() };
+                let cursor = Cursor { origin, path, reader };
                 self.advance((part, piece.unwrap_or(0)), cursor);
                 return true;
             }
@@ -144,7 +148,7 @@ impl Merge<'_> {
     }
 
     fn advance(&mut self, order: FileOrder, mut cursor: Cursor) {
-        match cursor.next_line(self.options) {
+        match cursor.reader.next_line(self.options) {
             Ok(Some(line)) => drop(self.next_lines.insert((line.at, order), (line, cursor))),
             Ok(None) => {}
             Err(error) => self.outcome = Err(failure(&cursor.path, &error)),
@@ -152,19 +156,23 @@ impl Merge<'_> {
     }
 }
 
-impl Cursor {
+impl Reader {
     fn next_line(&mut self, options: &LogOptions) -> io::Result<Option<LogLine>> {
         loop {
-            self.buffer.clear();
-            if self.reader.read_until(b'\n', &mut self.buffer)? == 0 {
-                return Ok(None);
-            }
-            let line = if self.is_piece {
-                // Most lines of a search end here, before their time is parsed and their text is copied.
-                let text = pieces::text_of(&self.buffer).filter(|text| options.selects_text(text));
-                text.and_then(|_| pieces::parse_line(&self.buffer))
-            } else {
-                parse_log_line(&self.buffer)
+            let line = match self {
+                Self::Part(log) => match log.next_line()? {
+                    None => return Ok(None),
+                    line => line,
+                },
+                Self::Piece { lines, buffer } => {
+                    buffer.clear();
+                    if lines.read_until(b'\n', buffer)? == 0 {
+                        return Ok(None);
+                    }
+                    // Most lines of a search end here, before their time is parsed and their text is copied.
+                    let text = pieces::text_of(buffer).filter(|text| options.selects_text(text));
+                    text.and_then(|_| pieces::parse_line(buffer))
+                }
             };
             if let Some(line) = line.filter(|line| line_matches_log_options(line, options)) {
                 return Ok(Some(line));

@@ -114,6 +114,17 @@ fn lines_read_the_same_before_during_and_after_compression() {
 }
 
 #[test]
+fn a_long_line_is_searched_whole() {
+    let host = Host::new();
+    let long = "a".repeat(16_384);
+    host.remove("web", "t1", &[&[(1, &long), (2, "error\n"), (3, "b\n")]]);
+    for _ in ["as a part", "as a piece"] {
+        assert!(host.read(&grep("ab|error")) == format!("error\n{long}b\n"));
+        host.round(skep_os::now(), ROOMY).unwrap();
+    }
+}
+
+#[test]
 fn a_damaged_piece_is_named_and_hides_no_other() {
     let host = Host::new();
     host.remove("web", "t1", &[&[(1, "one\n")]]);

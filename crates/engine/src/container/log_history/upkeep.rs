@@ -3,11 +3,12 @@
 use super::failure;
 use super::files::{NEW_DIRECTORY, Part, Piece, is_id, list_names, unless_removed};
 use super::pieces::compress_next;
+use crate::container::log_file::FinishedLog;
 use skep_model::{Result, Timestamp};
 use skep_os::AtomicFile;
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, BufReader};
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -102,7 +103,7 @@ impl Upkeep {
         now: Timestamp,
         measure: MeasureDisk<'_>,
     ) -> io::Result<()> {
-        let mut log = BufReader::new(File::open(path)?);
+        let mut log = FinishedLog::new(File::open(path)?);
         for number in 0.. {
             if measure(&self.directory)?.free_bytes < ROOM_BYTES {
                 return Err(io::ErrorKind::StorageFull.into());

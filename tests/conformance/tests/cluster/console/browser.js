@@ -433,7 +433,7 @@ async function operations() {
   assert.equal(await page.getByRole('button', {name: 'Start notes_app'}).count(), 0);
   await page.reload();
   await becomes('exec notes_app.1 cat /data/note', 'kept');
-  assert.match(skep('access log'), /repository restore +notes_data +accepted/);
+  assert.match(skep('access log'), /service restore +notes_app +accepted/);
 
   await go('Secrets');
   await row('repository-password').getByText('notes_app').waitFor();

@@ -10,7 +10,7 @@ services:
   web:
     image: busybox
     init: true
-    command: sh -c 'echo "$$HOSTNAME up"; echo "$$HOSTNAME error $$VERSION" >&2; exec sleep 100000'
+    command: sh -c 'echo "$$HOSTNAME up"; echo "$$HOSTNAME error $$VERSION" >&2; printf torn; exec sleep 100000'
     environment: {VERSION: first}
     deploy: {mode: global, update_config: {monitor: 100ms, parallelism: 0}}
 "#;
@@ -43,13 +43,14 @@ pub(super) fn outlives_tasks(lab: &Lab) -> Result<()> {
     }
 
     ensure!(!has_lines("stack logs shop", 4)?.contains("first"));
-    let log = has_lines("stack logs -t --since 1d shop", 8)?;
+    let log = has_lines("stack logs -t --since 1d shop", 10)?;
     ensure!(log.lines().filter(|line| line.ends_with(" up")).is_sorted(), "{log}");
     let log = has_lines("service logs --grep (?i)ERROR.f shop_web", 2)?;
     ensure!(log.contains("@h1 ") && log.contains("@h2 ") && log.starts_with("shop_web."), "{log}");
     let second = has_lines("stack logs -t --grep second shop", 2)?;
     let time = second.split(' ').next().unwrap_or_default();
     has_lines(&format!("stack logs --until {time} --grep error shop"), 3)?;
+    has_lines(&format!("stack logs --follow --until {time} --grep first --grep second shop"), 3)?;
     project.fails("stack logs --grep ( shop", &["invalid grep pattern", "unclosed group"])?;
     let stock = lab.node(1).ok(&["service", "logs", "--since", "1h", "shop_web"])?;
     ensure!(stock.lines().count() == 2, "{stock}");
