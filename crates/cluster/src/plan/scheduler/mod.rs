@@ -40,20 +40,51 @@ pub(super) fn schedule_pending_tasks(draft: &mut DraftPlan<'_>, waiters: Waiting
         return;
     }
     let mut loads = NodeLoads::from_store(&draft.store);
-    for task in preassigned {
-        schedule_preassigned_task(draft, &mut loads, &task);
-    }
-    for (service, tasks) in alike {
-        let tasks: Vec<&str> = tasks.iter().map(|task| task.id.as_str()).collect();
-        match draft.store.service(&service).cloned() {
-            Some(bound) if stays_with_bind_mounts(&bound.spec) => {
-                volume_bound_tasks::schedule_tasks_with_bind_mounts(draft, &mut loads, &bound, &tasks);
-            }
-            Some(bound) if volumes::has_volume_affinity(&bound) => {
-                volume_bound_tasks::schedule_volume_bound_tasks(draft, &mut loads, &bound, &tasks);
-            }
-            _ => spread_tasks_over_nodes(draft, &mut loads, &service, &tasks, &BTreeSet::new()),
+    let mut preassigned = Vec::from_iter(preassigned.into_iter().map(|task| (claim_of(&task), task)));
+    let strongest_claim = |tasks: &[WaitingTask]| {
+        tasks.iter().filter_map(|task| draft.store.task(&task.id)).map(|task| claim_of(task)).min()
+    };
+    let mut alike = Vec::from_iter(alike.into_iter().map(|group| (strongest_claim(&group.1), group)));
+    for claim in [Claim::SuccessorWithVolume, Claim::Successor, Claim::New] {
+        for (_, task) in preassigned.extract_if(.., |(own, _)| *own == claim) {
+            schedule_preassigned_task(draft, &mut loads, &task);
         }
+        for (_, (service, tasks)) in alike.extract_if(.., |(own, _)| *own == Some(claim)) {
+            schedule_group(draft, &mut loads, &service, &tasks);
+        }
+    }
+}
+
+/// The order in which tasks get room. Otherwise a task that has never fitted would take the room of one that is being
+/// replaced, and so stop a service that ran.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Claim {
+    /// It may have no other node.
+    SuccessorWithVolume,
+    Successor,
+    New,
+}
+
+fn claim_of(task: &Task) -> Claim {
+    let is_successor = task.replaces.is_some() || task.beside.is_some() || task.start_not_before.is_set();
+    match is_successor {
+        true if has_named_volume(&task.spec) => Claim::SuccessorWithVolume,
+        true => Claim::Successor,
+        false => Claim::New,
+    }
+}
+
+/// Schedules tasks of one service and spec version.
+fn schedule_group(draft: &mut DraftPlan<'_>, loads: &mut NodeLoads, service: &str, tasks: &[WaitingTask]) {
+    let tasks: Vec<&str> = tasks.iter().map(|task| task.id.as_str()).collect();
+    match draft.store.service(service).cloned() {
+        Some(bound) if stays_with_bind_mounts(&bound.spec) => {
+            volume_bound_tasks::schedule_tasks_with_bind_mounts(draft, loads, &bound, &tasks);
+        }
+        Some(bound) if volumes::has_volume_affinity(&bound) => {
+            volume_bound_tasks::schedule_volume_bound_tasks(draft, loads, &bound, &tasks);
+        }
+        _ => spread_tasks_over_nodes(draft, loads, service, &tasks, &BTreeSet::new()),
     }
 }
 

@@ -92,6 +92,43 @@ fn single_replicas_do_not_all_go_to_the_first_zone() {
 }
 
 #[test]
+fn a_waiting_task_does_not_take_the_room_of_one_that_is_replaced() {
+    // Services are visited by their ids, so both orders of creation are tried.
+    for (names, mode) in [["db", "web"], ["web", "db"]]
+        .into_iter()
+        .flat_map(|names| [ServiceMode::Global, ServiceMode::Replicated { replicas: 1 }].map(|mode| (names, mode)))
+    {
+        let mut world = TestCluster::with_nodes(1);
+        let memory_bytes = world.store.node("n1").unwrap().description.memory_bytes;
+        let reserve = |spec: &mut ServiceSpec| spec.task.resources.reserve_memory_bytes = memory_bytes / 3 * 2;
+        let ids = BTreeMap::from(names.map(|name| {
+            let mut spec = replicated_spec(name, 1);
+            if name == "web" {
+                spec.mode = mode.clone();
+            }
+            (name, world.create_service(spec))
+        }));
+        for name in ["db", "web"] {
+            world.update_service(&ids[name], reserve);
+            world.run_until_idle();
+        }
+        // Its waiting task is now one that replaces none.
+        world.update_service(&ids["web"], |spec| spec.task.container.env.push("A=1".into()));
+        world.run_until_idle();
+        assert_eq!(world.running_tasks(&ids["web"]).len(), 0);
+        world.update_service(&ids["db"], |spec| spec.task.container.env.push("A=1".into()));
+        world.run_until_idle();
+        let running = world.running_tasks(&ids["db"]);
+        assert_eq!(running.len(), 1, "{names:?} {mode:?} after an update");
+        world.report_task_state(&running[0], TaskState::Failed);
+        world.run_until_idle();
+        world.advance_clock(60);
+        world.run_until_idle();
+        assert_eq!(world.running_tasks(&ids["db"]).len(), 1, "{names:?} {mode:?} after a crash");
+    }
+}
+
+#[test]
 fn counted_and_named_resources_are_given_out_once() {
     let mut world = TestCluster::with_nodes(3);
     describe(&mut world, "n1", |node| {
