@@ -182,6 +182,12 @@ fn a_full_disk_keeps_what_fits_uncompressed() {
     host.remove("db", "t3", &[&[(3, &noise(1 << 20))]]);
     host.round(skep_os::now(), full).unwrap_err();
     assert_eq!(host.read(&ALL), "before\nno space left\n");
+
+    host.remove("web", "t4", &[&[(4, &noise(800_000))]]);
+    host.round(skep_os::now(), ROOMY).unwrap();
+    host.remove("db", "t5", &[&[(5, &(noise(200_000) + "\n")), (6, "last words\n")]]);
+    host.round(skep_os::now(), full).unwrap_err();
+    assert_eq!(host.read(&grep("^last|^before")), "last words\n");
 }
 
 #[test]

@@ -135,8 +135,8 @@ impl Upkeep {
         let mut files = self.list_pieces()?;
         let limit = disk.history_limit(files.iter().map(|file| file.bytes).sum::<u64>() + part_bytes);
         files.extend(stuck);
-        // Stuck parts come last, because one of them takes the room of many pieces.
-        files.sort_by_key(|file| std::cmp::Reverse((file.last_line, file.kept_at)));
+        // Stuck parts count as the newest, because they may say what filled the disk.
+        files.sort_by_key(|file| std::cmp::Reverse((file.last_line.is_none(), file.last_line, file.kept_at)));
         let is_over = files.iter().map(|file| file.bytes).sum::<u64>() > limit;
         let mut room = if is_over { limit / 100 * SWEEP_TO_PERCENT } else { limit };
         let mut counts = BTreeMap::<&str, usize>::new();
