@@ -7,7 +7,7 @@ use serde::Deserialize;
 use skep_fs::dedicated_thread;
 use skep_model::Timestamp;
 use std::fs::File;
-use std::io::{BufRead, BufReader, Read, Seek, SeekFrom};
+use std::io::{BufRead, BufReader, ErrorKind, Read, Seek, SeekFrom};
 use std::ops::Range;
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
@@ -54,29 +54,59 @@ pub(super) async fn send_existing_lines(
     let sender = sender.clone();
     let options = options.clone();
     let work = move || {
-        let mut current = open_log(&path)?;
-        let files = rotated_files(&path);
+        let (mut files, mut current) = open_all_files(&path)?;
         // Stop at the current end, because a container may write faster than the client reads.
         let end = current.metadata()?.len();
         let skip = match options.since {
-            Some(since) => find_first_line_since(&files, &mut current, end, since)?,
+            Some(since) => find_first_line_since(&mut files, &mut current, end, since)?,
             None => (0, 0),
         };
         let skip = match options.tail {
-            Some(count) => find_tail_start(&files, &mut current, end, count, skip, &options)?,
+            Some(count) => find_tail_start(&mut files, &mut current, end, count, skip, &options)?,
             None => skip,
         };
-        send_lines_from_offset(&files, current, end, skip, &options, &sender)
+        send_lines_from_offset(files, current, end, skip, &options, &sender)
     };
     dedicated_thread::spawn("log", work)?.await.map_err(std::io::Error::other)?
 }
 
-/// Lists the rotated files of the log at `path`, oldest first.
+/// Lists the rotated files of a log that no longer grows, oldest first.
 pub(super) fn rotated_files(path: &Path) -> Vec<PathBuf> {
-    let paths = (1..ROTATED_MAX).map(|number| PathBuf::from(format!("{}.{number}", path.display())));
+    let paths = (1..ROTATED_MAX).map(|number| rotated_path(path, number));
     let mut files = Vec::from_iter(paths.take_while(|path| path.exists()));
     files.reverse();
     files
+}
+
+/// Opens the rotated files, oldest first, and the current one. Their names change with each rotation, so a reader must
+/// hold them all from its start.
+fn open_all_files(path: &Path) -> std::io::Result<(Vec<File>, File)> {
+    let current = open_log(path)?;
+    let mut inodes = vec![current.metadata()?.ino()];
+    let mut files = Vec::new();
+    let mut is_after_gap = false;
+    // A rotation moves each file to the next number. Going the same way may meet one twice, or a gap, but misses none.
+    for number in 1..ROTATED_MAX {
+        match File::open(rotated_path(path, number)) {
+            Ok(file) => {
+                is_after_gap = false;
+                let inode = file.metadata()?.ino();
+                if !inodes.contains(&inode) {
+                    inodes.push(inode);
+                    files.push(file);
+                }
+            }
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+            Err(_) if is_after_gap => break,
+            Err(_) => is_after_gap = true,
+        }
+    }
+    files.reverse();
+    Ok((files, current))
+}
+
+fn rotated_path(path: &Path, number: u32) -> PathBuf {
+    PathBuf::from(format!("{}.{number}", path.display()))
 }
 
 /// Opens the log, creating an empty one if it does not exist yet.
@@ -90,19 +120,18 @@ type LogFileIndexAndOffset = (usize, u64);
 
 /// Finds the first line at or after `since`, relying on timestamps being in order.
 fn find_first_line_since(
-    files: &[PathBuf],
+    files: &mut [File],
     current: &mut File,
     end: u64,
     since: Timestamp,
 ) -> std::io::Result<LogFileIndexAndOffset> {
     let mut place = (files.len(), binary_search_timestamp(current, end, since)?);
-    for (index, path) in files.iter().enumerate().rev() {
+    for (index, file) in files.iter_mut().enumerate().rev() {
         if place.1 > 0 {
             break;
         }
-        let mut file = File::open(path)?;
         let end = file.metadata()?.len();
-        let offset = binary_search_timestamp(&mut file, end, since)?;
+        let offset = binary_search_timestamp(file, end, since)?;
         if offset == end {
             break;
         }
@@ -146,7 +175,7 @@ fn binary_search_timestamp(file: &mut File, end: u64, since: Timestamp) -> std::
 /// `options`, or `first` if that is later. Searches the rotated `files` and the first `end` bytes of the `current`
 /// file.
 fn find_tail_start(
-    files: &[PathBuf],
+    files: &mut [File],
     current: &mut File,
     end: u64,
     count: u64,
@@ -159,11 +188,10 @@ fn find_tail_start(
     }
     for index in (first.0..=files.len()).rev() {
         let begin = if index == first.0 { first.1 } else { 0 };
-        let found = match files.get(index) {
-            Some(path) => {
-                let mut file = File::open(path)?;
+        let found = match files.get_mut(index) {
+            Some(file) => {
                 let end = file.metadata()?.len();
-                find_tail_start_in_file(&mut file, begin..end, missing, options)?
+                find_tail_start_in_file(file, begin..end, missing, options)?
             }
             None => find_tail_start_in_file(current, begin..end, missing, options)?,
         };
@@ -221,7 +249,7 @@ fn find_tail_start_in_file(
 }
 
 fn send_lines_from_offset(
-    files: &[PathBuf],
+    files: Vec<File>,
     current: File,
     end: u64,
     (first, offset): (usize, u64),
@@ -229,8 +257,8 @@ fn send_lines_from_offset(
     sender: &mpsc::Sender<LogLine>,
 ) -> std::io::Result<Option<LogReadCursor>> {
     let mut rest = Unfinished::default();
-    for (index, path) in files.iter().enumerate().skip(first) {
-        let mut file = File::open(path)?;
+    let begin = if first == files.len() { offset } else { 0 };
+    for (index, mut file) in files.into_iter().enumerate().skip(first) {
         file.seek(SeekFrom::Start(if index == first { offset } else { 0 }))?;
         if send_lines(&mut BufReader::new(file), &mut rest, options, &mut LogLineSender::unlimited(sender))?
             == LogStreamEndReason::Enough
@@ -240,7 +268,7 @@ fn send_lines_from_offset(
         rest.entry.clear();
     }
     let mut file = current;
-    let begin = file.seek(SeekFrom::Start(if first == files.len() { offset } else { 0 }))?;
+    file.seek(SeekFrom::Start(begin))?;
     let mut reader = BufReader::new(file.take(end.saturating_sub(begin)));
     if send_lines(&mut reader, &mut rest, options, &mut LogLineSender::unlimited(sender))? == LogStreamEndReason::Enough
     {
@@ -418,14 +446,18 @@ fn send_new_lines(
         position.file.seek(SeekFrom::Start(0))?;
         position.rest.entry.clear();
     }
+    // Checked before reading, because a file is complete only once it has been rotated.
+    let inode = position.file.metadata()?.ino();
+    let is_rotated = std::fs::metadata(path).is_ok_and(|now| now.ino() != inode);
     let Some((position, is_all)) = send_lines_from_position(position, options, lines)? else { return Ok(None) };
-    let is_rotated =
-        std::fs::metadata(path).is_ok_and(|now| position.file.metadata().is_ok_and(|ours| ours.ino() != now.ino()));
     if !is_all || !is_rotated {
         return Ok(Some((position, is_all)));
     }
+    // A slow client may be several rotations behind.
+    let (rotated, current) = open_all_files(path)?;
+    let newer = rotated.into_iter().rev().take_while(|file| !file.metadata().is_ok_and(|file| file.ino() == inode));
     let rest = Unfinished { entry: Vec::new(), ..position.rest };
-    send_lines_from_position(LogReadCursor { file: File::open(path)?, rest }, options, lines)
+    Ok(Some((LogReadCursor { file: newer.last().unwrap_or(current), rest }, false)))
 }
 
 fn send_lines_from_position(
@@ -521,6 +553,36 @@ mod tests {
         assert!(read(&path, grep("ab")).await == format!("{long}b"));
         assert!(read(&path, grep("^b")).await == "b");
         assert!(read(&path, grep("a$")).await == long);
+    }
+
+    #[tokio::test]
+    async fn rotations_during_a_read_lose_and_repeat_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("x.log");
+        // Each file has more lines than the channel holds, so the reader is still in the first one.
+        let rotate_and_write = |part: u32| {
+            for number in (1..=part).rev() {
+                let from = if number == 1 { path.clone() } else { rotated_path(&path, number - 1) };
+                std::fs::rename(from, rotated_path(&path, number)).unwrap();
+            }
+            write_log(&path, part * 1000..(part + 1) * 1000);
+        };
+        (0..3).for_each(rotate_and_write);
+        let (sender, mut receiver) = mpsc::channel(LINES_MAX);
+        let followed = path.clone();
+        tokio::spawn(async move {
+            let options = LogOptions { follow: true, ..BOTH };
+            let position = send_existing_lines(&followed, &options, &sender).await.unwrap().unwrap();
+            follow_log(&followed, position, &options, &sender, async {}).await.unwrap();
+        });
+        let mut numbers = Vec::new();
+        while let Some(line) = receiver.recv().await {
+            if numbers.is_empty() {
+                (3..6).for_each(rotate_and_write);
+            }
+            numbers.push(std::str::from_utf8(&line.data).unwrap().trim().parse::<u32>().unwrap());
+        }
+        assert!(numbers.iter().copied().eq(0..6000), "{} lines", numbers.len());
     }
 
     #[tokio::test]
