@@ -355,6 +355,8 @@ impl TaskLogReader {
     /// Sends a task's log lines to the client. With `--follow`, if the connection to the task's node is lost, this
     /// warns the client, reconnects and resumes after the last line received.
     async fn stream_task_log(self, task: Arc<Task>, tail: Option<u64>, mut input: LogMergeInput) -> Result<()> {
+        // A node before 0.5 would count lines that do not match.
+        let tail = tail.filter(|count| *count == 0 || self.options.pattern.is_none() || self.keeps_logs(&task.node_id));
         let mut options = LogOptions { tail, ..self.options.clone() };
         let origin = origin_of(&task);
         let details = format_details(&task.node_id, &origin, self.names_slots, "");

@@ -104,7 +104,7 @@ export async function logs(pane, signal, url, first = []) {
     const thisReading = (reading = new AbortController());
     const own = AbortSignal.any([signal, reading.signal]);
     const [from, to] = [since, until].map(input => (input.value ? new Date(input.value).getTime() / 1000 : ''));
-    const span = path`&since=${from}&until=${to}&tail=${to ? 'all' : from ? LINES_MAX : LINES_FIRST}&follow=${to ? 0 : 1}`;
+    const span = path`&since=${from}&until=${to}&tail=${to ? 'all' : from || (nodes && search.value) ? LINES_MAX : LINES_FIRST}&follow=${to ? 0 : 1}`;
     const grep = search.value && `(?i)${search.value.replace(/[\\.+*?()|[\]{}^$]/g, '\\$&')}`;
     const ofService = nodes ? path`&details=1&slots=1&grep=${grep}&history=${from || to || grep ? 1 : 0}` : '';
     while (!own.aborted) {

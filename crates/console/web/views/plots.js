@@ -3,6 +3,8 @@
 import {h, show} from '../dom.js';
 
 const HEIGHT = 130;
+/** An older value is not named as the present one. */
+const RECENT_S = 180;
 const DAY_S = 24 * 3600;
 /** Seen on light and on dark. */
 const [FIRST, SECOND, AXIS] = ['#3b82d6', '#e0524a', '#85868c'];
@@ -52,7 +54,7 @@ export async function plots(parent, signal, kinds, choose) {
     signal.addEventListener('abort', () => (sizes.disconnect(), plot.destroy()));
     return (/** @type {number[]} */ times, /** @type {(number | null)[][]} */ lines) => {
       plot.setData([times, ...lines]);
-      const [first, other] = lines.map(line => line.findLast(value => value !== null)).map(value => (value === undefined ? '' : format(value)));
+      const [first, other] = lines.map(line => line.findLast((value, at) => value !== null && times[at] > times[times.length - 1] - RECENT_S)).map(value => (typeof value === 'number' ? format(value) : ''));
       show(last, first || '–', second && other && `, ${other} ${second}`);
     };
   });

@@ -62,7 +62,8 @@ export async function usagePlots(parent, signal, url, kinds, choose) {
     }
     const end = (points.at(-1)?.at ?? 0) + step;
     // The longer spans are drawn whole, however young the service is.
-    if (span > HOUR_S && points[0]?.at > end - span) points.unshift({at: end - span, step});
+    if ((span > HOUR_S || (points.length === 1 && !live.length)) && points[0]?.at > end - span) points.unshift({at: end - span, step});
+    if (span === HOUR_S && points.length && live[0]?.Start > end + step) points.push({at: end, step});
     if (span === HOUR_S) points.push(...live.filter(period => period.Start >= end).map(period => ({at: period.Start, period, step: 1})));
     const line = (/** @type {Kind} */ kind, /** @type {number} */ index) =>
       points.map(point => (point.period ? kind.lines(point.period, point.step)[index] : NaN)).map(value => (Number.isFinite(value) ? value : null));

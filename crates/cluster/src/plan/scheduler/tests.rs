@@ -104,7 +104,7 @@ fn a_waiting_task_does_not_take_the_room_of_one_that_is_replaced() {
         let ids = BTreeMap::from(names.map(|name| {
             let mut spec = replicated_spec(name, 1);
             if name == "web" {
-                spec.mode = mode.clone();
+                spec.mode = mode;
             }
             (name, world.create_service(spec))
         }));

@@ -223,7 +223,7 @@ async function service() {
   await searched;
   await see('response:200');
   await go('Tasks');
-  await see(/Response time: [\d.]+ ms/);
+  await see(/Memory: [\d.]+ [KM]iB/);
   await page.locator('.plot .u-over').first().click();
   await see('end of the log');
   assert.notEqual(await page.getByLabel('From').inputValue(), '');
@@ -239,9 +239,14 @@ async function service() {
 
 async function task() {
   await go('Cluster');
-  await go('Past usage of one');
-  await press('24 hours');
-  await see(/Disk: [\d.]+ [MG]iB/);
+  await go('Past usage of two');
+  // The requests appear once their minute has ended.
+  for (const figure of [/Disk: [\d.]+ [MG]iB/, /Response time: [\d.]+ ms/]) {
+    await until(async () => {
+      await press('24 hours');
+      await page.getByText(figure).waitFor({timeout: 2000});
+    });
+  }
   await check();
   await go('Cluster');
   await go('shop_db.1');
