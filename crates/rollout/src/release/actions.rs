@@ -45,6 +45,10 @@ pub(super) async fn execute(session: &dyn Session, plan: &Plan, step: &Step, is_
         Step::AddAddresses(name) => add_addresses(session, plan, change_of(plan, name)?).await,
         Step::Deploy(name) => {
             let change = change_of(plan, name)?;
+            // A refusal says that nothing was sent, which is not known of a repeated step.
+            if !is_repeat {
+                room::require_room_now(session, plan, &change.spec).await?;
+            }
             deploy(session, plan, change, change.spec.clone(), is_repeat).await
         }
         Step::Remove(name) => remove(session, plan, name).await,

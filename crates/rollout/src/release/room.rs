@@ -1,6 +1,7 @@
 //! Keeps a release from stopping a service whose next version would wait for a node until the timeout.
 
 use super::{Change, Plan};
+use crate::error::DAEMON_ERROR_PREFIX;
 use crate::requests::find_service;
 use crate::specs::comparison::specs_are_equal;
 use crate::specs::overlap::{can_run_beside_old_task, single_writer_volumes};
@@ -19,6 +20,19 @@ pub(super) async fn require_room(session: &dyn Session, plan: &Plan) -> Result {
         }
     }
     Ok(())
+}
+
+/// Checks again just before `spec` stops running tasks. Since the release began, its new services or others
+/// may have taken the room.
+pub(super) async fn require_room_now(session: &dyn Session, plan: &Plan, spec: &ServiceSpec) -> Result {
+    if !plan.before.get(&spec.name).is_some_and(|old| stops_running_tasks(old, spec)) || !wants_tasks(spec) {
+        return Ok(());
+    }
+    // The other changed services may still make way, and a migration ends.
+    let mut vacating = describe_needs(plan).vacating;
+    vacating.retain(|name| plan.before.contains_key(name));
+    vacating.extend(plan.changes.iter().filter(|it| it.is_one_shot).map(|it| it.spec.name.clone()));
+    ask(session, plan, &RoomRequest { services: vec![spec.clone()], vacating, ..RoomRequest::default() }).await
 }
 
 /// Fails if a rollback would stop the running service `present`, and no node could take its earlier spec `old`.
@@ -73,6 +87,7 @@ pub(super) fn is_renamed_to(old: &ServiceSpec, new: &ServiceSpec) -> bool {
 }
 
 fn keeps_running(service: &Lossless<Service>, reason: &str) -> Error {
+    let reason = reason.trim_start_matches(DAEMON_ERROR_PREFIX);
     Error::new(format!("{} keeps running the new version, because {reason}", service.spec.name))
 }
 

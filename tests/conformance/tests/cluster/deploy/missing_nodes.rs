@@ -48,6 +48,23 @@ pub(super) fn stops_nothing(lab: &Lab) -> Result<()> {
     project.write("compose.yaml", &COMPOSE.replace("  db:", &rival))?;
     project.fails("deploy", &["service shop_db would have no suitable node", "The stack runs release 1"])?;
     ensure!(tasks()? == first, "{}", project.succeeds("stack ps shop", &[])?);
+
+    lab.node(1).inside_ok(&["mkdir", "/var/lib/gate"])?;
+    // The port is free when the release begins, and taken when its migration ends.
+    let migrating = format!(
+        "  migrate: {{image: busybox, command: sh -c 'echo begun; until test -e /gate/open; do sleep 0.1; done', volumes: ['/var/lib/gate:/gate']}}
+  db:
+    depends_on: {{migrate: {{condition: service_completed_successfully}}}}
+    {port}"
+    );
+    project.write("compose.yaml", &COMPOSE.replace("  db:", &migrating))?;
+    project.succeeds("deploy --detach", &[])?;
+    wait::until("the migration", || project.succeeds("service logs shop_migrate", &["begun"]))?;
+    project.succeeds("service create --name thief -p mode=host,published=5432,target=80 busybox httpd -f", &[])?;
+    lab.node(1).inside_ok(&["touch", "/var/lib/gate/open"])?;
+    project.fails("stack watch shop", &["service shop_db would have no suitable node"])?;
+    let present = project.succeeds("service ps -q shop_db", &[])?;
+    ensure!(present.starts_with(first.trim()) && present.lines().count() == 1, "{present}");
     Ok(())
 }
 
