@@ -16,17 +16,34 @@ use tokio::runtime::Handle;
 use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::task::spawn_blocking;
 
-/// Records for as long as the node is in a swarm.
+const MEMBERSHIP_POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Records whenever the node is in a swarm.
 pub async fn record_usage(backend: ApiBackend) -> Infallible {
-    let (earlier, mut events) = backend.engine.events().subscribe(Some(Timestamp(0)));
+    let mut since = Timestamp(0);
+    loop {
+        // A single host gets no subscriber, because `info` reports their number.
+        if is_in_swarm(&backend) {
+            record_until_leaving(&backend, since).await;
+            since = skep_os::now();
+        }
+        tokio::time::sleep(MEMBERSHIP_POLL_INTERVAL).await;
+    }
+}
+
+fn is_in_swarm(backend: &ApiBackend) -> bool {
+    backend.swarm.status().state != LocalNodeState::Inactive
+}
+
+/// Also counts the tasks that have started `since` an earlier time.
+async fn record_until_leaving(backend: &ApiBackend, since: Timestamp) {
+    let (earlier, mut events) = backend.engine.events().subscribe(Some(since));
     let mut starts = Vec::from_iter(earlier.into_iter().filter_map(service_of_start));
     let mut at_seconds = skep_os::now().duration_since(Timestamp(0)).as_secs() + 1;
     let mut recorder = Recorder::default();
     let failures = LogLimiter::default();
-    loop {
-        if backend.swarm.status().state == LocalNodeState::Inactive {
-            recorder = Recorder::default();
-        } else if let Err(error) = record(&backend, &mut recorder, at_seconds, starts).await
+    while is_in_swarm(backend) {
+        if let Err(error) = record(backend, &mut recorder, at_seconds, starts).await
             && failures.record_failure(&error, Instant::now()).is_some()
         {
             tracing::warn!(%error, "cannot record the usage of a service, so its plots will have a gap");

@@ -275,7 +275,9 @@ mod tests {
     fn defaults_match_dockers() {
         let (defaults, warnings) = of_flags("--bridge docker0 --iptables").unwrap();
         assert!(warnings.is_empty());
-        assert_eq!(format!("{defaults:?}"), format!("{:?}", EngineDefaults::default()));
+        let week = std::time::Duration::from_secs(7 * 24 * 3600);
+        let expected = EngineDefaults { log_history: week, ..EngineDefaults::default() };
+        assert_eq!(format!("{defaults:?}"), format!("{expected:?}"));
         assert!(!of_flags("--bridge none").unwrap().0.bridge.is_wanted);
         assert_eq!(of_flags("--bridge br0").unwrap().0.bridge.link.as_deref(), Some("br0"));
     }

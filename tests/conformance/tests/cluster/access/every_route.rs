@@ -25,7 +25,7 @@ const FOR_VIEWERS: &str = "/skep/nodes/health /skep/networks/trace /skep/network
     /tasks/{name}/why /tasks/{name}/logs /skep/stacks/{name}/logs /skep/stacks/{name}/releases /secrets/{name} \
     /configs/{name} /networks/{name} /containers/{name}/json /containers/{name}/logs /containers/{name}/events \
     /containers/{name}/stats /containers/{name}/top /volumes/{name} /skep/stacks/{name}/variables \
-    /skep/stacks/{name}/outcomes";
+    /skep/stacks/{name}/outcomes /services/{name}/usage /nodes/{name}/usage";
 
 pub(super) fn try_every_route(lab: &Lab, developer: &User<'_>, viewer: &User<'_>) -> Result<()> {
     let create = "config create --label com.docker.stack.namespace=blog blog_page -";
