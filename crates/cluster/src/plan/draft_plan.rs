@@ -37,6 +37,8 @@ pub(crate) struct DraftPlan<'a> {
     relied_on: BTreeSet<TaskId>,
     /// Nodes whose tasks changed, and whose load balancer addresses may therefore need allocating or releasing.
     pub(crate) touched_nodes: BTreeSet<String>,
+    /// Running tasks that updates would replace in this round, if their successors had room.
+    pub(crate) tasks_without_room: Vec<Arc<Task>>,
     changes: usize,
     pub(crate) shared: TaskSpecCache,
     wake_at: Option<Timestamp>,
@@ -80,6 +82,7 @@ impl<'a> DraftPlan<'a> {
             known: BTreeSet::new(),
             relied_on: BTreeSet::new(),
             touched_nodes: BTreeSet::new(),
+            tasks_without_room: Vec::new(),
             changes: 0,
             shared: TaskSpecCache::default(),
             wake_at: None,

@@ -120,6 +120,7 @@ fn run_planning_round(draft: &mut DraftPlan<'_>, scope: &mut PlanScope) {
             Some(_) => {}
         }
     }
+    updates::rolling_update::replace_tasks_that_trade_room(draft);
     volumes::reconcile_volume_moves(draft);
     // Tasks waiting for addresses, ports or a node may be able to use what was just freed.
     let (mut waiters, owners) = tasks::waiting::collect_waiting_tasks(&draft.store);
@@ -168,7 +169,7 @@ fn orchestrate_service(draft: &mut DraftPlan<'_>, scope: &mut PlanScope, service
             let is_new = draft.store.task_count_of_service(service.id.as_str()) == 0;
             services::replicated::reconcile_replicated_service(draft, &service, replicas);
             // Newly created tasks need no update, release or reaping.
-            if is_new && !updates::rolling_update::is_update_in_progress(&service) {
+            if is_new && !tasks::slots::is_update_in_progress(&service) {
                 scope.calm.insert(service.id.0.clone());
                 return;
             }
@@ -195,7 +196,7 @@ fn orchestrate_service(draft: &mut DraftPlan<'_>, scope: &mut PlanScope, service
 /// tasks can tell.
 fn is_replicated_service_reconciled(draft: &DraftPlan<'_>, service: &Service) -> bool {
     let ServiceMode::Replicated { replicas } = service.spec.mode else { return false };
-    !updates::rolling_update::is_update_in_progress(service)
+    !tasks::slots::is_update_in_progress(service)
         && tasks::slots::are_all_replicas_up_to_date(&draft.store, service, replicas)
 }
 

@@ -1,8 +1,8 @@
 //! Selects the services and nodes that the planners must examine, given the objects that changed in the store.
 
 use super::nodes::eviction::has_reservations;
-use super::tasks::slots::{can_node_keep_tasks, placement_allows_node};
-use super::updates::rolling_update::is_update_in_progress;
+use super::tasks::slots::{can_node_keep_tasks, is_update_in_progress, placement_allows_node};
+use super::updates::room::is_waiting_for_room;
 use crate::store::Store;
 use crate::store_command::{ObjectKey, ObjectKind};
 use skep_model::node::NodeState;
@@ -41,6 +41,8 @@ impl PlanScope {
                 down.flat_map(|node| store.tasks_of_node(node.id.as_str())).filter(|task| task.is_stranded());
             scope.services.extend(stranded.map(|task| task.service_id.0.clone()));
         }
+        let cramped = store.services().filter(|service| is_waiting_for_room(service));
+        scope.services.extend(cramped.map(|service| service.id.0.clone()));
         scope.balancers.extend(scope.nodes.iter().cloned());
         scope
     }

@@ -181,8 +181,9 @@ async fn add_addresses(session: &dyn Session, plan: &Plan, change: &Change) -> R
 
 async fn remove(session: &dyn Session, plan: &Plan, name: &str) -> Result {
     let Some(present) = find_with_status(session, plan, name).await? else { return Ok(()) };
-    if !plan.removals.contains(name) {
-        room::require_room_to_rename_back(session, plan, &present).await?;
+    match plan.removals.contains(name) {
+        true => room::require_room_to_rename(session, plan, &present).await?,
+        false => room::require_room_to_rename_back(session, plan, &present).await?,
     }
     session.announce(format!("Removing service {name}"));
     match session.delete(&service_path(&present.id)).await {

@@ -1,6 +1,6 @@
 //! Keeps a release from stopping a service whose next version would wait for a node until the timeout.
 
-use super::{Change, Plan};
+use super::Plan;
 use crate::error::DAEMON_ERROR_PREFIX;
 use crate::requests::find_service;
 use crate::specs::comparison::specs_are_equal;
@@ -14,25 +14,34 @@ use skep_api_types::release::RoomRequest;
 use skep_api_types::service::{Service, ServiceSpec};
 
 pub(super) async fn require_room(session: &dyn Session, plan: &Plan) -> Result {
-    for request in [describe_needs(plan)].into_iter().chain(describe_interim_needs(plan)) {
-        if !request.services.is_empty() {
-            ask(session, plan, &request).await?;
-        }
-    }
-    Ok(())
+    ask(session, plan, &describe_needs(plan)).await
 }
 
-/// Checks again just before `spec` stops running tasks. Since the release began, its new services or others
-/// may have taken the room.
+/// Checks again just before `spec` stops running tasks. Since the release began, its new services or others may have
+/// taken the room, and the managers would hold the update back until the timeout.
 pub(super) async fn require_room_now(session: &dyn Session, plan: &Plan, spec: &ServiceSpec) -> Result {
-    if !plan.before.get(&spec.name).is_some_and(|old| stops_running_tasks(old, spec)) || !wants_tasks(spec) {
-        return Ok(());
+    match plan.before.get(&spec.name).is_some_and(|old| stops_running_tasks(old, spec)) && wants_tasks(spec) {
+        true => ask_midway(session, plan, vec![spec.clone()]).await,
+        false => Ok(()),
     }
+}
+
+/// Checks again just before the running service `present` is removed for its new name.
+pub(super) async fn require_room_to_rename(session: &dyn Session, plan: &Plan, present: &Lossless<Service>) -> Result {
+    let mut successors = describe_needs(plan).services;
+    successors.retain(|spec| !plan.before.contains_key(&spec.name) && is_predecessor(&present.spec, spec, true));
+    match is_running(present) && !successors.is_empty() {
+        true => ask_midway(session, plan, successors).await,
+        false => Ok(()),
+    }
+}
+
+async fn ask_midway(session: &dyn Session, plan: &Plan, services: Vec<ServiceSpec>) -> Result {
     // The other changed services may still make way, and a migration ends.
     let mut vacating = describe_needs(plan).vacating;
     vacating.retain(|name| plan.before.contains_key(name));
     vacating.extend(plan.changes.iter().filter(|it| it.is_one_shot).map(|it| it.spec.name.clone()));
-    ask(session, plan, &RoomRequest { services: vec![spec.clone()], vacating, ..RoomRequest::default() }).await
+    ask(session, plan, &RoomRequest { services, vacating, ..RoomRequest::default() }).await
 }
 
 /// Fails if a rollback would stop the running service `present`, and no node could take its earlier spec `old`.
@@ -131,22 +140,8 @@ async fn ask(session: &dyn Session, plan: &Plan, request: &RoomRequest) -> Resul
 
 /// Lists the services that take the place of running tasks, and those that give up their room at once.
 pub(super) fn describe_needs(plan: &Plan) -> RoomRequest {
-    describe_needs_of(plan, &plan.changes)
-}
-
-/// A service that waits for others frees no room for them. Returns their needs at the time of each such wait.
-fn describe_interim_needs(plan: &Plan) -> impl Iterator<Item = RoomRequest> {
-    let needs_at = |(index, change): (usize, &Change)| {
-        let mut request = describe_needs_of(plan, &plan.changes[..index]);
-        request.services.retain(|spec| change.dependencies.iter().any(|wait| wait.needed == spec.name));
-        request
-    };
-    plan.changes.iter().enumerate().map(needs_at)
-}
-
-fn describe_needs_of(plan: &Plan, changes: &[Change]) -> RoomRequest {
     let mut request = RoomRequest::default();
-    for spec in changes.iter().map(|change| &*change.spec).filter(|spec| !spec.mode.is_job()) {
+    for spec in plan.changes.iter().map(|change| &*change.spec).filter(|spec| !spec.mode.is_job()) {
         let old = plan.before.get(&spec.name);
         let removed = plan.removals.iter().filter_map(|name| plan.before.get(name));
         let predecessors = Vec::from_iter(removed.filter(|it| is_predecessor(&it.spec, spec, old.is_none())));
@@ -210,6 +205,7 @@ fn room_of(spec: &ServiceSpec) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::release::Change;
     use crate::testing::decode_test_json;
 
     fn spec(name: &str, order: &str, variable: &str, memory_bytes: u64) -> Value {

@@ -213,7 +213,7 @@ pub fn is_not_listening(task: &Task) -> bool {
 }
 
 fn volume_wait_message<'a>(service: &Service, tasks: impl Iterator<Item = &'a Task>) -> Option<String> {
-    if service.update_message().starts_with("update waits") {
+    if service.update_message().contains("update waits") {
         return Some(service.update_message().to_owned());
     }
     let mut errors = tasks.filter(|task| task.status.state == "pending").map(|task| &task.status.err);

@@ -2,10 +2,15 @@
 //! requirements the nodes do not meet.
 
 use crate::placement_constraint;
-use crate::plan::node_suitability::{explain_unschedulable, format_node_names, node_display_name};
+use crate::plan::node_suitability::{TaskReservation, explain_unschedulable, format_node_names, node_display_name};
+use crate::plan::scheduler::held_room::{find_node_of_data, successor_of};
 use crate::plan::tasks::recent_failures::FAILURES_WINDOW;
-use crate::plan::tasks::slots::{SlotKey, SlotTasks, has_exited_on_its_own, node_accepts_new_tasks, tasks_by_slot};
+use crate::plan::tasks::slots::{
+    SlotKey, SlotTasks, active_tasks, has_exited_on_its_own, is_task_up_to_date, node_accepts_new_tasks, tasks_by_slot,
+};
+use crate::plan::updates::room::{RoomCheck, is_waiting_for_room};
 use crate::store::Store;
+use crate::store_command::Object;
 use skep_model::Timestamp;
 use skep_model::node::Node;
 use skep_model::service::{Service, ServiceMode, UpdateState};
@@ -30,6 +35,7 @@ pub(super) fn explain_service_failures(store: &Store, service: &Service, now: Ti
         .filter(|attempts| !attempts.is_empty())
         .collect();
     let mut lines = explain_pending_tasks(store, service, &all);
+    lines.extend(explain_update_without_room(store, service, &all));
     lines.extend(service.troubles.iter().map(|(topic, reason)| format!("{topic}: {reason}")));
     lines.extend(explain_missing_images(store, service, &attempts));
     lines.extend(explain_rolled_back_update(store, service, &all, now));
@@ -52,7 +58,9 @@ fn explain_pending_tasks(store: &Store, service: &Service, all: &BTreeMap<SlotKe
     let mut lines: Vec<String> = Vec::new();
     let waiting = all.values().flatten().filter(waits);
     match waiting.clone().find(|task| task.node_id.as_str().is_empty()) {
-        Some(task) => lines.extend(explain_unschedulable(store, task)),
+        Some(task) => {
+            lines.extend(explain_unschedulable(store, &tie_to_node_of_data(store, service, Task::clone(task))));
+        }
         None => waiting.take(SLOTS_MAX).for_each(|task| lines.extend(explain_unschedulable(store, task))),
     }
     // A global service gets no task on an ineligible node, so it may have no tasks at all.
@@ -65,6 +73,44 @@ fn explain_pending_tasks(store: &Store, service: &Service, all: &BTreeMap<SlotKe
     }
     lines.dedup();
     lines
+}
+
+fn tie_to_node_of_data(store: &Store, service: &Service, mut task: Task) -> Task {
+    if let Some(node) = find_node_of_data(store, service, &task) {
+        task.node_id.clone_from(&node.id);
+    }
+    task
+}
+
+/// Explains an update in which a running task is not replaced, because no node takes its successor.
+fn explain_update_without_room(store: &Store, service: &Service, all: &BTreeMap<SlotKey, SlotTasks>) -> Vec<String> {
+    let is_outdated =
+        |task: &&Arc<Task>| task.status.state == TaskState::Running && !is_task_up_to_date(store, service, task);
+    let mut room = RoomCheck::default();
+    for slot in all.values() {
+        let Some(old) = active_tasks(slot).find(is_outdated) else { continue };
+        let has_waiting_successor = active_tasks(slot).any(|task| task.status.state == TaskState::Pending);
+        if !has_waiting_successor && !is_waiting_for_room(service) {
+            continue;
+        }
+        match room.find_obstacle(store, service, old) {
+            None if has_waiting_successor && TaskReservation::is_needed_by(old) => {
+                return vec![format!(
+                    "{} has the room that its successor needs: give the service the update order stop-first, or add a node",
+                    old.slot_name()
+                )];
+            }
+            Some(obstacle) if !has_waiting_successor => {
+                // Counts the room of the task itself as free, as the update does.
+                let mut rest = store.clone();
+                rest.remove_from_working_copy(&Object::Task(Arc::clone(old)).key());
+                let successor = tie_to_node_of_data(store, service, successor_of(service, old));
+                return [vec![obstacle], explain_unschedulable(&rest, &successor)].concat();
+            }
+            _ => {}
+        }
+    }
+    Vec::new()
 }
 
 /// Explains why the last update was rolled back automatically, as long as its failed task is in the task history.

@@ -1,11 +1,13 @@
 //! The tasks, resources and host ports in use on each node.
 
 use crate::plan::tasks::recent_failures::{managers_support_task_failure_history, recent_failures};
+use crate::plan::tasks::slots::is_task_stopping;
 use crate::store::Store;
 use skep_model::Timestamp;
+use skep_model::id::{ServiceId, TaskId};
 use skep_model::network::Protocol;
 use skep_model::node::Node;
-use skep_model::service::PublishMode;
+use skep_model::service::{PortConfig, PublishMode, TaskResources};
 use skep_model::task::{AssignedGenericResource, Task, TaskState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,6 +15,7 @@ use std::sync::Arc;
 /// Number of recent failures of a service's tasks on a node after which the node is avoided.
 const FAILURES_TO_AVOID: u32 = 5;
 
+#[derive(Clone)]
 pub(crate) struct NodeLoad {
     pub(crate) node: Arc<Node>,
     /// Number of tasks that are meant to keep running.
@@ -24,9 +27,23 @@ pub(crate) struct NodeLoad {
     pub(crate) host_ports: BTreeSet<(Protocol, u16)>,
     /// Whether the node was assigned a task in this plan.
     pub(crate) is_touched: bool,
+    /// The resources of the stopping tasks.
+    leaving: TaskReservation,
+    pub(crate) held: Vec<HeldRoom>,
+    /// Whether the free room is kept from the tasks that are being scheduled.
+    pub(crate) is_kept: bool,
+}
+
+/// Room that a waiting task gets once the node's stopping tasks have ended.
+#[derive(Clone)]
+pub(crate) struct HeldRoom {
+    pub(crate) task: TaskId,
+    pub(crate) service: ServiceId,
+    pub(crate) room: TaskReservation,
 }
 
 /// The resources and host ports that a task takes from its node.
+#[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct TaskReservation {
     pub(crate) nano_cpus: i64,
     pub(crate) memory_bytes: i64,
@@ -35,23 +52,50 @@ pub(crate) struct TaskReservation {
 }
 
 impl TaskReservation {
-    pub(crate) fn from_task(task: &Task) -> Self {
-        let resources = &task.spec.resources;
+    pub(crate) fn new(resources: &TaskResources, ports: &[PortConfig]) -> Self {
         Self {
             nano_cpus: resources.reserve_nano_cpus,
             memory_bytes: resources.reserve_memory_bytes,
             generic: resources.reserve_generic.clone(),
-            host_ports: task_host_ports(task).collect(),
+            host_ports: host_ports(ports).collect(),
         }
+    }
+
+    pub(crate) fn from_task(task: &Task) -> Self {
+        Self::new(&task.spec.resources, &task.endpoint.ports)
+    }
+
+    /// Whether the task takes anything from its node.
+    pub(crate) fn is_needed_by(task: &Task) -> bool {
+        Self::from_task(task) != Self::default()
+    }
+
+    fn add_resources(&mut self, other: &Self) {
+        self.nano_cpus = self.nano_cpus.saturating_add(other.nano_cpus);
+        self.memory_bytes = self.memory_bytes.saturating_add(other.memory_bytes);
+        for (kind, count) in &other.generic {
+            let sum = self.generic.entry(kind.clone()).or_default();
+            *sum = sum.saturating_add(*count);
+        }
+    }
+
+    fn generic_count(&self, kind: &str) -> i64 {
+        self.generic.get(kind).copied().unwrap_or(0)
     }
 }
 
 /// The load of every node, sorted by node id.
+#[derive(Clone)]
 pub(crate) struct NodeLoads(pub(crate) Vec<NodeLoad>);
 
 impl NodeLoads {
     pub(crate) fn from_store(store: &Store) -> Self {
         Self(store.nodes().map(|node| NodeLoad::for_node(store, node)).collect())
+    }
+
+    /// Returns the loads as they are once the tasks that `is_gone` selects have ended.
+    pub(crate) fn without(store: &Store, is_gone: impl Fn(&Task) -> bool) -> Self {
+        Self(store.nodes().map(|node| NodeLoad::without(store, node, &is_gone)).collect())
     }
 
     pub(crate) fn index_of_node(&self, node: &str) -> Option<usize> {
@@ -95,6 +139,10 @@ impl NodeLoads {
 
 impl NodeLoad {
     pub(crate) fn for_node(store: &Store, node: &Arc<Node>) -> Self {
+        Self::without(store, node, |_| false)
+    }
+
+    fn without(store: &Store, node: &Arc<Node>, is_gone: impl Fn(&Task) -> bool) -> Self {
         let description = &node.description;
         let mut load = Self {
             node: Arc::clone(node),
@@ -105,8 +153,11 @@ impl NodeLoad {
             named_left: description.named_resources.clone(),
             host_ports: BTreeSet::new(),
             is_touched: false,
+            leaving: TaskReservation::default(),
+            held: Vec::new(),
+            is_kept: false,
         };
-        store.tasks_of_node(node.id.as_str()).for_each(|task| load.add_task(task));
+        store.tasks_of_node(node.id.as_str()).filter(|task| !is_gone(task)).for_each(|task| load.add_task(task));
         load
     }
 
@@ -128,7 +179,58 @@ impl NodeLoad {
                 }
             }
         }
-        self.host_ports.extend(task_host_ports(task));
+        self.host_ports.extend(host_ports(&task.endpoint.ports));
+        if is_task_stopping(task) {
+            self.leaving.add_resources(&TaskReservation::from_task(task));
+        }
+    }
+
+    /// Gives back what a running task of this node has reserved.
+    pub(crate) fn release(&mut self, task: &Task) {
+        let room = TaskReservation::from_task(task);
+        self.subtract_resources(room.nano_cpus.saturating_neg(), room.memory_bytes.saturating_neg());
+        for (kind, count) in &room.generic {
+            match task.resources.get(kind) {
+                Some(AssignedGenericResource::Named(names)) => {
+                    self.named_left.entry(kind.clone()).or_default().extend(names.iter().cloned());
+                }
+                Some(AssignedGenericResource::Count(_)) | None => {
+                    self.subtract_generic_resource(kind, count.saturating_neg());
+                }
+            }
+        }
+        self.host_ports.retain(|port| !room.host_ports.contains(port));
+    }
+
+    pub(crate) fn has_room(&self, wanted: &TaskReservation) -> bool {
+        self.has_resources(wanted) && self.host_ports.is_disjoint(&wanted.host_ports)
+    }
+
+    /// Whether enough resources are free. A zero reservation fits even an overcommitted node.
+    pub(crate) fn has_resources(&self, wanted: &TaskReservation) -> bool {
+        (wanted.nano_cpus == 0 || wanted.nano_cpus <= self.nano_cpus_left)
+            && (wanted.memory_bytes == 0 || wanted.memory_bytes <= self.memory_bytes_left)
+            && wanted.generic.iter().all(|(kind, count)| *count == 0 || *count <= self.remaining_generic_resource(kind))
+    }
+
+    /// Whether a task of `service` can have `wanted`, and the tasks of other services still get their held room.
+    pub(crate) fn spares_held_room(&self, service: &ServiceId, wanted: &TaskReservation) -> bool {
+        let mut held = TaskReservation::default();
+        for other in self.held.iter().filter(|other| other.service != *service) {
+            held.add_resources(&other.room);
+            held.host_ports.extend(&other.room.host_ports);
+        }
+        let fits = |need: i64, held: i64, left: i64, leaving: i64| {
+            need == 0 || need.saturating_add(held) <= left.saturating_add(leaving)
+        };
+        let fits_generic = |(kind, count): (&String, &i64)| {
+            let left = self.remaining_generic_resource(kind);
+            fits(*count, held.generic_count(kind), left, self.leaving.generic_count(kind))
+        };
+        fits(wanted.nano_cpus, held.nano_cpus, self.nano_cpus_left, self.leaving.nano_cpus)
+            && fits(wanted.memory_bytes, held.memory_bytes, self.memory_bytes_left, self.leaving.memory_bytes)
+            && wanted.generic.iter().all(fits_generic)
+            && held.host_ports.is_disjoint(&wanted.host_ports)
     }
 
     /// Subtracts CPU and memory from the node's free resources. Saturates, since nodes may report arbitrary values.
@@ -191,9 +293,8 @@ impl NodeLoad {
     }
 }
 
-/// Ports the task binds on its own node.
-fn task_host_ports(task: &Task) -> impl Iterator<Item = (Protocol, u16)> + '_ {
-    let ports = task.endpoint.ports.iter();
-    let bound = ports.filter(|port| port.publish_mode == PublishMode::Host && port.published_port != 0);
+/// Ports that a task binds on its own node.
+fn host_ports(ports: &[PortConfig]) -> impl Iterator<Item = (Protocol, u16)> + '_ {
+    let bound = ports.iter().filter(|port| port.publish_mode == PublishMode::Host && port.published_port != 0);
     bound.map(|port| (port.protocol, port.published_port))
 }

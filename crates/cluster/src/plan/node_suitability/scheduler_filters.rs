@@ -7,6 +7,7 @@ use crate::placement_constraint::{self, Constraint};
 use crate::plan::tasks::slots::node_accepts_new_tasks;
 use crate::store::Store;
 use skep_model::feature_level::FeatureLevel;
+use skep_model::id::ServiceId;
 use skep_model::node::{Availability, ENCRYPTION_PLUGIN, Node, NodeState};
 use skep_model::node_link::Encryption;
 use skep_model::task::Task;
@@ -24,10 +25,12 @@ pub(crate) enum FailedFilter {
     Platform,
     HostPort,
     MaxReplicas,
+    Held,
 }
 
 /// A task's requirements, parsed once for all nodes.
 pub(crate) struct SchedulerFilters {
+    service: ServiceId,
     pub(crate) reservation: TaskReservation,
     /// Required plugins as (type, name) pairs.
     pub(crate) plugins: BTreeSet<(String, String)>,
@@ -46,6 +49,7 @@ impl SchedulerFilters {
         let spec = &task.spec;
         let max_replicas = if task.slot == 0 { 0 } else { spec.placement.max_replicas_per_node };
         Self {
+            service: task.service_id.clone(),
             reservation: TaskReservation::from_task(task),
             level: store.service(task.service_id.as_str()).map_or(FeatureLevel::FIRST, |service| service.level),
             grants: spec.container.host_access.required_node_permissions(),
@@ -73,16 +77,17 @@ impl SchedulerFilters {
 
     fn first_filter_rejecting_node(&self, load: &NodeLoad, of_service: u32, is_ready: bool) -> Option<FailedFilter> {
         let node: &Node = &load.node;
-        let rules: [(bool, FailedFilter); 9] = [
+        let rules: [(bool, FailedFilter); 10] = [
             (is_ready, FailedFilter::Ready),
             (self.is_node_version_sufficient(node), FailedFilter::Version),
             (self.grants.is_subset(&node.description.grants), FailedFilter::Grant),
-            (self.node_has_resources(load), FailedFilter::Resources),
+            (load.has_resources(&self.reservation), FailedFilter::Resources),
             (self.node_has_plugins(node), FailedFilter::Plugin),
             (self.node_matches_constraints(node), FailedFilter::Constraints),
             (placement_constraint::platform_matches(&self.platforms, node), FailedFilter::Platform),
             (self.are_host_ports_free(load), FailedFilter::HostPort),
             (self.is_below_max_replicas(of_service), FailedFilter::MaxReplicas),
+            (self.is_room_available(load), FailedFilter::Held),
         ];
         rules.into_iter().find(|(passes, _)| !passes).map(|(_, failed)| failed)
     }
@@ -99,16 +104,11 @@ impl SchedulerFilters {
 
     /// Whether an otherwise eligible node has capacity for the task.
     pub(crate) fn has_capacity_on_node(&self, load: &NodeLoad, of_service: u32) -> bool {
-        self.node_has_resources(load) && self.are_host_ports_free(load) && self.is_below_max_replicas(of_service)
+        load.has_room(&self.reservation) && self.is_below_max_replicas(of_service) && self.is_room_available(load)
     }
 
-    /// Whether the node has enough free resources for the task's reservations. A zero reservation fits even an
-    /// overcommitted node.
-    fn node_has_resources(&self, load: &NodeLoad) -> bool {
-        let wanted = &self.reservation;
-        (wanted.nano_cpus == 0 || wanted.nano_cpus <= load.nano_cpus_left)
-            && (wanted.memory_bytes == 0 || wanted.memory_bytes <= load.memory_bytes_left)
-            && wanted.generic.iter().all(|(kind, count)| *count == 0 || *count <= load.remaining_generic_resource(kind))
+    fn is_room_available(&self, load: &NodeLoad) -> bool {
+        !load.is_kept && (load.held.is_empty() || load.spares_held_room(&self.service, &self.reservation))
     }
 
     /// Whether the node has the required plugins. Plugin types for which the node reports nothing are not checked.
@@ -184,6 +184,7 @@ pub(crate) fn format_failed_filter(filter: FailedFilter, count: usize) -> String
         FailedFilter::Platform => format!("unsupported platform on {nodes}"),
         FailedFilter::HostPort => format!("host-mode port already in use on {nodes}"),
         FailedFilter::MaxReplicas => "max replicas per node limit exceed".into(),
+        FailedFilter::Held => format!("the free room on {nodes} is kept for an update of another service"),
     }
 }
 

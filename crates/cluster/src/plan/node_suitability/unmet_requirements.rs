@@ -33,7 +33,12 @@ pub(crate) fn explain_unschedulable(store: &Store, task: &Task) -> Vec<String> {
         failed.iter().filter(|(_, failed)| *failed == wanted).map(|(load, _)| *load).collect()
     };
     let mut lines = describe_unmet_constraints(&filters, &with(FailedFilter::Constraints), &loads);
-    lines.extend(describe_missing_resources(&filters, &with(FailedFilter::Resources)));
+    // What is free on a node that the constraints exclude is of no use.
+    let mut full = with(FailedFilter::Resources);
+    if loads.0.iter().any(|load| filters.is_node_eligible(&load.node)) {
+        full.retain(|load| filters.is_node_eligible(&load.node));
+    }
+    lines.extend(describe_missing_resources(&filters, &full));
     let platforms: Vec<String> =
         filters.platforms.iter().map(|wanted| format!("{}/{}", wanted.os, wanted.architecture)).collect();
     let ports: Vec<String> =

@@ -1,18 +1,22 @@
 //! The scheduler, which assigns PENDING tasks to nodes or records why no node is suitable.
 
 pub(super) mod bind_mounts;
+pub(super) mod held_room;
 pub(super) mod rebalance;
 pub(super) mod release_room;
 mod spread_tree;
 mod volume_bound_tasks;
 
 use super::draft_plan::DraftPlan;
-use super::node_suitability::{NodeLoad, NodeLoads, SchedulerFilters, no_suitable_node_message, node_display_name};
+use super::node_suitability::{
+    NodeLoad, NodeLoads, SchedulerFilters, TaskReservation, no_suitable_node_message, node_display_name,
+};
 use super::tasks::waiting::{WaitingTask, WaitingTasks};
 use super::volumes::{has_conflicting_volume_on_node, warn_of_other_user};
 use crate::bind_mounts::stays_with_bind_mounts;
 use crate::store::Store;
 use crate::volumes;
+use held_room::claim_of;
 use skep_model::id::NodeId;
 use skep_model::node::Node;
 use skep_model::task::{AssignedGenericResource, Task, TaskState};
@@ -22,55 +26,58 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub(super) fn schedule_pending_tasks(draft: &mut DraftPlan<'_>, waiters: WaitingTasks) {
-    let mut alike: Vec<(String, Vec<WaitingTask>)> = Vec::new();
-    let mut preassigned = Vec::new();
+    // A group is a task with a preassigned node, or the other tasks of one service and spec version.
+    let mut groups: Vec<(String, Vec<WaitingTask>)> = Vec::new();
     for (service, tasks) in waiters {
         let pending = tasks.into_iter().filter(|task| task.is_pending);
         let (bound, mut free): (Vec<_>, Vec<_>) = pending.partition(|task| task.has_node);
-        preassigned.extend(bound.iter().filter_map(|task| draft.store.task(&task.id).cloned()));
+        groups.extend(bound.into_iter().map(|task| (service.clone(), vec![task])));
         free.sort_by(|a, b| (a.spec_version, a.slot, &a.id).cmp(&(b.spec_version, b.slot, &b.id)));
-        // Tasks of the same service and spec version are scheduled as a group.
         while let Some(first) = free.first() {
             let end = free.partition_point(|task| task.spec_version == first.spec_version);
             let rest = free.split_off(end);
-            alike.push((service.clone(), std::mem::replace(&mut free, rest)));
+            groups.push((service.clone(), std::mem::replace(&mut free, rest)));
         }
     }
-    if alike.is_empty() && preassigned.is_empty() {
+    if groups.is_empty() {
         return;
     }
     let mut loads = NodeLoads::from_store(&draft.store);
-    let mut preassigned = Vec::from_iter(preassigned.into_iter().map(|task| (claim_of(&task), task)));
-    let strongest_claim = |tasks: &[WaitingTask]| {
-        tasks.iter().filter_map(|task| draft.store.task(&task.id)).map(|task| claim_of(task)).min()
-    };
-    let mut alike = Vec::from_iter(alike.into_iter().map(|group| (strongest_claim(&group.1), group)));
-    for claim in [Claim::SuccessorWithVolume, Claim::Successor, Claim::New] {
-        for (_, task) in preassigned.extract_if(.., |(own, _)| *own == claim) {
-            schedule_preassigned_task(draft, &mut loads, &task);
+    held_room::hold_room_of_successors(&draft.store, &mut loads);
+    let claim = |task: &WaitingTask| draft.store.task(&task.id).map(|task| claim_of(&draft.store, task));
+    let mut groups = Vec::from_iter(groups.into_iter().map(|it| (it.1.iter().filter_map(claim).min(), it)));
+    groups.sort_by_key(|(claim, (_, tasks))| (*claim, !tasks[0].has_node));
+    for (claim, (service, mut tasks)) in groups {
+        let Some(first) = draft.store.task(&tasks[0].id).cloned() else { continue };
+        let needs_room = TaskReservation::is_needed_by(&first);
+        if needs_room {
+            // A replica that has never fitted must not take the room that is held for another one.
+            let claim = |task: &WaitingTask| draft.store.task(&task.id).map(|task| claim_of(&draft.store, task));
+            tasks.sort_by_cached_key(claim);
         }
-        for (_, (service, tasks)) in alike.extract_if(.., |(own, _)| *own == Some(claim)) {
-            schedule_group(draft, &mut loads, &service, &tasks);
+        if needs_room && claim.is_some_and(held_room::Claim::is_new) {
+            keep_room_for_updates(draft, &mut loads, &service, &tasks);
+        }
+        match tasks[0].has_node {
+            true => schedule_preassigned_task(draft, &mut loads, &first),
+            false => schedule_group(draft, &mut loads, &service, &tasks),
+        }
+        let is_waiting = |id: &str| draft.store.task(id).is_some_and(|task| task.status.state < TaskState::Assigned);
+        for load in loads.0.iter_mut().filter(|_| needs_room) {
+            load.is_kept = false;
+            load.held.retain(|held| is_waiting(held.task.as_str()));
         }
     }
 }
 
-/// The order in which tasks get room. Otherwise a task that has never fitted would take the room of one that is being
-/// replaced, and so stop a service that ran.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Claim {
-    /// It may have no other node.
-    SuccessorWithVolume,
-    Successor,
-    New,
-}
-
-fn claim_of(task: &Task) -> Claim {
-    let is_successor = task.replaces.is_some() || task.beside.is_some() || task.start_not_before.is_set();
-    match is_successor {
-        true if has_named_volume(&task.spec) => Claim::SuccessorWithVolume,
-        true => Claim::Successor,
-        false => Claim::New,
+fn keep_room_for_updates(draft: &mut DraftPlan<'_>, loads: &mut NodeLoads, service: &str, tasks: &[WaitingTask]) {
+    let newest = tasks.iter().filter_map(|task| draft.store.task(&task.id)).map(|task| task.meta.created_at).max();
+    let waiting = draft.store.service(service).cloned().zip(newest.filter(|since| *since < draft.now));
+    let Some((service, since)) = waiting else { return };
+    for node in held_room::nodes_kept_for_updates(draft, &service, since) {
+        if let Some(at) = loads.index_of_node(node.as_str()) {
+            loads.0[at].is_kept = true;
+        }
     }
 }
 
@@ -148,13 +155,17 @@ fn spread_tasks_over_nodes(
     let standby_nodes = nodes_with_standby_of_same_name(&draft.store, &first).into_iter();
     let avoided = standby_nodes.filter_map(|node| loads.index_of_node(node.as_str())).collect();
     let spread = &first.spec.placement.spread;
-    // Nodes with fuller disks get only the tasks that fit nowhere else.
-    let pressures: BTreeSet<u8> = loads.0.iter().map(|load| load.node.description.disk_pressure).collect();
+    let wanted = match TaskReservation::is_needed_by(&first) {
+        true => held_room::nodes_wanted_by_updates(&draft.store, loads, service, &filters.reservation, tasks.len()),
+        false => BTreeSet::new(),
+    };
+    // Nodes with fuller disks, and those whose room an update may need, get only the tasks that fit nowhere else.
+    let rank = |at: usize| (loads.0[at].node.description.disk_pressure, wanted.contains(&at));
     let mut trees = Vec::new();
-    for pressure in pressures {
+    for tier in BTreeSet::from_iter((0..loads.0.len()).map(rank)) {
         trees.push(SpreadTree::build(loads, &counts, &failures, spread, &avoided, |at| {
             let node = &loads.0[at].node;
-            node.description.disk_pressure == pressure && filters.is_node_eligible(node) && !stale.contains(&node.id)
+            rank(at) == tier && filters.is_node_eligible(node) && !stale.contains(&node.id)
         }));
     }
     let has_volumes = has_named_volume(&first.spec);

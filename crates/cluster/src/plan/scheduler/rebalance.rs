@@ -5,7 +5,6 @@ use crate::id_source::IdSource;
 use crate::plan::draft_plan::DraftPlan;
 use crate::plan::node_suitability::{NodeLoad, NodeLoads, SchedulerFilters};
 use crate::plan::tasks::slots::{SlotKey, new_task};
-use crate::plan::updates::rolling_update;
 use crate::store::Store;
 use crate::store_command::{Object, WRITES_PER_COMMAND_MAX, Write};
 use skep_model::Timestamp;
@@ -126,7 +125,7 @@ impl TaskDistribution {
         if !matches!(service.spec.mode, ServiceMode::Replicated { .. }) {
             return Ok(None);
         }
-        if rolling_update::is_update_in_progress(service) {
+        if crate::plan::tasks::slots::is_update_in_progress(service) {
             return Err("it is being updated".into());
         }
         let tasks: Vec<&Arc<Task>> =

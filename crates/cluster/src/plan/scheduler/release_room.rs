@@ -3,20 +3,16 @@
 //! A wrong refusal would block a valid release, so each doubt counts in its favour: one task of each service is tried,
 //! and first on a node where the service runs. Other tasks of the release take room only where they have no choice of node.
 
-use super::bind_mounts::{BindMountPlacement, decide_bind_mount_placement};
+use super::held_room::{find_node_of_data, first_task, reserve_on_suitable_node};
 use crate::bind_mounts::stack_of;
 use crate::placement_constraint::node_satisfies_placement;
-use crate::plan::node_suitability::{
-    NodeLoad, NodeLoads, SchedulerFilters, TaskReservation, format_failed_filter, no_suitable_node_message,
-};
-use crate::plan::volumes::{VolumePlacement, decide_volume_placement};
+use crate::plan::node_suitability::{NodeLoad, NodeLoads, SchedulerFilters, TaskReservation};
 use crate::store::Store;
 use crate::store_command::Object;
-use crate::volumes::has_volume_affinity;
 use skep_model::id::NodeId;
 use skep_model::node::{Availability, Node, NodeState};
 use skep_model::service::{Service, ServiceMode, ServiceSpec};
-use skep_model::task::{Task, TaskState};
+use skep_model::task::TaskState;
 use skep_model::{Error, Result};
 use std::sync::Arc;
 
@@ -61,7 +57,13 @@ pub fn require_nodes_for_release(
     }
     for spec in specs.iter().filter(|spec| !is_switched_off(store, spec)) {
         let service = next(spec);
-        place_one_task(store, &mut loads, &service).map_err(|reason| {
+        let has_own_task = |node: &NodeId| {
+            store.tasks_of_node(node.as_str()).any(|own| own.service_id == service.id && own.is_active())
+        };
+        // The other replicas are replaced too, so they do not count against a limit per node.
+        let mut task = first_task(&service);
+        Arc::make_mut(&mut task.spec).placement.max_replicas_per_node = 0;
+        reserve_on_suitable_node(store, &mut loads, &service, &task, &has_own_task).map_err(|reason| {
             Error::conflict(format!(
                 "service {} would have {reason}. Change its placement, reservations or ports, or first provide the node",
                 spec.name
@@ -112,65 +114,6 @@ fn count_fitting(load: &NodeLoad, each: &TaskReservation) -> u64 {
     let fit = |left: i64, need: i64| left.checked_div(need).map_or(u64::MAX, |count| count.try_into().unwrap_or(0));
     let by_ports = if each.host_ports.is_empty() { u64::MAX } else { 1 };
     fit(load.nano_cpus_left, each.nano_cpus).min(fit(load.memory_bytes_left, each.memory_bytes)).min(by_ports)
-}
-
-fn place_one_task(store: &Store, loads: &mut NodeLoads, service: &Service) -> Result<(), String> {
-    let task = first_task(service);
-    let filters = SchedulerFilters::for_task(store, &task);
-    let node_of_data = find_node_of_data(store, service, &task);
-    // Data leaves a drained node if it can, and otherwise keeps its task there.
-    let only_node = node_of_data.as_ref().filter(|node| node.spec.availability != Availability::Drain);
-    let has_own_task =
-        |node: &NodeId| store.tasks_of_node(node.as_str()).any(|own| own.service_id == service.id && own.is_active());
-    let mut failed = Vec::new();
-    let mut suitable = Vec::new();
-    for load in loads.0.iter_mut().filter(|load| only_node.is_none_or(|node| node.id == load.node.id)) {
-        let filter = match node_of_data.as_ref().is_some_and(|node| node.id == load.node.id) {
-            true => filters.failed_filter_ignoring_drain(load, 0),
-            false => filters.find_failed_filter(load, 0),
-        };
-        match filter {
-            Some(filter) => failed.push(filter),
-            None => suitable.push(load),
-        }
-    }
-    match (suitable.into_iter().max_by_key(|load| (has_own_task(&load.node.id), load.memory_bytes_left)), &failed[..]) {
-        (Some(load), _) => {
-            load.reserve_resources(&filters.reservation);
-            Ok(())
-        }
-        (None, [filter]) if only_node.is_some() => {
-            Err(format!("no suitable node (it needs the node of its data: {})", format_failed_filter(*filter, 1)))
-        }
-        (None, _) => Err(no_suitable_node_message(&failed)),
-    }
-}
-
-fn first_task(service: &Service) -> Task {
-    let mut task = Task {
-        service_id: service.id.clone(),
-        service_name: service.spec.name.clone(),
-        service_labels: service.spec.labels.clone().into(),
-        slot: u64::from(service.spec.mode != ServiceMode::Global),
-        spec: Arc::new(service.spec.task.clone()),
-        ..Task::default()
-    };
-    task.endpoint.ports.clone_from(&service.spec.endpoint.ports);
-    task
-}
-
-/// Returns `None` also if the constraints make the data move.
-fn find_node_of_data(store: &Store, service: &Service, task: &Task) -> Option<Arc<Node>> {
-    if service.spec.mode == ServiceMode::Global {
-        return None;
-    }
-    if let BindMountPlacement::At { node, .. } = decide_bind_mount_placement(store, service, task) {
-        return Some(node);
-    }
-    match has_volume_affinity(service).then(|| decide_volume_placement(store, service, task))? {
-        VolumePlacement::At { node, .. } => Some(node),
-        _ => None,
-    }
 }
 
 #[cfg(test)]

@@ -106,15 +106,14 @@ fn a_waiting_task_does_not_take_the_room_of_one_that_is_replaced() {
             if name == "web" {
                 spec.mode = mode;
             }
+            spec.task.placement.constraints = vec!["node.id==none".into()];
+            reserve(&mut spec);
             (name, world.create_service(spec))
         }));
         for name in ["db", "web"] {
-            world.update_service(&ids[name], reserve);
+            world.update_service(&ids[name], |spec| spec.task.placement.constraints.clear());
             world.run_until_idle();
         }
-        // Its waiting task is now one that replaces none.
-        world.update_service(&ids["web"], |spec| spec.task.container.env.push("A=1".into()));
-        world.run_until_idle();
         assert_eq!(world.running_tasks(&ids["web"]).len(), 0);
         world.update_service(&ids["db"], |spec| spec.task.container.env.push("A=1".into()));
         world.run_until_idle();

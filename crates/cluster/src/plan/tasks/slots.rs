@@ -69,6 +69,12 @@ pub(crate) fn are_all_replicas_up_to_date(store: &Store, service: &Service, repl
     numbers.len() == tasks && tasks as u64 == replicas
 }
 
+/// Whether an update or rollback is in progress or paused.
+pub(crate) fn is_update_in_progress(service: &Service) -> bool {
+    let state = service.update_status.as_ref().map(|status| status.state);
+    !matches!(state, None | Some(UpdateState::Completed | UpdateState::RollbackCompleted))
+}
+
 /// Returns a key that sorts tasks oldest first. Tasks created by the current plan sort last.
 pub(crate) fn task_age_sort_key(task: &Task) -> (u64, &str) {
     (if task.created_index == 0 { u64::MAX } else { task.created_index }, task.id.as_str())

@@ -5,11 +5,12 @@ use super::progress::{
     UpdateProgress, compute_update_progress, effective_update_config, monitoring_period, task_kept_during_replacement,
 };
 use super::request_hold;
+use super::room::{RoomCheck, select_tasks_that_trade_room};
 use crate::plan::draft_plan::DraftPlan;
 use crate::plan::tasks::slots::{
     SlotKey, SlotRestartDecision, SlotTasks, active_tasks, apply_restart_delay_and_history, create_task_in_slot,
     earliest_retry_time, evaluate_restart_policy, has_exited_on_its_own, is_task_up_to_date, must_replacement_listen,
-    new_task, record_restart, tasks_by_slot,
+    new_task, record_restart, slot_key_of_task, tasks_by_slot,
 };
 use crate::plan::volumes::{self, VolumeMoveRequestOutcome};
 use skep_model::Timestamp;
@@ -20,11 +21,8 @@ use skep_model::task::{Task, TaskState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Whether an update or rollback is in progress or paused.
-pub(crate) fn is_update_in_progress(service: &Service) -> bool {
-    let state = service.update_status.as_ref().map(|status| status.state);
-    !matches!(state, None | Some(UpdateState::Completed | UpdateState::RollbackCompleted))
-}
+/// Bounds the work of one plan for an update that has no room.
+const SLOTS_WITHOUT_ROOM_MAX: usize = 50;
 
 pub(crate) fn reconcile_rolling_update(draft: &mut DraftPlan<'_>, service: &Arc<Service>) {
     let mut slots = tasks_by_slot(&draft.store, service.id.as_str());
@@ -148,8 +146,10 @@ fn advance_update(
         if config.parallelism == 0 { usize::MAX } else { usize::try_from(config.parallelism).unwrap_or(usize::MAX) };
     let mut free = parallelism.saturating_sub(progress.busy);
     let mut obstacle = None;
+    let mut room = RoomCheck::default();
+    let mut cramped = Vec::new();
     for (key, slot) in &progress.outdated {
-        if free == 0 {
+        if free == 0 || cramped.len() == SLOTS_WITHOUT_ROOM_MAX {
             break;
         }
         // A task whose volumes must move first keeps running until the last step of that move stops it.
@@ -167,15 +167,23 @@ fn advance_update(
             None => {}
         }
         // Others go on while a slot waits for its next attempt.
-        match last_failed_replacement(service, slot).and_then(|failed| earliest_retry_time(service, failed, draft.now))
-        {
-            Some(at) => draft.schedule_replan(at),
-            None => {
-                free -= 1;
-                replace_slot_task(draft, service, config, key, slot);
-            }
+        let failed = last_failed_replacement(service, slot);
+        if let Some(at) = failed.and_then(|failed| earliest_retry_time(service, failed, draft.now)) {
+            draft.schedule_replan(at);
+            continue;
         }
+        if let Some(task) = running.filter(|_| task_kept_during_replacement(service, slot, config).is_none())
+            && let Some(reason) = room.find_obstacle(&draft.store, service, task)
+        {
+            cramped.push((Arc::clone(task), reason));
+            continue;
+        }
+        free -= 1;
+        replace_slot_task(draft, service, config, key, slot);
     }
+    cramped.truncate(free);
+    obstacle = cramped.first().map(|(_, reason)| reason.clone()).or(obstacle);
+    draft.tasks_without_room.extend(cramped.into_iter().map(|(task, _)| task));
     set_update_blocked_reason(draft, service, obstacle);
     let outdated = progress.outdated.len();
     let busy = progress.busy;
@@ -184,6 +192,17 @@ fn advance_update(
         draft.record_wait_reason(|| format!("service {}: {outdated} slots to update, {busy} busy", service.spec.name));
     } else if progress.unsettled == 0 && !is_held {
         complete_update(draft, service, config, progress.last_done);
+    }
+}
+
+/// Replaces the tasks whose updates wait only for each other's room. Runs after all services have been examined.
+pub(crate) fn replace_tasks_that_trade_room(draft: &mut DraftPlan<'_>) {
+    let waiting = std::mem::take(&mut draft.tasks_without_room);
+    for old in select_tasks_that_trade_room(&draft.store, waiting) {
+        let Some(service) = draft.store.service(old.service_id.as_str()).cloned() else { continue };
+        let key = slot_key_of_task(&old);
+        let slot = tasks_by_slot(&draft.store, service.id.as_str()).remove(&key).unwrap_or_default();
+        replace_slot_task(draft, &service, &effective_update_config(&service), &key, &slot);
     }
 }
 
@@ -215,10 +234,16 @@ fn retry_start_first_replacements(
 fn set_update_blocked_reason(draft: &mut DraftPlan<'_>, service: &Service, obstacle: Option<String>) {
     const WAITS: &str = "update waits: ";
     let Some(status) = &service.update_status else { return };
-    let message = match obstacle {
-        Some(obstacle) => format!("{WAITS}{obstacle}"),
-        None if status.message.starts_with(WAITS) => "update in progress".to_owned(),
-        None => return,
+    let before = status.message.split_once(WAITS).map(|(before, _)| before.trim_end_matches("; "));
+    let message = match (obstacle, before) {
+        // The message of a rollback says why it began.
+        (Some(obstacle), _) if status.state == UpdateState::RollbackStarted => {
+            format!("{}; {WAITS}{obstacle}", before.unwrap_or(&status.message))
+        }
+        (Some(obstacle), _) => format!("{WAITS}{obstacle}"),
+        (None, Some("")) => "update in progress".to_owned(),
+        (None, Some(before)) => before.to_owned(),
+        (None, None) => return,
     };
     draft.edit_service(service.id.as_str(), |service| {
         service.update_status.iter_mut().for_each(|status| status.message.clone_from(&message));

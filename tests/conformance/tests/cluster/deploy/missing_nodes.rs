@@ -111,3 +111,26 @@ pub(super) fn rollback_stops_nothing(lab: &Lab) -> Result<()> {
     }
     Ok(())
 }
+
+pub(super) fn waiting_task_takes_no_room(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let with_port = |port: u16| {
+        let pinned = COMPOSE.replace("deploy: {", "deploy: {placement: {constraints: [node.hostname==h1]}, ");
+        pinned.replace("  db:", &format!("  db:\n    ports: [{{target: 80, published: {port}, mode: host}}]"))
+    };
+    let compose = |port| with_port(port).replace("sleep 1000", "httpd -f");
+    let project = Project::new(lab.node(1), &[("compose.yaml", &compose(5432))])?;
+    project.succeeds("deploy", &[])?;
+    project.succeeds("exec shop_db.1 touch /data/row", &[])?;
+    let rival = "--constraint node.hostname==h1 -p mode=host,published=5432,target=80 busybox httpd -f";
+    project.succeeds(&format!("service create -d --name rival {rival}"), &[])?;
+
+    let failing = "  migrate: {image: busybox, command: 'false', depends_on: [db]}
+  web: {image: busybox, depends_on: {migrate: {condition: service_completed_successfully}}}
+  db:";
+    project.write("compose.yaml", &compose(5433).replace("  db:", failing))?;
+    project.fails("deploy", &["The stack runs release 1"])?;
+    project.write("compose.yaml", &compose(5432).replace("  db:", "  renamed:"))?;
+    project.succeeds("deploy --prune --yes", &[])?;
+    project.succeeds("exec shop_renamed.1 ls /data", &["row"]).map(drop)
+}

@@ -51,6 +51,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "deploy_keeps_a_databases_room_from_a_waiting_task",
+        options: || Options::for_test(1),
+        run: |lab| missing_nodes::waiting_task_takes_no_room(lab),
+        every_client: false,
+    },
+    Scenario {
         name: "deploy_is_unchanged_for_a_client_of_0_4",
         options: || Options::for_test(1),
         run: |lab| older_client::records_no_release(lab),

@@ -1,0 +1,208 @@
+//! Updates on nodes that have no room to spare.
+
+use crate::plan::diagnose_service;
+use crate::store_command::{Object, Write};
+use crate::testing::{TestCluster, replicated_spec};
+use crate::volume_test_helpers::{spec_with_label, spec_with_volumes};
+use skep_model::id::ServiceId;
+use skep_model::node::Availability;
+use skep_model::operation::{Operation, Subject};
+use skep_model::service::{
+    FailureAction, PortConfig, PublishMode, ServiceMode, ServiceSpec, UpdateConfig, UpdateOrder,
+};
+use skep_model::task::TaskState;
+use skep_settings::STACK_LABEL;
+
+/// Nodes with 100 GiB of memory each. The sizes below are in GiB.
+fn swarm(nodes: usize) -> TestCluster {
+    let mut world = TestCluster::with_current_version_nodes(nodes);
+    for number in 1..=nodes {
+        world.change_node_description(&format!("n{number}"), |node| node.memory_bytes = 100 << 30);
+    }
+    world
+}
+
+fn start(world: &mut TestCluster, mut spec: ServiceSpec, gib: i64) -> ServiceId {
+    spec.task.resources.reserve_memory_bytes = gib << 30;
+    let id = world.create_service(spec);
+    settle(world);
+    id
+}
+
+fn settle(world: &mut TestCluster) {
+    world.run_with_volumes_until_idle();
+    world.advance_clock(1);
+}
+
+fn resize(world: &mut TestCluster, id: &ServiceId, gib: i64) {
+    world.update_service(id, |spec| spec.task.resources.reserve_memory_bytes = gib << 30);
+}
+
+fn running_sizes(world: &TestCluster, id: &ServiceId) -> Vec<i64> {
+    world.running_tasks(id).iter().map(|task| task.spec.resources.reserve_memory_bytes >> 30).collect()
+}
+
+fn causes(world: &TestCluster, id: &ServiceId) -> String {
+    diagnose_service(&world.store, world.store.service(id.as_str()).unwrap(), world.now).causes.join("\n")
+}
+
+fn database(name: &str) -> ServiceSpec {
+    spec_with_label(spec_with_volumes(name, 1, &["s_data"]), STACK_LABEL, "s")
+}
+
+fn begin_release(world: &mut TestCluster) -> Object {
+    let id = Subject::Rollout("s").id();
+    world.apply_writes(vec![Write::put(Object::Operation(Operation { id, ..Operation::default() }.into()))]).unwrap();
+    Object::Operation(world.store.operations().next().unwrap().clone())
+}
+
+fn publish(spec: &mut ServiceSpec, published_port: u16) {
+    let port = PortConfig { published_port, target_port: 80, publish_mode: PublishMode::Host, ..PortConfig::default() };
+    spec.endpoint.ports = vec![port];
+}
+
+#[test]
+fn a_task_runs_until_its_successor_has_room() {
+    for spec in
+        [database("s_db"), replicated_spec("web", 1), ServiceSpec { mode: ServiceMode::Global, ..database("s_db") }]
+    {
+        let mut world = swarm(1);
+        let id = start(&mut world, spec, 40);
+        let other = start(&mut world, replicated_spec("other", 1), 50);
+        resize(&mut world, &id, 60);
+        settle(&mut world);
+        assert_eq!(running_sizes(&world, &id), [40]);
+        assert!(causes(&world, &id).contains("keeps running, because its successor would have no suitable node"));
+        world.remove_service(&other);
+        settle(&mut world);
+        assert_eq!(running_sizes(&world, &id), [60]);
+    }
+}
+
+#[test]
+fn the_replicas_of_one_service_are_added_up() {
+    let mut world = swarm(1);
+    let id = start(&mut world, replicated_spec("web", 2), 40);
+    world.update_service(&id, |spec| spec.update = Some(UpdateConfig { parallelism: 0, ..UpdateConfig::default() }));
+    resize(&mut world, &id, 55);
+    settle(&mut world);
+    assert_eq!(running_sizes(&world, &id), [55, 40]);
+}
+
+#[test]
+fn a_paused_node_keeps_its_database_during_an_update() {
+    let mut world = swarm(2);
+    let id = start(&mut world, database("s_db"), 0);
+    let old = world.running_tasks(&id).remove(0);
+    world.set_availability(old.node_id.as_str(), Availability::Pause);
+    world.update_service(&id, |spec| spec.task.container.image = "next".into());
+    settle(&mut world);
+    assert_eq!(world.running_tasks(&id)[0].id, old.id);
+    world.set_availability(old.node_id.as_str(), Availability::Active);
+    settle(&mut world);
+    assert_eq!(world.running_tasks(&id)[0].spec.container.image, "next");
+}
+
+#[test]
+fn a_new_task_stays_out_of_the_room_of_a_successor() {
+    let mut world = swarm(1);
+    let id = start(&mut world, database("s_db"), 60);
+    resize(&mut world, &id, 80);
+    world.plan_until_idle();
+    let too_large = start(&mut world, replicated_spec("large", 1), 30);
+    let small = start(&mut world, replicated_spec("small", 1), 20);
+    assert_eq!([id, too_large, small].map(|id| running_sizes(&world, &id)), [vec![80], vec![], vec![20]]);
+}
+
+#[test]
+fn two_services_exchange_their_ports() {
+    let mut world = swarm(2);
+    let ids = [("a", 80), ("b", 81)].map(|(name, port)| {
+        let mut spec = ServiceSpec { mode: ServiceMode::Global, ..replicated_spec(name, 1) };
+        publish(&mut spec, port);
+        start(&mut world, spec, 0)
+    });
+    let ports = |world: &TestCluster, id| {
+        Vec::from_iter(world.running_tasks(id).iter().map(|task| task.endpoint.ports[0].published_port))
+    };
+    world.update_service(&ids[0], |spec| publish(spec, 81));
+    settle(&mut world);
+    assert_eq!(ports(&world, &ids[0]), [80, 80]);
+    world.update_service(&ids[1], |spec| publish(spec, 80));
+    settle(&mut world);
+    assert_eq!([ports(&world, &ids[0]), ports(&world, &ids[1])], [[81, 81], [80, 80]]);
+}
+
+#[test]
+fn a_waiting_task_leaves_room_for_an_automatic_rollback() {
+    for fails in [true, false] {
+        let mut world = swarm(1);
+        let update = Some(UpdateConfig { failure_action: FailureAction::Rollback, ..UpdateConfig::default() });
+        let id = start(&mut world, ServiceSpec { update, ..database("s_db") }, 60);
+        let waiter = start(&mut world, replicated_spec("waiter", 1), 70);
+        resize(&mut world, &id, 20);
+        settle(&mut world);
+        assert_eq!([running_sizes(&world, &id), running_sizes(&world, &waiter)], [vec![20], vec![]]);
+        if fails {
+            world.report_task_state(&world.running_tasks(&id)[0].clone(), TaskState::Failed);
+        }
+        for _ in 0..2 {
+            settle(&mut world);
+            world.advance_clock(60);
+        }
+        let expected = if fails { [vec![60], vec![]] } else { [vec![20], vec![70]] };
+        assert_eq!([running_sizes(&world, &id), running_sizes(&world, &waiter)], expected);
+    }
+}
+
+#[test]
+fn a_renamed_database_gets_the_room_of_its_previous_name() {
+    for stack in ["s", "other"] {
+        let mut world = swarm(1);
+        let id = start(&mut world, database("s_db"), 60);
+        let waiter = start(&mut world, spec_with_label(replicated_spec("waiter", 1), STACK_LABEL, stack), 70);
+        let release = begin_release(&mut world);
+        world.remove_service(&id);
+        settle(&mut world);
+        let renamed = start(&mut world, database("s_pg"), 60);
+        assert_eq!(running_sizes(&world, &renamed), [60]);
+        world.remove_service(&renamed);
+        world.apply_writes(vec![Write::remove(&release)]).unwrap();
+        settle(&mut world);
+        assert_eq!(running_sizes(&world, &waiter), [70]);
+    }
+}
+
+#[test]
+fn a_release_can_make_room_for_its_own_waiting_task() {
+    let mut world = swarm(1);
+    let id = start(&mut world, database("s_db"), 60);
+    let waiter = start(&mut world, spec_with_label(replicated_spec("s_web", 1), STACK_LABEL, "s"), 70);
+    begin_release(&mut world);
+    resize(&mut world, &id, 30);
+    settle(&mut world);
+    assert_eq!(running_sizes(&world, &waiter), [70]);
+}
+
+#[test]
+fn tasks_with_a_choice_leave_a_database_the_room_of_its_previous_release() {
+    let mut world = swarm(2);
+    let id = start(&mut world, database("s_db"), 90);
+    begin_release(&mut world);
+    resize(&mut world, &id, 30);
+    settle(&mut world);
+    let web = start(&mut world, spec_with_label(replicated_spec("s_web", 2), STACK_LABEL, "s"), 20);
+    resize(&mut world, &id, 90);
+    settle(&mut world);
+    assert_eq!([running_sizes(&world, &id), running_sizes(&world, &web)], [vec![90], vec![20, 20]]);
+}
+
+#[test]
+fn start_first_without_room_names_the_other_order() {
+    let mut world = swarm(1);
+    let update = Some(UpdateConfig { order: UpdateOrder::StartFirst, ..UpdateConfig::default() });
+    let id = start(&mut world, ServiceSpec { update, ..replicated_spec("web", 1) }, 60);
+    world.update_service(&id, |spec| spec.task.container.image = "next".into());
+    settle(&mut world);
+    assert!(causes(&world, &id).contains("web.1 has the room that its successor needs"));
+}
