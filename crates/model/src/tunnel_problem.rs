@@ -116,8 +116,10 @@ fn diagnose_link(
         _ if is_required => format!("encryption is required, and nothing passes on {LINK_PORT}/udp"),
         _ => format!("nothing passes on {LINK_PORT}/udp or {}/udp; unless it is down, UDP is blocked", problem.port),
     };
-    let mut remedy =
-        format!("allow {LINK_PORT}/udp between {} and {peer_name}, also in the provider's firewall", own.name);
+    let mut remedy = format!(
+        "allow {LINK_PORT}/udp between {} and {peer_name}, also for large packets and in the provider's firewall",
+        own.name
+    );
     let is_public = |address: &String| address.parse().is_ok_and(is_public_address);
     for (manager, other) in [own.node.zip(peer.node), peer.node.zip(own.node)].into_iter().flatten() {
         if manager.manager_status.is_some()

@@ -31,6 +31,7 @@ pub mod incremental_update;
 mod ingress_targets;
 pub mod mesh_tunnel;
 mod overlay_namespace;
+mod own_subnets;
 mod tunnel_settings;
 
 pub use tunnel_settings::UnderlayLink;
@@ -121,6 +122,7 @@ pub fn compute_kernel_state(desired: &DesiredState, host_properties: &HostNetwor
     if let Some(mesh) = &mesh {
         mesh_tunnel::add_mesh_tunnel(desired, mesh, host_properties, &mut wanted);
     }
+    own_subnets::add_rules_for_own_subnets(desired, mesh.is_some(), host_properties, &mut wanted);
     let ingress = ingress_targets::compute_ingress_ports(
         desired,
         mesh.as_ref(),

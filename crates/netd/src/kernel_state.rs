@@ -119,14 +119,27 @@ impl fmt::Display for ForwardingEntry {
     }
 }
 
-/// A policy routing rule that selects a routing table by packet mark.
+/// The number of the kernel's main routing table.
+pub const MAIN_TABLE: u32 = 254;
+
+/// A policy routing rule that selects a routing table.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PolicyRoutingRule {
     pub family: IpFamily,
     pub priority: u32,
     pub mark: u32,
     pub mask: u32,
+    pub destination: Option<IpNet>,
+    /// The interface on which the packet has arrived.
+    pub input: Option<String>,
     pub action: PolicyRuleAction,
+}
+
+impl PolicyRoutingRule {
+    /// Returns a rule that matches every packet.
+    pub fn new(family: IpFamily, priority: u32, action: PolicyRuleAction) -> Self {
+        Self { family, priority, mark: 0, mask: 0, destination: None, input: None, action }
+    }
 }
 
 /// The action of a routing policy rule.
@@ -143,7 +156,11 @@ pub enum PolicyRuleAction {
 
 impl fmt::Display for PolicyRoutingRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} for mark {:#x}/{:#x}: ", self.priority, self.mark, self.mask)?;
+        match (self.destination, &self.input) {
+            (Some(destination), _) => write!(f, "{} for {destination}: ", self.priority)?,
+            (None, Some(input)) => write!(f, "{} for marked packets from {input}: ", self.priority)?,
+            (None, None) => write!(f, "{} for mark {:#x}/{:#x}: ", self.priority, self.mark, self.mask)?,
+        }
         match self.action {
             PolicyRuleAction::Table(table) => write!(f, "table {table}"),
             PolicyRuleAction::OthersGoto(priority) => write!(f, "others to {priority}"),

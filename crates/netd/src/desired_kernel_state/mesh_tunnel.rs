@@ -10,8 +10,8 @@
 use super::{HostNetworkProperties, network_mtu, tunnel_link_config, tunnel_source};
 use crate::desired_state::DesiredState;
 use crate::kernel_state::{
-    DesiredKernelState, DesiredNamespace, FORWARDING_IPV4, FORWARDING_IPV6, ForwardingEntry, IPV6_MTU_MIN, MESH_TUNNEL,
-    NamespaceId, PolicyRoutingRule, PolicyRuleAction, PolicyTableRoute, VxlanConfig,
+    DesiredKernelState, DesiredNamespace, FORWARDING_IPV4, FORWARDING_IPV6, ForwardingEntry, IPV6_MTU_MIN, MAIN_TABLE,
+    MESH_TUNNEL, NamespaceId, PolicyRoutingRule, PolicyRuleAction, PolicyTableRoute, VxlanConfig,
 };
 use crate::link_paths::ActiveLink;
 use crate::nft::expression::IpFamily;
@@ -62,6 +62,7 @@ pub(super) fn add_mesh_tunnel(
     }
     let priority = choose_priority(host_properties.foreign_rule_priorities);
     families.iter().for_each(|family| add_rules_skipping_mesh_routing(host, *family, priority));
+    add_rule_for_reverse_path_filter(host, priority);
     for peer in &mesh.peers {
         let node = desired.tunnel_destination(peer.node);
         if local.is_some_and(|local| local.is_ipv4() != node.is_ipv4()) {
@@ -77,7 +78,7 @@ pub(super) fn add_mesh_tunnel(
 
 /// Stays ahead of other programs' rules, which would take the replies elsewhere. A VPN such as wg-quick names no priority,
 /// and so gets ahead of whichever rule is first when it starts.
-fn choose_priority(foreign: &BTreeSet<u32>) -> u32 {
+pub(super) fn choose_priority(foreign: &BTreeSet<u32>) -> u32 {
     foreign.range(FOREIGN_PRIORITY_MIN..).next().map_or(PRIORITY, |first| PRIORITY.min(first - 2))
 }
 
@@ -85,9 +86,24 @@ fn choose_priority(foreign: &BTreeSet<u32>) -> u32 {
 /// This saves time, because the mesh has one such rule per node.
 fn add_rules_skipping_mesh_routing(host: &mut DesiredNamespace, family: IpFamily, priority: u32) {
     let end = priority + 1;
-    let rule = |priority, mark, mask, action| PolicyRoutingRule { family, priority, mark, mask, action };
+    let rule = |priority, mark, mask, action| PolicyRoutingRule {
+        mark,
+        mask,
+        ..PolicyRoutingRule::new(family, priority, action)
+    };
     host.policy_rules.insert(rule(priority - 1, MARK, MARK_PREFIX_MASK, PolicyRuleAction::OthersGoto(end)));
     host.policy_rules.insert(rule(end, 0, 0, PolicyRuleAction::Nothing));
+}
+
+/// With `src_valid_mark`, which wg-quick sets, the reverse path filter looks up a reply's source with the reply's mark, as
+/// if it came from the tunnel. The mesh's own table would make it drop the reply.
+fn add_rule_for_reverse_path_filter(host: &mut DesiredNamespace, priority: u32) {
+    host.policy_rules.insert(PolicyRoutingRule {
+        mark: MARK,
+        mask: MARK_PREFIX_MASK,
+        input: Some(MESH_TUNNEL.into()),
+        ..PolicyRoutingRule::new(IpFamily::V4, priority - 1, PolicyRuleAction::Table(MAIN_TABLE))
+    });
 }
 
 fn add_mesh_peer(host: &mut DesiredNamespace, peer: &MeshPeer, family: IpFamily, priority: u32) {
@@ -97,10 +113,8 @@ fn add_mesh_peer(host: &mut DesiredNamespace, peer: &MeshPeer, family: IpFamily,
     let table = TABLE + u32::from(peer.number);
     host.table_routes.insert(PolicyTableRoute { table, interface: link(), gateway });
     host.policy_rules.insert(PolicyRoutingRule {
-        family,
-        priority,
         mark: peer.reply_fwmark(),
         mask: MARK_MASK,
-        action: PolicyRuleAction::Table(table),
+        ..PolicyRoutingRule::new(family, priority, PolicyRuleAction::Table(table))
     });
 }

@@ -1,10 +1,11 @@
-//! Policy routing rules, which select a routing table by packet mark.
+//! Policy routing rules, which select a routing table.
 
 use crate::kernel::netlink::{CREATE, EXCLUSIVE, NetlinkRequest, NetlinkResponse};
 use crate::kernel::route::SKEP_PROTOCOL;
 use crate::kernel::rtnetlink_codec::{encode_request, parse_attributes, to_netlink_address_family};
 use crate::kernel_state::{PolicyRoutingRule, PolicyRuleAction};
 use crate::nft::expression::IpFamily;
+use ipnet::IpNet;
 use rtnetlink::packet_core::Parseable;
 use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::rule::{RuleAction as KernelAction, RuleAttribute, RuleFlags, RuleHeader, RuleMessage};
@@ -48,6 +49,11 @@ fn rule_message(rule: &PolicyRoutingRule) -> RuleMessage {
     if rule.mask != 0 {
         message.attributes.extend([RuleAttribute::FwMark(rule.mark), RuleAttribute::FwMask(rule.mask)]);
     }
+    if let Some(destination) = rule.destination {
+        message.header.dst_len = destination.prefix_len();
+        message.attributes.push(RuleAttribute::Destination(destination.addr()));
+    }
+    message.attributes.extend(rule.input.clone().map(RuleAttribute::Iifname));
     match rule.action {
         PolicyRuleAction::Table(table) => {
             message.header.action = KernelAction::ToTable;
@@ -71,7 +77,7 @@ fn parse_rule_message(response: &NetlinkResponse) -> Option<PolicyRoutingRule> {
     }
     let family =
         [IpFamily::V4, IpFamily::V6].into_iter().find(|family| to_netlink_address_family(*family) == header.family)?;
-    let mut rule = PolicyRoutingRule { family, priority: 0, mark: 0, mask: 0, action: PolicyRuleAction::Nothing };
+    let mut rule = PolicyRoutingRule::new(family, 0, PolicyRuleAction::Nothing);
     let mut table = None;
     let mut goto = None;
     for attribute in attributes {
@@ -79,6 +85,8 @@ fn parse_rule_message(response: &NetlinkResponse) -> Option<PolicyRoutingRule> {
             RuleAttribute::Priority(priority) => rule.priority = priority,
             RuleAttribute::FwMark(mark) => rule.mark = mark,
             RuleAttribute::FwMask(mask) => rule.mask = mask,
+            RuleAttribute::Destination(address) => rule.destination = IpNet::new(address, header.dst_len).ok(),
+            RuleAttribute::Iifname(name) => rule.input = Some(name),
             RuleAttribute::Table(id) => table = Some(id),
             RuleAttribute::Goto(priority) => goto = Some(priority),
             _ => {}
@@ -104,7 +112,9 @@ mod tests {
             [PolicyRuleAction::Table(79_460_001), PolicyRuleAction::OthersGoto(982), PolicyRuleAction::Nothing];
         for action in actions {
             let (mark, mask) = if action == PolicyRuleAction::Nothing { (0, 0) } else { (0x7946_0001, 0xffff_ffff) };
-            let rule = PolicyRoutingRule { family: IpFamily::V6, priority: 981, mark, mask, action };
+            let (destination, input) = (Some("fd00::/64".parse().unwrap()), Some("eth0".into()));
+            let rule =
+                PolicyRoutingRule { family: IpFamily::V6, priority: 981, mark, mask, destination, input, action };
             assert_eq!(
                 parse_rule_dump(&[simulate_dump_response(add_rule_request(&rule))]),
                 std::slice::from_ref(&rule)

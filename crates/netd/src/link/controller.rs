@@ -5,7 +5,7 @@ use super::endpoint_search::EndpointSearch;
 use super::path_choice::{Conditions, PathChoice};
 use super::path_mtu::PathMtu;
 use super::probes::{Probe, ProbeSocket};
-use super::sockets::payload_limit;
+use super::sockets::{header_bytes, payload_limit};
 use super::{SECOND, Ticks};
 use crate::link_paths::{ChosenPath, LinkPaths, mtu_in_tunnel};
 use crate::wireguard::{DeviceChange, DeviceState, LINK_MTU};
@@ -24,6 +24,8 @@ const FULL_RATE_PEERS: u64 = 256;
 const WIREGUARD_OVERHEAD_BYTES: u32 = 32;
 /// The kernel of a peer whose netd is down still sends errors for the probes, so its link has not failed.
 const HEARD_RECENTLY: Ticks = 5 * SECOND;
+/// The largest packet of a plain tunnel that must pass before encryption is turned off.
+const PLAIN_SIZE_MAX: u32 = 1500;
 
 struct Peer {
     node: LinkNode,
@@ -32,6 +34,8 @@ struct Peer {
     mtu: PathMtu,
     /// The endpoint to return to if the private one, which is being tried, does not respond.
     public_endpoint: Option<SocketAddr>,
+    /// When a full-size probe has last passed outside the link.
+    plain_passed_at: Option<Ticks>,
 }
 
 pub(super) struct Controller {
@@ -67,6 +71,7 @@ impl Controller {
                     search: EndpointSearch::default(),
                     mtu: PathMtu::new(first.mtu),
                     public_endpoint: None,
+                    plain_passed_at: None,
                 },
             };
             self.peers.insert(peer.node.number, peer);
@@ -107,7 +112,7 @@ impl Controller {
             if let DeviceChange::SetPeer { key, .. } = change
                 && let Some(peer) = self.peers.values().find(|peer| peer.node.key == *key)
             {
-                self.send_request(peer, LinkPath::Direct, 0);
+                self.send_request(peer, LinkPath::Direct, peer.choice.probe_size(LinkPath::Direct));
             }
         }
         self.device.set_path_mtus(&self.state, self.peers.iter().map(|(number, peer)| (*number, peer.mtu.mtu)))
@@ -182,9 +187,13 @@ impl Controller {
             let conditions =
                 Conditions { now, interval, is_required: self.state.is_required, relays: &relays, endpoint_count };
             let before = choice.path;
-            requests.extend(choice.tick(conditions).into_iter().map(|path| (node.number, path, 0)));
+            let due = choice.tick(conditions);
+            requests.extend(due.into_iter().map(|path| (node.number, path, choice.probe_size(path))));
             if self.state.checks_plain && now.is_multiple_of(interval / 2) {
-                requests.push((node.number, LinkPath::Plain, 0));
+                let to = SocketAddr::new(node.tunnel, self.state.vxlan_port);
+                // Without a route the probe is lost anyway.
+                let size = payload_limit(to).map_or(PLAIN_SIZE_MAX, |payload| payload + header_bytes(to));
+                requests.push((node.number, LinkPath::Plain, size.min(PLAIN_SIZE_MAX)));
             }
             let path = choice.path;
             if path != before {
@@ -248,7 +257,9 @@ impl Controller {
             self.send(&self.peers[&number], path, true, (probe.size, probe.stamp_us));
         } else if let Some(round_trip_us) = self.socket.round_trip_us(probe) {
             peer.choice.record_response(path, round_trip_us, self.now);
-            if path == peer.choice.path && path != LinkPath::Plain {
+            if path == LinkPath::Plain && probe.size > 0 {
+                peer.plain_passed_at = Some(self.now);
+            } else if path == peer.choice.path && path != LinkPath::Plain {
                 peer.mtu.record_response(probe.size, self.now);
             }
         }
@@ -273,7 +284,7 @@ impl Controller {
         })
     }
 
-    fn describe(&self, Peer { node, choice, search, mtu, .. }: &Peer) -> PairStatus {
+    fn describe(&self, Peer { node, choice, search, mtu, plain_passed_at, .. }: &Peer) -> PairStatus {
         let via = match choice.path {
             LinkPath::Connecting => None,
             LinkPath::Direct => search.known.map(|endpoint| endpoint.to_string()),
@@ -282,16 +293,17 @@ impl Controller {
         };
         let is_linked = matches!(choice.path, LinkPath::Direct | LinkPath::Relayed(_));
         let is_heard = choice.path == LinkPath::Direct && search.was_heard_within(HEARD_RECENTLY, self.now);
+        let is_too_narrow = is_linked && choice.round_trip_us.is_some() && mtu.loses_all_sizes();
         PairStatus {
             name: node.name.clone(),
             tunnel: node.tunnel,
             path: choice.path,
             via: via.unwrap_or_default(),
             round_trip_us: choice.round_trip_us,
-            mtu: is_linked.then(|| mtu_in_tunnel(self.state.inner, mtu.mtu)),
+            mtu: (is_linked && !is_too_narrow).then(|| mtu_in_tunnel(self.state.inner, mtu.mtu)),
             has_failed: choice.has_failed(self.now) && !is_heard && !node.is_down,
-            plain_responds: choice.responds(LinkPath::Plain, self.now, self.probe_interval()),
-            is_too_narrow: is_linked && choice.round_trip_us.is_some() && mtu.loses_all_sizes(),
+            plain_responds: plain_passed_at.is_some_and(|at| self.now - at <= 2 * self.probe_interval()),
+            is_too_narrow,
         }
     }
 }

@@ -3,6 +3,7 @@
 //! A path is left only for one that responds. A peer that is down, or whose netd is, therefore keeps its path, and no
 //! packet is plain when it returns.
 
+use super::probes::ADMISSION_SIZE;
 use super::{SECOND, Ticks};
 use skep_model::node_link::LinkPath;
 use std::collections::BTreeMap;
@@ -109,6 +110,11 @@ impl PathChoice {
         } else {
             self.only_plain_since = None;
         }
+    }
+
+    /// Returns the size to which a probe of `path` is padded.
+    pub(super) fn probe_size(&self, path: LinkPath) -> u32 {
+        if path == self.path || path == LinkPath::Plain { 0 } else { ADMISSION_SIZE }
     }
 
     pub(super) fn record_response(&mut self, path: LinkPath, round_trip_us: u64, now: Ticks) {

@@ -12,6 +12,9 @@ use std::time::{Duration, Instant};
 /// Any port will do, since no packet names it. This one is outside the ranges from which ports are published.
 const PREFERRED_PORT: u16 = 2378;
 const PROBE_BYTES: usize = 24;
+/// The size of the requests and responses on a path that is not in use yet. It is just below the smallest MTU, so that a
+/// path on which every large response would hang is not chosen.
+pub(super) const ADMISSION_SIZE: u32 = 624;
 const RESPONSE_AGE_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,7 +88,7 @@ impl ProbeSocket {
     /// Sends from `source` if the host has that address.
     pub(super) fn send(&self, probe: Probe, source: Option<IpAddr>, to: SocketAddr) {
         let mut bytes = probe.encode();
-        if !probe.is_response {
+        if !probe.is_response || probe.size == ADMISSION_SIZE {
             bytes.resize(PROBE_BYTES.max(probe.size.saturating_sub(header_bytes(to)) as usize), 0);
         }
         let bound = source.and_then(|source| UdpSocket::bind((source, 0)).ok());

@@ -591,11 +591,27 @@ async fn a_vpn_that_starts_later_takes_no_reply_of_the_mesh() {
         host.run(&format!("ip rule add {} {}; ip rule add {} {}", priorities[0], rules[0], priorities[1], rules[1]));
         wait_for("the mesh's rules to come first", || {
             let rules = host.run("ip rule");
-            rules.find(" nop").zip(rules.find("lookup main")).is_some_and(|(own, foreign)| own < foreign)
+            rules.find(" nop").zip(rules.find("suppress_prefixlength")).is_some_and(|(own, foreign)| own < foreign)
         });
         cluster.host(2).wait_converged().await;
         assert_eq!(cluster.outside().get("10.99.0.1", 8080).unwrap(), format!("12 {OUTSIDE}"));
         host.run("ip rule del table 51820; ip rule del table main suppress_prefixlength 0");
         wait_for("the usual priorities", || host.run("ip rule") == before);
+    }
+}
+
+#[tokio::test]
+async fn an_exit_node_and_a_strict_reverse_path_filter_leave_the_mesh_working() {
+    let cluster = Cluster::start(2, &[task(12, 2)]).await;
+    for number in [1, 2] {
+        let host = &cluster.host(number).host;
+        host.run("ip route add blackhole default table 52; ip route add throw 10.99.0.0/24 table 52");
+        host.run(&format!("ip route replace throw {OUTSIDE} table 52; ip rule add priority 5270 table 52"));
+        host.run("cd /proc/sys/net/ipv4/conf/all; echo 1 > src_valid_mark; echo 1 > rp_filter");
+        wait_for("the rules for skep's subnets", || host.run("ip rule").contains("to 198.18.0.0/16 lookup main"));
+        cluster.host(number).wait_converged().await;
+    }
+    for entry in ["10.99.0.1", "10.99.0.2"] {
+        assert_eq!(cluster.outside().get(entry, 8080).unwrap(), format!("12 {OUTSIDE}"), "{entry}");
     }
 }

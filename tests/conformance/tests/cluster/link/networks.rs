@@ -132,7 +132,15 @@ pub(super) fn narrow_paths(lab: &Lab) -> Result<()> {
     lab.set_provider_firewall("")?;
     wait_for_pair(lab, (1, 3), "MTU", 1370)?;
     lab.set_provider_firewall(narrow)?;
-    wait_for_pair(lab, (1, 3), "MTU", 1278)
+    wait_for_pair(lab, (1, 3), "MTU", 1278)?;
+    refused(&own(lab.node(1)), "swarm update --encryption off", "as large as the MTU")?;
+
+    lab.set_provider_firewall("")?;
+    shell(lab.node(2), "ip link set eth0 mtu 1500")?;
+    set_encryption(lab, "off")?;
+    lab.set_provider_firewall("oifname p3 udp dport 2377 meta length > 600 drop")?;
+    refused(&own(lab.node(1)), "swarm update --encryption required", "also for large packets")?;
+    wait_for_large_responses(lab)
 }
 
 pub(super) fn ipv6_only(lab: &Lab) -> Result<()> {
