@@ -137,7 +137,7 @@ pub(super) fn narrow_paths(lab: &Lab) -> Result<()> {
 
     lab.set_provider_firewall("")?;
     shell(lab.node(2), "ip link set eth0 mtu 1500")?;
-    set_encryption(lab, "off")?;
+    set_encryption(lab.node(1), "off")?;
     lab.set_provider_firewall("oifname p3 udp dport 2377 meta length > 600 drop")?;
     refused(&own(lab.node(1)), "swarm update --encryption required", "also for large packets")?;
     wait_for_large_responses(lab)
