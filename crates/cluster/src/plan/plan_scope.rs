@@ -1,8 +1,7 @@
 //! Selects the services and nodes that the planners must examine, given the objects that changed in the store.
 
 use super::nodes::eviction::has_reservations;
-use super::tasks::slots::{can_node_keep_tasks, is_update_in_progress, placement_allows_node};
-use super::updates::room::is_waiting_for_room;
+use super::tasks::slots::{can_node_keep_tasks, is_update_in_progress, is_waiting_for_room, placement_allows_node};
 use crate::store::Store;
 use crate::store_command::{ObjectKey, ObjectKind};
 use skep_model::node::NodeState;

@@ -15,6 +15,7 @@ use crate::specs::renames::without_addresses;
 use crate::wait::convergence::wait_for_services;
 use crate::wait::dependencies::wait_for_dependency;
 use crate::wait::failure_report::summarize;
+use crate::wait::progress::{UP_TO_DATE, fetch_tasks, is_in_current_run};
 use crate::wait::routes::require_routes_served;
 use crate::{Error, Result, Session};
 use skep_api_types::Lossless;
@@ -22,6 +23,7 @@ use skep_api_types::image::BuiltImage;
 use skep_api_types::paths::{build_query_string, releases_path};
 use skep_api_types::release::{Release, ReleaseEnd};
 use skep_api_types::service::{Service, ServiceSpec};
+use skep_api_types::task::Task;
 use std::time::{Duration, Instant};
 
 /// How long the leader may take to learn of an image on another manager.
@@ -85,6 +87,7 @@ pub(super) async fn execute(session: &dyn Session, plan: &Plan, step: &Step, is_
             let restored = restore(session, &old).await;
             restored.map_err(|error| error.context(format!("service {name}")))
         }
+        Step::WithdrawJob(name) => withdraw_job(session, plan, name).await,
         Step::RestoreFiles(name) => restore_files(session, &earlier_state_of(plan, name)?).await,
         Step::RevertVariables => requests::revert_variables(session, &plan.stack, &plan.variable_reverts).await,
         Step::Record { status, cause } => record(session, plan, status, cause).await,
@@ -95,11 +98,12 @@ fn change_of<'a>(plan: &'a Plan, name: &str) -> Result<&'a Change> {
     plan.change(name).ok_or_else(|| Error::new(format!("the plan has no spec of service {name}")))
 }
 
-/// Returns the service as it ran before the release, and so without an update that was waiting for its image.
+/// Returns the service as it ran before the release, and so without an update that was waiting for its image or for room.
 fn earlier_state_of(plan: &Plan, name: &str) -> Result<Lossless<Service>> {
     let old = plan.before.get(name);
     let old = old.ok_or_else(|| Error::new(format!("the plan has no earlier spec of service {name}")))?;
-    if !old.is_update_waiting() {
+    let lacks_room = old.update_message().contains("keeps running, because") && old.previous_spec.is_some();
+    if !old.is_update_waiting() && !lacks_room {
         return Ok(old.clone());
     }
     let mut running = old.to_json();
@@ -190,6 +194,20 @@ async fn remove(session: &dyn Session, plan: &Plan, name: &str) -> Result {
         Err(error) if error.is_not_found() => Ok(()),
         removed => removed.map_err(|error| error.context(format!("failed to remove service {name}"))),
     }
+}
+
+/// Removes a job of the failed release that has not begun. It would run against the restored services once it has a node.
+async fn withdraw_job(session: &dyn Session, plan: &Plan, name: &str) -> Result {
+    let Some(job) = find_service(session, &plan.stack, name).await? else { return Ok(()) };
+    let mut tasks = fetch_tasks(session, serde_json::json!({"service": [job.id], UP_TO_DATE: ["true"]})).await?;
+    tasks.retain(|task| is_in_current_run(&job, task));
+    let waits =
+        |task: &Task| ["new", "pending", "assigned", "accepted", "preparing"].contains(&task.status.state.as_str());
+    if tasks.is_empty() || !tasks.iter().all(waits) {
+        return Ok(());
+    }
+    session.announce(format!("Removing {name}, which has not begun to run"));
+    session.delete(&service_path(&job.id)).await.map_err(|error| error.context(format!("failed to remove {name}")))
 }
 
 /// Only a list has the number of a service's running tasks.

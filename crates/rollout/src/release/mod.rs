@@ -16,6 +16,7 @@ use crate::wait::dependencies::DependencyWait;
 use crate::{Result, Session};
 use async_trait::async_trait;
 use planner::State;
+pub use room::require_room_for_renames;
 use serde::{Deserialize, Serialize};
 use skep_api_types::Lossless;
 use skep_api_types::network::NetworkCreateRequest;

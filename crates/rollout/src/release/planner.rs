@@ -59,6 +59,8 @@ pub(super) enum Step {
     AwaitRelease,
     CheckRoutes,
     Report(String),
+    /// Removes a migration, unless it has begun.
+    WithdrawJob(String),
     Recreate(String),
     /// Never fails, because the service may need one that is restored later.
     AwaitRecreated(String),
@@ -197,7 +199,9 @@ fn rollback_steps(plan: &Plan, state: &State) -> VecDeque<Step> {
     // Creating or updating a job would run it.
     let is_restorable =
         |name: &&String| plan.before.get(*name).is_some_and(|old| old.job_status.is_none() || old.schedule().is_some());
-    let mut steps: VecDeque<Step> = added.into_iter().cloned().map(Step::Remove).collect();
+    // The jobs come first, because every other step may give them room.
+    let jobs = state.sent.iter().filter(|name| is_one_shot(plan, name)).cloned().map(Step::WithdrawJob);
+    let mut steps: VecDeque<Step> = jobs.chain(added.into_iter().cloned().map(Step::Remove)).collect();
     let mut restored = Vec::new();
     // An updated service that has taken over a route or a port must give it up first.
     let (successors, others): (Vec<&String>, Vec<&String>) =

@@ -1,6 +1,6 @@
 //! Keeps a release from stopping a service whose next version would wait for a node until the timeout.
 
-use super::Plan;
+use super::{Change, Plan};
 use crate::error::DAEMON_ERROR_PREFIX;
 use crate::requests::find_service;
 use crate::specs::comparison::specs_are_equal;
@@ -14,7 +14,33 @@ use skep_api_types::release::RoomRequest;
 use skep_api_types::service::{Service, ServiceSpec};
 
 pub(super) async fn require_room(session: &dyn Session, plan: &Plan) -> Result {
-    ask(session, plan, &describe_needs(plan)).await
+    let mut needs = describe_needs(plan);
+    if let Err(error) = ask(session, plan, &needs).await {
+        let late = Vec::from_iter(plan.removals.iter().filter(|name| !needs.vacating.contains(name)).cloned());
+        needs.vacating.extend(late.iter().cloned());
+        if late.is_empty() || ask(session, plan, &needs).await.is_err() {
+            return Err(error);
+        }
+        let names = late.join(" ");
+        let advice = format!("The release frees that room only at its end. To free it now: skep service rm {names}");
+        return Err(with_advice(error, &advice));
+    }
+    for (waiting, request) in describe_interim_needs(plan) {
+        let advice = format!(
+            "The room is freed only after {waiting} has waited for it: first deploy the smaller reservations or the new \
+             ports alone"
+        );
+        ask(session, plan, &request).await.map_err(|error| with_advice(error, &advice))?;
+    }
+    Ok(())
+}
+
+/// Replaces the last sentence of the managers' refusal, which is their general advice.
+fn with_advice(error: Error, advice: &str) -> Error {
+    match error.report.rsplit_once(". ").filter(|_| error.status == Some(409)) {
+        Some((reason, _)) => Error { report: format!("{reason}. {advice}"), ..error },
+        None => error,
+    }
 }
 
 /// Checks again just before `spec` stops running tasks. Since the release began, its new services or others may have
@@ -130,8 +156,36 @@ pub(super) async fn spec_to_recreate(
     spec
 }
 
+/// Fails if one of the new `specs` takes over the data or an address of a running service in `removed`, and would then
+/// have no node. `present` has the next specs of the services that stay.
+///
+/// # Errors
+/// Also if the daemon returns one.
+pub async fn require_room_for_renames(
+    session: &dyn Session,
+    stack: &str,
+    specs: &[&ServiceSpec],
+    removed: &[&Lossless<Service>],
+    present: &[&ServiceSpec],
+) -> Result {
+    let is_successor =
+        |spec: &&&ServiceSpec| removed.iter().any(|old| is_running(old) && is_renamed_to(&old.spec, spec));
+    let services =
+        Vec::from_iter(specs.iter().filter(is_successor).filter(|it| wants_tasks(it)).map(|it| (*it).clone()));
+    if services.is_empty() {
+        return Ok(());
+    }
+    let names = removed.iter().map(|old| &old.spec).chain(present.iter().copied()).map(|spec| spec.name.clone());
+    let competing = present.iter().filter(|spec| !spec.mode.is_job()).map(|spec| (*spec).clone()).collect();
+    ask_about(session, stack, &RoomRequest { services, competing, vacating: names.collect() }).await
+}
+
 async fn ask(session: &dyn Session, plan: &Plan, request: &RoomRequest) -> Result {
-    match session.post(&format!("{}/room", stack_path(&plan.stack)), request).await {
+    ask_about(session, &plan.stack, request).await
+}
+
+async fn ask_about(session: &dyn Session, stack: &str, request: &RoomRequest) -> Result {
+    match session.post(&format!("{}/room", stack_path(stack)), request).await {
         // A manager before 0.5 lacks the route, and forbids unknown ones to an identity.
         Err(error) if matches!(error.status, Some(403 | 404)) => Ok(()),
         response => response.map(drop),
@@ -140,8 +194,24 @@ async fn ask(session: &dyn Session, plan: &Plan, request: &RoomRequest) -> Resul
 
 /// Lists the services that take the place of running tasks, and those that give up their room at once.
 pub(super) fn describe_needs(plan: &Plan) -> RoomRequest {
+    describe_needs_of(plan, &plan.changes)
+}
+
+/// While a service waits for others, neither it nor a later one frees room for them. Returns each such service's name, and
+/// the needs of the others at that time.
+fn describe_interim_needs(plan: &Plan) -> Vec<(&str, RoomRequest)> {
+    let mut needs = Vec::new();
+    for (index, change) in plan.changes.iter().enumerate() {
+        let mut request = describe_needs_of(plan, &plan.changes[..index]);
+        request.services.retain(|spec| change.dependencies.iter().any(|wait| wait.needed == spec.name));
+        needs.extend((!request.services.is_empty()).then_some((change.spec.name.as_str(), request)));
+    }
+    needs
+}
+
+fn describe_needs_of(plan: &Plan, changes: &[Change]) -> RoomRequest {
     let mut request = RoomRequest::default();
-    for spec in plan.changes.iter().map(|change| &*change.spec).filter(|spec| !spec.mode.is_job()) {
+    for spec in changes.iter().map(|change| &*change.spec).filter(|spec| !spec.mode.is_job()) {
         let old = plan.before.get(&spec.name);
         let removed = plan.removals.iter().filter_map(|name| plan.before.get(name));
         let predecessors = Vec::from_iter(removed.filter(|it| is_predecessor(&it.spec, spec, old.is_none())));
@@ -205,7 +275,6 @@ fn room_of(spec: &ServiceSpec) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::release::Change;
     use crate::testing::decode_test_json;
 
     fn spec(name: &str, order: &str, variable: &str, memory_bytes: u64) -> Value {

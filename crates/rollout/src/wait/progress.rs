@@ -202,7 +202,7 @@ fn slot_key(service: &Service, task: &Task) -> String {
 }
 
 /// Whether a task belongs to the current run of its job. Always true if the service is not a job.
-fn is_in_current_run(service: &Service, task: &Task) -> bool {
+pub(crate) fn is_in_current_run(service: &Service, task: &Task) -> bool {
     let run = task.job_iteration.as_ref().map_or(0, |iteration| iteration.index);
     service.job_status.as_ref().is_none_or(|status| status.job_iteration.index == run)
 }

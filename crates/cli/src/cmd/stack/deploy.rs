@@ -48,6 +48,7 @@ pub(super) async fn deploy(client: &Client, flags: &DeployFlags) -> CommandResul
         resolve_and_download_images(client, flags, name, &mut stack, &deployed).await?;
     }
     if flags.prune {
+        check_renames(client, name, &stack, &deployed).await?;
         prune_services(client, name, &stack).await?;
     } else {
         volume_conflicts::reject_renamed_service_sharing_volume(client, name, &stack).await?;
@@ -108,6 +109,20 @@ async fn resolve_and_download_images(
     download_images(client, name, &Vec::from_iter(wanted))
         .await
         .map_err(|error| anyhow!("{error}\nStack {name} is unchanged. Correct the cause, or try again later").into())
+}
+
+/// Pruning comes first, so a renamed service that finds no node would stay down.
+async fn check_renames(
+    client: &Client,
+    name: &str,
+    stack: &Stack,
+    deployed: &BTreeMap<String, DeployedService>,
+) -> CommandResult {
+    let specs = stack.services.iter().map(|service| &*service.spec);
+    let (present, new): (Vec<_>, Vec<_>) = specs.partition(|spec| deployed.contains_key(&spec.name));
+    let removed = Vec::from_iter(deployed.values().filter(|old| present.iter().all(|spec| spec.name != old.spec.name)));
+    let checked = skep_rollout::release::require_room_for_renames(client, name, &new, &removed, &present).await;
+    checked.map_err(|error| anyhow!("{error}\nStack {name} is unchanged").into())
 }
 
 async fn prune_services(client: &Client, name: &str, stack: &Stack) -> CommandResult {

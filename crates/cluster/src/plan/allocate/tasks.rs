@@ -6,12 +6,13 @@ use super::services::pending_allocation_reason;
 use crate::node_assignments::networks_used_by_node;
 use crate::overlay_network::{IpFamily, is_overlay, network_ip_families};
 use crate::plan::draft_plan::DraftPlan;
+use crate::plan::tasks::slots::is_waiting_for_room;
 use crate::plan::tasks::waiting::WaitingTasks;
 use crate::store::Store;
 use ipnet::IpNet;
 use skep_model::id::NetworkId;
 use skep_model::node::{Node, NodeState};
-use skep_model::service::{ClusterNetwork, ServiceEndpoint};
+use skep_model::service::{ClusterNetwork, Service};
 use skep_model::stored::UnknownFields;
 use skep_model::task::{Task, TaskNetworkAttachment, TaskState};
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,7 +33,7 @@ pub(crate) fn allocate_task_addresses(draft: &mut DraftPlan<'_>, waiters: &mut W
             };
             match attachments {
                 Ok(attachments) => {
-                    mark_task_pending(draft, &task.id, attachments, &service.endpoint);
+                    mark_task_pending(draft, &task.id, attachments, &service);
                     task.is_pending = true;
                 }
                 Err(reason) => {
@@ -75,7 +76,7 @@ fn mark_task_pending(
     draft: &mut DraftPlan<'_>,
     task: &str,
     attachments: Vec<TaskNetworkAttachment>,
-    endpoint: &ServiceEndpoint,
+    service: &Service,
 ) {
     for attachment in &attachments {
         for address in &attachment.addresses {
@@ -87,7 +88,10 @@ fn mark_task_pending(
     let now = draft.now;
     draft.edit_task_in_place(task, |task| {
         task.attachments = attachments;
-        task.endpoint = endpoint.clone();
+        // One that stands in for a task of an earlier spec has the ports of that.
+        if task.spec_version == service.spec_version || !is_waiting_for_room(service) {
+            task.endpoint = service.endpoint.clone();
+        }
         task.status.state = TaskState::Pending;
         task.status.timestamp = now;
         task.status.message = "pending task scheduling".into();

@@ -37,9 +37,12 @@ pub(crate) struct NodeLoad {
 /// Room that a waiting task gets once the node's stopping tasks have ended.
 #[derive(Clone)]
 pub(crate) struct HeldRoom {
-    pub(crate) task: TaskId,
+    /// `None` for a task whose volumes are still on their way.
+    pub(crate) task: Option<TaskId>,
     pub(crate) service: ServiceId,
     pub(crate) room: TaskReservation,
+    /// Whether the tasks that are being scheduled may have it.
+    pub(crate) is_claimed: bool,
 }
 
 /// The resources and host ports that a task takes from its node.
@@ -185,7 +188,7 @@ impl NodeLoad {
         }
     }
 
-    /// Gives back what a running task of this node has reserved.
+    /// Gives back what a task of this node has reserved.
     pub(crate) fn release(&mut self, task: &Task) {
         let room = TaskReservation::from_task(task);
         self.subtract_resources(room.nano_cpus.saturating_neg(), room.memory_bytes.saturating_neg());
@@ -213,10 +216,10 @@ impl NodeLoad {
             && wanted.generic.iter().all(|(kind, count)| *count == 0 || *count <= self.remaining_generic_resource(kind))
     }
 
-    /// Whether a task of `service` can have `wanted`, and the tasks of other services still get their held room.
-    pub(crate) fn spares_held_room(&self, service: &ServiceId, wanted: &TaskReservation) -> bool {
+    /// Whether a task can have `wanted`, and the others still get their held room.
+    pub(crate) fn spares_held_room(&self, wanted: &TaskReservation) -> bool {
         let mut held = TaskReservation::default();
-        for other in self.held.iter().filter(|other| other.service != *service) {
+        for other in self.held.iter().filter(|other| !other.is_claimed) {
             held.add_resources(&other.room);
             held.host_ports.extend(&other.room.host_ports);
         }

@@ -7,7 +7,6 @@ use crate::placement_constraint::{self, Constraint};
 use crate::plan::tasks::slots::node_accepts_new_tasks;
 use crate::store::Store;
 use skep_model::feature_level::FeatureLevel;
-use skep_model::id::ServiceId;
 use skep_model::node::{Availability, ENCRYPTION_PLUGIN, Node, NodeState};
 use skep_model::node_link::Encryption;
 use skep_model::task::Task;
@@ -30,7 +29,6 @@ pub(crate) enum FailedFilter {
 
 /// A task's requirements, parsed once for all nodes.
 pub(crate) struct SchedulerFilters {
-    service: ServiceId,
     pub(crate) reservation: TaskReservation,
     /// Required plugins as (type, name) pairs.
     pub(crate) plugins: BTreeSet<(String, String)>,
@@ -49,7 +47,6 @@ impl SchedulerFilters {
         let spec = &task.spec;
         let max_replicas = if task.slot == 0 { 0 } else { spec.placement.max_replicas_per_node };
         Self {
-            service: task.service_id.clone(),
             reservation: TaskReservation::from_task(task),
             level: store.service(task.service_id.as_str()).map_or(FeatureLevel::FIRST, |service| service.level),
             grants: spec.container.host_access.required_node_permissions(),
@@ -108,7 +105,7 @@ impl SchedulerFilters {
     }
 
     fn is_room_available(&self, load: &NodeLoad) -> bool {
-        !load.is_kept && (load.held.is_empty() || load.spares_held_room(&self.service, &self.reservation))
+        !load.is_kept && (load.held.is_empty() || load.spares_held_room(&self.reservation))
     }
 
     /// Whether the node has the required plugins. Plugin types for which the node reports nothing are not checked.
@@ -184,7 +181,7 @@ pub(crate) fn format_failed_filter(filter: FailedFilter, count: usize) -> String
         FailedFilter::Platform => format!("unsupported platform on {nodes}"),
         FailedFilter::HostPort => format!("host-mode port already in use on {nodes}"),
         FailedFilter::MaxReplicas => "max replicas per node limit exceed".into(),
-        FailedFilter::Held => format!("the free room on {nodes} is kept for an update of another service"),
+        FailedFilter::Held => format!("the free room on {nodes} is kept for an update or a move"),
     }
 }
 

@@ -9,7 +9,7 @@ use crate::plan::node_suitability::{
     node_display_name,
 };
 use crate::plan::tasks::slots::{is_task_stopping, is_task_up_to_date, is_update_in_progress};
-use crate::plan::volumes::{VolumePlacement, decide_volume_placement};
+use crate::plan::volumes::{VolumePlacement, decide_volume_placement, tasks_on_the_move};
 use crate::store::Store;
 use crate::volumes::{find_stopping_writer, has_volume_affinity};
 use skep_model::Timestamp;
@@ -80,13 +80,25 @@ impl ExpectedLoads {
     fn with_held_room(store: &Store, successors: &[Arc<Task>]) -> (Self, Vec<(usize, HeldRoom)>) {
         let mut expected = Self { loads: NodeLoads::without(store, is_task_stopping) };
         let mut held = Vec::new();
-        for task in successors {
+        let mut hold = |at, task: &Task, id| {
+            let (service, room) = (task.service_id.clone(), TaskReservation::from_task(task));
+            held.push((at, HeldRoom { task: id, service, room, is_claimed: false }));
+        };
+        let moving = tasks_on_the_move(store);
+        for (task, _, moving) in &moving {
+            if let Some(at) = expected.loads.index_of_node(moving.to.as_str()) {
+                expected.loads.0[at].reserve_resources(&TaskReservation::from_task(task));
+                hold(at, task, None);
+            }
+        }
+        let is_moving =
+            |task: &Task| moving.iter().any(|(it, ..)| (&it.service_id, it.slot) == (&task.service_id, task.slot));
+        for task in successors.iter().filter(|task| !is_moving(task)) {
             let Some(service) = store.service(task.service_id.as_str()) else { continue };
             let old = task.replaces.as_ref().and_then(|id| store.task(id.as_str()));
             let is_preferred = |node: &NodeId| old.is_some_and(|old| old.node_id == *node);
             if let Ok(at) = reserve_on_suitable_node(store, &mut expected.loads, service, task, &is_preferred) {
-                let room = TaskReservation::from_task(task);
-                held.push((at, HeldRoom { task: task.id.clone(), service: task.service_id.clone(), room }));
+                hold(at, task, Some(task.id.clone()));
             }
         }
         (expected, held)
@@ -96,7 +108,7 @@ impl ExpectedLoads {
     /// is reserved, and the error has the reason for each of their predecessors.
     pub(crate) fn try_replace(&mut self, store: &Store, old: &[&Task]) -> Result<(), BTreeMap<TaskId, String>> {
         let mut loads = self.loads.clone();
-        for task in old {
+        for task in old.iter().filter(|task| task.status.state >= TaskState::Assigned) {
             if let Some(at) = loads.index_of_node(task.node_id.as_str()) {
                 loads.0[at].release(task);
             }
@@ -146,7 +158,7 @@ fn successors_that_need_room(store: &Store) -> Vec<Arc<Task>> {
         let Some(claim) = needs_room.then(|| claim_of(store, task)).filter(|claim| !claim.is_new()) else { continue };
         let mut task = Arc::clone(task);
         // The allocator has not given it its ports yet.
-        if task.status.state == TaskState::New {
+        if task.status.state == TaskState::New && task.spec_version == service.spec_version {
             Arc::make_mut(&mut task).endpoint.ports.clone_from(&service.spec.endpoint.ports);
         }
         found.push((claim, task));
@@ -155,10 +167,10 @@ fn successors_that_need_room(store: &Store) -> Vec<Arc<Task>> {
     found.into_iter().map(|(_, task)| task).collect()
 }
 
-/// Gives each waiting successor the room that it will have once the stopping tasks have ended.
+/// Gives each waiting successor, and each task on the move, the room that it will have once the stopping tasks have ended.
 pub(super) fn hold_room_of_successors(store: &Store, loads: &mut NodeLoads) {
     let successors = successors_that_need_room(store);
-    if successors.is_empty() {
+    if successors.is_empty() && store.nodes().all(|node| node.moves.is_empty()) {
         return;
     }
     for (at, room) in ExpectedLoads::with_held_room(store, &successors).1 {

@@ -16,7 +16,7 @@ use super::volumes::{has_conflicting_volume_on_node, warn_of_other_user};
 use crate::bind_mounts::stays_with_bind_mounts;
 use crate::store::Store;
 use crate::volumes;
-use held_room::claim_of;
+use held_room::{Claim, claim_of};
 use skep_model::id::NodeId;
 use skep_model::node::Node;
 use skep_model::task::{AssignedGenericResource, Task, TaskState};
@@ -44,19 +44,14 @@ pub(super) fn schedule_pending_tasks(draft: &mut DraftPlan<'_>, waiters: Waiting
     }
     let mut loads = NodeLoads::from_store(&draft.store);
     held_room::hold_room_of_successors(&draft.store, &mut loads);
-    let claim = |task: &WaitingTask| draft.store.task(&task.id).map(|task| claim_of(&draft.store, task));
-    let mut groups = Vec::from_iter(groups.into_iter().map(|it| (it.1.iter().filter_map(claim).min(), it)));
-    groups.sort_by_key(|(claim, (_, tasks))| (*claim, !tasks[0].has_node));
-    for (claim, (service, mut tasks)) in groups {
+    for (claim, service, tasks) in order_by_claim(&draft.store, groups) {
         let Some(first) = draft.store.task(&tasks[0].id).cloned() else { continue };
         let needs_room = TaskReservation::is_needed_by(&first);
-        if needs_room {
-            // A replica that has never fitted must not take the room that is held for another one.
-            let claim = |task: &WaitingTask| draft.store.task(&task.id).map(|task| claim_of(&draft.store, task));
-            tasks.sort_by_cached_key(claim);
-        }
-        if needs_room && claim.is_some_and(held_room::Claim::is_new) {
+        if needs_room && claim.is_new() {
             keep_room_for_updates(draft, &mut loads, &service, &tasks);
+        }
+        for held in loads.0.iter_mut().filter(|_| needs_room).flat_map(|load| &mut load.held) {
+            held.is_claimed = held.service.as_str() == service && (!claim.is_new() || held.task.is_none());
         }
         match tasks[0].has_node {
             true => schedule_preassigned_task(draft, &mut loads, &first),
@@ -65,9 +60,24 @@ pub(super) fn schedule_pending_tasks(draft: &mut DraftPlan<'_>, waiters: Waiting
         let is_waiting = |id: &str| draft.store.task(id).is_some_and(|task| task.status.state < TaskState::Assigned);
         for load in loads.0.iter_mut().filter(|_| needs_room) {
             load.is_kept = false;
-            load.held.retain(|held| is_waiting(held.task.as_str()));
+            load.held.retain(|held| held.task.as_ref().is_none_or(|id| is_waiting(id.as_str())));
         }
     }
+}
+
+/// Splits a group that needs room, so that a replica which has never fitted does not take that of a successor.
+fn order_by_claim(store: &Store, groups: Vec<(String, Vec<WaitingTask>)>) -> Vec<(Claim, String, Vec<WaitingTask>)> {
+    let mut ordered = Vec::new();
+    for (service, tasks) in groups {
+        let needs_room = store.task(&tasks[0].id).is_some_and(|task| TaskReservation::is_needed_by(task));
+        let claim = |task: &WaitingTask| store.task(&task.id).map_or(Claim::New, |task| claim_of(store, task));
+        let (new, others): (Vec<_>, Vec<_>) = tasks.into_iter().partition(|task| needs_room && claim(task).is_new());
+        for part in [others, new] {
+            ordered.extend(part.iter().map(claim).min().map(|strongest| (strongest, service.clone(), part)));
+        }
+    }
+    ordered.sort_by_key(|(claim, _, tasks)| (*claim, !tasks[0].has_node));
+    ordered
 }
 
 fn keep_room_for_updates(draft: &mut DraftPlan<'_>, loads: &mut NodeLoads, service: &str, tasks: &[WaitingTask]) {

@@ -12,7 +12,7 @@ use crate::store_command::Object;
 use skep_model::id::NodeId;
 use skep_model::node::{Availability, Node, NodeState};
 use skep_model::service::{Service, ServiceMode, ServiceSpec};
-use skep_model::task::TaskState;
+use skep_model::task::{Task, TaskState};
 use skep_model::{Error, Result};
 use std::sync::Arc;
 
@@ -36,9 +36,11 @@ pub fn require_nodes_for_release(
         }
     }
     // Stopping tasks make way too, such as those of a service that a rollback has just removed.
-    for task in
-        store.tasks().filter(|task| task.desired_state >= TaskState::Shutdown && !task.status.state.is_terminal())
-    {
+    let is_stopping = |task: &Task| {
+        task.desired_state >= TaskState::Shutdown
+            || store.service(task.service_id.as_str()).is_none_or(|service| service.pending_delete)
+    };
+    for task in store.tasks().filter(|task| !task.status.state.is_terminal() && is_stopping(task)) {
         rest.remove_from_working_copy(&Object::Task(Arc::clone(task)).key());
     }
     // After an election, no node is ready until it has reached the new leader.

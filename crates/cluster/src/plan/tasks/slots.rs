@@ -75,6 +75,17 @@ pub(crate) fn is_update_in_progress(service: &Service) -> bool {
     !matches!(state, None | Some(UpdateState::Completed | UpdateState::RollbackCompleted))
 }
 
+/// Part of the status message of an update that waits for room.
+pub(crate) const KEEPS_RUNNING: &str = "keeps running, because its successor would have";
+
+/// Whether the service's update goes on as soon as a node has room.
+pub(crate) fn is_waiting_for_room(service: &Service) -> bool {
+    service.update_status.as_ref().is_some_and(|update| {
+        matches!(update.state, UpdateState::Updating | UpdateState::RollbackStarted)
+            && update.message.contains(KEEPS_RUNNING)
+    })
+}
+
 /// Returns a key that sorts tasks oldest first. Tasks created by the current plan sort last.
 pub(crate) fn task_age_sort_key(task: &Task) -> (u64, &str) {
     (if task.created_index == 0 { u64::MAX } else { task.created_index }, task.id.as_str())
@@ -222,6 +233,8 @@ pub(crate) fn record_restart(draft: &mut DraftPlan<'_>, service: &Service, key: 
 /// Creates the next task of a slot (replica). If its `predecessor` exited on its own, the new task waits in the READY
 /// state for the restart delay. If the predecessor is still stopping, the new task waits in that state until it has
 /// stopped.
+///
+/// While the service's update has no room, the task gets the spec of its predecessor, which has some.
 pub(crate) fn create_task_in_slot(
     draft: &mut DraftPlan<'_>,
     service: &Service,
@@ -229,15 +242,41 @@ pub(crate) fn create_task_in_slot(
     predecessor: Option<&Task>,
 ) {
     let mut task = new_task(draft, service, key);
+    let is_outdated = |old: &&Task| old.spec_version != service.spec_version && old.status.state != TaskState::Rejected;
+    if let Some(old) = predecessor.filter(is_outdated).filter(|_| is_waiting_for_room(service)) {
+        task.spec = Arc::clone(&old.spec);
+        task.spec_version = old.spec_version;
+        task.service_labels = Arc::clone(&old.service_labels);
+        task.endpoint = old.endpoint.clone();
+        task.shares_volumes = old.shares_volumes;
+        task.is_isolated = old.is_isolated;
+    }
+    put_task_after(draft, service, key, task, predecessor);
+}
+
+/// Like [`create_task_in_slot`], but always with the service's present spec.
+pub(crate) fn create_updated_task(draft: &mut DraftPlan<'_>, service: &Service, key: &SlotKey, old: Option<&Task>) {
+    let task = new_task(draft, service, key);
+    put_task_after(draft, service, key, task, old);
+}
+
+fn put_task_after(
+    draft: &mut DraftPlan<'_>,
+    service: &Service,
+    key: &SlotKey,
+    mut task: Task,
+    predecessor: Option<&Task>,
+) {
     match predecessor {
         // The failure of another spec version does not delay this one.
-        Some(old) if has_exited_on_its_own(old) && old.spec_version != service.spec_version => {}
+        Some(old) if has_exited_on_its_own(old) && old.spec_version != task.spec_version => {}
         Some(old) if has_exited_on_its_own(old) => apply_restart_delay_and_history(draft, service, &mut task, old),
         // Wait even if the old task's node is down, since the write that stops the old task may be dropped.
         Some(old) if is_assigned_and_not_terminated(old) => {
             task.replaces = Some(old.id.clone());
             task.desired_state = TaskState::Ready;
-            task.must_listen |= must_replacement_listen(&draft.store, service, old);
+            task.must_listen |=
+                task.spec_version == service.spec_version && must_replacement_listen(&draft.store, service, old);
         }
         _ => {}
     }

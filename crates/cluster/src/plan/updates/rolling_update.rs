@@ -8,9 +8,9 @@ use super::request_hold;
 use super::room::{RoomCheck, select_tasks_that_trade_room};
 use crate::plan::draft_plan::DraftPlan;
 use crate::plan::tasks::slots::{
-    SlotKey, SlotRestartDecision, SlotTasks, active_tasks, apply_restart_delay_and_history, create_task_in_slot,
-    earliest_retry_time, evaluate_restart_policy, has_exited_on_its_own, is_task_up_to_date, must_replacement_listen,
-    new_task, record_restart, slot_key_of_task, tasks_by_slot,
+    SlotKey, SlotRestartDecision, SlotTasks, active_tasks, apply_restart_delay_and_history, create_updated_task,
+    earliest_retry_time, evaluate_restart_policy, has_exited_on_its_own, is_task_up_to_date, is_waiting_for_room,
+    must_replacement_listen, new_task, record_restart, slot_key_of_task, tasks_by_slot,
 };
 use crate::plan::volumes::{self, VolumeMoveRequestOutcome};
 use skep_model::Timestamp;
@@ -172,7 +172,11 @@ fn advance_update(
             draft.schedule_replan(at);
             continue;
         }
-        if let Some(task) = running.filter(|_| task_kept_during_replacement(service, slot, config).is_none())
+        let is_about_to_run = |task: &&Arc<Task>| {
+            task.status.state >= TaskState::Assigned || task.replaces.is_some() || is_waiting_for_room(service)
+        };
+        let kept = running.or_else(|| active_tasks(slot).next_back().filter(is_about_to_run));
+        if let Some(task) = kept.filter(|_| task_kept_during_replacement(service, slot, config).is_none())
             && let Some(reason) = room.find_obstacle(&draft.store, service, task)
         {
             cramped.push((Arc::clone(task), reason));
@@ -309,7 +313,7 @@ fn replace_slot_task(
     }
     let old: Vec<&Arc<Task>> = active_tasks(slot).collect();
     old.iter().for_each(|task| draft.advance_desired_state(task.id.as_str(), TaskState::Shutdown));
-    create_task_in_slot(draft, service, key, old.last().map(|task| &***task));
+    create_updated_task(draft, service, key, old.last().map(|task| &***task));
 }
 
 /// Creates a replica's new task in a `start-first` update, while its old task, `running`, keeps running. If an earlier

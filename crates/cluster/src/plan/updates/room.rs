@@ -3,13 +3,11 @@
 use crate::placement_constraint::node_satisfies_placement;
 use crate::plan::node_suitability::{SchedulerFilters, TaskReservation};
 use crate::plan::scheduler::held_room::{ExpectedLoads, successor_of};
+use crate::plan::tasks::slots::KEEPS_RUNNING;
 use crate::store::Store;
-use skep_model::service::{Service, UpdateState};
+use skep_model::service::Service;
 use skep_model::task::Task;
 use std::sync::Arc;
-
-/// Part of the status message of an update that waits for room.
-const KEEPS_RUNNING: &str = "keeps running, because its successor would have";
 
 /// Decides for one task after another whether it may be stopped, and counts the successors of those that may.
 #[derive(Default)]
@@ -36,14 +34,6 @@ impl RoomCheck {
         let reason = expected.try_replace(store, &[old]).err()?.into_values().next()?;
         Some(format!("{} {KEEPS_RUNNING} {reason}", old.slot_name()))
     }
-}
-
-/// Whether the service's update goes on as soon as a node has room.
-pub(crate) fn is_waiting_for_room(service: &Service) -> bool {
-    service.update_status.as_ref().is_some_and(|update| {
-        matches!(update.state, UpdateState::Updating | UpdateState::RollbackStarted)
-            && update.message.contains(KEEPS_RUNNING)
-    })
 }
 
 /// Returns those of the `waiting` tasks whose successors fit if they all stop together, as when two services exchange

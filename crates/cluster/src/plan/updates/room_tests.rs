@@ -206,3 +206,58 @@ fn start_first_without_room_names_the_other_order() {
     settle(&mut world);
     assert!(causes(&world, &id).contains("web.1 has the room that its successor needs"));
 }
+
+#[test]
+fn a_task_that_ends_during_the_wait_returns_with_its_own_spec() {
+    for spec in [database("s_db"), ServiceSpec { mode: ServiceMode::Global, ..replicated_spec("agent", 1) }] {
+        let mut world = swarm(1);
+        let id = start(&mut world, spec, 40);
+        resize(&mut world, &id, 200);
+        for _ in 0..3 {
+            settle(&mut world);
+            world.report_task_state(&world.running_tasks(&id)[0].clone(), TaskState::Failed);
+            settle(&mut world);
+            assert_eq!(running_sizes(&world, &id), [0; 0], "the restart delay holds");
+            world.advance_clock(10);
+        }
+        settle(&mut world);
+        assert_eq!(running_sizes(&world, &id), [40]);
+        resize(&mut world, &id, 80);
+        settle(&mut world);
+        assert_eq!(running_sizes(&world, &id), [80]);
+    }
+}
+
+#[test]
+fn two_databases_do_not_move_into_the_room_for_one() {
+    let mut world = swarm(3);
+    let on = |spec: &mut ServiceSpec, node: &str| spec.task.placement.constraints = vec![format!("node.id=={node}")];
+    let ids = ["n1", "n2"].map(|node| {
+        let mut spec = spec_with_volumes(&format!("db-{node}"), 1, &[&format!("data-{node}")]);
+        on(&mut spec, node);
+        start(&mut world, spec, 60)
+    });
+    ids.iter().for_each(|id| world.update_service(id, |spec| on(spec, "n3")));
+    world.plan_until_idle();
+    assert_eq!(world.store.nodes().map(|node| node.moves.len()).sum::<usize>(), 1);
+}
+
+#[test]
+fn a_move_needs_room_for_all_users_of_its_volume_and_holds_it() {
+    for (side_gib, moves) in [(50, 0), (20, 1)] {
+        let mut world = swarm(2);
+        world.set_availability("n2", Availability::Pause);
+        start(&mut world, database("s_db"), 40);
+        start(&mut world, spec_with_label(database("s_side"), "skep.volumes", "shared"), side_gib);
+        world.set_availability("n2", Availability::Active);
+        start(&mut world, replicated_spec("filler", 1), 30);
+        let mut rival = replicated_spec("rival", 1);
+        rival.task.resources.reserve_memory_bytes = 20 << 30;
+        world.set_availability("n1", Availability::Drain);
+        world.plan_until_idle();
+        assert_eq!(world.store.node("n1").unwrap().moves.len(), moves);
+        let rival = world.create_service(rival);
+        world.plan_until_idle();
+        assert_eq!(world.service_tasks(&rival)[0].node_id.is_empty(), moves == 1);
+    }
+}

@@ -13,6 +13,7 @@ pub use moves::drain_blocked_reason;
 pub(crate) use moves::manual_move_rejection_reason;
 pub(super) use moves::{
     VolumeMoveRequestOutcome, ensure_volume_move_started, move_volumes_for_constraints, reconcile_volume_moves,
+    tasks_on_the_move,
 };
 pub(super) use placement::{
     VolumePlacement, decide_volume_placement, has_conflicting_volume_on_node, warn_of_other_user,

@@ -5,7 +5,9 @@ use super::placement::{volume_records_of_slot, volumes_out_of_sync_reason};
 use crate::backups::unfinished_restore;
 use crate::placement_constraint;
 use crate::plan::draft_plan::DraftPlan;
-use crate::plan::node_suitability::{NodeLoads, SchedulerFilters, format_failed_filter, node_display_name};
+use crate::plan::node_suitability::{
+    NodeLoads, SchedulerFilters, TaskReservation, format_failed_filter, node_display_name,
+};
 use crate::standbys::find_standby_on_node;
 use crate::store::Store;
 use crate::volumes::disk_restore::reason_against_move;
@@ -134,7 +136,7 @@ fn choose_target_node(
     if let Some(reason) = mismatch {
         return Err(MoveBlockedReason { reason, retry_at: None });
     }
-    let loads = NodeLoads::from_store(store);
+    let loads = loads_after_other_moves(store, from, volumes);
     let mut fit = Vec::new();
     let mut refusals = Vec::new();
     let mut retry_at: Option<Timestamp> = None;
@@ -187,6 +189,32 @@ pub(crate) fn manual_move_rejection_reason(
         MoveTargetRequirements { size_bytes: 0, ..MoveTargetRequirements::for_volumes(store, from, volumes, None) };
     needs.users.retain(|(_, is_active)| *is_active);
     needs.rejection_reason(store, &NodeLoads::from_store(store), to)
+}
+
+/// Lists the tasks with reservations whose volumes are on their way to another node, each with its move.
+pub(crate) fn tasks_on_the_move(store: &Store) -> Vec<(Task, &Node, &VolumeMove)> {
+    let mut found = Vec::new();
+    for source in store.nodes() {
+        for moving in source.moves.iter().filter(|moving| moving.phase != VolumeMovePhase::Failed) {
+            let users = MoveTargetRequirements::for_volumes(store, source, &moving.volumes, None).users;
+            let needing =
+                users.into_iter().filter(|(task, is_active)| *is_active && TaskReservation::is_needed_by(task));
+            found.extend(needing.map(|(task, _)| (task, &**source, moving)));
+        }
+    }
+    found
+}
+
+/// Counts the tasks on the move at their destination, except those that use the `volumes` of `from`.
+fn loads_after_other_moves(store: &Store, from: &Node, volumes: &BTreeSet<String>) -> NodeLoads {
+    let mut loads = NodeLoads::from_store(store);
+    for (task, source, moving) in tasks_on_the_move(store) {
+        let is_other = source.id != from.id || moving.volumes.is_disjoint(volumes);
+        if let Some(at) = loads.index_of_node(moving.to.as_str()).filter(|_| is_other) {
+            loads.0[at].reserve_resources(&TaskReservation::from_task(&task));
+        }
+    }
+    loads
 }
 
 /// The conditions that a node must meet to be the target of a volume move, or to keep a standby.
@@ -276,6 +304,9 @@ impl<'a> MoveTargetRequirements<'a> {
                 node_display_name(to)
             ));
         }
+        if !self.fit_together(loads, to) {
+            return Some(format!("node {} has no room for all the tasks that use it", node_display_name(to)));
+        }
         if let Some(record) = store.volumes_of_node(to.id.as_str()).find(|record| self.volumes.contains(&record.name)) {
             return Some(format!(
                 "node {} has a volume of that name already, which {} used last: remove it there with skep volume rm, \
@@ -304,6 +335,16 @@ impl<'a> MoveTargetRequirements<'a> {
         // A complete standby has taken its space already.
         let standby = find_standby_on_node(store, &self.from.id, self.volumes, &to.id);
         self.lack_of_space(store, to).filter(|_| standby.is_none_or(|standby| standby.snapshot.is_none()))
+    }
+
+    fn fit_together(&self, loads: &NodeLoads, to: &Node) -> bool {
+        let Some(mut load) = loads.index_of_node(to.id.as_str()).map(|at| loads.0[at].clone()) else { return false };
+        self.users.iter().filter(|(_, is_active)| *is_active).all(|(task, _)| {
+            let room = TaskReservation::from_task(task);
+            let fits = load.has_room(&room);
+            load.reserve_resources(&room);
+            fits
+        })
     }
 
     /// Returns the reason why `to` cannot keep a standby of the volumes. Its free capacity counts only if it does not

@@ -130,7 +130,17 @@ pub(super) fn waiting_task_takes_no_room(lab: &Lab) -> Result<()> {
   db:";
     project.write("compose.yaml", &compose(5433).replace("  db:", failing))?;
     project.fails("deploy", &["The stack runs release 1"])?;
-    project.write("compose.yaml", &compose(5432).replace("  db:", "  renamed:"))?;
+    let too_large = "resources: {reservations: {memory: 9000G}}";
+    let waiting = failing.replace("command: 'false'", &format!("command: 'true', deploy: {{{too_large}}}"));
+    project.write("compose.yaml", &compose(5432).replace("  db:", &waiting))?;
+    project.fails("deploy --progress-timeout 2s", &["Removing shop_migrate, which has not begun"])?;
+    let renamed = compose(5432).replace("  db:", "  renamed:");
+    project.write(
+        "large.yaml",
+        &renamed.replace("name: shop", "").replace("deploy: {", &format!("deploy: {{{too_large}, ")),
+    )?;
+    project.fails("stack deploy --prune -c large.yaml shop", &["no suitable node", "Stack shop is unchanged"])?;
+    project.write("compose.yaml", &renamed)?;
     project.succeeds("deploy --prune --yes", &[])?;
     project.succeeds("exec shop_renamed.1 ls /data", &["row"]).map(drop)
 }
