@@ -108,7 +108,8 @@ pub(crate) fn node_subnets() -> BTreeSet<IpNet> {
         routes.extend(IpNet::with_netmask(route.destination.into(), route.mask.into()));
     }
     routes.extend(parse_other_tables(&std::fs::read_to_string("/proc/net/fib_trie").unwrap_or_default()));
-    routes.retain(|route| route.prefix_len() > 0 && !is_loopback_or_link_local(route));
+    // A VPN covers the default route with two halves.
+    routes.retain(|route| route.prefix_len() > 1 && !is_loopback_or_link_local(route));
     routes.sort_by_key(|route| (route.prefix_len(), *route));
     subnets.take(ADDRESSES_MAX).chain(routes.into_iter().take(ROUTES_MAX)).collect()
 }

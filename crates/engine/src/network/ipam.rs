@@ -134,7 +134,8 @@ pub(crate) fn parse_routes(text: &str) -> Vec<IpNet> {
         let destination = part(1)?;
         let mask = part(7)?;
         let net = Ipv4Net::with_netmask(Ipv4Addr::from(destination), Ipv4Addr::from(mask)).ok()?;
-        (net.prefix_len() > 0).then_some(IpNet::V4(net))
+        // A VPN covers the default route with two halves.
+        (net.prefix_len() > 1).then_some(IpNet::V4(net))
     };
     text.lines().skip(1).filter_map(parse).collect()
 }

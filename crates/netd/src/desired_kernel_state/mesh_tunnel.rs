@@ -61,7 +61,9 @@ pub(super) fn add_mesh_tunnel(
         host.sysctls.insert(format!("net/ipv4/conf/{MESH_TUNNEL}/{key}"), value.into());
     }
     let priority = choose_priority(host_properties.foreign_rule_priorities);
-    families.iter().for_each(|family| add_rules_skipping_mesh_routing(host, *family, priority));
+    if priority > 0 {
+        families.iter().for_each(|family| add_rules_skipping_mesh_routing(host, *family, priority));
+    }
     add_rule_for_reverse_path_filter(host, priority);
     for peer in &mesh.peers {
         let node = desired.tunnel_destination(peer.node);
@@ -77,9 +79,21 @@ pub(super) fn add_mesh_tunnel(
 }
 
 /// Stays ahead of other programs' rules, which would take the replies elsewhere. A VPN such as wg-quick names no priority,
-/// and so gets ahead of whichever rule is first when it starts.
-pub(super) fn choose_priority(foreign: &BTreeSet<u32>) -> u32 {
-    foreign.range(FOREIGN_PRIORITY_MIN..).next().map_or(PRIORITY, |first| PRIORITY.min(first - 2))
+/// and so gets ahead of whichever rule is first when it starts. Where no room is left, the rules share the priority 0 of
+/// the kernel's own, and come after that.
+fn choose_priority(foreign: &BTreeSet<u32>) -> u32 {
+    match foreign.range(1..).next() {
+        Some(first) if *first < FOREIGN_PRIORITY_MIN => 0,
+        first => first.map_or(PRIORITY, |first| PRIORITY.min(first - 2)),
+    }
+}
+
+/// Returns the priority of rules that follow those for the nodes.
+pub(super) fn choose_last_priority(foreign: &BTreeSet<u32>) -> u32 {
+    match choose_priority(foreign) {
+        0 => 0,
+        priority => priority + 1,
+    }
 }
 
 /// Adds policy routing rules that make packets without a routing mesh firewall mark jump past the mesh's routing rules.
@@ -102,7 +116,7 @@ fn add_rule_for_reverse_path_filter(host: &mut DesiredNamespace, priority: u32) 
         mark: MARK,
         mask: MARK_PREFIX_MASK,
         input: Some(MESH_TUNNEL.into()),
-        ..PolicyRoutingRule::new(IpFamily::V4, priority - 1, PolicyRuleAction::Table(MAIN_TABLE))
+        ..PolicyRoutingRule::new(IpFamily::V4, priority.saturating_sub(1), PolicyRuleAction::Table(MAIN_TABLE))
     });
 }
 

@@ -2,7 +2,7 @@
 //! exit node.
 
 use super::HostNetworkProperties;
-use super::mesh_tunnel::choose_priority;
+use super::mesh_tunnel::choose_last_priority;
 use crate::desired_state::DesiredState;
 use crate::kernel_state::{DesiredKernelState, MAIN_TABLE, NamespaceId, PolicyRoutingRule, PolicyRuleAction};
 use crate::nft::expression::IpFamily;
@@ -30,7 +30,7 @@ pub(super) fn add_rules_for_own_subnets(
     let bridges = desired.networks().filter(|network| matches!(network.kind, NetworkKind::Bridge { .. }));
     subnets.extend(bridges.flat_map(|network| &network.subnets).map(|subnet| subnet.net));
     // After the mesh's rules, because a client's address may lie in one of these subnets.
-    let priority = choose_priority(foreign) + 1;
+    let priority = choose_last_priority(foreign);
     let rule = |subnet: IpNet| PolicyRoutingRule {
         destination: Some(subnet.trunc()),
         ..PolicyRoutingRule::new(IpFamily::from_address(subnet.addr()), priority, PolicyRuleAction::Table(MAIN_TABLE))

@@ -58,6 +58,9 @@ pub(crate) fn tunnel_mtu(desired: &DesiredState, network: &DesiredNetwork, under
     // Never exceed the default, because the path at the other end may have a smaller MTU.
     let usual = if network.encrypted { ipsec::mtu_with_encryption(OVERLAY_MTU) } else { OVERLAY_MTU };
     let plain = underlay.map_or(usual, |underlay| usual.min(underlay.max_mtu_for_network(network)));
+    // Below its minimum, containers would lose their IPv6 addresses. The tunnel's packets are fragmented instead.
+    let has_ipv6 = network.subnets.iter().any(|subnet| subnet.net.addr().is_ipv6());
+    let plain = if has_ipv6 { plain.max(crate::kernel_state::IPV6_MTU_MIN) } else { plain };
     // A container drops packets above its MTU, so all nodes should have the same one. On a path with less room, the
     // kernel tells the sender or fragments.
     let Some(link) = desired.active_link().filter(|link| link.state.plain_nodes.is_empty()) else { return plain };

@@ -187,6 +187,7 @@ impl Controller {
             let conditions =
                 Conditions { now, interval, is_required: self.state.is_required, relays: &relays, endpoint_count };
             let before = choice.path;
+            choice.is_too_narrow = mtu.loses_all_sizes();
             let due = choice.tick(conditions);
             requests.extend(due.into_iter().map(|path| (node.number, path, choice.probe_size(path))));
             if self.state.checks_plain && now.is_multiple_of(interval / 2) {
@@ -256,7 +257,10 @@ impl Controller {
             peer.choice.record_request(path, self.now);
             self.send(&self.peers[&number], path, true, (probe.size, probe.stamp_us));
         } else if let Some(round_trip_us) = self.socket.round_trip_us(probe) {
-            peer.choice.record_response(path, round_trip_us, self.now);
+            // The response to a small probe may come after its path was left.
+            if probe.size >= peer.choice.probe_size(path) {
+                peer.choice.record_response(path, round_trip_us, self.now);
+            }
             if path == LinkPath::Plain && probe.size > 0 {
                 peer.plain_passed_at = Some(self.now);
             } else if path == peer.choice.path && path != LinkPath::Plain {

@@ -37,6 +37,8 @@ pub(super) struct Conditions<'a> {
 pub(super) struct PathChoice {
     pub(super) path: LinkPath,
     pub(super) round_trip_us: Option<u64>,
+    /// Whether the present path loses every large packet.
+    pub(super) is_too_narrow: bool,
     created: Ticks,
     responses: BTreeMap<LinkPath, Ticks>,
     next_probe: Ticks,
@@ -50,6 +52,7 @@ impl PathChoice {
         Self {
             path,
             round_trip_us: None,
+            is_too_narrow: false,
             created: now,
             responses: BTreeMap::new(),
             next_probe: now,
@@ -76,7 +79,7 @@ impl PathChoice {
         let is_urgent = (silence > interval + 1 || self.round_trip_us.is_none()) && silence < URGENT_FOR;
         self.next_probe = now + if is_urgent { RETRY_INTERVAL * interval / SECOND } else { interval };
         let mut probed = vec![LinkPath::Direct];
-        if self.path != LinkPath::Direct || silence > interval + 1 {
+        if self.path != LinkPath::Direct || silence > interval + 1 || self.is_too_narrow {
             probed.extend(conditions.relays.iter().copied().map(LinkPath::Relayed));
             let is_relayed = self.path != LinkPath::Plain && self.round_trip_us.is_some();
             probed.extend((!conditions.is_required && !is_relayed).then_some(LinkPath::Plain));
@@ -90,7 +93,13 @@ impl PathChoice {
         let present_relay = relays.clone().find(|relay| *relay == self.path);
         // The direct path gets a moment for its handshake.
         let relays = present_relay.into_iter().chain(relays).filter(|_| now >= self.created + SECOND);
-        if let Some(best) = [LinkPath::Direct].into_iter().chain(relays).find(|it| self.responds(*it, now, interval)) {
+        let open = [LinkPath::Direct].into_iter().chain(relays).filter(|it| self.responds(*it, now, interval));
+        if let Some(best) = open.min_by_key(|path| self.is_too_narrow && *path == self.path) {
+            if self.is_too_narrow && best != self.path {
+                // Its small probes still pass, and only large ones may bring it back.
+                self.responses.remove(&self.path);
+                self.is_too_narrow = false;
+            }
             self.path = best;
             self.only_plain_since = None;
             self.has_fallen_back = false;
@@ -186,6 +195,24 @@ mod tests {
     #[test]
     fn an_outage_and_a_slow_handshake_after_it_make_nothing_plain() {
         assert_eq!(run(Direct, false, &[(5, &[Direct]), (600, &[]), (10, &[Plain]), (30, &[Direct, Plain])]), [Direct]);
+    }
+
+    #[test]
+    fn a_narrow_path_is_left_for_a_relay_and_otherwise_kept() {
+        for (open, expected) in [(&[Relayed(2), Plain][..], Relayed(2)), (&[Plain], Direct)] {
+            let mut choice = PathChoice::new(Direct, 0);
+            for now in 0..60 * SECOND {
+                choice.is_too_narrow = choice.path == Direct && now > 10 * SECOND;
+                let conditions =
+                    Conditions { now, interval: SECOND, is_required: false, relays: &[1, 2], endpoint_count: 1 };
+                for path in choice.tick(conditions) {
+                    if open.contains(&path) || (path == Direct && choice.probe_size(path) == 0) {
+                        choice.record_response(path, 100, now);
+                    }
+                }
+            }
+            assert_eq!(choice.path, expected);
+        }
     }
 
     #[test]

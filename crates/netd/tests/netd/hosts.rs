@@ -586,12 +586,15 @@ async fn a_vpn_that_starts_later_takes_no_reply_of_the_mesh() {
     let host = &cluster.host(2).host;
     let before = host.run("ip rule");
     host.run("ip route add blackhole default table 51820");
-    for priorities in [["", ""], ["", ""], ["priority 6", "priority 5"]] {
+    for priorities in [["", ""], ["", ""], ["priority 6", "priority 5"], ["priority 2", "priority 1"]] {
         let rules = ["not fwmark 51820 table 51820", "table main suppress_prefixlength 0"];
         host.run(&format!("ip rule add {} {}; ip rule add {} {}", priorities[0], rules[0], priorities[1], rules[1]));
         wait_for("the mesh's rules to come first", || {
             let rules = host.run("ip rule");
-            rules.find(" nop").zip(rules.find("suppress_prefixlength")).is_some_and(|(own, foreign)| own < foreign)
+            rules
+                .find("lookup 7946")
+                .zip(rules.find("suppress_prefixlength"))
+                .is_some_and(|(own, foreign)| own < foreign)
         });
         cluster.host(2).wait_converged().await;
         assert_eq!(cluster.outside().get("10.99.0.1", 8080).unwrap(), format!("12 {OUTSIDE}"));

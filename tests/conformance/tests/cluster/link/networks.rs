@@ -118,14 +118,15 @@ pub(super) fn narrow_paths(lab: &Lab) -> Result<()> {
         )?;
     }
     let padding = format!("Padding: {}", "x".repeat(6000));
-    wait::until("large responses on that overlay", || {
+    let passes_large_packets = || {
         let client = ClientTask::find(lab.node(1), "near")?;
         for address in client.resolve("far")?.into_iter().chain(client.resolve("tasks.far")?) {
             let url = SocketAddr::new(address, 80).to_string();
             client.run(&["curl", "-fsS", "-m", "5", "--noproxy", "*", &url, "-H", &padding])?;
         }
         Ok(())
-    })?;
+    };
+    wait::until("large responses on that overlay", passes_large_packets)?;
     wait::until("no report", || run(&own(lab.node(1)), "network verify --all-nodes"))?;
     lab.set_provider_firewall("oifname p3 udp dport 2377 meta length > 600 drop")?;
     wait_until_printed(lab, &["network", "verify", "--all-nodes"], "only packets below 700 bytes pass")?;
@@ -136,8 +137,15 @@ pub(super) fn narrow_paths(lab: &Lab) -> Result<()> {
     refused(&own(lab.node(1)), "swarm update --encryption off", "as large as the MTU")?;
 
     lab.set_provider_firewall("")?;
-    shell(lab.node(2), "ip link set eth0 mtu 1500")?;
+    on_all(lab, |node| shell(node, "ip link set eth0 mtu 1280").map(drop))?;
     set_encryption(lab.node(1), "off")?;
+    wait::until("the plain overlay's MTU", || {
+        let mtu = ClientTask::find(lab.node(1), "near")?.run(&["ip", "-o", "link"])?;
+        ensure!(mtu.contains("mtu 1280"), "{mtu}");
+        Ok(())
+    })?;
+    wait::until("large responses on the plain overlay", passes_large_packets)?;
+    on_all(lab, |node| shell(node, "ip link set eth0 mtu 1500").map(drop))?;
     lab.set_provider_firewall("oifname p3 udp dport 2377 meta length > 600 drop")?;
     refused(&own(lab.node(1)), "swarm update --encryption required", "also for large packets")?;
     wait_for_large_responses(lab)
