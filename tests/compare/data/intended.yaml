@@ -282,6 +282,9 @@
 - reason: A task's `NetworkMode` names one of its networks.
   differences:
     - {at: 'ContainerInspect body\.HostConfig\.NetworkMode', docker: '"bridge"', skep: '"<swarm id>"', topic: 'scenario container_of_a_task'}
+- reason: A task's memory reservation also protects that much of its memory when the node runs short.
+  differences:
+    - {at: 'probe memory\.soft_limit_in_bytes\[\]', docker: 'absent|"9223372036854771712"', skep: 'absent|"67108864"', topic: 'ServiceCreate .*Reservations\.MemoryBytes usual.*'}
 - reason: The data of a secret or a config can be updated.
   differences:
     - {at: '(Config|Secret)Update status', docker: '400', skep: '200', topic: '.* Data usual.*'}
