@@ -54,7 +54,7 @@ export function show(parent, ...children) {
 
 /** @param {Node} old @param {Node} node */
 function update(old, node) {
-  if (old instanceof HTMLElement && node instanceof HTMLElement) {
+  if ((old instanceof HTMLElement && node instanceof HTMLElement) || (old instanceof SVGElement && node instanceof SVGElement)) {
     for (const name of old.getAttributeNames()) if (!node.hasAttribute(name)) old.removeAttribute(name);
     for (const {name, value} of node.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value);
     old.onclick = node.onclick;
@@ -74,15 +74,18 @@ export const link = (text, ...parts) => h('a', {href: address(...parts)}, text);
 /** @param {'good' | 'busy' | 'bad' | 'soft'} tone @param {Child} text */
 export const toned = (tone, text) => h('span', {class: tone}, text);
 
+/** Stands in for a list without entries. @param {string} text @param {Child} [hint] How it gets some. */
+export const empty = (text, hint) => h('div', {class: 'empty'}, h('p', {}, h('strong', {}, text)), h('p', {}, hint));
+
 /**
  * @param {string} name
  * @param {string[]} head
  * @param {{key: string, cells: Child[]}[]} rows
  */
 export function table(name, head, rows) {
-  if (!rows.length) return h('p', {class: 'soft'}, `No ${name.toLowerCase()}.`);
+  if (!rows.length) return empty(`No ${name.toLowerCase()}.`);
   const titles = h('thead', {}, h('tr', {}, head.map(title => h('th', {scope: 'col'}, title))));
-  const body = h('tbody', {}, rows.map(row => h('tr', {'data-key': row.key}, row.cells.map(cell => h('td', {}, cell)))));
+  const body = h('tbody', {}, rows.map(row => h('tr', {'data-key': row.key}, row.cells.map((cell, at) => h('td', {'data-title': head[at]}, cell)))));
   return h('div', {class: 'scroll', role: 'group', 'aria-label': name, tabindex: 0}, h('table', {}, titles, body));
 }
 
@@ -126,7 +129,7 @@ export function ask(question, verb, field) {
     event.preventDefault();
     dialog.close('yes');
   };
-  const buttons = h('div', {class: 'bar'}, h('button', {}, verb), cancel);
+  const buttons = h('div', {class: 'bar'}, h('button', {class: 'primary'}, verb), cancel);
   const form = h('form', {class: 'form', onsubmit}, h('h2', {}, question), field && h('label', {}, label, input), buttons);
   const dialog = h('dialog', {'aria-label': question}, form);
   document.body.append(dialog);
@@ -153,6 +156,13 @@ const MOMENTS = new Intl.DateTimeFormat([], {dateStyle: 'short', timeStyle: 'med
 export function moment(at) {
   const date = new Date(at);
   return Number.isNaN(date.getTime()) ? '' : MOMENTS.format(date);
+}
+
+/** Says how long ago a time was, in its largest unit. @param {string | number} at */
+export function age(at) {
+  const minutes = Math.floor((Date.now() - new Date(at).getTime()) / 60_000);
+  if (minutes < 60) return minutes < 1 ? 'just now' : `${minutes} min ago`;
+  return minutes < 48 * 60 ? `${Math.floor(minutes / 60)} h ago` : `${Math.floor(minutes / (24 * 60))} days ago`;
 }
 
 /** @type {(a: string, b: string) => number} */

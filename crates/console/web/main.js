@@ -1,9 +1,11 @@
 // Logs in, and shows the view that the address names.
 
-import {isAdministrator, send, session} from './api.js';
+import {send, session} from './api.js';
 import {address, h, reason, show} from './dom.js';
 import {listen, liveUpdates} from './live.js';
-import {cluster} from './views/cluster.js';
+import {closeMenu, showBrandAlone, showMenu} from './menu.js';
+import {followProblems, pollProblems} from './problems.js';
+import {overview} from './views/overview.js';
 
 /**
  * Fills `root`, and keeps it up to date until `signal`; `words` are the rest of the address.
@@ -12,7 +14,8 @@ import {cluster} from './views/cluster.js';
 
 /** The other views' files are fetched when they are first shown. @type {Map<string, () => Promise<View>>} */
 const VIEWS = new Map(Object.entries({
-  cluster: async () => cluster,
+  overview: async () => overview,
+  cluster: async () => (await import('./views/cluster.js')).cluster,
   node: async () => (await import('./views/usage.js')).node,
   services: async () => (await import('./views/services.js')).services,
   service: async () => (await import('./views/services.js')).service,
@@ -20,6 +23,8 @@ const VIEWS = new Map(Object.entries({
   certificates: async () => (await import('./views/status.js')).certificates,
   alerts: async () => (await import('./views/status.js')).alerts,
   audit: async () => (await import('./views/status.js')).audit,
+  identities: async () => (await import('./views/administration.js')).identities,
+  webhook: async () => (await import('./views/administration.js')).webhook,
   deploy: async () => (await import('./views/deploy.js')).deploy,
   task: async () => (await import('./views/container.js')).task,
   containers: async () => (await import('./views/container.js')).containers,
@@ -30,11 +35,9 @@ const VIEWS = new Map(Object.entries({
   secrets: async () => (await import('./views/storage.js')).secrets,
   configs: async () => (await import('./views/storage.js')).configs,
 }));
-const MENU = ['Cluster', 'Services', 'Containers', 'Network', 'Images', 'Volumes', 'Secrets', 'Configs', 'Certificates', 'Alerts', 'Audit'];
-const FOR_THE_WHOLE_SWARM = ['Network', 'Alerts'];
-const SECTIONS = new Map([['node', 'cluster'], ['service', 'services'], ['stack', 'services'], ['deploy', 'services'], ['task', 'services'], ['container', 'containers']]);
+const SECTIONS = new Map([['node', 'cluster'], ['service', 'services'], ['stack', 'overview'], ['task', 'services'], ['container', 'containers']]);
 
-const [top, main] = ['top', 'view'].map(id => document.getElementById(id) ?? document.body);
+const main = document.getElementById('view') ?? document.body;
 const trouble = h('p', {class: 'bad', role: 'alert'});
 let leaving = new AbortController();
 
@@ -44,8 +47,9 @@ async function navigate(takesFocus) {
   leaving = new AbortController();
   const {signal} = leaving;
   const [name, ...words] = location.hash.split('/').slice(1);
-  const chosen = VIEWS.has(name) ? name : 'cluster';
-  menu(SECTIONS.get(chosen) ?? chosen);
+  const chosen = VIEWS.has(name) ? name : 'overview';
+  closeMenu();
+  followProblems(signal, () => showMenu(SECTIONS.get(chosen) ?? chosen));
   const root = h('div', {'aria-busy': 'true'});
   main.replaceChildren(trouble, root);
   show(trouble);
@@ -63,16 +67,6 @@ async function navigate(takesFocus) {
   if (takesFocus && !root.contains(document.activeElement)) main.focus();
 }
 
-/** @param {string} present */
-function menu(present) {
-  const entry = (/** @type {string} */ title) =>
-    h('a', {href: address(title.toLowerCase()), 'aria-current': title.toLowerCase() === present && 'page'}, title);
-  const onclick = () => send('DELETE', '/session').finally(() => location.reload());
-  const who = session.hasUsers && [h('span', {class: 'soft'}, `${session.user} (${session.identityRole ?? session.role})`), h('button', {onclick}, 'Log out')];
-  const allowed = MENU.filter(title => (title === 'Audit' ? isAdministrator() : !session.isLimited || !FOR_THE_WHOLE_SWARM.includes(title)));
-  show(top, h('strong', {}, 'skep'), h('nav', {'aria-label': 'Main'}, allowed.map(entry)), who);
-}
-
 /** @param {Record<string, string>} proof */
 async function logIn(proof) {
   localStorage.setItem('token', (await send('POST', '/session', proof)).token);
@@ -86,7 +80,7 @@ function askForPassword() {
     logIn({user: user.value.trim(), password: password.value}).then(start, error => show(trouble, reason(error)));
   };
   const fields = [h('label', {}, 'Name', user), h('label', {}, 'Password', password)];
-  main.replaceChildren(h('form', {class: 'form', onsubmit}, h('h1', {}, 'Log in'), fields, trouble, h('button', {}, 'Log in')));
+  main.replaceChildren(h('form', {class: 'form', onsubmit}, h('h1', {}, 'Log in'), fields, trouble, h('button', {class: 'primary'}, 'Log in')));
   if (sessionStorage.getItem('hasEnded')) show(trouble, 'Your session has ended: it has expired, or your login was changed or removed.');
   sessionStorage.removeItem('hasEnded');
   user.focus();
@@ -101,12 +95,13 @@ async function start() {
   }
   Object.assign(session, await send('GET', '/session'));
   if (!session.role) {
-    show(top, h('strong', {}, 'skep'));
+    showBrandAlone();
     addEventListener('hashchange', () => location.hash.startsWith('#key=') && location.reload());
     return session.hasUsers ? askForPassword() : show(main, h('h1', {}, 'No session'), h('p', {}, refusal));
   }
   liveUpdates.addEventListener('trouble', event => show(trouble, /** @type {CustomEvent} */ (event).detail));
   addEventListener('hashchange', () => navigate(true));
+  pollProblems();
   await navigate(false);
   performance.mark('first view');
   listen();

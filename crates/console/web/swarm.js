@@ -10,6 +10,51 @@ export const STACK_LABEL = 'com.docker.stack.namespace';
 /** Lists tasks. @param {Record<string, string[]>} filters @returns {Promise<Item[]>} */
 export const tasksWith = filters => get(path`/tasks?filters=${JSON.stringify(filters)}`);
 
+/** @param {string} name @returns {Promise<Item[]>} */
+export const servicesOfStack = name => get(path`/services?status=true&filters=${JSON.stringify({label: [`${STACK_LABEL}=${name}`]})}`);
+
+/**
+ * Fetches the compose files of the running release, or else of the newest. `obstacle` says why the console cannot deploy them.
+ * @param {string} name
+ */
+export async function deployedFiles(name) {
+  /** @type {Item[]} */
+  const releases = await get(path`/skep/stacks/${name}/releases`);
+  const release = releases.findLast(one => one.Status === 'succeeded') ?? releases.at(-1);
+  /** @type {[string, string][]} */
+  const files = Object.entries(release?.ComposeFiles ?? {});
+  const needsProject = files.length > 1 || files.some(([, text]) => /(^|[\s{,])(build|env_file|include|file):|[\s"'[]\.\.?[/:]/.test(text));
+  return {number: release?.Number, files, obstacle: needsProject && 'It needs other files of its project: change it there, and run skep deploy.'};
+}
+
+/** @param {Item} service */
+export const isJob = service => Boolean(service.JobStatus || service.Skep?.Schedule);
+
+/** @param {Item} service */
+export const isStopped = service => Boolean(service.Spec.Labels?.['skep.stopped-replicas']) && !service.Spec.Mode.Replicated?.Replicas;
+
+/** @param {Item} service */
+export const isUpdating = service => ['updating', 'rollback_started'].includes(service.UpdateStatus?.State);
+
+/** @param {Item} node @returns {{tone: 'good' | 'busy' | 'bad', text: string}} */
+export function nodeState(node) {
+  const {Availability: availability} = node.Spec;
+  const isUnreachable = node.ManagerStatus?.Reachability === 'unreachable';
+  const isCutOff = node.TunnelProblems?.some((/** @type {Item} */ problem) => problem.BlocksTraffic);
+  const text = [node.Status.State, isUnreachable && 'unreachable', isCutOff && 'broken tunnel', availability !== 'active' && availability].filter(Boolean).join(', ');
+  return {tone: node.Status.State !== 'ready' || isUnreachable || isCutOff ? 'bad' : availability === 'active' ? 'good' : 'busy', text};
+}
+
+/** @param {Item | undefined} load */
+export function gauges(load) {
+  const gauge = (/** @type {string} */ name, /** @type {number} */ share) => [
+    h('span', {}, name),
+    h('meter', {value: share || 0, high: 0.9, 'aria-label': name}),
+    h('span', {}, Number.isFinite(share) ? `${Math.round(share * 100)} %` : '–'),
+  ];
+  return h('div', {class: 'gauges'}, gauge('Processor', load?.CPU), gauge('Memory', load?.Memory / load?.MemoryLimit), gauge('Disk', load?.Disk / load?.DiskLimit));
+}
+
 /** @param {Item[]} items */
 export const byId = items => new Map(items.map(item => [item.ID, item]));
 
@@ -36,7 +81,7 @@ export const imageOf = template => template.ContainerSpec.Image.split('@')[0];
 /** @param {Item} service */
 export function replicas(service) {
   const {RunningTasks: running, DesiredTasks: desired, CompletedTasks: completed} = service.ServiceStatus;
-  if (service.JobStatus || service.Skep?.Schedule) return toned('soft', `${running} running, ${completed ?? 0} completed`);
+  if (isJob(service)) return toned('soft', `${running} running, ${completed ?? 0} completed`);
   if (!running && !desired) return toned('soft', '0/0');
   return toned(running === desired ? 'good' : running ? 'busy' : 'bad', `${running}/${desired}`);
 }
@@ -68,14 +113,15 @@ export function taskTable(name, tasks, services, nodes) {
 /** @param {Item} service */
 export function ports(service) {
   const published = (service.Endpoint?.Ports ?? []).map((/** @type {Item} */ port) => `${port.PublishMode?.endsWith('loopback') ? '127.0.0.1:' : ''}${port.PublishedPort ?? '*'}:${port.TargetPort}/${port.Protocol}`);
-  /** @type {string[]} */
-  const routes = (service.Spec.Labels?.['skep.https'] ?? '').split(',').filter((/** @type {string} */ route) => route.trim());
-  const all = [...published, ...routes.map(routeLink)];
+  const all = [...published, ...routesOf(service).map(routeLink)];
   return all.length > 0 && h('span', {}, all.flatMap((one, at) => (at ? [', ', one] : [one])));
 }
 
+/** @param {Item} service @returns {string[]} */
+export const routesOf = service => (service.Spec.Labels?.['skep.https'] ?? '').split(',').map((/** @type {string} */ route) => route.trim()).filter(Boolean);
+
 /** Links to the address of a route. Its port is the task's, and no part of that address. @param {string} route `HOST[/PATH]:PORT` */
-function routeLink(route) {
-  const url = `https://${route.trim().replace(/:\d+$/, '')}`;
+export function routeLink(route) {
+  const url = `https://${route.replace(/:\d+$/, '')}`;
   return h('a', {href: url, target: '_blank', rel: 'noreferrer'}, url);
 }

@@ -1,9 +1,11 @@
-// The nodes with their tasks, what moves now, and the doctor's findings.
+// The nodes with their tasks, and what moves now.
 
-import {action, edit, get, isAdministrator, path, send, session} from '../api.js';
-import {address, ask, byText, h, reason, show, table, toned} from '../dom.js';
+import {action, edit, get, isAdministrator, path, session} from '../api.js';
+import {address, ask, byText, h, show, toned} from '../dom.js';
 import {follow, followLoad} from '../live.js';
-import {byId, hostOf, taskName, taskState, taskTable, taskTone, tasksWith} from '../swarm.js';
+import {followProblems, isInCrashLoop} from '../problems.js';
+import {healthBadge} from '../stack_health.js';
+import {byId, gauges, hostOf, nodeState, taskName, taskState, taskTable, taskTone, tasksWith} from '../swarm.js';
 
 /** @import {Item} from '../api.js' */
 
@@ -13,8 +15,8 @@ const MOVING_SHOWN_MAX = 50;
 
 /** @type {import('../main.js').View} */
 export async function cluster(root, signal) {
-  const [state, findings] = [h('div'), h('div', {}, h('p', {class: 'soft'}, 'Examining…'))];
-  root.append(h('h1', {}, 'Cluster'), state, ...(session.isLimited ? [] : [h('h2', {}, 'Doctor'), findings]));
+  const state = h('div');
+  root.append(h('h1', {}, 'Cluster'), state);
   /** @type {Map<string, Item>} */
   let loads = new Map();
   let draw = () => {};
@@ -29,7 +31,7 @@ export async function cluster(root, signal) {
     loads = samples[samples.length - 1].nodes;
     draw();
   });
-  if (!session.isLimited) examine(findings);
+  followProblems(signal, () => draw());
 }
 
 /** @param {Item[]} nodes @param {Map<string, Item>} services @param {Item[]} tasks @param {Map<string, Item>} loads */
@@ -51,24 +53,18 @@ function picture(nodes, services, tasks, loads) {
 
 /** @param {Item} node @param {Item[]} tasks @param {Map<string, Item>} services @param {Item | undefined} load */
 function card(node, tasks, services, load) {
-  const {Availability: availability, Labels: labels, Role: role} = node.Spec;
+  const {Labels: labels, Role: role} = node.Spec;
   /** @type {Item[]} */
   const tunnelProblems = node.TunnelProblems ?? [];
-  const hurts = node.Status.State !== 'ready' || node.ManagerStatus?.Reachability === 'unreachable' || tunnelProblems.some(problem => problem.BlocksTraffic);
-  const state = [node.Status.State, node.ManagerStatus?.Reachability === 'unreachable' && 'unreachable', availability !== 'active' && availability];
+  const state = nodeState(node);
   const facts = [node.ManagerStatus?.Leader ? 'leader' : role, node.Status.Addr, node.Description.Engine?.EngineVersion];
-  const gauge = (/** @type {string} */ name, /** @type {number} */ share) => [
-    h('span', {}, name),
-    h('meter', {value: share || 0, high: 0.9, 'aria-label': name}),
-    h('span', {}, Number.isFinite(share) ? `${Math.round(share * 100)} %` : '–'),
-  ];
   return h(
     'section',
-    {class: hurts ? 'card hurts' : 'card', 'data-key': node.ID, 'aria-label': `Node ${hostOf(node)}`},
-    h('div', {class: 'bar'}, h('strong', {}, hostOf(node)), toned(hurts ? 'bad' : availability === 'active' ? 'good' : 'busy', state.filter(Boolean).join(', '))),
+    {class: state.tone === 'bad' ? 'card hurts' : 'card', 'data-key': node.ID, 'aria-label': `Node ${hostOf(node)}`},
+    h('div', {class: 'title'}, h('strong', {}, hostOf(node)), healthBadge(state)),
     h('p', {class: 'soft'}, [...facts, ...Object.entries(labels ?? {}).map(pair => pair.join('='))].join(' · ')),
     tunnelProblems.map(problem => h('p', {class: problem.BlocksTraffic ? 'bad' : 'busy'}, problem.Description)),
-    h('div', {class: 'gauges'}, gauge('Processor', load?.CPU), gauge('Memory', load?.Memory / load?.MemoryLimit), gauge('Disk', load?.Disk / load?.DiskLimit)),
+    gauges(load),
     !session.isLimited && h('p', {}, h('a', {href: address('node', node.ID), 'aria-label': `Past usage of ${hostOf(node)}`}, 'Past usage')),
     h('ul', {class: 'tasks'}, entries(node, tasks, services)),
     isAdministrator() && h('div', {class: 'bar'}, actions(node)),
@@ -82,6 +78,7 @@ function entries(node, tasks, services) {
     const service = services.get(task.ServiceID);
     const name = more.length ? `${service?.Spec.Name} × ${more.length + 1}` : taskName(task, service, node);
     const href = more.length ? address('service', task.ServiceID) : address('task', task.ID);
+    if (isInCrashLoop(service?.Spec.Name) && taskTone(task) !== 'good') return {key, href, tone: 'bad', text: `${name} crash loop`};
     return {key, href, tone: taskTone(task), text: taskTone(task) === 'good' ? name : `${name} ${taskState(task)}`};
   });
   all.sort((a, b) => byText(a.text, b.text));
@@ -113,23 +110,4 @@ function actions(node) {
       : set('Demote', 'It is no longer a Raft voter.', {Role: 'worker'}),
     label,
   ];
-}
-
-/** @param {HTMLElement} place */
-async function examine(place) {
-  const again = h('div', {class: 'bar'}, h('button', {onclick: () => examine(place)}, 'Examine again'));
-  try {
-    // The command fails when it finds a problem.
-    const done = await send('POST', '/run/doctor', {});
-    if (!done.output) throw new Error(done.errors);
-    /** @type {Item[]} */
-    const all = JSON.parse(done.output);
-    const rows = all.filter(found => found.Level !== 'ok').map((found, at) => ({
-      key: `${at}`,
-      cells: [toned(found.Level === 'problem' ? 'bad' : 'busy', found.Level), found.Subject, `${found.Found}. ${found.Cost}`, found.Remedy],
-    }));
-    show(place, table('Findings', ['Level', 'Subject', 'Found', 'Remedy'], rows), again);
-  } catch (error) {
-    show(place, h('p', {class: 'bad'}, reason(error)), again);
-  }
 }

@@ -1,11 +1,9 @@
 // Deploys a stack from a compose file, after its differences were shown.
 
-import {get, notifyDone, path, run} from '../api.js';
+import {notifyDone, run} from '../api.js';
 import {address, h, link, notify, reason, show, table} from '../dom.js';
 import {follow} from '../live.js';
-import {STACK_LABEL, replicas, updateState} from '../swarm.js';
-
-/** @import {Item} from '../api.js' */
+import {deployedFiles, replicas, servicesOfStack, updateState} from '../swarm.js';
 
 const FILE_BYTES_MAX = 4 << 20;
 const UNSET_WARNING = /^The "(.+)" variable is not set\./gm;
@@ -25,29 +23,34 @@ async function textOf(file) {
 /** Shows the services of a stack until `signal` ends. @param {HTMLElement} pane @param {AbortSignal} signal @param {string} stack */
 function followStack(pane, signal, stack) {
   return follow(signal, async () => {
-    /** @type {Item[]} */
-    const all = await get(path`/services?status=true&filters=${JSON.stringify({label: [`${STACK_LABEL}=${stack}`]})}`);
+    const all = await servicesOfStack(stack);
     const rows = all.map(one => ({key: one.ID, cells: [link(one.Spec.Name, 'service', one.ID), replicas(one), updateState(one)]}));
-    show(pane, table('Progress', ['Service', 'Running/wanted', 'Update'], rows));
+    show(pane, table('Progress', ['Service', 'Running', 'Update'], rows));
   });
 }
 
 /** @type {import('../main.js').View} */
-export async function deploy(root, signal) {
+export async function deploy(root, signal, [stack = '']) {
   const result = h('div', {role: 'status'});
   /** Counts the changes of the form: only the differences of the last are shown, and can be deployed. */
   let turn = 0;
   const forget = () => (turn++, show(result));
-  const name = h('input', {required: true, autocapitalize: 'none', oninput: forget});
+  const name = h('input', {required: true, autocapitalize: 'none', value: stack, oninput: forget});
   const prune = h('input', {type: 'checkbox', onchange: forget});
-  const chosen = h('input', {type: 'file', required: true, onchange: forget});
+  const text = h('textarea', {required: true, rows: 12, spellcheck: 'false', autocapitalize: 'none', autocomplete: 'off', placeholder: 'services:', oninput: forget});
+  const load = async (/** @type {File | undefined} */ file) => {
+    forget();
+    if (file) text.value = await textOf(file);
+  };
+  /** @type {HTMLInputElement} */
+  const chosen = h('input', {type: 'file', onchange: () => load(chosen.files?.[0]).catch(fail)});
   const variables = h('textarea', {rows: 3, cols: 50, spellcheck: 'false', autocapitalize: 'none', autocomplete: 'off', placeholder: 'NAME=value', oninput: forget});
   const fail = (/** @type {unknown} */ error) => (signal.aborted ? notify(reason(error), 'bad') : show(result, h('pre', {class: 'bad'}, reason(error))));
 
   const compare = async () => {
     const own = ++turn;
     show(result, h('p', {}, 'Comparing…'));
-    const given = {name: name.value.trim(), prune: prune.checked, variables: variables.value, file: await textOf((chosen.files ?? [])[0])};
+    const given = {name: name.value.trim(), prune: prune.checked, variables: variables.value, file: text.value};
     const differences = await run('diff', given);
     const apply = async () => {
       show(result, h('p', {}, 'Comparing…'));
@@ -59,13 +62,13 @@ export async function deploy(root, signal) {
       followStack(progress, AbortSignal.any([signal, ended.signal]), given.name).catch(() => show(progress));
       const output = await run('deploy', given).finally(() => ended.abort());
       notifyDone(`${given.name} is deployed.`, output);
-      if (!signal.aborted) location.hash = address('services');
+      if (!signal.aborted) location.hash = address('stack', given.name);
     };
     if (own !== turn) return;
     // A variable that is not set would become empty, which for a password breaks the app or opens it to everyone.
     const unset = [...differences.matchAll(UNSET_WARNING)].map(match => match[1]);
     if (unset.length) throw new Error(`Not set: ${unset.join(', ')}. Add a line NAME=value to the variables for each, or NAME= if it is meant to be empty.`);
-    show(result, h('h2', {}, 'Differences'), h('pre', {}, differences), h('button', {onclick: () => apply().catch(fail)}, 'Deploy'));
+    show(result, h('h2', {}, 'Differences'), h('pre', {}, differences), h('button', {class: 'primary', onclick: () => apply().catch(fail)}, 'Deploy'));
   };
   const form = h(
     'form',
@@ -76,15 +79,19 @@ export async function deploy(root, signal) {
       ondrop: (/** @type {DragEvent} */ event) => {
         event.preventDefault();
         chosen.files = event.dataTransfer?.files ?? null;
-        forget();
-        form.requestSubmit();
+        load(chosen.files?.[0]).then(() => form.requestSubmit(), fail);
       },
     },
-    h('p', {}, 'Drop a compose file here. It cannot refer to other files: declare secrets and configs as external.'),
+    h('p', {}, 'Drop a compose file here, or write one. It cannot refer to other files: declare secrets and configs as external.'),
     h('div', {class: 'bar'}, h('label', {}, 'Stack', name), h('label', {}, 'Compose file', chosen)),
+    h('label', {class: 'wide'}, 'Its text', text),
     h('div', {class: 'bar'}, h('label', {}, 'Variables, as in .env', variables)),
     h('div', {class: 'bar'}, h('label', {}, prune, 'Remove services that the file no longer names')),
     h('button', {}, 'Show differences'),
   );
   root.append(h('div', {class: 'bar'}, h('h1', {}, 'Deploy a stack')), form, result);
+  if (!stack) return;
+  const {files, obstacle} = await deployedFiles(stack);
+  if (obstacle) show(result, h('p', {class: 'busy'}, `The deployed file is not filled in. ${obstacle}`));
+  else text.value ||= files[0]?.[1] ?? '';
 }

@@ -1,8 +1,9 @@
-// The panes that services and containers share: logs, events and settings.
+// The panes that stacks, services and containers share: logs, events and settings.
 
 import {get, path, pause, pieces, request, session} from '../api.js';
 import {h, moment, reason, show, table, toned} from '../dom.js';
-import {byId, hostOf} from '../swarm.js';
+import {follow} from '../live.js';
+import {byId, hostOf, servicesOfStack} from '../swarm.js';
 
 /** @import {Item} from '../api.js' */
 
@@ -54,12 +55,17 @@ function splitWord(text) {
   return [text.slice(0, blank), text.slice(blank + 1)];
 }
 
-/** Names the replica that wrote a line, as `2@host`. @param {string} details @param {Map<string, Item>} nodes */
-function replicaOf(details, nodes) {
+/**
+ * Names the replica that wrote a line, as `2@host`, or in a stack's log as `shop_web.2@host`.
+ * @param {string} details @param {Map<string, Item>} nodes @param {Map<string, Item>} [services]
+ */
+function replicaOf(details, nodes, services) {
   const values = new Map(details.split(',').map(pair => /** @type {[string, string]} */ (pair.split('='))));
-  const [slot = '', node = ''] = [values.get('skep.slot'), values.get('com.docker.swarm.node.id')];
+  const [slot = '', node = '', id = ''] = ['skep.slot', 'com.docker.swarm.node.id', 'com.docker.swarm.service.id'].map(key => values.get(key));
   const host = hostOf(nodes.get(node)) || node;
-  return slot === node ? host : `${slot}@${host}`;
+  const service = services && (services.get(id)?.Spec.Name ?? values.get('skep.removed-service') ?? id.slice(0, 12));
+  const name = [service, slot !== node && slot].filter(Boolean).join('.');
+  return name ? `${name}@${host}` : host;
 }
 
 /** Writes a time as the value of a `datetime-local` input. @param {number} seconds */
@@ -71,11 +77,17 @@ function localTime(seconds) {
 /**
  * @param {HTMLElement} pane
  * @param {AbortSignal} signal
- * @param {string} url Of a service or container.
+ * @param {string} url Of a stack, service or container.
  * @param {number[]} first The first and last time to show at first, in Unix seconds.
  */
 export async function logs(pane, signal, url, first = []) {
-  const nodes = url.startsWith('/services/') ? byId(await get('/nodes')) : undefined;
+  const nodes = url.startsWith('/containers/') ? undefined : byId(await get('/nodes'));
+  /** @type {Map<string, Item> | undefined} */
+  let services;
+  if (url.startsWith('/skep/stacks/')) {
+    const known = (services = new Map());
+    await follow(signal, async () => (await servicesOfStack(decodeURIComponent(url.split('/')[3]))).forEach(one => known.set(one.ID, one)));
+  }
   const box = h('div', {class: 'log', role: 'log', 'aria-live': 'off', 'aria-label': 'Log', tabindex: 0});
   const state = h('span', {class: 'soft', role: 'status'});
   const sift = (/** @type {Element} */ row) => row.toggleAttribute('hidden', !row.lastChild?.textContent?.toLowerCase().includes(search.value.toLowerCase()));
@@ -91,7 +103,7 @@ export async function logs(pane, signal, url, first = []) {
     for (const line of batch.slice(-LINES_MAX)) {
       const [time, rest] = splitWord(line);
       const [details, text] = nodes ? splitWord(rest) : ['', rest];
-      const replica = nodes && h('span', {class: 'replica'}, replicaOf(details, nodes));
+      const replica = nodes && h('span', {class: 'replica'}, replicaOf(details, nodes, services));
       const row = h('div', {}, h('time', {}, moment(time)), replica, h('span', {}, text.slice(0, LINE_LENGTH_MAX).replace(ESCAPES, '')));
       sift(box.appendChild(row));
     }

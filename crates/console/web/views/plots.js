@@ -9,6 +9,23 @@ const DAY_S = 24 * 3600;
 /** Seen on light and on dark. */
 const [FIRST, SECOND, AXIS] = ['#3b82d6', '#e0524a', '#85868c'];
 
+/** A vertical line at a time in Unix seconds. @typedef {{at: number, isProblem: boolean}} Mark */
+
+/** @param {{ctx: CanvasRenderingContext2D, bbox: {left: number, top: number, width: number, height: number}, valToPos: Function}} plot @param {Mark[]} marks */
+function drawMarks(plot, marks) {
+  const {ctx: canvas, bbox: box} = plot;
+  canvas.save();
+  canvas.lineWidth = 1.5 * devicePixelRatio;
+  canvas.setLineDash([4 * devicePixelRatio, 3 * devicePixelRatio]);
+  for (const {at, isProblem} of marks) {
+    const x = plot.valToPos(at, 'x', true);
+    if (x < box.left || x > box.left + box.width) continue;
+    canvas.strokeStyle = isProblem ? SECOND : AXIS;
+    canvas.stroke(new Path2D(`M${x} ${box.top}v${box.height}`));
+  }
+  canvas.restore();
+}
+
 /** Names the ticks of an axis by their time, or by their day if they are far apart. @param {number[]} times */
 function labelTimes(times) {
   const apart = times[1] - times[0] || 60;
@@ -29,8 +46,9 @@ export function style(href) {
  * @param {AbortSignal} signal
  * @param {{title: string, format: (value: number) => string, second?: string}[]} kinds
  * @param {(at: number) => void} [choose] Gets the time of a click, in Unix seconds.
+ * @param {() => Mark[]} [marks]
  */
-export async function plots(parent, signal, kinds, choose) {
+export async function plots(parent, signal, kinds, choose, marks = () => []) {
   const [{default: Plot}] = await Promise.all([import('../vendor/uplot.js'), style('/vendor/uplot.css')]);
   const all = kinds.map(({title, format, second}) => {
     const [last, box] = [h('span', {}, '–'), h('div', {class: 'plot', 'aria-hidden': 'true'})];
@@ -40,6 +58,7 @@ export async function plots(parent, signal, kinds, choose) {
       width: 0,
       height: HEIGHT,
       legend: {show: false},
+      hooks: {draw: [drawn => drawMarks(drawn, marks())]},
       cursor: {show: Boolean(choose), y: false, drag: {x: false}, points: {show: false}},
       scales: {y: {range: (_plot, _least, most) => [0, most * 1.2 || 1]}},
       axes: [

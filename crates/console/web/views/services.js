@@ -1,9 +1,10 @@
 // Services by stack, and one service.
 
-import {action, awaitUpdate, edit, get, isAdministrator, notifyDone, path, run, send, session} from '../api.js';
-import {address, ask, byText, h, link, notify, show, table, tabs} from '../dom.js';
+import {action, edit, get, notifyDone, path, run, send, session} from '../api.js';
+import {address, ask, byText, h, link, show, table, tabs} from '../dom.js';
 import {follow, followLoad} from '../live.js';
-import {STACK_LABEL, byId, imageOf, ports, replicas, taskTable, taskTone, tasksWith, updateState} from '../swarm.js';
+import {STACK_LABEL, byId, imageOf, isStopped, isUpdating, ports, replicas, taskTable, taskTone, tasksWith, updateState} from '../swarm.js';
+import {lifecycleActions, scaleAction} from './service_actions.js';
 import {backups, environment} from './service_data.js';
 import {eventTable, eventsOfService, logs, settings} from './panes.js';
 import {KINDS, usagePlots} from './usage.js';
@@ -13,7 +14,7 @@ import {KINDS, usagePlots} from './usage.js';
 /** @type {import('../main.js').View} */
 export async function services(root, signal) {
   const list = h('div');
-  root.append(h('div', {class: 'bar'}, h('h1', {}, 'Services'), isAdministrator() && link('Deploy a stack', 'deploy')), list);
+  root.append(h('div', {class: 'bar'}, h('h1', {}, 'Services'), session.role === 'change' && link('Deploy a stack', 'deploy')), list);
   await follow(signal, async () => {
     /** @type {Item[]} */
     const all = await get('/services?status=true');
@@ -25,17 +26,12 @@ export async function services(root, signal) {
 
 /** @param {string} name @param {Item[]} members */
 function stack(name, members) {
-  const remove = action('Remove stack', name, async () => {
-    if ((await ask(`Remove stack ${name}? Its volumes stay.`, 'Remove')) === null) return;
-    await run('remove-stack', {name});
-    return `${name} is removed.`;
-  });
   const rows = members.map(one => ({
     key: one.ID,
     cells: [link(one.Spec.Name, 'service', one.ID), replicas(one), imageOf(one.Spec.TaskTemplate), ports(one), updateState(one)],
   }));
   const title = name ? `Stack ${name}` : 'In no stack';
-  return h('section', {'data-key': title}, h('h2', {}, title), table(title, ['Service', 'Running/wanted', 'Image', 'Ports', 'Update'], rows), h('div', {class: 'bar'}, name && [link(`Releases of ${name}`, 'stack', name), remove]));
+  return h('section', {'data-key': title}, h('h2', {}, name ? link(title, 'stack', name) : title), table(title, ['Service', 'Running', 'Image', 'Ports', 'Update'], rows));
 }
 
 /** @type {import('../main.js').View} */
@@ -59,12 +55,6 @@ export async function service(root, signal, [name, tab = 'tasks', ...span]) {
 /** @param {Item} one */
 function heading(one) {
   const [name, url] = [one.Spec.Name, path`/services/${one.ID}`];
-  const scale = action('Scale', name, async () => {
-    const count = await ask(`Scale ${name}`, 'Scale', {label: 'Replicas', type: 'number', min: 0, value: one.Spec.Mode.Replicated.Replicas});
-    if (count === null) return;
-    const response = await edit(url, spec => (spec.Mode.Replicated.Replicas = Number(count)));
-    return awaitUpdate(`${name} is scaled to ${count}`, [one], response);
-  });
   const update = action('Update', name, async () => {
     const image = await ask(`Update ${name}`, 'Update', {label: 'Image', value: imageOf(one.Spec.TaskTemplate)});
     if (image === null) return;
@@ -89,18 +79,12 @@ function heading(one) {
     await send('POST', `/api${url}/run`);
     return `A run of ${name} has begun.`;
   });
-  const start = action('Start', name, async () => {
-    notify(`Starting ${name}…`, 'busy');
-    await run('start', {name: one.ID});
-    return `${name} is started.`;
-  });
-  const isStopped = one.Spec.Labels?.['skep.stopped-replicas'] && one.Spec.Mode.Replicated?.Replicas === 0;
+  const stack = one.Spec.Labels?.[STACK_LABEL];
   const restoredBackup = one.Spec.Labels?.['skep.unfinished-restore'];
-  const isAutoscaled = one.Spec.Labels?.['skep.autoscale-min'] || one.Spec.Labels?.['skep.autoscale-max'];
   const next = one.Skep?.Schedule?.Next;
   return [
-    h('div', {class: 'bar'}, h('h1', {}, name), isStopped && !restoredBackup && start, one.Spec.Mode.Replicated && !isAutoscaled && scale, one.JobStatus && runNow, update, one.PreviousSpec && rollBack, remove),
-    h('p', {}, replicas(one), ' · ', [isStopped && 'stopped', imageOf(one.Spec.TaskTemplate), ports(one), next && `next run ${next}`].filter(Boolean).flatMap(part => [part, ' · ']), !session.isLimited && link('Trace', 'network', one.ID)),
+    h('div', {class: 'bar'}, h('h1', {}, name), scaleAction(one), one.JobStatus && runNow, update, one.PreviousSpec && rollBack, lifecycleActions(name, [one]), remove),
+    h('p', {}, replicas(one), ' · ', [isStopped(one) && 'stopped', stack && link(`Stack ${stack}`, 'stack', stack), imageOf(one.Spec.TaskTemplate), ports(one), next && `next run ${next}`].filter(Boolean).flatMap(part => [part, ' · ']), !session.isLimited && link('Trace', 'network', one.ID)),
     !!restoredBackup && h('p', {class: 'busy'}, `The restore of backup ${restoredBackup} is in progress or was interrupted. The service cannot start until a restore has finished.`),
     h('p', {role: 'status'}, one.UpdateStatus && [updateState(one), ` · ${one.UpdateStatus.Message}`]),
   ];
@@ -117,17 +101,16 @@ async function tasks(pane, signal, id, spec) {
     all.forEach(task => own.add(task.ID));
     const wanted = all.filter(task => ['ready', 'running'].includes(task.DesiredState));
     const done = wanted.filter(task => taskTone(task) === 'good' && Date.parse(task.CreatedAt) >= Date.parse(one.UpdateStatus?.StartedAt));
-    const isRolling = ['updating', 'rollback_started'].includes(one.UpdateStatus?.State);
-    const progress = isRolling && h('progress', {max: wanted.length, value: done.length, 'aria-label': 'Tasks replaced'});
+    const progress = isUpdating(one) && h('progress', {max: wanted.length, value: done.length, 'aria-label': 'Tasks replaced'});
     const reasons = [...said.Causes.map((/** @type {string} */ text) => ['bad', text]), ...said.Waiting.map((/** @type {string} */ text) => ['soft', text])];
     show(why, progress, reasons.slice(0, 8).map(([tone, text]) => h('p', {class: tone}, text)));
     show(list, taskTable('Tasks', all, byId([one]), byId(nodes)));
   });
-  const {processors, memory, starts, requests, responses} = KINDS;
-  const kinds = [processors, memory, starts, ...(spec.Labels?.['skep.https'] ? [requests, responses] : [])];
+  const {processors, memory, disk, starts, requests, responses} = KINDS;
+  const kinds = [processors, memory, ...(spec.TaskTemplate.ContainerSpec.Mounts?.some((/** @type {Item} */ mount) => mount.Type === 'volume') ? [disk] : []), starts, ...(spec.Labels?.['skep.https'] ? [requests, responses] : [])];
   const showLogs = (/** @type {number} */ from, /** @type {number} */ to) => (location.hash = address('service', id, 'logs', `${from}`, `${to}`));
-  const draw = await usagePlots(drawn, signal, path`/services/${id}`, kinds, showLogs);
-  followLoad(signal, samples => draw(samples.map(sample => {
+  const {addLive} = await usagePlots(drawn, signal, path`/services/${id}`, kinds, showLogs);
+  followLoad(signal, samples => addLive(samples.map(sample => {
     const sum = (/** @type {'cpu' | 'memory'} */ key) => [...own].reduce((sum, task) => sum + (sample.tasks.get(task)?.[key] ?? 0), 0);
     const {all = 0, failed = 0} = sample.requests.get(spec.Name) ?? {};
     return {Start: sample.at, Processors: sum('cpu'), MemoryBytes: sum('memory'), Requests: all, Errors: failed};

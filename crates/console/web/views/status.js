@@ -1,15 +1,14 @@
 // Certificates, current alerts and the audit log.
 
-import {get, pause} from '../api.js';
-import {h, moment, reason, show, table, toned} from '../dom.js';
+import {get, isAdministrator} from '../api.js';
+import {empty, h, link, moment, show, table, toned} from '../dom.js';
 import {follow} from '../live.js';
+import {followProblems, problemCards, problems} from '../problems.js';
 
 /** @import {Item} from '../api.js' */
 /** @import {View} from '../main.js' */
 
 const AUDIT_ENTRIES_MAX = 500;
-/** Each request measures the disks of all nodes, so alerts do not follow every change. */
-const ALERTS_PERIOD_MS = 10_000;
 
 /** @type {View} */
 export async function certificates(root, signal) {
@@ -28,21 +27,14 @@ export async function certificates(root, signal) {
 
 /** @type {View} */
 export async function alerts(root, signal) {
-  const place = h('div');
-  root.append(h('h1', {}, 'Alerts'), h('p', {class: 'soft'}, 'The current problems. skep alert config sends them to a webhook.'), place);
-  const draw = async () => {
-    /** @type {Item[]} */
-    const all = await get('/skep/alerts');
-    const rows = all.map(one => ({key: `${one.Kind} ${one.Subject}`, cells: [toned('bad', one.Title), one.Cause, h('code', {}, one.Command), moment(one.ReportedAt)]}));
-    show(place, table('Alerts', ['Problem', 'Cause', 'Next', 'Reported'], rows));
-  };
-  await draw();
-  const keep = async () => {
-    for (await pause(ALERTS_PERIOD_MS, signal); !signal.aborted; await pause(ALERTS_PERIOD_MS, signal)) {
-      await draw().catch(error => show(place, h('p', {class: 'bad'}, reason(error))));
-    }
-  };
-  keep();
+  const place = h('div', {class: 'list'});
+  const note = h('p', {class: 'soft'}, 'The problems that exist now. Past ones are in the timeline of each stack.');
+  root.append(h('div', {class: 'bar'}, h('h1', {}, 'Alerts'), isAdministrator() && link('Send them to a webhook', 'webhook')), note, place);
+  followProblems(signal, () => {
+    const {open, failure} = problems;
+    if (!open) return show(place, failure ? h('p', {class: 'bad'}, failure) : h('p', {class: 'soft'}, 'Looking for problems…'));
+    show(place, open.length ? problemCards(open, true) : empty('No alerts.'));
+  });
 }
 
 /** @type {View} */

@@ -1,4 +1,4 @@
-// The past usage of a service or node, as plots with a choice of their span.
+// The past usage of a service, stack or node, as plots with a choice of their span.
 
 import {get, path, pause} from '../api.js';
 import {bytes, h, reason, show} from '../dom.js';
@@ -6,6 +6,7 @@ import {hostOf} from '../swarm.js';
 import {plots} from './plots.js';
 
 /** @import {Item} from '../api.js' */
+/** @import {Mark} from './plots.js' */
 
 const HOUR_S = 3600;
 const REFRESH_MS = 60_000;
@@ -30,26 +31,30 @@ export const KINDS = {
 };
 
 /**
- * Plots the usage at `url`. Returns a function that takes newer periods, each of one second, for the last hour's plots.
+ * Plots the usage at `url`. `addLive` takes newer periods, each of one second, for the last hour's plots.
  * @param {HTMLElement} parent
  * @param {AbortSignal} signal
- * @param {string} url Of a service or node.
+ * @param {string} url Of a service, stack or node.
  * @param {Kind[]} kinds
  * @param {(from: number, to: number) => void} [choose] Gets the period of a click, in Unix seconds.
  */
 export async function usagePlots(parent, signal, url, kinds, choose) {
   const [choices, gaps, cards] = [h('div', {class: 'bar', role: 'group', 'aria-label': 'Span of the plots'}), h('p', {class: 'bad', role: 'status'}), h('div', {class: 'cards'})];
   parent.append(choices, gaps, cards);
+  const legend = url.startsWith('/skep/stacks/') ? 'Dashed lines mark releases, and red ones problems. ' : '';
+  const hint = choose && h('span', {class: 'soft'}, `${legend}Click a plot for the logs of that moment.`);
   let span = HOUR_S;
   /** @type {Item} */
   let past = {StepSeconds: 60, Periods: []};
   /** @type {Item[]} */
   let live = [];
+  /** @type {Mark[]} */
+  let marks = [];
   const chooseAround = (/** @type {number} */ at) => {
     const from = at - (at % past.StepSeconds);
     choose?.(Math.round(from), Math.round(from) + 2 * past.StepSeconds);
   };
-  const drawAll = await plots(cards, signal, kinds, choose && chooseAround);
+  const drawAll = await plots(cards, signal, kinds, choose && chooseAround, () => marks);
 
   function draw() {
     const step = past.StepSeconds;
@@ -65,6 +70,9 @@ export async function usagePlots(parent, signal, url, kinds, choose) {
     if ((span > HOUR_S || (points.length === 1 && !live.length)) && points[0]?.at > end - span) points.unshift({at: end - span, step});
     if (span === HOUR_S && points.length && live[0]?.Start > end + step) points.push({at: end, step});
     if (span === HOUR_S) points.push(...live.filter(period => period.Start >= end).map(period => ({at: period.Start, period, step: 1})));
+    // A mark is often newer than the last period.
+    const latest = marks.at(-1)?.at ?? 0;
+    if (points.length && latest > points[points.length - 1].at) points.push({at: latest + 1, step});
     const line = (/** @type {Kind} */ kind, /** @type {number} */ index) =>
       points.map(point => (point.period ? kind.lines(point.period, point.step)[index] : NaN)).map(value => (Number.isFinite(value) ? value : null));
     drawAll(points.map(point => point.at), kinds.map(kind => (kind.second ? [line(kind, 0), line(kind, 1)] : [line(kind, 0)])));
@@ -73,7 +81,7 @@ export async function usagePlots(parent, signal, url, kinds, choose) {
     const asked = span;
     const button = (/** @type {[string, number]} */ [title, seconds]) =>
       h('button', {'aria-pressed': `${seconds === span}`, onclick: () => ((span = seconds), load())}, title);
-    show(choices, [...SPANS].map(button), choose && h('span', {class: 'soft'}, 'Click a plot for the logs of that moment.'));
+    show(choices, [...SPANS].map(button), hint);
     try {
       const now = Date.parse((await get('/info')).SystemTime) / 1000;
       const found = await get(url + path`/usage?since=${Math.floor(now - asked)}`);
@@ -88,7 +96,10 @@ export async function usagePlots(parent, signal, url, kinds, choose) {
   (async () => {
     for (; !signal.aborted; await pause(REFRESH_MS, signal)) await load();
   })();
-  return (/** @type {Item[]} */ periods) => ((live = periods), draw());
+  return {
+    addLive: (/** @type {Item[]} */ periods) => ((live = periods), draw()),
+    mark: (/** @type {Mark[]} */ all) => ((marks = all), draw()),
+  };
 }
 
 /** @type {import('../main.js').View} */

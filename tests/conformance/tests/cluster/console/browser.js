@@ -1,90 +1,14 @@
-// Drives the console in Chromium, on a manager of a swarm of four that does not lead.
-// Arguments: the program, the folder for pictures, the users' password.
+// Tries every view, on a manager of a swarm of four that does not lead.
 
-import axe from 'axe-core';
 import assert from 'node:assert/strict';
 import {execFileSync, spawn} from 'node:child_process';
 import {randomBytes} from 'node:crypto';
 import {once} from 'node:events';
 import {readFileSync, writeFileSync} from 'node:fs';
 import {createServer} from 'node:net';
-import {chromium} from 'playwright-core';
+import {act, becomes, check, drop, finish, go, link, open, origin, page, password, press, row, see, skep, until, use} from './driver.js';
 
-const [program, pictures, password] = process.argv.slice(2);
 const HOSTILE = '<img src=x onerror=alert(1)>"\'</pre><script>alert(2)</script>';
-const DEADLINE_MS = 60_000;
-const DESKTOP = {width: 1180, height: 720};
-
-const skep = (words, input) => execFileSync(program, Array.isArray(words) ? words : words.split(' '), {input, encoding: 'utf8', stdio: 'pipe'}).trim();
-
-async function until(look) {
-  for (const end = Date.now() + DEADLINE_MS; ; await new Promise(resolve => setTimeout(resolve, 100))) {
-    try {
-      return await look();
-    } catch (error) {
-      if (Date.now() > end) throw error;
-    }
-  }
-}
-const becomes = (words, text) => until(() => assert.equal(skep(words), text));
-
-const server = spawn(program, ['console', '--until-eof']);
-const link = String(await once(server.stdout, 'data')).trim();
-const origin = new URL(link).origin;
-const browser = await chromium.launch({executablePath: '/usr/bin/chromium', args: ['--disable-gpu', '--disable-quic']});
-const faults = [];
-
-async function open(url) {
-  const context = await browser.newContext({viewport: DESKTOP, ignoreHTTPSErrors: true, locale: 'en-GB'});
-  context.setDefaultTimeout(DEADLINE_MS);
-  const page = await context.newPage();
-  page.on('pageerror', error => faults.push(error.stack));
-  page.on('dialog', dialog => faults.push(`a script ran: ${dialog.message()}`));
-  page.on('console', line => line.type() === 'error' && !line.text().startsWith('Failed to load') && faults.push(line.text()));
-  page.on('request', request => new URL(request.url()).origin === new URL(url).origin || faults.push(`asked ${request.url()}`));
-  await page.goto(url);
-  return page;
-}
-
-let page = await open(link);
-const see = text => page.getByText(text).first().waitFor();
-const go = name => page.getByRole('link', {name, exact: true}).first().click();
-const press = name => page.getByRole('button', {name, exact: true}).click();
-const row = text => page.getByRole('row').filter({hasText: text});
-
-/** Presses a button and answers its question, by keyboard alone. */
-async function act(name, answer) {
-  await page.getByRole('button', {name, exact: true}).press('Enter');
-  await page.getByRole('dialog').waitFor();
-  await (answer === undefined ? page.keyboard.press('Shift+Tab') : page.keyboard.type(answer));
-  await page.keyboard.press('Enter');
-}
-
-/** Checks the view in both schemes, the dark one on a phone, and may take its picture. */
-async function check(picture) {
-  await page.locator('[aria-busy]').waitFor({state: 'detached'});
-  await page.evaluate(axe.source);
-  for (const [colorScheme, size] of [['dark', {width: 360, height: 720}], ['light', DESKTOP]]) {
-    await page.emulateMedia({colorScheme});
-    await page.setViewportSize(size);
-    await until(async () => assert(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), `${page.url()} is too wide`));
-    const {violations} = await page.evaluate(() => window.axe.run({exclude: '.xterm-rows'}, {resultTypes: ['violations'], preload: false}));
-    faults.push(...violations.map(found => `${page.url()}: ${found.id}: ${found.nodes[0].html} ${found.nodes[0].failureSummary}`));
-    await page.evaluate(() => (document.getElementById('notices').replaceChildren(), scrollTo(0, 0)));
-    if (picture && colorScheme === 'light') await page.screenshot({path: `${pictures}/${picture}.png`, caret: 'initial'});
-    if (picture === 'cluster' && colorScheme === 'dark') await page.screenshot({path: `${pictures}/phone.png`, caret: 'initial'});
-  }
-  assert.equal(await page.locator('main img, main script').count(), 0);
-}
-
-async function drop(text) {
-  const dataTransfer = await page.evaluateHandle(bytes => {
-    const transfer = new DataTransfer();
-    transfer.items.add(new File([new Uint8Array(bytes)], 'compose.yaml'));
-    return transfer;
-  }, [...text]);
-  await page.dispatchEvent('.drop', 'drop', {dataTransfer});
-}
 
 const STACK = `
 services:
@@ -115,7 +39,7 @@ configs: {settings: {external: true}}
 
 /** A file with a variable that is not set cannot be deployed, and the differences show no value. */
 async function variables() {
-  await go('Deploy a stack');
+  await go('Deploy');
   await page.getByLabel('Stack', {exact: true}).fill('shop');
   await drop(Buffer.from(STACK.replace('s3cret', '$PASSWORD')));
   await see('variable PASSWORD is not set');
@@ -129,6 +53,9 @@ async function variables() {
 
 async function stacks() {
   skep('config create settings -', 'a=1');
+  await see('Nothing is deployed yet.');
+  await see(/notes? about this server/);
+  await check();
   await go('Services');
   await go('Deploy a stack');
   await page.getByLabel('Stack', {exact: true}).fill('shop');
@@ -136,20 +63,21 @@ async function stacks() {
   await see('compose.yaml');
   await page.locator('pre.bad').waitFor();
   await drop(Buffer.from(`\ufeff${STACK.replaceAll('\n', '\r\n')}`, 'utf16le'));
-  await see('shop_report');
+  await page.locator('pre').getByText('shop_report').waitFor();
   assert.equal(skep('service ls -q'), '');
   await check('deploy');
   await drop(Buffer.from(`services: {once: {image: busybox, command: sh -c 'echo no table; exit 3', deploy: {restart_policy: {condition: none}}}}`));
-  await see('shop_once');
+  await page.locator('pre').getByText('shop_once').waitFor();
   await press('Deploy');
   await page.locator('pre.bad').filter({hasText: /exit code 3.*no table/s}).waitFor();
   skep('service rm shop_once');
   // No node suits the service `report`, so a deployment with it would not succeed.
   await drop(Buffer.from(STACK.replace(/ {2}report:.*(?=\nvolumes)/s, '')));
-  await see('shop_web');
+  await page.locator('pre').getByText('shop_web').waitFor();
   await press('Deploy');
   await see('shop is deployed.');
   skep('stack deploy --detach -c - shop', STACK);
+  await go('Services');
   await row('shop_web').getByText('4/4').waitFor();
   await row('shop_report').waitFor();
   assert.equal(await row('shop_web').getByRole('link', {name: 'https://shop.test'}).getAttribute('href'), 'https://shop.test');
@@ -162,7 +90,6 @@ async function nodes() {
   await see('5 of 6 tasks running');
   await row('shop_report.1').getByText('no suitable node').waitFor();
   await see(/^\d+ %$/);
-  await page.getByRole('button', {name: 'Examine again'}).waitFor();
   await check('cluster');
   for (const [verb, role] of [['Promote', 'manager'], ['Demote', 'worker']]) {
     await act(`${verb} four`);
@@ -216,7 +143,7 @@ async function service() {
   assert.equal(skep('exec shop_web.1 cat /www/index.html'), 'first');
   await go('Logs');
   await see('response:200');
-  assert.match(await page.getByRole('log').locator('.replica').first().innerText(), /^[1-3]@[a-z]+$/);
+  assert.match(await page.getByRole('log').locator('.replica').first().innerText(), /^[1-4]@[a-z]+$/);
   const searched = page.waitForResponse(/logs.*grep=\(%3Fi\).*history=1/);
   await page.getByLabel('Search').fill('RESPONSE:200');
   await page.keyboard.press('Enter');
@@ -361,7 +288,6 @@ async function manyTasks() {
     await page.reload();
     await see('And 950 more.');
     times.push(Math.round(await page.evaluate(() => performance.getEntriesByName('first view')[0].startTime)));
-    await page.getByRole('button', {name: 'Examine again'}).waitFor();
   }
   console.log(`measured: the first view of 1,000 tasks after ${times.join(', ')} ms`);
   await go('Services');
@@ -373,9 +299,9 @@ async function manyTasks() {
 
 async function logins() {
   const first = page;
-  page = await open(link);
+  use(await open(link));
   await see('this link was used already');
-  page = await open('https://127.0.0.1:8443/');
+  use(await open('https://127.0.0.1:8443/'));
   await page.getByLabel('Name').fill('look');
   await page.getByLabel('Password').fill('wrong');
   await press('Log in');
@@ -383,20 +309,28 @@ async function logins() {
   await check('login');
   await page.getByLabel('Password').fill(password);
   await press('Log in');
+  await go('shop');
+  for (const tab of ['Timeline', 'Logs', 'Releases', 'Variables', 'Backups', 'Forks', 'File']) {
+    await go(tab);
+    await check();
+    assert.doesNotMatch(await page.locator('main').innerText(), /s3cret|read-only|cannot be/, tab);
+  }
+  await see('DATABASE_PASSWORD=(hidden)');
+  await go('Cluster');
   await go('shop_db.1');
   await see('checkpoint');
   await go('shop_db');
-  await see('1/1');
-  assert.deepEqual(await page.getByRole('button').allTextContents(), ['Log out']);
+  await see('14 days');
+  assert.deepEqual(await page.getByRole('button').allTextContents(), ['Log out', '1 hour', '24 hours', '14 days']);
   await press('Log out');
   await page.getByLabel('Password').waitFor();
-  page = first;
+  use(first);
   await page.bringToFront();
 }
 
 /** A stack with releases, a job and a repository, operated only through the console. */
 async function operations() {
-  const password = skep('access create dev --role deploy --stack notes --console');
+  const password = skep('access create dev --role deploy --stack notes --stack wiki --console');
   skep('secret create repository-password -', 'a long password');
   const here = 'stop_grace_period: 100ms, deploy: {placement: {constraints: [node.hostname == two]}';
   const plan = "x-skep: {backup: '@daily', backup-to: /var/lib, backup-password-secret: repository-password}";
@@ -406,12 +340,14 @@ async function operations() {
     skep('deploy -f notes.yaml');
   }
   await go('Services');
-  await go('Releases of notes');
+  await go('Stack notes');
+  await go('Releases');
   await row('current').waitFor();
-  await check('stack');
+  await check('releases');
   await act('Roll back to release 1');
   await see('notes runs release 1 again');
   await becomes(['exec', 'notes_app.1', 'sh', '-c', 'echo $VERSION'], 'first');
+  await go('Summary');
   await go('notes_job');
   await page.getByRole('button', {name: 'Run now notes_job'}).dblclick();
   await until(() => assert.match(skep('access log'), /service run +notes_job +accepted/));
@@ -462,12 +398,12 @@ async function operations() {
   skep('service create -d --name once --mode replicated-job --restart-condition none busybox false');
   for (const [view, text] of [['Certificates', 'shop.test'], ['Alerts', 'once'], ['Audit', 'notes_key']]) {
     await go(view);
-    await row(text).first().waitFor();
+    await page.locator('main').getByText(text).first().waitFor();
     await check(view.toLowerCase());
   }
 
   const first = page;
-  page = await open('https://127.0.0.1:8443/');
+  use(await open('https://127.0.0.1:8443/'));
   await page.getByLabel('Name').fill('dev');
   await page.getByLabel('Password').fill(password);
   await press('Log in');
@@ -477,18 +413,81 @@ async function operations() {
     await see('notes_app');
     assert.doesNotMatch(await page.locator('main').innerText(), /shop_/);
   }
+  await asATeam();
   skep('access rm dev');
   await see('Your session has ended');
   await page.close();
-  page = first;
+  use(first);
   await page.bringToFront();
   skep('service rm once');
   skep('stack rm notes');
 }
 
+/** A limited identity deploys and operates its own stack, and cannot make the console read this host. */
+async function asATeam() {
+  await go('Deploy');
+  await page.getByLabel('Stack', {exact: true}).fill('wiki');
+  const file = more => Buffer.from(`services: {app: {image: busybox, command: sleep 1000, stop_grace_period: 100ms, deploy: {update_config: {monitor: 100ms}}, ${more}}}`);
+  for (const [more, refusal] of [
+    ['env_file: /etc/os-release', 'the console has only the compose file'],
+    ['volumes: [/etc:/data]', 'mounts a path at /data'],
+    ['environment: {A: $PATH}', 'PATH'],
+  ]) {
+    await drop(file(more));
+    await page.locator('pre.bad').filter({hasText: refusal}).waitFor();
+  }
+  await drop(file('environment: {A: first, B: "${GREETING:-none}"}'));
+  await press('Deploy');
+  await see('wiki is deployed.');
+  await go('File');
+  await go('Edit and deploy');
+  await until(async () => assert.match(await page.getByLabel('Its text').inputValue(), /A: first/));
+  await page.getByLabel('Its text').fill((await page.getByLabel('Its text').inputValue()).replace('first', 'second'));
+  await press('Show differences');
+  await press('Deploy');
+  await go('Variables');
+  await act('Add a variable', 'GREETING');
+  await page.getByLabel('Value').fill('hello');
+  await page.getByRole('dialog').getByRole('button', {name: 'Set'}).click();
+  await see('GREETING is set.');
+  assert.equal(skep(['exec', 'wiki_app.1', 'sh', '-c', 'echo $A $B']), 'second hello');
+  await act('Restart wiki');
+  await see('wiki is restarted.');
+  await act('Stop wiki');
+  await see('wiki is stopped.');
+  await press('Start wiki');
+  await see('wiki is started.');
+  await go('Timeline');
+  await see('dev changed the variables of wiki: set GREETING');
+  await act('Remove stack wiki');
+  await page.getByRole('region', {name: 'Stack notes'}).waitFor();
+  assert.doesNotMatch(await page.locator('main').innerText(), /shop|once/);
+}
+
+async function administration() {
+  await go('Identities');
+  await page.getByLabel('Name', {exact: true}).fill('guest');
+  await page.getByLabel('Its stacks').fill('shop');
+  await press('Create');
+  await see(/^[0-9a-f]{32}$/);
+  await row('guest').getByText('shop').waitFor();
+  await check('identities');
+  await act('Remove guest');
+  await becomes('access ls -q', '');
+  await go('Webhook');
+  await act('Set Webhook', 'http://127.0.0.1:9/hook/t0ken');
+  await row('http://127.0.0.1:9').waitFor();
+  await press('Send a test message');
+  await page.locator('#notices .bad').waitFor();
+  assert.doesNotMatch(await page.locator('body').innerText(), /t0ken/);
+  await check('webhook');
+  await act('Remove Webhook');
+  await see('Webhook is removed.');
+}
+
 async function onAWorker() {
   const first = page;
-  page = await open(`https://${skep('node inspect --format {{.Status.Addr}} four')}:8443/`);
+  use(await open(`https://${skep('node inspect --format {{.Status.Addr}} four')}:8443/`));
   await page.getByLabel('Name').fill('look');
   await page.getByLabel('Password').fill(password);
   await press('Log in');
@@ -500,7 +499,7 @@ async function onAWorker() {
     await row(name).filter({hasText: 'shop_db'}).waitFor();
   }
   await page.close();
-  page = first;
+  use(first);
   await page.bringToFront();
 }
 
@@ -518,19 +517,10 @@ async function killedDaemons() {
   await see('3 of 4 nodes ready');
   await page.getByRole('region', {name: leader}).getByText('down').waitFor();
   await page.locator('.card').filter({hasText: 'leader'}).waitFor();
-  await go('Services');
+  await go('Overview');
+  await go('shop');
   await act('Remove stack shop');
-  await see('No services.');
+  await see('Nothing is deployed yet.');
 }
 
-try {
-  for (const part of [stacks, nodes, network, service, task, storage, hostile, manyTasks, logins, operations, onAWorker, killedDaemons]) await part();
-  assert.deepEqual(faults, []);
-  console.log('done');
-} catch (error) {
-  console.log(error, faults, page.url(), (await page.locator('body').innerText()).slice(0, 3000));
-} finally {
-  await browser.close();
-  server.kill();
-  process.exit();
-}
+await finish([stacks, nodes, network, service, task, storage, hostile, manyTasks, logins, operations, administration, onAWorker, killedDaemons]);

@@ -12,4 +12,4 @@ uplot.css uplot/dist/uPlot.min.css
 END
 node node_modules/typescript/bin/tsc --noEmit --allowJs --checkJs --strict --skipLibCheck --target es2024 \
   --module esnext --moduleResolution bundler --lib es2024,dom,dom.iterable web/main.js
-node node_modules/eslint/bin/eslint.js web browser.js
+node node_modules/eslint/bin/eslint.js web browser.js driver.js last_night.js

@@ -8,5 +8,5 @@ export default [
     languageOptions: {globals: globals.browser},
     rules: {eqeqeq: 'error', 'prefer-const': ['error', {destructuring: 'all'}], 'no-unused-vars': ['error', {varsIgnorePattern: '^_'}]},
   },
-  {files: ['browser.js'], languageOptions: {globals: globals.node}},
+  {files: ['*.js'], languageOptions: {globals: globals.node}},
 ];

@@ -23,6 +23,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         run: |lab| in_chromium(lab),
         every_client: false,
     },
+    Scenario {
+        name: "console_explains_last_night",
+        options: || Options::for_test(2).hosts(&["one", "two"]),
+        run: |lab| last_night(lab),
+        every_client: false,
+    },
 ];
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
@@ -129,12 +135,13 @@ fn users_and_top(lab: &Lab) -> Result<()> {
     renewed_certificate(manager)
 }
 
-/// An identity sees only its stack, and cannot make the console read this host's files.
+/// An identity sees only its stack.
 fn identity_logs_in(manager: &Node) -> Result<()> {
     let password = run(&own(manager), "access create dev --role deploy --stack shop --console")?;
     let token = log_in(manager, "dev", &password)?;
     ensure!(ask(manager, &token, "GET /api/services", &[])?.starts_with("[]"));
-    for (request, status) in [("POST /run/diff", " 403"), ("GET /api/swarm", " 403"), ("POST /terminal/web.1", " 404")]
+    for (request, status) in
+        [("POST /run/doctor", " 403"), ("GET /api/swarm", " 403"), ("POST /terminal/web.1", " 404")]
     {
         let said = ask(manager, &token, request, &["-d", "{}"])?;
         ensure!(said.ends_with(status), "{request}: {said}");
@@ -178,16 +185,10 @@ fn top(manager: &Node) -> Result<()> {
     Ok(())
 }
 
-/// `browser.js` has the steps, and says on its output when the leader is to die.
 fn in_chromium(lab: &Lab) -> Result<()> {
     let home = lab.node(2);
-    let directory = lab.node(2).scratch().join("browser").display().to_string();
-    let modules = client::environment("SKEP_TEST_CONSOLE_MODULES").display().to_string();
-    let files = format!("{ROOT}/tests/conformance/tests/cluster/console/*.* {ROOT}/crates/console/web");
-    shell(
-        home,
-        &format!("mkdir {directory}; cd {directory}; cp -r {files} .; cp -r {modules} node_modules; sh check.sh >&2"),
-    )?;
+    copy_scripts(home)?;
+    shell(home, &format!("cd {}; sh check.sh >&2", script_directory(home)))?;
     let worker = lab.node(4);
     [home, worker].into_iter().try_for_each(serve_users)?;
     form(lab, 3)?;
@@ -199,13 +200,39 @@ fn in_chromium(lab: &Lab) -> Result<()> {
     build(lab.node(1), "web", "first")?;
     build(lab.node(1), "web:2", "second")?;
     own_certificate(home, "shop.test")?;
+    run_script(lab, home, "browser.js")
+}
+
+fn last_night(lab: &Lab) -> Result<()> {
+    let home = lab.node(1);
+    copy_scripts(home)?;
+    form(lab, 1)?;
+    build(home, "web", "first")?;
+    own_certificate(home, "shop.test")?;
+    run_script(lab, home, "last_night.js")
+}
+
+fn script_directory(node: &Node) -> String {
+    node.scratch().join("browser").display().to_string()
+}
+
+fn copy_scripts(node: &Node) -> Result<()> {
+    let directory = script_directory(node);
+    let modules = client::environment("SKEP_TEST_CONSOLE_MODULES").display().to_string();
+    let files = format!("{ROOT}/tests/conformance/tests/cluster/console/*.* {ROOT}/crates/console/web");
+    shell(node, &format!("mkdir {directory}; cd {directory}; cp -r {files} .; cp -r {modules} node_modules")).map(drop)
+}
+
+/// The script has the steps, and says on its output which fault it needs.
+fn run_script(lab: &Lab, home: &Node, name: &str) -> Result<()> {
+    let directory = script_directory(home);
     let skep = client::environment("SKEP_TEST_SKEP").display().to_string();
     let pictures = if std::env::var_os("SKEP_TEST_WRITE_PICTURES").is_some() {
         format!("{ROOT}/docs/pictures")
     } else {
         directory.clone()
     };
-    let script = format!("cd {directory}; exec node browser.js {skep} {pictures} '{PASSWORD}' 2>&1");
+    let script = format!("cd {directory}; exec node {name} {skep} {pictures} '{PASSWORD}' 2>&1");
     let mut browser = KillOnDrop(home.spawn_inside(&["sh", "-c", &script])?);
     let mut said = Vec::new();
     for line in BufReader::new(browser.0.stdout.take().context("no output")?).lines() {
@@ -213,6 +240,11 @@ fn in_chromium(lab: &Lab) -> Result<()> {
             "kill the leader" => leader(lab, home)?.kill_daemon()?,
             "kill this daemon" => home.kill_daemon()?,
             "start this daemon" => home.start_daemon()?,
+            "restart this daemon" => home.kill_daemon().and_then(|()| home.start_daemon())?,
+            "reboot the second node" => {
+                let node = lab.node(2);
+                node.power_off().and_then(|()| node.power_on()).and_then(|()| node.start_daemon())?;
+            }
             "done" => return Ok(()),
             figure if figure.starts_with("measured: ") => say(figure),
             other => said.push(other.to_owned()),

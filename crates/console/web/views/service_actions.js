@@ -1,0 +1,42 @@
+// The buttons that a service's page and its stack's page share.
+
+import {action, awaitUpdate, edit, path, run} from '../api.js';
+import {ask, notify} from '../dom.js';
+import {isJob, isStopped} from '../swarm.js';
+
+/** @import {Item} from '../api.js' */
+
+/** @param {Item} service */
+export function scaleAction(service) {
+  const {Name: name, Mode: mode, Labels: labels} = service.Spec;
+  if (!mode.Replicated || labels?.['skep.autoscale-min'] || labels?.['skep.autoscale-max']) return false;
+  return action('Scale', name, async () => {
+    const count = await ask(`Scale ${name}`, 'Scale', {label: 'Replicas', type: 'number', min: 0, value: mode.Replicated.Replicas});
+    if (count === null) return;
+    const response = await edit(path`/services/${service.ID}`, spec => (spec.Mode.Replicated.Replicas = Number(count)));
+    return awaitUpdate(`${name} is scaled to ${count}`, [service], response);
+  });
+}
+
+/**
+ * Returns those of Start, Restart and Stop that apply to some of the `services`. Jobs are left alone.
+ * @param {string} name Of the service or stack.
+ * @param {Item[]} services
+ */
+export function lifecycleActions(name, services) {
+  const servers = services.filter(one => !isJob(one));
+  const startable = servers.filter(one => isStopped(one) && !one.Spec.Labels['skep.unfinished-restore']);
+  const running = servers.filter(one => !isStopped(one));
+  /** @param {string} verb @param {string[]} words The action while it lasts, and once it is done. @param {Item[]} chosen @param {string} [effect] */
+  const button = (verb, [doing, done], chosen, effect) => chosen.length > 0 && action(verb, name, async () => {
+    if (effect && (await ask(`${verb} ${name}? ${effect}`, verb)) === null) return;
+    notify(`${doing} ${name}…`, 'busy');
+    await run(verb.toLowerCase(), {names: chosen.map(one => one.ID)});
+    return `${name} is ${done}.`;
+  });
+  return [
+    button('Start', ['Starting', 'started'], startable),
+    button('Restart', ['Restarting', 'restarted'], running, 'Its tasks are replaced as in an update.'),
+    button('Stop', ['Stopping', 'stopped'], running, 'It serves no requests until it is started. Its volumes stay.'),
+  ];
+}
