@@ -33,7 +33,9 @@ pub(crate) const SHORT_TESTS: [Check; 3] = [
 ];
 /// The name suffixes of the two upgrade scenarios of each released version.
 const UPGRADE_ORDERS: [&str; 2] = ["leader_first", "leader_last"];
-const BROWSER_SCENARIO: &str = "docker_20_10::console_in_chromium";
+const CONSOLE_SCENARIOS: [&str; 2] = ["docker_20_10::console_in_chromium", "docker_20_10::console_explains_last_night"];
+const BROWSER: &[(&str, &str)] =
+    &[("chromium", "/usr/bin/chromium"), ("fonts-dejavu-core", "/usr/share/fonts/truetype/dejavu")];
 /// Further scenarios that need the released version in their name.
 const BESIDE_RELEASES: [&str; 9] = [
     "docker_20_10::access_keeps_the_keys_and_releases_of_0_4",
@@ -50,8 +52,9 @@ const TRAEFIK_SCENARIO: &str = "skep::tools_real_traefik";
 const BUCKET_SCENARIOS: [&str; 2] =
     ["docker_20_10::everyday_backups_in_a_bucket", "docker_20_10::everyday_repository_rebuilds_a_swarm"];
 /// Long scenarios, each with the packages that only it needs.
-const OWN_PACKAGES: [(&str, &[(&str, &str)]); 3] = [
-    (BROWSER_SCENARIO, &[("chromium", "/usr/bin/chromium"), ("fonts-dejavu-core", "/usr/share/fonts/truetype/dejavu")]),
+const OWN_PACKAGES: [(&str, &[(&str, &str)]); 4] = [
+    (CONSOLE_SCENARIOS[0], BROWSER),
+    (CONSOLE_SCENARIOS[1], BROWSER),
     ("docker_20_10::everyday_routes_in_a_browser", &[("chromium", "/usr/bin/chromium")]),
     ("docker_20_10::monitoring_by_prometheus", &[("prometheus", "/usr/bin/promtool")]),
 ];
@@ -153,7 +156,7 @@ pub(crate) fn clusters(filter: Option<&str>, all: bool) -> Result<()> {
             more.push((format!("SKEP_TEST_RELEASED_{version}"), released::program(commit)?.display().to_string()));
         }
     }
-    if is_run(BROWSER_SCENARIO) {
+    if CONSOLE_SCENARIOS.into_iter().any(is_run) {
         setup::packages()?;
         more.push(("SKEP_TEST_CONSOLE_MODULES".to_owned(), sdk::console_modules()?.display().to_string()));
     }

@@ -53,7 +53,7 @@ impl RouteOutages {
         outages
     }
 
-    pub(crate) fn observe(&self, control: &ControlApi, found: &mut Observation) {
+    pub fn observe(&self, control: &ControlApi, found: &mut Observation) {
         for (subject, node) in control.node_subjects() {
             if let Some(failure) = self.proxy_failures.get(&node.id) {
                 let alert = Alert::new(

@@ -8,6 +8,8 @@ wire! {
         /// Such as `crash-loop`.
         kind: String,
         subject: String,
+        /// The stack of the subject, or empty.
+        stack: String,
         title: String,
         cause: String,
         /// What to run next.

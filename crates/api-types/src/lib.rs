@@ -37,6 +37,7 @@ pub mod service;
 pub mod swarm;
 pub mod system;
 pub mod task;
+pub mod timeline;
 pub mod usage_history;
 pub mod variable;
 pub mod volume;

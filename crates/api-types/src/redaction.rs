@@ -19,7 +19,7 @@ pub fn redact_secrets(value: &mut Value) {
                         )
                         .into();
                     }),
-                    ("EnvTemplates", templates) => *templates = Value::Null,
+                    ("EnvTemplates" | "ComposeFiles", texts) => *texts = Value::Null,
                     // Clients decode it as Base64.
                     ("Data", data @ Value::String(_)) => *data = "".into(),
                     ("Options" | "DriverOpts", options) => redact_all_map_values(options),

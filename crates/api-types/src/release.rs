@@ -1,6 +1,6 @@
 //! The releases of a stack, under `/skep/stacks/NAME/releases`.
 
-use crate::{is_default, wire};
+use crate::{RedactedString, is_default, wire};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,6 +47,22 @@ wire! {
         /// Missing in the releases of 0.4.
         #[serde(skip_serializing_if = "is_default")]
         variables: Option<crate::variable::VariableSources>,
+        /// The text of the compose files as they were written, by name. Empty if they are large or hold a secret.
+        #[serde(skip_serializing_if = "is_default")]
+        compose_files: BTreeMap<String, RedactedString>,
+    }
+}
+
+wire! {
+    /// An entry of `GET /skep/releases`, which has the newest release of each stack.
+    pub NewestRelease {
+        stack: String,
+        number: u64,
+        status: String,
+        is_in_progress: bool,
+        created_at: String,
+        /// The number of the last release that has succeeded, or 0.
+        current: u64,
     }
 }
 

@@ -1,6 +1,7 @@
-//! Responses of `GET /services/NAME/usage` and `GET /nodes/NAME/usage`.
+//! The past usage of services, stacks and nodes.
 
 use crate::wire;
+use std::collections::BTreeMap;
 
 wire! {
     pub UsageHistory {
@@ -26,5 +27,24 @@ wire! {
         errors: f64,
         /// The average time until a response began.
         response_seconds: f64,
+    }
+}
+
+wire! {
+    /// The response of `GET /skep/requests`.
+    pub RequestHistory {
+        /// When the first period began, in Unix seconds. The last one has not ended.
+        start: u64,
+        step_seconds: u64,
+        stacks: BTreeMap<String, StackRequests>,
+        warnings: Vec<String>,
+    }
+}
+
+wire! {
+    /// One count for each period.
+    pub StackRequests {
+        requests: Vec<u64>,
+        errors: Vec<u64>,
     }
 }

@@ -59,7 +59,9 @@ async fn record(backend: &ApiBackend, recorder: &mut Recorder, at_seconds: u64, 
     let requests = backend.network.proxy_status().await.requests.into_values().collect();
     let engine = backend.engine.clone();
     let reading = spawn_blocking(move || read_counters(&engine)).await?;
-    let used = recorder.observe(Reading { at_seconds, starts, requests, ..reading });
+    let leader = backend.swarm.manager_handle().ok().filter(|control| control.is_leader());
+    let volume_bytes = leader.map(|control| control.volume_bytes_by_service()).unwrap_or_default();
+    let used = recorder.observe(Reading { at_seconds, starts, requests, volume_bytes, ..reading });
     let files = UsageFiles::new(backend.engine.data_root());
     // A reading on the minute ends the minute before.
     spawn_blocking(move || store(&files, at_seconds - 1, &used)).await?

@@ -47,7 +47,7 @@ pub(crate) fn data_directories(spec: &TaskSpec) -> DataDirectories {
     DataDirectories::of_mounts(&spec.container.mounts)
 }
 
-pub(crate) fn stack_of(spec: &ServiceSpec) -> &str {
+pub fn stack_of(spec: &ServiceSpec) -> &str {
     spec.labels.get(STACK_LABEL).map_or("", String::as_str)
 }
 

@@ -13,6 +13,7 @@ pub mod bind_mounts;
 mod cluster_object;
 pub mod edit;
 pub mod forks;
+pub mod history;
 pub mod id_source;
 pub mod job_records;
 mod job_runs;

@@ -4,7 +4,7 @@ use http::{HeaderMap, Method, header};
 
 /// The API paths that users with the read-only role (named `look`) are allowed to request. `*` matches one object name.
 /// None of these paths exposes a token, file or terminal.
-const READ_ONLY_PATHS: [&str; 27] = [
+const READ_ONLY_PATHS: [&str; 31] = [
     "info",
     "events",
     "nodes",
@@ -29,7 +29,11 @@ const READ_ONLY_PATHS: [&str; 27] = [
     "networks",
     "skep/*",
     "skep/networks/trace",
+    "skep/stacks/*/events",
+    "skep/stacks/*/logs",
     "skep/stacks/*/releases",
+    "skep/stacks/*/usage",
+    "skep/stacks/*/variables",
     "nodes/*",
     "nodes/*/usage",
 ];
@@ -54,7 +58,7 @@ pub(crate) fn is_read_only_request(method: &Method, path: &str) -> bool {
 /// forwarded without redacting secrets, because they contain no container or service configuration.
 pub(crate) fn is_streaming_endpoint(path: &str) -> bool {
     match path.split('/').collect::<Vec<_>>()[..] {
-        ["events"] | ["skep", "changes"] => true,
+        ["events"] | ["skep", "changes"] | ["skep", "stacks", _, "logs"] => true,
         [_, _, verb] => ["logs", "stats"].contains(&verb),
         _ => false,
     }

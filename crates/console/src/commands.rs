@@ -5,7 +5,7 @@ use crate::sessions::Session;
 use crate::users::UserRole;
 use http::StatusCode;
 use serde_json::{Value, json};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
@@ -15,8 +15,9 @@ use tokio::sync::{Semaphore, oneshot};
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(900);
 /// With managers of 0.4, the timeout would leave the service stopped, so only a hang may reach it.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
-/// The commands that read nothing of this host, so that the daemon's limits on an identity are enough.
-const FOR_LIMITED_LOGINS: [&str; 5] = ["remove-stack", "roll-back-stack", "start", "update", "wait"];
+/// The commands that look at this host or its backups. For the others, the daemon's limits on an identity are enough.
+const FOR_THE_WHOLE_SWARM: [&str; 2] = ["doctor", "restore"];
+const FILES: [(&str, &str); 2] = [("file", "compose.yaml"), ("variables", ".env")];
 static RUNNING: Semaphore = Semaphore::const_new(4);
 /// As much as a main thread has, for which the client's code is written.
 const STACK_BYTES: usize = 8 << 20;
@@ -30,6 +31,8 @@ pub struct Command {
     /// The identity whose rights the command has, and where its request came from.
     pub actor: Option<(String, String)>,
     pub timeout: Duration,
+    /// For a limited identity, the only files of this host that the command may read.
+    pub only_readable: Option<Vec<PathBuf>>,
 }
 
 pub struct CommandOutput {
@@ -54,10 +57,23 @@ fn cli_args_and_required_role(verb: &str, given: &Value, directory: &Path) -> Op
                 UserRole::Change,
             ));
         }
+        "set-variable" | "remove-variable" => {
+            let stack = format!("--stack={}", text("name"));
+            let words = match verb {
+                "set-variable" => {
+                    ["env", "set", &stack, "--", &format!("{}={}", text("key"), text("value"))].map(str::to_owned)
+                }
+                _ => ["env", "rm", &stack, "--", text("key")].map(str::to_owned),
+            };
+            return Some((words.into(), UserRole::Change));
+        }
+        "cancel-release" => vec!["stack", "cancel"],
         "remove-stack" => vec!["stack", "rm", "--detach"],
         "roll-back-stack" => vec!["stack", "rollback"],
         "restore" => vec!["service", "restore"],
         "start" => vec!["service", "start", "--quiet"],
+        "stop" => vec!["service", "stop", "--quiet"],
+        "restart" => vec!["service", "restart", "--quiet"],
         "update" => vec!["service", "update", "--detach", &image],
         "wait" => vec!["service", "wait", "--quiet"],
         _ => return None,
@@ -67,8 +83,12 @@ fn cli_args_and_required_role(verb: &str, given: &Value, directory: &Path) -> Op
         "restore" => Some(text("backup")),
         _ => None,
     };
+    let names = match given["names"].as_array() {
+        Some(names) => names.iter().filter_map(Value::as_str).collect(),
+        None => vec![text("name")],
+    };
     Some((
-        cli_args.into_iter().chain(["--", text("name")]).chain(version).map(str::to_owned).collect(),
+        cli_args.into_iter().chain(["--"]).chain(names).chain(version).map(str::to_owned).collect(),
         UserRole::Change,
     ))
 }
@@ -109,7 +129,7 @@ impl CommandRunner {
         if needed == UserRole::Change && session.login.role() != UserRole::Change {
             return http_error(StatusCode::FORBIDDEN, "this login is read-only");
         }
-        if session.login.is_limited_to_stacks() && !FOR_LIMITED_LOGINS.contains(&verb) {
+        if session.login.is_limited_to_stacks() && FOR_THE_WHOLE_SWARM.contains(&verb) {
             return http_error(StatusCode::FORBIDDEN, "this needs access to the whole swarm");
         }
         let Ok(place) = RUNNING.try_acquire() else {
@@ -118,12 +138,16 @@ impl CommandRunner {
                 "four commands are running: try again when one has ended",
             );
         };
-        for (parameter, name) in [("file", "compose.yaml"), ("variables", ".env")] {
+        for (parameter, name) in FILES {
             let file = tempfile::NamedTempFile::new_in(&directory).map_err(HttpError::bad_gateway)?;
             std::fs::write(&file, given[parameter].as_str().unwrap_or_default()).map_err(HttpError::bad_gateway)?;
             file.persist(directory.path().join(name)).map_err(HttpError::bad_gateway)?;
         }
+        // The client resolves links in the path of a project.
+        let resolved = directory.path().canonicalize().map_err(HttpError::bad_gateway)?;
+        let uploads = [directory.path(), &resolved].into_iter().flat_map(|path| FILES.map(|(_, name)| path.join(name)));
         let command = Command {
+            only_readable: session.login.is_limited_to_stacks().then(|| uploads.collect()),
             arguments: cli_args,
             actor: session.daemon.actor.as_ref().map(|actor| (actor.name.clone(), actor.from.to_string())),
             timeout: if verb == "restore" { RESTORE_TIMEOUT } else { COMMAND_TIMEOUT },

@@ -6,12 +6,14 @@ use procfs::{Current, Meminfo};
 use skep_api::backend::SystemInfo;
 use skep_engine::Engine;
 use skep_engine::container::LOG_DRIVERS;
+use skep_model::Timestamp;
 use skep_model::host_privileges::{GPU_RESOURCE, GPUS_GRANT};
 use skep_model::node::{ENCRYPTION_PLUGIN, NodeDescription, Platform};
 use skep_model::stored::UnknownFields;
 use skep_os::{AtomicFile, Durability};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 use std::time::Duration;
 use tokio::sync::{OnceCell, watch};
 
@@ -32,6 +34,15 @@ const PLUGINS: [(&str, &str); 10] = [
     ("Volume", "vieux/sshfs"),
     ("Volume", "vieux/sshfs:latest"),
 ];
+
+/// The start of the first process, which unlike that of the kernel also holds for a host in a container. It is read once,
+/// because the kernel derives it from the clock, which may be set.
+static BOOTED_AT: LazyLock<Timestamp> = LazyLock::new(|| {
+    let first_process = procfs::process::Process::new(1).and_then(|process| process.stat());
+    let seconds =
+        procfs::boot_time_secs().and_then(|boot| Ok(boot + first_process?.starttime / procfs::ticks_per_second()));
+    seconds.map_or(Timestamp::NEVER, |seconds| Timestamp(0).saturating_add(Duration::from_secs(seconds)))
+});
 
 /// Collects the host and configuration details that the daemon reports in `GET /info`.
 ///
@@ -124,6 +135,7 @@ pub(crate) async fn build_node_description(system: SystemInfo, volume_plugins: &
     NodeDescription {
         grants,
         shutting_down: system.shutting_down,
+        booted_at: *BOOTED_AT,
         disk_pressure: system.disk_pressure,
         hostname: system.hostname,
         platform: platform(),

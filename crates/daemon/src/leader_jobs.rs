@@ -9,6 +9,7 @@ use skep_certificates::AcmeSettings;
 use skep_certificates::hosts::Challenge;
 use skep_certificates::orders::{self, OrderContext};
 use skep_engine::Engine;
+use skep_history::timeline::{TimelineFiles, record_alerts};
 use skep_identity::Identity;
 use skep_manager::control::autoscaling::active_policy;
 use skep_manager::volumes::MarkVolumeStaleRequest;
@@ -31,6 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 enum LeaderJob {
     AddressRecords,
     Alerts,
+    AlertTimeline,
     Autoscaling,
     PeerCertificate,
     Certificate {
@@ -53,12 +55,21 @@ enum LeaderJob {
     Standby(standbys::StandbyJob),
 }
 
+/// The daemon's settings that the jobs need.
+#[derive(Clone)]
+pub(crate) struct JobSettings {
+    pub(crate) acme: AcmeSettings,
+    /// The address on which this manager's console listens.
+    pub(crate) console: Option<String>,
+}
+
 struct JobContext {
     engine: Engine,
     control: ControlApi,
     identity: Identity,
     backups: BackupContext,
     certificates: OrderContext,
+    console: Option<String>,
 }
 
 /// Runs the swarm's background jobs, such as backups, certificate renewals and volume moves, whenever this manager is
@@ -67,7 +78,7 @@ pub(crate) async fn run_leader_jobs(
     engine: Engine,
     control: ControlApi,
     identity: Identity,
-    acme: AcmeSettings,
+    JobSettings { acme, console }: JobSettings,
 ) -> Infallible {
     let control = control.writing_only_as_leader();
     let context = Arc::new(JobContext {
@@ -76,6 +87,7 @@ pub(crate) async fn run_leader_jobs(
         control: control.clone(),
         engine,
         identity,
+        console,
     });
     let mut running = BTreeMap::<LeaderJob, AbortOnDropHandle<()>>::new();
     let mut seen = None;
@@ -102,6 +114,8 @@ async fn desired_jobs(control: &ControlApi) -> BTreeSet<LeaderJob> {
     let mut desired_jobs = BTreeSet::from([LeaderJob::CertificateReports, LeaderJob::CertificateCleanup]);
     desired_jobs.extend([LeaderJob::SwarmBackups, LeaderJob::HistoryCleanup]);
     desired_jobs.extend(read_settings(control).has_receiver().then_some(LeaderJob::Alerts));
+    let has_stack = !control.history_owners().stacks.is_empty();
+    desired_jobs.extend(has_stack.then_some(LeaderJob::AlertTimeline));
     desired_jobs.extend(control.has_job_records_to_migrate().then_some(LeaderJob::RecordMigration));
     desired_jobs.extend((!control.forks().is_empty()).then_some(LeaderJob::Autoscaling));
     let services = skep_jobs::supported_services(control);
@@ -155,6 +169,7 @@ fn status_keys_for_job_errors(job: &LeaderJob) -> Vec<String> {
         LeaderJob::Tag(_) => vec![followed_tags::TOPIC.into()],
         LeaderJob::Backups(_) => skep_backup::TOPICS.map(str::to_owned).into(),
         LeaderJob::Alerts
+        | LeaderJob::AlertTimeline
         | LeaderJob::Autoscaling
         | LeaderJob::PeerCertificate
         | LeaderJob::Certificate { .. }
@@ -187,10 +202,11 @@ async fn run_job_in_span(context: Arc<JobContext>, job: LeaderJob) {
 
 /// If this returns while the job is still needed, the caller starts the job again.
 async fn run_job(context: &JobContext, job: LeaderJob) {
-    let JobContext { engine, control, identity, backups, certificates } = context;
+    let JobContext { engine, control, identity, backups, certificates, console } = context;
     match job {
         LeaderJob::AddressRecords => Box::pin(skep_certificates::address_records::run(control)).await,
-        LeaderJob::Alerts => Box::pin(skep_alerts::notifications::run(control)).await,
+        LeaderJob::Alerts => Box::pin(skep_alerts::notifications::run(control, console.as_deref())).await,
+        LeaderJob::AlertTimeline => Box::pin(record_alerts(control, TimelineFiles::new(engine.data_root()))).await,
         LeaderJob::Autoscaling => Box::pin(skep_autoscaling::run(control)).await,
         LeaderJob::PeerCertificate => Box::pin(orders::ensure_proxy_peer_certificate(certificates)).await,
         LeaderJob::Certificate { host, challenge } => {

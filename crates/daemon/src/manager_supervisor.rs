@@ -7,6 +7,7 @@ use futures_util::FutureExt;
 use skep_agent::LastKnownSwarmState;
 use skep_engine::Engine;
 use skep_engine::sys::allocator::disable_dynamic_malloc_thresholds;
+use skep_history::timeline::{TimelineFiles, record_store_events};
 use skep_identity::Identity;
 use skep_manager::{ControlApi, Manager, ManagerConfig};
 use skep_model::node::Role;
@@ -192,7 +193,7 @@ async fn stay_down(
 pub(crate) async fn run_manager_background_jobs(
     engine: Engine,
     identity: Identity,
-    acme: skep_certificates::AcmeSettings,
+    settings: crate::leader_jobs::JobSettings,
     mut state: watch::Receiver<LocalManagerStatus>,
 ) {
     loop {
@@ -204,9 +205,10 @@ pub(crate) async fn run_manager_background_jobs(
                         engine.clone(),
                         control.clone(),
                         identity.clone(),
-                        acme.clone(),
+                        settings.clone(),
                     ));
-                    tokio::join!(skep_api::publish_swarm_events(&engine, control), upkeep).0
+                    let timelines = Box::pin(record_store_events(control, TimelineFiles::new(engine.data_root())));
+                    tokio::join!(skep_api::publish_swarm_events(&engine, control), upkeep, timelines).0
                 }
                 None => pending().await,
             }

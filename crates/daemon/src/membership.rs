@@ -66,7 +66,7 @@ pub(crate) struct AgentAndManagerDependencies {
     pub(crate) lease: LeaseCommand,
     /// Lies outside `store`, which is emptied when the node leaves its swarm.
     pub(crate) bind_mount_uses_file: PathBuf,
-    pub(crate) acme: skep_certificates::AcmeSettings,
+    pub(crate) job_settings: crate::leader_jobs::JobSettings,
     /// The manager's dedicated runtime, so that no other work in the daemon delays it.
     pub(crate) manager_runtime: Handle,
     /// See [`AgentConfig::session_runtime`].
@@ -384,6 +384,7 @@ impl MembershipController {
             self.deps.engine.forget_log_history(service).await?;
         }
         skep_history::usage::UsageFiles::new(self.deps.engine.data_root()).clear()?;
+        skep_history::timeline::TimelineFiles::new(self.deps.engine.data_root()).clear()?;
         self.deps.lease.clear().await?;
         self.deps.engine.drop_mirror_snapshots().await?;
         executor.clear_network_state().await?;
@@ -458,7 +459,7 @@ impl MembershipController {
         tokio::spawn(run_manager_background_jobs(
             self.deps.engine.clone(),
             identity.clone(),
-            self.deps.acme.clone(),
+            self.deps.job_settings.clone(),
             supervisor.watch_state(),
         ));
         tokio::spawn(greet_workers::greet_workers(supervisor.watch_state()));

@@ -154,7 +154,7 @@ async fn serve_until_shutdown(
         proxy,
         lease: lease_command(config, program.clone()),
         bind_mount_uses_file: config.data_root.join("bind-mount-uses"),
-        acme: config.acme.clone(),
+        job_settings: crate::leader_jobs::JobSettings { acme: config.acme.clone(), console: config.console.clone() },
         manager_runtime: runtimes.manager,
         session_runtime: runtimes.session,
         agent_runtime: Handle::current(),

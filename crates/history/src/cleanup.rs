@@ -1,10 +1,10 @@
-//! The leader's job that removes the history of removed services from all nodes, also from those that return later.
+//! The leader's job that removes the history of removed services and stacks from all nodes, also from those that return later.
 
 use futures_util::StreamExt;
 use skep_manager::control::{ChangedObjects, ObjectKind};
 use skep_manager::{ControlApi, ReadFreshness};
 use skep_model::feature_level::FeatureLevel;
-use skep_model::history::{FORGET_PATH, SERVICES_PATH};
+use skep_model::history::{FORGET_PATH, HistoryOwners, OWNERS_PATH};
 use skep_model::id::NodeId;
 use skep_model::node::NodeState;
 use skep_model::{Error, Result};
@@ -47,12 +47,9 @@ pub async fn run(control: &ControlApi) {
 
 fn may_remove_service(control: &ControlApi, changed: &ChangedObjects) -> bool {
     let ChangedObjects::These(keys) = changed else { return true };
-    let present = service_ids(control);
-    keys.iter().any(|(kind, id)| *kind == ObjectKind::Service && !present.contains(id))
-}
-
-fn service_ids(control: &ControlApi) -> BTreeSet<String> {
-    control.services().iter().map(|service| service.id.to_string()).collect()
+    let is_removed = |id: &str| control.service(id).is_err();
+    // A release keeps a stack without services alive.
+    keys.iter().any(|(kind, id)| *kind == ObjectKind::Operation || (*kind == ObjectKind::Service && is_removed(id)))
 }
 
 /// Returns the node if it has no history of removed services any more.
@@ -69,8 +66,9 @@ async fn try_to_clean(control: &ControlApi, node: NodeId) -> Option<NodeId> {
 
 async fn clean(control: &ControlApi, node: &NodeId) -> Result<()> {
     let client = NodeClient::new(control, node);
-    let kept: BTreeSet<String> = client.get(SERVICES_PATH, &[]).await?;
-    if kept.is_subset(&service_ids(control)) {
+    let kept: HistoryOwners = client.get(OWNERS_PATH, &[]).await?;
+    let owners = control.history_owners();
+    if kept.services.is_subset(&owners.services) && kept.stacks.is_subset(&owners.stacks) {
         return Ok(());
     }
     // A service is stored before a node runs it. So one that is missing from a store that is newer than the node's
@@ -78,8 +76,12 @@ async fn clean(control: &ControlApi, node: &NodeId) -> Result<()> {
     if control.catch_up_for_read().await != ReadFreshness::Current {
         return Err(Error::unavailable("this manager may lack the latest services"));
     }
-    for service in kept.difference(&service_ids(control)) {
+    let owners = control.history_owners();
+    for service in kept.services.difference(&owners.services) {
         client.post_query(FORGET_PATH, &[("service", service)]).await?;
+    }
+    for stack in kept.stacks.difference(&owners.stacks) {
+        client.post_query(FORGET_PATH, &[("stack", stack)]).await?;
     }
     Ok(())
 }

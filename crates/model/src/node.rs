@@ -108,6 +108,9 @@ pub struct NodeDescription {
     /// Whether the host is shutting down, in which case the node takes no new tasks.
     #[stored(sparse)]
     pub shutting_down: bool,
+    /// When the host last started, by its own clock.
+    #[stored(sparse)]
+    pub booted_at: Timestamp,
     /// How full the data root is: 0 with room, 1 if nearly full, 2 if full. New tasks prefer nodes with a lower level.
     #[stored(sparse)]
     pub disk_pressure: u8,

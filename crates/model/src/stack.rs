@@ -22,6 +22,18 @@ pub struct Stack {
     /// The names of its last forks that have expired, oldest first.
     #[stored(sparse)]
     pub expired_forks: Vec<String>,
+    /// The last services that were removed while the stack went on, oldest first. Their history stays with the stack.
+    #[stored(sparse)]
+    pub former_services: Vec<FormerService>,
+    pub unknown: UnknownFields,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
+pub struct FormerService {
+    pub id: ServiceId,
+    pub name: String,
+    /// See [`ObjectMeta::owner`].
+    pub owner: String,
     pub unknown: UnknownFields,
 }
 

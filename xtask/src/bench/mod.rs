@@ -13,6 +13,7 @@ mod floors;
 mod forks;
 mod forward;
 mod greedy_clients;
+mod history;
 mod images;
 mod link;
 mod machines;
@@ -71,6 +72,8 @@ pub(crate) enum Group {
     Standby,
     /// Forks of PostgreSQL under pgbench, beside cp
     Forks,
+    /// The cost of the history, a search of kept logs beside zstdgrep, and a plot
+    History,
     /// A site beside a hungry build, and the memory after 1,000 deploys, on a node with 1 GiB
     SmallNode,
     /// Backups to a distant bucket and restores from it, compared with restic
@@ -80,7 +83,7 @@ pub(crate) enum Group {
 }
 
 impl Group {
-    const ALL: [Self; 19] = [
+    const ALL: [Self; 20] = [
         Self::Engine,
         Self::Images,
         Self::Cluster,
@@ -97,6 +100,7 @@ impl Group {
         Self::Link,
         Self::Standby,
         Self::Forks,
+        Self::History,
         Self::SmallNode,
         Self::Backups,
         Self::Pulls,
@@ -120,6 +124,7 @@ impl Group {
             Self::Probes => "probes",
             Self::Link => "link",
             Self::Forks => "forks",
+            Self::History => "history",
             Self::Standby => "standby",
             Self::SmallNode => "small-node",
             Self::Backups => "backups",
@@ -233,6 +238,7 @@ impl<'a> Run<'a> {
             Group::Link => link::measure(&self.skep.program),
             Group::Probes => probes::measure(&self.skep.program),
             Group::Forks => forks::measure(&self.skep.program),
+            Group::History => history::measure(&self.skep.program),
             Group::Standby => standby::measure(&self.skep.program),
             Group::SmallNode => small_node::measure(&self.skep.program),
             Group::Backups => outside::measure_backups(&self.skep.program),

@@ -1,6 +1,7 @@
 //! Sends the queued notifications, test messages and heartbeats, and retries.
 
 use super::is_current;
+use super::links;
 use super::messages::{Message, test_notification};
 use super::requests::{self, RequestFailure};
 use crate::records::{read_ledger, read_status, update_ledger, update_status};
@@ -45,7 +46,14 @@ struct Delivery {
     accepted: Option<(Vec<u64>, u64)>,
 }
 
-pub(super) async fn deliver_notifications(control: &ControlApi) {
+pub(super) async fn deliver_notifications(control: &ControlApi, console: Option<&str>) {
+    let read_settings = |control| {
+        let mut settings = read_settings(control);
+        if settings.link.is_empty() {
+            settings.link = console.and_then(|listener| links::console_url(control, listener)).unwrap_or_default();
+        }
+        settings
+    };
     let mut settings = read_settings(control);
     let mut deliveries = BTreeMap::<String, Delivery>::new();
     loop {
@@ -118,7 +126,8 @@ async fn send_message(
     dropped: u64,
 ) -> Result<(), RequestFailure> {
     let swarm = swarm_name(settings, control);
-    let message = Message { swarm: &swarm, link: &settings.link, notifications, dropped };
+    let link = links::link_for(&settings.link, notifications);
+    let message = Message { swarm: &swarm, link: &link, notifications, dropped };
     let outcome = requests::post(&webhook.url, message.render(message_format(&webhook.url, &webhook.format))).await;
     store_error(control, &webhook_name(stack), &outcome, |status, error| status.set_webhook_error(stack, error)).await;
     outcome

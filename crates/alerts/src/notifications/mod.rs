@@ -1,6 +1,7 @@
 //! Reports the swarm's problems to a webhook, and sends heartbeats. Runs on the leader while either is set.
 
 mod delivery;
+mod links;
 mod messages;
 mod requests;
 
@@ -22,14 +23,15 @@ const DISK_INTERVAL: Duration = Duration::from_secs(30);
 const OUTAGE_INTERVAL: Duration = Duration::from_secs(20);
 
 /// Runs until the future is dropped. The loops are separate, so that a slow receiver or node delays no other work.
-pub async fn run(control: &ControlApi) {
+/// `console` is the address on which this manager's console listens.
+pub async fn run(control: &ControlApi, console: Option<&str>) {
     let disks = watch::Sender::default();
     let outages = watch::Sender::default();
     tokio::join!(
         Box::pin(collect_outages(control, &outages)),
         Box::pin(measure_disks(control, &disks)),
         Box::pin(queue_notifications(control, &disks, &outages)),
-        Box::pin(delivery::deliver_notifications(control)),
+        Box::pin(delivery::deliver_notifications(control, console)),
         Box::pin(delivery::send_heartbeats(control)),
     );
 }

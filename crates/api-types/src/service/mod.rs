@@ -15,6 +15,8 @@ use std::collections::BTreeMap;
 pub const LOG_HISTORY_HEADER: &str = "skep-log-history";
 /// The detail of a log line that holds its task's slot: a replica's number, or the node's id for a global service.
 pub const LOG_SLOT_DETAIL: &str = "skep.slot";
+/// The detail of a kept log line that has the name of its service, if that was removed.
+pub const LOG_SERVICE_DETAIL: &str = "skep.removed-service";
 
 swarm_object! {
     /// A stored service, as returned by the API.

@@ -1,17 +1,20 @@
 //! Describes a request for the audit log, and stores the entry before the response is sent.
 
-use super::audit_details::{describe_identity, describe_update};
+use super::audit_details::{describe_identity, describe_update, describe_variables};
 use super::connection::Caller;
 use super::route_table::MatchedRoute;
+use super::stack_changes::{find_stack, record_change};
 use crate::backend::ApiBackend;
 use crate::error::ApiError;
 use crate::extractors::{QueryParams, buffer_json_body, decode_json_body};
 use axum::extract::Request;
 use http::{Method, StatusCode};
 use skep_api_types::access::IDENTITIES_PATH;
+use skep_history::timeline::TimelineFiles;
 use skep_manager::ControlApi;
 use skep_model::access::{AuditEntry, Grant, REVOKED_SUFFIX, ROOT};
 use skep_model::service::Service;
+use skep_settings::STACK_LABEL;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -58,6 +61,11 @@ pub(super) struct PendingAuditEntry {
     entry: Option<AuditEntry>,
     /// The service that the request updates, as it was before.
     updated: Option<Arc<Service>>,
+    /// The stack that the request changes, unless it creates a service.
+    stack: Option<String>,
+    timelines: TimelineFiles,
+    /// Without an audit log, the entry only serves the stack's timeline.
+    is_stored: bool,
 }
 
 impl PendingAuditEntry {
@@ -95,6 +103,9 @@ impl PendingAuditEntry {
             IDENTITIES_PATH => {
                 describe_identity(&decode_json_body(&buffer_json_body(&mut request).await?).unwrap_or_default())
             }
+            "/skep/stacks/{name}/variables" => {
+                describe_variables(&decode_json_body(&buffer_json_body(&mut request).await?).unwrap_or_default())
+            }
             "/containers/{name}/forward" => format!("port {}", query.get("port")),
             pattern if pattern.starts_with("/skep/access/") => match query.get_nonempty("stack") {
                 Some(stack) => format!("{}, stack {stack}", query.get("kind")),
@@ -110,7 +121,10 @@ impl PendingAuditEntry {
             (None, None) => ROOT.to_owned(),
         };
         let entry = AuditEntry { detail: printable(&detail), ..new_entry(backend, caller, &who, action, &subject) };
-        Ok((request, Some(Self { control, entry: Some(entry), updated })))
+        let stack = find_stack(&control, route, &subject);
+        let is_stored = route.pattern == IDENTITIES_PATH || control.is_audit_log_kept();
+        let timelines = TimelineFiles::new(backend.engine.data_root());
+        Ok((request, Some(Self { control, entry: Some(entry), updated, stack, timelines, is_stored })))
     }
 
     /// Describes a request with a removed or expired credential. Reads count too, because most commands begin with one.
@@ -132,7 +146,9 @@ impl PendingAuditEntry {
         let log = control.audit_entries();
         let recent = log.iter().rev().take_while(|old| entry.at.duration_since(old.at) < REVOKED_PERIOD);
         let has_room = recent.filter(|old| old.who == entry.who).count() < REVOKED_ENTRIES_MAX;
-        has_room.then(|| Self { control, entry: Some(entry), updated: None })
+        let timelines = TimelineFiles::new(backend.engine.data_root());
+        let is_stored = control.is_audit_log_kept();
+        has_room.then(|| Self { control, entry: Some(entry), updated: None, stack: None, timelines, is_stored })
     }
 
     pub(super) async fn finish(mut self, status: StatusCode) {
@@ -142,6 +158,12 @@ impl PendingAuditEntry {
         {
             entry.detail = printable(&describe_update(&before.spec, &after.spec));
         }
+        if status.is_success() {
+            self.add_to_timeline(&entry);
+        }
+        if !self.is_stored {
+            return;
+        }
         let has_leader = self.control.require_swarm_has_leader().is_ok();
         let stored = tokio::spawn(store(self.control.clone(), AuditEntry { status: status.as_u16(), ..entry }));
         if has_leader {
@@ -149,11 +171,20 @@ impl PendingAuditEntry {
             let _elapsed = tokio::time::timeout(STORE_TIMEOUT, stored).await;
         }
     }
+
+    fn add_to_timeline(&mut self, entry: &AuditEntry) {
+        let created = || self.control.service(&entry.subject).ok()?.spec.labels.get(STACK_LABEL).cloned();
+        let stack = if entry.action == "service create" { created() } else { self.stack.take() };
+        if let Some(stack) = stack.filter(|stack| self.control.stack_created_at(stack).is_some()) {
+            record_change(self.timelines.clone(), stack, entry);
+        }
+    }
 }
 
 impl Drop for PendingAuditEntry {
     fn drop(&mut self) {
-        if let Some((entry, runtime)) = self.entry.take().zip(tokio::runtime::Handle::try_current().ok()) {
+        let entry = self.entry.take().filter(|_| self.is_stored);
+        if let Some((entry, runtime)) = entry.zip(tokio::runtime::Handle::try_current().ok()) {
             runtime.spawn(store(self.control.clone(), entry));
         }
     }

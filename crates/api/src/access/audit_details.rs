@@ -1,8 +1,18 @@
 //! Says for the audit log what a request grants or changes. Of what may be secret, only the names appear.
 
 use skep_api_types::access::IdentityRequest;
+use skep_api_types::variable::VariableChanges;
 use skep_model::service::{ServiceMode, ServiceSpec};
 use std::collections::{BTreeMap, BTreeSet};
+
+pub(super) const NO_CHANGE: &str = "no change";
+
+pub(super) fn describe_variables(changes: &VariableChanges) -> String {
+    let set = changes.set.keys().map(|name| format!("set {name}"));
+    let removed = changes.remove.iter().map(|name| format!("removed {name}"));
+    let parts = Vec::from_iter(set.chain(removed).chain(changes.revert.keys().map(|name| format!("reverted {name}"))));
+    if changes.dry_run || parts.is_empty() { NO_CHANGE.into() } else { parts.join(", ") }
+}
 
 pub(super) fn describe_identity(request: &IdentityRequest) -> String {
     let mut parts = vec![format!("role {}", request.role)];
@@ -45,7 +55,7 @@ pub(super) fn describe_update(before: &ServiceSpec, after: &ServiceSpec) -> Stri
     }
     parts.extend(changed_keys(&variables(&old.env), &variables(&new.env)).iter().map(|name| format!("env {name}")));
     parts.extend(changed_keys(&before.labels, &after.labels).iter().map(|key| format!("label {key}")));
-    if parts.is_empty() { "no change".into() } else { parts.join(", ") }
+    if parts.is_empty() { NO_CHANGE.into() } else { parts.join(", ") }
 }
 
 fn variables(env: &[String]) -> BTreeMap<String, &String> {

@@ -13,6 +13,7 @@ pub(crate) mod listener;
 mod request_checks;
 mod response_filters;
 mod route_table;
+mod stack_changes;
 
 use crate::backend::ApiBackend;
 use crate::error::{ApiError, HandlerResult, no_content_response};
@@ -111,8 +112,9 @@ async fn handle_request(State(gate): State<Arc<AccessGate>>, request: Request) -
     let caller = connection.caller();
     // The request that creates the first identity is the log's first entry.
     let may_begin_log = request.uri().path() == IDENTITIES_PATH;
-    let audited =
-        gate.backend.swarm.manager_handle().ok().filter(|control| may_begin_log || control.is_audit_log_kept());
+    let is_for_timeline = !request.method().is_safe() && stack_changes::may_change_stack(request.uri().path());
+    let control = gate.backend.swarm.manager_handle().ok();
+    let audited = control.filter(|control| may_begin_log || is_for_timeline || control.is_audit_log_kept());
     let route = (audited.is_some() || !caller.is_root()).then(|| MatchedRoute::find(request.uri().path())).flatten();
     let grant = match gate.authenticate(caller).await {
         // After a failed ping, Docker 29 negotiates no API version, and reports that instead of the refusal.

@@ -16,9 +16,10 @@ use axum::routing::{get, post};
 use futures_util::StreamExt;
 use skep_engine::container::{KeptLine, LogLine, LogOptions, LogOrigin};
 use skep_fs::dedicated_thread;
-use skep_history::usage::{Periods, UsageFiles};
+use skep_history::timeline::TimelineFiles;
+use skep_history::usage::{NodeRecords, Periods, UsageFiles};
 use skep_manager::ControlApi;
-use skep_model::history::{FORGET_PATH, LINES_PATH, SERVICES_PATH, USAGE_PATH};
+use skep_model::history::{EVENTS_PATH, FORGET_PATH, HistoryOwners, LINES_PATH, OWNERS_PATH, USAGE_PATH};
 use skep_model::id::{NodeId, ServiceId, TaskId};
 use skep_model::{Error, Result};
 use tokio_stream::wrappers::ReceiverStream;
@@ -29,8 +30,9 @@ pub(crate) fn routes() -> Router<ApiBackend> {
     Router::new()
         .route(LINES_PATH, get(serve_lines))
         .route(USAGE_PATH, get(serve_usage))
-        .route(SERVICES_PATH, get(list_services))
-        .route(FORGET_PATH, post(forget_service))
+        .route(EVENTS_PATH, get(serve_events))
+        .route(OWNERS_PATH, get(list_owners))
+        .route(FORGET_PATH, post(forget))
 }
 
 async fn serve_lines(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerResult {
@@ -51,17 +53,32 @@ async fn serve_usage(State(backend): State<ApiBackend>, query: QueryParams) -> H
     let number = |key| query.get(key).parse().map_err(|_| Error::invalid(format!("{key} must be a number")));
     let periods = Periods { step_seconds: number("step")?, first: number("first")?, last: number("last")? };
     let files = UsageFiles::new(backend.engine.data_root());
-    let subject = query.get("subject").to_owned();
-    ok_json(&dedicated_thread::spawn_and_wait("usage", move || Ok(files.read(&subject, periods)?)).await?)
+    let subjects = query.get_all("subject");
+    let read = move || {
+        let records = subjects.into_iter().map(|subject| Ok((subject.clone(), files.read(&subject, periods)?)));
+        records.collect::<Result<NodeRecords>>()
+    };
+    ok_json(&dedicated_thread::spawn_and_wait("usage", read).await?)
 }
 
-async fn list_services(State(backend): State<ApiBackend>) -> HandlerResult {
+async fn serve_events(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerResult {
+    let files = TimelineFiles::new(backend.engine.data_root());
+    let stack = query.get("stack").to_owned();
+    ok_json(&dedicated_thread::spawn_and_wait("timeline", move || Ok(files.read(&stack, skep_os::now())?)).await?)
+}
+
+async fn list_owners(State(backend): State<ApiBackend>) -> HandlerResult {
+    let root = backend.engine.data_root();
     let mut services = backend.engine.services_with_logs()?;
-    services.extend(UsageFiles::new(backend.engine.data_root()).list_services().map_err(Error::from)?);
-    ok_json(&services)
+    services.extend(UsageFiles::new(root).list_services().map_err(Error::from)?);
+    ok_json(&HistoryOwners { services, stacks: TimelineFiles::new(root).list_stacks().map_err(Error::from)? })
 }
 
-async fn forget_service(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerResult {
+async fn forget(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerResult {
+    if let Some(stack) = query.get_nonempty("stack") {
+        TimelineFiles::new(backend.engine.data_root()).forget(stack).map_err(Error::from)?;
+        return no_content_response();
+    }
     backend.engine.forget_log_history(query.get("service").to_owned()).await?;
     UsageFiles::new(backend.engine.data_root()).forget(query.get("service")).map_err(Error::from)?;
     no_content_response()

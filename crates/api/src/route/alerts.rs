@@ -33,16 +33,21 @@ async fn list(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerR
     let now = skep_os::now();
     let ledger = read_ledger(&control);
     let mut alerts = Vec::new();
-    for (key, alert) in observe(&control, &disks, &outages, now).alerts {
-        if filters.matches_exactly("kind", alert.kind.name()) {
-            let alert = control.explain_alert(&alert, now);
+    let seen = observe(&control, &disks, &outages, now);
+    for (key, alert) in &seen.alerts {
+        let stack = seen.stack_of(&alert.subject);
+        let is_hidden = alert.subject.split_once(' ').is_some_and(|(_, name)| control.hides_service(name));
+        let is_visible = backend.limits.as_ref().is_none_or(|grant| grant.sees(stack) && !is_hidden);
+        if is_visible && filters.matches_exactly("kind", alert.kind.name()) {
+            let alert = control.explain_alert(alert, now);
             alerts.push(wire::Alert {
                 kind: alert.kind.name().into(),
                 subject: alert.subject,
+                stack: stack.to_owned(),
                 title: alert.title,
                 cause: alert.cause,
                 command: alert.command,
-                reported_at: ledger.reported_at(&key).map(|at| at.to_rfc3339()).unwrap_or_default(),
+                reported_at: ledger.reported_at(key).map(|at| at.to_rfc3339()).unwrap_or_default(),
             });
         }
     }

@@ -42,6 +42,7 @@ pub(crate) mod service_backups;
 pub(crate) mod service_logs;
 pub(crate) mod services;
 mod stack_check;
+pub(crate) mod stack_events;
 pub(crate) mod stack_releases;
 pub(crate) mod stack_variables;
 pub(crate) mod standbys;

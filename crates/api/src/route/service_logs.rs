@@ -20,7 +20,7 @@ use axum::Extension;
 use axum::extract::State;
 use bytes::Bytes;
 use http::HeaderValue;
-use skep_api_types::service::{LOG_HISTORY_HEADER, LOG_SLOT_DETAIL};
+use skep_api_types::service::{LOG_HISTORY_HEADER, LOG_SERVICE_DETAIL, LOG_SLOT_DETAIL};
 use skep_engine::container::{LogLine, LogOptions, LogOrigin, OutputStreamKind};
 use skep_manager::ControlApi;
 use skep_model::access::AccessRole;
@@ -31,7 +31,7 @@ use skep_model::task::Task;
 use skep_model::{Error, ErrorKind, Result, Timestamp};
 use skep_node_client::NodeClient;
 use skep_settings::STACK_LABEL;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -80,10 +80,14 @@ pub(crate) async fn stack_logs(
     if all.is_empty() {
         return Err(Error::not_found(format!("nothing found in stack: {name}")).into());
     }
-    if let Some(key) = keys.iter().find(|key| !all.iter().any(|service| has_key(service, &name, key))) {
-        return Err(
-            Error::not_found(format!("stack {name} has no service {key}: see skep stack services {name}")).into()
-        );
+    let former = control.former_services(&name);
+    for key in keys.iter().filter(|key| !all.iter().any(|service| has_key(&service.spec.name, &name, key))) {
+        let problem = match former.iter().any(|service| has_key(&service.name, &name, key)) {
+            true if query.get_bool("history") => continue,
+            true => format!("no longer has the service {key}: for its logs, add --since 7d"),
+            false => format!("has no service {key}: see skep stack services {name}"),
+        };
+        return Err(Error::not_found(format!("stack {name} {problem}")).into());
     }
     // Always in frames, because only some of the services may have a terminal.
     stream_logs(backend, control, LogSubject::Stack { name, keys }, &query, false, version)
@@ -93,13 +97,13 @@ pub(crate) async fn stack_logs(
 fn services_of_stack(control: &ControlApi, stack: &str, keys: &[String]) -> Vec<Arc<Service>> {
     let mut services = control.services();
     services.retain(|service| service.spec.labels.get(STACK_LABEL).is_some_and(|label| label == stack));
-    services.retain(|service| keys.is_empty() || keys.iter().any(|key| has_key(service, stack, key)));
+    services.retain(|service| keys.is_empty() || keys.iter().any(|key| has_key(&service.spec.name, stack, key)));
     services
 }
 
-/// Whether `key` is the service's name, with or without the prefix of its `stack`.
-fn has_key(service: &Service, stack: &str, key: &str) -> bool {
-    service.spec.name == key || service.spec.name == skep_settings::stack_names::name_in_stack(stack, key)
+/// Whether `key` is the `name` of a service, with or without the prefix of its `stack`.
+fn has_key(name: &str, stack: &str, key: &str) -> bool {
+    name == key || name == skep_settings::stack_names::name_in_stack(stack, key)
 }
 
 pub(crate) async fn task_logs(
@@ -136,6 +140,7 @@ fn stream_logs(
     let (lines, body) = mpsc::channel(LINES_MAX);
     let slots = Arc::new(Semaphore::new(if options.follow { Semaphore::MAX_PERMITS } else { READERS_MAX }));
     let skips_removed_containers = options.follow || !matches!(subject, LogSubject::Task(_));
+    let former_services = Arc::new(subject.former_services(&control));
     tokio::spawn(collect_logs(
         subject,
         TaskLogReader {
@@ -148,6 +153,7 @@ fn stream_logs(
             skips_removed_containers,
             has_history,
             names_slots,
+            former_services,
         },
     ));
     let mut response = streaming_response(stream_content_type(tty, version), ReceiverStream::new(body));
@@ -179,6 +185,21 @@ impl LogSubject {
             Self::Service(id) => vec![id.clone()],
             Self::Task(_) => Vec::new(),
         }
+    }
+
+    /// Returns the names of the removed services whose kept logs are asked for too, by id.
+    fn former_services(&self, control: &ControlApi) -> BTreeMap<String, String> {
+        let (stack, keys) = match self {
+            Self::Stack { name, keys } => (name.clone(), keys.clone()),
+            Self::Service(id) => match control.service(id.as_str()) {
+                Ok(it) => (it.spec.labels.get(STACK_LABEL).cloned().unwrap_or_default(), vec![it.spec.name.clone()]),
+                Err(_removed) => return BTreeMap::new(),
+            },
+            Self::Task(_) => return BTreeMap::new(),
+        };
+        let mut former = control.former_services(&stack);
+        former.retain(|service| keys.is_empty() || keys.iter().any(|key| has_key(&service.name, &stack, key)));
+        former.into_iter().map(|service| (service.id.to_string(), service.name)).collect()
     }
 
     /// Returns the requested task, or the tasks of the requested services, but only those that have a container.
@@ -217,7 +238,8 @@ async fn collect_logs(subject: LogSubject, reader: TaskLogReader) {
         known.insert(task.id.clone());
         readers.spawn(reader.clone().stream_task_log(task, reader.options.tail, merge.add_input()));
     }
-    let services = subject.service_ids(&reader.control);
+    let mut services = subject.service_ids(&reader.control);
+    services.extend(reader.former_services.keys().map(|id| ServiceId::from(id.as_str())));
     if reader.has_history && !services.is_empty() {
         let known = Arc::new(known.iter().map(TaskId::to_string).collect());
         for node in reader.control.nodes().iter().filter(|node| reader.keeps_logs(&node.id)) {
@@ -300,6 +322,8 @@ struct TaskLogReader {
     has_history: bool,
     /// Whether each line's details name its task's slot, which spares the client a look-up, and each line gets an end.
     names_slots: bool,
+    /// The client cannot look up their names.
+    former_services: Arc<BTreeMap<String, String>>,
 }
 
 impl TaskLogReader {
@@ -345,7 +369,8 @@ impl TaskLogReader {
             };
             let Some((origin, line)) = next else { return Ok(()) };
             if !skipped_tasks.contains(&origin.task) {
-                let details = format_details(node, &origin, true, "");
+                let name = self.former_services.get(&origin.service).map(|name| format!("{LOG_SERVICE_DETAIL}={name}"));
+                let details = format_details(node, &origin, true, &name.unwrap_or_default());
                 // If the client has disconnected, the next round notices that.
                 input.send(line.at, encode_log_line(&with_line_end(line), &details, self.format)).await;
             }

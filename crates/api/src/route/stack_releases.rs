@@ -9,18 +9,44 @@ use axum::Router;
 use axum::extract::State;
 use axum::routing::{get, post};
 use http::StatusCode;
-use skep_api_types::release::{FAILED, ROLLED_BACK, Release, ReleaseEnd, SUCCEEDED, SecretComparison, UNFINISHED};
+use skep_api_types::release::{
+    FAILED, NewestRelease, ROLLED_BACK, Release, ReleaseEnd, SUCCEEDED, SecretComparison, UNFINISHED,
+};
 use skep_manager::control::NewRelease;
 use skep_model::operation::Subject;
 use skep_model::release::{ConfidentialJson, ReleaseStatus};
 use skep_model::{Error, Result};
+use std::collections::BTreeMap;
 
 pub(crate) fn routes() -> Router<ApiBackend> {
     Router::new()
+        .route("/skep/releases", get(list_newest))
         .route("/skep/stacks/{name}/releases", get(list).post(create))
         .route("/skep/stacks/{name}/releases/finish", post(finish))
         .route("/skep/stacks/{name}/releases/resolve", post(resolve))
         .route("/skep/secrets/{name}/compare", post(compare_secret))
+}
+
+async fn list_newest(State(backend): State<ApiBackend>) -> HandlerResult {
+    let control = backend.swarm.manager_handle()?;
+    let mut releases = control.release_headers();
+    releases.retain(|release| backend.limits.as_ref().is_none_or(|grant| grant.sees(&release.stack)));
+    releases.sort_by_key(|release| release.number);
+    let mut newest = BTreeMap::<&str, NewestRelease>::new();
+    for release in &releases {
+        let earlier = newest.get(release.stack.as_str()).map_or(0, |earlier| earlier.current);
+        let rollout = control.operation(Subject::Rollout(&release.stack));
+        let entry = NewestRelease {
+            stack: release.stack.clone(),
+            number: release.number,
+            status: release.status.as_str().into(),
+            is_in_progress: rollout.is_some_and(|rollout| rollout.number == release.number),
+            created_at: release.created_at.to_rfc3339(),
+            current: if release.status == ReleaseStatus::Succeeded { release.number } else { earlier },
+        };
+        newest.insert(&release.stack, entry);
+    }
+    ok_json(&Vec::from_iter(newest.into_values()))
 }
 
 async fn list(State(backend): State<ApiBackend>, NameParam(stack): NameParam) -> HandlerResult {

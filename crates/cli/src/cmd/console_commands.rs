@@ -8,12 +8,15 @@ use skep_console::{Command, CommandOutput};
 
 /// Runs `command` to its end on the calling thread, which must have no async runtime.
 pub(super) fn run(client: &Client, command: Command) -> CommandOutput {
+    if let Some(files) = command.only_readable.clone() {
+        super::local_files::confine_to(files);
+    }
     let (exit_code, printed) = output::capture(|| crate::run_to_exit_code(run_with_timeout(client, command)));
     let plain = |text: &str| console::strip_ansi_codes(text).into_owned();
     CommandOutput { has_succeeded: exit_code == 0, output: plain(&printed.stdout), errors: plain(&printed.stderr) }
 }
 
-async fn run_with_timeout(client: &Client, Command { arguments, actor, timeout }: Command) -> CommandResult {
+async fn run_with_timeout(client: &Client, Command { arguments, actor, timeout, .. }: Command) -> CommandResult {
     let client = match &actor {
         Some((name, from)) => client.clone().acting_as(Some(name), Some(from)),
         None => client.clone(),
@@ -29,6 +32,7 @@ async fn run_with_timeout(client: &Client, Command { arguments, actor, timeout }
 async fn dispatch(client: &Client, verb: TopLevelCommand) -> CommandResult {
     match verb {
         TopLevelCommand::Deploy(flags) => Box::pin(deploy::deploy_project(client, &flags)).await,
+        TopLevelCommand::Env(verb) => stack::env::dispatch(client, verb).await,
         TopLevelCommand::Service(verb) => service::dispatch(client, verb).await,
         TopLevelCommand::Stack(verb) => stack::dispatch(client, verb).await,
         TopLevelCommand::Doctor(flags) => crate::doctor::run_doctor(client, &flags).await,

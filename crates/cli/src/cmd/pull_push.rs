@@ -150,6 +150,9 @@ pub(crate) fn auth_header(image: &str) -> Vec<(&'static str, String)> {
 
 /// Returns the stored credentials for the image's registry, encoded for `X-Registry-Auth`.
 pub(crate) fn encoded_registry_credentials(image: &str) -> Option<String> {
+    if super::local_files::is_confined() {
+        return None;
+    }
     let reference = skep_model::image::ImageReference::parse(image).ok()?;
     let mut auth = DockerConfig::read_or_default_with_warning().credentials(&reference.registry)?;
     auth["serveraddress"] = normalize_registry_address(&reference.registry).into();

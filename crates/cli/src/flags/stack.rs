@@ -20,6 +20,8 @@ pub(crate) enum StackCommand {
     Deploy(DeployFlags),
     /// Prove the latest backups of a stack, by starting a temporary fork from them
     Drill(DrillFlags),
+    /// Show what has happened to a stack: releases, crashes, alerts, reboots, backups and changes
+    Events(EventsFlags),
     /// List the releases that skep deploy made of a stack
     History(HistoryFlags),
     /// Show the logs of a stack's services, merged in time order
@@ -209,6 +211,24 @@ pub(crate) struct WatchFlags {
     /// Number of the release (default: the newest)
     #[arg(long)]
     pub(crate) release: Option<u64>,
+    /// Name of the stack (default: that of this directory's compose file)
+    pub(crate) stack: Option<String>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct EventsFlags {
+    /// Output format: "table", "table TEMPLATE", "json" or a Go template
+    #[arg(long, default_value = "")]
+    pub(crate) format: String,
+    /// Show only what has gone wrong
+    #[arg(long)]
+    pub(crate) problems: bool,
+    /// Show events since a time, or for a span such as 12h (default: all of the last 14 days)
+    #[arg(long, default_value = "")]
+    pub(crate) since: String,
+    /// Show events until a time, or until a span ago
+    #[arg(long, default_value = "")]
+    pub(crate) until: String,
     /// Name of the stack (default: that of this directory's compose file)
     pub(crate) stack: Option<String>,
 }

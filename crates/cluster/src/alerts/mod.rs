@@ -36,6 +36,7 @@ pub enum AlertKind {
     JobStuck,
     RouteFailing,
     TunnelBroken,
+    TunnelNarrow,
     TunnelUnencrypted,
     DnsRecords,
     NodeLost,
@@ -62,6 +63,7 @@ impl AlertKind {
             Self::JobStuck => "job-stuck",
             Self::RouteFailing => "route-failing",
             Self::TunnelBroken => "tunnel-broken",
+            Self::TunnelNarrow => "tunnel-narrow",
             Self::TunnelUnencrypted => "tunnel-unencrypted",
             Self::DnsRecords => "dns-records",
             Self::NodeLost => "node-lost",
@@ -154,6 +156,11 @@ impl Observation {
         if !self.unwatched.contains(&alert.subject) {
             self.alerts.insert(alert.kind.key(&alert.subject), alert);
         }
+    }
+
+    /// Returns the stack that the subject of an alert belongs to, or an empty name.
+    pub fn stack_of(&self, subject: &str) -> &str {
+        self.subjects.get(subject).map_or("", String::as_str)
     }
 
     fn is_removed(&self, subject: &str) -> bool {

@@ -67,10 +67,11 @@ fn observe_certificate(store: &Store, node: &Node, subject: String, now: Timesta
 
 /// Both ends of a tunnel report it, and share one alert.
 fn observe_tunnels(store: &Store, node: &Node, found: &mut Observation) {
-    for problem in node.tunnel_problems.iter().filter(|problem| problem.blocks_traffic || problem.is_unencrypted) {
-        let (kind, predicate) = match problem.is_unencrypted {
-            true => (AlertKind::TunnelUnencrypted, "is not encrypted"),
-            false => (AlertKind::TunnelBroken, "is broken"),
+    for problem in &node.tunnel_problems {
+        let (kind, predicate) = match (problem.is_unencrypted, problem.blocks_traffic) {
+            (true, _) => (AlertKind::TunnelUnencrypted, "is not encrypted"),
+            (false, true) => (AlertKind::TunnelBroken, "is broken"),
+            (false, false) => (AlertKind::TunnelNarrow, "loses large packets"),
         };
         let at_address = store.nodes().filter(|peer| peer.has_tunnel_address(&problem.peer_address));
         let Some(peer) = at_address.min_by_key(|peer| (peer.status.state == NodeState::Down, peer.link_number)) else {

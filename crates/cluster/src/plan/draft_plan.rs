@@ -10,6 +10,7 @@ use skep_model::cluster::Cluster;
 use skep_model::id::TaskId;
 use skep_model::node::Node;
 use skep_model::service::{ClusterNetwork, Service, TaskSpec};
+use skep_model::stack::Stack;
 use skep_model::standby::Standby;
 use skep_model::task::{Task, TaskState};
 use skep_model::volume::Volume;
@@ -199,6 +200,15 @@ impl<'a> DraftPlan<'a> {
         edit(&mut service);
         if service != *before {
             self.put_object(Object::Service(Arc::new(service)));
+        }
+    }
+
+    pub(crate) fn edit_stack(&mut self, name: &str, edit: impl FnOnce(&mut Stack)) {
+        let Some(before) = self.store.stack(name).cloned() else { return };
+        let mut stack = (*before).clone();
+        edit(&mut stack);
+        if stack != *before {
+            self.put_object(Object::Stack(Arc::new(stack)));
         }
     }
 

@@ -29,6 +29,7 @@ pub(crate) use allocate::{
     has_subnet_of_family, is_network_allocated, next_free_address, parse_requested_vni, record_last_allocated_address,
     validate_static_address,
 };
+pub(crate) use diagnosis::failure_causes::describe_exit;
 pub use diagnosis::service::{ServiceDiagnosis, TaskDiagnosis, diagnose_service};
 pub use diagnosis::volume_reuse::volume_reuse_warnings;
 pub(crate) use networks::key_rotation::supports_encryption;

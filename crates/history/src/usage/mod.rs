@@ -5,7 +5,7 @@ mod query;
 mod recorder;
 
 pub use files::{NODE_SUBJECT, UsageFiles};
-pub use query::{Periods, UsageReport, collect_usage};
+pub use query::{NodeRecords, Periods, UsageByPeriod, UsageReport, collect_usage};
 pub use recorder::{READING_INTERVAL, Reading, Recorder, TaskReading};
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +16,7 @@ pub struct Usage {
     pub cpu_seconds: f64,
     /// The highest reading.
     pub memory_bytes: f64,
-    /// The highest reading. Only nodes have it.
+    /// The highest reading. For a service it is the size of its volumes, which the leader records.
     pub disk_bytes: f64,
     pub task_starts: f64,
     pub requests: f64,

@@ -23,6 +23,8 @@ pub struct Reading {
     /// The service's id for each task that has started since the previous reading.
     pub starts: Vec<String>,
     pub requests: Vec<RequestCounts>,
+    /// By service id.
+    pub volume_bytes: BTreeMap<String, u64>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -54,6 +56,9 @@ impl Recorder {
         }
         for service in &reading.starts {
             subjects.entry(service.clone()).or_default().task_starts += 1.0;
+        }
+        for (service, bytes) in &reading.volume_bytes {
+            subjects.entry(service.clone()).or_default().disk_bytes = *bytes as f64;
         }
         let mut node = Usage::default();
         subjects.values().for_each(|usage| node.add_share(usage));

@@ -7,6 +7,7 @@
 mod alert_queries;
 mod demotion;
 mod forks;
+mod history_queries;
 mod https_routes;
 mod images_and_jobs;
 mod internal_secrets;
@@ -49,6 +50,7 @@ use skep_model::{Result, Timestamp};
 use std::sync::Arc;
 use tokio::sync::watch;
 
+pub use history_queries::TimelineCursor;
 pub use internal_secrets::{InternalSecretChange, SecretLookup};
 pub use object_changes::{ChangedObjects, ObjectChangeReceiver};
 pub use request_watches::NodeSamples;

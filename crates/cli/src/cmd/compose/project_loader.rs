@@ -198,7 +198,7 @@ fn working_dir() -> Result<PathBuf> {
 }
 
 pub(crate) fn process_environment() -> BTreeMap<String, String> {
-    let all = std::env::vars_os();
+    let all = std::env::vars_os().filter(|_| !crate::cmd::local_files::is_confined());
     all.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?))).collect()
 }
 

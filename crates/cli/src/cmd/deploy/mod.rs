@@ -8,6 +8,7 @@ mod fork_password;
 mod git;
 mod paths;
 mod reading;
+mod recorded_files;
 mod rehearsal;
 mod sealing;
 mod swarm_checks;
@@ -90,6 +91,8 @@ async fn build_and_deploy(
     let present_reading = release::records::present_reading(&history, &deployed);
     files.options.reading = flags.read_as.or(present_reading).unwrap_or_default();
     let (project, mut stack, mut refusals) = reading::read_files(&files, files.options.reading)?;
+    refuse_host_paths_if_confined(&stack)?;
+    let compose_files = recorded_files::read_files_to_record(&files.request.inputs, &stack);
     for key in project.ignored_keys() {
         eprintln!("WARNING: {key} is not supported and will be ignored");
     }
@@ -141,8 +144,24 @@ async fn build_and_deploy(
     sealing::seal_mounts(seal.as_ref(), &mut stack)?;
     let inactive = project.services_disabled_by_profile().filter(|_| project.reading() == Reading::Compose);
     let inactive = inactive.map(|key| name_in_stack(&name, key)).collect();
-    let built = BuiltProject { name, stack, images, commit, variables, stored: options.stored, inactive };
+    let built =
+        BuiltProject { name, stack, images, commit, compose_files, variables, stored: options.stored, inactive };
     Box::pin(release::deploy_release(client, built, flags, report)).await
+}
+
+/// Planning a bind mount looks at its path on this machine.
+fn refuse_host_paths_if_confined(stack: &Stack) -> CommandResult {
+    for service in stack.services.iter().filter(|_| super::local_files::is_confined()) {
+        if let Some(mount) = service.spec.task_template.mounts().iter().find(|mount| mount.kind == "bind") {
+            let (key, target) = (&service.key, &mount.target);
+            return Err(anyhow!(
+                "service {key} mounts a path at {target}, and the console has only the compose file: use a named \
+                 volume, or run skep deploy in the project's directory"
+            )
+            .into());
+        }
+    }
+    Ok(())
 }
 
 /// Warns of each bind mount from the project's `directory`, which is usually left over from development.

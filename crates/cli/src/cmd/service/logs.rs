@@ -9,7 +9,7 @@ use anyhow::anyhow;
 use chrono::Utc;
 use serde::de::DeserializeOwned;
 use skep_api_types::node::Node;
-use skep_api_types::service::{LOG_HISTORY_HEADER, LOG_SLOT_DETAIL, Service};
+use skep_api_types::service::{LOG_HISTORY_HEADER, LOG_SERVICE_DETAIL, LOG_SLOT_DETAIL, Service};
 use skep_api_types::task::Task;
 use skep_model::task::SERVICE_ID_LABEL;
 use std::collections::BTreeMap;
@@ -44,13 +44,19 @@ pub(crate) async fn show_stack_logs(client: &Client, flags: &LogsFlags, services
     print_log_stream(client, &path, flags, false).await
 }
 
+/// Returns the values of `--since` and `--until` as the API takes them. One that is not given is empty.
+pub(crate) fn parse_time_span(since: &str, until: &str) -> CommandResult<(String, String)> {
+    let first = parse_time_argument(since, Utc::now())?;
+    let last = parse_time_argument(until, Utc::now())?;
+    if first.parse::<f64>().is_ok_and(|first| last.parse().is_ok_and(|last: f64| last < first)) {
+        return Err(anyhow!("--until {until} is earlier than --since {since}: swap them").into());
+    }
+    Ok((first, last))
+}
+
 fn log_query(flags: &LogsFlags) -> CommandResult<String> {
     let one = |on: bool| if on { "1" } else { "" };
-    let since = parse_time_argument(&flags.since, Utc::now())?;
-    let until = parse_time_argument(&flags.until, Utc::now())?;
-    if since.parse::<f64>().is_ok_and(|since| until.parse().is_ok_and(|until: f64| until < since)) {
-        return Err(anyhow!("--until {} is earlier than --since {}: swap them", flags.until, flags.since).into());
-    }
+    let (since, until) = parse_time_span(&flags.since, &flags.until)?;
     let grep = match flags.grep.as_slice() {
         [pattern] => pattern.clone(),
         patterns => Vec::from_iter(patterns.iter().map(|pattern| format!("(?:{pattern})"))).join("|"),
@@ -124,6 +130,9 @@ impl NameResolver<'_> {
             Some(slot) => slot.clone(),
             None => self.task_slot(detail(TASK)).await?,
         };
+        if let Some(name) = details.get(LOG_SERVICE_DETAIL) {
+            self.services.insert(detail(SERVICE_ID_LABEL).to_owned(), name.clone());
+        }
         let prefix = self.format_line_prefix(detail(TASK), &slot, detail(NODE), detail(SERVICE_ID_LABEL)).await?;
         out.extend_from_slice(format!("{prefix}    | ").as_bytes());
         if self.flags.details {
@@ -193,8 +202,9 @@ fn parse_log_details(text: &str) -> BTreeMap<&str, String> {
 
 /// Formats a line's log details, except for those that its prefix shows.
 fn format_extra_log_details(details: &BTreeMap<&str, String>) -> String {
-    let other_details =
-        details.iter().filter(|(key, _)| ![TASK, NODE, SERVICE_ID_LABEL, LOG_SLOT_DETAIL].contains(key));
+    let other_details = details
+        .iter()
+        .filter(|(key, _)| ![TASK, NODE, SERVICE_ID_LABEL, LOG_SLOT_DETAIL, LOG_SERVICE_DETAIL].contains(key));
     other_details.map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",")
 }
 

@@ -5,7 +5,6 @@ use crate::flags::stack::ComposeFileFlags;
 use anyhow::{Context, Result};
 use skep_api_types::variable::Variables;
 use skep_compose::{ComposeFileInput, LoadRequest, Project};
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 /// Loads the compose files. Warns on stderr about unsupported options.
@@ -23,9 +22,7 @@ pub(super) fn load_compose_files(flags: &ComposeFileFlags, interpolate: bool, st
         None | Some("-") => here,
         Some(first) => here.join(first).parent().map_or_else(|| here.clone(), Path::to_path_buf),
     };
-    let environment: BTreeMap<String, String> = std::env::vars_os()
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-        .collect();
+    let environment = crate::cmd::compose::project_loader::process_environment();
     let profiles = flags.profile.clone();
     let request =
         LoadRequest { inputs, directory: canonical_dir(&directory), environment, profiles, interpolate, local: None };

@@ -6,6 +6,7 @@ pub(super) mod deploy;
 mod diff;
 mod drill;
 pub(crate) mod env;
+mod events;
 pub(crate) mod image_tags;
 pub(crate) mod json_diff;
 pub(crate) mod list_objects;
@@ -43,6 +44,7 @@ pub(crate) async fn dispatch(client: &Client, verb: StackCommand) -> CommandResu
         StackCommand::Config(flags) => print_merged_config(&flags),
         StackCommand::Deploy(flags) => deploy::deploy(client, &flags).await,
         StackCommand::Drill(flags) => Box::pin(drill::run_drill(client, &flags)).await,
+        StackCommand::Events(flags) => events::print_events(client, &flags).await,
         StackCommand::History(flags) => {
             release::history::print_history(client, &flags).await?;
             drill::print_outcomes(client, &flags).await

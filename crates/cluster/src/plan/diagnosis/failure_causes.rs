@@ -6,9 +6,10 @@ use crate::plan::node_suitability::{TaskReservation, explain_unschedulable, form
 use crate::plan::scheduler::held_room::{find_node_of_data, successor_of};
 use crate::plan::tasks::recent_failures::FAILURES_WINDOW;
 use crate::plan::tasks::slots::{
-    SlotKey, SlotTasks, active_tasks, has_exited_on_its_own, is_task_up_to_date, node_accepts_new_tasks, tasks_by_slot,
+    SlotKey, SlotTasks, active_tasks, has_exited_on_its_own, is_task_up_to_date, is_waiting_for_room,
+    node_accepts_new_tasks, tasks_by_slot,
 };
-use crate::plan::updates::room::{RoomCheck, is_waiting_for_room};
+use crate::plan::updates::room::RoomCheck;
 use crate::store::Store;
 use crate::store_command::Object;
 use skep_model::Timestamp;
@@ -36,6 +37,8 @@ pub(super) fn explain_service_failures(store: &Store, service: &Service, now: Ti
         .collect();
     let mut lines = explain_pending_tasks(store, service, &all);
     lines.extend(explain_update_without_room(store, service, &all));
+    let obstacle = service.update_status.as_ref().and_then(|status| status.message.split_once("update waits: "));
+    lines.extend(obstacle.filter(|_| !is_waiting_for_room(service)).map(|(_, obstacle)| obstacle.to_owned()));
     lines.extend(service.troubles.iter().map(|(topic, reason)| format!("{topic}: {reason}")));
     lines.extend(explain_missing_images(store, service, &attempts));
     lines.extend(explain_rolled_back_update(store, service, &all, now));
@@ -105,7 +108,8 @@ fn explain_update_without_room(store: &Store, service: &Service, all: &BTreeMap<
                 let mut rest = store.clone();
                 rest.remove_from_working_copy(&Object::Task(Arc::clone(old)).key());
                 let successor = tie_to_node_of_data(store, service, successor_of(service, old));
-                return [vec![obstacle], explain_unschedulable(&rest, &successor)].concat();
+                let advice = format!("make room, or undo the update: skep service rollback {}", service.spec.name);
+                return [vec![obstacle], explain_unschedulable(&rest, &successor), vec![advice]].concat();
             }
             _ => {}
         }
@@ -233,7 +237,7 @@ fn describe_task_exits(store: &Store, service: &Service, attempts: &[&Arc<Task>]
 }
 
 /// Describes how a task ended, such as `with exit code 1`.
-fn describe_exit(task: &Task) -> String {
+pub(crate) fn describe_exit(task: &Task) -> String {
     // The exit code of an unhealthy task comes from the signal that stopped it.
     if let Some((_, detail)) = task.status.err.split_once(UNHEALTHY) {
         return format!("as unhealthy{detail}");

@@ -1,6 +1,6 @@
 //! Explains the planners' decisions to users, in `service why` and in warnings. Nothing here changes the store.
 
-mod failure_causes;
+pub(super) mod failure_causes;
 pub(super) mod service;
 mod standbys;
 pub(super) mod volume_reuse;

@@ -1,5 +1,6 @@
 //! The reaper, which deletes removed tasks, old task history, and services and networks marked for removal.
 
+mod former_services;
 mod required_history;
 
 use super::backups::destinations::keep_backup_destinations;
@@ -31,6 +32,7 @@ pub(super) fn reap_service(draft: &mut DraftPlan<'_>, id: &str) {
     }
     // Tasks on nodes that are down keep their addresses, but must not block ports and names.
     keep_backup_destinations(draft, &service);
+    former_services::record_former_service(draft, &service);
     draft.add_action_to_report(|| format!("service {} is removed", service.spec.name));
     draft.remove_object(ObjectKey::new(ObjectKind::Service, id));
 }

@@ -18,14 +18,15 @@ const BODY: &str = "data = {\"serveraddress\":\"127.0.0.1:1\"}\nheader = \"Conte
 /// What a `deploy` identity of another stack can read.
 const LISTS: &str = "/_ping /version /info /skep/load /nodes /nodes/{name} /skep/certificates /services /tasks /secrets \
     /configs /networks /networks/ /volumes /skep/volumes /containers/json /images/json /skep/images \
-    /skep/ports/conflicts /skep/forks";
+    /skep/ports/conflicts /skep/forks /skep/alerts /skep/releases /skep/requests";
 /// What the role `view` can read besides.
-const FOR_VIEWERS: &str = "/skep/nodes/health /skep/networks/trace /skep/networks/verify /skep/alerts /skep/alerts/settings \
+const FOR_VIEWERS: &str = "/skep/nodes/health /skep/networks/trace /skep/networks/verify /skep/alerts/settings \
     /skep/standbys /services/{name} /services/{name}/why /services/{name}/logs /tasks/{name} \
     /tasks/{name}/why /tasks/{name}/logs /skep/stacks/{name}/logs /skep/stacks/{name}/releases /secrets/{name} \
     /configs/{name} /networks/{name} /containers/{name}/json /containers/{name}/logs /containers/{name}/events \
     /containers/{name}/stats /containers/{name}/top /volumes/{name} /skep/stacks/{name}/variables \
-    /skep/stacks/{name}/outcomes /services/{name}/usage /nodes/{name}/usage";
+    /skep/stacks/{name}/outcomes /services/{name}/usage /nodes/{name}/usage /skep/stacks/{name}/usage \
+    /skep/stacks/{name}/events";
 
 pub(super) fn try_every_route(lab: &Lab, developer: &User<'_>, viewer: &User<'_>) -> Result<()> {
     let create = "config create --label com.docker.stack.namespace=blog blog_page -";

@@ -14,6 +14,7 @@ mod releases;
 mod request_watch;
 mod side_effects;
 mod stack_commands;
+mod timeline;
 mod usage_history;
 mod variables;
 
@@ -192,6 +193,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         name: "deploy_keeps_the_logs_of_ended_tasks",
         options: || Options::for_test(2),
         run: |lab| log_history::outlives_tasks(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "deploy_has_a_history_of_events",
+        options: || Options::for_test(3).images(512),
+        run: |lab| timeline::lasts_as_long_as_its_stack(lab),
         every_client: false,
     },
     Scenario {

@@ -36,6 +36,7 @@ pub(crate) use defaults::apply_update_defaults;
 use file_versions::NewFile;
 pub(crate) use hidden_data::hidden_data_warnings;
 use report::Report;
+use skep_api_types::RedactedString;
 use skep_api_types::release::{BuildOrigin, Release, ReleasedService};
 use skep_api_types::variable::{Variable, VariableRevert, VariableSources, Variables};
 use skep_compose::{Reading, Stack, StackService};
@@ -52,6 +53,8 @@ pub(crate) struct BuiltProject {
     /// The Git commit of the project's directory, or empty if it has none.
     pub(crate) commit: String,
     pub(crate) variables: VariableSources,
+    /// See [`Release::compose_files`].
+    pub(crate) compose_files: BTreeMap<String, RedactedString>,
     /// The stored variables with which the files were read.
     pub(crate) stored: Variables,
     /// The names of the services of other profiles that pruning must leave alone, as Compose does.
@@ -84,6 +87,7 @@ struct Candidate<'a> {
     /// By service key.
     build_origins: BTreeMap<String, BuildOrigin>,
     commit: String,
+    compose_files: BTreeMap<String, RedactedString>,
     /// For a rollback, the number of the release that first deployed these services.
     rollback_to: Option<u64>,
     /// For a rollback, the services to record instead of those in `stack`.
@@ -121,7 +125,7 @@ pub(crate) async fn deploy_release(
     flags: &ProjectDeployFlags,
     report: &mut Report,
 ) -> CommandResult {
-    let BuiltProject { name, mut stack, images, commit, variables, stored, inactive } = project;
+    let BuiltProject { name, mut stack, images, commit, compose_files, variables, stored, inactive } = project;
     let history = if flags.rollout.diff {
         records::fetch_releases(client, &name).await?
     } else {
@@ -180,6 +184,7 @@ pub(crate) async fn deploy_release(
         new_files,
         build_origins,
         commit,
+        compose_files,
         rollback_to: None,
         recorded_services: None,
         variables: Some(variables),

@@ -65,6 +65,7 @@ pub(super) fn new_release(candidate: &Candidate<'_>) -> Release {
     let mut release = Release {
         author: author(),
         commit: candidate.commit.clone(),
+        compose_files: candidate.compose_files.clone(),
         rollback_to: candidate.rollback_to,
         variables: candidate.variables.clone(),
         ..stack_to_release(&candidate.stack)

@@ -65,6 +65,7 @@ pub(in crate::cmd::stack) async fn roll_back(client: &Client, flags: &RollbackFl
         new_files: Vec::new(),
         build_origins: target.services.iter().map(|service| (service.key.clone(), service.built.clone())).collect(),
         commit: target.commit.clone(),
+        compose_files: target.compose_files.clone(),
         rollback_to: Some(original_number(target)),
         recorded_services: Some(target.services.clone()),
         variables: target.variables.clone(),

@@ -147,6 +147,7 @@ impl<'a> RunningStack<'a> {
                 .map(|service| (service.key.clone(), service.built.clone()))
                 .collect(),
             commit: self.release.commit.clone(),
+            compose_files: self.release.compose_files.clone(),
             rollback_to: None,
             recorded_services: None,
             variables: self.release.variables.is_some().then_some(sources),

@@ -1,0 +1,54 @@
+//! Puts a request that has changed a stack on its timeline, with the caller's name.
+
+use super::route_table::MatchedRoute;
+use skep_history::timeline::TimelineFiles;
+use skep_manager::ControlApi;
+use skep_model::access::AuditEntry;
+use skep_model::history::TimelineEvent;
+use skep_settings::STACK_LABEL;
+
+/// The actions of the audit log that belong on a timeline, with their words there. A release has events of its own.
+const VERBS: [(&str, &str); 10] = [
+    ("service create", "created"),
+    ("service update", "updated"),
+    ("service rollback", "rolled back"),
+    ("service remove", "removed"),
+    ("service run", "ran"),
+    ("service restore", "began a restore of"),
+    ("service rebalance", "rebalanced"),
+    ("secret update", "changed the secret"),
+    ("stack cancel", "cancelled the release of"),
+    ("stack variables", "changed the variables of"),
+];
+
+/// Whether a request with this path may change a stack. It spares most requests the search for their route.
+pub(super) fn may_change_stack(path: &str) -> bool {
+    ["/services/", "/secrets/", "/skep/stacks/"].iter().any(|prefix| path.starts_with(prefix))
+}
+
+/// Returns the stack of the object that a request names.
+pub(super) fn find_stack(control: &ControlApi, route: &MatchedRoute, subject: &str) -> Option<String> {
+    match route.pattern.split('/').nth(1)? {
+        "services" => control.service(subject).ok()?.spec.labels.get(STACK_LABEL).cloned(),
+        "secrets" => control.secret(subject).ok()?.spec.labels.get(STACK_LABEL).cloned(),
+        _ => route.pattern.starts_with("/skep/stacks/").then(|| route.name().to_owned()),
+    }
+}
+
+/// Writes in the background, so that the response does not wait for the disk.
+pub(super) fn record_change(files: TimelineFiles, stack: String, entry: &AuditEntry) {
+    let AuditEntry { at, who, action, subject, detail, manager, .. } = entry;
+    let Some((_, verb)) = VERBS.iter().find(|(known, _)| known == action) else { return };
+    if detail == super::audit_details::NO_CHANGE {
+        return;
+    }
+    let detail = if detail.is_empty() { String::new() } else { format!(": {detail}") };
+    let service = if action.starts_with("service ") { subject.as_str() } else { "" };
+    let message = format!("{who} {verb} {subject}{detail}");
+    let event = TimelineEvent::new("change", &format!("{manager}/{}", at.0), *at, message).of_service(service);
+    tokio::task::spawn_blocking(move || {
+        if let Err(error) = files.add(&stack, &[event], skep_os::now()) {
+            tracing::warn!(%error, stack, "a change is missing from the timeline of its stack");
+        }
+    });
+}
