@@ -6,7 +6,7 @@ use crate::plan::standbys::automatic_failover::{
     AutomaticFailover, automatic_failover_obstacle, decide_automatic_failover,
 };
 use crate::plan::standbys::placement::standby_node_problem;
-use crate::plan::volumes::moves::hypothetical_next_task;
+use crate::plan::volumes::move_targets::hypothetical_next_task;
 use crate::plan::volumes::placement::{VolumePlacement, decide_volume_placement};
 use crate::standbys::{
     FAILOVER_JOB, failover_copy, failover_obstacle, find_standby_of_record, format_seconds, is_needed_for_quorum,

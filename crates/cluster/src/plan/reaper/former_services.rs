@@ -3,7 +3,6 @@
 
 use crate::bind_mounts::stack_of;
 use crate::plan::draft_plan::DraftPlan;
-use crate::releases::services_of;
 use skep_model::operation::Subject;
 use skep_model::service::Service;
 use skep_model::stack::FormerService;
@@ -16,7 +15,7 @@ pub(super) fn record_former_service(draft: &mut DraftPlan<'_>, service: &Service
     if draft.store.stack(name).is_none() {
         return;
     }
-    let goes_on = services_of(&draft.store, name).any(|other| !other.pending_delete)
+    let goes_on = draft.store.services().any(|other| !other.pending_delete && stack_of(&other.spec) == name)
         || draft.store.operation(&Subject::Rollout(name).id()).is_some();
     draft.edit_stack(name, |stack| {
         let former = &mut stack.former_services;

@@ -190,7 +190,7 @@ pub(super) fn reserve_on_suitable_node(
     let node_of_data = find_node_of_data(store, service, task);
     // Data leaves a drained node if it can, and otherwise keeps its task there.
     let tied_to = node_of_data.as_ref().filter(|node| node.spec.availability != Availability::Drain);
-    let only_node = tied_to.map(|node| &node.id).or(Some(&task.node_id).filter(|node| !node.is_empty()));
+    let only_node = tied_to.map(|node| &node.id).or_else(|| Some(&task.node_id).filter(|node| !node.is_empty()));
     let count_siblings = |load: &NodeLoad| {
         let is_sibling = |it: &&Arc<Task>| it.service_id == service.id && it.slot != task.slot && it.is_active();
         let siblings = store.tasks_of_node(load.node.id.as_str()).filter(is_sibling);

@@ -2,7 +2,7 @@
 
 use crate::plan::draft_plan::DraftPlan;
 use crate::plan::node_suitability::{NodeLoad, NodeLoads, SchedulerFilters, format_failed_filter, node_display_name};
-use crate::plan::volumes::moves::{MoveTargetRequirements, hypothetical_next_task};
+use crate::plan::volumes::move_targets::{MoveTargetRequirements, hypothetical_next_task};
 use crate::standbys::{is_needed_for_quorum, is_replaced, previous_copy, standby_policy, standby_tasks};
 use crate::store::Store;
 use skep_model::id::NodeId;

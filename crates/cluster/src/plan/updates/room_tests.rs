@@ -5,12 +5,13 @@ use crate::store_command::{Object, Write};
 use crate::testing::{TestCluster, replicated_spec};
 use crate::volume_test_helpers::{spec_with_label, spec_with_volumes};
 use skep_model::id::ServiceId;
-use skep_model::node::Availability;
+use skep_model::node::{Availability, Node};
 use skep_model::operation::{Operation, Subject};
 use skep_model::service::{
     FailureAction, PortConfig, PublishMode, ServiceMode, ServiceSpec, UpdateConfig, UpdateOrder,
 };
 use skep_model::task::TaskState;
+use skep_model::volume::VolumeMovePhase;
 use skep_settings::STACK_LABEL;
 
 /// Nodes with 100 GiB of memory each. The sizes below are in GiB.
@@ -260,4 +261,53 @@ fn a_move_needs_room_for_all_users_of_its_volume_and_holds_it() {
         world.plan_until_idle();
         assert_eq!(world.service_tasks(&rival)[0].node_id.is_empty(), moves == 1);
     }
+}
+
+/// Returns a swarm in which a drained node keeps the first database, because the second has the other node's room.
+fn swarm_with_a_blocked_move() -> (TestCluster, [ServiceId; 2]) {
+    let mut world = swarm(2);
+    let ids = ["a", "b"].map(|name| start(&mut world, spec_with_volumes(name, 1, &[name]), 60));
+    let node = world.running_tasks(&ids[0])[0].node_id.clone();
+    world.set_availability(node.as_str(), Availability::Drain);
+    settle(&mut world);
+    (world, ids)
+}
+
+fn count_moves(world: &TestCluster) -> usize {
+    world.store.nodes().map(|node| node.moves.len()).sum()
+}
+
+#[test]
+fn a_move_does_not_take_the_room_that_a_restart_frees_for_a_moment() {
+    for crashes in [true, false] {
+        let (mut world, ids) = swarm_with_a_blocked_move();
+        match crashes {
+            true => world.report_task_state(&world.running_tasks(&ids[1])[0].clone(), TaskState::Failed),
+            false => ids.iter().for_each(|id| world.update_service(id, |spec| spec.task.force_update += 1)),
+        }
+        for _ in 0..3 {
+            settle(&mut world);
+            assert_eq!(count_moves(&world), 0);
+            world.advance_clock(10);
+        }
+        assert_eq!(ids.map(|id| running_sizes(&world, &id)), [[60], [60]]);
+    }
+}
+
+#[test]
+fn a_move_keeps_its_room_after_its_task_has_stopped() {
+    let mut world = swarm(2);
+    world.set_availability("n2", Availability::Pause);
+    let ids = ["a", "b"].map(|name| start(&mut world, spec_with_volumes(name, 1, &[name]), 45));
+    world.set_availability("n2", Availability::Active);
+    start(&mut world, replicated_spec("filler", 1), 30);
+    world.set_availability("n1", Availability::Drain);
+    settle(&mut world);
+    let late = start(&mut world, replicated_spec("late", 1), 40);
+    let mut node = Node::clone(world.store.node("n1").unwrap());
+    node.moves[0].phase = VolumeMovePhase::Stopping;
+    world.apply_writes(vec![Write::put(Object::Node(node.into()))]).unwrap();
+    settle(&mut world);
+    assert_eq!(ids.map(|id| running_sizes(&world, &id)).concat(), [45], "one has stopped for its move");
+    assert_eq!((count_moves(&world), running_sizes(&world, &late)), (1, vec![]));
 }

@@ -4,16 +4,17 @@
 //! node on which a task may run, and [`moves`] moves volumes away from a node that their tasks must leave.
 
 mod disk_restore;
-pub(super) mod moves;
+pub(super) mod move_targets;
+mod moves;
 pub(super) mod placement;
 mod records;
 
 pub(super) use disk_restore::follow_volumes_after_disk_restore;
+pub(super) use move_targets::tasks_on_the_move;
 pub use moves::drain_blocked_reason;
 pub(crate) use moves::manual_move_rejection_reason;
 pub(super) use moves::{
     VolumeMoveRequestOutcome, ensure_volume_move_started, move_volumes_for_constraints, reconcile_volume_moves,
-    tasks_on_the_move,
 };
 pub(super) use placement::{
     VolumePlacement, decide_volume_placement, has_conflicting_volume_on_node, warn_of_other_user,
