@@ -181,6 +181,8 @@ impl VolumeManager {
             Err(_) if force => return Ok(()),
             Err(error) => return Err(error),
         };
+        let is_replaced = || Error::conflict(format!("remove {name}: volume is being restored: try again afterwards"));
+        let _lock = self.locks.try_lock_for_removal(&volume.name).ok_or_else(is_replaced)?;
         let _turn = self.records.mount_dirs.lock_volume(name).await;
         let users = users.containers_using_volume(&volume.name);
         if !users.is_empty() {

@@ -20,6 +20,8 @@ pub(crate) enum VolumeLockPurpose {
     Mirror,
     /// The volumes' content is being replaced, for example by a restore.
     Replace,
+    /// The volume is being removed.
+    Remove,
 }
 
 #[derive(Debug)]
@@ -30,7 +32,7 @@ struct LockRequest {
 
 impl LockRequest {
     fn conflicts_with(&self, other: &Self) -> bool {
-        use VolumeLockPurpose::{Dump, Mirror, Snapshot, Start};
+        use VolumeLockPurpose::{Dump, Mirror, Remove, Snapshot, Start};
         let can_share = matches!(
             (self.purpose, other.purpose),
             (Start, Start | Dump)
@@ -38,6 +40,8 @@ impl LockRequest {
                 | (Snapshot | Mirror, Snapshot | Mirror)
                 | (Mirror, Dump)
                 | (Dump, Mirror)
+                | (Remove, Start | Snapshot | Dump | Mirror | Remove)
+                | (Start | Snapshot | Dump | Mirror, Remove)
         );
         !can_share && !self.volumes.is_disjoint(&other.volumes)
     }
@@ -66,6 +70,16 @@ impl VolumeLockTable {
         let mut changes = self.queue.subscribe();
         changes.wait_for(|queue| lock.is_granted(queue)).await.expect("the lock holds a sender");
         lock
+    }
+
+    /// Returns `None` while the volume's content is being replaced: its directory may then hold the only copy of the old
+    /// or the new content.
+    pub(crate) fn try_lock_for_removal(&self, volume: &str) -> Option<VolumeLock> {
+        let request = Arc::new(LockRequest { purpose: VolumeLockPurpose::Remove, volumes: [volume.to_owned()].into() });
+        let lock = VolumeLock { queue: self.queue.clone(), request };
+        self.queue.send_modify(|queue| queue.push(Arc::clone(&lock.request)));
+        let is_granted = lock.is_granted(&self.queue.borrow());
+        is_granted.then_some(lock)
     }
 }
 
@@ -109,6 +123,18 @@ mod tests {
                 assert!(try_acquire(&locks, second, &["other"]).is_some());
             }
         }
+    }
+
+    #[test]
+    fn a_removal_and_a_replacement_exclude_each_other() {
+        let locks = VolumeLockTable::default();
+        let replacement = try_acquire(&locks, Replace, &["data"]).unwrap();
+        assert!(locks.try_lock_for_removal("data").is_none());
+        drop(replacement);
+        let backup = try_acquire(&locks, Snapshot, &["data"]).unwrap();
+        let _removal = locks.try_lock_for_removal("data").unwrap();
+        drop(backup);
+        assert!(try_acquire(&locks, Replace, &["data"]).is_none());
     }
 
     #[test]
