@@ -7,6 +7,7 @@ use super::path_mtu::PathMtu;
 use super::probes::{Probe, ProbeSocket};
 use super::sockets::{header_bytes, payload_limit};
 use super::{SECOND, Ticks};
+use crate::kernel_state::IPV6_MTU_MIN;
 use crate::link_paths::{ChosenPath, LinkPaths, mtu_in_tunnel};
 use crate::wireguard::{DeviceChange, DeviceState, LINK_MTU};
 use skep_model::node_link::{DIRECT_BLOCK, InnerAddresses, LinkNode, LinkPath, LinkState, LinkStatus, PairStatus};
@@ -26,6 +27,8 @@ const WIREGUARD_OVERHEAD_BYTES: u32 = 32;
 const HEARD_RECENTLY: Ticks = 5 * SECOND;
 /// The largest packet of a plain tunnel that must pass before encryption is turned off.
 const PLAIN_SIZE_MAX: u32 = 1500;
+/// The VXLAN header and the inner Ethernet header.
+const VXLAN_FRAME_BYTES: u32 = 22;
 
 struct Peer {
     node: LinkNode,
@@ -194,7 +197,9 @@ impl Controller {
                 let to = SocketAddr::new(node.tunnel, self.state.vxlan_port);
                 // Without a route the probe is lost anyway.
                 let size = payload_limit(to).map_or(PLAIN_SIZE_MAX, |payload| payload + header_bytes(to));
-                requests.push((node.number, LinkPath::Plain, size.min(PLAIN_SIZE_MAX)));
+                // The mesh keeps IPv6's smallest MTU even on a narrower link, where its fragments must pass.
+                let least = IPV6_MTU_MIN + VXLAN_FRAME_BYTES + header_bytes(to);
+                requests.push((node.number, LinkPath::Plain, size.clamp(least, PLAIN_SIZE_MAX)));
             }
             let path = choice.path;
             if path != before {

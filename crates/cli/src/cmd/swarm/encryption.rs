@@ -83,7 +83,8 @@ async fn require_plain_paths(client: &Client, nodes: &[Node], port: u16) -> Comm
         Some(Obstacle::NoReport(name)) => format!("node {name} does not respond: run 'skep doctor' there"),
         Some(Obstacle::NeedsLink([one, other])) => format!(
             "{one} reaches {other} only through the link: their advertised addresses must be of one IP family, with \
-             {port}/udp open between them for packets as large as the MTU of their interfaces"
+             {port}/udp open between them for packets as large as the MTU of their interfaces, and for fragments if \
+             that is below 1350"
         ),
     };
     Err(anyhow!("encryption stays on, because {reason}").into())

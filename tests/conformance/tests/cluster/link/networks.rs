@@ -138,6 +138,9 @@ pub(super) fn narrow_paths(lab: &Lab) -> Result<()> {
 
     lab.set_provider_firewall("")?;
     on_all(lab, |node| shell(node, "ip link set eth0 mtu 1280").map(drop))?;
+    lab.set_provider_firewall("ip frag-off & 0x3fff != 0 drop")?;
+    refused(&own(lab.node(1)), "swarm update --encryption off", "and for fragments")?;
+    lab.set_provider_firewall("")?;
     set_encryption(lab.node(1), "off")?;
     wait::until("the plain overlay's MTU", || {
         let mtu = ClientTask::find(lab.node(1), "near")?.run(&["ip", "-o", "link"])?;
