@@ -14,6 +14,8 @@ wire! {
         cause: String,
         /// What to run next.
         command: String,
+        /// Whether routine work explains it for now, such as a first start, a restore or a reboot.
+        is_expected: bool,
         /// When its notification was queued, in RFC 3339. Empty without a webhook, and while the problem is new.
         reported_at: String,
     }

@@ -47,6 +47,9 @@ wire! {
     pub VariableSources {
         /// The files that were read instead of `.env`, relative to the project's directory if they are in it.
         env_files: Vec<String>,
+        /// The variables that the files name, and whose values came from the client's environment or env files.
+        #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+        local_names: BTreeSet<String>,
         /// By service key.
         services: BTreeMap<String, EnvSources>,
     }

@@ -69,6 +69,7 @@ fn cli_args_and_required_role(verb: &str, given: &Value, directory: &Path) -> Op
         }
         "cancel-release" => vec!["stack", "cancel"],
         "remove-stack" => vec!["stack", "rm", "--detach"],
+        "roll-back-stack" if given["keepsVariables"] == true => vec!["stack", "rollback", "--keep-variables"],
         "roll-back-stack" => vec!["stack", "rollback"],
         "restore" => vec!["service", "restore"],
         "start" => vec!["service", "start", "--quiet"],
@@ -152,6 +153,7 @@ impl CommandRunner {
             actor: session.daemon.actor.as_ref().map(|actor| (actor.name.clone(), actor.from.to_string())),
             timeout: if verb == "restore" { RESTORE_TIMEOUT } else { COMMAND_TIMEOUT },
         };
+        let prefix = format!("{}/", directory.path().display());
         let run = self.0.clone();
         let (sender, receiver) = oneshot::channel();
         let started = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(move || {
@@ -161,7 +163,7 @@ impl CommandRunner {
         });
         started.map_err(HttpError::bad_gateway)?;
         let done = receiver.await.map_err(HttpError::bad_gateway)?;
-        Ok(json!({"ok": done.has_succeeded, "output": done.output, "errors": done.errors}))
+        Ok(json!({"ok": done.has_succeeded, "output": done.output, "errors": done.errors.replace(&prefix, "")}))
     }
 }
 

@@ -114,7 +114,8 @@ export function notify(text, tone = 'good') {
 export const reason = error => (error instanceof Error ? error.message : String(error));
 
 /**
- * Asks before a change. With a field, the answer is its text, which is trimmed unless the field has `rows`. `null` is no.
+ * Asks before a change. With a field, the answer is its text, which is trimmed unless the field has `rows`. That of a
+ * checkbox is empty unless it is checked. `null` is no.
  * @param {string} question
  * @param {string} verb
  * @param {{label: string} & Record<string, any>} [field]
@@ -124,7 +125,7 @@ export function ask(question, verb, field) {
   const {label, ...attributes} = field ?? {label: ''};
   const input = h(field?.rows ? 'textarea' : 'input', {required: true, autofocus: true, ...attributes});
   input.value = attributes.value ?? '';
-  const cancel = h('button', {type: 'button', autofocus: !field, onclick: () => dialog.close()}, 'Cancel');
+  const cancel = h('button', {type: 'button', autofocus: !field, onclick: () => dialog.close()}, 'Back');
   const onsubmit = (/** @type {Event} */ event) => {
     event.preventDefault();
     dialog.close('yes');
@@ -138,7 +139,8 @@ export function ask(question, verb, field) {
   return new Promise(resolve => {
     dialog.onclose = () => {
       dialog.remove();
-      resolve(dialog.returnValue === 'yes' ? (field?.rows ? input.value : input.value.trim()) : null);
+      const text = input.matches(':checked') ? 'yes' : field?.rows ? input.value : input.value.trim();
+      resolve(dialog.returnValue === 'yes' ? text : null);
     };
   });
 }

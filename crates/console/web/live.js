@@ -88,7 +88,7 @@ export async function followLoad(signal, take) {
   /** @type {Item[] | undefined} */
   let before;
   while (!signal.aborted) {
-    const now = document.hidden ? undefined : await get('/skep/load').then(load => load.Nodes, () => undefined);
+    const now = document.hidden ? undefined : await get('/skep/load').then(load => load?.Nodes, () => undefined);
     if (now && before && !signal.aborted) {
       samples.push(between(before, now));
       samples.splice(0, samples.length - SAMPLES_MAX);

@@ -12,10 +12,13 @@ const PERIOD_MS = 10_000;
 export const problems = {open: /** @type {Item[] | undefined} */ (undefined), failure: ''};
 const updates = new EventTarget();
 
+/** @param {Item} alert */
+const isUnexpected = alert => !alert.IsExpected;
+
 export async function pollProblems() {
   for (;;) {
     if (document.hidden) await new Promise(seen => document.addEventListener('visibilitychange', seen, {once: true}));
-    Object.assign(problems, await get('/skep/alerts').then(open => ({open, failure: ''}), error => ({open: undefined, failure: reason(error)})));
+    Object.assign(problems, await get('/skep/alerts').then(all => ({open: all.filter(isUnexpected), failure: ''}), error => ({open: undefined, failure: reason(error)})));
     updates.dispatchEvent(new Event('update'));
     await new Promise(resolve => setTimeout(resolve, PERIOD_MS));
   }

@@ -1,7 +1,7 @@
 // What the first page and a stack's page say about a stack as a whole.
 
 import {age, h, moment, toned} from './dom.js';
-import {isJob, isStopped, isUpdating, routesOf, routeLink} from './swarm.js';
+import {externalLink, isJob, isStopped, isUpdating, urlsOf} from './swarm.js';
 
 /** @import {Item} from './api.js' */
 
@@ -29,8 +29,8 @@ export const healthBadge = ({tone, text}) => h('span', {class: `state ${tone}`},
 
 /** Links to the stack's first routes, or else names its published ports. @param {Item[]} services @param {number} most */
 export function addressesOf(services, most) {
-  const routes = [...new Set(services.flatMap(routesOf))];
-  if (routes.length) return [...routes.slice(0, most).map(routeLink), routes.length > most && toned('soft', `${routes.length - most} more`)];
+  const routes = [...new Set(services.flatMap(urlsOf))];
+  if (routes.length) return [...routes.slice(0, most).map(externalLink), routes.length > most && toned('soft', `${routes.length - most} more`)];
   const published = services.flatMap(one => one.Endpoint?.Ports ?? []).map(port => port.PublishedPort).filter(Boolean);
   return [toned('soft', published.length ? `Port ${published.join(', ')}` : 'No public address')];
 }

@@ -24,7 +24,7 @@ export async function deployedFiles(name) {
   /** @type {[string, string][]} */
   const files = Object.entries(release?.ComposeFiles ?? {});
   const needsProject = files.length > 1 || files.some(([, text]) => /(^|[\s{,])(build|env_file|include|file):|[\s"'[]\.\.?[/:]/.test(text));
-  return {number: release?.Number, files, obstacle: needsProject && 'It needs other files of its project: change it there, and run skep deploy.'};
+  return {number: release?.Number, files, localNames: release?.Variables?.LocalNames ?? [], obstacle: needsProject && 'It needs other files of its project: change it there, and run skep deploy.'};
 }
 
 /** @param {Item} service */
@@ -113,15 +113,21 @@ export function taskTable(name, tasks, services, nodes) {
 /** @param {Item} service */
 export function ports(service) {
   const published = (service.Endpoint?.Ports ?? []).map((/** @type {Item} */ port) => `${port.PublishMode?.endsWith('loopback') ? '127.0.0.1:' : ''}${port.PublishedPort ?? '*'}:${port.TargetPort}/${port.Protocol}`);
-  const all = [...published, ...routesOf(service).map(routeLink)];
+  const all = [...published, ...urlsOf(service).map(externalLink)];
   return all.length > 0 && h('span', {}, all.flatMap((one, at) => (at ? [', ', one] : [one])));
 }
 
 /** @param {Item} service @returns {string[]} */
 export const routesOf = service => (service.Spec.Labels?.['skep.https'] ?? '').split(',').map((/** @type {string} */ route) => route.trim()).filter(Boolean);
 
-/** Links to the address of a route. Its port is the task's, and no part of that address. @param {string} route `HOST[/PATH]:PORT` */
-export function routeLink(route) {
-  const url = `https://${route.replace(/:\d+$/, '')}`;
-  return h('a', {href: url, target: '_blank', rel: 'noreferrer'}, url);
+/** Lists the addresses of the routes. A route's port is the task's, and no part of its address. @param {Item} service */
+export function urlsOf(service) {
+  const labels = service.Spec.Labels ?? {};
+  return routesOf(service).map(route => route.replace(/:\d+$/, '')).map(place => {
+    const plain = [`@${place}`, `@${place.split('/')[0]}`, ''].map(scope => labels[`skep.https-plain${scope}`]).find(Boolean);
+    return `${plain === 'only' ? 'http' : 'https'}://${place}`;
+  });
 }
+
+/** @param {string} url */
+export const externalLink = url => h('a', {href: url, target: '_blank', rel: 'noreferrer'}, url);

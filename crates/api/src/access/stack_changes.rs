@@ -5,6 +5,7 @@ use skep_history::timeline::TimelineFiles;
 use skep_manager::ControlApi;
 use skep_model::access::AuditEntry;
 use skep_model::history::TimelineEvent;
+use skep_model::service::{STOPPED_REPLICAS_LABEL, UNFINISHED_RESTORE_LABEL};
 use skep_settings::STACK_LABEL;
 
 /// The actions of the audit log that belong on a timeline, with their words there. A release has events of its own.
@@ -39,10 +40,16 @@ pub(super) fn find_stack(control: &ControlApi, route: &MatchedRoute, subject: &s
 pub(super) fn record_change(files: TimelineFiles, stack: String, entry: &AuditEntry) {
     let AuditEntry { at, who, action, subject, detail, manager, .. } = entry;
     let Some((_, verb)) = VERBS.iter().find(|(known, _)| known == action) else { return };
-    if detail == super::audit_details::NO_CHANGE {
+    // The steps of a restore are no changes of their own.
+    if detail == super::audit_details::NO_CHANGE || detail.contains(UNFINISHED_RESTORE_LABEL) {
         return;
     }
-    let detail = if detail.is_empty() { String::new() } else { format!(": {detail}") };
+    let (verb, detail) = match detail.as_str() {
+        "" => (*verb, String::new()),
+        _ if !detail.contains(STOPPED_REPLICAS_LABEL) => (*verb, format!(": {detail}")),
+        _ if detail.starts_with("replicas 0,") => ("stopped", String::new()),
+        _ => ("started", String::new()),
+    };
     let service = if action.starts_with("service ") { subject.as_str() } else { "" };
     let message = format!("{who} {verb} {subject}{detail}");
     let event = TimelineEvent::new("change", &format!("{manager}/{}", at.0), *at, message).of_service(service);

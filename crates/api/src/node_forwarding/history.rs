@@ -62,9 +62,7 @@ async fn serve_usage(State(backend): State<ApiBackend>, query: QueryParams) -> H
 }
 
 async fn serve_events(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerResult {
-    let files = TimelineFiles::new(backend.engine.data_root());
-    let stack = query.get("stack").to_owned();
-    ok_json(&dedicated_thread::spawn_and_wait("timeline", move || Ok(files.read(&stack, skep_os::now())?)).await?)
+    ok_json(&skep_history::timeline::read_events(backend.engine.data_root(), query.get("stack")).await?)
 }
 
 async fn list_owners(State(backend): State<ApiBackend>) -> HandlerResult {

@@ -14,6 +14,7 @@ use skep_alerts::settings::{message_format, origin, read_settings, swarm_name, u
 use skep_api_types::alert as wire;
 use skep_manager::ControlApi;
 use skep_model::alerts::AlertSettings;
+use skep_model::operation::Subject;
 use skep_model::{Error, Result, Timestamp};
 use std::time::Duration;
 
@@ -36,11 +37,13 @@ async fn list(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerR
     let seen = observe(&control, &disks, &outages, now);
     for (key, alert) in &seen.alerts {
         let stack = seen.stack_of(&alert.subject);
-        let is_hidden = alert.subject.split_once(' ').is_some_and(|(_, name)| control.hides_service(name));
+        let is_hidden = alert.subject.split_once(' ').is_some_and(|(_, name)| control.hides_service(stack, name));
         let is_visible = backend.limits.as_ref().is_none_or(|grant| grant.sees(stack) && !is_hidden);
         if is_visible && filters.matches_exactly("kind", alert.kind.name()) {
             let alert = control.explain_alert(alert, now);
+            let restore = alert.diagnosed.as_ref().and_then(|id| control.operation(Subject::Restore(id.as_str())));
             alerts.push(wire::Alert {
+                is_expected: alert.is_expected || restore.is_some(),
                 kind: alert.kind.name().into(),
                 subject: alert.subject,
                 stack: stack.to_owned(),

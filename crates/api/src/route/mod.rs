@@ -20,6 +20,7 @@ pub(crate) mod identities;
 mod image_platforms;
 pub(crate) mod images;
 pub(crate) mod local_volume_backups;
+mod log_subject;
 pub(crate) mod networks;
 pub(crate) mod node_clocks_and_certificates;
 pub(crate) mod node_load;

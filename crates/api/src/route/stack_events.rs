@@ -21,12 +21,12 @@ pub(crate) async fn list(
     let control = backend.swarm.manager_handle()?;
     let created_at = require_stack(&control, &name)?;
     let (since, until) = (query.get_timestamp("since")?, query.get_timestamp("until")?);
-    let (mut events, failures) = collect_events(&control, &name).await;
+    let (mut events, failures) = collect_events(&control, backend.engine.data_root(), &name).await;
     events.retain(|event| {
         event.at.saturating_add(CLOCK_MARGIN) >= created_at
             && since.is_none_or(|since| event.at >= since)
             && until.is_none_or(|until| event.at <= until)
-            && !control.hides_service(&event.service)
+            && !control.hides_service(&name, &event.service)
     });
     let events = events.into_iter().map(|event| StackEvent {
         time: event.at.to_rfc3339(),

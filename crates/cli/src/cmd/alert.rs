@@ -120,7 +120,11 @@ fn warn_of_failures(settings: &AlertSettings) {
 async fn list(client: &Client, flags: &ListFlags) -> CommandResult {
     let query = build_query_string(&[("filters", &encode_filters(&flags.filter)?)]);
     let alerts: Vec<Alert> = client.get_decoded(&format!("/skep/alerts{query}")).await?;
-    warn_of_failures(&client.get_decoded(SETTINGS_PATH).await?);
+    match client.get_decoded(SETTINGS_PATH).await {
+        // An identity that is limited to stacks does not see the receivers.
+        Err(crate::CommandError::Api(error)) if error.status == 403 => {}
+        settings => warn_of_failures(&settings?),
+    }
     let is_cut = !flags.no_trunc && matches!(flags.format.as_str(), "" | "table");
     let row = |alert: &Alert| {
         json!({

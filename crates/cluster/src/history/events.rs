@@ -12,6 +12,7 @@ use skep_model::Timestamp;
 use skep_model::cluster::ObjectMeta;
 use skep_model::history::TimelineEvent;
 use skep_model::node::{Availability, Node, NodeState};
+use skep_model::operation::{Journal, Subject};
 use skep_model::release::{Release, ReleaseStatus};
 use skep_model::service::{RestartCondition, Service, ServiceMode, UpdateState};
 use skep_model::task::{CRASH_LOOP_FAILURES, ONE_OFF_LABEL, Task, TaskState};
@@ -41,10 +42,19 @@ pub fn find_events(store: &Store, before: Option<&Store>) -> Vec<(String, Timeli
         if is_changed(&service.meta) {
             let earlier = before.and_then(|before| before.service(service.id.as_str()));
             let scaled = earlier.and_then(|earlier| scaling_event(earlier, service));
-            add(stack, [update_event(service), backup_event(service), scaled].into_iter().flatten().collect());
+            add(
+                stack,
+                [update_event(service), backup_event(service), team_backup_event(service), scaled]
+                    .into_iter()
+                    .flatten()
+                    .collect(),
+            );
         }
         let tasks = store.tasks_of_service(service.id.as_str()).filter(|task| is_changed(&task.meta));
         add(stack, tasks.filter_map(|task| crash_event(store, service, task)).collect());
+    }
+    for journal in store.journals().filter(|journal| is_changed(&journal.meta)) {
+        restore_event(store, journal).into_iter().for_each(|(stack, event)| add(stack, vec![event]));
     }
     for volume in store.volumes().filter(|volume| is_changed(&volume.meta)) {
         stacks_of_volume(store, volume).into_iter().for_each(|stack| add(stack, volume_events(volume)));
@@ -137,6 +147,32 @@ fn backup_event(service: &Service) -> Option<TimelineEvent> {
         Some(error) => event("failed", status.tried_at, format!("the backup of {name} failed: {error}")).into_problem(),
         None => event("made", status.succeeded_at, format!("{name} was backed up")),
     })
+}
+
+fn team_backup_event(service: &Service) -> Option<TimelineEvent> {
+    let requests = &service.backup.as_ref()?.of_identities;
+    let name = &service.spec.name;
+    let event = |message| {
+        let key = format!("{}/requested/{}", service.id, requests.served);
+        TimelineEvent::new("backup", &key, requests.began_at, message).of_service(name)
+    };
+    Some(match requests.error.as_str() {
+        "" => event(format!("{name} was backed up on request")),
+        error => event(format!("the requested backup of {name} failed: {error}")).into_problem(),
+    })
+}
+
+/// Returns the stack too.
+fn restore_event<'a>(store: &'a Store, journal: &Journal) -> Option<(&'a str, TimelineEvent)> {
+    let Subject::Restore(rest) = Subject::parse(&journal.id).filter(|_| journal.has_ended)? else { return None };
+    let service = store.service(rest.split('/').next()?)?;
+    let name = &service.spec.name;
+    let event = |message| TimelineEvent::new("backup", &journal.id, journal.meta.updated_at, message).of_service(name);
+    let event = match journal.error.lines().next() {
+        None => event(format!("{name} was restored from a backup")),
+        Some(error) => event(format!("the restore of {name} failed: {error}")).into_problem(),
+    };
+    Some((stack_of(&service.spec), event))
 }
 
 fn crash_event(store: &Store, service: &Service, task: &Task) -> Option<TimelineEvent> {

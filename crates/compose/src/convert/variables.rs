@@ -39,6 +39,12 @@ impl Project {
     /// Lists the stored variables that the files name, but for which the client has a value of its own.
     #[must_use]
     pub fn shadowed_variables(&self) -> Vec<String> {
+        self.local_variables().into_iter().filter(|name| self.stored.variables.contains_key(name)).collect()
+    }
+
+    /// Lists the variables that the files name, and for which the client has a value.
+    #[must_use]
+    pub fn local_variables(&self) -> BTreeSet<String> {
         let mut named: BTreeSet<String> = self.used_variables().map(|used| used.name.clone()).collect();
         named.extend(self.section_entries("secrets").map(|(_, node)| node.get_string_or_empty("environment")));
         for (_, service) in self.section_entries("services") {
@@ -48,8 +54,8 @@ impl Project {
                 }
             }
         }
-        named.retain(|name| self.stored.variables.contains_key(name) && self.env_variable(name).is_some());
-        named.into_iter().collect()
+        named.retain(|name| self.env_variable(name).is_some());
+        named
     }
 
     /// Whether only the swarm has a value for the variable `name`.

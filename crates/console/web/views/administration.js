@@ -76,7 +76,7 @@ export async function webhook(root, signal) {
       row('Link', settings.Link, '', Link => ({Link})),
       row('Name', settings.Name, '', Name => ({Name})),
     ];
-    const test = action('Send', 'a test message', async () => {
+    const test = action('Send a test', 'message', async () => {
       notify('Sending…', 'busy');
       await send('POST', '/api/skep/alerts/test');
       return 'The receiver has accepted the test.';

@@ -1,11 +1,12 @@
 // Deploys a stack from a compose file, after its differences were shown.
 
-import {notifyDone, run} from '../api.js';
+import {get, notifyDone, path, run} from '../api.js';
 import {address, h, link, notify, reason, show, table} from '../dom.js';
 import {follow} from '../live.js';
 import {deployedFiles, replicas, servicesOfStack, updateState} from '../swarm.js';
 
 const FILE_BYTES_MAX = 4 << 20;
+const VARIABLE_LINE = /^\s*(?:export\s+)?([\w.-]+)\s*[=:]/gm;
 const UNSET_WARNING = /^The "(.+)" variable is not set\./gm;
 
 /** Reads UTF-8, or UTF-16 with its mark, as Windows saves it. @param {File} file */
@@ -27,6 +28,19 @@ function followStack(pane, signal, stack) {
     const rows = all.map(one => ({key: one.ID, cells: [link(one.Spec.Name, 'service', one.ID), replicas(one), updateState(one)]}));
     show(pane, table('Progress', ['Service', 'Running', 'Update'], rows));
   });
+}
+
+/**
+ * Fails if the running release took a variable from its client that nothing sets now, because the file's default would replace it.
+ * @param {{name: string, variables: string, file: string}} given
+ */
+async function refuseLostVariables({name, variables, file}) {
+  const {number, localNames} = await deployedFiles(name);
+  if (!localNames.length) return;
+  const stored = await get(path`/skep/stacks/${name}/variables`);
+  const set = [...variables.matchAll(VARIABLE_LINE)].map(match => match[1]);
+  const lost = localNames.filter((/** @type {string} */ one) => file.includes(one) && one !== 'COMPOSE_PROJECT_NAME' && !set.includes(one) && !(one in stored));
+  if (lost.length) throw new Error(`Release ${number} took ${lost.join(', ')} from .env or the environment. Add a line NAME=value to the variables for each, or store them in the tab Variables.`);
 }
 
 /** @type {import('../main.js').View} */
@@ -52,6 +66,7 @@ export async function deploy(root, signal, [stack = '']) {
     show(result, h('p', {}, 'Comparing…'));
     const given = {name: name.value.trim(), prune: prune.checked, variables: variables.value, file: text.value};
     const differences = await run('diff', given);
+    await refuseLostVariables(given);
     const apply = async () => {
       show(result, h('p', {}, 'Comparing…'));
       if ((await run('diff', given)) !== differences) throw new Error('Nothing is deployed, because the stack has changed meanwhile. Show the differences again.');

@@ -1,7 +1,7 @@
 // The first page: open alerts, each stack, the nodes, and last the doctor's notes.
 
-import {get, pause, send, session} from '../api.js';
-import {address, age, byText, empty, h, link, reason, show, table, toned} from '../dom.js';
+import {get, isAdministrator, pause, send, session} from '../api.js';
+import {address, age, byText, empty, h, link, moment, reason, show, table, toned} from '../dom.js';
 import {follow, followLoad} from '../live.js';
 import {followProblems, problemCards, problems} from '../problems.js';
 import {addressesOf, backupAge, healthBadge, healthOf} from '../stack_health.js';
@@ -22,11 +22,13 @@ export async function overview(root, signal) {
   let [services, releases, nodes] = [[], [], []];
   /** @type {Item | undefined} */
   let traffic;
+  /** @type {Item | undefined} */
+  let delivery;
   const draw = () => {
     const all = describeStacks(services, releases);
     const loose = services.filter(one => !one.Spec.Labels?.[STACK_LABEL]);
     const hint = empty('Nothing is deployed yet.', ['Run ', h('code', {}, 'skep deploy'), ' beside a compose file', session.role === 'change' && [', or ', link('deploy one here', 'deploy')], '.'].flat());
-    show(verdict, summary(all, loose, nodes));
+    show(verdict, summary(all, loose, nodes), deliveryWarning(delivery));
     show(stacks, services.length ? h('div', {class: 'cards'}, all.map(one => stackCard(one, traffic)), loose.length > 0 && looseCard(loose)) : hint);
   };
   /** @type {Map<string, Item>} */
@@ -41,8 +43,8 @@ export async function overview(root, signal) {
   followLoad(signal, samples => ((loads = samples[samples.length - 1].nodes), drawNodes()));
   (async () => {
     for (; !signal.aborted; await pause(REQUESTS_PERIOD_MS, signal)) {
-      // Without a response, the cards have no plots.
-      traffic = await get('/skep/requests').catch(() => undefined);
+      // Without a response, the cards have no plots, and the page has no word on the webhook.
+      [traffic, delivery] = await Promise.all([get('/skep/requests').catch(() => undefined), isAdministrator() && get('/skep/alerts/settings').catch(() => undefined)]);
       draw();
     }
   })();
@@ -75,6 +77,12 @@ function summary(stacks, loose, nodes) {
   const unsettled = [...stacks.map(one => one.health), healthOf(loose, [], false)].some(({tone}) => tone === 'bad' || tone === 'busy');
   const isAway = nodes.some(node => node.Status.State !== 'ready' && node.Spec.Availability !== 'drain');
   return unsettled || isAway ? line('busy', 'No alerts, but not everything is up') : line('good', 'Everything is all right');
+}
+
+/** Says so if a new alert would reach nobody. @param {Item | undefined} settings */
+function deliveryWarning(settings) {
+  const text = settings?.WebhookError ? `The webhook fails: ${settings.WebhookError}.` : settings?.MutedUntil && `Alerts are muted until ${moment(settings.MutedUntil)}.`;
+  return text && h('p', {class: 'busy'}, text, ' ', link('See the settings', 'webhook'));
 }
 
 /** @param {ReturnType<typeof describeStacks>[0]} stack @param {Item | undefined} traffic */

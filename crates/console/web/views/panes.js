@@ -79,8 +79,9 @@ function localTime(seconds) {
  * @param {AbortSignal} signal
  * @param {string} url Of a stack, service or container.
  * @param {number[]} first The first and last time to show at first, in Unix seconds.
+ * @param {string} [crashed] The only service of a stack to show, and then only the end of each task's lines.
  */
-export async function logs(pane, signal, url, first = []) {
+export async function logs(pane, signal, url, first = [], crashed) {
   const nodes = url.startsWith('/containers/') ? undefined : byId(await get('/nodes'));
   /** @type {Map<string, Item> | undefined} */
   let services;
@@ -116,12 +117,12 @@ export async function logs(pane, signal, url, first = []) {
     const thisReading = (reading = new AbortController());
     const own = AbortSignal.any([signal, reading.signal]);
     const [from, to] = [since, until].map(input => (input.value ? new Date(input.value).getTime() / 1000 : ''));
-    const span = path`&since=${from}&until=${to}&tail=${to ? 'all' : from || (nodes && search.value) ? LINES_MAX : LINES_FIRST}&follow=${to ? 0 : 1}`;
+    const span = path`&since=${from}&until=${to}&tail=${crashed ? LINES_FIRST : to ? 'all' : from || (nodes && search.value) ? LINES_MAX : LINES_FIRST}&follow=${to ? 0 : 1}`;
     const grep = search.value && `(?i)${search.value.replace(/[\\.+*?()|[\]{}^$]/g, '\\$&')}`;
     const ofService = nodes ? path`&details=1&slots=1&grep=${grep}&history=${from || to || grep ? 1 : 0}` : '';
     while (!own.aborted) {
       try {
-        const answer = await request(`/api${url}/logs?stdout=1&stderr=1&timestamps=1${span}${ofService}`, {signal: own});
+        const answer = await request(`/api${url}/logs?stdout=1&stderr=1&timestamps=1${span}${ofService}${crashed ? path`&service=${crashed}` : ''}`, {signal: own});
         box.replaceChildren();
         show(gaps, '');
         show(state, to ? '' : 'live');

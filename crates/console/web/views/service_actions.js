@@ -13,6 +13,9 @@ export function scaleAction(service) {
   return action('Scale', name, async () => {
     const count = await ask(`Scale ${name}`, 'Scale', {label: 'Replicas', type: 'number', min: 0, value: mode.Replicated.Replicas});
     if (count === null) return;
+    const writes = service.Spec.TaskTemplate.ContainerSpec.Mounts?.some((/** @type {Item} */ mount) => mount.Type === 'volume' && !mount.ReadOnly && !mount.Source?.includes('{{'));
+    const risk = `${name} writes to a volume. Several replicas on one volume corrupt a database, and those on other nodes have other data. Scale it anyway?`;
+    if (writes && mode.Replicated.Replicas <= 1 && Number(count) > 1 && (await ask(risk, 'Scale')) === null) return;
     const response = await edit(path`/services/${service.ID}`, spec => (spec.Mode.Replicated.Replicas = Number(count)));
     return awaitUpdate(`${name} is scaled to ${count}`, [service], response);
   });
@@ -27,6 +30,8 @@ export function lifecycleActions(name, services) {
   const servers = services.filter(one => !isJob(one));
   const startable = servers.filter(one => isStopped(one) && !one.Spec.Labels['skep.unfinished-restore']);
   const running = servers.filter(one => !isStopped(one));
+  const stoppable = running.filter(one => one.Spec.Mode.Replicated);
+  const staying = running.filter(one => !stoppable.includes(one)).map(one => ` ${one.Spec.Name} is global and keeps running.`);
   /** @param {string} verb @param {string[]} words The action while it lasts, and once it is done. @param {Item[]} chosen @param {string} [effect] */
   const button = (verb, [doing, done], chosen, effect) => chosen.length > 0 && action(verb, name, async () => {
     if (effect && (await ask(`${verb} ${name}? ${effect}`, verb)) === null) return;
@@ -37,6 +42,6 @@ export function lifecycleActions(name, services) {
   return [
     button('Start', ['Starting', 'started'], startable),
     button('Restart', ['Restarting', 'restarted'], running, 'Its tasks are replaced as in an update.'),
-    button('Stop', ['Stopping', 'stopped'], running, 'It serves no requests until it is started. Its volumes stay.'),
+    button('Stop', ['Stopping', 'stopped'], stoppable, `It serves no requests until it is started. Its volumes stay.${staying.join('')}`),
   ];
 }

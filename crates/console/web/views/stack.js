@@ -22,6 +22,8 @@ export async function stack(root, signal, [name, tab = 'summary', ...times]) {
   const [head, pane] = [h('div'), h('div')];
   const url = path`/skep/stacks/${name}`;
   root.append(head, tabs('Stack', tab, TITLES, 'stack', name), pane);
+  // Another team's stack would look like one without services.
+  if (session.isLimited) await get(`${url}/variables`);
   /** @type {Item[][]} */
   let [services, newest] = [[], []];
   const draw = () => show(head, heading(name, services, newest.find(one => one.Stack === name)));
@@ -34,7 +36,11 @@ export async function stack(root, signal, [name, tab = 'summary', ...times]) {
   if (tab === 'variables') return variables(pane, signal, name);
   if (!services.length) return show(pane, empty(`Stack ${name} has no services.`, 'Its history was removed with it.'));
   if (tab === 'timeline') return timeline(pane, signal, name, Number(times[0]));
-  if (tab === 'logs') return logs(pane, signal, url, times.map(Number));
+  if (tab === 'logs') {
+    const [from, to, service] = times;
+    if (service) pane.append(h('p', {}, `The last lines of each task of ${service}. `, link('All lines of the stack', 'stack', name, 'logs', from, to)));
+    return logs(pane, signal, url, [from, to].map(Number), service);
+  }
   if (tab === 'backups') return stackBackups(pane, signal, services);
   if (tab === 'forks') return forks(pane, signal, name);
   if (tab === 'file') return composeFile(pane, signal, name);
@@ -50,7 +56,7 @@ function heading(name, services, release) {
     location.hash = address('overview');
     return `${name} is removed.`;
   });
-  const cancel = action('Cancel', `release ${release?.Number}`, async () => {
+  const cancel = action('Cancel release', `${release?.Number}`, async () => {
     if ((await ask(`Cancel release ${release?.Number} of ${name}, and roll it back?`, 'Roll back')) === null) return;
     notify(`Rolling ${name} back…`, 'busy');
     await run('cancel-release', {name});
@@ -113,10 +119,14 @@ function releases(pane, signal, name) {
 function releaseRow(name, release, isCurrent) {
   const number = String(release.Number);
   const rollBack = action('Roll back', `to release ${number}`, async () => {
-    if ((await ask(`Roll ${name} back to release ${number}? Settings that were changed outside its file are lost. Volumes and migrations stay as they are.`, 'Roll back')) === null) return;
+    const question = `Roll ${name} back to release ${number}? Variables and secrets get their values of that time, and settings that were changed outside its file are lost. Volumes and migrations stay as they are.`;
+    const keeps = await ask(question, 'Roll back', {label: 'Keep the present values, such as a rotated password', type: 'checkbox', required: false});
+    if (keeps === null) return;
     notify(`Rolling ${name} back…`, 'busy');
-    await run('roll-back-stack', {name, release: number});
-    return `${name} runs release ${number} again.`;
+    const output = await run('roll-back-stack', {name, release: number, keepsVariables: Boolean(keeps)});
+    const warnings = output.split('\n').filter(line => line.startsWith('WARNING'));
+    notify([`${name} runs release ${number} again.`, ...warnings].join(' '), warnings.length ? 'busy' : 'good');
+    return undefined;
   });
   const hasSucceeded = release.Status === 'succeeded';
   const word = release.IsInProgress ? 'in progress' : release.Status;

@@ -3,7 +3,7 @@
 import {action, get, path, run, send, session} from '../api.js';
 import {address, ask, byText, empty, h, link, moment, notify, show, table, toned} from '../dom.js';
 import {follow} from '../live.js';
-import {deployedFiles, imageOf, routesOf, servicesOfStack} from '../swarm.js';
+import {deployedFiles, imageOf, isJob, routesOf, servicesOfStack} from '../swarm.js';
 import {backups} from './service_data.js';
 
 /** @import {Item} from '../api.js' */
@@ -29,12 +29,18 @@ export function variables(pane, signal, name) {
   return follow(signal, async () => {
     /** @type {[string, Item][]} */
     const all = Object.entries(await get(path`/skep/stacks/${name}/variables`));
+    const services = (await servicesOfStack(name)).filter(one => !isJob(one));
+    const status = (/** @type {string} */ key, /** @type {number} */ version) => {
+      const used = services.map(one => Number(one.Spec.TaskTemplate.ContainerSpec.Labels?.[`skep.variable.${key}`])).filter(Boolean);
+      const other = used.find(running => running !== version);
+      return other ? toned('busy', `staged: version ${other} runs`) : toned('soft', used.length ? 'deployed' : 'in no running service');
+    };
     const rows = all.filter(([, one]) => one.Version).map(([key, one]) => ({
       key,
-      cells: [h('code', {}, key), one.Version, moment(one.UpdatedAt), [action('Set', key, () => set(key)), ' ', action('Remove', key, () => remove(key))]],
+      cells: [h('code', {}, key), one.Version, status(key, one.Version), moment(one.UpdatedAt), [action('Set', key, () => set(key)), ' ', action('Remove', key, () => remove(key))]],
     }));
     const note = 'The compose file uses them as ${NAME}. A change is deployed as a release, and no value can be read back.';
-    const list = rows.length ? [h('p', {class: 'soft'}, note), table('Variables', ['Name', 'Version', 'Changed', 'Action'], rows)] : empty('No variables.', note);
+    const list = rows.length ? [h('p', {class: 'soft'}, note), table('Variables', ['Name', 'Version', 'Status', 'Changed', 'Action'], rows)] : empty('No variables.', note);
     show(pane, list, h('div', {class: 'bar'}, action('Add', 'a variable', add)));
   });
 }

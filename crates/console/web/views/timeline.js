@@ -22,7 +22,7 @@ export function followEvents(signal, name, place, draw) {
   /** @type {Item[] | undefined} */
   let events;
   let warning = '';
-  const redraw = () => show(place, h('p', {class: 'bad'}, warning), ...(events ? draw(events) : []));
+  const redraw = () => show(place, h('p', {class: 'bad'}, warning), ...(events && (events.length || !warning) ? draw(events) : []));
   (async () => {
     for (; !signal.aborted; await pause(PERIOD_MS, signal)) {
       if (document.hidden) continue;
@@ -54,7 +54,7 @@ export function eventList(name, events, chosen = NaN) {
       h('time', {datetime: one.Time}, TIMES.format(at)),
       h('span', {class: `kind ${one.IsProblem ? 'bad' : 'soft'}`}, one.Kind),
       h('span', {class: 'what'}, one.Message),
-      h('a', {href: address(...logsAround(name, at / 1000)), 'aria-label': `Logs of ${moment(at)}`}, 'Logs'),
+      h('a', {href: address(...logsAround(name, at / 1000), ...(one.Kind === 'crash' ? [one.Service] : [])), 'aria-label': `Logs of ${moment(at)}`}, 'Logs'),
     );
   };
   const days = [...Map.groupBy(events.toReversed(), one => DAYS.format(Date.parse(one.Time)))];

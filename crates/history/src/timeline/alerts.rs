@@ -31,7 +31,7 @@ async fn observe_alerts(control: &ControlApi, files: TimelineFiles, outages: &wa
     let mut writer = EventWriter::new(files);
     let mut times = AlertTimes::default();
     let mut ledger = AlertLedger::default();
-    // By kind and subject. The subject of a resolved alert may be gone.
+    // The stack and time of each open alert, by kind and subject. The subject of a resolved alert may be gone.
     let mut stacks = BTreeMap::new();
     loop {
         let now = skep_os::now();
@@ -43,14 +43,15 @@ async fn observe_alerts(control: &ControlApi, files: TimelineFiles, outages: &wa
         let mut events = Vec::new();
         for notification in std::mem::take(&mut ledger.queue) {
             let key = (notification.kind.clone(), notification.subject.clone());
-            let stack = match notification.is_resolved {
+            let (stack, raised_at) = match notification.is_resolved {
                 true => stacks.remove(&key).unwrap_or_default(),
-                false => seen.stack_of(&notification.subject).to_owned(),
+                false => (seen.stack_of(&notification.subject).to_owned(), now),
             };
             if !notification.is_resolved {
-                stacks.insert(key, stack.clone());
+                stacks.insert(key, (stack.clone(), raised_at));
             }
-            if control.stack_created_at(&stack).is_some() {
+            // A younger stack has only the name of the one that had the problem.
+            if control.stack_created_at(&stack).is_some_and(|created_at| created_at <= raised_at) {
                 events.push((stack, to_event(&notification)));
             }
         }

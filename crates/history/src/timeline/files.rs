@@ -5,6 +5,7 @@
 use super::merge;
 use skep_model::Timestamp;
 use skep_model::history::TimelineEvent;
+use skep_model::task::HEALTH_OUTPUT_SEPARATOR;
 use skep_os::lock_ignoring_poison;
 use skep_units::text::truncate_with_ellipsis;
 use std::collections::{BTreeMap, BTreeSet};
@@ -98,8 +99,9 @@ impl TimelineFiles {
 }
 
 fn encode(event: &TimelineEvent) -> io::Result<String> {
-    // A message may quote a task's output, and terminals will print it.
-    let message = truncate_with_ellipsis(&event.message.replace(char::is_control, " "), MESSAGE_LENGTH_MAX);
+    // A health check may print a password, and terminals will print the rest.
+    let message = event.message.split(HEALTH_OUTPUT_SEPARATOR).next().unwrap_or_default();
+    let message = truncate_with_ellipsis(&message.replace(char::is_control, " "), MESSAGE_LENGTH_MAX);
     Ok(format!("\n{}", serde_json::to_string(&TimelineEvent { message, ..event.clone() })?))
 }
 

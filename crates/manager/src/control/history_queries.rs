@@ -49,9 +49,12 @@ impl ControlApi {
         all.filter(|former| self.limits.as_ref().is_none_or(|grant| grant.sees(&former.owner))).collect()
     }
 
-    /// Whether a service of this name exists that the caller may not see.
-    pub fn hides_service(&self, name: &str) -> bool {
-        self.store_snapshot().service_by_name(name).is_some_and(|service| !self.sees(&service.meta))
+    /// Whether a service of this name exists, or was removed from `stack`, that the caller may not see.
+    pub fn hides_service(&self, stack: &str, name: &str) -> bool {
+        let store = self.store_snapshot();
+        let is_hidden = |former: &FormerService| self.limits.as_ref().is_some_and(|grant| !grant.sees(&former.owner));
+        store.service_by_name(name).is_some_and(|service| !self.sees(&service.meta))
+            || history::former_services(&store, stack).iter().any(|former| former.name == name && is_hidden(former))
     }
 
     pub fn volume_bytes_by_service(&self) -> BTreeMap<String, u64> {

@@ -50,7 +50,15 @@ pub(crate) fn summarize(report: &str) -> String {
     let is_output =
         |line: &str| line.starts_with(LOG_HEADING) || line.starts_with(HEALTH_CHECK_HEADING) || line.ends_with(NO_LOG);
     let lines = report.lines().filter(|line| !line.starts_with("    ")).map(str::trim);
-    lines.filter(|line| !is_output(line)).collect::<Vec<_>>().join("; ")
+    lines.filter(|line| !is_output(line)).map(without_age).collect::<Vec<_>>().join("; ")
+}
+
+/// Removes `N s ago`, which is wrong in a stored text.
+fn without_age(line: &str) -> String {
+    match line.split_once(" s ago") {
+        Some((before, after)) => format!("{}{after}", before.trim_end_matches(|c: char| c.is_ascii_digit()).trim_end()),
+        None => line.to_owned(),
+    }
 }
 
 /// Returns the causes and the log lines. A part that cannot be fetched never hides the failure itself.
@@ -221,8 +229,8 @@ mod tests {
 
     #[test]
     fn a_summary_has_no_output_of_tasks() {
-        let report = "it failed\n  exit 1\n  last log lines of task a:\n    password=x\nand this";
-        assert_eq!(summarize(report), "it failed; exit 1; and this");
+        let report = "it failed\n  ended 12 s ago with exit 1\n  last log lines of task a:\n    password=x\nand this";
+        assert_eq!(summarize(report), "it failed; ended with exit 1; and this");
     }
 
     #[tokio::test]

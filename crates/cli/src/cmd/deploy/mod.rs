@@ -130,7 +130,8 @@ async fn build_and_deploy(
         release::refuse_dropped_variables(&stack.services, &deployed, &options.stored)?;
     }
     Box::pin(paths.explain_and_ask(client, &mut stack, &deployed, flags)).await?;
-    let variables = VariableSources { env_files, services: project.env_sources() };
+    let variables =
+        VariableSources { env_files, local_names: project.local_variables(), services: project.env_sources() };
     let commit = git::describe_commit(&directory).unwrap_or_default();
     let single_writers = release::fetch_images_of_single_writers(client, &name, &stack).await?;
     let earlier = builds::EarlierBuilds { history: &history, single_writers };

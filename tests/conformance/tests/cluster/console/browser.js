@@ -344,7 +344,7 @@ async function operations() {
   await go('Releases');
   await row('current').waitFor();
   await check('releases');
-  await act('Roll back to release 1');
+  await act('Roll back to release 1', '');
   await see('notes runs release 1 again');
   await becomes(['exec', 'notes_app.1', 'sh', '-c', 'echo $VERSION'], 'first');
   await go('Summary');
@@ -436,13 +436,17 @@ async function asATeam() {
     await drop(file(more));
     await page.locator('pre.bad').filter({hasText: refusal}).waitFor();
   }
-  await drop(file('environment: {A: first, B: "${GREETING:-none}"}'));
+  await page.getByLabel('Variables, as in .env').fill('MOOD=calm');
+  await drop(file('labels: {mood: "${MOOD:-none}"}, environment: {A: first, B: "${GREETING:-none}"}'));
   await press('Deploy');
   await see('wiki is deployed.');
   await go('File');
   await go('Edit and deploy');
   await until(async () => assert.match(await page.getByLabel('Its text').inputValue(), /A: first/));
   await page.getByLabel('Its text').fill((await page.getByLabel('Its text').inputValue()).replace('first', 'second'));
+  await press('Show differences');
+  await see('Release 1 took MOOD from .env');
+  await page.getByLabel('Variables, as in .env').fill('MOOD=calm');
   await press('Show differences');
   await press('Deploy');
   await go('Variables');

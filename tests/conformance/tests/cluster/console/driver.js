@@ -71,7 +71,6 @@ export async function check(picture) {
     await page.evaluate(() => (document.getElementById('notices').replaceChildren(), scrollTo(0, 0)));
     if (picture && colorScheme === 'light') await page.screenshot({path: `${pictures}/${picture}.png`, caret: 'initial'});
     if (picture === 'timeline' && colorScheme === 'dark') await page.screenshot({path: `${pictures}/phone.png`, caret: 'initial'});
-    if (colorScheme === 'dark') await page.screenshot({path: `/work/shots/${picture ?? page.url().split('/').pop().slice(0, 20)}.png`}); // TEMP
   }
   assert.equal(await page.locator('main img, main script').count(), 0);
 }
