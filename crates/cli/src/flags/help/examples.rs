@@ -140,6 +140,7 @@ pub(super) const EXAMPLES: &[(&[&str], &str)] = &[
     (&["deploy"], "--env-file production.env"),
     (&["stack cancel", "stack drill", "stack history", "stack watch"], "shop"),
     (&["stack rollback"], "shop 7"),
+    (&["stack events"], "--since 12h --problems shop"),
     (&["stack logs"], "--since 12h --grep timeout shop web worker"),
     (&["stack ls"], ""),
     (&["stack ps"], "--filter desired-state=running shop"),

@@ -136,7 +136,7 @@ pub(super) fn narrow_paths(lab: &Lab) -> Result<()> {
     wait_for_pair(lab, (1, 3), "MTU", 1278)?;
     refused(&own(lab.node(1)), "swarm update --encryption off", "as large as the MTU")?;
 
-    lab.set_provider_firewall("")?;
+    lab.heal()?;
     on_all(lab, |node| shell(node, "ip link set eth0 mtu 1280").map(drop))?;
     lab.set_provider_firewall("ip frag-off & 0x3fff != 0 drop")?;
     refused(&own(lab.node(1)), "swarm update --encryption off", "and for fragments")?;
