@@ -149,6 +149,7 @@ pub(super) fn narrow_paths(lab: &Lab) -> Result<()> {
     })?;
     wait::until("large responses on the plain overlay", passes_large_packets)?;
     on_all(lab, |node| shell(node, "ip link set eth0 mtu 1500").map(drop))?;
+    wait::until("the earlier reports to end", || run(&own(lab.node(1)), "network verify --all-nodes"))?;
     lab.set_provider_firewall("oifname p3 udp dport 2377 meta length > 600 drop")?;
     refused(&own(lab.node(1)), "swarm update --encryption required", "also for large packets")?;
     wait_for_large_responses(lab)
