@@ -231,6 +231,22 @@ impl VolumeWatcher for ImageSharing {
             tracing::debug!("cannot report the changed volumes to the leader yet");
         }
     }
+
+    async fn needed_volumes(&self) -> Option<BTreeMap<String, String>> {
+        let asked = async {
+            let mut leader = self.connect_to_leader(&self.current_session()?.1).await?;
+            Ok(decode(&leader.needed_volumes(Encoded::default()).await?.into_inner().value)?)
+        };
+        match with_call_timeout(asked).await {
+            Ok(needed) => Some(needed),
+            // A leader before 0.5 does not know the call.
+            Err(status) if status.code() == Code::Unimplemented => Some(BTreeMap::new()),
+            Err(status) => {
+                tracing::warn!(reason = status.message(), "cannot ask the leader which volumes the swarm needs");
+                None
+            }
+        }
+    }
 }
 
 #[async_trait]

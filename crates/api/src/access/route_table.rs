@@ -192,6 +192,7 @@ const FOR_ADMINISTRATORS: &[&str] = &[
     "/plugins",
     "/plugins/{*rest}",
     "/services/{name}/restore",
+    "/services/{name}/restore/room",
     "/session",
     "/skep/access/give",
     "/skep/access/identities",

@@ -44,7 +44,7 @@ pub(crate) async fn remove_volume(backend: &ApiBackend, grant: &Grant, name: &st
             Error::unavailable(format!("it is down, and has a copy of volume {name}: try again when it is back"));
         return Err(NodeClient::new(&control, down).name_in_error(error).into());
     }
-    match backend.engine.volume_remove(name, false).await {
+    match backend.engine.remove_unneeded_volume(name, false).await {
         Err(error) if error.kind == ErrorKind::NotFound && !others.is_empty() => {}
         removed => removed?,
     }

@@ -2,7 +2,7 @@
 
 use super::stack_releases::{new_release, to_json};
 use crate::backend::ApiBackend;
-use crate::error::{HandlerResult, json_reply, ok_json};
+use crate::error::{HandlerResult, json_reply, no_content_response, ok_json};
 use crate::extractors::{JsonBody, NameParam, QueryParams, decode_json_body};
 use crate::json::service::ServiceSpec;
 use axum::extract::State;
@@ -28,6 +28,19 @@ pub(crate) fn routes() -> Router<ApiBackend> {
         .route("/skep/stacks/{name}/room", post(super::stack_check::check_room))
         .route("/skep/stacks/{name}/cancel", post(cancel_rollout))
         .route("/services/{name}/restore", get(follow_restore).post(submit_restore))
+        .route("/services/{name}/restore/room", get(check_room_after_restore))
+}
+
+/// Fails unless the service could start again after the restore of `?replica=` on the node with the ID `?node=`.
+async fn check_room_after_restore(
+    State(backend): State<ApiBackend>,
+    NameParam(service): NameParam,
+    query: QueryParams,
+) -> HandlerResult {
+    let control = backend.swarm.manager_handle()?;
+    control.catch_up_for_read().await;
+    control.require_room_after_restore(&service, query.get("replica"), &query.get("node").into())?;
+    no_content_response()
 }
 
 /// Stores a release for the leader to roll out. With `?dryRun=1`, only checks it.

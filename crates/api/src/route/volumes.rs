@@ -64,7 +64,7 @@ pub(crate) async fn remove(
     if let Some(grant) = &backend.limits {
         return Box::pin(cleanup::remove_volume(&backend, grant, &name)).await;
     }
-    backend.engine.volume_remove(&name, query.get_bool("force")).await?;
+    backend.engine.remove_unneeded_volume(&name, query.get_bool("force")).await?;
     no_content_response()
 }
 
@@ -94,12 +94,14 @@ pub(crate) async fn prune(
 ) -> HandlerResult {
     let filters = query.parse_filters(&PRUNE_FILTERS)?;
     let named_too = filters.parse_bool("all")?.unwrap_or_else(|| !version.is_at_least(42));
-    let in_use = [backend.engine.volumes_being_restored(), volumes_in_use(&backend)].concat();
+    let mut volumes = backend.engine.volume_list();
+    volumes.retain(|volume| volume.anonymous || named_too);
+    let mut in_use = backend.engine.volumes_to_keep(&volumes).await;
+    in_use.extend(volumes_in_use(&backend));
     let mut deleted = Vec::new();
     let mut reclaimed = 0;
-    for volume in backend.engine.volume_list() {
+    for volume in volumes {
         let spared = in_use.contains(&volume.name)
-            || !(volume.anonymous || named_too)
             // A sleeping fork has no containers. Its volumes go at its expiry.
             || volume.labels.contains_key(skep_model::fork::FORK_VOLUME_LABEL)
             // The options of a local volume name a disk or a share, which a prune must not forget.

@@ -3,7 +3,7 @@
 
 use super::{invalid_argument_error, not_found_error, precondition_error};
 use crate::id_source::IdSource;
-use crate::plan::move_refusal;
+use crate::plan::{move_refusal, reason_to_abandon_move};
 use crate::store::Store;
 use crate::store_command::{Object, ObjectKey, ObjectKind, Write};
 use crate::version_compatibility;
@@ -136,7 +136,8 @@ pub fn start_volume_move(
         ..VolumeMove::default()
     };
     node.moves.push(moving.clone());
-    Ok((moving, vec![put_node(node)]))
+    // The unchanged target makes two moves conflict that count on the same room.
+    Ok((moving, vec![put_node(node), put_node(target)]))
 }
 
 fn no_volume_copy_error(node: &Node, volume: &str) -> Error {
@@ -160,6 +161,11 @@ pub fn advance_volume_move(
     let at = node.moves.iter().position(|moving| (&moving.id, moving.phase) == (&seen.id, seen.phase));
     let at = at.ok_or_else(|| Error::conflict("the move has advanced in the meantime"))?;
     let mut writes = Vec::new();
+    let stops_or_switches = matches!(next, Some(VolumeMovePhase::Stopping | VolumeMovePhase::Removing));
+    if let Some(reason) = stops_or_switches.then(|| reason_to_abandon_move(store, &node, seen)).flatten() {
+        (node.moves[at].phase, node.moves[at].error) = (VolumeMovePhase::Failed, reason);
+        return Ok(vec![put_node(node)]);
+    }
     let outcome = match next {
         Some(VolumeMovePhase::Removing) => match make_moved_volume_copies_current(store, &node, seen, now) {
             Ok(switched) => {

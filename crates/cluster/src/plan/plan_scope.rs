@@ -2,6 +2,7 @@
 
 use super::nodes::eviction::has_reservations;
 use super::tasks::slots::{can_node_keep_tasks, is_update_in_progress, is_waiting_for_room, placement_allows_node};
+use crate::placement_constraint::node_satisfies_placement;
 use crate::store::Store;
 use crate::store_command::{ObjectKey, ObjectKind};
 use skep_model::node::NodeState;
@@ -42,6 +43,15 @@ impl PlanScope {
         }
         let cramped = store.services().filter(|service| is_waiting_for_room(service));
         scope.services.extend(cramped.map(|service| service.id.0.clone()));
+        // The volumes of a task on an excluded node may have found another one.
+        let may_free_room = |key: &ObjectKey| match key.kind {
+            ObjectKind::Task => store.task(&key.id).is_none_or(|task| task.status.state.is_terminal()),
+            kind => matches!(kind, ObjectKind::Node | ObjectKind::Service),
+        };
+        if dirty.iter().any(may_free_room) {
+            let excluded = store.volumes().filter(|volume| is_on_excluded_node(store, volume));
+            scope.nodes.extend(excluded.map(|volume| volume.node.0.clone()));
+        }
         scope.balancers.extend(scope.nodes.iter().cloned());
         scope
     }
@@ -139,6 +149,12 @@ impl PlanScope {
         let users = volume.users.keys().filter_map(|name| store.service_by_name(name));
         self.services.extend(users.map(|service| service.id.0.clone()));
     }
+}
+
+fn is_on_excluded_node(store: &Store, volume: &Volume) -> bool {
+    let Some(node) = store.node(volume.node.as_str()) else { return false };
+    let mut users = volume.users.keys().filter_map(|name| store.service_by_name(name));
+    users.any(|user| !node_satisfies_placement(&user.spec.task.placement, node))
 }
 
 /// Whether a quick check shows that a task need not be evicted from its node. Always false for a task with resource

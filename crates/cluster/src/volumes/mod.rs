@@ -6,6 +6,7 @@
 //! planners in `plan::volumes` place tasks by these records.
 
 mod concurrent_writers;
+mod needed_volumes;
 mod volume_listing;
 mod volume_records;
 
@@ -14,6 +15,8 @@ pub(crate) use concurrent_writers::{
     keeps_replicas_together, must_update_stop_first,
 };
 pub use concurrent_writers::{concurrent_write_risk_warning, concurrent_writer_warnings};
+pub(crate) use needed_volumes::services_being_restored;
+pub use needed_volumes::volumes_needed_on_node;
 pub use volume_listing::{
     MarkVolumeStaleRequest, SlotVolumesToBackUp, VolumeCopyStatus, VolumeListEntry, backup_volumes_grouped_by_slot,
     list_volume_copies, pending_volume_stale_flag_updates,

@@ -82,7 +82,7 @@ impl Engine {
     }
 
     /// Lists the volumes whose restore has not ended. Their service may be stopped for the switch, but still needs them.
-    pub fn volumes_being_restored(&self) -> Vec<String> {
+    pub(super) fn volumes_being_restored(&self) -> Vec<String> {
         self.volumes.copies.downloads.by_volume().keys().cloned().collect()
     }
 

@@ -1,22 +1,28 @@
 //! The engine's volume operations.
 
 use super::Engine;
+use super::volume_restore_and_move::MOVE_LABEL;
 use crate::container::{ContainerHandles, ContainerStartGuard, RemoveOptions};
+use crate::volume::VolumeUsageLookup;
 use crate::volume::locks::VolumeLockPurpose;
 use async_trait::async_trait;
 use skep_model::container::{ContainerInfo, ContainerStatus};
 use skep_model::task::SERVICE_ID_LABEL;
 use skep_model::volume::VolumeInfo;
-use skep_model::{Result, Timestamp};
+use skep_model::{Error, Result, Timestamp};
 use skep_os::lock_ignoring_poison;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
-/// A listener for changes to named volumes. It is called before the API responds to the request that made the change,
-/// so that the swarm's managers already know of the change if the client queries them next.
+/// The swarm's interest in this node's named volumes.
 #[async_trait]
 pub trait VolumeWatcher: Send + Sync {
+    /// Called before the API responds to the request that made the change, so that the swarm's managers already know of
+    /// the change if the client queries them next.
     async fn on_volumes_changed(&self);
+
+    /// Returns the volumes that must not be removed, each with the reason. Returns `None` if the leader does not answer.
+    async fn needed_volumes(&self) -> Option<BTreeMap<String, String>>;
 }
 
 impl Engine {
@@ -94,6 +100,50 @@ impl Engine {
         self.volumes.plugin_names()
     }
 
+    /// Removes a volume for a user, unless the swarm needs it. No container may mount such a volume for a while, as during
+    /// a move, a failover or a restore.
+    pub async fn remove_unneeded_volume(&self, name: &str, force: bool) -> Result<()> {
+        let volume = self.find_volume_on_this_host(name).filter(|volume| !volume.anonymous);
+        // Clients match on the error that names the containers.
+        let is_mounted = || !self.registry.containers_using_volume(name).is_empty();
+        if let Some((volume, watcher)) = volume.filter(|_| !is_mounted()).zip(self.registered_volume_watcher()) {
+            let reason = match watcher.needed_volumes().await {
+                Some(mut needed) => needed.remove(name),
+                None => self.may_await_its_task(&volume).then(|| {
+                    "a move or a restore may still need it: try again when this node reaches the leader".to_owned()
+                }),
+            };
+            if let Some(reason) = reason {
+                return Err(Error::conflict(format!("remove {name}: volume is in use - {reason}")));
+            }
+        }
+        self.volume_remove(name, force).await
+    }
+
+    /// Returns those of `volumes` that a prune must spare. Without the leader's answer, these are all that may have a
+    /// service's current data.
+    pub async fn volumes_to_keep(&self, volumes: &[VolumeInfo]) -> BTreeSet<String> {
+        let mut kept = BTreeSet::from_iter(self.volumes_being_restored());
+        let has_named = volumes.iter().any(|volume| !volume.anonymous);
+        let Some(watcher) = self.registered_volume_watcher().filter(|_| has_named) else { return kept };
+        match watcher.needed_volumes().await {
+            Some(needed) => kept.extend(needed.into_keys()),
+            None => {
+                let is_current = |volume: &VolumeInfo| !volume.used_by.is_empty() && !volume.stale_since.is_set();
+                let doubtful = volumes.iter().filter(|volume| is_current(volume) || self.may_await_its_task(volume));
+                kept.extend(doubtful.map(|volume| volume.name.clone()));
+            }
+        }
+        kept
+    }
+
+    fn may_await_its_task(&self, volume: &VolumeInfo) -> bool {
+        let has_just_arrived =
+            volume.labels.contains_key(MOVE_LABEL) && volume.used_by.is_empty() && !volume.stale_since.is_set();
+        has_just_arrived || self.volumes_being_restored().contains(&volume.name)
+    }
+
+    /// Removes a volume without asking the swarm, as its own jobs do.
     pub async fn volume_remove(&self, name: &str, force: bool) -> Result<()> {
         if self.find_volume_on_this_host(name).is_some_and(|volume| volume.stale_since.is_set()) {
             self.remove_ended_tasks_of_volume(name).await?;

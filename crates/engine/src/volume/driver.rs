@@ -219,9 +219,10 @@ impl VolumeManager {
         Ok(())
     }
 
-    /// Removes a volume if it is anonymous and no other container uses it.
+    /// Removes a volume if it is anonymous, no other container uses it, and it is not being restored.
     pub(crate) async fn remove_if_anonymous(&self, name: &str, users: &impl VolumeUsageLookup) {
         let Some(volume) = self.records.find(name).filter(|volume| volume.anonymous) else { return };
+        let Some(_lock) = self.locks.try_lock_for_removal(name) else { return };
         if !users.containers_using_volume(name).is_empty() {
             return;
         }

@@ -338,6 +338,13 @@ impl inventories_server::Inventories for ImageAndVolumeService {
         Ok(Response::new(Encoded { value: encode(&is_released) }))
     }
 
+    async fn needed_volumes(&self, request: Request<Encoded>) -> Result<Response<Encoded>, Status> {
+        self.require_leadership()?;
+        let (node, _) = authenticated_caller(&request)?;
+        let needed = skep_cluster::volumes::volumes_needed_on_node(&self.replicator.store().snapshot(), &node);
+        Ok(Response::new(Encoded { value: encode(&needed) }))
+    }
+
     async fn fetch(&self, request: Request<Streaming<TunnelPiece>>) -> Result<Response<Self::FetchStream>, Status> {
         self.require_leadership()?;
         let (node, _) = authenticated_caller(&request)?;

@@ -48,6 +48,7 @@ pub(crate) const METHODS: &[(&str, AllowedCallers)] = &[
     ("/skep.dispatcher.v1.Inventories/Report", AllowedCallers::Node),
     ("/skep.dispatcher.v1.Inventories/Release", AllowedCallers::Node),
     ("/skep.dispatcher.v1.Inventories/ReleaseCopy", AllowedCallers::Node),
+    ("/skep.dispatcher.v1.Inventories/NeededVolumes", AllowedCallers::Node),
     ("/skep.dispatcher.v1.Inventories/Fetch", AllowedCallers::Node),
     ("/skep.dispatcher.v1.Inventories/List", AllowedCallers::PresentManager),
     ("/skep.dispatcher.v1.Succession/Notify", AllowedCallers::PresentManager),

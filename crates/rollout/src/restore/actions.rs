@@ -1,7 +1,7 @@
 //! Carries out the steps of a restore.
 
 use super::planner::{STOPPED_BY_USER, Step};
-use super::preparation::{layout_of, require_no_other_user, state_of};
+use super::preparation::{layout_of, require_no_other_user, require_room, state_of};
 use super::progress::{download_path, with_progress};
 use super::targets::{Placement, RestoreTarget, is_chosen};
 use super::{Plan, ServiceState};
@@ -160,6 +160,7 @@ async fn confirm_downloads(session: &dyn Session, plan: &Plan, is_repeat: bool) 
     if layout_of(&present.spec) != plan.layout {
         return Err(Error::new("the service's volumes or constraints have changed during the download: restore again"));
     }
+    require_room(session, plan).await?;
     require_switchable(session, plan).await
 }
 

@@ -2,11 +2,13 @@
 
 use super::targets::{Placement, RestoreTarget, choose_targets};
 use super::{Plan, ServiceState};
+use crate::requests::service_path;
 use crate::specs::stopping::scale_spec_to_zero;
 use crate::wait::progress::fetch_tasks;
 use crate::{Error, Result, Session};
 use serde_json::json;
 use skep_api_types::node::Node;
+use skep_api_types::paths::build_query_string;
 use skep_api_types::service::{
     BackupList, BackupListRequest, BackupRepository, RepositoryBackup, Service, ServiceSpec,
 };
@@ -61,7 +63,7 @@ pub async fn prepare(
     require_no_other_user(session, name, &targets, &copies).await?;
     check_targets(session, name, &backup, &targets).await?;
     warn_of_unmounted_volumes(session, &service.spec, &targets);
-    Ok(Plan {
+    let plan = Plan {
         service_id: service.id.clone(),
         service_name: name.clone(),
         backup,
@@ -71,7 +73,22 @@ pub async fn prepare(
         found: state_of(&service.spec)?,
         was_unfinished: service.spec.labels.contains_key(UNFINISHED_RESTORE_LABEL),
         progress_timeout,
-    })
+    };
+    require_room(session, &plan)
+        .await
+        .map_err(|error| Error::new(format!("{error}\n{name} is neither stopped nor restored")))?;
+    Ok(plan)
+}
+
+/// Fails if a running task could not start again after the restore.
+pub(super) async fn require_room(session: &dyn Session, plan: &Plan) -> Result {
+    let Some(target) = plan.targets.first() else { return Ok(()) };
+    let query = build_query_string(&[("replica", &plan.backup.replica), ("node", &target.node_id)]);
+    match session.get_bytes(&format!("{}/restore/room{query}", service_path(&plan.service_id))).await {
+        // A manager before 0.5 lacks the route.
+        Err(error) if error.is_not_found() => Ok(()),
+        response => response.map(drop),
+    }
 }
 
 /// The swarm does not switch a running task to another copy, so the restore would stop halfway.

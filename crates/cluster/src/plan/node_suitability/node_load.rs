@@ -37,7 +37,7 @@ pub(crate) struct NodeLoad {
 /// Room that a waiting task gets once the node's stopping tasks have ended.
 #[derive(Clone)]
 pub(crate) struct HeldRoom {
-    /// `None` for a task whose volumes are still on their way.
+    /// `None` for a task whose volumes are being moved or restored.
     pub(crate) task: Option<TaskId>,
     pub(crate) service: ServiceId,
     pub(crate) room: TaskReservation,

@@ -181,7 +181,7 @@ pub(crate) fn format_failed_filter(filter: FailedFilter, count: usize) -> String
         FailedFilter::Platform => format!("unsupported platform on {nodes}"),
         FailedFilter::HostPort => format!("host-mode port already in use on {nodes}"),
         FailedFilter::MaxReplicas => "max replicas per node limit exceed".into(),
-        FailedFilter::Held => format!("the free room on {nodes} is kept for an update or a move"),
+        FailedFilter::Held => format!("the free room on {nodes} is kept for an update, a move or a restore"),
     }
 }
 

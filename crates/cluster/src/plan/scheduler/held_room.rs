@@ -3,15 +3,16 @@
 
 use super::bind_mounts::{BindMountPlacement, decide_bind_mount_placement};
 use crate::bind_mounts::stack_of;
+use crate::placement_constraint::node_satisfies_placement;
 use crate::plan::draft_plan::DraftPlan;
 use crate::plan::node_suitability::{
     HeldRoom, NodeLoad, NodeLoads, SchedulerFilters, TaskReservation, format_failed_filter, no_suitable_node_message,
     node_display_name,
 };
-use crate::plan::tasks::slots::{is_task_stopping, is_task_up_to_date, is_update_in_progress};
-use crate::plan::volumes::{VolumePlacement, decide_volume_placement, tasks_on_the_move};
+use crate::plan::tasks::slots::{is_slot_assigned, is_task_stopping, is_task_up_to_date, is_update_in_progress};
+use crate::plan::volumes::{VolumePlacement, decide_volume_placement, tasks_on_the_move, tasks_stopped_for_restores};
 use crate::store::Store;
-use crate::volumes::{find_stopping_writer, has_volume_affinity};
+use crate::volumes::{find_stopping_writer, has_volume_affinity, services_being_restored};
 use skep_model::Timestamp;
 use skep_model::id::{NodeId, TaskId};
 use skep_model::node::{Availability, Node};
@@ -69,7 +70,7 @@ pub(super) fn claim_of(store: &Store, task: &Task) -> Claim {
 
 /// The loads of the nodes once their stopping tasks have ended, and the successors of those have got their room.
 pub(crate) struct ExpectedLoads {
-    loads: NodeLoads,
+    pub(super) loads: NodeLoads,
 }
 
 impl ExpectedLoads {
@@ -85,15 +86,22 @@ impl ExpectedLoads {
             held.push((at, HeldRoom { task: id, service, room, is_claimed: false }));
         };
         let moving = tasks_on_the_move(store);
-        for (task, _, moving) in &moving {
-            if let Some(at) = expected.loads.index_of_node(moving.to.as_str()) {
+        let restored = tasks_stopped_for_restores(store);
+        let arriving = moving.iter().map(|(task, _, moving)| (task, &moving.to));
+        // A task returns to the source if its move fails.
+        let stopped = moving.iter().filter(|(task, ..)| !is_slot_assigned(store, task));
+        let returning = stopped.map(|(task, source, _)| (task, &source.id));
+        for (task, node) in arriving.chain(returning).chain(restored.iter().map(|(task, node)| (task, node))) {
+            if let Some(at) = expected.loads.index_of_node(node.as_str()) {
                 expected.loads.0[at].reserve_resources(&TaskReservation::from_task(task));
                 hold(at, task, None);
             }
         }
-        let is_moving =
-            |task: &Task| moving.iter().any(|(it, ..)| (&it.service_id, it.slot) == (&task.service_id, task.slot));
-        for task in successors.iter().filter(|task| !is_moving(task)) {
+        let has_room = |task: &Task| {
+            let mut holders = moving.iter().map(|(it, ..)| it).chain(restored.iter().map(|(it, _)| it));
+            holders.any(|it| (&it.service_id, it.slot) == (&task.service_id, task.slot))
+        };
+        for task in successors.iter().filter(|task| !has_room(task)) {
             let Some(service) = store.service(task.service_id.as_str()) else { continue };
             let old = task.replaces.as_ref().and_then(|id| store.task(id.as_str()));
             let is_preferred = |node: &NodeId| old.is_some_and(|old| old.node_id == *node);
@@ -167,10 +175,12 @@ fn successors_that_need_room(store: &Store) -> Vec<Arc<Task>> {
     found.into_iter().map(|(_, task)| task).collect()
 }
 
-/// Gives each waiting successor, and each task on the move, the room that it will have once the stopping tasks have ended.
+/// Gives each waiting successor, and each task whose volumes are being moved or restored, the room that it will have once
+/// the stopping tasks have ended.
 pub(super) fn hold_room_of_successors(store: &Store, loads: &mut NodeLoads) {
     let successors = successors_that_need_room(store);
-    if successors.is_empty() && store.nodes().all(|node| node.moves.is_empty()) {
+    let is_restoring = services_being_restored(store).next().is_some();
+    if successors.is_empty() && !is_restoring && store.nodes().all(|node| node.moves.is_empty()) {
         return;
     }
     for (at, room) in ExpectedLoads::with_held_room(store, &successors).1 {
@@ -252,6 +262,12 @@ pub(super) fn nodes_kept_for_updates(
     let mut handovers_end = Vec::new();
     for other in store.services().filter(|other| other.id != service.id && may_need_room_back(other, since)) {
         kept.extend(nodes_of(other));
+        // The task history may not show the node that the update has left.
+        let old = &spec_after_failure(other).unwrap_or(&other.spec).task.placement;
+        let new = other.previous_spec.as_deref().filter(|_| spec_after_failure(other).is_none());
+        let new = &new.unwrap_or(&other.spec).task.placement;
+        let is_left = |node: &&Arc<Node>| node_satisfies_placement(old, node) && !node_satisfies_placement(new, node);
+        kept.extend(store.nodes().filter(is_left).map(|node| node.id.clone()));
     }
     for operation in store.operations().filter(|operation| operation.meta.created_at > since) {
         let Some(Subject::Rollout(stack)) = Subject::parse(&operation.id) else { continue };
@@ -273,12 +289,16 @@ pub(super) fn nodes_kept_for_updates(
     kept
 }
 
-/// Whether an update that began after `since` is being rolled back, or may be, to a spec that reserves something else.
+/// Whether an update that began after `since` is being rolled back, or may be, to a spec that reserves something else, or on
+/// other nodes.
 fn may_need_room_back(service: &Service, since: Timestamp) -> bool {
     let Some(update) = service.update_status.as_ref().filter(|update| update.started_at > since) else { return false };
     match update.state {
         UpdateState::RollbackStarted => room_of(&service.spec) != TaskReservation::default(),
-        _ => spec_after_failure(service).is_some_and(|old| room_of(old) != room_of(&service.spec)),
+        _ => spec_after_failure(service).is_some_and(|old| {
+            let has_moved = old.task.placement.constraints != service.spec.task.placement.constraints;
+            room_of(old) != room_of(&service.spec) || (has_moved && room_of(old) != TaskReservation::default())
+        }),
     }
 }
 

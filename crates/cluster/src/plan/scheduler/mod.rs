@@ -4,6 +4,7 @@ pub(super) mod bind_mounts;
 pub(super) mod held_room;
 pub(super) mod rebalance;
 pub(super) mod release_room;
+pub(super) mod restore_room;
 mod spread_tree;
 mod volume_bound_tasks;
 

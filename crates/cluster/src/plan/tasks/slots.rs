@@ -105,6 +105,12 @@ pub(crate) fn is_slot_filled(store: &Store, slot: &[Arc<Task>]) -> bool {
     slot.iter().any(|task| task.is_active() || is_returning(store, task))
 }
 
+/// Whether an active task of the same slot as `task` has a node, and so has its room.
+pub(crate) fn is_slot_assigned(store: &Store, task: &Task) -> bool {
+    let mut tasks = store.tasks_of_service(task.service_id.as_str());
+    tasks.any(|other| other.slot == task.slot && other.is_active() && other.status.state >= TaskState::Assigned)
+}
+
 /// Whether the task is stranded, and its node is no longer down.
 pub(crate) fn is_returning(store: &Store, task: &Task) -> bool {
     task.is_stranded() && store.node(task.node_id.as_str()).is_some_and(|node| node.status.state != NodeState::Down)
@@ -244,14 +250,25 @@ pub(crate) fn create_task_in_slot(
     let mut task = new_task(draft, service, key);
     let is_outdated = |old: &&Task| old.spec_version != service.spec_version && old.status.state != TaskState::Rejected;
     if let Some(old) = predecessor.filter(is_outdated).filter(|_| is_waiting_for_room(service)) {
-        task.spec = Arc::clone(&old.spec);
-        task.spec_version = old.spec_version;
-        task.service_labels = Arc::clone(&old.service_labels);
-        task.endpoint = old.endpoint.clone();
-        task.shares_volumes = old.shares_volumes;
-        task.is_isolated = old.is_isolated;
+        copy_spec(&mut task, old);
     }
     put_task_after(draft, service, key, task, predecessor);
+}
+
+/// Like [`create_task_in_slot`], but always with the spec of `old`.
+pub(crate) fn create_task_like(draft: &mut DraftPlan<'_>, service: &Service, key: &SlotKey, old: &Task) {
+    let mut task = new_task(draft, service, key);
+    copy_spec(&mut task, old);
+    put_task_after(draft, service, key, task, Some(old));
+}
+
+fn copy_spec(task: &mut Task, old: &Task) {
+    task.spec = Arc::clone(&old.spec);
+    task.spec_version = old.spec_version;
+    task.service_labels = Arc::clone(&old.service_labels);
+    task.endpoint = old.endpoint.clone();
+    task.shares_volumes = old.shares_volumes;
+    task.is_isolated = old.is_isolated;
 }
 
 /// Like [`create_task_in_slot`], but always with the service's present spec.

@@ -1,5 +1,6 @@
 //! Rolling updates and their rollbacks.
 
+mod before_the_move;
 pub(crate) mod progress;
 mod request_hold;
 pub(super) mod rolling_update;

@@ -1,6 +1,7 @@
 //! Rolling updates, which replace outdated tasks a few slots at a time. All progress is derived from the tasks, so a
 //! new leader continues where the previous one stopped.
 
+use super::before_the_move::{move_volumes_first, resume_previous_spec};
 use super::progress::{
     UpdateProgress, compute_update_progress, effective_update_config, monitoring_period, task_kept_during_replacement,
 };
@@ -9,10 +10,10 @@ use super::room::{RoomCheck, select_tasks_that_trade_room};
 use crate::plan::draft_plan::DraftPlan;
 use crate::plan::tasks::slots::{
     SlotKey, SlotRestartDecision, SlotTasks, active_tasks, apply_restart_delay_and_history, create_updated_task,
-    earliest_retry_time, evaluate_restart_policy, has_exited_on_its_own, is_task_up_to_date, is_waiting_for_room,
-    must_replacement_listen, new_task, record_restart, slot_key_of_task, tasks_by_slot,
+    earliest_retry_time, evaluate_restart_policy, has_exited_on_its_own, is_task_up_to_date, is_update_in_progress,
+    is_waiting_for_room, must_replacement_listen, new_task, record_restart, slot_key_of_task, tasks_by_slot,
 };
-use crate::plan::volumes::{self, VolumeMoveRequestOutcome};
+use crate::plan::volumes::VolumeMoveRequestOutcome;
 use skep_model::Timestamp;
 use skep_model::id::TaskId;
 use skep_model::service::{FailureAction, Service, UpdateConfig, UpdateState, UpdateStatus};
@@ -28,6 +29,9 @@ pub(crate) fn reconcile_rolling_update(draft: &mut DraftPlan<'_>, service: &Arc<
     let mut slots = tasks_by_slot(&draft.store, service.id.as_str());
     if request_hold::has_failed_by_requests(service) {
         request_hold::withdraw_new_tasks(draft, service, &slots);
+        slots = tasks_by_slot(&draft.store, service.id.as_str());
+    }
+    if is_update_in_progress(service) && resume_previous_spec(draft, service, &slots) {
         slots = tasks_by_slot(&draft.store, service.id.as_str());
     }
     let is_held = request_hold::reconcile_hold(draft, service, &slots);
@@ -152,9 +156,9 @@ fn advance_update(
         if free == 0 || cramped.len() == SLOTS_WITHOUT_ROOM_MAX {
             break;
         }
-        // A task whose volumes must move first keeps running until the last step of that move stops it.
         let running = active_tasks(slot).find(|task| task.status.state == TaskState::Running);
-        match running.and_then(|task| Some((task, volumes::move_volumes_for_constraints(draft, service, task)?))) {
+        let present = running.or_else(|| active_tasks(slot).next_back());
+        match present.and_then(|task| Some((task, move_volumes_first(draft, service, task)?))) {
             Some((task, VolumeMoveRequestOutcome::Moving(to))) => {
                 free -= 1;
                 obstacle = Some(format!("the volumes of {} are being copied to node {to}", task.slot_name()));

@@ -1,6 +1,7 @@
 //! Updates on nodes that have no room to spare.
 
-use crate::plan::diagnose_service;
+use crate::edit;
+use crate::plan::{diagnose_service, require_room_after_restore};
 use crate::store_command::{Object, Write};
 use crate::testing::{TestCluster, replicated_spec};
 use crate::volume_test_helpers::{spec_with_label, spec_with_volumes};
@@ -8,7 +9,7 @@ use skep_model::id::ServiceId;
 use skep_model::node::{Availability, Node};
 use skep_model::operation::{Operation, Subject};
 use skep_model::service::{
-    FailureAction, PortConfig, PublishMode, ServiceMode, ServiceSpec, UpdateConfig, UpdateOrder,
+    FailureAction, PortConfig, PublishMode, STOPPED_REPLICAS_LABEL, ServiceMode, ServiceSpec, UpdateConfig, UpdateOrder,
 };
 use skep_model::task::TaskState;
 use skep_model::volume::VolumeMovePhase;
@@ -310,4 +311,147 @@ fn a_move_keeps_its_room_after_its_task_has_stopped() {
     settle(&mut world);
     assert_eq!(ids.map(|id| running_sizes(&world, &id)).concat(), [45], "one has stopped for its move");
     assert_eq!((count_moves(&world), running_sizes(&world, &late)), (1, vec![]));
+}
+
+fn constrain(spec: &mut ServiceSpec, constraint: &str) {
+    spec.task.placement.constraints = vec![constraint.into()];
+}
+
+fn running_nodes(world: &TestCluster, id: &ServiceId) -> Vec<String> {
+    world.running_tasks(id).iter().map(|task| task.node_id.0.clone()).collect()
+}
+
+/// A database fills n1, and another service waits for that node.
+fn swarm_with_a_waiter() -> (TestCluster, ServiceId) {
+    let mut world = swarm(2);
+    let [mut db, mut waiter] = [database("s_db"), replicated_spec("waiter", 1)];
+    constrain(&mut waiter, "node.id==n1");
+    db.update = Some(UpdateConfig { failure_action: FailureAction::Rollback, ..UpdateConfig::default() });
+    constrain(&mut db, "node.labels.zone!=b");
+    set_zone(&mut world, "n2", "b");
+    let id = start(&mut world, db, 60);
+    start(&mut world, waiter, 60);
+    (world, id)
+}
+
+fn set_zone(world: &mut TestCluster, node: &str, zone: &str) {
+    let mut node = Node::clone(world.store.node(node).unwrap());
+    node.spec.labels.insert("zone".into(), zone.into());
+    world.apply_writes(vec![Write::put(Object::Node(node.into()))]).unwrap();
+}
+
+fn crash(world: &mut TestCluster, id: &ServiceId) {
+    world.report_task_state(&world.running_tasks(id)[0].clone(), TaskState::Failed);
+    settle(world);
+    world.advance_clock(10);
+    settle(world);
+}
+
+#[test]
+fn a_database_whose_move_fails_runs_where_it_was_until_the_next_attempt() {
+    let (mut world, id) = swarm_with_a_waiter();
+    world.update_service(&id, |spec| constrain(spec, "node.id==n2"));
+    settle(&mut world);
+    crash(&mut world, &id);
+    assert_eq!(running_nodes(&world, &id), ["n1"], "it returns during the copy");
+    world.advance_volume_move("n1", VolumeMovePhase::Stopping);
+    assert_eq!(running_nodes(&world, &id), [""; 0]);
+    world.advance_volume_move("n1", VolumeMovePhase::Failed);
+    assert_eq!(running_nodes(&world, &id), ["n1"]);
+    crash(&mut world, &id);
+    assert_eq!(running_nodes(&world, &id), ["n1"], "it returns while the move waits");
+    world.advance_clock(60);
+    world.finish_volume_move("n1");
+    settle(&mut world);
+    assert_eq!(running_nodes(&world, &id), ["n2"]);
+}
+
+#[test]
+fn a_rollback_finds_room_on_the_node_that_the_update_has_left() {
+    let (mut world, id) = swarm_with_a_waiter();
+    world.update_service(&id, |spec| constrain(spec, "node.id==n2"));
+    world.finish_volume_move("n1");
+    settle(&mut world);
+    crash(&mut world, &id);
+    world.finish_volume_move("n2");
+    world.advance_clock(10);
+    settle(&mut world);
+    assert_eq!(running_nodes(&world, &id), ["n1"]);
+}
+
+#[test]
+fn a_move_is_given_up_if_its_target_can_no_longer_run_the_task() {
+    for is_paused in [true, false] {
+        let (mut world, id) = swarm_with_a_waiter();
+        world.update_service(&id, |spec| constrain(spec, "node.id==n2"));
+        settle(&mut world);
+        world.advance_volume_move("n1", VolumeMovePhase::Stopping);
+        world.create_volumes("n2", &["s_data"]);
+        match is_paused {
+            true => world.set_availability("n2", Availability::Pause),
+            false => resize(&mut world, &id, 200),
+        }
+        settle(&mut world);
+        world.advance_volume_move("n1", VolumeMovePhase::Removing);
+        assert!(world.store.node("n1").unwrap().moves[0].error.contains("can no longer run on node"));
+        assert_eq!(running_nodes(&world, &id), ["n1"]);
+    }
+}
+
+#[test]
+fn a_database_stays_on_a_relabelled_node_until_another_has_room() {
+    let (mut world, id) = swarm_with_a_waiter();
+    let filler = start(&mut world, replicated_spec("filler", 1), 60);
+    set_zone(&mut world, "n2", "a");
+    set_zone(&mut world, "n1", "b");
+    settle(&mut world);
+    assert_eq!(running_nodes(&world, &id), ["n1"]);
+    assert!(world.diagnose_service(&id).contains("stays on a node that its constraints exclude"));
+    world.remove_service(&filler);
+    world.finish_volume_move("n1");
+    settle(&mut world);
+    assert_eq!(running_nodes(&world, &id), ["n2"]);
+}
+
+#[test]
+fn two_moves_that_count_on_the_same_room_conflict() {
+    let mut world = swarm(3);
+    world.set_availability("n3", Availability::Pause);
+    let ids = ["a", "b"].map(|name| (name, start(&mut world, spec_with_volumes(name, 1, &[name]), 60)));
+    world.set_availability("n3", Availability::Active);
+    let [first, second] = ids.map(|(name, id)| {
+        let from = world.running_tasks(&id)[0].node_id.clone();
+        edit::start_volume_move(&world.store, name, &from, &"n3".into(), &mut world.ids).unwrap().1
+    });
+    assert_eq!([first, second].map(|writes| world.apply_writes(writes).is_ok()), [true, false]);
+}
+
+#[test]
+fn a_restore_holds_the_room_of_its_service() {
+    let (mut world, id) = swarm_with_a_waiter();
+    let restore = Operation { id: Subject::Restore(id.as_str()).id(), ..Operation::default() };
+    world.apply_writes(vec![Write::put(Object::Operation(restore.into()))]).unwrap();
+    world.update_service(&id, |spec| _ = spec.labels.insert(STOPPED_REPLICAS_LABEL.into(), "1".into()));
+    assert_eq!(world.scale_service(&id, 0), [""; 0]);
+    assert_eq!(world.scale_service(&id, 1), ["n1"]);
+}
+
+#[test]
+fn a_restore_does_not_stop_a_task_that_could_not_start_again() {
+    let mut world = swarm(2);
+    world.set_availability("n2", Availability::Pause);
+    let id = start(&mut world, database("s_db"), 60);
+    let fits = |world: &TestCluster, node: &str| {
+        let service = world.store.service(id.as_str()).unwrap();
+        require_room_after_restore(&world.store, service, "s_db.1", &node.into()).is_ok()
+    };
+    assert_eq!(["n1", "n2"].map(|node| fits(&world, node)), [true, false]);
+    world.set_availability("n2", Availability::Active);
+    assert!(fits(&world, "n2"));
+    start(&mut world, replicated_spec("filler", 1), 60);
+    assert!(!fits(&world, "n2"));
+    resize(&mut world, &id, 200);
+    assert!(!fits(&world, "n1"));
+    world.scale_service(&id, 0);
+    assert!(fits(&world, "n2"), "a stopped service loses nothing");
 }

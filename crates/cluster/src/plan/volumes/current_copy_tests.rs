@@ -243,7 +243,8 @@ fn a_stopping_task_may_still_create_the_volume() {
     world.update_service(&id, |spec| *spec = constrained_to_node(spec.clone(), "n2"));
     world.plan_until_idle();
     world.create_volumes("n1", &["data"]);
-    assert!(world.waiting_reason(&id).ends_with("and moves to n2)"));
+    world.finish_volume_move("n1");
+    assert_eq!(world.run_and_get_slot_nodes(&id), ["n2"]);
 }
 
 #[test]

@@ -10,11 +10,13 @@ pub(super) mod placement;
 mod records;
 
 pub(super) use disk_restore::follow_volumes_after_disk_restore;
-pub(super) use move_targets::tasks_on_the_move;
+pub(crate) use move_targets::reason_to_abandon_move;
+pub(super) use move_targets::{tasks_on_the_move, tasks_stopped_for_restores};
 pub use moves::drain_blocked_reason;
 pub(crate) use moves::manual_move_rejection_reason;
 pub(super) use moves::{
     VolumeMoveRequestOutcome, ensure_volume_move_started, move_volumes_for_constraints, reconcile_volume_moves,
+    volumes_on_excluded_node,
 };
 pub(super) use placement::{
     VolumePlacement, decide_volume_placement, has_conflicting_volume_on_node, warn_of_other_user,

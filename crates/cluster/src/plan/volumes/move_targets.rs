@@ -5,17 +5,18 @@ use crate::backups::unfinished_restore;
 use crate::plan::node_suitability::{
     NodeLoads, SchedulerFilters, TaskReservation, format_failed_filter, node_display_name,
 };
-use crate::plan::tasks::slots::is_task_stopping;
+use crate::plan::tasks::slots::{is_slot_assigned, is_task_stopping};
 use crate::standbys::find_standby_on_node;
 use crate::store::Store;
 use crate::volumes::disk_restore::reason_against_move;
 use crate::volumes::{
-    has_incoming_volume_move, has_volume_affinity, is_volume_copy_stale, slots_mounting_volume, task_volumes_on_node,
+    has_incoming_volume_move, has_volume_affinity, is_volume_copy_stale, services_being_restored,
+    slots_mounting_volume, task_volumes_on_node,
 };
 use skep_model::feature_level::FeatureLevel;
 use skep_model::id::NodeId;
 use skep_model::node::{Node, NodeState};
-use skep_model::service::Service;
+use skep_model::service::{STOPPED_REPLICAS_LABEL, Service, ServiceMode};
 use skep_model::task::Task;
 use skep_model::volume::{VolumeMove, VolumeMovePhase};
 use skep_units::size::format_decimal;
@@ -38,6 +39,45 @@ pub(crate) fn tasks_on_the_move(store: &Store) -> Vec<(Task, &Node, &VolumeMove)
     found
 }
 
+/// Lists the tasks with reservations that will start when their restore ends, each with the node of its volumes.
+pub(crate) fn tasks_stopped_for_restores(store: &Store) -> Vec<(Task, NodeId)> {
+    let mut found = Vec::new();
+    for service in services_being_restored(store) {
+        let saved = service.spec.labels.get(STOPPED_REPLICAS_LABEL).and_then(|count| count.parse().ok());
+        let replicas = match service.spec.mode {
+            ServiceMode::Replicated { replicas } => saved.unwrap_or(replicas),
+            _ => 0,
+        };
+        let recorded = store.volumes().filter_map(|record| record.users.get(&service.spec.name)).flatten();
+        for slot in BTreeSet::from_iter(recorded.copied().filter(|slot| *slot <= replicas)) {
+            let task = hypothetical_next_task(service, slot);
+            if TaskReservation::is_needed_by(&task) && !is_slot_assigned(store, &task) {
+                found.extend(find_likely_node(store, service, &task).map(|node| (task, node)));
+            }
+        }
+    }
+    found
+}
+
+/// Returns why the target of a move under way could not run its tasks any more, for example because it was paused or a
+/// reservation was raised. The source still can.
+pub(crate) fn reason_to_abandon_move(store: &Store, from: &Node, moving: &VolumeMove) -> Option<String> {
+    let mut loads = loads_after_other_moves(store, from, &moving.volumes);
+    let load = loads.index_of_node(moving.to.as_str()).map(|at| &mut loads.0[at])?;
+    // After an election, no node is ready until it has reached the new leader.
+    Arc::make_mut(&mut load.node).status.state = NodeState::Ready;
+    let users = MoveTargetRequirements::for_volumes(store, from, &moving.volumes, None).users;
+    for (task, _) in users.iter().filter(|(_, is_active)| *is_active) {
+        let filters = SchedulerFilters::for_task(store, task);
+        if let Some(filter) = filters.failed_filter_ignoring_drain(load, 0) {
+            let (name, host) = (task_display_name(task), node_display_name(&load.node));
+            return Some(format!("{name} can no longer run on node {host} ({})", format_failed_filter(filter, 1)));
+        }
+        load.reserve_resources(&filters.reservation);
+    }
+    None
+}
+
 /// Counts the tasks that are about to run on a node: successors, and those on the move that do not use the `volumes` of
 /// `from`.
 pub(super) fn loads_after_other_moves(store: &Store, from: &Node, volumes: &BTreeSet<String>) -> NodeLoads {
@@ -55,6 +95,14 @@ pub(super) fn loads_after_other_moves(store: &Store, from: &Node, volumes: &BTre
         let is_other = source.id != from.id || moving.volumes.is_disjoint(volumes);
         if let Some(at) = loads.index_of_node(moving.to.as_str()).filter(|_| is_other) {
             loads.0[at].reserve_resources(&TaskReservation::from_task(&task));
+        }
+    }
+    for (task, node) in tasks_stopped_for_restores(store) {
+        let load = loads.index_of_node(node.as_str()).map(|at| &mut loads.0[at]);
+        let is_counted =
+            store.tasks_of_service(task.service_id.as_str()).any(|it| it.slot == task.slot && it.is_active());
+        if let Some(load) = load.filter(|_| !is_counted) {
+            load.reserve_resources(&TaskReservation::from_task(&task));
         }
     }
     loads

@@ -47,13 +47,17 @@ pub(crate) fn move_volumes_for_constraints(
     task: &Task,
 ) -> Option<VolumeMoveRequestOutcome> {
     let node = draft.store.node(task.node_id.as_str()).cloned()?;
-    if placement_constraint::node_satisfies_placement(&service.spec.task.placement, &node) {
-        return None;
-    }
-    let mut volumes = volumes_pinning_task_to_node(&draft.store, task);
-    let still_named = SlotVolumeMounts::for_service_slot(service, task.slot).volume_names();
-    volumes.retain(|name| still_named.contains(name));
+    let volumes = volumes_on_excluded_node(&draft.store, service, task);
     (!volumes.is_empty()).then(|| ensure_volume_move_started(draft, &node, volumes, Some((service, task.slot)), None))
+}
+
+/// Lists the volumes of `task` that its service still names, if the service's constraints exclude the task's node.
+pub(crate) fn volumes_on_excluded_node(store: &Store, service: &Service, task: &Task) -> BTreeSet<String> {
+    let node = store.node(task.node_id.as_str());
+    if node.is_none_or(|node| placement_constraint::node_satisfies_placement(&service.spec.task.placement, node)) {
+        return BTreeSet::new();
+    }
+    &volumes_pinning_task_to_node(store, task) & &SlotVolumeMounts::for_service_slot(service, task.slot).volume_names()
 }
 
 /// Starts moving `volumes` off the node `from`, unless they are already moving. Other volumes that the same tasks mount

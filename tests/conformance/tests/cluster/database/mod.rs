@@ -60,6 +60,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "volumes_move_beside_removals",
+        options: || Options::for_test(2),
+        run: |lab| moves::beside_removals(lab),
+        every_client: false,
+    },
+    Scenario {
         name: "volumes_survive_ordinary_mistakes",
         options: || Options::for_test(2),
         run: |lab| mistakes::ordinary_mistakes(lab),

@@ -1,0 +1,46 @@
+//! Keeps a restore from stopping a running task that could not start again.
+
+use super::held_room::ExpectedLoads;
+use crate::plan::node_suitability::{SchedulerFilters, format_failed_filter, node_display_name};
+use crate::plan::volumes::move_targets::hypothetical_next_task;
+use crate::store::Store;
+use skep_model::id::NodeId;
+use skep_model::node::NodeState;
+use skep_model::service::Service;
+use skep_model::task::TaskState;
+use skep_model::{Error, Result};
+use std::sync::Arc;
+
+/// Checks that each running task of `service` could start again with the present spec: the one named `replica` on
+/// `target`, and the others where they are.
+///
+/// # Errors
+/// A node would refuse its task.
+pub fn require_room_after_restore(store: &Store, service: &Service, replica: &str, target: &NodeId) -> Result<()> {
+    let tasks = store.tasks_of_service(service.id.as_str());
+    let running = Vec::from_iter(tasks.filter(|task| task.is_active() && task.status.state == TaskState::Running));
+    let mut loads = ExpectedLoads::from_store(store).loads;
+    for task in &running {
+        if let Some(at) = loads.index_of_node(task.node_id.as_str()) {
+            loads.0[at].release(task);
+        }
+    }
+    for task in running {
+        let node = if task.slot_name() == replica { target } else { &task.node_id };
+        let Some(load) = loads.index_of_node(node.as_str()).map(|at| &mut loads.0[at]) else { continue };
+        // After an election, no node is ready until it has reached the new leader.
+        Arc::make_mut(&mut load.node).status.state = NodeState::Ready;
+        let filters = SchedulerFilters::for_task(store, &hypothetical_next_task(service, task.slot));
+        if let Some(filter) = filters.failed_filter_ignoring_drain(load, 0) {
+            return Err(Error::conflict(format!(
+                "{} could not start again on node {} ({}): remove that cause, or first run skep service stop {}",
+                task.slot_name(),
+                node_display_name(&load.node),
+                format_failed_filter(filter, 1),
+                service.spec.name
+            )));
+        }
+        load.reserve_resources(&filters.reservation);
+    }
+    Ok(())
+}

@@ -1,0 +1,111 @@
+//! The volumes that a node must keep although no container mounts them at the moment.
+
+use super::{
+    VolumeAvailability, has_volume_affinity, node_has_current_copy, slots_mounting_volume, volume_availability,
+};
+use crate::store::Store;
+use skep_model::id::NodeId;
+use skep_model::operation::Subject;
+use skep_model::service::Service;
+use skep_model::volume::{Volume, VolumeMovePhase};
+use skep_model::volume_mounts::SlotVolumeMounts;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Returns the names of the volumes that `node` must not remove, each with the reason and the next step.
+pub fn volumes_needed_on_node(store: &Store, node: &NodeId) -> BTreeMap<String, String> {
+    let mut needed = BTreeMap::new();
+    for record in store.volumes_of_node(node.as_str()).filter(|record| is_usable(store, record)) {
+        if let Some(reason) = find_user(store, record).or_else(|| find_release(store, record)) {
+            needed.insert(record.name.clone(), reason);
+        }
+    }
+    let mut add = |name: &String, work: &str| needed.insert(name.clone(), format!("{work}: try again afterwards"));
+    for moving in store.nodes().flat_map(|source| &source.moves) {
+        if moving.to == *node && moving.phase != VolumeMovePhase::Failed {
+            moving.volumes.iter().for_each(|name| _ = add(name, "it is being moved to this node"));
+        }
+    }
+    for standby in store.standbys().filter(|standby| standby.failover.is_some()) {
+        standby.volumes.keys().for_each(|name| _ = add(name, "it is failing over to its standby"));
+    }
+    // A restore may write to any node.
+    for service in services_being_restored(store) {
+        let recorded = store.volumes().filter(|record| record.users.contains_key(&service.spec.name));
+        let mut names = SlotVolumeMounts::for_service_slot(service, 1).volume_names();
+        names.extend(recorded.map(|record| record.name.clone()));
+        names.iter().for_each(|name| _ = add(name, &format!("service {} is being restored", service.spec.name)));
+    }
+    needed
+}
+
+pub(crate) fn services_being_restored(store: &Store) -> impl Iterator<Item = &Arc<Service>> {
+    store.operations().filter_map(|operation| match Subject::parse(&operation.id)? {
+        Subject::Restore(id) => store.service(id),
+        Subject::Rollout(_) | Subject::Fork(_) => None,
+    })
+}
+
+/// It is for a user to decide on a copy that may be outdated.
+fn is_usable(store: &Store, record: &Volume) -> bool {
+    store.node(record.node.as_str()).is_some_and(|node| node_has_current_copy(record, node))
+        && volume_availability(store, record) != VolumeAvailability::Superseded
+}
+
+fn find_user(store: &Store, record: &Volume) -> Option<String> {
+    let (user, _) = slots_mounting_volume(store, record).find(|(user, slot)| {
+        let mut tasks = store.tasks_of_service(user.id.as_str()).filter(|task| task.slot == *slot && task.is_active());
+        !user.pending_delete
+            && tasks.any(|task| task.node_id == record.node || (task.node_id.is_empty() && has_volume_affinity(user)))
+    })?;
+    Some(format!("service {} needs it: stop or remove that service first", user.spec.name))
+}
+
+/// A release hands the volume of a renamed service to its successor, and gives it back after a failure.
+fn find_release(store: &Store, record: &Volume) -> Option<String> {
+    store.operations().find_map(|operation| {
+        let Subject::Rollout(stack) = Subject::parse(&operation.id)? else { return None };
+        let was_in_use = !record.idle_since.is_set() || record.idle_since >= operation.meta.created_at;
+        let is_of_stack = record.users.keys().any(|user| user.starts_with(&format!("{stack}_")));
+        (was_in_use && is_of_stack).then(|| format!("stack {stack} is being deployed: try again afterwards"))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store_command::{Object, Write};
+    use crate::testing::TestCluster;
+    use crate::volume_test_helpers::cluster_with_database;
+    use skep_model::node::Availability;
+    use skep_model::operation::Operation;
+
+    fn is_needed(world: &TestCluster, node: &str) -> bool {
+        volumes_needed_on_node(&world.store, &node.into()).contains_key("data")
+    }
+
+    #[test]
+    fn the_copy_that_a_task_will_use_is_needed_in_each_phase_of_a_move() {
+        let (mut world, id) = cluster_with_database();
+        world.set_availability("n2", Availability::Drain);
+        world.run_with_volumes_until_idle();
+        let to = world.advance_volume_move("n2", VolumeMovePhase::Stopping).to.0;
+        assert!(world.running_tasks(&id).is_empty());
+        assert!(is_needed(&world, "n2") && is_needed(&world, &to));
+        world.create_volumes(&to, &["data", "wal"]);
+        world.advance_volume_move("n2", VolumeMovePhase::Removing);
+        assert!(!is_needed(&world, "n2") && is_needed(&world, &to));
+        world.remove_volumes("n2", &["data", "wal"]);
+        assert!(is_needed(&world, &to));
+    }
+
+    #[test]
+    fn the_volume_of_a_stopped_service_is_needed_only_during_its_restore() {
+        let (mut world, id) = cluster_with_database();
+        world.scale_service(&id, 0);
+        assert!(!is_needed(&world, "n2"));
+        let restore = Operation { id: Subject::Restore(id.as_str()).id(), ..Operation::default() };
+        world.apply_writes(vec![Write::put(Object::Operation(restore.into()))]).unwrap();
+        assert!(is_needed(&world, "n2") && is_needed(&world, "n3"));
+    }
+}
