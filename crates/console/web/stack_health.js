@@ -13,7 +13,7 @@ import {externalLink, isJob, isStopped, isUpdating, urlsOf} from './swarm.js';
  */
 export function healthOf(services, alerts, isDeploying) {
   const servers = services.filter(one => !isJob(one));
-  const short = servers.filter(one => one.ServiceStatus.RunningTasks < one.ServiceStatus.DesiredTasks);
+  const short = servers.filter(({ServiceStatus: has}) => has.RunningTasks + (has.FinishedReplicas ?? 0) < has.DesiredTasks);
   if (isDeploying) return {tone: 'busy', text: 'deploying'};
   if (alerts.some(one => one.Kind === 'crash-loop')) return {tone: 'bad', text: 'crash loop'};
   if (short.some(one => !one.ServiceStatus.RunningTasks && !isUpdating(one))) return {tone: 'bad', text: short.length < servers.length ? 'partly down' : 'down'};

@@ -82,6 +82,7 @@ export const imageOf = template => template.ContainerSpec.Image.split('@')[0];
 export function replicas(service) {
   const {RunningTasks: running, DesiredTasks: desired, CompletedTasks: completed} = service.ServiceStatus;
   if (isJob(service)) return toned('soft', `${running} running, ${completed ?? 0} completed`);
+  if (!running && desired && service.ServiceStatus.FinishedReplicas >= desired) return toned('soft', 'completed');
   if (!running && !desired) return toned('soft', '0/0');
   return toned(running === desired ? 'good' : running ? 'busy' : 'bad', `${running}/${desired}`);
 }

@@ -123,6 +123,9 @@ wire! {
         running_tasks: u64,
         desired_tasks: u64,
         completed_tasks: u64,
+        /// Not in Docker: the replicas of a service that have ended with exit code 0, and are not meant to restart.
+        #[serde(skip_serializing_if = "is_default")]
+        finished_replicas: u64,
     }
 }
 

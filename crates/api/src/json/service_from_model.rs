@@ -20,6 +20,7 @@ use skep_model::host_privileges::GPU_RESOURCE;
 use skep_model::job_schedule::SENT_AS_SERVICE;
 use skep_model::service as model;
 use skep_model::task::{Task, TaskState};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The default time between the stop signal and SIGKILL.
@@ -74,6 +75,9 @@ impl ServiceStatus {
         let mut running_tasks = 0;
         let mut wanted = 0;
         let mut completed_tasks = 0;
+        let mut newest_of_slot: BTreeMap<u64, &Task> = BTreeMap::new();
+        let may_end = service.spec.task.restart.condition != model::RestartCondition::Any
+            && matches!(service.spec.mode, model::ServiceMode::Replicated { .. });
         // Tasks from a job's earlier runs do not count.
         let iteration = service.job_status.as_ref().map(|status| status.iteration);
         for task in tasks.filter(|task| iteration.is_none() || task.job_iteration == iteration) {
@@ -85,6 +89,9 @@ impl ServiceStatus {
                 || (task.planned_state() == TaskState::Complete && !complete)
                 || (iteration.is_some() && task.is_active());
             wanted += u64::from(counts);
+            if may_end && newest_of_slot.get(&task.slot).is_none_or(|other| other.created_index < task.created_index) {
+                newest_of_slot.insert(task.slot, task);
+            }
         }
         let desired_tasks = match service.spec.mode {
             _ if service.schedule.is_some() => wanted,
@@ -97,6 +104,8 @@ impl ServiceStatus {
             running_tasks,
             desired_tasks,
             completed_tasks: if job { completed_tasks } else { 0 },
+            finished_replicas: newest_of_slot.values().filter(|task| task.status.state == TaskState::Complete).count()
+                as u64,
         })
     }
 }

@@ -242,3 +242,24 @@ fn only_the_present_run_of_a_job_is_counted() {
     assert_eq!(wire["JobStatus"], json!({"JobIteration": {"Index": 1}, "LastExecution": "0001-01-01T00:00:00Z"}));
     assert!(wire["Spec"].get("UpdateConfig").is_none());
 }
+
+#[test]
+fn only_a_replica_whose_last_task_has_completed_is_finished() {
+    let task = |slot, created_index, state| {
+        let mut task = Task { slot, created_index, ..Task::default() };
+        task.status.state = state;
+        task
+    };
+    let tasks = [
+        task(1, 3, TaskState::Complete),
+        task(1, 1, TaskState::Failed),
+        task(2, 2, TaskState::Complete),
+        task(2, 4, TaskState::Failed),
+    ];
+    let mut service = model::Service::default();
+    service.spec.mode = model::ServiceMode::Replicated { replicas: 2 };
+    for (condition, finished) in [(model::RestartCondition::OnFailure, 1), (model::RestartCondition::Any, 0)] {
+        service.spec.task.restart.condition = condition;
+        assert_eq!(ServiceStatus::from_tasks(&service, tasks.iter(), |_| false).0.finished_replicas, finished);
+    }
+}

@@ -81,7 +81,7 @@ export function composeFile(pane, signal, name) {
     const {number, files, obstacle} = await deployedFiles(name);
     if (files.length) {
       const editing = obstacle ? toned('soft', obstacle) : h('a', {class: 'button', href: address('deploy', name)}, 'Edit and deploy');
-      return show(pane, h('div', {class: 'bar apart'}, h('p', {}, `As it was written for release ${number}.`), editing), files.map(([title, text]) => [h('h2', {}, title), h('pre', {}, text)]));
+      return show(pane, h('div', {class: 'bar apart'}, h('p', {}, `As it was written for release ${number}. Later changes by stack deploy or service update are not in it.`), editing), files.map(([title, text]) => [h('h2', {}, title), h('pre', {}, text)]));
     }
     const why = session.role === 'change' ? 'The running release has no file on record.' : 'The file may hold passwords, so your role does not see it.';
     show(pane, h('p', {class: 'soft'}, `${why} This outline is made from the services, without the values of their variables.`), h('pre', {}, outline(name, await servicesOfStack(name))));

@@ -267,7 +267,8 @@ fn service_row(service: &Service, no_trunc: bool) -> Value {
 /// Formats the replicas column, such as `2/3` or `1/2 (3/5 completed)`.
 fn format_replicas(service: &Service) -> String {
     let spec = &service.spec;
-    let ServiceStatus { running_tasks, desired_tasks, completed_tasks } = service.status.clone().unwrap_or_default();
+    let ServiceStatus { running_tasks, desired_tasks, completed_tasks, .. } =
+        service.status.clone().unwrap_or_default();
     let max_per_node = spec.task_template.placement.as_ref().map_or(0, |placement| placement.max_replicas);
     let detail = if let Some(schedule) = service.schedule() {
         schedule.next.as_ref().map(|next| format!(" (next at {next})")).unwrap_or_default()
