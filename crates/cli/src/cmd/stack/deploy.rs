@@ -38,7 +38,6 @@ pub(super) async fn deploy(client: &Client, flags: &DeployFlags) -> CommandResul
         .map_err(anyhow::Error::from)?;
     let deployed = list_objects::fetch_services_by_name(client, name).await?;
     print_warnings(&run_once::apply_restart_no(&mut stack.services, &deployed));
-    print_warnings(&super::release::data_protection::find_dropped_protection(&stack.services, &deployed));
     if flags.diff {
         check_external_networks(client, &stack).await?;
         return diff::print_diff(client, flags, name, &stack).await;

@@ -43,26 +43,6 @@ pub(super) fn tie_services_to_bind_mounts(
     lines
 }
 
-/// Warns of backups and standbys that end because the files do not have them, as after `service update --backup`.
-pub(in crate::cmd::stack) fn find_dropped_protection(
-    services: &[StackService],
-    deployed: &BTreeMap<String, DeployedService>,
-) -> Vec<String> {
-    let mut warnings = Vec::new();
-    for (new, old) in services.iter().filter_map(|new| Some((&new.spec, &deployed.get(&new.name)?.spec))) {
-        for (label, key) in [(skep_settings::BACKUP, "backup"), (skep_settings::STANDBY, "standby")] {
-            let is_used = old.labels.get(label).is_some_and(|value| !matches!(value.trim(), "" | "0"));
-            if is_used && !new.labels.contains_key(label) {
-                warnings.push(format!(
-                    "service {} has no {key} after this deploy, because its file has none: to keep it, set {key} in its x-skep",
-                    new.name
-                ));
-            }
-        }
-    }
-    warnings
-}
-
 /// Whether nothing in the spec says yet if the service's tasks may change nodes.
 fn is_undecided(spec: &ServiceSpec) -> bool {
     let is_global = spec.mode.global.is_some() || spec.mode.global_job.is_some();
@@ -127,19 +107,6 @@ mod tests {
             files,
         ];
         assert_eq!(tied(&specs, &[]).0, ["app", "front", "files"]);
-    }
-
-    #[test]
-    fn a_backup_plan_does_not_end_without_a_warning() {
-        let plain = spec("db", "volume", "data", false);
-        let mut planned = plain.clone();
-        planned["Labels"][skep_settings::BACKUP] = "@daily".into();
-        let count = |new: &Value, old: &Value| {
-            let new =
-                StackService { name: "db".into(), spec: decode_test_json(new.clone()), ..StackService::default() };
-            find_dropped_protection(&[new], &[("db".to_owned(), decode(&json!({"Spec": old})).unwrap())].into()).len()
-        };
-        assert_eq!([count(&plain, &planned), count(&planned, &planned), count(&plain, &plain)], [1, 0, 0]);
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! versions of secrets and configs. Deploying one, new or old, is therefore the same work, which [`rollout`] hands
 //! to the leader.
 
-pub(super) mod data_protection;
+mod data_protection;
 mod defaults;
 mod file_versions;
 mod hidden_data;
@@ -147,7 +147,6 @@ pub(crate) async fn deploy_release(
     }
     defaults::make_migrations_run_once(&mut stack.services, &deployed);
     print_warnings(&run_once::apply_restart_no(&mut stack.services, &deployed));
-    print_warnings(&data_protection::find_dropped_protection(&stack.services, &deployed));
     print_warnings(&mistakes::find_callers_of_idle_services(&stack.services));
     let may_end = defaults::restart_only_after_failures(&mut stack.services);
     for service in &mut stack.services {
