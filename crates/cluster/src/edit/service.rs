@@ -182,9 +182,11 @@ pub(crate) fn change_service(
     let is_restore_after_update = backups::unfinished_restore::covers_update(&before, &service.spec)
         && service.spec.task == before.task
         && present.previous_spec.as_ref().is_some_and(|it| it.task != before.task && !autoscaling::is_stopped(it));
+    let keeps_previous =
+        keeps_previous || is_restore_after_update || continues_watch || has_only_waited(store, present);
     if rollback {
         service.previous_spec = Some(Box::new(before));
-    } else if !(keeps_previous || is_restore_after_update || continues_watch) || service.previous_spec.is_none() {
+    } else if !keeps_previous || service.previous_spec.is_none() {
         service.previous_spec = Some(Box::new(spec_for_rollback(store, present, before)));
     } else if let Some(previous) = service.previous_spec.as_mut().filter(|it| autoscaling::is_stopped(it))
         && !autoscaling::is_stopped(&service.spec)
@@ -194,6 +196,14 @@ pub(crate) fn change_service(
         previous.labels.remove(STOPPED_REPLICAS_LABEL);
     }
     put_service_with_feature_level(store, service)
+}
+
+/// Whether the service's update waits for room, and has replaced no task. Its spec is then nothing to roll back to.
+fn has_only_waited(store: &Store, service: &Service) -> bool {
+    let is_updating = service.update_status.as_ref().is_some_and(|status| status.state == UpdateState::Updating);
+    is_updating
+        && crate::plan::is_waiting_for_room(service)
+        && store.tasks_of_service(service.id.as_str()).all(|task| task.spec_version != service.spec_version)
 }
 
 /// Runs a job now, independently of its schedule.

@@ -43,6 +43,7 @@ pub use standbys::automatic_failover::{AutomaticFailover, decide_automatic_failo
 pub use standbys::placement::standby_node_problem;
 pub use tasks::recent_failures::most_recent_failures_of_a_replica;
 pub use tasks::slots::is_task_up_to_date;
+pub(crate) use tasks::slots::is_waiting_for_room;
 pub use volumes::{create_missing_volume_records, drain_blocked_reason};
 pub(crate) use volumes::{manual_move_rejection_reason as move_refusal, reason_to_abandon_move};
 

@@ -2,7 +2,6 @@
 //! reservations.
 
 use super::stranded_tasks;
-use crate::placement_constraint::node_satisfies_placement;
 use crate::plan::draft_plan::DraftPlan;
 use crate::plan::tasks::slots::{
     SlotKey, SlotRestartDecision, create_start_first_replacement, create_task_in_slot, evaluate_restart_policy,
@@ -84,23 +83,18 @@ fn should_defer_eviction(draft: &mut DraftPlan<'_>, task: &Task, reason: Evictio
             let Some(service) = draft.store.service(task.service_id.as_str()).cloned() else { return false };
             match move_volumes_for_constraints(draft, &service, task) {
                 Some(VolumeMoveRequestOutcome::Moving(_)) => true,
-                // As in Docker Swarm, a constraint that no node meets stops a service.
-                Some(VolumeMoveRequestOutcome::Blocked(reason)) if has_allowed_node(&draft.store, &service) => {
+                Some(VolumeMoveRequestOutcome::Blocked(reason)) => {
                     draft.record_wait_reason(|| {
                         let (name, slot) = (&service.spec.name, task.slot_name());
                         format!("service {name}: {slot} stays on a node that its constraints exclude: {reason}")
                     });
                     true
                 }
-                _ => false,
+                None => false,
             }
         }
         _ => false,
     }
-}
-
-fn has_allowed_node(store: &Store, service: &Service) -> bool {
-    store.nodes().any(|node| node_satisfies_placement(&service.spec.task.placement, node))
 }
 
 fn eviction_reason(store: &Store, node: &Node, task: &Task, overfull: &BTreeSet<String>) -> Option<EvictionReason> {

@@ -70,7 +70,7 @@ pub(super) fn claim_of(store: &Store, task: &Task) -> Claim {
 
 /// The loads of the nodes once their stopping tasks have ended, and the successors of those have got their room.
 pub(crate) struct ExpectedLoads {
-    pub(super) loads: NodeLoads,
+    loads: NodeLoads,
 }
 
 impl ExpectedLoads {
@@ -260,7 +260,14 @@ pub(super) fn nodes_kept_for_updates(
         |other: &Service| Vec::from_iter(store.tasks_of_service(other.id.as_str()).map(|it| it.node_id.clone()));
     let mut kept = BTreeSet::new();
     let mut handovers_end = Vec::new();
-    for other in store.services().filter(|other| other.id != service.id && may_need_room_back(other, since)) {
+    let own_stack = stack_of(&service.spec);
+    let is_released = store.operation(&Subject::Rollout(own_stack).id()).is_some();
+    let is_exempt = |other: &Service| {
+        let rolls_back = other.spec.update.as_ref().is_some_and(|it| it.failure_action == FailureAction::Rollback);
+        let makes_way = is_released && stack_of(&other.spec) == own_stack && spec_after_failure(other).is_some();
+        other.id == service.id || (makes_way && !rolls_back)
+    };
+    for other in store.services().filter(|other| may_need_room_back(other, since) && !is_exempt(other)) {
         kept.extend(nodes_of(other));
         // The task history may not show the node that the update has left.
         let old = &spec_after_failure(other).unwrap_or(&other.spec).task.placement;
@@ -271,7 +278,7 @@ pub(super) fn nodes_kept_for_updates(
     }
     for operation in store.operations().filter(|operation| operation.meta.created_at > since) {
         let Some(Subject::Rollout(stack)) = Subject::parse(&operation.id) else { continue };
-        let is_foreign = stack != stack_of(&service.spec);
+        let is_foreign = stack != own_stack;
         for other in store.services().filter(|other| is_foreign && stack_of(&other.spec) == stack) {
             kept.extend(nodes_of(other));
         }
@@ -302,10 +309,13 @@ fn may_need_room_back(service: &Service, since: Timestamp) -> bool {
     }
 }
 
+/// Returns the spec to which the service returns if its update fails: by itself, or by the rollback that a paused update
+/// asks for.
 fn spec_after_failure(service: &Service) -> Option<&ServiceSpec> {
-    let is_updating = service.update_status.as_ref().is_some_and(|update| update.state == UpdateState::Updating);
-    let rolls_back = service.spec.update.as_ref().is_some_and(|it| it.failure_action == FailureAction::Rollback);
-    service.previous_spec.as_deref().filter(|_| is_updating && rolls_back)
+    let state = service.update_status.as_ref().map(|update| update.state);
+    let goes_on = service.spec.update.as_ref().is_some_and(|it| it.failure_action == FailureAction::Continue);
+    let is_open = matches!(state, Some(UpdateState::Updating | UpdateState::Paused));
+    service.previous_spec.as_deref().filter(|_| is_open && !goes_on)
 }
 
 fn room_of(spec: &ServiceSpec) -> TaskReservation {

@@ -1,31 +1,37 @@
 //! Keeps a restore from stopping a running task that could not start again.
 
-use super::held_room::ExpectedLoads;
-use crate::plan::node_suitability::{SchedulerFilters, format_failed_filter, node_display_name};
-use crate::plan::volumes::move_targets::hypothetical_next_task;
+use crate::plan::node_suitability::{
+    NodeLoads, SchedulerFilters, TaskReservation, format_failed_filter, node_display_name,
+};
+use crate::plan::tasks::slots::is_task_stopping;
+use crate::plan::volumes::move_targets::{hypothetical_next_task, tasks_on_the_move};
 use crate::store::Store;
 use skep_model::id::NodeId;
 use skep_model::node::NodeState;
 use skep_model::service::Service;
-use skep_model::task::TaskState;
+use skep_model::task::{Task, TaskState};
 use skep_model::{Error, Result};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Checks that each running task of `service` could start again with the present spec: the one named `replica` on
-/// `target`, and the others where they are.
+/// Checks that the tasks of `service` could start again with the present spec: the one named `replica` on `target`, and
+/// the other running ones where they are.
 ///
 /// # Errors
 /// A node would refuse its task.
 pub fn require_room_after_restore(store: &Store, service: &Service, replica: &str, target: &NodeId) -> Result<()> {
-    let tasks = store.tasks_of_service(service.id.as_str());
-    let running = Vec::from_iter(tasks.filter(|task| task.is_active() && task.status.state == TaskState::Running));
-    let mut loads = ExpectedLoads::from_store(store).loads;
-    for task in &running {
-        if let Some(at) = loads.index_of_node(task.node_id.as_str()) {
-            loads.0[at].release(task);
+    let mut loads = NodeLoads::without(store, |task| task.service_id == service.id || is_task_stopping(task));
+    for (task, _, moving) in tasks_on_the_move(store) {
+        if let Some(at) = loads.index_of_node(moving.to.as_str()) {
+            loads.0[at].reserve_resources(&TaskReservation::from_task(&task));
         }
     }
-    for task in running {
+    // The replica's task may still serve on a node that is down, while its successor waits.
+    let counts = |task: &&Arc<Task>| {
+        task.is_active() && (task.status.state == TaskState::Running || task.slot_name() == replica)
+    };
+    let tasks = store.tasks_of_service(service.id.as_str()).filter(counts);
+    for task in BTreeMap::from_iter(tasks.map(|task| (task.slot, task))).into_values() {
         let node = if task.slot_name() == replica { target } else { &task.node_id };
         let Some(load) = loads.index_of_node(node.as_str()).map(|at| &mut loads.0[at]) else { continue };
         // After an election, no node is ready until it has reached the new leader.

@@ -402,8 +402,9 @@ fn a_move_is_given_up_if_its_target_can_no_longer_run_the_task() {
 fn a_database_stays_on_a_relabelled_node_until_another_has_room() {
     let (mut world, id) = swarm_with_a_waiter();
     let filler = start(&mut world, replicated_spec("filler", 1), 60);
-    set_zone(&mut world, "n2", "a");
     set_zone(&mut world, "n1", "b");
+    settle(&mut world);
+    set_zone(&mut world, "n2", "a");
     settle(&mut world);
     assert_eq!(running_nodes(&world, &id), ["n1"]);
     assert!(world.diagnose_service(&id).contains("stays on a node that its constraints exclude"));
@@ -452,6 +453,38 @@ fn a_restore_does_not_stop_a_task_that_could_not_start_again() {
     assert!(!fits(&world, "n2"));
     resize(&mut world, &id, 200);
     assert!(!fits(&world, "n1"));
+    resize(&mut world, &id, 60);
+    world.simulate_node_outage("n1");
+    assert!(!fits(&world, "n2"), "the task may still serve");
     world.scale_service(&id, 0);
     assert!(fits(&world, "n2"), "a stopped service loses nothing");
+}
+
+#[test]
+fn a_paused_update_keeps_the_room_for_its_rollback() {
+    let mut world = swarm(1);
+    let id = start(&mut world, database("s_db"), 60);
+    start(&mut world, replicated_spec("waiter", 1), 70);
+    resize(&mut world, &id, 20);
+    settle(&mut world);
+    crash(&mut world, &id);
+    resize(&mut world, &id, 60);
+    settle(&mut world);
+    assert_eq!(running_sizes(&world, &id), [60]);
+}
+
+#[test]
+fn a_rollback_returns_to_the_version_that_runs_and_not_to_one_that_has_only_waited() {
+    let mut world = swarm(1);
+    let id = start(&mut world, database("s_db"), 40);
+    for gib in [200, 300] {
+        resize(&mut world, &id, gib);
+        settle(&mut world);
+    }
+    world.update_service(&id, |spec| {
+        spec.labels.insert(STOPPED_REPLICAS_LABEL.into(), "1".into());
+        spec.mode = ServiceMode::Replicated { replicas: 0 };
+    });
+    let previous = world.store.service(id.as_str()).unwrap().previous_spec.as_ref().unwrap();
+    assert_eq!(previous.task.resources.reserve_memory_bytes, 40 << 30);
 }

@@ -28,11 +28,11 @@ pub(super) fn beside_a_slow_one(lab: &Lab) -> Result<()> {
 
 pub(super) fn beside_removals(lab: &Lab) -> Result<()> {
     form(lab, 1)?;
-    let (manager, worker) = (lab.node(1), lab.node(2));
-    let skep = own(manager);
+    let manager = lab.node(1);
+    let (skep, worker) = (own(manager), &own(lab.node(2)));
     run(manager, "volume create data")?;
     becomes("data", || run(&skep, "volume ls --swarm"))?;
-    run(&skep, "service create -d --name db --init --mount src=data,dst=/data busybox sleep 1d")?;
+    run(&skep, "service create -d --no-resolve-image --name db --init --mount src=data,dst=/data busybox sleep 1d")?;
     settled(manager, "db", 1)?;
     run(&skep, "exec db.1 touch /data/row")?;
 
