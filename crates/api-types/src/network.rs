@@ -134,6 +134,14 @@ wire! {
 }
 
 wire! {
+    /// A TCP port of a node that is in use, and that a manager reaches only through the link.
+    pub PortBehindLink {
+        hostname: String,
+        port: u16,
+    }
+}
+
+wire! {
     /// A conflict between skep and the host's network setup.
     pub HostFinding {
         subject: String,

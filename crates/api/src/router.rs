@@ -5,9 +5,10 @@ use crate::node_forwarding::TaskRequestForwarder;
 use crate::read_freshness::sync_with_leader_before_read;
 use crate::route::{
     access_log, build, buildkit, container_files_and_stats, container_streams, containers, disk_usage, events, exec,
-    images, networks, node_clocks_and_certificates, packet_trace, plugins, rebalance_and_diagnose_tasks,
-    resource_usage_and_change_feed, secrets, service_backups, service_logs, services, swarm, swarm_backup,
-    swarm_images_and_node_requests, system, verify_kernel_network_state, volume_backup_and_move, volumes,
+    images, networks, node_clocks_and_certificates, packet_trace, plugins, ports_behind_link,
+    rebalance_and_diagnose_tasks, resource_usage_and_change_feed, secrets, service_backups, service_logs, services,
+    swarm, swarm_backup, swarm_images_and_node_requests, system, verify_kernel_network_state, volume_backup_and_move,
+    volumes,
 };
 use crate::version::page_not_found_response;
 use axum::extract::DefaultBodyLimit;
@@ -131,6 +132,7 @@ fn image_routes() -> Router<ApiBackend> {
 fn network_routes() -> Router<ApiBackend> {
     Router::new()
         .route(packet_trace::PATH, get(packet_trace::trace_service))
+        .route(ports_behind_link::PATH, get(ports_behind_link::list))
         .route(verify_kernel_network_state::PATH, get(verify_kernel_network_state::verify_network_state))
         .route(skep_api_types::ports::OBSTACLES_PATH, get(crate::route::port_obstacles::list_obstacles))
         .route(skep_api_types::ports::CONFLICTS_PATH, get(crate::route::port_conflicts::list_conflicts))

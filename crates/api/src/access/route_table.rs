@@ -208,6 +208,7 @@ const FOR_ADMINISTRATORS: &[&str] = &[
     "/skep/disk",
     "/skep/local-standbys",
     "/skep/local-standbys/{name}/extract",
+    "/skep/networks/ports-behind-link",
     "/skep/ports/obstacles",
     "/skep/repository/backups",
     "/skep/repository/download",

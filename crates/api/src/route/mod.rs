@@ -33,6 +33,7 @@ pub(crate) mod port_conflicts;
 pub(crate) mod port_forwarding;
 mod port_holders;
 pub(crate) mod port_obstacles;
+pub(crate) mod ports_behind_link;
 pub(crate) mod proxy_problems;
 pub(crate) mod rebalance_and_diagnose_tasks;
 mod removed_labels_warning;

@@ -82,7 +82,8 @@ pub(super) fn add_overlay_namespace(
     }
     netns.table = Some(table);
     let endpoints = desired.local.endpoints.iter().filter(|endpoint| endpoint.network == network.id);
-    netns.guard = Some(rules::anti_spoofing::build_anti_spoofing_table(endpoints));
+    let mss = desired.active_link().and_then(ActiveLink::forced_mss);
+    netns.guard = Some(rules::anti_spoofing::build_anti_spoofing_table(endpoints, mss));
     let ipvs = host_properties.balancer.vip_ipvs_services(&services);
     netns.balanced = ipvs.map(|services| desired.health.without_suspended_destinations(&id, services));
     let settings = host_properties.balancer.required_sysctls().iter();

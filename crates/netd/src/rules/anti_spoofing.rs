@@ -20,8 +20,9 @@ const REDIRECT: u8 = 137;
 const CHAIN: &str = "from_tasks";
 const MACS: &str = "stations";
 
-/// Builds the anti-spoofing bridge table of one overlay for its local endpoints.
-pub fn build_anti_spoofing_table<'a>(endpoints: impl Iterator<Item = &'a DesiredEndpoint>) -> Table {
+/// Builds the anti-spoofing bridge table of one overlay for its local endpoints. As the bridge's only table, it also lowers
+/// the TCP MSS of all connections to `mss`.
+pub fn build_anti_spoofing_table<'a>(endpoints: impl Iterator<Item = &'a DesiredEndpoint>, mss: Option<u16>) -> Table {
     let mut macs = Set::new(SetDataType::INTERFACE.concat(SetDataType::PADDED_MAC), SetKind::Set);
     let mut addresses = [IpFamily::V4, IpFamily::V6]
         .map(|family| Set::new(SetDataType::INTERFACE.concat(SetDataType::ip_address(family)), SetKind::Set));
@@ -43,6 +44,11 @@ pub fn build_anti_spoofing_table<'a>(endpoints: impl Iterator<Item = &'a Desired
         CHAIN.into(),
         Chain::new_base("filter", HOOK_PREROUTING, PRIORITY_BRIDGE_FILTER, anti_spoofing_rules()),
     );
+    if let Some(mss) = mss {
+        let clamp =
+            Chain::new_base("filter", HOOK_PREROUTING, PRIORITY_BRIDGE_FILTER, vec![Rule::new().clamp_mss_to(mss)]);
+        table.chains.insert("narrow_paths".into(), clamp);
+    }
     table
 }
 

@@ -195,7 +195,7 @@ pub(super) fn add_mesh_tunnel_chains(mesh: &RoutingMesh<'_>, marked: bool, table
         ),
         // Rejections are generated locally, so they pass the output hook.
         ("mesh_own", Chain::new_base("route", HOOK_OUTPUT, PRIORITY_LAST, mark_reply(Rule::new()))),
-        ("mesh_out", Chain::new_base("filter", HOOK_POSTROUTING, PRIORITY_LAST, tunnel_egress_rules())),
+        ("mesh_out", Chain::new_base("filter", HOOK_POSTROUTING, PRIORITY_LAST, tunnel_egress_rules(mesh.forced_mss))),
     ];
     table.chains.extend(chains.map(|(name, chain)| (name.to_owned(), chain)));
 }
@@ -232,9 +232,10 @@ pub(super) fn add_backward_compatible_connmark_rules(mesh: &RoutingMesh<'_>, tab
 
 /// Returns the last rules for packets entering the routing mesh tunnel, which clamp the TCP MSS and clear the firewall
 /// mark. If the mark were kept, the encapsulating VXLAN packet would inherit it and be routed into the tunnel again.
-fn tunnel_egress_rules() -> Vec<Rule> {
+fn tunnel_egress_rules(forced_mss: Option<u16>) -> Vec<Rule> {
     let into_tunnel = || Rule::new().oif_is(MESH_TUNNEL);
-    vec![into_tunnel().clamp_mss(), into_tunnel().load_immediate(0, &[0; 4]).set_mark()]
+    let clamp = forced_mss.map_or_else(|| into_tunnel().clamp_mss(), |mss| into_tunnel().clamp_mss_to(mss));
+    vec![clamp, into_tunnel().load_immediate(0, &[0; 4]).set_mark()]
 }
 
 /// Returns the rules that masquerade connections entering the routing mesh tunnel if their source is a loopback address

@@ -9,6 +9,7 @@ use crate::kernel::conntrack::StaleFlowFilter;
 use crate::kernel::netns::ContainerNamespace;
 use crate::kernel_state::{self, DesiredNamespace, FlowDestinations, NamespaceId, ObservedNamespace};
 use crate::kernel_state_diff::{self, KernelOp};
+use crate::link_paths::ActiveLink;
 use crate::nft::table::{self, TableFamily};
 use crate::{internal_network_isolation, port_reservations, rules};
 use skep_model::error::{Error, Result};
@@ -279,7 +280,8 @@ impl ReconcileWorker {
             let Some(have) = self.tables.get(&key) else { continue };
             let on_network = |endpoint: &&DesiredEndpoint| endpoint.network == network;
             let want = self.with_desired_state(|desired| {
-                rules::anti_spoofing::build_anti_spoofing_table(desired.local.endpoints.iter().filter(on_network))
+                let mss = desired.active_link().and_then(ActiveLink::forced_mss);
+                rules::anti_spoofing::build_anti_spoofing_table(desired.local.endpoints.iter().filter(on_network), mss)
             });
             let changes = table::diff_nft_table(Some(&want), Some(have));
             if changes.is_empty() {

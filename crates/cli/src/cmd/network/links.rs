@@ -72,7 +72,7 @@ impl SwarmLinks {
         }
     }
 
-    async fn fetch(manager: &Client) -> CommandResult<Self> {
+    pub(crate) async fn fetch(manager: &Client) -> CommandResult<Self> {
         let all: NetworkVerifyResponse = manager.get_decoded("/skep/networks/verify?all=1").await?;
         Ok(Self(all.nodes.into_iter().flatten().filter(|node| node.error.is_none()).collect()))
     }
@@ -99,6 +99,14 @@ impl SwarmLinks {
 
     pub(crate) fn has_relayed_pair(&self) -> bool {
         self.pairs().any(|peer| peer.path == "relayed")
+    }
+
+    /// Returns the two nodes of a pair whose packets pass through the manager `relay`.
+    pub(crate) fn pair_relayed_by(&self, relay: &str) -> Option<(&str, &str)> {
+        self.0.iter().find_map(|node| {
+            let peer = node.link.peers.iter().find(|peer| peer.path == "relayed" && peer.via == relay)?;
+            Some((node.hostname.as_str(), peer.hostname.as_str()))
+        })
     }
 
     pub(crate) fn links(&self, from: &str, to: &str) -> bool {

@@ -1,11 +1,13 @@
 //! `node promote` and `node demote`.
 
 use super::{fetch_node, update_spec};
+use crate::cmd::network::links::SwarmLinks;
 use crate::cmd::run_for_each_name;
 use crate::{Client, CommandResult};
 use skep_api_types::node::Node;
 use std::time::{Duration, Instant};
 
+const LINKS_TIMEOUT: Duration = Duration::from_secs(2);
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -15,6 +17,9 @@ pub(super) async fn change_role(client: &Client, names: &[String], role: &str) -
         if node.spec.role == role {
             warn_if_promotion_is_pending(&node);
             return Ok(Some(format!("Node {name} is already a {role}.")));
+        }
+        if role != "manager" {
+            warn_of_relayed_pairs(client, &node.description.hostname).await;
         }
         update_spec(client, name, |spec| {
             spec.role = role.into();
@@ -28,6 +33,17 @@ pub(super) async fn change_role(client: &Client, names: &[String], role: &str) -
         Ok(Some(format!("Node {name} promoted to a manager in the swarm.")))
     })
     .await
+}
+
+/// Only managers relay. A demotion is often needed because nodes do not respond, so it waits for none of them.
+async fn warn_of_relayed_pairs(client: &Client, manager: &str) {
+    let Ok(Ok(links)) = tokio::time::timeout(LINKS_TIMEOUT, SwarmLinks::fetch(client)).await else { return };
+    if let Some((one, other)) = links.pair_relayed_by(manager) {
+        eprintln!(
+            "WARNING: {one} reaches {other} through {manager}. Unless both reach another manager on 2377/udp, their traffic \
+             stops or is no longer encrypted: check with skep network verify --all-nodes"
+        );
+    }
 }
 
 /// Warns unless the leader admits the node soon. That is no failure, because the node keeps trying, and scripts may

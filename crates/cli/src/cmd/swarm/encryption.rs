@@ -7,7 +7,7 @@ use crate::cmd::service::skep_label_flags::set_label;
 use crate::flags::swarm::SwarmUpdateFlags;
 use crate::{Client, CommandResult};
 use anyhow::anyhow;
-use skep_api_types::network::NetworkVerifyResponse;
+use skep_api_types::network::{NetworkVerifyResponse, PortBehindLink};
 use skep_api_types::node::Node;
 use skep_api_types::swarm::ClusterInfo;
 use skep_model::feature_level::FeatureLevel;
@@ -39,7 +39,8 @@ pub(super) async fn prepare_update(client: &Client, flags: &SwarmUpdateFlags) ->
         require_responses(client, &current).await?;
     }
     if wanted == Some("off") && present != "off" {
-        return require_plain_paths(client, &current, swarm.data_path_port).await;
+        require_plain_paths(client, &current, swarm.data_path_port).await?;
+        return require_open_ports(client).await;
     }
     if wanted != Some("required") || present == "required" {
         return Ok(());
@@ -88,6 +89,19 @@ async fn require_plain_paths(client: &Client, nodes: &[Node], port: u16) -> Comm
         ),
     };
     Err(anyhow!("encryption stays on, because {reason}").into())
+}
+
+async fn require_open_ports(client: &Client) -> CommandResult {
+    let closed: Vec<PortBehindLink> = client.get_decoded("/skep/networks/ports-behind-link").await?;
+    if closed.is_empty() {
+        return Ok(());
+    }
+    let ports = Vec::from_iter(closed.iter().map(|it| format!("{}/tcp on {}", it.port, it.hostname))).join(", ");
+    Err(anyhow!(
+        "encryption stays on, because HTTPS routes or leases reach some nodes only through the link: open {ports} for the \
+         other nodes"
+    )
+    .into())
 }
 
 /// # Errors

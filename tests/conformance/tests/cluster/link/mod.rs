@@ -22,6 +22,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     scenario("link_falls_back_and_names_its_port", |lab| networks::closed_ports(lab)),
     scenario("link_finds_the_mtu", |lab| networks::narrow_paths(lab)),
     scenario("link_over_ipv6", |lab| networks::ipv6_only(lab)),
+    scenario("link_over_narrow_ipv6", |lab| networks::narrow_ipv6(lab)),
     scenario("link_prefers_a_private_network", |lab| networks::private_network(lab)),
     scenario("link_is_switched_on_after_0_4", |lab| lifecycle::upgrade_and_switch(lab)),
     scenario("link_keys_and_processes", |lab| lifecycle::keys_and_processes(lab)),

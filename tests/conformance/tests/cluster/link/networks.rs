@@ -169,6 +169,20 @@ pub(super) fn ipv6_only(lab: &Lab) -> Result<()> {
     wait::until("no difference", || run(&own(lab.node(1)), "network verify --all-nodes")).map(drop)
 }
 
+/// Paths on which an overlay has less than the 1280 bytes that IPv6 takes for granted.
+pub(super) fn narrow_ipv6(lab: &Lab) -> Result<()> {
+    let set_mtu =
+        |mtu| on_all(lab, |node| shell(node, &format!("ip link set eth0 mtu {mtu} gso_max_segs 1")).map(drop));
+    on_all(lab, |node| shell(node, "ip -4 address flush dev eth0").map(drop))?;
+    set_mtu(1400)?;
+    lab.set_provider_firewall("exthdr frag exists drop")?;
+    form_at(lab, &format!("[{}]", lab.node(1).address_ipv6()))?;
+    set_mtu(1280)?;
+    wait_for_pair(lab, (2, 3), "MTU", 1130)?;
+    wait_for_large_responses(lab)?;
+    wait::until("no difference", || run(&own(lab.node(1)), "network verify --all-nodes")).map(drop)
+}
+
 /// The public addresses are /32, as some providers have them.
 pub(super) fn private_network(lab: &Lab) -> Result<()> {
     on_all(lab, |node| {
@@ -182,6 +196,9 @@ pub(super) fn private_network(lab: &Lab) -> Result<()> {
         wait_for_pair(lab, (2, 3), "Via", format!("{endpoint}:2377"))?;
         wait_for_large_responses(lab)?;
     }
+    lab.set_provider_firewall("tcp dport 443 drop")?;
+    refused(&own(lab.node(1)), "swarm update --encryption off", "443/tcp on h2")?;
+    lab.set_provider_firewall("")?;
     set_encryption(lab.node(1), "off")?;
     wait_until_printed(lab, &["doctor"], "has a public address")
 }
