@@ -174,8 +174,14 @@ impl ConsoleServer {
         if let Some(user) = tokio::task::spawn_blocking(verify).await.map_err(HttpError::bad_gateway)? {
             return Ok(Some(Login::User(user)));
         }
-        // The daemon refuses a wrong password, and has no identities unless it is a manager.
-        let found = self.daemon.post(LOGIN_PATH, &request).await.ok();
+        let found = match self.daemon.post(LOGIN_PATH, &request).await {
+            // Whoever asks has not logged in, and gets no details of this host.
+            Err(HttpError(StatusCode::BAD_GATEWAY, _)) => {
+                return http_error(StatusCode::BAD_GATEWAY, "the console cannot reach its daemon: try again later");
+            }
+            // The daemon refuses a wrong password, and has no identities unless it is a manager.
+            found => found.ok(),
+        };
         let identity = found.and_then(|found| serde_json::from_value::<Identity>(found).ok());
         Ok(identity.filter(|identity| !identity.actor.is_empty()).map(|identity| Login::Identity(Box::new(identity))))
     }

@@ -74,12 +74,12 @@ export async function awaitUpdate(change, services, response) {
 }
 
 /**
- * Reports that a command is done. Its warnings about a node's image or volume stay until the user closes them.
+ * Reports that a command is done. Its warnings stay until the user closes them.
  * @param {string} text
  * @param {string} output
  */
 export function notifyDone(text, output) {
-  const warnings = output.split('\n').filter(line => /^(image|volume) .* (worker|node) |^service .* volume /.test(line));
+  const warnings = output.split('\n').filter(line => /^(image|volume) .* (worker|node) |^service .* (volume|settings) |^WARNING: /.test(line));
   notify([text, ...warnings].join(' '), warnings.length ? 'bad' : 'good');
 }
 

@@ -327,6 +327,9 @@ pub(crate) struct ScaleFlags {
 pub(crate) struct ServiceNamesFlags {
     #[command(flatten)]
     pub(crate) convergence: WaitForTasksFlags,
+    /// Wait for each service before changing the next, and end at the first failure
+    #[arg(long, conflicts_with = "detach")]
+    pub(crate) in_order: bool,
     /// Services by name or id
     #[arg(required = true, value_name = "SERVICE")]
     pub(crate) services: Vec<String>,

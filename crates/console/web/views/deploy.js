@@ -40,7 +40,7 @@ async function refuseLostVariables({name, variables, file}) {
   const stored = await get(path`/skep/stacks/${name}/variables`);
   const set = [...variables.matchAll(VARIABLE_LINE)].map(match => match[1]);
   const lost = localNames.filter((/** @type {string} */ one) => file.includes(one) && one !== 'COMPOSE_PROJECT_NAME' && !set.includes(one) && !(one in stored));
-  if (lost.length) throw new Error(`Release ${number} took ${lost.join(', ')} from .env or the environment. Add a line NAME=value to the variables for each, or store them in the tab Variables.`);
+  if (lost.length) throw new Error(`Release ${number} took ${lost.join(', ')} from .env or the environment. Add a line NAME=value to the variables for each. Those that only fill in the environment of a service can be stored in the tab Variables instead.`);
 }
 
 /** @type {import('../main.js').View} */

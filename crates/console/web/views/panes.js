@@ -7,6 +7,8 @@ import {byId, hostOf, servicesOfStack} from '../swarm.js';
 
 /** @import {Item} from '../api.js' */
 
+/** In place of a service's name, which cannot begin with a hyphen. */
+export const ALL_SERVICES = '-';
 const LINES_FIRST = 500;
 const LINES_MAX = 5000;
 const LINE_LENGTH_MAX = 16_384;
@@ -71,7 +73,7 @@ function replicaOf(details, nodes, services) {
 /** Writes a time as the value of a `datetime-local` input. @param {number} seconds */
 function localTime(seconds) {
   const offsetMs = new Date(seconds * 1000).getTimezoneOffset() * 60_000;
-  return new Date(seconds * 1000 - offsetMs).toISOString().slice(0, 'YYYY-MM-DDTHH:MM'.length);
+  return new Date(seconds * 1000 - offsetMs).toISOString().slice(0, 'YYYY-MM-DDTHH:MM:SS'.length);
 }
 
 /**
@@ -79,7 +81,7 @@ function localTime(seconds) {
  * @param {AbortSignal} signal
  * @param {string} url Of a stack, service or container.
  * @param {number[]} first The first and last time to show at first, in Unix seconds.
- * @param {string} [crashed] The only service of a stack to show, and then only the end of each task's lines.
+ * @param {string} [crashed] The only service of a stack to show, or `ALL_SERVICES`. Only the end of each task's lines is shown then.
  */
 export async function logs(pane, signal, url, first = [], crashed) {
   const nodes = url.startsWith('/containers/') ? undefined : byId(await get('/nodes'));
@@ -95,7 +97,7 @@ export async function logs(pane, signal, url, first = [], crashed) {
   // Typing filters the lines on the page. Enter searches all that the nodes have of a service.
   const search = h('input', {type: 'search', oninput: () => [...box.children].forEach(sift), onchange: () => nodes && read()});
   const gaps = h('p', {role: 'status'});
-  const [since, until] = [0, 1].map(at => h('input', {type: 'datetime-local', value: first[at] ? localTime(first[at]) : '', onchange: () => read()}));
+  const [since, until] = [0, 1].map(at => h('input', {type: 'datetime-local', step: 1, value: first[at] ? localTime(first[at]) : '', onchange: () => read()}));
   const fields = [h('label', {}, 'Search', search), h('label', {}, 'From', since), h('label', {}, 'To', until)];
   pane.append(h('div', {class: 'bar'}, fields, state), gaps, box);
 
@@ -122,17 +124,18 @@ export async function logs(pane, signal, url, first = [], crashed) {
     const ofService = nodes ? path`&details=1&slots=1&grep=${grep}&history=${from || to || grep ? 1 : 0}` : '';
     while (!own.aborted) {
       try {
-        const answer = await request(`/api${url}/logs?stdout=1&stderr=1&timestamps=1${span}${ofService}${crashed ? path`&service=${crashed}` : ''}`, {signal: own});
+        const answer = await request(`/api${url}/logs?stdout=1&stderr=1&timestamps=1${span}${ofService}${crashed && crashed !== ALL_SERVICES ? path`&service=${crashed}` : ''}`, {signal: own});
         box.replaceChildren();
         show(gaps, '');
         show(state, to ? '' : 'live');
         let count = 0;
+        const keepsFirst = to && !crashed;
         for await (const batch of lines(answer, text => show(gaps, toned('bad', text)))) {
-          add(to ? batch.slice(0, LINES_MAX - count) : batch);
+          add(keepsFirst ? batch.slice(0, LINES_MAX - count) : batch);
           count += batch.length;
           if (count < LINES_MAX) continue;
-          show(state, `only the ${to ? 'first' : 'last'} ${LINES_MAX} lines: choose a shorter time, or search`);
-          if (to) return thisReading.abort();
+          show(state, `only the ${keepsFirst ? 'first' : 'last'} ${LINES_MAX} lines: choose a shorter time, or search`);
+          if (keepsFirst) return thisReading.abort();
         }
         return show(state, count ? 'end of the log' : 'end of the log: no lines');
       } catch (error) {

@@ -1,6 +1,6 @@
 // The buttons that a service's page and its stack's page share.
 
-import {action, awaitUpdate, edit, path, run} from '../api.js';
+import {action, awaitUpdate, edit, get, notifyDone, path, run} from '../api.js';
 import {ask, notify} from '../dom.js';
 import {isJob, isStopped} from '../swarm.js';
 
@@ -21,6 +21,16 @@ export function scaleAction(service) {
   });
 }
 
+/** Sorts services so that each follows those that it depends on, as its stack's release lists them. @param {Item[]} services */
+async function inStartOrder(services) {
+  const stack = services[0].Spec.Labels?.['com.docker.stack.namespace'];
+  /** @type {Item[]} */
+  const releases = stack && services.length > 1 ? await get(path`/skep/stacks/${stack}/releases`) : [];
+  const release = releases.findLast(one => one.Status === 'succeeded') ?? releases.at(-1);
+  const names = release?.Services.map((/** @type {Item} */ one) => one.Spec.Name) ?? [];
+  return services.toSorted((a, b) => names.indexOf(a.Spec.Name) - names.indexOf(b.Spec.Name));
+}
+
 /**
  * Returns those of Start, Restart and Stop that apply to some of the `services`. Jobs are left alone.
  * @param {string} name Of the service or stack.
@@ -32,16 +42,18 @@ export function lifecycleActions(name, services) {
   const running = servers.filter(one => !isStopped(one));
   const stoppable = running.filter(one => one.Spec.Mode.Replicated);
   const staying = running.filter(one => !stoppable.includes(one)).map(one => ` ${one.Spec.Name} is global and keeps running.`);
+  staying.push(...services.filter(one => one.Skep?.Schedule).map(one => ` The job ${one.Spec.Name} keeps its schedule.`));
   /** @param {string} verb @param {string[]} words The action while it lasts, and once it is done. @param {Item[]} chosen @param {string} [effect] */
   const button = (verb, [doing, done], chosen, effect) => chosen.length > 0 && action(verb, name, async () => {
     if (effect && (await ask(`${verb} ${name}? ${effect}`, verb)) === null) return;
     notify(`${doing} ${name}…`, 'busy');
-    await run(verb.toLowerCase(), {names: chosen.map(one => one.ID)});
-    return `${name} is ${done}.`;
+    const output = await run(verb.toLowerCase(), {names: (await inStartOrder(chosen)).map(one => one.ID)});
+    notifyDone(`${name} is ${done}.`, output);
+    return undefined;
   });
   return [
     button('Start', ['Starting', 'started'], startable),
-    button('Restart', ['Restarting', 'restarted'], running, 'Its tasks are replaced as in an update.'),
+    button('Restart', ['Restarting', 'restarted'], running, 'Its tasks are replaced as in an update, one service after the other.'),
     button('Stop', ['Stopping', 'stopped'], stoppable, `It serves no requests until it is started. Its volumes stay.${staying.join('')}`),
   ];
 }

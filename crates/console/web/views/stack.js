@@ -6,7 +6,7 @@ import {follow} from '../live.js';
 import {followProblems, problemCards, problems} from '../problems.js';
 import {addressesOf, healthBadge, healthOf} from '../stack_health.js';
 import {imageOf, isJob, isStopped, isUpdating, ports, replicas, routesOf, servicesOfStack, updateState} from '../swarm.js';
-import {logs} from './panes.js';
+import {ALL_SERVICES, logs} from './panes.js';
 import {lifecycleActions, scaleAction} from './service_actions.js';
 import {composeFile, forks, stackBackups, variables} from './stack_data.js';
 import {eventList, followEvents, timeline} from './timeline.js';
@@ -38,7 +38,7 @@ export async function stack(root, signal, [name, tab = 'summary', ...times]) {
   if (tab === 'timeline') return timeline(pane, signal, name, Number(times[0]));
   if (tab === 'logs') {
     const [from, to, service] = times;
-    if (service) pane.append(h('p', {}, `The last lines of each task of ${service}. `, link('All lines of the stack', 'stack', name, 'logs', from, to)));
+    if (service) pane.append(h('p', {}, `The last lines of each task of ${service === ALL_SERVICES ? name : service}. `, link('All lines of the stack', 'stack', name, 'logs', from, to)));
     return logs(pane, signal, url, [from, to].map(Number), service);
   }
   if (tab === 'backups') return stackBackups(pane, signal, services);
@@ -119,7 +119,7 @@ function releases(pane, signal, name) {
 function releaseRow(name, release, isCurrent) {
   const number = String(release.Number);
   const rollBack = action('Roll back', `to release ${number}`, async () => {
-    const question = `Roll ${name} back to release ${number}? Variables and secrets get their values of that time, and settings that were changed outside its file are lost. Volumes and migrations stay as they are.`;
+    const question = `Roll ${name} back to release ${number}? Variables and secrets get their values of that time, and settings that were changed outside its file are lost. Stopped services start again. Volumes and migrations stay as they are.`;
     const keeps = await ask(question, 'Roll back', {label: 'Keep the present values, such as a rotated password', type: 'checkbox', required: false});
     if (keeps === null) return;
     notify(`Rolling ${name} back…`, 'busy');

@@ -1,6 +1,6 @@
 // A stack's variables, backups, forks and compose file.
 
-import {action, get, path, run, send, session} from '../api.js';
+import {action, get, notifyDone, path, run, send, session} from '../api.js';
 import {address, ask, byText, empty, h, link, moment, notify, show, table, toned} from '../dom.js';
 import {follow} from '../live.js';
 import {deployedFiles, imageOf, isJob, routesOf, servicesOfStack} from '../swarm.js';
@@ -13,8 +13,8 @@ export function variables(pane, signal, name) {
   const change = async (/** @type {string} */ verb, /** @type {Item} */ given, /** @type {string} */ done) => {
     notify(`Deploying ${name}…`, 'busy');
     const output = await run(verb, {name, ...given});
-    // The output says whether a service uses the variable at all.
-    notify(`${done} ${output.split('\n').at(-1)}`, 'busy');
+    // The warnings say if no service uses the new value.
+    notifyDone(`${done} ${output.split('\n').at(-1)}`, output);
     return undefined;
   };
   const set = async (/** @type {string} */ key) => {

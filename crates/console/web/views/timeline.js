@@ -2,6 +2,7 @@
 
 import {get, path, pause} from '../api.js';
 import {address, empty, h, link, moment, reason, show} from '../dom.js';
+import {ALL_SERVICES} from './panes.js';
 
 /** @import {Item} from '../api.js' */
 /** @import {Child} from '../dom.js' */
@@ -11,6 +12,8 @@ const PERIOD_MS = 3000;
 const EVENTS_SHOWN_MAX = 500;
 /** An alert is sent up to a minute after its cause. */
 const [BEFORE_S, AFTER_S] = [180, 120];
+/** The clocks of the nodes may differ by this much. */
+const MARGIN_S = 3;
 const DAYS = new Intl.DateTimeFormat([], {weekday: 'long', day: 'numeric', month: 'long'});
 const TIMES = new Intl.DateTimeFormat([], {timeStyle: 'medium'});
 
@@ -39,8 +42,15 @@ export function followEvents(signal, name, place, draw) {
   return redraw;
 }
 
-/** @param {string} name @param {number} at In Unix seconds. */
-const logsAround = (name, at) => ['stack', name, 'logs', `${Math.floor(at) - BEFORE_S}`, `${Math.floor(at) + AFTER_S}`];
+/**
+ * A busy log has more lines than the page holds. So that of a problem ends with it, and that of another event begins with it.
+ * @param {string} name @param {number} at In Unix seconds. @param {boolean} isProblem @param {string} [service] The only one to show.
+ */
+function logsAround(name, at, isProblem, service = ALL_SERVICES) {
+  const second = Math.floor(at);
+  const span = isProblem ? [second - BEFORE_S, second + MARGIN_S, service] : [second - MARGIN_S, second + AFTER_S];
+  return ['stack', name, 'logs', ...span.map(String)];
+}
 
 /** @param {string} name @param {Item[]} events Oldest first. @param {number} [chosen] A time whose events stand out. */
 export function eventList(name, events, chosen = NaN) {
@@ -54,7 +64,7 @@ export function eventList(name, events, chosen = NaN) {
       h('time', {datetime: one.Time}, TIMES.format(at)),
       h('span', {class: `kind ${one.IsProblem ? 'bad' : 'soft'}`}, one.Kind),
       h('span', {class: 'what'}, one.Message),
-      h('a', {href: address(...logsAround(name, at / 1000), ...(one.Kind === 'crash' ? [one.Service] : [])), 'aria-label': `Logs of ${moment(at)}`}, 'Logs'),
+      h('a', {href: address(...logsAround(name, at / 1000, one.IsProblem, one.Kind === 'crash' ? one.Service : undefined)), 'aria-label': `Logs of ${moment(at)}`}, 'Logs'),
     );
   };
   const days = [...Map.groupBy(events.toReversed(), one => DAYS.format(Date.parse(one.Time)))];
@@ -65,7 +75,7 @@ export function eventList(name, events, chosen = NaN) {
 export function timeline(pane, signal, name, chosen) {
   const onlyProblems = h('input', {type: 'checkbox', onchange: () => redraw()});
   const place = h('div');
-  const ofAlert = chosen > 0 && link(`Logs around the alert of ${moment(chosen * 1000)}`, ...logsAround(name, chosen));
+  const ofAlert = chosen > 0 && link(`Logs before the alert of ${moment(chosen * 1000)}`, ...logsAround(name, chosen, true));
   pane.append(h('div', {class: 'bar apart'}, h('label', {}, onlyProblems, 'Only problems'), ofAlert), place);
   const redraw = followEvents(signal, name, place, all => {
     const events = all.filter(one => one.IsProblem || !onlyProblems.checked);

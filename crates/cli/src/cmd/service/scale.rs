@@ -4,14 +4,16 @@ use super::api_requests::{fetch_spec, post_service_spec};
 use super::job_runs::require_present_files;
 use super::update::{increment_force_update, set_replicas};
 use super::wait_for_tasks::wait_until_converged;
-use crate::client::build_query_string;
+use crate::client::{build_query_string, encode_path_segment};
 use crate::cmd::conflict_retry::retry_on_conflict;
 use crate::cmd::run_for_each_name;
 use crate::flags::service::{ScaleFlags, ServiceNamesFlags};
 use crate::flags::service_settings::WaitForTasksFlags;
 use crate::{Client, CommandResult};
 use anyhow::{Result, anyhow, bail};
-use skep_api_types::service::ServiceSpec;
+use serde_json::json;
+use skep_api_types::service::{Service, ServiceSpec};
+use skep_api_types::task::Task;
 use skep_rollout::specs::stopping::{is_autoscaled, scale_spec_to_saved_replicas, scale_spec_to_zero};
 use std::cell::RefCell;
 
@@ -39,7 +41,7 @@ pub(crate) async fn scale(client: &Client, flags: &ScaleFlags) -> CommandResult 
 }
 
 pub(crate) async fn restart_services(client: &Client, flags: &ServiceNamesFlags) -> CommandResult {
-    update_services(client, &flags.services, &flags.convergence, |name, spec| {
+    update_named_services(client, flags, |name, spec| {
         increment_force_update(spec);
         Ok(name.to_owned())
     })
@@ -47,19 +49,51 @@ pub(crate) async fn restart_services(client: &Client, flags: &ServiceNamesFlags)
 }
 
 pub(crate) async fn stop_services(client: &Client, flags: &ServiceNamesFlags) -> CommandResult {
-    update_services(client, &flags.services, &flags.convergence, |name, spec| {
+    update_named_services(client, flags, |name, spec| {
         scale_spec_to_zero(name, spec)?;
+        Ok(name.to_owned())
+    })
+    .await?;
+    if !flags.convergence.detach {
+        warn_of_unconfirmed_stops(client, &flags.services).await?;
+    }
+    Ok(())
+}
+
+/// The wait leaves out the nodes that are down, whose machines may still run their tasks.
+async fn warn_of_unconfirmed_stops(client: &Client, services: &[String]) -> CommandResult {
+    for name in services {
+        let service: Service = client.get_decoded(&format!("/services/{}", encode_path_segment(name))).await?;
+        let filters = json!({"service": [service.id]}).to_string();
+        let tasks: Vec<Task> =
+            client.get_decoded(&format!("/tasks{}", build_query_string(&[("filters", &filters)]))).await?;
+        if tasks.iter().any(|task| task.status.state == "running") {
+            eprintln!(
+                "WARNING: a task of {0} may still run on a node that is down, until that node is back: see skep service ps {0}",
+                service.spec.name
+            );
+        }
+    }
+    Ok(())
+}
+
+pub(crate) async fn start_services(client: &Client, flags: &ServiceNamesFlags) -> CommandResult {
+    update_named_services(client, flags, |name, spec| {
+        scale_spec_to_saved_replicas(name, spec)?;
         Ok(name.to_owned())
     })
     .await
 }
 
-pub(crate) async fn start_services(client: &Client, flags: &ServiceNamesFlags) -> CommandResult {
-    update_services(client, &flags.services, &flags.convergence, |name, spec| {
-        scale_spec_to_saved_replicas(name, spec)?;
-        Ok(name.to_owned())
-    })
-    .await
+async fn update_named_services(
+    client: &Client,
+    flags: &ServiceNamesFlags,
+    edit: impl Fn(&str, &mut ServiceSpec) -> Result<String>,
+) -> CommandResult {
+    for names in flags.services.chunks(if flags.in_order { 1 } else { usize::MAX }) {
+        update_services(client, names, &flags.convergence, &edit).await?;
+    }
+    Ok(())
 }
 
 /// Edits the spec of each service in `given`, then waits for the changed services to converge. Continues after errors,
@@ -115,7 +149,15 @@ async fn update_services(
 mod tests {
     use super::*;
     use crate::{CommandError, fake_daemon};
-    use serde_json::json;
+
+    #[tokio::test]
+    async fn in_order_no_service_is_changed_after_one_that_has_failed() {
+        let (client, seen) = fake_daemon::start_fake_daemon(|_| (404, "", json!({"message": "not found"}).to_string()));
+        let convergence = WaitForTasksFlags { detach: false, quiet: true, timeout: Default::default() };
+        let flags = ServiceNamesFlags { convergence, in_order: true, services: vec!["db".into(), "web".into()] };
+        assert!(restart_services(&client, &flags).await.is_err());
+        assert!(!seen.lock().unwrap().iter().any(|request| request.contains("web")));
+    }
 
     #[tokio::test]
     async fn a_service_that_is_missing_keeps_no_other_from_being_scaled() {
