@@ -24,10 +24,19 @@ pub(crate) struct Options {
     /// Output directory [default: target/release-files]
     #[arg(long)]
     output: Option<PathBuf>,
+    /// Sign the checksums with this secret key of minisign
+    #[arg(long, value_name = "FILE")]
+    sign_with: Option<PathBuf>,
 }
 
 /// Builds the binaries and packages them.
 pub(crate) fn run_with(options: &Options) -> Result<()> {
+    // A wrong path must not be noticed only after the build.
+    let key = options
+        .sign_with
+        .as_ref()
+        .map(|key| key.canonicalize().with_context(|| key.display().to_string()))
+        .transpose()?;
     let binary = match &options.binary {
         Some(binary) => binary.clone(),
         None => build()?,
@@ -37,6 +46,11 @@ pub(crate) fn run_with(options: &Options) -> Result<()> {
     let directory = options.output.clone().unwrap_or_else(|| target().join("release-files"));
     for file in pack(&Binaries { native: &binary, arm64: arm64.as_deref() }, &directory, 9)? {
         println!("{}", file.display());
+    }
+    if let Some(key) = key {
+        setup::install(&[setup::MINISIGN])?;
+        run(cmd("minisign", ["-S", "-m", SUMS, "-s"]).arg(key).current_dir(&directory))?;
+        println!("{}.minisig", directory.join(SUMS).display());
     }
     Ok(())
 }

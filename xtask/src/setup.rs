@@ -8,8 +8,9 @@ use std::path::{Path, PathBuf};
 /// Packages needed for building, each with a file that indicates it is installed.
 const BUILD: [(&str, &str); 3] =
     [("gcc", "/usr/bin/gcc"), ("pkg-config", "/usr/bin/pkg-config"), ("libseccomp-dev", "/usr/include/seccomp.h")];
+pub(crate) const MINISIGN: (&str, &str) = ("minisign", "/usr/bin/minisign");
 /// Additional packages needed for testing.
-const TESTS: [(&str, &str); 30] = [
+const TESTS: [(&str, &str); 31] = [
     ("busybox-static", "/bin/busybox"),
     ("curl", "/usr/bin/curl"),
     ("iproute2", "/sbin/ip"),
@@ -42,6 +43,8 @@ const TESTS: [(&str, &str); 30] = [
     ("knot", "/usr/sbin/knotd"),
     // For what an observer between the nodes sees.
     ("tcpdump", "/usr/bin/tcpdump"),
+    // For the signature of a release.
+    MINISIGN,
     // For simulating clock skew.
     ("libfaketime", "/usr/lib/x86_64-linux-gnu/faketime"),
     // Servers that receive container logs.

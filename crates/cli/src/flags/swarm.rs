@@ -331,6 +331,9 @@ pub(crate) struct ReleaseFlags {
     /// Directory or https:// URL with the release files and their SHA256SUMS (default: send this program)
     #[arg(long = "release", env = "SKEP_RELEASE", value_name = "DIRECTORY|URL")]
     pub(crate) location: Option<String>,
+    /// Public key of minisign, or its file, with which the release's checksums must be signed
+    #[arg(long = "release-key", env = "SKEP_RELEASE_KEY", value_name = "KEY|FILE")]
+    pub(crate) key: Option<String>,
 }
 
 #[derive(Args, Debug)]

@@ -39,7 +39,7 @@ pub(super) async fn add_servers(
         hosts.len() == 1 || advertise_address.parse::<IpAddr>().is_err(),
         "--advertise-addr: several servers cannot share {advertise_address}; name an interface, such as eth1"
     );
-    let release = Release::open(flags.release.location.as_deref(), edition).await?;
+    let release = Release::open(flags.release.location.as_deref(), flags.release.key.as_deref(), edition).await?;
     let mut context = SwarmContext::select(client, connection, flags.name.as_deref(), &hosts).await?;
     let mut candidates: Vec<Candidate> = Vec::new();
     // One login at a time, because each may prompt.

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, bail, ensure};
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
+use minisign_verify::{PublicKey, Signature};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -17,6 +18,7 @@ use std::time::Duration;
 use url::{Host, Url};
 
 const CHECKSUMS_FILE: &str = "SHA256SUMS";
+const SIGNATURE_FILE: &str = "SHA256SUMS.minisig";
 const DOWNLOAD_BYTES_MAX: usize = 1 << 30;
 /// How long a download may take to connect, or stall.
 const DOWNLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -55,9 +57,11 @@ impl Release {
     /// Opens the newest release in a directory or at a URL. Without a `location`, the release is this program.
     ///
     /// # Errors
-    /// The checksums cannot be read, or list no archive.
-    pub(super) async fn open(location: Option<&str>, edition: Edition) -> Result<Self> {
+    /// The checksums cannot be read, list no archive, or are not signed with `key`.
+    pub(super) async fn open(location: Option<&str>, key: Option<&str>, edition: Edition) -> Result<Self> {
+        let key = key.filter(|key| !key.is_empty());
         let Some(text) = location.filter(|text| !text.is_empty()) else {
+            ensure!(key.is_none(), "--release-key needs --release: this program itself has no signature");
             return Ok(Self {
                 version: OWN_VERSION.to_owned(),
                 source: Source::ThisProgram(edition),
@@ -66,6 +70,10 @@ impl Release {
         };
         let location = Location::parse(text)?;
         let listed = location.read(CHECKSUMS_FILE).await.context("--release needs a release's files and checksums")?;
+        if let Some(key) = key {
+            let signature = location.read(SIGNATURE_FILE).await.context("--release-key needs a signed release")?;
+            verify_signature(&listed, &String::from_utf8_lossy(&signature), key)?;
+        }
         let checksums = parse_checksums(&String::from_utf8_lossy(&listed));
         let versions = checksums.keys().filter_map(|name| Some(name.strip_prefix("skep-")?.split_once("-linux-")?.0));
         let newest = versions.max_by_key(|version| version_order(version));
@@ -162,6 +170,14 @@ fn file_name(version: &str, architecture: &str, is_package: bool) -> String {
         (true, "aarch64") => format!("skep_{version}_arm64.deb"),
         (true, _) => format!("skep_{version}_{architecture}.deb"),
     }
+}
+
+/// `key` is the text of a public key, or the path of its file.
+fn verify_signature(checksums: &[u8], signature: &str, key: &str) -> Result<()> {
+    let key = PublicKey::from_base64(key.trim()).or_else(|_| PublicKey::from_file(key));
+    let key = key.context("--release-key is neither a public key of minisign nor a file with one")?;
+    let verified = Signature::decode(signature).and_then(|signature| key.verify(checksums, &signature, false));
+    verified.with_context(|| format!("{CHECKSUMS_FILE} is not signed with that key, so nothing is installed: check the key, and get the release again"))
 }
 
 /// Parses the output of `sha256sum`, and skips names that are paths.
@@ -275,11 +291,34 @@ mod tests {
         names.iter().for_each(|name| std::fs::write(directory.path().join(name), name).unwrap());
         std::fs::write(directory.path().join(names[2]), "damaged").unwrap();
         std::fs::write(directory.path().join(CHECKSUMS_FILE), checksums(&names)).unwrap();
-        let release = Release::open(directory.path().to_str(), Edition::ClientOnly).await.unwrap();
+        let release = Release::open(directory.path().to_str(), None, Edition::ClientOnly).await.unwrap();
         assert_eq!(release.artifact_for(&facts("aarch64", false)).await.unwrap().content, names[0].as_bytes());
         assert_eq!(release.artifact_for(&facts("aarch64", true)).await.unwrap().content, names[1].as_bytes());
         assert!(refusal(&release, &facts("x86_64", false)).await.contains("does not match its checksum"));
         assert!(refusal(&release, &facts("riscv64", false)).await.contains("lists no skep-0.10.0-linux-riscv64"));
+    }
+
+    #[tokio::test]
+    async fn with_a_key_only_checksums_that_minisign_has_signed_with_it_are_used() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name: &str| directory.path().join(name);
+        let minisign = |args: &str| {
+            let run = std::process::Command::new("minisign").args(args.split(' ')).current_dir(&directory).output();
+            assert!(run.unwrap().status.success(), "minisign {args}");
+        };
+        let opens =
+            async |key: &str| Release::open(directory.path().to_str(), Some(key), Edition::ClientOnly).await.is_ok();
+        minisign("-G -W -p own.pub -s own.key");
+        minisign("-G -W -p other.pub -s other.key");
+        let [own, other] = ["own.pub", "other.pub"].map(|name| path(name).to_string_lossy().into_owned());
+        std::fs::write(path(CHECKSUMS_FILE), checksums(&["skep-1.0.0-linux-x86_64.tar.gz"])).unwrap();
+        assert!(!opens(&own).await, "there is no signature");
+        minisign("-S -s own.key -m SHA256SUMS");
+        let text = std::fs::read_to_string(&own).unwrap();
+        assert!(opens(&own).await && opens(text.lines().last().unwrap()).await && !opens(&other).await);
+        std::fs::write(path(CHECKSUMS_FILE), checksums(&["skep-2.0.0-linux-x86_64.tar.gz"])).unwrap();
+        assert!(!opens(&own).await, "the checksums have changed");
+        assert!(Release::open(None, Some(&own), Edition::Complete).await.is_err());
     }
 
     #[tokio::test]
@@ -290,7 +329,7 @@ mod tests {
             _ => (200, "", NAME.to_owned()),
         });
         let release =
-            Release::open(Some(&format!("{}/v1/", server.host().replace("tcp:", "http:"))), Edition::ClientOnly)
+            Release::open(Some(&format!("{}/v1/", server.host().replace("tcp:", "http:"))), None, Edition::ClientOnly)
                 .await
                 .unwrap();
         assert_eq!(release.artifact_for(&facts("x86_64", false)).await.unwrap().content, NAME.as_bytes());
@@ -299,9 +338,9 @@ mod tests {
 
     #[tokio::test]
     async fn this_program_is_sent_only_where_it_fits() {
-        let client = Release::open(None, Edition::ClientOnly).await.unwrap();
+        let client = Release::open(None, None, Edition::ClientOnly).await.unwrap();
         assert!(refusal(&client, &facts(std::env::consts::ARCH, false)).await.contains("only the client"));
-        let release = Release::open(None, Edition::Complete).await.unwrap();
+        let release = Release::open(None, None, Edition::Complete).await.unwrap();
         assert!(refusal(&release, &facts("s390x", false)).await.contains("linux-s390x.tar.gz"));
         assert!(refusal(&release, &facts(std::env::consts::ARCH, true)).await.contains("Debian package"));
     }

@@ -33,7 +33,7 @@ pub(super) async fn upgrade_swarm(
     edition: crate::Edition,
 ) -> Result<()> {
     let typed = parse_hosts(&flags.hosts)?;
-    let release = Release::open(flags.release.location.as_deref(), edition).await?;
+    let release = Release::open(flags.release.location.as_deref(), flags.release.key.as_deref(), edition).await?;
     let nodes = fetch_nodes(client).await?;
     let hosts = if typed.is_empty() { hosts_of_context(client, connection, &nodes)? } else { typed };
     let mut members: Vec<(Server, &Node)> = Vec::new();
@@ -196,7 +196,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_that_was_left_behind_is_a_failure() {
-        let release = Release::open(None, crate::Edition::Complete).await.unwrap();
+        let release = Release::open(None, None, crate::Edition::Complete).await.unwrap();
         let old = json!({"Description": {"Hostname": "four", "Engine": {"EngineVersion": "28.2.2+skep-0.3.0"}}});
         assert!(require_all_upgraded(&[decode_test_json(old)], &release).unwrap_err().to_string().contains("four"));
     }
