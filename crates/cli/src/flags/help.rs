@@ -2,6 +2,7 @@
 
 mod examples;
 mod filters;
+mod overview;
 
 use clap::{Arg, Command};
 use examples::EXAMPLES;
@@ -12,7 +13,7 @@ const NO_VALUES: [&str; 3] = ["", "0", "-1"];
 
 /// Adds examples and `--filter` keys to the help of a command and all its subcommands, and hides empty defaults.
 pub(super) fn add_examples_and_filters_to_help(command: Command) -> Command {
-    extend_help_recursively(command, "")
+    overview::group_commands(extend_help_recursively(command, ""))
 }
 
 /// Extends the help of `command` and its subcommands. `path` is the command's name without the program name, such as
@@ -60,6 +61,8 @@ fn extend_argument_help(arg: Arg, path: &str) -> Arg {
     }
 }
 
+#[cfg(test)]
+mod reference_tests;
 #[cfg(test)]
 mod tests {
     use super::*;
