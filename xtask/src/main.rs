@@ -17,6 +17,7 @@ mod images;
 mod lab;
 mod lint;
 mod macos;
+mod manual;
 mod nightly;
 mod notices;
 mod programs;
@@ -104,6 +105,8 @@ enum Command {
     Fix,
     /// Build the release files: archives and Debian packages for x86-64 and arm64, and their checksums
     Release(release::Options),
+    /// Build the manual as a searchable site
+    Manual,
     /// Run the seeded simulation of the control plane
     Sim {
         /// Number of seeds
@@ -192,6 +195,7 @@ fn run(command: Command) -> Result<ExitCode> {
         Command::Tidy => tidy::run(),
         Command::Lint => lint::run(),
         Command::Release(options) => release::run_with(&options),
+        Command::Manual => manual::build(),
         Command::Verify => verify::run(),
         Command::Fix => lint::fix(),
         Command::Sim { seeds } => test::simulation(1, seeds),

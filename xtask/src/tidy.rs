@@ -1,9 +1,10 @@
 //! Checks repository rules that the compiler does not enforce: the crate dependency graph, names banned in pure crates,
-//! file sizes, unused dependencies, and that the docs list every crate.
+//! file sizes, unused dependencies, links, and that the docs list every crate.
 
 mod circles;
 mod defaults;
 mod imports;
+mod links;
 
 use crate::sh::{cmd, output, root};
 use anyhow::{Context, Result, bail};
@@ -69,6 +70,7 @@ pub(crate) fn run() -> Result<()> {
     let architecture = fs::read_to_string(root().join("ARCHITECTURE.md"))?;
     problems.extend(crate_graph(&ours, &architecture)?);
     problems.extend(stale_paths(&architecture));
+    problems.extend(links::problems()?);
     for package in &ours {
         problems.extend(sources(package)?);
         problems.extend(circles::problems(&package.manifest_path.with_file_name("src"))?);

@@ -96,6 +96,11 @@ pub(crate) fn cargo_deny() -> Result<Option<PathBuf>> {
     from_conda_forge(&["cargo-deny"], "cargo-deny", "cargo-deny")
 }
 
+/// `None` without micromamba.
+pub(crate) fn mdbook() -> Result<Option<PathBuf>> {
+    from_conda_forge(&["mdbook"], "mdbook", "mdbook")
+}
+
 /// A `rustc` with the standard library of another target, from conda-forge. `None` without micromamba.
 pub(crate) fn rust_with_target(target: &str) -> Result<Option<PathBuf>> {
     from_conda_forge(&["rust=1.96", &format!("rust-std-{target}=1.96")], &format!("rust-{target}"), "rustc")

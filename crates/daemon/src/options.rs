@@ -455,7 +455,8 @@ mod tests {
 
     #[test]
     fn the_manual_lists_every_option() {
-        let rows = include_str!("../../../docs/settings.md").lines().filter(|line| line.starts_with("| `--"));
+        let rows =
+            include_str!("../../../docs/reference/daemon-settings.md").lines().filter(|line| line.starts_with("| `--"));
         let options: Vec<_> = OPTIONS.iter().filter(|option| option.support == OptionSupportLevel::Full).collect();
         assert_eq!(rows.clone().count(), options.len());
         for (row, option) in rows.zip(options) {

@@ -1,7 +1,7 @@
 //! Serves Prometheus metrics on the daemon's `metrics-addr`.
 //!
 //! Values are collected on demand, so nothing runs between scrapes. The metric names are a stable interface:
-//! `docs/metrics.md` lists them, and a test checks that the list matches the code.
+//! `docs/reference/metrics.md` lists them, and a test checks that the list matches the code.
 
 mod node;
 mod prometheus_page;

@@ -4,9 +4,9 @@ use prometheus::TextEncoder;
 use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
 use std::collections::BTreeMap;
 
-/// The text of `docs/metrics.md`. Metric names and their Prometheus help texts are read from the table in that
+/// The text of `docs/reference/metrics.md`. Metric names and their Prometheus help texts are read from the table in that
 /// document, and are defined nowhere else.
-const MANUAL: &str = include_str!("../../../docs/metrics.md");
+const MANUAL: &str = include_str!("../../../docs/reference/metrics.md");
 
 pub(crate) type MetricLabels<'a> = [(&'a str, &'a str)];
 

@@ -1,4 +1,4 @@
-//! The rules of the lease that keeps a task from writing after an automatic failover. `docs/failover-protocol.md`
+//! The rules of the lease that keeps a task from writing after an automatic failover. `docs/internals/failover-protocol.md`
 //! explains them.
 //!
 //! The *holder* is the node that runs the task. The leader and the *witness*, which is the standby's node, each renew

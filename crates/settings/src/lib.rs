@@ -1,13 +1,13 @@
 //! The table of the service settings that are stored as `skep.*` labels. Does no I/O.
 //!
 //! The flags of `service create` and `service update`, the keys of `x-skep`, the warnings about labels without effect,
-//! the rules for limited identities, the required feature levels and `docs/labels.md` all derive from it.
+//! the rules for limited identities, the required feature levels and `docs/reference/service-settings.md` all derive from it.
 //!
 //! To add a setting:
 //!
 //! 1. Add its label and its [`Setting`] to the file of its subject in `table/`.
 //! 2. Parse its value where it takes effect. The parsers are in `skep_cluster`.
-//! 3. Rewrite `docs/labels.md` with `SKEP_TEST_REWRITE=1 cargo test -p skep-settings`.
+//! 3. Rewrite `docs/reference/service-settings.md` with `SKEP_TEST_REWRITE=1 cargo test -p skep-settings`.
 
 #[cfg(test)]
 mod reference_tests;

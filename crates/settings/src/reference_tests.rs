@@ -1,8 +1,8 @@
-//! Keeps the tables in `docs/labels.md` equal to the table of settings.
+//! Keeps the tables in `docs/reference/service-settings.md` equal to the table of settings.
 
 use crate::{Access, Flag, SECTIONS, Setting, ValueType, find};
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/labels.md");
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/service-settings.md");
 const MARKER: &str = "<!-- The rest of this page is generated from crates/settings. -->\n";
 
 #[test]
@@ -13,7 +13,10 @@ fn the_manual_lists_every_setting() {
     if std::env::var_os("SKEP_TEST_REWRITE").is_some() {
         std::fs::write(PAGE, expected).unwrap();
     } else {
-        assert!(page == expected, "docs/labels.md is out of date: SKEP_TEST_REWRITE=1 cargo test -p skep-settings");
+        assert!(
+            page == expected,
+            "docs/reference/service-settings.md is out of date: SKEP_TEST_REWRITE=1 cargo test -p skep-settings"
+        );
     }
 }
 

@@ -8,7 +8,7 @@ const PER_ROUTE_PREFIX: &str = "skep.https-";
 #[derive(Debug)]
 pub struct Section {
     pub title: &'static str,
-    /// The page of the manual that explains them, relative to `docs/`.
+    /// The page of the manual that explains them, relative to `docs/reference/`.
     pub page: Option<&'static str>,
     pub settings: &'static [Setting],
 }

@@ -1,4 +1,4 @@
-# The differences from Docker that are intended. Each reason is quoted from docs/api.md.
+# The differences from Docker that are intended. Each reason is quoted from docs/reference/api.md.
 #
 # `at`, `topic`, `docker` and `skep` are regular expressions for the whole of the texts in the report. The first entry
 # that matches counts. Each names its operations and both values. A rule that explains nothing fails a full run, unless

@@ -12,8 +12,8 @@ pub(crate) struct List {
     page: &'static str,
 }
 
-pub(crate) const API: List = List { file: "intended.yaml", page: "docs/api.md" };
-pub(crate) const PROJECTS: List = List { file: "projects/intended.yaml", page: "docs/compose-files.md" };
+pub(crate) const API: List = List { file: "intended.yaml", page: "docs/reference/api.md" };
+pub(crate) const PROJECTS: List = List { file: "projects/intended.yaml", page: "docs/reference/compose-files.md" };
 
 pub(crate) struct IntendedDifferences {
     rules: Vec<Rule>,

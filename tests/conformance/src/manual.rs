@@ -4,6 +4,8 @@
 //! text and runs of whitespace count as one space. Any other block is a file if it is preceded by its `name` and a
 //! colon.
 
+use crate::Cli;
+use crate::client::environment;
 use anyhow::{Context, Result};
 
 /// One step of a manual page: saving a file or typing a command.
@@ -38,6 +40,15 @@ pub fn steps(page: &str) -> Result<Vec<Step>> {
         }
     }
     Ok(steps)
+}
+
+/// Builds the image that the manual calls `postgres:17`, and names it `tag`.
+///
+/// # Errors
+/// The build fails.
+pub fn build_postgres(client: &Cli, tag: &str) -> Result<()> {
+    client.ok(&["import", &environment("SKEP_TEST_POSTGRESQL_TAR").to_string_lossy(), "postgresql-base"])?;
+    client.ok_with_input(&["build", "-t", tag, "-"], include_str!("postgres.Dockerfile")).map(drop)
 }
 
 /// Returns whether `printed` has a line that matches the manual's `pattern`.

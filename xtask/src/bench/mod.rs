@@ -149,7 +149,7 @@ pub(crate) struct Options {
     /// Do not measure Docker
     #[arg(long)]
     no_docker: bool,
-    /// Write the tables into docs/benchmarks.md
+    /// Write the tables into docs/internals/benchmarks.md
     #[arg(long)]
     write: bool,
 }
@@ -167,10 +167,10 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         let table = run.group(group)?;
         println!("{table}");
         if options.write {
-            let path = root().join("docs/benchmarks.md");
+            let path = root().join("docs/internals/benchmarks.md");
             let text = fs::read_to_string(&path)?;
             fs::write(&path, table::replace(&text, group.mark(), &table))?;
-            say(&format!("docs/benchmarks.md: the table {} is up to date", group.mark()));
+            say(&format!("docs/internals/benchmarks.md: the table {} is up to date", group.mark()));
         }
     }
     Ok(())

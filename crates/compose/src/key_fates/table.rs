@@ -20,12 +20,12 @@ pub(super) const RULES: &[Rule] = &[
     honoured("services", "environment env_file", "see [values](#values)"),
     honoured("services", "container_name links external_links", "see [names](#names-and-addresses)"),
     honoured("services", "depends_on restart", "see [start order](#start-order-and-restarts)"),
-    honoured("services", "volumes", "see [files and data](project-files.md)"),
+    honoured("services", "volumes", "see [files and data](../guides/project-files.md)"),
     honoured("services", "volumes_from", "the other service must list a named volume or a path"),
     honoured(
         "services",
         "privileged devices gpus security_opt",
-        "a node must [allow them](host-access.md); no seccomp files",
+        "a node must [allow them](../guides/host-access.md); no seccomp files",
     ),
     honoured("services", "platform", "the tasks run on nodes of that platform"),
     honoured(

@@ -48,7 +48,7 @@ fn the_manual_lists_the_fates() {
             }
         }
     }
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/compose-files.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/compose-files.md");
     let page = std::fs::read_to_string(path).unwrap();
     let expected = format!("{}{refused}\n{passed}\n{honoured}", page.split_once("## Refused keys").unwrap().0);
     if std::env::var_os("SKEP_TEST_REWRITE").is_some() {

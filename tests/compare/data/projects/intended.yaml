@@ -1,5 +1,5 @@
 # The differences from Compose that are intended, in the form of ../intended.yaml. Each reason is quoted from
-# docs/compose-files.md, and `topic` matches the names of a project's variants.
+# docs/reference/compose-files.md, and `topic` matches the names of a project's variants.
 
 - reason: An alias in `links` holds for the whole network.
   differences:

@@ -144,7 +144,7 @@ mod tests {
 
     #[test]
     fn every_key_of_a_service_that_the_manual_calls_honoured_has_a_variant() {
-        let manual = data::read_text(&data::path("../../../docs/compose-files.md")).unwrap();
+        let manual = data::read_text(&data::path("../../../docs/reference/compose-files.md")).unwrap();
         let variants = data::read_text(&data::path("projects/variants.yaml")).unwrap();
         let rows = manual.split_once("## Honoured keys").unwrap().1.lines();
         let cells = rows.filter_map(|row| row.strip_prefix("| `services` | ")?.split(" |").next());

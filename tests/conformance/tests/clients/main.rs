@@ -62,6 +62,7 @@ const LONG: &[&str] = &[
     "a_damaged_file_of_the_swarm_costs_nothing_else",
     "a_netd_that_hangs_is_replaced",
     "a_pull_killed_with_its_daemon_goes_on",
+    "a_stack_goes_back_to_docker",
     "changed_projects_are_replaced_where_they_changed",
     "compose_v1",
     "course_4_flask_and_users",

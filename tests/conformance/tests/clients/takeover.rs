@@ -1,18 +1,21 @@
-//! Tests migration from Debian's Docker, which runs on its own machine next to the host.
+//! Tests migration from and to Debian's Docker, which runs on its own machine next to the host.
 
 use crate::Scenario;
 use anyhow::{Context, Result, ensure};
+use skep_conformance::client::{environment, success};
 use skep_conformance::docker::{DOCKER_ADDRESS, Docker};
 use skep_conformance::host::HOST_ADDRESS;
-use skep_conformance::manual::{Step, steps};
-use skep_conformance::{Cli, Host, wait};
+use skep_conformance::manual::{Step, build_postgres, steps};
+use skep_conformance::{Cli, Client, Host, wait};
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::process::{Command, Stdio};
 
 pub(crate) const OWN: &[Scenario] = &[
     ("a_swarm_of_dockers_is_taken_over", a_swarm_is_taken_over),
     ("a_machine_is_taken_over_from_docker", a_machine_is_taken_over),
     ("a_copy_that_is_interrupted_leaves_nothing", a_copy_is_interrupted),
+    ("a_stack_goes_back_to_docker", a_stack_goes_back),
 ];
 
 /// Size of a sparse file that takes no space on Docker's side but several seconds to transfer.
@@ -45,7 +48,7 @@ fn deploy_shop(host: &Host, docker: &Docker) -> Result<()> {
 
 /// Types the manual's lines of one verb, with the socket of the test's own Docker as their last word.
 fn follow_manual(host: &Host, docker: &Docker, verb: &str) -> Result<()> {
-    for step in steps("from-docker")? {
+    for step in steps("start/from-docker")? {
         if let Step::Type { line, .. } = step
             && line.contains(verb)
         {
@@ -187,5 +190,42 @@ fn a_copy_is_interrupted(host: &mut Host) -> Result<()> {
     ensure!(docker.state()? == before, "{before}\n{}", docker.state()?);
     let left = [host.ok(&["ps", "-aq"])?, host.ok(&["volume", "ls", "-q"])?, host.ok(&["image", "ls"])?];
     ensure!(left[0].is_empty() && left[1].is_empty() && !left[2].contains("skep-import"), "{left:?}");
+    Ok(())
+}
+
+/// Follows the manual's way back with a database, and counts its rows under Docker.
+fn a_stack_goes_back(host: &mut Host) -> Result<()> {
+    const FILE: &str = "version: '3.8'\nservices:\n  db:\n    image: postgres:17\n    environment: {POSTGRES_PASSWORD: x}\n    \
+                        volumes: ['data:/var/lib/postgresql/data']\n    x-skep: {volumes: exclusive}\nvolumes: {data: {}}\n";
+    let docker = Docker::start(host)?;
+    let directory = host.scratch().join("shop");
+    fs::create_dir_all(&directory)?;
+    fs::write(directory.join("compose.yaml"), FILE)?;
+    symlink(environment("SKEP_TEST_SKEP"), directory.join("skep"))?;
+    symlink(Client::debian_docker().program, directory.join("docker"))?;
+    let shell = |socket: String, line: &str| {
+        let mut bash = Command::new("bash");
+        bash.args(["-ec", line]).current_dir(&directory).env("DOCKER_HOST", format!("unix://{socket}"));
+        success(&bash.env("PATH", format!("{}:/usr/bin:/bin", directory.display())).output()?).context(line.to_owned())
+    };
+    build_postgres(host, "postgres:17")?;
+    host.ok(&["swarm", "init", "--advertise-addr", HOST_ADDRESS])?;
+    shell(host.socket(), "skep deploy")?;
+    let fill = "create table orders as select generate_series(1, 10000)";
+    wait::until("the database", || host.ok(&["exec", "shop_db.1", "psql", "-c", fill]))?;
+    let built = host.ok(&["stack", "services", "--format", "{{.Image}}", "shop"])?;
+    fs::write(directory.join("compose.yaml"), FILE.replace("postgres:17", &built))?;
+
+    for step in steps("start/back-to-docker")? {
+        let Step::Type { host: name, line, .. } = step else { continue };
+        let socket = if name == "one" { host.socket() } else { docker.socket() };
+        shell(socket, &line.replace("10.0.0.4", DOCKER_ADDRESS))?;
+    }
+    let count = "docker exec $(docker ps -q) psql -Atc 'select count(*) from orders'";
+    let rows = wait::until("the database under Docker", || shell(docker.socket(), count)).with_context(|| {
+        shell(docker.socket(), "docker service ps --no-trunc shop_db; docker logs $(docker ps -lq) 2>&1 || true")
+            .unwrap_or_default()
+    })?;
+    ensure!(rows == "10000", "{rows}");
     Ok(())
 }

@@ -1,9 +1,10 @@
 //! Executes the manual page by page on fresh Debian machines.
 
 use crate::Scenario;
+use crate::node_add::with_laptop;
 use crate::readme::on_servers;
 use anyhow::{Context, Result, ensure};
-use skep_conformance::manual::{Step, shows, steps};
+use skep_conformance::manual::{Step, build_postgres, shows, steps};
 use skep_conformance::{Lab, Machine, Options, wait};
 
 pub(crate) const SCENARIOS: &[Scenario] = &[
@@ -20,28 +21,52 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "the_manual_has_a_tutorial",
+        options: || Options::for_test(3).hosts(&["one", "laptop", "mirror"]),
+        run: |lab| with_laptop(lab, |laptop, servers| tutorial(lab, laptop, &servers[0])),
+        every_client: false,
+    },
+    Scenario {
         name: "the_manual_sets_ranges",
         options: || Options::for_test(2).hosts(&["one", "mirror"]),
         run: |lab| {
             on_servers(lab, |servers| {
                 servers[0].shell("dpkg -i skep_*.deb")?;
-                follow(lab, servers, "settings")
+                follow(lab, servers, "reference/daemon-settings")
             })
         },
         every_client: false,
     },
 ];
 
-const PAGES: [&str; 6] = ["first-server", "more-servers", "stacks", "networks", "troubleshooting", "day-2"];
-const EVERYDAY_PAGES: [&str; 9] =
-    ["images", "https", "volumes", "standbys", "backups", "backup-repositories", "jobs", "host-access", "upkeep"];
+const PAGES: [&str; 8] = [
+    "start/first-server",
+    "start/more-servers",
+    "reference/stack-deploy",
+    "concepts/networks",
+    "guides/troubleshooting",
+    "guides/upgrade",
+    "guides/recover",
+    "guides/move-the-data-root",
+];
+const EVERYDAY_PAGES: [&str; 9] = [
+    "concepts/images",
+    "guides/https",
+    "concepts/volumes",
+    "guides/standbys",
+    "reference/backups",
+    "guides/backup-repositories",
+    "guides/jobs",
+    "guides/host-access",
+    "guides/maintenance",
+];
+const WITHOUT_PUBLIC_CA: &str = "SKEP_OPTS=--acme-directory=https://localhost:1/directory\n";
 const TOKEN: &str = "SWMTKN-1-";
 
 /// Starts from an empty three-node swarm and runs the pages on built-in features.
 fn everyday(lab: &Lab, servers: &[Machine]) -> Result<()> {
     for server in servers {
-        // Tests must not contact a public ACME CA.
-        server.write("/etc/default/skep", "SKEP_OPTS=--acme-directory=https://localhost:1/directory\n")?;
+        server.write("/etc/default/skep", WITHOUT_PUBLIC_CA)?;
         server.shell("dpkg -i skep_*.deb")?;
     }
     servers[0].shell("skep swarm init --advertise-addr eth0")?;
@@ -50,6 +75,25 @@ fn everyday(lab: &Lab, servers: &[Machine]) -> Result<()> {
         server.shell(&format!("skep swarm join --token {} {}", token.trim(), lab.node(1).address()))?;
     }
     EVERYDAY_PAGES.iter().try_for_each(|page| follow(lab, servers, page))
+}
+
+fn tutorial(lab: &Lab, laptop: &Machine, server: &Machine) -> Result<()> {
+    let image = "localhost:5000/library/postgres:17";
+    let mirror = lab.by_name("mirror")?;
+    build_postgres(mirror, image)?;
+    mirror.ok(&["push", image])?;
+    server.write("/etc/default/skep", WITHOUT_PUBLIC_CA)?;
+    laptop.shell(&format!("echo {} shop.example.com >>/etc/hosts", lab.node(1).address()))?;
+    for step in steps("start/tutorial")? {
+        match step {
+            Step::Save { path, text } => laptop.write(&path, &text)?,
+            Step::Type { line, output, .. } => {
+                let printed = laptop.shell(&line)?;
+                ensure!(output.iter().all(|pattern| shows(&printed, pattern)), "{line}: {printed}");
+            }
+        }
+    }
+    Ok(())
 }
 
 fn follow(lab: &Lab, servers: &[Machine], page: &str) -> Result<()> {

@@ -60,7 +60,7 @@ fn metrics(lab: &Lab) -> Result<()> {
     let manager = lab.node(1);
     let worker = lab.node(2);
     get(lab, manager, "app.test", "/missing[1-3]", &["-k"])?;
-    let manual = fs::read_to_string(format!("{ROOT}/docs/metrics.md"))?;
+    let manual = fs::read_to_string(format!("{ROOT}/docs/reference/metrics.md"))?;
     let mut promised: BTreeSet<&str> =
         manual.lines().filter_map(|row| row.strip_prefix("| `")?.split('`').next()).collect();
     // Only a broken tunnel has this series; the `dead_node` scenarios check it.

@@ -68,10 +68,10 @@ fn three_managers(lab: &Lab, laptop: &Machine, servers: &[Machine]) -> Result<()
 
     // The manual's first command is the same, so it also shows that a second run changes nothing.
     let daemons = daemon_pids(servers)?;
-    for step in steps("laptop")? {
+    for step in steps("start/add-servers")? {
         let Step::Type { line, output, .. } = step else { continue };
         let printed = laptop.shell(&line)?;
-        ensure!(output.iter().all(|pattern| shows(&printed, pattern)), "docs/laptop.md: {line}: {printed}");
+        ensure!(output.iter().all(|pattern| shows(&printed, pattern)), "docs/start/add-servers.md: {line}: {printed}");
     }
     ensure!(daemon_pids(servers)? == daemons, "a daemon was restarted");
 

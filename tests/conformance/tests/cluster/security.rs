@@ -1,4 +1,4 @@
-//! Each "no" of `docs/security.md`. These are guarded by other tests:
+//! Each "no" of `docs/concepts/security.md`. These are guarded by other tests:
 //!
 //! | no | test |
 //! |---|---|

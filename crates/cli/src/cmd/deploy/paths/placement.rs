@@ -135,7 +135,7 @@ fn join_proxy_and_its_services(name: &str, stack: &mut Stack) -> Option<String> 
     }
     Some(format!(
         "Service {proxy} sees only its own node through the API socket, so the services behind it run there too. The \
-         built-in proxy reaches every node: write ports: [\"HOST:PORT/https\"], as docs/from-traefik.md shows"
+         built-in proxy reaches every node: write ports: [\"HOST:PORT/https\"], as docs/start/from-traefik.md shows"
     ))
 }
 

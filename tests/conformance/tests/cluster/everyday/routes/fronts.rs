@@ -85,7 +85,7 @@ fn start_haproxy(lab: &Lab) -> Result<KillOnDrop> {
     let read = |ending| fs::read_to_string(scratch.join(format!("DNS-app.test.{ending}")));
     let pem = scratch.join("front.pem");
     fs::write(&pem, read("crt")? + &read("key")?)?;
-    let manual = include_str!("../../../../../../docs/fronts.md");
+    let manual = include_str!("../../../../../../docs/guides/behind-a-cdn.md");
     let backend = manual.split("```haproxy\n").nth(1).and_then(|rest| rest.split("```").next()).context("no block")?;
     let [one, two] = [1, 2].map(|number| lab.node(number).address());
     let own = HAPROXY.replace("FRONT", FRONT).replace("NODE", &one).replace("PEM", &pem.to_string_lossy());

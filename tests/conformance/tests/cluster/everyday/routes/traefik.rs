@@ -1,4 +1,4 @@
-//! Deploys the examples of `docs/from-traefik.md` as one stack, and checks that each does what its labels did.
+//! Deploys the examples of `docs/start/from-traefik.md` as one stack, and checks that each does what its labels did.
 
 use super::super::common::{own, run};
 use super::common::{MOUNTS, SERVER, await_log_line, await_status, expect, form_with_secrets};
@@ -8,7 +8,7 @@ use serde_json::json;
 use skep_conformance::{Lab, Node};
 use std::fs;
 
-const PAGE: &str = include_str!("../../../../../../docs/from-traefik.md");
+const PAGE: &str = include_str!("../../../../../../docs/start/from-traefik.md");
 const EXAMPLES: usize = 10;
 
 pub(crate) fn run_scenario(lab: &Lab) -> Result<()> {
