@@ -134,7 +134,7 @@ wire! {
 }
 
 wire! {
-    /// A TCP port of a node that is in use, and that a manager reaches only through the link.
+    /// A TCP port of a node that is in use, and that another node reaches only through the link.
     pub PortBehindLink {
         hostname: String,
         port: u16,

@@ -14,7 +14,7 @@ use crate::request_log::log_request;
 use crate::route::{
     access_log, build, container_files_and_stats, container_streams, containers, events, exec, images,
     local_volume_backups, networks, node_load, packet_trace, port_conflicts, port_forwarding, port_obstacles,
-    proxy_problems, request_samples, resource_usage_and_change_feed, verify_kernel_network_state,
+    ports_behind_link, proxy_problems, request_samples, resource_usage_and_change_feed, verify_kernel_network_state,
     volume_backup_and_move, volume_mirrors, volumes,
 };
 use crate::version::{VersionMiddleware, page_not_found_response};
@@ -64,6 +64,7 @@ impl RestrictedNodeApi {
             .route(port_conflicts::NODE_PATH, get(port_conflicts::list_local_taken_ports))
             .route(port_obstacles::NODE_PATH, get(port_obstacles::report_local_obstacles))
             .route(ROUTE_OUTAGES_PATH, get(proxy_problems::list_local_outages))
+            .route(ports_behind_link::PATH, get(ports_behind_link::check_from_this_node))
             .route(packet_trace::PATH, get(packet_trace::trace_service_on_this_node))
             .route(verify_kernel_network_state::PATH, get(verify_kernel_network_state::verify_local_network_state))
             .route("/containers/{name}/json", get(containers::inspect))
@@ -145,7 +146,8 @@ fn check_request_allowed(engine: &Engine, method: &Method, path: &str) -> Result
         || path.starts_with(local_volume_backups::PREFIX)
         || path.starts_with(volume_mirrors::PREFIX)
         || path.starts_with(skep_model::history::PREFIX)
-        || [port_conflicts::NODE_PATH, port_obstacles::NODE_PATH, ROUTE_OUTAGES_PATH].contains(&path)
+        || [port_conflicts::NODE_PATH, port_obstacles::NODE_PATH, ports_behind_link::PATH, ROUTE_OUTAGES_PATH]
+            .contains(&path)
         || [access_log::NODE_PATH, proxy_problems::NODE_PATH, NODE_LOAD_PATH, REQUEST_SAMPLES_PATH].contains(&path)
         || [resource_usage_and_change_feed::LOAD_PATH, packet_trace::PATH, verify_kernel_network_state::PATH]
             .contains(&path)

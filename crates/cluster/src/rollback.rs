@@ -6,7 +6,7 @@ use crate::standbys::validate_standby_settings;
 use crate::store::Store;
 use skep_model::Timestamp;
 use skep_model::rollback::{keep_data_protection, returns_to_earlier_node};
-use skep_model::service::{Service, ServiceSpec, UNFINISHED_RESTORE_LABEL, UpdateState};
+use skep_model::service::{FailureAction, Service, ServiceSpec, UNFINISHED_RESTORE_LABEL, UpdateState};
 
 /// Returns the service's previous spec with its present backups and standby, and the names of the settings that
 /// therefore do not go back. Returns `None` if it has no previous spec.
@@ -46,13 +46,23 @@ pub(crate) fn roll_back_failed_update(store: &Store, service: &Service, now: Tim
     restored
 }
 
+/// Returns the spec to which the service returns by itself if its running update fails.
+pub(crate) fn spec_of_automatic_rollback(service: &Service) -> Option<&ServiceSpec> {
+    let is_updating = service.update_status.as_ref().is_some_and(|update| update.state == UpdateState::Updating);
+    let rolls_back = service.spec.update.as_ref().is_some_and(|it| it.failure_action == FailureAction::Rollback);
+    service.previous_spec.as_deref().filter(|_| is_updating && rolls_back)
+}
+
 #[cfg(test)]
 mod tests {
     use crate::edit;
     use crate::testing::{TestCluster, replicated_spec};
     use crate::volume_test_helpers::{cluster_with_database, spec_with_volumes};
     use skep_model::id::ServiceId;
-    use skep_model::service::{FailureAction, STOPPED_REPLICAS_LABEL, Service, ServiceMode, ServiceSpec, UpdateConfig};
+    use skep_model::network::NetworkSpec;
+    use skep_model::service::{
+        FailureAction, NetworkAttachmentConfig, STOPPED_REPLICAS_LABEL, Service, ServiceMode, ServiceSpec, UpdateConfig,
+    };
     use skep_model::task::TaskState;
     use std::sync::Arc;
 
@@ -128,5 +138,27 @@ mod tests {
             protect(spec);
         });
         assert!(!roll_back(&mut world, &id).spec.labels.contains_key("skep.standby"));
+    }
+
+    #[test]
+    fn no_rollback_leads_to_a_network_that_is_gone() {
+        let mut world = TestCluster::with_current_version_nodes(1);
+        let overlay = NetworkSpec { name: "old".into(), driver: "overlay".into(), ..NetworkSpec::default() };
+        let (network, writes) = edit::create_network(&world.store, overlay, world.now, &mut world.ids).unwrap();
+        world.apply_writes(writes).unwrap();
+        let mut spec = replicated_spec("web", 1);
+        spec.update = Some(UpdateConfig { failure_action: FailureAction::Rollback, ..UpdateConfig::default() });
+        spec.task.networks = vec![NetworkAttachmentConfig { target: "old".into(), ..Default::default() }];
+        let id = world.create_service(spec);
+        world.run_until_idle();
+        world.update_service(&id, |spec| spec.task.networks.clear());
+        world.run_until_idle();
+        assert!(edit::remove_network(&world.store, &network).is_err(), "the update may still fail");
+        world.advance_clock(60);
+        world.run_until_idle();
+        world.apply_writes(edit::remove_network(&world.store, &network).unwrap()).unwrap();
+        let version = world.store.service(id.as_str()).unwrap().meta.version;
+        let refusal = edit::update_service(&world.store, &id, version, ServiceSpec::default(), true, world.now);
+        assert!(refusal.unwrap_err().message.contains("was removed"));
     }
 }

@@ -73,7 +73,7 @@ fn cli_args_and_required_role(verb: &str, given: &Value, directory: &Path) -> Op
         "roll-back-stack" => vec!["stack", "rollback"],
         "restore" => vec!["service", "restore"],
         "start" => vec!["service", "start", "--quiet", "--in-order"],
-        "stop" => vec!["service", "stop", "--quiet"],
+        "stop" => vec!["service", "stop", "--quiet", "--in-order"],
         "restart" => vec!["service", "restart", "--quiet", "--in-order"],
         "update" => vec!["service", "update", "--detach", &image],
         "wait" => vec!["service", "wait", "--quiet"],

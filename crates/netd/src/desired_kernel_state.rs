@@ -118,7 +118,7 @@ pub fn compute_kernel_state(desired: &DesiredState, host_properties: &HostNetwor
         host.sysctls.remove(FORWARDING_IPV4);
         host.sysctls.remove(FORWARDING_IPV6);
     }
-    let mesh = RoutingMesh::from_desired_state(desired);
+    let mesh = routing_mesh_on_host(desired, host_properties);
     if let Some(mesh) = &mesh {
         mesh_tunnel::add_mesh_tunnel(desired, mesh, host_properties, &mut wanted);
     }
@@ -194,10 +194,19 @@ pub struct HostNftAndIpvsRules {
 
 /// Computes only the nftables tables and IPVS services that the host's namespace should have.
 pub fn compute_host_rules(desired: &DesiredState, host_properties: &HostNetworkProperties<'_>) -> HostNftAndIpvsRules {
-    let mesh = RoutingMesh::from_desired_state(desired);
+    let mesh = routing_mesh_on_host(desired, host_properties);
     let ingress =
         ingress_targets::compute_ingress_ports(desired, mesh.as_ref(), host_properties.foreign_ports, &mut Vec::new());
     build_host_nft_and_ipvs_rules(desired, mesh.as_ref(), &ingress, host_properties)
+}
+
+fn routing_mesh_on_host<'a>(
+    desired: &'a DesiredState,
+    host_properties: &HostNetworkProperties<'_>,
+) -> Option<RoutingMesh<'a>> {
+    let mesh = RoutingMesh::from_desired_state(desired)?;
+    let room = tunnel_settings::narrowest_room(desired, mesh.network, host_properties.underlay);
+    Some(RoutingMesh { forced_mss: room.and_then(crate::link_paths::forced_mss), ..mesh })
 }
 
 fn build_host_nft_and_ipvs_rules(

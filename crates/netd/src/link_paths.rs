@@ -76,14 +76,14 @@ impl<'a> ActiveLink<'a> {
     pub fn narrowest_tunnel_mtu(self) -> u32 {
         mtu_in_tunnel(self.state.inner, self.peers().map(|(_, chosen)| chosen.mtu).min().unwrap_or(LINK_MTU))
     }
+}
 
-    /// Returns the TCP MSS that fits every path, if the kernel cannot tell the senders. It knows no MTU below 1280 for IPv6,
-    /// neither of the tunnel's packets nor of those inside.
-    pub fn forced_mss(self) -> Option<u16> {
-        const IPV6_AND_TCP_HEADER_BYTES: u32 = 60;
-        let room = Some(self.narrowest_tunnel_mtu()).filter(|room| *room < crate::kernel_state::IPV6_MTU_MIN)?;
-        u16::try_from(room.saturating_sub(IPV6_AND_TCP_HEADER_BYTES)).ok()
-    }
+/// Returns the TCP MSS for tunnels with so little `room` that the kernel cannot tell the senders. It knows no MTU below
+/// 1280 for IPv6, neither of the tunnel's packets nor of those inside.
+pub fn forced_mss(room: u32) -> Option<u16> {
+    const IPV6_AND_TCP_HEADER_BYTES: u32 = 60;
+    let mss = u16::try_from(room.saturating_sub(IPV6_AND_TCP_HEADER_BYTES)).ok();
+    mss.filter(|_| room < crate::kernel_state::IPV6_MTU_MIN)
 }
 
 /// Returns what VXLAN leaves of a path's `mtu`.

@@ -2,7 +2,6 @@
 //! packet marks that route replies back to them.
 
 use crate::desired_state::DesiredState;
-use crate::link_paths::ActiveLink;
 use crate::nft::expression::IpFamily;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use skep_model::network_state::{DesiredNetwork, NetworkKind};
@@ -54,7 +53,7 @@ pub struct RoutingMesh<'a> {
     pub peers: BTreeSet<MeshPeer>,
     /// The addresses of other nodes, used to recognise connections that those nodes originate.
     pub node_addresses: BTreeSet<IpAddr>,
-    /// See [`ActiveLink::forced_mss`].
+    /// See [`crate::link_paths::forced_mss`]. It depends on the host, and not only on the desired state.
     pub(crate) forced_mss: Option<u16>,
 }
 
@@ -75,8 +74,7 @@ impl<'a> RoutingMesh<'a> {
         let peers: BTreeSet<MeshPeer> = peers.collect();
         let node_addresses = peers.iter().map(|peer| peer.node).chain(desired.cluster.node_addresses.clone()).collect();
         let number = node_number_from_address(network, own)?;
-        let forced_mss = desired.active_link().and_then(ActiveLink::forced_mss);
-        Some(Self { network, vni, port, own, number, peers, node_addresses, forced_mss })
+        Some(Self { network, vni, port, own, number, peers, node_addresses, forced_mss: None })
     }
 
     /// Returns the addresses that all other nodes have on the routing mesh tunnel.

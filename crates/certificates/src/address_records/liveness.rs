@@ -31,7 +31,7 @@ const RESPONSE_BYTES_MAX: u64 = 4096;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Liveness {
     pub(super) live: BTreeSet<IpAddr>,
-    /// Addresses that have not responded to this leader yet, and have not failed often enough to be removed.
+    /// Addresses that are neither added nor removed, because this leader cannot judge them yet.
     pub(super) undecided: BTreeSet<IpAddr>,
     pub(super) problem: Option<String>,
 }
@@ -50,6 +50,7 @@ struct Target {
     through_link: Option<IpAddr>,
     /// The node's name, if it is worth a report that the address is not listed.
     expected_node: Option<String>,
+    is_own: bool,
 }
 
 pub(super) async fn watch_nodes(control: &ControlApi, results: watch::Sender<Option<Liveness>>) {
@@ -84,6 +85,14 @@ pub(super) async fn watch_nodes(control: &ControlApi, results: watch::Sender<Opt
                 if history.has_responded { &mut found.live } else { &mut found.undecided }.insert(*address);
             }
         }
+        let doubted = addresses_in_doubt(&targets, &histories);
+        if let Some(address) = doubted.first() {
+            found.problem = Some(format!(
+                "its records stay, because the leader reaches no other node at addresses like {address}: check the \
+                 leader's own network"
+            ));
+        }
+        found.undecided.extend(doubted);
         if found.live.is_empty() && found.undecided.is_empty() {
             found.problem.get_or_insert_with(|| match targets.keys().next() {
                 Some(address) => format!("its records stay, because no proxy responds to the leader, as at {address}"),
@@ -95,6 +104,21 @@ pub(super) async fn watch_nodes(control: &ControlApi, results: watch::Sender<Opt
         found.problem = found.problem.or_else(|| describe_left_out(&targets, &histories));
         results.send_if_modified(|known| known.replace(found) != *known);
     }
+}
+
+/// The leader's probe of itself never leaves its machine. If several other nodes of an IP family have fallen silent and none
+/// responds, the fault is more likely the leader's, whose address must not become the only one.
+fn addresses_in_doubt(targets: &BTreeMap<IpAddr, Target>, histories: &BTreeMap<IpAddr, History>) -> Vec<IpAddr> {
+    let mut doubted = Vec::new();
+    for is_ipv4 in [true, false] {
+        let others = targets.iter().filter(|(address, target)| !target.is_own && address.is_ipv4() == is_ipv4);
+        let known =
+            Vec::from_iter(others.map(|(address, _)| *address).filter(|address| histories[address].has_responded));
+        if known.len() > 1 && known.iter().all(|address| histories[address].failures > 0) {
+            doubted.extend(known.into_iter().filter(|address| histories[address].failures >= FAILURES_MAX));
+        }
+    }
+    doubted
 }
 
 fn describe_left_out(targets: &BTreeMap<IpAddr, Target>, histories: &BTreeMap<IpAddr, History>) -> Option<String> {
@@ -123,7 +147,8 @@ fn list_targets(control: &ControlApi, found: &mut Liveness) -> BTreeMap<IpAddr, 
             let is_server = node.manager_status.is_some() || node.description.addresses.contains(&address);
             let is_expected = is_labelled || (is_server && address.is_ipv4());
             let expected_node = is_expected.then(|| node.description.hostname.clone());
-            targets.insert(address, Target { direct, through_link, expected_node });
+            targets
+                .insert(address, Target { direct, through_link, expected_node, is_own: node.id == *control.node_id() });
         }
     }
     targets
@@ -155,4 +180,23 @@ async fn check_health(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Re
     }
     read?;
     Err(io::Error::other("another server responds"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The first node is the leader.
+    fn count_doubted(failures: &[u32]) -> usize {
+        let address = |at: usize| IpAddr::from([192, 0, 2, u8::try_from(at).unwrap()]);
+        let target = |at| Target { direct: address(at), through_link: None, expected_node: None, is_own: at == 0 };
+        let history = |at: usize| History { has_responded: true, has_responded_directly: true, failures: failures[at] };
+        let targets = (0..failures.len()).map(|at| (address(at), target(at))).collect();
+        addresses_in_doubt(&targets, &(0..failures.len()).map(|at| (address(at), history(at))).collect()).len()
+    }
+
+    #[test]
+    fn a_leader_that_reaches_only_itself_removes_no_other_node() {
+        assert_eq!([&[0, 3, 3][..], &[0, 3, 2], &[0, 3, 0], &[0, 3]].map(count_doubted), [2, 1, 0, 0]);
+    }
 }

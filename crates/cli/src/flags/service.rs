@@ -327,7 +327,7 @@ pub(crate) struct ScaleFlags {
 pub(crate) struct ServiceNamesFlags {
     #[command(flatten)]
     pub(crate) convergence: WaitForTasksFlags,
-    /// Wait for each service before changing the next, and end at the first failure
+    /// Wait for each service before the next; those joined by commas go together, and a restart ends at a failure
     #[arg(long, conflicts_with = "detach")]
     pub(crate) in_order: bool,
     /// Services by name or id

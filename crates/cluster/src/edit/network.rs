@@ -223,7 +223,9 @@ pub fn remove_network(store: &Store, id: &NetworkId) -> Result<Vec<Write>> {
             let text = format!("ingress network cannot be removed because service {} depends on it", service.id);
             return Err(precondition_error(text));
         }
-        if uses(&service.spec.task.networks) || uses(&service.as_requested().spec.task.networks) {
+        let may_return =
+            crate::rollback::spec_of_automatic_rollback(service).is_some_and(|spec| uses(&spec.task.networks));
+        if may_return || uses(&service.spec.task.networks) || uses(&service.as_requested().spec.task.networks) {
             return Err(precondition_error(format!("network {id} is in use by service {}", service.id)));
         }
     }

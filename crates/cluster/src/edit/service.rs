@@ -106,6 +106,14 @@ pub(crate) fn change_service(
         let Some((previous, _)) = spec_to_restore(store, present) else {
             return Err(precondition_error(format!("service {id} does not have a previous spec")));
         };
+        let is_gone = |id: &str| store.network(id).is_none_or(|network| network.pending_delete);
+        if let Some(network) = previous.task.networks.iter().find(|network| is_gone(&network.target)) {
+            return Err(precondition_error(format!(
+                "service {} is not rolled back, because its previous network {} was removed: undo the update with skep \
+                 service update",
+                before.name, network.target
+            )));
+        }
         service.spec = previous;
         service.references = current_references(store, present);
         service.update_status = (!before.mode.is_job()).then(|| UpdateStatus {

@@ -6,7 +6,7 @@ use super::{
 use crate::store::Store;
 use skep_model::id::NodeId;
 use skep_model::operation::Subject;
-use skep_model::service::Service;
+use skep_model::service::{Service, UpdateState};
 use skep_model::volume::{Volume, VolumeMovePhase};
 use skep_model::volume_mounts::SlotVolumeMounts;
 use std::collections::BTreeMap;
@@ -16,7 +16,9 @@ use std::sync::Arc;
 pub fn volumes_needed_on_node(store: &Store, node: &NodeId) -> BTreeMap<String, String> {
     let mut needed = BTreeMap::new();
     for record in store.volumes_of_node(node.as_str()).filter(|record| is_usable(store, record)) {
-        if let Some(reason) = find_user(store, record).or_else(|| find_release(store, record)) {
+        if let Some(reason) =
+            find_user(store, record).or_else(|| find_update(store, record)).or_else(|| find_release(store, record))
+        {
             needed.insert(record.name.clone(), reason);
         }
     }
@@ -61,6 +63,24 @@ fn find_user(store: &Store, record: &Volume) -> Option<String> {
     Some(format!("service {} needs it: stop or remove that service first", user.spec.name))
 }
 
+/// An update that has not completed may be rolled back to a spec with other volumes.
+fn find_update(store: &Store, record: &Volume) -> Option<String> {
+    record.users.iter().find_map(|(name, slots)| {
+        let service = store.service_by_name(name).filter(|service| !service.pending_delete)?;
+        let state = service.update_status.as_ref()?.state;
+        let previous = service
+            .previous_spec
+            .as_deref()
+            .filter(|_| matches!(state, UpdateState::Updating | UpdateState::Paused))?;
+        let previous = Service { spec: previous.clone(), ..Service::clone(service) };
+        let mounts = |service: &Service, slot| {
+            SlotVolumeMounts::for_service_slot(service, slot).volume_names().contains(&record.name)
+        };
+        let is_left = slots.iter().any(|slot| mounts(&previous, *slot) && !mounts(service, *slot));
+        is_left.then(|| format!("a rollback of service {name} would need it: try again when its update has completed"))
+    })
+}
+
 /// A release hands the volume of a renamed service to its successor, and gives it back after a failure.
 fn find_release(store: &Store, record: &Volume) -> Option<String> {
     store.operations().find_map(|operation| {
@@ -97,6 +117,17 @@ mod tests {
         assert!(!is_needed(&world, "n2") && is_needed(&world, &to));
         world.remove_volumes("n2", &["data", "wal"]);
         assert!(is_needed(&world, &to));
+    }
+
+    #[test]
+    fn a_volume_that_an_update_has_replaced_is_needed_until_that_has_completed() {
+        let (mut world, id) = cluster_with_database();
+        world.update_service(&id, |spec| spec.task.container.mounts[0].source = "next".into());
+        world.run_with_volumes_until_idle();
+        assert!(is_needed(&world, "n2"));
+        world.advance_clock(60);
+        world.run_with_volumes_until_idle();
+        assert!(!is_needed(&world, "n2"));
     }
 
     #[test]

@@ -21,14 +21,23 @@ export function scaleAction(service) {
   });
 }
 
-/** Sorts services so that each follows those that it depends on, as its stack's release lists them. @param {Item[]} services */
-async function inStartOrder(services) {
+/**
+ * Returns the IDs of `services` in steps, each joined by commas. A service follows those that it depends on in its release.
+ * @param {Item[]} services
+ */
+async function startSteps(services) {
   const stack = services[0].Spec.Labels?.['com.docker.stack.namespace'];
   /** @type {Item[]} */
   const releases = stack && services.length > 1 ? await get(path`/skep/stacks/${stack}/releases`) : [];
   const release = releases.findLast(one => one.Status === 'succeeded') ?? releases.at(-1);
-  const names = release?.Services.map((/** @type {Item} */ one) => one.Spec.Name) ?? [];
-  return services.toSorted((a, b) => names.indexOf(a.Spec.Name) - names.indexOf(b.Spec.Name));
+  /** By the key and by the name of a service. A release lists it after its dependencies. @type {Map<string, number>} */
+  const depths = new Map();
+  for (const one of release?.Services ?? []) {
+    const depth = Math.max(0, ...(one.DependsOn ?? []).map((/** @type {Item} */ needed) => (depths.get(needed.Service) ?? 0) + 1));
+    depths.set(one.Key, depth).set(one.Spec.Name, depth);
+  }
+  const steps = [...Map.groupBy(services, one => depths.get(one.Spec.Name) ?? 0)].sort(([a], [b]) => a - b);
+  return steps.map(([, step]) => step.map(one => one.ID).join());
 }
 
 /**
@@ -47,13 +56,14 @@ export function lifecycleActions(name, services) {
   const button = (verb, [doing, done], chosen, effect) => chosen.length > 0 && action(verb, name, async () => {
     if (effect && (await ask(`${verb} ${name}? ${effect}`, verb)) === null) return;
     notify(`${doing} ${name}…`, 'busy');
-    const output = await run(verb.toLowerCase(), {names: (await inStartOrder(chosen)).map(one => one.ID)});
+    const names = await startSteps(chosen);
+    const output = await run(verb.toLowerCase(), {names: verb === 'Stop' ? names.toReversed() : names});
     notifyDone(`${name} is ${done}.`, output);
     return undefined;
   });
   return [
     button('Start', ['Starting', 'started'], startable),
-    button('Restart', ['Restarting', 'restarted'], running, 'Its tasks are replaced as in an update, one service after the other.'),
+    button('Restart', ['Restarting', 'restarted'], running, 'Its tasks are replaced as in an update, each service after those that it depends on.'),
     button('Stop', ['Stopping', 'stopped'], stoppable, `It serves no requests until it is started. Its volumes stay.${staying.join('')}`),
   ];
 }

@@ -5,9 +5,10 @@ use super::session_registry::AgentSession;
 use skep_cluster::Store;
 use skep_model::id::NodeId;
 use skep_model::node::{Node, Role};
+use skep_model::node_link::is_public_address;
 use skep_proto::codec::encode;
 use skep_proto::dispatcher::{Manager, SessionMessage};
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -93,8 +94,16 @@ fn manager_list_entries(manager: &Node, receiver: &Node) -> Vec<Manager> {
     let ipv6 = unadvertised_ipv6_address(manager).filter(|_| is_ipv6_worker);
     let has_ipv4 = receiver.description.addresses.iter().any(IpAddr::is_ipv4);
     let advertised = (ipv6.is_none() || has_ipv4).then(|| status.address.clone());
-    let addresses = advertised.into_iter().chain(ipv6.map(|address| address.to_string()));
+    let is_ipv4_worker = receiver.role == Role::Worker && receiver.status.address.parse::<Ipv4Addr>().is_ok();
+    let other = ipv6.or_else(|| unadvertised_ipv4_address(manager).filter(|_| is_ipv4_worker));
+    let addresses = advertised.into_iter().chain(other.map(|address| address.to_string()));
     addresses.map(|address| Manager { node_id: manager.id.0.clone(), address, weight }).collect()
+}
+
+fn unadvertised_ipv4_address(manager: &Node) -> Option<SocketAddr> {
+    let advertised = manager.manager_status.as_ref()?.address.parse().ok().filter(SocketAddr::is_ipv6)?;
+    let addresses = manager.description.addresses.iter().filter(|address| address.is_ipv4());
+    Some(SocketAddr::new(*addresses.min_by_key(|address| !is_public_address(**address))?, advertised.port()))
 }
 
 pub(super) fn unadvertised_ipv6_address(manager: &Node) -> Option<SocketAddr> {

@@ -11,7 +11,7 @@ use crate::kernel_state::{
     BridgePort, DesiredKernelState, DesiredNamespace, FORWARDING_IPV4, FORWARDING_IPV6, ForwardingEntry, LinkConfig,
     LinkKind, NamespaceId, OVERLAY_TUNNEL, VxlanConfig,
 };
-use crate::link_paths::ActiveLink;
+use crate::link_paths::{ActiveLink, forced_mss};
 use crate::nft::expression::IpFamily;
 use crate::rules;
 use ipnet::IpNet;
@@ -82,8 +82,11 @@ pub(super) fn add_overlay_namespace(
     }
     netns.table = Some(table);
     let endpoints = desired.local.endpoints.iter().filter(|endpoint| endpoint.network == network.id);
-    let mss = desired.active_link().and_then(ActiveLink::forced_mss);
-    netns.guard = Some(rules::anti_spoofing::build_anti_spoofing_table(endpoints, mss));
+    let guard = netns.guard.insert(rules::anti_spoofing::build_anti_spoofing_table(endpoints));
+    let room = super::tunnel_settings::narrowest_room(desired, network, host_properties.underlay);
+    if let Some(mss) = room.filter(|room| *room < mtu).and_then(forced_mss) {
+        rules::anti_spoofing::add_mss_limit(guard, mss);
+    }
     let ipvs = host_properties.balancer.vip_ipvs_services(&services);
     netns.balanced = ipvs.map(|services| desired.health.without_suspended_destinations(&id, services));
     let settings = host_properties.balancer.required_sysctls().iter();

@@ -4,7 +4,7 @@ use super::{HostNetworkProperties, link_alias};
 use crate::desired_state::DesiredState;
 use crate::ipsec;
 use crate::kernel_state::{ANY_IPV6_SOURCE_SUFFIX, LinkConfig, LinkKind, VxlanConfig};
-use crate::link_paths::mtu_in_tunnel;
+use crate::link_paths::{ActiveLink, mtu_in_tunnel};
 use crate::nft::expression::IpFamily;
 use crate::socket_helpers::wildcard_address;
 use crate::wireguard::LINK_MTU;
@@ -66,6 +66,16 @@ pub(crate) fn tunnel_mtu(desired: &DesiredState, network: &DesiredNetwork, under
     let Some(link) = desired.active_link().filter(|link| link.state.plain_nodes.is_empty()) else { return plain };
     let linked = mtu_in_tunnel(link.state.inner, LINK_MTU);
     if link.carries_all_tunnels() { linked } else { linked.min(plain) }
+}
+
+/// Returns the largest packet of `network` that fits this node's own interface, and every path of the link.
+pub(super) fn narrowest_room(
+    desired: &DesiredState,
+    network: &DesiredNetwork,
+    underlay: Option<UnderlayLink>,
+) -> Option<u32> {
+    let plain = underlay.map(|underlay| underlay.max_mtu_for_network(network));
+    desired.active_link().map(ActiveLink::narrowest_tunnel_mtu).into_iter().chain(plain).min()
 }
 
 /// Returns the source address of the tunnels' packets. With the link it differs between paths, and is unspecified.

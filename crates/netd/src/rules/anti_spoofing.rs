@@ -18,11 +18,11 @@ const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
 const REDIRECT: u8 = 137;
 
 const CHAIN: &str = "from_tasks";
+const MSS_CHAIN: &str = "narrow_paths";
 const MACS: &str = "stations";
 
-/// Builds the anti-spoofing bridge table of one overlay for its local endpoints. As the bridge's only table, it also lowers
-/// the TCP MSS of all connections to `mss`.
-pub fn build_anti_spoofing_table<'a>(endpoints: impl Iterator<Item = &'a DesiredEndpoint>, mss: Option<u16>) -> Table {
+/// Builds the anti-spoofing bridge table of one overlay for its local endpoints.
+pub fn build_anti_spoofing_table<'a>(endpoints: impl Iterator<Item = &'a DesiredEndpoint>) -> Table {
     let mut macs = Set::new(SetDataType::INTERFACE.concat(SetDataType::PADDED_MAC), SetKind::Set);
     let mut addresses = [IpFamily::V4, IpFamily::V6]
         .map(|family| Set::new(SetDataType::INTERFACE.concat(SetDataType::ip_address(family)), SetKind::Set));
@@ -44,12 +44,18 @@ pub fn build_anti_spoofing_table<'a>(endpoints: impl Iterator<Item = &'a Desired
         CHAIN.into(),
         Chain::new_base("filter", HOOK_PREROUTING, PRIORITY_BRIDGE_FILTER, anti_spoofing_rules()),
     );
-    if let Some(mss) = mss {
-        let clamp =
-            Chain::new_base("filter", HOOK_PREROUTING, PRIORITY_BRIDGE_FILTER, vec![Rule::new().clamp_mss_to(mss)]);
-        table.chains.insert("narrow_paths".into(), clamp);
-    }
     table
+}
+
+/// Makes the bridge's only table also lower the MSS of all TCP connections.
+pub fn add_mss_limit(table: &mut Table, mss: u16) {
+    let rules = vec![Rule::new().clamp_mss_to(mss)];
+    table.chains.insert(MSS_CHAIN.into(), Chain::new_base("filter", HOOK_PREROUTING, PRIORITY_BRIDGE_FILTER, rules));
+}
+
+/// Gives a table that was built for other endpoints the limit of the `present` one.
+pub fn keep_mss_limit(table: &mut Table, present: &Table) {
+    table.chains.extend(present.chains.get(MSS_CHAIN).map(|chain| (MSS_CHAIN.to_owned(), chain.clone())));
 }
 
 /// Returns the number of dropped frames, from the counters of a table read from the kernel.

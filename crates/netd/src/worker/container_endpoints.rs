@@ -9,7 +9,6 @@ use crate::kernel::conntrack::StaleFlowFilter;
 use crate::kernel::netns::ContainerNamespace;
 use crate::kernel_state::{self, DesiredNamespace, FlowDestinations, NamespaceId, ObservedNamespace};
 use crate::kernel_state_diff::{self, KernelOp};
-use crate::link_paths::ActiveLink;
 use crate::nft::table::{self, TableFamily};
 use crate::{internal_network_isolation, port_reservations, rules};
 use skep_model::error::{Error, Result};
@@ -279,10 +278,10 @@ impl ReconcileWorker {
             // A network without such a table is not an overlay, or does not currently exist.
             let Some(have) = self.tables.get(&key) else { continue };
             let on_network = |endpoint: &&DesiredEndpoint| endpoint.network == network;
-            let want = self.with_desired_state(|desired| {
-                let mss = desired.active_link().and_then(ActiveLink::forced_mss);
-                rules::anti_spoofing::build_anti_spoofing_table(desired.local.endpoints.iter().filter(on_network), mss)
+            let mut want = self.with_desired_state(|desired| {
+                rules::anti_spoofing::build_anti_spoofing_table(desired.local.endpoints.iter().filter(on_network))
             });
+            rules::anti_spoofing::keep_mss_limit(&mut want, have);
             let changes = table::diff_nft_table(Some(&want), Some(have));
             if changes.is_empty() {
                 continue;

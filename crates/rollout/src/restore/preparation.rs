@@ -63,6 +63,7 @@ pub async fn prepare(
     require_no_other_user(session, name, &targets, &copies).await?;
     check_targets(session, name, &backup, &targets).await?;
     warn_of_unmounted_volumes(session, &service.spec, &targets);
+    warn_of_down_node(session, name, &targets, &copies);
     let plan = Plan {
         service_id: service.id.clone(),
         service_name: name.clone(),
@@ -135,6 +136,21 @@ async fn check_targets(
         session.notify_all(list.warnings);
     }
     Ok(())
+}
+
+/// A node is also down when only its daemon has stopped, and nothing can then stop its task.
+fn warn_of_down_node(session: &dyn Session, service: &str, targets: &[RestoreTarget], copies: &[VolumeCopy]) {
+    let is_left = |copy: &&VolumeCopy| {
+        let replaced = Placement::NewCopy { replaces: Some(copy.node_id.clone()) };
+        targets.iter().any(|target| target.volume == copy.name && target.placement == replaced)
+    };
+    if let Some(copy) = copies.iter().filter(is_left).find(|copy| copy.node_state.as_deref() == Some("down")) {
+        session.notify(format!(
+            "WARNING: node {} is down, so nothing stops {service} there. Switch that machine off: what it still writes \
+             stays in a stale copy",
+            copy.node
+        ));
+    }
 }
 
 fn warn_of_unmounted_volumes(session: &dyn Session, spec: &ServiceSpec, targets: &[RestoreTarget]) {

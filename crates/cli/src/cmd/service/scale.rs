@@ -41,7 +41,7 @@ pub(crate) async fn scale(client: &Client, flags: &ScaleFlags) -> CommandResult 
 }
 
 pub(crate) async fn restart_services(client: &Client, flags: &ServiceNamesFlags) -> CommandResult {
-    update_named_services(client, flags, |name, spec| {
+    update_named_services(client, flags, AfterFailure::End, |name, spec| {
         increment_force_update(spec);
         Ok(name.to_owned())
     })
@@ -49,7 +49,7 @@ pub(crate) async fn restart_services(client: &Client, flags: &ServiceNamesFlags)
 }
 
 pub(crate) async fn stop_services(client: &Client, flags: &ServiceNamesFlags) -> CommandResult {
-    update_named_services(client, flags, |name, spec| {
+    update_named_services(client, flags, AfterFailure::Continue, |name, spec| {
         scale_spec_to_zero(name, spec)?;
         Ok(name.to_owned())
     })
@@ -62,7 +62,7 @@ pub(crate) async fn stop_services(client: &Client, flags: &ServiceNamesFlags) ->
 
 /// The wait leaves out the nodes that are down, whose machines may still run their tasks.
 async fn warn_of_unconfirmed_stops(client: &Client, services: &[String]) -> CommandResult {
-    for name in services {
+    for name in services.iter().flat_map(|step| step.split(',')) {
         let service: Service = client.get_decoded(&format!("/services/{}", encode_path_segment(name))).await?;
         let filters = json!({"service": [service.id]}).to_string();
         let tasks: Vec<Task> =
@@ -78,22 +78,39 @@ async fn warn_of_unconfirmed_stops(client: &Client, services: &[String]) -> Comm
 }
 
 pub(crate) async fn start_services(client: &Client, flags: &ServiceNamesFlags) -> CommandResult {
-    update_named_services(client, flags, |name, spec| {
+    update_named_services(client, flags, AfterFailure::Continue, |name, spec| {
         scale_spec_to_saved_replicas(name, spec)?;
         Ok(name.to_owned())
     })
     .await
 }
 
+/// What follows a step of `--in-order` that has failed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum AfterFailure {
+    /// The later services still run, and may not come back without the one that has failed.
+    End,
+    Continue,
+}
+
 async fn update_named_services(
     client: &Client,
     flags: &ServiceNamesFlags,
+    after_failure: AfterFailure,
     edit: impl Fn(&str, &mut ServiceSpec) -> Result<String>,
 ) -> CommandResult {
-    for names in flags.services.chunks(if flags.in_order { 1 } else { usize::MAX }) {
-        update_services(client, names, &flags.convergence, &edit).await?;
+    if !flags.in_order {
+        return update_services(client, &flags.services, &flags.convergence, edit).await;
     }
-    Ok(())
+    let mut outcome = Ok(());
+    for step in &flags.services {
+        let names = Vec::from_iter(step.split(',').map(str::to_owned));
+        outcome = outcome.and(update_services(client, &names, &flags.convergence, &edit).await);
+        if outcome.is_err() && after_failure == AfterFailure::End {
+            break;
+        }
+    }
+    outcome
 }
 
 /// Edits the spec of each service in `given`, then waits for the changed services to converge. Continues after errors,
@@ -151,12 +168,14 @@ mod tests {
     use crate::{CommandError, fake_daemon};
 
     #[tokio::test]
-    async fn in_order_no_service_is_changed_after_one_that_has_failed() {
+    async fn in_order_a_failure_ends_a_restart_but_not_a_start() {
         let (client, seen) = fake_daemon::start_fake_daemon(|_| (404, "", json!({"message": "not found"}).to_string()));
         let convergence = WaitForTasksFlags { detach: false, quiet: true, timeout: Default::default() };
-        let flags = ServiceNamesFlags { convergence, in_order: true, services: vec!["db".into(), "web".into()] };
+        let flags = ServiceNamesFlags { convergence, in_order: true, services: vec!["db".into(), "worker,web".into()] };
         assert!(restart_services(&client, &flags).await.is_err());
-        assert!(!seen.lock().unwrap().iter().any(|request| request.contains("web")));
+        let has_reached_web = || seen.lock().unwrap().iter().any(|request| request.ends_with("/web"));
+        assert!(!has_reached_web());
+        assert!(start_services(&client, &flags).await.is_err() && has_reached_web());
     }
 
     #[tokio::test]

@@ -180,7 +180,10 @@ pub(super) fn narrow_ipv6(lab: &Lab) -> Result<()> {
     set_mtu(1280)?;
     wait_for_pair(lab, (2, 3), "MTU", 1130)?;
     wait_for_large_responses(lab)?;
-    wait::until("no difference", || run(&own(lab.node(1)), "network verify --all-nodes")).map(drop)
+    wait::until("no difference", || run(&own(lab.node(1)), "network verify --all-nodes"))?;
+    lab.set_provider_firewall("")?;
+    set_encryption(lab.node(1), "off")?;
+    wait_for_large_responses(lab)
 }
 
 /// The public addresses are /32, as some providers have them.
@@ -196,7 +199,7 @@ pub(super) fn private_network(lab: &Lab) -> Result<()> {
         wait_for_pair(lab, (2, 3), "Via", format!("{endpoint}:2377"))?;
         wait_for_large_responses(lab)?;
     }
-    lab.set_provider_firewall("tcp dport 443 drop")?;
+    lab.set_provider_firewall("iifname p3 oifname p2 tcp dport 443 drop")?;
     refused(&own(lab.node(1)), "swarm update --encryption off", "443/tcp on h2")?;
     lab.set_provider_firewall("")?;
     set_encryption(lab.node(1), "off")?;
