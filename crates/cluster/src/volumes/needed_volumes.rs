@@ -1,12 +1,13 @@
 //! The volumes that a node must keep although no container mounts them at the moment.
 
 use super::{
-    VolumeAvailability, has_volume_affinity, node_has_current_copy, slots_mounting_volume, volume_availability,
+    VolumeAvailability, has_volume_affinity, is_volume_used_by_slot, node_has_current_copy, volume_availability,
 };
 use crate::store::Store;
 use skep_model::id::NodeId;
 use skep_model::operation::Subject;
 use skep_model::service::{Service, UpdateState};
+use skep_model::task::Task;
 use skep_model::volume::{Volume, VolumeMovePhase};
 use skep_model::volume_mounts::SlotVolumeMounts;
 use std::collections::BTreeMap;
@@ -55,10 +56,17 @@ fn is_usable(store: &Store, record: &Volume) -> bool {
 }
 
 fn find_user(store: &Store, record: &Volume) -> Option<String> {
-    let (user, _) = slots_mounting_volume(store, record).find(|(user, slot)| {
-        let mut tasks = store.tasks_of_service(user.id.as_str()).filter(|task| task.slot == *slot && task.is_active());
-        !user.pending_delete
-            && tasks.any(|task| task.node_id == record.node || (task.node_id.is_empty() && has_volume_affinity(user)))
+    // While an update waits, a task may mount other volumes than its service names.
+    let mut users = record.users.keys().filter_map(|name| store.service_by_name(name));
+    let user = users.find(|user| {
+        let is_here =
+            |task: &Task| task.node_id == record.node || (task.node_id.is_empty() && has_volume_affinity(user));
+        let mounts_it = |task: &Task| {
+            is_volume_used_by_slot(record, &user.spec.name, task.slot)
+                && SlotVolumeMounts::for_task(task).volume_names().contains(&record.name)
+        };
+        let mut tasks = store.tasks_of_service(user.id.as_str());
+        !user.pending_delete && tasks.any(|task| task.is_active() && is_here(task) && mounts_it(task))
     })?;
     Some(format!("service {} needs it: stop or remove that service first", user.spec.name))
 }

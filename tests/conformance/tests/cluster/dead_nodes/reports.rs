@@ -74,9 +74,9 @@ pub(super) fn large_packets_dropped(lab: &Lab) -> Result<()> {
 }
 
 pub(super) fn small_mtu(lab: &Lab) -> Result<()> {
-    shell(lab.node(3), "ip link set eth0 mtu 1280")?;
     form_with_web(lab)?;
     set_encryption(lab.node(1), "off")?;
+    shell(lab.node(3), "ip link set eth0 mtu 1280")?;
     // A tunnel that fits into this link is too small for IPv6.
     wait::until("the kernel of h3 to have the desired state", || {
         let report = lab.node(3).get("/skep/networks/verify")?;
