@@ -175,7 +175,7 @@ impl ConsoleServer {
             return Ok(Some(Login::User(user)));
         }
         let found = match self.daemon.post(LOGIN_PATH, &request).await {
-            // Whoever asks has not logged in, and gets no details of this host.
+            // The client has not logged in, and gets no details of this host.
             Err(HttpError(StatusCode::BAD_GATEWAY, _)) => {
                 return http_error(StatusCode::BAD_GATEWAY, "the console cannot reach its daemon: try again later");
             }
