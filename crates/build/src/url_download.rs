@@ -87,7 +87,7 @@ fn validate_checksum(checksum: &str) -> Result<(), String> {
 /// Downloads `url` to `path`. Returns its `Last-Modified` time and the digest of the content.
 async fn download_to_file(url: url::Url, path: &Path) -> Result<(SystemTime, String), String> {
     let explain = |error: reqwest::Error| format!("{error}: {}", skep_http_client::failure_reason(&error));
-    let client = skep_http_client::builder(None)
+    let client = skep_http_client::builder(url.as_str(), None)
         .map_err(|error| error.message)?
         .connect_timeout(CONNECT_TIMEOUT)
         .read_timeout(READ_TIMEOUT)

@@ -8,16 +8,33 @@ use reqwest::{ClientBuilder, Proxy};
 use skep_model::Result;
 use skep_tls::ServerTrustPolicy;
 use std::error::Error;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
+use url::{Position, Url};
 
-/// Begins a client that trusts the system's CA certificates, and those in the file `ca`.
+/// Docker's directory of CA certificates, with a subdirectory `HOST[:PORT]` for each server.
+pub const CERTIFICATES_DIRECTORY: &str = "/etc/docker/certs.d";
+
+/// Begins a client for the server of `url`. It trusts the system's CA certificates, those of that server in
+/// [`CERTIFICATES_DIRECTORY`], and those in the file `ca`.
 ///
 /// # Errors
-/// That file cannot be read, or has no certificate.
-pub fn builder(ca: Option<&Path>) -> Result<ClientBuilder> {
-    let more = ca.map(skep_tls::read_pem_certificates).transpose()?.unwrap_or_default();
+/// One of those files cannot be read, or has no certificate.
+pub fn builder(url: &str, ca: Option<&Path>) -> Result<ClientBuilder> {
+    let mut more = Vec::new();
+    for file in list_ca_files(Path::new(CERTIFICATES_DIRECTORY), url).iter().map(PathBuf::as_path).chain(ca) {
+        more.extend(skep_tls::read_pem_certificates(file)?);
+    }
     Ok(builder_with_tls(skep_tls::build_client_config(ServerTrustPolicy::SystemAnd(more), None)?))
+}
+
+fn list_ca_files(directory: &Path, url: &str) -> Vec<PathBuf> {
+    // The request reports a URL that is malformed.
+    let Some(url) = Url::parse(url).ok().filter(|url| url.scheme() == "https") else { return Vec::new() };
+    let server = &url[Position::BeforeHost..Position::AfterPort];
+    // Most servers have no such directory.
+    let entries = std::fs::read_dir(directory.join(server)).into_iter().flatten().flatten();
+    entries.map(|entry| entry.path()).filter(|path| path.extension().is_some_and(|end| end == "crt")).collect()
 }
 
 /// Begins a client that chooses a proxy for each request, also after a redirect, by this process's environment.
@@ -76,5 +93,18 @@ mod tests {
         assert_eq!(seconds("soon"), None);
         let endless = HeaderMap::from_iter([(RETRY_AFTER, u64::MAX.into())]);
         assert_eq!(retry_after(&endless, Duration::from_secs(9)), Some(Duration::from_secs(9)));
+    }
+
+    #[test]
+    fn a_server_gets_only_the_authorities_of_its_own_host_and_port() {
+        let directory = tempfile::tempdir().unwrap();
+        let own = directory.path().join("s3.test:9000");
+        std::fs::create_dir(&own).unwrap();
+        for name in ["ca.crt", "client.cert", "client.key"] {
+            std::fs::write(own.join(name), "").unwrap();
+        }
+        let list = |url| list_ca_files(directory.path(), url);
+        assert_eq!(list("https://user@s3.test:9000/bucket"), [own.join("ca.crt")]);
+        assert!(list("https://s3.test/bucket").is_empty() && list("https://other.test:9000").is_empty());
     }
 }

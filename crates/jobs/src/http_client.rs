@@ -8,9 +8,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Default timeout for a request, including its response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Builds an HTTP client that trusts the system's CA certificates and those in `ca`, and does not follow redirects.
-pub fn build_http_client(ca: Option<&Path>) -> Result<reqwest::Client> {
-    let builder = skep_http_client::builder(ca)?.redirect(reqwest::redirect::Policy::none());
+/// Builds an HTTP client for the server of `url`, which does not follow redirects; see [`skep_http_client::builder`].
+pub fn build_http_client(url: &str, ca: Option<&Path>) -> Result<reqwest::Client> {
+    let builder = skep_http_client::builder(url, ca)?.redirect(reqwest::redirect::Policy::none());
     let builder = builder.connect_timeout(CONNECT_TIMEOUT);
     builder.timeout(REQUEST_TIMEOUT).build().map_err(|error| Error::internal(error.to_string()))
 }

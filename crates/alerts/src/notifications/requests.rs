@@ -32,7 +32,7 @@ pub(super) async fn get(url: &str) -> Result<(), RequestFailure> {
 async fn send(url: &str, build: impl FnOnce(Client) -> RequestBuilder) -> Result<(), RequestFailure> {
     let failure =
         |reason: String| RequestFailure { reason: format!("{} {reason}", origin(url)), retry_after: Duration::ZERO };
-    let client = build_http_client(None).map_err(|error| failure(format!("cannot be called: {error}")))?;
+    let client = build_http_client(url, None).map_err(|error| failure(format!("cannot be called: {error}")))?;
     let response = build(client).timeout(TIMEOUT).send().await;
     let response =
         response.map_err(|error| failure(format!("cannot be reached: {}", failure_reason(&error.without_url()))))?;

@@ -127,7 +127,7 @@ impl S3Transport {
     ) -> skep_model::Result<Self> {
         Ok(Self(Arc::new(S3TransportInner {
             destination: destination.to_owned(),
-            client: build_http_client(None)?,
+            client: build_http_client(destination, None)?,
             credential,
             assumed_region,
             named_region: OnceLock::new(),

@@ -27,7 +27,7 @@ pub(crate) async fn apply_through_hook(hook: &Hook, change: Change, record: &Txt
         Change::Add => "present",
         Change::Remove => "cleanup",
     };
-    let mut request = build_http_client(None)?.post(format!("{}/{action}", hook.url));
+    let mut request = build_http_client(&hook.url, None)?.post(format!("{}/{action}", hook.url));
     if let Some((user, password)) = &hook.login {
         request = request.basic_auth(user, Some(password));
     }
@@ -39,7 +39,7 @@ pub(crate) async fn apply_through_hook(hook: &Hook, change: Change, record: &Txt
 }
 
 pub(crate) async fn apply_at_cloudflare(api: &Cloudflare, change: Change, record: &TxtRecord) -> Result<()> {
-    let client = build_http_client(None)?;
+    let client = build_http_client(&api.url, None)?;
     let zone = record.zone.trim_end_matches('.');
     let name = record.name.trim_end_matches('.');
     let zones = call(client.get(format!("{}/zones", api.url)).query(&[("name", zone)]), &api.zone_token).await?;
@@ -74,7 +74,7 @@ pub(crate) struct CloudflareHost<'a> {
 
 impl<'a> CloudflareHost<'a> {
     pub(crate) async fn read(api: &'a Cloudflare, host: &'a str) -> Result<Self> {
-        let client = build_http_client(None)?;
+        let client = build_http_client(&api.url, None)?;
         let mut zone = host.trim_start_matches("*.");
         let url = loop {
             let zones =
@@ -202,7 +202,7 @@ mod tests {
                 write!(stream, "HTTP/1.0 {status} -\r\nRetry-After: {pause_s}\r\n\r\n{body}").unwrap();
             }
         });
-        call(build_http_client(None)?.get(url), "token").await
+        call(build_http_client(&url, None)?.get(&url), "token").await
     }
 
     #[tokio::test]

@@ -15,7 +15,6 @@ use skep_registry::{
 use std::path::Path;
 
 /// Docker's directory of per-registry certificates.
-const CERTIFICATES: &str = "/etc/docker/certs.d";
 
 /// A client for one image or manifest list in its registry.
 pub(crate) struct ManifestClient {
@@ -130,7 +129,10 @@ fn tls_config(registry: &str, is_insecure: bool) -> Result<ClientConfig> {
 /// may lack the permission to read some of the files, so it skips them with a warning.
 fn load_ca_certificates(registry: &str) -> Vec<CertificateDer<'static>> {
     // Most registries have no such directory.
-    let entries = std::fs::read_dir(Path::new(CERTIFICATES).join(registry)).into_iter().flatten().flatten();
+    let entries = std::fs::read_dir(Path::new(skep_http_client::CERTIFICATES_DIRECTORY).join(registry))
+        .into_iter()
+        .flatten()
+        .flatten();
     let paths = entries.map(|entry| entry.path()).filter(|path| path.extension().is_some_and(|end| end == "crt"));
     let mut certificates = Vec::new();
     for path in paths {

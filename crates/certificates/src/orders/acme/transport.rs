@@ -39,7 +39,7 @@ pub(super) struct Throttle {
 impl Transport {
     pub(super) fn new(settings: &AcmeSettings) -> Result<Self> {
         Ok(Self {
-            client: build_http_client(settings.ca.as_deref())?,
+            client: build_http_client(&settings.directory, settings.ca.as_deref())?,
             throttle: Arc::default(),
             poll_delay: Arc::default(),
         })

@@ -251,7 +251,7 @@ fn is_loopback(url: &Url) -> bool {
 }
 
 async fn download(url: Url) -> Result<Vec<u8>> {
-    let builder = skep_http_client::builder(None)?.https_only(url.scheme() == "https");
+    let builder = skep_http_client::builder(url.as_str(), None)?.https_only(url.scheme() == "https");
     let builder = builder.connect_timeout(DOWNLOAD_IDLE_TIMEOUT).read_timeout(DOWNLOAD_IDLE_TIMEOUT);
     let mut response = builder.build()?.get(url).send().await?.error_for_status()?;
     let mut content = Vec::new();
