@@ -77,7 +77,7 @@ impl DiskUsages {
         Self(responses.into_iter().flatten().collect())
     }
 
-    pub(crate) fn observe(&self, control: &ControlApi, found: &mut Observation) {
+    pub fn observe(&self, control: &ControlApi, found: &mut Observation) {
         for (subject, node) in control.node_subjects() {
             let usage = self.0.get(&node.id);
             match usage.zip(usage.and_then(DiskUsage::percent)) {

@@ -35,7 +35,7 @@ async fn list(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerR
     let ledger = read_ledger(&control);
     let mut alerts = Vec::new();
     let seen = observe(&control, &disks, &outages, now);
-    for (key, alert) in &seen.alerts {
+    for (key, alert) in &seen.with_reported_undecided(&ledger) {
         let stack = seen.stack_of(&alert.subject);
         let is_hidden = alert.subject.split_once(' ').is_some_and(|(_, name)| control.hides_service(stack, name));
         let is_visible = backend.limits.as_ref().is_none_or(|grant| grant.sees(stack) && !is_hidden);

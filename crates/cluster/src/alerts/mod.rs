@@ -18,6 +18,7 @@ pub use ledger::{AlertTimes, record_in_ledger};
 pub use nodes::node_subjects;
 pub use routes::observe_outages;
 use skep_model::Timestamp;
+use skep_model::alerts::AlertLedger;
 use skep_model::id::ServiceId;
 use skep_model::task::HEALTH_OUTPUT_SEPARATOR;
 use std::collections::{BTreeMap, BTreeSet};
@@ -170,6 +171,24 @@ impl Observation {
 
     pub fn leave_undecided(&mut self, kind: AlertKind, subject: &str) {
         self.undecided.insert(kind.key(subject));
+    }
+
+    /// Returns the alerts, and the reported lack of replicas of each service whose update has yet to show whether it helps.
+    pub fn with_reported_undecided(&self, ledger: &AlertLedger) -> BTreeMap<String, Alert> {
+        let mut all = self.alerts.clone();
+        for subject in self.subjects.keys() {
+            let key = AlertKind::BelowReplicas.key(subject);
+            let is_open = self.undecided.contains(&key) && ledger.reported_at(&key).is_some();
+            if is_open && !self.alerts.contains_key(&AlertKind::CrashLoop.key(subject)) {
+                let command = format!("skep service why {}", subject.trim_start_matches("service "));
+                let cause = "its tasks are being replaced".to_owned();
+                all.insert(
+                    key,
+                    Alert::new(AlertKind::BelowReplicas, subject.clone(), "lacks replicas", cause, command),
+                );
+            }
+        }
+        all
     }
 }
 

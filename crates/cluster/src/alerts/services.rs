@@ -3,7 +3,7 @@
 use super::reboots::may_wait_for_reboot;
 use super::{Alert, AlertKind, Observation, jobs};
 use crate::backups;
-use crate::plan::most_recent_failures_of_a_replica;
+use crate::plan::{failures_before_restart, most_recent_failures_of_a_replica};
 use crate::store::Store;
 use skep_model::Timestamp;
 use skep_model::node::NodeState;
@@ -43,6 +43,7 @@ pub(super) fn observe_service(
     if !is_in_release {
         observe_update(service, found);
     }
+    let is_crashing = is_crashing || failures_before_restart(service, &tasks, now) >= CRASH_LOOP_FAILURES;
     if is_crashing {
         found.add(diagnosed_alert(AlertKind::CrashLoop, service, "is in a crash loop", String::new(), "logs"));
     }

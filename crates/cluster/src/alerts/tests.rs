@@ -89,7 +89,7 @@ fn a_task_that_may_end_is_missed_only_if_it_fails() {
 }
 
 #[test]
-fn a_crash_loop_is_one_problem() {
+fn a_crash_loop_is_one_problem_and_ends_only_when_a_restart_has_helped() {
     let mut world = TestCluster::with_current_version_nodes(1);
     let id = world.create_service(replicated_spec("web", 1));
     for _ in 0..3 {
@@ -101,6 +101,25 @@ fn a_crash_loop_is_one_problem() {
     }
     world.plan_until_idle();
     assert_eq!(keys(&world), ["crash-loop/service web"]);
+    world.update_service(&id, |spec| spec.task.force_update += 1);
+    (0..2).for_each(|_| pass(&mut world, 20));
+    assert_eq!(keys(&world), ["crash-loop/service web"]);
+    pass(&mut world, 90);
+    assert_eq!(keys(&world), [""; 0]);
+}
+
+#[test]
+fn a_restart_does_not_hide_a_reported_lack_of_replicas() {
+    let mut world = TestCluster::with_current_version_nodes(1);
+    let id = world.create_service(constrained_to_node(replicated_spec("web", 1), "absent"));
+    pass(&mut world, 60);
+    let seen = super::observe(&world.store, world.now);
+    let mut ledger = super::AlertLedger::default();
+    super::record_in_ledger(&mut ledger, &seen, &Vec::from_iter(seen.alerts.values().cloned()), &[], world.now);
+    world.update_service(&id, |spec| spec.task.force_update += 1);
+    pass(&mut world, 1);
+    let listed = super::observe(&world.store, world.now).with_reported_undecided(&ledger);
+    assert!(listed.keys().eq(seen.alerts.keys()) && listed.len() == 1, "{listed:?}");
 }
 
 #[test]

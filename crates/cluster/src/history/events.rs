@@ -264,7 +264,7 @@ fn node_events(node: &Node, earlier: Option<&Node>) -> Vec<TimelineEvent> {
 }
 
 /// Lists the stacks that had a task or a volume on the node at about the time `at`.
-fn stacks_on_node<'a>(store: &'a Store, node: &Node, at: Timestamp) -> BTreeSet<&'a str> {
+pub fn stacks_on_node<'a>(store: &'a Store, node: &Node, at: Timestamp) -> BTreeSet<&'a str> {
     let was_there = |task: &&Arc<Task>| {
         task.meta.created_at <= at
             && (!task.status.state.is_terminal() || task.ended_at.saturating_add(RECENT_TASKS) >= at)

@@ -7,7 +7,7 @@ mod tests;
 use crate::bind_mounts::stack_of;
 use crate::releases::{release_headers, services_of};
 use crate::store::Store;
-pub use events::find_events;
+pub use events::{find_events, stacks_on_node};
 use skep_model::Timestamp;
 use skep_model::history::HistoryOwners;
 use skep_model::operation::Subject;

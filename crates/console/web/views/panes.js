@@ -134,8 +134,14 @@ export async function logs(pane, signal, url, first = [], crashed) {
           add(keepsFirst ? batch.slice(0, LINES_MAX - count) : batch);
           count += batch.length;
           if (count < LINES_MAX) continue;
-          show(state, `only the ${keepsFirst ? 'first' : 'last'} ${LINES_MAX} lines: choose a shorter time, or search`);
-          if (keepsFirst) return thisReading.abort();
+          if (!keepsFirst) {
+            show(state, `only the last ${LINES_MAX} lines: choose a shorter time, or search`);
+            continue;
+          }
+          // The field has whole seconds.
+          const next = Math.max(Number(from) + 1, Date.parse(splitWord(batch[LINES_MAX - (count - batch.length) - 1])[0]) / 1000);
+          show(state, `only the first ${LINES_MAX} lines `, h('button', {onclick: () => ((since.value = localTime(next)), read())}, 'Later lines'));
+          return thisReading.abort();
         }
         return show(state, count ? 'end of the log' : 'end of the log: no lines');
       } catch (error) {

@@ -2,7 +2,8 @@
 
 import {action, awaitUpdate, edit, get, notifyDone, path, run} from '../api.js';
 import {ask, notify} from '../dom.js';
-import {isJob, isStopped} from '../swarm.js';
+import {isInCrashLoop} from '../problems.js';
+import {STACK_LABEL, isJob, isStopped} from '../swarm.js';
 
 /** @import {Item} from '../api.js' */
 
@@ -26,7 +27,7 @@ export function scaleAction(service) {
  * @param {Item[]} services
  */
 async function startSteps(services) {
-  const stack = services[0].Spec.Labels?.['com.docker.stack.namespace'];
+  const stack = services[0].Spec.Labels?.[STACK_LABEL];
   /** @type {Item[]} */
   const releases = stack && services.length > 1 ? await get(path`/skep/stacks/${stack}/releases`) : [];
   const release = releases.findLast(one => one.Status === 'succeeded') ?? releases.at(-1);
@@ -38,6 +39,15 @@ async function startSteps(services) {
   }
   const steps = [...Map.groupBy(services, one => depths.get(one.Spec.Name) ?? 0)].sort(([a], [b]) => a - b);
   return steps.map(([, step]) => step.map(one => one.ID).join());
+}
+
+/** Says so if a release of the stack is in progress, whose migration may need these services. @param {Item[]} services */
+async function releaseWarning(services) {
+  const stack = services[0].Spec.Labels?.[STACK_LABEL];
+  /** @type {Item[]} */
+  const newest = stack ? await get('/skep/releases') : [];
+  const release = newest.find(one => one.Stack === stack && one.IsInProgress);
+  return release && `Release ${release.Number} of ${stack} is in progress, and may fail without it.`;
 }
 
 /**
@@ -54,11 +64,13 @@ export function lifecycleActions(name, services) {
   staying.push(...services.filter(one => one.Skep?.Schedule).map(one => ` The job ${one.Spec.Name} keeps its schedule.`));
   /** @param {string} verb @param {string[]} words The action while it lasts, and once it is done. @param {Item[]} chosen @param {string} [effect] */
   const button = (verb, [doing, done], chosen, effect) => chosen.length > 0 && action(verb, name, async () => {
-    if (effect && (await ask(`${verb} ${name}? ${effect}`, verb)) === null) return;
+    const question = [await releaseWarning(services), effect].filter(Boolean).join(' ');
+    if (question && (await ask(`${verb} ${name}? ${question}`, verb)) === null) return;
     notify(`${doing} ${name}…`, 'busy');
     const names = await startSteps(chosen);
     const output = await run(verb.toLowerCase(), {names: verb === 'Stop' ? names.toReversed() : names});
-    notifyDone(`${name} is ${done}.`, output);
+    const others = verb === 'Start' ? running.filter(one => isInCrashLoop(one.Spec.Name) || one.ServiceStatus?.RunningTasks < one.ServiceStatus?.DesiredTasks - (one.ServiceStatus?.FinishedReplicas ?? 0)) : [];
+    notifyDone(`${name} is ${done}.`, [output, ...others.map(one => `WARNING: ${one.Spec.Name} lacks replicas.`)].join('\n'));
     return undefined;
   });
   return [

@@ -2,9 +2,10 @@
 
 use super::TimelineFiles;
 use super::recorder::EventWriter;
+use skep_alerts::disks::DiskUsages;
 use skep_alerts::outages::RouteOutages;
 use skep_manager::ControlApi;
-use skep_manager::control::alerts::{AlertTimes, record_in_ledger};
+use skep_manager::control::alerts::{AlertKind, AlertTimes, Observation, record_in_ledger};
 use skep_model::alerts::{AlertLedger, Notification};
 use skep_model::history::TimelineEvent;
 use std::collections::BTreeMap;
@@ -13,55 +14,75 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 const OBSERVATION_INTERVAL: Duration = Duration::from_secs(5);
-const OUTAGE_INTERVAL: Duration = Duration::from_secs(20);
+const NODE_QUERY_INTERVAL: Duration = Duration::from_secs(20);
 
 /// Runs until the future is dropped. A new leader records the problems that still exist once more.
 pub async fn record_alerts(control: &ControlApi, files: TimelineFiles) {
-    let outages = watch::Sender::default();
-    let collect_outages = async {
+    let reports = watch::Sender::default();
+    let ask_nodes = async {
         loop {
-            outages.send_replace(RouteOutages::collect(control).await);
-            sleep(OUTAGE_INTERVAL).await;
+            reports.send_replace(tokio::join!(RouteOutages::collect(control), DiskUsages::measure(control)));
+            sleep(NODE_QUERY_INTERVAL).await;
         }
     };
-    tokio::join!(Box::pin(collect_outages), Box::pin(observe_alerts(control, files, &outages)));
+    tokio::join!(Box::pin(ask_nodes), Box::pin(observe_alerts(control, files, &reports)));
 }
 
-async fn observe_alerts(control: &ControlApi, files: TimelineFiles, outages: &watch::Sender<RouteOutages>) {
+async fn observe_alerts(
+    control: &ControlApi,
+    files: TimelineFiles,
+    reports: &watch::Sender<(RouteOutages, DiskUsages)>,
+) {
     let mut writer = EventWriter::new(files);
     let mut times = AlertTimes::default();
     let mut ledger = AlertLedger::default();
-    // The stack and time of each open alert, by kind and subject. The subject of a resolved alert may be gone.
+    // The stacks and time of each open alert, by kind and subject. The subject of a resolved alert may be gone.
     let mut stacks = BTreeMap::new();
     loop {
         let now = skep_os::now();
         let mut seen = control.observe_problems(now);
-        outages.borrow().clone().observe(control, &mut seen);
+        let (outages, disks) = reports.borrow().clone();
+        outages.observe(control, &mut seen);
+        disks.observe(control, &mut seen);
         let (raised, resolved) = times.advance(&ledger, &seen, now);
         let raised = Vec::from_iter(raised.into_iter().map(|alert| control.explain_alert(alert, now)));
         record_in_ledger(&mut ledger, &seen, &raised, &resolved, now);
         let mut events = Vec::new();
         for notification in std::mem::take(&mut ledger.queue) {
             let key = (notification.kind.clone(), notification.subject.clone());
-            let (stack, raised_at) = match notification.is_resolved {
+            let (concerned, raised_at) = match notification.is_resolved {
                 true => stacks.remove(&key).unwrap_or_default(),
-                false => (seen.stack_of(&notification.subject).to_owned(), now),
+                false => (find_stacks(control, &seen, &notification), now),
             };
             if !notification.is_resolved {
-                stacks.insert(key, (stack.clone(), raised_at));
+                stacks.insert(key, (concerned.clone(), raised_at));
             }
             // A younger stack has only the name of the one that had the problem.
-            if control.stack_created_at(&stack).is_some_and(|created_at| created_at <= raised_at) {
-                events.push((stack, to_event(&notification)));
-            }
+            let had_it =
+                |stack: &String| control.stack_created_at(stack).is_some_and(|created_at| created_at <= raised_at);
+            events.extend(concerned.into_iter().filter(had_it).map(|stack| (stack, to_event(&notification))));
         }
         writer.write(events).await;
         sleep(OBSERVATION_INTERVAL).await;
     }
 }
 
+/// Of the alerts about nodes, only a full disk has no event of its own.
+fn find_stacks(
+    control: &ControlApi,
+    seen: &Observation,
+    Notification { kind, subject, at, .. }: &Notification,
+) -> Vec<String> {
+    if kind != AlertKind::DiskFull.name() {
+        return vec![seen.stack_of(subject).to_owned()];
+    }
+    let node = control.node_subjects().into_iter().find(|(other, _)| other == subject);
+    node.map(|(_, node)| control.stacks_on_node(&node, *at)).unwrap_or_default()
+}
+
 fn to_event(Notification { at, kind, subject, title, cause, is_resolved, .. }: &Notification) -> TimelineEvent {
-    let message = match (is_resolved, cause.is_empty()) {
+    // The cause of a full disk names the volumes of other teams.
+    let message = match (is_resolved, cause.is_empty() || kind == AlertKind::DiskFull.name()) {
         (true, _) => format!("resolved: {title}"),
         (false, true) => title.clone(),
         (false, false) => format!("{title}: {cause}"),

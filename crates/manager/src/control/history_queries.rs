@@ -4,6 +4,7 @@ use super::ControlApi;
 use skep_cluster::{Store, history, releases};
 use skep_model::Timestamp;
 use skep_model::history::{HistoryOwners, TimelineEvent};
+use skep_model::node::Node;
 use skep_model::release::Release;
 use skep_model::stack::FormerService;
 use std::collections::BTreeMap;
@@ -20,6 +21,11 @@ impl ControlApi {
         // A restore of the swarm may set the index back.
         let before = cursor.0.replace(Arc::clone(&store)).filter(|it| it.applied_index() <= store.applied_index());
         history::find_events(&store, before.as_deref())
+    }
+
+    /// See [`history::stacks_on_node`].
+    pub fn stacks_on_node(&self, node: &Node, at: Timestamp) -> Vec<String> {
+        history::stacks_on_node(&self.store_snapshot(), node, at).into_iter().map(str::to_owned).collect()
     }
 
     pub fn history_owners(&self) -> HistoryOwners {

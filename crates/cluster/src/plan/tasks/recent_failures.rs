@@ -13,6 +13,8 @@ use std::time::Duration;
 
 /// How long a failure counts as recent.
 pub(crate) const FAILURES_WINDOW: Duration = Duration::from_secs(300);
+/// How long a task must run to show that a restart has ended a crash loop.
+const RESTART_PROOF: Duration = Duration::from_secs(60);
 /// Maximum number of failure records that a restarted task copies from its predecessor. The scheduler avoids a node
 /// after five failures there, so this is enough to avoid four nodes.
 const INHERITED_FAILURES_MAX: usize = 20;
@@ -29,6 +31,20 @@ pub(crate) fn recent_failures(task: &Task, now: Timestamp) -> impl Iterator<Item
 pub fn most_recent_failures_of_a_replica(service: &Service, tasks: &[Arc<Task>], now: Timestamp) -> usize {
     let current = tasks.iter().filter(|task| task.spec_version == service.spec_version);
     current.map(|task| recent_failures(task, now).count()).max().unwrap_or(0)
+}
+
+/// Like [`most_recent_failures_of_a_replica`], for the tasks before a restart of the service. Returns 0 once the present
+/// tasks have shown that the restart has helped.
+pub(crate) fn failures_before_restart(service: &Service, tasks: &[Arc<Task>], now: Timestamp) -> usize {
+    let is_unproven = |task: &Arc<Task>| {
+        task.is_active()
+            && (now.duration_since(task.meta.created_at) < RESTART_PROOF || recent_failures(task, now).next().is_some())
+    };
+    let wanted = &service.spec.task;
+    let is_restarted =
+        |task: &&Arc<Task>| task.spec.force_update != wanted.force_update && task.spec.container == wanted.container;
+    let earlier = tasks.iter().filter(is_restarted).map(|task| recent_failures(task, now).count());
+    earlier.max().filter(|_| tasks.iter().any(is_unproven)).unwrap_or(0)
 }
 
 fn has_failed(task: &Task) -> bool {
