@@ -43,6 +43,9 @@ pub struct Standby {
     /// Whether `node` is still fetching the tasks' images.
     #[stored(sparse)]
     pub awaits_image: bool,
+    /// Whether the link between `primary` and `node` passes through a manager.
+    #[stored(sparse)]
+    pub is_relayed: bool,
     pub unknown: UnknownFields,
 }
 
@@ -142,6 +145,7 @@ impl Standby {
             newest.filter(|copy| self.snapshot.as_ref().is_none_or(|own| own.taken_at < copy.snapshot.taken_at));
         self.errors.clear();
         self.awaits_image = false;
+        self.is_relayed = false;
         self.begin_epoch();
     }
 

@@ -54,6 +54,13 @@ impl<'a> NodeClient<'a> {
         self.get(NODE_LOAD_PATH, &[("known", known)]).await
     }
 
+    /// Returns `direct`, `relayed`, `plain` or `none`, unless the node has no link to one of that name.
+    pub async fn link_path_to(self, hostname: &str) -> Result<Option<String>> {
+        let report: serde_json::Value = self.get("/skep/networks/verify", &[]).await?;
+        let peer = report["Link"]["Peers"].as_array().into_iter().flatten().find(|peer| peer["Hostname"] == hostname);
+        Ok(peer.and_then(|peer| peer["Path"].as_str()).map(str::to_owned))
+    }
+
     pub async fn request_samples(self, query: &SampleQuery) -> Result<Vec<RequestSample>> {
         self.get(REQUEST_SAMPLES_PATH, &[("service", &query.service), ("after", &query.after.to_string())]).await
     }

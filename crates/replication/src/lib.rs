@@ -6,6 +6,7 @@ pub mod mirror_relay;
 mod older_nodes;
 mod stale_volume_copies;
 pub mod standbys;
+mod target_checks;
 mod volume_moves;
 
 pub use stale_volume_copies::update_volume_stale_flag;

@@ -4,6 +4,7 @@
 //! snapshot, it sends whole files through the leader instead.
 
 use crate::mirror::{Mirror, confirm_copy};
+use crate::target_checks::prepare_target_of_move;
 use skep_fs::disk_space::DiskSpace;
 use skep_jobs::TICK;
 use skep_manager::ControlApi;
@@ -73,6 +74,14 @@ pub async fn run_move_phase(control: &ControlApi, from: &NodeId, id: &str) {
 }
 
 async fn begin_move(control: &ControlApi, from: &NodeId, moving: &VolumeMove) -> Result<()> {
+    let prepare_target = || with_retries(|| prepare_target_of_move(control, from, moving));
+    prepare_target().await?;
+    Box::pin(copy_while_tasks_run(control, from, moving)).await?;
+    // The services may have been updated during a long copy.
+    prepare_target().await
+}
+
+async fn copy_while_tasks_run(control: &ControlApi, from: &NodeId, moving: &VolumeMove) -> Result<()> {
     let Some(mirror) = find_mirror(control, from, moving) else {
         return copy_volumes(control, from, moving, false).await;
     };

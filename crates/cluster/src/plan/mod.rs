@@ -41,10 +41,11 @@ pub use scheduler::release_room::require_nodes_for_release;
 pub use scheduler::restore_room::require_room_after_restore;
 pub use standbys::automatic_failover::{AutomaticFailover, decide_automatic_failover, run_obstacle};
 pub use standbys::placement::standby_node_problem;
+pub(crate) use tasks::recent_failures::failures_before_restart;
 pub use tasks::recent_failures::most_recent_failures_of_a_replica;
 pub use tasks::slots::is_task_up_to_date;
 pub(crate) use tasks::slots::is_waiting_for_room;
-pub use volumes::{create_missing_volume_records, drain_blocked_reason};
+pub use volumes::{create_missing_volume_records, drain_blocked_reason, tasks_after_move};
 pub(crate) use volumes::{manual_move_rejection_reason as move_refusal, reason_to_abandon_move};
 
 use crate::id_source::IdSource;

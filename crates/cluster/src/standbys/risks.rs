@@ -33,11 +33,21 @@ fn layout_risk(store: &Store, standby: &Standby) -> Option<String> {
             node_display_name(witness)
         ));
     }
-    let primary = store.node(standby.primary.as_str()).filter(|node| is_needed_for_quorum(store, node))?;
+    let primary = store.node(standby.primary.as_str())?;
+    if is_needed_for_quorum(store, primary) {
+        return Some(format!(
+            "node {} is a single point of failure: it runs the task, and the swarm has no leader without it, so nothing \
+             fails over. Run three managers, or move the volumes to a worker",
+            node_display_name(primary)
+        ));
+    }
+    let relay = store.managers().next().filter(|_| standby.is_relayed && store.managers().nth(1).is_none())?;
     Some(format!(
-        "node {} is a single point of failure: it runs the task, and the swarm has no leader without it, so nothing \
-         fails over. Run three managers, or move the volumes to a worker",
-        node_display_name(primary)
+        "node {} is a single point of failure: it is the only manager, and relays between {} and {}, so the task is \
+         frozen while it is away. Open 2377/udp on one of those two, run three managers, or set --failover manual",
+        node_display_name(relay),
+        node_display_name(primary),
+        node_display_name(witness)
     ))
 }
 

@@ -23,7 +23,7 @@ pub enum VolumeCopyStatus {
     Stale,
     /// It is unknown whether this copy is older or newer than the copy that services used, which is missing.
     Unknown,
-    /// No service has used a volume of that name.
+    /// No service has used this copy.
     Unused,
     /// A volume move is still transferring this copy to the node.
     Arriving,
@@ -120,7 +120,8 @@ fn build_list_entry(store: &Store, node: &Node, name: &str) -> VolumeListEntry {
         None if is_volume_copy_stale(store, node, name) || is_superseded => VolumeCopyStatus::Stale,
         // It may be the volume itself, moved after the backup from which the swarm was restored.
         None if binding().any(is_lost) => VolumeCopyStatus::Unknown,
-        None if binding().next().is_some() => VolumeCopyStatus::Stale,
+        // A node before level 0.4 does not say which copy it has.
+        None if binding().next().is_some() && !node.copies.contains_key(name) => VolumeCopyStatus::Stale,
         None => VolumeCopyStatus::Unused,
     };
     VolumeListEntry {

@@ -104,9 +104,7 @@ impl Engine {
     /// a move, a failover or a restore.
     pub async fn remove_unneeded_volume(&self, name: &str, force: bool) -> Result<()> {
         let volume = self.find_volume_on_this_host(name).filter(|volume| !volume.anonymous);
-        // Clients match on the error that names the containers.
-        let is_mounted = || !self.registry.containers_using_volume(name).is_empty();
-        if let Some((volume, watcher)) = volume.filter(|_| !is_mounted()).zip(self.registered_volume_watcher()) {
+        if let Some((volume, watcher)) = volume.zip(self.registered_volume_watcher()) {
             let reason = match watcher.needed_volumes().await {
                 Some(mut needed) => needed.remove(name),
                 None => self.may_await_its_task(&volume).then(|| {
@@ -114,6 +112,9 @@ impl Engine {
                 }),
             };
             if let Some(reason) = reason {
+                // Clients match on the error that names the containers.
+                let users = self.registry.containers_using_volume(name);
+                let reason = if users.is_empty() { reason } else { format!("[{}]", users.join(", ")) };
                 return Err(Error::conflict(format!("remove {name}: volume is in use - {reason}")));
             }
         }

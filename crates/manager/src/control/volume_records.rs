@@ -6,6 +6,7 @@ use skep_cluster::{backups, bind_mounts, edit, plan, rollback};
 use skep_model::backup_status::SwarmBackupStatus;
 use skep_model::id::{NodeId, ServiceId, VolumeId};
 use skep_model::service::{Service, ServiceSpec};
+use skep_model::task::Task;
 use skep_model::volume::{Volume, VolumeMove, VolumeMovePhase};
 use skep_model::{Result, Timestamp};
 
@@ -18,6 +19,12 @@ impl ControlApi {
     /// Explains why a volume cannot leave its drained node; see [`plan::drain_blocked_reason`].
     pub fn drain_blocked_reason(&self, record: &Volume) -> Option<String> {
         plan::drain_blocked_reason(&self.store_snapshot(), record)
+    }
+
+    /// See [`plan::tasks_after_move`].
+    pub fn tasks_after_move(&self, from: &NodeId, moving: &VolumeMove) -> Vec<Task> {
+        let store = self.store_snapshot();
+        store.node(from.as_str()).map(|from| plan::tasks_after_move(&store, from, moving)).unwrap_or_default()
     }
 
     /// Returns warnings about what a service with this `spec` would do to its volumes, whether it is new or updates the

@@ -2,22 +2,22 @@
 
 use super::StandbyContext;
 use crate::older_nodes::has_mirror_checks;
+use crate::target_checks::requirements_only;
 use skep_manager::control::standbys::IMAGES_JOB;
-use skep_model::container::MountKind;
 use skep_model::id::NodeId;
-use skep_model::service::{TaskContainerSpec, TaskSpec};
 use skep_model::standby::Standby;
 use skep_model::task::Task;
 use skep_model::volume_mirror::TaskCheck;
 use skep_model::{Error, Result};
+use skep_node_client::{NodeClient, node_hostname};
 use skep_recurring::Backoff;
 use std::collections::BTreeSet;
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+const PATH_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
 /// How often a node is asked again to fetch images that it does not report as missing. One of version 0.4 never does.
 const FETCH_INTERVAL: Duration = Duration::from_secs(3600);
@@ -26,7 +26,11 @@ const SLOW_FETCH: Duration = Duration::from_secs(3);
 
 /// Keeps the store's facts about the standby's nodes current.
 pub(super) async fn keep_ready(context: &StandbyContext<'_>) {
-    tokio::join!(Box::pin(keep_nodes_checked(context)), Box::pin(keep_images_fetched(context)));
+    tokio::join!(
+        Box::pin(keep_nodes_checked(context)),
+        Box::pin(keep_images_fetched(context)),
+        Box::pin(keep_path_checked(context))
+    );
 }
 
 /// Stores the time of the node's last snapshot. A store that was restored has one from long before, or none.
@@ -62,6 +66,26 @@ async fn keep_nodes_checked(context: &StandbyContext<'_>) {
             }
         }
         sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Notes whether the witness's renewals depend on a manager.
+async fn keep_path_checked(context: &StandbyContext<'_>) {
+    let Standby { primary, node, .. } = context.standby;
+    let witness = node_hostname(context.control, node);
+    loop {
+        let checked = async {
+            let path = NodeClient::new(context.control, primary).link_path_to(&witness).await?;
+            match path.as_deref() {
+                // No path responds for a moment while a pair changes it.
+                Some("none") => Ok(()),
+                path => context.update(|standby| standby.is_relayed = path == Some("relayed")).await,
+            }
+        };
+        if let Err(error) = checked.await {
+            tracing::debug!(%error, "cannot ask a node for its path to a standby");
+        }
+        sleep(PATH_INTERVAL).await;
     }
 }
 
@@ -145,32 +169,4 @@ async fn fetch_images(context: &StandbyContext<'_>, node: &NodeId) -> Result<()>
 fn current_tasks(context: &StandbyContext<'_>) -> Vec<Task> {
     let tasks = context.control.standby_work(context.id()).into_iter().flat_map(|work| work.tasks);
     tasks.map(|task| requirements_only(&task)).collect()
-}
-
-/// Leaves out all that the standby's node need not know until it runs the task, such as the environment and the options
-/// of volumes and logs, which can hold passwords.
-fn requirements_only(task: &Task) -> Task {
-    let own = &task.spec.container;
-    let mounts = own.mounts.iter().filter(|mount| matches!(mount.kind, MountKind::Image | MountKind::Bind));
-    let container = TaskContainerSpec {
-        image: own.image.clone(),
-        image_pin: own.image_pin.clone(),
-        pull_auth: own.pull_auth.clone(),
-        mounts: mounts.cloned().collect(),
-        host_access: own.host_access.clone(),
-        capability_add: own.capability_add.clone(),
-        security_opt: own.security_opt.clone(),
-        ulimits: own.ulimits.clone(),
-        ..TaskContainerSpec::default()
-    };
-    Task {
-        id: task.id.clone(),
-        service_id: task.service_id.clone(),
-        service_name: task.service_name.clone(),
-        service_labels: Arc::clone(&task.service_labels),
-        slot: task.slot,
-        endpoint: task.endpoint.clone(),
-        spec: Arc::new(TaskSpec { container, resources: task.spec.resources.clone(), ..TaskSpec::default() }),
-        ..Task::default()
-    }
 }

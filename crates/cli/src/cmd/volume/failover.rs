@@ -79,6 +79,9 @@ fn select_lost<'a>(service: &str, standbys: &'a [Standby]) -> CommandResult<Vec<
 fn confirm(service: &str, lost: &[&Standby], force: bool) -> CommandResult {
     let warning = lost.iter().map(|standby| describe_consequences(standby)).collect::<Vec<_>>().join("\n");
     if force {
+        for problem in lost.iter().flat_map(|standby| &standby.problems) {
+            eprintln!("WARNING: the standby has a problem: {problem}");
+        }
         return Ok(());
     }
     if !terminal::input_is_terminal() {

@@ -20,10 +20,10 @@ const FAILOVER_SHOWN_FOR: chrono::TimeDelta = chrono::TimeDelta::days(1);
 
 /// One node's copy of a named volume, as a row of `volume ls --swarm`.
 #[derive(Debug, Clone)]
-pub(super) struct VolumeCopyRow(pub(super) VolumeCopy);
+pub(crate) struct VolumeCopyRow(pub(super) VolumeCopy);
 
 impl VolumeCopyRow {
-    pub(super) fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         self.0.name.clone()
     }
 
@@ -68,7 +68,7 @@ impl VolumeCopyRow {
 
     /// Whether this copy of the volume is complete on its node. Returns `false` if the copy is missing, not yet
     /// created, still being transferred or being removed.
-    pub(super) fn exists(&self) -> bool {
+    pub(crate) fn exists(&self) -> bool {
         !matches!(self.0.state.as_str(), "missing" | "new" | "arriving")
             && self.0.moving.as_ref().is_none_or(|moving| moving.phase != "removing")
     }
@@ -177,7 +177,7 @@ pub(super) async fn list_volume_copies(client: &Client) -> CommandResult<Vec<Vol
 }
 
 /// Lists all volume copies in the swarm. Returns `None` if this node is not a manager.
-pub(super) async fn try_list_volume_copies(client: &Client) -> CommandResult<Option<Vec<VolumeCopyRow>>> {
+pub(crate) async fn try_list_volume_copies(client: &Client) -> CommandResult<Option<Vec<VolumeCopyRow>>> {
     match list_volume_copies(client).await {
         Err(CommandError::Api(error)) if matches!(error.status, 404 | 503) => Ok(None),
         listed => listed.map(Some),

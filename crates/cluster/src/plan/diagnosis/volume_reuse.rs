@@ -7,8 +7,9 @@ use crate::plan::node_suitability::node_display_name;
 use crate::plan::volumes::placement::{VolumePlacement, decide_volume_placement, volume_records_of_slot};
 use crate::store::Store;
 use crate::volumes::{
-    VolumeAvailability, allows_concurrent_writers, is_volume_used_by_slot, slots_mounting_volume,
-    spec_has_volume_affinity, task_volumes_on_node, volume_availability,
+    VolumeAvailability, allows_concurrent_writers, find_volume_record_on_node, is_volume_copy_stale,
+    is_volume_used_by_slot, node_has_volume, slots_mounting_volume, spec_has_volume_affinity, task_volumes_on_node,
+    volume_availability,
 };
 use skep_model::service::{Service, ServiceMode, ServiceSpec};
 use skep_model::task::Task;
@@ -121,7 +122,8 @@ fn slot_volume_warnings(store: &Store, service: &Service, task: &Task) -> Vec<St
         .extend(records.iter().filter_map(|record| other_service_writes_volume_warning(store, service, task, record)));
     warnings.extend(SlotVolumeMounts::for_task(task).volume_names().iter().filter_map(|volume| {
         let is_settled = records.iter().any(|record| record.name == *volume);
-        if is_settled { None } else { new_empty_volume_warning(store, service, task, volume) }
+        let of_others = || new_empty_volume_warning(store, service, task, volume);
+        if is_settled { None } else { of_others().or_else(|| passed_over_copy_warning(store, service, task, volume)) }
     }));
     warnings
 }
@@ -178,5 +180,27 @@ fn new_empty_volume_warning(store: &Store, service: &Service, task: &Task, volum
         other.spec.name,
         service.spec.name,
         if is_excluded { "constraints" } else { "other volumes" }
+    ))
+}
+
+/// Warns that `task` gets an empty volume although a node has data under that name that no service has used.
+fn passed_over_copy_warning(store: &Store, service: &Service, task: &Task, volume: &str) -> Option<String> {
+    match decide_volume_placement(store, service, task) {
+        VolumePlacement::At { node, .. } if node_has_volume(&node, volume) => return None,
+        VolumePlacement::Unavailable(_) => return None,
+        _ => {}
+    }
+    let holder = store.nodes().find(|node| {
+        node.copies.get(volume).is_some_and(|copy| copy.has_content)
+            && find_volume_record_on_node(store, node, volume).is_none()
+            && !is_volume_copy_stale(store, node, volume)
+    })?;
+    let (own, host) = (&service.spec.name, node_display_name(holder));
+    let is_allowed = placement_constraint::node_satisfies_placement(&task.spec.placement, holder);
+    Some(format!(
+        "volume {volume} has data on node {host}, where service {own} cannot run because of its {}: it gets an empty \
+         volume of that name. To use that data instead, run skep service stop {own}, skep volume use {volume} {host}, and \
+         skep service start {own}; skep service why names any further step.",
+        if is_allowed { "other volumes" } else { "constraints" }
     ))
 }

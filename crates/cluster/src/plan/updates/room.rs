@@ -5,6 +5,7 @@ use crate::plan::node_suitability::{SchedulerFilters, TaskReservation};
 use crate::plan::scheduler::held_room::{ExpectedLoads, successor_of};
 use crate::plan::tasks::slots::KEEPS_RUNNING;
 use crate::store::Store;
+use crate::volumes::volumes_pinning_task_to_node;
 use skep_model::service::Service;
 use skep_model::task::Task;
 use std::sync::Arc;
@@ -26,8 +27,10 @@ impl RoomCheck {
         let can_stay = (limit == 0 || limit == old.spec.placement.max_replicas_per_node)
             && (needs == TaskReservation::default() || needs == TaskReservation::from_task(old))
             && store.node(old.node_id.as_str()).is_some_and(|node| filters.is_node_eligible(node));
-        // As in Docker Swarm, a constraint that no node meets stops a service.
-        if can_stay || !store.nodes().any(|node| node_satisfies_placement(&service.spec.task.placement, node)) {
+        // As in Docker Swarm, a constraint that no node meets stops a service, unless that would leave its data unused.
+        let is_meant_to_stop = !store.nodes().any(|node| node_satisfies_placement(&service.spec.task.placement, node))
+            && volumes_pinning_task_to_node(store, old).is_empty();
+        if can_stay || is_meant_to_stop {
             return None;
         }
         let expected = self.expected.get_or_insert_with(|| ExpectedLoads::from_store(store));

@@ -4,7 +4,7 @@ use crate::edit;
 use crate::store_command::{Object, ObjectKey, ObjectKind, Write};
 use crate::testing::TestCluster;
 use crate::volume_test_helpers::{cluster_with_database, constrained_to_node, spec_with_volumes};
-use crate::volumes::VolumeCopyStatus::{Current, Missing, Stale, Unknown};
+use crate::volumes::VolumeCopyStatus::{Current, Missing, Stale, Unknown, Unused};
 use crate::volumes::backup_volumes_grouped_by_slot;
 use skep_model::id::ServiceId;
 use skep_model::node::{Availability, Node, NodeState};
@@ -348,4 +348,32 @@ fn a_stale_copy_that_a_global_service_mounts_gets_no_replica() {
     world.run_with_volumes_until_idle();
     world.set_availability("n1", Availability::Pause);
     assert!(!world.scale_service(&id, 2).contains(&"n2".to_owned()));
+}
+
+#[test]
+fn a_prepared_copy_that_a_service_passes_over_is_named_and_is_not_stale() {
+    let (mut world, id) = cluster_with_database();
+    world.create_volumes("n3", &["uploads"]);
+    let warn = |spec, before| crate::plan::volume_reuse_warnings(&world.store, &spec, before).concat();
+    let excluded = constrained_to_node(spec_with_volumes("web", 1, &["uploads"]), "n1");
+    assert!(
+        warn(excluded, None).contains("uploads has data on node n3, where service web cannot run because of its con")
+    );
+    assert!(!warn(spec_with_volumes("web", 1, &["uploads"]), None).contains("empty"));
+    let with_third = spec_with_volumes("db", 1, &["data", "wal", "uploads"]);
+    let before = world.store.service(id.as_str()).map(AsRef::as_ref);
+    assert!(warn(with_third.clone(), before).contains("because of its other volumes"));
+    world.update_service(&id, |spec| *spec = with_third);
+    world.run_with_volumes_until_idle();
+    assert_eq!(world.volume_copies("uploads"), [("n2".into(), Current), ("n3".into(), Unused)]);
+}
+
+#[test]
+fn a_new_volume_name_and_a_constraint_that_no_node_meets_stop_no_task() {
+    let (mut world, id) = cluster_with_database();
+    let running = world.running_tasks(&id);
+    world.update_service(&id, |spec| *spec = constrained_to_node(spec_with_volumes("db", 1, &["next"]), "absent"));
+    world.run_with_volumes_until_idle();
+    assert_eq!(world.running_tasks(&id)[0].id, running[0].id);
+    assert!(world.diagnose_service(&id).contains("constraints not satisfied"));
 }

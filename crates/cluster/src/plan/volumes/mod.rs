@@ -11,6 +11,7 @@ mod records;
 
 pub(super) use disk_restore::follow_volumes_after_disk_restore;
 pub(crate) use move_targets::reason_to_abandon_move;
+pub use move_targets::tasks_after_move;
 pub(super) use move_targets::{tasks_on_the_move, tasks_stopped_for_restores};
 pub use moves::drain_blocked_reason;
 pub(crate) use moves::manual_move_rejection_reason;

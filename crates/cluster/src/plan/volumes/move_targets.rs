@@ -78,6 +78,13 @@ pub(crate) fn reason_to_abandon_move(store: &Store, from: &Node, moving: &Volume
     None
 }
 
+/// Lists the tasks that the target of a move will run, as far as they are known before they are created.
+pub fn tasks_after_move(store: &Store, from: &Node, moving: &VolumeMove) -> Vec<Task> {
+    let users = MoveTargetRequirements::for_volumes(store, from, &moving.volumes, None).users;
+    let active = users.into_iter().filter(|(_, is_active)| *is_active);
+    active.map(|(task, _)| Task { id: task.service_id.as_str().into(), node_id: moving.to.clone(), ..task }).collect()
+}
+
 /// Counts the tasks that are about to run on a node: successors, and those on the move that do not use the `volumes` of
 /// `from`.
 pub(super) fn loads_after_other_moves(store: &Store, from: &Node, volumes: &BTreeSet<String>) -> NodeLoads {

@@ -245,10 +245,8 @@ fn taking_over_a_volume_warns_once_and_names_its_node() {
     let spec = spec_with_volumes("db", 1, &["data", "new"]);
     let warnings = crate::plan::volume_reuse_warnings(&world.store, &spec, None);
     assert!(warnings.len() == 1 && warnings[0].starts_with("volume data already exists on node n2"), "{warnings:?}");
-    assert_eq!(
-        crate::plan::volume_reuse_warnings(&world.store, &constrained_to_node(spec.clone(), "n1"), None),
-        [""; 0]
-    );
+    let elsewhere = crate::plan::volume_reuse_warnings(&world.store, &constrained_to_node(spec.clone(), "n1"), None);
+    assert!(elsewhere.len() == 1 && elsewhere[0].contains("it gets an empty volume"), "{elsewhere:?}");
     let id = world.create_service(spec.clone());
     world.run_with_volumes_until_idle();
     assert_eq!(

@@ -58,6 +58,14 @@ pub(super) fn stay_and_move(lab: &Lab) -> Result<()> {
     ensure!(sparse == "107374182400 0", "{sparse}");
     let count = runs_on(manager, "h3", count)?;
     ensure!(run(lab.node(3), "volume inspect --format {{.Labels.kept}} data")? == "yes");
+
+    // The only other worker lacks the source of a bind mount.
+    shell(lab.node(3), "mkdir /var/lib/skep/settings")?;
+    run(&skep, "service update -q --mount-add type=bind,src=/var/lib/skep/settings,dst=/settings,ro db")?;
+    let task = settled(manager, "db", 1)?.remove(0).id;
+    refused(&skep, "volume move data h2", "node h2 would reject service db")?;
+    ensure!(settled(manager, "db", 1)?[0].id == task, "the task was stopped for a move that failed");
+    shell(second, "mkdir /var/lib/skep/settings")?;
     run(manager, "node update --availability drain h3")?;
     runs_on(manager, "h2", count)?;
     becomes("[data h2 db]", || table(manager)).map(drop)

@@ -6,12 +6,15 @@ use super::report::Report;
 use super::{Candidate, history, names_of_one_shot_services, records, rollback_variables, rollout, watch};
 use crate::cmd::stack::list_objects::{self, DeployedService};
 use crate::cmd::stack::stack_name;
+use crate::cmd::volume::swarm_volumes::try_list_volume_copies;
 use crate::cmd::{print_warnings, service};
 use crate::flags::stack::RollbackFlags;
 use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
+use skep_api_types::mount::Mount;
 use skep_api_types::node::Node;
 use skep_api_types::release::{Release, SUCCEEDED};
+use skep_api_types::service::ServiceSpec;
 use skep_compose::Stack;
 use skep_rollout::specs::data_protection;
 use skep_rollout::specs::images::image_id_in_tag;
@@ -56,6 +59,7 @@ pub(in crate::cmd::stack) async fn roll_back(client: &Client, flags: &RollbackFl
         print_warnings(data_protection::keep_present_protection(&mut service.spec, &present.spec).as_slice());
         print_warnings(data_protection::keep_present_node(&mut service.spec, present).as_slice());
     }
+    require_volumes_exist(client, &stack, target, &deployed).await?;
     print_warnings(&hidden_data_warnings(&stack, &deployed));
     let mut to_remove = services_added_since(&history, target)?;
     to_remove.retain(|name| deployed.contains_key(name));
@@ -144,6 +148,52 @@ async fn check_images_exist(
     Ok(())
 }
 
+/// Fails if a service would exchange the volume that it uses for an earlier one that has been removed since.
+async fn require_volumes_exist(
+    client: &Client,
+    stack: &Stack,
+    release: &Release,
+    deployed: &BTreeMap<String, DeployedService>,
+) -> CommandResult {
+    for service in &stack.services {
+        let Some(present) = deployed.get(&service.name) else { continue };
+        for volume in returning_volumes(&service.spec, &present.spec) {
+            let Some(copies) = try_list_volume_copies(client).await? else { return Ok(()) };
+            if !copies.iter().any(|copy| copy.name() == volume && copy.exists()) {
+                return Err(anyhow!(
+                    "cannot roll back to release {}: volume {volume} of service {} has been removed. Restore it, or to \
+                     start empty, run skep volume create {volume}",
+                    release.number,
+                    service.name
+                )
+                .into());
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Lists the node-local volumes that `restored` mounts in the place of other volumes.
+fn returning_volumes<'a>(restored: &'a ServiceSpec, present: &ServiceSpec) -> Vec<&'a str> {
+    let is_cache = restored.labels.get(skep_settings::VOLUMES).is_some_and(|policy| policy.contains("anywhere"));
+    if is_cache || restored.mode.replicated.as_ref().is_none_or(|mode| mode.replicas == Some(0)) {
+        return Vec::new();
+    }
+    let is_listed = |mount: &&Mount| {
+        let driver = mount.volume_options.as_ref().and_then(|options| options.driver_config.as_ref());
+        mount.kind == "volume"
+            && !mount.source.is_empty()
+            && !mount.source.contains("{{")
+            && driver.is_none_or(|driver| ["", "local"].contains(&driver.name.as_str()) && driver.options.is_empty())
+    };
+    let replaces_another = |mount: &&Mount| {
+        let mut mounts = present.task_template.mounts().iter();
+        mounts.any(|old| old.kind == "volume" && old.target == mount.target && old.source != mount.source)
+    };
+    let mounts = restored.task_template.mounts().iter();
+    mounts.filter(is_listed).filter(replaces_another).map(|mount| mount.source.as_str()).collect()
+}
+
 /// Returns the names of the services that later releases have and `target` did not run. Migrations are left out: they run
 /// no more, and would run again in the next deploy if they were removed.
 fn services_added_since(history: &[Release], target: &Release) -> CommandResult<BTreeSet<String>> {
@@ -220,5 +270,20 @@ mod tests {
         assert_eq!(services_added_since(&history, &history[0]).unwrap(), ["cache".to_owned()].into());
         let beside_cache = Release { left_in_place: vec!["cache".into()], ..history[0].clone() };
         assert!(services_added_since(&history, &beside_cache).unwrap().is_empty());
+    }
+
+    #[test]
+    fn a_volume_must_exist_only_if_it_would_replace_one_with_data() {
+        let spec = |source: &str, driver: &str| -> ServiceSpec {
+            let mount = json!({"Type": "volume", "Source": source, "Target": "/data", "VolumeOptions": {"DriverConfig": {"Name": driver}}});
+            decode_test_json(
+                json!({"Mode": {"Replicated": {}}, "TaskTemplate": {"ContainerSpec": {"Mounts": [mount]}}}),
+            )
+        };
+        let present = spec("new", "");
+        assert_eq!(returning_volumes(&spec("old", "local"), &present), ["old"]);
+        for restored in [spec("new", ""), spec("old", "nfs"), spec("old{{.Task.Slot}}", "")] {
+            assert_eq!(returning_volumes(&restored, &present), [""; 0]);
+        }
     }
 }

@@ -47,6 +47,19 @@ fn the_witness_avoids_the_only_manager_and_leaves_it_for_a_worker() {
 }
 
 #[test]
+fn the_only_manager_is_a_single_point_of_failure_while_it_relays_the_renewals() {
+    let mut world = TestCluster::with_current_version_nodes(3);
+    world.make_n1_the_only_manager();
+    world.create_volumes("n2", &["data"]);
+    let id = world.create_service(automatic_spec());
+    world.run_with_volumes_until_idle();
+    for is_relayed in [true, false] {
+        world.change_standby(|standby| standby.is_relayed = is_relayed);
+        assert_eq!(world.diagnose_service(&id).contains(SINGLE_POINT), is_relayed);
+    }
+}
+
+#[test]
 fn two_servers_have_a_single_point_of_failure_wherever_the_task_runs() {
     for primary in ["n1", "n2"] {
         let mut world = TestCluster::with_current_version_nodes(2);
