@@ -121,6 +121,8 @@ wire! {
         /// Whether the manager that responds is in contact with a leader; `None` if that is unknown.
         leader: Option<bool>,
         nodes: Vec<NodeHealth>,
+        /// Pairs of host names, of which the first cannot connect to the second.
+        separated_managers: Vec<[String; 2]>,
     }
 }
 

@@ -1,4 +1,5 @@
-//! skep extension that reports each node's clock offset from this node and its certificate expiry.
+//! skep extension that reports each node's clock offset from this node and its certificate expiry, and the managers
+//! that do not reach each other.
 
 use crate::backend::ApiBackend;
 use crate::error::{HandlerResult, ok_json};
@@ -29,8 +30,11 @@ pub(crate) async fn get_nodes_health(State(backend): State<ApiBackend>) -> Handl
             node_health_json(&node, ahead)
         }
     });
-    let nodes: Vec<Value> = futures_util::stream::iter(asked).buffered(CONCURRENT_NODES_MAX).collect().await;
-    ok_json(&json!({ "Leader": control.require_swarm_has_leader().is_ok(), "Nodes": nodes }))
+    let nodes = futures_util::stream::iter(asked).buffered(CONCURRENT_NODES_MAX).collect::<Vec<Value>>();
+    let (nodes, separated) = tokio::join!(nodes, control.find_separated_managers());
+    ok_json(
+        &json!({ "Leader": control.require_swarm_has_leader().is_ok(), "Nodes": nodes, "SeparatedManagers": separated }),
+    )
 }
 
 fn node_health_json(node: &Node, ahead: Option<i64>) -> Value {

@@ -9,7 +9,9 @@ use futures_util::future::join_all;
 use serde::Deserialize;
 use serde_json::json;
 use skep_api_types::network::PortBehindLink;
+use skep_model::Error;
 use skep_model::lease::LEASE_PORT;
+use skep_model::node::NodeState;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -35,7 +37,15 @@ pub(crate) async fn list(State(backend): State<ApiBackend>) -> HandlerResult {
     let query = Vec::from_iter(targets.iter().map(|(addresses, _)| addresses.as_str())).join(",");
     let mut found = BTreeSet::new();
     for response in get_json_from_all_nodes(&control, &format!("{PATH}?targets={query}")).await {
-        // A node of an older version has no link, and so does not depend on it.
+        // A node without the link, as one of an older version, does not depend on it.
+        let node = control.node(response["ID"].as_str().unwrap_or_default()).ok();
+        let linked =
+            node.filter(|node| node.status.state == NodeState::Ready && control.link_address(&node.id).is_some());
+        if let Some((node, reason)) = linked.zip(response["Error"].as_str()) {
+            let name = &node.description.hostname;
+            let message = format!("node {name} cannot check its ports ({reason}): run 'skep doctor' there");
+            return Err(Error::unavailable(message).into());
+        }
         for (at, port) in Vec::<(usize, u16)>::deserialize(&response["Closed"]).unwrap_or_default() {
             let other = targets.get(at).filter(|(_, node)| response["ID"] != node.id.as_str());
             found.extend(other.map(|(_, node)| (node.description.hostname.clone(), port)));

@@ -128,6 +128,13 @@ async fn update_host(host: &Host, owner: &str, nodes: &Liveness) -> Result<()> {
             let present = rfc2136::read_host(&api, name, owner).await?;
             let Some(addresses) = plan(&present, nodes, *takes_over)? else { return Ok(()) };
             rfc2136::write_host(&api, name, owner, &addresses).await?;
+            // A server accepts records below a delegation, and never serves them.
+            if rfc2136::read_host(&api, name, owner).await?.addresses != addresses {
+                return Err(Error::unavailable(
+                    "the server accepts the records, but does not serve them: if the name is delegated, set \
+                     RFC2136_NAMESERVER to the server of that zone",
+                ));
+            }
             addresses
         }
         ProviderApi::Cloudflare(api) => {

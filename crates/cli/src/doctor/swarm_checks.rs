@@ -191,6 +191,15 @@ fn check_quorum(facts: &SwarmFacts, managers: &[&Node]) -> Vec<Finding> {
         let found = format!("{} of {count} cannot be reached", away.join(", "));
         return vec![Finding::failed(Severity::Warning, "managers", found, &cost, remedy)];
     }
+    if let Some([one, other]) = facts.health.separated_managers.first() {
+        return vec![Finding::failed(
+            Severity::Warning,
+            "managers",
+            format!("{one} cannot reach {other}"),
+            "if the leader fails, the others may not elect a new one",
+            format!("open 2377/tcp on {other} for {one}, or run: skep node demote {other}"),
+        )];
+    }
     if all == 2 {
         return vec![Finding::failed(
             Severity::Warning,

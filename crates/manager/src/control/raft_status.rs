@@ -3,12 +3,12 @@
 
 use super::ControlApi;
 use crate::raft::{LeadershipState, NO_LEADER, RaftStatusSummary, ReadFreshness};
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use sha2::{Digest, Sha256};
 use skep_model::id::NodeId;
 use skep_model::node::{ManagerStatus, Node};
 use skep_model::{Error, Result};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// This manager's current view of Raft: which member is the leader, and which members are reachable. A follower has no
@@ -37,6 +37,33 @@ impl LiveRaftStatus {
 }
 
 impl ControlApi {
+    /// Names the pairs of voters that respond to this manager, but of which the first cannot connect to the second.
+    pub async fn find_separated_managers(&self) -> Vec<[String; 2]> {
+        let mut names = BTreeMap::new();
+        for node in self.nodes() {
+            let status = node.manager_status.as_ref().filter(|status| status.reachable && !status.learner);
+            names.extend(status.map(|status| (status.raft_id, node.description.hostname.clone())));
+        }
+        // The leader is in contact with each of the others.
+        if names.len() < 3 {
+            return Vec::new();
+        }
+        let voters = &BTreeSet::from_iter(names.keys().copied());
+        let checks = voters.clone().into_iter().map(|asked| async move {
+            let reached = self.replicator.voters_reached_by(asked, voters).await;
+            let log =
+                |status: &tonic::Status| tracing::debug!(%status, "a manager does not say which others it reaches");
+            Some((asked, reached.inspect_err(log).ok()?))
+        });
+        let reached: BTreeMap<_, _> = join_all(checks).await.into_iter().flatten().collect();
+        let mut separated = Vec::new();
+        for (one, others) in &reached {
+            let missed = reached.keys().filter(|other| !others.contains(other));
+            separated.extend(missed.map(|other| [names[one].clone(), names[other].clone()]));
+        }
+        separated
+    }
+
     /// Id of the leader, if there is one.
     pub fn leader_id(&self) -> Option<NodeId> {
         self.replicator.leader().map(|leader| leader.node_id)

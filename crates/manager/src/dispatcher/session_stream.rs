@@ -112,3 +112,26 @@ pub(super) fn unadvertised_ipv6_address(manager: &Node) -> Option<SocketAddr> {
     let address = manager.description.addresses.iter().find(|address| address.is_ipv6())?;
     Some(SocketAddr::new(*address, advertised.port()))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skep_model::node::ManagerStatus;
+
+    fn listed_for(worker_address: &str, advertised: &str) -> Vec<String> {
+        let status = ManagerStatus { address: advertised.into(), ..ManagerStatus::default() };
+        let mut manager = Node { manager_status: Some(status), ..Node::default() };
+        manager.description.addresses = ["10.0.0.1", "192.0.2.1", "2001:db8::1"].map(|it| it.parse().unwrap()).into();
+        let mut worker = Node { role: Role::Worker, ..Node::default() };
+        worker.status.address = worker_address.into();
+        worker.description.addresses.insert(worker_address.parse().unwrap());
+        manager_list_entries(&manager, &worker).into_iter().map(|entry| entry.address).collect()
+    }
+
+    #[test]
+    fn a_worker_learns_an_address_of_its_own_ip_family() {
+        assert_eq!(listed_for("192.0.2.2", "[2001:db8::1]:2377"), ["[2001:db8::1]:2377", "192.0.2.1:2377"]);
+        assert_eq!(listed_for("2001:db8::2", "192.0.2.1:2377"), ["[2001:db8::1]:2377"]);
+        assert_eq!(listed_for("192.0.2.2", "192.0.2.1:2377"), ["192.0.2.1:2377"]);
+    }
+}

@@ -253,6 +253,8 @@ fn the_leader_is_demoted_only_if_a_successor_can_be_elected(lab: &mut Lab) -> Re
     lab.part(&followers[..1], &followers[1..])?;
     let refusal = leading.refused(&["node", "demote", leading.name()])?;
     ensure!(refusal.contains("cannot reach each other"), "{refusal}");
+    let report = String::from_utf8(crate::everyday::common::own(leading).command(&["doctor"]).output()?.stdout)?;
+    ensure!(report.contains("the others may not elect a new one"), "{report}");
     lab.heal()?;
     // An ARP lookup that began during the partition can still fail, and the kernel then refuses connections.
     wait::until("the demotion", || leading.ok(&["node", "demote", leading.name()]))?;

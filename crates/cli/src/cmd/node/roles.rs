@@ -4,7 +4,7 @@ use super::{fetch_node, update_spec};
 use crate::cmd::network::links::SwarmLinks;
 use crate::cmd::run_for_each_name;
 use crate::{Client, CommandResult};
-use skep_api_types::node::Node;
+use skep_api_types::node::{Node, SwarmHealth};
 use std::time::{Duration, Instant};
 
 const LINKS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,7 +32,28 @@ pub(super) async fn change_role(client: &Client, names: &[String], role: &str) -
         watch_promotion(client, name).await;
         Ok(Some(format!("Node {name} promoted to a manager in the swarm.")))
     })
-    .await
+    .await?;
+    if role == "manager" {
+        warn_of_separated_managers(client).await;
+    }
+    Ok(())
+}
+
+/// The leader admits every node that it reaches itself, but a successor needs the votes of the others.
+async fn warn_of_separated_managers(client: &Client) {
+    match client.get_decoded::<SwarmHealth>("/skep/nodes/health").await {
+        Ok(health) => {
+            for [one, other] in health.separated_managers {
+                eprintln!(
+                    "WARNING: manager {one} cannot reach {other}, so they may not elect a leader if the present one fails: \
+                     open 2377/tcp on {other} for {one}"
+                );
+            }
+        }
+        // Docker has no such route.
+        Err(error) if error.is_not_found() => {}
+        Err(error) => eprintln!("WARNING: cannot check that the managers reach each other: {error}"),
+    }
 }
 
 /// Only managers relay. A demotion is often needed because nodes do not respond, so it waits for none of them.
