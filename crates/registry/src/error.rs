@@ -14,6 +14,7 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(6 * 3600);
 /// A transfer that is asked to wait for longer fails instead.
 const TRANSFER_PAUSE_MAX: Duration = Duration::from_secs(60);
 const BODY_SHOWN_CHARACTERS: usize = 200;
+const DENIED_WITHOUT_REASON: &str = "denied: requested access to the resource is denied";
 
 /// The reason why a registry request or a transfer failed.
 #[derive(Debug, thiserror::Error)]
@@ -83,7 +84,10 @@ impl RegistryError {
                 let words = error.code.to_ascii_lowercase().replace('_', " ");
                 if error.message.is_empty() { words } else { format!("{words}: {}", error.message) }
             }
-            None if !envelope.details.is_empty() => format!("unauthorized: {}", envelope.details),
+            None if !envelope.details.is_empty() => match status {
+                401 | 403 => format!("unauthorized: {}", envelope.details),
+                _ => format_unparsed_error_body(status, envelope.details.as_bytes()),
+            },
             None => format_unparsed_error_body(status, body),
         };
         match status {
@@ -99,6 +103,11 @@ impl RegistryError {
     /// Creates the failure for content that exceeds a limit or is not what was requested.
     pub(crate) fn invalid_content(message: String) -> Self {
         Self::Content(Error::invalid(message))
+    }
+
+    /// Whether a login was refused by a response without a body, such as that to a HEAD request.
+    pub fn lacks_reason(&self) -> bool {
+        matches!(self, Self::BadCredentials(text) if text == DENIED_WITHOUT_REASON)
     }
 
     /// Returns how long the registry has asked to wait, or zero.
@@ -156,7 +165,7 @@ impl RegistryError {
 fn format_unparsed_error_body(status: u16, body: &[u8]) -> String {
     let text: String = String::from_utf8_lossy(body).trim().chars().take(BODY_SHOWN_CHARACTERS).collect();
     match (status, text.is_empty()) {
-        (401 | 403, true) => "denied: requested access to the resource is denied".to_owned(),
+        (401 | 403, true) => DENIED_WITHOUT_REASON.to_owned(),
         (404, _) => "manifest unknown: manifest unknown".to_owned(),
         (_, true) => format!("received unexpected HTTP status: {status}"),
         (_, false) => format!("received unexpected HTTP status: {status}: {text}"),
@@ -189,6 +198,7 @@ mod tests {
             "pull access denied for 127.0.0.1:5000/a, repository does not exist or may require 'docker login': \
              denied: requested access to the resource is denied",
         );
+        check(429, r#"{"details":"wait"}"#, ErrorKind::Internal, "received unexpected HTTP status: 429: wait");
         check(500, "oops\n", ErrorKind::Internal, "received unexpected HTTP status: 500: oops");
         check(
             404,

@@ -19,6 +19,8 @@ pub(crate) const LOCKS_DIRECTORY: &str = "locks";
 const KEY_DERIVATION_BYTES_MAX: u128 = 512 << 20;
 /// A lock that was not refreshed for this long is given up, well before others take it for stale. It is restic's value.
 const LOCK_VALIDITY: Duration = Duration::from_secs(22 * 60 + 30);
+/// More new packs than this are looked for in a listing.
+const PACKS_READ_MAX: usize = 4;
 
 /// The access to a repository's storage, for one operation.
 pub struct Connection {
@@ -28,6 +30,8 @@ pub struct Connection {
     tolerates_damaged_snapshots: AtomicBool,
     /// The snapshots and index files that the operation has listed or written, and not removed.
     known_files: Mutex<BTreeSet<String>>,
+    /// The files whose writes the storage has acknowledged, and that have not been seen there yet, with their sizes.
+    unconfirmed_files: Mutex<Vec<(FileType, Id, u64)>>,
 }
 
 /// The lock file that the operation has written last.
@@ -56,6 +60,7 @@ impl Connection {
             own_lock: Mutex::default(),
             tolerates_damaged_snapshots: AtomicBool::new(false),
             known_files: Mutex::default(),
+            unconfirmed_files: Mutex::default(),
         }
     }
 
@@ -146,6 +151,42 @@ impl Connection {
         Ok(())
     }
 
+    /// Fails if the storage has lost a file that it has acknowledged, as a faulty gateway may. This precedes whatever
+    /// relies on those files: an index, a snapshot, and the removal of older data.
+    fn confirm_writes(&self) -> Result<()> {
+        let mut unconfirmed = self.unconfirmed_files.lock().unwrap_or_else(PoisonError::into_inner);
+        // One listing saves a request for each pack.
+        if unconfirmed.iter().filter(|(kind, ..)| *kind == FileType::Pack).count() > PACKS_READ_MAX {
+            let listed = self.storage.list(FileType::Pack.dirname())?.into_iter();
+            let listed = BTreeSet::from_iter(listed.map(|file| (file.name, file.size_bytes)));
+            unconfirmed.retain(|(_, id, bytes)| !listed.contains(&(id.to_hex().as_str().to_owned(), *bytes)));
+        }
+        let mut lost = None;
+        for (kind, id, bytes) in unconfirmed.iter() {
+            if !self.is_stored(*kind, id, *bytes)? {
+                // Nothing refers to the file yet, and a part of an index would make the whole repository unreadable.
+                let path = file_path(*kind, id);
+                self.storage.remove(&path)?;
+                lost = Some(path);
+            }
+        }
+        if let Some(path) = lost {
+            return Err(RepositoryError::Failed(format!(
+                "its storage has accepted {path}, but has not kept it: check the storage and any proxy before it"
+            )));
+        }
+        unconfirmed.clear();
+        Ok(())
+    }
+
+    /// Compares the content of an index or a snapshot. Of a pack, only the check reads more than the last byte.
+    fn is_stored(&self, kind: FileType, id: &Id, bytes: u64) -> Result<bool> {
+        let is_compared = decides_pruning(kind);
+        let range = if is_compared { 0..FILE_BYTES_MAX } else { bytes.saturating_sub(1)..bytes };
+        let content = unless_missing(self.storage.read(&file_path(kind, id), range))?.unwrap_or_default();
+        Ok(if is_compared { name_of_content(&content) == id.to_hex().as_str() } else { !content.is_empty() })
+    }
+
     fn known_files(&self) -> MutexGuard<'_, BTreeSet<String>> {
         self.known_files.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -221,15 +262,21 @@ impl WriteBackend for Connection {
             self.ensure_may_change(kind)?;
             let content = content.into_vec().concat();
             let path = file_path(kind, id);
+            let bytes = content.len() as u64;
+            if decides_pruning(kind) {
+                self.confirm_writes()?;
+            }
             self.storage.write(&path, content.into())?;
             self.known_files().extend(decides_pruning(kind).then_some(path));
-            Ok(())
+            self.unconfirmed_files.lock().unwrap_or_else(PoisonError::into_inner).push((kind, *id, bytes));
+            if decides_pruning(kind) { self.confirm_writes() } else { Ok(()) }
         })
     }
 
     fn remove(&self, kind: FileType, id: &Id, _: bool) -> RusticResult<()> {
         self.serve(|| {
             self.ensure_may_change(kind)?;
+            self.confirm_writes()?;
             let path = file_path(kind, id);
             self.known_files().remove(&path);
             Ok(self.storage.remove(&path)?)

@@ -93,6 +93,31 @@ impl Storage for Forgetful {
     }
 }
 
+/// A directory that acknowledges the writes of the paths with a prefix, and keeps only this many of their bytes.
+struct Losing(DirectoryStorage, &'static str, usize);
+
+impl Storage for Losing {
+    fn list(&self, directory: &str) -> io::Result<Vec<StoredFile>> {
+        self.0.list(directory)
+    }
+
+    fn read(&self, path: &str, range: Range<u64>) -> io::Result<Bytes> {
+        self.0.read(path, range)
+    }
+
+    fn write(&self, path: &str, content: Bytes) -> io::Result<()> {
+        match self.2 {
+            _ if !path.starts_with(self.1) => self.0.write(path, content),
+            0 => Ok(()),
+            kept => self.0.write(path, content.slice(..kept)),
+        }
+    }
+
+    fn remove(&self, path: &str) -> io::Result<()> {
+        self.0.remove(path)
+    }
+}
+
 #[derive(Default)]
 struct WorkLeft(Cell<(u64, u64)>);
 
@@ -459,6 +484,31 @@ fn large_files_that_share_a_pack_are_restored_with_one_request() {
     fixture.reads.store(0, Ordering::SeqCst);
     reader.export_large_files(large, &mut |_, _, _| Ok(())).unwrap();
     assert_eq!(fixture.reads.load(Ordering::SeqCst), 1);
+}
+
+#[test]
+fn a_write_that_the_storage_loses_fails_the_backup_or_the_prune_and_costs_no_data() {
+    let fixture = Fixture::new();
+    let (repository, _running) = fixture.open();
+    fixture.back_up(&repository);
+    fixture.shell("echo 2 >wal/log");
+    let newest = fixture.back_up(&repository);
+    fixture.shell("cp -a repository intact; echo 3 >wal/log");
+    for (lost, kept) in [("snapshots/", 0), ("snapshots/", 9), ("index/", 0), ("index/", 9), ("data/", 0), ("data/", 9)]
+    {
+        fixture.shell("rm -r repository; cp -a intact repository");
+        let cancellers = [Canceller::default(), Canceller::default()];
+        let [for_backup, for_prune] = cancellers.each_ref().map(|canceller| {
+            let storage = Box::new(Losing(DirectoryStorage::new(fixture.path("repository")), lost, kept));
+            Repository::open(Connection::new(storage, canceller), PASSWORD).unwrap()
+        });
+        let error = fixture.try_back_up(&for_backup, || Ok(())).unwrap_err();
+        assert!(error.to_string().contains("has not kept it"), "{lost}: {error}");
+        let pruned = for_prune.remove_expired(&RetentionPolicy::default(), &newest);
+        let (repository, _running) = fixture.open();
+        assert_eq!(repository.list().unwrap().backups.last(), Some(&newest), "{lost}");
+        assert_eq!(repository.check(), Ok(()), "{lost}: {pruned:?}");
+    }
 }
 
 #[test]

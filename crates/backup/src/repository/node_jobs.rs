@@ -98,7 +98,7 @@ fn back_up(
     ensure_not_restored_since(engine, request, received_at)?;
     let written = writer.write(Arc::clone(&source) as Arc<dyn BackupSource>, &backup)?;
     drop(source);
-    let rotation_error = repository.remove_expired(retention, &written).err().map(|error| match error {
+    let rotation_error = repository.try_remove_expired(retention, &written)?.map(|error| match error {
         RepositoryError::Locked(_) => {
             let service = request.container_prefix.split('.').next().unwrap_or_default();
             format!("the repository: {error}; if you know that it has, run skep service backup --unlock {service}")

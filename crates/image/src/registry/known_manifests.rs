@@ -12,7 +12,11 @@ const RECENT_BYTES_MAX: usize = 64 << 10;
 pub(super) async fn ask_for_digest(client: &RegistryClient, wanted: &str) -> RegistryResult<Option<Digest>> {
     match client.fetch_manifest_digest(wanted).await {
         Ok(stated) => Ok(Digest::parse(wanted).ok().or(stated)),
-        Err(failure @ (RegistryError::Unreachable(_) | RegistryError::BadCredentials(_))) => Err(failure),
+        Err(failure @ (RegistryError::Unreachable(_) | RegistryError::BadCredentials(_)))
+            if !failure.lacks_reason() =>
+        {
+            Err(failure)
+        }
         // Not every registry supports HEAD, and only a failed GET has a body with the reason.
         Err(_) => Ok(None),
     }

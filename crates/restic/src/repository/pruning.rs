@@ -3,7 +3,7 @@
 use super::{Repository, snapshot_id};
 use crate::backup_list::Backup;
 use crate::connection::file_path;
-use crate::error::Result;
+use crate::error::{RepositoryError, Result};
 use crate::lock::LockKind;
 use crate::retention::RetentionPolicy;
 use rustic_core::repofile::IndexFile;
@@ -23,6 +23,17 @@ impl Repository {
         self.forget(&policy.expired(&self.list()?.into_intact()?, written), policy)?;
         // The library would repack only a tenth at a time, which in a small repository is less than one pack.
         self.prune(PruneOptions::default().max_repack(LimitOption::Unlimited))
+    }
+
+    /// Like [`Self::remove_expired`], but returns a failure that leaves `written` usable as a value.
+    ///
+    /// # Errors
+    /// The repository is damaged, and the new backup may share the damaged data.
+    pub fn try_remove_expired(&self, policy: &RetentionPolicy, written: &Backup) -> Result<Option<RepositoryError>> {
+        match self.remove_expired(policy, written) {
+            Err(error @ RepositoryError::Damaged(_)) => Err(error),
+            other => Ok(other.err()),
+        }
     }
 
     /// Makes room after a failed backup. It removes what that backup has left unindexed, and the backups of `swarm`

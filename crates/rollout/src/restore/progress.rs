@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 
 /// The lines of a long download come more and more seldom, because the leader stores them.
 const INTERVAL_MIN: Duration = Duration::from_secs(2);
+/// The first requests say little about the rate of a download.
+const ESTIMATE_SHARE_MIN: f64 = 0.03;
 const INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// Creating a file takes about as long as this much content.
 const BYTES_PER_FILE: f64 = 8192.0;
@@ -62,6 +64,7 @@ fn describe(progress: &DownloadProgress, earlier_share: f64, elapsed: Duration) 
     let done = format!("{}%, {files} of {total_files} files, {bytes} of {total_bytes}", (share * 100.0).floor());
     match Duration::try_from_secs_f64(elapsed.as_secs_f64() * (1.0 - share) / (share - earlier_share)) {
         _ if share >= 1.0 => format!("{done}, waiting for the disk"),
+        Ok(_) if share - earlier_share < ESTIMATE_SHARE_MIN => done,
         Ok(left) => format!("{done}, {} left", format_human_readable(left).to_lowercase()),
         Err(_no_rate_yet) => done,
     }
@@ -81,6 +84,6 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(describe(&half, 0.25, Duration::from_secs(90)), "50%, 5 of 10 files, 1MB of 2MB, 3 minutes left");
-        assert_eq!(describe(&half, 0.5, Duration::from_secs(90)), "50%, 5 of 10 files, 1MB of 2MB");
+        assert_eq!(describe(&half, 0.49, Duration::from_secs(90)), "50%, 5 of 10 files, 1MB of 2MB");
     }
 }

@@ -12,6 +12,7 @@ use crate::{Error, Result, Session};
 use serde_json::json;
 use skep_api_types::service::Service as ApiService;
 use skep_api_types::task::Task;
+use skep_model::service::STOPPED_REPLICAS_LABEL;
 use skep_settings::{AUTOSCALE_MIN, FORK_ORDER, STACK_LABEL};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -67,7 +68,10 @@ pub async fn wait_for_services(
         // A completed job needs no monitoring period.
         for snapshot in snapshots.iter().filter(|snapshot| !snapshot.progress.is_job) {
             tasks.extend(snapshot.tasks.iter().map(|task| (task, is_changed(snapshot))));
-            if is_changed(snapshot) {
+            // A stopped service has no task to watch, and a restore keeps it down during this wait.
+            let is_stopped =
+                snapshot.progress.wanted == 0 && snapshot.service.spec.labels.contains_key(STOPPED_REPLICAS_LABEL);
+            if is_changed(snapshot) && !is_stopped {
                 monitor = monitor.max(update_monitor_period(&snapshot.service));
             }
         }

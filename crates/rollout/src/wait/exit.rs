@@ -9,6 +9,8 @@ use skep_model::service::STOPPED_REPLICAS_LABEL;
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A node that has not yet heard of the stop starts a task that is ready.
+const MAY_RUN: [&str; 3] = ["ready", "starting", "running"];
 /// How long the tasks of a stopped service may take to exit, beyond what their stop grace period allows.
 const EXIT_MARGIN: Duration = Duration::from_secs(60);
 
@@ -35,7 +37,7 @@ pub async fn wait_until_exited(session: &dyn Session, snapshot: &ServiceSnapshot
         let nodes: Vec<Node> = session.get("/nodes").await?;
         let is_up = |id: &str| nodes.iter().any(|node| node.id == id && node.status.state != "down");
         let tasks = fetch_tasks(session, json!({"service": [service.id]})).await?;
-        let mut started = tasks.iter().filter(|task| matches!(task.status.state.as_str(), "starting" | "running"));
+        let mut started = tasks.iter().filter(|task| MAY_RUN.contains(&task.status.state.as_str()));
         if !started.any(|task| is_up(&task.node_id)) {
             return Ok(());
         }

@@ -124,6 +124,8 @@ fn select_causes(why: &WhyResponse) -> Vec<String> {
         (true, false) => waiting_tasks.collect(),
         (true, true) => why.waiting.clone(),
     };
+    // A missing certificate fails no task, and an alert shows only the first causes.
+    lines.sort_by_key(|line| line.starts_with("certificate of "));
     if lines.len() > CAUSES_MAX {
         let more = lines.split_off(CAUSES_MAX).len();
         lines.push(format!("{more} more: skep service why {}", why.service));

@@ -94,8 +94,8 @@ impl SwarmRepository {
         let write = move |open: &Repository| open.begin_backup()?.write(Arc::new(SwarmFiles(files)), &backup);
         let written = repository.run(&access, write).await?;
         if let Some(retention) = policy_after_swarm_backup(plan, &warnings) {
-            let removed = repository.run(&access, move |open| open.remove_expired(&retention, &written)).await;
-            warnings.extend(removed.err().map(|error| format!("old backups are not removed: {}", error.message)));
+            let removed = repository.run(&access, move |open| open.try_remove_expired(&retention, &written)).await?;
+            warnings.extend(removed.map(|error| format!("old backups are not removed: the repository: {error}")));
         }
         let check = plan.repository.as_ref().and_then(|repository| repository.check.as_ref());
         if check.and_then(|schedule| schedule.next_run_after(newest_at)).is_some_and(|due| due <= time) {

@@ -22,12 +22,16 @@ pub(super) async fn restore_service(client: &Client, flags: &RestoreFlags) -> Co
         Some(node) => Some(client.get_decoded::<Node>(&format!("/nodes/{}", encode_path_segment(node))).await?),
         None => None,
     };
-    let backup = find_backup(client, name, &flags.backup, node.as_ref()).await?;
-    let stack = fetch_services_of_stack(client, &service).await?;
-    warn_of_later_jobs(&stack, &backup);
-    warn_of_shared_volumes(&stack, &service);
-    let (_, time) = short_id_and_time(&backup);
-    let plan = prepare(client, &service, backup, time, node.as_ref(), flags.timeout.progress_timeout).await?;
+    let planned = async {
+        let backup = find_backup(client, name, &flags.backup, node.as_ref()).await?;
+        let stack = fetch_services_of_stack(client, &service).await?;
+        warn_of_later_jobs(&stack, &backup);
+        warn_of_shared_volumes(&stack, &service);
+        let (_, time) = short_id_and_time(&backup);
+        Ok(prepare(client, &service, backup, time, node.as_ref(), flags.timeout.progress_timeout).await?)
+    };
+    let plan =
+        unless_interrupted(Box::pin(planned), format!("interrupted: the restore of {name} has not begun")).await?;
     let path = format!("/services/{}/restore", service.id);
     let watch = format!("skep service wait {name}");
     let Some(number) = operation::submit(client, &path, &plan, &watch).await? else {

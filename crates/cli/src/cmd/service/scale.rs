@@ -14,6 +14,7 @@ use anyhow::{Result, anyhow, bail};
 use serde_json::json;
 use skep_api_types::service::{Service, ServiceSpec};
 use skep_api_types::task::Task;
+use skep_model::service::UNFINISHED_RESTORE_LABEL;
 use skep_rollout::specs::stopping::{is_autoscaled, scale_spec_to_saved_replicas, scale_spec_to_zero};
 use std::cell::RefCell;
 
@@ -50,6 +51,10 @@ pub(crate) async fn restart_services(client: &Client, flags: &ServiceNamesFlags)
 
 pub(crate) async fn stop_services(client: &Client, flags: &ServiceNamesFlags) -> CommandResult {
     update_named_services(client, flags, AfterFailure::Continue, |name, spec| {
+        // The restore has stopped it, and will start it again.
+        if spec.labels.get(UNFINISHED_RESTORE_LABEL).is_some_and(|backup| !backup.is_empty()) {
+            bail!("{name}: a restore has stopped it, and may start it: try again after 'skep service wait {name}'");
+        }
         scale_spec_to_zero(name, spec)?;
         Ok(name.to_owned())
     })

@@ -35,7 +35,7 @@ pub(super) fn never_empty(lab: &Lab) -> Result<()> {
 
     // Mounting the volume on the manager creates an empty one there.
     run(manager, "run --rm -v pg:/v busybox ls /v")?;
-    becomes("[pg h1 stale; pg h2 current db]", || table(&skep))?;
+    becomes("[pg h1 unused; pg h2 current db]", || table(&skep))?;
     let file = manager.scratch().join("pg.tar.zst").display().to_string();
     run(&skep, &format!("volume backup pg {file}"))?;
     ensure!(run(&skep, "volume ls --swarm --format {{.LastBackup}}")?.contains("ago"));

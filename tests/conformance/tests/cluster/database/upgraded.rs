@@ -39,7 +39,7 @@ pub(super) fn from_version_0_3(lab: &Lab) -> Result<()> {
             all_ready(lab, 3)?;
         }
         if program == OWN {
-            becomes("db h2 current\ndb h3 stale\nidle h2 current\nidle h3 stale", table)?;
+            becomes("db h2 current\ndb h3 unused\nidle h2 current\nidle h3 unused", table)?;
         }
     }
     ensure!(settled(first, "db", 1)?[0].id == task, "the upgrade has replaced the task");
