@@ -40,10 +40,15 @@ pub fn requested_records(labels: &BTreeMap<String, String>) -> Vec<RecordRequest
 /// The label is malformed.
 pub fn public_addresses(node: &Node) -> Result<Vec<IpAddr>, String> {
     if let Some(listed) = node.spec.labels.get(PUBLIC_ADDRESS_LABEL).filter(|listed| !listed.trim().is_empty()) {
-        let parsed: Result<_, _> = listed.split(',').map(|address| address.trim().parse()).collect();
+        // The leader would reach its own proxy at these.
+        let is_usable = |address: &IpAddr| !address.is_unspecified() && !address.is_loopback();
+        let parsed: Option<_> =
+            listed.split(',').map(|address| address.trim().parse().ok().filter(is_usable)).collect();
         let name = &node.description.hostname;
-        return parsed.map_err(|_| {
-            format!("the label {PUBLIC_ADDRESS_LABEL} of node {name} must list IP addresses, with commas between them")
+        return parsed.ok_or_else(|| {
+            format!(
+                "the label {PUBLIC_ADDRESS_LABEL} of node {name} must list its IP addresses, with commas between them"
+            )
         });
     }
     let advertised = node.manager_status.as_ref().and_then(|status| status.address.parse::<SocketAddr>().ok());

@@ -17,9 +17,11 @@ use serde::de::DeserializeOwned;
 use skep_manager::ControlApi;
 use skep_model::autoscaling::{NODE_LOAD_PATH, NodeLoad};
 use skep_model::feature_level::FeatureLevel;
+use skep_model::https_routing::HTTPS_PORT;
 use skep_model::id::NodeId;
 use skep_model::request_watch::{REQUEST_SAMPLES_PATH, RequestSample, SampleQuery};
 use skep_model::{Error, Result};
+use std::net::IpAddr;
 
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
 
@@ -59,6 +61,14 @@ impl<'a> NodeClient<'a> {
         let report: serde_json::Value = self.get("/skep/networks/verify", &[]).await?;
         let peer = report["Link"]["Peers"].as_array().into_iter().flatten().find(|peer| peer["Hostname"] == hostname);
         Ok(peer.and_then(|peer| peer["Path"].as_str()).map(str::to_owned))
+    }
+
+    /// Asks a node that runs a proxy whether it fails to connect to port 443 of `address`.
+    pub async fn finds_https_closed(self, address: IpAddr) -> Result<bool> {
+        // The route lists the ports that are open at the second address, and closed at the first.
+        let targets = format!("{address}_127.0.0.1");
+        let report: serde_json::Value = self.get("/skep/networks/ports-behind-link", &[("targets", &targets)]).await?;
+        Ok(report["Closed"].as_array().into_iter().flatten().any(|closed| closed[1] == HTTPS_PORT))
     }
 
     pub async fn request_samples(self, query: &SampleQuery) -> Result<Vec<RequestSample>> {

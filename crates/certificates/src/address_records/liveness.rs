@@ -7,6 +7,8 @@ use skep_manager::ControlApi;
 use skep_model::address_records::{PUBLIC_ADDRESS_LABEL, public_addresses};
 use skep_model::https_routing::{HEALTH_PATH, HTTP_PORT, HTTPS_PORT};
 use skep_model::node::{Availability, Node, NodeState};
+use skep_model::node_link::is_public_address;
+use skep_node_client::NodeClient;
 use skep_tls::ServerTrustPolicy;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -21,6 +23,7 @@ use tokio_rustls::TlsConnector;
 
 /// Also the timeout of a probe.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+const LEADER_PROBE_INTERVAL: Duration = Duration::from_secs(5);
 const FAILURES_MAX: u32 = 3;
 /// By then a lost node is marked as down, which has its own alert.
 const REPORTED_AFTER_FAILURES: u32 = 15;
@@ -54,6 +57,45 @@ struct Target {
 }
 
 pub(super) async fn watch_nodes(control: &ControlApi, results: watch::Sender<Option<Liveness>>) {
+    let closed = watch::Sender::default();
+    tokio::join!(Box::pin(probe_nodes(control, &results, &closed)), Box::pin(probe_leader(control, &results, &closed)));
+}
+
+/// The leader's probe of itself passes no provider's firewall, so a listed node of the same IP family tries its addresses.
+async fn probe_leader(
+    control: &ControlApi,
+    results: &watch::Sender<Option<Liveness>>,
+    closed: &watch::Sender<BTreeSet<IpAddr>>,
+) {
+    loop {
+        tokio::time::sleep(LEADER_PROBE_INTERVAL).await;
+        let live = results.borrow().as_ref().map(|found| found.live.clone()).unwrap_or_default();
+        // A label says that clients reach an address, although the nodes may not.
+        let mut nodes = control.nodes();
+        nodes.retain(|node| !node.spec.labels.contains_key(PUBLIC_ADDRESS_LABEL));
+        let (own, others): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.id == *control.node_id());
+        let mut found = BTreeSet::new();
+        for address in own.iter().flat_map(|node| public_addresses(node).unwrap_or_default()) {
+            let is_peer = |it: &IpAddr| *it != address && it.is_ipv4() == address.is_ipv4() && live.contains(it);
+            let witness = others.iter().find(|node| public_addresses(node).unwrap_or_default().iter().any(is_peer));
+            let Some(witness) = witness else { continue };
+            match timeout(LEADER_PROBE_INTERVAL, NodeClient::new(control, &witness.id).finds_https_closed(address))
+                .await
+            {
+                Ok(Ok(is_closed)) => found.extend(is_closed.then_some(address)),
+                failure => tracing::debug!(?failure, "a node does not say whether it reaches the leader's proxy"),
+            }
+        }
+        closed.send_replace(found);
+    }
+}
+
+/// `closed` has the leader's own addresses that another node cannot reach.
+async fn probe_nodes(
+    control: &ControlApi,
+    results: &watch::Sender<Option<Liveness>>,
+    closed: &watch::Sender<BTreeSet<IpAddr>>,
+) {
     let mut histories = BTreeMap::<IpAddr, History>::new();
     let mut rounds = tokio::time::interval(PROBE_INTERVAL);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -68,14 +110,19 @@ pub(super) async fn watch_nodes(control: &ControlApi, results: watch::Sender<Opt
             timeout(PROBE_INTERVAL, connect_with_fallback(target.direct, fallback, ask))
         });
         let responses = join_all(probes).await;
+        let own_node = control.node(control.node_id().as_str());
+        let own_addresses = own_node.map(|node| node.description.addresses.clone()).unwrap_or_default();
         histories.retain(|address, _| targets.contains_key(address));
         for (address, response) in targets.keys().zip(responses) {
             let history = histories.entry(*address).or_default();
             match response {
-                Ok(Ok(has_responded_directly)) => {
+                Ok(Ok(has_responded_directly)) if !closed.borrow().contains(address) => {
                     *history = History { has_responded: true, has_responded_directly, failures: 0 }
                 }
                 _ => history.failures = history.failures.saturating_add(1),
+            }
+            if history.failures > 0 && !can_judge(&own_addresses, *address) {
+                *history = History { failures: 1, ..History::default() };
             }
             if history.failures == FAILURES_MAX {
                 tracing::warn!(%address, "no proxy responds to the leader at this address, so DNS records leave it out");
@@ -97,13 +144,20 @@ pub(super) async fn watch_nodes(control: &ControlApi, results: watch::Sender<Opt
             found.problem.get_or_insert_with(|| match targets.keys().next() {
                 Some(address) => format!("its records stay, because no proxy responds to the leader, as at {address}"),
                 None => {
-                    format!("no active ingress node has a public address: label the nodes {PUBLIC_ADDRESS_LABEL}=IP")
+                    format!("no active ingress node has a public address: activate one, or label it {PUBLIC_ADDRESS_LABEL}=IP")
                 }
             });
         }
         found.problem = found.problem.or_else(|| describe_left_out(&targets, &histories));
         results.send_if_modified(|known| known.replace(found) != *known);
     }
+}
+
+/// Whether a leader with the addresses `own` can reach `target` at all. Otherwise that keeps its record until its node is
+/// marked Down. A private IPv4 address is enough, because of NAT.
+fn can_judge(own: &BTreeSet<IpAddr>, target: IpAddr) -> bool {
+    let needs_public = target.is_ipv6() && is_public_address(target);
+    own.iter().any(|own| own.is_ipv4() == target.is_ipv4() && (!needs_public || is_public_address(*own)))
 }
 
 /// The leader's probe of itself never leaves its machine. If several other nodes of an IP family have fallen silent and none
@@ -127,7 +181,7 @@ fn describe_left_out(targets: &BTreeMap<IpAddr, Target>, histories: &BTreeMap<Ip
     let names = named.take(ADDRESSES_PER_FAMILY_MAX).collect::<Vec<_>>().join(", ");
     (!names.is_empty()).then(|| {
         format!(
-            "it leaves out {names}, where no proxy responds to the leader: open {HTTPS_PORT}/tcp there, or, if clients \
+            "it leaves out {names}, where no proxy responds to another node: open {HTTPS_PORT}/tcp there, or, if clients \
              reach it, label the node {PUBLIC_ADDRESS_LABEL}=IP"
         )
     })
@@ -198,5 +252,14 @@ mod tests {
     #[test]
     fn a_leader_that_reaches_only_itself_removes_no_other_node() {
         assert_eq!([&[0, 3, 3][..], &[0, 3, 2], &[0, 3, 0], &[0, 3]].map(count_doubted), [2, 1, 0, 0]);
+    }
+
+    #[test]
+    fn a_leader_judges_only_the_ip_families_that_it_has() {
+        let judges = |own: &[&str], target: &str| {
+            can_judge(&own.iter().map(|address| address.parse().unwrap()).collect(), target.parse().unwrap())
+        };
+        assert!(judges(&["10.0.0.1"], "192.0.2.2") && judges(&["2001:db8::1"], "2001:db8::2"));
+        assert!(!judges(&["192.0.2.1", "fd00::1"], "2001:db8::2") && !judges(&["2001:db8::1"], "192.0.2.2"));
     }
 }
