@@ -55,6 +55,9 @@ pub struct RoutingMesh<'a> {
     pub node_addresses: BTreeSet<IpAddr>,
     /// See [`crate::link_paths::forced_mss`]. It depends on the host, and not only on the desired state.
     pub(crate) forced_mss: Option<u16>,
+    /// Whether the host may have no route to IPv4 clients, because it advertises IPv6. The reverse path filter then needs
+    /// the reply's mark on each request to find one.
+    pub(crate) marks_requests: bool,
 }
 
 impl<'a> RoutingMesh<'a> {
@@ -74,7 +77,8 @@ impl<'a> RoutingMesh<'a> {
         let peers: BTreeSet<MeshPeer> = peers.collect();
         let node_addresses = peers.iter().map(|peer| peer.node).chain(desired.cluster.node_addresses.clone()).collect();
         let number = node_number_from_address(network, own)?;
-        Some(Self { network, vni, port, own, number, peers, node_addresses, forced_mss: None })
+        let marks_requests = desired.cluster.link.as_ref().is_some_and(|link| link.own.tunnel.is_ipv6());
+        Some(Self { network, vni, port, own, number, peers, node_addresses, forced_mss: None, marks_requests })
     }
 
     /// Returns the addresses that all other nodes have on the routing mesh tunnel.

@@ -150,8 +150,8 @@ impl ProxyHops {
     }
 
     async fn ask(&self, control: &ControlApi, node: &Node) -> Result<NodeReport> {
-        let from = list_peers(node, &self.receivers, &self.senders);
-        let to = list_peers(node, &self.senders, &self.receivers);
+        let from = list_peers(control, node, &self.receivers, &self.senders);
+        let to = list_peers(control, node, &self.senders, &self.receivers);
         let response =
             get_json_from_node(control, node, &format!("{NODE_PATH}?from={from}&to={to}"), NODE_TIMEOUT).await?;
         NodeReport::deserialize(response).map_err(|_| Error::internal("its response is malformed"))
@@ -171,7 +171,8 @@ impl ProxyHops {
         }
         for (peer, reason) in &report.unreachable {
             let text = format!("{name} cannot connect to port {HTTPS_PORT}/tcp of {}: {reason}", self.name_of(*peer));
-            let remedy = "check that its proxy runs, and open the port in its firewall, the provider's and any NAT";
+            let remedy = "check that its proxy runs, and open the port in its firewall, the provider's and any NAT; with \
+                          encryption, 2377/udp is enough";
             found.push(finding(true, text, RELAY_COST, remedy));
         }
         found
@@ -184,12 +185,17 @@ impl ProxyHops {
     }
 }
 
-/// Lists the addresses of the other side, if `node` is on `own_side`.
-fn list_peers(node: &Node, own_side: &[Arc<Node>], other_side: &[Arc<Node>]) -> String {
+/// Lists the addresses of the other side, if `node` is on `own_side`. A pair whose link works needs no open port.
+fn list_peers(control: &ControlApi, node: &Node, own_side: &[Arc<Node>], other_side: &[Arc<Node>]) -> String {
     if own_side.iter().all(|own| own.id != node.id) {
         return String::new();
     }
-    let others = other_side.iter().filter(|other| other.id != node.id).take(PEERS_MAX);
+    let reaches = |from: &Node, to: &Node| {
+        control.link_address(&from.id).is_some()
+            && from.current_tunnel_problems().iter().all(|problem| problem.peer_address != to.data_path_address)
+    };
+    let needs_port = |other: &&Arc<Node>| other.id != node.id && !(reaches(node, other) && reaches(other, node));
+    let others = other_side.iter().filter(needs_port).take(PEERS_MAX);
     others.map(|other| other.data_path_address.as_str()).collect::<Vec<_>>().join(",")
 }
 

@@ -54,6 +54,7 @@ pub(super) fn add_mesh_tunnel(
         // Loose reverse path filtering: client addresses arrive through the tunnel although their routes point
         // elsewhere.
         ("rp_filter", "2"),
+        ("src_valid_mark", if mesh.marks_requests { "1" } else { "0" }),
         // The host's own connections to its loopback may lead into the tunnel.
         ("route_localnet", "1"),
         ("send_redirects", "0"),

@@ -186,13 +186,15 @@ pub(super) fn add_mesh_tunnel_chains(mesh: &RoutingMesh<'_>, marked: bool, table
     // already read a response from the link.
     let response = match_tcp_from_mesh_tunnel().destination_port_is(PROBE_SOURCE_PORT).with_verdict(&Verdict::Drop);
     let raw = vec![response, match_tcp_from_mesh_tunnel().source_port_is(PROBE_SOURCE_PORT).notrack(), apart];
+    let mut incoming = mark_reply(Rule::new().iif_is_not(MESH_TUNNEL));
+    if mesh.marks_requests {
+        let request = Rule::new().iif_is(MESH_TUNNEL).family_is(IpFamily::V4).ct_direction_is_original();
+        incoming.push(request.load_ct_original_zone().apply_verdict_map(REPLIES));
+    }
     let chains = [
         ("mesh_zone", Chain::new_base("filter", HOOK_PREROUTING, PRIORITY_RAW, raw)),
         ("mesh_reset", Chain::new_base("filter", HOOK_INPUT, PRIORITY_RESET, tcp_reset_rules(marked))),
-        (
-            "mesh_in",
-            Chain::new_base("filter", HOOK_PREROUTING, PRIORITY_LAST, mark_reply(Rule::new().iif_is_not(MESH_TUNNEL))),
-        ),
+        ("mesh_in", Chain::new_base("filter", HOOK_PREROUTING, PRIORITY_LAST, incoming)),
         // Rejections are generated locally, so they pass the output hook.
         ("mesh_own", Chain::new_base("route", HOOK_OUTPUT, PRIORITY_LAST, mark_reply(Rule::new()))),
         ("mesh_out", Chain::new_base("filter", HOOK_POSTROUTING, PRIORITY_LAST, tunnel_egress_rules(mesh.forced_mss))),

@@ -77,7 +77,8 @@ async fn wait_until_volumes_are_confirmed(context: &StandbyContext<'_>) {
 fn unreachable_error(context: &StandbyContext<'_>, grantor: &str, detail: &str) -> Error {
     let primary = node_hostname(context.control, &context.standby.primary);
     Error::unavailable(format!(
-        "{grantor} cannot renew it on node {primary}{detail}: if that node is up, open {LEASE_PORT}/tcp between the nodes"
+        "{grantor} cannot renew it on node {primary}{detail}: if that node is up, open {LEASE_PORT}/tcp between the nodes, \
+         or repair their link"
     ))
 }
 

@@ -4,12 +4,12 @@
 use super::port_probe::{LISTENING, ProbeReport, ProbeRequest};
 use super::server::Server;
 use crate::client::ssh::SshSession;
-use crate::cmd::network::links::SwarmLinks;
+use crate::cmd::network::links::{SwarmLinks, describe_problem};
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::try_join_all;
 use skep_api_types::node::Node;
 use skep_model::node_link::LINK_PORT;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::process::Stdio;
 use std::time::Duration;
@@ -17,6 +17,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
 const PROBE_COMMAND: [&str; 5] = ["skep", "--context", "default", "node", "probe-ports"];
 const DEFAULT_SWARM_PORT: u16 = 2377;
+const PROBLEMS_SHOWN_MAX: usize = 5;
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A worker that the other nodes would reach as a manager.
@@ -66,6 +67,9 @@ pub(super) async fn check_ports<'a>(
     let udp_port = if links.is_on() { LINK_PORT } else { vxlan_port };
     let closed = describe_closed_ports(&names, &addresses, udp_port, &reports);
     if !closed.is_empty() {
+        // The nodes may know a cause other than a firewall, such as a port that is taken.
+        let known = BTreeSet::from_iter(links.problems().map(describe_problem));
+        known.iter().take(PROBLEMS_SHOWN_MAX).for_each(|problem| eprintln!("WARNING: {problem}"));
         bail!(
             "the servers have joined, but cannot all reach each other:\n  {}\nCheck their own firewalls and the \
              provider's, then run this again.",

@@ -46,6 +46,14 @@ pub(super) fn without_ipv4(lab: &Lab) -> Result<()> {
     renew_all_certificates(second)?;
     wait_for_pair(lab, (3, 2), "Path", "direct")?;
 
+    // The task's node has no route to an IPv4 client.
+    worker.import_busybox()?;
+    shell(worker, "sysctl -qw net.ipv4.conf.all.rp_filter=2")?;
+    run(second, "service create -d --name web --constraint node.hostname==h3 -p 8080:80 busybox httpd -f -h /etc")?;
+    let url = format!("http://{}:8080/hostname", first.address());
+    wait::until("the published port", || lab.outside_ok(&["curl", "-fsS", "-m", "3", "--noproxy", "*", &url]))?;
+    run(second, "service rm web")?;
+
     // A follower knows the leader by its IPv4 address.
     run(worker, "swarm leave")?;
     run(second, "node rm --force h3")?;
