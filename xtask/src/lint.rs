@@ -2,7 +2,7 @@
 
 use crate::sh::{self, cmd, say};
 use crate::times::{Check, Times};
-use crate::{macos, setup, tidy, unpack};
+use crate::{macos, setup, test, tidy, unpack};
 use anyhow::{Result, ensure};
 use std::path::PathBuf;
 
@@ -17,6 +17,8 @@ pub(crate) fn run() -> Result<()> {
     // The others wait for downloads, and use the CPU that clippy leaves idle on the long chain of skep's own crates.
     let [clippy, others @ ..] = SLOW_CHECKS;
     times.with_background(&others, &[clippy])?;
+    // `verify` runs these with the other unit tests.
+    times.measure("the generated reference", || test::units(Some("the_manual_lists"), false, 1))?;
     say(&times.finish()?);
     Ok(())
 }

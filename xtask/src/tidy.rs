@@ -2,6 +2,7 @@
 //! file sizes, unused dependencies, links, and that the docs list every crate.
 
 mod circles;
+mod command_blocks;
 mod defaults;
 mod imports;
 mod links;
@@ -71,6 +72,7 @@ pub(crate) fn run() -> Result<()> {
     problems.extend(crate_graph(&ours, &architecture)?);
     problems.extend(stale_paths(&architecture));
     problems.extend(links::problems()?);
+    problems.extend(command_blocks::problems()?);
     for package in &ours {
         problems.extend(sources(package)?);
         problems.extend(circles::problems(&package.manifest_path.with_file_name("src"))?);

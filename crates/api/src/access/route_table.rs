@@ -1,5 +1,8 @@
 //! The table of what limited identities may request. Anything that it does not list is for administrators.
 
+#[cfg(test)]
+mod manual_page;
+
 use crate::error::ApiError;
 use axum::extract::Request;
 use http::Method;

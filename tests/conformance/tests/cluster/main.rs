@@ -43,6 +43,7 @@ mod power;
 mod quiet;
 mod reach;
 mod readme;
+mod recording;
 mod registries;
 mod responses;
 mod roles;
@@ -187,8 +188,10 @@ const LONG: &[&str] = &[
     "standby_waits_until_its_node_can_run_the_task",
     "starved_manager_keeps_its_tasks",
     "starved_worker_keeps_its_tasks",
+    "the_manual_goes_on_from_its_tutorial",
     "the_manual_has_a_tutorial",
     "the_manual_is_typed",
+    "the_recording_is_real",
     "twenty_services_of_ten_tasks",
     "upgraded_from_0_1_leader_first",
     "upgraded_from_0_1_leader_last",
@@ -215,6 +218,7 @@ fn main() {
     for scenario in [
         course::SCENARIOS,
         manual::SCENARIOS,
+        recording::SCENARIOS,
         node_add::SCENARIOS,
         network_scale::SCENARIOS,
         storm::SCENARIOS,

@@ -27,6 +27,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "the_manual_goes_on_from_its_tutorial",
+        options: || Options::for_test(3).hosts(&["one", "laptop", "mirror"]),
+        run: |lab| with_laptop(lab, |laptop, servers| guides_of_the_shop(lab, laptop, &servers[0])),
+        every_client: false,
+    },
+    Scenario {
         name: "the_manual_sets_ranges",
         options: || Options::for_test(2).hosts(&["one", "mirror"]),
         run: |lab| {
@@ -49,16 +55,34 @@ const PAGES: [&str; 8] = [
     "guides/recover",
     "guides/move-the-data-root",
 ];
+/// The guides come first, because they must need no other page.
 const EVERYDAY_PAGES: [&str; 9] = [
-    "concepts/images",
-    "guides/https",
-    "concepts/volumes",
-    "guides/standbys",
-    "reference/backups",
     "guides/backup-repositories",
-    "guides/jobs",
     "guides/host-access",
+    "guides/https",
+    "guides/jobs",
     "guides/maintenance",
+    "guides/standbys",
+    "concepts/images",
+    "concepts/volumes",
+    "reference/backups",
+];
+/// These pages use the tutorial's app, and nothing that another of them has made.
+const SHOP_PAGES: [&str; 14] = [
+    "concepts/encryption",
+    "guides/access",
+    "guides/alerts",
+    "guides/autoscaling",
+    "guides/deploy",
+    "guides/drills",
+    "guides/forks",
+    "guides/logs",
+    "guides/postgresql",
+    "guides/rollouts",
+    "guides/timeline",
+    "guides/variables",
+    "reference/api-routes",
+    "reference/routes",
 ];
 const WITHOUT_PUBLIC_CA: &str = "SKEP_OPTS=--acme-directory=https://localhost:1/directory\n";
 const TOKEN: &str = "SWMTKN-1-";
@@ -78,10 +102,7 @@ fn everyday(lab: &Lab, servers: &[Machine]) -> Result<()> {
 }
 
 fn tutorial(lab: &Lab, laptop: &Machine, server: &Machine) -> Result<()> {
-    let image = "localhost:5000/library/postgres:17";
-    let mirror = lab.by_name("mirror")?;
-    build_postgres(mirror, image)?;
-    mirror.ok(&["push", image])?;
+    serve_postgres(lab)?;
     server.write("/etc/default/skep", WITHOUT_PUBLIC_CA)?;
     laptop.shell(&format!("echo {} shop.example.com >>/etc/hosts", lab.node(1).address()))?;
     for step in steps("start/tutorial")? {
@@ -93,6 +114,29 @@ fn tutorial(lab: &Lab, laptop: &Machine, server: &Machine) -> Result<()> {
             }
         }
     }
+    Ok(())
+}
+
+pub(crate) fn serve_postgres(lab: &Lab) -> Result<()> {
+    let image = "localhost:5000/library/postgres:17";
+    let mirror = lab.by_name("mirror")?;
+    build_postgres(mirror, image)?;
+    mirror.ok(&["push", image]).map(drop)
+}
+
+fn guides_of_the_shop(lab: &Lab, laptop: &Machine, server: &Machine) -> Result<()> {
+    tutorial(lab, laptop, server)?;
+    lab.node(1).inside_ok(&["nft", "insert rule inet own in tcp dport 2378 accept"])?;
+    let mut failures = Vec::new();
+    for page in SHOP_PAGES {
+        let typed_page = steps(page)?.into_iter().try_for_each(|step| match step {
+            Step::Type { line, output, .. } => typed(laptop, &line, &output).map(drop).context(line),
+            // The page shows that file as an example.
+            Step::Save { .. } => Ok(()),
+        });
+        failures.extend(typed_page.err().map(|error| format!("docs/{page}.md: {error:#}")));
+    }
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! Runs the README's own commands on fresh Debian machines to set up three servers.
+//! Installs skep on fresh Debian machines by the README's commands, and sets up three servers.
 
 use crate::Scenario;
 use anyhow::{Context, Result, bail, ensure};
@@ -15,7 +15,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[Scenario {
 }];
 
 const README: &str = include_str!("../../../../README.md");
-/// Lets in only the ports that the README names, and the published ones.
+/// Lets in only the ports that the manual names, and the published ones.
 const FIREWALL: &str = "table inet own { chain in { type filter hook input priority 0; iifname != eth0 accept; \
                         ct state established,related accept; tcp dport { 80, 443, 8080, 2377 } accept; udp dport 2377 accept; drop; }; }";
 
@@ -30,7 +30,7 @@ pub(crate) fn on_servers(lab: &Lab, work: impl FnOnce(&[Machine]) -> Result<()>)
     })
 }
 
-/// Simulates the public registry, with the images that the README names.
+/// Simulates the public registry, with the images that the manual names.
 fn serve_images(node: &Node) -> Result<KillOnDrop> {
     let config = node.scratch().join("registry.yml");
     let storage = json!({"filesystem": {"rootdirectory": "/var/lib/registry"}});
@@ -70,17 +70,13 @@ fn install(servers: &[Machine]) -> Result<()> {
 }
 
 fn form_and_deploy(lab: &Lab, servers: &[Machine]) -> Result<()> {
-    let [init, join, file, deploy, promote, clients] = &blocks("Three servers")?[..] else {
-        bail!("the README has other steps")
-    };
     let first = &servers[0];
-    let printed = first.shell(init)?;
-    let (verb, _) = join.split_once("SWMTKN").context("no token in the README")?;
-    let join = printed.lines().find(|line| line.trim().starts_with(verb)).with_context(|| printed.clone())?;
+    let printed = first.shell("skep swarm init")?;
+    let join = printed.lines().find(|line| line.contains("SWMTKN")).with_context(|| printed.clone())?;
     servers[1..].iter().try_for_each(|server| server.shell(join).map(drop))?;
 
-    first.write("compose.yaml", file)?;
-    let said = first.shell(deploy)?;
+    first.write("compose.yaml", "services: {web: {image: traefik/whoami, ports: ['80:80'], deploy: {replicas: 3}}}")?;
+    let said = first.shell("skep stack deploy --detach=false -c compose.yaml hello; curl http://localhost/")?;
     ensure!(said.contains("Hostname: "), "{said}");
     for node in &lab.nodes()[..3] {
         let url = format!("http://{}/", node.address());
@@ -92,10 +88,10 @@ fn form_and_deploy(lab: &Lab, servers: &[Machine]) -> Result<()> {
             Ok(())
         })?;
     }
-    let listed = first.shell(clients)?;
+    let listed = first.shell("DOCKER_HOST=unix:///run/skep/skep.sock docker service ls")?;
     ensure!(listed.contains("hello_web") && listed.contains("3/3"), "{listed}");
 
-    first.shell(promote)?;
+    first.shell("skep node promote two three")?;
     wait::until("three managers", || {
         let states = servers[2].shell("skep node ls --format '{{.ManagerStatus}}' | sort")?;
         ensure!(states == "Leader\nReachable\nReachable", "{states}");
