@@ -1,6 +1,7 @@
 // What the first page and a stack's page say about a stack as a whole.
 
 import {age, h, moment, toned} from './dom.js';
+import {problems} from './problems.js';
 import {externalLink, isJob, isStopped, isUpdating, urlsOf} from './swarm.js';
 
 /** @import {Item} from './api.js' */
@@ -21,6 +22,7 @@ export function healthOf(services, alerts, isDeploying) {
   if (servers.some(isUpdating)) return {tone: 'busy', text: 'updating'};
   if (short.length) return {tone: 'busy', text: 'lacks replicas'};
   if (servers.some(isStopped)) return {tone: 'soft', text: servers.every(isStopped) ? 'stopped' : 'partly stopped'};
+  if (problems.failure) return {tone: 'soft', text: 'unknown'};
   return servers.some(one => one.ServiceStatus.RunningTasks) ? {tone: 'good', text: 'healthy'} : {tone: 'soft', text: 'idle'};
 }
 

@@ -48,8 +48,13 @@ pub async fn run(control: &ControlApi) {
 fn may_remove_service(control: &ControlApi, changed: &ChangedObjects) -> bool {
     let ChangedObjects::These(keys) = changed else { return true };
     let is_removed = |id: &str| control.service(id).is_err();
-    // A release keeps a stack without services alive.
-    keys.iter().any(|(kind, id)| *kind == ObjectKind::Operation || (*kind == ObjectKind::Service && is_removed(id)))
+    keys.iter().any(|(kind, id)| match kind {
+        ObjectKind::Service => is_removed(id),
+        // A release keeps a stack without services alive, and may be stored as a secret.
+        ObjectKind::Release | ObjectKind::Stack => true,
+        ObjectKind::Secret => control.secret(id).is_err(),
+        _ => false,
+    })
 }
 
 /// Returns the node if it has no history of removed services any more.

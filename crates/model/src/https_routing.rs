@@ -286,6 +286,8 @@ pub struct RequestCounts {
     pub answers: [u64; 5],
     /// Total time spent waiting for responses to begin.
     pub waited_us: u64,
+    /// Requests without a response, whose clients have left after waiting for several seconds.
+    pub hung: u64,
 }
 
 #[cfg(test)]

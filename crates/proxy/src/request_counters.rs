@@ -70,7 +70,12 @@ impl RequestCounters {
 
     pub(crate) fn current_counts(&self) -> RequestCounts {
         let answers = self.answers.each_ref().map(|count| count.load(Relaxed));
-        RequestCounts { service_id: self.service_id.clone(), answers, waited_us: self.waited_us.load(Relaxed) }
+        RequestCounts {
+            service_id: self.service_id.clone(),
+            answers,
+            waited_us: self.waited_us.load(Relaxed),
+            hung: self.outages.hung.load(Relaxed),
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use skep_model::alerts::RouteOutage;
 use skep_os::lock_ignoring_poison;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 /// How long an outage is remembered without another request.
@@ -21,6 +21,8 @@ pub(crate) struct RouteOutages {
     /// Spares the requests of a healthy service the lock.
     has_any: AtomicBool,
     by_route: Mutex<BTreeMap<String, Failures>>,
+    /// Counts the requests whose clients have left after [`HUNG_AFTER`].
+    pub(crate) hung: AtomicU64,
 }
 
 struct Failures {
@@ -52,6 +54,7 @@ impl PendingRequest<'_> {
 impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
         if self.began.is_some_and(|began| began.elapsed() >= HUNG_AFTER) {
+            self.outages.hung.fetch_add(1, Relaxed);
             self.outages.record(self.route, self.uri.path(), StatusCode::GATEWAY_TIMEOUT, true);
         }
     }

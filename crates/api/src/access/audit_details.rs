@@ -3,6 +3,7 @@
 use skep_api_types::access::IdentityRequest;
 use skep_api_types::variable::VariableChanges;
 use skep_model::service::{ServiceMode, ServiceSpec};
+use skep_settings::variables::PIN_PREFIX;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) const NO_CHANGE: &str = "no change";
@@ -49,10 +50,13 @@ pub(super) fn describe_update(before: &ServiceSpec, after: &ServiceSpec) -> Stri
     parts.extend(groups.iter().filter(|(_, differs)| *differs).map(|(name, _)| (*name).to_owned()));
     let fields = |container| serde_json::to_value(container).and_then(serde_json::from_value).unwrap_or_default();
     for field in changed_keys::<serde_json::Value>(&fields(old), &fields(new)) {
-        if !["image", "image_pin", "env"].contains(&field.as_str()) {
+        if !["image", "image_pin", "env", "labels"].contains(&field.as_str()) {
             parts.push(field.replace('_', " "));
         }
     }
+    let labels = changed_keys(&old.labels, &new.labels);
+    parts.extend(labels.iter().any(|key| !key.starts_with(PIN_PREFIX)).then(|| "labels".to_owned()));
+    parts.extend(labels.iter().filter_map(|key| Some(format!("variable {}", key.strip_prefix(PIN_PREFIX)?))));
     parts.extend(changed_keys(&variables(&old.env), &variables(&new.env)).iter().map(|name| format!("env {name}")));
     parts.extend(changed_keys(&before.labels, &after.labels).iter().map(|key| format!("label {key}")));
     if parts.is_empty() { NO_CHANGE.into() } else { parts.join(", ") }
@@ -76,6 +80,8 @@ mod tests {
         after.task.container.env.push("PASSWORD=hunter2".into());
         after.task.container.args.push("hunter2".into());
         after.labels.insert("token".into(), "hunter2".into());
-        assert_eq!(describe_update(&ServiceSpec::default(), &after), "replicas 3, args, env PASSWORD, label token");
+        after.task.container.labels.insert(format!("{PIN_PREFIX}COLOUR"), "2".into());
+        let expected = "replicas 3, args, variable COLOUR, env PASSWORD, label token";
+        assert_eq!(describe_update(&ServiceSpec::default(), &after), expected);
     }
 }

@@ -14,7 +14,12 @@ pub(super) fn build_service_extensions(service: &Service, update_waiting: bool) 
         schedule: service.schedule.as_ref().map(schedule_to_json),
         volume_nodes: service.homes.iter().map(|(volume, node)| (volume.clone(), node.to_string())).collect(),
         volume_risk: skep_manager::volumes::concurrent_write_risk_warning(service),
-        backup: service.backup.as_ref().map(|backup| BackupStatus { succeeded_at: format_time(backup.succeeded_at) }),
+        backup: service.backup.as_ref().map(|backup| {
+            let requests = &backup.of_identities;
+            let requested_at =
+                Some(requests.began_at).filter(|_| requests.error.is_empty() && requests.served == requests.requested);
+            BackupStatus { succeeded_at: format_time(backup.succeeded_at.max(requested_at.unwrap_or_default())) }
+        }),
         request_verdict: request_verdict_to_json(service),
         update_waiting,
         troubles: service.troubles.clone(),

@@ -76,10 +76,10 @@ pub(crate) async fn stack_logs(
     let control = backend.swarm.manager_handle()?;
     let keys = query.get_all("service");
     let all = services_of_stack(&control, &name, &[]);
-    if all.is_empty() {
+    let former = control.former_services(&name);
+    if all.is_empty() && (former.is_empty() || control.stack_created_at(&name).is_none()) {
         return Err(Error::not_found(format!("nothing found in stack: {name}")).into());
     }
-    let former = control.former_services(&name);
     for key in keys.iter().filter(|key| !all.iter().any(|service| has_key(&service.spec.name, &name, key))) {
         let problem = match former.iter().any(|service| has_key(&service.name, &name, key)) {
             true if query.get_bool("history") => continue,
@@ -227,6 +227,10 @@ fn log_reader_error_message(ended: Result<Result<()>, tokio::task::JoinError>) -
 }
 
 fn incomplete_logs_warning(reasons: &[String]) -> String {
+    // Each task of a lost node gives the same reason.
+    let mut reasons = reasons.to_vec();
+    reasons.sort();
+    reasons.dedup();
     format!(
         "warning: incomplete log stream. some logs could not be retrieved for the following reasons: {}",
         reasons.join(", ")

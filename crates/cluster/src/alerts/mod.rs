@@ -224,7 +224,9 @@ pub fn explain(store: &Store, alert: &Alert, now: Timestamp) -> Alert {
         let diagnosis = diagnose_service(store, service, now);
         let of_tasks = diagnosis.tasks.into_iter().map(|task| format!("{}: {}", task.name, task.reason));
         let lines = if diagnosis.causes.is_empty() { of_tasks.collect() } else { diagnosis.causes };
-        parts.extend(lines.into_iter().take(CAUSES_MAX));
+        // The title says so already.
+        let repeated = if alert.kind == AlertKind::CrashLoop { "crash loop: " } else { "" };
+        parts.extend(lines.iter().take(CAUSES_MAX).map(|line| line.strip_prefix(repeated).unwrap_or(line).to_owned()));
     }
     // The output of a health check belongs to the user's program, and must not leave the swarm.
     let parts = parts.iter().filter_map(|part| part.split(HEALTH_OUTPUT_SEPARATOR).next());

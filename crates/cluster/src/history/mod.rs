@@ -10,19 +10,15 @@ use crate::store::Store;
 pub use events::{find_events, stacks_on_node};
 use skep_model::Timestamp;
 use skep_model::history::HistoryOwners;
-use skep_model::operation::Subject;
 use skep_model::stack::FormerService;
 use skep_settings::STACK_LABEL;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Lists the stacks that have a service, or whose release is about to give them one.
-pub fn living_stacks(store: &Store) -> BTreeSet<&str> {
+/// Lists the stacks that have a service or a release. `stack rm` removes both, and `service rm` only the former.
+pub fn living_stacks(store: &Store) -> BTreeSet<String> {
     let of_services = store.services().filter(|service| !service.pending_delete).map(|service| stack_of(&service.spec));
-    let of_rollouts = store.operations().filter_map(|operation| match Subject::parse(&operation.id)? {
-        Subject::Rollout(stack) => Some(stack),
-        Subject::Restore(_) | Subject::Fork(_) => None,
-    });
-    of_services.chain(of_rollouts).filter(|stack| !stack.is_empty()).collect()
+    let of_releases = release_headers(store).map(|release| release.stack.clone());
+    of_services.filter(|stack| !stack.is_empty()).map(str::to_owned).chain(of_releases).collect()
 }
 
 /// Returns the age of the stack's oldest object. Earlier events belong to a removed stack of the same name, and are still
@@ -51,7 +47,7 @@ pub fn history_owners(store: &Store) -> HistoryOwners {
     let former = stacks.iter().flat_map(|stack| former_services(store, stack)).map(|service| &service.id);
     HistoryOwners {
         services: store.services().map(|service| &service.id).chain(former).map(ToString::to_string).collect(),
-        stacks: stacks.into_iter().map(str::to_owned).collect(),
+        stacks,
     }
 }
 

@@ -1,9 +1,11 @@
 use super::*;
+use crate::releases::{NewRelease, create_release, releases_of, remove_release};
 use crate::store_command::{Object, Write};
 use crate::testing::{TestCluster, replicated_spec};
 use crate::volume_test_helpers::spec_with_label;
 use skep_model::id::ServiceId;
 use skep_model::node::NodeState;
+use skep_model::release::ConfidentialJson;
 use skep_model::stack::Stack;
 use skep_model::task::TaskState;
 
@@ -81,4 +83,24 @@ fn a_removed_service_keeps_its_history_as_long_as_its_stack() {
     assert_eq!(stack_created_at(&world.store, "shop"), None);
     let again = start(&mut world, "shop", "web");
     assert_eq!(history_owners(&world.store).services, [again.to_string()].into());
+}
+
+#[test]
+fn a_stack_keeps_its_history_without_services_until_its_releases_are_removed() {
+    let mut world = TestCluster::with_current_version_nodes(1);
+    let variables = [("KEPT".to_owned(), Default::default())].into();
+    let stack = Stack { id: "shop".into(), variables, ..Stack::default() };
+    world.apply_writes(vec![Write::put(Object::Stack(stack.into()))]).unwrap();
+    let new = NewRelease { stack: "shop".into(), content: ConfidentialJson("{}".into()), ..NewRelease::default() };
+    let (_, writes) = create_release(&world.store, new, world.now, &mut world.ids).unwrap();
+    world.apply_writes(writes).unwrap();
+    let web = start(&mut world, "shop", "web");
+    world.remove_service(&web);
+    world.run_until_idle();
+    assert_eq!(history_owners(&world.store).services, [web.to_string()].into());
+    assert!(stack_created_at(&world.store, "shop").is_some());
+    let writes = remove_release(&world.store, &releases_of(&world.store, "shop")[0]);
+    world.apply_writes(writes).unwrap();
+    assert_eq!(history_owners(&world.store), HistoryOwners::default());
+    assert!(former_services(&world.store, "shop").is_empty());
 }

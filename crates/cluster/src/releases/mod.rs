@@ -188,11 +188,18 @@ pub fn remove_release(store: &Store, release: &Arc<Release>) -> Vec<Write> {
         store.operation(&id).filter(|rollout| rollout.number == release.number).cloned().map(Object::Operation);
     let journal = store.journal(&journal_id(&id, release.number)).cloned().map(Object::Journal);
     let is_last = release_headers(store).all(|other| other.stack != release.stack || other.id == release.id);
-    let stack = store
-        .stack(&release.stack)
-        .filter(|stack| is_last && stack.variables.is_empty() && stack.fork.is_none())
-        .cloned();
-    [Some(record), rollout, journal, stack.map(Object::Stack)].iter().flatten().map(Write::remove).collect()
+    let mut writes = Vec::from_iter([Some(record), rollout, journal].iter().flatten().map(Write::remove));
+    match store.stack(&release.stack).filter(|_| is_last) {
+        Some(stack) if stack.variables.is_empty() && stack.fork.is_none() => {
+            writes.push(Write::remove(&Object::Stack(Arc::clone(stack))));
+        }
+        // The next stack of this name must not get their history.
+        Some(stack) if !stack.former_services.is_empty() => {
+            writes.push(Write::put(Object::Stack(Stack { former_services: Vec::new(), ..Stack::clone(stack) }.into())));
+        }
+        _ => {}
+    }
+    writes
 }
 
 /// Asks the leader to roll back the release that it is deploying. With `force`, the rollout stops where it is instead.

@@ -34,7 +34,10 @@ export async function stack(root, signal, [name, tab = 'summary', ...times]) {
   followProblems(signal, draw);
   if (tab === 'releases') return releases(pane, signal, name);
   if (tab === 'variables') return variables(pane, signal, name);
-  if (!services.length) return show(pane, empty(`Stack ${name} has no services.`, 'Its history was removed with it.'));
+  const isRemoved = !newest.some(one => one.Stack === name);
+  if (!services.length && (isRemoved || !['timeline', 'logs', 'file'].includes(tab))) {
+    return show(pane, empty(`Stack ${name} has no services.`, isRemoved ? 'Its history was removed with it.' : 'Its timeline says who removed them.'));
+  }
   if (tab === 'timeline') return timeline(pane, signal, name, Number(times[0]));
   if (tab === 'logs') {
     const [from, to, service] = times;
@@ -63,7 +66,7 @@ function heading(name, services, release) {
     return `The release of ${name} is cancelled.`;
   });
   const deploy = session.role === 'change' && h('a', {class: 'button primary', href: address('deploy', name), 'aria-label': `Deploy ${name}`}, 'Deploy');
-  const buttons = release?.IsInProgress ? [cancel] : [deploy, ...lifecycleActions(name, services), services.length > 0 && remove];
+  const buttons = release?.IsInProgress ? [cancel] : [deploy, ...lifecycleActions(name, services), (services.length > 0 || release) && remove];
   return [
     h('div', {class: 'heading'}, h('div', {class: 'title'}, h('h1', {}, `Stack ${name}`), healthBadge(healthOf(services, alerts, release?.IsInProgress))), h('div', {class: 'bar'}, buttons)),
     h('p', {class: 'addresses'}, addressesOf(services, 5)),

@@ -42,7 +42,9 @@ pub(super) fn parse_log_history(text: Option<&str>) -> Result<Duration> {
         return Ok(Duration::ZERO);
     }
     let nanoseconds = skep_units::duration::parse_ns_with_days(text).and_then(|count| u64::try_from(count).ok());
+    // Elsewhere 0 often means no limit, and here it would delete all logs.
     nanoseconds
+        .filter(|count| *count > 0)
         .map(Duration::from_nanos)
         .with_context(|| format!("invalid log-history {text:?}: want a duration such as 30d or 12h, or off"))
 }
@@ -69,4 +71,15 @@ pub(super) fn parse_acme_settings<'a>(text: impl Fn(&str) -> Option<&'a str>) ->
     };
     let email = text("acme-email").unwrap_or_default().to_owned();
     Ok(AcmeSettings { directory, email, ca, external_account, order_limit })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_word_off_deletes_the_kept_logs() {
+        assert_eq!(parse_log_history(Some("off")).unwrap(), Duration::ZERO);
+        assert!(parse_log_history(Some("0")).is_err() && parse_log_history(Some("0d")).is_err());
+    }
 }

@@ -4,6 +4,7 @@ use super::TimelineFiles;
 use super::recorder::EventWriter;
 use skep_alerts::disks::DiskUsages;
 use skep_alerts::outages::RouteOutages;
+use skep_alerts::records::read_ledger;
 use skep_manager::ControlApi;
 use skep_manager::control::alerts::{AlertKind, AlertTimes, Observation, record_in_ledger};
 use skep_model::alerts::{AlertLedger, Notification};
@@ -16,7 +17,8 @@ use tokio::time::sleep;
 const OBSERVATION_INTERVAL: Duration = Duration::from_secs(5);
 const NODE_QUERY_INTERVAL: Duration = Duration::from_secs(20);
 
-/// Runs until the future is dropped. A new leader records the problems that still exist once more.
+/// Runs until the future is dropped. A new leader records the problems that still exist once more, and the end of those
+/// that the previous one has reported.
 pub async fn record_alerts(control: &ControlApi, files: TimelineFiles) {
     let reports = watch::Sender::default();
     let ask_nodes = async {
@@ -36,6 +38,8 @@ async fn observe_alerts(
     let mut writer = EventWriter::new(files);
     let mut times = AlertTimes::default();
     let mut ledger = AlertLedger::default();
+    let mut inherited = read_ledger(control).reported;
+    inherited.retain(|_, alert| !alert.resolved_at.is_set());
     // The stacks and time of each open alert, by kind and subject. The subject of a resolved alert may be gone.
     let mut stacks = BTreeMap::new();
     loop {
@@ -44,6 +48,17 @@ async fn observe_alerts(
         let (outages, disks) = reports.borrow().clone();
         outages.observe(control, &mut seen);
         disks.observe(control, &mut seen);
+        for (key, alert) in inherited.extract_if(.., |key, _| !seen.undecided.contains(key)) {
+            let Some((kind, subject)) = key.split_once('/').filter(|_| !seen.alerts.contains_key(&key)) else {
+                continue;
+            };
+            let about = Notification { at: now, kind: kind.into(), subject: subject.into(), ..Notification::default() };
+            stacks.insert(
+                (kind.to_owned(), subject.to_owned()),
+                (find_stacks(control, &seen, &about), alert.reported_at),
+            );
+            ledger.reported.insert(key, alert);
+        }
         let (raised, resolved) = times.advance(&ledger, &seen, now);
         let raised = Vec::from_iter(raised.into_iter().map(|alert| control.explain_alert(alert, now)));
         record_in_ledger(&mut ledger, &seen, &raised, &resolved, now);

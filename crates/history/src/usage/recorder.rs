@@ -72,7 +72,8 @@ impl Recorder {
 
     /// A proxy outlives the daemon, so the first counts of a service may be days old, and only serve as a base.
     fn count_requests(&mut self, reading: &Reading) -> BTreeMap<String, Usage> {
-        let total = |counts: &RequestCounts| counts.answers.iter().sum::<u64>();
+        let total = |counts: &RequestCounts| counts.answers.iter().sum::<u64>() + counts.hung;
+        let failed = |counts: &RequestCounts| counts.answers[4] + counts.hung;
         let mut services = BTreeMap::new();
         // A proxy before 0.5 reports no ids.
         for counts in reading.requests.iter().filter(|counts| !counts.service_id.is_empty()) {
@@ -84,7 +85,7 @@ impl Recorder {
             let before = if total(counts) < total(&before) { RequestCounts::default() } else { before };
             let usage = Usage {
                 requests: (total(counts) - total(&before)) as f64,
-                errors: counts.answers[4].saturating_sub(before.answers[4]) as f64,
+                errors: failed(counts).saturating_sub(failed(&before)) as f64,
                 wait_seconds: Duration::from_micros(counts.waited_us.saturating_sub(before.waited_us)).as_secs_f64(),
                 ..Usage::default()
             };
@@ -103,8 +104,12 @@ mod tests {
         let task = |&(id, cpu_seconds, memory_bytes): &(&str, f64, u64)| {
             (id.to_owned(), TaskReading { service: "web".into(), cpu_seconds, memory_bytes })
         };
-        let counts =
-            |(good, bad)| RequestCounts { service_id: "web".into(), answers: [0, good, 0, 0, bad], waited_us: 0 };
+        let counts = |(good, bad)| RequestCounts {
+            service_id: "web".into(),
+            answers: [0, good, 0, 0, bad],
+            waited_us: 0,
+            hung: bad,
+        };
         Reading {
             at_seconds,
             cpu_seconds: at_seconds as f64 / 2.0,
@@ -131,8 +136,8 @@ mod tests {
             cpu_seconds: 5.0,
             memory_bytes: 40.0,
             task_starts: 1.0,
-            requests: 15.0,
-            errors: 2.0,
+            requests: 17.0,
+            errors: 4.0,
             ..Usage::default()
         };
         let node = Usage { cpu_seconds: 30.0, memory_bytes: 0.0, ..web };

@@ -27,6 +27,7 @@ use skep_api_types::fork::Fork;
 use skep_api_types::variable::VariableSources;
 use skep_compose::{Reading, Stack};
 use skep_settings::stack_names::name_in_stack;
+use std::collections::BTreeSet;
 use std::path::Path;
 
 pub(crate) async fn deploy_project(client: &Client, flags: &ProjectDeployFlags) -> CommandResult {
@@ -144,7 +145,12 @@ async fn build_and_deploy(
     // The volumes of the images have only now got their names.
     sealing::seal_mounts(seal.as_ref(), &mut stack)?;
     let inactive = project.services_disabled_by_profile().filter(|_| project.reading() == Reading::Compose);
-    let inactive = inactive.map(|key| name_in_stack(&name, key)).collect();
+    let inactive: BTreeSet<String> = inactive.map(|key| name_in_stack(&name, key)).collect();
+    for service in inactive.iter().filter(|service| deployed.contains_key(*service)) {
+        eprintln!(
+            "WARNING: service {service} stays as it is: to update it, enable its profile with --profile or COMPOSE_PROFILES"
+        );
+    }
     let built =
         BuiltProject { name, stack, images, commit, compose_files, variables, stored: options.stored, inactive };
     Box::pin(release::deploy_release(client, built, flags, report)).await

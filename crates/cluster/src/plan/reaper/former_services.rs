@@ -3,7 +3,8 @@
 
 use crate::bind_mounts::stack_of;
 use crate::plan::draft_plan::DraftPlan;
-use skep_model::operation::Subject;
+use crate::store::Store;
+use skep_model::release::RELEASE_PREFIX;
 use skep_model::service::Service;
 use skep_model::stack::FormerService;
 
@@ -16,7 +17,7 @@ pub(super) fn record_former_service(draft: &mut DraftPlan<'_>, service: &Service
         return;
     }
     let goes_on = draft.store.services().any(|other| !other.pending_delete && stack_of(&other.spec) == name)
-        || draft.store.operation(&Subject::Rollout(name).id()).is_some();
+        || has_release(&draft.store, name);
     draft.edit_stack(name, |stack| {
         let former = &mut stack.former_services;
         // A record that is younger than the removal is that of a new stack with the same name.
@@ -30,4 +31,12 @@ pub(super) fn record_former_service(draft: &mut DraftPlan<'_>, service: &Service
             former.drain(..excess);
         }
     });
+}
+
+/// While a manager may return to 0.4, a release is a secret with the release's id as its name.
+fn has_release(store: &Store, stack: &str) -> bool {
+    let is_own = |id: &str| {
+        id.strip_prefix(RELEASE_PREFIX).and_then(|id| id.rsplit_once('.')).is_some_and(|(of, _)| of == stack)
+    };
+    store.releases().any(|release| is_own(&release.id)) || store.secrets().any(|secret| is_own(&secret.spec.name))
 }
