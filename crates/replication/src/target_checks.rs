@@ -2,11 +2,13 @@
 
 use crate::older_nodes::has_mirror_checks;
 use skep_manager::ControlApi;
-use skep_model::container::MountKind;
+use skep_model::bind_mounts::directory_of_bind_volume;
+use skep_model::container::{Mount, MountKind};
 use skep_model::id::NodeId;
 use skep_model::service::{TaskContainerSpec, TaskSpec};
 use skep_model::task::Task;
 use skep_model::volume::VolumeMove;
+use skep_model::volume_mirror::TaskCheck;
 use skep_model::{Error, Result};
 use skep_node_client::{NodeClient, node_hostname};
 use std::sync::Arc;
@@ -25,28 +27,55 @@ pub(crate) async fn prepare_target_of_move(control: &ControlApi, from: &NodeId, 
             fetched.map_err(|error| error.context(format!("service {} lacks its image", task.service_name)))?;
             check = target.check_task(&task).await?;
         }
-        let foreign = check.foreign_architecture.map(|architecture| format!("its image is for {architecture}"));
-        if let Some(reason) = check.rejection.or(foreign) {
-            let host = node_hostname(control, &moving.to);
-            return Err(Error::conflict(format!(
-                "node {host} would reject service {}: {reason}: correct that there, or choose another node",
-                task.service_name
-            )));
-        }
+        require_no_rejection(control, &task, check)?;
     }
     Ok(())
+}
+
+/// Fails if `node` would reject a task of `service`, whose volumes a restore is about to take there.
+///
+/// # Errors
+/// It would, or cannot be asked.
+pub async fn check_target_of_restore(control: &ControlApi, service: &str, node: &NodeId) -> Result<()> {
+    let service = control.service(service)?;
+    let mut tasks = control.tasks_of_service(&service.id);
+    tasks.retain(|task| task.is_active());
+    // A task that is on the node already holds its own ports.
+    let is_arriving = tasks.iter().all(|task| task.node_id != *node) && has_mirror_checks(control, node);
+    let Some(present) = tasks.first().filter(|_| is_arriving) else { return Ok(()) };
+    let spec = Arc::new(service.spec.task.clone());
+    let task = requirements_only(&Task { node_id: node.clone(), spec, ..Task::clone(present) });
+    require_no_rejection(control, &task, NodeClient::new(control, node).check_task(&task).await?)
+}
+
+fn require_no_rejection(control: &ControlApi, task: &Task, check: TaskCheck) -> Result<()> {
+    let foreign = check.foreign_architecture.map(|architecture| format!("its image is for {architecture}"));
+    let Some(reason) = check.rejection.or(foreign) else { return Ok(()) };
+    Err(Error::conflict(format!(
+        "node {} would reject service {}: {reason}: correct that there, or choose another node",
+        node_hostname(control, &task.node_id),
+        task.service_name
+    )))
 }
 
 /// Leaves out all that a node need not know until it runs the task, such as the environment and the options
 /// of volumes and logs, which can hold passwords.
 pub(crate) fn requirements_only(task: &Task) -> Task {
     let own = &task.spec.container;
-    let mounts = own.mounts.iter().filter(|mount| matches!(mount.kind, MountKind::Image | MountKind::Bind));
+    let required = |mount: &Mount| match directory_of_bind_volume(&mount.volume_driver, &mount.volume_options) {
+        Some(source) => Some(Mount {
+            kind: MountKind::Bind,
+            source: source.into(),
+            target: mount.target.clone(),
+            ..Mount::default()
+        }),
+        None => matches!(mount.kind, MountKind::Image | MountKind::Bind).then(|| mount.clone()),
+    };
     let container = TaskContainerSpec {
         image: own.image.clone(),
         image_pin: own.image_pin.clone(),
         pull_auth: own.pull_auth.clone(),
-        mounts: mounts.cloned().collect(),
+        mounts: own.mounts.iter().filter_map(required).collect(),
         host_access: own.host_access.clone(),
         capability_add: own.capability_add.clone(),
         security_opt: own.security_opt.clone(),

@@ -39,7 +39,9 @@ async fn check_room_after_restore(
 ) -> HandlerResult {
     let control = backend.swarm.manager_handle()?;
     control.catch_up_for_read().await;
-    control.require_room_after_restore(&service, query.get("replica"), &query.get("node").into())?;
+    let node = query.get("node").into();
+    control.require_room_after_restore(&service, query.get("replica"), &node)?;
+    Box::pin(skep_replication::check_target_of_restore(&control, &service, &node)).await?;
     no_content_response()
 }
 

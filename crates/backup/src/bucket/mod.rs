@@ -122,6 +122,9 @@ fn s3_error_with_advice(location: &BucketLocation, secret: &str, failure: &S3Err
         "NoSuchBucket" => " (create the bucket, or correct the URL)".to_owned(),
         "RequestTimeTooSkewed" => " (set the clocks of the managers)".to_owned(),
         _ if failure.is_access_denied() => format!(" (check the keys in secret {secret} and their permissions)"),
+        _ if failure.to_string().contains("UnknownIssuer") => {
+            " (put its CA into /etc/docker/certs.d/HOST[:PORT])".to_owned()
+        }
         _ if failure.status.is_none() => format!(" (check that the managers can reach {})", location.bucket_url),
         _ => format!(" (from {})", location.bucket_url),
     };

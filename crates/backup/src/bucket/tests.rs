@@ -69,6 +69,8 @@ impl Mock {
 
 fn accept(request: &RecordedRequest) -> Response {
     let body = match request.head.method.as_str() {
+        // The mock keeps no objects, as for keys that may only write.
+        "HEAD" if request.head.uri.path().ends_with("/a") => return refusal(403, "AccessDenied", ""),
         "GET" => "<ListBucketResult></ListBucketResult>",
         "POST" => "<Result><UploadId>one</UploadId><ETag>tag</ETag></Result>",
         _ => "",
@@ -240,6 +242,22 @@ async fn an_upload_whose_last_response_was_lost_counts_if_its_object_is_there() 
     let bucket = mock.open("bucket").await.unwrap();
     bucket.complete_uploads(vec![upload(&bucket, "a", 3).await.unwrap()]).await.unwrap();
     bucket.complete_uploads(vec![upload(&bucket, "a", 4).await.unwrap()]).await.unwrap_err();
+}
+
+#[tokio::test]
+async fn an_object_that_the_bucket_has_lost_or_cut_short_is_no_backup() {
+    for status in [StatusCode::NOT_FOUND, StatusCode::OK] {
+        let head = [(header::ETAG, "tag"), (header::LAST_MODIFIED, "Sat, 02 Jan 2027 03:00:00 GMT")];
+        let mock =
+            Mock::start(move |request| request.is("HEAD", "/a").then(|| (status, head.clone(), "abc").into_response()))
+                .await;
+        let bucket = mock.open("bucket").await.unwrap();
+        let error = bucket.complete_uploads(vec![upload(&bucket, "a", 4).await.unwrap()]).await.unwrap_err();
+        assert!(
+            error.message.contains("has not kept it") && mock.requests("DELETE", "/bucket/a").len() == 1,
+            "{error}"
+        );
+    }
 }
 
 #[tokio::test]

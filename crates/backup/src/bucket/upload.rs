@@ -2,6 +2,7 @@
 
 use super::S3Bucket;
 use super::transport::S3Error;
+use http::StatusCode;
 use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path;
 use object_store::{MultipartId, ObjectStoreExt};
@@ -60,8 +61,27 @@ impl S3Bucket {
             }
             upload.is_open = false;
             published.push(upload.path.clone());
+            if self.has_lost(&upload).await {
+                self.delete_completed_uploads(&published).await;
+                return Err(Error::unavailable(format!(
+                    "the bucket has accepted {}, but has not kept it: check the bucket and any proxy before it",
+                    upload.path
+                )));
+            }
         }
         Ok(())
+    }
+
+    /// Whether the object of a completed upload is missing or has another size. Keys that may only write cannot tell.
+    async fn has_lost(&self, upload: &MultipartUpload) -> bool {
+        match self.store.head(&upload.path).await {
+            Ok(object) => object.size != upload.written_bytes,
+            Err(error) => {
+                let status = S3Error::from_object_store_error(&error).status;
+                tracing::debug!(key = %upload.path, ?status, "cannot read the size of a new backup");
+                status == Some(StatusCode::NOT_FOUND)
+            }
+        }
     }
 
     /// If the response to a completion is lost, its retry finds no upload.

@@ -10,6 +10,8 @@ import {plots} from './plots.js';
 
 const HOUR_S = 3600;
 const REFRESH_MS = 60_000;
+/** A new app should not have empty plots for two minutes. */
+const FIRST_PERIOD_POLL_MS = 5000;
 const SPANS = new Map([['1 hour', HOUR_S], ['24 hours', 24 * HOUR_S], ['14 days', 14 * 24 * HOUR_S]]);
 
 /**
@@ -94,7 +96,7 @@ export async function usagePlots(parent, signal, url, kinds, choose) {
     }
   }
   (async () => {
-    for (; !signal.aborted; await pause(REFRESH_MS, signal)) await load();
+    for (; !signal.aborted; await pause(past.Periods.length ? REFRESH_MS : FIRST_PERIOD_POLL_MS, signal)) await load();
   })();
   return {
     addLive: (/** @type {Item[]} */ periods) => ((live = periods), draw()),

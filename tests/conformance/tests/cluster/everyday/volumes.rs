@@ -59,12 +59,18 @@ pub(super) fn stay_and_move(lab: &Lab) -> Result<()> {
     let count = runs_on(manager, "h3", count)?;
     ensure!(run(lab.node(3), "volume inspect --format {{.Labels.kept}} data")? == "yes");
 
-    // The only other worker lacks the source of a bind mount.
+    // The only other worker lacks a directory that the task mounts.
     shell(lab.node(3), "mkdir /var/lib/skep/settings")?;
-    run(&skep, "service update -q --mount-add type=bind,src=/var/lib/skep/settings,dst=/settings,ro db")?;
-    let task = settled(manager, "db", 1)?.remove(0).id;
-    refused(&skep, "volume move data h2", "node h2 would reject service db")?;
-    ensure!(settled(manager, "db", 1)?[0].id == task, "the task was stopped for a move that failed");
+    let options = "volume-opt=type=none,volume-opt=o=bind,volume-opt=device";
+    for source in ["type=bind,src".to_owned(), format!("src=settings,{options}")] {
+        run(&skep, &format!("service update -q --mount-add {source}=/var/lib/skep/settings,dst=/settings,ro db"))?;
+        let task = settled(manager, "db", 1)?.remove(0).id;
+        refused(&skep, "volume move data h2", "node h2 would reject service db")?;
+        let restore_check =
+            format!("/services/db/restore/room?replica=db.1&node={}", run(second, "info -f {{.Swarm.NodeID}}")?);
+        ensure!(manager.get(&restore_check).is_err_and(|error| format!("{error:#}").contains("would reject")));
+        ensure!(settled(manager, "db", 1)?[0].id == task, "the task was stopped for a move that failed");
+    }
     shell(second, "mkdir /var/lib/skep/settings")?;
     run(manager, "node update --availability drain h3")?;
     runs_on(manager, "h2", count)?;
