@@ -123,6 +123,8 @@ wire! {
         nodes: Vec<NodeHealth>,
         /// Pairs of host names, of which the first cannot connect to the second.
         separated_managers: Vec<[String; 2]>,
+        /// Host names of a node and a manager, of which one has only IPv4 and the other only IPv6.
+        ip_family_mismatches: Vec<[String; 2]>,
     }
 }
 

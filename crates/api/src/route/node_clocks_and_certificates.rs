@@ -32,9 +32,10 @@ pub(crate) async fn get_nodes_health(State(backend): State<ApiBackend>) -> Handl
     });
     let nodes = futures_util::stream::iter(asked).buffered(CONCURRENT_NODES_MAX).collect::<Vec<Value>>();
     let (nodes, separated) = tokio::join!(nodes, control.find_separated_managers());
-    ok_json(
-        &json!({ "Leader": control.require_swarm_has_leader().is_ok(), "Nodes": nodes, "SeparatedManagers": separated }),
-    )
+    ok_json(&json!({
+        "Leader": control.require_swarm_has_leader().is_ok(), "Nodes": nodes, "SeparatedManagers": separated,
+        "IpFamilyMismatches": control.find_ip_family_mismatches(),
+    }))
 }
 
 fn node_health_json(node: &Node, ahead: Option<i64>) -> Value {

@@ -141,6 +141,15 @@ fn check_managers(facts: &SwarmFacts) -> Vec<Finding> {
             "wait until it has received the swarm's state; if this lasts, open 2377/tcp there and see its log",
         )
     }));
+    found.extend(facts.health.ip_family_mismatches.first().map(|[node, manager]| {
+        Finding::failed(
+            Severity::Warning,
+            "managers",
+            format!("{node} and manager {manager} share no IP family"),
+            &format!("{node} counts as down whenever {manager} leads"),
+            format!("give {manager} an IPv4 and an IPv6 address, or run: skep node demote {manager}"),
+        )
+    }));
     found
 }
 
@@ -191,13 +200,14 @@ fn check_quorum(facts: &SwarmFacts, managers: &[&Node]) -> Vec<Finding> {
         let found = format!("{} of {count} cannot be reached", away.join(", "));
         return vec![Finding::failed(Severity::Warning, "managers", found, &cost, remedy)];
     }
-    if let Some([one, other]) = facts.health.separated_managers.first() {
+    let is_explained = |pair: &&[String; 2]| facts.health.ip_family_mismatches.contains(pair);
+    if let Some([one, other]) = facts.health.separated_managers.iter().find(|pair| !is_explained(pair)) {
         return vec![Finding::failed(
             Severity::Warning,
             "managers",
             format!("{one} cannot reach {other}"),
             "if the leader fails, the others may not elect a new one",
-            format!("open 2377/tcp on {other} for {one}, or run: skep node demote {other}"),
+            format!("let {one} connect to port 2377/tcp at the address that {other} advertises, or demote one of them"),
         )];
     }
     if all == 2 {

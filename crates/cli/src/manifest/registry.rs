@@ -14,8 +14,6 @@ use skep_registry::{
 };
 use std::path::Path;
 
-/// Docker's directory of per-registry certificates.
-
 /// A client for one image or manifest list in its registry.
 pub(crate) struct ManifestClient {
     client: RegistryClient,

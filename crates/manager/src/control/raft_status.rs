@@ -9,6 +9,7 @@ use skep_model::id::NodeId;
 use skep_model::node::{ManagerStatus, Node};
 use skep_model::{Error, Result};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 /// This manager's current view of Raft: which member is the leader, and which members are reachable. A follower has no
@@ -36,7 +37,25 @@ impl LiveRaftStatus {
     }
 }
 
+/// Whether the nodes are known to have no IP family in common.
+fn share_no_ip_family(one: &Node, other: &Node) -> bool {
+    let families = |node: &Node| BTreeSet::from_iter(node.description.addresses.iter().map(IpAddr::is_ipv4));
+    let (one, other) = (families(one), families(other));
+    !one.is_empty() && !other.is_empty() && one.is_disjoint(&other)
+}
+
 impl ControlApi {
+    /// Names the pairs of a node and a manager that share no IP family. The node is cut off while that manager leads.
+    pub fn find_ip_family_mismatches(&self) -> Vec<[String; 2]> {
+        let nodes = self.nodes();
+        let mut pairs = Vec::new();
+        for manager in nodes.iter().filter(|node| node.manager_status.is_some()) {
+            let cut_off = nodes.iter().filter(|node| share_no_ip_family(node, manager));
+            pairs.extend(cut_off.map(|node| [node, manager].map(|node| node.description.hostname.clone())));
+        }
+        pairs
+    }
+
     /// Names the pairs of voters that respond to this manager, but of which the first cannot connect to the second.
     pub async fn find_separated_managers(&self) -> Vec<[String; 2]> {
         let mut names = BTreeMap::new();

@@ -4,7 +4,7 @@
 use crate::dice::Dice;
 use crate::raft::Origin;
 use crate::sabotage::Sabotage;
-use crate::world::update_state::is_update_able_to_advance;
+use crate::world::update_state::{is_update_able_to_advance, is_waiting_for_room};
 use crate::world::{World, downloads};
 use skep_cluster::pending_updates::{UpdateRequest, request_update};
 use skep_cluster::store::{ApplyOutcome, CommandRejection, Store};
@@ -147,13 +147,24 @@ impl Load {
             return;
         }
         let store = world.managers[leader].store.clone();
-        let bad =
-            |service: &&Arc<Service>| !service.pending_delete && (is_bad(&service.spec) || service.schedule.is_some());
+        // Tasks with volumes go on with their previous image while no node meets the constraints of the update.
+        let keeps_bad_tasks = |service: &Service| {
+            let mut tasks = store.tasks_of_service(service.id.as_str());
+            is_waiting_for_room(service)
+                && !service.spec.task.placement.constraints.is_empty()
+                && tasks.any(|task| task.is_active() && is_bad_image(&task.spec.container.image))
+        };
+        let bad = |service: &&Arc<Service>| {
+            !service.pending_delete && (is_bad(&service.spec) || service.schedule.is_some() || keeps_bad_tasks(service))
+        };
         if let Some(service) = store.services().filter(bad).find(|service| !is_update_able_to_advance(&store, service))
         {
             let mut spec = service.spec.clone();
             spec.task.container.image = "good".into();
             spec.labels.clear();
+            if keeps_bad_tasks(service) {
+                spec.task.placement.constraints.clear();
+            }
             let now = world.clock(leader);
             let update = |spec| edit::update_service(&store, &service.id, service.meta.version, spec, false, now);
             // A port that two users asked for at once is given up.
@@ -423,7 +434,11 @@ impl World {
 }
 
 pub fn is_bad(spec: &ServiceSpec) -> bool {
-    spec.task.container.image != "good" && !spec.task.container.image.starts_with("good:")
+    is_bad_image(&spec.task.container.image)
+}
+
+fn is_bad_image(image: &str) -> bool {
+    image != "good" && !image.starts_with("good:")
 }
 
 fn any_image(dice: &mut Dice) -> String {

@@ -13,7 +13,7 @@ pub(super) fn is_update_able_to_advance(store: &Store, service: &Service) -> boo
 }
 
 /// Whether the update keeps a task running, because no node could take its successor.
-fn is_waiting_for_room(service: &Service) -> bool {
+pub(super) fn is_waiting_for_room(service: &Service) -> bool {
     service.update_status.as_ref().is_some_and(|status| status.message.contains("would have no suitable node"))
 }
 

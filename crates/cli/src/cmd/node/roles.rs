@@ -43,10 +43,17 @@ pub(super) async fn change_role(client: &Client, names: &[String], role: &str) -
 async fn warn_of_separated_managers(client: &Client) {
     match client.get_decoded::<SwarmHealth>("/skep/nodes/health").await {
         Ok(health) => {
-            for [one, other] in health.separated_managers {
+            for [node, manager] in &health.ip_family_mismatches {
+                eprintln!(
+                    "WARNING: {node} and manager {manager} share no IP family, so {node} counts as down whenever {manager} \
+                     leads: give {manager} an IPv4 and an IPv6 address, or demote it"
+                );
+            }
+            let separated = health.separated_managers.iter();
+            for [one, other] in separated.filter(|pair| !health.ip_family_mismatches.contains(pair)) {
                 eprintln!(
                     "WARNING: manager {one} cannot reach {other}, so they may not elect a leader if the present one fails: \
-                     open 2377/tcp on {other} for {one}"
+                     let {one} connect to port 2377/tcp at the address that {other} advertises"
                 );
             }
         }
@@ -73,7 +80,8 @@ pub(super) async fn watch_promotion(client: &Client, name: &str) {
     let started = Instant::now();
     loop {
         match fetch_node(client, name).await {
-            Ok(node) if is_promotion_pending(&node) && started.elapsed() < ADMISSION_TIMEOUT => {}
+            Ok(node) if (is_promotion_pending(&node) || is_learner(&node)) && started.elapsed() < ADMISSION_TIMEOUT => {
+            }
             Ok(node) => return warn_if_promotion_is_pending(&node),
             Err(error) => return eprintln!("WARNING: cannot check that {name} has become a manager: {error}"),
         }
@@ -93,4 +101,9 @@ pub(super) fn warn_if_promotion_is_pending(node: &Node) {
 
 fn is_promotion_pending(node: &Node) -> bool {
     node.spec.role == "manager" && node.status.state == "ready" && node.manager_status.is_none()
+}
+
+/// Whether the node has been admitted, but does not vote yet.
+fn is_learner(node: &Node) -> bool {
+    node.manager_status.as_ref().is_some_and(|status| !matches!(&*status.reachability, "reachable" | "unreachable"))
 }

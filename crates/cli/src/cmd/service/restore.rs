@@ -38,8 +38,13 @@ pub(super) async fn restore_service(client: &Client, flags: &RestoreFlags) -> Co
         return restore_for_older_managers(client, &plan).await;
     };
     let followed = unless_interrupted(Box::pin(operation::follow(client, &path, number, 0)), "detached".into()).await;
-    let outcome =
-        followed.map_err(|error| anyhow!("{error}\nThe swarm goes on restoring {name}: follow it with {watch}"))?;
+    let outcome = followed.map_err(|error| {
+        if error.is_not_found() {
+            anyhow!("the restore of {name} can no longer be followed: {error}")
+        } else {
+            anyhow!("{error}\nThe swarm goes on restoring {name}: follow it with {watch}")
+        }
+    })?;
     Ok(outcome.map_err(skep_rollout::Error::new)?)
 }
 

@@ -60,7 +60,12 @@ pub(super) fn without_ipv4(lab: &Lab) -> Result<()> {
     run(second, "node promote h1")?;
     wait::until("the follower", || run(first, "node ls"))?;
     join(lab, 3, &format!("[{}]", first.address_ipv6()))?;
-    all_ready(lab, 2)
+    all_ready(lab, 2)?;
+
+    shell(first, "ip -6 address flush dev eth0")?;
+    let warning = "h3 and manager h1 share no IP family";
+    wait_until_printed(lab, &["node", "promote", "h1"], warning)?;
+    wait_until_printed(lab, &["doctor"], warning)
 }
 
 fn hand_over_to_second(lab: &Lab) -> Result<()> {

@@ -224,6 +224,11 @@ fn service_of(store: &Store, kind: usize) -> Option<&Arc<Service>> {
     store.services().find(|service| !service.pending_delete && service.spec.name.starts_with(KINDS[kind].0))
 }
 
+/// Whether the swarm has its data elsewhere than in this copy.
+fn is_spare(copy: &volumes::VolumeListEntry) -> bool {
+    matches!(copy.status, VolumeCopyStatus::Stale | VolumeCopyStatus::Unused)
+}
+
 /// Ends the wait for a volume that is missing or whose node is down, with another copy or with none.
 fn give_up(
     world: &mut World,
@@ -238,9 +243,8 @@ fn give_up(
             || (copy.status == VolumeCopyStatus::Current && copy.node_state == Some(NodeState::Down))
     };
     let name = &copies.iter().find(is_lost)?.name;
-    let other = copies
-        .iter()
-        .find(|copy| copy.name == *name && matches!(copy.status, VolumeCopyStatus::Stale | VolumeCopyStatus::Unknown));
+    let other =
+        copies.iter().find(|copy| copy.name == *name && (is_spare(copy) || copy.status == VolumeCopyStatus::Unknown));
     let now = world.clock(leader);
     let writes = match other.filter(|_| dice.chance(500)) {
         Some(other) => edit::set_current_volume_copy(store, (name, None), &other.node_id, now, &mut world.ids),
@@ -272,7 +276,7 @@ fn repair(world: &mut World, storage: &mut Storage, leader: usize, store: &Store
         }
     }
     let copies = volumes::list_volume_copies(store);
-    for stale in copies.iter().filter(|copy| copy.status == VolumeCopyStatus::Stale) {
+    for stale in copies.iter().filter(|copy| is_spare(copy)) {
         let Some(node) = world.number_of(&stale.node_id) else { continue };
         storage.remove_unused(world, leader, node, &|name, _| name == stale.name);
     }
