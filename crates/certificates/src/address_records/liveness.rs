@@ -65,36 +65,53 @@ pub(super) async fn watch_nodes(control: &ControlApi, results: watch::Sender<Opt
 async fn probe_leader(
     control: &ControlApi,
     results: &watch::Sender<Option<Liveness>>,
-    closed: &watch::Sender<BTreeSet<IpAddr>>,
+    closed: &watch::Sender<Option<BTreeSet<IpAddr>>>,
 ) {
-    loop {
-        tokio::time::sleep(LEADER_PROBE_INTERVAL).await;
-        let live = results.borrow().as_ref().map(|found| found.live.clone()).unwrap_or_default();
+    let mut liveness = results.subscribe();
+    while let Ok(known) = liveness.wait_for(Option::is_some).await.map(|known| known.clone().unwrap_or_default()) {
         // A label says that clients reach an address, although the nodes may not.
         let mut nodes = control.nodes();
         nodes.retain(|node| !node.spec.labels.contains_key(PUBLIC_ADDRESS_LABEL));
-        let (own, others): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.id == *control.node_id());
+        let (own, others): (Vec<_>, Vec<_>) = nodes.into_iter().partition(|node| node.id == *control.node_id());
         let mut found = BTreeSet::new();
         for address in own.iter().flat_map(|node| public_addresses(node).unwrap_or_default()) {
-            let is_peer = |it: &IpAddr| *it != address && it.is_ipv4() == address.is_ipv4() && live.contains(it);
-            let witness = others.iter().find(|node| public_addresses(node).unwrap_or_default().iter().any(is_peer));
-            let Some(witness) = witness else { continue };
-            match timeout(LEADER_PROBE_INTERVAL, NodeClient::new(control, &witness.id).finds_https_closed(address))
-                .await
-            {
+            let asked = is_closed_to_others(control, &others, &known, address);
+            match timeout(LEADER_PROBE_INTERVAL, Box::pin(asked)).await {
                 Ok(Ok(is_closed)) => found.extend(is_closed.then_some(address)),
                 failure => tracing::debug!(?failure, "a node does not say whether it reaches the leader's proxy"),
             }
         }
-        closed.send_replace(found);
+        closed.send_replace(Some(found));
+        tokio::time::sleep(LEADER_PROBE_INTERVAL).await;
     }
 }
 
-/// `closed` has the leader's own addresses that another node cannot reach.
+/// Whether one of the `others`, whose own network works, cannot reach the leader's `address`.
+async fn is_closed_to_others(
+    control: &ControlApi,
+    others: &[Arc<Node>],
+    known: &Liveness,
+    address: IpAddr,
+) -> skep_model::Result<bool> {
+    let peers_among = |addresses: &BTreeSet<IpAddr>| {
+        let is_peer = |it: &IpAddr| *it != address && it.is_ipv4() == address.is_ipv4() && addresses.contains(it);
+        let peer = |node: &Arc<Node>| public_addresses(node).unwrap_or_default().into_iter().find(is_peer);
+        Vec::from_iter(others.iter().filter_map(|node| Some((NodeClient::new(control, &node.id), peer(node)?))))
+    };
+    if let Some((witness, _)) = peers_among(&known.live).first() {
+        return witness.finds_https_closed(address).await;
+    }
+    // The leader reaches nobody, so the witness must show that it reaches a third node.
+    let [(witness, _), (_, third), ..] = peers_among(&known.undecided)[..] else { return Ok(false) };
+    let (own, third) = tokio::try_join!(witness.finds_https_closed(address), witness.finds_https_closed(third))?;
+    Ok(own && !third)
+}
+
+/// `closed` has the leader's own addresses that another node cannot reach, once that is known.
 async fn probe_nodes(
     control: &ControlApi,
     results: &watch::Sender<Option<Liveness>>,
-    closed: &watch::Sender<BTreeSet<IpAddr>>,
+    closed: &watch::Sender<Option<BTreeSet<IpAddr>>>,
 ) {
     let mut histories = BTreeMap::<IpAddr, History>::new();
     let mut rounds = tokio::time::interval(PROBE_INTERVAL);
@@ -113,10 +130,12 @@ async fn probe_nodes(
         let own_node = control.node(control.node_id().as_str());
         let own_addresses = own_node.map(|node| node.description.addresses.clone()).unwrap_or_default();
         histories.retain(|address, _| targets.contains_key(address));
-        for (address, response) in targets.keys().zip(responses) {
+        for ((address, target), response) in targets.iter().zip(responses) {
             let history = histories.entry(*address).or_default();
+            let is_closed = closed.borrow().as_ref().map(|closed| closed.contains(address));
             match response {
-                Ok(Ok(has_responded_directly)) if !closed.borrow().contains(address) => {
+                Ok(Ok(_)) if target.is_own && is_closed.is_none() => {}
+                Ok(Ok(has_responded_directly)) if is_closed != Some(true) => {
                     *history = History { has_responded: true, has_responded_directly, failures: 0 }
                 }
                 _ => history.failures = history.failures.saturating_add(1),

@@ -204,7 +204,10 @@ fn crash_event(store: &Store, service: &Service, task: &Task) -> Option<Timeline
         false => (task.id.to_string(), ""),
     };
     let message = format!("{title}{} {verb} on {node} {how}", task.slot_name());
-    Some(TimelineEvent::new("crash", &key, task.ended_at, message).of_service(&service.spec.name).into_problem())
+    // The swarm learns of it late if it has no leader. The node knows better, unless its clock is wrong.
+    let reported_at = Some(task.status.timestamp).filter(|at| (task.meta.created_at..task.ended_at).contains(at));
+    let at = reported_at.unwrap_or(task.ended_at);
+    Some(TimelineEvent::new("crash", &key, at, message).of_service(&service.spec.name).into_problem())
 }
 
 fn volume_events(volume: &Volume) -> Vec<TimelineEvent> {

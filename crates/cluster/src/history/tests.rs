@@ -7,7 +7,7 @@ use skep_model::id::ServiceId;
 use skep_model::node::NodeState;
 use skep_model::release::ConfidentialJson;
 use skep_model::stack::Stack;
-use skep_model::task::TaskState;
+use skep_model::task::{TaskState, TaskStatus};
 
 fn start(world: &mut TestCluster, stack: &str, key: &str) -> ServiceId {
     let id = world.create_service(spec_with_label(replicated_spec(&format!("{stack}_{key}"), 1), STACK_LABEL, stack));
@@ -41,6 +41,19 @@ fn a_crash_loop_does_not_flood_the_timeline() {
     });
     let crash = "shop_web.1 ended on host-n1 with exit code 0".replace("host-n1", &host(&world, "n1"));
     assert_eq!(events, [format!("shop: {crash}"), format!("shop: {crash}"), format!("shop: crash loop: {crash}")]);
+}
+
+#[test]
+fn a_crash_that_is_reported_late_has_the_time_of_its_node() {
+    let mut world = TestCluster::with_current_version_nodes(1);
+    let id = start(&mut world, "shop", "web");
+    let (task, crashed_at) = (world.running_tasks(&id)[0].clone(), world.now);
+    let status = TaskStatus { state: TaskState::Failed, timestamp: crashed_at, ..task.status.clone() };
+    world.advance_clock(30);
+    let before = world.store.clone();
+    let writes = crate::edit::record_task_statuses(&before, &task.node_id, &[(task.id.0.clone(), status)]).unwrap();
+    world.apply_writes(writes).unwrap();
+    assert_eq!(Vec::from_iter(find_events(&world.store, Some(&before)).iter().map(|(_, it)| it.at)), [crashed_at]);
 }
 
 fn host(world: &TestCluster, node: &str) -> String {

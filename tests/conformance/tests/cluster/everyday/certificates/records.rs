@@ -52,5 +52,15 @@ pub(crate) fn follow_the_nodes(lab: &mut Lab) -> Result<()> {
     point_to(&kept, "10.99.0.1")?;
     lab.mend(&[2])?;
     point_to(&kept, "10.99.0.2 fd99::2")?;
-    becomes("leaves out h1 (10.99.0.1)", || run(skep, "service why knot")).map(drop)
+    becomes("leaves out h1 (10.99.0.1)", || run(skep, "service why knot"))?;
+
+    // A leader that is cut off from an IP family still reaches itself.
+    lab.set_provider_firewall("")?;
+    for node in (1..=3).map(|number| lab.node(number)) {
+        shell(node, &format!("ip address add 2001:db8::{}/64 dev eth0 nodad", node.number()))?;
+        run(skep, &format!("node update --availability active --label-rm skep.public-address {}", node.name()))?;
+    }
+    point_to(&kept, "2001:db8::1 2001:db8::2 2001:db8::3")?;
+    shell(manager, "ip6tables -A INPUT -i eth0 -p tcp -j DROP")?;
+    point_to(&kept, "2001:db8::2 2001:db8::3")
 }
