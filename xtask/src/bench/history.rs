@@ -38,6 +38,7 @@ fn measure_cost(skep: &Path) -> Result<Vec<(&'static str, String)>> {
     let lab = lab(skep, 1)?;
     lab.form_swarm(1, &[])?;
     let node = lab.node(1);
+    import_busybox(node)?;
     for stack in 0..20 {
         let name = format!("--name s{stack}_web --label com.docker.stack.namespace=s{stack}");
         run(node, &format!("service create -d {name} --replicas 5 busybox sleep 100000"))?;
@@ -62,6 +63,7 @@ fn measure_cost(skep: &Path) -> Result<Vec<(&'static str, String)>> {
 
 fn measure_search(lab: &Lab) -> Result<Vec<(&'static str, String)>> {
     say("1 GB of logs");
+    lab.nodes().iter().try_for_each(import_busybox)?;
     let manager = lab.node(1);
     let create = "service create -d --name web --mode global --init --log-opt max-size=2g busybox sh -c";
     manager.ok(&[Vec::from_iter(create.split(' ')), vec![WRITER]].concat())?;
@@ -120,6 +122,10 @@ fn measure_plot(lab: &Lab) -> Result<f64> {
         ensure!(periods >= QUARTERS - 1, "the plot has {periods} periods");
         Ok(())
     })
+}
+
+fn import_busybox(node: &Node) -> Result<()> {
+    run(node, &format!("import {} busybox", crate::images::busybox_tar()?.display())).map(drop)
 }
 
 fn median_seconds(mut work: impl FnMut() -> Result<()>) -> Result<f64> {
