@@ -60,7 +60,8 @@ pub(crate) fn follow_the_nodes(lab: &mut Lab) -> Result<()> {
         shell(node, &format!("ip address add 2001:db8::{}/64 dev eth0 nodad", node.number()))?;
         run(skep, &format!("node update --availability active --label-rm skep.public-address {}", node.name()))?;
     }
-    point_to(&kept, "2001:db8::1 2001:db8::2 2001:db8::3")?;
+    // The last A record stays.
+    point_to(&kept, "10.99.0.2 2001:db8::1 2001:db8::2 2001:db8::3")?;
     shell(manager, "ip6tables -A INPUT -i eth0 -p tcp -j DROP")?;
-    point_to(&kept, "2001:db8::2 2001:db8::3")
+    point_to(&kept, "10.99.0.2 2001:db8::2 2001:db8::3")
 }
