@@ -57,11 +57,11 @@ pub(crate) fn follow_the_nodes(lab: &mut Lab) -> Result<()> {
     // A leader that is cut off from an IP family still reaches itself.
     lab.set_provider_firewall("")?;
     for node in (1..=3).map(|number| lab.node(number)) {
+        shell(node, &format!("ip address add 198.51.100.{}/24 dev eth0", node.number()))?;
         shell(node, &format!("ip address add 2001:db8::{}/64 dev eth0 nodad", node.number()))?;
         run(skep, &format!("node update --availability active --label-rm skep.public-address {}", node.name()))?;
     }
-    // The last A record stays.
-    point_to(&kept, "10.99.0.2 2001:db8::1 2001:db8::2 2001:db8::3")?;
+    point_to(&kept, "198.51.100.2 198.51.100.3 2001:db8::1 2001:db8::2 2001:db8::3")?;
     shell(manager, "ip6tables -A INPUT -i eth0 -p tcp -j DROP")?;
-    point_to(&kept, "10.99.0.2 2001:db8::2 2001:db8::3")
+    point_to(&kept, "198.51.100.2 198.51.100.3 2001:db8::2 2001:db8::3")
 }
