@@ -38,6 +38,7 @@ pub(super) fn two_homes(lab: &Lab) -> Result<()> {
     ensure!(shell(lab.node(2), &connect(80)).is_err(), "port 80 is open inside the link");
     ensure!(ClientTask::find(lab.node(2), CLIENT)?.run(&["sh", "-c", &connect(443)]).is_err(), "a task uses the link");
 
+    lab.nodes()[1..].iter().try_for_each(|worker| worker.import_busybox())?;
     let database = "--name db --init --mount src=db,dst=/db --constraint node.role==worker --standby 1 --failover auto";
     run(&own(lab.node(1)), &format!("service create -d {database} busybox sleep 100000"))?;
     wait_until_printed(lab, &["service", "why", "db"], "it is the only manager, and relays between")?;
