@@ -74,7 +74,8 @@ fn passwords(lab: &Lab, node: &Node) -> Result<()> {
 
 fn forward_auth(lab: &Lab, node: &Node) -> Result<()> {
     let lie = ["-d", "x", "-H", "X-Original-URL: https://sso.test/public", "-H", "X-Forwarded-Uri: /public"];
-    let refusal = expect(lab, node, 302, "https://sso.test/a?b", &lie)?;
+    // Over HTTP/2, curl fails if a refusal arrives before it has sent the body: it ends the stream short of its length.
+    let refusal = expect(lab, node, 302, "https://sso.test/a?b", &[&lie[..], &["--http1.1"]].concat())?;
     ensure!(refusal.header("location") == "https://login.test/?POST=https://sso.test/a?b", "{refusal:?}");
     ensure!(refusal.body == "log in");
     let response = expect(lab, node, 200, "https://sso.test/a", &["-b", "session=ann", "-d", "form"])?;
