@@ -15,6 +15,8 @@ use tokio::time::{sleep, timeout};
 
 /// Lets one round serve all services of a removed stack.
 const ROUND_DELAY: Duration = Duration::from_secs(2);
+/// How long a stack that has lost its last service, but not its network, keeps its timeline.
+const NEXT_SERVICE_DELAY: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// Catches a container that was created while its service was being removed.
 const FULL_ROUND_INTERVAL: Duration = Duration::from_secs(3600);
@@ -80,6 +82,9 @@ async fn clean(control: &ControlApi, node: &NodeId) -> Result<()> {
     // list has been removed.
     if control.catch_up_for_read().await != ReadFreshness::Current {
         return Err(Error::unavailable("this manager may lack the latest services"));
+    }
+    if kept.stacks.iter().any(|stack| control.is_between_services(stack)) {
+        sleep(NEXT_SERVICE_DELAY).await;
     }
     let owners = control.history_owners();
     for service in kept.services.difference(&owners.services) {

@@ -175,7 +175,9 @@ impl PendingAuditEntry {
     fn add_to_timeline(&mut self, entry: &AuditEntry) {
         let created = || self.control.service(&entry.subject).ok()?.spec.labels.get(STACK_LABEL).cloned();
         let stack = if entry.action == "service create" { created() } else { self.stack.take() };
-        if let Some(stack) = stack.filter(|stack| self.control.stack_created_at(stack).is_some()) {
+        let exists =
+            |stack: &str| self.control.stack_created_at(stack).is_some() || self.control.is_between_services(stack);
+        if let Some(stack) = stack.filter(|stack| exists(stack)) {
             record_change(self.timelines.clone(), stack, entry);
         }
     }

@@ -10,9 +10,11 @@ use crate::store::Store;
 pub use events::{find_events, stacks_on_node};
 use skep_model::Timestamp;
 use skep_model::history::HistoryOwners;
+use skep_model::service::ClusterNetwork;
 use skep_model::stack::FormerService;
 use skep_settings::STACK_LABEL;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// Lists the stacks that have a service or a release. `stack rm` removes both, and `service rm` only the former.
 pub fn living_stacks(store: &Store) -> BTreeSet<String> {
@@ -30,10 +32,20 @@ pub fn stack_created_at(store: &Store, stack: &str) -> Option<Timestamp> {
     let services = services_of(store, stack).filter(|it| !it.pending_delete).map(|service| service.meta.created_at);
     let releases = release_headers(store).filter(|release| release.stack == stack).map(|release| release.created_at);
     // A network may outlive its stack, so it counts only where no release says when the stack began.
-    let networks = store.networks().filter(|network| {
+    let networks = networks_of(store, stack).map(|network| network.meta.created_at);
+    services.chain(releases.min().or_else(|| networks.min())).min()
+}
+
+/// Whether only a network is left of the stack. `stack deploy --prune` passes through this state when it replaces all
+/// services, because it removes the old ones first.
+pub fn is_between_services(store: &Store, stack: &str) -> bool {
+    networks_of(store, stack).next().is_some() && !living_stacks(store).contains(stack)
+}
+
+fn networks_of<'a>(store: &'a Store, stack: &'a str) -> impl Iterator<Item = &'a Arc<ClusterNetwork>> {
+    store.networks().filter(move |network| {
         !network.pending_delete && network.spec.labels.get(STACK_LABEL).is_some_and(|label| label == stack)
-    });
-    services.chain(releases.min().or_else(|| networks.map(|network| network.meta.created_at).min())).min()
+    })
 }
 
 /// Lists the removed services of a stack that still has their history.

@@ -37,6 +37,11 @@ impl ControlApi {
         history::stack_created_at(&self.store_snapshot(), stack)
     }
 
+    /// See [`history::is_between_services`].
+    pub fn is_between_services(&self, stack: &str) -> bool {
+        history::is_between_services(&self.store_snapshot(), stack)
+    }
+
     /// Lists the removed services of `stack` whose history the caller may read, also those that are still stopping.
     pub fn former_services(&self, stack: &str) -> Vec<FormerService> {
         let store = self.store_snapshot();

@@ -51,5 +51,17 @@ pub(super) fn lasts_as_long_as_its_stack(lab: &Lab) -> Result<()> {
     })?;
     ensure!(!events.contains("mailer"), "{events}");
     ensure!(!project.succeeds("stack logs --since 1h shop", &[])?.contains("no host"));
-    Ok(())
+    survives_the_renaming_of_the_only_service(&project)
+}
+
+fn survives_the_renaming_of_the_only_service(project: &Project<'_>) -> Result<()> {
+    for key in ["old", "new"] {
+        project.write(
+            "blog.yaml",
+            &format!("services:\n  {key}: {{image: busybox, init: true, command: sleep 100000}}\n"),
+        )?;
+        project.succeeds("stack deploy -d --prune --resolve-image never -c blog.yaml blog", &[])?;
+    }
+    let changes = ["created blog_old", "removed blog_old", "created blog_new"];
+    wait::until("all changes", || project.succeeds("stack events blog", &changes).map(drop))
 }
