@@ -166,7 +166,8 @@ fn format_unparsed_error_body(status: u16, body: &[u8]) -> String {
     let text: String = String::from_utf8_lossy(body).trim().chars().take(BODY_SHOWN_CHARACTERS).collect();
     match (status, text.is_empty()) {
         (401 | 403, true) => DENIED_WITHOUT_REASON.to_owned(),
-        (404, _) => "manifest unknown: manifest unknown".to_owned(),
+        (404, true) => "manifest unknown: manifest unknown".to_owned(),
+        (404, false) => format!("the 404 response is not a registry's, so check the address and any proxy: {text}"),
         (_, true) => format!("received unexpected HTTP status: {status}"),
         (_, false) => format!("received unexpected HTTP status: {status}: {text}"),
     }
@@ -203,6 +204,13 @@ mod tests {
         check(
             404,
             "<html>",
+            ErrorKind::NotFound,
+            "manifest for 127.0.0.1:5000/a:1 not found: the 404 response is not a registry's, so check the address and \
+             any proxy: <html>",
+        );
+        check(
+            404,
+            "",
             ErrorKind::NotFound,
             "manifest for 127.0.0.1:5000/a:1 not found: manifest unknown: manifest unknown",
         );
