@@ -382,7 +382,10 @@ impl RaftNode {
         let deadline = begin + self.network.timeouts().scale_timeout(NEW_QUORUM_TIMEOUT);
         let mut metrics = self.raft.metrics();
         loop {
-            metrics.borrow_and_update();
+            // A deposed leader sends no heartbeats, and must pass the request on instead of blaming the other managers.
+            if !metrics.borrow_and_update().state.is_leader() {
+                self.require_leadership().await?;
+            }
             let responding = self.members_responding_within(begin.elapsed());
             let new_voters_respond = voters.difference(&present).all(|id| responding.contains(id));
             if new_voters_respond && edit::has_quorum(voters.len(), voters.intersection(&responding).count()) {
@@ -449,6 +452,25 @@ mod tests {
         lost.simulate_partition(true);
         assert!(leader.change_membership(ChangeMembers::AddVoterIds(ids), true).await.is_err());
         assert!(leader.members().learners.contains_key(&lost.raft_id()));
+        for manager in others.into_iter().chain([first]) {
+            manager.shutdown().await;
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_leader_that_is_deposed_during_a_change_names_its_successor() {
+        let dirs = [0; 3].map(|_| tempfile::tempdir().unwrap());
+        let (first, others) = three(&dirs).await;
+        let [leader, successor, joining] = [&first, &others[0], &others[1]].map(|manager| manager.replicator());
+        let ids = BTreeSet::from([joining.raft_id()]);
+        assert!(leader.change_membership(ChangeMembers::RemoveVoters(ids.clone()), true).await.is_ok());
+        joining.simulate_partition(true);
+        let (changed, transferred) = tokio::join!(
+            Box::pin(leader.change_membership(ChangeMembers::AddVoterIds(ids), true)),
+            Box::pin(leader.transfer_leadership(successor.raft_id())),
+        );
+        transferred.unwrap();
+        assert!(matches!(changed, Err(MembershipError::NotLeader(Some(_)))));
         for manager in others.into_iter().chain([first]) {
             manager.shutdown().await;
         }
