@@ -1,5 +1,7 @@
 //! Listens for a manager to announce its new address while this worker is disconnected. Without this, a worker could
 //! not find the swarm again after its only manager has changed address.
+//!
+//! The port is open only for that time. It accepts only an address, and only from a manager's certificate.
 
 use crate::last_known_swarm_state::LastKnownSwarmState;
 use skep_identity::tokio_or_simulated_tcp::TcpListener;

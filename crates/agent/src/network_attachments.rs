@@ -3,6 +3,10 @@
 //! An *attachment* is the set of addresses that the managers allocate for one container on one network. It is requested
 //! before the container is created, and kept while a container uses it. The node sends the managers its full list of
 //! requests whenever the list changes.
+//!
+//! So restarts need no manager and no crash leaks an address, but a stopped container keeps its address. The container
+//! is created only once the node has applied a network state with its attachment, which has a temporary DNS name for
+//! that purpose. A state from before the grant then cannot take the network away, also with older managers.
 
 use crate::executor::Executor;
 use crate::network_reconciler::NetworkReconciler;

@@ -1,5 +1,7 @@
 //! Determines which nodes a command affects, so that only their assignments are recomputed. It must account for every
 //! input of [`crate::node_assignments`], or a node would miss a change.
+//!
+//! Ten thousand agents must not wake for the status of one task. A test derives all assignments, and compares.
 
 use crate::node_assignments::{
     accepts_new_connections, container_aliases, has_dns_names, has_ingress_port, may_task_hold_addresses,

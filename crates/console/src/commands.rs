@@ -1,4 +1,7 @@
 //! The actions that need the client's code, such as converting a compose file. The leader carries out the long ones.
+//!
+//! Each runs as a command of the client, on a thread of its own. For a limited identity it reads only the uploaded
+//! files.
 
 use crate::response::{HttpError, HttpResult, http_error};
 use crate::sessions::Session;

@@ -1,4 +1,7 @@
 //! Login sessions and rate limiting of failed logins. The current time is passed in as an argument.
+//!
+//! A session is a token in a header. A cookie would allow cross-site request forgery, and be shared by all ports of the
+//! host.
 
 use crate::daemon_client::DaemonClient;
 use crate::users::{User, UserRole};

@@ -3,6 +3,8 @@
 //!
 //! A daemon that is told to exit asks systemd whether the host is shutting down. If no daemon is running at that time,
 //! `skep host-shutdown` starts one with the previous daemon's arguments, only to stop the containers.
+//!
+//! A unit for each container would need D-Bus, and could not take tasks out of the load balancers first.
 
 use crate::membership::SwarmMembership;
 use crate::watchdog;

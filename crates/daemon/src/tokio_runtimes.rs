@@ -1,4 +1,7 @@
 //! The daemon's async runtimes: their thread counts and scheduling priorities.
+//!
+//! The manager and the API have their own threads, above container work. A busy task then cannot cost the swarm its
+//! leader, and an operator does not wait behind hundreds of starting containers.
 
 use anyhow::{Context, Result};
 use rustix::process::{getpriority_process, setpriority_process};

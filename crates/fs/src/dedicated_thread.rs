@@ -1,5 +1,8 @@
 //! Dedicated threads for blocking work that depends on an outside party, such as a client, a registry or a network file
 //! system.
+//!
+//! The runtime has only 64 blocking threads, so 64 logs open in pagers would otherwise keep every container from
+//! starting.
 
 use rustix::process::{getpid, getpriority_process, setpriority_process};
 use skep_model::{Error, Result};

@@ -2,6 +2,8 @@
 //!
 //! Values are collected on demand, so nothing runs between scrapes. The metric names are a stable interface:
 //! `docs/reference/metrics.md` lists them, and a test checks that the list matches the code.
+//!
+//! Each scrape reads the whole conntrack table.
 
 mod node;
 mod prometheus_page;

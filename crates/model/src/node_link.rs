@@ -2,6 +2,8 @@
 //!
 //! A node has one address in each of several *blocks*. Block 0 leads to it directly, and each other block through one
 //! manager. The sender thus chooses the path with the address, and both ends need not agree on it.
+//!
+//! All paths can also be probed at once. A relay decrypts what it passes on.
 
 use crate::stored::Stored;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};

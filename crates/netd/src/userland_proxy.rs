@@ -1,5 +1,8 @@
 //! A user-space proxy for published ports that have no NAT rules. Connections terminate in this process, so the host's
 //! input firewall rules apply to them, and are then forwarded to the container.
+//!
+//! It serves hosts with `"iptables": false`, and IPv6 clients of IPv4-only containers. The container sees the gateway's
+//! address, and a restart of netd closes the connections.
 
 use crate::socket_helpers;
 use skep_model::network::Protocol;

@@ -1,4 +1,7 @@
 //! A proxy backend and its connection pool. A backend is a task on this node or the proxy of another node.
+//!
+//! A connection carries one request at a time, even with HTTP/2. Streams of one connection share its flow control, so
+//! one client could otherwise stall all others.
 
 use crate::budget::{Budget, LimitedReads, MeteredSocket, Protocol, RequestClaim, SocketClaim};
 use crate::certificates::ClientConfigs;

@@ -2,6 +2,8 @@
 //!
 //! The first proxy, to which the client is connected, admits the request and logs it. The last proxy, on the task's
 //! node, adapts it to the task. They are the same if the task is local.
+//!
+//! So only ingress nodes need passwords, and proxies must trust each other.
 
 use crate::access_log::entry::AccessEntry;
 use crate::backend::BackendLease;

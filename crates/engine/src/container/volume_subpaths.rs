@@ -3,6 +3,8 @@
 //! Any container that uses the volume could replace the subdirectory with a symlink to host files. Its stored host path
 //! is therefore never opened. Instead, each use resolves the subpath without leaving the volume, and works on the
 //! resulting file descriptor.
+//!
+//! A container whose subpath has become a symlink to the outside does not start.
 
 use crate::volume::VolumeManager;
 use skep_fs::dedicated_thread;

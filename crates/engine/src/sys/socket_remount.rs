@@ -1,4 +1,7 @@
 //! Replaces the mount of a socket inside a running container.
+//!
+//! A starting daemon thus reaches the containers that have its predecessor's API socket, without systemd or a process
+//! that outlives it. A process in a nested mount namespace keeps the old socket.
 
 use super::stopped_container_rootfs::attach_mount;
 use rustix::fs::{CWD, FileType, Mode, OFlags};

@@ -1,4 +1,7 @@
 //! Fourteen days of usage. Each node records its own share of each service, and a manager adds the shares up.
+//!
+//! The files are rings of fixed records, so nothing is compacted and a full disk stops nothing. They hold averages, and
+//! no percentiles.
 
 mod files;
 mod query;

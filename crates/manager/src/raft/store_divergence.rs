@@ -1,6 +1,8 @@
 //! Detects diverged stores. The leader periodically commits an empty command; each manager computes a digest of its
 //! store at that entry and includes it in its messages. A manager that differs from the leader discards its store and
 //! rejoins as a new member.
+//!
+//! Only managers that run the same binary compare, at most twice a minute. That takes under 1 % of a core.
 
 use super::membership::CHANGE_TIMEOUT;
 use super::rpc_client::StoreDigestsByMember;

@@ -2,6 +2,8 @@
 //!
 //! rmp-serde's own reader handles every marker for every type in monomorphized code, which adds 2 MB to the binary.
 //! This reader parses markers in one place and calls only the visitor method that the type asked for.
+//!
+//! It also limits the depth, and keeps values out of errors. Tests and a fuzzer compare it with rmp-serde.
 
 use rmp::Marker;
 use serde::de::{self, DeserializeOwned, DeserializeSeed, Expected, Unexpected, Visitor};

@@ -2,6 +2,8 @@
 //!
 //! The kernel state for one service, port or remote endpoint is independent of the others, so diffing this part before
 //! and after the change gives the same result as diffing the whole state.
+//!
+//! The whole kernel state is compared only periodically, and after outside changes.
 
 use crate::desired_state::DesiredState;
 use crate::load_balancer::LoadBalancer;

@@ -1,5 +1,9 @@
 //! The routing mesh's part of the host's table: load-balances published ports across local and remote tasks, and routes
 //! replies back through the tunnel.
+//!
+//! Connections from the tunnel are told apart by the node that they entered through, because a client may use one
+//! source port through several nodes. If two such connections reach one task, it sees another source port for the
+//! second.
 
 use super::backend_map::BackendMap;
 use super::{PRIORITY_LAST, PRIORITY_MANGLE, PRIORITY_RAW, address_port_key, protocol_number, protocol_port_key};

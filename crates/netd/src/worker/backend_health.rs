@@ -2,6 +2,9 @@
 //!
 //! A connection is reset by deleting its NAT entry. The client's next segment then reaches a TCP stack that does not know
 //! the connection, and gets a RST.
+//!
+//! Connections are reset only once, so that later ones work if the probes were wrong. With IPVS the destination is
+//! removed for half a second, in which new connections without another backend are refused.
 
 use super::{ReconcileCause, ReconcileScope, ReconcileWorker};
 use crate::backend_health::{BackendHealth, ProbeResults, TunnelPath, backend_task_ids_for_endpoints};

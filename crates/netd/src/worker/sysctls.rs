@@ -1,5 +1,7 @@
 //! Records the original values of the host's sysctls that netd changes, and restores them once they are no longer
 //! needed.
+//!
+//! A host must not become an open router by joining a swarm, nor stay one after leaving.
 
 use super::ReconcileWorker;
 use crate::kernel::sysctl;

@@ -2,6 +2,9 @@
 //!
 //! A service's log is a series of files `SERVICE-ID.GENERATION.log`. A full file is never renamed, so that a reader's
 //! position stays valid, and so that a replaced proxy can write beside its successor.
+//!
+//! A request thus costs no Raft write and no traffic, and is logged without the daemon. A lost node takes its lines
+//! along.
 
 pub(crate) mod entry;
 mod reader;

@@ -4,6 +4,9 @@
 //! client may use nearly everything while nobody else needs it. An *audit* adds the claims up, at intervals and whenever
 //! enough has happened to use up the room that the last one found. Near a limit, the heaviest clients' new requests are
 //! refused. Above it, their requests and connections are ended.
+//!
+//! A reservation would have to assume full buffers, and a quota would fail an office behind one address while there is
+//! room. In return, use can pass a limit between two audits.
 
 mod audit;
 mod encoder_slots;

@@ -3,6 +3,8 @@
 //! A replica makes progress whenever one of its tasks reaches a state that none of them had before, until the first one
 //! ends. Once the timeout has passed, the wait continues only for tasks that already existed then and are
 //! busy: they pull an image, run a job, or are within a configured delay or start period.
+//!
+//! The timeout ends only the wait, so that the swarm behaves as Docker's clients expect. Those wait without a limit.
 
 use super::progress::{ServiceSnapshot, is_desired_state_active, is_not_listening, update_monitor_period};
 use crate::Session;

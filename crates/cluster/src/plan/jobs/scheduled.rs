@@ -1,4 +1,6 @@
 //! Scheduled jobs: starts the runs that are due and records their results.
+//!
+//! A run's tasks are planned only after the write that begins it is stored, so that no scheduled time runs twice.
 
 use super::runs;
 use crate::cron_schedule::CronSchedule;

@@ -3,6 +3,8 @@
 //! A removal only links the container's log files into `SERVICE-ID/new/`, which takes no time and hardly any space. A
 //! background round then compresses each into pieces in `SERVICE-ID/`, and removes it. Readers take either form, so a
 //! crash or a full disk between the two steps hides nothing.
+//!
+//! Logs are found by the service's id, because a later service of the same name may belong to another team.
 
 mod files;
 mod pieces;
