@@ -7,8 +7,8 @@ mod local_standbys;
 pub(crate) mod swarm_volumes;
 
 use super::inspect::{VOLUME, inspect_objects_of_kind};
-use super::remove_named_objects;
-use crate::client::{build_query_string, encode_filters};
+use super::run_for_each_name;
+use crate::client::{build_query_string, encode_filters, encode_path_segment};
 use crate::flags::ListFlags;
 use crate::flags::volume::{VolumeCommand, VolumeCreateFlags};
 use crate::format::{PrintableList, format_labels};
@@ -36,7 +36,7 @@ pub(crate) async fn dispatch(client: &Client, verb: VolumeCommand) -> CommandRes
         }
         VolumeCommand::Rm(flags) => {
             data_loss_warnings::confirm_volume_removal(client, &flags).await?;
-            remove_named_objects(client, &flags, "volumes").await
+            run_for_each_name(&flags.names, |name| remove_volume(client, name, flags.force)).await
         }
         VolumeCommand::Standby(verb) => local_standbys::dispatch(client, verb).await,
         VolumeCommand::Update(flags) => {
@@ -57,6 +57,18 @@ async fn create_volume(client: &Client, flags: &VolumeCreateFlags) -> CommandRes
     };
     println!("{}", client.post_decoded::<Volume>("/volumes/create", body).await?.name);
     Ok(())
+}
+
+/// Returns the name to print, if this host had the volume.
+async fn remove_volume(client: &Client, name: &str, force: bool) -> CommandResult<Option<String>> {
+    let options = build_query_string(&[("force", if force { "1" } else { "" })]);
+    match client.delete(&format!("/volumes/{}{options}", encode_path_segment(name))).await {
+        Err(error) if error.is_not_found() => {
+            swarm_volumes::name_nodes_that_have(client, name).await;
+            if force { Ok(None) } else { Err(error) }
+        }
+        outcome => outcome.map(|_| Some(name.to_owned())),
+    }
 }
 
 async fn list_volumes(client: &Client, flags: &ListFlags) -> CommandResult {

@@ -228,6 +228,19 @@ pub(crate) async fn warn_of_blocked_drain(client: &Client, node: &str) -> Comman
     Ok(())
 }
 
+/// Says where a volume is that this host lacks, since "no such volume" reads as if its data were gone.
+pub(super) async fn name_nodes_that_have(client: &Client, volume: &str) {
+    // A worker or a limited identity gets no list, and the caller reports the missing volume anyway.
+    let Ok(all) = list_volume_copies(client).await else { return };
+    let copies = all.iter().filter(|copy| copy.exists() && copy.name() == volume);
+    let nodes = Vec::from_iter(copies.map(VolumeCopyRow::node_name)).join(", ");
+    if !nodes.is_empty() {
+        eprintln!(
+            "volume {volume} is not on this host, but on {nodes}: run the command there, as with skep -H ssh://HOST"
+        );
+    }
+}
+
 /// Warns if another node holds volumes left by an earlier swarm stack that had the same name as the compose `project`.
 pub(crate) async fn warn_of_volumes_on_other_nodes(client: &Client, project: &str) -> CommandResult {
     // A proxy in front of the daemon may reject this path, which must not stop the project.

@@ -50,6 +50,7 @@ pub(super) fn stay_and_move(lab: &Lab) -> Result<()> {
     run(&skep, &format!("volume restore --node h1 copy {file}"))?;
     ensure!(shell(manager, "wc -l </var/lib/skep/volumes/copy/_data/log")?.parse::<usize>()? >= count);
     run(manager, "volume rm copy")?;
+    refused(&skep, "volume rm data", "volume data is not on this host, but on h2")?;
 
     refused(&skep, "volume move data h1", "task db.1 uses it and cannot run on node h1")?;
     shell(second, "truncate -s 100G /var/lib/skep/volumes/data/_data/sparse")?;
