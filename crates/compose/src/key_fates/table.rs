@@ -38,9 +38,10 @@ pub(super) const RULES: &[Rule] = &[
         "context dockerfile dockerfile_inline args target additional_contexts secrets ssh labels tags",
         "",
     ),
+    honoured("services.build", "cache_to", "only a warning, because the daemon keeps its cache itself"),
     honoured(
         "services.build",
-        "cache_from cache_to no_cache no_cache_filter pull platforms network extra_hosts shm_size ulimits",
+        "cache_from no_cache no_cache_filter pull platforms network extra_hosts shm_size ulimits",
         "",
     ),
     honoured("services.build.secrets", "source target", ""),

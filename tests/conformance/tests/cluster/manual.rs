@@ -68,7 +68,7 @@ const EVERYDAY_PAGES: [&str; 9] = [
     "reference/backups",
 ];
 /// These pages use the tutorial's app, and nothing that another of them has made.
-const SHOP_PAGES: [&str; 14] = [
+const SHOP_PAGES: [&str; 15] = [
     "concepts/encryption",
     "guides/access",
     "guides/alerts",
@@ -83,6 +83,8 @@ const SHOP_PAGES: [&str; 14] = [
     "guides/variables",
     "reference/api-routes",
     "reference/routes",
+    // It removes the app.
+    "guides/remove",
 ];
 const WITHOUT_PUBLIC_CA: &str = "SKEP_OPTS=--acme-directory=https://localhost:1/directory\n";
 const TOKEN: &str = "SWMTKN-1-";
