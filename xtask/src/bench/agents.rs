@@ -1,5 +1,9 @@
 //! Benchmarks a leader with thousands of agents. The leader is the real daemon on a dedicated core; the agents are
 //! sessions of a single process on the other cores.
+//!
+//! Each agent joins with a token, which takes a signature and two or more writes. It opens its own mutual TLS
+//! connection with a session, an assignment and a tunnel stream, and sends a heartbeat every 4 to 4.75 s. It reports
+//! PREPARING, STARTING and RUNNING for each task, and waits for each report to be durable.
 
 use super::api::{Api, service};
 use super::engine::Skep;

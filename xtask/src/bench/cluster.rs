@@ -1,4 +1,12 @@
 //! Benchmarks a cluster of managers: write latency, write throughput, and leader failover time.
+//!
+//! Each client keeps its connection. The image has no digest, so a follower first asks the leader whether a node has
+//! built it. The 16 clients write three times for four seconds, all to the leader. Docker's failover is measured fewer
+//! times, because each round takes 10 to 25 seconds.
+//!
+//! A new service takes one Raft entry, for which sled writes its pages and then syncs the file. A removal takes two:
+//! the request, and the deletion once no task is left, for which the next request waits. According to `perf`, half of
+//! the CPU time of a removal is in the kernel, and the daemon's threads switch 55 times.
 
 use super::api::Api;
 use super::engine::Engine;

@@ -1,4 +1,7 @@
 //! Measures netd's cost of changing one endpoint among thousands.
+//!
+//! The time is the median from the call to `skep netd` to its response. The size of an update is that of the message
+//! from the manager to the node, and from the agent to netd, without gRPC framing.
 
 use super::table::{exponent, number, plain};
 use crate::sh::{cmd, output, run, say, target};

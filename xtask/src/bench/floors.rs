@@ -1,4 +1,6 @@
 //! Measures the steps that no engine can avoid, on the disk that the other benchmarks use.
+//!
+//! `load` hashes and writes half of the image, and the client reads and sends all of it.
 
 use super::table::{Measured, plain};
 use crate::sh::{output, target};

@@ -1,4 +1,13 @@
 //! Benchmarks of builds, images, and many containers at once.
+//!
+//! The nine steps are `FROM`, one `ARG`, `ENV`, `WORKDIR`, `COPY` and `CMD`, and three `RUN`. Each first `push` is of
+//! an image that shares nothing with any before it, and includes compressing. The `push` and `pull` that transfer
+//! nothing use busybox, 20 times in a row; such a pull writes its time to disk at most once a minute. `rmi` removes all
+//! four layers, after they were synced. The memory of a published port is the difference between 20 containers with one
+//! port each and 20 without.
+//!
+//! Of the CPU time of a repeated `COPY` of 100 MiB with buildx, 0.9 s go to sending and receiving, 0.8 s to two hashes,
+//! and 0.5 s to two copies.
 
 use super::api::Api;
 use super::scenario::{Scenario, TestBed};

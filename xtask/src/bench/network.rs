@@ -1,4 +1,11 @@
 //! Compares swarm networking with an equivalent manual setup, on the same hosts in the same run.
+//!
+//! For a virtual address, the baseline has its DNAT rule in the client's own namespace. That is the shortest possible
+//! path, but it would need a rule for every service in every task, and connection tracking for all of a task's traffic.
+//! skep does both once per node, in the overlay's namespace, which costs one more routing step per packet.
+//!
+//! The time until the first answer runs from a task's report that it is running to a response that an outside client
+//! gets, through a node that is neither the leader nor runs the task.
 
 use super::machines::until_every;
 use super::table::{Measured, number, plain};

@@ -1,4 +1,8 @@
 //! Benchmarks the planner in isolation: no Raft, no network, one core.
+//!
+//! Times are CPU time. *Applied* is the time for the store to apply the writes, in commands of 200. *Planned again* is
+//! a round that finds nothing to do. Memory is the growth of the process, and snapshot is the size of the encoded
+//! store.
 
 use super::table::{exponent, number, plain};
 use crate::sh::{cmd, output, run, say, target};

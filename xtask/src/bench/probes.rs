@@ -1,4 +1,8 @@
 //! Measures the side effects of netd's peer probes: healthy peers that are dropped, and CPU time.
+//!
+//! Each of the 100 peers has one task, on the mesh and on one overlay. All nodes share one kernel, which charges the
+//! sender for the switch and for the peers' responses too. According to `perf`, 76 % of the time is spent delivering
+//! packets in softirqs, and 10 % in user space.
 
 use super::network::lab_options;
 use super::table::{Measured, number, plain};

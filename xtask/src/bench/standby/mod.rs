@@ -1,4 +1,12 @@
 //! Benchmarks standbys, failovers and moves: with PostgreSQL under pgbench, and with plain files.
+//!
+//! Profiles on XFS, from a virtual Xeon at 2.0 GHz: a pause of 264 ms with up to 54,000 extents spends 85 % in `FIEMAP`
+//! on the files and their clones. `filefrag` takes 6 µs for each extent, and longer in parallel; `cp --reflink` takes
+//! 21 µs. Under pgbench, skep uses 11 % of the CPUs for both nodes.
+//!
+//! In a move of 5.1 s, PostgreSQL writes 12,600 ranges as it stops. It takes 1.3 s to clone them, 1.4 s to read, 1.4 s
+//! to compress and send, and 0.7 s to sync. Writing and syncing 12,000 scattered pages takes 0.5 s without skep.
+//! Read-ahead shortens as many reads from 0.9 s to 0.25 s.
 
 mod files;
 pub(super) mod postgresql;
