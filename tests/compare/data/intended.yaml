@@ -284,7 +284,8 @@
     - {at: 'ContainerInspect body\.HostConfig\.NetworkMode', docker: '"bridge"', skep: '"<swarm id>"', topic: 'scenario container_of_a_task'}
 - reason: A task's memory reservation also protects that much of its memory when the node runs short.
   differences:
-    - {at: 'probe memory\.soft_limit_in_bytes\[\]', docker: 'absent|"9223372036854771712"', skep: 'absent|"67108864"', topic: 'ServiceCreate .*Reservations\.MemoryBytes usual.*'}
+    # Newer kernels accept a soft limit of cgroup v1, and discard it.
+    - {at: 'probe memory\.soft_limit_in_bytes\[\]', docker: 'absent|"9223372036854771712"', skep: 'absent|"67108864"', topic: 'ServiceCreate .*Reservations\.MemoryBytes usual.*', occurs: sometimes}
 - reason: The data of a secret or a config can be updated.
   differences:
     - {at: '(Config|Secret)Update status', docker: '400', skep: '200', topic: '.* Data usual.*'}
