@@ -221,7 +221,8 @@ pub fn route_problems(store: &Store, service: &Service) -> RouteProblems {
                 "{place} responds with 503: https-forward-auth names {name}, which is no service{scope}"
             ));
         }
-        if !store.nodes().any(|node| node.status.state == NodeState::Ready && is_ingress_node(store, node)) {
+        // A new leader has heard from no node yet, while their proxies go on serving.
+        if !store.nodes().any(|node| node.status.state != NodeState::Down && is_ingress_node(store, node)) {
             problems
                 .failures
                 .insert("no route is served: no ready node satisfies the swarm's https-ingress".to_owned());

@@ -102,8 +102,8 @@ pub(super) async fn require_no_other_user(
     for RestoreTarget { volume, placement, .. } in targets {
         let Placement::NewCopy { replaces: Some(node) } = placement else { continue };
         let is_replaced = |copy: &&VolumeCopy| copy.name == *volume && copy.node_id == *node;
-        let Some(copy) = copies.iter().find(is_replaced).filter(|copy| copy.node_state.as_deref() == Some("ready"))
-        else {
+        let may_be_up = |copy: &&VolumeCopy| copy.node_state.as_ref().is_some_and(|state| state != "down");
+        let Some(copy) = copies.iter().find(is_replaced).filter(may_be_up) else {
             continue;
         };
         for other in copy.services.iter().filter(|user| *user != service) {

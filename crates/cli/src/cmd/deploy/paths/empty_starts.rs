@@ -32,7 +32,7 @@ pub(super) async fn find_data_on_nodes(
         // A node may have the same checkout as this machine.
         let own_bytes = skep_os::estimate_file_bytes(&volume.local);
         let mut holders = Vec::new();
-        for node in nodes.iter().filter(|node| node.status.state == "ready") {
+        for node in nodes.iter().filter(|node| node.status.state != "down") {
             let transfer = Transfer {
                 node_id: node.id.clone(),
                 source: volume.local.to_string_lossy().into_owned(),

@@ -133,6 +133,12 @@ async fn check_images_exist(
             let released = release.services.iter().find(|service| service.key == wanted.key);
             let builder = nodes.iter().find(|node| released.is_some_and(|service| service.built.node_id == node.id));
             let reason = match builder.filter(|node| node.status.state != "ready") {
+                Some(node) if node.status.state != "down" => {
+                    format!(
+                        "is on manager {}, which has not reported yet. Try again, or check",
+                        node.description.hostname
+                    )
+                }
                 Some(node) => format!("is on manager {}, which is down. Start it, or check", node.description.hostname),
                 None => "was removed. Check".to_owned(),
             };

@@ -83,7 +83,7 @@ pub(super) async fn warn_of_running_jobs(client: &Client, stack: &str, history: 
 /// Warns of each node that is down and had tasks of the stack. If only its daemon has stopped, they still run.
 pub(super) async fn warn_of_down_nodes(client: &Client, stack: &str) -> CommandResult {
     let nodes: Vec<Node> = client.get_decoded("/nodes").await?;
-    let down: Vec<&Node> = nodes.iter().filter(|node| node.status.state != "ready").collect();
+    let down: Vec<&Node> = nodes.iter().filter(|node| node.status.state == "down").collect();
     if down.is_empty() {
         return Ok(());
     }
