@@ -1,6 +1,6 @@
 //! Derives a verdict from the sampled requests, and decides whether the update waits for more of them.
 
-use super::comparison::{Counts, Finding, Request, compare_by_period, compare_totals};
+use super::comparison::{Count, Counts, Finding, Request, compare_by_period, compare_totals};
 use super::excuses::without_excused;
 use crate::labels::request_watch::hold_max;
 use skep_model::Timestamp;
@@ -14,6 +14,11 @@ use std::time::Duration;
 const HOLD_MIN: Duration = Duration::from_secs(5);
 const HOLD_USUAL_MAX: Duration = Duration::from_secs(10);
 const REQUESTS_WANTED: u64 = 50;
+/// New tasks that look worse and have failed nearly all of this many requests are held for longer, even without traffic.
+/// A database that fails over makes both versions fail or hang, and the comparison can go on only after that.
+const UNPROVEN_REQUESTS_MIN: u64 = 5;
+const UNPROVEN_FAILED_SHARE_MIN: f64 = 0.8;
+const UNPROVEN_EXTRA_HOLD: Duration = Duration::from_secs(25);
 /// Each version needs this many requests for the new one to be called not worse.
 const REQUESTS_MIN: u64 = 10;
 /// A service has traffic if it has had this many requests in this time.
@@ -105,6 +110,9 @@ impl Judgement {
         if self.is_repair {
             return false;
         }
+        if self.is_unproven() {
+            return elapsed < hold_max(length) + UNPROVEN_EXTRA_HOLD;
+        }
         // Once the watch is under way, a short lull does not end it.
         let period = elapsed.clamp(TRAFFIC_PERIOD, TRAFFIC_PERIOD * 2);
         let needed = if self.is_suspicious { SUSPICIOUS_TRAFFIC_REQUESTS_MIN } else { TRAFFIC_REQUESTS_MIN };
@@ -119,6 +127,11 @@ impl Judgement {
             _ => HOLD_USUAL_MAX,
         };
         has_traffic && elapsed < limit
+    }
+
+    fn is_unproven(&self) -> bool {
+        let new = Count { requests: self.verdict.new_requests, failures: self.verdict.new_failures };
+        self.is_suspicious && new.requests >= UNPROVEN_REQUESTS_MIN && new.failed_share() >= UNPROVEN_FAILED_SHARE_MIN
     }
 }
 

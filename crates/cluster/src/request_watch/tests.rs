@@ -146,6 +146,17 @@ fn a_new_leader_keeps_the_hold_until_the_nodes_answer() {
 }
 
 #[test]
+fn tasks_that_have_only_failed_are_held_through_an_outage_of_the_database() {
+    for (outage_s, running) in [(40, (1, 0)), (60, (0, 1))] {
+        let mut update = Update::begin(1, "bad", |_, _| {});
+        update.run(2, Some(20));
+        update.run(outage_s, Some(0));
+        update.run(6, Some(20));
+        assert_eq!(update.running(), running);
+    }
+}
+
+#[test]
 fn a_hold_ends_even_if_nobody_decides() {
     let mut update = Update::begin(1, "good", |_, _| {});
     assert!(!update.service().is_waiting_for_requests(), "a task that never starts must run into the deploy's timeout");
