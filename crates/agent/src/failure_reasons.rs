@@ -21,7 +21,7 @@ pub(crate) fn out_of_memory_reason(task: &Task) -> String {
 pub(crate) fn unhealthy_reason(probe: Option<&HealthProbe>, secrets: Option<&[&[u8]]>) -> String {
     let Some(probe) = probe else { return UNHEALTHY.to_owned() };
     let result = match probe.exit_code {
-        ..0 => format!("{UNHEALTHY}: the health check could not finish"),
+        ..0 => format!("{UNHEALTHY}: the health check could not start, or timed out"),
         code => format!("{UNHEALTHY}: the health check exited with {code}"),
     };
     let output = secrets.map(|secrets| mask_secrets(&probe.output, secrets)).unwrap_or_default();

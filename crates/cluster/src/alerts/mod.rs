@@ -221,7 +221,11 @@ pub fn observe(store: &Store, now: Timestamp) -> Observation {
 pub fn explain(store: &Store, alert: &Alert, now: Timestamp) -> Alert {
     let mut parts = vec![alert.cause.clone()];
     if let Some(service) = alert.diagnosed.as_ref().and_then(|id| store.service(id.as_str())) {
-        let diagnosis = diagnose_service(store, service, now);
+        let mut diagnosis = diagnose_service(store, service, now);
+        // A failing backup or certificate order is not why tasks fail, and would displace the real cause.
+        diagnosis
+            .causes
+            .retain(|line| line.split_once(": ").is_none_or(|(topic, _)| !service.troubles.contains_key(topic)));
         let of_tasks = diagnosis.tasks.into_iter().map(|task| format!("{}: {}", task.name, task.reason));
         let lines = if diagnosis.causes.is_empty() { of_tasks.collect() } else { diagnosis.causes };
         // The title says so already.

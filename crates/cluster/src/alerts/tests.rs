@@ -7,7 +7,7 @@ use crate::volume_test_helpers::constrained_to_node;
 use skep_model::alerts::RouteOutage;
 use skep_model::id::NodeId;
 use skep_model::node::{Availability, ManagerStatus, Node, NodeState, Role, TunnelProblem};
-use skep_model::service::{RestartCondition, ServiceMode, ServiceSpec, UNFINISHED_RESTORE_LABEL};
+use skep_model::service::{RestartCondition, Service, ServiceMode, ServiceSpec, UNFINISHED_RESTORE_LABEL};
 use skep_model::task::TaskState;
 use std::time::Duration;
 
@@ -109,6 +109,19 @@ fn a_crash_loop_is_one_problem_and_ends_only_when_a_restart_has_helped() {
 }
 
 #[test]
+fn the_cause_of_missing_replicas_is_not_a_failing_backup() {
+    let mut world = TestCluster::with_current_version_nodes(1);
+    let id = world.create_service(constrained_to_node(replicated_spec("web", 1), "absent"));
+    let mut service = Service::clone(world.store.service(id.as_str()).unwrap());
+    service.troubles.insert("backup".into(), "the bucket is full".into());
+    world.apply_writes(vec![Write::put(Object::Service(service.into()))]).unwrap();
+    pass(&mut world, 60);
+    let seen = super::observe(&world.store, world.now);
+    let cause = explain(&world.store, &seen.alerts["below-replicas/service web"], world.now).cause;
+    assert!(cause.contains("constraint") && !cause.contains("bucket"), "{cause}");
+}
+
+#[test]
 fn a_restart_does_not_hide_a_reported_lack_of_replicas() {
     let mut world = TestCluster::with_current_version_nodes(1);
     let id = world.create_service(constrained_to_node(replicated_spec("web", 1), "absent"));
@@ -197,6 +210,18 @@ fn a_tunnel_is_broken_only_between_nodes_that_are_up() {
     assert_eq!(keys(&world), ["tunnel-broken/tunnel between n1 and n2"]);
     world.set_node_state("n2", NodeState::Down);
     assert_eq!(keys(&world), ["node-lost/node n2"]);
+}
+
+#[test]
+fn a_route_does_not_fail_while_a_new_leader_waits_for_the_nodes() {
+    let mut world = TestCluster::with_current_version_nodes(1);
+    let labels = [("skep.https".into(), "a.test:80".into())].into();
+    world.create_service(ServiceSpec { labels, ..replicated_spec("web", 1) });
+    pass(&mut world, 100);
+    for (state, fails) in [(NodeState::Unknown, false), (NodeState::Down, true)] {
+        change_node(&mut world, "n1", |node| node.status.state = state);
+        assert_eq!(keys(&world).iter().any(|key| key.starts_with("route-failing/")), fails, "{state:?}");
+    }
 }
 
 #[test]
