@@ -35,6 +35,14 @@ fn pull_cancelled_error() -> Error {
     Error::unavailable("the pull was given up")
 }
 
+/// The registry's advice is `docker login`, which the user has usually done: the login only did not reach the swarm.
+fn suggest_login(mut error: Error, task: &Task, image: &str) -> Error {
+    if error.message.contains("pull access denied") && registry_auth_for_image(task, image).is_none() {
+        error.message.push_str("; for a private image, give --with-registry-auth");
+    }
+    error
+}
+
 impl TaskImageFetcher {
     pub(crate) fn new(engine: Engine) -> Self {
         Self { engine, sharing: None, pulls: KeyedLogLimiter::default(), backoff: PullBackoff::default() }
@@ -109,7 +117,7 @@ impl TaskImageFetcher {
             .run_until_cancelled(Box::pin(self.verify_same_image_as_on_managers(task, image)))
             .await
             .ok_or_else(pull_cancelled_error)??;
-        Ok(failed)
+        Ok(failed.map(|error| suggest_login(error, task, image)))
     }
 
     /// Verifies that the tag `image` means the same image on this node as on a manager.
@@ -222,5 +230,18 @@ mod tests {
             registry_auth_for_image(&task, "a.example/tools").is_some()
                 && registry_auth_for_image(&task, "b.example/tools").is_none()
         );
+    }
+
+    #[test]
+    fn a_denied_pull_names_the_flag_only_if_the_task_has_no_login() {
+        let suggests = |task: &Task, message: &str| {
+            suggest_login(Error::not_found(message), task, "a.example/web").message.ends_with("--with-registry-auth")
+        };
+        let mut task = Task::default();
+        assert!(suggests(&task, "pull access denied for a.example/web") && !suggests(&task, "manifest unknown"));
+        let container = &mut Arc::make_mut(&mut task.spec).container;
+        container.image = "a.example/web".into();
+        container.pull_auth.password = "p".into();
+        assert!(!suggests(&task, "pull access denied for a.example/web"));
     }
 }
