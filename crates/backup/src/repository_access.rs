@@ -14,6 +14,9 @@ use skep_model::{Error, ErrorKind, Result};
 use skep_node_client::NodeClient;
 use skep_restic::RepositoryError;
 
+const NO_BACKUP_YET: &str =
+    "the first backup creates it, and a renamed service has left its backups under the old name";
+
 /// The repository of the swarm's own backups. No service can have this name.
 pub(crate) const SWARM_REPOSITORY_NAME: &str = "_swarm";
 
@@ -189,9 +192,9 @@ impl RepositoryAccess {
             }
             RepositoryError::Missing if self.is_directory() => {
                 let elsewhere = "backups from before a move or a failover are on the previous node: give --node";
-                (ErrorKind::NotFound, format!(": the first backup creates it; {elsewhere}"))
+                (ErrorKind::NotFound, format!(": {NO_BACKUP_YET}; {elsewhere}"))
             }
-            RepositoryError::Missing => (ErrorKind::NotFound, ": the first backup creates it".to_owned()),
+            RepositoryError::Missing => (ErrorKind::NotFound, format!(": {NO_BACKUP_YET}")),
             RepositoryError::WrongPassword => match &self.password_secret {
                 Some(secret) => {
                     (ErrorKind::Conflict, format!(": use another secret than {secret}, or add it with restic key add"))

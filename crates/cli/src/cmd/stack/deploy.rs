@@ -121,6 +121,9 @@ async fn check_renames(
     let specs = stack.services.iter().map(|service| &*service.spec);
     let (present, new): (Vec<_>, Vec<_>) = specs.partition(|spec| deployed.contains_key(&spec.name));
     let removed = Vec::from_iter(deployed.values().filter(|old| present.iter().all(|spec| spec.name != old.spec.name)));
+    for old in &removed {
+        print_warnings(new.iter().find_map(|new| volume_conflicts::renamed_backups_warning(&old.spec, new)).as_slice());
+    }
     let checked = skep_rollout::release::require_room_for_renames(client, name, &new, &removed, &present).await;
     checked.map_err(|error| anyhow!("{error}\nStack {name} is unchanged").into())
 }

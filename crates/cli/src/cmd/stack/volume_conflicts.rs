@@ -9,6 +9,7 @@ use skep_api_types::mount::Mount;
 use skep_api_types::service::{ContainerSpec, ServiceSpec};
 use skep_compose::{IMAGE_LABEL, Reading, Stack};
 use skep_rollout::specs::images::image_id_in_tag;
+use skep_rollout::specs::overlap::single_writer_volumes;
 
 /// Rejects a stack whose volumes are in use by a compose project of the same name on this node.
 pub(super) async fn check_compose_volume_conflict(client: &Client, name: &str, stack: &Stack) -> CommandResult {
@@ -97,6 +98,19 @@ fn writable_volume_mounts(container: &ContainerSpec) -> impl Iterator<Item = &Mo
     })
 }
 
+/// Warns if the `new` service continues with the data of the `removed` one, whose backups are filed under its name.
+pub(super) fn renamed_backups_warning(removed: &ServiceSpec, new: &ServiceSpec) -> Option<String> {
+    removed.labels.get(skep_settings::BACKUP_TO).filter(|destination| !destination.is_empty())?;
+    let is_taken_over =
+        |volume: &&str| !volume.contains(".Service") && single_writer_volumes(new).any(|other| other == *volume);
+    let volume = single_writer_volumes(removed).find(is_taken_over)?;
+    Some(format!(
+        "WARNING: service {0} takes over volume {volume}, but not the backups of {1}. They stay under that name, and no \
+         longer expire. Make a first one with skep service backup {0}",
+        new.name, removed.name
+    ))
+}
+
 /// Strips the tag and digest from an image reference.
 fn strip_tag_and_digest(image: &str) -> &str {
     let name = image.split('@').next().unwrap_or(image);
@@ -126,5 +140,15 @@ mod tests {
         assert_eq!(find_shared_writable_volume(&old, &spec("host:5000/exporter", &[], false)), None);
         let [old, new] = ["shop_db:0123456789ab", "shop_data:0123456789ab"].map(|image| spec(image, &[], false));
         assert!(find_shared_writable_volume(&old, &new).is_some());
+    }
+
+    #[test]
+    fn a_renamed_service_is_warned_of_its_backups() {
+        let new = spec("postgres", &[], false);
+        let mut old = new.clone();
+        assert_eq!(renamed_backups_warning(&old, &new), None);
+        old.labels.insert(skep_settings::BACKUP_TO.into(), "/var/backups".into());
+        assert!(renamed_backups_warning(&old, &new).is_some_and(|warning| warning.contains("volume shop_data")));
+        assert_eq!(renamed_backups_warning(&old, &spec("postgres", &[], true)), None);
     }
 }

@@ -171,6 +171,10 @@ fn suggest_recovery_commands(store: &Store, service: &Service, record: &Volume) 
     }
     lines.extend(suggest_former_standby(store, record));
     let plan = parse_backup_plan(&service.spec.labels).ok().flatten();
+    let directory =
+        plan.as_ref().filter(|plan| plan.repository.is_some() && plan.to.starts_with('/')).map(|plan| &plan.to);
+    let condition =
+        directory.map(|to| format!(", if NODE has {to} of the volume's node, or a copy of it")).unwrap_or_default();
     let restore = match plan.and_then(|plan| plan.repository) {
         Some(_) if service.spec.mode == (ServiceMode::Replicated { replicas: 1 }) => {
             format!("service restore --node NODE {service_name} latest")
@@ -182,7 +186,7 @@ fn suggest_recovery_commands(store: &Store, service: &Service, record: &Volume) 
         }
         None => format!("volume restore --node NODE{from} {name} FILE"),
     };
-    lines.push(format!("to go on from a backup: skep {restore}"));
+    lines.push(format!("to go on from a backup{condition}: skep {restore}"));
     lines.push(format!("to give up its data and start empty: skep volume abandon{from} {name}"));
     lines
 }

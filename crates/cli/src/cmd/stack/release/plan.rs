@@ -9,6 +9,7 @@ use crate::cmd::stack::json_diff::{self, DiffLine};
 use crate::cmd::stack::list_objects::{DeployedService, list_stack_objects};
 use crate::cmd::stack::resolve_ids_and_digests::{find_newer_build, resolve_references};
 use crate::cmd::stack::stored_variables::pins_of;
+use crate::cmd::stack::volume_conflicts::renamed_backups_warning;
 use crate::cmd::stack::{dependencies, deploy, diff, run_once};
 use crate::{Client, CommandResult};
 use chrono::{DateTime, TimeDelta, Utc};
@@ -84,6 +85,9 @@ pub(super) async fn make_and_print_plan(
     }
     for name in &candidate.to_remove {
         report.announce(Action::Remove, "service", name, Vec::new());
+        let mut created = changes.iter().filter(|change| !candidate.deployed.contains_key(&change.spec.name));
+        let warning = created.find_map(|new| renamed_backups_warning(&candidate.deployed.get(name)?.spec, &new.spec));
+        crate::cmd::print_warnings(warning.as_slice());
     }
     if candidate.rollback_to.is_some() && !one_shot.is_empty() {
         println!("A rollback neither runs nor undoes migrations and other jobs: {}", join_names(&one_shot));
