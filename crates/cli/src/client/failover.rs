@@ -102,7 +102,9 @@ impl Failover {
         let Some(chosen) = self.choose(previous, &mut reasons).await else {
             let lines = self.endpoints.iter().zip(&reasons);
             let lines: String = lines.map(|(endpoint, reason)| format!("\n  {}: {reason}", endpoint.host())).collect();
-            return Err(anyhow!("Cannot connect to any manager of the swarm. Are the servers running?{lines}"));
+            return Err(anyhow!(
+                "Cannot connect to any manager of the swarm. Are the servers running, and does their firewall let you in?{lines}"
+            ));
         };
         if chosen != previous {
             let host = self.endpoints[chosen].host();
