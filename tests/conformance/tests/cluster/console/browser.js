@@ -498,7 +498,7 @@ async function onAWorker() {
   await go('See its containers');
   await row('shop_db.1').getByRole('link').first().click();
   await see('checkpoint');
-  for (const [view, name] of [['Images', 'busybox'], ['Volumes', 'shop_data']]) {
+  for (const [view, name] of [['Images', 'shop_db:'], ['Volumes', 'shop_data']]) {
     await go(view);
     await row(name).filter({hasText: 'shop_db'}).waitFor();
   }

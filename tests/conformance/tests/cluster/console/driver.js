@@ -29,6 +29,7 @@ export const link = String(await once(server.stdout, 'data')).trim();
 export const origin = new URL(link).origin;
 const browser = await chromium.launch({executablePath: '/usr/bin/chromium', args: ['--disable-gpu', '--disable-quic']});
 const faults = [];
+const failedRequests = [];
 
 export async function open(url) {
   const context = await browser.newContext({viewport: DESKTOP, ignoreHTTPSErrors: true, locale: 'en-GB'});
@@ -38,6 +39,7 @@ export async function open(url) {
   page.on('dialog', dialog => faults.push(`a script ran: ${dialog.message()}`));
   page.on('console', line => line.type() === 'error' && !line.text().startsWith('Failed to load') && faults.push(line.text()));
   page.on('request', request => new URL(request.url()).origin === new URL(url).origin || faults.push(`asked ${request.url()}`));
+  page.on('requestfailed', request => failedRequests.push(`${request.url()}: ${request.failure().errorText}`));
   await page.goto(url);
   return page;
 }
@@ -91,7 +93,7 @@ export async function finish(parts) {
     assert.deepEqual(faults, []);
     console.log('done');
   } catch (error) {
-    console.log(error, faults, page.url(), (await page.locator('body').innerText()).slice(0, 3000));
+    console.log(error, faults, failedRequests.slice(-5), page.url(), (await page.locator('body').innerText()).slice(0, 3000));
   } finally {
     await browser.close();
     server.kill();

@@ -95,7 +95,8 @@ pub(super) fn through_faults(lab: &Lab) -> Result<()> {
         |node: &Node| anyhow::Ok(!shell(node, "find /var/lib/skep/volumes -path '*/.mirrors/*' -size +1M")?.is_empty());
 
     // The receiver's disk is full; then it loses power in the middle.
-    fill_disk(to, 8)?;
+    // It has room for the task's image, which a move fetches first.
+    fill_disk(to, 12)?;
     // A node opens a new session when its disk fills up or empties, and takes no move in between.
     wait::until("a refusal", || {
         refused(&own(manager), "volume move data h5", "node h5 has too little disk space: the move needs 22.")
