@@ -14,9 +14,8 @@ use std::time::Duration;
 const HOLD_MIN: Duration = Duration::from_secs(5);
 const HOLD_USUAL_MAX: Duration = Duration::from_secs(10);
 const REQUESTS_WANTED: u64 = 50;
-/// New tasks that look worse and have failed nearly all of this many requests are held for longer, even without traffic.
+/// New tasks that look worse and have failed this share of their requests are held for longer, even without traffic.
 /// A database that fails over makes both versions fail or hang, and the comparison can go on only after that.
-const UNPROVEN_REQUESTS_MIN: u64 = 5;
 const UNPROVEN_FAILED_SHARE_MIN: f64 = 0.8;
 const UNPROVEN_EXTRA_HOLD: Duration = Duration::from_secs(25);
 /// Each version needs this many requests for the new one to be called not worse.
@@ -131,7 +130,7 @@ impl Judgement {
 
     fn is_unproven(&self) -> bool {
         let new = Count { requests: self.verdict.new_requests, failures: self.verdict.new_failures };
-        self.is_suspicious && new.requests >= UNPROVEN_REQUESTS_MIN && new.failed_share() >= UNPROVEN_FAILED_SHARE_MIN
+        self.is_suspicious && new.failed_share() >= UNPROVEN_FAILED_SHARE_MIN
     }
 }
 

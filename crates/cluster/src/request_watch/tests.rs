@@ -147,9 +147,10 @@ fn a_new_leader_keeps_the_hold_until_the_nodes_answer() {
 
 #[test]
 fn tasks_that_have_only_failed_are_held_through_an_outage_of_the_database() {
-    for (outage_s, running) in [(40, (1, 0)), (60, (0, 1))] {
+    for (rate, outage_s, running) in [(20, 40, (1, 0)), (2, 40, (1, 0)), (20, 60, (0, 1))] {
         let mut update = Update::begin(1, "bad", |_, _| {});
-        update.run(2, Some(20));
+        update.run(1, Some(20));
+        update.run(1, Some(rate));
         update.run(outage_s, Some(0));
         update.run(6, Some(20));
         assert_eq!(update.running(), running);
