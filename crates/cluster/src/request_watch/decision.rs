@@ -13,7 +13,7 @@ use std::time::Duration;
 /// [`REQUESTS_WANTED`], and up to [`hold_max`] while they look worse.
 const HOLD_MIN: Duration = Duration::from_secs(5);
 const HOLD_USUAL_MAX: Duration = Duration::from_secs(10);
-const REQUESTS_WANTED: u64 = 50;
+pub(super) const REQUESTS_WANTED: u64 = 50;
 /// New tasks that look worse and have failed this share of their requests are held for longer, even without traffic.
 /// A database that fails over makes both versions fail or hang, and the comparison can go on only after that.
 const UNPROVEN_FAILED_SHARE_MIN: f64 = 0.8;
@@ -21,8 +21,8 @@ const UNPROVEN_EXTRA_HOLD: Duration = Duration::from_secs(25);
 /// Each version needs this many requests for the new one to be called not worse.
 const REQUESTS_MIN: u64 = 10;
 /// A service has traffic if it has had this many requests in this time.
-const TRAFFIC_REQUESTS_MIN: usize = 12;
-const TRAFFIC_PERIOD: Duration = Duration::from_secs(3);
+pub(super) const TRAFFIC_REQUESTS_MIN: usize = 12;
+pub(super) const TRAFFIC_PERIOD: Duration = Duration::from_secs(3);
 /// New tasks that look worse may themselves have slowed the visitors down.
 const SUSPICIOUS_TRAFFIC_REQUESTS_MIN: usize = 3;
 /// The requests of this time before the comparison show who the visitors are, and how the old tasks served them.
@@ -110,7 +110,7 @@ impl Judgement {
             return false;
         }
         if self.is_unproven() {
-            return elapsed < hold_max(length) + UNPROVEN_EXTRA_HOLD;
+            return self.may_await_proof(elapsed, length);
         }
         // Once the watch is under way, a short lull does not end it.
         let period = elapsed.clamp(TRAFFIC_PERIOD, TRAFFIC_PERIOD * 2);
@@ -126,6 +126,11 @@ impl Judgement {
             _ => HOLD_USUAL_MAX,
         };
         has_traffic && elapsed < limit
+    }
+
+    /// Whether there is still time to wait for the end of an outage.
+    pub(super) fn may_await_proof(&self, elapsed: Duration, length: Duration) -> bool {
+        !self.is_repair && elapsed < hold_max(length) + UNPROVEN_EXTRA_HOLD
     }
 
     fn is_unproven(&self) -> bool {

@@ -5,6 +5,7 @@
 
 mod comparison;
 mod decision;
+mod disturbance;
 mod excuses;
 #[cfg(test)]
 mod simulation_tests;

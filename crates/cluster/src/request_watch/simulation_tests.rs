@@ -5,6 +5,7 @@
 
 use super::comparison::Request;
 use super::decision::judge;
+use super::disturbance::awaits_proof;
 use skep_model::Timestamp;
 use skep_model::request_watch::RequestOutcome;
 use std::time::Duration;
@@ -97,7 +98,10 @@ fn release(case: Case, seed: u64) -> Option<f64> {
         if judgement.verdict.outcome == RequestOutcome::Worse {
             return Some(now_s);
         }
-        if judgement.needs_more(&requests, Duration::from_secs_f64(now_s), Duration::ZERO, time(now_s)) {
+        let elapsed = Duration::from_secs_f64(now_s);
+        if judgement.needs_more(&requests, elapsed, Duration::ZERO, time(now_s))
+            || (awaits_proof(&requests, time(0.0), false) && judgement.may_await_proof(elapsed, Duration::ZERO))
+        {
             held_until_s = now_s;
         }
     }

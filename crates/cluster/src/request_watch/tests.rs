@@ -4,6 +4,7 @@ use super::{RequestWatcher, add_watch};
 use crate::edit;
 use crate::testing::{TestCluster, replicated_spec};
 use skep_model::id::ServiceId;
+use skep_model::node::NodeState;
 use skep_model::request_watch::{RequestOutcome, RequestSample};
 use skep_model::service::{FailureAction, Service, ServiceSpec, UpdateConfig, UpdateOrder, UpdateState};
 use skep_settings::{HTTPS, REQUEST_WATCH};
@@ -154,6 +155,24 @@ fn tasks_that_have_only_failed_are_held_through_an_outage_of_the_database() {
         update.run(outage_s, Some(0));
         update.run(6, Some(20));
         assert_eq!(update.running(), running);
+    }
+}
+
+#[test]
+fn an_update_is_held_while_the_tasks_of_a_lost_node_fail_over() {
+    let rolled_back = ((UpdateState::RollbackCompleted, RequestOutcome::Worse), (1, 0));
+    let completed = ((UpdateState::Completed, RequestOutcome::NotWorse), (0, 1));
+    for (image, result) in [("bad", rolled_back), ("good", completed)] {
+        let mut update = Update::begin(1, image, |_, _| {});
+        update.run(1, Some(20));
+        let tasks = update.world.running_tasks(&update.id);
+        let new = tasks.iter().find(|task| task.spec.container.image == image).unwrap();
+        update.world.set_node_state(new.node_id.as_str(), NodeState::Down);
+        // All requests hang, as they do while a database fails over.
+        update.run(30, Some(0));
+        assert_eq!(update.running().0, 1, "{image}");
+        update.run(15, Some(20));
+        assert_eq!((update.result(), update.running()), result);
     }
 }
 

@@ -1,6 +1,7 @@
 //! Collects the samples of one update on the leader, and turns them into the service's stored watch.
 
 use super::comparison::Request;
+use super::disturbance::{awaits_proof, has_lost_node};
 use super::{decision, watch_length};
 use crate::plan::is_task_up_to_date;
 use crate::store::Store;
@@ -90,7 +91,12 @@ impl RequestWatcher {
         }
         let judgement = decision::judge(&self.requests);
         let elapsed = if stored.began_at.is_set() { now.duration_since(stored.began_at) } else { Duration::ZERO };
-        let needs_more = judgement.needs_more(&self.requests, elapsed, watch_length(service).unwrap_or_default(), now);
+        let length = watch_length(service).unwrap_or_default();
+        let started_at = stored.update_started_at;
+        let is_disturbed =
+            !stored.is_stop_first && awaits_proof(&self.requests, started_at, has_lost_node(store, started_at));
+        let needs_more = judgement.needs_more(&self.requests, elapsed, length, now)
+            || (is_disturbed && judgement.may_await_proof(elapsed, length));
         // A node's silence, as after a change of leader, does not mean that it has no traffic.
         let is_incomplete = !self.awaited.is_empty();
         let has_old_task = tasks.iter().any(|task| !is_task_up_to_date(store, service, task));
