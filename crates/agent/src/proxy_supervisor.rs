@@ -54,6 +54,16 @@ impl ProxyCommand {
     pub fn socket(&self) -> PathBuf {
         self.directory.join("proxy.sock")
     }
+
+    /// Whether the proxy has failed to start, or would fail because another program has one of its ports.
+    pub async fn is_blocked(&self) -> bool {
+        let has_failed = self.failure.borrow().is_some();
+        has_failed || (skep_proxy::is_a_port_taken() && UnixStream::connect(self.socket()).await.is_err())
+    }
+
+    fn set_failure(&self, failure: Option<String>) {
+        self.failure.send_if_modified(|known| std::mem::replace(known, failure) != *known);
+    }
 }
 
 pub(crate) struct ProxySupervisor {
@@ -77,7 +87,7 @@ impl ProxySupervisor {
             return;
         }
         if table.sites.is_empty() {
-            self.command.failure.send_replace(None);
+            self.command.set_failure(None);
         }
         self.wanted.send_if_modified(|wanted| wanted.replace(table.clone()).as_ref() != Some(table));
     }
@@ -102,7 +112,7 @@ impl ProxySupervisor {
 
     /// Stops the proxy, if one is running.
     pub(crate) async fn stop_proxy(&self) {
-        self.command.failure.send_replace(None);
+        self.command.set_failure(None);
         if let Ok(proxy) = self.connect_to_proxy().await {
             request_proxy_shutdown(proxy).await;
         }
@@ -154,7 +164,7 @@ impl ProxySupervisor {
                     }
                     previous => {
                         let started = self.start_proxy(previous.is_ok()).await;
-                        self.command.failure.send_replace(started.as_ref().err().map(ToString::to_string));
+                        self.command.set_failure(started.as_ref().err().map(ToString::to_string));
                         (started?, previous.ok())
                     }
                 }

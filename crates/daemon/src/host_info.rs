@@ -3,6 +3,7 @@
 use crate::config::Config;
 use anyhow::{Context, Result};
 use procfs::{Current, Meminfo};
+use skep_agent::ProxyCommand;
 use skep_api::backend::SystemInfo;
 use skep_engine::Engine;
 use skep_engine::container::LOG_DRIVERS;
@@ -93,9 +94,12 @@ pub(crate) async fn watch_node_description(
     mut system: watch::Receiver<SystemInfo>,
     engine: Engine,
     mut link_key: watch::Receiver<Vec<u8>>,
+    proxy: ProxyCommand,
 ) -> watch::Receiver<NodeDescription> {
+    let mut proxy_failure = proxy.failure.subscribe();
     let describe = async move |system: SystemInfo, link_key: Vec<u8>| NodeDescription {
         link_key,
+        is_proxy_blocked: proxy.is_blocked().await,
         ..build_node_description(system, &engine.volume_plugin_names()).await
     };
     let first = system.borrow_and_update().clone();
@@ -107,6 +111,7 @@ pub(crate) async fn watch_node_description(
                 () = sender.closed() => return,
                 Ok(()) = system.changed() => {}
                 Ok(()) = link_key.changed() => {}
+                Ok(()) = proxy_failure.changed() => {}
                 () = tokio::time::sleep(DESCRIBE_PERIOD) => {}
             }
             let facts = system.borrow_and_update().clone();

@@ -415,8 +415,13 @@ impl MembershipController {
         }
         let link_keys = LinkKeys::open(self.deps.store.directory(), &self.deps.netd).await;
         let system = self.deps.system.clone();
-        let description =
-            host_info::watch_node_description(system, self.deps.engine.clone(), link_keys.watch_public_key()).await;
+        let description = host_info::watch_node_description(
+            system,
+            self.deps.engine.clone(),
+            link_keys.watch_public_key(),
+            self.deps.proxy.clone(),
+        )
+        .await;
         let (executor, standbys) = self.build_task_executor(identity.node_id()).with_swarm_membership(
             identity.clone(),
             settings.bind_address().ip(),

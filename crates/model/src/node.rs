@@ -114,6 +114,10 @@ pub struct NodeDescription {
     /// How full the data root is: 0 with room, 1 if nearly full, 2 if full. New tasks prefer nodes with a lower level.
     #[stored(sparse)]
     pub disk_pressure: u8,
+    /// Whether the HTTPS proxy cannot start, usually because another program has one of its ports. No route reaches the
+    /// node's tasks then, so new tasks with routes prefer other nodes.
+    #[stored(sparse)]
+    pub is_proxy_blocked: bool,
     /// The public key of the node's WireGuard link; empty if it has none.
     #[stored(sparse)]
     pub link_key: Vec<u8>,

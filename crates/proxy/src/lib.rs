@@ -54,6 +54,8 @@ mod task_use;
 mod upgrade;
 mod worker_threads;
 
+pub use listener::is_a_port_taken;
+
 use access_log::writer::AccessLogs;
 use nix::unistd::{Gid, Uid};
 use proxy_state::ProxyState;

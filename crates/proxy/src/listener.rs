@@ -7,10 +7,12 @@ use crate::headers::normalize_host_name;
 use crate::http_server::{IDLE_TIMEOUT, serve_http};
 use crate::proxy_state::ProxyState;
 use crate::worker_threads::WorkerThreads;
+use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
-use skep_model::https_routing::PEER_NAME;
+use skep_model::https_routing::{HTTP_PORT, HTTPS_PORT, PEER_NAME};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
@@ -31,31 +33,37 @@ const TLS_BUFFER_BYTES: usize = 32 * 1024;
 /// Binds a port on all addresses. Fails if the port already has a listener, unless `replaces` is set because this
 /// process is taking over from an old proxy process.
 pub(crate) fn bind_port(port: u16, replaces: bool) -> io::Result<std::net::TcpListener> {
-    let bind = |is_shared: bool| {
-        let socket = |family| {
-            rustix::net::socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK, None)
-        };
-        let (socket, address) = match socket(AddressFamily::INET6) {
-            Ok(socket) => {
-                sockopt::set_ipv6_v6only(&socket, false).map(|()| (socket, IpAddr::from(Ipv6Addr::UNSPECIFIED)))?
-            }
-            Err(_) => (socket(AddressFamily::INET)?, Ipv4Addr::UNSPECIFIED.into()),
-        };
-        sockopt::set_socket_reuseaddr(&socket, true)?;
-        sockopt::set_socket_reuseport(&socket, is_shared)?;
-        // Accepted sockets inherit these options. Keepalive ends the idle WebSocket of a client that has vanished.
-        sockopt::set_tcp_nodelay(&socket, true)?;
-        sockopt::set_socket_keepalive(&socket, true)?;
-        sockopt::set_tcp_keepidle(&socket, IDLE_TIMEOUT)?;
-        sockopt::set_tcp_user_timeout(&socket, STALLED_MAX.as_millis() as u32)?;
-        rustix::net::bind(&socket, &SocketAddr::new(address, port)).map(|()| socket)
-    };
     // Check first that the port is free. A web server that also sets SO_REUSEPORT would silently get half of the
     // connections.
-    let alone = if replaces { Ok(()) } else { bind(false).map(drop) };
+    let alone = if replaces { Ok(()) } else { bind(port, false).map(drop) };
     let listener =
-        alone.and_then(|()| bind(true)).and_then(|socket| rustix::net::listen(&socket, BACKLOG).map(|()| socket));
+        alone.and_then(|()| bind(port, true)).and_then(|socket| rustix::net::listen(&socket, BACKLOG).map(|()| socket));
     listener.map(Into::into).map_err(|errno| io::Error::other(format!("cannot listen on port {port}: {errno}")))
+}
+
+/// Whether a process listens on one of the proxy's ports. A running proxy does.
+pub fn is_a_port_taken() -> bool {
+    [HTTP_PORT, HTTPS_PORT].into_iter().any(|port| matches!(bind(port, false), Err(Errno::ADDRINUSE)))
+}
+
+fn bind(port: u16, is_shared: bool) -> rustix::io::Result<OwnedFd> {
+    let socket = |family| {
+        rustix::net::socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK, None)
+    };
+    let (socket, address) = match socket(AddressFamily::INET6) {
+        Ok(socket) => {
+            sockopt::set_ipv6_v6only(&socket, false).map(|()| (socket, IpAddr::from(Ipv6Addr::UNSPECIFIED)))?
+        }
+        Err(_) => (socket(AddressFamily::INET)?, Ipv4Addr::UNSPECIFIED.into()),
+    };
+    sockopt::set_socket_reuseaddr(&socket, true)?;
+    sockopt::set_socket_reuseport(&socket, is_shared)?;
+    // Accepted sockets inherit these options. Keepalive ends the idle WebSocket of a client that has vanished.
+    sockopt::set_tcp_nodelay(&socket, true)?;
+    sockopt::set_socket_keepalive(&socket, true)?;
+    sockopt::set_tcp_keepidle(&socket, IDLE_TIMEOUT)?;
+    sockopt::set_tcp_user_timeout(&socket, STALLED_MAX.as_millis() as u32)?;
+    rustix::net::bind(&socket, &SocketAddr::new(address, port)).map(|()| socket)
 }
 
 /// Accepts connections on a port until the proxy shuts down.

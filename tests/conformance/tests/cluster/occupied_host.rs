@@ -42,9 +42,12 @@ fn closed_ports(lab: &Lab) -> Result<()> {
     becomes("route-failing node h2", || skep.ok(&["alert", "ls", "--format", "{{.Kind}} {{.Subject}}"]))?;
     let file = manager.scratch().join("compose.yaml");
     let service = "image: busybox, command: httpd -f, ports: ['shop.test:80/https'], x-skep: {https-challenge: none}";
+    let service = format!("{service}, scale: 3");
     std::fs::write(&file, format!("name: shop\nservices: {{web: {{{service}}}}}"))?;
     let refusal = skep.refused(&["deploy", "-f", &file.to_string_lossy()])?;
     ensure!(refusal.contains("port 80/tcp of service shop_web: address already in use on h2"), "{refusal}");
+    let nodes = run(&skep, "service ps --format {{.Node}} shop_web")?;
+    ensure!(nodes.lines().eq(["h1"; 3]), "no route reaches a task on h2: {nodes}");
     run(&skep, "stack rm shop")?;
     drop(other_server);
 

@@ -15,6 +15,7 @@ use super::node_suitability::{
 use super::tasks::waiting::{WaitingTask, WaitingTasks};
 use super::volumes::{has_conflicting_volume_on_node, warn_of_other_user};
 use crate::bind_mounts::stays_with_bind_mounts;
+use crate::routes::table::has_https_routes;
 use crate::store::Store;
 use crate::volumes;
 use held_room::{Claim, claim_of};
@@ -170,8 +171,13 @@ fn spread_tasks_over_nodes(
         true => held_room::nodes_wanted_by_updates(&draft.store, loads, service, &filters.reservation, tasks.len()),
         false => BTreeSet::new(),
     };
-    // Nodes with fuller disks, and those whose room an update may need, get only the tasks that fit nowhere else.
-    let rank = |at: usize| (loads.0[at].node.description.disk_pressure, wanted.contains(&at));
+    let has_routes = draft.store.service(service).is_some_and(|service| has_https_routes(service));
+    // Nodes that routes cannot reach, those with fuller disks, and those whose room an update may need, get only the
+    // tasks that fit nowhere else.
+    let rank = |at: usize| {
+        let node = &loads.0[at].node.description;
+        (has_routes && node.is_proxy_blocked, node.disk_pressure, wanted.contains(&at))
+    };
     let mut trees = Vec::new();
     for tier in BTreeSet::from_iter((0..loads.0.len()).map(rank)) {
         trees.push(SpreadTree::build(loads, &counts, &failures, spread, &avoided, |at| {

@@ -5,6 +5,7 @@ use crate::id_source::IdSource;
 use crate::plan::draft_plan::DraftPlan;
 use crate::plan::node_suitability::{NodeLoad, NodeLoads, SchedulerFilters};
 use crate::plan::tasks::slots::{SlotKey, new_task};
+use crate::routes::table::has_https_routes;
 use crate::store::Store;
 use crate::store_command::{Object, WRITES_PER_COMMAND_MAX, Write};
 use skep_model::Timestamp;
@@ -198,8 +199,10 @@ impl TaskDistribution {
     }
 
     fn node_accepts_task(&self, loads: &NodeLoads, at: usize) -> bool {
+        let node = &loads.0[at].node.description;
         self.suits[at]
-            && loads.0[at].node.description.disk_pressure == 0
+            && node.disk_pressure == 0
+            && !(node.is_proxy_blocked && has_https_routes(&self.service))
             && self.filters.has_capacity_on_node(&loads.0[at], self.counts[at])
     }
 

@@ -384,3 +384,22 @@ fn a_fuller_disk_gets_only_the_tasks_that_fit_nowhere_else() {
     assert_eq!(nodes_used(&world, &web), [("n3".to_owned(), 3)].into());
     assert_eq!(nodes_used(&world, &limited), [("n1".into(), 1), ("n2".into(), 2), ("n3".into(), 2)].into());
 }
+
+#[test]
+fn a_node_whose_proxy_cannot_start_gets_only_the_tasks_with_routes_that_fit_nowhere_else() {
+    let mut world = TestCluster::with_current_version_nodes(2);
+    world.change_node_description("n1", |node| node.is_proxy_blocked = true);
+    let mut create = |name: &str, has_route: bool, per_node: u64| {
+        let mut spec = replicated_spec(name, 2);
+        spec.labels.extend(has_route.then(|| (skep_settings::HTTPS.into(), format!("{name}.test:80"))));
+        spec.task.placement.max_replicas_per_node = per_node;
+        world.create_service(spec)
+    };
+    let [web, limited, worker] = [create("web", true, 0), create("limited", true, 1), create("worker", false, 0)];
+    world.run_until_idle();
+    assert_eq!(nodes_used(&world, &web), [("n2".to_owned(), 2)].into());
+    for service in [&limited, &worker] {
+        assert_eq!(nodes_used(&world, service), [("n1".into(), 1), ("n2".into(), 1)].into());
+    }
+    assert_eq!(crate::plan::plan_rebalance(&world.store, Some(&web), world.now, &mut world.ids).moves, []);
+}

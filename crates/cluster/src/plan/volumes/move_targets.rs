@@ -6,6 +6,7 @@ use crate::plan::node_suitability::{
     NodeLoads, SchedulerFilters, TaskReservation, format_failed_filter, node_display_name,
 };
 use crate::plan::tasks::slots::{is_slot_assigned, is_task_stopping};
+use crate::routes::table::has_https_routes;
 use crate::standbys::find_standby_on_node;
 use crate::store::Store;
 use crate::volumes::disk_restore::reason_against_move;
@@ -218,6 +219,9 @@ impl<'a> MoveTargetRequirements<'a> {
                 node_display_name(to)
             ));
         }
+        if let Some(reason) = self.blocked_proxy(store, to) {
+            return Some(reason);
+        }
         if !self.fit_together(loads, to) {
             return Some(format!("node {} has no room for all the tasks that use it", node_display_name(to)));
         }
@@ -280,11 +284,21 @@ impl<'a> MoveTargetRequirements<'a> {
             let cause = describe_failed_filter(store, loads, task, to);
             return Some(format!("{} cannot run on node {host}{cause}", task_display_name(task)));
         }
-        self.lack_of_space(store, to).filter(|_| is_new)
+        self.blocked_proxy(store, to).or_else(|| self.lack_of_space(store, to)).filter(|_| is_new)
     }
 
     pub(super) fn has_standby_on(&self, store: &Store, to: &Node) -> bool {
         find_standby_on_node(store, &self.from.id, self.volumes, &to.id).is_some()
+    }
+
+    fn blocked_proxy(&self, store: &Store, to: &Node) -> Option<String> {
+        let mut services = self.users.iter().filter_map(|(task, _)| store.service(task.service_id.as_str()));
+        let routed = services.find(|service| to.description.is_proxy_blocked && has_https_routes(service))?;
+        Some(format!(
+            "the routes of service {} would not reach node {}, whose proxy cannot start: run skep doctor there",
+            routed.spec.name,
+            node_display_name(to)
+        ))
     }
 
     fn lack_of_space(&self, store: &Store, to: &Node) -> Option<String> {

@@ -160,6 +160,17 @@ fn a_drain_takes_a_node_with_room_and_keeps_the_database_running_without_one() {
 }
 
 #[test]
+fn a_service_with_routes_is_not_moved_to_a_node_whose_proxy_cannot_start() {
+    let (mut world, id) = cluster_with_database();
+    world.update_service(&id, |spec| spec.labels.extend([(skep_settings::HTTPS.into(), "a.test:80".into())]));
+    world.run_with_volumes_until_idle();
+    world.change_node_description("n1", |node| node.is_proxy_blocked = true);
+    let refusal = begin_move(&mut world, "data", "n2", "n1").unwrap_err().to_string();
+    assert!(refusal.contains("would not reach node n1, whose proxy cannot start"), "{refusal}");
+    begin_move(&mut world, "data", "n2", "n3").unwrap();
+}
+
+#[test]
 fn after_a_failed_move_the_database_runs_again_and_another_node_is_tried() {
     let (mut world, id) = cluster_with_database();
     world.set_availability("n2", Availability::Drain);
