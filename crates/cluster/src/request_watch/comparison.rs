@@ -102,6 +102,25 @@ pub(super) fn compare_totals(counts: Counts) -> Finding {
     Comparison::of(&[counts]).finding()
 }
 
+/// Returns the requests since the old tasks recovered from an outage, if they have. The failures that both versions
+/// shared until then would hide a difference between them.
+pub(super) fn since_recovery(requests: &[Request]) -> Option<&[Request]> {
+    let old = Counts::of(requests).old;
+    // The outage ends where the old tasks' failures are furthest above their average.
+    let mut so_far = Counts::default();
+    let mut end = (0.0, 0, Count::default());
+    for (index, request) in requests.iter().enumerate() {
+        so_far.add(request);
+        let excess = so_far.old.failures as f64 - so_far.old.requests as f64 * old.failed_share();
+        if excess > end.0 {
+            end = (excess, index + 1, so_far.old);
+        }
+    }
+    let (_, index, during) = end;
+    let has_recovered = compare_totals(Counts { new: during, old: old.without(during) }) == Finding::Worse;
+    has_recovered.then(|| &requests[index..])
+}
+
 fn split_into_periods<'a>(requests: impl IntoIterator<Item = &'a Request>) -> Vec<Counts> {
     let mut periods = Vec::new();
     let mut period = Counts::default();

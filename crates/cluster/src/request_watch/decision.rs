@@ -1,6 +1,6 @@
 //! Derives a verdict from the sampled requests, and decides whether the update waits for more of them.
 
-use super::comparison::{Count, Counts, Finding, Request, compare_by_period, compare_totals};
+use super::comparison::{Count, Counts, Finding, Request, compare_by_period, compare_totals, since_recovery};
 use super::excuses::without_excused;
 use crate::labels::request_watch::hold_max;
 use skep_model::Timestamp;
@@ -42,6 +42,15 @@ pub(super) fn judge(requests: &[Request]) -> Judgement {
     let (before, after) = requests.split_at(first_new);
     let side_by_side = &after[..after.iter().rposition(|request| !request.is_new).map_or(0, |last| last + 1)];
     let earlier = after.first().map_or(before, |first| within(before, EARLIER_PERIOD, first.at));
+
+    let is_worse = |requests: &&[Request]| compare_by_period(without_excused(earlier, requests)) == Finding::Worse;
+    if let Some(recent) = since_recovery(side_by_side).filter(is_worse) {
+        return Judgement {
+            verdict: build_verdict(RequestOutcome::Worse, recent),
+            is_suspicious: true,
+            is_repair: false,
+        };
+    }
 
     let of_all = compare_by_period(side_by_side);
     let of_counted = compare_by_period(without_excused(earlier, side_by_side));

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// The tasks of a node that was lost this long before an update may still be failing over.
 const RECENT_LOSS: Duration = Duration::from_secs(30);
 /// New tasks are proven if they have failed no more than this share of their last [`REQUESTS_WANTED`] requests.
-const PROVEN_FAILED_SHARE_MAX: f64 = 0.1;
+const PROVEN_FAILED_SHARE_MAX: f64 = 0.04;
 
 pub(super) fn has_lost_node(store: &Store, update_started_at: Timestamp) -> bool {
     store.nodes().any(|node| {

@@ -48,6 +48,7 @@ struct Case {
     visitors: u64,
     urls: u64,
     is_sticky: bool,
+    has_lost_node: bool,
     /// The share of requests in which a further visitor asks for a further URL. Both have the number `u64::MAX`.
     repeated_share: f64,
     background_errors: f64,
@@ -61,6 +62,7 @@ const PLAIN: Case = Case {
     visitors: 30,
     urls: 10,
     is_sticky: false,
+    has_lost_node: false,
     repeated_share: 0.0,
     background_errors: BACKGROUND_ERRORS,
     fails: |_| false,
@@ -100,7 +102,8 @@ fn release(case: Case, seed: u64) -> Option<f64> {
         }
         let elapsed = Duration::from_secs_f64(now_s);
         if judgement.needs_more(&requests, elapsed, Duration::ZERO, time(now_s))
-            || (awaits_proof(&requests, time(0.0), false) && judgement.may_await_proof(elapsed, Duration::ZERO))
+            || (awaits_proof(&requests, time(0.0), case.has_lost_node)
+                && judgement.may_await_proof(elapsed, Duration::ZERO))
         {
             held_until_s = now_s;
         }
@@ -125,6 +128,7 @@ fn fewer_than_one_good_release_in_a_thousand_is_rolled_back() {
             ..PLAIN
         },
         Case { name: "a shared outage", fails: |it| it.since_event_s > 0.0, ..PLAIN },
+        Case { name: "an outage that ends", fails: |it| (0.0..10.0).contains(&it.since_event_s), ..PLAIN },
         Case { name: "a partial outage", fails: |it| it.since_event_s > 0.0, probability: 0.3, ..PLAIN },
         Case { name: "a URL that fails on both", visitors: 1, urls: 3, fails: |it| it.url == 0, ..PLAIN },
         Case { name: "one of many repeats a URL", ..repeating },
@@ -167,4 +171,13 @@ fn a_release_that_fails_three_requests_in_ten_is_rolled_back_within_seconds() {
         );
         assert!(in_time * 100 >= rounds() * percent, "{}", case.name);
     }
+}
+
+#[test]
+fn a_release_that_fails_every_write_is_rolled_back_after_a_failover_of_the_database() {
+    let fails = |it: &Visit| it.url == 0 && it.since_event_s > 0.0 && (it.task == 0 || it.since_event_s < 35.0);
+    let case = Case { visitors: 1, urls: 4, background_errors: 0.0, has_lost_node: true, fails, ..PLAIN };
+    let rolled_back = (0..rounds()).filter_map(|seed| release(case, seed)).count() as u64;
+    println!("{rolled_back} of {} rolled back", rounds());
+    assert!(rolled_back * 100 >= rounds() * 95);
 }
