@@ -72,7 +72,14 @@ pub(super) async fn find_conflicts(
         node.status.state == NodeState::Ready && node.feature_level() >= Some(FeatureLevel::LOOPBACK_PORTS)
     });
     nodes.sort_by_key(|node| node.description.hostname.clone());
-    let questions: Vec<_> = nodes.iter().map(|node| ask_node(control, node, with_routes)).collect();
+    let routed: BTreeSet<_> =
+        services.iter().filter(|service| has_routes(service)).map(|service| &service.id).collect();
+    let needs_proxy = |node: &Node| {
+        control.is_ingress_node(node)
+            || control.tasks_of_node(&node.id).iter().any(|task| task.is_active() && routed.contains(&task.service_id))
+    };
+    let questions: Vec<_> =
+        nodes.iter().map(|node| ask_node(control, node, with_routes && needs_proxy(node))).collect();
     let responses: Vec<_> = futures_util::stream::iter(questions).buffered(CONCURRENT_NODES_MAX).collect().await;
     for (node, response) in nodes.iter().zip(responses) {
         let Some(taken) = response else {
@@ -89,7 +96,7 @@ pub(super) async fn find_conflicts(
 }
 
 async fn ask_node(control: &ControlApi, node: &Node, with_routes: bool) -> Option<TakenPorts> {
-    let path = format!("{NODE_PATH}?routes={}", with_routes && control.is_ingress_node(node));
+    let path = format!("{NODE_PATH}?routes={with_routes}");
     let response = get_json_from_node(control, node, &path, NODE_TIMEOUT).await;
     let response = response.inspect_err(|error| tracing::debug!(node = %node.id, %error, "cannot ask for taken ports"));
     TakenPorts::deserialize(response.ok()?).ok()

@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 
 /// What holds a port that netd has reserved.
 pub(super) const OWN_CONTAINER: &str = "a container of skep";
+/// What holds a port whose socket belongs to the kernel, or to another PID namespace.
+const UNSEEN_PROCESS: &str = "a process that skep cannot see";
 pub(super) const PROXY_PORTS: [PortAndProtocol; 2] = [
     PortAndProtocol { port: HTTP_PORT, protocol: Protocol::Tcp },
     PortAndProtocol { port: HTTPS_PORT, protocol: Protocol::Tcp },
@@ -18,7 +20,16 @@ pub(super) async fn find_holders(ports: Vec<PortAndProtocol>) -> BTreeMap<PortAn
     if ports.is_empty() {
         return BTreeMap::new();
     }
-    tokio::task::spawn_blocking(move || search_processes(listening_sockets(&ports))).await.unwrap_or_default()
+    let search = move || {
+        let mut unclaimed = listening_sockets(&ports);
+        let mut holders = search_processes(&mut unclaimed);
+        // A socket that was closed during the search has no process either.
+        for (_, port) in listening_sockets(&ports).into_iter().filter(|(inode, _)| unclaimed.contains_key(inode)) {
+            holders.entry(port).or_insert_with(|| UNSEEN_PROCESS.to_owned());
+        }
+        holders
+    };
+    tokio::task::spawn_blocking(search).await.unwrap_or_default()
 }
 
 /// Returns the sockets by inode. A table that cannot be read is one of a family that the kernel lacks.
@@ -34,7 +45,8 @@ fn listening_sockets(ports: &[PortAndProtocol]) -> BTreeMap<u64, PortAndProtocol
     sockets
 }
 
-fn search_processes(mut sockets: BTreeMap<u64, PortAndProtocol>) -> BTreeMap<PortAndProtocol, String> {
+/// Removes from `sockets` those that a process has open.
+fn search_processes(sockets: &mut BTreeMap<u64, PortAndProtocol>) -> BTreeMap<PortAndProtocol, String> {
     let mut holders = BTreeMap::new();
     // A process that cannot be read has ended.
     for process in all_processes().into_iter().flatten().flatten() {
@@ -56,8 +68,10 @@ fn search_processes(mut sockets: BTreeMap<u64, PortAndProtocol>) -> BTreeMap<Por
 
 fn describe(process: &Process) -> Option<String> {
     let name = process.stat().ok()?.comm;
-    match process.cmdline().ok()?.get(1).map(String::as_str) {
-        Some("proxy") => None,
+    let words = process.cmdline().ok()?;
+    match words.get(1).map(String::as_str) {
+        // Other programs have a command of that name too.
+        Some("proxy") if words.iter().any(|word| word.ends_with("/proxy.sock")) => None,
         Some("netd") => Some(OWN_CONTAINER.to_owned()),
         _ => Some(format!("{}, pid {}", name.escape_debug(), process.pid)),
     }
@@ -72,5 +86,22 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let port = PortAndProtocol { port: listener.local_addr().unwrap().port(), protocol: Protocol::Tcp };
         assert!(find_holders(vec![port]).await[&port].ends_with(&format!(", pid {}", std::process::id())));
+    }
+
+    #[tokio::test]
+    async fn a_listener_that_no_process_has_open_still_holds_its_port() {
+        use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
+        use std::os::fd::AsFd;
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = PortAndProtocol { port: listener.local_addr().unwrap().port(), protocol: Protocol::Tcp };
+        // A descriptor in an unread message keeps its socket open.
+        let (sender, _receiver) = std::os::unix::net::UnixStream::pair().unwrap();
+        let descriptors = [listener.as_fd()];
+        let mut space = [std::mem::MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+        let mut message = SendAncillaryBuffer::new(&mut space);
+        assert!(message.push(SendAncillaryMessage::ScmRights(&descriptors)));
+        sendmsg(&sender, &[std::io::IoSlice::new(b"x")], &mut message, SendFlags::empty()).unwrap();
+        drop(listener);
+        assert_eq!(find_holders(vec![port]).await[&port], UNSEEN_PROCESS);
     }
 }
