@@ -12,6 +12,7 @@ use http::Method;
 use skep_api_types::mount::Mount;
 use skep_api_types::service::UpdateConfig;
 use skep_compose::{IMAGE_LABEL, MountedPaths, Stack, StackService};
+use skep_model::https_routing::ROUTES_LABEL;
 use skep_model::project_paths::{ANONYMOUS, PER_REPLICA_SUFFIX, VOLUME_PATH_LABEL, labelled_paths, volume_of_replica};
 use skep_rollout::specs::data_protection::{path_of_volume, put_mount};
 use std::collections::{BTreeMap, BTreeSet};
@@ -103,6 +104,9 @@ pub(super) fn name_anonymous_volumes(
         return Vec::new();
     }
     let suffix = if has_several_replicas(&service.spec) { PER_REPLICA_SUFFIX } else { "" };
+    // The file shows no volume then, so its author expects updates without a pause.
+    let is_surprise = service.spec.labels.contains_key(ROUTES_LABEL)
+        && container.mounts.iter().all(|mount| mount.read_only || mount.source.is_empty());
     let mut lines = Vec::new();
     for path in targets {
         let target = path.components().collect::<PathBuf>().to_string_lossy().into_owned();
@@ -118,6 +122,12 @@ pub(super) fn name_anonymous_volumes(
             .get_or_insert_with(|| UpdateConfig { parallelism: 1, ..UpdateConfig::default() });
         if update.order.is_empty() {
             update.order = "stop-first".into();
+            lines.extend(is_surprise.then(|| {
+                format!(
+                    "  Its updates are therefore stop-first, and failed requests do not roll them back. If the data \
+                     need not be kept, add x-skep: {{paths: {{{target}: temporary}}}}"
+                )
+            }));
         }
     }
     lines
