@@ -28,6 +28,7 @@ fn doctor(node: &Node) -> Result<String> {
 }
 
 fn closed_ports(lab: &Lab) -> Result<()> {
+    const RUNNING_ON: &str = "service ps --filter desired-state=running --format {{.Node}} shop_web";
     form(lab, 1)?;
     let [manager, worker] = [1, 2].map(|number| lab.node(number));
     let skep = own(manager);
@@ -46,8 +47,16 @@ fn closed_ports(lab: &Lab) -> Result<()> {
     std::fs::write(&file, format!("name: shop\nservices: {{web: {{{service}}}}}"))?;
     let refusal = skep.refused(&["deploy", "-f", &file.to_string_lossy()])?;
     ensure!(refusal.contains("port 80/tcp of service shop_web: address already in use on h2"), "{refusal}");
-    let nodes = run(&skep, "service ps --format {{.Node}} shop_web")?;
+    let nodes = run(&skep, RUNNING_ON)?;
     ensure!(nodes.lines().eq(["h1"; 3]), "no route reaches a task on h2: {nodes}");
+    let drain = skep.command(&["node", "update", "--availability", "drain", "h1"]).output()?;
+    let warnings = String::from_utf8(drain.stderr)?;
+    ensure!(warnings.contains("no route reaches a task there"), "{warnings}");
+    becomes("h2\nh2\nh2", || run(&skep, RUNNING_ON))?;
+    becomes("3/3", || run(&skep, "service ls --filter name=shop_web"))?;
+    run(&skep, "node update --availability active h1")?;
+    run(&skep, "service rebalance shop_web")?;
+    becomes("h1\nh1\nh1", || run(&skep, RUNNING_ON))?;
     run(&skep, "stack rm shop")?;
     drop(other_server);
 

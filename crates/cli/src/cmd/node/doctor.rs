@@ -43,6 +43,20 @@ pub(super) async fn warn_of_closed_ports(manager: &Client) {
     }
 }
 
+/// Names the nodes on which the tasks of a drained one would get no requests through their routes.
+pub(super) async fn warn_of_blocked_proxies(manager: &Client) {
+    // A manager before 0.5 lacks the endpoint.
+    let found: PortConflicts = manager.get_decoded(&format!("{CONFLICTS_PATH}?routes=1")).await.unwrap_or_default();
+    for conflict in found.conflicts.iter().filter(|conflict| ["80/tcp", "443/tcp"].contains(&conflict.port.as_str())) {
+        eprintln!(
+            "WARNING: {}, so no route reaches a task there. Stop that program, or make another node active and run \
+             skep service rebalance {}",
+            conflict.describe(),
+            conflict.service
+        );
+    }
+}
+
 /// Fails if any of `findings` keeps containers from running.
 ///
 /// # Errors

@@ -61,7 +61,8 @@ pub fn plan_rebalance(
     let mut chosen: Vec<(usize, Arc<Task>, usize)> = Vec::new();
     for (number, share) in shares.iter_mut().enumerate() {
         while chosen.len() < MOVES_MAX
-            && let Some((from, to)) = share.find_unbalanced_nodes(&loads)
+            && let Some((from, to)) =
+                share.find_way_off_blocked_node(&loads).or_else(|| share.find_unbalanced_nodes(&loads))
         {
             chosen.extend(share.move_task(&mut loads, from, to).map(|task| (number, task, to)));
         }
@@ -164,6 +165,17 @@ impl TaskDistribution {
         }))
     }
 
+    /// Returns the indices of a node whose tasks no route reaches, and of the emptiest node that can take one of them.
+    fn find_way_off_blocked_node(&self, loads: &NodeLoads) -> Option<(usize, usize)> {
+        let from = self.movable.keys().copied().find(|at| self.suits[*at] && self.is_unreachable_on(loads, *at))?;
+        let open = (0..loads.0.len()).filter(|at| self.node_accepts_task(loads, *at));
+        Some((from, open.min_by_key(|at| (self.counts[*at], loads.0[*at].active))?))
+    }
+
+    fn is_unreachable_on(&self, loads: &NodeLoads, at: usize) -> bool {
+        loads.0[at].node.description.is_proxy_blocked && has_https_routes(&self.service)
+    }
+
     /// Returns the indices of the nodes from and to which the next task should move. Groups of nodes with the same
     /// value of a `spread` preference label are balanced first, and single nodes last.
     fn find_unbalanced_nodes(&self, loads: &NodeLoads) -> Option<(usize, usize)> {
@@ -199,10 +211,9 @@ impl TaskDistribution {
     }
 
     fn node_accepts_task(&self, loads: &NodeLoads, at: usize) -> bool {
-        let node = &loads.0[at].node.description;
         self.suits[at]
-            && node.disk_pressure == 0
-            && !(node.is_proxy_blocked && has_https_routes(&self.service))
+            && loads.0[at].node.description.disk_pressure == 0
+            && !self.is_unreachable_on(loads, at)
             && self.filters.has_capacity_on_node(&loads.0[at], self.counts[at])
     }
 

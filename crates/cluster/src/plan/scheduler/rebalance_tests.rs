@@ -51,6 +51,19 @@ fn half_of_the_tasks_move_and_each_starts_before_it_stops() {
 }
 
 #[test]
+fn all_tasks_with_routes_leave_a_node_whose_proxy_cannot_start() {
+    let mut world = TestCluster::with_current_version_nodes(2);
+    let mut spec = replicated_spec("web", 4);
+    spec.labels.insert(skep_settings::HTTPS.into(), "a.test:80".into());
+    let id = world.create_service(spec);
+    world.run_until_idle();
+    world.change_node_description("n1", |node| node.is_proxy_blocked = true);
+    even_out(&mut world, Some(&id));
+    world.run_until_idle();
+    assert_eq!(used(&world, &id), BTreeMap::from([("n2".to_owned(), 4)]));
+}
+
+#[test]
 fn constraints_limits_and_updates_are_respected() {
     let mut pinned = replicated_spec("web", 4);
     pinned.task.placement.constraints.push("node.id == n1".into());
