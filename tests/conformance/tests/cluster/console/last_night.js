@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import {spawn} from 'node:child_process';
 import {writeFileSync} from 'node:fs';
-import {becomes, check, finish, go, origin, page, see, skep, until} from './driver.js';
+import {becomes, check, finish, go, origin, page, pictures, see, skep, until} from './driver.js';
 
 const CLICKS_MAX = 3;
 const QUICK = 'stop_grace_period: 100ms, init: true';
@@ -69,6 +69,12 @@ async function find(cause, ...links) {
   await see(cause);
 }
 
+/** Takes the README's picture. The nodes share their processors with this browser, whose checks have kept them busy. */
+async function pictureAtRest() {
+  await until(async () => assert.doesNotMatch(await page.locator('main').innerText(), /Processor\s*([3-9]\d|100) %/));
+  await page.screenshot({path: `${pictures}/overview.png`});
+}
+
 async function nextMorning() {
   await see(/may be old/);
   await page.getByText(/may be old/).waitFor({state: 'detached'});
@@ -79,7 +85,8 @@ async function nextMorning() {
   });
   await see('Everything is all right');
   await see(/^\d+ %$/);
-  await check('overview');
+  await check();
+  if (pictures.endsWith('docs/pictures')) await pictureAtRest();
   const logsOf = text => () => page.getByRole('listitem').filter({hasText: text}).first().getByRole('link');
   await find('SMTP_HOST is not set', 'shop', 'Timeline', logsOf('release 2 was rolled back'));
   assert.match(await page.getByRole('log').innerText(), /shop_mailer\.1@(one|two)\s*SMTP_HOST/);
