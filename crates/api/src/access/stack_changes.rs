@@ -30,6 +30,8 @@ pub(super) fn may_change_stack(path: &str) -> bool {
 /// Returns the stack of the object that a request names.
 pub(super) fn find_stack(control: &ControlApi, route: &MatchedRoute, subject: &str) -> Option<String> {
     match route.pattern.split('/').nth(1)? {
+        // The service does not exist yet, and the search for an id that begins with its name would read all others.
+        "services" if route.pattern == "/services/create" => None,
         "services" => control.service(subject).ok()?.spec.labels.get(STACK_LABEL).cloned(),
         "secrets" => control.secret(subject).ok()?.spec.labels.get(STACK_LABEL).cloned(),
         _ => route.pattern.starts_with("/skep/stacks/").then(|| route.name().to_owned()),

@@ -23,7 +23,7 @@ pub(super) fn update_affected_references(store: &Store, author: Author, writes: 
     if changed.is_empty() {
         return;
     }
-    for service in store.services().filter(|service| !service.pending_delete) {
+    for service in store.referring_services().filter(|service| !service.pending_delete) {
         if changed.iter().all(|object| names_matching(service, object).is_empty()) {
             continue;
         }

@@ -153,6 +153,7 @@ pub(crate) fn written_names(labels: &Labels) -> impl Iterator<Item = WrittenName
 
 pub(crate) fn written_name<'a>(labels: &'a Labels, key: &str) -> Option<WrittenName<'a>> {
     let name = non_empty_label(labels, key).filter(|value| !turns_route_setting_off(key, value))?;
+    // `Store::referring_services` must list a service with any type that names an object.
     match skep_settings::find(key)?.value_type {
         ValueType::Secret => Some(WrittenName { kind: ObjectKind::Secret, name }),
         ValueType::Config => Some(WrittenName { kind: ObjectKind::Config, name }),

@@ -268,6 +268,11 @@ impl Store {
         self.tables.services.values()
     }
 
+    /// Iterates over the services whose settings, present or previous, name a secret, a config or another service.
+    pub(crate) fn referring_services(&self) -> impl Iterator<Item = &Arc<Service>> {
+        self.indices.referring_services.iter().filter_map(|id| self.service(id))
+    }
+
     /// A service by name, unless it is being removed.
     pub fn service_by_name(&self, name: &str) -> Option<&Arc<Service>> {
         self.service(self.indices.service_names.get(name)?)

@@ -8,6 +8,7 @@ use skep_model::network::Protocol;
 use skep_model::node::Node;
 use skep_model::service::{ClusterNetwork, PublishMode, Service};
 use skep_model::task::{Task, TaskState};
+use skep_settings::{PREFIX, ValueType};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -59,6 +60,8 @@ pub(super) struct SecondaryIndices {
     /// Node ids by public key digest.
     pub(super) node_keys: NameIndex,
     pub(super) service_names: NameIndex,
+    /// Ids of the services whose settings, present or previous, name a secret, a config or another service.
+    pub(super) referring_services: Arc<BTreeSet<Arc<str>>>,
     pub(super) network_names: NameIndex,
     pub(super) secret_names: NameIndex,
     pub(super) config_names: NameIndex,
@@ -185,6 +188,14 @@ impl SecondaryIndices {
         if !service.pending_delete {
             self.service_names.insert_or_remove(&service.spec.name, &id, add);
         }
+        if has_referring_setting(service) {
+            let ids = Arc::make_mut(&mut self.referring_services);
+            if add {
+                ids.insert(id.clone());
+            } else {
+                ids.remove(&id);
+            }
+        }
         for port in service_ingress_ports(service) {
             set_index_entry(&mut self.ports, port, &id, add);
         }
@@ -296,4 +307,10 @@ pub(super) fn network_vni(network: &ClusterNetwork) -> Option<u32> {
 /// Returns the name that a network occupies, or `None` if it is being removed.
 pub(super) fn name_reserved_by_network(network: &ClusterNetwork) -> Option<&str> {
     (!network.pending_delete).then_some(network.spec.name.as_str())
+}
+
+fn has_referring_setting(service: &Service) -> bool {
+    let keys = service.previous_spec.as_deref().into_iter().chain([&service.spec]).flat_map(|spec| spec.labels.keys());
+    let mut settings = keys.filter(|key| key.starts_with(PREFIX)).filter_map(|key| skep_settings::find(key));
+    settings.any(|setting| matches!(setting.value_type, ValueType::Secret | ValueType::Config | ValueType::ServiceUrl))
 }
