@@ -4,7 +4,7 @@
 use crate::id_source::IdSource;
 use crate::plan::draft_plan::DraftPlan;
 use crate::plan::node_suitability::{NodeLoad, NodeLoads, SchedulerFilters};
-use crate::plan::tasks::slots::{SlotKey, new_task};
+use crate::plan::tasks::slots::{SlotKey, is_task_up_to_date, new_task};
 use crate::routes::table::has_https_routes;
 use crate::store::Store;
 use crate::store_command::{Object, WRITES_PER_COMMAND_MAX, Write};
@@ -141,10 +141,12 @@ impl TaskDistribution {
             return Err("tasks are being moved already".into());
         }
         let Some(sample) = tasks.iter().find(|task| task.status.state == TaskState::Running) else { return Ok(None) };
-        let filters = SchedulerFilters::for_task(store, sample);
+        // A task can be up to date with an older placement, and its replacement gets the present one.
+        let replacement = Task { spec: Arc::new(service.spec.task.clone()), ..Task::clone(sample) };
+        let filters = SchedulerFilters::for_task(store, &replacement);
         let mut movable: BTreeMap<usize, Vec<Arc<Task>>> = BTreeMap::new();
         for task in tasks.iter().filter(|task| {
-            is_task_movable(service, task)
+            is_task_movable(store, service, task)
                 && crate::volumes::volumes_pinning_task_to_node(store, task).is_empty()
                 && !crate::bind_mounts::is_task_pinned(store, task)
         }) {
@@ -247,10 +249,10 @@ impl TaskDistribution {
 }
 
 /// Whether the task is running with the current spec and is meant to keep running.
-fn is_task_movable(service: &Service, task: &Task) -> bool {
+fn is_task_movable(store: &Store, service: &Service, task: &Task) -> bool {
     task.status.state == TaskState::Running
         && task.desired_state == TaskState::Running
-        && task.spec_version == service.spec_version
+        && is_task_up_to_date(store, service, task)
 }
 
 /// Moves single tasks from heavily loaded nodes to lightly loaded ones.

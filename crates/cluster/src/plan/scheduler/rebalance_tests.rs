@@ -64,6 +64,21 @@ fn all_tasks_with_routes_leave_a_node_whose_proxy_cannot_start() {
 }
 
 #[test]
+fn tasks_that_have_outlived_an_update_move_too() {
+    let (mut world, id) = lopsided(replicated_spec("web", 4));
+    world.update_service(&id, |spec| spec.task.container.image = "bad".into());
+    world.update_service(&id, |spec| spec.task.container.image = "busybox".into());
+    world.run_until_idle();
+    let version = world.store.service(id.as_str()).unwrap().spec_version;
+    assert!(world.running_tasks(&id).iter().all(|task| task.spec_version != version));
+    assert_eq!(even_out(&mut world, Some(&id)).moves.len(), 2);
+    world.plan_until_idle();
+    assert_eq!(world.running_tasks(&id).len(), 4, "nothing stops before its successor runs");
+    world.run_until_idle();
+    assert_eq!(used(&world, &id), BTreeMap::from([("n1".to_owned(), 2), ("n2".to_owned(), 2)]));
+}
+
+#[test]
 fn constraints_limits_and_updates_are_respected() {
     let mut pinned = replicated_spec("web", 4);
     pinned.task.placement.constraints.push("node.id == n1".into());
