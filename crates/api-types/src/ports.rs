@@ -39,11 +39,19 @@ wire! {
         port: String,
         /// Host names, each with the process if it is known: `two (sshd, pid 812)`.
         nodes: Vec<String>,
+        /// Whether the port is one of the proxy's, which the service needs for its routes.
+        is_for_routes: bool,
     }
 }
 
 impl PortConflict {
-    pub const REMEDY: &str = "publish another port, or stop the program that ss -ltunp shows there";
+    pub fn remedy(&self) -> &'static str {
+        if self.is_for_routes {
+            "routes need ports 80 and 443, so stop the program that ss -ltnp shows there, or give it another port"
+        } else {
+            "publish another port, or stop the program that ss -ltunp shows there"
+        }
+    }
 
     pub fn describe(&self) -> String {
         format!("port {} of service {}: address already in use on {}", self.port, self.service, self.nodes.join(", "))

@@ -60,9 +60,14 @@ pub(super) async fn find_conflicts(
         let in_mesh = service.endpoint.ports.iter().filter(|port| port.publish_mode == PublishMode::Ingress);
         let published = in_mesh.map(|port| PortAndProtocol { port: port.published_port, protocol: port.protocol });
         let of_proxy = PROXY_PORTS.into_iter().filter(|_| with_routes && has_routes(service));
-        for port in published.chain(of_proxy).map(|port| port.to_string()) {
-            found.conflicts.push(PortConflict { service: service.spec.name.clone(), port, nodes: Vec::new() });
-        }
+        let conflict = |port: PortAndProtocol, is_for_routes: bool| PortConflict {
+            service: service.spec.name.clone(),
+            port: port.to_string(),
+            nodes: Vec::new(),
+            is_for_routes,
+        };
+        found.conflicts.extend(published.map(|port| conflict(port, false)));
+        found.conflicts.extend(of_proxy.map(|port| conflict(port, true)));
     }
     if found.conflicts.is_empty() {
         return found;

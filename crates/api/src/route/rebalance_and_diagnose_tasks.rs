@@ -9,7 +9,6 @@ use crate::error::{HandlerResult, ok_json};
 use crate::extractors::{NameParam, QueryParams};
 use crate::json::task_rebalancing_and_diagnosis::{Moves, Why};
 use axum::extract::State;
-use skep_api_types::ports::PortConflict;
 use skep_manager::{ControlApi, ServiceDiagnosis as ModelWhy};
 use skep_model::node::Node;
 use skep_model::task::{Task, TaskState};
@@ -54,7 +53,7 @@ pub(crate) async fn explain_why_service_not_running(
             why.causes.push(format!("{}: {}", obstacle.found, obstacle.remedy));
         }
         for conflict in Box::pin(find_conflicts(&control, std::slice::from_ref(&service), false)).await.conflicts {
-            why.causes.push(format!("{}: {}", conflict.describe(), PortConflict::REMEDY));
+            why.causes.push(format!("{}: {}", conflict.describe(), conflict.remedy()));
         }
     }
     why.warnings = Box::pin(image_volume_warnings(&backend, &control, &service.spec, false)).await;

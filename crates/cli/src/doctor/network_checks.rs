@@ -32,7 +32,7 @@ pub(super) fn run_network_checks(facts: &HostFacts) -> Vec<Finding> {
 
 pub(super) fn port_conflict_finding(conflict: &PortConflict) -> Finding {
     let cost = "clients of those nodes do not reach the service at this port";
-    Finding::failed(Severity::Warning, "published port", conflict.describe(), cost, PortConflict::REMEDY)
+    Finding::failed(Severity::Warning, "published port", conflict.describe(), cost, conflict.remedy())
 }
 
 fn silent_netd_finding(reason: &str) -> Finding {

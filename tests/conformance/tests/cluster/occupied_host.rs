@@ -47,13 +47,20 @@ fn closed_ports(lab: &Lab) -> Result<()> {
     std::fs::write(&file, format!("name: shop\nservices: {{web: {{{service}}}}}"))?;
     let refusal = skep.refused(&["deploy", "-f", &file.to_string_lossy()])?;
     ensure!(refusal.contains("port 80/tcp of service shop_web: address already in use on h2"), "{refusal}");
+    let refusal = skep.refused(&["stack", "watch", "shop"])?;
+    ensure!(refusal.contains("routes need ports 80 and 443"), "{refusal}");
     let nodes = run(&skep, RUNNING_ON)?;
     ensure!(nodes.lines().eq(["h1"; 3]), "no route reaches a task on h2: {nodes}");
     let drain = skep.command(&["node", "update", "--availability", "drain", "h1"]).output()?;
     let warnings = String::from_utf8(drain.stderr)?;
     ensure!(warnings.contains("no route reaches a task there"), "{warnings}");
+    becomes("would not reach node h2", || run(&skep, "service ps --no-trunc shop_web"))?;
+    let nodes = run(&skep, RUNNING_ON)?;
+    ensure!(nodes.split_whitespace().eq(["h1"; 3]), "the site must stay up: {nodes}");
+    // With nothing to lose, tasks take any node.
+    run(&skep, "service scale shop_web=0")?;
+    run(&skep, "service scale shop_web=3")?;
     becomes("h2\nh2\nh2", || run(&skep, RUNNING_ON))?;
-    becomes("3/3", || run(&skep, "service ls --filter name=shop_web"))?;
     run(&skep, "node update --availability active h1")?;
     run(&skep, "service rebalance shop_web")?;
     becomes("h1\nh1\nh1", || run(&skep, RUNNING_ON))?;

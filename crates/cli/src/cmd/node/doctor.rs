@@ -1,10 +1,12 @@
 //! Runs `skep doctor` on a server that is about to become a node.
 
 use super::server::Server;
-use crate::Client;
+use crate::{Client, CommandError};
 use anyhow::{Context, Result, bail};
-use skep_api_types::ports::{CONFLICTS_PATH, OBSTACLES_PATH, PortConflict, PortConflicts};
+use serde::de::DeserializeOwned;
+use skep_api_types::ports::{CONFLICTS_PATH, OBSTACLES_PATH, PortConflicts};
 use skep_api_types::wire;
+use std::collections::BTreeSet;
 
 wire! {
     /// One entry of `doctor --format json`.
@@ -34,26 +36,37 @@ pub(super) async fn examine(server: &Server, program: &str) -> Result<Vec<Findin
 
 /// Names the rules and processes that keep clients or nodes from the proxy's ports and the published ones.
 pub(super) async fn warn_of_closed_ports(manager: &Client) {
-    // A manager before 0.5 has neither endpoint.
-    for finding in manager.get_decoded::<Vec<Finding>>(OBSTACLES_PATH).await.unwrap_or_default() {
+    for finding in fetch_port_report::<Vec<Finding>>(manager, OBSTACLES_PATH).await {
         eprintln!("WARNING: {finding}");
     }
-    for conflict in manager.get_decoded::<PortConflicts>(CONFLICTS_PATH).await.unwrap_or_default().conflicts {
-        eprintln!("WARNING: {}: {}", conflict.describe(), PortConflict::REMEDY);
+    for conflict in fetch_port_report::<PortConflicts>(manager, CONFLICTS_PATH).await.conflicts {
+        eprintln!("WARNING: {}: {}", conflict.describe(), conflict.remedy());
     }
 }
 
 /// Names the nodes on which the tasks of a drained one would get no requests through their routes.
 pub(super) async fn warn_of_blocked_proxies(manager: &Client) {
-    // A manager before 0.5 lacks the endpoint.
-    let found: PortConflicts = manager.get_decoded(&format!("{CONFLICTS_PATH}?routes=1")).await.unwrap_or_default();
-    for conflict in found.conflicts.iter().filter(|conflict| ["80/tcp", "443/tcp"].contains(&conflict.port.as_str())) {
+    let found: PortConflicts = fetch_port_report(manager, &format!("{CONFLICTS_PATH}?routes=1")).await;
+    let of_routes = found.conflicts.iter().filter(|conflict| conflict.is_for_routes);
+    let places = of_routes.flat_map(|conflict| conflict.nodes.iter().map(|node| (node, &conflict.port)));
+    for (node, port) in BTreeSet::from_iter(places) {
         eprintln!(
-            "WARNING: {}, so no route reaches a task there. Stop that program, or make another node active and run \
-             skep service rebalance {}",
-            conflict.describe(),
-            conflict.service
+            "WARNING: port {port} is in use on {node}, so no route reaches a task there. If no other node fits, \
+             start-first tasks with routes stay on the drained node, and stop-first ones lose their requests"
         );
+    }
+}
+
+/// Returns an empty report if there is none, because the command's own work has succeeded.
+async fn fetch_port_report<T: DeserializeOwned + Default>(manager: &Client, path: &str) -> T {
+    match manager.get_decoded(path).await {
+        Ok(report) => report,
+        // Docker and managers before 0.5 lack the endpoint, and 0.4 forbids an identity what it does not know.
+        Err(CommandError::Api(error)) if matches!(error.status, 403 | 404) => T::default(),
+        Err(error) => {
+            eprintln!("WARNING: cannot check the nodes' ports: {error}");
+            T::default()
+        }
     }
 }
 

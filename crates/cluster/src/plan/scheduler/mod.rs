@@ -1,6 +1,7 @@
 //! The scheduler, which assigns PENDING tasks to nodes or records why no node is suitable.
 
 pub(super) mod bind_mounts;
+mod blocked_proxies;
 pub(super) mod held_room;
 pub(super) mod rebalance;
 pub(super) mod release_room;
@@ -18,6 +19,7 @@ use crate::bind_mounts::stays_with_bind_mounts;
 use crate::routes::table::has_https_routes;
 use crate::store::Store;
 use crate::volumes;
+use blocked_proxies::{blocked_proxy_reason, relieves_reachable_task};
 use held_room::{Claim, claim_of};
 use skep_model::id::NodeId;
 use skep_model::node::Node;
@@ -186,12 +188,19 @@ fn spread_tasks_over_nodes(
         }));
     }
     let has_volumes = has_named_volume(&first.spec);
+    let mut tasks = tasks.to_vec();
+    if has_routes {
+        // A tree forgets a node that does not fit, so the tasks that fit on fewer nodes come last.
+        tasks.sort_by_cached_key(|id| relieves_reachable_task(&draft.store, id));
+    }
     let mut left = tasks.iter();
     while let Some(id) = left.as_slice().first() {
+        let needs_proxy = has_routes && relieves_reachable_task(&draft.store, id);
         let writer =
             |node: &NodeId| reason_to_wait_for_volume_writer(&draft.store, draft.store.task(id)?, node.as_str());
         let fits = |at: usize| {
             filters.has_capacity_on_node(&loads.0[at], counts[at])
+                && !(needs_proxy && loads.0[at].node.description.is_proxy_blocked)
                 && !(has_volumes && writer(&loads.0[at].node.id).is_some())
         };
         let Some(at) = trees.iter_mut().find_map(|tree| tree.pick_node(&fits)) else { break };
@@ -210,7 +219,8 @@ fn spread_tasks_over_nodes(
         loads.0.iter().zip(&counts).filter(|(load, count)| filters.find_failed_filter(load, **count).is_none());
     let suitable: Vec<&Node> = suitable.map(|(load, _)| &*load.node).collect();
     for id in left {
-        let reason = volume_conflict_reason(&draft.store, id, &suitable, stale);
+        let reason = volume_conflict_reason(&draft.store, id, &suitable, stale)
+            .or_else(|| blocked_proxy_reason(&draft.store, id, &suitable));
         mark_unschedulable(
             draft,
             id,

@@ -403,3 +403,30 @@ fn a_node_whose_proxy_cannot_start_gets_only_the_tasks_with_routes_that_fit_nowh
     }
     assert_eq!(crate::plan::plan_rebalance(&world.store, Some(&web), world.now, &mut world.ids).moves, []);
 }
+
+#[test]
+fn a_drain_does_not_trade_a_task_that_routes_reach_for_one_that_they_do_not() {
+    let mut world = TestCluster::with_current_version_nodes(2);
+    world.change_node_description("n1", |node| node.is_proxy_blocked = true);
+    let mut spec = replicated_spec("web", 2);
+    spec.labels.insert(skep_settings::HTTPS.into(), "web.test:80".into());
+    spec.update = Some(UpdateConfig { order: UpdateOrder::StartFirst, ..UpdateConfig::default() });
+    let web = world.create_service(spec);
+    world.run_until_idle();
+    let running_on =
+        |world: &TestCluster| Vec::from_iter(world.running_tasks(&web).iter().map(|task| task.node_id.0.clone()));
+
+    world.set_availability("n2", Availability::Drain);
+    world.run_until_idle();
+    assert_eq!(running_on(&world), ["n2", "n2"]);
+    let waiting = world.service_tasks(&web).into_iter().find(|task| task.node_id.is_empty()).unwrap();
+    assert!(waiting.status.err.contains("would not reach node n1"), "{:?}", waiting.status);
+
+    world.update_service(&web, |spec| spec.mode = ServiceMode::Replicated { replicas: 3 });
+    world.run_until_idle();
+    assert_eq!(nodes_used(&world, &web).get("n1"), Some(&1), "a task that replaces none does not wait");
+
+    world.change_node_description("n1", |node| node.is_proxy_blocked = false);
+    world.run_until_idle();
+    assert_eq!(running_on(&world), ["n1", "n1", "n1"]);
+}

@@ -146,11 +146,12 @@ pub(super) async fn print_summary(
         }
         let own_conflicts = || conflicts.iter().filter(|conflict| conflict.service == wanted.name);
         for conflict in own_conflicts() {
+            let problem = format!("{}: {}", conflict.describe(), conflict.remedy());
             if service.spec.labels.contains_key(skep_settings::COMPOSE_READING_LABEL) {
-                failures.push(conflict.describe());
+                failures.push(problem);
             } else {
                 // Such a stack may have lived with the conflict since an earlier version.
-                eprintln!("WARNING: {}: {}", conflict.describe(), PortConflict::REMEDY);
+                eprintln!("WARNING: {problem}");
             }
         }
         for port in &service.endpoint.ports {
@@ -169,10 +170,9 @@ pub(super) async fn print_summary(
     }
     lines.iter().for_each(|line| println!("{line}"));
     if !failures.is_empty() {
-        let failures = failures.join("; ");
+        let failures = failures.join("\n  ");
         return Err(anyhow!(
-            "release {number} of stack {stack} is deployed, but not all of it can be reached: {failures}: {}",
-            PortConflict::REMEDY
+            "release {number} of stack {stack} is deployed, but not all of it can be reached:\n  {failures}"
         )
         .into());
     }
