@@ -41,7 +41,7 @@ impl PlanScope {
                 down.flat_map(|node| store.tasks_of_node(node.id.as_str())).filter(|task| task.is_stranded());
             scope.services.extend(stranded.map(|task| task.service_id.0.clone()));
         }
-        let cramped = store.services().filter(|service| is_waiting_for_room(service));
+        let cramped = store.updating_services().filter(|service| is_waiting_for_room(service));
         scope.services.extend(cramped.map(|service| service.id.0.clone()));
         // The volumes of a task on an excluded node may have found another one.
         let may_free_room = |key: &ObjectKey| match key.kind {

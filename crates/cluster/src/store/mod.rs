@@ -273,6 +273,11 @@ impl Store {
         self.indices.referring_services.iter().filter_map(|id| self.service(id))
     }
 
+    /// Iterates over the services with an update or a rollback that is under way, and not paused.
+    pub(crate) fn updating_services(&self) -> impl Iterator<Item = &Arc<Service>> {
+        self.indices.updating_services.iter().filter_map(|id| self.service(id))
+    }
+
     /// A service by name, unless it is being removed.
     pub fn service_by_name(&self, name: &str) -> Option<&Arc<Service>> {
         self.service(self.indices.service_names.get(name)?)

@@ -6,7 +6,7 @@ use super::table_key::TableKey;
 use crate::store_command::Object;
 use skep_model::network::Protocol;
 use skep_model::node::Node;
-use skep_model::service::{ClusterNetwork, PublishMode, Service};
+use skep_model::service::{ClusterNetwork, PublishMode, Service, UpdateState};
 use skep_model::task::{Task, TaskState};
 use skep_settings::{PREFIX, ValueType};
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,6 +62,8 @@ pub(super) struct SecondaryIndices {
     pub(super) service_names: NameIndex,
     /// Ids of the services whose settings, present or previous, name a secret, a config or another service.
     pub(super) referring_services: Arc<BTreeSet<Arc<str>>>,
+    /// Ids of the services with an update or a rollback that is under way.
+    pub(super) updating_services: Arc<BTreeSet<Arc<str>>>,
     pub(super) network_names: NameIndex,
     pub(super) secret_names: NameIndex,
     pub(super) config_names: NameIndex,
@@ -189,12 +191,11 @@ impl SecondaryIndices {
             self.service_names.insert_or_remove(&service.spec.name, &id, add);
         }
         if has_referring_setting(service) {
-            let ids = Arc::make_mut(&mut self.referring_services);
-            if add {
-                ids.insert(id.clone());
-            } else {
-                ids.remove(&id);
-            }
+            set_membership(&mut self.referring_services, &id, add);
+        }
+        let state = service.update_status.as_ref().map(|update| update.state);
+        if matches!(state, Some(UpdateState::Updating | UpdateState::RollbackStarted)) {
+            set_membership(&mut self.updating_services, &id, add);
         }
         for port in service_ingress_ports(service) {
             set_index_entry(&mut self.ports, port, &id, add);
@@ -307,6 +308,14 @@ pub(super) fn network_vni(network: &ClusterNetwork) -> Option<u32> {
 /// Returns the name that a network occupies, or `None` if it is being removed.
 pub(super) fn name_reserved_by_network(network: &ClusterNetwork) -> Option<&str> {
     (!network.pending_delete).then_some(network.spec.name.as_str())
+}
+
+fn set_membership(ids: &mut Arc<BTreeSet<Arc<str>>>, id: &Arc<str>, is_member: bool) {
+    if is_member {
+        Arc::make_mut(ids).insert(id.clone());
+    } else {
+        Arc::make_mut(ids).remove(id);
+    }
 }
 
 fn has_referring_setting(service: &Service) -> bool {
