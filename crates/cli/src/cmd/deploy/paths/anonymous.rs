@@ -15,6 +15,7 @@ use skep_compose::{IMAGE_LABEL, MountedPaths, Stack, StackService};
 use skep_model::https_routing::ROUTES_LABEL;
 use skep_model::project_paths::{ANONYMOUS, PER_REPLICA_SUFFIX, VOLUME_PATH_LABEL, labelled_paths, volume_of_replica};
 use skep_rollout::specs::data_protection::{path_of_volume, put_mount};
+use skep_rollout::specs::overlap::can_run_beside_old_task;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -104,9 +105,8 @@ pub(super) fn name_anonymous_volumes(
         return Vec::new();
     }
     let suffix = if has_several_replicas(&service.spec) { PER_REPLICA_SUFFIX } else { "" };
-    // The file shows no volume then, so its author expects updates without a pause.
-    let is_surprise = service.spec.labels.contains_key(ROUTES_LABEL)
-        && container.mounts.iter().all(|mount| mount.read_only || mount.source.is_empty());
+    // Nothing in the file rules out updates without a pause, so its author expects them.
+    let is_surprise = service.spec.labels.contains_key(ROUTES_LABEL) && can_run_beside_old_task(&service.spec);
     let mut lines = Vec::new();
     for path in targets {
         let target = path.components().collect::<PathBuf>().to_string_lossy().into_owned();
@@ -131,4 +131,24 @@ pub(super) fn name_anonymous_volumes(
         }
     }
     lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_site_is_told_if_only_its_images_volume_makes_it_stop_first() {
+        let is_told = |labels: &[&str]| {
+            let mut service = StackService::default();
+            service.spec.labels.extend(labels.iter().map(|label| ((*label).to_owned(), "any".to_owned())));
+            let lines =
+                name_anonymous_volumes("shop", &mut service, ["/cache".into()].into(), &MountedPaths::default());
+            assert_eq!(service.spec.update_config.as_ref().unwrap().order, "stop-first");
+            lines.concat().contains("{/cache: temporary}")
+        };
+        assert!(is_told(&[ROUTES_LABEL]));
+        assert!(!is_told(&[]));
+        assert!(!is_told(&[ROUTES_LABEL, skep_settings::DEVICES]));
+    }
 }
