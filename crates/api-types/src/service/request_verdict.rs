@@ -4,6 +4,8 @@ use crate::{is_default, wire};
 
 /// By how much the share of failures must be higher for a warning.
 const DOUBTFUL_EXCESS: f64 = 0.2;
+/// From this share of failures on, a reader wonders why the release was kept.
+const NOTABLE_SHARE: f64 = 0.05;
 
 wire! {
     /// Compares the failed requests of an update's new and old tasks. It can change until the update has ended.
@@ -48,7 +50,6 @@ impl RequestVerdict {
 
     /// Whether the new tasks look much worse, without proof, as when a reboot has ended the comparison.
     fn is_doubtful(&self) -> bool {
-        let share = |failures: u64, requests: u64| failures as f64 / requests.max(1) as f64;
         let excess = share(self.new_failures, self.new_requests) - share(self.old_failures, self.old_requests);
         [Self::TOO_FEW, Self::NOT_WORSE].contains(&&*self.outcome) && self.new_failures > 1 && excess >= DOUBTFUL_EXCESS
     }
@@ -70,6 +71,9 @@ impl RequestVerdict {
                 self.new_failures, self.new_requests, self.old_failures, self.old_requests
             ),
             Self::NOT_WORSE if self.is_doubtful() => kept_because("so few requests prove nothing: check the app"),
+            Self::NOT_WORSE if share(self.new_failures, self.new_requests) >= NOTABLE_SHARE => {
+                kept_because("it is not clearly worse")
+            }
             Self::WORSE_FOR_SINGLE_VISITORS => kept_because("the failures are those of single visitors"),
             Self::WORSE_THAN_BEFORE => kept_because("the two served too few requests at the same time"),
             Self::WORSE_BUT_KEPT => kept_because("the service is stop-first, or its failure_action is continue"),
@@ -88,9 +92,13 @@ impl RequestVerdict {
     }
 }
 
+fn share(failures: u64, requests: u64) -> f64 {
+    failures as f64 / requests.max(1) as f64
+}
+
 /// A share that is not zero is never rounded to zero.
 fn percentage(part: u64, whole: u64) -> String {
-    let percent = 100.0 * part as f64 / whole.max(1) as f64;
+    let percent = 100.0 * share(part, whole);
     if part == 0 || percent >= 10.0 { format!("{percent:.0}") } else { format!("{:.1}", percent.max(0.1)) }
 }
 
@@ -124,5 +132,7 @@ mod tests {
             ..RequestVerdict::default()
         };
         assert!(verdict(4).is_warning() && !verdict(1).is_warning());
+        assert!(verdict(1).describe("new", "old").ends_with("not rolled back, because it is not clearly worse"));
+        assert_eq!(verdict(0).describe("new", "old"), "new failed 0 % of 11 requests; old failed 0 %");
     }
 }
