@@ -75,6 +75,8 @@ wire! {
         last_user: String,
         size: Option<f64>,
         backed_up_at: Option<String>,
+        /// The name of the node whose directory has the backups, if that node has left the swarm.
+        removed_backup_node: Option<String>,
         #[serde(rename = "Move")]
         moving: Option<VolumeMove>,
         /// If the node that holds this copy is being drained, the reason why the volume cannot be moved to another

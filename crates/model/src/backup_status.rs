@@ -48,6 +48,15 @@ impl KnownDestinations {
         }
     }
 
+    /// Returns the name of a removed node with backups, if no bucket and no node in `hostnames` has any.
+    pub fn lost_with_node(&self, hostnames: &BTreeMap<NodeId, String>) -> Option<&str> {
+        let is_gone = |place: &KnownDestination| {
+            !place.node.is_empty()
+                && hostnames.iter().all(|(node, hostname)| *node != place.node && *hostname != place.hostname)
+        };
+        self.places.last().filter(|_| self.places.iter().all(is_gone)).map(|place| place.hostname.as_str())
+    }
+
     /// Records a destination. An empty ID does not replace one that is known.
     pub fn record(&mut self, new: KnownDestination) {
         match self.places.iter_mut().find(|place| place.location == new.location && place.node == new.node) {
@@ -110,5 +119,22 @@ mod tests {
         let ids = ["n1", "n2", "n3"].map(|node| known.id_at("/mnt/db", &node.into()));
         assert_eq!(ids, [Some("first"), Some("second"), None]);
         assert_eq!(known.id_at("/mnt/web", &"n1".into()), None);
+    }
+
+    #[test]
+    fn backups_are_lost_only_with_the_last_machine_that_has_some() {
+        let lost = |places: &[(&str, &str)]| {
+            let mut known = KnownDestinations::default();
+            for (node, hostname) in places {
+                let (node, hostname) = ((*node).into(), (*hostname).into());
+                known.record(KnownDestination { node, hostname, ..KnownDestination::default() });
+            }
+            known.lost_with_node(&[("n2".into(), "two".into())].into()).map(str::to_owned)
+        };
+        assert_eq!(lost(&[("n1", "one")]).as_deref(), Some("one"));
+        assert_eq!(lost(&[("n1", "one"), ("n2", "renamed")]), None);
+        assert_eq!(lost(&[("before-it-joined-again", "two")]), None);
+        assert_eq!(lost(&[("", "")]), None, "a bucket is on no node");
+        assert_eq!(lost(&[]), None);
     }
 }

@@ -108,7 +108,8 @@ export const volumes = listing('Volumes', ['Node', 'Copy', 'Size', 'Last backup'
     const named = services.filter(one => copy.Copy !== 'stale' && mounts(one.Spec.TaskTemplate.ContainerSpec.Mounts, 'Source')).map(one => one.Spec.Name);
     const mounted = containers.filter((/** @type {Item} */ one) => isHere(copy) && mounts(one.Mounts, 'Name')).map(userOf);
     const users = [...copy.Services, ...named, ...mounted];
-    const lastBackup = copy.BackedUpAt ? age(copy.BackedUpAt) : copy.ID ? 'never' : '';
+    const backupPlace = copy.RemovedBackupNode ? `, on removed node ${copy.RemovedBackupNode}` : '';
+    const lastBackup = copy.BackedUpAt ? age(copy.BackedUpAt) + backupPlace : copy.ID ? 'never' : '';
     const lastUser = !users.length && copy.LastUser ? `last used by ${copy.LastUser}` : '';
     const facts = [copy.Node, copy.Copy === 'unused' ? '' : copy.Copy ?? '', typeof copy.Size === 'number' ? bytes(copy.Size) : '', lastBackup, standbyState(copy.Standby), volumeState(copy) || lastUser];
     const urls = exists(copy) && isAdministrator() ? [on(copy.NodeID, info) + path`/volumes/${copy.Name}`] : [];

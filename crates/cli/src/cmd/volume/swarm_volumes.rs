@@ -106,7 +106,10 @@ impl VolumeCopyRow {
 
     pub(super) fn format_last_backup(&self) -> String {
         match &self.0.backed_up_at {
-            Some(at) => humanize::format_time_ago(at, chrono::Utc::now()),
+            Some(at) => {
+                let place = self.0.removed_backup_node.as_ref().map(|node| format!(", on removed node {node}"));
+                humanize::format_time_ago(at, chrono::Utc::now()) + &place.unwrap_or_default()
+            }
             None if self.record_id().is_some() => "never".to_owned(),
             None => String::new(),
         }

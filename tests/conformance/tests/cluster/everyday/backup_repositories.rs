@@ -193,10 +193,10 @@ pub(super) fn events_during_a_download(lab: &Lab) -> Result<()> {
     settled(manager, "db", 1).map(drop)
 }
 
-pub(super) fn latest_on_an_earlier_node(lab: &Lab) -> Result<()> {
+/// Starts the service `db` on the manager, with backups to a directory that each node has.
+fn start_movable_service(lab: &Lab) -> Result<()> {
     form(lab, 1)?;
     let manager = lab.node(1);
-    let skep = own(manager);
     create_secret(manager, "key", PASSWORD)?;
     for node in lab.nodes() {
         shell(node, "mkdir /var/lib/backups")?;
@@ -204,7 +204,14 @@ pub(super) fn latest_on_an_earlier_node(lab: &Lab) -> Result<()> {
     run(manager, "run --rm --volume data:/data busybox touch /data/row")?;
     let plan = "--backup @yearly --backup-to /var/lib/backups --backup-password-secret key";
     let flags = "--no-resolve-image --stop-grace-period 100ms --mount src=data,dst=/data";
-    run(&skep, &format!("service create -d --name db {flags} {plan} busybox sleep 1000"))?;
+    run(&own(manager), &format!("service create -d --name db {flags} {plan} busybox sleep 1000"))?;
+    settled(manager, "db", 1).map(drop)
+}
+
+pub(super) fn latest_on_an_earlier_node(lab: &Lab) -> Result<()> {
+    start_movable_service(lab)?;
+    let manager = lab.node(1);
+    let skep = own(manager);
     for next_node in ["h2", "h1"] {
         settled(manager, "db", 1)?;
         run(&skep, "service backup db")?;
@@ -215,6 +222,22 @@ pub(super) fn latest_on_an_earlier_node(lab: &Lab) -> Result<()> {
     refused(&skep, &format!("{restore_copy} copy db"), "node h2 has a later backup")?;
     run(&skep, &format!("{restore_copy} --node h2 copy db"))?;
     run(&skep, "service restore --node h2 db latest").map(drop)
+}
+
+pub(super) fn on_a_removed_node(lab: &Lab) -> Result<()> {
+    start_movable_service(lab)?;
+    let manager = lab.node(1);
+    let skep = own(manager);
+    for command in ["volume move data h2", "service backup db", "volume move data h1"] {
+        run(&skep, command)?;
+        settled(manager, "db", 1)?;
+    }
+    run(&skep, "node rm --force h2")?;
+    becomes("on removed node h2", || run(&skep, "volume ls --swarm"))?;
+    run(&skep, "service backup db")?;
+    let listed = run(&skep, "volume ls --swarm")?;
+    ensure!(listed.contains("ago") && !listed.contains("removed node"), "{listed}");
+    Ok(())
 }
 
 pub(super) fn in_a_directory(lab: &Lab) -> Result<()> {

@@ -89,6 +89,11 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |lab| backup_repositories::latest_on_an_earlier_node(lab),
     ),
     scenario(
+        "everyday_repository_on_a_removed_node",
+        || Options::for_test(2),
+        |lab| backup_repositories::on_a_removed_node(lab),
+    ),
+    scenario(
         "everyday_repository_events_during_a_download",
         || Options::for_test(2),
         |lab| backup_repositories::events_during_a_download(lab),
