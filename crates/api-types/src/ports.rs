@@ -47,7 +47,8 @@ wire! {
 impl PortConflict {
     pub fn remedy(&self) -> &'static str {
         if self.is_for_routes {
-            "routes need ports 80 and 443, so stop the program that ss -ltnp shows there, or give it another port"
+            "routes need ports 80 and 443, so stop the program that ss -ltnp shows there; skep service rebalance moves \
+             tasks away from that node"
         } else {
             "publish another port, or stop the program that ss -ltunp shows there"
         }

@@ -221,7 +221,7 @@ impl NodeReport {
                 has_routes,
                 text,
                 ROUTES_COST,
-                "to serve routes there, stop it or give it another port",
+                "to serve routes there, stop it or give it another port; skep service rebalance moves tasks away",
             ));
         }
         found

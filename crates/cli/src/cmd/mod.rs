@@ -28,6 +28,7 @@ mod node;
 mod operation;
 mod passphrase_file;
 mod plugin;
+mod port_reports;
 pub(crate) mod pull_push;
 mod secret;
 pub(crate) mod service;

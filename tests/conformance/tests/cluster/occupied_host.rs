@@ -59,7 +59,8 @@ fn closed_ports(lab: &Lab) -> Result<()> {
     ensure!(nodes.split_whitespace().eq(["h1"; 3]), "the site must stay up: {nodes}");
     // With nothing to lose, tasks take any node.
     run(&skep, "service scale shop_web=0")?;
-    run(&skep, "service scale shop_web=3")?;
+    let warnings = String::from_utf8(skep.command(&["service", "scale", "shop_web=3"]).output()?.stderr)?;
+    ensure!(warnings.contains("skep service rebalance"), "{warnings}");
     becomes("h2\nh2\nh2", || run(&skep, RUNNING_ON))?;
     run(&skep, "node update --availability active h1")?;
     run(&skep, "service rebalance shop_web")?;

@@ -1,12 +1,11 @@
 //! Runs `skep doctor` on a server that is about to become a node.
 
 use super::server::Server;
-use crate::{Client, CommandError};
+use crate::Client;
+use crate::cmd::port_reports::fetch_port_report;
 use anyhow::{Context, Result, bail};
-use serde::de::DeserializeOwned;
 use skep_api_types::ports::{CONFLICTS_PATH, OBSTACLES_PATH, PortConflicts};
 use skep_api_types::wire;
-use std::collections::BTreeSet;
 
 wire! {
     /// One entry of `doctor --format json`.
@@ -41,32 +40,6 @@ pub(super) async fn warn_of_closed_ports(manager: &Client) {
     }
     for conflict in fetch_port_report::<PortConflicts>(manager, CONFLICTS_PATH).await.conflicts {
         eprintln!("WARNING: {}: {}", conflict.describe(), conflict.remedy());
-    }
-}
-
-/// Names the nodes on which the tasks of a drained one would get no requests through their routes.
-pub(super) async fn warn_of_blocked_proxies(manager: &Client) {
-    let found: PortConflicts = fetch_port_report(manager, &format!("{CONFLICTS_PATH}?routes=1")).await;
-    let of_routes = found.conflicts.iter().filter(|conflict| conflict.is_for_routes);
-    let places = of_routes.flat_map(|conflict| conflict.nodes.iter().map(|node| (node, &conflict.port)));
-    for (node, port) in BTreeSet::from_iter(places) {
-        eprintln!(
-            "WARNING: port {port} is in use on {node}, so no route reaches a task there. If no other node fits, \
-             start-first tasks with routes stay on the drained node, and stop-first ones lose their requests"
-        );
-    }
-}
-
-/// Returns an empty report if there is none, because the command's own work has succeeded.
-async fn fetch_port_report<T: DeserializeOwned + Default>(manager: &Client, path: &str) -> T {
-    match manager.get_decoded(path).await {
-        Ok(report) => report,
-        // Docker and managers before 0.5 lack the endpoint, and 0.4 forbids an identity what it does not know.
-        Err(CommandError::Api(error)) if matches!(error.status, 403 | 404) => T::default(),
-        Err(error) => {
-            eprintln!("WARNING: cannot check the nodes' ports: {error}");
-            T::default()
-        }
     }
 }
 

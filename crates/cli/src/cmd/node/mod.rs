@@ -183,7 +183,7 @@ async fn update(client: &Client, flags: &NodeUpdateFlags) -> CommandResult {
     update_spec(client, &flags.node, |spec| apply_update_flags(spec, flags)).await?;
     if flags.availability.as_deref().is_some_and(|availability| availability.eq_ignore_ascii_case("drain")) {
         super::volume::swarm_volumes::warn_of_blocked_drain(client, &flags.node).await?;
-        doctor::warn_of_blocked_proxies(client).await;
+        super::port_reports::warn_of_blocked_proxies(client).await;
     }
     if flags.role.as_deref().is_some_and(|role| role.eq_ignore_ascii_case("manager")) {
         roles::watch_promotion(client, &flags.node).await;

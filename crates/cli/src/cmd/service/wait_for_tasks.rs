@@ -2,7 +2,7 @@
 
 use super::api_requests::fetch_service;
 use super::progress_display::ProgressDisplay;
-use crate::cmd::{operation, run_for_each_name};
+use crate::cmd::{operation, port_reports, run_for_each_name};
 use crate::flags::service::ServiceWaitFlags;
 use crate::flags::service_settings::WaitForTasksFlags;
 use crate::{Client, CommandResult, terminal};
@@ -101,6 +101,7 @@ pub(in crate::cmd) async fn wait_until_converged(
                 wait_until_exited(client, &snapshot).await?;
                 output.show_result("verify: Service converged");
                 snapshot.listener_warning().into_iter().for_each(|warning| eprintln!("{warning}"));
+                port_reports::warn_of_blocked_routes(client, &service.spec).await;
                 return Ok(());
             }
             output.show_countdown(monitor.saturating_sub(since.elapsed()));

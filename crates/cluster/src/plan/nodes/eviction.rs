@@ -5,7 +5,7 @@ use super::stranded_tasks;
 use crate::plan::draft_plan::DraftPlan;
 use crate::plan::tasks::slots::{
     SlotKey, SlotRestartDecision, create_start_first_replacement, create_task_in_slot, evaluate_restart_policy,
-    is_returning, placement_allows_node, slot_key_of_task, task_age_sort_key,
+    is_returning, is_task_up_to_date, placement_allows_node, slot_key_of_task, task_age_sort_key,
 };
 use crate::plan::volumes::{VolumeMoveRequestOutcome, move_volumes_for_constraints, uses_superseded_volume_copy};
 use crate::store::Store;
@@ -222,6 +222,31 @@ pub(crate) fn evict_or_replace_service_tasks(draft: &mut DraftPlan<'_>, service:
     let tasks: Vec<Arc<Task>> = draft.store.tasks_of_service(service.id.as_str()).filter(drained).cloned().collect();
     for task in tasks {
         try_keep_task_until_replaced(draft, &task);
+    }
+    withdraw_needless_successors(draft, service);
+}
+
+/// Stops each successor that has found no node, if its task may stay after all, as when a drain was undone.
+fn withdraw_needless_successors(draft: &mut DraftPlan<'_>, service: &Service) {
+    let store = &draft.store;
+    let may_stay = |old: &Task| {
+        old.is_active()
+            && old.status.state == TaskState::Running
+            && is_task_up_to_date(store, service, old)
+            && store
+                .node(old.node_id.as_str())
+                .is_some_and(|node| eviction_reason(store, node, old, &BTreeSet::new()).is_none())
+    };
+    let is_needless = |task: &&Arc<Task>| {
+        task.is_active()
+            && task.node_id.is_empty()
+            && task.beside.as_ref().and_then(|old| store.task(old.as_str())).is_some_and(|old| may_stay(old))
+    };
+    let needless: Vec<_> =
+        store.tasks_of_service(service.id.as_str()).filter(is_needless).map(|task| task.id.clone()).collect();
+    for id in needless {
+        draft.add_action_to_report(|| format!("service {}: task {id} is no longer needed", service.spec.name));
+        draft.advance_desired_state(id.as_str(), TaskState::Shutdown);
     }
 }
 

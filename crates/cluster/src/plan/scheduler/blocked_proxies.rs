@@ -1,28 +1,43 @@
 //! Keeps a task that its routes reach from being replaced by one on a node whose proxy cannot start.
 
-use crate::plan::node_suitability::node_display_name;
-use crate::routes::table::has_https_routes;
+use crate::plan::node_suitability::{NodeLoads, node_display_name};
 use crate::store::Store;
 use skep_model::node::{Node, NodeState};
 use skep_model::task::TaskState;
+use std::collections::BTreeSet;
 
-/// Whether the start of `task` would stop a running task that gets requests through its routes.
-pub(super) fn relieves_reachable_task(store: &Store, task: &str) -> bool {
-    let Some(old) = store.task(task).and_then(|task| store.task(task.beside.as_ref()?.as_str())) else { return false };
-    let has_proxy = |node: &Node| node.status.state == NodeState::Ready && !node.description.is_proxy_blocked;
-    old.is_active()
-        && old.status.state == TaskState::Running
-        && store.node(old.node_id.as_str()).is_some_and(|node| has_proxy(node))
-        && store.service(old.service_id.as_str()).is_some_and(|service| has_https_routes(service))
-}
+/// The replicas of a service with routes that get requests now. Their next tasks need a node with a proxy, because the
+/// start of such a task stops the old one.
+#[derive(Default)]
+pub(super) struct ReachableReplicas(BTreeSet<u64>);
 
-/// Explains why `task` waits although the nodes in `suitable` pass all filters.
-pub(super) fn blocked_proxy_reason(store: &Store, task: &str, suitable: &[&Node]) -> Option<String> {
-    let node = suitable.iter().find(|node| node.description.is_proxy_blocked)?;
-    relieves_reachable_task(store, task).then(|| {
-        format!(
-            "its routes would not reach node {}, whose proxy cannot start: run skep doctor there",
-            node_display_name(node)
-        )
-    })
+impl ReachableReplicas {
+    /// Finds none while every node's proxy can start.
+    pub(super) fn find(store: &Store, loads: &NodeLoads, service: &str) -> Self {
+        if !loads.0.iter().any(|load| load.node.description.is_proxy_blocked) {
+            return Self::default();
+        }
+        let has_proxy = |node: &Node| node.status.state == NodeState::Ready && !node.description.is_proxy_blocked;
+        let reachable = store.tasks_of_service(service).filter(|task| {
+            task.is_active()
+                && task.status.state == TaskState::Running
+                && store.node(task.node_id.as_str()).is_some_and(|node| has_proxy(node))
+        });
+        Self(reachable.map(|task| task.slot).collect())
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn is_successor(&self, store: &Store, task: &str) -> bool {
+        store.task(task).is_some_and(|task| self.0.contains(&task.slot))
+    }
+
+    /// Explains why `task` waits although the nodes in `suitable` pass all filters.
+    pub(super) fn reason_to_wait(&self, store: &Store, task: &str, suitable: &[&Node]) -> Option<String> {
+        let node = node_display_name(suitable.iter().find(|node| node.description.is_proxy_blocked)?);
+        self.is_successor(store, task)
+            .then(|| format!("its routes would not reach node {node}, whose proxy cannot start: run skep doctor there"))
+    }
 }

@@ -19,7 +19,7 @@ use crate::bind_mounts::stays_with_bind_mounts;
 use crate::routes::table::has_https_routes;
 use crate::store::Store;
 use crate::volumes;
-use blocked_proxies::{blocked_proxy_reason, relieves_reachable_task};
+use blocked_proxies::ReachableReplicas;
 use held_room::{Claim, claim_of};
 use skep_model::id::NodeId;
 use skep_model::node::Node;
@@ -189,13 +189,15 @@ fn spread_tasks_over_nodes(
     }
     let has_volumes = has_named_volume(&first.spec);
     let mut tasks = tasks.to_vec();
-    if has_routes {
+    let reachable =
+        if has_routes { ReachableReplicas::find(&draft.store, loads, service) } else { ReachableReplicas::default() };
+    if !reachable.is_empty() {
         // A tree forgets a node that does not fit, so the tasks that fit on fewer nodes come last.
-        tasks.sort_by_cached_key(|id| relieves_reachable_task(&draft.store, id));
+        tasks.sort_by_cached_key(|id| reachable.is_successor(&draft.store, id));
     }
     let mut left = tasks.iter();
     while let Some(id) = left.as_slice().first() {
-        let needs_proxy = has_routes && relieves_reachable_task(&draft.store, id);
+        let needs_proxy = !reachable.is_empty() && reachable.is_successor(&draft.store, id);
         let writer =
             |node: &NodeId| reason_to_wait_for_volume_writer(&draft.store, draft.store.task(id)?, node.as_str());
         let fits = |at: usize| {
@@ -220,7 +222,7 @@ fn spread_tasks_over_nodes(
     let suitable: Vec<&Node> = suitable.map(|(load, _)| &*load.node).collect();
     for id in left {
         let reason = volume_conflict_reason(&draft.store, id, &suitable, stale)
-            .or_else(|| blocked_proxy_reason(&draft.store, id, &suitable));
+            .or_else(|| reachable.reason_to_wait(&draft.store, id, &suitable));
         mark_unschedulable(
             draft,
             id,

@@ -5,6 +5,7 @@ use crate::plan::node_suitability::{
 };
 use crate::plan::tasks::slots::is_task_stopping;
 use crate::plan::volumes::move_targets::{hypothetical_next_task, tasks_on_the_move};
+use crate::routes::table::has_https_routes;
 use crate::store::Store;
 use skep_model::id::NodeId;
 use skep_model::node::NodeState;
@@ -18,7 +19,7 @@ use std::sync::Arc;
 /// the other running ones where they are.
 ///
 /// # Errors
-/// A node would refuse its task.
+/// A node would refuse its task, or the service's routes would no longer reach it.
 pub fn require_room_after_restore(store: &Store, service: &Service, replica: &str, target: &NodeId) -> Result<()> {
     let mut loads = NodeLoads::without(store, |task| task.service_id == service.id || is_task_stopping(task));
     for (task, _, moving) in tasks_on_the_move(store) {
@@ -44,6 +45,15 @@ pub fn require_room_after_restore(store: &Store, service: &Service, replica: &st
                 node_display_name(&load.node),
                 format_failed_filter(filter, 1),
                 service.spec.name
+            )));
+        }
+        let is_leaving = task.status.state == TaskState::Running && task.node_id != *node;
+        if is_leaving && load.node.description.is_proxy_blocked && has_https_routes(service) {
+            return Err(Error::conflict(format!(
+                "the routes of service {0} would not reach node {1}, whose proxy cannot start: run skep doctor there, or \
+                 first run skep service stop {0}",
+                service.spec.name,
+                node_display_name(&load.node)
             )));
         }
         load.reserve_resources(&filters.reservation);

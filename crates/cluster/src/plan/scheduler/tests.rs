@@ -1,6 +1,7 @@
 //! Tests of task placement and of the messages of unschedulable tasks.
 
 use crate::testing::{TestCluster, replicated_spec};
+use crate::volume_test_helpers::constrained_to_node;
 use skep_model::container::{Mount, MountKind};
 use skep_model::id::ServiceId;
 use skep_model::node::{Availability, NodeDescription, NodeState, Platform};
@@ -404,8 +405,8 @@ fn a_node_whose_proxy_cannot_start_gets_only_the_tasks_with_routes_that_fit_nowh
     assert_eq!(crate::plan::plan_rebalance(&world.store, Some(&web), world.now, &mut world.ids).moves, []);
 }
 
-#[test]
-fn a_drain_does_not_trade_a_task_that_routes_reach_for_one_that_they_do_not() {
+/// Returns two nodes, of which the proxy of n1 cannot start, and a start-first site with two replicas on n2.
+fn site_beside_a_blocked_proxy() -> (TestCluster, ServiceId) {
     let mut world = TestCluster::with_current_version_nodes(2);
     world.change_node_description("n1", |node| node.is_proxy_blocked = true);
     let mut spec = replicated_spec("web", 2);
@@ -413,20 +414,60 @@ fn a_drain_does_not_trade_a_task_that_routes_reach_for_one_that_they_do_not() {
     spec.update = Some(UpdateConfig { order: UpdateOrder::StartFirst, ..UpdateConfig::default() });
     let web = world.create_service(spec);
     world.run_until_idle();
-    let running_on =
-        |world: &TestCluster| Vec::from_iter(world.running_tasks(&web).iter().map(|task| task.node_id.0.clone()));
+    (world, web)
+}
 
-    world.set_availability("n2", Availability::Drain);
-    world.run_until_idle();
-    assert_eq!(running_on(&world), ["n2", "n2"]);
-    let waiting = world.service_tasks(&web).into_iter().find(|task| task.node_id.is_empty()).unwrap();
-    assert!(waiting.status.err.contains("would not reach node n1"), "{:?}", waiting.status);
+fn running_on(world: &TestCluster, service: &ServiceId) -> Vec<String> {
+    world.running_tasks(service).iter().map(|task| task.node_id.0.clone()).collect()
+}
 
+#[test]
+fn neither_a_drain_nor_an_update_trades_a_task_that_routes_reach_for_one_that_they_do_not() {
+    for is_drain in [true, false] {
+        let (mut world, web) = site_beside_a_blocked_proxy();
+        if is_drain {
+            world.set_availability("n2", Availability::Drain);
+        } else {
+            world.update_service(&web, |spec| *spec = constrained_to_node(spec.clone(), "n1"));
+        }
+        world.run_until_idle();
+        assert_eq!(running_on(&world, &web), ["n2", "n2"]);
+        let waiting = world.service_tasks(&web).into_iter().find(|task| task.node_id.is_empty()).unwrap();
+        assert!(waiting.status.err.contains("would not reach node n1"), "{:?}", waiting.status);
+
+        world.update_service(&web, |spec| spec.mode = ServiceMode::Replicated { replicas: 3 });
+        world.run_until_idle();
+        assert_eq!(nodes_used(&world, &web).get("n1"), Some(&1), "a task that replaces none does not wait");
+
+        world.change_node_description("n1", |node| node.is_proxy_blocked = false);
+        world.run_until_idle();
+        assert_eq!(running_on(&world, &web), ["n1", "n1", "n1"]);
+    }
+}
+
+#[test]
+fn scaling_down_keeps_the_tasks_that_routes_reach() {
+    let (mut world, web) = site_beside_a_blocked_proxy();
+    world.set_availability("n2", Availability::Pause);
     world.update_service(&web, |spec| spec.mode = ServiceMode::Replicated { replicas: 3 });
     world.run_until_idle();
-    assert_eq!(nodes_used(&world, &web).get("n1"), Some(&1), "a task that replaces none does not wait");
-
-    world.change_node_description("n1", |node| node.is_proxy_blocked = false);
+    assert_eq!(nodes_used(&world, &web).get("n1"), Some(&1));
+    world.update_service(&web, |spec| spec.mode = ServiceMode::Replicated { replicas: 2 });
     world.run_until_idle();
-    assert_eq!(running_on(&world), ["n1", "n1", "n1"]);
+    assert_eq!(running_on(&world, &web), ["n2", "n2"]);
+}
+
+#[test]
+fn a_drain_that_is_undone_leaves_no_successor_waiting() {
+    let (mut world, web) = site_beside_a_blocked_proxy();
+    let before = world.running_tasks(&web);
+    for availability in [Availability::Drain, Availability::Active] {
+        world.set_availability("n2", availability);
+        world.run_until_idle();
+    }
+    let active = world.service_tasks(&web).into_iter().filter(|task| task.is_active());
+    assert_eq!(
+        BTreeSet::from_iter(active.map(|task| task.id.clone())),
+        before.iter().map(|task| task.id.clone()).collect()
+    );
 }

@@ -6,6 +6,7 @@ use crate::plan::tasks::slots::{
     is_task_stopping, tasks_by_slot,
 };
 use crate::plan::volumes::preferred_scale_up_slots;
+use crate::routes::table::has_https_routes;
 use crate::volumes;
 use skep_model::service::Service;
 use skep_model::task::{Task, TaskState};
@@ -79,9 +80,9 @@ fn predecessor_task(slot: &SlotTasks) -> Option<Arc<Task>> {
     leaving.or(last).cloned()
 }
 
-/// Removes `surplus` replicas: first those without a running task, then those on the nodes with the most replicas. If
-/// the service has volumes, its replicas are not interchangeable, so those with the highest slot numbers are removed
-/// instead, whatever their state.
+/// Removes `surplus` replicas: first those without a running task that their routes reach, then those on the nodes with
+/// the most replicas. If the service has volumes, its replicas are not interchangeable, so those with the highest slot
+/// numbers are removed instead, whatever their state.
 fn scale_down(
     draft: &mut DraftPlan<'_>,
     service: &Service,
@@ -90,10 +91,13 @@ fn scale_down(
     surplus: u64,
 ) {
     let has_data = !service.homes.is_empty() && volumes::has_volume_affinity(service);
+    let has_routes = has_https_routes(service);
     let running_on = |number: u64| -> Option<String> {
         let slot = slots.get(&SlotKey::Number(number)).filter(|_| !has_data)?;
         let running = active_tasks(slot).find(|task| task.status.state == TaskState::Running)?;
-        Some(running.node_id.0.clone())
+        let is_blocked =
+            draft.store.node(running.node_id.as_str()).is_some_and(|node| node.description.is_proxy_blocked);
+        (!(has_routes && is_blocked)).then(|| running.node_id.0.clone())
     };
     let mut candidates: BTreeMap<u64, Option<String>> =
         occupied.iter().map(|number| (*number, running_on(*number))).collect();

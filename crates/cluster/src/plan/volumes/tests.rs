@@ -167,6 +167,10 @@ fn a_service_with_routes_is_not_moved_to_a_node_whose_proxy_cannot_start() {
     world.change_node_description("n1", |node| node.is_proxy_blocked = true);
     let refusal = begin_move(&mut world, "data", "n2", "n1").unwrap_err().to_string();
     assert!(refusal.contains("would not reach node n1, whose proxy cannot start"), "{refusal}");
+    let service = world.store.service(id.as_str()).unwrap();
+    let may_restore_on =
+        |node: &str| crate::plan::require_room_after_restore(&world.store, service, "db.1", &node.into()).is_ok();
+    assert_eq!(["n1", "n2", "n3"].map(may_restore_on), [false, true, true]);
     begin_move(&mut world, "data", "n2", "n3").unwrap();
 }
 
