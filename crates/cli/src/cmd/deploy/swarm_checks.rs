@@ -181,7 +181,9 @@ async fn check_external_files(
                 refusals.add(
                     &position,
                     format!("external {kind} not found: {name}"),
-                    format!("run skep {kind} create {name} FILE"),
+                    format!(
+                        "run skep {kind} create {name} FILE; an identity needs skep access give for one that exists"
+                    ),
                 );
             }
         }
