@@ -75,7 +75,7 @@ wire! {
         last_user: String,
         size: Option<f64>,
         backed_up_at: Option<String>,
-        /// The name of the node whose directory has the backups, if that node has left the swarm.
+        /// The name of the node whose directory got the last backup, if that node has left the swarm.
         removed_backup_node: Option<String>,
         #[serde(rename = "Move")]
         moving: Option<VolumeMove>,

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 /// The places to which a plan has written, so that a missing disk or another repository is noticed.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct KnownDestinations {
+    /// The place of the last backup comes last.
     pub places: Vec<KnownDestination>,
     pub unknown: UnknownFields,
 }
@@ -48,22 +49,21 @@ impl KnownDestinations {
         }
     }
 
-    /// Returns the name of a removed node with backups, if no bucket and no node in `hostnames` has any.
-    pub fn lost_with_node(&self, hostnames: &BTreeMap<NodeId, String>) -> Option<&str> {
-        let is_gone = |place: &KnownDestination| {
-            !place.node.is_empty()
-                && hostnames.iter().all(|(node, hostname)| *node != place.node && *hostname != place.hostname)
-        };
-        self.places.last().filter(|_| self.places.iter().all(is_gone)).map(|place| place.hostname.as_str())
+    /// Returns the name of the node whose directory got the last backup, if that node has left the swarm.
+    pub fn removed_node_of_last_backup(&self, is_in_swarm: impl Fn(&NodeId) -> bool) -> Option<&str> {
+        let place = self.places.last().filter(|place| !place.node.is_empty() && !is_in_swarm(&place.node))?;
+        Some(&place.hostname)
     }
 
-    /// Records a destination. An empty ID does not replace one that is known.
+    /// Records a destination as the latest one. An empty ID does not replace one that is known.
     pub fn record(&mut self, new: KnownDestination) {
-        match self.places.iter_mut().find(|place| place.location == new.location && place.node == new.node) {
-            Some(_) if new.id.is_empty() => {}
-            Some(place) => place.id = new.id,
-            None => self.places.push(new),
-        }
+        let known = self.places.iter().position(|place| place.location == new.location && place.node == new.node);
+        let place = match known.map(|at| self.places.remove(at)) {
+            Some(place) if new.id.is_empty() => place,
+            Some(place) => KnownDestination { id: new.id, ..place },
+            None => new,
+        };
+        self.places.push(place);
     }
 }
 
@@ -122,19 +122,18 @@ mod tests {
     }
 
     #[test]
-    fn backups_are_lost_only_with_the_last_machine_that_has_some() {
-        let lost = |places: &[(&str, &str)]| {
+    fn the_last_backup_leaves_with_the_node_that_got_it() {
+        let removed_node = |written_to: &[&str]| {
             let mut known = KnownDestinations::default();
-            for (node, hostname) in places {
-                let (node, hostname) = ((*node).into(), (*hostname).into());
+            for name in written_to {
+                let (node, hostname) = ((*name).into(), (*name).into());
                 known.record(KnownDestination { node, hostname, ..KnownDestination::default() });
             }
-            known.lost_with_node(&[("n2".into(), "two".into())].into()).map(str::to_owned)
+            known.removed_node_of_last_backup(|node| node.as_str() == "kept").map(str::to_owned)
         };
-        assert_eq!(lost(&[("n1", "one")]).as_deref(), Some("one"));
-        assert_eq!(lost(&[("n1", "one"), ("n2", "renamed")]), None);
-        assert_eq!(lost(&[("before-it-joined-again", "two")]), None);
-        assert_eq!(lost(&[("", "")]), None, "a bucket is on no node");
-        assert_eq!(lost(&[]), None);
+        assert_eq!(removed_node(&["gone", "kept", "gone"]).as_deref(), Some("gone"));
+        assert_eq!(removed_node(&["kept", "gone", "kept"]), None);
+        assert_eq!(removed_node(&[""]), None, "a bucket is on no node");
+        assert_eq!(removed_node(&[]), None);
     }
 }

@@ -16,8 +16,6 @@ use skep_manager::control::StandbyOverview;
 use skep_manager::control::standbys::original_of_former_standby;
 use skep_manager::volumes::{VolumeCopyStatus, VolumeListEntry};
 use skep_model::Timestamp;
-use skep_model::id::NodeId;
-use std::collections::BTreeMap;
 
 pub(crate) fn routes() -> Router<ApiBackend> {
     Router::new()
@@ -37,32 +35,18 @@ async fn list(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerR
         query.get_bool("all") || !matches!(copy.status, VolumeCopyStatus::Missing | VolumeCopyStatus::New)
     });
     let standbys = control.standby_overviews();
-    let hostnames = control.nodes().iter().map(|node| (node.id.clone(), node.description.hostname.clone())).collect();
-    ok_json(&copies.iter().map(|copy| volume_on_node_json(&control, copy, &standbys, &hostnames)).collect::<Vec<_>>())
+    ok_json(&copies.iter().map(|copy| volume_on_node_json(&control, copy, &standbys)).collect::<Vec<_>>())
 }
 
-/// Returns the name of a removed node, if the backups of all services that use `copy` have gone with such nodes.
-fn find_removed_backup_node(
-    control: &ControlApi,
-    copy: &VolumeListEntry,
-    hostnames: &BTreeMap<NodeId, String>,
-) -> Option<String> {
-    let mut found = None;
+fn find_removed_backup_node(control: &ControlApi, copy: &VolumeListEntry) -> Option<String> {
     // A service that cannot be read has just been removed.
-    for service in copy.services.iter().filter_map(|name| control.service(name).ok()) {
-        if let Some(known) = service.backup.as_ref().and_then(|status| status.destinations.as_ref()) {
-            found = Some(known.lost_with_node(hostnames)?.to_owned());
-        }
-    }
-    found
+    copy.services.iter().filter_map(|name| control.service(name).ok()).find_map(|service| {
+        let known = service.backup.as_ref()?.destinations.as_ref()?;
+        known.removed_node_of_last_backup(|node| control.node(node.as_str()).is_ok()).map(str::to_owned)
+    })
 }
 
-fn volume_on_node_json(
-    control: &ControlApi,
-    copy: &VolumeListEntry,
-    standbys: &[StandbyOverview],
-    hostnames: &BTreeMap<NodeId, String>,
-) -> Value {
+fn volume_on_node_json(control: &ControlApi, copy: &VolumeListEntry, standbys: &[StandbyOverview]) -> Value {
     let moving = copy.moving.as_ref().map(|moving| {
         json!({"ID": moving.id, "To": node_hostname(control, &moving.to), "Phase": moving.phase, "Error": moving.error})
     });
@@ -88,7 +72,7 @@ fn volume_on_node_json(
         "IdleSince": record.and_then(|record| time(record.idle_since)),
         "Size": copy.size_bytes,
         "BackedUpAt": record.and_then(|record| time(record.backed_up_at)),
-        "RemovedBackupNode": find_removed_backup_node(control, copy, hostnames),
+        "RemovedBackupNode": find_removed_backup_node(control, copy),
         "Move": moving,
         "IsOldCopy": control.is_old_copy(copy),
         "IsFormerStandby": original_of_former_standby(&copy.name).is_some(),

@@ -209,7 +209,7 @@ pub fn observe(store: &Store, now: Timestamp) -> Observation {
             found.subjects.insert(subject, stack.to_owned());
         }
         volumes::observe_bind_mounts(store, service, &mut found);
-        volumes::observe_backups(service, now, &mut found);
+        volumes::observe_backups(store, service, now, &mut found);
         volumes::observe_drill(store, service, &mut found);
     }
     volumes::observe_standbys(store, now, &mut found);

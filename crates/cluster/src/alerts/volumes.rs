@@ -10,6 +10,7 @@ use crate::standbys::{
 };
 use crate::store::Store;
 use skep_model::Timestamp;
+use skep_model::id::NodeId;
 use skep_model::service::Service;
 use skep_model::standby::Standby;
 use skep_model::volume::Volume;
@@ -27,7 +28,7 @@ const STANDBY_PROBLEM_DELAY: Duration = Duration::from_secs(300);
 const SLOW_STANDBY_DELAY: Duration = Duration::from_secs(60);
 const FAILOVER_LISTED_FOR: Duration = Duration::from_secs(24 * 3600);
 
-pub(super) fn observe_backups(service: &Service, now: Timestamp, found: &mut Observation) {
+pub(super) fn observe_backups(store: &Store, service: &Service, now: Timestamp, found: &mut Observation) {
     let (Ok(Some(plan)), Some(status)) = (parse_backup_plan(&service.spec.labels), &service.backup) else { return };
     let command = format!("skep service backup {}", service.spec.name);
     let topics = [FAILURE_TOPIC, CHECK_TOPIC, DESTINATION_TOPIC];
@@ -36,6 +37,12 @@ pub(super) fn observe_backups(service: &Service, now: Timestamp, found: &mut Obs
         let alert = Alert::new(AlertKind::BackupFailed, subject(service), "has a failing backup", cause, command);
         found.add(Alert { delay: RETRY_DELAY, ..alert });
         return found.leave_undecided(AlertKind::BackupOverdue, &subject(service));
+    }
+    let is_in_swarm = |node: &NodeId| store.node(node.as_str()).is_some();
+    if let Some(node) = status.destinations.as_ref().and_then(|known| known.removed_node_of_last_backup(is_in_swarm)) {
+        let cause = format!("its last backup is on node {node}, which has left the swarm");
+        let alert = Alert::new(AlertKind::BackupOverdue, subject(service), "needs a new backup", cause, command);
+        return found.add(Alert { delay: RETRY_DELAY, ..alert });
     }
     let Some(due) = plan.timetable.next_run_after(status.tried_at) else { return };
     let period = plan.timetable.next_run_after(due).map_or(LATENESS_MAX, |next| next.duration_since(due));

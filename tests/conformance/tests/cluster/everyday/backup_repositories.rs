@@ -234,6 +234,7 @@ pub(super) fn on_a_removed_node(lab: &Lab) -> Result<()> {
     }
     run(&skep, "node rm --force h2")?;
     becomes("on removed node h2", || run(&skep, "volume ls --swarm"))?;
+    becomes("its last backup is on node h2", || run(&skep, "alert ls"))?;
     run(&skep, "service backup db")?;
     let listed = run(&skep, "volume ls --swarm")?;
     ensure!(listed.contains("ago") && !listed.contains("removed node"), "{listed}");
