@@ -6,8 +6,8 @@ use skep_model::node::{Node, NodeState};
 use skep_model::task::TaskState;
 use std::collections::BTreeSet;
 
-/// The replicas of a service with routes that get requests now. Their next tasks need a node with a proxy, because the
-/// start of such a task stops the old one.
+/// The replicas of a service with routes that run on a node with a proxy. Their next tasks need such a node too: in
+/// start-first order they would stop the old task, and in stop-first order that task is about to free its room.
 #[derive(Default)]
 pub(super) struct ReachableReplicas(BTreeSet<u64>);
 
@@ -19,8 +19,7 @@ impl ReachableReplicas {
         }
         let has_proxy = |node: &Node| node.status.state == NodeState::Ready && !node.description.is_proxy_blocked;
         let reachable = store.tasks_of_service(service).filter(|task| {
-            task.is_active()
-                && task.status.state == TaskState::Running
+            task.status.state == TaskState::Running
                 && store.node(task.node_id.as_str()).is_some_and(|node| has_proxy(node))
         });
         Self(reachable.map(|task| task.slot).collect())

@@ -446,6 +446,23 @@ fn neither_a_drain_nor_an_update_trades_a_task_that_routes_reach_for_one_that_th
 }
 
 #[test]
+fn a_stop_first_successor_waits_for_the_room_of_its_old_task_if_routes_reach_no_other_node() {
+    let (mut world, web) = site_beside_a_blocked_proxy();
+    let memory_bytes = world.store.node("n2").unwrap().description.memory_bytes;
+    for force_update in 1..=2 {
+        world.update_service(&web, |spec| {
+            spec.mode = ServiceMode::Replicated { replicas: 1 };
+            spec.update = None;
+            spec.task.resources.reserve_memory_bytes = memory_bytes / 3 * 2;
+            spec.task.force_update = force_update;
+        });
+        world.run_until_idle();
+        assert_eq!(running_on(&world, &web), ["n2"]);
+        assert_eq!(world.running_tasks(&web)[0].spec.force_update, force_update);
+    }
+}
+
+#[test]
 fn scaling_down_keeps_the_tasks_that_routes_reach() {
     let (mut world, web) = site_beside_a_blocked_proxy();
     world.set_availability("n2", Availability::Pause);
