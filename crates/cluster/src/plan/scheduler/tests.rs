@@ -463,6 +463,26 @@ fn a_stop_first_successor_waits_for_the_room_of_its_old_task_if_routes_reach_no_
 }
 
 #[test]
+fn an_update_that_waits_for_the_room_of_its_old_task_goes_on_once_it_is_stop_first() {
+    let mut world = TestCluster::with_current_version_nodes(1);
+    let mut spec = replicated_spec("web", 1);
+    spec.update = Some(UpdateConfig { order: UpdateOrder::StartFirst, ..UpdateConfig::default() });
+    spec.task.resources.reserve_memory_bytes = world.store.node("n1").unwrap().description.memory_bytes / 3 * 2;
+    let web = world.create_service(spec);
+    world.run_until_idle();
+    let running_versions =
+        |world: &TestCluster| Vec::from_iter(world.running_tasks(&web).iter().map(|task| task.spec.force_update));
+
+    world.update_service(&web, |spec| spec.task.force_update = 1);
+    world.run_until_idle();
+    assert_eq!(running_versions(&world), [0]);
+
+    world.update_service(&web, |spec| spec.update = Some(UpdateConfig::default()));
+    world.run_until_idle();
+    assert_eq!(running_versions(&world), [1]);
+}
+
+#[test]
 fn scaling_down_keeps_the_tasks_that_routes_reach() {
     let (mut world, web) = site_beside_a_blocked_proxy();
     world.set_availability("n2", Availability::Pause);
