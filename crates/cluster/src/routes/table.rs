@@ -32,6 +32,11 @@ pub(crate) fn has_https_routes(service: &Service) -> bool {
         && labels::service::non_empty_label(&service.spec.labels, ROUTES_LABEL).is_some()
 }
 
+/// Whether a task of `service` on `node` would miss the requests of its routes, because the node's proxy cannot start.
+pub(crate) fn is_unreachable_on_node(service: &Service, node: &Node) -> bool {
+    node.description.is_proxy_blocked && has_https_routes(service)
+}
+
 pub fn service_https_routes(service: &Service) -> Vec<HttpsRoute> {
     if has_https_routes(service) {
         HttpsRoute::from_labels(&service.spec.labels).unwrap_or_default()

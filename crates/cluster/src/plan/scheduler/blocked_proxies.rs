@@ -1,8 +1,10 @@
 //! Keeps a task that its routes reach from being replaced by one on a node whose proxy cannot start.
 
 use crate::plan::node_suitability::{NodeLoads, node_display_name};
+use crate::routes::table::is_unreachable_on_node;
 use crate::store::Store;
 use skep_model::node::{Node, NodeState};
+use skep_model::service::Service;
 use skep_model::task::TaskState;
 use std::collections::BTreeSet;
 
@@ -12,13 +14,13 @@ use std::collections::BTreeSet;
 pub(super) struct ReachableReplicas(BTreeSet<u64>);
 
 impl ReachableReplicas {
-    /// Finds none while every node's proxy can start.
-    pub(super) fn find(store: &Store, loads: &NodeLoads, service: &str) -> Self {
-        if !loads.0.iter().any(|load| load.node.description.is_proxy_blocked) {
+    /// Finds none if the service has no routes, or while every node's proxy can start.
+    pub(super) fn find(store: &Store, loads: &NodeLoads, service: &Service) -> Self {
+        if !loads.0.iter().any(|load| is_unreachable_on_node(service, &load.node)) {
             return Self::default();
         }
-        let has_proxy = |node: &Node| node.status.state == NodeState::Ready && !node.description.is_proxy_blocked;
-        let reachable = store.tasks_of_service(service).filter(|task| {
+        let has_proxy = |node: &Node| node.status.state == NodeState::Ready && !is_unreachable_on_node(service, node);
+        let reachable = store.tasks_of_service(service.id.as_str()).filter(|task| {
             task.status.state == TaskState::Running
                 && store.node(task.node_id.as_str()).is_some_and(|node| has_proxy(node))
         });

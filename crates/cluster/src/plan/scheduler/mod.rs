@@ -16,7 +16,7 @@ use super::node_suitability::{
 use super::tasks::waiting::{WaitingTask, WaitingTasks};
 use super::volumes::{has_conflicting_volume_on_node, warn_of_other_user};
 use crate::bind_mounts::stays_with_bind_mounts;
-use crate::routes::table::has_https_routes;
+use crate::routes::table::is_unreachable_on_node;
 use crate::store::Store;
 use crate::volumes;
 use blocked_proxies::ReachableReplicas;
@@ -173,12 +173,13 @@ fn spread_tasks_over_nodes(
         true => held_room::nodes_wanted_by_updates(&draft.store, loads, service, &filters.reservation, tasks.len()),
         false => BTreeSet::new(),
     };
-    let has_routes = draft.store.service(service).is_some_and(|service| has_https_routes(service));
+    let owner = draft.store.service(service).cloned();
+    let is_unreachable_on = |node: &Node| owner.as_ref().is_some_and(|owner| is_unreachable_on_node(owner, node));
     // Nodes that routes cannot reach, those with fuller disks, and those whose room an update may need, get only the
     // tasks that fit nowhere else.
     let rank = |at: usize| {
-        let node = &loads.0[at].node.description;
-        (has_routes && node.is_proxy_blocked, node.disk_pressure, wanted.contains(&at))
+        let node = &loads.0[at].node;
+        (is_unreachable_on(node), node.description.disk_pressure, wanted.contains(&at))
     };
     let mut trees = Vec::new();
     for tier in BTreeSet::from_iter((0..loads.0.len()).map(rank)) {
@@ -189,8 +190,7 @@ fn spread_tasks_over_nodes(
     }
     let has_volumes = has_named_volume(&first.spec);
     let mut tasks = tasks.to_vec();
-    let reachable =
-        if has_routes { ReachableReplicas::find(&draft.store, loads, service) } else { ReachableReplicas::default() };
+    let reachable = owner.as_ref().map(|owner| ReachableReplicas::find(&draft.store, loads, owner)).unwrap_or_default();
     if !reachable.is_empty() {
         // A tree forgets a node that does not fit, so the tasks that fit on fewer nodes come last.
         tasks.sort_by_cached_key(|id| reachable.is_successor(&draft.store, id));
@@ -202,7 +202,7 @@ fn spread_tasks_over_nodes(
             |node: &NodeId| reason_to_wait_for_volume_writer(&draft.store, draft.store.task(id)?, node.as_str());
         let fits = |at: usize| {
             filters.has_capacity_on_node(&loads.0[at], counts[at])
-                && !(needs_proxy && loads.0[at].node.description.is_proxy_blocked)
+                && !(needs_proxy && is_unreachable_on(&loads.0[at].node))
                 && !(has_volumes && writer(&loads.0[at].node.id).is_some())
         };
         let Some(at) = trees.iter_mut().find_map(|tree| tree.pick_node(&fits)) else { break };

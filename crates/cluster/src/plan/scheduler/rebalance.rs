@@ -5,7 +5,7 @@ use crate::id_source::IdSource;
 use crate::plan::draft_plan::DraftPlan;
 use crate::plan::node_suitability::{NodeLoad, NodeLoads, SchedulerFilters};
 use crate::plan::tasks::slots::{SlotKey, is_task_up_to_date, new_task};
-use crate::routes::table::has_https_routes;
+use crate::routes::table::is_unreachable_on_node;
 use crate::store::Store;
 use crate::store_command::{Object, WRITES_PER_COMMAND_MAX, Write};
 use skep_model::Timestamp;
@@ -175,7 +175,7 @@ impl TaskDistribution {
     }
 
     fn is_unreachable_on(&self, loads: &NodeLoads, at: usize) -> bool {
-        loads.0[at].node.description.is_proxy_blocked && has_https_routes(&self.service)
+        is_unreachable_on_node(&self.service, &loads.0[at].node)
     }
 
     /// Returns the indices of the nodes from and to which the next task should move. Groups of nodes with the same

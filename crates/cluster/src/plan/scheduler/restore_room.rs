@@ -5,7 +5,7 @@ use crate::plan::node_suitability::{
 };
 use crate::plan::tasks::slots::is_task_stopping;
 use crate::plan::volumes::move_targets::{hypothetical_next_task, tasks_on_the_move};
-use crate::routes::table::has_https_routes;
+use crate::routes::table::is_unreachable_on_node;
 use crate::store::Store;
 use skep_model::id::NodeId;
 use skep_model::node::NodeState;
@@ -48,7 +48,7 @@ pub fn require_room_after_restore(store: &Store, service: &Service, replica: &st
             )));
         }
         let is_leaving = task.status.state == TaskState::Running && task.node_id != *node;
-        if is_leaving && load.node.description.is_proxy_blocked && has_https_routes(service) {
+        if is_leaving && is_unreachable_on_node(service, &load.node) {
             return Err(Error::conflict(format!(
                 "the routes of service {0} would not reach node {1}, whose proxy cannot start: run skep doctor there, or \
                  first run skep service stop {0}",

@@ -6,7 +6,7 @@ use crate::plan::tasks::slots::{
     is_task_stopping, tasks_by_slot,
 };
 use crate::plan::volumes::preferred_scale_up_slots;
-use crate::routes::table::has_https_routes;
+use crate::routes::table::is_unreachable_on_node;
 use crate::volumes;
 use skep_model::service::Service;
 use skep_model::task::{Task, TaskState};
@@ -91,13 +91,12 @@ fn scale_down(
     surplus: u64,
 ) {
     let has_data = !service.homes.is_empty() && volumes::has_volume_affinity(service);
-    let has_routes = has_https_routes(service);
     let running_on = |number: u64| -> Option<String> {
         let slot = slots.get(&SlotKey::Number(number)).filter(|_| !has_data)?;
         let running = active_tasks(slot).find(|task| task.status.state == TaskState::Running)?;
-        let is_blocked =
-            draft.store.node(running.node_id.as_str()).is_some_and(|node| node.description.is_proxy_blocked);
-        (!(has_routes && is_blocked)).then(|| running.node_id.0.clone())
+        let node = draft.store.node(running.node_id.as_str());
+        let is_unreachable = node.is_some_and(|node| is_unreachable_on_node(service, node));
+        (!is_unreachable).then(|| running.node_id.0.clone())
     };
     let mut candidates: BTreeMap<u64, Option<String>> =
         occupied.iter().map(|number| (*number, running_on(*number))).collect();

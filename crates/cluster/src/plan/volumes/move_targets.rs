@@ -6,7 +6,7 @@ use crate::plan::node_suitability::{
     NodeLoads, SchedulerFilters, TaskReservation, format_failed_filter, node_display_name,
 };
 use crate::plan::tasks::slots::{is_slot_assigned, is_task_stopping};
-use crate::routes::table::has_https_routes;
+use crate::routes::table::is_unreachable_on_node;
 use crate::standbys::find_standby_on_node;
 use crate::store::Store;
 use crate::volumes::disk_restore::reason_against_move;
@@ -293,7 +293,7 @@ impl<'a> MoveTargetRequirements<'a> {
 
     fn blocked_proxy(&self, store: &Store, to: &Node) -> Option<String> {
         let mut services = self.users.iter().filter_map(|(task, _)| store.service(task.service_id.as_str()));
-        let routed = services.find(|service| to.description.is_proxy_blocked && has_https_routes(service))?;
+        let routed = services.find(|service| is_unreachable_on_node(service, to))?;
         Some(format!(
             "the routes of service {} would not reach node {}, whose proxy cannot start: run skep doctor there",
             routed.spec.name,
