@@ -2,7 +2,7 @@
 
 use super::server::Server;
 use crate::Client;
-use crate::cmd::port_reports::fetch_port_report;
+use crate::cmd::port_reports::{fetch_port_report, warn_on_failure};
 use anyhow::{Context, Result, bail};
 use skep_api_types::ports::{CONFLICTS_PATH, OBSTACLES_PATH, PortConflicts};
 use skep_api_types::wire;
@@ -35,10 +35,10 @@ pub(super) async fn examine(server: &Server, program: &str) -> Result<Vec<Findin
 
 /// Names the rules and processes that keep clients or nodes from the proxy's ports and the published ones.
 pub(super) async fn warn_of_closed_ports(manager: &Client) {
-    for finding in fetch_port_report::<Vec<Finding>>(manager, OBSTACLES_PATH).await {
+    for finding in warn_on_failure(fetch_port_report::<Vec<Finding>>(manager, OBSTACLES_PATH).await) {
         eprintln!("WARNING: {finding}");
     }
-    for conflict in fetch_port_report::<PortConflicts>(manager, CONFLICTS_PATH).await.conflicts {
+    for conflict in warn_on_failure(fetch_port_report::<PortConflicts>(manager, CONFLICTS_PATH).await).conflicts {
         eprintln!("WARNING: {}: {}", conflict.describe(), conflict.remedy());
     }
 }

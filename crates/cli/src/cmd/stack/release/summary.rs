@@ -3,6 +3,7 @@
 use super::names_of_one_shot_services;
 use crate::client::encode_path_segment;
 use crate::cmd::forks;
+use crate::cmd::port_reports::fetch_port_conflicts;
 use crate::cmd::stack::list_objects;
 use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
@@ -10,7 +11,6 @@ use chrono::{DateTime, Utc};
 use skep_api_types::certificate::Certificate;
 use skep_api_types::fork::{CLOSED_DOMAIN, Fork};
 use skep_api_types::node::Node;
-use skep_api_types::ports::{CONFLICTS_PATH, PortConflict, PortConflicts};
 use skep_api_types::release::Release;
 use skep_api_types::secret::SecretOrConfig;
 use skep_api_types::service::{PortConfig, Service};
@@ -217,18 +217,6 @@ async fn describe_routes(
         described.push((format!("https://{place}"), format!("https://{place}  {state}, {certificate}")));
     }
     Ok(described)
-}
-
-async fn fetch_port_conflicts(client: &Client) -> CommandResult<Vec<PortConflict>> {
-    let found: PortConflicts = match client.get_decoded(&format!("{CONFLICTS_PATH}?routes=1")).await {
-        // A manager of 0.4 forbids an identity what it does not know.
-        Err(CommandError::Api(error)) if matches!(error.status, 403 | 404) => return Ok(Vec::new()),
-        found => found?,
-    };
-    if !found.silent_nodes.is_empty() {
-        eprintln!("WARNING: cannot check the published ports on {}: see skep node ls", found.silent_nodes.join(", "));
-    }
-    Ok(found.conflicts)
 }
 
 fn describe_port(service: &str, port: &PortConfig, state: &str) -> String {
