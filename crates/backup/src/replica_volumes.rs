@@ -3,6 +3,7 @@
 
 use crate::VolumeBackupSeries;
 use crate::context::BackupContext;
+use skep_manager::VolumeBackupPlan;
 use skep_manager::volumes::SlotVolumesToBackUp;
 use skep_model::Timestamp;
 use skep_model::id::{NodeId, VolumeId};
@@ -80,9 +81,15 @@ pub(crate) fn was_backed_up(context: &BackupContext, service: &Service, unit: &R
 }
 
 /// Records that all volumes of one replica of a service were backed up at `at`.
-pub(crate) async fn record_backup_time(context: &BackupContext, unit: &ReplicaVolumes, at: Timestamp) {
+pub(crate) async fn record_backup(
+    context: &BackupContext,
+    plan: &VolumeBackupPlan,
+    unit: &ReplicaVolumes,
+    at: Timestamp,
+) {
     let ids: Vec<VolumeId> = unit.volumes.iter().map(|volume| volume.id.clone()).collect();
-    if let Err(error) = context.control.record_backup_time(&ids, at).await {
+    let node = plan.has_directory_destination().then_some(&unit.node);
+    if let Err(error) = context.control.record_backup(&ids, at, node).await {
         tracing::warn!(slot = unit.slot_name, %error, "cannot record the time of a backup");
     }
 }

@@ -191,7 +191,8 @@ impl RepositoryAccess {
                 (ErrorKind::NotFound, ": give the destination of the backups, followed by /_swarm".to_owned())
             }
             RepositoryError::Missing if self.is_directory() => {
-                let elsewhere = "backups from before a move or a failover are on the previous node: give --node";
+                let elsewhere =
+                    "backups from before a move or a failover are on the previous node, which --node selects";
                 (ErrorKind::NotFound, format!(": {NO_BACKUP_YET}; {elsewhere}"))
             }
             RepositoryError::Missing => (ErrorKind::NotFound, format!(": {NO_BACKUP_YET}")),

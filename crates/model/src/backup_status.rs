@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 /// The places to which a plan has written, so that a missing disk or another repository is noticed.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct KnownDestinations {
-    /// The place of the last backup comes last.
     pub places: Vec<KnownDestination>,
     pub unknown: UnknownFields,
 }
@@ -49,21 +48,13 @@ impl KnownDestinations {
         }
     }
 
-    /// Returns the name of the node whose directory got the last backup, if that node has left the swarm.
-    pub fn removed_node_of_last_backup(&self, is_in_swarm: impl Fn(&NodeId) -> bool) -> Option<&str> {
-        let place = self.places.last().filter(|place| !place.node.is_empty() && !is_in_swarm(&place.node))?;
-        Some(&place.hostname)
-    }
-
-    /// Records a destination as the latest one. An empty ID does not replace one that is known.
+    /// Records a destination. An empty ID does not replace one that is known.
     pub fn record(&mut self, new: KnownDestination) {
-        let known = self.places.iter().position(|place| place.location == new.location && place.node == new.node);
-        let place = match known.map(|at| self.places.remove(at)) {
-            Some(place) if new.id.is_empty() => place,
-            Some(place) => KnownDestination { id: new.id, ..place },
-            None => new,
-        };
-        self.places.push(place);
+        match self.places.iter_mut().find(|place| place.location == new.location && place.node == new.node) {
+            Some(_) if new.id.is_empty() => {}
+            Some(place) => place.id = new.id,
+            None => self.places.push(new),
+        }
     }
 }
 
@@ -119,21 +110,5 @@ mod tests {
         let ids = ["n1", "n2", "n3"].map(|node| known.id_at("/mnt/db", &node.into()));
         assert_eq!(ids, [Some("first"), Some("second"), None]);
         assert_eq!(known.id_at("/mnt/web", &"n1".into()), None);
-    }
-
-    #[test]
-    fn the_last_backup_leaves_with_the_node_that_got_it() {
-        let removed_node = |written_to: &[&str]| {
-            let mut known = KnownDestinations::default();
-            for name in written_to {
-                let (node, hostname) = ((*name).into(), (*name).into());
-                known.record(KnownDestination { node, hostname, ..KnownDestination::default() });
-            }
-            known.removed_node_of_last_backup(|node| node.as_str() == "kept").map(str::to_owned)
-        };
-        assert_eq!(removed_node(&["gone", "kept", "gone"]).as_deref(), Some("gone"));
-        assert_eq!(removed_node(&["kept", "gone", "kept"]), None);
-        assert_eq!(removed_node(&[""]), None, "a bucket is on no node");
-        assert_eq!(removed_node(&[]), None);
     }
 }

@@ -105,6 +105,12 @@ pub struct Volume {
     /// hold the data of a previous volume of the same name, so backup rotation never deletes them.
     pub backups_since: Timestamp,
     pub backed_up_at: Timestamp,
+    /// The node that has the last backup in a directory. Empty if that backup is elsewhere, such as in a bucket.
+    #[stored(sparse)]
+    pub backup_node: NodeId,
+    /// Host name of `backup_node`, by which its machine is recognised under a new id.
+    #[stored(sparse)]
+    pub backup_hostname: String,
     #[stored(sparse)]
     pub last_failover: Option<CompletedFailover>,
     /// The copies that moves have made from each other, oldest first. If the last one is `copy`, that has all the data

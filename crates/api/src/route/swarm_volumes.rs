@@ -38,14 +38,6 @@ async fn list(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerR
     ok_json(&copies.iter().map(|copy| volume_on_node_json(&control, copy, &standbys)).collect::<Vec<_>>())
 }
 
-fn find_removed_backup_node(control: &ControlApi, copy: &VolumeListEntry) -> Option<String> {
-    // A service that cannot be read has just been removed.
-    copy.services.iter().filter_map(|name| control.service(name).ok()).find_map(|service| {
-        let known = service.backup.as_ref()?.destinations.as_ref()?;
-        known.removed_node_of_last_backup(|node| control.node(node.as_str()).is_ok()).map(str::to_owned)
-    })
-}
-
 fn volume_on_node_json(control: &ControlApi, copy: &VolumeListEntry, standbys: &[StandbyOverview]) -> Value {
     let moving = copy.moving.as_ref().map(|moving| {
         json!({"ID": moving.id, "To": node_hostname(control, &moving.to), "Phase": moving.phase, "Error": moving.error})
@@ -72,7 +64,7 @@ fn volume_on_node_json(control: &ControlApi, copy: &VolumeListEntry, standbys: &
         "IdleSince": record.and_then(|record| time(record.idle_since)),
         "Size": copy.size_bytes,
         "BackedUpAt": record.and_then(|record| time(record.backed_up_at)),
-        "RemovedBackupNode": find_removed_backup_node(control, copy),
+        "RemovedBackupNode": record.and_then(|record| control.removed_backup_node(record)),
         "Move": moving,
         "IsOldCopy": control.is_old_copy(copy),
         "IsFormerStandby": original_of_former_standby(&copy.name).is_some(),
@@ -117,6 +109,6 @@ async fn abandon_volume(
 /// Records that the swarm volume with the ID in `?id=` has just been backed up. The client that downloaded the backup
 /// calls this, because only it knows whether the backup was saved successfully.
 async fn record_volume_backup_time(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerResult {
-    backend.swarm.manager_handle()?.record_backup_time(&[query.get("id").into()], skep_os::now()).await?;
+    backend.swarm.manager_handle()?.record_backup(&[query.get("id").into()], skep_os::now(), None).await?;
     no_content_response()
 }

@@ -9,8 +9,8 @@ use crate::standbys::{
     failover_copy, format_seconds, is_primary_lost, slow_interval_risk, standby_policy, standby_records,
 };
 use crate::store::Store;
+use crate::volumes::{backup_volumes_grouped_by_slot, removed_backup_node};
 use skep_model::Timestamp;
-use skep_model::id::NodeId;
 use skep_model::service::Service;
 use skep_model::standby::Standby;
 use skep_model::volume::Volume;
@@ -38,8 +38,9 @@ pub(super) fn observe_backups(store: &Store, service: &Service, now: Timestamp, 
         found.add(Alert { delay: RETRY_DELAY, ..alert });
         return found.leave_undecided(AlertKind::BackupOverdue, &subject(service));
     }
-    let is_in_swarm = |node: &NodeId| store.node(node.as_str()).is_some();
-    if let Some(node) = status.destinations.as_ref().and_then(|known| known.removed_node_of_last_backup(is_in_swarm)) {
+    let replicas = backup_volumes_grouped_by_slot(store, service);
+    let mut records = replicas.iter().flat_map(|replica| &replica.volumes);
+    if let Some(node) = records.find_map(|record| removed_backup_node(store, record)) {
         let cause = format!("its last backup is on node {node}, which has left the swarm");
         let alert = Alert::new(AlertKind::BackupOverdue, subject(service), "needs a new backup", cause, command);
         return found.add(Alert { delay: RETRY_DELAY, ..alert });

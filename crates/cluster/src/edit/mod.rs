@@ -42,8 +42,7 @@ pub use service_schedules::cronjob_warnings;
 pub use stack_check::{StackDraft, StackProblems, check_stack};
 pub use standbys::{begin_failover, complete_failover, update_standby};
 pub use volumes::{
-    abandon_volume, advance_volume_move, record_backup_time, record_node_volumes, set_current_volume_copy,
-    start_volume_move,
+    abandon_volume, advance_volume_move, record_backup, record_node_volumes, set_current_volume_copy, start_volume_move,
 };
 
 use crate::store::Store;

@@ -391,8 +391,15 @@ fn require_volume_unused(store: &Store, record: &Volume) -> Result<()> {
     }
 }
 
-/// Records the time of a backup of these volumes, skipping those that no longer exist.
-pub fn record_backup_time(store: &Store, volumes: &[VolumeId], at: Timestamp) -> Vec<Write> {
+/// Records a backup of these volumes, skipping those that no longer exist. `node` is the one whose directory has it.
+pub fn record_backup(store: &Store, volumes: &[VolumeId], at: Timestamp, node: Option<&NodeId>) -> Vec<Write> {
+    let hostname = node.and_then(|node| store.node(node.as_str())).map(|node| &node.description.hostname);
+    let backed_up = |record: &Arc<Volume>| Volume {
+        backed_up_at: at,
+        backup_node: node.cloned().unwrap_or_default(),
+        backup_hostname: hostname.cloned().unwrap_or_default(),
+        ..Volume::clone(record)
+    };
     let records = volumes.iter().filter_map(|id| store.volume(id.as_str())).filter(|record| record.backed_up_at < at);
-    records.map(|record| put_volume_record(Volume { backed_up_at: at, ..Volume::clone(record) })).collect()
+    records.map(backed_up).map(put_volume_record).collect()
 }

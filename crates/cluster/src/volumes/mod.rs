@@ -19,7 +19,7 @@ pub(crate) use needed_volumes::services_being_restored;
 pub use needed_volumes::volumes_needed_on_node;
 pub use volume_listing::{
     MarkVolumeStaleRequest, SlotVolumesToBackUp, VolumeCopyStatus, VolumeListEntry, backup_volumes_grouped_by_slot,
-    list_volume_copies, pending_volume_stale_flag_updates,
+    list_volume_copies, pending_volume_stale_flag_updates, removed_backup_node,
 };
 pub(crate) use volume_listing::{is_used_by_service_with_affinity, service_has_slot};
 pub use volume_records::disk_restore;

@@ -66,6 +66,11 @@ impl ControlApi {
         volumes::backup_volumes_grouped_by_slot(&self.store_snapshot(), service)
     }
 
+    /// See [`volumes::removed_backup_node`].
+    pub fn removed_backup_node<'a>(&self, record: &'a Volume) -> Option<&'a str> {
+        volumes::removed_backup_node(&self.store_snapshot(), record)
+    }
+
     pub fn pending_volume_stale_flag_updates(&self) -> Vec<MarkVolumeStaleRequest> {
         volumes::pending_volume_stale_flag_updates(&self.store_snapshot())
     }
@@ -103,7 +108,8 @@ impl ControlApi {
             .await
     }
 
-    pub async fn record_backup_time(&self, volumes: &[VolumeId], at: Timestamp) -> Result<()> {
-        self.commit_user_request(|store, _, _| Ok(((), edit::record_backup_time(store, volumes, at)))).await
+    /// See [`edit::record_backup`].
+    pub async fn record_backup(&self, volumes: &[VolumeId], at: Timestamp, node: Option<&NodeId>) -> Result<()> {
+        self.commit_user_request(|store, _, _| Ok(((), edit::record_backup(store, volumes, at, node)))).await
     }
 }

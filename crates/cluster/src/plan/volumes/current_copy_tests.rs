@@ -5,7 +5,7 @@ use crate::store_command::{Object, ObjectKey, ObjectKind, Write};
 use crate::testing::TestCluster;
 use crate::volume_test_helpers::{cluster_with_database, constrained_to_node, spec_with_volumes};
 use crate::volumes::VolumeCopyStatus::{Current, Missing, Stale, Unknown, Unused};
-use crate::volumes::backup_volumes_grouped_by_slot;
+use crate::volumes::{backup_volumes_grouped_by_slot, removed_backup_node};
 use skep_model::id::ServiceId;
 use skep_model::node::{Availability, Node, NodeState};
 use skep_model::service::{Service, ServiceMode, ServiceSpec};
@@ -233,6 +233,36 @@ fn a_backup_takes_the_current_copies_of_a_slot_also_while_it_is_stopped() {
     );
     world.remove_volumes("n2", &["wal"]);
     assert!(units(&world)[0].problem.as_ref().unwrap().contains("volume wal"));
+}
+
+#[test]
+fn a_removed_node_takes_only_the_last_backups_that_it_got() {
+    let mut world = TestCluster::with_current_version_nodes(2);
+    let id = world.create_service(spec_with_volumes("db", 1, &["data", "logs", "wal"]));
+    world.run_with_volumes_until_idle();
+    let back_up = |world: &mut TestCluster, name: &str, node: Option<&str>| {
+        world.advance_clock(1);
+        let volume = world.store.volumes_by_name(name).next().unwrap().id.clone();
+        let writes = edit::record_backup(&world.store, &[volume], world.now, node.map(Into::into).as_ref());
+        world.apply_writes(writes).unwrap();
+    };
+    let without_backup = |world: &TestCluster| -> Vec<String> {
+        let replicas = backup_volumes_grouped_by_slot(&world.store, world.store.service(id.as_str()).unwrap());
+        let lost = replicas[0].volumes.iter().filter(|record| removed_backup_node(&world.store, record).is_some());
+        lost.map(|record| record.name.clone()).collect()
+    };
+    for name in ["data", "logs", "wal"] {
+        back_up(&mut world, name, Some("n2"));
+    }
+    back_up(&mut world, "logs", None);
+    back_up(&mut world, "wal", Some("n1"));
+    assert!(without_backup(&world).is_empty());
+
+    let removed = remove_node(&mut world, "n2");
+    assert_eq!(without_backup(&world), ["data"]);
+
+    join_again(&mut world, &removed);
+    assert!(without_backup(&world).is_empty(), "the machine has brought its disk back");
 }
 
 #[test]
