@@ -1,8 +1,9 @@
-//! Operating system helpers: the wall clock, atomic file replacement, a reserve of disk space, in-memory files,
-//! locking, and safely opening a path inside an untrusted directory. Crates that must be free of I/O may not depend on
-//! this one.
+//! Operating system helpers: the wall clock, atomic file replacement, the removal of a directory in use, a reserve of
+//! disk space, in-memory files, locking, and safely opening a path inside an untrusted directory. Crates that must be
+//! free of I/O may not depend on this one.
 
 mod atomic_file;
+mod directory_removal;
 #[cfg(target_os = "linux")]
 pub mod disk_reserve;
 mod file_bytes;
@@ -13,6 +14,7 @@ mod mutex;
 mod safe_subpath;
 
 pub use atomic_file::{AtomicFile, Durability};
+pub use directory_removal::remove_directory_in_use;
 pub use file_bytes::estimate_file_bytes;
 #[cfg(target_os = "linux")]
 pub use memfd::{create_executable_memfd, create_sealed_memfd};

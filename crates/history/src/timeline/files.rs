@@ -88,6 +88,7 @@ impl TimelineFiles {
     /// # Errors
     /// A file cannot be removed.
     pub fn clear(&self) -> io::Result<()> {
+        let _writing = lock_ignoring_poison(&WRITING);
         or_empty(fs::remove_dir_all(&self.directory))
     }
 

@@ -93,7 +93,7 @@ impl UsageFiles {
     /// # Errors
     /// A file cannot be removed.
     pub fn clear(&self) -> io::Result<()> {
-        unless_missing(fs::remove_dir_all(&self.directory)).map(drop)
+        unless_missing(skep_os::remove_directory_in_use(&self.directory)).map(drop)
     }
 
     /// Removes the files that hold nothing recent, such as that of a service which has moved to another node.

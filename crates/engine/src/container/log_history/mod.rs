@@ -24,7 +24,7 @@ use skep_fs::dedicated_thread;
 use skep_model::container::ContainerInfo;
 use skep_model::id::ContainerId;
 use skep_model::{Error, Result};
-use skep_os::lock_ignoring_poison;
+use skep_os::{lock_ignoring_poison, remove_directory_in_use};
 use skep_recurring::LogLimiter;
 use std::collections::BTreeSet;
 use std::io;
@@ -135,7 +135,8 @@ impl LogHistory {
         let is_own = |info: &&Arc<ContainerInfo>| LogOrigin::of_container(info).is_some_and(|it| it.service == service);
         lock_ignoring_poison(&self.unwanted).extend(containers.iter().filter(is_own).map(|info| info.id.clone()));
         let directory = self.directory.join(service);
-        unless_removed(std::fs::remove_dir_all(&directory)).map(drop).map_err(|error| failure(&directory, &error))
+        // A round may be compressing the service's logs. It gives up once their directory is gone.
+        unless_removed(remove_directory_in_use(&directory)).map(drop).map_err(|error| failure(&directory, &error))
     }
 }
 
