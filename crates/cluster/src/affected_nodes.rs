@@ -6,7 +6,7 @@
 use crate::node_assignments::{
     accepts_new_connections, container_aliases, has_dns_names, has_ingress_port, may_task_hold_addresses,
 };
-use crate::node_link::{encryption, usable_key};
+use crate::node_link::{encryption, is_known_only_to_peers, usable_key};
 use crate::routes::references::is_auth_service;
 use crate::routes::table::has_https_routes;
 use crate::store::Store;
@@ -91,10 +91,14 @@ impl PreviousObjectStates {
     /// nodes.
     pub fn find_affected_nodes(&self, after: &Store) -> AffectedNodes {
         let mut audience = AffectedNodes::default();
+        let changed_nodes = self.0.iter().filter(|(key, _)| key.kind == ObjectKind::Node).count();
         for (key, known) in &self.0 {
             match known {
                 PreviousObjectState::NotAssigned => {}
-                PreviousObjectState::Node(old) => audience.mark_affected_by_node_change(after, &key.id, old.as_deref()),
+                PreviousObjectState::Node(old) => {
+                    audience.mark_affected_by_node_change(after, &key.id, old.as_deref());
+                    audience.mark_affected_by_link_change(after, &key.id, old.as_deref(), changed_nodes);
+                }
                 PreviousObjectState::Service(old) => {
                     audience.mark_affected_by_service_change(old.as_deref(), after.service(&key.id).map(|s| &**s))
                 }
@@ -141,11 +145,28 @@ impl AffectedNodes {
             let attachments = old.into_iter().chain(new).flat_map(|node| node.container_attachments.values());
             self.networks.extend(attachments.map(|attachment| attachment.network.clone()));
         }
-        self.everyone |= encryption(after) != Encryption::Off && old.map(link_fields) != new.map(link_fields);
-        if old.map(node_fields_seen_by_peers) == new.map(node_fields_seen_by_peers) {
+        if old.map(node_fields_seen_by_peers) != new.map(node_fields_seen_by_peers) {
+            self.add_peers_of_node(after, id, old);
+        }
+    }
+
+    fn mark_affected_by_link_change(&mut self, after: &Store, id: &str, old: Option<&Node>, changed_nodes: usize) {
+        let new = after.node(id).map(|node| &**node);
+        if encryption(after) == Encryption::Off || old.map(link_fields) == new.map(link_fields) {
             return;
         }
-        for node in old.into_iter().chain(new) {
+        self.everyone |= old
+            .into_iter()
+            .chain(new)
+            .any(|node| manager_role_fields(node).is_some() || !is_known_only_to_peers(after, node, changed_nodes));
+        self.nodes.extend(after.managers().map(|manager| manager.id.clone()));
+        self.add_peers_of_node(after, id, old);
+    }
+
+    /// Marks as affected the nodes that have, or had, a tunnel or a route to the node `id`.
+    fn add_peers_of_node(&mut self, after: &Store, id: &str, old: Option<&Node>) {
+        for node in old.into_iter().chain(after.node(id).map(|node| &**node)) {
+            self.networks.extend(node.container_attachments.values().map(|attachment| attachment.network.clone()));
             self.networks.extend(node.attachments.keys().chain(node.attachments_ipv6.keys()).cloned());
         }
         self.add_nodes_routing_to_tasks_of_node(after, id);
@@ -262,6 +283,8 @@ fn task_fields_seen_by_peers(task: &Task) -> impl PartialEq + use<'_> {
 mod tests {
     use super::*;
     use crate::node_assignments::{derive_assignments, networks_affecting_node};
+    use crate::node_link::FULL_MESH_NODES_MAX;
+    use crate::store_command::{Object, Write};
     use crate::testing::{TestCluster, replicated_spec};
     use skep_model::network::NetworkSpec;
     use skep_model::node::Availability;
@@ -316,8 +339,7 @@ mod tests {
             let changed = keys.into_iter().filter(|key| before.get(key) != after.get(key));
             let audience = PreviousObjectStates(changed.map(|key| (key.clone(), known(&key))).collect())
                 .find_affected_nodes(after);
-            for number in 1..=NODES {
-                let node = NodeId(format!("n{number}"));
+            for node in after.nodes().map(|node| node.id.clone()) {
                 let interests: BTreeSet<NetworkId> = networks_affecting_node(&before, &node);
                 let named = audience.everyone
                     || audience.nodes.contains(&node)
@@ -446,6 +468,63 @@ mod tests {
         work(&mut watched);
         // Assigned to five nodes at once; then two reports each.
         assert_eq!(watched.notified, NODES + 2 * NODES);
+    }
+
+    fn change_node(world: &mut TestCluster, id: &str, change: impl FnOnce(&mut Node)) {
+        let mut node = Node::clone(world.store.node(id).unwrap());
+        change(&mut node);
+        world.apply_writes(vec![Write::put(Object::Node(node.into()))]).unwrap();
+    }
+
+    /// Returns a swarm with the link, which is a little too large for a full mesh.
+    fn large_linked_swarm() -> Watched {
+        let count = u16::try_from(FULL_MESH_NODES_MAX + 3).unwrap();
+        let mut world = TestCluster::with_nodes(count.into());
+        world.make_n1_the_only_manager();
+        let mut cluster = skep_model::cluster::Cluster::clone(world.store.cluster().unwrap());
+        cluster.encryption = Encryption::Required;
+        world.apply_writes(vec![Write::put(Object::Cluster(cluster.into()))]).unwrap();
+        for number in 1..=count {
+            change_node(&mut world, &format!("n{number}"), |node| {
+                node.data_path_address = format!("10.9.{}.{}", number / 200, number % 200 + 1);
+                node.description.link_key = number.to_be_bytes().repeat(16);
+                node.link_number = number;
+            });
+        }
+        Watched { world, notified: 0 }
+    }
+
+    #[test]
+    fn in_a_large_swarm_the_link_of_a_worker_concerns_only_the_managers_and_its_peers() {
+        let mut watched = large_linked_swarm();
+        let world = &mut watched.world;
+        let network = NetworkSpec { name: "one".into(), attachable: true, ..NetworkSpec::default() };
+        let (_, writes) = crate::edit::create_network(&world.store, network, world.now, &mut world.ids).unwrap();
+        world.apply_writes(writes).unwrap();
+        world.plan_until_idle();
+        world.request_attachments("n4", "one", 1);
+        world.request_attachments("n5", "one", 1);
+        world.plan_until_idle();
+        let mut count_notified = |node: &str| {
+            watched.step(|world| change_node(world, node, |node| node.description.link_key.fill(u8::MAX)));
+            std::mem::take(&mut watched.notified)
+        };
+        assert_eq!(count_notified("n9"), 2, "itself and the manager");
+        assert_eq!(count_notified("n4"), 3, "n5 too");
+        assert!(count_notified("n1") > FULL_MESH_NODES_MAX);
+    }
+
+    #[test]
+    fn a_swarm_that_shrinks_to_a_full_mesh_tells_every_node() {
+        let mut watched = large_linked_swarm();
+        for node in ["n7", "n8", "n9"] {
+            watched.notified = 0;
+            watched.step(|world| {
+                let writes = crate::edit::remove_node(&world.store, &node.into(), true).unwrap();
+                world.apply_writes(writes).unwrap();
+            });
+        }
+        assert_eq!(watched.notified, FULL_MESH_NODES_MAX);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 /// In a larger swarm, a worker is linked only to the managers and to the nodes that it has tunnels to.
-const FULL_MESH_NODES_MAX: usize = 256;
+pub(crate) const FULL_MESH_NODES_MAX: usize = 256;
 const ENDPOINTS_MAX: usize = 6;
 
 pub(crate) fn encryption(store: &Store) -> Encryption {
@@ -40,8 +40,19 @@ pub fn link_address(store: &Store, node: &Node) -> Option<IpAddr> {
 
 /// Whether the node must have no tunnels, because they would not be encrypted.
 pub(crate) fn is_excluded(store: &Store, node: &Node) -> bool {
-    let lacks_number = || node.link_number == 0 && store.nodes().count() >= usize::from(NODE_NUMBER_MAX);
+    let lacks_number = || node.link_number == 0 && store.node_count() >= usize::from(NODE_NUMBER_MAX);
     encryption(store) == Encryption::Required && (usable_key(node).is_none() || lacks_number())
+}
+
+/// Whether the links of other workers depend on `worker` only if they have tunnels to it. This holds for `store`, and for
+/// the store before a command that has changed `changed_nodes` nodes, of which none is a manager.
+pub(crate) fn is_known_only_to_peers(store: &Store, worker: &Node, changed_nodes: usize) -> bool {
+    let count = store.node_count();
+    let has_ipv4 = |node: &Node| node.data_path_address.parse::<IpAddr>().is_ok_and(|address| address.is_ipv4());
+    let may_decide_inner_addresses = has_ipv4(worker) && !store.managers().any(|manager| has_ipv4(manager));
+    count > FULL_MESH_NODES_MAX + changed_nodes
+        && count + changed_nodes < usize::from(NODE_NUMBER_MAX)
+        && !may_decide_inner_addresses
 }
 
 fn inner_addresses(store: &Store) -> InnerAddresses {
@@ -68,7 +79,7 @@ pub(crate) fn derive_link_state<'a>(
             is_down: node.status.state == NodeState::Down,
         })
     };
-    let mut others: Vec<&Node> = match own.role == Role::Manager || store.nodes().nth(FULL_MESH_NODES_MAX).is_none() {
+    let mut others: Vec<&Node> = match own.manager_status.is_some() || store.node_count() <= FULL_MESH_NODES_MAX {
         true => store.nodes().map(|node| &**node).collect(),
         false => store.managers().map(|node| &**node).chain(tunnel_peers).collect(),
     };

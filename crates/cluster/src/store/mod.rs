@@ -249,6 +249,10 @@ impl Store {
         self.tables.nodes.values()
     }
 
+    pub fn node_count(&self) -> usize {
+        self.tables.nodes.len()
+    }
+
     /// Finds the node whose certificate has the public key with this digest.
     pub fn node_by_public_key_digest(&self, digest: &str) -> Option<&Arc<Node>> {
         self.node(self.indices.node_keys.get(digest)?)

@@ -146,7 +146,8 @@ pub(super) fn open_session_unless_cloned(
     let store = inner.replicator.store().snapshot();
     // Held until the session is open, so that two machines cannot both find it free.
     let mut nodes = inner.machines.lock();
-    if !nodes.contains_key(&node.id) {
+    // Removed nodes are forgotten in batches, so that a join does not take time for each node of the swarm.
+    if nodes.len() >= 2 * store.node_count() {
         nodes.retain(|id, _| store.node(id.as_str()).is_some());
     }
     let at = Instant::now();
