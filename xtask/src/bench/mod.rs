@@ -30,7 +30,7 @@ mod writer;
 
 use crate::sh::{cmd, root, run as run_command, say, target};
 use crate::{images as test_images, setup, unpack};
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use engine::{Docker, Engine, Skep};
 use scenario::Scenario;
 use std::fs;
@@ -257,6 +257,8 @@ impl<'a> Run<'a> {
         };
         let columns: Vec<Column> =
             self.engines().map(|engine| measure(engine, &self.cli, &inputs, &scenarios)).collect::<Result<_>>()?;
+        let is_complete = columns.first().is_some_and(|of_skep| of_skep.values.len() == scenarios.len());
+        ensure!(is_complete, "a scenario has failed with skep: the reason is above");
         let lines: Vec<Line> = scenarios.iter().map(|scenario| scenario.line).collect();
         Ok(table::comparison(&lines, &columns))
     }

@@ -156,7 +156,9 @@ impl<'a> TestBed<'a> {
 
     /// Removes all containers and leaves the swarm.
     pub(crate) fn clean(&self) -> Result<()> {
-        let _ = self.docker(&["swarm", "leave", "--force"]);
+        if self.docker(&["info", "--format", "{{.Swarm.LocalNodeState}}"])? != "inactive" {
+            self.docker(&["swarm", "leave", "--force"])?;
+        }
         let ids = self.docker(&["ps", "-aq"])?;
         if !ids.is_empty() {
             let args: Vec<&str> = ["rm", "-f", "-v"].into_iter().chain(ids.lines()).collect();
