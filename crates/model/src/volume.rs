@@ -108,7 +108,7 @@ pub struct Volume {
     /// The node that has the last backup in a directory. Empty if that backup is elsewhere, such as in a bucket.
     #[stored(sparse)]
     pub backup_node: NodeId,
-    /// Host name of `backup_node`, by which its machine is recognised under a new id.
+    /// Host name of `backup_node`, for messages after that node has been removed.
     #[stored(sparse)]
     pub backup_hostname: String,
     #[stored(sparse)]

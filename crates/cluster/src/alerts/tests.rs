@@ -1,11 +1,13 @@
 //! Tests of the problems that the store shows.
 
 use super::{explain, observe, observe_outages};
+use crate::edit;
 use crate::store_command::{Object, Write};
 use crate::testing::{TestCluster, replicated_spec};
-use crate::volume_test_helpers::constrained_to_node;
+use crate::volume_test_helpers::{constrained_to_node, spec_with_label, spec_with_volumes};
 use skep_model::alerts::RouteOutage;
 use skep_model::id::NodeId;
+use skep_model::job_schedule::BackupStatus;
 use skep_model::node::{Availability, ManagerStatus, Node, NodeState, Role, TunnelProblem};
 use skep_model::service::{RestartCondition, Service, ServiceMode, ServiceSpec, UNFINISHED_RESTORE_LABEL};
 use skep_model::task::TaskState;
@@ -119,6 +121,26 @@ fn the_cause_of_missing_replicas_is_not_a_failing_backup() {
     let seen = super::observe(&world.store, world.now);
     let cause = explain(&world.store, &seen.alerts["below-replicas/service web"], world.now).cause;
     assert!(cause.contains("constraint") && !cause.contains("bucket"), "{cause}");
+}
+
+#[test]
+fn any_replica_whose_last_backup_is_on_a_removed_node_needs_a_new_one() {
+    for slot in 1..=3 {
+        let mut world = TestCluster::with_current_version_nodes(2);
+        let spec = constrained_to_node(spec_with_volumes("db", 3, &["data-{{.Task.Slot}}"]), "n1");
+        let spec = spec_with_label(spec_with_label(spec, "skep.backup", "@daily"), "skep.backup-to", "/mnt");
+        let id = world.create_service(spec);
+        world.run_with_volumes_until_idle();
+        let mut service = Service::clone(world.store.service(id.as_str()).unwrap());
+        service.backup = Some(BackupStatus { tried_at: world.now, ..BackupStatus::default() });
+        world.apply_writes(vec![Write::put(Object::Service(service.into()))]).unwrap();
+        let volume = world.store.volumes_by_name(&format!("data-{slot}")).next().unwrap().id.clone();
+        world.apply_writes(edit::record_backup(&world.store, &[volume], world.now, Some(&"n2".into()))).unwrap();
+        assert_eq!(keys(&world), [""; 0]);
+
+        world.apply_writes(edit::remove_node(&world.store, &"n2".into(), true).unwrap()).unwrap();
+        assert_eq!(keys(&world), ["backup-overdue/service db"], "slot {slot}");
+    }
 }
 
 #[test]

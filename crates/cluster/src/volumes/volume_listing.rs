@@ -189,11 +189,11 @@ pub fn backup_volumes_grouped_by_slot(store: &Store, service: &Service) -> Vec<S
     slots.filter_map(|((slot, _), records)| slot_volumes_to_back_up(store, service, slot, records)).collect()
 }
 
-/// Returns the name of the node that has the volume's last backup, if that machine has left the swarm.
+/// Returns the name of the node that has the volume's last backup, if that node has left the swarm. A later node
+/// of the same name does not count, because it may be a fresh server.
 pub fn removed_backup_node<'a>(store: &Store, record: &'a Volume) -> Option<&'a str> {
     let is_removed = !record.backup_node.is_empty() && store.node(record.backup_node.as_str()).is_none();
-    let has_rejoined = || store.nodes().any(|node| node.description.hostname == record.backup_hostname);
-    (is_removed && !has_rejoined()).then_some(&record.backup_hostname)
+    is_removed.then_some(&record.backup_hostname)
 }
 
 fn slot_volumes_to_back_up(

@@ -262,7 +262,10 @@ fn a_removed_node_takes_only_the_last_backups_that_it_got() {
     assert_eq!(without_backup(&world), ["data"]);
 
     join_again(&mut world, &removed);
-    assert!(without_backup(&world).is_empty(), "the machine has brought its disk back");
+    assert_eq!(without_backup(&world), ["data"], "a server of the same name may have an empty disk");
+
+    back_up(&mut world, "data", Some("n1"));
+    assert!(without_backup(&world).is_empty());
 }
 
 #[test]
