@@ -7,8 +7,6 @@ use std::path::Path;
 
 /// The name suffix of a directory that is being removed.
 pub(crate) const REMOVING_SUFFIX: &str = ".removing";
-/// Maximum attempts to remove a directory that is still being written to.
-const REMOVE_TRIES: usize = 3;
 
 /// Returns the names of the subdirectories of `dir`, and an error if the listing may be incomplete.
 pub(crate) fn list_subdirectories(dir: &Path) -> (Vec<String>, std::io::Result<()>) {
@@ -64,14 +62,8 @@ pub(crate) fn remove_dir_tree(dir: &Path) -> Result<()> {
         Err(error) => return Err(Error::internal(format!("{}: {error}", dir.display()))),
         Ok(()) => {}
     }
-    let mut removed = std::fs::remove_dir_all(&dying);
-    for _ in 1..REMOVE_TRIES {
-        // A writer that opened a file by the old name may have added an entry, so retry.
-        if removed.as_ref().is_err_and(|error| error.kind() == std::io::ErrorKind::DirectoryNotEmpty) {
-            removed = std::fs::remove_dir_all(&dying);
-        }
-    }
-    match removed {
+    // A writer that opened a file by the old name may still add an entry.
+    match skep_os::remove_directory_in_use(&dying) {
         Err(error) if !gone(&error) => Err(Error::internal(format!("{}: {error}", dir.display()))),
         _ => Ok(()),
     }
