@@ -38,7 +38,6 @@ pub(crate) fn reconcile_rolling_update(draft: &mut DraftPlan<'_>, service: &Arc<
     let held_slots = if is_held { request_hold::held_slots(&draft.store, service, &slots) } else { Vec::new() };
     let changes = draft.change_count();
     finish_start_first_replacements(draft, service, &slots, &held_slots);
-    withdraw_start_first_replacements(draft, service, &slots);
     if draft.change_count() != changes {
         // A task that was just stopped must not make its slot outdated, or the slot's healthy task would be replaced.
         slots = tasks_by_slot(&draft.store, service.id.as_str());
@@ -78,6 +77,7 @@ fn finish_start_first_replacements(
     slots: &BTreeMap<SlotKey, SlotTasks>,
     held_slots: &[&SlotKey],
 ) {
+    let is_stop_first = effective_update_config(service).order == UpdateOrder::StopFirst;
     for (key, slot) in slots {
         stop_replaced_tasks(draft, slot);
         let (new, old): (Vec<_>, Vec<_>) =
@@ -96,32 +96,15 @@ fn finish_start_first_replacements(
         if survivor.status.state == TaskState::Running && !held_slots.contains(&key) {
             old.iter().for_each(|task| draft.advance_desired_state(task.id.as_str(), TaskState::Shutdown));
         }
+        // A start-first replacement may wait for the room of its old task, which only a stop-first one frees.
+        let is_waiting =
+            survivor.status.state < TaskState::Assigned && survivor.replaces.is_none() && survivor.beside.is_none();
+        if is_stop_first && is_waiting && old.iter().any(|task| runs(&task)) {
+            draft.advance_desired_state(survivor.id.as_str(), TaskState::Shutdown);
+        }
         // Spare a task that is meant to replace the one being kept.
         let is_successor = |task: &&&Arc<Task>| task.beside.as_ref() == Some(&survivor.id);
         for task in new.iter().filter(|task| task.id != survivor.id && !is_successor(task)) {
-            draft.advance_desired_state(task.id.as_str(), TaskState::Shutdown);
-        }
-    }
-}
-
-/// Stops the start-first replacements that have found no node, once the order is stop-first. They may be waiting for the
-/// room of their old tasks, which only a stop-first replacement frees.
-fn withdraw_start_first_replacements(
-    draft: &mut DraftPlan<'_>,
-    service: &Service,
-    slots: &BTreeMap<SlotKey, SlotTasks>,
-) {
-    if effective_update_config(service).order != UpdateOrder::StopFirst {
-        return;
-    }
-    for slot in slots.values() {
-        let (new, old): (Vec<_>, Vec<_>) =
-            active_tasks(slot).partition(|task| is_task_up_to_date(&draft.store, service, task));
-        if !old.iter().any(|task| task.status.state == TaskState::Running) {
-            continue;
-        }
-        let waiting = new.iter().filter(|task| task.status.state < TaskState::Assigned);
-        for task in waiting.filter(|task| task.replaces.is_none() && task.beside.is_none()) {
             draft.advance_desired_state(task.id.as_str(), TaskState::Shutdown);
         }
     }
