@@ -286,8 +286,10 @@ mod tests {
     use crate::node_link::FULL_MESH_NODES_MAX;
     use crate::store_command::{Object, Write};
     use crate::testing::{TestCluster, replicated_spec};
-    use skep_model::network::NetworkSpec;
+    use crate::volume_test_helpers::constrained_to_node;
+    use skep_model::network::{IpamConfig, NetworkSpec};
     use skep_model::node::Availability;
+    use skep_model::node_link::NODE_NUMBER_MAX;
     use skep_model::secret::SecretSpec;
     use skep_model::service::{AFFINITY_BY_ADDRESS, AFFINITY_LABEL, NetworkAttachmentConfig, PortConfig, ServiceMode};
     use skep_model::task::TaskState;
@@ -478,7 +480,10 @@ mod tests {
 
     /// Returns a swarm with the link, which is a little too large for a full mesh.
     fn large_linked_swarm() -> Watched {
-        let count = u16::try_from(FULL_MESH_NODES_MAX + 3).unwrap();
+        linked_swarm(u16::try_from(FULL_MESH_NODES_MAX + 3).unwrap())
+    }
+
+    fn linked_swarm(count: u16) -> Watched {
         let mut world = TestCluster::with_nodes(count.into());
         world.make_n1_the_only_manager();
         let mut cluster = skep_model::cluster::Cluster::clone(world.store.cluster().unwrap());
@@ -488,7 +493,7 @@ mod tests {
             change_node(&mut world, &format!("n{number}"), |node| {
                 node.data_path_address = format!("10.9.{}.{}", number / 200, number % 200 + 1);
                 node.description.link_key = number.to_be_bytes().repeat(16);
-                node.link_number = number;
+                node.link_number = if number < NODE_NUMBER_MAX { number } else { 0 };
             });
         }
         Watched { world, notified: 0 }
@@ -517,14 +522,48 @@ mod tests {
     #[test]
     fn a_swarm_that_shrinks_to_a_full_mesh_tells_every_node() {
         let mut watched = large_linked_swarm();
-        for node in ["n7", "n8", "n9"] {
-            watched.notified = 0;
-            watched.step(|world| {
-                let writes = crate::edit::remove_node(&world.store, &node.into(), true).unwrap();
-                world.apply_writes(writes).unwrap();
-            });
-        }
-        assert_eq!(watched.notified, FULL_MESH_NODES_MAX);
+        let notified = ["n7", "n8", "n9"].map(|node| count_notified_of_removal(&mut watched, node));
+        assert_eq!(notified[2], FULL_MESH_NODES_MAX);
+    }
+
+    #[test]
+    fn beyond_the_last_link_number_only_passing_that_limit_concerns_every_node() {
+        let mut watched = linked_swarm(NODE_NUMBER_MAX + 3);
+        let notified = ["n6", "n7", "n8", "n9"].map(|node| count_notified_of_removal(&mut watched, node));
+        assert_eq!(notified[0], 1, "the manager");
+        assert_eq!(notified[3], usize::from(NODE_NUMBER_MAX) - 1);
+    }
+
+    fn count_notified_of_removal(watched: &mut Watched, node: &str) -> usize {
+        watched.step(|world| {
+            let writes = crate::edit::remove_node(&world.store, &node.into(), true).unwrap();
+            world.apply_writes(writes).unwrap();
+        });
+        std::mem::take(&mut watched.notified)
+    }
+
+    #[test]
+    fn in_a_large_swarm_the_routing_mesh_follows_the_links_of_workers() {
+        let mut watched = large_linked_swarm();
+        let world = &mut watched.world;
+        // The default ingress network has too few addresses.
+        let ingress = world.store.ingress_network().unwrap().clone();
+        world.apply_writes(crate::edit::remove_network(&world.store, &ingress.id).unwrap()).unwrap();
+        world.plan_until_idle();
+        let ipam = vec![IpamConfig { subnet: "10.50.0.0/16".parse().ok(), ..IpamConfig::default() }];
+        let larger = NetworkSpec { ipam, ..ingress.spec.clone() };
+        let (_, writes) = crate::edit::create_network(&world.store, larger, world.now, &mut world.ids).unwrap();
+        world.apply_writes(writes).unwrap();
+        let mut spec = constrained_to_node(replicated_spec("web", 1), "n4");
+        spec.endpoint.ports.push(PortConfig { target_port: 80, ..PortConfig::default() });
+        world.create_service(spec);
+        world.run_until_idle();
+        let mut count_notified = |node: &str| {
+            watched.step(|world| change_node(world, node, |node| node.description.link_key.reverse()));
+            std::mem::take(&mut watched.notified)
+        };
+        assert_eq!(count_notified("n9"), 3, "itself, the manager and the node of the task");
+        assert!(count_notified("n4") > FULL_MESH_NODES_MAX);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 /// In a larger swarm, a worker is linked only to the managers and to the nodes that it has tunnels to.
-pub(crate) const FULL_MESH_NODES_MAX: usize = 256;
+pub const FULL_MESH_NODES_MAX: usize = 256;
 const ENDPOINTS_MAX: usize = 6;
 
 pub(crate) fn encryption(store: &Store) -> Encryption {
@@ -50,9 +50,9 @@ pub(crate) fn is_known_only_to_peers(store: &Store, worker: &Node, changed_nodes
     let count = store.node_count();
     let has_ipv4 = |node: &Node| node.data_path_address.parse::<IpAddr>().is_ok_and(|address| address.is_ipv4());
     let may_decide_inner_addresses = has_ipv4(worker) && !store.managers().any(|manager| has_ipv4(manager));
-    count > FULL_MESH_NODES_MAX + changed_nodes
-        && count + changed_nodes < usize::from(NODE_NUMBER_MAX)
-        && !may_decide_inner_addresses
+    // Which nodes are excluded changes as the count passes this limit.
+    let may_have_passed_number_limit = count.abs_diff(NODE_NUMBER_MAX.into()) <= changed_nodes;
+    count > FULL_MESH_NODES_MAX + changed_nodes && !may_have_passed_number_limit && !may_decide_inner_addresses
 }
 
 fn inner_addresses(store: &Store) -> InnerAddresses {

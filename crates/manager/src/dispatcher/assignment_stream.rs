@@ -5,11 +5,12 @@ use super::DispatcherInner;
 use super::session_registry::AgentSession;
 use super::session_stream::wait_for_session_end;
 use skep_cluster::node_assignments::{Assignments, derive_assignments, networks_affecting_node};
-use skep_cluster::node_link::add_manager_endpoint;
+use skep_cluster::node_link::{FULL_MESH_NODES_MAX, add_manager_endpoint};
 use skep_cluster::volumes::disk_restore::generation;
 use skep_model::id::NodeId;
 use skep_model::network_state::ClusterNetState;
 use skep_model::network_state::state_delta::ClusterNetDelta;
+use skep_model::node_link::LinkState;
 use skep_model::secret::{Config, Secret};
 use skep_model::task::{Task, TaskStatus};
 use skep_proto::codec::encode;
@@ -18,6 +19,7 @@ use skep_proto::dispatcher::assignments_message::Kind as MessageKind;
 use skep_proto::dispatcher::{AssignmentChange, AssignmentsMessage, AssignmentsRequest, Content};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -26,6 +28,9 @@ const INLINE_BYTES_MAX: usize = 16 * 1024;
 /// Maximum total size of the secrets and configs sent inline in one message. Without a limit, they would delay the
 /// tasks of an agent on a slow connection, and could exceed the maximum message size.
 const MESSAGE_CONTENT_BYTES_MAX: usize = 128 * 1024;
+/// Deriving a link takes up to a microsecond for each node in it, and a manager's link has every node. With this pause,
+/// a wave of joins costs the leader a tenth of a core for that stream, instead of one derivation per join.
+const PAUSE_PER_LINKED_NODE: Duration = Duration::from_micros(10);
 
 /// Sends assignments to an agent until it disconnects or the session ends.
 pub(crate) async fn serve_assignment_stream(
@@ -81,6 +86,9 @@ async fn send_assignments(
         }
         inner.routes.advance_last_sent_store_index(node, session, store.applied_index());
         drop(store);
+        if let Some(pause) = sent.set.network.link.as_deref().and_then(pause_after_deriving) {
+            tokio::time::sleep(pause).await;
+        }
         if is_late {
             continue;
         }
@@ -90,6 +98,12 @@ async fn send_assignments(
             () = session.wakers.assignments.notified() => {}
         }
     }
+}
+
+/// Returns how long changes are collected before `link` is derived again. A full mesh is small enough to need no pause.
+fn pause_after_deriving(link: &LinkState) -> Option<Duration> {
+    let nodes = link.peers.len() + link.plain_nodes.len();
+    (nodes > FULL_MESH_NODES_MAX).then(|| PAUSE_PER_LINKED_NODE.saturating_mul(nodes.try_into().unwrap_or(u32::MAX)))
 }
 
 /// The assignments last sent to the agent.
