@@ -1,6 +1,7 @@
 //! Benchmarks node-to-node image transfer against a registry pull, and the cost of metrics.
 
 use super::network::lab;
+use super::peak_memory;
 use super::table::{Measured, number, plain};
 use crate::images;
 use crate::sh::say;
@@ -46,7 +47,7 @@ fn spread(lab: &Lab) -> Result<Rows> {
     fs::write(context.join("Dockerfile"), format!("FROM busybox\n{}", (0..LAYERS).map(layer).collect::<String>()))?;
     builder.ok(&["build", "-q", "-t", "large", &context.to_string_lossy()])?;
     let pulled = pull(builder)?;
-    let before = peak_memory(receiver)?;
+    let before = peak_memory::read(receiver)?;
 
     let start = Instant::now();
     let nodes = ["--mode", "global", "--constraint", "node.role==worker"];
@@ -60,7 +61,7 @@ fn spread(lab: &Lab) -> Result<Rows> {
     let spread = Measured::once(start.elapsed().as_secs_f64(), "s");
     Ok(vec![
         row("500 MB: to 10 nodes until all run, one pull from a registry", spread, pulled),
-        row("peak RSS of a receiver's daemon: after, before", peak_memory(receiver)?, before),
+        row("peak RSS of a receiver's daemon: after, before", peak_memory::read(receiver)?, before),
     ])
 }
 
@@ -88,11 +89,6 @@ fn pull(node: &Node) -> Result<Measured> {
     node.ok(&["load", "-i", &saved])?;
     shell(node, &format!("rm -r {saved} /var/lib/registry; sync"))?;
     Measured::median(seconds, "s")
-}
-
-pub(super) fn peak_memory(node: &Node) -> Result<Measured> {
-    let script = "awk '/^VmHWM:/ {print $2 / 1024}' /proc/$(pgrep -of '[s]kep daemon')/status";
-    Ok(Measured::once(shell(node, script)?.parse()?, "MiB"))
 }
 
 /// Measures the daemon's total CPU time over two scrapes.

@@ -19,6 +19,7 @@ mod link;
 mod machines;
 pub(crate) mod network;
 mod outside;
+mod peak_memory;
 mod plan;
 mod probes;
 mod proxy;

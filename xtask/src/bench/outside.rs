@@ -1,13 +1,13 @@
 //! Benchmarks backups and restores beside restic, and counts pulls, with 30 ms to the bucket and the registry.
 
 use super::network::lab;
+use super::peak_memory;
 use super::table::{number, plain};
 use crate::sh::say;
 use crate::{images, unpack};
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use skep_lab::{DistantService, Node, wait};
-use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -81,12 +81,10 @@ fn measure_volume(
             ),
         ),
     ];
-    let daemon = *node.role_pids("daemon")?.first().context("no daemon runs")?;
     let mut rows = Vec::new();
     for (scenario, ours, theirs) in scenarios {
         let theirs = cost(node, bucket, &theirs)?;
-        // This resets the peak.
-        fs::write(format!("/proc/{daemon}/clear_refs"), "5")?;
+        peak_memory::reset(node)?;
         let ours = cost(node, bucket, &format!("{} {ours}", skep.display()))?;
         let row = vec![
             format!("{scenario} of {title}"),
@@ -94,7 +92,7 @@ fn measure_volume(
             format!("{} s", number(theirs.seconds)),
             number(ours.seconds / theirs.seconds),
             format!("{}, {}", ours.requests, theirs.requests),
-            format!("{} MiB", number(super::everyday::peak_memory(node)?.value)),
+            format!("{} MiB", number(peak_memory::read(node)?.value)),
         ];
         say(&row.join(" | "));
         rows.push(row);

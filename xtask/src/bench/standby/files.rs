@@ -1,13 +1,13 @@
 //! How the pause depends on the number of files and on fragmentation, and memory on the size of a volume.
 
 use super::{Rows, VOLUMES, round_after, run, shell};
+use crate::bench::peak_memory;
 use crate::bench::table::Measured;
 use crate::images;
 use crate::sh::say;
-use anyhow::{Context, Result};
+use anyhow::Result;
 use chrono::Utc;
-use skep_lab::{Lab, Node};
-use std::fs;
+use skep_lab::Lab;
 
 const FILE_COUNTS: [usize; 3] = [1000, 10_000, 100_000];
 /// The numbers of blocks of a file of 1 GiB that are overwritten at random. With reflinks, each adds up to two extents.
@@ -71,9 +71,10 @@ pub(super) fn measure_memory(lab: &Lab) -> Result<Vec<Vec<String>>> {
         run(manager, &format!("service create --detach --name db{size_gb} {settings} busybox sleep 100000"))?;
         let mut row = |title: &str, work: &dyn Fn() -> Result<()>| {
             let workers = [lab.node(2), lab.node(3)];
-            workers.into_iter().try_for_each(|node| anyhow::Ok(fs::write(daemon_file(node, "clear_refs")?, "5")?))?;
+            workers.into_iter().try_for_each(peak_memory::reset)?;
             work()?;
-            rows.push(vec![format!("{title}, {size_gb} GB"), peak_rss(workers[0])?, peak_rss(workers[1])?]);
+            let [source, target] = workers.map(peak_memory::read);
+            rows.push(vec![format!("{title}, {size_gb} GB"), source?.show(), target?.show()]);
             anyhow::Ok(())
         };
         row("first round of a standby", &|| {
@@ -85,15 +86,4 @@ pub(super) fn measure_memory(lab: &Lab) -> Result<Vec<Vec<String>>> {
         skep_lab::wait::until("its removal", || run(lab.node(3), &format!("volume rm {name}")))?;
     }
     Ok(rows)
-}
-
-fn daemon_file(node: &Node, name: &str) -> Result<String> {
-    Ok(format!("/proc/{}/{name}", node.role_pids("daemon")?.first().context("no daemon")?))
-}
-
-fn peak_rss(node: &Node) -> Result<String> {
-    let status = fs::read_to_string(daemon_file(node, "status")?)?;
-    let kib =
-        status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB")).context("no VmHWM")?;
-    Ok(Measured::once(kib.parse::<f64>()? / 1024.0, "MiB").show())
 }
