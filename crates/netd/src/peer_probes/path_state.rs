@@ -71,6 +71,11 @@ impl TunnelProbeState {
         self.full_size_sent = Some(now);
     }
 
+    pub(super) fn forget_full_size_probes(&mut self) {
+        self.full_size_sent = None;
+        self.missed_full_size_probes = 0;
+    }
+
     pub(super) fn record_response(&mut self, kind: ProbeResponseKind, sent: Ticks, now: Ticks) {
         self.reachability = Reachability::Reachable;
         self.expects_responses = true;
@@ -78,10 +83,7 @@ impl TunnelProbeState {
         self.missed_probes = 0;
         self.round_trip = (now - sent).clamp(1, ROUND_TRIP_MAX);
         match kind {
-            ProbeResponseKind::FullSizeProbe => {
-                self.full_size_sent = None;
-                self.missed_full_size_probes = 0;
-            }
+            ProbeResponseKind::FullSizeProbe => self.forget_full_size_probes(),
             // The full-size probe was sent first, so its response should have come by now.
             ProbeResponseKind::SmallProbe if self.full_size_sent == Some(sent) => {
                 self.full_size_sent = None;

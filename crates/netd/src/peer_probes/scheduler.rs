@@ -122,6 +122,12 @@ impl ProbeScheduler {
                     self.full_checks.schedule(id.clone(), self.now);
                     TunnelProbeState::new(Reachability::Reachable, true)
                 }
+                // The check also tells the peer the new MTU.
+                Some((old, mut state)) if target.needs_new_mtu_check(&old) => {
+                    self.full_checks.schedule(id.clone(), self.now);
+                    state.forget_full_size_probes();
+                    state
+                }
                 Some((_, state)) => state,
                 None => TunnelProbeState::new(self.last_reported_reachability(&id), target.must_respond),
             };

@@ -51,6 +51,12 @@ impl ProbeTarget {
         let has_changed = previous.must_respond || gets_first_task || previous.addresses != self.addresses;
         !self.must_respond && !was_declared_down && has_changed
     }
+
+    /// Whether the full-size probes to the `previous` target had another size or took another path, inside or outside
+    /// the link. Their losses then say nothing about this target.
+    pub(super) fn needs_new_mtu_check(&self, previous: &Self) -> bool {
+        self.network.mtu != previous.network.mtu || self.is_linked != previous.is_linked
+    }
 }
 
 /// The load balancer backends on one network, keyed by the address to which their traffic is sent: the task's own

@@ -53,7 +53,9 @@ pub(super) async fn prepare_update(client: &Client, flags: &SwarmUpdateFlags) ->
     if links.all_work() {
         return Ok(());
     }
-    let reason = links.problems().next().map_or_else(|| "see skep network verify --all-nodes".into(), describe_problem);
+    // A small MTU outside the link is not what stands in the way.
+    let cause = links.problems().min_by_key(|problem| !problem.unencrypted && !problem.blocks_traffic);
+    let reason = cause.map_or_else(|| "see skep network verify --all-nodes".into(), describe_problem);
     Err(anyhow!("encryption is preferred, and cannot be required yet: {reason}").into())
 }
 

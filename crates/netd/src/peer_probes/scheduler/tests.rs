@@ -211,6 +211,26 @@ fn losing_only_full_size_probes_is_reported_and_removes_nothing() {
 }
 
 #[test]
+fn full_size_losses_count_only_for_the_path_and_the_size_that_they_had() {
+    let changes: [fn(&mut ProbeTarget); 2] =
+        [|target| target.is_linked = true, |target| Arc::make_mut(&mut target.network).mtu = MTU + 50];
+    let loses_full_size =
+        |_: &TunnelPath, frame: &OutgoingFrame| !matches!(frame, OutgoingFrame::Probe { packet_bytes: MTU.., .. });
+    for change in changes {
+        let mut earlier = targets(1, true);
+        earlier.values_mut().for_each(change);
+        let mut simulation = Simulation::new(1, true);
+        simulation.scheduler.set_targets(earlier);
+        simulation.run(50, loses_full_size);
+
+        simulation.scheduler.set_targets(targets(1, true));
+        assert_eq!(simulation.problems(), []);
+        simulation.run(40, loses_full_size);
+        assert_eq!(simulation.problems(), [PeerProblemKind::Mtu], "the new path is checked at once");
+    }
+}
+
+#[test]
 fn a_peer_that_is_heard_but_does_not_respond_stays_unused() {
     let mut simulation = Simulation::new(1, true);
     simulation.run(60, |_, _| false);
