@@ -498,9 +498,10 @@ async function onAWorker() {
   await go('See its containers');
   await row('shop_db.1').getByRole('link').first().click();
   await see('checkpoint');
-  for (const [view, name] of [['Images', 'shop_db:'], ['Volumes', 'shop_data']]) {
+  // The image's name depends on whether the node had the same image already, or got a copy for the task.
+  for (const [view, name] of [['Images', 'MiB'], ['Volumes', 'shop_data']]) {
     await go(view);
-    await row(name).filter({hasText: 'shop_db'}).waitFor();
+    await row(name).getByRole('cell', {name: /\bshop_db(,|$)/}).first().waitFor();
   }
   await page.close();
   use(first);
