@@ -28,7 +28,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU16, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 /// Longer than the first SYN retransmission, so that one SYN may be lost.
@@ -175,10 +175,12 @@ impl Namespace {
         })
     }
 
+    /// Asks in a new flow. A port that the kernel picks may repeat, and would then stay with its earlier backend.
     pub fn get_udp(&self, address: &str, port: u16) -> io::Result<String> {
+        static NEXT_PORT: AtomicU16 = AtomicU16::new(20_000);
         let address: IpAddr = address.parse().unwrap();
         self.enter(|| {
-            let socket = UdpSocket::bind("0.0.0.0:0")?;
+            let socket = UdpSocket::bind(("0.0.0.0", NEXT_PORT.fetch_add(1, Ordering::Relaxed)))?;
             ask_udp(&socket, SocketAddr::new(address, port))
         })
     }
