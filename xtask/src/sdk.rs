@@ -1,7 +1,7 @@
 //! Installs the pinned versions of the Docker SDKs for the client tests, from their languages' package registries.
 
 use crate::sh::{cmd, root, run, say, target};
-use anyhow::Result;
+use anyhow::{Context, Result};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -33,8 +33,9 @@ pub(crate) fn console_modules() -> Result<PathBuf> {
 
 fn by_npm(name: &str, source: &str) -> Result<PathBuf> {
     modules(name, source, "package-lock.json", &["package.json"], |directory, _| {
-        let install = ["ci", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"];
-        run(cmd("npm", install).current_dir(directory))?;
+        let install = ["ci", "--engine-strict", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"];
+        run(cmd("npm", install).current_dir(directory))
+            .context("cannot install the tests' packages, which need Node.js 26 and its npm on PATH")?;
         Ok(fs::rename(directory.join("node_modules"), directory.join("modules"))?)
     })
 }

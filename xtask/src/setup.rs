@@ -10,7 +10,7 @@ const BUILD: [(&str, &str); 3] =
     [("gcc", "/usr/bin/gcc"), ("pkg-config", "/usr/bin/pkg-config"), ("libseccomp-dev", "/usr/include/seccomp.h")];
 pub(crate) const MINISIGN: (&str, &str) = ("minisign", "/usr/bin/minisign");
 /// Additional packages needed for testing.
-const TESTS: [(&str, &str); 31] = [
+const TESTS: [(&str, &str); 29] = [
     ("busybox-static", "/bin/busybox"),
     ("curl", "/usr/bin/curl"),
     ("iproute2", "/sbin/ip"),
@@ -54,8 +54,6 @@ const TESTS: [(&str, &str); 31] = [
     ("golang-github-docker-docker-dev", "/usr/share/gocode/src/github.com/docker/docker/client"),
     // For installing SDKs from their languages' package registries.
     ("python3-pip", "/usr/lib/python3/dist-packages/pip"),
-    ("nodejs", "/usr/bin/node"),
-    ("npm", "/usr/bin/npm"),
 ];
 
 /// Prevents package scripts from starting services during an installation.

@@ -124,7 +124,7 @@ export const reason = error => (error instanceof Error ? error.message : String(
 export function ask(question, verb, field) {
   const {label, ...attributes} = field ?? {label: ''};
   const input = h(field?.rows ? 'textarea' : 'input', {required: true, autofocus: true, ...attributes});
-  input.value = attributes.value ?? '';
+  input.value = field?.value ?? '';
   const cancel = h('button', {type: 'button', autofocus: !field, onclick: () => dialog.close()}, 'Back');
   const onsubmit = (/** @type {Event} */ event) => {
     event.preventDefault();

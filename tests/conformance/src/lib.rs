@@ -16,4 +16,4 @@ pub mod trials;
 pub use host::Host;
 pub use machine::Machine;
 pub use second_try::with_second_try;
-pub use skep_lab::{Cli, Client, Guest, KillOnDrop, Lab, Node, Options, client, wait};
+pub use skep_lab::{Cli, Client, Guest, HostNodejs, KillOnDrop, Lab, Node, Options, client, wait};

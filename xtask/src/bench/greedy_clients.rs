@@ -5,7 +5,7 @@ use super::table::{Measured, plain};
 use crate::images;
 use crate::sh::say;
 use anyhow::Result;
-use skep_lab::{Lab, greedy_clients, wait};
+use skep_lab::{HostNodejs, Lab, greedy_clients, wait};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -21,8 +21,7 @@ const APP: &str = "const large = Buffer.from(require('crypto').randomBytes(4e6).
     require('http').createServer(({url}, response) =>
       response.setHeader('Content-Type', 'text/plain').end(url === '/large' ? large : 'ok')).listen(8000)";
 const CREATE: &str = "service create --name app -p app.test:8000/https -p staff.test:8000/https --https-challenge none \
-    --https-plain also --https-basic-auth @staff.test=staff --mount type=bind,src=/usr,dst=/usr,ro \
-    --mount type=bind,src=/usr/lib,dst=/lib,ro --mount type=bind,src=/usr/lib64,dst=/lib64,ro";
+    --https-plain also --https-basic-auth @staff.test=staff";
 
 #[derive(Default)]
 struct Observations {
@@ -51,7 +50,8 @@ fn start(skep: &Path, compresses: bool) -> Result<Lab> {
     let users =
         lab.outside_ok(&["sh", "-ec", &format!("for n in $(seq {USERS}); do htpasswd -nbBC 10 user$n pw; done")])?;
     node.ok_with_input(&["secret", "create", "staff", "-"], &users)?;
-    let line = format!("{CREATE} --https-compress {compresses} busybox /usr/bin/node -e");
+    let nodejs = HostNodejs::find()?;
+    let line = format!("{CREATE} --https-compress {compresses} {} busybox {} -e", nodejs.mount_flags(), nodejs.program);
     node.ok(&line.split_whitespace().chain([APP]).collect::<Vec<_>>())?;
     wait::until("the app", || request_ms(&lab, "https://app.test/"))?;
     Ok(lab)

@@ -5,7 +5,7 @@ use crate::say;
 use crate::swarm::{leader, on_all, running, settled};
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
-use skep_conformance::{KillOnDrop, Lab, Node, client, wait};
+use skep_conformance::{HostNodejs, KillOnDrop, Lab, Node, client, wait};
 use std::collections::BTreeSet;
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -261,9 +261,10 @@ pub(super) fn protocols(lab: &Lab) -> Result<()> {
     let manager = lab.node(1);
     let skep = own(lab.node(1));
     let certificate = own_certificate(manager, "app.test")?;
+    let nodejs = HostNodejs::find()?;
     let file = json!({"services": {"app": {
-        "image": "busybox", "command": ["/usr/bin/node", "-e", SERVER.replace('$', "$$")], "stop_grace_period": "100ms",
-        "volumes": ["/usr:/usr:ro", "/usr/lib:/lib:ro", "/usr/lib64:/lib64:ro"],
+        "image": "busybox", "command": [nodejs.program, "-e", SERVER.replace('$', "$$")], "stop_grace_period": "100ms",
+        "volumes": nodejs.volumes(),
         "ports": ["app.test:80/https", "app.test/echo.Echo:81/https"],
         "x-skep": {"https-secret": "app.test", "https_max_body": "1k", "https-timeout": "1s"},
         "deploy": {"placement": {"constraints": ["node.hostname==h2"]}},

@@ -5,7 +5,7 @@ use super::common::{becomes, form, holds, own, run, shell};
 use super::https::{get, own_certificate, under_load};
 use crate::swarm::{running, settled};
 use anyhow::{Context, Result, ensure};
-use skep_conformance::{KillOnDrop, Lab, Node, client, wait};
+use skep_conformance::{HostNodejs, KillOnDrop, Lab, Node, client, wait};
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -103,11 +103,11 @@ fn start_app(lab: &Lab, replicas: usize, options: &str) -> Result<()> {
     form(lab, 1)?;
     let manager = lab.node(1);
     own_certificate(manager, "app.test")?;
-    let mounts = [("/usr", "/usr"), ("/usr/lib", "/lib"), ("/usr/lib64", "/lib64")];
-    let mounts = mounts.map(|(from, to)| format!("--mount type=bind,src={from},dst={to},ro")).join(" ");
+    let nodejs = HostNodejs::find()?;
+    let mounts = nodejs.mount_flags();
     let routes = "-p app.test:80/https -p app.test/grpc:81/https -p app.test/raw:82/https --https-secret app.test";
     let line = format!("service create -d --name app --replicas {replicas} {mounts} {routes} {options} busybox");
-    own(manager).ok(&line.split_whitespace().chain(["/usr/bin/node", "-e", SERVER]).collect::<Vec<_>>())?;
+    own(manager).ok(&line.split_whitespace().chain([&*nodejs.program, "-e", SERVER]).collect::<Vec<_>>())?;
     settled(manager, "app", replicas)?;
     lab.nodes().iter().try_for_each(|node| becomes("200", || status(lab, node, "/")).map(drop))
 }

@@ -5,11 +5,9 @@ use super::super::https::own_certificate;
 use crate::swarm::settled;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use skep_conformance::{Lab, Node, wait};
+use skep_conformance::{HostNodejs, Lab, Node, wait};
 
 pub(super) const SERVER: &str = include_str!("server.js");
-/// The host's directories that let a task run Node.js.
-pub(super) const MOUNTS: [(&str, &str); 3] = [("/usr", "/usr"), ("/usr/lib", "/lib"), ("/usr/lib64", "/lib64")];
 pub(super) const ON_H2: &str = "--constraint node.hostname==h2";
 
 #[derive(Debug)]
@@ -75,10 +73,11 @@ pub(super) fn htpasswd(lab: &Lab, scheme: &str, user: &str) -> Result<String> {
 
 /// Starts the app as the service `name`. `words` are further flags that may contain spaces.
 pub(super) fn start_app(lab: &Lab, name: &str, replicas: usize, flags: &str, words: &[&str]) -> Result<()> {
-    let mounts = MOUNTS.map(|(from, to)| format!("--mount type=bind,src={from},dst={to},ro")).join(" ");
+    let nodejs = HostNodejs::find()?;
+    let mounts = nodejs.mount_flags();
     let common = "--secret app.test -e TASK={{.Task.ID}} --https-challenge none";
     let line = format!("service create -d --name {name} --replicas {replicas} {common} {mounts} {flags}");
-    let command = ["busybox", "/usr/bin/node", "-e", SERVER];
+    let command = ["busybox", &nodejs.program, "-e", SERVER];
     own(lab.node(1)).ok(&line.split_whitespace().chain(words.iter().copied()).chain(command).collect::<Vec<_>>())?;
     settled(lab.node(1), name, replicas).map(drop)
 }

@@ -1,11 +1,11 @@
 //! Deploys the examples of `docs/start/from-traefik.md` as one stack, and checks that each does what its labels did.
 
 use super::super::common::{own, run};
-use super::common::{MOUNTS, SERVER, await_log_line, await_status, expect, form_with_secrets};
+use super::common::{SERVER, await_log_line, await_status, expect, form_with_secrets};
 use crate::swarm::settled;
 use anyhow::{Result, ensure};
 use serde_json::json;
-use skep_conformance::{Lab, Node};
+use skep_conformance::{HostNodejs, Lab, Node};
 use std::fs;
 
 const PAGE: &str = include_str!("../../../../../../docs/start/from-traefik.md");
@@ -45,10 +45,11 @@ pub(crate) fn run_scenario(lab: &Lab) -> Result<()> {
 }
 
 fn compose_file() -> Result<String> {
+    let nodejs = HostNodejs::find()?;
     let app = json!({
         "image": "busybox",
-        "command": ["/usr/bin/node", "-e", SERVER.replace('$', "$$")],
-        "volumes": MOUNTS.map(|(from, to)| format!("{from}:{to}:ro")),
+        "command": [nodejs.program, "-e", SERVER.replace('$', "$$")],
+        "volumes": nodejs.volumes(),
         "secrets": ["app.test"],
     });
     let mut file = format!("secrets: {{app.test: {{external: true}}}}\nservices:\n  authelia: &app {app}\n");
