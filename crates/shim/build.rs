@@ -46,8 +46,8 @@ const MONITOR_SOURCES: [&str; 9] = [
     "../../Cargo.toml",
     "../../Cargo.lock",
 ];
-/// Depth of `OUT_DIR` below the target directory: `[triple/]profile/build/package/out`.
-const OUT_DIR_DEPTH: usize = 5;
+/// Depth of `OUT_DIR` below the target directory: `[triple/]profile/build/package/hash/out`.
+const OUT_DIR_DEPTH: usize = 6;
 
 fn main() -> Result<()> {
     let out = PathBuf::from(required_env_var("OUT_DIR")?);
@@ -76,6 +76,8 @@ fn build_monitor_binary(out: &Path) -> Result<()> {
     let target = required_env_var("TARGET")?;
     let mut cargo = Command::new(required_env_var("CARGO")?);
     cargo.args(["rustc", "--locked", "--package", MONITOR, "--bin", MONITOR, "--profile", MONITOR_PROFILE]);
+    // The outer cargo has checked the compiler's version, or was told not to.
+    cargo.arg("--ignore-rust-version");
     cargo.arg("--target").arg(&target).arg("--target-dir").arg(&directory).arg("--").args(MONITOR_OPTIONS);
     // Clippy and extra flags, such as a fuzzer's, apply only to the outer build.
     cargo.env_remove("RUSTC_WORKSPACE_WRAPPER").env("CARGO_ENCODED_RUSTFLAGS", "").env("CARGO_INCREMENTAL", "0");

@@ -1,6 +1,6 @@
 //! Exponential back-off with jitter, so that nodes that lose their manager together do not all reconnect at once.
 
-use rand::Rng;
+use rand::{Rng, RngExt};
 use skep_recurring::Backoff;
 use std::time::Duration;
 

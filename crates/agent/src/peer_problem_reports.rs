@@ -52,7 +52,7 @@ pub(crate) async fn report_peer_problems(
         match client.report_peer_problems(request).await {
             Ok(_) => last_sent = Some(problems),
             // A manager of an older version.
-            Err(status) if status.code() == Code::Unimplemented => return std::future::pending().await,
+            Err(status) if status.code() == Code::Unimplemented => std::future::pending().await,
             // The heartbeats end the session if it is broken.
             Err(status) => tracing::debug!(%status, "cannot report the results of the peer probes"),
         }

@@ -352,7 +352,7 @@ async fn send_heartbeats(
     generation: SeenGeneration,
 ) -> Result<std::convert::Infallible, SessionEndReason> {
     loop {
-        let share = rand::Rng::random_range(&mut rand::rng(), HEARTBEAT_SHARE.0..HEARTBEAT_SHARE.1);
+        let share = rand::random_range(HEARTBEAT_SHARE.0..HEARTBEAT_SHARE.1);
         tokio::time::sleep(period.mul_f64(share)).await;
         let request = HeartbeatRequest { session_id: session_id.clone() };
         let response = await_with_idle_timeout(&contents, client.heartbeat(request)).await??.into_inner();

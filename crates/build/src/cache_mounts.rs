@@ -15,10 +15,11 @@ use skep_os::lock_ignoring_poison;
 use skep_os::{Durability, now};
 use std::collections::{BTreeSet, HashMap};
 use std::fs::Permissions;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::OwnedMutexGuard;
+use walkdir::os::unix::MetadataExt;
 
 const RECORD_FILE: &str = "cache.json";
 const DATA: &str = "data";
@@ -297,13 +298,14 @@ fn write_usage_record(directory: &Path, record: &CacheUsageRecord) -> std::io::R
 
 /// Returns a directory's disk usage in bytes, ignoring files that disappear meanwhile.
 pub(crate) fn directory_disk_usage(directory: &Path) -> u64 {
-    let entries = walkdir::WalkDir::new(directory).into_iter().flatten();
+    let entries = skep_fs::walk_tree(directory).into_iter().flatten();
     entries.filter_map(|entry| entry.metadata().ok()).map(|metadata| metadata.blocks() * BLOCK_BYTES).sum()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::os::unix::fs::MetadataExt;
 
     fn spec(id: &str, sharing: CacheSharing) -> CacheMountSpec {
         CacheMountSpec { id: id.into(), target: "/c".into(), sharing, mode: 0o750, uid: 5, gid: 6 }

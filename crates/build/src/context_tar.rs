@@ -57,7 +57,7 @@ pub(crate) fn apply_dockerignore(tree: &SourceTree, dockerfile: &str) -> BuildRe
 
 /// Removes excluded entries depth-first. A directory is removed only if it ends up empty.
 fn remove_ignored_files(root: &Path, ignore: &DockerignoreRules) -> BuildResult<()> {
-    for found in walkdir::WalkDir::new(root).min_depth(1).contents_first(true) {
+    for found in skep_fs::walk_tree(root).min_depth(1).contents_first(true) {
         let found = found.map_err(|error| BuildError::wrap_io_error("list the build context")(error))?;
         let Ok(path) = found.path().strip_prefix(root) else { continue };
         if !ignore.excludes(&path.to_string_lossy()) {

@@ -94,8 +94,7 @@ fn checkout_to_source_tree(
     remote: &str,
 ) -> BuildResult<SourceTree> {
     if !keep_git_dir {
-        for found in walkdir::WalkDir::new(directory).into_iter().flatten().filter(|entry| entry.file_name() == ".git")
-        {
+        for found in skep_fs::walk_tree(directory).into_iter().flatten().filter(|entry| entry.file_name() == ".git") {
             let path = found.path();
             let removed =
                 if found.file_type().is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) };

@@ -218,9 +218,9 @@ fn list_files_recursively(directory: &str, root: &Path) -> Result<Vec<(Stat, Pat
     let mut stats = Vec::new();
     let mut links: HashMap<(u64, u64), String> = HashMap::new();
     // If `directory` is not empty, the root itself is listed under that name.
-    for entry in walkdir::WalkDir::new(root).min_depth(usize::from(directory.is_empty())).sort_by_file_name() {
+    for entry in skep_fs::walk_tree(root).min_depth(usize::from(directory.is_empty())).sort_by_file_name() {
         let entry = entry.map_err(|e| Error::internal(format!("list the result: {e}")))?;
-        let metadata = entry.metadata().map_err(|e| Error::internal(format!("list the result: {e}")))?;
+        let metadata = entry.path().symlink_metadata().map_err(|e| Error::internal(format!("list the result: {e}")))?;
         let below = entry.path().strip_prefix(root).unwrap_or_else(|_| entry.path());
         let path = if entry.depth() == 0 { PathBuf::from(directory) } else { Path::new(directory).join(below) };
         let path = path

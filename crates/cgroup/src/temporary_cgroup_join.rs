@@ -26,7 +26,6 @@ impl TemporarilyJoinedCgroups {
     pub fn join_cgroups(hierarchies: &[Hierarchy], path: &Path) -> Result<Self> {
         let mut visit = Self { origin: Vec::new() };
         let here = fs::read_to_string("/proc/self/cgroup")?;
-        create_v2_parent_cgroup(hierarchies, path)?;
         for hierarchy in hierarchies.iter().filter(|hierarchy| !hierarchy.is_managed_by_libcontainer()) {
             let Some(group) = hierarchy.cgroup_dir(path) else { continue };
             match fs::create_dir_all(&group) {
@@ -47,21 +46,6 @@ impl TemporarilyJoinedCgroups {
     /// A cgroup cannot be joined.
     pub fn return_to_original_cgroups(self) -> Result<()> {
         self.origin.iter().try_for_each(|group| join_cgroup(group))
-    }
-}
-
-/// On cgroup v2, creates the parent of the container cgroup `path`, to avoid a race in libcontainer. Libcontainer
-/// checks for that directory and then creates it, so if the first two containers after boot start together, one can
-/// fail with "File exists". Cgroup v1 is unaffected, because there libcontainer tolerates an existing directory.
-fn create_v2_parent_cgroup(hierarchies: &[Hierarchy], path: &Path) -> Result<()> {
-    let unified =
-        hierarchies.iter().find(|hierarchy| hierarchy.is_managed_by_libcontainer() && !hierarchy.is_cgroup_v1());
-    let group = unified.and_then(|hierarchy| hierarchy.cgroup_dir(path));
-    let Some(parent) = group.as_deref().and_then(Path::parent) else { return Ok(()) };
-    match fs::create_dir_all(parent) {
-        // libcontainer reports that itself.
-        Err(error) if error.kind() == ErrorKind::ReadOnlyFilesystem => Ok(()),
-        created => created.map_err(|error| add_cgroup_path_to_error(parent, &error)),
     }
 }
 

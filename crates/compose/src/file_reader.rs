@@ -41,8 +41,7 @@ pub struct ComposeFileInput {
 /// The file cannot be read, is too large, or has invalid text outside comments.
 pub(crate) fn read_text(files: &dyn FileReader, path: &Path, limit: usize) -> Result<String> {
     let bytes = read_bytes(files, path, limit)?;
-    let wide =
-        |of: fn([u8; 2]) -> u16| bytes[2..].chunks_exact(2).map(|pair| of([pair[0], pair[1]])).collect::<Vec<_>>();
+    let wide = |of: fn([u8; 2]) -> u16| bytes[2..].as_chunks().0.iter().copied().map(of).collect::<Vec<_>>();
     let letters = match bytes.get(..2) {
         Some([0xff, 0xfe]) => wide(u16::from_le_bytes),
         Some([0xfe, 0xff]) => wide(u16::from_be_bytes),

@@ -1,7 +1,6 @@
 //! The console's users file. Each line is `NAME:ROLE:HASH`, with the hash in the standard Argon2id string format.
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use argon2::password_hash::SaltString;
 use argon2::{Argon2, PasswordHash, PasswordHasher, PasswordVerifier};
 use skep_os::AtomicFile;
 use std::io::ErrorKind;
@@ -60,8 +59,9 @@ impl User {
 }
 
 fn hash_password(password: &str) -> Result<String> {
-    let salt = SaltString::encode_b64(&rand::random::<[u8; 16]>()).map_err(|error| anyhow!("{error}"))?;
-    Ok(Argon2::default().hash_password(password.as_bytes(), &salt).map_err(|error| anyhow!("{error}"))?.to_string())
+    let salt: [u8; 16] = rand::random();
+    let hash = Argon2::default().hash_password_with_salt(password.as_bytes(), &salt);
+    Ok(hash.map_err(|error| anyhow!("{error}"))?.to_string())
 }
 
 /// Returns the user if the name and password match. An unknown name takes as long to check as a wrong password, so that
@@ -117,6 +117,12 @@ pub fn write_users_file(path: &Path, users: &[User]) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_line_that_version_0_4_wrote_still_opens() {
+        let line = "ops:look:$argon2id$v=19$m=19456,t=2,p=1$JpZctAwd4Sv4kOxMhbE7qA$f9G90Forx1h2ODFK1EfuGxnNQGWwhcm3akV8BuVsYio";
+        assert!(authenticate(parse_users_file(line).unwrap(), "ops", "twelve chars").is_some());
+    }
 
     #[test]
     fn only_the_password_opens_and_any_editor_may_save_the_file() {

@@ -120,7 +120,7 @@ fn read_config_file(path: &Path) -> Result<OptionValues> {
 /// Decodes a text file as UTF-8 or UTF-16 according to its byte-order mark, which Windows editors write.
 pub(crate) fn decode_utf8_or_utf16(file: &[u8]) -> Result<String> {
     let units = |bytes: &[u8], read: fn([u8; 2]) -> u16| -> Vec<u16> {
-        bytes.chunks_exact(2).map(|pair| read([pair[0], pair[1]])).collect()
+        bytes.as_chunks().0.iter().copied().map(read).collect()
     };
     Ok(match file {
         [0xef, 0xbb, 0xbf, text @ ..] => String::from_utf8(text.to_vec())?,

@@ -85,7 +85,7 @@ pub(crate) async fn run_until_shutdown(
         tracing::warn!("{warning}");
     }
     // One crypto provider for every TLS user in the process; a second call is harmless.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = skep_tls::crypto_provider().install_default();
     if let Some(score) = config.oom_score_adj {
         std::fs::write("/proc/self/oom_score_adj", score.to_string()).context("cannot apply --oom-score-adjust")?;
     }

@@ -24,7 +24,7 @@ pub fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
     let root = rustix::fs::open(to, PATH_ONLY | OFlags::DIRECTORY, Mode::empty())?;
     copy_metadata(&source, &root, &fs::metadata(&source)?)?;
     let mut links: HashMap<(u64, u64), PathBuf> = HashMap::new();
-    for entry in walkdir::WalkDir::new(&source).min_depth(1) {
+    for entry in crate::walk_tree(&source).min_depth(1) {
         let entry = entry?;
         let relative = entry.path().strip_prefix(&source).map_err(io::Error::other)?;
         let (parent, name) = open_parent_dir(&root, relative)?;

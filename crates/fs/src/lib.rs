@@ -11,6 +11,8 @@ pub mod openat2_retry;
 pub mod overlay_mount;
 pub mod state_file;
 pub mod timeout_stream;
+mod tree_walk;
 pub mod writeback;
 
 pub use lexical_path::normalize_absolute_path;
+pub use tree_walk::walk_tree;

@@ -268,7 +268,7 @@ pub fn aead_encrypt(key: &[u8; KEY_BYTES], place: &[u8], plain: &[u8]) -> Result
     fill_random(&mut nonce)?;
     let cipher = XChaCha20Poly1305::new(key.into());
     let payload = Payload { msg: plain, aad: place };
-    let sealed = cipher.encrypt(XNonce::from_slice(&nonce), payload).map_err(|_| IdentityError::Encrypt)?;
+    let sealed = cipher.encrypt(&XNonce::from(nonce), payload).map_err(|_| IdentityError::Encrypt)?;
     Ok([&nonce[..], &sealed].concat())
 }
 
@@ -277,10 +277,10 @@ pub fn aead_encrypt(key: &[u8; KEY_BYTES], place: &[u8], plain: &[u8]) -> Result
 /// # Errors
 /// [`IdentityError::Damaged`] if authentication fails.
 pub fn aead_decrypt(key: &[u8; KEY_BYTES], place: &[u8], record: &[u8]) -> Result<Vec<u8>> {
-    let (nonce, sealed) = record.split_at_checked(NONCE_BYTES).ok_or(IdentityError::Damaged)?;
+    let (nonce, sealed) = record.split_first_chunk::<NONCE_BYTES>().ok_or(IdentityError::Damaged)?;
     let cipher = XChaCha20Poly1305::new(key.into());
     let payload = Payload { msg: sealed, aad: place };
-    cipher.decrypt(XNonce::from_slice(nonce), payload).map_err(|_| IdentityError::Damaged)
+    cipher.decrypt(&XNonce::from(*nonce), payload).map_err(|_| IdentityError::Damaged)
 }
 
 fn fill_random(bytes: &mut [u8]) -> Result<()> {

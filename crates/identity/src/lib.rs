@@ -43,5 +43,7 @@ pub use join_token::{JoinToken, RootCaDigest};
 pub use node_identity::Identity;
 pub use passphrase_kdf::derive_key_from_passphrase;
 pub use renewal_time::{choose_renewal_time, time_until_renewal};
-pub use tls::{SERVER_NAME, anonymous_https_config, connect_for_join, connect_with_tls_config, root_cause_message};
+pub use tls::{
+    SERVER_NAME, anonymous_https_config, connect_for_join, connect_with_tls_config, crypto_provider, root_cause_message,
+};
 pub use unlock_key::UnlockKey;

@@ -258,7 +258,8 @@ impl ServerCertVerifier for PinnedRootCaVerifier {
 }
 
 /// The one crypto provider of the process.
-fn crypto_provider() -> Arc<CryptoProvider> {
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, and aws-lc would be a second crypto library")]
+pub fn crypto_provider() -> Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
     PROVIDER.get_or_init(|| Arc::new(rustls::crypto::ring::default_provider())).clone()
 }

@@ -185,7 +185,7 @@ async fn send_heartbeats(
     period: Duration,
 ) -> Result<(), BoxError> {
     loop {
-        let share = rand::Rng::random_range(&mut rand::rng(), HEARTBEAT_SHARE);
+        let share = rand::random_range(HEARTBEAT_SHARE);
         tokio::time::sleep(period.mul_f64(share)).await;
         client.heartbeat(HeartbeatRequest { session_id: session_id.to_owned() }).await?;
     }

@@ -1,6 +1,5 @@
 //! Fresh ids from the system's random source.
 
-use rand::RngCore;
 use skep_cluster::id_source::IdSource;
 
 /// The manager's id source.
@@ -9,8 +8,6 @@ pub(crate) struct RandomIdSource;
 
 impl IdSource for RandomIdSource {
     fn next_u128(&mut self) -> u128 {
-        let mut bytes = [0u8; 16];
-        rand::rng().fill_bytes(&mut bytes);
-        u128::from_be_bytes(bytes)
+        rand::random()
     }
 }

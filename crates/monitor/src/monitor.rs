@@ -52,7 +52,7 @@ impl ProcessMonitor {
         let args = std::env::args_os().map(|word| CString::new(word.into_vec())).collect::<Result<Vec<_>, _>>()?;
         // `TZ`, for syslog timestamps, is the only environment variable that the monitor needs.
         let zone = std::env::var("TZ").ok().map(|zone| CString::new(format!("TZ={zone}"))).transpose()?;
-        Ok(nix::unistd::execveat(program, c"", &args, zone.as_slice(), AtFlags::AT_EMPTY_PATH)?)
+        nix::unistd::execveat(program, c"", &args, zone.as_slice(), AtFlags::AT_EMPTY_PATH).map_err(io::Error::from)
     }
 
     /// Reads the state that [`ProcessMonitor::exec_monitor_binary`] passed on standard input.

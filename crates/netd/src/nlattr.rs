@@ -1,10 +1,9 @@
 //! Encodes and decodes netlink attributes. Pure.
 
-use netlink_packet_core::{NlaBuffer, NlasIterator};
+use rtnetlink::packet_core::NlaBuffer;
 use std::collections::BTreeMap;
 
 const NESTED: u16 = 0x8000;
-const TYPE_MASK: u16 = 0x3fff;
 
 /// Writes netlink attributes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -59,17 +58,16 @@ pub fn parse_attribute_map(body: &[u8], skip: usize) -> BTreeMap<u16, &[u8]> {
 
 /// Parses attributes in order, stopping at the first malformed one.
 pub fn parse_attribute_list(bytes: &[u8]) -> Vec<(u16, &[u8])> {
-    let mut list = Vec::new();
-    let mut position = 0;
-    for attribute in NlasIterator::new(bytes) {
-        let Ok(attribute) = attribute else { break };
-        let attribute: NlaBuffer<&[u8]> = attribute;
-        let length = usize::from(attribute.length());
-        let Some(value) = bytes.get(position + 4..position + length) else { break };
-        list.push((attribute.kind() & TYPE_MASK, value));
-        position += length.next_multiple_of(4);
-    }
-    list
+    split_attributes(bytes).map(|attribute| (attribute.kind_bare(), attribute.value())).collect()
+}
+
+/// Yields the attributes before the first malformed one. The library's iterator would yield none in that case.
+pub fn split_attributes(mut bytes: &[u8]) -> impl Iterator<Item = NlaBuffer<'_>> {
+    std::iter::from_fn(move || {
+        let attribute = NlaBuffer::new(bytes).ok()?;
+        bytes = bytes.get(usize::from(attribute.length()).next_multiple_of(4)..).unwrap_or_default();
+        Some(attribute)
+    })
 }
 
 /// Decodes a string attribute, dropping its NUL terminator.

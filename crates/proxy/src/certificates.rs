@@ -1,6 +1,5 @@
 //! The proxy's TLS configurations, and the choice of one for a client's hello.
 
-use rustls::crypto::ring;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::server::{ResolvesServerCert, ResolvesServerCertUsingSni};
@@ -134,7 +133,9 @@ fn build_server_config(pem: &SecretBytes, source: &str, only_peers: bool) -> Res
 
 /// The usual constructor would refuse the certificate, because the challenge is in a critical extension.
 fn build_challenge_config(pem: &SecretBytes, host: &str) -> Result<Arc<ServerConfig>> {
-    let key = PrivateKeyDer::from_pem_slice(&pem.0).ok().and_then(|key| ring::sign::any_supported_type(&key).ok());
+    let key = PrivateKeyDer::from_pem_slice(&pem.0)
+        .ok()
+        .and_then(|key| rustls::crypto::ring::sign::any_supported_type(&key).ok());
     let key = key.ok_or_else(|| Error::invalid("its certificate has no usable key"))?;
     let certified = CertifiedKey::new(skep_tls::parse_certificates(&pem.0, host)?, key);
     let mut config = config_with_resolver(Arc::new(SingleCertAndKey::from(certified)))?;
@@ -143,7 +144,7 @@ fn build_challenge_config(pem: &SecretBytes, host: &str) -> Result<Arc<ServerCon
 }
 
 fn config_with_resolver(resolver: Arc<dyn ResolvesServerCert>) -> Result<ServerConfig> {
-    let builder = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let builder = ServerConfig::builder_with_provider(Arc::new(skep_tls::crypto_provider()));
     let builder = builder.with_safe_default_protocol_versions().map_err(|error| Error::internal(error.to_string()))?;
     Ok(builder.with_no_client_auth().with_cert_resolver(resolver))
 }

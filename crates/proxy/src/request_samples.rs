@@ -50,7 +50,7 @@ impl RequestSamples {
         let advance = |rested_at_ms: u64| {
             (rested_at_ms < now_ms + BURST_MAX * INTERVAL_MS).then_some(rested_at_ms.max(now_ms) + INTERVAL_MS)
         };
-        self.rested_at_ms.fetch_update(Relaxed, Relaxed, advance).is_ok()
+        self.rested_at_ms.try_update(Relaxed, Relaxed, advance).is_ok()
     }
 
     /// Lists the samples after the one with `number`.

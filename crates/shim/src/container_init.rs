@@ -85,7 +85,7 @@ fn exec_init(program: RawFd, child: RawFd, args: &[String], env: &[String]) -> s
     let shown = text([NAME, "--"].into_iter().chain(args.iter().map(String::as_str)).collect())?;
     let env = text(env.iter().map(String::as_str).collect())?;
     let path = CString::new(format!("/proc/self/fd/{program}"))?;
-    Ok(execve(&path, &shown, &env)?)
+    execve(&path, &shown, &env).map_err(std::io::Error::from)
 }
 
 fn become_foreground_process_group() {

@@ -155,7 +155,9 @@ fn build_libcontainer_container(
     builder: ContainerBuilder,
     bundle: &OciBundle,
 ) -> Result<LibcontainerHandle, LaunchError> {
-    builder.as_init(&bundle.path).with_systemd(false).build().map_err(|error| to_launch_error(&error))
+    let built = builder.as_init(&bundle.path).with_systemd(false).build();
+    // A terminal is returned only if there is no console socket to send it to.
+    built.map(|(container, _terminal)| container).map_err(|error| to_launch_error(&error))
 }
 
 /// Converts a libcontainer error to a [`LaunchError`].
@@ -207,10 +209,7 @@ impl Executor for LibcontainerExecutor {
     fn validate(&self, spec: &Spec) -> Result<(), ExecutorValidationError> {
         let args = args_from_spec(spec);
         let env = self.env.as_slice();
-        let uncovered = self
-            .covered
-            .as_deref()
-            .map_or_else(|| oci_bundle::fix_device_dir_modes(spec), oci_bundle::unmount_tmpfs_over_dev);
+        let uncovered = self.covered.as_deref().map_or(Ok(()), oci_bundle::unmount_tmpfs_over_dev);
         let entered =
             uncovered.and_then(|()| self.cwd_in_tmpfs.as_deref().map_or(Ok(()), create_and_enter_working_dir));
         let found = entered.and_then(|()| match args.first() {
@@ -232,7 +231,6 @@ impl Executor for LibcontainerExecutor {
     fn exec(&self, spec: &Spec) -> Result<(), ExecutorError> {
         let args = args_from_spec(spec);
         let env = self.env.as_slice();
-        stdio::reopen_dev_null_read_write();
         if let Err(failure) = self.confinement.apply() {
             let exit_code = failure.exit_code;
             write_launch_error(self.status, failure);
@@ -257,10 +255,7 @@ fn args_from_spec(spec: &Spec) -> &[String] {
 
 /// Executes the command. Returns only on failure, after writing the error to the status pipe.
 pub(crate) fn execve_or_report_failure(args: &[String], env: &[String], status: RawFd) -> i32 {
-    let failure = match try_execve(args, env) {
-        Ok(never) => match never {},
-        Err(failure) => failure,
-    };
+    let Err(failure) = try_execve(args, env);
     let exit_code = failure.exit_code;
     write_launch_error(status, failure);
     exit_code
@@ -278,10 +273,7 @@ fn try_execve(args: &[String], env: &[String]) -> Result<std::convert::Infallibl
     };
     let path_text = path.to_string_lossy().into_owned();
     let c_path = text(std::slice::from_ref(&path_text))?.remove(0);
-    let errno = match nix::unistd::execve(&c_path, &text(args)?, &text(env)?) {
-        Ok(never) => return Ok(never),
-        Err(errno) => errno,
-    };
+    let Err(errno) = nix::unistd::execve(&c_path, &text(args)?, &text(env)?);
     let why = match errno {
         nix::Error::ENOEXEC => "exec format error".to_owned(),
         // The file was just found, so the missing file is its interpreter.

@@ -4,8 +4,8 @@
 //! * **cgroup v1.** Libcontainer mounts each hierarchy without the options in the spec, and guesses the cgroup from
 //!   that of its parent. The shim instead builds the tree in its own mount namespace, with the container's cgroups and
 //!   the right options, and passes it as one bind mount.
-//! * **A user-supplied `/dev`.** Libcontainer creates device nodes and symlinks in whatever is mounted there. The shim
-//!   covers it with a temporary filesystem, which is unmounted before the process runs.
+//! * **A user-supplied `/dev`.** Libcontainer needs `/dev/null` and `/dev/ptmx`, which that directory may lack. The
+//!   shim covers it with a temporary filesystem, which is unmounted before the process runs.
 
 use crate::error::{LaunchError, ShimError};
 use crate::old_kernel_mounts;
@@ -15,10 +15,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use skep_cgroup::{Hierarchy, TemporarilyJoinedCgroups};
 use skep_fs::detached_mounts::has_mount_setattr;
 use skep_monitor::write_json_atomically;
-use std::collections::BTreeSet;
-use std::fs::Permissions;
 use std::os::fd::{AsRawFd, RawFd};
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 const DEVICES: &str = "/dev";
@@ -210,12 +207,15 @@ fn cgroup_tree_bind_mount(tree: &Path, wanted: &Mount) -> Result<Mount, LaunchEr
 
 /// Returns whether the spec bind-mounts a host directory at `/dev`.
 fn has_dev_bind_mount(spec: &Spec) -> bool {
-    let mut mounts = spec.mounts().iter().flatten();
-    mounts.any(|mount| mount.destination() == Path::new(DEVICES) && mount.typ().as_deref() == Some("bind"))
+    spec.mounts().iter().flatten().any(is_dev_bind_mount)
 }
 
-/// Adds a tmpfs over the user's own `/dev` mount to the spec, so that libcontainer does not create device nodes in the
-/// user's directory. Returns the process's original working directory, to enter once the tmpfs is unmounted.
+fn is_dev_bind_mount(mount: &Mount) -> bool {
+    mount.destination() == Path::new(DEVICES) && mount.typ().as_deref() == Some("bind")
+}
+
+/// Adds a tmpfs over the user's own `/dev` mount to the spec, so that libcontainer has a place for the device nodes
+/// that it needs. Returns the process's original working directory, to enter once the tmpfs is unmounted.
 fn mount_tmpfs_over_dev(revised: &mut Spec) -> Result<PathBuf, LaunchError> {
     let cover = |place: &str, kind: &str, options: &[&str]| {
         let options: Vec<String> = options.iter().map(|&option| option.to_owned()).collect();
@@ -227,7 +227,12 @@ fn mount_tmpfs_over_dev(revised: &mut Spec) -> Result<PathBuf, LaunchError> {
         // Needed if the process gets a terminal.
         cover("/dev/pts", "devpts", &["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", "gid=5"])?,
     ];
-    revised.mounts_mut().get_or_insert_default().extend(above);
+    let mounts = revised.mounts_mut().get_or_insert_default();
+    // Libcontainer creates no nodes if it finds a bind mount at `/dev`. A relative path names the same directory.
+    for mount in mounts.iter_mut().filter(|mount| is_dev_bind_mount(mount)) {
+        mount.set_destination("dev".into());
+    }
+    mounts.extend(above);
     if let Some(linux) = revised.linux_mut() {
         linux.set_devices(None);
     }
@@ -235,19 +240,6 @@ fn mount_tmpfs_over_dev(revised: &mut Spec) -> Result<PathBuf, LaunchError> {
     let cwd = process.cwd().clone();
     process.set_cwd(PathBuf::from("/"));
     Ok(cwd)
-}
-
-/// Sets the subdirectories of `/dev` to mode 755, as on a host. Libcontainer creates them world-writable.
-pub(crate) fn fix_device_dir_modes(spec: &Spec) -> Result<(), LaunchError> {
-    let devices = spec.linux().as_ref().and_then(|linux| linux.devices().as_ref()).into_iter().flatten();
-    let directories: BTreeSet<&Path> = devices
-        .flat_map(|device| device.path().ancestors().skip(1))
-        .filter(|directory| directory.starts_with(DEVICES) && *directory != Path::new(DEVICES))
-        .collect();
-    for directory in directories {
-        std::fs::set_permissions(directory, Permissions::from_mode(0o755)).map_err(LaunchError::runtime_failure)?;
-    }
-    Ok(())
 }
 
 /// Unmounts the tmpfs that covers the user-supplied `/dev` in the container's mount namespace, then enters `cwd`.

@@ -69,8 +69,8 @@ pub(crate) fn stdio_from_pty_master(master: OwnedFd, open_stdin: bool) -> Result
     Ok(ShimStdioFds { stdin, stdout: Some(master), stderr: None })
 }
 
-/// If stdin is `/dev/null`, reopens it read-write. This is needed because libcontainer opens the container's
-/// `/dev/null` read-only.
+/// If stdin is `/dev/null`, reopens it read-write. The process then holds the container's own `/dev/null`, and
+/// may write to it.
 pub(crate) fn reopen_dev_null_read_write() {
     let is_null = nix::sys::stat::fstat(syscalls::STDIN)
         .is_ok_and(|stat| stat.st_mode & libc::S_IFMT == libc::S_IFCHR && stat.st_rdev == libc::makedev(1, 3));

@@ -45,7 +45,7 @@ pub async fn auto_prune_images(
     services: impl Fn() -> Vec<Arc<Service>>,
 ) -> Infallible {
     let (percent, mut replaceable) = match pruning {
-        ImagePruning::Never => return std::future::pending().await,
+        ImagePruning::Never => match std::future::pending::<Infallible>().await {},
         ImagePruning::Cautious => (DEFAULT_PERCENT, Some(ReplaceableImages::default())),
         ImagePruning::AtPercent(percent) => (percent, None),
     };

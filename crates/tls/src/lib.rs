@@ -3,7 +3,7 @@
 
 mod server_cert_verifier;
 
-use rustls::crypto::ring;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
@@ -60,12 +60,18 @@ pub enum ServerTrustPolicy {
     SystemAnd(Vec<CertificateDer<'static>>),
 }
 
+/// Returns the algorithms of every TLS connection with peers outside the swarm.
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, and aws-lc would be a second crypto library")]
+pub fn crypto_provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
 /// Builds a TLS client configuration.
 ///
 /// # Errors
 /// The certificate and key do not match.
 pub fn build_client_config(trust: ServerTrustPolicy, own: Option<TlsIdentity>) -> Result<ClientConfig> {
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(crypto_provider());
     let known = match trust {
         ServerTrustPolicy::AnyServer => None,
         ServerTrustPolicy::These(certificates) => Some(TrustStore::new(certificates, &provider)),
@@ -90,7 +96,7 @@ pub fn build_server_config(
     own: TlsIdentity,
     authorities: Option<Vec<CertificateDer<'static>>>,
 ) -> Result<ServerConfig> {
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(crypto_provider());
     let builder = ServerConfig::builder_with_provider(provider.clone());
     let builder = builder.with_safe_default_protocol_versions().map_err(tls_error)?;
     let builder = match authorities {

@@ -56,12 +56,15 @@ never! {
     set_ext_unix_sk(bool);
     set_shell_job(bool);
     set_tcp_established(bool);
+    set_tcp_skip_in_flight(bool);
     set_file_locks(bool);
     set_orphan_pts_master(bool);
     set_manage_cgroups(bool);
     set_root(String);
     cgroups_mode(CgMode);
     set_link_remap(bool);
+    set_page_server(String, i32);
+    set_empty_net_ns(bool);
     add_external(String);
     dump() -> Result<(), NotSupported>;
 }

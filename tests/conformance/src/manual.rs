@@ -22,10 +22,10 @@ pub enum Step {
 pub fn steps(page: &str) -> Result<Vec<Step>> {
     let text = std::fs::read_to_string(format!("{}/../../docs/{page}.md", env!("CARGO_MANIFEST_DIR")))?;
     let mut steps = Vec::new();
-    for pair in text.split("```").collect::<Vec<_>>().chunks_exact(2) {
-        let (language, block) = pair[1].split_once('\n').context("an empty block")?;
+    for [prose, fenced] in text.split("```").collect::<Vec<_>>().as_chunks().0 {
+        let (language, block) = fenced.split_once('\n').context("an empty block")?;
         if language != "console" {
-            let path = pair[0].trim_end().strip_suffix("`:").and_then(|before| before.rsplit('`').next());
+            let path = prose.trim_end().strip_suffix("`:").and_then(|before| before.rsplit('`').next());
             steps.extend(path.map(|path| Step::Save { path: path.into(), text: block.into() }));
             continue;
         }

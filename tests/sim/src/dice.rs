@@ -1,7 +1,7 @@
 //! Seeded random number generators. Each component has its own, so that an extra draw in one does not change the
 //! others' sequences.
 
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use skep_cluster::id_source::IdSource;
 

@@ -6,7 +6,7 @@ use super::image;
 use crate::filters::Filters;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Map, Value, json};
 
 const ROUNDS: u64 = 3000;

@@ -17,7 +17,7 @@ pub(super) fn build_service_extensions(service: &Service, update_waiting: bool) 
         backup: service.backup.as_ref().map(|backup| {
             let requests = &backup.of_identities;
             let requested_at =
-                Some(requests.began_at).filter(|_| requests.error.is_empty() && requests.served == requests.requested);
+                (requests.error.is_empty() && requests.served == requests.requested).then_some(requests.began_at);
             BackupStatus { succeeded_at: format_time(backup.succeeded_at.max(requested_at.unwrap_or_default())) }
         }),
         request_verdict: request_verdict_to_json(service),

@@ -423,10 +423,12 @@ fn resolve_source_path(
 fn walk_directory(tree: &SourceTree, real: &Path) -> BuildResult<Vec<SourceEntry>> {
     let top = tree.path().join(real);
     let mut entries = Vec::new();
-    for found in walkdir::WalkDir::new(&top).follow_links(false).sort_by_file_name() {
+    for found in skep_fs::walk_tree(&top).follow_links(false).sort_by_file_name() {
         let found = found.map_err(|error| BuildError::wrap_io_error(format!("list {}", real.display()))(error))?;
-        let metadata =
-            found.metadata().map_err(|error| BuildError::wrap_io_error(format!("stat {}", real.display()))(error))?;
+        let metadata = found
+            .path()
+            .symlink_metadata()
+            .map_err(|error| BuildError::wrap_io_error(format!("stat {}", real.display()))(error))?;
         let below = found.path().strip_prefix(&top).unwrap_or_else(|_| Path::new("")).to_owned();
         let source = if below.as_os_str().is_empty() { real.to_owned() } else { real.join(&below) };
         // Sockets and overlayfs whiteouts are skipped.

@@ -202,7 +202,7 @@ async fn parents_come_along_where_that_is_asked_for() {
         let mut request = bench.request("COPY", sources, "/o/");
         request.parents = true;
         let upper = bench.run(request).await?.0.join("o");
-        let files = walkdir::WalkDir::new(&upper).sort_by_file_name().into_iter().map(|entry| entry.unwrap());
+        let files = skep_fs::walk_tree(&upper).sort_by_file_name().into_iter().map(|entry| entry.unwrap());
         let files = files.filter(|entry| entry.file_type().is_file());
         let found: Vec<_> =
             files.map(|entry| entry.path().strip_prefix(&upper).unwrap().to_str().unwrap().to_owned()).collect();

@@ -1,4 +1,4 @@
-//! Finds out why a container's mounts could not be made. libcontainer reports neither the mount nor the reason.
+//! Finds out why a container's mounts could not be made. libcontainer does not name the mount.
 
 use rustix::fs::{FileType, OFlags};
 use skep_fs::detached_mounts::RootfsHandle;
@@ -6,7 +6,7 @@ use skep_model::container::{ContainerInfo, MountKind, MountPoint};
 use std::io::ErrorKind;
 use std::path::Path;
 
-/// libcontainer's message for every failed mount.
+/// The start of libcontainer's message for every failed mount.
 pub(super) const MOUNT_FAILURE: &str = "failed to prepare rootfs";
 
 /// Returns the likely cause of a [`MOUNT_FAILURE`]. `rootfs` is the container's file system without its mounts.

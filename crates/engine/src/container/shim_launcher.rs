@@ -89,14 +89,12 @@ impl ShimLauncher {
 
     /// Returns a shim's `error`, with the cause filled in if it is about a mount.
     pub(super) async fn explain_start_failure(&self, info: &ContainerInfo, error: String) -> String {
-        if !error.contains(MOUNT_FAILURE) {
-            return error;
-        }
+        let Some((context, _)) = error.split_once(MOUNT_FAILURE) else { return error };
         let overlays = self.overlays.clone();
         let info = info.clone();
         let explain = move || overlays.open_readonly(&info).map(|rootfs| explain_mount_failure(&info, &rootfs));
         match dedicated_thread::run_with_timeout(DIAGNOSIS_TIMEOUT, "mount", explain).await.and_then(|cause| cause) {
-            Ok(Some(cause)) => error.replace(MOUNT_FAILURE, &cause),
+            Ok(Some(cause)) => format!("{context}{cause}"),
             Ok(None) => error,
             Err(reason) => {
                 tracing::debug!(%reason, "cannot find the cause of a failed mount");

@@ -88,7 +88,7 @@ impl PluginClient {
         let failed = |error: &dyn std::error::Error| self.call_error(method, &innermost_cause(error));
         if rustls::crypto::CryptoProvider::get_default().is_none() {
             // If another thread installed a provider first, that is fine.
-            let _ = rustls::crypto::ring::default_provider().install_default();
+            let _ = skep_tls::crypto_provider().install_default();
         }
         let builder = reqwest::Client::builder()
             .connect_timeout(CONNECT_TIMEOUT)

@@ -61,7 +61,7 @@ impl OptionsEncryptionKey {
         let plain = serde_json::to_vec(options).map_err(|error| Error::internal(error.to_string()))?;
         let nonce: [u8; NONCE_BYTES] = rand::random();
         let payload = Payload { msg: &plain, aad: volume.as_bytes() };
-        let sealed = self.load_cipher()?.encrypt(XNonce::from_slice(&nonce), payload);
+        let sealed = self.load_cipher()?.encrypt(&XNonce::from(nonce), payload);
         let sealed = sealed.map_err(|_| Error::internal("cannot seal the options of a volume"))?;
         Ok(STANDARD.encode([&nonce[..], &sealed].concat()))
     }
@@ -78,9 +78,9 @@ impl OptionsEncryptionKey {
             ))
         };
         let bytes = STANDARD.decode(sealed).map_err(|_| damaged())?;
-        let (nonce, sealed) = bytes.split_at_checked(NONCE_BYTES).ok_or_else(damaged)?;
+        let (nonce, sealed) = bytes.split_first_chunk::<NONCE_BYTES>().ok_or_else(damaged)?;
         let payload = Payload { msg: sealed, aad: volume.as_bytes() };
-        let plain = self.load_cipher()?.decrypt(XNonce::from_slice(nonce), payload).map_err(|_| damaged())?;
+        let plain = self.load_cipher()?.decrypt(&XNonce::from(*nonce), payload).map_err(|_| damaged())?;
         serde_json::from_slice(&plain).map_err(|_| damaged())
     }
 

@@ -71,10 +71,7 @@ impl Lab {
 
     /// Opens an engine with a shim, for builds that run containers.
     pub(crate) async fn with_shim() -> Self {
-        let tests = std::env::current_exe().unwrap();
-        let shim = tests.parent().unwrap().parent().unwrap().join("examples/shim");
-        assert!(shim.exists(), "{} is not built: `cargo build -p skep-engine --examples`", shim.display());
-        Self::with_program(shim).await
+        Self::with_program(crate::machine::shim_program()).await
     }
 
     /// Opens an engine with a shim and the image `shell`.

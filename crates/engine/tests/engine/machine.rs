@@ -261,17 +261,18 @@ impl Drop for Machine {
     }
 }
 
+/// Returns the example `shim`, which cargo puts in the directory of the profile.
+pub(crate) fn shim_program() -> PathBuf {
+    let tests = std::env::current_exe().unwrap();
+    let found = tests.ancestors().map(|directory| directory.join("examples/shim")).find(|shim| shim.is_file());
+    found.expect("run `cargo build -p skep-engine --examples`, which a plain `cargo test` does by itself")
+}
+
 pub(crate) fn config(root: &Path) -> EngineConfig {
-    let examples = std::env::current_exe().unwrap().parent().unwrap().parent().unwrap().join("examples/shim");
-    assert!(
-        examples.exists(),
-        "{} is not built: run `cargo build -p skep-engine --examples`, which a plain `cargo test` does by itself",
-        examples.display()
-    );
     EngineConfig {
         data_root: root.join("data"),
         exec_root: root.join("run"),
-        program: examples,
+        program: shim_program(),
         monitor: skep_shim::MONITOR,
         insecure_registries: Vec::new(),
         registry_mirrors: Vec::new(),

@@ -108,7 +108,7 @@ fn tls_client_config(root_pem: &str) -> Result<ClientConfig, rustls::Error> {
     for der in CertificateDer::pem_slice_iter(root_pem.as_bytes()).take(CHAIN_LENGTH_MAX) {
         roots.add(der.map_err(|e| rustls::Error::General(e.to_string()))?)?;
     }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = skep_identity::crypto_provider();
     let inner = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone());
     let inner = inner.build().map_err(|e| rustls::Error::General(e.to_string()))?;
     let mut config = ClientConfig::builder_with_provider(provider.clone())

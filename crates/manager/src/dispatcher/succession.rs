@@ -53,7 +53,7 @@ impl Dispatcher {
             sleep(NOTICE_INTERVAL).await;
             // An idle manager must not wake up for nothing.
             if addresses.is_empty() && changes.changed().await.is_err() {
-                return std::future::pending().await;
+                std::future::pending::<()>().await;
             }
         }
     }

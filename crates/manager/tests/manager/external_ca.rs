@@ -56,7 +56,7 @@ fn acceptor(authority: &CertificateAuthority) -> TlsAcceptor {
     let chain = CertificateDer::pem_slice_iter(chain_pem.as_bytes()).collect::<Result<Vec<_>, _>>().unwrap();
     let key = PrivateKeyDer::from_pem_slice(request.key_pem().as_bytes()).unwrap();
     // It accepts any client, since the managers' certificates may be from a root that it does not know.
-    let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    let config = ServerConfig::builder_with_provider(skep_identity::crypto_provider())
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()

@@ -33,7 +33,7 @@ async fn victim() {
     let manager = Manager::open_existing(config, Identity::new(&stored).unwrap()).await.unwrap();
     let control = manager.control_api();
     let mut led = false;
-    for number in 0.. {
+    for number in 0..usize::MAX {
         let leads = control.leader_id().as_ref() == Some(control.node_id());
         if leads != led {
             println!("{}", if leads { "leads" } else { "follows" });

@@ -18,7 +18,7 @@ async fn victim() {
     let has_identity = config(&dir).certificates_dir().join("swarm-node.crt").exists();
     let manager = if has_identity { reopen(&dir).await } else { bootstrap(&dir).await };
     let control = manager.control_api();
-    for number in control.configs().len().. {
+    for number in control.configs().len()..usize::MAX {
         let name = format!("config-{}-{number}", std::process::id());
         let spec = ConfigSpec { name: name.clone(), data: vec![b'x'; 100 + number % 7 * 3000], ..Default::default() };
         control.create_config(spec).await.unwrap();

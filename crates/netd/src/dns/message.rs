@@ -193,7 +193,7 @@ fn encode_response(
     packet.answers = records.to_vec();
     if query.opt().is_some() {
         let size = u16::try_from(UDP_LENGTH_MAX).unwrap_or(u16::MAX);
-        *packet.opt_mut() = Some(OPT { opt_codes: Vec::new(), udp_packet_size: size, version: 0 });
+        *packet.opt_mut() = Some(OPT { opt_codes: Vec::new(), udp_packet_size: size, version: 0, flags: 0 });
     }
     packet.build_bytes_vec_compressed().ok()
 }

@@ -7,7 +7,7 @@ use crate::nft::expression::{IpFamily, PROTOCOL_TCP, PROTOCOL_UDP};
 use crate::nlattr::{NetlinkAttrWriter, decode_u32_be, parse_attribute_map};
 use crate::routing_mesh::is_mesh_address;
 use crate::socket_helpers::wildcard_address;
-use netlink_sys::protocols::NETLINK_NETFILTER;
+use nix::libc::NETLINK_NETFILTER;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};

@@ -81,7 +81,7 @@ fn neighbour_message(entry: &ForwardingEntry, index: u32) -> NeighbourMessage {
         ForwardingEntry::Bridge { mac, .. } => {
             // On a bridge a static entry is `Noarp`, because `Permanent` means the bridge's own address. A sticky entry
             // does not move when the MAC address appears on another port.
-            header.state = NeighbourState::Noarp;
+            header.state = NeighbourState::NoArp;
             header.flags = NeighbourFlags::Controller | NeighbourFlags::Sticky;
             (mac, None)
         }
@@ -127,7 +127,7 @@ fn parse_fdb_or_neighbour_entry(response: &NetlinkResponse, links: &BTreeMap<u32
         }
     }
     let mac = mac?;
-    let is_permanent = has_nud_state(&header, NeighbourState::Permanent);
+    let is_permanent = header.state.intersects(NeighbourState::Permanent);
     match (header.family, destination) {
         (AddressFamily::Bridge, Some(node)) if header.flags.contains(NeighbourFlags::Own) && is_permanent => {
             Some(ForwardingEntry::Tunnel { link, mac, node })
@@ -152,17 +152,12 @@ fn neighbour_address_to_ip(address: &NeighbourAddress) -> Option<IpAddr> {
     }
 }
 
-/// Whether an entry's state includes `state`. The kernel's states are bits, and a tunnel's entry may have several.
-fn has_nud_state(header: &NeighbourHeader, state: NeighbourState) -> bool {
-    u16::from(header.state) & u16::from(state) != 0
-}
-
 /// Returns whether a neighbour message concerns a static entry, as opposed to the dynamic entries that the kernel
 /// constantly learns and expires.
 pub(super) fn is_static_entry(body: &[u8]) -> bool {
     NeighbourHeader::parse(body).is_ok_and(|header| {
-        has_nud_state(&header, NeighbourState::Permanent)
-            || (header.family == AddressFamily::Bridge && has_nud_state(&header, NeighbourState::Noarp))
+        header.state.intersects(NeighbourState::Permanent)
+            || (header.family == AddressFamily::Bridge && header.state.intersects(NeighbourState::NoArp))
     })
 }
 

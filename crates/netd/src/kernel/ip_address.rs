@@ -4,7 +4,7 @@ use crate::kernel::netlink::{CREATE, NetlinkRequest, NetlinkResponse, REPLACE};
 use crate::kernel::rtnetlink_codec::{encode_request, parse_attributes};
 use ipnet::IpNet;
 use rtnetlink::AddressMessageBuilder;
-use rtnetlink::packet_core::Parseable;
+use rtnetlink::packet_core::ParseableParametrized;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, AddressHeader, AddressMessage, AddressScope};
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -29,13 +29,13 @@ pub fn parse_address_dump(responses: &[NetlinkResponse]) -> Vec<(u32, IpNet)> {
 fn address_message(index: u32, address: IpNet) -> AddressMessage {
     match address {
         IpNet::V4(net) => {
-            AddressMessageBuilder::<Ipv4Addr>::new().index(index).address(net.addr(), net.prefix_len()).build()
+            AddressMessageBuilder::<Ipv4Addr>::new().ifindex(index).address(net.addr(), net.prefix_len()).build()
         }
         IpNet::V6(net) => {
-            let builder = AddressMessageBuilder::<Ipv6Addr>::new().index(index);
+            let builder = AddressMessageBuilder::<Ipv6Addr>::new().ifindex(index);
             let mut message = builder.address(net.addr(), net.prefix_len()).build();
             // IPAM allocated the address, so duplicate address detection would only delay the start by a second.
-            message.attributes.push(AddressAttribute::Flags(AddressFlags::Nodad));
+            message.attributes.push(AddressAttribute::Flags(AddressFlags::NoDad));
             message
         }
     }
@@ -49,7 +49,9 @@ fn parse_address_message(response: &NetlinkResponse) -> Option<(u32, IpNet)> {
     // On a point-to-point link, `Address` is the peer's and `Local` is the link's own.
     let mut local = None;
     let mut address = None;
-    for attribute in parse_attributes(response, &header, |attribute| AddressAttribute::parse(attribute)) {
+    for attribute in
+        parse_attributes(response, &header, |attribute| AddressAttribute::parse_with_param(attribute, header.family))
+    {
         match attribute {
             AddressAttribute::Local(ip) => local = Some(ip),
             AddressAttribute::Address(ip) => address = Some(ip),

@@ -8,7 +8,7 @@ use crate::kernel::generic_netlink::resolve_family;
 use crate::kernel::namespace_handle::NamespaceHandle;
 use crate::kernel::netlink::{NetlinkRequest, NetlinkSocket};
 use crate::kernel::sysctl;
-use netlink_sys::protocols::NETLINK_GENERIC;
+use nix::libc::NETLINK_GENERIC;
 use std::io;
 use std::path::Path;
 

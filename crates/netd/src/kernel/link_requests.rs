@@ -5,7 +5,7 @@ use crate::kernel::rtnetlink_codec::encode_request;
 use crate::kernel_state::{BridgePort, LinkConfig, LinkKind, VxlanConfig};
 use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::link::{BridgeStpState, InfoData, InfoVeth, IpVlanMode, LinkMessage, MacVlanMode};
-use rtnetlink::packet_route::nsid::{NsidAttribute, NsidMessage};
+use rtnetlink::packet_route::nsid::{NsIdAttribute, NsIdMessage};
 use rtnetlink::{
     LinkBridge, LinkBridgePort, LinkIpVlan, LinkMacVlan, LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVlan, LinkVxlan,
     LinkWireguard,
@@ -37,7 +37,7 @@ pub fn create_link_request(
             // The kernel refuses to create the peer in the up state, because the pair is not complete yet.
             let peer = LinkUnspec::new_with_name(&port.interface).address(port.mac.to_vec());
             let peer = build_link_message(with_target_namespace(peer, target_namespace), link, None);
-            let pair = LinkVeth::new(name, &port.interface).set_info_data(InfoData::Veth(InfoVeth::Peer(peer)));
+            let pair = LinkVeth::new(name, &port.interface).set_info_data(InfoData::Veth(vec![InfoVeth::Peer(peer)]));
             build_link_message(pair.up(), link, bridge)
         }
         LinkKind::Vxlan(tunnel) => build_link_message(
@@ -133,8 +133,8 @@ pub fn dump_links_request() -> NetlinkRequest {
 
 /// Builds the request that has the kernel assign a netns ID to `namespace` within the current namespace.
 pub fn assign_netns_id_request(namespace: RawFd) -> NetlinkRequest {
-    let mut message = NsidMessage::default();
-    message.attributes = vec![NsidAttribute::Id(ANY_NAMESPACE_ID), NsidAttribute::Fd(namespace.cast_unsigned())];
+    let mut message = NsIdMessage::default();
+    message.attributes = vec![NsIdAttribute::Id(ANY_NAMESPACE_ID), NsIdAttribute::Fd(namespace.cast_unsigned())];
     encode_request(&RouteNetlinkMessage::NewNsId(message), 0)
 }
 

@@ -4,7 +4,7 @@ use super::netlink::{NetlinkRequest, NetlinkSocket};
 use super::netns::{self, NetworkNamespace};
 use crate::nft::expression::IpFamily;
 use crate::nlattr::NetlinkAttrWriter;
-use netlink_sys::protocols::NETLINK_SOCK_DIAG;
+use nix::libc::NETLINK_SOCK_DIAG;
 use nix::libc::{AF_INET, AF_INET6, IPPROTO_TCP};
 use skep_model::network::Protocol;
 use std::fs::File;

@@ -4,7 +4,7 @@ use crate::kernel::netlink::NetlinkSocket;
 use crate::kernel::netns::NetworkNamespace;
 use crate::kernel::{link_dump, link_requests};
 use crate::kernel_state::{LinkConfig, LinkKind};
-use netlink_sys::protocols::{NETLINK_NETFILTER, NETLINK_ROUTE};
+use nix::libc::{NETLINK_NETFILTER, NETLINK_ROUTE};
 use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::MetadataExt;

@@ -4,7 +4,6 @@
 //! conntrack are encoded by hand, because the netlink crates lack types for half of what they need.
 
 use crate::nlattr::{NetlinkAttrWriter, decode_u32_native};
-use netlink_packet_core::{NLMSG_DONE, NLMSG_ERROR};
 use netlink_sys::{Socket as RawSocket, SocketAddr};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd};
@@ -18,6 +17,8 @@ pub const EXCLUSIVE: u16 = 0x200;
 pub const REPLACE: u16 = 0x100;
 pub const APPEND: u16 = 0x800;
 
+const NLMSG_ERROR: u16 = 2;
+const NLMSG_DONE: u16 = 3;
 const HEADER_LENGTH: usize = 16;
 /// Maximum number of attempts at a dump that concurrent changes keep interrupting.
 const DUMP_ATTEMPTS_MAX: usize = 8;
@@ -79,8 +80,8 @@ impl NetlinkSocket {
     ///
     /// # Errors
     /// The socket cannot be opened, usually because the kernel lacks the protocol.
-    pub fn open(protocol: isize) -> io::Result<Self> {
-        let mut inner = RawSocket::new(protocol)?;
+    pub fn open(protocol: i32) -> io::Result<Self> {
+        let inner = RawSocket::new(protocol)?;
         inner.bind_auto()?;
         inner.connect(&SocketAddr::new(0, 0))?;
         inner.set_cap_ack(true)?;
@@ -245,15 +246,9 @@ impl NetlinkSocket {
     /// Receives one netlink datagram. A 32 KiB buffer is always enough, because the kernel fills dump datagrams up to
     /// the reader's buffer size but never beyond that.
     fn receive_datagram(&mut self) -> io::Result<Vec<u8>> {
-        self.buffer.reserve(DATAGRAM_BYTES_MAX);
-        loop {
-            self.buffer.clear();
-            match self.inner.recv(&mut self.buffer, 0) {
-                Ok(_) => return Ok(self.buffer.clone()),
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
-        }
+        self.buffer.resize(DATAGRAM_BYTES_MAX, 0);
+        let length = self.inner.recv(&mut self.buffer, 0)?;
+        Ok(self.buffer[..length].to_vec())
     }
 }
 
@@ -333,6 +328,7 @@ mod tests {
     fn malformed_bytes_end_the_reading() {
         assert!(parse_attribute_list(&[1, 0, 0, 0]).is_empty());
         assert!(parse_attribute_list(&[200, 0, 1, 0, 0]).is_empty());
+        assert_eq!(parse_attribute_list(&[5, 0, 1, 0, 7, 0, 0, 0, 200, 0, 2, 0]), [(1, &[7_u8][..])]);
         assert_eq!(NetlinkMessageIter(&[3, 0, 0, 0]).count(), 0);
         assert_eq!(NetlinkMessageIter(&[255; 40]).count(), 0);
     }

@@ -1,8 +1,8 @@
 //! Watches the kernel for changes that netd may not have made.
 
 use crate::kernel::fdb_and_neighbours;
-use netlink_sys::protocols::{NETLINK_NETFILTER, NETLINK_ROUTE, NETLINK_XFRM};
 use netlink_sys::{Socket, SocketAddr};
+use nix::libc::{NETLINK_NETFILTER, NETLINK_ROUTE, NETLINK_XFRM};
 use nix::libc::{RTM_DELNEIGH, RTM_NEWNEIGH};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use rtnetlink::MulticastGroup;
@@ -72,10 +72,10 @@ impl NetlinkWatcher {
     }
 }
 
-fn open_multicast_socket(protocol: isize, groups: &[u32]) -> io::Result<Socket> {
-    let mut socket = Socket::new(protocol)?;
+fn open_multicast_socket(protocol: i32, groups: &[u32]) -> io::Result<Socket> {
+    let socket = Socket::new(protocol)?;
     socket.bind(&SocketAddr::new(0, 0))?;
-    socket.set_non_blocking(true)?;
+    socket.set_nonblocking(true)?;
     if let Err(error) = socket.set_listen_all_namespaces(true) {
         tracing::debug!(%error, "no notifications from container namespaces; changes there are found by the periodic check");
     }
@@ -87,13 +87,12 @@ fn open_multicast_socket(protocol: isize, groups: &[u32]) -> io::Result<Socket> 
 
 /// Reads all pending messages, and returns whether any of them is relevant.
 fn drain_notifications(socket: &Socket, is_of_interest: fn(&[u8]) -> bool) -> bool {
-    let mut scratch = bytes::BytesMut::with_capacity(4096);
+    let mut scratch = [0; 4096];
     let mut matters = false;
     loop {
-        scratch.clear();
         // Longer datagrams are truncated, which does not matter here.
         match socket.recv(&mut scratch, 0) {
-            Ok(_) => matters |= is_of_interest(&scratch),
+            Ok(length) => matters |= is_of_interest(&scratch[..length]),
             // The queue has overrun, and any of the lost messages may have been relevant.
             Err(error) if error.raw_os_error() == Some(nix::libc::ENOBUFS) => matters = true,
             Err(_) => return matters,

@@ -53,7 +53,7 @@ fn rule_message(rule: &PolicyRoutingRule) -> RuleMessage {
         message.header.dst_len = destination.prefix_len();
         message.attributes.push(RuleAttribute::Destination(destination.addr()));
     }
-    message.attributes.extend(rule.input.clone().map(RuleAttribute::Iifname));
+    message.attributes.extend(rule.input.clone().map(RuleAttribute::IifName));
     match rule.action {
         PolicyRuleAction::Table(table) => {
             message.header.action = KernelAction::ToTable;
@@ -86,7 +86,7 @@ fn parse_rule_message(response: &NetlinkResponse) -> Option<PolicyRoutingRule> {
             RuleAttribute::FwMark(mark) => rule.mark = mark,
             RuleAttribute::FwMask(mask) => rule.mask = mask,
             RuleAttribute::Destination(address) => rule.destination = IpNet::new(address, header.dst_len).ok(),
-            RuleAttribute::Iifname(name) => rule.input = Some(name),
+            RuleAttribute::IifName(name) => rule.input = Some(name),
             RuleAttribute::Table(id) => table = Some(id),
             RuleAttribute::Goto(priority) => goto = Some(priority),
             _ => {}

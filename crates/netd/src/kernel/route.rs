@@ -10,8 +10,8 @@ use rtnetlink::RouteMessageBuilder;
 use rtnetlink::packet_core::ParseableParametrized;
 use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::route::{
-    RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteLwEnCapType, RouteMessage, RouteMetric, RouteProtocol,
-    RouteType,
+    RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteLwEncapType, RouteMessage, RouteMetric,
+    RouteMetricLock, RouteProtocol, RouteType,
 };
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -21,7 +21,7 @@ pub(super) const SKEP_PROTOCOL: RouteProtocol = RouteProtocol::Other(83);
 /// Prefix length of a single IPv6 address.
 const HOST_PREFIX_LENGTH: u8 = 128;
 /// Without this lock, forwarded IPv6 packets ignore a route's MTU.
-const LOCK_MTU: u32 = 1 << 2;
+const LOCK_MTU: RouteMetricLock = RouteMetricLock::Mtu;
 
 /// The parts of a route in the kernel that netd compares.
 pub struct ObservedRoute {
@@ -55,7 +55,7 @@ pub fn delete_policy_route_request(route: &PolicyTableRoute) -> NetlinkRequest {
 
 /// Builds the request that adds a local route to `::1` on a link.
 pub fn add_loopback_route_request(index: u32) -> NetlinkRequest {
-    let message = RouteMessageBuilder::<Ipv6Addr>::new()
+    let message = RouteMessageBuilder::<Ipv6Addr>::new_static()
         .destination_prefix(Ipv6Addr::LOCALHOST, HOST_PREFIX_LENGTH)
         .output_interface(index)
         .table_id(RT_TABLE_LOCAL.into())
@@ -81,8 +81,12 @@ pub fn delete_mtu_route_request(index: u32, destination: IpNet) -> NetlinkReques
 fn link_route_message(index: u32, destination: IpNet) -> RouteMessage {
     let length = destination.prefix_len();
     let mut message = match destination.addr() {
-        IpAddr::V4(address) => RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(address, length).build(),
-        IpAddr::V6(address) => RouteMessageBuilder::<Ipv6Addr>::new().destination_prefix(address, length).build(),
+        IpAddr::V4(address) => {
+            RouteMessageBuilder::<Ipv4Addr>::new_static().destination_prefix(address, length).build()
+        }
+        IpAddr::V6(address) => {
+            RouteMessageBuilder::<Ipv6Addr>::new_static().destination_prefix(address, length).build()
+        }
     };
     message.header.protocol = SKEP_PROTOCOL;
     message.attributes.push(RouteAttribute::Oif(index));
@@ -132,8 +136,8 @@ impl ObservedRoute {
 
 fn default_route_via(gateway: IpAddr) -> RouteMessage {
     match gateway {
-        IpAddr::V4(gateway) => RouteMessageBuilder::<Ipv4Addr>::new().gateway(gateway).build(),
-        IpAddr::V6(gateway) => RouteMessageBuilder::<Ipv6Addr>::new().gateway(gateway).build(),
+        IpAddr::V4(gateway) => RouteMessageBuilder::<Ipv4Addr>::new_static().gateway(gateway).build(),
+        IpAddr::V6(gateway) => RouteMessageBuilder::<Ipv6Addr>::new_static().gateway(gateway).build(),
     }
 }
 
@@ -151,7 +155,7 @@ fn parse_route_message(response: &NetlinkResponse, links: &BTreeMap<u32, &String
     if header.destination_prefix_length != 0 && header.protocol != SKEP_PROTOCOL {
         return None;
     }
-    let context = (header.address_family, header.kind, RouteLwEnCapType::None);
+    let context = (header.address_family, RouteLwEncapType::None);
     let mut table = header.table.into();
     let mut destination = None;
     let mut interface = None;

@@ -5,25 +5,30 @@
 
 use crate::kernel::netlink::{NetlinkRequest, NetlinkResponse};
 use crate::nft::expression::IpFamily;
-use rtnetlink::packet_core::{DecodeError, Emitable, NlaBuffer, NlasIterator};
+use crate::nlattr::split_attributes;
+use rtnetlink::packet_core::{DecodeError, Emitable, NlaBuffer};
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// Encodes a message as a request with the given `NLM_F_*` flags.
 pub fn encode_request(message: &RouteNetlinkMessage, flags: u16) -> NetlinkRequest {
-    let mut body = vec![0; message.buffer_len()];
-    message.emit(&mut body);
-    NetlinkRequest { message_type: message.message_type(), flags, body }
+    NetlinkRequest { message_type: message.message_type(), flags, body: encode(message) }
 }
 
 /// Parses the attributes that follow `header` in a response, and skips those that `parse` rejects.
 pub fn parse_attributes<A>(
     response: &NetlinkResponse,
     header: &impl Emitable,
-    parse: impl Fn(&NlaBuffer<&[u8]>) -> Result<A, DecodeError>,
+    parse: impl Fn(&NlaBuffer<'_>) -> Result<A, DecodeError>,
 ) -> Vec<A> {
-    let encoded = response.body.get(header.buffer_len()..).unwrap_or_default();
-    NlasIterator::new(encoded).map_while(Result::ok).filter_map(|attribute| parse(&attribute).ok()).collect()
+    let encoded = response.body.get(encode(header).len()..).unwrap_or_default();
+    split_attributes(encoded).filter_map(|attribute| parse(&attribute).ok()).collect()
+}
+
+fn encode(message: &impl Emitable) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    message.emit(&mut bytes).expect("names and aliases are far shorter than the 64 KiB of an attribute");
+    bytes
 }
 
 pub fn to_netlink_address_family(family: IpFamily) -> AddressFamily {

@@ -10,7 +10,7 @@ use super::nft::{
 use crate::nft::expression::{Rule, Verdict};
 use crate::nft::table::{BaseChainHook, HOOK_POSTROUTING, HOOK_PREROUTING, NftChange, SetDataType, TableFamily};
 use crate::nlattr::NetlinkAttrWriter;
-use netlink_sys::protocols::NETLINK_NETFILTER;
+use nix::libc::NETLINK_NETFILTER;
 use std::io;
 use std::time::Duration;
 

@@ -10,7 +10,7 @@ use netlink_packet_wireguard::{
     WireguardAttribute as Attribute, WireguardCmd, WireguardDeviceFlags, WireguardPeer,
     WireguardPeerAttribute as PeerAttribute, WireguardPeerFlags,
 };
-use netlink_sys::protocols::NETLINK_GENERIC;
+use nix::libc::NETLINK_GENERIC;
 use skep_model::node_link::LINK_PORT;
 use std::io;
 

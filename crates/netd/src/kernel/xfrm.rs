@@ -13,11 +13,11 @@ use netlink_packet_xfrm::{
     Address, AlgAead, Mark, Selector, UserPolicyId, UserPolicyInfo, UserSaId, UserSaInfo, UserTemplate,
     XFRM_ALG_AEAD_NAME_LEN, XFRM_USER_POLICY_INFO_LEN, XfrmAttrs, policy, state,
 };
+use nix::libc::NETLINK_XFRM;
 use skep_model::cluster::SecretBytes;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
-const NETLINK_XFRM: isize = 6;
 const ESP: u8 = 50;
 const UDP: u8 = 17;
 const INET: u16 = 2;

@@ -10,7 +10,7 @@ use crate::kernel_state::{IPV6_MTU_MIN, LinkConfig, LinkKind, ObservedLink};
 use crate::socket_helpers::source_address_for;
 use crate::wireguard::{DeviceChange, DeviceState, LINK_ALIAS, LINK_DEVICE, LINK_MTU};
 use ipnet::IpNet;
-use netlink_sys::protocols::NETLINK_ROUTE;
+use nix::libc::NETLINK_ROUTE;
 use nix::libc::{ENODEV, ESRCH};
 use skep_model::node_link::{DIRECT_BLOCK, InnerAddresses, LinkNode, LinkState, RELAYS_MAX};
 use std::collections::{BTreeMap, BTreeSet};

@@ -85,8 +85,7 @@ fn every_rule_is_listed_in_a_form_that_loads_again() {
         let rules = compute_host_rules(&everything(), &host_properties);
         let host = Namespace::new();
         let booted = Namespace::new();
-        let socket =
-            |host: &Namespace| host.enter(|| NetlinkSocket::open(netlink_sys::protocols::NETLINK_NETFILTER).unwrap());
+        let socket = |host: &Namespace| host.enter(|| NetlinkSocket::open(nix::libc::NETLINK_NETFILTER).unwrap());
         let tables = [(TableFamily::Inet, rules.table.unwrap()), (TableFamily::Bridge, rules.guard.unwrap())];
         for (family, table) in &tables {
             nft::apply_nft_transaction(&mut socket(&host), *family, &diff_nft_table(Some(table), None)).unwrap();

@@ -91,10 +91,11 @@ pub(super) fn detach(rootfs: &Path, destination: &Path) -> io::Result<OwnedFd> {
 /// Refuses a symlink, with which an image could move these file systems away from the paths that are masked.
 fn check_proc_or_sysfs_destination(rootfs: &Path, wanted: &Mount) -> io::Result<()> {
     let destination = wanted.destination();
-    match rootfs.join(destination.strip_prefix("/").unwrap_or(destination)).symlink_metadata() {
+    let path = rootfs.join(destination.strip_prefix("/").unwrap_or(destination));
+    match path.symlink_metadata() {
         Ok(found) if !found.is_dir() => Err(io::Error::other("must be mounted on ordinary directory")),
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => libcontainer::rootfs::Mount::new().check_proc_mount(rootfs, wanted).map_err(io::Error::other),
+        _ => libcontainer::rootfs::Mount::new().check_proc_mount(rootfs, &path, wanted, None).map_err(io::Error::other),
     }
 }
 

@@ -216,7 +216,7 @@ mod tests {
     async fn a_change_of_one_field_is_made_again_when_another_wrote() {
         let refusals = std::sync::atomic::AtomicUsize::new(2);
         let (client, seen) = crate::fake_daemon::start_fake_daemon(move |request| {
-            let again = || refusals.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok();
+            let again = || refusals.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok();
             match request.starts_with("POST") && again() {
                 true => (500, "", json!({"message": "rpc error: update out of sequence"}).to_string()),
                 false => (200, "", json!({"ID": "n", "Version": {"Index": 1}, "Spec": {"Role": "worker"}}).to_string()),

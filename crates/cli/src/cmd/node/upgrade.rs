@@ -173,7 +173,7 @@ mod tests {
     fn node(id: &str, status: &str) -> Node {
         let role = if status.is_empty() { "worker" } else { "manager" };
         let manager = json!({"Leader": status == "leader", "Reachability": status.replace("leader", "reachable")});
-        let manager = Some(manager).filter(|_| !status.is_empty());
+        let manager = (!status.is_empty()).then_some(manager);
         decode_test_json(json!({"ID": id, "Spec": {"Role": role}, "ManagerStatus": manager}))
     }
 

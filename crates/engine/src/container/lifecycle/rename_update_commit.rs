@@ -334,8 +334,8 @@ fn write_cgroup_limit(dir: &Path, file: &str, value: &str) -> Result<()> {
 }
 
 fn directory_size(dir: &Path) -> u64 {
-    let entries = walkdir::WalkDir::new(dir).into_iter().flatten();
-    entries.filter_map(|entry| entry.metadata().ok()).filter(std::fs::Metadata::is_file).map(|m| m.len()).sum()
+    let entries = skep_fs::walk_tree(dir).into_iter().flatten();
+    entries.filter_map(|entry| entry.metadata().ok()).filter(walkdir::Metadata::is_file).map(|m| m.len()).sum()
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@ use super::pieces::PIECE_BYTES;
 use super::search::Search;
 use super::*;
 use crate::container::LogPattern;
-use rand::RngCore;
+use rand::Rng;
 use serde_json::json;
 use skep_model::Timestamp;
 use skep_model::task::{SERVICE_ID_LABEL, TASK_NAME_LABEL};

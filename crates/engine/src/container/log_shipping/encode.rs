@@ -2,7 +2,6 @@
 
 use crate::container::{LogLine, OutputStreamKind};
 use flate2::write::{GzEncoder, ZlibEncoder};
-use rand::Rng;
 use rmp_serde::MSGPACK_EXT_STRUCT_NAME;
 use serde::{Serialize, Serializer};
 use serde_json::{Map, Value, json};
@@ -90,7 +89,7 @@ impl LogWireFormat {
                     (FluentdTime { at: line.at, exact: *has_nanoseconds }, fluentd_record(fields, line))
                 };
                 let entries: Vec<_> = batch.iter().map(entry).collect();
-                let receipt = wants_ack.then(|| hex::encode(rand::rng().random::<[u8; 16]>()));
+                let receipt = wants_ack.then(|| hex::encode(rand::random::<[u8; 16]>()));
                 let options = receipt.as_deref().map(|receipt| BTreeMap::from([("chunk", receipt)]));
                 bytes = match options {
                     Some(options) => rmp_serde::to_vec(&(tag, entries, options)),
@@ -123,7 +122,7 @@ impl LogWireFormat {
                 encoder.finish()?
             }
         };
-        Ok(split_gelf_chunks(bytes, rand::rng().random()))
+        Ok(split_gelf_chunks(bytes, rand::random()))
     }
 }
 

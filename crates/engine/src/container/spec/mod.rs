@@ -322,7 +322,11 @@ fn user_requested_mounts(info: &ContainerInfo, covered_modes: &BTreeMap<String, 
         if point.kind == MountKind::Tmpfs {
             continue;
         }
-        let propagation = if point.propagation.is_empty() { "rprivate" } else { &point.propagation };
+        // By default a mount follows the host, so that a bind of `/` keeps no unmounted volume or disk busy.
+        let propagation = match point.propagation.as_str() {
+            "" | "rprivate" => "rslave",
+            chosen => chosen,
+        };
         let mut options = vec![if point.reach == BindRecursion::Alone { "bind" } else { "rbind" }, propagation];
         options.push(if point.rw { "rw" } else { "ro" });
         if !point.rw && point.reach == BindRecursion::Whole && skep_fs::detached_mounts::has_mount_setattr() {
@@ -432,6 +436,16 @@ mod tests {
             options.filter(|option| option.starts_with("mode=")).collect::<Vec<_>>().join(",")
         };
         assert_eq!(["/root", "/new", "/own"].map(mode), ["mode=700", "mode=1777", "mode=0711"]);
+    }
+
+    #[test]
+    fn a_bind_mount_follows_the_host_by_default() {
+        for (stored, applied) in [("", "rslave"), ("rprivate", "rslave"), ("private", "private"), ("shared", "shared")]
+        {
+            let point = MountPoint { propagation: stored.into(), ..Default::default() };
+            let info = ContainerInfo { mounts: vec![point], ..Default::default() };
+            assert_eq!(user_requested_mounts(&info, &BTreeMap::new())[0]["options"][1], applied);
+        }
     }
 
     #[test]

@@ -97,8 +97,9 @@ pub(crate) fn oci_resource_limits(
         "blockIO",
         block_io_limits(resources, v1_weight),
     );
-    if let Some(files) = cgroup_v2_swap_and_io_overrides(resources, &weights, kernel) {
-        out.insert("unified".into(), files);
+    // libcontainer would write only one of the weight files, whichever I/O scheduler the disks use.
+    if kernel.cgroup_v2 && !weights.is_empty() {
+        out.insert("unified".into(), weights.iter().cloned().collect());
     }
     if resources.blkio_weight > 0 && weights.is_empty() {
         warnings.push(NO_IO_WEIGHT.into());
@@ -150,24 +151,6 @@ fn memory_limits(resources: &Resources, kernel: &KernelFeatures) -> Option<Value
         out.insert("swappiness".into(), swappiness.into());
     }
     (!out.is_empty()).then_some(Value::Object(out))
-}
-
-/// Returns values to write directly to cgroup v2 files, for two limits that libcontainer gets wrong: it ignores a swap
-/// limit of zero, and it overflows when converting the I/O weight.
-fn cgroup_v2_swap_and_io_overrides(
-    resources: &Resources,
-    weights: &[(&str, String)],
-    kernel: &KernelFeatures,
-) -> Option<Value> {
-    let mut files: Map<String, Value> =
-        weights.iter().map(|(file, text)| ((*file).into(), text.clone().into())).collect();
-    if has_cgroup_controller(kernel, "memory")
-        && resources.memory_bytes > 0
-        && memory_swap_limit(resources) == resources.memory_bytes
-    {
-        files.insert("memory.swap.max".into(), "0".into());
-    }
-    (kernel.cgroup_v2 && !files.is_empty()).then_some(Value::Object(files))
 }
 
 /// Converts Docker's block I/O `weight` (10 to 1000, or 0 if unset) to the value to write to each of the cgroup weight
@@ -382,20 +365,6 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn memory_without_swap_is_said_in_full_on_cgroup_v2() {
-        let check = |cgroup_v2: bool, memory_swap_bytes: i64, expect: Option<&str>| {
-            let kernel = KernelFeatures { cgroup_v2, ..kernel() };
-            let resources = Resources { memory_bytes: 1 << 24, memory_swap_bytes, ..Default::default() };
-            let (value, _) = oci_resource_limits(&HostConfig { resources, ..Default::default() }, Vec::new(), &kernel);
-            assert_eq!(value.pointer("/unified/memory.swap.max").and_then(Value::as_str), expect);
-        };
-        check(true, 1 << 24, Some("0"));
-        check(true, 0, None);
-        check(true, -1, None);
-        check(false, 1 << 24, None);
-    }
-
-    #[test]
     fn a_cpu_set_is_checked_against_the_numbers_and_not_their_count() {
         let available = ProcessorSet::parse("2-3,6").unwrap();
         assert!(validate_cpuset("cpus", "CPUs", "3,6", &available).is_ok());
@@ -405,11 +374,9 @@ pub(crate) mod tests {
 
     #[test]
     fn the_disk_weight_is_converted_for_each_file() {
-        let kernel = KernelFeatures { cgroup_v2: true, ..kernel() };
         for (weight, expected) in [(10, "1"), (500, "4950"), (1000, "10000")] {
             let weights = io_weight_cgroup_values(weight, || vec!["io.weight", "io.bfq.weight"]);
-            let files = cgroup_v2_swap_and_io_overrides(&Resources::default(), &weights, &kernel).unwrap();
-            assert_eq!(files, json!({"io.weight": expected, "io.bfq.weight": weight.to_string()}));
+            assert_eq!(weights, [("io.weight", expected.to_owned()), ("io.bfq.weight", weight.to_string())]);
         }
     }
 

@@ -4,7 +4,7 @@ use super::*;
 use crate::peer_probes::targets::ProbedNetwork;
 use crate::probe_frames::FrameAddresses;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use skep_model::network::mac_from_ip;
 use skep_model::network_state::peer_health::PeerProblemKind;
 use std::net::Ipv4Addr;
