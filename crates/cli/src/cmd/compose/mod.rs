@@ -15,6 +15,7 @@ mod create_request;
 mod dependency_order;
 mod down;
 mod execute_plan;
+mod file_watcher;
 mod hooks;
 mod images;
 mod labels;

@@ -1,6 +1,7 @@
 //! `compose watch`: watches source files, and syncs, restarts or rebuilds services when they change.
 
 use super::dependency_order::{self, check_services_supported};
+use super::file_watcher::FileWatcher;
 use super::observed_containers::ProjectContainer;
 use super::progress::print_message;
 use super::reconcile::{ReconcileOptions, reconcile_project};
@@ -13,15 +14,10 @@ use crate::tar_packer::TarSource;
 use crate::{CommandError, CommandResult};
 use anyhow::{Context as _, anyhow};
 use hyper::Method;
-use notify::{Event, EventKind, RecursiveMode, Watcher};
 use skep_compose::{LifecycleHook, LocalService};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
-use tokio::sync::mpsc;
 
-/// Debounce interval: changes this close together are handled as one batch.
-const DEBOUNCE: Duration = Duration::from_millis(300);
 /// Maximum directory depth that is scanned.
 const DEPTH_MAX: usize = 64;
 
@@ -72,30 +68,11 @@ pub(super) async fn watch_loop(context: &ProjectContext<'_>, flags: &WatchOption
     for service in watched_services(context, &flags.services)? {
         rules.extend(watch_rules::parse_rules(service, &read_dockerignore(service)?)?);
     }
-    let (sender, mut events) = mpsc::unbounded_channel();
-    let mut watcher = notify::recommended_watcher(move |event| {
-        // The receiver is only dropped when the command ends.
-        let _ = sender.send(event);
-    })
-    .context("cannot watch files")?;
-    for path in rules.iter().map(|rule| rule.watch.path.as_path()).collect::<BTreeSet<_>>() {
-        let is_directory = path.is_dir();
-        // Watch a file's parent directory, because editors save by replacing the file.
-        let (place, mode) = match path.parent() {
-            Some(parent) if !is_directory => (parent, RecursiveMode::NonRecursive),
-            _ => (path, RecursiveMode::Recursive),
-        };
-        watcher.watch(place, mode).with_context(|| format!("cannot watch {}", place.display()))?;
-    }
+    let mut watcher = FileWatcher::start(rules.iter().map(|rule| rule.watch.path.clone()).collect())?;
     print_message("Watch enabled");
     let first = rules.iter().filter(|rule| rule.watch.initial_sync).map(|rule| rule.watch.path.clone()).collect();
     handle_file_changes(context, flags, &rules, &first).await;
-    while let Some(event) = events.recv().await {
-        let mut changed = BTreeSet::new();
-        record_changed_paths(event, &rules, &mut changed);
-        while let Ok(Some(event)) = tokio::time::timeout(DEBOUNCE, events.recv()).await {
-            record_changed_paths(event, &rules, &mut changed);
-        }
+    while let Some(changed) = watcher.next_batch().await {
         handle_file_changes(context, flags, &rules, &changed).await;
     }
     Ok(())
@@ -109,16 +86,6 @@ fn read_dockerignore(service: &LocalService) -> anyhow::Result<String> {
         Ok(text) => Ok(String::from_utf8_lossy(&text).into_owned()),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(String::new()),
         Err(error) => Err(error).with_context(|| path.display().to_string()),
-    }
-}
-
-fn record_changed_paths(event: notify::Result<Event>, rules: &[ParsedWatchRule], changed: &mut BTreeSet<PathBuf>) {
-    match event {
-        // The kernel's event queue overflowed, so anything may have changed.
-        Ok(event) if event.need_rescan() => changed.extend(rules.iter().map(|rule| rule.watch.path.clone())),
-        Ok(event) if !matches!(event.kind, EventKind::Access(_)) => changed.extend(event.paths),
-        Ok(_) => {}
-        Err(error) => print_message(&format!("WARNING: watch: {error}")),
     }
 }
 
