@@ -212,10 +212,24 @@ pub(crate) fn extract_tar(reader: impl Read, directory: &Path, keep_owner: bool)
     archive.set_preserve_ownerships(keep_owner);
     for entry in archive.entries()? {
         let mut entry = entry?;
+        if entry.header().entry_type().is_hard_link() && entry.link_name()? != Some(entry.path()?) {
+            make_room_for_hard_link(directory, &entry.path()?)?;
+        }
         let is_inside = entry.unpack_in(directory)?;
         if is_inside && let Some(kind) = special_file_type(entry.header().entry_type()) {
             create_special_file(&entry, directory, kind)?;
         }
+    }
+    Ok(())
+}
+
+/// Removes the file at `name`, because the tar crate replaces an existing file with anything but a hard link.
+fn make_room_for_hard_link(directory: &Path, name: &Path) -> anyhow::Result<()> {
+    let place = directory.join(normal_path_components(name).collect::<PathBuf>());
+    // A missing parent has no file, and the tar crate refuses one outside the directory.
+    let Some(Ok(parent)) = place.parent().map(Path::canonicalize) else { return Ok(()) };
+    if parent.starts_with(directory.canonicalize()?) && place.symlink_metadata().is_ok_and(|seen| !seen.is_dir()) {
+        std::fs::remove_file(&place).with_context(|| format!("cannot replace {}", place.display()))?;
     }
     Ok(())
 }
@@ -300,6 +314,32 @@ mod tests {
             archive.append(&header, std::io::empty()).unwrap();
         }
         archive.into_inner().unwrap()
+    }
+
+    #[test]
+    fn a_hard_link_replaces_a_file_but_only_inside_the_directory() {
+        let top = tempfile::tempdir().unwrap();
+        let directory = top.path().join("out");
+        std::fs::create_dir(&directory).unwrap();
+        let extract = |link: &str, text: &str| {
+            let mut archive = tar::Builder::new(Vec::new());
+            let mut header = tar::Header::new_gnu();
+            header.set_mode(0o644);
+            header.set_size(text.len() as u64);
+            archive.append_data(&mut header, "file", text.as_bytes()).unwrap();
+            header.set_size(0);
+            header.set_entry_type(tar::EntryType::Link);
+            archive.append_link(&mut header, link, "file").unwrap();
+            extract_tar(&*archive.into_inner().unwrap(), &directory, false)
+        };
+        for text in ["first", "second"] {
+            extract("link", text).unwrap();
+            assert_eq!(std::fs::read_to_string(directory.join("link")).unwrap(), text);
+        }
+        std::fs::write(top.path().join("other"), "kept").unwrap();
+        std::os::unix::fs::symlink("..", directory.join("up")).unwrap();
+        assert!(extract("up/other", "third").is_err());
+        assert_eq!(std::fs::read_to_string(top.path().join("other")).unwrap(), "kept");
     }
 
     #[test]
