@@ -13,8 +13,8 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 /// TCP keep-alive idle time and probe interval, in seconds.
 const KEEP_ALIVE_S: u32 = 30;
 
-/// Returns a non-blocking bound socket without `SO_REUSEADDR`, so that the port cannot be shared. `backlog` is the
-/// listen backlog; with `None` the socket does not listen.
+/// Returns a non-blocking bound socket whose port cannot be shared. `backlog` is the listen backlog; with `None` the
+/// socket does not listen.
 ///
 /// # Errors
 /// The socket cannot be bound, notably with `AddrInUse`.
@@ -31,6 +31,11 @@ pub fn bind_exclusive(protocol: Protocol, address: SocketAddr, backlog: Option<i
     let fd = socket(family, kind, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK, number)?;
     if address.is_ipv6() {
         setsockopt(&fd, sockopt::Ipv6V6Only, &true)?;
+    }
+    // Otherwise the closed connections of a previous listener block the port for a minute. A port with a listener
+    // cannot be shared even with this option.
+    if backlog.is_some() {
+        setsockopt(&fd, sockopt::ReuseAddr, &true)?;
     }
     match address {
         SocketAddr::V4(v4) => bind(fd.as_raw_fd(), &SockaddrIn::from(v4))?,

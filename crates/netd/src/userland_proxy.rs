@@ -11,6 +11,7 @@ use std::fmt::Display;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::OwnedFd;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::net::{TcpListener, TcpStream, ToSocketAddrs, UdpSocket};
@@ -29,14 +30,30 @@ const UDP_IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 const DATAGRAM_BYTES_MAX: usize = 65_535;
 /// Pause after a failed `accept`, for example when file descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// How long dropping a proxy waits for the runtime to close its socket.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Handle to a running proxy. Dropping it stops the proxy and closes all its connections.
+/// Handle to a running proxy. Dropping it stops the proxy and closes all its connections. Outside the runtime, the
+/// port can be bound again at once.
 #[derive(Debug)]
-pub struct UserlandProxy(JoinHandle<()>);
+pub struct UserlandProxy {
+    task: JoinHandle<()>,
+    closed: mpsc::Receiver<()>,
+}
+
+/// A proxy's socket. Its fields are dropped in order, so the channel ends after the socket is closed.
+struct ProxySocket<T> {
+    socket: T,
+    _open: mpsc::Sender<()>,
+}
 
 impl Drop for UserlandProxy {
     fn drop(&mut self) {
-        self.0.abort();
+        self.task.abort();
+        // The runtime's only thread would wait for itself.
+        if Handle::try_current().is_err() && self.closed.recv_timeout(CLOSE_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
+            tracing::debug!("the port of a stopped proxy is not free yet");
+        }
     }
 }
 
@@ -47,23 +64,30 @@ impl UserlandProxy {
     /// A system call failed.
     pub fn start(runtime: &Handle, protocol: Protocol, socket: OwnedFd, target: SocketAddr) -> io::Result<Self> {
         let _entered = runtime.enter();
-        let task = match protocol {
-            Protocol::Tcp => runtime.spawn(proxy_tcp(TcpListener::from_std(socket.into())?, target, CLIENTS_MAX)),
-            Protocol::Udp => runtime.spawn(proxy_udp(UdpSocket::from_std(socket.into())?, target)),
+        Ok(match protocol {
+            Protocol::Tcp => {
+                Self::spawn(TcpListener::from_std(socket.into())?, |listener| proxy_tcp(listener, target, CLIENTS_MAX))
+            }
+            Protocol::Udp => Self::spawn(UdpSocket::from_std(socket.into())?, |socket| proxy_udp(socket, target)),
             Protocol::Sctp => return Err(io::ErrorKind::Unsupported.into()),
-        };
-        Ok(Self(task))
+        })
     }
 
     /// Like [`Self::start`] for TCP, to a `HOST:PORT` that is resolved for each connection.
     pub(crate) fn start_to_name(runtime: &Handle, socket: OwnedFd, target: String) -> io::Result<Self> {
         let _entered = runtime.enter();
-        Ok(Self(runtime.spawn(proxy_tcp(TcpListener::from_std(socket.into())?, target, NAMED_CLIENTS_MAX))))
+        let listener = TcpListener::from_std(socket.into())?;
+        Ok(Self::spawn(listener, |listener| proxy_tcp(listener, target, NAMED_CLIENTS_MAX)))
+    }
+
+    fn spawn<T, F: Future<Output = ()> + Send + 'static>(socket: T, serve: impl FnOnce(ProxySocket<T>) -> F) -> Self {
+        let (open, closed) = mpsc::channel();
+        Self { task: tokio::spawn(serve(ProxySocket { socket, _open: open })), closed }
     }
 }
 
 async fn proxy_tcp(
-    listener: TcpListener,
+    listener: ProxySocket<TcpListener>,
     target: impl ToSocketAddrs + Display + Clone + Send + Sync + 'static,
     clients_max: usize,
 ) {
@@ -73,7 +97,7 @@ async fn proxy_tcp(
         if connections.len() >= clients_max {
             connections.join_next().await;
         }
-        match listener.accept().await {
+        match listener.socket.accept().await {
             Ok((client, _)) => {
                 let target = target.clone();
                 connections.spawn(async move {
@@ -137,8 +161,8 @@ fn evict_idle_clients(clients: &mut HashMap<SocketAddr, UdpClient>) {
     });
 }
 
-async fn proxy_udp(socket: UdpSocket, target: SocketAddr) {
-    let socket = Arc::new(socket);
+async fn proxy_udp(published: ProxySocket<UdpSocket>, target: SocketAddr) {
+    let published = Arc::new(published);
     let mut clients: HashMap<SocketAddr, UdpClient> = HashMap::new();
     let mut reply_tasks = JoinSet::new();
     let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
@@ -151,7 +175,7 @@ async fn proxy_udp(socket: UdpSocket, target: SocketAddr) {
                 }
                 continue;
             }
-            received = socket.recv_from(&mut buffer) => match received {
+            received = published.socket.recv_from(&mut buffer) => match received {
                 Ok(received) => received,
                 // The error reports an earlier response that could not be delivered.
                 Err(_) => continue,
@@ -166,7 +190,8 @@ async fn proxy_udp(socket: UdpSocket, target: SocketAddr) {
                     }
                     let upstream =
                         Arc::new(UdpUpstreamSocket { socket: to_container, active: Mutex::new(Instant::now()) });
-                    let reply_task = reply_tasks.spawn(proxy_udp_responses(socket.clone(), upstream.clone(), client));
+                    let reply_task =
+                        reply_tasks.spawn(proxy_udp_responses(published.clone(), upstream.clone(), client));
                     clients.insert(client, UdpClient { upstream: upstream.clone(), reply_task });
                     upstream
                 }
@@ -191,7 +216,7 @@ async fn connect_udp(target: SocketAddr) -> io::Result<UdpSocket> {
 
 /// Forwards the container's responses to `client`, and returns the client's address after the idle timeout.
 async fn proxy_udp_responses(
-    socket: Arc<UdpSocket>,
+    published: Arc<ProxySocket<UdpSocket>>,
     upstream: Arc<UdpUpstreamSocket>,
     client: SocketAddr,
 ) -> SocketAddr {
@@ -201,7 +226,7 @@ async fn proxy_udp_responses(
         let Ok(length) = received else { continue };
         upstream.mark_active();
         // Ignore send errors: UDP may lose datagrams.
-        let _ = socket.send_to(&buffer[..length], client).await;
+        let _ = published.socket.send_to(&buffer[..length], client).await;
     }
     client
 }
@@ -238,6 +263,25 @@ mod tests {
         drop(relay);
         while TcpStream::connect(address).await.is_ok() {
             tokio::task::yield_now().await;
+        }
+    }
+
+    #[test]
+    fn the_port_of_a_dropped_proxy_is_free_at_once_although_it_had_a_client() {
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let server = std::net::TcpListener::bind(local()).unwrap();
+        let mut address = local();
+        for _ in 0..20 {
+            let socket = socket_helpers::bind_exclusive(Protocol::Tcp, address, Some(5)).unwrap();
+            let listener = std::net::TcpListener::from(socket);
+            address = listener.local_addr().unwrap();
+            assert!(std::net::TcpListener::bind(address).is_err());
+            let target = server.local_addr().unwrap();
+            let _proxy = UserlandProxy::start(runtime.handle(), Protocol::Tcp, listener.into(), target).unwrap();
+            let mut client = std::net::TcpStream::connect(address).unwrap();
+            // The proxy's side closes first, and so remains in TIME_WAIT.
+            drop(server.accept().unwrap());
+            assert_eq!(io::Read::read(&mut client, &mut [0]).unwrap(), 0);
         }
     }
 
