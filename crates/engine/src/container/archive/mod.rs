@@ -175,8 +175,7 @@ impl ContainerFileOperations {
         let work = move || -> Result<Vec<FileChange>> {
             let image = RootfsHandle::mount_layers(&overlay.lower)?;
             let upper = dir_walk::open_root_dir(&overlay.upper).map_err(|e| Error::internal(e.to_string()))?;
-            let mut out = Vec::new();
-            collect_upper_dir_changes(&upper, Path::new(""), &image, &mut out)?;
+            let mut out = collect_upper_dir_changes(upper, &image)?;
             let made = mount_points::find_runtime_created_mount_points(&overlay.upper, &overlay.lower, &[]);
             out.retain(|change| !made.contains(Path::new(change.path.trim_start_matches('/'))));
             out.sort();
@@ -252,43 +251,70 @@ fn modified_time(stat: &Stat) -> Timestamp {
     Timestamp(stat.st_mtime.saturating_mul(1_000_000_000).saturating_add(nanoseconds))
 }
 
-/// Compares `dir`, a directory of the container's writable layer, with the image, and appends the differences to `out`.
-fn collect_upper_dir_changes(
-    dir: &OwnedFd,
-    prefix: &Path,
-    image: &RootfsHandle,
-    out: &mut Vec<FileChange>,
-) -> Result<()> {
-    for name in dir_walk::read_entry_names(dir).map_err(std::io::Error::from)? {
-        let path = prefix.join(&name);
-        let shown = format!("/{}", path.display());
-        let stat =
-            rustix::fs::statat(dir, Path::new(&name), AtFlags::SYMLINK_NOFOLLOW).map_err(std::io::Error::from)?;
+/// Compares the container's writable layer `upper` with the image. It does not recurse, because the container chooses
+/// the depth.
+fn collect_upper_dir_changes(upper: OwnedFd, image: &RootfsHandle) -> Result<Vec<FileChange>> {
+    const PATH_BYTES_MAX: usize = 4096;
+    let enter = |dir: OwnedFd, prefix: String| -> std::io::Result<_> {
+        let names = dir_walk::read_entry_names(&dir)?;
+        Ok((dir, prefix, names))
+    };
+    let mut changes = Vec::new();
+    let mut open = vec![enter(upper, String::new())?];
+    while let Some((dir, prefix, names)) = open.last_mut() {
+        let Some(name) = names.pop() else {
+            open.pop();
+            continue;
+        };
+        let name = Path::new(&name);
+        let path = format!("{prefix}/{}", name.display());
+        if path.len() > PATH_BYTES_MAX {
+            let start = &path[..path.floor_char_boundary(60)];
+            return Err(Error::invalid(format!(
+                "cannot list the changes: the path {start}... is longer than {PATH_BYTES_MAX} bytes; remove or move it"
+            )));
+        }
+        let stat = rustix::fs::statat(&*dir, name, AtFlags::SYMLINK_NOFOLLOW).map_err(std::io::Error::from)?;
         let kind = FileType::from_raw_mode(stat.st_mode);
-        let existed = image.open_in_root(&shown, OFlags::PATH | OFlags::NOFOLLOW).is_ok();
+        let existed = image.open_in_root(&path, OFlags::PATH | OFlags::NOFOLLOW).is_ok();
         if kind == FileType::CharacterDevice && stat.st_rdev == 0 {
             if existed {
-                out.push(FileChange { path: shown, kind: FileChangeKind::Deleted });
+                changes.push(FileChange { path, kind: FileChangeKind::Deleted });
             }
             continue;
         }
-        out.push(FileChange {
-            path: shown,
-            kind: if existed { FileChangeKind::Modified } else { FileChangeKind::Added },
-        });
         if kind == FileType::Directory {
             let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-            let child =
-                rustix::fs::openat(dir, Path::new(&name), flags, Mode::empty()).map_err(std::io::Error::from)?;
-            collect_upper_dir_changes(&child, &path, image, out)?;
+            let child = rustix::fs::openat(&*dir, name, flags, Mode::empty()).map_err(std::io::Error::from)?;
+            open.push(enter(child, path.clone())?);
         }
+        changes.push(FileChange { path, kind: if existed { FileChangeKind::Modified } else { FileChangeKind::Added } });
     }
-    Ok(())
+    Ok(changes)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_deep_tree_is_compared_on_a_small_stack_and_a_path_beyond_the_limit_is_named() {
+        let compare = |name: &str, depth: usize| {
+            let upper = tempfile::tempdir().unwrap();
+            let image = tempfile::tempdir().unwrap();
+            let mut dir = dir_walk::open_root_dir(upper.path()).unwrap();
+            for _ in 0..depth {
+                rustix::fs::mkdirat(&dir, name, Mode::RWXU).unwrap();
+                dir = rustix::fs::openat(&dir, name, OFlags::DIRECTORY, Mode::empty()).unwrap();
+            }
+            let root = dir_walk::open_root_dir(upper.path()).unwrap();
+            let image = RootfsHandle::from_directory(image.path()).unwrap();
+            let thread = std::thread::Builder::new().stack_size(128 * 1024);
+            thread.spawn(move || collect_upper_dir_changes(root, &image)).unwrap().join().unwrap()
+        };
+        assert_eq!(compare("d", 500).unwrap().len(), 500);
+        assert!(compare(&"d".repeat(200), 21).unwrap_err().message.contains("longer than 4096 bytes"));
+    }
 
     #[test]
     fn the_end_of_a_path_says_what_is_meant() {
