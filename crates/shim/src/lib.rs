@@ -10,12 +10,14 @@
 mod caps_and_seccomp;
 mod container_init;
 mod device_cgroup_bpf;
+mod device_mounts;
 mod error;
 mod exec;
 mod exec_error_pipe;
 mod executable_lookup;
 mod inherited_process_state;
 mod launch;
+mod mount_destinations;
 mod oci_bundle;
 mod old_kernel_mounts;
 mod process_start_time;

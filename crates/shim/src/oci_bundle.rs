@@ -7,7 +7,9 @@
 //! * **A user-supplied `/dev`.** Libcontainer needs `/dev/null` and `/dev/ptmx`, which that directory may lack. The
 //!   shim covers it with a temporary filesystem, which is unmounted before the process runs.
 
+use crate::device_mounts::prefer_mounts_to_devices;
 use crate::error::{LaunchError, ShimError};
+use crate::mount_destinations::follow_dangling_links;
 use crate::old_kernel_mounts;
 use crate::user_namespace::UserNamespace;
 use libcontainer::oci_spec::runtime::{LinuxNamespaceBuilder, LinuxNamespaceType, Mount, MountBuilder, Spec};
@@ -58,6 +60,9 @@ impl OciBundle {
             TemporarilyJoinedCgroups::join_cgroups(&hierarchies, &group).map_err(LaunchError::runtime_failure)?;
         let mut bundle = Self { path: run_dir.to_owned(), covered: None, cwd_in_tmpfs: None, visit, groups: None };
         let mut revised = spec.clone();
+        if !has_dev_bind_mount(spec) {
+            prefer_mounts_to_devices(&mut revised);
+        }
         if let Some(users) = users {
             apply_user_namespace(users, &mut revised, run_dir)?;
         }
@@ -74,6 +79,9 @@ impl OciBundle {
             bundle.groups = Some(tree);
         }
         bundle.cwd_in_tmpfs = crate::workdir::take_working_dir_in_tmpfs(&mut revised);
+        if let Some(rootfs) = revised.root().as_ref().map(|root| run_dir.join(root.path())) {
+            follow_dangling_links(&rootfs, revised.mounts_mut().as_deref_mut().unwrap_or_default());
+        }
         if has_dev_bind_mount(spec) {
             bundle.covered = Some(mount_tmpfs_over_dev(&mut revised)?);
         }

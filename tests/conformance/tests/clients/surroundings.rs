@@ -118,6 +118,20 @@ fn directories_of_the_user(host: &mut Host) -> Result<()> {
         host.ok(&["run", "--rm", "-w", "/dev", "-u", "1000", "-v", &at_dev, "busybox", "sh", "-c", "pwd; ls"])?;
     ensure!(seen == "/dev\nmine", "{seen}");
     ensure!(host.ok(&["run", "--rm", "-t", "-v", &at_dev, "busybox", "ls", "/dev"])? == "mine");
+    for (flags, place, numbers) in [
+        ("-v /dev/urandom:/dev/random", "/dev/random", "1:9"),
+        ("--privileged -v /dev/urandom:/dev/random", "/dev/random", "1:9"),
+        ("--device /dev/zero:/dev/own -v /dev/full:/dev/own", "/dev/own", "1:7"),
+        ("--device /dev/zero:/dev/all/zero -v /dev:/dev/all:ro", "/dev/all/zero", "1:5"),
+    ] {
+        let run = format!("run --rm {flags} busybox stat -c %t:%T {place}");
+        ensure!(host.ok(&run.split(' ').collect::<Vec<_>>())? == numbers, "{flags}");
+    }
+    let dangling = "FROM busybox\nRUN ln -s /missing/deep /link && ln -s ../zones/UTC /etc/localtime\n";
+    host.ok_with_input(&["build", "-t", "dangling", "-"], dangling)?;
+    let zone = format!("{}/mine:/etc/localtime:ro", directory.display());
+    let run = ["run", "--rm", "-v", &bind("/link"), "-v", &zone, "dangling", "cat", "/link/mine", "/etc/localtime"];
+    ensure!(host.ok(&run)? == "11", "a mount on a dangling link");
     let refused = host.refused(&["run", "--rm", "-v", &bind("/proc"), "busybox", "true"])?;
     ensure!(refused.contains("cannot be mounted") && refused.contains("/proc"), "{refused}");
     Ok(())

@@ -1,0 +1,68 @@
+//! Follows the image's dangling symlinks in the destinations of mounts, as runc does. Libcontainer refuses them, and
+//! `/etc/localtime` is one in images without time zones.
+
+use libcontainer::oci_spec::runtime::Mount;
+use std::path::{Path, PathBuf};
+
+/// These must stay where the spec masks and fills them.
+const KERNEL_DIRECTORIES: [&str; 3] = ["/dev", "/proc", "/sys"];
+
+/// Replaces each destination that leads to a missing file of `rootfs`, or to one that another mount hides, with the
+/// path of that file. Libcontainer still resolves the result inside `rootfs`.
+pub(crate) fn follow_dangling_links(rootfs: &Path, mounts: &mut [Mount]) {
+    let destinations: Vec<PathBuf> = mounts.iter().map(|mount| mount.destination().clone()).collect();
+    for mount in mounts {
+        if let Some(target) = missing_target(rootfs, mount.destination(), &destinations) {
+            mount.set_destination(target);
+        }
+    }
+}
+
+fn missing_target(rootfs: &Path, destination: &Path, all: &[PathBuf]) -> Option<PathBuf> {
+    if KERNEL_DIRECTORIES.iter().any(|directory| destination.starts_with(directory)) {
+        return None;
+    }
+    // A loop of links is left for libcontainer to report.
+    let resolve = |path: &Path| safe_path::scoped_resolve(rootfs, path).ok();
+    let is_below_mount = |path: &Path| all.iter().any(|other| Path::new("/").join(path).starts_with(other));
+    let may_dangle = |target: &PathBuf| !rootfs.join(target).exists() || target.parent().is_some_and(is_below_mount);
+    let target = resolve(destination).filter(may_dangle)?;
+    let parent = destination.parent()?;
+    // Below another mount, the image's links do not count.
+    let is_hidden = is_below_mount(parent) || is_below_mount(&resolve(parent)?);
+    (!is_hidden).then(|| Path::new("/").join(target))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::symlink;
+
+    #[test]
+    fn only_visible_links_to_missing_files_are_followed() {
+        let root = tempfile::tempdir().unwrap();
+        for directory in ["etc", "data", "data/lock", "run"] {
+            std::fs::create_dir(root.path().join(directory)).unwrap();
+        }
+        let links = [
+            ("etc/localtime", "../../../zones/UTC"),
+            ("gone", "/missing/deep"),
+            ("var", "/run"),
+            ("data/link", "/elsewhere"),
+            ("alias", "/data"),
+            ("dev", "/elsewhere"),
+            ("loop", "loop"),
+            ("lock", "/data/lock"),
+        ];
+        for (link, target) in links {
+            symlink(target, root.path().join(link)).unwrap();
+        }
+        let target = |path: &str| missing_target(root.path(), Path::new(path), &["/data".into()]);
+        assert_eq!(target("/etc/localtime"), Some("/zones/UTC".into()));
+        assert_eq!(target("/gone/below"), Some("/missing/deep/below".into()));
+        assert_eq!(target("/lock"), Some("/data/lock".into()));
+        for unchanged in ["/var", "/data/link", "/alias/link", "/dev", "/loop"] {
+            assert_eq!(target(unchanged), None, "{unchanged}");
+        }
+    }
+}
