@@ -6,11 +6,13 @@ use super::volume_subpaths::VolumeSubpathMounts;
 use skep_fs::dedicated_thread;
 use skep_model::container::{ContainerInfo, MountKind, MountPoint};
 use skep_model::{Error, Result};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The timeout for accessing one host path.
 const ACCESS_TIMEOUT: Duration = Duration::from_secs(30);
+/// What these contain is expected to disappear, as at a reboot.
+const VOLATILE_DIRECTORIES: [&str; 6] = ["/run", "/var/run", "/var/lock", "/tmp", "/var/tmp", "/dev"];
 
 /// Creates missing source directories for `-v` and rejects missing sources for `--mount`.
 pub(super) async fn ensure_bind_sources_exist(mount_requests: &[MountRequest]) -> Result<()> {
@@ -32,13 +34,31 @@ pub(super) async fn ensure_bind_sources_exist(mount_requests: &[MountRequest]) -
     Ok(())
 }
 
-/// Creates the directories of `-v` again, as Docker does: those below `/run` or `/tmp` are gone after each reboot.
+/// Creates the directories of `-v` again, as Docker does, unless their disk seems to be missing.
 pub(super) async fn recreate_bind_sources(info: &ContainerInfo) -> Result<()> {
     // A stored container starts even if this version would refuse one of its options.
     let mut requests: Vec<_> = info.host.binds.iter().filter_map(|bind| parse_bind_spec(bind).ok()).collect();
     // Some of Docker's paths are replaced by skep's.
     requests.retain(|request| info.mounts.iter().any(|point| point.source == request.source));
+    for request in requests.iter().filter(|request| request.kind == MountKind::Bind) {
+        let source = &request.source;
+        let path = PathBuf::from(source);
+        let is_lost = dedicated_thread::run_with_timeout(ACCESS_TIMEOUT, "mount", move || is_on_missing_disk(&path));
+        if is_lost.await.map_err(|error| error.context(format!("mount source path '{source}'")))? {
+            return Err(Error::internal(format!(
+                "error while mounting volume '{source}': no such file or directory: mount its disk, or create the \
+                 directory to start without its data"
+            )));
+        }
+    }
     ensure_bind_sources_exist(&requests).await
+}
+
+/// An unmounted disk leaves an empty mount point. A database that started there would initialise itself again.
+fn is_on_missing_disk(source: &Path) -> bool {
+    let has_entries = |directory: &Path| directory.read_dir().is_ok_and(|mut entries| entries.next().is_some());
+    let is_volatile = VOLATILE_DIRECTORIES.iter().any(|directory| source.starts_with(directory));
+    !is_volatile && !source.exists() && !source.parent().is_some_and(has_entries)
 }
 
 /// Like [`ensure_bind_sources_exist`], but creates nothing.
@@ -84,6 +104,15 @@ mod tests {
             error.message,
             "invalid mount config for type \"bind\": bind source path does not exist: /nosuchdir2"
         );
+    }
+
+    #[test]
+    fn a_source_in_an_empty_mount_point_is_not_made_again() {
+        let disk = tempfile::tempdir_in("/var/lib").unwrap();
+        assert!(is_on_missing_disk(&disk.path().join("db")) && is_on_missing_disk(&disk.path().join("app/db")));
+        assert!(!is_on_missing_disk(disk.path()) && !is_on_missing_disk(Path::new("/run/no/such/directory")));
+        std::fs::write(disk.path().join("compose.yaml"), "").unwrap();
+        assert!(!is_on_missing_disk(&disk.path().join("db")));
     }
 
     #[tokio::test]
