@@ -94,10 +94,10 @@ impl RootfsHandle {
         )
     }
 
-    /// Returns a handle to a subdirectory of `tree`. Symlinks still resolve from the tree's root, as they do inside the
-    /// container.
-    pub fn subdirectory(tree: &Self, directory: &OwnedFd) -> std::io::Result<RootfsSubdir> {
-        Ok(RootfsSubdir { root: tree.root.try_clone()?, directory: directory.try_clone()? })
+    /// Returns a handle to `directory`, which was opened at `path` in this tree. Symlinks still resolve from the
+    /// tree's root, as they do inside the container.
+    pub fn subdirectory(&self, directory: &OwnedFd, path: &Path) -> std::io::Result<RootfsSubdir> {
+        Ok(RootfsSubdir { root: self.root.try_clone()?, directory: directory.try_clone()?, path: path.to_owned() })
     }
 }
 
@@ -142,13 +142,16 @@ pub fn is_mount_point(parent: BorrowedFd<'_>, name: &Path) -> std::io::Result<bo
 pub struct RootfsSubdir {
     root: OwnedFd,
     directory: OwnedFd,
+    path: PathBuf,
 }
 
 impl RootfsSubdir {
     /// Opens the directory `path` below this one, creating missing components.
     pub fn open_or_create_dirs(&self, path: &Path) -> std::io::Result<OwnedFd> {
         let mut current = self.directory.try_clone()?;
+        let mut so_far = self.path.clone();
         for part in path.components() {
+            so_far.push(part);
             let name = Path::new(part.as_os_str());
             let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
             let next = match rustix::fs::openat(&current, name, flags, Mode::empty()) {
@@ -157,7 +160,7 @@ impl RootfsSubdir {
                     rustix::fs::openat(&current, name, flags, Mode::empty())?
                 }
                 // Follow a symlink to a directory, resolving it within the container's root.
-                Err(rustix::io::Errno::NOTDIR | rustix::io::Errno::LOOP) => self.follow_symlink(&current, name)?,
+                Err(rustix::io::Errno::NOTDIR | rustix::io::Errno::LOOP) => self.open_from_root(&so_far)?,
                 other => other?,
             };
             current = next;
@@ -165,18 +168,9 @@ impl RootfsSubdir {
         Ok(current)
     }
 
-    fn follow_symlink(&self, parent: &OwnedFd, name: &Path) -> std::io::Result<OwnedFd> {
-        let target = rustix::fs::readlinkat(parent, name, Vec::new())?;
-        let target = target.to_string_lossy();
-        let (from, relative) = match target.strip_prefix('/') {
-            Some(rest) => (&self.root, rest),
-            // A relative symlink could escape, so follow it only if it stays below its parent.
-            None => (parent, target.as_ref()),
-        };
-        let resolve = if target.starts_with('/') { ResolveFlags::IN_ROOT } else { ResolveFlags::BENEATH };
-        let relative = if relative.is_empty() { "." } else { relative };
+    fn open_from_root(&self, path: &Path) -> std::io::Result<OwnedFd> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        Ok(openat2(from, relative, flags, resolve | ResolveFlags::NO_MAGICLINKS)?)
+        Ok(openat2(&self.root, path, flags, ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS)?)
     }
 }
 
@@ -275,6 +269,24 @@ mod tests {
         assert_eq!(tree.read_passwd_or_group_file("c", "passwd"), "");
         assert_eq!(tree.read_passwd_or_group_file("c", "whole"), "root:x:0\n");
         assert_eq!(tree.read_text_file("whole").unwrap(), "root:x:0\n");
+    }
+
+    #[test]
+    fn directories_are_made_through_links_that_go_up_but_never_outside_the_root() {
+        let outer = tempfile::tempdir().unwrap();
+        let root = outer.path().join("root");
+        for directory in ["root/var", "root/run", "run"] {
+            std::fs::create_dir_all(outer.path().join(directory)).unwrap();
+        }
+        let links = [("up", "../run"), ("above", "../../run"), ("absolute", "/run"), ("chained", "absolute")];
+        let tree = RootfsHandle::from_directory(&root).unwrap();
+        let var = tree.subdirectory(&tree.open_in_root("/var", OFlags::RDONLY).unwrap(), Path::new("/var")).unwrap();
+        for (link, target) in links {
+            std::os::unix::fs::symlink(target, root.join("var").join(link)).unwrap();
+            var.open_or_create_dirs(&Path::new(link).join(link)).unwrap();
+            assert!(root.join("run").join(link).is_dir(), "{link}");
+        }
+        assert_eq!(outer.path().join("run").read_dir().unwrap().count(), 0);
     }
 
     #[test]

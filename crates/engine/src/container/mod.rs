@@ -44,10 +44,11 @@ mod userns;
 mod volume_subpaths;
 mod wait;
 
+pub use crate::rootfs::{FileChange, FileChangeKind};
 pub(crate) use apparmor::AppArmorProfiles;
 pub use apparmor::AppArmorStatus;
 pub(crate) use archive::ContainerFileOperations;
-pub use archive::{ExtractOptions, FileChange, FileChangeKind, PathStat};
+pub use archive::{ExtractOptions, PathStat};
 pub(crate) use attach::ContainerStdio;
 #[cfg(fuzzing)]
 pub(crate) use cdi::fuzz_cdi_spec;

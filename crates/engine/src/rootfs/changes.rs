@@ -9,27 +9,28 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-/// How a path differs from the image. The values are those of the Docker API.
+/// How a path differs from the image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ChangeKind {
-    Modified = 0,
-    Added = 1,
-    Deleted = 2,
+pub enum FileChangeKind {
+    Modified,
+    Added,
+    Deleted,
 }
 
 /// One path that differs from the image.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ChangedPath {
+pub struct FileChange {
     /// The absolute path inside the container.
     pub path: String,
-    pub kind: ChangeKind,
+    pub kind: FileChangeKind,
 }
 
-pub(super) fn list_changed_paths(upper: &Path, lower: &[PathBuf]) -> ImageResult<Vec<ChangedPath>> {
+/// Lists how the writable layer `upper` differs from the layers below, sorted by path. Blocking.
+pub(crate) fn list_changes(upper: &Path, lower: &[PathBuf]) -> ImageResult<Vec<FileChange>> {
     let lower = LowerLayers::open(lower)?;
     let root = dir_walk::open_root_dir(upper)?;
     let changes = std::cell::RefCell::new(Vec::new());
-    let add = |path: &Path, kind| changes.borrow_mut().push(ChangedPath { path: format!("/{}", path.display()), kind });
+    let add = |path: &Path, kind| changes.borrow_mut().push(FileChange { path: format!("/{}", path.display()), kind });
     dir_walk::walk_tree(
         root.as_fd(),
         |directory, fd| {
@@ -38,7 +39,7 @@ pub(super) fn list_changed_paths(upper: &Path, lower: &[PathBuf]) -> ImageResult
                     list_entry_names(fd.try_clone_to_owned(), directory)?.into_iter().collect();
                 for name in lower.merged_entry_names(directory)? {
                     if !here.contains(&name) {
-                        add(&directory.join(name), ChangeKind::Deleted);
+                        add(&directory.join(name), FileChangeKind::Deleted);
                     }
                 }
             }
@@ -47,11 +48,11 @@ pub(super) fn list_changed_paths(upper: &Path, lower: &[PathBuf]) -> ImageResult
         |node| {
             let below = lower.contains(node.path)?;
             match (node.is_whiteout(), below) {
-                (true, true) => add(node.path, ChangeKind::Deleted),
+                (true, true) => add(node.path, FileChangeKind::Deleted),
                 // The container created and deleted it, or it never existed.
                 (true, false) => {}
-                (false, true) => add(node.path, ChangeKind::Modified),
-                (false, false) => add(node.path, ChangeKind::Added),
+                (false, true) => add(node.path, FileChangeKind::Modified),
+                (false, false) => add(node.path, FileChangeKind::Added),
             }
             Ok(())
         },

@@ -6,7 +6,8 @@
 mod changes;
 pub(crate) mod mount_points;
 
-pub use changes::{ChangeKind, ChangedPath};
+pub(crate) use changes::list_changes;
+pub use changes::{FileChange, FileChangeKind};
 
 use skep_fs::overlay_mount::{self, path_error, reject_dir_on_overlayfs};
 use skep_image::dir_walk::{self, total_file_size};
@@ -77,11 +78,6 @@ impl OverlayDirs {
     pub fn with_mounted_rootfs<T>(&self, lower: &[PathBuf], work: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
         let mounted = overlay_mount::mount_overlay(&self.to_overlay_mount(lower.to_vec()), &self.merged)?;
         work(mounted.path())
-    }
-
-    /// Lists the differences from the layers below, sorted by path: `docker diff`. Blocking.
-    pub fn list_changes(&self, lower: &[PathBuf]) -> Result<Vec<ChangedPath>> {
-        changes::list_changed_paths(&self.upper, lower).map_err(Error::from)
     }
 
     /// Returns the total size of the files in the writable layer. Blocking.

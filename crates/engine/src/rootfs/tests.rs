@@ -2,6 +2,7 @@ use super::*;
 use rustix::fs::FileType;
 use rustix::fs::Mode;
 use skep_fs::overlay_mount::mount_layers;
+use std::os::fd::AsFd;
 
 fn write(path: PathBuf, content: &str) {
     std::fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -71,7 +72,7 @@ fn changes_are_listed_as_docker_does() {
             Ok(())
         })
         .unwrap();
-    let changes = rootfs.list_changes(&scratch.lower()).unwrap();
+    let changes = list_changes(&rootfs.upper, &scratch.lower()).unwrap();
     let lines: Vec<String> = changes.iter().map(|c| format!("{:?} {}", c.kind, c.path)).collect();
     assert_eq!(
         lines,
@@ -85,6 +86,23 @@ fn changes_are_listed_as_docker_does() {
             "Added /etc/new",
         ]
     );
+}
+
+#[test]
+fn a_deep_tree_is_compared_on_a_small_stack_and_a_path_beyond_the_limit_is_named() {
+    let compare = |name: &str, depth: usize| {
+        let upper = tempfile::tempdir().unwrap();
+        let mut dir = dir_walk::open_root_dir(upper.path()).unwrap();
+        for _ in 0..depth {
+            rustix::fs::mkdirat(&dir, name, Mode::RWXU).unwrap();
+            dir = dir_walk::open_dir_no_symlinks(dir.as_fd(), Path::new(name)).unwrap();
+        }
+        let root = upper.path().to_owned();
+        let thread = std::thread::Builder::new().stack_size(128 * 1024);
+        thread.spawn(move || list_changes(&root, &[])).unwrap().join().unwrap()
+    };
+    assert_eq!(compare("d", 500).unwrap().len(), 500);
+    assert!(compare(&"d".repeat(200), 21).unwrap_err().to_string().contains("name too long"));
 }
 
 #[test]
@@ -128,5 +146,5 @@ fn whiteouts_of_nothing_are_no_change() {
     let rootfs = scratch.create();
     let gone = rootfs.upper.join("never");
     rustix::fs::mknodat(rustix::fs::CWD, gone, FileType::CharacterDevice, Mode::empty(), 0).unwrap();
-    assert_eq!(rootfs.list_changes(&scratch.lower()).unwrap(), []);
+    assert_eq!(list_changes(&rootfs.upper, &scratch.lower()).unwrap(), []);
 }

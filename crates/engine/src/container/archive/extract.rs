@@ -2,7 +2,7 @@
 
 use super::open_filesystem::OpenContainerFilesystem;
 use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, StatVfsMountFlags, StatxFlags, Uid};
-use skep_fs::detached_mounts::{RootfsHandle, RootfsSubdir, is_mount_point, proc_fd_path};
+use skep_fs::detached_mounts::{RootfsSubdir, is_mount_point, proc_fd_path};
 use skep_image::sparse_tar_reader::SparseFile;
 use skep_image::tar_attributes::{
     TarEntryAttributes, apply_attributes, entry_type, mtime_to_timestamps, parse_attributes, set_file_times,
@@ -44,7 +44,7 @@ impl ExtractTarget {
     pub(crate) fn extract(&self, archive: impl Read) -> Result<()> {
         let (compression, archive) = decompress::detect_compression(archive)?;
         let (stream, meter) = TarHeaderLimitedReader::new(decompress::decompressing_reader(compression, archive)?);
-        let base = RootfsHandle::subdirectory(&self.view.tree, &self.directory)?;
+        let base = self.view.tree.subdirectory(&self.directory, Path::new(&self.path))?;
         let mut archive = tar::Archive::new(stream);
         meter.begin_entry_metadata();
         for entry in archive.entries()? {

@@ -7,17 +7,16 @@ mod open_filesystem;
 use crate::config::EngineConfig;
 use crate::container::{ContainerIndex, ContainerRootfsProvider};
 use crate::events::EventBus;
-use crate::rootfs::mount_points;
+use crate::rootfs::{FileChange, list_changes, mount_points};
 use crate::shared_engine_context::SharedEngineContext;
 use crate::volume::VolumeManager;
 pub use extract::ExtractOptions;
 use extract::ExtractTarget;
-use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat};
+use rustix::fs::{FileType, OFlags, Stat};
 use skep_fs::dedicated_thread;
 use skep_fs::detached_mounts::{RootfsHandle, is_mount_point};
 use skep_fs::normalize_absolute_path;
 use skep_image::archive_stream::{ArchiveStream, stream_archive_from_thread};
-use skep_image::dir_walk;
 use skep_image::tar_packer::{ContainerPackOptions, is_on_pseudo_filesystem, pack_container_dir, pack_container_file};
 use skep_model::container::ContainerInfo;
 use skep_model::{Error, Result, Timestamp};
@@ -38,20 +37,6 @@ pub struct PathStat {
     pub modified: Timestamp,
     /// The target of a symbolic link, else empty.
     pub link_target: String,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum FileChangeKind {
-    Modified,
-    Added,
-    Deleted,
-}
-
-/// A path that differs between a container and its image.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct FileChange {
-    pub path: String,
-    pub kind: FileChangeKind,
 }
 
 /// Reads and writes containers' files for `docker cp`, `export` and `diff`.
@@ -129,7 +114,7 @@ impl ContainerFileOperations {
             let root = view.tree.open_in_root("/", OFlags::RDONLY | OFlags::DIRECTORY)?;
             let missing = Path::new(place.trim_start_matches('/'));
             if view.tree.open_in_root(&place, OFlags::PATH).is_err() {
-                RootfsHandle::subdirectory(&view.tree, &root)?.open_or_create_dirs(missing)?;
+                view.tree.subdirectory(&root, Path::new("/"))?.open_or_create_dirs(missing)?;
             }
         }
         let directory =
@@ -173,12 +158,9 @@ impl ContainerFileOperations {
         let info = self.registry.find_container_info(name)?;
         let overlay = self.overlays.overlay_dirs(&info)?;
         let work = move || -> Result<Vec<FileChange>> {
-            let image = RootfsHandle::mount_layers(&overlay.lower)?;
-            let upper = dir_walk::open_root_dir(&overlay.upper).map_err(|e| Error::internal(e.to_string()))?;
-            let mut out = collect_upper_dir_changes(upper, &image)?;
+            let mut out = list_changes(&overlay.upper, &overlay.lower)?;
             let made = mount_points::find_runtime_created_mount_points(&overlay.upper, &overlay.lower, &[]);
             out.retain(|change| !made.contains(Path::new(change.path.trim_start_matches('/'))));
-            out.sort();
             Ok(out)
         };
         tokio::task::spawn_blocking(work).await.map_err(|e| Error::internal(e.to_string()))?
@@ -251,70 +233,9 @@ fn modified_time(stat: &Stat) -> Timestamp {
     Timestamp(stat.st_mtime.saturating_mul(1_000_000_000).saturating_add(nanoseconds))
 }
 
-/// Compares the container's writable layer `upper` with the image. It does not recurse, because the container chooses
-/// the depth.
-fn collect_upper_dir_changes(upper: OwnedFd, image: &RootfsHandle) -> Result<Vec<FileChange>> {
-    const PATH_BYTES_MAX: usize = 4096;
-    let enter = |dir: OwnedFd, prefix: String| -> std::io::Result<_> {
-        let names = dir_walk::read_entry_names(&dir)?;
-        Ok((dir, prefix, names))
-    };
-    let mut changes = Vec::new();
-    let mut open = vec![enter(upper, String::new())?];
-    while let Some((dir, prefix, names)) = open.last_mut() {
-        let Some(name) = names.pop() else {
-            open.pop();
-            continue;
-        };
-        let name = Path::new(&name);
-        let path = format!("{prefix}/{}", name.display());
-        if path.len() > PATH_BYTES_MAX {
-            let start = &path[..path.floor_char_boundary(60)];
-            return Err(Error::invalid(format!(
-                "cannot list the changes: the path {start}... is longer than {PATH_BYTES_MAX} bytes; remove or move it"
-            )));
-        }
-        let stat = rustix::fs::statat(&*dir, name, AtFlags::SYMLINK_NOFOLLOW).map_err(std::io::Error::from)?;
-        let kind = FileType::from_raw_mode(stat.st_mode);
-        let existed = image.open_in_root(&path, OFlags::PATH | OFlags::NOFOLLOW).is_ok();
-        if kind == FileType::CharacterDevice && stat.st_rdev == 0 {
-            if existed {
-                changes.push(FileChange { path, kind: FileChangeKind::Deleted });
-            }
-            continue;
-        }
-        if kind == FileType::Directory {
-            let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-            let child = rustix::fs::openat(&*dir, name, flags, Mode::empty()).map_err(std::io::Error::from)?;
-            open.push(enter(child, path.clone())?);
-        }
-        changes.push(FileChange { path, kind: if existed { FileChangeKind::Modified } else { FileChangeKind::Added } });
-    }
-    Ok(changes)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_deep_tree_is_compared_on_a_small_stack_and_a_path_beyond_the_limit_is_named() {
-        let compare = |name: &str, depth: usize| {
-            let upper = tempfile::tempdir().unwrap();
-            let image = tempfile::tempdir().unwrap();
-            let mut dir = dir_walk::open_root_dir(upper.path()).unwrap();
-            for _ in 0..depth {
-                rustix::fs::mkdirat(&dir, name, Mode::RWXU).unwrap();
-                dir = rustix::fs::openat(&dir, name, OFlags::DIRECTORY, Mode::empty()).unwrap();
-            }
-            let root = dir_walk::open_root_dir(upper.path()).unwrap();
-            let image = RootfsHandle::from_directory(image.path()).unwrap();
-            let thread = std::thread::Builder::new().stack_size(128 * 1024);
-            thread.spawn(move || collect_upper_dir_changes(root, &image)).unwrap().join().unwrap()
-        };
-        assert_eq!(compare("d", 500).unwrap().len(), 500);
-        assert!(compare(&"d".repeat(200), 21).unwrap_err().message.contains("longer than 4096 bytes"));
-    }
 
     #[test]
     fn the_end_of_a_path_says_what_is_meant() {
