@@ -59,7 +59,7 @@ pub(crate) fn list_container_processes(
 fn pids_in_cgroup(kernel: &KernelFeatures, cgroup_path: &str) -> Vec<u32> {
     let controller = ["pids", "memory", "cpu", "freezer"].iter().find(|name| kernel.controllers.contains(**name));
     let dir = kernel.cgroup_dir(controller.unwrap_or(&"pids"), cgroup_path);
-    let mut pids: Vec<u32> = walkdir::WalkDir::new(dir)
+    let mut pids: Vec<u32> = skep_fs::walk_tree(dir)
         .into_iter()
         .flatten()
         .filter(|entry| entry.file_name() == "cgroup.procs")

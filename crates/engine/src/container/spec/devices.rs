@@ -114,7 +114,7 @@ fn find_device_nodes(path: &Path, inside: &Path) -> Result<Vec<Value>> {
     };
     let is_directory = std::fs::metadata(path).map_err(|_| failed("no such file or directory"))?.is_dir();
     // Skip symlinks inside a directory; their targets must be requested by their own path.
-    let entries = walkdir::WalkDir::new(path).follow_root_links(true).into_iter().flatten();
+    let entries = skep_fs::walk_tree(path).follow_root_links(true).into_iter().flatten();
     let found = entries.filter(|entry| entry.depth() == 0 || !entry.path_is_symlink()).filter_map(|entry| {
         let below = entry.path().strip_prefix(path).ok()?;
         let place = if entry.depth() == 0 { inside.to_owned() } else { inside.join(below) };
