@@ -3,6 +3,7 @@
 use crate::caps_and_seccomp::ProcessConfinement;
 use crate::error::{EXIT_NOT_EXECUTABLE, LaunchError, ShimError};
 use crate::exec_error_pipe::{SerializedLaunchError, read_launch_error, write_launch_error};
+use crate::file_limit::apply_file_limit;
 use crate::oci_bundle::{self, OciBundle};
 use crate::secret_env::with_secret_values;
 use crate::stdio::{self, ChildPipeEnds};
@@ -11,7 +12,7 @@ use crate::workdir::create_and_enter_working_dir;
 use crate::{container_init, executable_lookup, old_kernel_mounts, syscalls};
 use libcontainer::container::builder::ContainerBuilder;
 use libcontainer::notify_socket::{NOTIFY_FILE, NotifySocket};
-use libcontainer::oci_spec::runtime::Spec;
+use libcontainer::oci_spec::runtime::{PosixRlimit, Spec};
 use libcontainer::syscall::syscall::SyscallType;
 use libcontainer::workload::{Executor, ExecutorError, ExecutorSetEnvsError, ExecutorValidationError};
 use nix::fcntl::OFlag;
@@ -55,10 +56,12 @@ pub(crate) fn create_container(
     let bundle = OciBundle::prepare(run_dir, spec, users, config.apparmor_profile.as_deref())?;
     let covered = bundle.covered.clone();
     let cwd_in_tmpfs = bundle.cwd_in_tmpfs.clone();
+    let file_limit = bundle.file_limit;
     let init = config.init.then(container_init::open_init_binary).transpose()?;
     let status = status_write.as_raw_fd();
     let init_program = init.as_ref().map(AsRawFd::as_raw_fd);
-    let executor = LibcontainerExecutor { status, init: init_program, confinement, covered, cwd_in_tmpfs, env };
+    let executor =
+        LibcontainerExecutor { status, init: init_program, confinement, covered, cwd_in_tmpfs, file_limit, env };
     let builder = ContainerBuilder::new(config.container_id.clone(), SyscallType::default())
         .with_executor(executor)
         .with_root_path(&config.runtime_root)
@@ -201,6 +204,7 @@ struct LibcontainerExecutor {
     /// [`OciBundle::covered`].
     covered: Option<PathBuf>,
     cwd_in_tmpfs: Option<PathBuf>,
+    file_limit: Option<PosixRlimit>,
     /// The environment of the spec, with its secret values.
     env: Vec<String>,
 }
@@ -231,7 +235,8 @@ impl Executor for LibcontainerExecutor {
     fn exec(&self, spec: &Spec) -> Result<(), ExecutorError> {
         let args = args_from_spec(spec);
         let env = self.env.as_slice();
-        if let Err(failure) = self.confinement.apply() {
+        let limited = self.file_limit.as_ref().map_or(Ok(()), apply_file_limit);
+        if let Err(failure) = limited.and_then(|()| self.confinement.apply()) {
             let exit_code = failure.exit_code;
             write_launch_error(self.status, failure);
             syscalls::exit_without_cleanup(exit_code);

@@ -15,6 +15,7 @@ mod error;
 mod exec;
 mod exec_error_pipe;
 mod executable_lookup;
+mod file_limit;
 mod inherited_process_state;
 mod launch;
 mod mount_destinations;

@@ -9,10 +9,13 @@
 
 use crate::device_mounts::prefer_mounts_to_devices;
 use crate::error::{LaunchError, ShimError};
+use crate::file_limit::take_low_file_limit;
 use crate::mount_destinations::follow_dangling_links;
 use crate::old_kernel_mounts;
 use crate::user_namespace::UserNamespace;
-use libcontainer::oci_spec::runtime::{LinuxNamespaceBuilder, LinuxNamespaceType, Mount, MountBuilder, Spec};
+use libcontainer::oci_spec::runtime::{
+    LinuxNamespaceBuilder, LinuxNamespaceType, Mount, MountBuilder, PosixRlimit, Spec,
+};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use skep_cgroup::{Hierarchy, TemporarilyJoinedCgroups};
 use skep_fs::detached_mounts::has_mount_setattr;
@@ -38,6 +41,8 @@ pub(crate) struct OciBundle {
     pub(crate) covered: Option<PathBuf>,
     /// The working directory, if it has yet to be created in a tmpfs.
     pub(crate) cwd_in_tmpfs: Option<PathBuf>,
+    /// The limit of open files, if it has yet to be set.
+    pub(crate) file_limit: Option<PosixRlimit>,
     visit: TemporarilyJoinedCgroups,
     groups: Option<PathBuf>,
 }
@@ -58,8 +63,10 @@ impl OciBundle {
         let hierarchies = Hierarchy::list_mounted();
         let visit =
             TemporarilyJoinedCgroups::join_cgroups(&hierarchies, &group).map_err(LaunchError::runtime_failure)?;
-        let mut bundle = Self { path: run_dir.to_owned(), covered: None, cwd_in_tmpfs: None, visit, groups: None };
         let mut revised = spec.clone();
+        let file_limit = take_low_file_limit(&mut revised);
+        let path = run_dir.to_owned();
+        let mut bundle = Self { path, covered: None, cwd_in_tmpfs: None, file_limit, visit, groups: None };
         if !has_dev_bind_mount(spec) {
             prefer_mounts_to_devices(&mut revised);
         }

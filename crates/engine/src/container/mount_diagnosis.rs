@@ -27,10 +27,21 @@ pub(super) fn explain_mount_failure(info: &ContainerInfo, rootfs: &RootfsHandle)
     };
     let long_tmpfs = info.host.mounts.iter().filter(|mount| mount.kind == MountKind::Tmpfs);
     let mut tmpfs = info.host.tmpfs.keys().chain(long_tmpfs.map(|mount| &mount.target));
-    with_source.find_map(explain).or_else(|| tmpfs.find_map(explain_tmpfs)).or_else(|| {
+    let found = with_source.find_map(explain).or_else(|| tmpfs.find_map(explain_tmpfs));
+    found.or_else(|| find_mount_in_read_only_tmpfs(info)).or_else(|| {
         let with_options = info.host.tmpfs.iter().filter(|(_, options)| !options.is_empty());
         let listed: Vec<String> = with_options.map(|(target, options)| format!("{target}:{options}")).collect();
         (!listed.is_empty()).then(|| format!("a mount failed: check the tmpfs options {}", listed.join(" and ")))
+    })
+}
+
+fn find_mount_in_read_only_tmpfs(info: &ContainerInfo) -> Option<String> {
+    let short = info.host.tmpfs.iter().filter(|(_, options)| options.split(',').any(|option| option == "ro"));
+    let long = info.host.mounts.iter().filter(|mount| mount.kind == MountKind::Tmpfs && mount.readonly);
+    short.map(|(target, _)| target).chain(long.map(|mount| &mount.target)).find_map(|outer| {
+        let mut targets = info.mounts.iter().map(|point| &point.destination).chain(info.host.tmpfs.keys());
+        let inner = targets.find(|target| *target != outer && Path::new(target).starts_with(outer))?;
+        Some(format!("error mounting at \"{inner}\": read-only file system: make the tmpfs at {outer} writable"))
     })
 }
 

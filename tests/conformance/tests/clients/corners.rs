@@ -153,6 +153,10 @@ fn options_that_meet(host: &mut Host) -> Result<()> {
     let refusal = host.refused(&["run", "--rm", "-v", "kept:/v:ro", "-w", "/v/new", "busybox", "true"])?;
     ensure!(refusal.contains("mkdir /v/new: Read-only file system"), "{refusal}");
     ensure!(run("run --rm -v kept:/v:ro -w /v busybox ls")?.is_empty());
+    let refusal = host.refused(&["run", "--rm", "--tmpfs", "/t:ro", "-v", "kept:/t/new", "busybox", "true"])?;
+    ensure!(refusal.contains("make the tmpfs at /t writable"), "{refusal}");
+    let limits = run("run --rm --init --user 5 --ulimit nofile=16:20 busybox grep files /proc/self/limits")?;
+    ensure!(limits.split_whitespace().skip(3).eq(["16", "20", "files"]), "{limits}");
     ensure!(run("run --rm --network none busybox cat /proc/sys/net/ipv4/ip_unprivileged_port_start")? == "0");
 
     let scratch = host.scratch().display();
