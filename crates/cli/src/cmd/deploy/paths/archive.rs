@@ -1,6 +1,7 @@
 //! Packs the files of a path. The archive has no times, so that equal files make an equal release.
 
 use super::layout::Placed;
+use super::mount_points::MountPoints;
 use super::project_path::join_inside;
 use super::set_permissions::SetPermissions;
 use super::survey::{Origins, Shape, has_chosen_owner, is_database, is_tracked_file, permissions_of_directory};
@@ -25,6 +26,7 @@ type Listing = BTreeMap<PathBuf, (Header, Option<PathBuf>)>;
 pub(super) fn pack(
     placed: &Placed,
     covered: &BTreeSet<PathBuf>,
+    mount_points: &MountPoints,
     permissions: &mut SetPermissions,
     bytes_left: &mut u64,
 ) -> Result<Vec<u8>> {
@@ -33,9 +35,8 @@ pub(super) fn pack(
         PathKind::Files | PathKind::Merged => list_files(placed, covered, bytes_left)?,
         PathKind::Data | PathKind::Host => list_empty_places(placed)?,
     };
-    // The runtime cannot create a mount point in a read-only directory.
-    for inside in covered.iter().filter(|_| placed.kind == PathKind::Files) {
-        add_empty_place(&mut listing, inside, placed.path.local.join(inside).is_file());
+    if placed.kind == PathKind::Files {
+        add_mount_points(&mut listing, &placed.path.local, covered, mount_points);
     }
     if listing.is_empty() {
         return Ok(Vec::new());
@@ -148,6 +149,20 @@ fn list_empty_places(placed: &Placed) -> Result<Listing> {
         }
     }
     Ok(listing)
+}
+
+/// Adds what the runtime cannot create in a read-only directory.
+fn add_mount_points(listing: &mut Listing, root: &Path, covered: &BTreeSet<PathBuf>, mount_points: &MountPoints) {
+    for (inside, shape) in mount_points {
+        // The project's own files and links stay as they are.
+        let is_blocked = |above: &Path| listing.get(above).is_some_and(|(header, _)| !header.entry_type().is_dir());
+        if !listing.contains_key(inside) && !inside.ancestors().any(is_blocked) {
+            add_empty_place(listing, inside, *shape == Shape::File || root.join(inside).is_file());
+        }
+    }
+    for inside in covered.iter().filter(|inside| !mount_points.contains_key(*inside)) {
+        add_empty_place(listing, inside, root.join(inside).is_file());
+    }
 }
 
 fn add_empty_place(listing: &mut Listing, inside: &Path, is_file: bool) {

@@ -12,6 +12,7 @@ mod data_labels;
 mod empty_starts;
 mod journals;
 mod layout;
+mod mount_points;
 mod names;
 mod placement;
 mod project_path;

@@ -2,6 +2,7 @@
 
 use super::data_labels::data_labels;
 use super::layout::{LONE_DATABASE_ADVICE, PathVolume, Placed};
+use super::mount_points::find_mount_points;
 use super::names::{name_after_path, volume_mount};
 use super::project_path::strictly_inside;
 use super::set_permissions::SetPermissions;
@@ -55,7 +56,8 @@ pub(super) fn mount_project_paths(
             refusals.add(&path.position, format!("{} is in WAL mode", path.key), LONE_DATABASE_ADVICE);
         }
         let mut permissions = SetPermissions::new(&path.key, &path.local, deployed);
-        match archive::pack(one, &covered, &mut permissions, &mut bytes_left) {
+        let mount_points = find_mount_points(one, placed, stack);
+        match archive::pack(one, &covered, &mount_points, &mut permissions, &mut bytes_left) {
             Ok(archive) => drop(pieces.insert(&path.key, add_secrets(name, stack, &path.key, &archive))),
             Err(error) => refusals.add(&path.position, format!("cannot send {}", path.key), format!("{error:#}")),
         }

@@ -1,6 +1,8 @@
 use super::names::name_after_path;
 use super::{Deployed, layout, placement, project_path, specs};
 use crate::cmd::local_files::LocalFileReader;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use skep_compose::{ComposeFileInput, DeployLoadOptions, LoadRequest, Refusals, Stack};
 use std::collections::BTreeSet;
 use std::fs;
@@ -111,6 +113,24 @@ fn equal_files_make_equal_secrets_and_too_many_are_refused() {
     assert_eq!(secret("one"), secret("one"));
     assert_ne!(secret("one"), secret("two"));
     assert!(secret(&"x".repeat(20_000_001)).unwrap_err().contains("with build:"));
+}
+
+#[test]
+fn read_only_files_have_the_mount_points_and_working_directories_of_each_service() {
+    let services = "['./www:/www:ro', './one.conf:/www/etc/new.conf:ro', '/www/cache', '/www/cache/deeper']}
+  plain: {image: app, volumes: ['./www:/srv:ro'], working_dir: /srv/run}
+  other: {image: app, volumes: ['./www:/run/secrets:ro', './one.conf:/run/secrets/page:ro'], secrets: [key]}
+secrets: {key: {file: one.conf}";
+    let stack = plan(&[("www/page", "text"), ("one.conf", "1")], services, &mut BTreeSet::new()).unwrap();
+    let piece = stack.secrets.iter().find(|secret| secret.name.starts_with("shop_www")).unwrap();
+    let bytes = STANDARD.decode(piece.body.data.as_ref().unwrap()).unwrap();
+    let mut archive = tar::Archive::new(flate2::read::GzDecoder::new(bytes.as_slice()));
+    let describe = |entry: tar::Entry<'_, _>| {
+        let size = if entry.header().entry_type().is_dir() { "/".to_owned() } else { format!(" {}", entry.size()) };
+        format!("{}{size}", entry.path().unwrap().strip_prefix("content").unwrap().display())
+    };
+    let entries: Vec<String> = archive.entries().unwrap().map(Result::unwrap).map(describe).collect();
+    assert_eq!(entries, ["/", "cache/", "etc/", "etc/new.conf 0", "key 0", "page 4", "run/"]);
 }
 
 #[test]
