@@ -72,6 +72,11 @@ services:
     fs::create_dir_all(notes.join("new/deep"))?;
     fs::write(notes.join("new/deep/two"), "there\n")?;
     is_there("/app/new/deep/two", "there")?;
+    fs::create_dir(shop.directory.join("staged"))?;
+    fs::write(shop.directory.join("staged/three"), "inside\n")?;
+    fs::remove_file(notes.join("new/deep/two"))?;
+    fs::rename(shop.directory.join("staged"), notes.join("new/deep/two"))?;
+    is_there("/app/new/deep/two/three", "inside")?;
     fs::remove_file(notes.join("one"))?;
     wait::until("the file to go", || {
         let found = shop.skep(&["exec", "-T", "app", "ls", "/app"])?;
