@@ -54,10 +54,22 @@ fn start(lab: &Lab, node: &Node, kind: &str, url: &str, count: usize) -> Result<
 /// # Errors
 /// No proxy runs.
 pub fn proxy_peak_mib(node: &Node) -> Result<f64> {
+    proxy_memory_mib(node, "VmHWM:")
+}
+
+/// Returns how much of the proxy's resident memory is its code, which is several times larger in a debug build.
+///
+/// # Errors
+/// No proxy runs.
+pub fn proxy_code_mib(node: &Node) -> Result<f64> {
+    proxy_memory_mib(node, "RssFile:")
+}
+
+fn proxy_memory_mib(node: &Node, field: &str) -> Result<f64> {
     let pid = *node.role_pids("proxy")?.first().context("no proxy runs")?;
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).context("the proxy has ended")?;
-    Ok(peak.trim_end_matches("kB").trim().parse::<f64>()? / 1024.0)
+    let size = status.lines().find_map(|line| line.strip_prefix(field)).context("the proxy has ended")?;
+    Ok(size.trim_end_matches("kB").trim().parse::<f64>()? / 1024.0)
 }
 
 /// Returns the memory in the receive and send queues of the node's TCP sockets, without those of its containers.

@@ -7,8 +7,6 @@ use skep_conformance::Lab;
 use skep_lab::greedy_clients::{self, GREEDY_ADDRESS};
 
 const SHARE_MIB: f64 = 128.0;
-/// The debug build's larger code is resident too.
-const DEBUG_CODE_MIB: f64 = 32.0;
 
 pub(crate) fn run_scenario(lab: &Lab) -> Result<()> {
     lab.nodes().iter().try_for_each(|node| node.limit_memory_mib(1024))?;
@@ -33,9 +31,10 @@ pub(crate) fn run_scenario(lab: &Lab) -> Result<()> {
         expect(lab, node, 200, "https://app.test/large", &["--compressed"])?.echo()?;
         let process = greedy_clients::proxy_peak_mib(node)?;
         let sockets = greedy_clients::socket_queues_mib(node)?;
+        let code = greedy_clients::proxy_code_mib(node)?;
         ensure!(
-            process <= SHARE_MIB + DEBUG_CODE_MIB && sockets <= SHARE_MIB,
-            "{}: {process} and {sockets} MiB",
+            process - code <= SHARE_MIB && sockets <= SHARE_MIB,
+            "{}: the proxy has had {process} MiB, of which {code} are code, and its sockets have {sockets}",
             node.name()
         );
     }
