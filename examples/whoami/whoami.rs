@@ -7,7 +7,7 @@
 //! Uses only the standard library. A few threads each poll their own connections, so hundreds of idle keep-alive
 //! connections need no extra threads.
 
-use std::ffi::{c_int, c_short, c_ulong};
+use std::ffi::{c_int, c_short, c_ulong, c_void};
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::AsRawFd;
@@ -43,7 +43,7 @@ const SIGTERM: c_int = 15;
 unsafe extern "C" {
     fn poll(fds: *mut PollFd, count: c_ulong, timeout_ms: c_int) -> c_int;
     fn signal(number: c_int, handler: extern "C" fn(c_int)) -> usize;
-    fn write(fd: c_int, bytes: *const u8, count: usize) -> isize;
+    fn write(fd: c_int, bytes: *const c_void, count: usize) -> isize;
 }
 
 /// The file descriptor that the signal handler writes to in order to wake all threads.
@@ -96,7 +96,7 @@ fn main() {
 /// Signal handler, needed because PID 1 of a container gets no default signal actions.
 extern "C" fn stop(_: c_int) {
     // SAFETY: the pointer refers to one valid byte. The byte is never consumed, so all threads see it.
-    unsafe { write(STOP.load(Ordering::Relaxed), [1].as_ptr(), 1) };
+    unsafe { write(STOP.load(Ordering::Relaxed), [1_u8].as_ptr().cast(), 1) };
 }
 
 fn fail(message: String) -> ! {
