@@ -4,7 +4,7 @@ use crate::setup;
 use crate::sh::{cmd, output, root, run, say, target};
 use anyhow::{Context, Result, bail};
 
-const CARGO_FUZZ_VERSION: &str = "0.13.1";
+const CARGO_FUZZ_VERSION: &str = "0.13.2";
 /// Maximum size of a fuzzer input. No relevant input is larger.
 const INPUT_BYTES_MAX: u32 = 16 * 1024;
 /// Time limit for a single input. Exceeding it counts as a bug.

@@ -8,7 +8,6 @@ use super::reconcile::{ReconcileOptions, reconcile_project};
 use super::watch_rules::{self, ActionsForChangedFiles, ParsedWatchRule};
 use super::{ProjectContext, hooks, lifecycle, start_order};
 use crate::client::{RequestPayload, encode_path_segment};
-use crate::cmd::container::copy::is_file_in_container;
 use crate::flags::compose::{ContainerCreationFlags, RestartFlags, WatchFlags};
 use crate::table_cell::format_cell;
 use crate::tar_packer::TarSource;
@@ -101,7 +100,7 @@ async fn handle_file_changes(
         collect_files_recursively(path, &mut files, DEPTH_MAX);
     }
     for (service, work) in watch_rules::actions_for_changes(rules, &files) {
-        if let Err(failure) = apply_watch_actions(context, flags, &service, &work, changed).await {
+        if let Err(failure) = apply_watch_actions(context, flags, &service, &work).await {
             print_message(&format!("WARNING: watch: service {service}: {failure}"));
         }
         super::progress::end_live_display();
@@ -127,7 +126,6 @@ async fn apply_watch_actions(
     flags: &WatchOptions,
     service: &str,
     work: &ActionsForChangedFiles,
-    changed: &BTreeSet<PathBuf>,
 ) -> CommandResult {
     if work.rebuild {
         print_message(&format!("Rebuilding service \"{service}\" after changes were detected..."));
@@ -138,7 +136,7 @@ async fn apply_watch_actions(
     if !work.sync.is_empty() {
         print_message(&format!("Syncing service \"{service}\" after {} changes were detected", work.sync.len()));
         for one in &containers {
-            sync_files(context, one, work, changed).await?;
+            sync_files(context, one, work).await?;
         }
     }
     for hook in &work.exec {
@@ -159,53 +157,15 @@ async fn sync_files(
     context: &ProjectContext<'_>,
     one: &ProjectContainer,
     work: &ActionsForChangedFiles,
-    changed: &BTreeSet<PathBuf>,
 ) -> CommandResult {
     let (present, gone): (Vec<_>, Vec<_>) = work.sync.iter().partition(|(path, _)| path.symlink_metadata().is_ok());
-    remove_paths(context, one, gone.into_iter().map(|(_, place)| place.clone()).collect()).await?;
-    let Err(failure) = copy_files(context, one, &present).await else { return Ok(()) };
-    let replaced = find_files_turned_into_directories(context, one, &present, changed).await?;
-    if replaced.is_empty() {
-        return Err(failure);
-    }
-    remove_paths(context, one, replaced).await?;
-    copy_files(context, one, &present).await
-}
-
-async fn remove_paths(context: &ProjectContext<'_>, one: &ProjectContainer, places: Vec<String>) -> CommandResult {
-    if !places.is_empty() {
+    if !gone.is_empty() {
+        let places = gone.into_iter().map(|(_, place)| place.clone());
         let command = ["rm", "-rf", "--"].map(str::to_owned).into_iter().chain(places).collect();
         let hook = LifecycleHook { command, user: "0".into(), ..LifecycleHook::default() };
         hooks::run_hook(context.client, &one.id, &one.name, &hook).await?;
     }
-    Ok(())
-}
-
-/// Lists the container's files that are in the way of `files`, because their `changed` source is now a directory.
-async fn find_files_turned_into_directories(
-    context: &ProjectContext<'_>,
-    one: &ProjectContainer,
-    files: &[(&PathBuf, &String)],
-    changed: &BTreeSet<PathBuf>,
-) -> CommandResult<Vec<String>> {
-    let above = files.iter().flat_map(|(source, place)| source.ancestors().zip(Path::new(place).ancestors()).skip(1));
-    let directories: BTreeSet<&Path> =
-        above.filter(|(source, _)| changed.contains(*source)).map(|(_, place)| place).collect();
-    let mut found = Vec::new();
-    for place in directories.into_iter().filter_map(Path::to_str) {
-        if is_file_in_container(context.client, &one.id, place).await? {
-            found.push(place.to_owned());
-        }
-    }
-    Ok(found)
-}
-
-async fn copy_files(
-    context: &ProjectContext<'_>,
-    one: &ProjectContainer,
-    files: &[(&PathBuf, &String)],
-) -> CommandResult {
-    let mut packs = files.iter().map(|&(source, place)| TarSource {
+    let mut packs = present.into_iter().map(|(source, place)| TarSource {
         source: source.clone(),
         name: Some(place.trim_start_matches('/').into()),
         ..TarSource::default()

@@ -140,11 +140,6 @@ async fn resolve_destination(
     }
 }
 
-/// Whether `path` in a container exists, and is neither a directory nor a link to one.
-pub(crate) async fn is_file_in_container(client: &Client, container: &str, path: &str) -> CommandResult<bool> {
-    Ok(resolve_destination(client, container, path).await?.1 == DestinationFileType::File)
-}
-
 /// Follows symlinks in a container. Returns the final path and whether it is a directory.
 async fn follow_symlinks(client: &Client, container: &str, path: &str) -> CommandResult<(String, bool)> {
     let mut path = path.to_owned();
