@@ -18,6 +18,7 @@ mod execute_plan;
 mod file_watcher;
 mod hooks;
 mod images;
+mod known_files;
 mod labels;
 mod lifecycle;
 mod logs;

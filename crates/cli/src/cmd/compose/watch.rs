@@ -2,6 +2,7 @@
 
 use super::dependency_order::{self, check_services_supported};
 use super::file_watcher::FileWatcher;
+use super::known_files::KnownFiles;
 use super::observed_containers::ProjectContainer;
 use super::progress::print_message;
 use super::reconcile::{ReconcileOptions, reconcile_project};
@@ -17,9 +18,6 @@ use hyper::Method;
 use skep_compose::{LifecycleHook, LocalService};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-
-/// Maximum directory depth that is scanned.
-const DEPTH_MAX: usize = 64;
 
 /// Options for `compose watch`.
 pub(super) struct WatchOptions {
@@ -68,12 +66,14 @@ pub(super) async fn watch_loop(context: &ProjectContext<'_>, flags: &WatchOption
     for service in watched_services(context, &flags.services)? {
         rules.extend(watch_rules::parse_rules(service, &read_dockerignore(service)?)?);
     }
-    let mut watcher = FileWatcher::start(rules.iter().map(|rule| rule.watch.path.clone()).collect())?;
+    let roots: BTreeSet<PathBuf> = rules.iter().map(|rule| rule.watch.path.clone()).collect();
+    let mut known = KnownFiles::scan(&roots);
+    let mut watcher = FileWatcher::start(roots)?;
     print_message("Watch enabled");
     let first = rules.iter().filter(|rule| rule.watch.initial_sync).map(|rule| rule.watch.path.clone()).collect();
-    handle_file_changes(context, flags, &rules, &first).await;
+    handle_file_changes(context, flags, &rules, &known.update(&first)).await;
     while let Some(changed) = watcher.next_batch().await {
-        handle_file_changes(context, flags, &rules, &changed).await;
+        handle_file_changes(context, flags, &rules, &known.update(&changed)).await;
     }
     Ok(())
 }
@@ -93,31 +93,13 @@ async fn handle_file_changes(
     context: &ProjectContext<'_>,
     flags: &WatchOptions,
     rules: &[ParsedWatchRule],
-    changed: &BTreeSet<PathBuf>,
+    files: &BTreeSet<PathBuf>,
 ) {
-    let mut files = BTreeSet::new();
-    for path in changed {
-        collect_files_recursively(path, &mut files, DEPTH_MAX);
-    }
-    for (service, work) in watch_rules::actions_for_changes(rules, &files) {
+    for (service, work) in watch_rules::actions_for_changes(rules, files) {
         if let Err(failure) = apply_watch_actions(context, flags, &service, &work).await {
             print_message(&format!("WARNING: watch: service {service}: {failure}"));
         }
         super::progress::end_live_display();
-    }
-}
-
-/// Adds `path` to `files`, recursing into directories. The scan is needed because files can appear in a new directory
-/// before the watcher covers it.
-fn collect_files_recursively(path: &Path, files: &mut BTreeSet<PathBuf>, depth: usize) {
-    let is_directory = path.symlink_metadata().is_ok_and(|seen| seen.is_dir());
-    if !is_directory {
-        files.insert(path.to_owned());
-        return;
-    }
-    // A directory that has since been removed has nothing to copy.
-    for entry in std::fs::read_dir(path).into_iter().flatten().flatten().filter(|_| depth > 0) {
-        collect_files_recursively(&entry.path(), files, depth - 1);
     }
 }
 
@@ -158,7 +140,9 @@ async fn sync_files(
     one: &ProjectContainer,
     work: &ActionsForChangedFiles,
 ) -> CommandResult {
-    let (present, gone): (Vec<_>, Vec<_>) = work.sync.iter().partition(|(path, _)| path.symlink_metadata().is_ok());
+    // A directory is listed only if it has replaced a file.
+    let is_file = |path: &Path| path.symlink_metadata().is_ok_and(|found| !found.is_dir());
+    let (present, gone): (Vec<_>, Vec<_>) = work.sync.iter().partition(|(path, _)| is_file(path));
     if !gone.is_empty() {
         let places = gone.into_iter().map(|(_, place)| place.clone());
         let command = ["rm", "-rf", "--"].map(str::to_owned).into_iter().chain(places).collect();
