@@ -72,6 +72,11 @@ fn copying_in_and_out(host: &mut Host) -> Result<()> {
     ensure!(fs::read_link(at("out/sub/link"))?.to_string_lossy() == "inner");
     ensure!(fs::read_to_string(at("out/single"))? == "hello\n");
 
+    host.ok(&["exec", "box", "ln", "-s", "/tmp/linked", "/dangling"])?;
+    let refusal = host.refused(&["cp", "-L", "box:/dangling", &at("out")])?;
+    ensure!(refusal.contains("/tmp/linked") || refusal.contains("/dangling"), "{refusal}");
+    host.ok(&["cp", &at("out/single"), "box:/dangling"])?;
+    host.ok(&["exec", "box", "test", "-L", "/dangling", "-a", "-f", "/tmp/linked"])?;
     let tar = host.command(&["cp", "box:/tmp/dir", "-"]).output()?;
     success(&tar)?;
     fs::write(at("dir.tar"), &tar.stdout)?;

@@ -68,7 +68,7 @@ async fn copy_to_container(
     container: &str,
     target: &str,
 ) -> CommandResult {
-    let (target, state) = resolve_destination(client, container, target).await?;
+    let (target, state) = follow_symlinks(client, container, target).await?;
     let body: Box<dyn tokio::io::AsyncRead + Send + Sync + Unpin>;
     let directory;
     let mut packing = TarProgress::default();
@@ -120,36 +120,25 @@ async fn send_archive_request(
     client.send(method, &format!("/containers/{}/archive{options}", encode_path_segment(container)), &[], payload).await
 }
 
-/// Resolves a copy's destination path inside the container. Returns the resolved path, and whether it is a file, a
-/// directory or missing.
-async fn resolve_destination(
-    client: &Client,
-    container: &str,
-    path: &str,
-) -> CommandResult<(String, DestinationFileType)> {
-    match follow_symlinks(client, container, path).await {
-        Ok((path, true)) => Ok((path, DestinationFileType::Directory)),
-        Ok((path, false)) => Ok((path, DestinationFileType::File)),
-        // A HEAD response has no body, so only the status is available.
-        Err(CommandError::Api(error)) if error.status == 404 => {
-            // Check whether the path or the container itself is missing.
-            client.get(&format!("/containers/{}/json", encode_path_segment(container))).await?;
-            Ok((path.to_owned(), DestinationFileType::Nothing))
-        }
-        Err(failure) => Err(failure),
-    }
-}
-
-/// Follows symlinks in a container. Returns the final path and whether it is a directory.
-async fn follow_symlinks(client: &Client, container: &str, path: &str) -> CommandResult<(String, bool)> {
+/// Follows symlinks in a container. Returns the final path, and whether it is a file, a directory or missing.
+async fn follow_symlinks(client: &Client, container: &str, path: &str) -> CommandResult<(String, DestinationFileType)> {
     let mut path = path.to_owned();
     for _ in 0..SYMLINKS_MAX {
-        let response =
-            send_archive_request(client, Method::HEAD, container, &path, false, RequestPayload::Empty).await?;
+        let send = |method| send_archive_request(client, method, container, &path, false, RequestPayload::Empty);
+        // A HEAD response has no body, so other requests must tell the reason.
+        let response = match send(Method::HEAD).await {
+            Err(error) if error.is_not_found() => {
+                client.get(&format!("/containers/{}/json", encode_path_segment(container))).await?;
+                return Ok((path, DestinationFileType::Nothing));
+            }
+            Err(CommandError::Api(_)) => send(Method::GET).await?,
+            response => response?,
+        };
         let seen = parse_stat_header(response.headers())?;
         let mode = seen["mode"].as_u64().unwrap_or(0);
         if mode & MODE_LINK == 0 {
-            return Ok((path, mode & MODE_DIR != 0));
+            let kind = if mode & MODE_DIR == 0 { DestinationFileType::File } else { DestinationFileType::Directory };
+            return Ok((path, kind));
         }
         let link = seen["linkTarget"].as_str().unwrap_or_default();
         let parent = Path::new(&path).parent().unwrap_or_else(|| Path::new("/"));
