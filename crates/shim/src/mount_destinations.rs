@@ -18,6 +18,27 @@ pub(crate) fn follow_dangling_links(rootfs: &Path, mounts: &mut [Mount]) {
     }
 }
 
+/// Removes each link to a standard stream on which a file is mounted, such as nginx's `access.log`. Libcontainer would
+/// mount the file in `/dev`, and then fail to create the stream's own link there.
+pub(crate) fn remove_links_to_streams(rootfs: &Path, mounts: &[Mount]) -> std::io::Result<()> {
+    let is_stream = |target: &Path| {
+        let streams = ["dev/stdin", "dev/stdout", "dev/stderr", "dev/fd", "proc/self/fd"];
+        streams.iter().any(|stream| target.starts_with(stream))
+    };
+    for destination in mounts.iter().map(Mount::destination) {
+        let Some((parent, name)) = destination.parent().zip(destination.file_name()) else { continue };
+        if mounts.iter().any(|other| parent.starts_with(other.destination())) {
+            continue;
+        }
+        let resolve = |path: &Path| safe_path::scoped_resolve(rootfs, path).ok();
+        let link = resolve(parent).map(|parent| rootfs.join(parent).join(name)).filter(|link| link.is_symlink());
+        if let Some(link) = link.filter(|_| resolve(destination).is_some_and(|target| is_stream(&target))) {
+            std::fs::remove_file(link)?;
+        }
+    }
+    Ok(())
+}
+
 fn missing_target(rootfs: &Path, destination: &Path, all: &[PathBuf]) -> Option<PathBuf> {
     if KERNEL_DIRECTORIES.iter().any(|directory| destination.starts_with(directory)) {
         return None;

@@ -10,7 +10,7 @@
 use crate::device_mounts::prefer_mounts_to_devices;
 use crate::error::{LaunchError, ShimError};
 use crate::file_limit::take_low_file_limit;
-use crate::mount_destinations::follow_dangling_links;
+use crate::mount_destinations::{follow_dangling_links, remove_links_to_streams};
 use crate::old_kernel_mounts;
 use crate::user_namespace::UserNamespace;
 use libcontainer::oci_spec::runtime::{
@@ -87,7 +87,11 @@ impl OciBundle {
         }
         bundle.cwd_in_tmpfs = crate::workdir::take_working_dir_in_tmpfs(&mut revised);
         if let Some(rootfs) = revised.root().as_ref().map(|root| run_dir.join(root.path())) {
-            follow_dangling_links(&rootfs, revised.mounts_mut().as_deref_mut().unwrap_or_default());
+            let mounts = revised.mounts_mut().as_deref_mut().unwrap_or_default();
+            remove_links_to_streams(&rootfs, mounts)
+                .map_err(ShimError::for_failed_step("replace a link with a mount point"))
+                .map_err(LaunchError::runtime_failure)?;
+            follow_dangling_links(&rootfs, mounts);
         }
         if has_dev_bind_mount(spec) {
             bundle.covered = Some(mount_tmpfs_over_dev(&mut revised)?);

@@ -162,6 +162,11 @@ fn options_that_meet(host: &mut Host) -> Result<()> {
     let scratch = host.scratch().display();
     std::fs::write(host.scratch().join("passwd"), "own:x:77:77::/own:/bin/sh\n")?;
     ensure!(run(&format!("run --rm --user 77 -v {scratch}/passwd:/etc/passwd busybox env"))?.contains("HOME=/own"));
+    run("run --name linker busybox ln -s /dev/stdout /access.log")?;
+    run("commit linker logging")?;
+    std::fs::write(host.scratch().join("access.log"), "")?;
+    run(&format!("run --rm --read-only -v {scratch}/access.log:/access.log logging dd if=/etc/group of=/access.log"))?;
+    ensure!(std::fs::read_to_string(host.scratch().join("access.log"))?.contains("root"));
     run(&format!("volume create -o type=none -o o=bind,ro -o device={scratch} bound"))?;
     ensure!(host.refused(&["run", "--rm", "-v", "bound:/d", "busybox", "touch", "/d/new"])?.contains("Read-only"));
 
