@@ -5,6 +5,7 @@ use skep_model::bind_mounts::BindMountUse;
 use skep_model::task::Task;
 use skep_os::AtomicFile;
 use skep_proto::codec::{decode, encode};
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use tokio::sync::Mutex;
@@ -26,6 +27,13 @@ impl BindMountUses {
 
     pub(crate) async fn list(&self) -> Vec<BindMountUse> {
         self.uses.lock().await.clone()
+    }
+
+    /// Lists the directories in which tasks may have left data that a reboot does not remove.
+    pub(crate) async fn lasting_directories(&self) -> BTreeSet<String> {
+        let is_lasting = |directory: &&str| !["/tmp", "/var/tmp"].iter().any(|it| Path::new(directory).starts_with(it));
+        let uses = self.uses.lock().await;
+        uses.iter().flat_map(|one| one.home.directories.all()).filter(is_lasting).map(str::to_owned).collect()
     }
 
     pub(crate) async fn record_start(&self, task: &Task) {
