@@ -29,6 +29,18 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "deploy_paths_are_not_made_again_on_a_node_that_has_lost_them",
+        options: || Options::for_test(1),
+        run: |lab| lost_directory(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "deploy_paths_find_their_volume_after_a_rollback_of_the_reading",
+        options: || Options::for_test(1),
+        run: |lab| rollback_of_the_reading(lab),
+        every_client: false,
+    },
+    Scenario {
         name: "deploy_paths_never_start_empty_by_surprise",
         options: || Options::for_test(1),
         run: |lab| changed_mounts(lab),
@@ -200,6 +212,41 @@ fn switch_of_the_reading(lab: &Lab) -> Result<()> {
     project.succeeds("deploy --read-as stack", &["shop_db keeps the volumes"])?;
     expect(&project, "web.1", "cat /data/rows", "1 2 3 4")?;
     expect(&project, "db.1", "cat /cache/rows", "1 2 3 4")
+}
+
+fn lost_directory(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let node = lab.node(1);
+    let compose = format!(
+        "services:\n  db: {{{COMMON}, command: sleep 1000, volumes: ['/var/lib/disk/db:/data'], deploy: {{{QUICK}}}}}\n"
+    );
+    let project = Project::new(node, &[("compose.yaml", &compose)])?;
+    project.succeeds("deploy", &["created there if it is missing"])?;
+    run(&project, "db.1", "echo 1 >/data/rows")?;
+    shell(node, "mv /var/lib/disk/db /var/lib/disk/unmounted")?;
+    project.succeeds("service update -d --force --update-failure-action continue shop_db", &[])?;
+    wait::until("the refusal", || project.succeeds("service ps --no-trunc shop_db", &["mount its disk"]))?;
+    shell(node, "test ! -e /var/lib/disk/db && mv /var/lib/disk/unmounted /var/lib/disk/db")?;
+    wait::until("the rows", || expect(&project, "db.1", "cat /data/rows", "1"))
+}
+
+fn rollback_of_the_reading(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let web = format!("services:\n  web: {{{COMMON}, command: sleep 2000, deploy: {{{QUICK}}}}}\n");
+    let both =
+        format!("{web}  db: {{{COMMON}, command: sleep 1000, volumes: ['./data:/data'], deploy: {{{QUICK}}}}}\n");
+    let project = Project::new(lab.node(1), &[("compose.yaml", &web)])?;
+    project.succeeds("deploy --read-as stack", &[])?;
+    project.write("compose.yaml", &both)?;
+    project.succeeds("deploy --read-as compose", &[])?;
+    run(&project, "db.1", "echo 1 >/data/rows")?;
+    project.succeeds("stack rollback shop 1", &[])?;
+    shell(lab.node(1), &format!("mkdir -p {}/data", project.directory.display()))?;
+    project.fails("deploy", &["has its data", "--read-as compose"])?;
+    project.succeeds("deploy --yes", &[])?;
+    project.fails("deploy --read-as compose", &["would be put aside", "--no-copy-data"])?;
+    project.succeeds("deploy --read-as compose --no-copy-data --yes", &[])?;
+    expect(&project, "db.1", "cat /data/rows", "1")
 }
 
 fn changed_mounts(lab: &Lab) -> Result<()> {

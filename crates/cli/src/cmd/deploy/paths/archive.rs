@@ -1,7 +1,7 @@
 //! Packs the files of a path. The archive has no times, so that equal files make an equal release.
 
 use super::layout::Placed;
-use super::mount_points::MountPoints;
+use super::mount_points::{MountPoints, follow_links_inside};
 use super::project_path::join_inside;
 use super::set_permissions::SetPermissions;
 use super::survey::{Origins, Shape, has_chosen_owner, is_database, is_tracked_file, permissions_of_directory};
@@ -160,7 +160,7 @@ fn add_mount_points(listing: &mut Listing, root: &Path, covered: &BTreeSet<PathB
             add_empty_place(listing, inside, *shape == Shape::File || root.join(inside).is_file());
         }
     }
-    for inside in covered.iter().filter(|inside| !mount_points.contains_key(*inside)) {
+    for inside in covered.iter().filter(|inside| !mount_points.contains_key(&follow_links_inside(root, inside))) {
         add_empty_place(listing, inside, root.join(inside).is_file());
     }
 }

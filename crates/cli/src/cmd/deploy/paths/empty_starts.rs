@@ -1,10 +1,10 @@
 //! Keeps a service from starting on a new, empty volume while its data is somewhere else.
 
 use super::layout::{Form, PathVolume, Placed};
-use super::names::is_named_after_path;
+use super::names::{is_named_after_path, name_after_path};
 use super::specs::mount_of_volume;
 use super::transfers::Transfer;
-use super::{Deployed, carry_over};
+use super::{Deployed, carry_over, fetch_volumes};
 use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
 use skep_api_types::mount::Mount;
@@ -153,6 +153,41 @@ pub(super) fn find_hidden_writes(stack: &Stack, replaced: &Deployed) -> Option<S
             service.name, old.target, old.source
         ))
     })
+}
+
+/// Describes a path in the project's `directory` that the older reading would newly mount from the server, although
+/// the stack has a volume for it. That happens after a rollback to a release that lacks the service.
+pub(super) async fn find_bypassed_volume(
+    client: &Client,
+    name: &str,
+    stack: &Stack,
+    directory: &Path,
+    deployed: &Deployed,
+) -> CommandResult<Option<String>> {
+    let present = deployed.values().flat_map(|old| old.spec.task_template.mounts());
+    let present: BTreeSet<&str> = present.filter_map(host_path_of).collect();
+    let mounts = stack.services.iter().flat_map(|service| service.spec.task_template.mounts());
+    let new = mounts.filter_map(host_path_of).filter(|path| !present.contains(path));
+    let keys: Vec<_> =
+        new.filter_map(|path| Some(Path::new(".").join(Path::new(path).strip_prefix(directory).ok()?))).collect();
+    if keys.is_empty() {
+        return Ok(None);
+    }
+    let volumes = match fetch_volumes(client).await {
+        // A daemon without this route has no such volumes.
+        Err(error) if error.is_not_found() => Vec::new(),
+        volumes => volumes?,
+    };
+    Ok(keys.iter().find_map(|key| {
+        let key = key.components().as_path().to_str()?;
+        let volume = name_after_path(name, key);
+        let found = volumes.iter().find(|copy| copy.name.starts_with(&volume))?;
+        Some(format!(
+            "{key} would be a directory of the server, while volume {} has its data. To go on with that data, add \
+             --read-as compose.",
+            found.name
+        ))
+    }))
 }
 
 /// Describes a path of a node to which a service has written, and that is neither `mounted` nor carried over.

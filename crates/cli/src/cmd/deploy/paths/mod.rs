@@ -51,6 +51,8 @@ pub(super) struct PathPlan {
     placed: Vec<Placed>,
     /// Further lines for the plan.
     notes: Vec<String>,
+    /// Why the older reading would start a service without its data.
+    bypassed_volume: Option<String>,
     /// The names of the swarm's volumes.
     existing: BTreeSet<String>,
     /// The volumes that get the content of their path on this machine.
@@ -75,6 +77,7 @@ pub(super) async fn plan_paths(
             let Some(present) = deployed.get(&service.name) else { continue };
             print_warnings(keep_present_volumes(&mut service.spec, &present.spec).as_slice());
         }
+        plan.bypassed_volume = empty_starts::find_bypassed_volume(client, name, stack, directory, deployed).await?;
         return Ok(plan);
     }
     let mut existing = mounted_volumes(deployed);
@@ -103,7 +106,8 @@ impl PathPlan {
         flags: &ProjectDeployFlags,
     ) -> CommandResult {
         if self.reading == Reading::Stack {
-            return Ok(());
+            let question = self.bypassed_volume.as_ref().filter(|_| !flags.yes);
+            return question.map_or(Ok(()), |question| self.ask(question, "--yes", flags));
         }
         let name = &self.stack;
         let mut lines: Vec<String> = self.placed.iter().map(Placed::describe).collect();
@@ -215,10 +219,20 @@ impl PathPlan {
         filled.extend(fetch_volumes(client).await?.into_iter().map(|copy| copy.name));
         let mut transfers = transfers::find_transfers(client, stack, &self.placed, deployed).await?;
         let is_resumed = carry_over::require_none_unfinished(deployed).is_err();
+        if flags.no_copy_data && !is_resumed {
+            let existing: Vec<_> = transfers.extract_if(.., |transfer| filled.contains(&transfer.volume)).collect();
+            for kept in existing.iter().filter(|_| !flags.yes) {
+                ask(
+                    &format!("Volume {} exists, and would be used in place of {}.", kept.volume, kept.source),
+                    "--yes",
+                )?;
+            }
+        }
         for transfer in &transfers {
             println!("{transfer}");
             if !filled.insert(transfer.volume.clone()) && !is_resumed && !flags.yes {
-                ask(&format!("Volume {} exists, and its content would be put aside.", transfer.volume), "--yes")?;
+                let question = format!("Volume {} exists, and its content would be put aside.", transfer.volume);
+                ask(&question, "--yes. --no-copy-data goes on with the volume instead")?;
             }
         }
         if !transfers.is_empty() && flags.read_as.is_none() && !flags.copy_data {

@@ -1,10 +1,12 @@
 //! Finds what the runtime would have to create inside a mounted path. It cannot do that in a read-only one.
 
 use super::layout::Placed;
-use super::project_path::strictly_inside;
+use super::project_path::{follow_links, join_inside, strictly_inside};
 use super::survey::Shape;
+use anyhow::{Result, bail};
 use skep_api_types::service::{ContainerSpec, FileTarget};
 use skep_compose::Stack;
+use skep_model::project_paths::PathKind;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -12,8 +14,14 @@ use std::path::{Path, PathBuf};
 pub(super) type MountPoints = BTreeMap<PathBuf, Shape>;
 
 /// Lists the targets of mounts, secrets and configs, and the working directories, that any service has inside `outer`.
-pub(super) fn find_mount_points(outer: &Placed, placed: &[Placed], stack: &Stack) -> MountPoints {
+///
+/// # Errors
+/// A missing path would have to be both a file and a directory.
+pub(super) fn find_mount_points(outer: &Placed, placed: &[Placed], stack: &Stack) -> Result<MountPoints> {
     let mut found = MountPoints::new();
+    if outer.kind != PathKind::Files {
+        return Ok(found);
+    }
     for container in stack.services.iter().filter_map(|service| service.spec.task_template.container_spec.as_ref()) {
         let targets = list_targets(container, placed);
         for mount in container.mounts.iter().filter(|mount| outer.path.sources.contains(&mount.source)) {
@@ -21,13 +29,25 @@ pub(super) fn find_mount_points(outer: &Placed, placed: &[Placed], stack: &Stack
             let inner_mounts: Vec<&Path> =
                 inner_mounts.filter(|other| strictly_inside(other, mount.target.as_ref()).is_some()).collect();
             for (target, shape) in &targets {
-                if inner_mounts.iter().all(|other| strictly_inside(target, other).is_none()) {
-                    found.extend(strictly_inside(target, mount.target.as_ref()).map(|inside| (inside.into(), *shape)));
+                let is_direct = inner_mounts.iter().all(|other| strictly_inside(target, other).is_none());
+                let Some(inside) = strictly_inside(target, mount.target.as_ref()).filter(|_| is_direct) else {
+                    continue;
+                };
+                let inside = follow_links_inside(&outer.path.local, inside);
+                let other = found.insert(inside.clone(), *shape);
+                if other.is_some_and(|other| other != *shape) && !outer.path.local.join(&inside).exists() {
+                    bail!("one service needs a file at {} in it, and another a directory: move one", inside.display());
                 }
             }
         }
     }
-    found
+    Ok(found)
+}
+
+/// Resolves the symlinks in `inside`, unless they leave `root`.
+pub(super) fn follow_links_inside(root: &Path, inside: &Path) -> PathBuf {
+    let real = follow_links(&root.join(inside));
+    join_inside(Path::new(""), strictly_inside(&real, &follow_links(root)).unwrap_or(inside))
 }
 
 fn list_targets(container: &ContainerSpec, placed: &[Placed]) -> Vec<(PathBuf, Shape)> {

@@ -137,6 +137,12 @@ pub(super) fn join_inside(outer: &Path, inside: &Path) -> PathBuf {
     outer.components().chain(inside.components()).collect()
 }
 
+/// Like [`Path::canonicalize`], but the end of `path` need not exist.
+pub(super) fn follow_links(path: &Path) -> PathBuf {
+    let resolve = |above: &Path| Some(above.canonicalize().ok()?.join(path.strip_prefix(above).ok()?));
+    path.ancestors().find_map(resolve).unwrap_or_else(|| path.to_owned())
+}
+
 /// Returns the path of `inner` relative to `outer`, if it is inside and not the same.
 pub(super) fn strictly_inside<'a>(inner: &'a Path, outer: &Path) -> Option<&'a Path> {
     inner.strip_prefix(outer).ok().filter(|inside| !inside.as_os_str().is_empty())

@@ -4,7 +4,7 @@ use super::data_labels::data_labels;
 use super::layout::{LONE_DATABASE_ADVICE, PathVolume, Placed};
 use super::mount_points::find_mount_points;
 use super::names::{name_after_path, volume_mount};
-use super::project_path::strictly_inside;
+use super::project_path::{follow_links, strictly_inside};
 use super::set_permissions::SetPermissions;
 use super::survey::{Shape, has_write_ahead_log};
 use super::{Deployed, archive};
@@ -57,7 +57,7 @@ pub(super) fn mount_project_paths(
         }
         let mut permissions = SetPermissions::new(&path.key, &path.local, deployed);
         let mount_points = find_mount_points(one, placed, stack);
-        match archive::pack(one, &covered, &mount_points, &mut permissions, &mut bytes_left) {
+        match mount_points.and_then(|points| archive::pack(one, &covered, &points, &mut permissions, &mut bytes_left)) {
             Ok(archive) => drop(pieces.insert(&path.key, add_secrets(name, stack, &path.key, &archive))),
             Err(error) => refusals.add(&path.position, format!("cannot send {}", path.key), format!("{error:#}")),
         }
@@ -94,12 +94,6 @@ fn find_linked<'a>(one: &Placed, placed: &'a [Placed]) -> Option<&'a Placed> {
         let inside = real.strip_prefix(follow_links(&other.path.local));
         inside.is_ok() && inside != one.path.local.strip_prefix(&other.path.local)
     })
-}
-
-/// Like [`Path::canonicalize`], but the end of `path` need not exist.
-fn follow_links(path: &Path) -> PathBuf {
-    let resolve = |above: &Path| Some(above.canonicalize().ok()?.join(path.strip_prefix(above).ok()?));
-    path.ancestors().find_map(resolve).unwrap_or_else(|| path.to_owned())
 }
 
 fn find_placed<'a>(placed: &'a [Placed], mount: &Mount) -> Option<&'a Placed> {

@@ -131,6 +131,22 @@ secrets: {key: {file: one.conf}";
     };
     let entries: Vec<String> = archive.entries().unwrap().map(Result::unwrap).map(describe).collect();
     assert_eq!(entries, ["/", "cache/", "etc/", "etc/new.conf 0", "key 0", "page 4", "run/"]);
+    let in_conflict = services.replace("/srv/run", "/srv/key");
+    let error = plan(&[("www/page", "text"), ("one.conf", "1")], &in_conflict, &mut BTreeSet::new()).unwrap_err();
+    assert!(error.contains("a file at key"), "{error}");
+}
+
+#[test]
+fn a_mount_point_below_a_link_lies_where_the_link_leads() {
+    let root = tempfile::tempdir().unwrap();
+    fs::create_dir(root.path().join("pkg")).unwrap();
+    std::os::unix::fs::symlink("pkg", root.path().join("lib")).unwrap();
+    std::os::unix::fs::symlink("..", root.path().join("out")).unwrap();
+    let follow = |inside: &str| super::mount_points::follow_links_inside(root.path(), inside.as_ref());
+    assert_eq!(
+        [follow("lib/shared"), follow("lib"), follow("out/x")],
+        ["pkg/shared", "pkg", "out/x"].map(std::path::PathBuf::from)
+    );
 }
 
 #[test]
