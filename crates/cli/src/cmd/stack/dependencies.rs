@@ -3,6 +3,7 @@
 use skep_compose::{DependsOnCondition, Reading, StackService};
 use skep_model::https_routing::ROUTES_LABEL;
 use skep_rollout::wait::dependencies::{Condition, DependencyWait};
+use std::collections::BTreeSet;
 
 /// Lists the dependencies of `service` that are among `all`.
 pub(super) fn dependencies_of(service: &StackService, all: &[StackService]) -> Vec<DependencyWait> {
@@ -20,6 +21,34 @@ pub(super) fn dependencies_of(service: &StackService, all: &[StackService]) -> V
             is_required: dependency.required,
             has_health_check: needed.has_health_check,
         });
+    }
+    waits
+}
+
+/// Lists the `changed` services that `service` needs by way of unchanged ones, as an app needs its database by way of a
+/// migration. An unchanged service does not wait, so its dependents must.
+pub(super) fn indirect_dependencies_of(
+    service: &StackService,
+    all: &[StackService],
+    changed: &[&str],
+) -> Vec<DependencyWait> {
+    let mut pending = dependencies_of(service, all);
+    let direct = pending.clone();
+    let mut visited = BTreeSet::new();
+    let mut waits = Vec::new();
+    while let Some(wait) = pending.pop() {
+        if changed.contains(&wait.needed.as_str()) {
+            if !direct.contains(&wait) && !waits.contains(&wait) {
+                waits.push(wait);
+            }
+        } else if visited.insert((wait.needed.clone(), wait.is_required)) {
+            let between = all.iter().filter(|other| other.name == wait.needed);
+            pending.extend(between.flat_map(|other| dependencies_of(other, all)).map(|next| DependencyWait {
+                service: service.name.clone(),
+                is_required: wait.is_required && next.is_required,
+                ..next
+            }));
+        }
     }
     waits
 }

@@ -6,6 +6,7 @@ mod interruptions;
 mod log_history;
 mod missing_nodes;
 mod older_client;
+mod order;
 pub(crate) mod paths;
 mod ports_and_names;
 mod postgresql;
@@ -85,6 +86,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         name: "deploy_neither_repeats_nor_stops_a_withdrawn_migration",
         options: || Options::for_test(1),
         run: |lab| interruptions::migrations_of_withdrawn_releases(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "deploy_waits_for_a_database_behind_a_migration_that_does_not_run",
+        options: || Options::for_test(1),
+        run: |lab| order::past_a_migration_that_does_not_run(lab),
         every_client: false,
     },
     Scenario {

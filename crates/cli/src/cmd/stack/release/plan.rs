@@ -42,7 +42,7 @@ pub(super) async fn make_and_print_plan(
         report.announce(Action::Create, file.kind.word(), &file.spec.name, Vec::new());
     }
     let migrations = run_once::awaited_service_keys(&services);
-    let mut changes = Vec::new();
+    let mut changes: Vec<Change> = Vec::new();
     for service in &services {
         let old = candidate.deployed.get(&service.name);
         let restarts = !one_shot.contains(&service.name)
@@ -81,6 +81,12 @@ pub(super) async fn make_and_print_plan(
             Some(_) => continue,
         }
         deploy::warn_of_invalid_constraints(&change.spec);
+        let changed: Vec<&str> = changes.iter().map(|earlier| earlier.spec.name.as_str()).collect();
+        change.dependencies.extend(dependencies::indirect_dependencies_of(
+            service,
+            &candidate.stack.services,
+            &changed,
+        ));
         changes.push(change);
     }
     for name in &candidate.to_remove {

@@ -1,0 +1,44 @@
+//! The order in which a release updates services that depend on each other.
+
+use super::Project;
+use crate::everyday::common::form;
+use anyhow::{Result, ensure};
+use skep_conformance::Lab;
+
+/// `web` ends if it cannot reach `db` at its start, and names only the migration.
+const COMPOSE: &str = "
+x-common: &common
+  image: busybox
+  restart: always
+  stop_grace_period: 100ms
+  environment: {VERSION: ONE}
+  deploy: {update_config: {monitor: 1s}}
+services:
+  db:
+    <<: *common
+    command: sh -c 'sleep 3; echo rows >/data/index.html; exec httpd -f -h /data'
+    volumes: [data:/data]
+    healthcheck: {test: wget -qO- 127.0.0.1, interval: 500ms, start_period: 1m}
+  migrate:
+    image: busybox
+    command: 'true'
+    depends_on: {db: {condition: service_healthy}}
+  web:
+    <<: *common
+    command: sh -c 'wget -qO- db && exec sleep 1000'
+    depends_on: {migrate: {condition: service_completed_successfully}}
+volumes: {data: {}}
+";
+
+pub(super) fn past_a_migration_that_does_not_run(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let project = Project::new(lab.node(1), &[("compose.yaml", COMPOSE)])?;
+    project.succeeds("deploy", &[])?;
+    project.write("compose.yaml", &COMPOSE.replace("ONE", "TWO"))?;
+    for command in ["deploy", "stack rollback shop 1"] {
+        project.succeeds(command, &["Waiting for service shop_db to be healthy"])?;
+        let tasks = project.succeeds("service ps shop_web", &[])?;
+        ensure!(!tasks.contains("Failed"), "{command}: {tasks}");
+    }
+    Ok(())
+}
