@@ -41,6 +41,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "deploy_paths_ask_before_a_renamed_volume_starts_empty",
+        options: || Options::for_test(1),
+        run: |lab| renamed_volume(lab),
+        every_client: false,
+    },
+    Scenario {
         name: "deploy_paths_never_start_empty_by_surprise",
         options: || Options::for_test(1),
         run: |lab| changed_mounts(lab),
@@ -228,6 +234,27 @@ fn lost_directory(lab: &Lab) -> Result<()> {
     wait::until("the refusal", || project.succeeds("service ps --no-trunc shop_db", &["mount its disk"]))?;
     shell(node, "test ! -e /var/lib/disk/db && mv /var/lib/disk/unmounted /var/lib/disk/db")?;
     wait::until("the rows", || expect(&project, "db.1", "cat /data/rows", "1"))
+}
+
+fn renamed_volume(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let compose = |key: &str, options: &str| {
+        format!(
+            "services:\n  db: {{{COMMON}, command: sleep 1000, volumes: ['{key}:/data'], deploy: {{{QUICK}}}}}\n\
+             volumes: {{{key}: {{{options}}}}}\n"
+        )
+    };
+    let project = Project::new(lab.node(1), &[("compose.yaml", &compose("data", ""))])?;
+    project.succeeds("deploy", &[])?;
+    run(&project, "db.1", "echo 1 >/data/rows")?;
+    project.write("compose.yaml", &compose("rows", ""))?;
+    project.fails("deploy", &["would start empty", "{name: shop_data}"])?;
+    project.write("compose.yaml", &compose("rows", "name: shop_data"))?;
+    project.succeeds("deploy", &[])?;
+    expect(&project, "db.1", "cat /data/rows", "1")?;
+    project.write("compose.yaml", &compose("rows", ""))?;
+    project.succeeds("deploy --yes", &["stays in shop_data"])?;
+    expect(&project, "db.1", "ls /data", "")
 }
 
 fn rollback_of_the_reading(lab: &Lab) -> Result<()> {

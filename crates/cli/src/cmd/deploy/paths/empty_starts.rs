@@ -155,6 +155,39 @@ pub(super) fn find_hidden_writes(stack: &Stack, replaced: &Deployed) -> Option<S
     })
 }
 
+/// Describes a service that would write to a new named volume in place of another, as after its key was renamed.
+pub(super) async fn find_renamed_volume(
+    client: &Client,
+    stack: &Stack,
+    deployed: &Deployed,
+) -> CommandResult<Option<String>> {
+    let is_named = |mount: &&Mount| {
+        mount.kind == "volume" && !mount.source.is_empty() && !mount.read_only && path_of_volume(mount).is_none()
+    };
+    // A driver or a device may bring its own data.
+    let has_driver = |mount: &Mount| {
+        let driver = mount.volume_options.as_ref().and_then(|options| options.driver_config.as_ref());
+        driver.is_some_and(|driver| !driver.options.is_empty() || !["", "local"].contains(&driver.name.as_str()))
+    };
+    let mut renamed = Vec::new();
+    for service in &stack.services {
+        let before = deployed.get(&service.name).map(|old| old.spec.task_template.mounts()).unwrap_or_default();
+        for new in service.spec.task_template.mounts().iter().filter(is_named).filter(|new| !has_driver(new)) {
+            let old = before.iter().filter(is_named).find(|old| old.target == new.target && old.source != new.source);
+            renamed.extend(old.map(|old| (&service.name, old, volume_of_replica(&new.source, 1))));
+        }
+    }
+    let volumes = if renamed.is_empty() { Vec::new() } else { fetch_volumes(client).await? };
+    let exists = |name: &str| volumes.iter().any(|copy| copy.name == name);
+    let found = renamed.iter().find(|(_, old, new)| exists(&volume_of_replica(&old.source, 1)) && !exists(new));
+    Ok(found.map(|(service, Mount { source, target, .. }, new)| {
+        format!(
+            "{target} of service {service} would start empty in volume {new}, while its data stays in {source}. To go on \
+             with that data, restore the earlier name, or give the volume {{name: {source}}}."
+        )
+    }))
+}
+
 /// Describes a path in the project's `directory` that the older reading would newly mount from the server, although
 /// the stack has a volume for it. That happens after a rollback to a release that lacks the service.
 pub(super) async fn find_bypassed_volume(

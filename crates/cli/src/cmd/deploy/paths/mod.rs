@@ -189,6 +189,11 @@ impl PathPlan {
             }
         }
         print_warnings(&hidden_data_warnings(stack, &deployed));
+        if !flags.yes
+            && let Some(question) = empty_starts::find_renamed_volume(client, stack, &deployed).await?
+        {
+            self.ask(&question, "--yes", flags)?;
+        }
         let specs = stack.services.iter().map(|new| &*new.spec).chain(deployed.values().map(|old| &old.spec));
         if specs.flat_map(|spec| spec.task_template.mounts()).all(|mount| path_of_volume(mount).is_none()) {
             return Ok(());
