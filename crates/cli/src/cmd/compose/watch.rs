@@ -2,7 +2,7 @@
 
 use super::dependency_order::{self, check_services_supported};
 use super::file_watcher::FileWatcher;
-use super::known_files::KnownFiles;
+use super::known_files::{Changes, KnownFiles};
 use super::observed_containers::ProjectContainer;
 use super::progress::print_message;
 use super::reconcile::{ReconcileOptions, reconcile_project};
@@ -18,6 +18,9 @@ use hyper::Method;
 use skep_compose::{LifecycleHook, LocalService};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+
+/// Keeps a command below the kernel's limit for arguments, even with paths of the maximum length.
+const PATHS_PER_COMMAND: usize = 400;
 
 /// Options for `compose watch`.
 pub(super) struct WatchOptions {
@@ -93,10 +96,10 @@ async fn handle_file_changes(
     context: &ProjectContext<'_>,
     flags: &WatchOptions,
     rules: &[ParsedWatchRule],
-    files: &BTreeSet<PathBuf>,
+    changes: &Changes,
 ) {
-    for (service, work) in watch_rules::actions_for_changes(rules, files) {
-        if let Err(failure) = apply_watch_actions(context, flags, &service, &work).await {
+    for (service, work) in watch_rules::actions_for_changes(rules, &changes.paths) {
+        if let Err(failure) = apply_watch_actions(context, flags, &service, &work, changes).await {
             print_message(&format!("WARNING: watch: service {service}: {failure}"));
         }
         super::progress::end_live_display();
@@ -108,6 +111,7 @@ async fn apply_watch_actions(
     flags: &WatchOptions,
     service: &str,
     work: &ActionsForChangedFiles,
+    changes: &Changes,
 ) -> CommandResult {
     if work.rebuild {
         print_message(&format!("Rebuilding service \"{service}\" after changes were detected..."));
@@ -118,7 +122,7 @@ async fn apply_watch_actions(
     if !work.sync.is_empty() {
         print_message(&format!("Syncing service \"{service}\" after {} changes were detected", work.sync.len()));
         for one in &containers {
-            sync_files(context, one, work).await?;
+            sync_files(context, one, work, changes).await?;
         }
     }
     for hook in &work.exec {
@@ -139,15 +143,17 @@ async fn sync_files(
     context: &ProjectContext<'_>,
     one: &ProjectContainer,
     work: &ActionsForChangedFiles,
+    changes: &Changes,
 ) -> CommandResult {
     // A directory is listed only if it has replaced a file.
     let is_file = |path: &Path| path.symlink_metadata().is_ok_and(|found| !found.is_dir());
     let (present, gone): (Vec<_>, Vec<_>) = work.sync.iter().partition(|(path, _)| is_file(path));
-    if !gone.is_empty() {
-        let places = gone.into_iter().map(|(_, place)| place.clone());
-        let command = ["rm", "-rf", "--"].map(str::to_owned).into_iter().chain(places).collect();
-        let hook = LifecycleHook { command, user: "0".into(), ..LifecycleHook::default() };
-        hooks::run_hook(context.client, &one.id, &one.name, &hook).await?;
+    let (directories, files): (Vec<_>, Vec<_>) =
+        gone.into_iter().rev().partition(|(path, _)| changes.removed_directories.contains(*path));
+    // Nothing is removed recursively, because a directory may also hold a volume, or what the container has written.
+    run_on_paths(context, one, &["rm", "-f"], &files).await?;
+    if let Err(failure) = run_on_paths(context, one, &["rmdir"], &directories).await {
+        print_message(&format!("WARNING: watch: {} keeps the directories that are not empty: {failure}", one.name));
     }
     let mut packs = present.into_iter().map(|(source, place)| TarSource {
         source: source.clone(),
@@ -159,6 +165,22 @@ async fn sync_files(
     let payload = RequestPayload::Stream { reader: Box::new(reader), content_type: "application/x-tar" };
     let path = format!("/containers/{}/archive?path=%2F", encode_path_segment(&one.id));
     packing.replace_error_if_packing_failed(context.client.send(Method::PUT, &path, &[], payload).await).map(drop)
+}
+
+/// Runs `program` as root, with the container paths of `entries` as its arguments.
+async fn run_on_paths(
+    context: &ProjectContext<'_>,
+    one: &ProjectContainer,
+    program: &[&str],
+    entries: &[(&PathBuf, &String)],
+) -> CommandResult {
+    for some in entries.chunks(PATHS_PER_COMMAND) {
+        let places = some.iter().map(|(_, place)| place.as_str());
+        let command = program.iter().copied().chain(["--"]).chain(places).map(str::to_owned).collect();
+        let hook = LifecycleHook { command, user: "0".into(), ..LifecycleHook::default() };
+        hooks::run_hook(context.client, &one.id, &one.name, &hook).await?;
+    }
+    Ok(())
 }
 
 async fn rebuild_service(context: &ProjectContext<'_>, flags: &WatchOptions, service: &str) -> CommandResult {

@@ -77,6 +77,10 @@ services:
     fs::remove_file(notes.join("new/deep/two"))?;
     fs::rename(shop.directory.join("staged"), notes.join("new/deep/two"))?;
     is_there("/app/new/deep/two/three", "inside")?;
+    shop.skep(&["exec", "-T", "app", "sh", "-c", "echo own >/app/new/upload"])?;
+    fs::rename(notes.join("new"), shop.directory.join("staged"))?;
+    wait::until("the directory to go", || shop.skep(&["exec", "-T", "app", "test", "!", "-e", "/app/new/deep"]))?;
+    is_there("/app/new/upload", "own")?;
     fs::remove_file(notes.join("one"))?;
     wait::until("the file to go", || {
         let found = shop.skep(&["exec", "-T", "app", "ls", "/app"])?;
