@@ -72,7 +72,7 @@ pub(super) async fn execute(session: &dyn Session, plan: &Plan, step: &Step, is_
             Ok(())
         }
         Step::Recreate(name) => recreate(session, plan, &earlier_state_of(plan, name)?).await,
-        Step::AwaitRecreated(name) => {
+        Step::AwaitRestored(name) => {
             // The last wait of the rollback reports the cause.
             if wait_for_services(session, stack, std::slice::from_ref(name), &[], limit).await.is_err() {
                 session.announce(format!("Service {name} does not run yet"));

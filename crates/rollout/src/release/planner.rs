@@ -12,7 +12,8 @@ use crate::specs::renames::is_predecessor;
 use crate::wait::dependencies::DependencyWait;
 use serde::{Deserialize, Serialize};
 use skep_api_types::release::{FAILED, ROLLED_BACK, SUCCEEDED};
-use std::collections::VecDeque;
+use skep_api_types::service::ServiceSpec;
+use std::collections::{BTreeSet, VecDeque};
 
 /// How far a rollout has come. It is stored, and the next leader may have another version.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -63,7 +64,7 @@ pub(super) enum Step {
     WithdrawJob(String),
     Recreate(String),
     /// Never fails, because the service may need one that is restored later.
-    AwaitRecreated(String),
+    AwaitRestored(String),
     Restore(String),
     /// Replaces the tasks of an unchanged service, which puts its files back into their volumes.
     RestoreFiles(String),
@@ -191,8 +192,7 @@ fn advance_deploy(plan: &Plan, state: &mut State, step: Step, result: Result) {
     }
 }
 
-/// Removes the added services, brings back the removed ones, which the others may need, and restores the changed ones,
-/// dependents first.
+/// Removes the added services, brings back the removed ones, which the others may need, and restores the changed ones.
 fn rollback_steps(plan: &Plan, state: &State) -> VecDeque<Step> {
     let changed = state.sent.iter().rev().filter(|name| !is_one_shot(plan, name));
     let (updated, added): (Vec<&String>, Vec<&String>) = changed.partition(|name| plan.before.contains_key(*name));
@@ -208,11 +208,11 @@ fn rollback_steps(plan: &Plan, state: &State) -> VecDeque<Step> {
         updated.into_iter().filter(is_restorable).partition(|name| has_taken_over(plan, state, name));
     steps.extend(successors.iter().map(|name| Step::Restore((*name).clone())));
     for name in state.removed.iter().filter(is_restorable) {
-        steps.extend([Step::Recreate(name.clone()), Step::AwaitRecreated(name.clone())]);
+        steps.extend([Step::Recreate(name.clone()), Step::AwaitRestored(name.clone())]);
         restored.push(name.clone());
     }
-    steps.extend(others.iter().map(|name| Step::Restore((*name).clone())));
-    restored.extend(successors.into_iter().chain(others).cloned());
+    restored.extend(successors.iter().chain(&others).map(|name| (*name).clone()));
+    steps.extend(restore_in_order(plan, &others, &restored));
     for name in plan.before.keys().filter(is_restorable).filter(|name| has_got_new_files(plan, state, name)) {
         steps.push_back(Step::RestoreFiles(name.clone()));
         restored.push(name.clone());
@@ -221,6 +221,49 @@ fn rollback_steps(plan: &Plan, state: &State) -> VecDeque<Step> {
         steps.push_back(Step::AwaitServices(restored));
     }
     steps
+}
+
+/// Restores `names`, which are in the reverse order of the release. One that needs another of the `restored` services
+/// waits for it, because a program that starts while its database restarts often ends, and fails the rollback.
+fn restore_in_order(plan: &Plan, names: &[&String], restored: &[String]) -> Vec<Step> {
+    let needs = |name: &str| {
+        let mut needed = needed_services(plan, name);
+        // If both reserve something else, the one that would wait may hold the room that the other needs.
+        needed.retain(|other| {
+            restored.contains(other) && !(changes_reservations(plan, name) && changes_reservations(plan, other))
+        });
+        needed
+    };
+    let (independent, dependent): (Vec<&String>, Vec<&String>) = names.iter().partition(|name| needs(name).is_empty());
+    let mut steps = Vec::new();
+    for name in independent.into_iter().chain(dependent.into_iter().rev()) {
+        for wait in needs(name).into_iter().map(Step::AwaitRestored) {
+            if !steps.contains(&wait) {
+                steps.push(wait);
+            }
+        }
+        steps.push(Step::Restore(name.clone()));
+    }
+    steps
+}
+
+/// Lists the dependencies of `name`. A rollback runs no migration, so its dependencies stand in for it.
+fn needed_services(plan: &Plan, name: &str) -> BTreeSet<String> {
+    let mut needed = BTreeSet::from([name.to_owned()]);
+    // Dependents come later in a plan, so one pass from the end finds all.
+    for change in plan.changes.iter().rev().filter(|change| change.is_one_shot || change.spec.name == name) {
+        if needed.remove(&change.spec.name) {
+            needed.extend(change.dependencies.iter().map(|wait| wait.needed.clone()));
+        }
+    }
+    needed
+}
+
+fn changes_reservations(plan: &Plan, name: &str) -> bool {
+    let reserved = |spec: &ServiceSpec| {
+        spec.task_template.resources.as_ref().and_then(|resources| resources.reservations.clone()).unwrap_or_default()
+    };
+    plan.change(name).zip(plan.before.get(name)).is_some_and(|(new, old)| reserved(&new.spec) != reserved(&old.spec))
 }
 
 /// Whether a service that the release has not reached sees its files, because a migration or another service has

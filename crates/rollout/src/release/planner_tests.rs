@@ -84,6 +84,34 @@ fn a_failure_of_any_step_restores_all_but_the_migration() {
 }
 
 #[test]
+fn a_rollback_restores_a_database_before_those_that_need_it() {
+    let change = |name: &str, needed: &[&str]| {
+        let waits: Vec<Value> = needed.iter().map(|needed| json!({"Service": name, "Needed": needed})).collect();
+        json!({"Spec": {"Name": name}, "Dependencies": waits, "IsOneShot": name == "migrate"})
+    };
+    let names = ["db", "web", "worker", "other"];
+    let plan: Plan = decode_test_json(json!({
+        "Stack": "shop", "Number": 2, "Previous": 1, "CanRollBack": true,
+        "Changes": [
+            change("db", &[]), change("migrate", &["db"]), change("web", &["migrate", "cache"]),
+            change("worker", &["db", "web"]), change("other", &[]),
+        ],
+        "Before": BTreeMap::from(names.map(|name| (name, json!({"Spec": {"Name": name}})))),
+    }));
+    let mut state = first_state(&plan);
+    let mut steps = Vec::new();
+    while let Some(step) = state.next_step().cloned() {
+        advance(&plan, &mut state, if step == Step::AwaitRelease { Err(Error::new("crash")) } else { Ok(()) });
+        match step {
+            Step::Restore(name) => steps.push(name),
+            Step::AwaitRestored(name) => steps.push(format!("await {name}")),
+            _ => {}
+        }
+    }
+    assert_eq!(steps, ["other", "db", "await db", "web", "await web", "worker"]);
+}
+
+#[test]
 fn a_failed_way_back_is_not_reported_as_a_rollback() {
     let ending = run(&plan(), &[DEPLOY_STEPS - 1, DEPLOY_STEPS + 1], &Error::of_response(403, "refused"));
     assert_eq!(ending.status, "failed");

@@ -40,5 +40,10 @@ pub(super) fn past_a_migration_that_does_not_run(lab: &Lab) -> Result<()> {
         let tasks = project.succeeds("service ps shop_web", &[])?;
         ensure!(!tasks.contains("Failed"), "{command}: {tasks}");
     }
+    let broken = "  worker: {image: busybox, restart: always, command: 'false', depends_on: [web]}\nvolumes: {";
+    project.write("compose.yaml", &COMPOSE.replace("ONE", "THREE").replace("volumes: {", broken))?;
+    project.fails("deploy --progress-timeout 20s", &["Rolling back service shop_web", "The stack runs release 3"])?;
+    let tasks = project.succeeds("service ps shop_web", &[])?;
+    ensure!(!tasks.contains("Failed"), "{tasks}");
     Ok(())
 }
