@@ -1,19 +1,21 @@
 //! Remembers which replicas have used bind mounts on this machine. A restored swarm learns from that whether a replica
 //! has moved since its backup, so the record outlives the containers, and the node's membership.
 
+use crate::bind_mount_disks::BindMountDisks;
 use skep_model::bind_mounts::BindMountUse;
 use skep_model::task::Task;
 use skep_os::AtomicFile;
 use skep_proto::codec::{decode, encode};
-use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use tokio::sync::Mutex;
 
 pub struct BindMountUses {
     path: PathBuf,
     /// The oldest come first.
     uses: Mutex<Vec<BindMountUse>>,
+    pub(crate) disks: Arc<BindMountDisks>,
 }
 
 impl BindMountUses {
@@ -22,18 +24,12 @@ impl BindMountUses {
             tracing::warn!(path = %path.display(), %error, "cannot read which tasks have used bind mounts");
             Vec::new()
         });
-        Self { path, uses: Mutex::new(uses) }
+        let disks = Arc::new(BindMountDisks::load(path.with_extension("disks")));
+        Self { path, uses: Mutex::new(uses), disks }
     }
 
     pub(crate) async fn list(&self) -> Vec<BindMountUse> {
         self.uses.lock().await.clone()
-    }
-
-    /// Lists the directories in which tasks may have left data that a reboot does not remove.
-    pub(crate) async fn lasting_directories(&self) -> BTreeSet<String> {
-        let is_lasting = |directory: &&str| !["/tmp", "/var/tmp"].iter().any(|it| Path::new(directory).starts_with(it));
-        let uses = self.uses.lock().await;
-        uses.iter().flat_map(|one| one.home.directories.all()).filter(is_lasting).map(str::to_owned).collect()
     }
 
     pub(crate) async fn record_start(&self, task: &Task) {
@@ -85,7 +81,6 @@ mod tests {
     use skep_model::Timestamp;
     use skep_model::bind_mounts::{BIND_MOUNTS_LABEL, STAY};
     use skep_model::container::{Mount, MountKind};
-    use std::sync::Arc;
 
     fn task(created_at: i64) -> Task {
         let mut task = Task { service_name: "db".into(), slot: 1, ..Task::default() };

@@ -8,7 +8,7 @@ use crate::image_sharing::{ImageSharing, verify_volumes_match_assignment};
 use crate::last_known_swarm_state::LastKnownSwarmState;
 use crate::lease_supervisor::{LeaseCommand, LeaseSupervisor};
 use crate::network_inspect::describe_overlay_network;
-use crate::project_paths::{apply_path_labels, explain_lost_directory};
+use crate::project_paths::apply_path_labels;
 use crate::proxy_supervisor::{ProxyCommand, ProxySupervisor};
 use crate::standby_host::StandbyHost;
 use crate::start_limit::{SchedulingDelay, StartLimit, StartTurn};
@@ -147,16 +147,14 @@ impl EngineExecutor {
             if needs_gateway_bridge(task) { Some(self.engine.ensure_gateway_network().await?.spec.name) } else { None };
         self.verify_host_privileges_allowed(task)?;
         self.verify_task_has_expected_volumes(task).await?;
+        if let Some(sharing) = &self.images.sharing {
+            sharing.bind_mount_uses.disks.check_and_record(task).await?;
+        }
         let mut spec = build_container_spec(task, &self.node, gateway.as_deref(), files)?;
-        let used = match &self.images.sharing {
-            Some(sharing) => sharing.bind_mount_uses.lasting_directories().await,
-            None => BTreeSet::new(),
-        };
-        apply_path_labels(&mut spec, task.spec_version, &used);
+        apply_path_labels(&mut spec, task.spec_version);
         spec.image_id =
             task.spec.container.image_pin.as_ref().and_then(|pin| self.images.find_pinned_image_locally(pin));
-        let created = self.engine.create_container(spec).await;
-        let (id, warnings) = created.map_err(|error| explain_lost_directory(error, &used))?;
+        let (id, warnings) = self.engine.create_container(spec).await?;
         for warning in warnings {
             tracing::warn!(task = %task.id, "{warning}");
         }

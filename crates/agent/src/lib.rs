@@ -6,6 +6,7 @@
 //! reads the replicated store.
 
 mod backoff;
+mod bind_mount_disks;
 mod bind_mount_uses;
 mod certificate_renewal;
 mod closed_ports;

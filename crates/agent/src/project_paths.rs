@@ -1,16 +1,13 @@
 //! Applies the labels with which `skep deploy` describes a task's mounts. Does no I/O.
 
-use skep_model::Error;
 use skep_model::container::{ContainerSpec, InjectedFile, MountKind};
 use skep_model::project_paths::{PathKind, SPEC_VERSION_LABEL, labelled_paths, target_of_piece};
-use std::collections::BTreeSet;
 
-/// Joins the pieces of each archive in `spec`, and lets the engine create missing directories of the host. If one that
-/// tasks have `used` is missing, so is its data, as when its disk is not mounted. It is not created again.
-pub(crate) fn apply_path_labels(spec: &mut ContainerSpec, spec_version: u64, used: &BTreeSet<String>) {
+/// Joins the pieces of each archive in `spec`, and lets the engine create missing directories of the host.
+pub(crate) fn apply_path_labels(spec: &mut ContainerSpec, spec_version: u64) {
     for (target, kind) in labelled_paths(&spec.config.labels.clone()) {
         if kind == PathKind::Host {
-            allow_missing_source(spec, target, used);
+            allow_missing_source(spec, target);
             continue;
         }
         let mut pieces: Vec<InjectedFile> =
@@ -25,21 +22,11 @@ pub(crate) fn apply_path_labels(spec: &mut ContainerSpec, spec_version: u64, use
     }
 }
 
-/// Adds the next step to the engine's error, if that is about a missing directory which tasks have `used`.
-pub(crate) fn explain_lost_directory(mut error: Error, used: &BTreeSet<String>) -> Error {
-    if error.message.split_once("path does not exist: ").is_some_and(|(_, source)| used.contains(source)) {
-        error
-            .message
-            .push_str(". Tasks have used it: mount its disk, or create the directory to start without its data");
-    }
-    error
-}
-
 /// The engine creates a source only for the short form of a bind mount, in which a path cannot have a colon.
-fn allow_missing_source(spec: &mut ContainerSpec, target: &str, used: &BTreeSet<String>) {
+fn allow_missing_source(spec: &mut ContainerSpec, target: &str) {
     let found = spec.host.mounts.extract_if(.., |mount| {
         let has_short_form = mount.source.starts_with('/') && !mount.source.contains(':') && !target.contains(':');
-        mount.kind == MountKind::Bind && mount.target == target && has_short_form && !used.contains(&mount.source)
+        mount.kind == MountKind::Bind && mount.target == target && has_short_form
     });
     for mount in found {
         let access = if mount.readonly { "ro" } else { "rw" };

@@ -1,0 +1,110 @@
+//! Remembers on which disks the sources of tasks' bind mounts lie. A disk that is not mounted leaves an empty directory,
+//! in which a database would initialise itself again. A directory that is missing on a mounted disk was deleted.
+
+use skep_fs::dedicated_thread;
+use skep_fs::detached_mounts::is_mount_point;
+use skep_model::bind_mounts::{BindMountUse, DataDirectories};
+use skep_model::project_paths::{PathKind, labelled_paths};
+use skep_model::task::Task;
+use skep_model::{Error, Result};
+use skep_os::{AtomicFile, lock_ignoring_poison};
+use skep_proto::codec::{decode, encode};
+use std::collections::BTreeSet;
+use std::io;
+use std::os::fd::AsFd;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+/// A path may be on an unresponsive network file system.
+const ACCESS_TIMEOUT: Duration = Duration::from_secs(30);
+const DISKS_MAX: usize = 500;
+
+pub(crate) struct BindMountDisks {
+    path: PathBuf,
+    mount_points: Mutex<BTreeSet<PathBuf>>,
+}
+
+impl BindMountDisks {
+    pub(crate) fn load(path: PathBuf) -> Self {
+        let read = match std::fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeSet::new()),
+            bytes => bytes.and_then(|bytes| decode(&bytes).map_err(io::Error::other)),
+        };
+        let mount_points = read.unwrap_or_else(|error| {
+            tracing::warn!(path = %path.display(), %error, "cannot read on which disks bind mounts lie");
+            BTreeSet::new()
+        });
+        Self { path, mount_points: Mutex::new(mount_points) }
+    }
+
+    /// Records the disks of the directories that `task` mounts, if it stays with them or may create them.
+    ///
+    /// # Errors
+    /// A directory would be empty because its disk is not mounted, or it does not respond.
+    pub(crate) async fn check_and_record(self: &Arc<Self>, task: &Task) -> Result<()> {
+        let container = &task.spec.container;
+        let may_create = labelled_paths(&container.labels).any(|(_, kind)| kind == PathKind::Host);
+        if !may_create && BindMountUse::of_task(task).is_none() {
+            return Ok(());
+        }
+        for directory in DataDirectories::of_mounts(&container.mounts).all() {
+            let disks = Arc::clone(self);
+            let source = PathBuf::from(directory);
+            let checked = dedicated_thread::run_with_timeout(ACCESS_TIMEOUT, "mount", move || disks.check(&source));
+            checked.await.flatten().map_err(|error| error.context(format!("bind source path {directory}")))?;
+        }
+        Ok(())
+    }
+
+    fn check(&self, source: &Path) -> Result<()> {
+        // This comes first, because the access makes an automounter mount the disk.
+        let real = follow_links(source);
+        let mut known = lock_ignoring_poison(&self.mount_points).clone();
+        known.retain(|disk| real.starts_with(disk));
+        let mounted = real.ancestors().find(|above| is_mounted(above)).filter(|disk| disk.parent().is_some());
+        let missing: Vec<&PathBuf> =
+            known.iter().filter(|disk| mounted.is_none_or(|mounted| !mounted.starts_with(disk))).collect();
+        if let Some(disk) = missing.last() {
+            require_own_data(&real, disk)?;
+        }
+        if !missing.is_empty() || mounted.is_some_and(|disk| !known.contains(disk)) {
+            self.replace(&missing, mounted);
+        }
+        Ok(())
+    }
+
+    /// A full disk must not stop a task, so a failure is only logged.
+    fn replace(&self, given_up: &[&PathBuf], new: Option<&Path>) {
+        let mut mount_points = lock_ignoring_poison(&self.mount_points);
+        mount_points.retain(|disk| !given_up.contains(&disk));
+        if mount_points.len() < DISKS_MAX {
+            mount_points.extend(new.map(Path::to_owned));
+        }
+        if let Err(error) = AtomicFile::new(&self.path).write(&encode(&*mount_points)) {
+            tracing::warn!(path = %self.path.display(), %error, "cannot record on which disks bind mounts lie");
+        }
+    }
+}
+
+/// Accepts `source` without its `disk` only if someone has put it there.
+fn require_own_data(source: &Path, disk: &Path) -> Result<()> {
+    let step = match source.read_dir().map(|mut entries| entries.next().is_none()) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound && source != disk => "create the directory",
+        Err(error) if error.kind() == io::ErrorKind::NotFound => "create the directory with a file in it",
+        Ok(true) if source == disk => "put a file into the directory",
+        _ => return Ok(()),
+    };
+    let disk = disk.display();
+    Err(Error::invalid(format!("nothing is mounted at {disk} any more: mount its disk, or {step} to go on without it")))
+}
+
+/// Resolves symlinks, also dangling ones, which a missing disk leaves behind.
+fn follow_links(path: &Path) -> PathBuf {
+    safe_path::scoped_resolve("/", path).map_or_else(|_loop| path.to_owned(), |real| Path::new("/").join(real))
+}
+
+fn is_mounted(path: &Path) -> bool {
+    // A missing path is no mount point.
+    std::fs::File::open("/").and_then(|root| is_mount_point(root.as_fd(), path)).unwrap_or(false)
+}
