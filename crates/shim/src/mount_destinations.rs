@@ -1,7 +1,8 @@
-//! Follows the image's dangling symlinks in the destinations of mounts, as runc does. Libcontainer refuses them, and
-//! `/etc/localtime` is one in images without time zones.
+//! Handles the symlinks in the destinations of mounts that runc accepts and libcontainer refuses, such as a dangling
+//! `/etc/localtime` in an image without time zones.
 
 use libcontainer::oci_spec::runtime::Mount;
+use libcontainer::rootfs::utils::is_bind;
 use std::path::{Path, PathBuf};
 
 /// These must stay where the spec masks and fills them.
@@ -16,6 +17,30 @@ pub(crate) fn follow_dangling_links(rootfs: &Path, mounts: &mut [Mount]) {
             mount.set_destination(target);
         }
     }
+}
+
+/// Replaces each destination that is a link inside a bind mount with the file that it leads to there. Libcontainer
+/// would try to create the link's name, which fails in a read-only mount.
+pub(crate) fn follow_links_in_binds(mounts: &mut [Mount]) {
+    let all = mounts.to_vec();
+    for mount in mounts {
+        let destination = mount.destination();
+        let around = all
+            .iter()
+            .filter(|outer| outer.destination() != destination && destination.starts_with(outer.destination()));
+        let outer = around.max_by_key(|outer| outer.destination().components().count()).filter(|outer| is_bind(outer));
+        if let Some(target) = outer.and_then(|outer| target_inside(outer, destination)) {
+            mount.set_destination(target);
+        }
+    }
+}
+
+fn target_inside(outer: &Mount, destination: &Path) -> Option<PathBuf> {
+    let source = outer.source().as_ref()?;
+    let link = source.join(destination.strip_prefix(outer.destination()).ok()?);
+    // An absolute link means something else in the container.
+    link.read_link().ok().filter(|target| target.is_relative())?;
+    Some(outer.destination().join(link.canonicalize().ok()?.strip_prefix(source.canonicalize().ok()?).ok()?))
 }
 
 /// Removes each link to a standard stream on which a file is mounted, such as nginx's `access.log`. Libcontainer would

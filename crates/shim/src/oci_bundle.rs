@@ -10,7 +10,7 @@
 use crate::device_mounts::prefer_mounts_to_devices;
 use crate::error::{LaunchError, ShimError};
 use crate::file_limit::take_low_file_limit;
-use crate::mount_destinations::{follow_dangling_links, remove_links_to_streams};
+use crate::mount_destinations::{follow_dangling_links, follow_links_in_binds, remove_links_to_streams};
 use crate::old_kernel_mounts;
 use crate::user_namespace::UserNamespace;
 use libcontainer::oci_spec::runtime::{
@@ -91,6 +91,7 @@ impl OciBundle {
             remove_links_to_streams(&rootfs, mounts)
                 .map_err(ShimError::for_failed_step("replace a link with a mount point"))
                 .map_err(LaunchError::runtime_failure)?;
+            follow_links_in_binds(mounts);
             follow_dangling_links(&rootfs, mounts);
         }
         if has_dev_bind_mount(spec) {

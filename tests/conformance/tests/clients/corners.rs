@@ -167,6 +167,9 @@ fn options_that_meet(host: &mut Host) -> Result<()> {
     std::fs::write(host.scratch().join("access.log"), "")?;
     run(&format!("run --rm --read-only -v {scratch}/access.log:/access.log logging dd if=/etc/group of=/access.log"))?;
     ensure!(std::fs::read_to_string(host.scratch().join("access.log"))?.contains("root"));
+    std::os::unix::fs::symlink("access.log", host.scratch().join("link"))?;
+    let nested = format!("-v {scratch}:/c:ro -v {scratch}/passwd:/c/link:ro");
+    ensure!(run(&format!("run --rm {nested} busybox cat /c/link"))?.starts_with("own:"));
     run(&format!("volume create -o type=none -o o=bind,ro -o device={scratch} bound"))?;
     ensure!(host.refused(&["run", "--rm", "-v", "bound:/d", "busybox", "touch", "/d/new"])?.contains("Read-only"));
 
