@@ -72,6 +72,9 @@ fn copying_in_and_out(host: &mut Host) -> Result<()> {
     ensure!(fs::read_link(at("out/sub/link"))?.to_string_lossy() == "inner");
     ensure!(fs::read_to_string(at("out/single"))? == "hello\n");
 
+    std::os::unix::fs::symlink("single", at("out/link"))?;
+    host.ok(&["cp", "box:/tmp/dir/sub/inner", &at("out/link")])?;
+    ensure!(fs::read_to_string(at("out/single"))? == "inner\n");
     host.ok(&["exec", "box", "ln", "-s", "/tmp/linked", "/dangling"])?;
     let refusal = host.refused(&["cp", "-L", "box:/dangling", &at("out")])?;
     ensure!(refusal.contains("/tmp/linked") || refusal.contains("/dangling"), "{refusal}");

@@ -50,7 +50,10 @@ async fn copy_from_container(
     if target == "-" {
         return stream::print_body(response).await;
     }
-    let landing = resolve_unpack_target(&path, is_directory, target, local_destination_file_type(target))
+    // Like cp(1), write to the file that a link names, and keep the link.
+    let linked = std::fs::canonicalize(target).ok().filter(|real| real.is_file());
+    let place = linked.as_deref().and_then(Path::to_str).unwrap_or(target);
+    let landing = resolve_unpack_target(&path, is_directory, place, local_destination_file_type(place))
         .map_err(CommandError::from)?;
     let directory = PathBuf::from(&landing.directory);
     let keep_owner = flags.archive;
