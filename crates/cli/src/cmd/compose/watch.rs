@@ -151,9 +151,10 @@ async fn sync_files(
     let (directories, files): (Vec<_>, Vec<_>) =
         gone.into_iter().rev().partition(|(path, _)| changes.removed_directories.contains(*path));
     // Nothing is removed recursively, because a directory may also hold a volume, or what the container has written.
-    run_on_paths(context, one, &["rm", "-f"], &files).await?;
-    if let Err(failure) = run_on_paths(context, one, &["rmdir"], &directories).await {
-        print_message(&format!("WARNING: watch: {} keeps the directories that are not empty: {failure}", one.name));
+    for (program, entries) in [(&["rm", "-f"][..], files), (&["rmdir"], directories)] {
+        if let Err(failure) = run_on_paths(context, one, program, &entries).await {
+            print_message(&format!("WARNING: watch: {} keeps some of the removed paths: {failure}", one.name));
+        }
     }
     let mut packs = present.into_iter().map(|(source, place)| TarSource {
         source: source.clone(),
