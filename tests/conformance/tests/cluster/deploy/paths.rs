@@ -29,9 +29,9 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
-        name: "deploy_paths_are_not_made_again_on_a_node_that_has_lost_them",
+        name: "deploy_paths_of_a_node_wait_for_their_disk",
         options: || Options::for_test(1),
-        run: |lab| lost_directory(lab),
+        run: |lab| missing_disk(lab),
         every_client: false,
     },
     Scenario {
@@ -220,20 +220,44 @@ fn switch_of_the_reading(lab: &Lab) -> Result<()> {
     expect(&project, "db.1", "cat /cache/rows", "1 2 3 4")
 }
 
-fn lost_directory(lab: &Lab) -> Result<()> {
+fn missing_disk(lab: &Lab) -> Result<()> {
     form(lab, 1)?;
     let node = lab.node(1);
-    let compose = format!(
-        "services:\n  db: {{{COMMON}, command: sleep 1000, volumes: ['/var/lib/disk/db:/data'], deploy: {{{QUICK}}}}}\n"
-    );
+    let mount = "mount --bind /var/lib/disk /var/lib/mnt";
+    shell(
+        node,
+        &format!("mkdir /var/lib/disk /var/lib/mnt && ln -s mnt/db /var/lib/db && {mount} && mkdir /var/lib/mnt/db"),
+    )?;
+    let services = [("whole", "mnt"), ("part", "mnt/part"), ("linked", "db")];
+    let mut compose = "services:\n".to_owned();
+    for (name, source) in services {
+        let volumes = format!("volumes: ['/var/lib/{source}:/data']");
+        compose += &format!("  {name}: {{{COMMON}, command: sleep 1000, {volumes}, deploy: {{{QUICK}}}}}\n");
+    }
     let project = Project::new(node, &[("compose.yaml", &compose)])?;
-    project.succeeds("deploy", &["created there if it is missing"])?;
-    run(&project, "db.1", "echo 1 >/data/rows")?;
-    shell(node, "mv /var/lib/disk/db /var/lib/disk/unmounted")?;
-    project.succeeds("service update -d --force --update-failure-action continue shop_db", &[])?;
-    wait::until("the refusal", || project.succeeds("service ps --no-trunc shop_db", &["mount its disk"]))?;
-    shell(node, "test ! -e /var/lib/disk/db && mv /var/lib/disk/unmounted /var/lib/disk/db")?;
-    wait::until("the rows", || expect(&project, "db.1", "cat /data/rows", "1"))
+    let restart = |name: &str| {
+        project.succeeds(&format!("service update -d --force --update-failure-action continue shop_{name}"), &[])
+    };
+    project.succeeds("deploy", &[])?;
+    for (name, _) in services {
+        run(&project, &format!("{name}.1"), "echo 1 >/data/rows")?;
+    }
+    shell(node, "umount -l /var/lib/mnt")?;
+    for (name, _) in services {
+        restart(name)?;
+        let tasks = format!("service ps --no-trunc shop_{name}");
+        wait::until("the refusal", || project.succeeds(&tasks, &["nothing is mounted at /var/lib/mnt"]))?;
+    }
+    shell(node, &format!("test -z \"$(ls /var/lib/mnt)\" && {mount}"))?;
+    for (name, _) in services {
+        expect(&project, &format!("{name}.1"), "cat /data/rows", "1")?;
+    }
+    project.write("compose.yaml", &(compose.replace("/var/lib/db:", "rows:") + "volumes: {rows: {}}"))?;
+    project.fails("deploy", &["would start empty", "stays in /var/lib/db"])?;
+    // What is deleted on a mounted disk is created again.
+    shell(node, "rm -r /var/lib/mnt/part")?;
+    restart("part")?;
+    run(&project, "part.1", "test ! -e /data/rows && touch /data/new").map(drop)
 }
 
 fn renamed_volume(lab: &Lab) -> Result<()> {
@@ -249,9 +273,19 @@ fn renamed_volume(lab: &Lab) -> Result<()> {
     run(&project, "db.1", "echo 1 >/data/rows")?;
     project.write("compose.yaml", &compose("rows", ""))?;
     project.fails("deploy", &["would start empty", "{name: shop_data}"])?;
+    project.write("compose.yaml", &compose("rows", "").replace("db:", "postgres:"))?;
+    project.fails("deploy --prune", &["shop_postgres would start empty"])?;
+    for other in ["./rows:/data", "rows:/data/", "/data"] {
+        project.write("compose.yaml", &compose("rows", "").replace("rows:/data", other))?;
+        project.fails("deploy", &["would start empty"])?;
+    }
+    project.write("compose.yaml", &compose("rows", "").replace("rows:/data", "/var/lib/rows:/data"))?;
+    project.fails("deploy", &["would be the server's /var/lib/rows", "stays in shop_data"])?;
     project.write("compose.yaml", &compose("rows", "name: shop_data"))?;
     project.succeeds("deploy", &[])?;
     expect(&project, "db.1", "cat /data/rows", "1")?;
+    project.write("compose.yaml", &compose("data", "driver_opts: {type: tmpfs, device: tmpfs}"))?;
+    project.succeeds("deploy --diff", &["shop_data keeps its earlier driver_opts"])?;
     project.write("compose.yaml", &compose("rows", ""))?;
     project.succeeds("deploy --yes", &["stays in shop_data"])?;
     expect(&project, "db.1", "ls /data", "")

@@ -190,7 +190,8 @@ impl PathPlan {
         }
         print_warnings(&hidden_data_warnings(stack, &deployed));
         if !flags.yes
-            && let Some(question) = empty_starts::find_renamed_volume(client, stack, &deployed).await?
+            && let Some(question) =
+                empty_starts::find_renamed_volume(client, stack, &deployed, &self.to_copy, flags.prune).await?
         {
             self.ask(&question, "--yes", flags)?;
         }

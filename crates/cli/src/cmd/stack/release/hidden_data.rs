@@ -21,6 +21,13 @@ pub(crate) fn hidden_data_warnings(stack: &Stack, deployed: &BTreeMap<String, De
             }
         }
         for new in mounts {
+            if before.iter().any(|old| old.source == new.source && driver_options(old) != driver_options(new)) {
+                warnings.push(format!(
+                    "Volume {} keeps its earlier driver_opts on each node that has it. For the new ones, give it \
+                     another name, and copy its data",
+                    new.source
+                ));
+            }
             let around = before.iter().filter(|old| Path::new(&new.target).starts_with(&old.target));
             let Some(old) = around.max_by_key(|old| old.target.len()) else { continue };
             if old.kind == "volume" && !old.read_only && old.target != new.target && old.source != new.source {
@@ -32,4 +39,8 @@ pub(crate) fn hidden_data_warnings(stack: &Stack, deployed: &BTreeMap<String, De
         }
     }
     warnings
+}
+
+fn driver_options(mount: &Mount) -> Option<&BTreeMap<String, String>> {
+    Some(&mount.volume_options.as_ref()?.driver_config.as_ref()?.options).filter(|options| !options.is_empty())
 }
