@@ -63,24 +63,23 @@ impl BindMountDisks {
         let mut known = lock_ignoring_poison(&self.mount_points).clone();
         known.retain(|disk| real.starts_with(disk));
         let mounted = real.ancestors().find(|above| is_mounted(above)).filter(|disk| disk.parent().is_some());
-        let missing: Vec<&PathBuf> =
-            known.iter().filter(|disk| mounted.is_none_or(|mounted| !mounted.starts_with(disk))).collect();
-        if let Some(disk) = missing.last() {
+        // A missing disk stays recorded even if this directory is accepted, because others may have been on it.
+        if let Some(disk) = known.iter().rfind(|disk| mounted.is_none_or(|mounted| !mounted.starts_with(disk))) {
             require_own_data(&real, disk)?;
         }
-        if !missing.is_empty() || mounted.is_some_and(|disk| !known.contains(disk)) {
-            self.replace(&missing, mounted);
+        if let Some(disk) = mounted.filter(|disk| !known.contains(*disk)) {
+            self.record(disk);
         }
         Ok(())
     }
 
     /// A full disk must not stop a task, so a failure is only logged.
-    fn replace(&self, given_up: &[&PathBuf], new: Option<&Path>) {
+    fn record(&self, disk: &Path) {
         let mut mount_points = lock_ignoring_poison(&self.mount_points);
-        mount_points.retain(|disk| !given_up.contains(&disk));
-        if mount_points.len() < DISKS_MAX {
-            mount_points.extend(new.map(Path::to_owned));
+        if mount_points.len() >= DISKS_MAX {
+            return;
         }
+        mount_points.insert(disk.to_owned());
         if let Err(error) = AtomicFile::new(&self.path).write(&encode(&*mount_points)) {
             tracing::warn!(path = %self.path.display(), %error, "cannot record on which disks bind mounts lie");
         }
