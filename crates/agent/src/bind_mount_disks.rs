@@ -43,6 +43,21 @@ impl BindMountDisks {
     /// # Errors
     /// A directory would be empty because its disk is not mounted, or it does not respond.
     pub(crate) async fn check_and_record(self: &Arc<Self>, task: &Task) -> Result<()> {
+        self.for_each_directory(task, |disks, source| {
+            if let Some(disk) = disks.find_new_disk(source)? {
+                disks.record(&disk);
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Like [`Self::check_and_record`], but changes nothing.
+    pub(crate) async fn check(self: &Arc<Self>, task: &Task) -> Result<()> {
+        self.for_each_directory(task, |disks, source| disks.find_new_disk(source).map(drop)).await
+    }
+
+    async fn for_each_directory(self: &Arc<Self>, task: &Task, visit: fn(&Self, &Path) -> Result<()>) -> Result<()> {
         let container = &task.spec.container;
         let may_create = labelled_paths(&container.labels).any(|(_, kind)| kind == PathKind::Host);
         if !may_create && BindMountUse::of_task(task).is_none() {
@@ -51,13 +66,14 @@ impl BindMountDisks {
         for directory in DataDirectories::of_mounts(&container.mounts).all() {
             let disks = Arc::clone(self);
             let source = PathBuf::from(directory);
-            let checked = dedicated_thread::run_with_timeout(ACCESS_TIMEOUT, "mount", move || disks.check(&source));
+            let checked = dedicated_thread::run_with_timeout(ACCESS_TIMEOUT, "mount", move || visit(&disks, &source));
             checked.await.flatten().map_err(|error| error.context(format!("bind source path {directory}")))?;
         }
         Ok(())
     }
 
-    fn check(&self, source: &Path) -> Result<()> {
+    /// Returns the disk of `source` if that is not recorded yet. Fails if its recorded disk is missing.
+    fn find_new_disk(&self, source: &Path) -> Result<Option<PathBuf>> {
         // This comes first, because the access makes an automounter mount the disk.
         let real = follow_links(source);
         let mut known = lock_ignoring_poison(&self.mount_points).clone();
@@ -67,10 +83,7 @@ impl BindMountDisks {
         if let Some(disk) = known.iter().rfind(|disk| mounted.is_none_or(|mounted| !mounted.starts_with(disk))) {
             require_own_data(&real, disk)?;
         }
-        if let Some(disk) = mounted.filter(|disk| !known.contains(*disk)) {
-            self.record(disk);
-        }
-        Ok(())
+        Ok(mounted.filter(|disk| !known.contains(*disk)).map(Path::to_owned))
     }
 
     /// A full disk must not stop a task, so a failure is only logged.

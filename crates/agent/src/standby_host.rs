@@ -3,6 +3,7 @@
 use crate::container_spec::build_container_spec;
 use crate::image_sharing::ImageSharing;
 use crate::lease_supervisor::describe_task_container;
+use crate::project_paths::apply_path_labels;
 use crate::task_images::TaskImageFetcher;
 use crate::template::NodeTemplateFields;
 use skep_engine::Engine;
@@ -99,7 +100,10 @@ impl StandbyHost {
     /// Checks whether a task could start on this node. Changes nothing.
     pub async fn check_task(&self, task: &Task) -> TaskCheck {
         let checked = async {
-            self.engine.check_host_requirements(build_container_spec(task, &self.node, None, Vec::new())?).await
+            self.sharing.bind_mount_uses.disks.check(task).await?;
+            let mut spec = build_container_spec(task, &self.node, None, Vec::new())?;
+            apply_path_labels(&mut spec, task.spec_version);
+            self.engine.check_host_requirements(spec).await
         };
         let lacks_image = self.lacks_an_image(task);
         let foreign_architecture = self.find_foreign_architecture(task);

@@ -10,5 +10,5 @@ mod target_checks;
 mod volume_moves;
 
 pub use stale_volume_copies::update_volume_stale_flag;
-pub use target_checks::check_target_of_restore;
+pub use target_checks::{check_kept_bind_mounts, check_target_of_restore};
 pub use volume_moves::run_move_phase;

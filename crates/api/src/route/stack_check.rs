@@ -56,6 +56,9 @@ pub(crate) async fn check_room(
     let specs = request.services.into_iter().map(IntoModel::into_model).collect::<Result<Vec<_>, _>>()?;
     let competing = request.competing.into_iter().map(IntoModel::into_model).collect::<Result<Vec<_>, _>>()?;
     control.require_nodes_for_release(&name, &specs, &competing, &request.vacating)?;
+    for spec in &specs {
+        skep_replication::check_kept_bind_mounts(&control, spec).await?;
+    }
     no_content_response()
 }
 
