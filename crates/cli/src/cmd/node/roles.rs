@@ -4,7 +4,10 @@ use super::{fetch_node, update_spec};
 use crate::cmd::network::links::SwarmLinks;
 use crate::cmd::run_for_each_name;
 use crate::{Client, CommandResult};
+use serde_json::json;
 use skep_api_types::node::{Node, SwarmHealth};
+use skep_api_types::service::Service;
+use skep_rollout::wait::progress::fetch_tasks;
 use std::time::{Duration, Instant};
 
 const LINKS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -21,6 +24,7 @@ pub(super) async fn change_role(client: &Client, names: &[String], role: &str) -
         if role != "manager" {
             warn_of_relayed_pairs(client, &node.description.hostname).await;
         }
+        warn_of_displaced_tasks(client, &node, role).await;
         update_spec(client, name, |spec| {
             spec.role = role.into();
             Ok(())
@@ -37,6 +41,36 @@ pub(super) async fn change_role(client: &Client, names: &[String], role: &str) -
         warn_of_separated_managers(client).await;
     }
     Ok(())
+}
+
+/// Names the services that lose their tasks on `node`, because a constraint ties them to its present role.
+async fn warn_of_displaced_tasks(client: &Client, node: &Node, role: &str) {
+    let services: Vec<Service> = match client.get_decoded("/services").await {
+        Ok(services) => services,
+        Err(error) => return eprintln!("WARNING: cannot check which services need the node's role: {error}"),
+    };
+    for service in &services {
+        let constraints = service.spec.task_template.constraints();
+        let Some(constraint) = constraints.iter().find(|constraint| excludes_role(constraint, role)) else { continue };
+        let filters = json!({"service": [service.id], "node": [node.id], "desired-state": ["running"]});
+        // A warning too many is better than none.
+        if fetch_tasks(client, filters).await.is_ok_and(|tasks| tasks.is_empty()) {
+            continue;
+        }
+        eprintln!(
+            "WARNING: service {} has the constraint {constraint}, so its tasks leave {}. Check that another node takes \
+             them: skep service ps {0}",
+            service.spec.name, node.description.hostname
+        );
+    }
+}
+
+fn excludes_role(constraint: &str, role: &str) -> bool {
+    let value_after = |operator| {
+        let (key, value) = constraint.split_once(operator)?;
+        key.trim().eq_ignore_ascii_case("node.role").then(|| value.trim().eq_ignore_ascii_case(role))
+    };
+    value_after("==") == Some(false) || value_after("!=") == Some(true)
 }
 
 /// The leader admits every node that it reaches itself, but a successor needs the votes of the others.
@@ -106,4 +140,17 @@ fn is_promotion_pending(node: &Node) -> bool {
 /// Whether the node has been admitted, but does not vote yet.
 fn is_learner(node: &Node) -> bool {
     node.manager_status.as_ref().is_some_and(|status| !matches!(&*status.reachability, "reachable" | "unreachable"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_constraint_excludes_a_role_with_either_operator() {
+        for constraint in ["node.role==worker", "node.role != manager", "Node.Role == Worker"] {
+            assert!(excludes_role(constraint, "manager") && !excludes_role(constraint, "worker"), "{constraint}");
+        }
+        assert!(!excludes_role("node.labels.role==worker", "manager"));
+    }
 }
