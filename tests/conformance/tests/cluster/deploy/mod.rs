@@ -95,6 +95,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "deploy_is_rolled_back_beside_an_unhealthy_database",
+        options: || Options::for_test(1),
+        run: |lab| order::back_beside_an_unhealthy_database(lab),
+        every_client: false,
+    },
+    Scenario {
         name: "deploy_keeps_the_variables_of_an_env_file",
         options: || Options::for_test(1),
         run: |lab| variables::moved_from_an_env_file(lab),

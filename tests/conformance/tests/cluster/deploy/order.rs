@@ -3,7 +3,7 @@
 use super::Project;
 use crate::everyday::common::form;
 use anyhow::{Result, ensure};
-use skep_conformance::Lab;
+use skep_conformance::{Lab, wait};
 
 /// `web` ends if it cannot reach `db` at its start, and names only the migration.
 const COMPOSE: &str = "
@@ -46,4 +46,28 @@ pub(super) fn past_a_migration_that_does_not_run(lab: &Lab) -> Result<()> {
     let tasks = project.succeeds("service ps shop_web", &[])?;
     ensure!(!tasks.contains("Failed"), "{tasks}");
     Ok(())
+}
+
+pub(super) fn back_beside_an_unhealthy_database(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let compose = "
+x-common: &common {image: busybox, restart: always, stop_grace_period: 100ms, deploy: {update_config: {monitor: 1s}}}
+services:
+  db:
+    <<: *common
+    command: sleep 1000
+    volumes: [data:/data]
+    healthcheck: {test: test ! -e /data/broken, interval: 500ms, retries: 1, start_period: 10m}
+  web: {<<: *common, command: sleep 1000, environment: {VERSION: ONE}, depends_on: {db: {condition: service_healthy}}}
+volumes: {data: {}}
+";
+    let project = Project::new(lab.node(1), &[("compose.yaml", compose)])?;
+    project.succeeds("deploy", &[])?;
+    project.write("compose.yaml", &compose.replace("ONE", "TWO"))?;
+    project.succeeds("deploy", &[])?;
+    project.succeeds("exec shop_db.1 touch /data/broken", &[])?;
+    wait::until("the database to be replaced", || project.succeeds("service ps shop_db", &["Starting"]))?;
+    // The command's last check reports the database.
+    project.fails("stack rollback --progress-timeout 20s shop", &["shop_db"])?;
+    project.succeeds("exec shop_web.1 env", &["VERSION=ONE"]).map(drop)
 }

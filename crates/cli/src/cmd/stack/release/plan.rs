@@ -87,6 +87,10 @@ pub(super) async fn make_and_print_plan(
             &candidate.stack.services,
             &changed,
         ));
+        if candidate.rollback_to.is_some() {
+            // The release that is taken back may be the reason why an unchanged database is unhealthy.
+            change.dependencies.retain(|wait| changed.contains(&wait.needed.as_str()));
+        }
         changes.push(change);
     }
     for name in &candidate.to_remove {
