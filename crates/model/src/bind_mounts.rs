@@ -153,7 +153,8 @@ fn are_nested(first: &str, second: &str) -> bool {
     Path::new(first).starts_with(second) || Path::new(second).starts_with(first)
 }
 
-fn may_hold_data(path: &Path) -> bool {
+/// Whether `path` is neither a socket, nor a file with settings, nor a part of the host.
+pub fn may_hold_data(path: &Path) -> bool {
     let is_of_host = HOST_TREES.iter().any(|tree| path.starts_with(tree)) && !path.starts_with(MEDIA_TREE);
     let extension = path.extension().and_then(|extension| extension.to_str()).unwrap_or_default();
     !is_of_host && HOST_PATHS.iter().all(|own| path != Path::new(own)) && !EXTENSIONS_WITHOUT_DATA.contains(&extension)

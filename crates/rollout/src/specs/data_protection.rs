@@ -5,6 +5,7 @@ use skep_api_types::service::{Service, ServiceSpec};
 use skep_model::bind_mounts::{ANYWHERE, directory_of_bind_volume};
 use skep_model::project_paths::{ANONYMOUS, VOLUME_PATH_LABEL};
 use skep_model::rollback::{describe_kept_settings, keep_data_protection, returns_to_earlier_node};
+use std::collections::BTreeMap;
 use std::path::Path;
 
 /// Gives the `restored` spec of a rollback the backups and the standby that the service has at `present`. Returns a
@@ -83,6 +84,11 @@ pub fn host_path_of(mount: &Mount) -> Option<&str> {
     }
     let driver = mount.volume_options.as_ref()?.driver_config.as_ref()?;
     directory_of_bind_volume(&driver.name, &driver.options)
+}
+
+/// Returns the `driver_opts` of a volume, if it has any.
+pub fn driver_options_of(mount: &Mount) -> Option<&BTreeMap<String, String>> {
+    Some(&mount.volume_options.as_ref()?.driver_config.as_ref()?.options).filter(|options| !options.is_empty())
 }
 
 /// Whether the managers accept the standby of `present` for `spec`.

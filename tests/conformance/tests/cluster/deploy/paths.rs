@@ -243,6 +243,11 @@ fn missing_disk(lab: &Lab) -> Result<()> {
         run(&project, &format!("{name}.1"), "echo 1 >/data/rows")?;
     }
     shell(node, "umount -l /var/lib/mnt")?;
+    project.write("compose.yaml", &compose.replace("sleep 1000", "sleep 2000"))?;
+    project.fails("deploy", &["could not start again on node h1", "nothing is mounted at /var/lib/mnt"])?;
+    for (name, _) in services {
+        expect(&project, &format!("{name}.1"), "cat /data/rows", "1")?;
+    }
     for (name, _) in services {
         restart(name)?;
         let tasks = format!("service ps --no-trunc shop_{name}");
@@ -254,9 +259,12 @@ fn missing_disk(lab: &Lab) -> Result<()> {
     }
     project.write("compose.yaml", &(compose.replace("/var/lib/db:", "rows:") + "volumes: {rows: {}}"))?;
     project.fails("deploy", &["would start empty", "stays in /var/lib/db"])?;
+    project.write("compose.yaml", &compose.replace("/var/lib/db:", "/var/lib/db2:"))?;
+    project.fails("deploy", &["would be the server's /var/lib/db2", "stays in /var/lib/db."])?;
     // What is deleted on a mounted disk is created again.
     shell(node, "rm -r /var/lib/mnt/part")?;
-    restart("part")?;
+    project.write("compose.yaml", &compose.replace("sleep 1000", "sleep 3000"))?;
+    project.succeeds("deploy", &[])?;
     run(&project, "part.1", "test ! -e /data/rows && touch /data/new").map(drop)
 }
 
@@ -281,6 +289,11 @@ fn renamed_volume(lab: &Lab) -> Result<()> {
     }
     project.write("compose.yaml", &compose("rows", "").replace("rows:/data", "/var/lib/rows:/data"))?;
     project.fails("deploy", &["would be the server's /var/lib/rows", "stays in shop_data"])?;
+    project.write("compose.yaml", &compose("rows", "driver_opts: {type: tmpfs, device: tmpfs}"))?;
+    project.fails("deploy", &["would be the new volume shop_rows", "stays in shop_data"])?;
+    project.succeeds("volume create spare", &[])?;
+    project.write("compose.yaml", &compose("rows", "name: spare"))?;
+    project.fails("deploy", &["volume spare", "stays in shop_data"])?;
     project.write("compose.yaml", &compose("rows", "name: shop_data"))?;
     project.succeeds("deploy", &[])?;
     expect(&project, "db.1", "cat /data/rows", "1")?;

@@ -155,58 +155,6 @@ pub(super) fn find_hidden_writes(stack: &Stack, replaced: &Deployed) -> Option<S
     })
 }
 
-/// Describes a service that would write to a new place instead of a named volume or a server's directory, as
-/// after a key was renamed. With `prunes`, a new service may be the successor of a removed one. `copied` has
-/// the volumes that get local data.
-pub(super) async fn find_renamed_volume(
-    client: &Client,
-    stack: &Stack,
-    deployed: &Deployed,
-    copied: &BTreeSet<String>,
-    prunes: bool,
-) -> CommandResult<Option<String>> {
-    let is_written = |mount: &&Mount| !mount.source.is_empty() && !mount.read_only;
-    // A driver or a device may bring its own data.
-    let has_driver = |mount: &Mount| {
-        let driver = mount.volume_options.as_ref().and_then(|options| options.driver_config.as_ref());
-        driver.is_some_and(|driver| !driver.options.is_empty() || !["", "local"].contains(&driver.name.as_str()))
-    };
-    let is_removed = |name: &String| prunes && stack.services.iter().all(|service| service.name != *name);
-    let mut renamed = Vec::new();
-    for service in &stack.services {
-        let is_new = !deployed.contains_key(&service.name);
-        let predecessors = deployed.iter().filter(|(name, _)| **name == service.name || (is_new && is_removed(name)));
-        let before = predecessors.flat_map(|(_, old)| old.spec.task_template.mounts()).filter(is_written);
-        let before: Vec<&Mount> = before.filter(|old| path_of_volume(old).is_none()).collect();
-        let mounts = service.spec.task_template.mounts().iter().filter(is_written);
-        for new in mounts.filter(|new| !has_driver(new) && !copied.contains(&new.source)) {
-            // The data of a server's directory is carried over to the volume of a path, but not to a named one.
-            let is_named = new.kind == "volume" && path_of_volume(new).is_none();
-            let mut replaced = before.iter().filter(|old| old.kind == "volume" || (old.kind == "bind" && is_named));
-            let old = replaced.find(|old| Path::new(&old.target) == Path::new(&new.target) && old.source != new.source);
-            renamed.extend(old.map(|old| (&service.name, *old, volume_of_replica(&new.source, 1))));
-        }
-    }
-    let volumes = if renamed.is_empty() { Vec::new() } else { fetch_volumes(client).await? };
-    let exists = |name: &str| volumes.iter().any(|copy| copy.name == name);
-    let has_data = |old: &Mount| old.kind == "bind" || exists(&volume_of_replica(&old.source, 1));
-    let found = renamed.iter().find(|(_, old, new)| has_data(old) && !exists(new));
-    Ok(found.map(|(service, Mount { kind, source, target, .. }, new)| {
-        let advice = match kind.as_str() {
-            "bind" => format!("first copy it into volume {new} on its node"),
-            _ => format!("restore the earlier name, or mount a named volume with {{name: {source}}}"),
-        };
-        let change = match new.starts_with('/') {
-            true => format!("would be the server's {new}"),
-            false => format!("would start empty in volume {new}"),
-        };
-        format!(
-            "{target} of service {service} {change}, while its data stays in {source}. To go on with that data, \
-             {advice}."
-        )
-    }))
-}
-
 /// Describes a path in the project's `directory` that the older reading would newly mount from the server, although
 /// the stack has a volume for it. That happens after a rollback to a release that lacks the service.
 pub(super) async fn find_bypassed_volume(

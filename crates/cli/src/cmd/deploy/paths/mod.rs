@@ -16,6 +16,7 @@ mod mount_points;
 mod names;
 mod placement;
 mod project_path;
+mod replaced_mounts;
 mod set_permissions;
 mod specs;
 mod survey;
@@ -175,10 +176,10 @@ impl PathPlan {
         images: &BTreeMap<String, ServiceImage>,
         flags: &ProjectDeployFlags,
     ) -> CommandResult {
-        if self.reading == Reading::Stack {
-            return Ok(());
-        }
         let deployed = fetch_services_by_name(client, &self.stack).await?;
+        if self.reading == Reading::Stack {
+            return self.agree_on_replaced_mounts(client, stack, &deployed, flags).await;
+        }
         let of_images = anonymous::fetch_image_volumes(client, stack, images, &deployed, flags.pull).await?;
         for (index, targets) in of_images.into_iter().enumerate() {
             let (earlier, rest) = stack.services.split_at_mut(index);
@@ -189,12 +190,7 @@ impl PathPlan {
             }
         }
         print_warnings(&hidden_data_warnings(stack, &deployed));
-        if !flags.yes
-            && let Some(question) =
-                empty_starts::find_renamed_volume(client, stack, &deployed, &self.to_copy, flags.prune).await?
-        {
-            self.ask(&question, "--yes", flags)?;
-        }
+        self.agree_on_replaced_mounts(client, stack, &deployed, flags).await?;
         let specs = stack.services.iter().map(|new| &*new.spec).chain(deployed.values().map(|old| &old.spec));
         if specs.flat_map(|spec| spec.task_template.mounts()).all(|mount| path_of_volume(mount).is_none()) {
             return Ok(());
@@ -210,6 +206,25 @@ impl PathPlan {
             carry_over::carry_over(client, &self.stack, &transfers, &deployed).await?;
         }
         copy_in::copy_to_volumes(client, &self.placed, &self.to_copy).await
+    }
+
+    async fn agree_on_replaced_mounts(
+        &self,
+        client: &Client,
+        stack: &Stack,
+        deployed: &Deployed,
+        flags: &ProjectDeployFlags,
+    ) -> CommandResult {
+        if flags.yes {
+            return Ok(());
+        }
+        match replaced_mounts::find_replaced_mount(client, stack, deployed, &self.to_copy, flags.prune).await? {
+            // Scripts that were written for 0.4 deploy with the older reading, and give no --yes.
+            Some(question) if self.reading == Reading::Stack && !can_ask() => eprintln!("WARNING: {question}"),
+            Some(question) => self.ask(&question, "--yes", flags)?,
+            None => {}
+        }
+        Ok(())
     }
 
     /// Returns the data to carry over on the nodes, once the user has agreed to that and to what starts empty.
@@ -319,5 +334,9 @@ async fn require_current_nodes(client: &Client, stack: &str) -> CommandResult {
 }
 
 fn is_confirmed(question: &str) -> bool {
-    terminal::input_is_terminal() && terminal::output_is_terminal() && ask_confirmation(false, question)
+    can_ask() && ask_confirmation(false, question)
+}
+
+fn can_ask() -> bool {
+    terminal::input_is_terminal() && terminal::output_is_terminal()
 }

@@ -3,7 +3,7 @@
 use crate::cmd::stack::list_objects::DeployedService;
 use skep_api_types::mount::Mount;
 use skep_compose::Stack;
-use skep_rollout::specs::data_protection::path_of_volume;
+use skep_rollout::specs::data_protection::{driver_options_of, path_of_volume};
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -21,7 +21,7 @@ pub(crate) fn hidden_data_warnings(stack: &Stack, deployed: &BTreeMap<String, De
             }
         }
         for new in mounts {
-            if before.iter().any(|old| old.source == new.source && driver_options(old) != driver_options(new)) {
+            if before.iter().any(|old| old.source == new.source && driver_options_of(old) != driver_options_of(new)) {
                 warnings.push(format!(
                     "Volume {} keeps its earlier driver_opts on each node that has it. For the new ones, give it \
                      another name, and copy its data",
@@ -39,8 +39,4 @@ pub(crate) fn hidden_data_warnings(stack: &Stack, deployed: &BTreeMap<String, De
         }
     }
     warnings
-}
-
-fn driver_options(mount: &Mount) -> Option<&BTreeMap<String, String>> {
-    Some(&mount.volume_options.as_ref()?.driver_config.as_ref()?.options).filter(|options| !options.is_empty())
 }
