@@ -3,7 +3,6 @@
 use crate::container_spec::build_container_spec;
 use crate::image_sharing::ImageSharing;
 use crate::lease_supervisor::describe_task_container;
-use crate::project_paths::apply_path_labels;
 use crate::task_images::TaskImageFetcher;
 use crate::template::NodeTemplateFields;
 use skep_engine::Engine;
@@ -101,9 +100,7 @@ impl StandbyHost {
     pub async fn check_task(&self, task: &Task) -> TaskCheck {
         let checked = async {
             self.sharing.bind_mount_uses.disks.check(task).await?;
-            let mut spec = build_container_spec(task, &self.node, None, Vec::new())?;
-            apply_path_labels(&mut spec, task.spec_version);
-            self.engine.check_host_requirements(spec).await
+            self.engine.check_host_requirements(build_container_spec(task, &self.node, None, Vec::new())?).await
         };
         let lacks_image = self.lacks_an_image(task);
         let foreign_architecture = self.find_foreign_architecture(task);

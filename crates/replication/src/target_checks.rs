@@ -1,23 +1,17 @@
-//! Asks a node whether it could run tasks, before their volumes go there or their predecessors stop.
+//! Asks a node whether it could run tasks, before their volumes go there.
 
 use crate::older_nodes::has_mirror_checks;
 use skep_manager::ControlApi;
 use skep_model::bind_mounts::directory_of_bind_volume;
 use skep_model::container::{Mount, MountKind};
 use skep_model::id::NodeId;
-use skep_model::project_paths::{PathKind, labelled_paths, path_label};
-use skep_model::service::{ServiceSpec, TaskContainerSpec, TaskSpec};
-use skep_model::task::{Task, TaskState};
+use skep_model::service::{TaskContainerSpec, TaskSpec};
+use skep_model::task::Task;
 use skep_model::volume::VolumeMove;
 use skep_model::volume_mirror::TaskCheck;
 use skep_model::{Error, Result};
 use skep_node_client::{NodeClient, node_hostname};
-use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
-
-/// A node that takes longer to look at the sources of bind mounts does not hold up an update.
-const BIND_MOUNT_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Fails unless the target of a move could start its tasks, and brings it their images. After the move they could not
 /// return to the node that has run them.
@@ -52,64 +46,6 @@ pub async fn check_target_of_restore(control: &ControlApi, service: &str, node: 
     let spec = Arc::new(service.spec.task.clone());
     let task = requirements_only(&Task { node_id: node.clone(), spec, ..Task::clone(present) });
     require_no_rejection(control, &task, NodeClient::new(control, node).check_task(&task).await?)
-}
-
-/// Fails if `next` would stop a task of its service and keep a bind mount whose source or disk has since disappeared.
-/// The running container still has that mount, but neither its successor nor a rollback could start.
-///
-/// # Errors
-/// A node says so. One that does not respond is no error.
-pub async fn check_kept_bind_mounts(control: &ControlApi, next: &ServiceSpec) -> Result<()> {
-    // A renamed service has no tasks yet.
-    let Some(service) = control.service(&next.name).ok().filter(|it| it.spec.name == next.name) else { return Ok(()) };
-    let mut asked = BTreeSet::new();
-    for task in control.tasks_of_service(&service.id) {
-        let is_running = task.is_active() && task.status.state == TaskState::Running;
-        // Other constraints may take the successor to another node.
-        let stays = task.spec.placement.constraints == next.task.placement.constraints;
-        if !is_running || !stays || !has_mirror_checks(control, &task.node_id) {
-            continue;
-        }
-        let Some(kept) = kept_bind_mounts(&task, next).filter(|_| asked.insert(task.node_id.clone())) else { continue };
-        let node = node_hostname(control, &task.node_id);
-        let checked = NodeClient::new(control, &task.node_id).check_task(&kept);
-        let response = tokio::time::timeout(BIND_MOUNT_CHECK_TIMEOUT, checked).await;
-        match response.unwrap_or_else(|_| Err(Error::unavailable("the node does not respond"))) {
-            Ok(TaskCheck { rejection: Some(reason), .. }) => {
-                let name = &next.name;
-                return Err(Error::conflict(format!(
-                    "service {name} could not start again on node {node}, and so is not stopped: {reason}"
-                )));
-            }
-            Ok(_) => {}
-            Err(error) => tracing::warn!(service = next.name, node, %error, "cannot check the sources of bind mounts"),
-        }
-    }
-    Ok(())
-}
-
-/// Returns a task with only the bind mounts that both `task` and `next` have, if there are any. New ones are left out,
-/// because a limited identity must not learn which paths a node has.
-fn kept_bind_mounts(task: &Task, next: &ServiceSpec) -> Option<Task> {
-    let present = requirements_only(task);
-    let mut mounts: Vec<Mount> = next.task.container.mounts.iter().filter_map(required_mount).collect();
-    mounts.retain(|new| {
-        new.kind == MountKind::Bind && present.spec.container.mounts.iter().any(|old| old.source == new.source)
-    });
-    mounts.first()?;
-    let creatable = labelled_paths(&next.task.container.labels).filter(|(_, kind)| *kind == PathKind::Host);
-    let container = TaskContainerSpec {
-        image: present.spec.container.image.clone(),
-        labels: creatable.map(|(target, kind)| (path_label(target), kind.name().to_owned())).collect(),
-        mounts,
-        ..TaskContainerSpec::default()
-    };
-    // The running task holds its own ports.
-    Some(Task {
-        endpoint: Default::default(),
-        spec: Arc::new(TaskSpec { container, ..TaskSpec::default() }),
-        ..present
-    })
 }
 
 fn require_no_rejection(control: &ControlApi, task: &Task, check: TaskCheck) -> Result<()> {
@@ -150,7 +86,7 @@ pub(crate) fn requirements_only(task: &Task) -> Task {
     }
 }
 
-fn required_mount(mount: &Mount) -> Option<Mount> {
+pub(crate) fn required_mount(mount: &Mount) -> Option<Mount> {
     match directory_of_bind_volume(&mount.volume_driver, &mount.volume_options) {
         Some(source) => Some(Mount {
             kind: MountKind::Bind,

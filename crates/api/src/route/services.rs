@@ -270,6 +270,10 @@ pub(crate) async fn update(
     if is_login_refused {
         warnings.push(format!("service {} keeps its registry login, because the new one is refused", spec.name));
     }
+    let previous = stored.as_deref().filter(|it| !is_undone_already(it)).and_then(|it| it.previous_spec.as_deref());
+    if let Some(next) = if rollback { previous } else { Some(&spec) } {
+        Box::pin(skep_replication::check_kept_bind_mounts(&control, &next.name, next)).await?;
+    }
     // The client's object version also guards against changes since the reads above.
     let version = query.swarm_object_version()?;
     if query.get_bool("watchRequests") && !rollback {

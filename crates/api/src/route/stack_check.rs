@@ -10,6 +10,7 @@ use skep_api_types::release::{RoomRequest, StackCheckRequest, StackCheckResponse
 use skep_manager::control::stack_check::StackDraft;
 use skep_model::Error;
 use skep_model::network::NetworkScope;
+use std::slice;
 
 /// Maximum number of services and networks in one request. Each is compared with all others.
 const OBJECTS_MAX: usize = 2000;
@@ -56,8 +57,13 @@ pub(crate) async fn check_room(
     let specs = request.services.into_iter().map(IntoModel::into_model).collect::<Result<Vec<_>, _>>()?;
     let competing = request.competing.into_iter().map(IntoModel::into_model).collect::<Result<Vec<_>, _>>()?;
     control.require_nodes_for_release(&name, &specs, &competing, &request.vacating)?;
-    for spec in &specs {
-        skep_replication::check_kept_bind_mounts(&control, spec).await?;
+    for spec in specs.iter().filter(|spec| !spec.task.container.mounts.is_empty()) {
+        // A service that does not exist yet takes the place of one that makes way.
+        let replaced =
+            if control.service(&spec.name).is_ok() { slice::from_ref(&spec.name) } else { &request.vacating };
+        for present in replaced {
+            skep_replication::check_kept_bind_mounts(&control, present, spec).await?;
+        }
     }
     no_content_response()
 }
