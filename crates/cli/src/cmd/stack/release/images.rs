@@ -12,6 +12,7 @@ use anyhow::anyhow;
 use skep_api_types::service::{Platform, ServiceSpec};
 use skep_compose::{IMAGE_LABEL, StackService};
 use skep_model::node_images_and_volumes::normalise_image_name;
+use skep_rollout::specs::images::fixed_image_name;
 use std::collections::BTreeMap;
 
 /// Sets the image of each of the `services`. `built` has the images of those with a `build` section, by service key.
@@ -56,7 +57,7 @@ pub(super) async fn fix_images(
                         service.spec.placement_mut().platforms.clear();
                         keep_deployed_image(old, &mut service.spec);
                     }
-                    None => use_build_unless_pinned(client, service, &image).await?,
+                    None => use_build_unless_pinned(client, service, &image, deployed).await?,
                 }
             }
         }
@@ -98,7 +99,12 @@ async fn set_built_image(client: &Client, service: &mut StackService, built: &Se
 }
 
 /// Gives a service whose `image` has no digest the build of that name on the connected manager.
-async fn use_build_unless_pinned(client: &Client, service: &mut StackService, image: &str) -> CommandResult {
+async fn use_build_unless_pinned(
+    client: &Client,
+    service: &mut StackService,
+    image: &str,
+    deployed: &BTreeMap<String, DeployedService>,
+) -> CommandResult {
     let has_digest = service.spec.task_template.image().contains('@');
     if has_digest || service.spec.labels.contains_key(skep_settings::FOLLOW_TAG) {
         return Ok(());
@@ -108,9 +114,12 @@ async fn use_build_unless_pinned(client: &Client, service: &mut StackService, im
     // A tag on a manager would make other services trust a worker's build.
     let fixed =
         if found.worker.is_none() { image_tags::tag_for_service(client, &id, &service.name).await? } else { None };
-    match fixed {
-        Some(fixed) => set_fixed_image(&mut service.spec, fixed),
-        None => eprintln!(
+    // The manager that has the build may have given it a fixed name. Another name would restart the service.
+    let runs_it = |old: &&DeployedService| old.spec.task_template.image() == fixed_image_name(&service.name, &id);
+    match (fixed, deployed.get(&service.name).filter(runs_it)) {
+        (Some(fixed), _) => set_fixed_image(&mut service.spec, fixed),
+        (None, Some(old)) => keep_deployed_image(old, &mut service.spec),
+        (None, None) => eprintln!(
             "WARNING: service {}: image {image} was built on another node, so a rollback gets its newest build and not \
              this one. Give the service a build section, or push the image",
             service.name
