@@ -40,6 +40,8 @@ pub(super) fn past_a_migration_that_does_not_run(lab: &Lab) -> Result<()> {
         let tasks = project.succeeds("service ps shop_web", &[])?;
         ensure!(!tasks.contains("Failed"), "{command}: {tasks}");
     }
+    project.write("compose.yaml", &COMPOSE.replace("service_completed_successfully", "service_started"))?;
+    project.fails("deploy --diff", &["shop_migrate runs as a job", "skep service rm shop_migrate"])?;
     let broken = "  worker: {image: busybox, restart: always, command: 'false', depends_on: [web]}\nvolumes: {";
     project.write("compose.yaml", &COMPOSE.replace("ONE", "THREE").replace("volumes: {", broken))?;
     project.fails("deploy --progress-timeout 20s", &["Rolling back service shop_web", "The stack runs release 3"])?;

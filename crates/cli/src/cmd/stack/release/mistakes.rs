@@ -31,6 +31,19 @@ pub(super) fn find_mistake_in_update(old: &ServiceSpec, new: &ServiceSpec) -> Op
     ))
 }
 
+/// Explains that a job would become another kind of service, or the reverse. `new` must have its final mode.
+pub(super) fn find_change_of_job_mode(old: &ServiceSpec, new: &ServiceSpec) -> Option<String> {
+    let change = match (old.mode.is_job(), new.mode.is_job()) {
+        (true, false) => {
+            "runs as a job, and the files now describe a service that keeps running. If it is a migration, \
+                          await it with service_completed_successfully"
+        }
+        (false, true) => "cannot become a job. Restore its mode",
+        _ => return None,
+    };
+    Some(format!("service {0} {change}, or else remove it first with skep service rm {0}", old.name))
+}
+
 /// Explains that the next update of `left_out` would put its earlier files into a volume of `new`.
 pub(super) fn find_outdated_files(left_out: &ServiceSpec, new: &ServiceSpec) -> Option<String> {
     let volume = find_contested_volume(left_out, new)?;

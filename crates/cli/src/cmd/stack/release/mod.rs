@@ -169,6 +169,11 @@ pub(crate) async fn deploy_release(
         }
     }
     refuse_mistakes(&name, &stack.services, &deployed, flags.prune)?;
+    let changes_mode =
+        |new: &StackService| mistakes::find_change_of_job_mode(&deployed.get(&new.name)?.spec, &new.spec);
+    if let Some(mistake) = stack.services.iter().find_map(changes_mode) {
+        return Err(anyhow!("stack {name} is not deployed: {mistake}").into());
+    }
     for (_, left_out) in deployed.iter().filter(|(name, _)| is_left_out(name) && !to_remove.contains(*name)) {
         if let Some(mistake) =
             stack.services.iter().find_map(|new| mistakes::find_outdated_files(&left_out.spec, &new.spec))
