@@ -61,6 +61,11 @@ pub(crate) fn input_is_terminal() -> bool {
     stdin().is_terminal() && !crate::output::is_captured()
 }
 
+/// Whether a person can see a question and answer it.
+pub(crate) fn can_ask() -> bool {
+    input_is_terminal() && output_is_terminal()
+}
+
 /// Whether stdout is a terminal.
 pub(crate) fn output_is_terminal() -> bool {
     stdout().is_terminal() && !crate::output::is_captured()

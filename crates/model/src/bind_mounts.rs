@@ -149,7 +149,8 @@ pub fn directory_of_bind_volume<'a>(driver: &str, options: &'a BTreeMap<String, 
     options.get("device").map(String::as_str).filter(|_| is_bind && matches!(driver, "" | "local"))
 }
 
-fn are_nested(first: &str, second: &str) -> bool {
+/// Whether two paths are equal, or one lies in the other.
+pub fn are_nested(first: &str, second: &str) -> bool {
     Path::new(first).starts_with(second) || Path::new(second).starts_with(first)
 }
 

@@ -249,6 +249,9 @@ pub(crate) struct RollbackFlags {
     /// Keep the present values of variables and secrets, such as a rotated password
     #[arg(long)]
     pub(crate) keep_variables: bool,
+    /// Do not ask before a service goes back to an earlier volume or directory
+    #[arg(short, long)]
+    pub(crate) yes: bool,
     /// Name of the stack (default: that of this directory's compose file)
     pub(crate) stack: Option<String>,
     /// Number of the release (default: the one before the running one)

@@ -4,7 +4,7 @@ use super::{Change, Plan};
 use crate::error::DAEMON_ERROR_PREFIX;
 use crate::requests::find_service;
 use crate::specs::comparison::specs_are_equal;
-use crate::specs::overlap::{can_run_beside_old_task, single_writer_volumes};
+use crate::specs::overlap::{can_run_beside_old_task, share_single_writer_volume, single_writer_volumes};
 use crate::specs::renames::{find_shared_address, is_predecessor};
 use crate::{Error, Result, Session};
 use serde_json::{Value, json};
@@ -117,8 +117,7 @@ pub(super) async fn require_room_to_rename_back(
 
 /// Whether `new` has the volume or an address of `old`.
 pub(super) fn is_renamed_to(old: &ServiceSpec, new: &ServiceSpec) -> bool {
-    single_writer_volumes(new).any(|name| single_writer_volumes(old).any(|it| it == name))
-        || find_shared_address(old, new).is_some()
+    share_single_writer_volume(old, new) || find_shared_address(old, new).is_some()
 }
 
 fn keeps_running(service: &Lossless<Service>, reason: &str) -> Error {

@@ -17,7 +17,7 @@ pub fn keep_present_protection(restored: &mut ServiceSpec, present: &ServiceSpec
     if !kept.is_empty() {
         restored.labels = labels;
     }
-    describe_kept_settings(&present.name, &kept)
+    describe_kept_settings(&restored.name, &kept)
 }
 
 /// Keeps the `restored` spec of a rollback from undoing a successful move to another node's bind mounts. Returns a
@@ -33,8 +33,9 @@ pub fn keep_present_node(restored: &mut ServiceSpec, present: &Service) -> Optio
     if is_last_update && matches!(present.update_state(), "updating" | "paused") {
         return Some(format!("service {name} returns to its earlier node, and to the data in its bind mounts there"));
     }
-    restored.placement_mut().constraints = own.to_vec();
-    describe_kept_settings(name, &["constraints"])
+    let earlier = std::mem::replace(&mut restored.placement_mut().constraints, own.to_vec()).join(", ");
+    let kept = describe_kept_settings(name, &["constraints"])?;
+    Some(format!("{kept}. To return to the data in its earlier node's bind mounts, deploy it with {earlier}"))
 }
 
 /// Keeps the `restored` spec of a rollback on the volumes that have replaced its bind mounts and anonymous volumes. The

@@ -29,3 +29,8 @@ fn single_writer_mounts(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
         !is_shared && matches!(mount.kind.as_str(), "volume" | "bind") && !mount.source.is_empty() && !mount.read_only
     })
 }
+
+/// Whether both write to one volume that allows a single writer, as a service and its renamed successor do.
+pub fn share_single_writer_volume(one: &ServiceSpec, other: &ServiceSpec) -> bool {
+    single_writer_volumes(one).any(|name| single_writer_volumes(other).any(|it| it == name))
+}

@@ -13,7 +13,7 @@ use skep_api_types::volume::{Volume, VolumeList};
 /// Whether to prompt the user. Both stdin and stdout must be terminals, so that scripts that capture the output are
 /// never prompted.
 fn can_prompt(force: bool) -> bool {
-    !force && terminal::input_is_terminal() && terminal::output_is_terminal()
+    !force && terminal::can_ask()
 }
 
 pub(super) async fn confirm_volume_removal(client: &Client, flags: &RemoveFlags) -> CommandResult {

@@ -68,6 +68,8 @@ pub(super) fn bind_mounts_through_a_restore(lab: &Lab) -> Result<()> {
     }
     let project = Project::new(manager, &[("compose.yaml", &compose), ("key", "a long passphrase")])?;
     project.succeeds("deploy", &[])?;
+    project.write("compose.yaml", &compose.replace("==h2", "==h3"))?;
+    project.fails("deploy", &["would start empty on node h3", "stays in /var/lib/db of node h2"])?;
     project.succeeds("swarm backup --passphrase-file key swarm.backup", &[])?;
     shell(lab.node(3), "mkdir /var/lib/db")?;
     let move_db = "service update --constraint-rm node.hostname==h2 --constraint-add node.hostname==h3 shop_db";
@@ -89,4 +91,15 @@ pub(super) fn bind_mounts_through_a_restore(lab: &Lab) -> Result<()> {
         })?;
     }
     Ok(())
+}
+
+pub(super) fn local_image_through_another_manager(lab: &Lab) -> Result<()> {
+    form(lab, 2)?;
+    lab.node(1).ok_with_input(&["build", "-t", "database:1", "-"], "FROM busybox\nENV OWN=1")?;
+    let compose = "services: {db: {image: 'database:1', command: sleep 1000, stop_grace_period: 100ms, \
+                   deploy: {update_config: {monitor: 1s}, placement: {constraints: [node.hostname==h1]}}}}";
+    Project::new(lab.node(1), &[("compose.yaml", compose)])?.succeeds("deploy", &[])?;
+    let other = Project::new(lab.node(2), &[("compose.yaml", compose)])?;
+    // The second manager learns of the build a moment later.
+    wait::until("an unchanged plan", || other.succeeds("deploy --diff --format json", &["\"unchanged\""])).map(drop)
 }

@@ -101,6 +101,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "deploy_through_another_manager_keeps_a_local_image",
+        options: || Options::for_test(2),
+        run: |lab| data_protection::local_image_through_another_manager(lab),
+        every_client: false,
+    },
+    Scenario {
         name: "deploy_keeps_the_variables_of_an_env_file",
         options: || Options::for_test(1),
         run: |lab| variables::moved_from_an_env_file(lab),

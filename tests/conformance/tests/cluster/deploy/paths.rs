@@ -244,7 +244,11 @@ fn missing_disk(lab: &Lab) -> Result<()> {
     }
     shell(node, "umount -l /var/lib/mnt")?;
     project.write("compose.yaml", &compose.replace("sleep 1000", "sleep 2000"))?;
-    project.fails("deploy", &["could not start again on node h1", "nothing is mounted at /var/lib/mnt"])?;
+    for command in ["deploy", "service update --force shop_part"] {
+        project.fails(command, &["could not start again on node h1", "nothing is mounted at /var/lib/mnt"])?;
+    }
+    project.write("compose.yaml", &compose.replace("part: ", "renamed: "))?;
+    project.fails("deploy --prune", &["shop_part could not start again on node h1"])?;
     for (name, _) in services {
         expect(&project, &format!("{name}.1"), "cat /data/rows", "1")?;
     }
@@ -261,10 +265,15 @@ fn missing_disk(lab: &Lab) -> Result<()> {
     project.fails("deploy", &["would start empty", "stays in /var/lib/db"])?;
     project.write("compose.yaml", &compose.replace("/var/lib/db:", "/var/lib/db2:"))?;
     project.fails("deploy", &["would be the server's /var/lib/db2", "stays in /var/lib/db."])?;
-    // What is deleted on a mounted disk is created again.
-    shell(node, "rm -r /var/lib/mnt/part")?;
+    shell(node, "mv /var/lib/mnt/part /var/lib/mnt/moved")?;
     project.write("compose.yaml", &compose.replace("sleep 1000", "sleep 3000"))?;
+    project.fails("deploy", &["shop_part could not start again", "/var/lib/mnt/part"])?;
+    project.write("compose.yaml", &compose.replace("mnt/part", "mnt/moved"))?;
     project.succeeds("deploy", &[])?;
+    expect(&project, "part.1", "cat /data/rows", "1")?;
+    // What is deleted on a mounted disk is created again.
+    shell(node, "rm -r /var/lib/mnt/moved")?;
+    restart("part")?;
     run(&project, "part.1", "test ! -e /data/rows && touch /data/new").map(drop)
 }
 
@@ -282,8 +291,10 @@ fn renamed_volume(lab: &Lab) -> Result<()> {
     project.write("compose.yaml", &compose("rows", ""))?;
     project.fails("deploy", &["would start empty", "{name: shop_data}"])?;
     project.write("compose.yaml", &compose("rows", "").replace("db:", "postgres:"))?;
-    project.fails("deploy --prune", &["shop_postgres would start empty"])?;
-    for other in ["./rows:/data", "rows:/data/", "/data"] {
+    for command in ["deploy --prune", "deploy"] {
+        project.fails(command, &["shop_postgres would start empty"])?;
+    }
+    for other in ["./rows:/data", "rows:/data/", "/data", "rows:/data/17"] {
         project.write("compose.yaml", &compose("rows", "").replace("rows:/data", other))?;
         project.fails("deploy", &["would start empty"])?;
     }
@@ -301,7 +312,14 @@ fn renamed_volume(lab: &Lab) -> Result<()> {
     project.succeeds("deploy --diff", &["shop_data keeps its earlier driver_opts"])?;
     project.write("compose.yaml", &compose("rows", ""))?;
     project.succeeds("deploy --yes", &["stays in shop_data"])?;
-    expect(&project, "db.1", "ls /data", "")
+    expect(&project, "db.1", "ls /data", "")?;
+    project.succeeds("stack rollback shop", &["would go back to earlier data", "stays in shop_rows"])?;
+    expect(&project, "db.1", "cat /data/rows", "1")?;
+    let protected = "postgres: {x-skep: {backup: '@yearly', backup-to: /var/lib/backups}, ";
+    project.write("compose.yaml", &compose("data", "").replace("db: {", protected))?;
+    project.succeeds("deploy --prune", &[])?;
+    project.succeeds("stack rollback shop 1", &["service shop_db keeps its present settings for"])?;
+    project.succeeds("service inspect shop_db", &["@yearly"]).map(drop)
 }
 
 fn rollback_of_the_reading(lab: &Lab) -> Result<()> {

@@ -2,10 +2,11 @@
 
 use super::layout::{Form, PathVolume, Placed};
 use super::names::{is_named_after_path, name_after_path};
+use super::replaced_mounts::is_job_catching_up;
 use super::specs::mount_of_volume;
 use super::transfers::Transfer;
 use super::{Deployed, carry_over, fetch_volumes};
-use crate::{Client, CommandError, CommandResult};
+use crate::{Client, CommandResult};
 use anyhow::anyhow;
 use skep_api_types::mount::Mount;
 use skep_api_types::node::Node;
@@ -41,7 +42,7 @@ pub(super) async fn find_data_on_nodes(
                 mount: mount_of_volume(stack, volume, &volume.local, ""),
                 anonymous_of: None,
             };
-            if bytes_at_source(client, &transfer).await? > own_bytes {
+            if carry_over::bytes_at_source(client, &transfer).await? > own_bytes {
                 holders.push(node.description.hostname.as_str());
                 transfers.push(transfer);
             }
@@ -57,19 +58,6 @@ pub(super) async fn find_data_on_nodes(
         }
     }
     Ok(transfers)
-}
-
-async fn bytes_at_source(client: &Client, transfer: &Transfer) -> CommandResult<u64> {
-    match client.get(&carry_over::import_path(transfer, true)).await {
-        // A limited identity cannot have mounted a path of a node. A silent node must not stop a new app.
-        Err(CommandError::Api(error)) => {
-            if error.status != 403 {
-                eprintln!("WARNING: cannot check whether a node has data in {}: {}", transfer.source, error.message);
-            }
-            Ok(0)
-        }
-        response => Ok(response?["Bytes"].as_u64().unwrap_or(0)),
-    }
 }
 
 /// Explains that `stack` gives up a volume with data and gets an empty one, as after a path or a service was renamed.
@@ -118,6 +106,14 @@ pub(super) fn find_abandoned_data(
     ))
 }
 
+/// Whether `stack` has the service `old`, or a new one that writes to one of its targets and so may be `old` renamed.
+pub(super) fn has_successor(old: &ServiceSpec, stack: &Stack, deployed: &Deployed) -> bool {
+    let added = stack.services.iter().filter(|service| !deployed.contains_key(&service.name));
+    let mut written = added.flat_map(|service| service.spec.task_template.mounts()).filter(|mount| !mount.read_only);
+    stack.services.iter().any(|service| service.name == old.name)
+        || written.any(|new| old.task_template.mounts().iter().any(|mount| mount.target == new.target))
+}
+
 /// Describes a service that gets other data at a target. Another mount may still hold the earlier volume, or both paths.
 pub(super) fn find_exchanged_data(stack: &Stack, deployed: &Deployed, copied: &BTreeSet<String>) -> Option<String> {
     let place = |mount: &Mount| {
@@ -128,7 +124,9 @@ pub(super) fn find_exchanged_data(stack: &Stack, deployed: &Deployed, copied: &B
         let old = deployed.get(&service.name)?.spec.task_template.mounts();
         let is_exchanged = |new: &&Mount| {
             let before = old.iter().find(|old| old.target == new.target).and_then(place);
-            !copied.contains(&new.source) && before.zip(place(new)).is_some_and(|(before, now)| before != now)
+            !copied.contains(&new.source)
+                && !is_job_catching_up(&service.spec, new, deployed)
+                && before.zip(place(new)).is_some_and(|(before, now)| before != now)
         };
         let new = service.spec.task_template.mounts().iter().find(is_exchanged)?;
         Some(format!(

@@ -13,6 +13,7 @@ mod empty_starts;
 mod journals;
 mod layout;
 mod mount_points;
+mod moved_directories;
 mod names;
 mod placement;
 mod project_path;
@@ -218,11 +219,15 @@ impl PathPlan {
         if flags.yes {
             return Ok(());
         }
-        match replaced_mounts::find_replaced_mount(client, stack, deployed, &self.to_copy, flags.prune).await? {
+        let replaced = replaced_mounts::find_replaced_mount(client, stack, deployed, &self.to_copy).await?;
+        let moved = moved_directories::find_move_to_empty_directory(client, stack, deployed).await?;
+        for question in replaced.into_iter().chain(moved) {
             // Scripts that were written for 0.4 deploy with the older reading, and give no --yes.
-            Some(question) if self.reading == Reading::Stack && !can_ask() => eprintln!("WARNING: {question}"),
-            Some(question) => self.ask(&question, "--yes", flags)?,
-            None => {}
+            if self.reading == Reading::Stack && !terminal::can_ask() {
+                eprintln!("WARNING: {question}");
+            } else {
+                self.ask(&question, "--yes", flags)?;
+            }
         }
         Ok(())
     }
@@ -273,7 +278,7 @@ impl PathPlan {
             }
         }
         let mut replaced = deployed.clone();
-        replaced.retain(|name, _| flags.prune || stack.services.iter().any(|service| service.name == *name));
+        replaced.retain(|_, old| flags.prune || empty_starts::has_successor(&old.spec, stack, deployed));
         if let Some(question) = empty_starts::find_hidden_writes(stack, deployed).filter(|_| !flags.yes) {
             ask(&question, "--yes")?;
         }
@@ -334,9 +339,5 @@ async fn require_current_nodes(client: &Client, stack: &str) -> CommandResult {
 }
 
 fn is_confirmed(question: &str) -> bool {
-    can_ask() && ask_confirmation(false, question)
-}
-
-fn can_ask() -> bool {
-    terminal::input_is_terminal() && terminal::output_is_terminal()
+    terminal::can_ask() && ask_confirmation(false, question)
 }

@@ -1,38 +1,37 @@
 //! Finds the edits that put something else in the place of a named volume or a server's directory with data.
 
+use super::moved_directories::has_data_moved;
 use super::{Deployed, fetch_volumes};
 use crate::{Client, CommandResult};
 use skep_api_types::mount::Mount;
+use skep_api_types::service::ServiceSpec;
 use skep_compose::Stack;
-use skep_model::bind_mounts::may_hold_data;
+use skep_model::bind_mounts::{are_nested, may_hold_data};
 use skep_model::project_paths::volume_of_replica;
 use skep_rollout::specs::data_protection::{driver_options_of, host_path_of, path_of_volume};
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// Describes a service that would write to another place than before, as after a key was renamed. With `prunes`, a
-/// new service may be the successor of a removed one. `copied` has the volumes that get local data.
+/// Describes a service that would write to another place than before, as after a key was renamed. A new
+/// service may be the successor of one that is no longer in the files. `copied` has the volumes that get local data.
 pub(super) async fn find_replaced_mount(
     client: &Client,
     stack: &Stack,
     deployed: &Deployed,
     copied: &BTreeSet<String>,
-    prunes: bool,
 ) -> CommandResult<Option<String>> {
-    let is_written = |mount: &&Mount| !mount.source.is_empty() && !mount.read_only;
-    let is_removed = |name: &String| prunes && stack.services.iter().all(|service| service.name != *name);
+    let is_left_out = |name: &String| stack.services.iter().all(|service| service.name != *name);
     let mut replaced = Vec::new();
     for service in &stack.services {
         let is_new = !deployed.contains_key(&service.name);
-        let predecessors = deployed.iter().filter(|(name, _)| **name == service.name || (is_new && is_removed(name)));
-        let before =
-            Vec::from_iter(predecessors.flat_map(|(_, old)| old.spec.task_template.mounts()).filter(is_written));
-        let mounts = service.spec.task_template.mounts().iter().filter(is_written);
-        for new in mounts.filter(|new| !copied.contains(&new.source)) {
-            let earlier = Vec::from_iter(before.iter().filter(|old| Path::new(&old.target) == Path::new(&new.target)));
-            // Several removed services may have had that target.
-            if earlier.iter().all(|old| !has_same_data(old, new)) {
-                replaced.extend(earlier.iter().find(|old| is_left_behind(old, new)).map(|old| (service, **old, new)));
+        let predecessors = deployed.iter().filter(|(name, _)| **name == service.name || (is_new && is_left_out(name)));
+        let before = Vec::from_iter(predecessors.flat_map(|(_, old)| old.spec.task_template.mounts()));
+        for (old, new) in find_replacements(&before, service.spec.task_template.mounts()) {
+            if !copied.contains(&new.source)
+                && !is_job_catching_up(&service.spec, new, deployed)
+                && !has_data_moved(client, deployed.get(&service.name), old, new).await?
+            {
+                replaced.push((service, old, new));
             }
         }
     }
@@ -47,6 +46,35 @@ pub(super) async fn find_replaced_mount(
     let exists = |mount: &Mount| volumes.iter().any(|copy| copy.name == volume_of_replica(&mount.source, 1));
     let found = replaced.into_iter().find(|(_, old, _)| old.kind == "bind" || exists(old));
     Ok(found.map(|(service, old, new)| describe_replacement(&service.name, old, new, exists(new))))
+}
+
+/// Pairs each mount with data that is not kept with the new one at its target, or else above or below it.
+fn find_replacements<'a>(before: &[&'a Mount], after: &'a [Mount]) -> Vec<(&'a Mount, &'a Mount)> {
+    let is_same =
+        |old: &Mount, new: &Mount| Path::new(&old.target) == Path::new(&new.target) && has_same_data(old, new);
+    let mut pairs = Vec::new();
+    for old in before.iter().filter(|old| !old.source.is_empty() && !old.read_only) {
+        let target = Path::new(&old.target);
+        let mut nearby = Vec::from_iter(after.iter().filter(|new| {
+            !new.read_only
+                && are_nested(&old.target, &new.target)
+                && before.iter().all(|other| !is_same(other, new))
+                && is_left_behind(old, new)
+        }));
+        nearby.sort_by_key(|new| Path::new(&new.target) != target);
+        if after.iter().all(|new| !is_same(old, new)) {
+            pairs.extend(nearby.first().map(|new| (*old, *new)));
+        }
+    }
+    pairs
+}
+
+/// Whether `service` is a job, and gets the data that a running service has already. That happens after a rollback,
+/// which leaves jobs as they are.
+pub(super) fn is_job_catching_up(service: &ServiceSpec, new: &Mount, deployed: &Deployed) -> bool {
+    let running = deployed.values().filter(|other| !other.spec.mode.is_job());
+    deployed.get(&service.name).is_some_and(|old| old.spec.mode.is_job())
+        && running.flat_map(|other| other.spec.task_template.mounts()).any(|mount| has_same_data(mount, new))
 }
 
 /// Two volumes with the same device, such as a directory of an NFS server, are two names for one thing.
@@ -71,17 +99,69 @@ fn is_left_behind(old: &Mount, new: &Mount) -> bool {
 fn describe_replacement(service: &str, old: &Mount, new: &Mount, exists: bool) -> String {
     let volume = volume_of_replica(&new.source, 1);
     let change = match host_path_of(new) {
+        _ if has_same_data(old, new) => {
+            return format!(
+                "{} of service {service} would no longer show its data, because {} would be mounted at {}. To go on \
+                 with that data, restore the earlier target.",
+                old.target, old.source, new.target
+            );
+        }
         Some(path) => format!("would be the server's {path}"),
+        None if new.source.is_empty() => "would start empty in every task".to_owned(),
         None if exists => format!("would be the existing volume {volume}"),
         None if driver_options_of(new).is_some() => format!("would be the new volume {volume}"),
         None => format!("would start empty in volume {volume}"),
     };
-    let Mount { source, target, .. } = old;
+    let source = &old.source;
+    let target = &new.target;
     let advice = match old.kind.as_str() {
+        "bind" if host_path_of(new).is_none() && !new.source.is_empty() && !exists => format!(
+            "stop the service, and on its node run tar -C {source} -cf data.tar . and skep volume restore {volume} \
+             data.tar"
+        ),
         "bind" => "restore the earlier path, or first copy the data on its node".to_owned(),
         _ => format!("restore the earlier name, or mount a named volume with {{name: {source}}}"),
     };
     format!(
         "{target} of service {service} {change}, while its data stays in {source}. To go on with that data, {advice}."
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn mounts(texts: &[&str]) -> Vec<Mount> {
+        let mount = |text: &&str| {
+            let (source, target) = text.split_once(':').unwrap();
+            let kind = match source.chars().next() {
+                None => "tmpfs",
+                Some('/') => "bind",
+                Some(_) => "volume",
+            };
+            Mount { kind: kind.into(), source: source.into(), target: target.into(), ..Mount::default() }
+        };
+        texts.iter().map(mount).collect()
+    }
+
+    fn is_replaced(before: &[&str], after: &[&str]) -> bool {
+        !find_replacements(&Vec::from_iter(&mounts(before)), &mounts(after)).is_empty()
+    }
+
+    #[test]
+    fn another_mount_at_above_or_below_a_target_replaces_its_data() {
+        for new in ["new:/pg/data", "new:/pg", "new:/pg/data/17", "db:/pg", ":/pg/data", "/srv/db:/pg/data/"] {
+            assert!(is_replaced(&["db:/pg/data"], &[new]), "{new}");
+        }
+        assert!(is_replaced(&["/srv/db:/data"], &["/mnt/db:/data"]));
+        assert!(is_replaced(&["a:/a", "b:/b"], &["b:/a", "a:/b"]));
+    }
+
+    #[test]
+    fn kept_data_and_settings_are_not_replaced() {
+        assert!(!is_replaced(&["db:/data"], &["db:/data/", ":/data/tmp", "logs:/logs"]));
+        assert!(!is_replaced(&["/srv/db:/data"], &["/srv/db/:/data"]));
+        assert!(!is_replaced(&["app:/app", "cache:/app/cache"], &["app:/app"]));
+        assert!(!is_replaced(&["/etc/a.conf:/app.conf"], &["/etc/b.conf:/app.conf"]));
+    }
 }

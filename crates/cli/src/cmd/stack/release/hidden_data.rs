@@ -3,8 +3,9 @@
 use crate::cmd::stack::list_objects::DeployedService;
 use skep_api_types::mount::Mount;
 use skep_compose::Stack;
+use skep_model::bind_mounts::{are_nested, may_hold_data};
 use skep_rollout::specs::data_protection::{driver_options_of, path_of_volume};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 pub(crate) fn hidden_data_warnings(stack: &Stack, deployed: &BTreeMap<String, DeployedService>) -> Vec<String> {
@@ -13,18 +14,30 @@ pub(crate) fn hidden_data_warnings(stack: &Stack, deployed: &BTreeMap<String, De
         let name = &service.name;
         let Some(before) = deployed.get(name).map(|old| old.spec.task_template.mounts()) else { continue };
         let mounts = service.spec.task_template.mounts();
-        for Mount { source, target, .. } in before.iter().filter(|mount| path_of_volume(mount).is_some()) {
+        for Mount { source, target, .. } in
+            before.iter().filter(|mount| is_written_volume(mount) || path_of_volume(mount).is_some())
+        {
             if !mounts.iter().any(|new| new.source == *source || (new.kind == "volume" && new.target == *target)) {
                 warnings.push(format!(
-                    "Service {name} no longer mounts volume {source}, which keeps what was written to {target}"
+                    "WARNING: service {name} no longer mounts volume {source}, which keeps what was written to {target}"
+                ));
+            }
+        }
+        for Mount { source, target, .. } in before.iter().filter(|mount| is_written_volume(mount)) {
+            let is_inside = |new: &&Mount| Path::new(&new.target).parent().is_some_and(|it| it.starts_with(target));
+            let kept = Vec::from_iter(mounts.iter().filter(|new| new.source == *source));
+            let had_only_one = before.iter().filter(|old| old.source == *source).count() == 1;
+            if had_only_one && !kept.is_empty() && kept.iter().all(is_inside) {
+                warnings.push(format!(
+                    "WARNING: service {name} no longer sees all that was written to {target}. Volume {source} keeps it"
                 ));
             }
         }
         for new in mounts {
             if before.iter().any(|old| old.source == new.source && driver_options_of(old) != driver_options_of(new)) {
                 warnings.push(format!(
-                    "Volume {} keeps its earlier driver_opts on each node that has it. For the new ones, give it \
-                     another name, and copy its data",
+                    "WARNING: volume {} keeps its earlier driver_opts on each node that has it. For the new ones, \
+                     give it another name, and copy its data",
                     new.source
                 ));
             }
@@ -32,11 +45,42 @@ pub(crate) fn hidden_data_warnings(stack: &Stack, deployed: &BTreeMap<String, De
             let Some(old) = around.max_by_key(|old| old.target.len()) else { continue };
             if old.kind == "volume" && !old.read_only && old.target != new.target && old.source != new.source {
                 warnings.push(format!(
-                    "A new mount of service {name} hides whatever was written to {}. Volume {} keeps it",
+                    "WARNING: a new mount of service {name} hides whatever was written to {}. Volume {} keeps it",
                     new.target, old.source
                 ));
             }
         }
     }
     warnings
+}
+
+/// Describes the first service that a rollback to `stack` would take from the data that it writes now to other data.
+/// The `skipped` services are not changed.
+pub(super) fn find_return_to_other_data(
+    stack: &Stack,
+    deployed: &BTreeMap<String, DeployedService>,
+    skipped: &BTreeSet<String>,
+) -> Option<String> {
+    stack.services.iter().filter(|service| !skipped.contains(&service.name)).find_map(|service| {
+        let mut present = deployed.get(&service.name)?.spec.task_template.mounts().iter();
+        let earlier = service.spec.task_template.mounts();
+        let Mount { source, target, .. } = present.find(|now| gives_way(now, earlier))?;
+        Some(format!(
+            "Service {} would go back to earlier data, and no longer find what it has written to {target}. That \
+             stays in {source}.",
+            service.name
+        ))
+    })
+}
+
+/// Whether `mount` holds written data, and `others` have something else at, above or below its target.
+fn gives_way(mount: &Mount, others: &[Mount]) -> bool {
+    let is_written_directory = mount.kind == "bind" && !mount.read_only && may_hold_data(Path::new(&mount.source));
+    (is_written_volume(mount) || is_written_directory)
+        && others.iter().all(|other| other.source != mount.source)
+        && others.iter().any(|other| !other.read_only && are_nested(&other.target, &mount.target))
+}
+
+fn is_written_volume(mount: &Mount) -> bool {
+    mount.kind == "volume" && !mount.source.is_empty() && !mount.read_only
 }

@@ -1,15 +1,15 @@
 //! `stack rollback`: deploys an earlier release again, as a new one.
 
-use super::hidden_data::hidden_data_warnings;
+use super::hidden_data::{find_return_to_other_data, hidden_data_warnings};
 use super::records::original_number;
 use super::report::Report;
 use super::{Candidate, history, names_of_one_shot_services, records, rollback_variables, rollout, watch};
 use crate::cmd::stack::list_objects::{self, DeployedService};
 use crate::cmd::stack::stack_name;
 use crate::cmd::volume::swarm_volumes::try_list_volume_copies;
-use crate::cmd::{print_warnings, service};
+use crate::cmd::{ask_confirmation, print_warnings, service};
 use crate::flags::stack::RollbackFlags;
-use crate::{Client, CommandError, CommandResult};
+use crate::{Client, CommandError, CommandResult, terminal};
 use anyhow::anyhow;
 use skep_api_types::mount::Mount;
 use skep_api_types::node::Node;
@@ -18,6 +18,7 @@ use skep_api_types::service::ServiceSpec;
 use skep_compose::Stack;
 use skep_rollout::specs::data_protection;
 use skep_rollout::specs::images::image_id_in_tag;
+use skep_rollout::specs::overlap::share_single_writer_volume;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(in crate::cmd::stack) async fn roll_back(client: &Client, flags: &RollbackFlags) -> CommandResult {
@@ -53,16 +54,33 @@ pub(in crate::cmd::stack) async fn roll_back(client: &Client, flags: &RollbackFl
     let target = &target;
     let mut stack = records::release_to_stack(target)?;
     check_images_exist(client, &stack, target, &deployed).await?;
+    let mut to_remove = services_added_since(&history, target)?;
+    to_remove.retain(|name| deployed.contains_key(name));
     for service in &mut stack.services {
-        let Some(present) = deployed.get(&service.name) else { continue };
+        let Some(present) = deployed.get(&service.name) else {
+            let mut removed = to_remove.iter().map(|name| &deployed[name].spec);
+            if let Some(renamed) = removed.find(|present| share_single_writer_volume(&service.spec, present)) {
+                print_warnings(data_protection::keep_present_protection(&mut service.spec, renamed).as_slice());
+            }
+            continue;
+        };
         print_warnings(data_protection::keep_present_volumes(&mut service.spec, &present.spec).as_slice());
         print_warnings(data_protection::keep_present_protection(&mut service.spec, &present.spec).as_slice());
         print_warnings(data_protection::keep_present_node(&mut service.spec, present).as_slice());
     }
     require_volumes_exist(client, &stack, target, &deployed).await?;
     print_warnings(&hidden_data_warnings(&stack, &deployed));
-    let mut to_remove = services_added_since(&history, target)?;
-    to_remove.retain(|name| deployed.contains_key(name));
+    if let Some(question) = find_return_to_other_data(&stack, &deployed, &names_of_one_shot_services(&stack.services)) {
+        // Scripts that were written for 0.4 give no --yes.
+        if flags.yes || flags.rollout.diff || !terminal::can_ask() {
+            eprintln!("WARNING: {question}");
+        } else if !ask_confirmation(false, &question) {
+            return Err(anyhow!(
+                "stack {name} is not rolled back: to keep its data, deploy the earlier code with the present volumes"
+            )
+            .into());
+        }
+    }
     let candidate = Candidate {
         name,
         stack,
