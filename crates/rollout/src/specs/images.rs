@@ -17,7 +17,8 @@ pub fn image_id_in_tag(image: &str) -> Option<&str> {
     (tag.len() == ID_LENGTH && tag.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(tag)
 }
 
-pub(crate) fn has_fixed_image(spec: &ServiceSpec) -> bool {
+/// Whether the service's image has the fixed name of a build.
+pub fn has_fixed_image(spec: &ServiceSpec) -> bool {
     let image = spec.task_template.image();
     image_id_in_tag(image).is_some_and(|id| image == fixed_image_name(&spec.name, id))
 }

@@ -12,7 +12,7 @@ use anyhow::anyhow;
 use skep_api_types::service::{Platform, ServiceSpec};
 use skep_compose::{IMAGE_LABEL, StackService};
 use skep_model::node_images_and_volumes::normalise_image_name;
-use skep_rollout::specs::images::fixed_image_name;
+use skep_rollout::specs::images::{fixed_image_name, has_fixed_image};
 use std::collections::BTreeMap;
 
 /// Sets the image of each of the `services`. `built` has the images of those with a `build` section, by service key.
@@ -110,13 +110,22 @@ async fn use_build_unless_pinned(
         return Ok(());
     }
     let found = service::find_swarm_built_image(client, image, "").await?;
-    let Some(id) = found.image_id else { return Ok(()) };
+    let old = deployed.get(&service.name);
+    let Some(id) = found.image_id else {
+        // The node that has the name may be down, while others have its build under the fixed name.
+        if let Some(old) =
+            old.filter(|old| has_fixed_image(&old.spec) && old.spec.labels.get(IMAGE_LABEL) == Some(&service.image))
+        {
+            keep_deployed_image(old, &mut service.spec);
+        }
+        return Ok(());
+    };
     // A tag on a manager would make other services trust a worker's build.
     let fixed =
         if found.worker.is_none() { image_tags::tag_for_service(client, &id, &service.name).await? } else { None };
     // The manager that has the build may have given it a fixed name. Another name would restart the service.
     let runs_it = |old: &&DeployedService| old.spec.task_template.image() == fixed_image_name(&service.name, &id);
-    match (fixed, deployed.get(&service.name).filter(runs_it)) {
+    match (fixed, old.filter(runs_it)) {
         (Some(fixed), _) => set_fixed_image(&mut service.spec, fixed),
         (None, Some(old)) => keep_deployed_image(old, &mut service.spec),
         (None, None) => eprintln!(
