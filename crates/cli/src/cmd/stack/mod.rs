@@ -15,6 +15,7 @@ pub(crate) mod release;
 mod remove;
 mod resolve_ids_and_digests;
 pub(super) mod run_once;
+pub(crate) mod server_directories;
 pub(super) mod stack_name;
 pub(crate) mod started_tasks;
 pub(crate) mod stored_variables;

@@ -70,6 +70,8 @@ pub(super) fn bind_mounts_through_a_restore(lab: &Lab) -> Result<()> {
     project.succeeds("deploy", &[])?;
     project.write("compose.yaml", &compose.replace("==h2", "==h3"))?;
     project.fails("deploy", &["would start empty on node h3", "stays in /var/lib/db of node h2"])?;
+    project.write("compose.yaml", &compose.replace("==h2", "==h3").replace("  db:", "  postgres:"))?;
+    project.fails("deploy --prune", &["shop_postgres would start empty on node h3"])?;
     project.succeeds("swarm backup --passphrase-file key swarm.backup", &[])?;
     shell(lab.node(3), "mkdir /var/lib/db")?;
     let move_db = "service update --constraint-rm node.hostname==h2 --constraint-add node.hostname==h3 shop_db";
@@ -100,6 +102,8 @@ pub(super) fn local_image_through_another_manager(lab: &Lab) -> Result<()> {
                    deploy: {update_config: {monitor: 1s}, placement: {constraints: [node.hostname==h1]}}}}";
     Project::new(lab.node(1), &[("compose.yaml", compose)])?.succeeds("deploy", &[])?;
     let other = Project::new(lab.node(2), &[("compose.yaml", compose)])?;
-    // The second manager learns of the build a moment later.
-    wait::until("an unchanged plan", || other.succeeds("deploy --diff --format json", &["\"unchanged\""])).map(drop)
+    let expect_no_change = || other.succeeds("deploy --diff --format json", &["\"unchanged\""]).map(drop);
+    expect_no_change()?;
+    lab.node(1).ok(&["rmi", "database:1"])?;
+    expect_no_change()
 }

@@ -271,6 +271,7 @@ fn missing_disk(lab: &Lab) -> Result<()> {
     project.write("compose.yaml", &compose.replace("mnt/part", "mnt/moved"))?;
     project.succeeds("deploy", &[])?;
     expect(&project, "part.1", "cat /data/rows", "1")?;
+    project.fails("stack rollback shop 1", &["would start empty in /var/lib/mnt/part"])?;
     // What is deleted on a mounted disk is created again.
     shell(node, "rm -r /var/lib/mnt/moved")?;
     restart("part")?;
@@ -298,6 +299,8 @@ fn renamed_volume(lab: &Lab) -> Result<()> {
         project.write("compose.yaml", &compose("rows", "").replace("rows:/data", other))?;
         project.fails("deploy", &["would start empty"])?;
     }
+    project.write("compose.yaml", &compose("data", "").replace("data:/data", "data:/other"))?;
+    project.fails("deploy", &["/data of service shop_db would no longer show its data"])?;
     project.write("compose.yaml", &compose("rows", "").replace("rows:/data", "/var/lib/rows:/data"))?;
     project.fails("deploy", &["would be the server's /var/lib/rows", "stays in shop_data"])?;
     project.write("compose.yaml", &compose("rows", "driver_opts: {type: tmpfs, device: tmpfs}"))?;
@@ -363,7 +366,8 @@ fn changed_mounts(lab: &Lab) -> Result<()> {
     mount("'./data/renamed:/db', './data:/view:ro'")?;
     project.fails("deploy --no-copy-data", &["would no longer find what it has written to /db"])?;
     mount("'./data:/data'")?;
-    project.succeeds("deploy --no-copy-data", &[])?;
+    project.fails("deploy --no-copy-data", &["/db of service shop_app would no longer show its data"])?;
+    project.succeeds("deploy --no-copy-data --yes", &[])?;
     expect(&project, "app.1", "cat /data/db/rows", "old new")?;
     project.succeeds("deploy", &["No service changes"])?;
 

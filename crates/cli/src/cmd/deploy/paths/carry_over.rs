@@ -129,20 +129,6 @@ async fn wait_until_stopped(client: &Client, service: &DeployedService) -> Comma
     Ok(())
 }
 
-/// Returns roughly how much the node has at the source, or 0 if it does not say.
-pub(super) async fn bytes_at_source(client: &Client, transfer: &Transfer) -> CommandResult<u64> {
-    match client.get(&import_path(transfer, true)).await {
-        // A limited identity cannot have mounted a path of a node. A silent node must not stop a new app.
-        Err(CommandError::Api(error)) => {
-            if error.status != 403 {
-                eprintln!("WARNING: cannot check whether a node has data in {}: {}", transfer.source, error.message);
-            }
-            Ok(0)
-        }
-        response => Ok(response?["Bytes"].as_u64().unwrap_or(0)),
-    }
-}
-
 fn import_path(transfer: &Transfer, only_prepares: bool) -> String {
     let Transfer { node_id, source, volume, .. } = transfer;
     let flag = |is_set: bool| if is_set { "1" } else { "" };

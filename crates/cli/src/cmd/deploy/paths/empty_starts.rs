@@ -5,7 +5,8 @@ use super::names::{is_named_after_path, name_after_path};
 use super::replaced_mounts::is_job_catching_up;
 use super::specs::mount_of_volume;
 use super::transfers::Transfer;
-use super::{Deployed, carry_over, fetch_volumes};
+use super::{Deployed, fetch_volumes};
+use crate::cmd::stack::server_directories::measure_directory;
 use crate::{Client, CommandResult};
 use anyhow::anyhow;
 use skep_api_types::mount::Mount;
@@ -42,7 +43,7 @@ pub(super) async fn find_data_on_nodes(
                 mount: mount_of_volume(stack, volume, &volume.local, ""),
                 anonymous_of: None,
             };
-            if carry_over::bytes_at_source(client, &transfer).await? > own_bytes {
+            if measure_directory(client, &node.id, &transfer.source).await?.is_some_and(|bytes| bytes > own_bytes) {
                 holders.push(node.description.hostname.as_str());
                 transfers.push(transfer);
             }

@@ -312,6 +312,17 @@ fn earlier_paths(stack: &str, deployed: &Deployed, existing: &BTreeSet<String>) 
     mounts.filter_map(path_of_volume).map(str::to_owned).collect()
 }
 
+/// Lists the deployed service `name`. If that is new, it may be one that is no longer in the files, under another name.
+fn predecessors_of<'a>(
+    name: &'a str,
+    stack: &'a Stack,
+    deployed: &'a Deployed,
+) -> impl Iterator<Item = &'a DeployedService> {
+    let is_new = !deployed.contains_key(name);
+    let is_left_out = |name: &str| stack.services.iter().all(|service| service.name != name);
+    deployed.values().filter(move |old| old.spec.name == name || (is_new && is_left_out(&old.spec.name)))
+}
+
 fn mounted_volumes(deployed: &Deployed) -> BTreeSet<String> {
     let mounts = deployed.values().flat_map(|service| service.spec.task_template.mounts());
     mounts.filter(|mount| mount.kind == "volume").map(|mount| mount.source.clone()).collect()

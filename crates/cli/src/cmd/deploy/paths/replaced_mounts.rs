@@ -1,37 +1,39 @@
 //! Finds the edits that put something else in the place of a named volume or a server's directory with data.
 
-use super::moved_directories::has_data_moved;
-use super::{Deployed, fetch_volumes};
+use super::{Deployed, fetch_volumes, predecessors_of};
+use crate::cmd::stack::server_directories::has_data_moved;
 use crate::{Client, CommandResult};
 use skep_api_types::mount::Mount;
 use skep_api_types::service::ServiceSpec;
 use skep_compose::Stack;
 use skep_model::bind_mounts::{are_nested, may_hold_data};
-use skep_model::project_paths::volume_of_replica;
+use skep_model::project_paths::{ANONYMOUS, PathKind, path_label, volume_of_replica};
 use skep_rollout::specs::data_protection::{driver_options_of, host_path_of, path_of_volume};
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// Describes a service that would write to another place than before, as after a key was renamed. A new
-/// service may be the successor of one that is no longer in the files. `copied` has the volumes that get local data.
+/// Describes a service that would write to another place than before, as after a key was renamed. `copied`
+/// has the volumes that get local data.
 pub(super) async fn find_replaced_mount(
     client: &Client,
     stack: &Stack,
     deployed: &Deployed,
     copied: &BTreeSet<String>,
 ) -> CommandResult<Option<String>> {
-    let is_left_out = |name: &String| stack.services.iter().all(|service| service.name != *name);
     let mut replaced = Vec::new();
     for service in &stack.services {
-        let is_new = !deployed.contains_key(&service.name);
-        let predecessors = deployed.iter().filter(|(name, _)| **name == service.name || (is_new && is_left_out(name)));
-        let before = Vec::from_iter(predecessors.flat_map(|(_, old)| old.spec.task_template.mounts()));
-        for (old, new) in find_replacements(&before, service.spec.task_template.mounts()) {
-            if !copied.contains(&new.source)
-                && !is_job_catching_up(&service.spec, new, deployed)
-                && !has_data_moved(client, deployed.get(&service.name), old, new).await?
-            {
-                replaced.push((service, old, new));
+        for before in predecessors_of(&service.name, stack, deployed) {
+            let mounts = before.spec.task_template.mounts();
+            for (old, new) in find_replacements(mounts, service.spec.task_template.mounts()) {
+                // Another program may well expect the same data at another target.
+                if (before.spec.name == service.name || are_nested(&old.target, &new.target))
+                    && !copied.contains(&new.source)
+                    && !is_merged(&before.spec, old)
+                    && !is_job_catching_up(&service.spec, new, deployed)
+                    && !has_data_moved(client, before, old, new).await?
+                {
+                    replaced.push((service, old, new));
+                }
             }
         }
     }
@@ -48,8 +50,9 @@ pub(super) async fn find_replaced_mount(
     Ok(found.map(|(service, old, new)| describe_replacement(&service.name, old, new, exists(new))))
 }
 
-/// Pairs each mount with data that is not kept with the new one at its target, or else above or below it.
-fn find_replacements<'a>(before: &[&'a Mount], after: &'a [Mount]) -> Vec<(&'a Mount, &'a Mount)> {
+/// Pairs each mount with data that is not kept with the new one at its target, or else with one above or below it, or
+/// with itself at another target.
+fn find_replacements<'a>(before: &'a [Mount], after: &'a [Mount]) -> Vec<(&'a Mount, &'a Mount)> {
     let is_same =
         |old: &Mount, new: &Mount| Path::new(&old.target) == Path::new(&new.target) && has_same_data(old, new);
     let mut pairs = Vec::new();
@@ -57,13 +60,13 @@ fn find_replacements<'a>(before: &[&'a Mount], after: &'a [Mount]) -> Vec<(&'a M
         let target = Path::new(&old.target);
         let mut nearby = Vec::from_iter(after.iter().filter(|new| {
             !new.read_only
-                && are_nested(&old.target, &new.target)
+                && (are_nested(&old.target, &new.target) || has_same_data(old, new))
                 && before.iter().all(|other| !is_same(other, new))
                 && is_left_behind(old, new)
         }));
         nearby.sort_by_key(|new| Path::new(&new.target) != target);
         if after.iter().all(|new| !is_same(old, new)) {
-            pairs.extend(nearby.first().map(|new| (*old, *new)));
+            pairs.extend(nearby.first().map(|new| (old, *new)));
         }
     }
     pairs
@@ -88,12 +91,28 @@ fn has_same_data(old: &Mount, new: &Mount) -> bool {
 
 fn is_left_behind(old: &Mount, new: &Mount) -> bool {
     match old.kind.as_str() {
-        // The volumes of the project's paths have their own questions.
-        "volume" => path_of_volume(old).is_none(),
+        "volume" => match path_of_volume(old) {
+            None => true,
+            Some(ANONYMOUS) => false,
+            // Another path in the place of this one has its own questions.
+            Some(_) => new.source.is_empty() || (new.source == old.source && subpath(new) == subpath(old)),
+        },
         // The data of a server's directory is carried over to the volume of a path.
         "bind" => path_of_volume(new).is_none() && may_hold_data(Path::new(&old.source)),
         _ => false,
     }
+}
+
+fn subpath(mount: &Mount) -> Option<&str> {
+    mount.volume_options.as_ref().map(|options| options.subpath.as_str())
+}
+
+/// Whether the mount brings files of the project, which the user may put anywhere.
+fn is_merged(spec: &ServiceSpec, mount: &Mount) -> bool {
+    let container = spec.task_template.container_spec.as_ref();
+    container
+        .and_then(|it| it.labels.get(&path_label(&mount.target)))
+        .is_some_and(|kind| kind == PathKind::Merged.name())
 }
 
 fn describe_replacement(service: &str, old: &Mount, new: &Mount, exists: bool) -> String {
@@ -120,6 +139,7 @@ fn describe_replacement(service: &str, old: &Mount, new: &Mount, exists: bool) -
              data.tar"
         ),
         "bind" => "restore the earlier path, or first copy the data on its node".to_owned(),
+        _ if path_of_volume(old).is_some() => "restore the earlier mount".to_owned(),
         _ => format!("restore the earlier name, or mount a named volume with {{name: {source}}}"),
     };
     format!(
@@ -145,12 +165,14 @@ mod tests {
     }
 
     fn is_replaced(before: &[&str], after: &[&str]) -> bool {
-        !find_replacements(&Vec::from_iter(&mounts(before)), &mounts(after)).is_empty()
+        !find_replacements(&mounts(before), &mounts(after)).is_empty()
     }
 
     #[test]
     fn another_mount_at_above_or_below_a_target_replaces_its_data() {
-        for new in ["new:/pg/data", "new:/pg", "new:/pg/data/17", "db:/pg", ":/pg/data", "/srv/db:/pg/data/"] {
+        for new in
+            ["new:/pg/data", "new:/pg", "new:/pg/data/17", "db:/pg", "db:/other", ":/pg/data", "/srv/db:/pg/data/"]
+        {
             assert!(is_replaced(&["db:/pg/data"], &[new]), "{new}");
         }
         assert!(is_replaced(&["/srv/db:/data"], &["/mnt/db:/data"]));

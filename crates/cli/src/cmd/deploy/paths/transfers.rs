@@ -19,7 +19,7 @@ use std::path::Path;
 /// Label of a service that is stopped for transfers. It lists them all, so that the next deploy can finish them.
 pub(super) const TRANSFERS_LABEL: &str = "skep-carry-over";
 
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Transfer {
     pub(super) node_id: String,
     /// The data's path on that node.

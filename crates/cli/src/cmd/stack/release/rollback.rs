@@ -5,6 +5,7 @@ use super::records::original_number;
 use super::report::Report;
 use super::{Candidate, history, names_of_one_shot_services, records, rollback_variables, rollout, watch};
 use crate::cmd::stack::list_objects::{self, DeployedService};
+use crate::cmd::stack::server_directories::has_data_moved;
 use crate::cmd::stack::stack_name;
 use crate::cmd::volume::swarm_volumes::try_list_volume_copies;
 use crate::cmd::{ask_confirmation, print_warnings, service};
@@ -69,6 +70,9 @@ pub(in crate::cmd::stack) async fn roll_back(client: &Client, flags: &RollbackFl
         print_warnings(data_protection::keep_present_node(&mut service.spec, present).as_slice());
     }
     require_volumes_exist(client, &stack, target, &deployed).await?;
+    if !flags.yes {
+        require_directories_in_place(client, &stack, target, &deployed).await?;
+    }
     print_warnings(&hidden_data_warnings(&stack, &deployed));
     if let Some(question) = find_return_to_other_data(&stack, &deployed, &names_of_one_shot_services(&stack.services)) {
         // Scripts that were written for 0.4 give no --yes.
@@ -216,6 +220,35 @@ fn returning_volumes<'a>(restored: &'a ServiceSpec, present: &ServiceSpec) -> Ve
     };
     let mounts = restored.task_template.mounts().iter();
     mounts.filter(is_listed).filter(replaces_another).map(|mount| mount.source.as_str()).collect()
+}
+
+/// Fails if a service would return to a server's directory whose files have since been moved to its present one.
+async fn require_directories_in_place(
+    client: &Client,
+    stack: &Stack,
+    release: &Release,
+    deployed: &BTreeMap<String, DeployedService>,
+) -> CommandResult {
+    for service in &stack.services {
+        let Some(present) = deployed.get(&service.name) else { continue };
+        for earlier in service.spec.task_template.mounts().iter().filter(|mount| !mount.read_only) {
+            let mut mounts = present.spec.task_template.mounts().iter();
+            if let Some(now) = mounts.find(|now| now.target == earlier.target && now.source != earlier.source)
+                && has_data_moved(client, present, earlier, now).await?
+            {
+                return Err(anyhow!(
+                    "cannot roll back to release {}: service {} would start empty in {}, while its data is in {}. Move \
+                     the data back, or deploy the earlier code with the present path. To start empty, add --yes",
+                    release.number,
+                    service.name,
+                    earlier.source,
+                    now.source
+                )
+                .into());
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Returns the names of the services that later releases have and `target` did not run. Migrations are left out: they run

@@ -1,0 +1,49 @@
+//! Asks nodes what they have in the directories that services mount.
+
+use super::list_objects::DeployedService;
+use super::started_tasks::{fetch_tasks, last_started_tasks};
+use crate::client::{build_query_string, encode_path_segment};
+use crate::{Client, CommandError, CommandResult};
+use skep_api_types::mount::Mount;
+use skep_rollout::specs::data_protection::host_path_of;
+use std::collections::BTreeSet;
+
+/// Whether the files are in the directory of `new` and not in that of `old`, on every node of `service`.
+pub(crate) async fn has_data_moved(
+    client: &Client,
+    service: &DeployedService,
+    old: &Mount,
+    new: &Mount,
+) -> CommandResult<bool> {
+    let Some((from, to)) = host_path_of(old).zip(host_path_of(new)) else { return Ok(false) };
+    let nodes = fetch_used_nodes(client, service).await?;
+    for node in &nodes {
+        let is_emptied = measure_directory(client, node, from).await? == Some(0);
+        if !is_emptied || measure_directory(client, node, to).await?.is_none_or(|bytes| bytes == 0) {
+            return Ok(false);
+        }
+    }
+    Ok(!nodes.is_empty())
+}
+
+/// Returns the ids of the nodes on which the replicas have last run.
+pub(crate) async fn fetch_used_nodes(client: &Client, service: &DeployedService) -> CommandResult<BTreeSet<String>> {
+    let tasks = last_started_tasks(fetch_tasks(client, &service.id).await?);
+    Ok(tasks.into_values().map(|task| task.node_id).collect())
+}
+
+/// Returns roughly how many bytes a node has in its `directory`, or `None` if it does not say.
+pub(crate) async fn measure_directory(client: &Client, node_id: &str, directory: &str) -> CommandResult<Option<u64>> {
+    // Measuring involves no volume, but the route needs a name.
+    let route = format!("/skep/nodes/{}/skep/volumes/none/import", encode_path_segment(node_id));
+    match client.get(&(route + &build_query_string(&[("source", directory)]))).await {
+        // A limited identity cannot have mounted a path of a node. A silent node must not stop a new app.
+        Err(CommandError::Api(error)) => {
+            if error.status != 403 {
+                eprintln!("WARNING: cannot check whether a node has data in {directory}: {}", error.message);
+            }
+            Ok(None)
+        }
+        response => Ok(response?["Bytes"].as_u64()),
+    }
+}
