@@ -87,6 +87,16 @@ pub fn host_path_of(mount: &Mount) -> Option<&str> {
     directory_of_bind_volume(&driver.name, &driver.options)
 }
 
+/// Whether two mounts show the same files. Volumes with one device, such as a directory of an NFS server, do.
+pub fn has_same_data(one: &Mount, other: &Mount) -> bool {
+    let subpath = |mount: &Mount| mount.volume_options.as_ref().map(|it| it.subpath.clone()).unwrap_or_default();
+    let paths = host_path_of(one).zip(host_path_of(other));
+    let has_same_path = paths.is_some_and(|(one, other)| Path::new(one) == Path::new(other));
+    let has_same_device = driver_options_of(one).is_some_and(|options| options.contains_key("device"))
+        && driver_options_of(one) == driver_options_of(other);
+    (one.source == other.source || has_same_path || has_same_device) && subpath(one) == subpath(other)
+}
+
 /// Returns the `driver_opts` of a volume, if it has any.
 pub fn driver_options_of(mount: &Mount) -> Option<&BTreeMap<String, String>> {
     Some(&mount.volume_options.as_ref()?.driver_config.as_ref()?.options).filter(|options| !options.is_empty())

@@ -8,7 +8,7 @@ use skep_api_types::service::ServiceSpec;
 use skep_compose::Stack;
 use skep_model::bind_mounts::{are_nested, may_hold_data};
 use skep_model::project_paths::{ANONYMOUS, PathKind, path_label, volume_of_replica};
-use skep_rollout::specs::data_protection::{driver_options_of, host_path_of, path_of_volume};
+use skep_rollout::specs::data_protection::{driver_options_of, has_same_data, host_path_of, path_of_volume};
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -80,31 +80,18 @@ pub(super) fn is_job_catching_up(service: &ServiceSpec, new: &Mount, deployed: &
         && running.flat_map(|other| other.spec.task_template.mounts()).any(|mount| has_same_data(mount, new))
 }
 
-/// Two volumes with the same device, such as a directory of an NFS server, are two names for one thing.
-fn has_same_data(old: &Mount, new: &Mount) -> bool {
-    let has_same_path =
-        host_path_of(old).zip(host_path_of(new)).is_some_and(|(old, new)| Path::new(old) == Path::new(new));
-    let has_same_options = driver_options_of(old).is_some_and(|options| options.contains_key("device"))
-        && driver_options_of(old) == driver_options_of(new);
-    old.source == new.source || has_same_path || has_same_options
-}
-
 fn is_left_behind(old: &Mount, new: &Mount) -> bool {
     match old.kind.as_str() {
         "volume" => match path_of_volume(old) {
             None => true,
             Some(ANONYMOUS) => false,
             // Another path in the place of this one has its own questions.
-            Some(_) => new.source.is_empty() || (new.source == old.source && subpath(new) == subpath(old)),
+            Some(_) => new.source.is_empty() || has_same_data(old, new),
         },
         // The data of a server's directory is carried over to the volume of a path.
         "bind" => path_of_volume(new).is_none() && may_hold_data(Path::new(&old.source)),
         _ => false,
     }
-}
-
-fn subpath(mount: &Mount) -> Option<&str> {
-    mount.volume_options.as_ref().map(|options| options.subpath.as_str())
 }
 
 /// Whether the mount brings files of the project, which the user may put anywhere.
@@ -123,6 +110,13 @@ fn describe_replacement(service: &str, old: &Mount, new: &Mount, exists: bool) -
                 "{} of service {service} would no longer show its data, because {} would be mounted at {}. To go on \
                  with that data, restore the earlier target.",
                 old.target, old.source, new.target
+            );
+        }
+        _ if old.source == new.source => {
+            return format!(
+                "{} of service {service} would be another part of volume {}. To go on with its data, restore the \
+                 earlier subpath.",
+                new.target, new.source
             );
         }
         Some(path) => format!("would be the server's {path}"),
@@ -177,6 +171,16 @@ mod tests {
         }
         assert!(is_replaced(&["/srv/db:/data"], &["/mnt/db:/data"]));
         assert!(is_replaced(&["a:/a", "b:/b"], &["b:/a", "a:/b"]));
+    }
+
+    #[test]
+    fn another_subpath_replaces_the_data() {
+        let whole = mounts(&["db:/data"]);
+        let mut part = whole.clone();
+        part[0].volume_options.get_or_insert_default().subpath = "17".into();
+        assert_eq!(find_replacements(&whole, &part).len(), 1);
+        part[0].volume_options.get_or_insert_default().subpath.clear();
+        assert_eq!(find_replacements(&whole, &part).len(), 0);
     }
 
     #[test]

@@ -4,7 +4,7 @@ use crate::cmd::stack::list_objects::DeployedService;
 use skep_api_types::mount::Mount;
 use skep_compose::Stack;
 use skep_model::bind_mounts::{are_nested, may_hold_data};
-use skep_rollout::specs::data_protection::{driver_options_of, path_of_volume};
+use skep_rollout::specs::data_protection::{driver_options_of, has_same_data, path_of_volume};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
@@ -14,10 +14,10 @@ pub(crate) fn hidden_data_warnings(stack: &Stack, deployed: &BTreeMap<String, De
         let name = &service.name;
         let Some(before) = deployed.get(name).map(|old| old.spec.task_template.mounts()) else { continue };
         let mounts = service.spec.task_template.mounts();
-        for Mount { source, target, .. } in
-            before.iter().filter(|mount| is_written_volume(mount) || path_of_volume(mount).is_some())
-        {
-            if !mounts.iter().any(|new| new.source == *source || (new.kind == "volume" && new.target == *target)) {
+        for old in before.iter().filter(|mount| is_written_volume(mount) || path_of_volume(mount).is_some()) {
+            let Mount { source, target, .. } = old;
+            let is_mounted = mounts.iter().any(|new| new.source == *source || has_same_data(old, new));
+            if !is_mounted && !mounts.iter().any(|new| new.kind == "volume" && new.target == *target) {
                 warnings.push(format!(
                     "WARNING: service {name} no longer mounts volume {source}, which keeps what was written to {target}"
                 ));
@@ -77,7 +77,7 @@ pub(super) fn find_return_to_other_data(
 fn gives_way(mount: &Mount, others: &[Mount]) -> bool {
     let is_written_directory = mount.kind == "bind" && !mount.read_only && may_hold_data(Path::new(&mount.source));
     (is_written_volume(mount) || is_written_directory)
-        && others.iter().all(|other| other.source != mount.source)
+        && others.iter().all(|other| !has_same_data(other, mount))
         && others.iter().any(|other| !other.read_only && are_nested(&other.target, &mount.target))
 }
 

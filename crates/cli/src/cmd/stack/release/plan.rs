@@ -15,6 +15,7 @@ use crate::{Client, CommandResult};
 use chrono::{DateTime, TimeDelta, Utc};
 use serde_json::Value;
 use skep_api_types::Lossless;
+use skep_api_types::mount::Mount;
 use skep_api_types::release::{FAILED, SUCCEEDED};
 use skep_api_types::service::ServiceSpec;
 use skep_api_types::task::Task;
@@ -24,6 +25,7 @@ use skep_rollout::release::lost_migrations::find_lost_run;
 use skep_rollout::release::{Change, Plan};
 use skep_rollout::requests::fetch_network_ids;
 use skep_rollout::specs::comparison;
+use skep_rollout::specs::data_protection::has_same_data;
 use std::collections::BTreeMap;
 
 const CRASH_AGE_MAX: TimeDelta = TimeDelta::minutes(1);
@@ -250,20 +252,20 @@ fn format_durations(spec: &mut Value) {
 
 /// Warns of each path at which a service gets another volume, as it does when the volume's key is renamed.
 fn replaced_volume_warnings(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
-    let volumes = |spec: &ServiceSpec| -> BTreeMap<String, String> {
-        let mounts = spec.task_template.container_spec.iter().flat_map(|container| &container.mounts);
-        let named = mounts.filter(|mount| mount.kind == "volume" && !mount.source.is_empty());
-        named.map(|mount| (mount.target.clone(), volume_of_replica(&mount.source, 1))).collect()
-    };
-    let after = volumes(new);
-    let warn = |(path, before): (String, String)| {
-        let other = after.get(&path).filter(|other| **other != before)?;
+    let is_named = |mount: &&Mount| mount.kind == "volume" && !mount.source.is_empty();
+    let warn = |earlier: &Mount| {
+        let mut named = new.task_template.mounts().iter().filter(is_named);
+        let next = named.find(|next| next.target == earlier.target && !has_same_data(earlier, next))?;
+        let [before, other] = [earlier, next].map(|mount| volume_of_replica(&mount.source, 1));
         let name = &new.name;
-        Some(format!(
-            "WARNING: service {name} gets volume {other} at {path}. Its data is not moved, and stays in {before}"
-        ))
+        let path = &next.target;
+        (before != other).then(|| {
+            format!(
+                "WARNING: service {name} gets volume {other} at {path}. Its data is not moved, and stays in {before}"
+            )
+        })
     };
-    volumes(old).into_iter().filter_map(warn).collect()
+    old.task_template.mounts().iter().filter(is_named).filter_map(warn).collect()
 }
 
 #[cfg(test)]
