@@ -13,6 +13,7 @@ use skep_api_types::mount::Mount;
 use skep_api_types::node::Node;
 use skep_api_types::service::ServiceSpec;
 use skep_compose::Stack;
+use skep_model::bind_mounts::may_hold_data;
 use skep_model::project_paths::{ANONYMOUS, PathKind, path_label, volume_of_replica};
 use skep_rollout::specs::data_protection::{host_path_of, path_of_volume};
 use std::collections::BTreeSet;
@@ -193,7 +194,7 @@ pub(super) async fn find_bypassed_volume(
 fn find_abandoned_directory(replaced: &Deployed, mounted: &BTreeSet<String>, transfers: &[Transfer]) -> Option<String> {
     for (name, old) in replaced {
         for mount in old.spec.task_template.mounts().iter().filter(|mount| !mount.read_only) {
-            let Some(path) = host_path_of(mount).filter(|path| !path.ends_with(".sock")) else { continue };
+            let Some(path) = host_path_of(mount).filter(|path| may_hold_data(Path::new(path))) else { continue };
             let is_carried = transfers.iter().any(|transfer| Path::new(path).starts_with(&transfer.source));
             if !is_carried && !mounted.contains(&mount.source) {
                 return Some(format!("{path} of service {name}"));
