@@ -4,14 +4,18 @@
 //! and first on a node where the service runs. Other tasks of the release take room only where they have no choice of node.
 
 use super::held_room::{find_node_of_data, first_task, reserve_on_suitable_node};
-use crate::bind_mounts::stack_of;
+use crate::bind_mounts::{
+    data_directories, homes_of_service, names_one_node, replica_key, stack_of, stays_with_bind_mounts,
+};
 use crate::placement_constraint::node_satisfies_placement;
 use crate::plan::node_suitability::{NodeLoad, NodeLoads, SchedulerFilters, TaskReservation};
+use crate::plan::volumes::{VolumePlacement, decide_volume_placement};
 use crate::store::Store;
 use crate::store_command::Object;
+use crate::volumes::has_volume_affinity;
 use skep_model::id::NodeId;
 use skep_model::node::{Availability, Node, NodeState};
-use skep_model::service::{Service, ServiceMode, ServiceSpec};
+use skep_model::service::{Service, ServiceMode, ServiceSpec, TaskSpec};
 use skep_model::task::{Task, TaskState};
 use skep_model::{Error, Result};
 use std::sync::Arc;
@@ -65,6 +69,7 @@ pub fn require_nodes_for_release(
         // The other replicas are replaced too, so they do not count against a limit per node.
         let mut task = first_task(&service);
         Arc::make_mut(&mut task.spec).placement.max_replicas_per_node = 0;
+        require_directories_in_reach(store, &service, &task)?;
         reserve_on_suitable_node(store, &mut loads, &service, &task, &has_own_task).map_err(|reason| {
             Error::conflict(format!(
                 "service {} would have {reason}. Change its placement, reservations or ports, or first provide the node",
@@ -74,6 +79,33 @@ pub fn require_nodes_for_release(
         reserve_forced_shares(store, &mut loads, &service, 1);
     }
     Ok(())
+}
+
+/// Fails if `task` must stay with its bind mounts, and could not run on their node.
+fn require_directories_in_reach(store: &Store, service: &Service, task: &Task) -> Result<()> {
+    let ServiceSpec { name, task: TaskSpec { placement, .. }, .. } = &service.spec;
+    if !stays_with_bind_mounts(&service.spec) || names_one_node(placement) {
+        return Ok(());
+    }
+    // The home goes by name, so a service that a rollback or a renaming brings back has one too.
+    let home = homes_of_service(store, name).and_then(|homes| homes.replicas.get(&replica_key(service, task)));
+    let Some((home, node)) = home.and_then(|home| Some((home, store.node(home.node.as_str())?))) else { return Ok(()) };
+    let directories = data_directories(&task.spec);
+    let Some(directory) = directories.all().find(|it| home.directories.overlaps(it)) else { return Ok(()) };
+    let is_new = store.service_by_name(name).is_none();
+    let volumes = (is_new && has_volume_affinity(service)).then(|| decide_volume_placement(store, service, task));
+    let problem = match volumes {
+        _ if !node_satisfies_placement(placement, node) => "which its constraints exclude".to_owned(),
+        Some(VolumePlacement::At { node: other, name: volume }) if other.id != node.id => {
+            format!("and volume {volume} on node {}", other.description.hostname)
+        }
+        _ => return Ok(()),
+    };
+    let host = &home.hostname;
+    Err(Error::conflict(format!(
+        "service {name} would have no node, because directory {directory} is on node {host}, {problem}. To stay with \
+         that directory, give it the constraint node.hostname=={host}; to move, copy it and name the other node"
+    )))
 }
 
 /// A global service cannot be scaled to 0, so people give it a constraint that no node meets.

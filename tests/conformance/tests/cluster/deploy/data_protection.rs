@@ -72,6 +72,8 @@ pub(super) fn bind_mounts_through_a_restore(lab: &Lab) -> Result<()> {
     project.fails("deploy", &["would start empty on node h3", "stays in /var/lib/db of node h2"])?;
     project.write("compose.yaml", &compose.replace("==h2", "==h3").replace("  db:", "  postgres:"))?;
     project.fails("deploy --prune", &["shop_postgres would start empty on node h3"])?;
+    project.write("compose.yaml", &compose.replace("node.hostname==h2", "node.role==manager"))?;
+    project.fails("deploy", &["shop_db would have no node", "on node h2, which its constraints exclude"])?;
     project.succeeds("swarm backup --passphrase-file key swarm.backup", &[])?;
     shell(lab.node(3), "mkdir /var/lib/db")?;
     let move_db = "service update --constraint-rm node.hostname==h2 --constraint-add node.hostname==h3 shop_db";
