@@ -36,7 +36,7 @@ pub(super) fn find_change_of_job_mode(old: &ServiceSpec, new: &ServiceSpec) -> O
     let change = match (old.mode.is_job(), new.mode.is_job()) {
         (true, false) => {
             "runs as a job, and the files now describe a service that keeps running. If it is a migration, \
-                          await it with service_completed_successfully"
+             await it with service_completed_successfully"
         }
         (false, true) => "cannot become a job. Restore its mode",
         _ => return None,
