@@ -58,8 +58,12 @@ pub(super) fn outlives_tasks(lab: &Lab) -> Result<()> {
     lab.node(2).kill_daemon()?;
     project.succeeds("stack logs --grep first shop", &["incomplete log stream", "node h2", "@h1 "])?;
     lab.node(2).start_daemon()?;
-    let log = has_lines("stack logs --raw --grep first|second shop", 4)?;
-    ensure!(!log.contains("incomplete"), "{log}");
+    // Until the node has reconnected, the warning is a fourth line.
+    wait::until("the complete log", || {
+        let log = project.succeeds("stack logs --raw --grep first|second shop", &[])?;
+        ensure!(log.lines().count() == 4 && !log.contains("incomplete"), "{log}");
+        Ok(())
+    })?;
 
     project.succeeds("stack rm shop", &[])?;
     for node in [1, 2] {
