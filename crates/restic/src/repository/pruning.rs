@@ -91,7 +91,7 @@ impl Repository {
         self.run(|| {
             for file in self.library.stream_files::<IndexFile>()? {
                 let index = file?.1;
-                for pack in index.packs.iter().chain(&index.packs_to_delete) {
+                for pack in index.packs.iter().chain(&index.packs_to_delete).chain(&index.packs_to_recover) {
                     packs.remove(&*pack.id);
                 }
             }
