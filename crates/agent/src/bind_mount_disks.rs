@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// A path may be on an unresponsive network file system.
-const ACCESS_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const ACCESS_TIMEOUT: Duration = Duration::from_secs(30);
 const DISKS_MAX: usize = 500;
 
 pub(crate) struct BindMountDisks {

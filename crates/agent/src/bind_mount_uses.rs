@@ -1,15 +1,20 @@
 //! Remembers which replicas have used bind mounts on this machine. A restored swarm learns from that whether a replica
 //! has moved since its backup, so the record outlives the containers, and the node's membership.
 
-use crate::bind_mount_disks::BindMountDisks;
+use crate::bind_mount_disks::{ACCESS_TIMEOUT, BindMountDisks};
+use skep_fs::dedicated_thread;
 use skep_model::bind_mounts::BindMountUse;
 use skep_model::task::Task;
+use skep_model::{Error, Result};
 use skep_os::AtomicFile;
 use skep_proto::codec::{decode, encode};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::Mutex;
+
+const TEMPORARY_TREES: [&str; 3] = ["/tmp", "/var/tmp", "/var/cache"];
+const TMPFS_MAGIC: rustix::fs::FsWord = 0x0102_1994;
 
 pub struct BindMountUses {
     path: PathBuf,
@@ -30,6 +35,29 @@ impl BindMountUses {
 
     pub(crate) async fn list(&self) -> Vec<BindMountUse> {
         self.uses.lock().await.clone()
+    }
+
+    /// Keeps the successor of a task that has crashed, or ended with its machine, from starting empty where that task's
+    /// directory has been moved away. After a stop by the leader, the user may well have deleted it for a fresh start.
+    ///
+    /// # Errors
+    /// A directory that the replica has written to is missing, or does not respond.
+    pub(crate) async fn require_earlier_directories(&self, task: &Task) -> Result<()> {
+        let Some(new) = BindMountUse::of_task(task).filter(|_| task.replaces.is_some()) else { return Ok(()) };
+        let directories = &new.home.directories;
+        let mut uses = self.list().await;
+        uses.retain(|old| old.is_of(&new.service, &new.replica, directories) && !old.stopped_at.is_set());
+        for directory in uses.iter().flat_map(|old| old.home.directories.written.intersection(&directories.written)) {
+            let path = PathBuf::from(directory);
+            let is_lost = dedicated_thread::run_with_timeout(ACCESS_TIMEOUT, "mount", move || has_disappeared(&path));
+            if is_lost.await.map_err(|error| error.context(format!("bind source path {directory}")))? {
+                return Err(Error::invalid(format!(
+                    "bind source path {directory} was moved or deleted while the service used it: put it back, or \
+                     create the directory to start empty"
+                )));
+            }
+        }
+        Ok(())
     }
 
     pub(crate) async fn record_start(&self, task: &Task) {
@@ -68,6 +96,15 @@ impl BindMountUses {
     }
 }
 
+/// Whether `directory` is missing from a place that a reboot or a cleaner of temporary files does not empty.
+fn has_disappeared(directory: &Path) -> bool {
+    let is_missing = directory.try_exists().is_ok_and(|exists| !exists);
+    let file_system = || directory.ancestors().find_map(|above| rustix::fs::statfs(above).ok());
+    is_missing
+        && !TEMPORARY_TREES.iter().any(|tree| directory.starts_with(tree))
+        && file_system().is_none_or(|found| found.f_type != TMPFS_MAGIC)
+}
+
 fn read(path: &Path) -> io::Result<Vec<BindMountUse>> {
     match std::fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
@@ -89,6 +126,28 @@ mod tests {
         let mount = Mount { kind: MountKind::Bind, source: "/srv/db".into(), ..Mount::default() };
         Arc::make_mut(&mut task.spec).container.mounts.push(mount);
         task
+    }
+
+    #[tokio::test]
+    async fn a_directory_must_still_exist_only_after_a_crash() {
+        let directory = tempfile::tempdir().unwrap();
+        let uses = BindMountUses::load(directory.path().join("uses"));
+        let mounting = |source: &str, created_at: i64| {
+            let mut task = Task { replaces: Some("earlier".into()), ..task(created_at) };
+            Arc::make_mut(&mut task.spec).container.mounts[0].source = source.into();
+            task
+        };
+        let missing = mounting("/usr/share/skep-test-missing", 1);
+        uses.require_earlier_directories(&missing).await.unwrap();
+        uses.record_start(&missing).await;
+        uses.require_earlier_directories(&missing).await.unwrap_err();
+        uses.require_earlier_directories(&Task { replaces: None, ..missing.clone() }).await.unwrap();
+        uses.record_stop(&missing).await;
+        uses.require_earlier_directories(&missing).await.unwrap();
+
+        let temporary = mounting("/tmp/skep-test-missing", 2);
+        uses.record_start(&temporary).await;
+        uses.require_earlier_directories(&temporary).await.unwrap();
     }
 
     #[tokio::test]

@@ -149,6 +149,7 @@ impl EngineExecutor {
         self.verify_task_has_expected_volumes(task).await?;
         if let Some(sharing) = &self.images.sharing {
             sharing.bind_mount_uses.disks.check_and_record(task).await?;
+            sharing.bind_mount_uses.require_earlier_directories(task).await?;
         }
         let mut spec = build_container_spec(task, &self.node, gateway.as_deref(), files)?;
         apply_path_labels(&mut spec, task.spec_version);
