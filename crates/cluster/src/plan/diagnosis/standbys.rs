@@ -14,6 +14,7 @@ use crate::standbys::{
     standbys_of_service,
 };
 use crate::store::Store;
+use crate::volumes::keeps_replicas_together;
 use skep_model::Timestamp;
 use skep_model::node::NodeState;
 use skep_model::service::{Service, ServiceMode};
@@ -38,7 +39,8 @@ pub(super) fn too_few_nodes_warning(store: &Store, service: &Service) -> Option<
     }
     let ServiceMode::Replicated { replicas } = service.spec.mode else { return None };
     let names = |slot| SlotVolumeMounts::for_service_spec(&service.spec, slot).data_root_volume_names();
-    (nodes / 2 < replicas && !names(1).is_disjoint(&names(2))).then(|| {
+    let has_namesakes = !keeps_replicas_together(&service.spec) && !names(1).is_disjoint(&names(2));
+    (nodes / 2 < replicas && has_namesakes).then(|| {
         format!(
             "some replicas of service {name} have no standby: their volumes have the same name, so each needs two \
              nodes of its own. Add nodes, or put {{{{.Task.Slot}}}} in the name."

@@ -234,6 +234,18 @@ fn a_standby_with_backups_in_a_directory_gets_a_warning() {
 }
 
 #[test]
+fn replicas_that_share_their_volume_need_only_one_standby() {
+    let world = TestCluster::with_current_version_nodes(3);
+    let lacks_nodes = |spec: &_| {
+        let warnings = crate::plan::volume_reuse_warnings(&world.store, spec, None);
+        warnings.iter().any(|warning| warning.contains("have no standby"))
+    };
+    let separate = spec_with_label(spec_with_volumes("web", 2, &["uploads"]), "skep.standby", "1");
+    assert!(lacks_nodes(&separate));
+    assert!(!lacks_nodes(&spec_with_label(separate, "skep.volumes", "shared")));
+}
+
+#[test]
 fn a_standby_without_a_node_says_why() {
     let mut world = TestCluster::with_current_version_nodes(2);
     let spec = constrained_to_node(spec_with_volumes("db", 1, &["data"]), "n2");
