@@ -165,6 +165,7 @@ fn follow_starting_task(
 }
 
 /// Prefers the nodes that suit all services that share a directory with the task. Among those, a first attempt prefers
+/// the nodes of the stack's removed services, one of which may have been renamed together with its directory. Next come
 /// the nodes of the stack's other directories, because a later service may mount several of them.
 fn preferred_nodes(
     store: &Store,
@@ -179,10 +180,14 @@ fn preferred_nodes(
         }
     }
     let suitable: BTreeSet<NodeId> = suitable.into_iter().map(|node| node.id.clone()).collect();
+    let mut vacated = BTreeSet::new();
     let mut used = BTreeSet::new();
     if task.replaces.is_none() {
-        used.extend(related_homes(store, service, task).into_iter().map(|(home, _)| home.node.clone()));
+        for (home, exists) in related_homes(store, service, task) {
+            vacated.extend((!exists).then(|| home.node.clone()));
+            used.insert(home.node.clone());
+        }
         used.extend(starting_tasks(store, service, task).map(|other| other.node_id.clone()));
     }
-    vec![&used & &suitable, suitable]
+    vec![&vacated & &suitable, &used & &suitable, suitable]
 }
