@@ -1,6 +1,7 @@
 //! Warns when redeploying a stack removes a service's `skep.*` labels. A deploy replaces the whole spec, so it drops
 //! any backup schedule or HTTPS routes that were added with `service update`.
 
+use skep_model::bind_mounts::{BIND_MOUNTS_LABEL, DataDirectories};
 use skep_model::service::{STOPPED_REPLICAS_LABEL, ServiceSpec, UNFINISHED_RESTORE_LABEL};
 use skep_settings::STACK_LABEL;
 
@@ -14,11 +15,13 @@ pub(super) fn removed_skep_labels_warning(spec: &ServiceSpec, before: &ServiceSp
     if !spec.labels.contains_key(STACK_LABEL) {
         return None;
     }
+    let has_directories = DataDirectories::of_mounts(&spec.task.container.mounts).all().next().is_some();
     let removed: Vec<&str> = before
         .labels
         .iter()
         .filter(|(label, value)| !value.is_empty() && !spec.labels.contains_key(*label))
         .filter(|(label, _)| !STATE_LABELS.contains(&label.as_str()))
+        .filter(|(label, _)| *label != BIND_MOUNTS_LABEL || has_directories)
         .filter_map(|(label, _)| label.strip_prefix(SETTING_PREFIX))
         .collect();
     if removed.is_empty() {
@@ -51,6 +54,7 @@ mod tests {
             "{warning}"
         );
         assert_eq!(removed_skep_labels_warning(&before, &before), None);
+        assert_eq!(removed_skep_labels_warning(&spec(&[STACK_LABEL]), &spec(&[BIND_MOUNTS_LABEL])), None);
         assert_eq!(removed_skep_labels_warning(&spec(&[]), &spec(&["skep.backup"])), None);
     }
 }
