@@ -4,7 +4,7 @@ use super::lost_migrations::require_migrations_intact;
 use super::outside_changes::{require_release_intact, warn_of_overwritten_change};
 use super::planner::Step;
 use super::verdicts::{explain_failure, print_verdicts};
-use super::{Change, Plan, cleanup, room};
+use super::{Change, Plan, cleanup, data_moves, room};
 use crate::downloads::download_images;
 use crate::fork::{await_rehearsed_migrations, require_rehearsed_servers};
 use crate::requests::{self, Update, deploy_service, find_service, service_path};
@@ -84,7 +84,8 @@ pub(super) async fn execute(session: &dyn Session, plan: &Plan, step: &Step, is_
             if let Some(present) = find_with_status(session, plan, name).await? {
                 room::require_room_to_restore(session, plan, &present, &old.spec).await?;
             }
-            let restored = restore(session, &old).await;
+            let must_return = data_moves::has_left_a_partner(session, plan, &old.spec).await?;
+            let restored = restore(session, &old, must_return).await;
             restored.map_err(|error| error.context(format!("service {name}")))
         }
         Step::WithdrawJob(name) => withdraw_job(session, plan, name).await,
@@ -237,8 +238,9 @@ async fn recreate(session: &dyn Session, plan: &Plan, old: &Lossless<Service>) -
     .await
 }
 
-/// Gives a service the spec that it had in `old`, with its present backups and standby.
-async fn restore(session: &dyn Session, old: &Lossless<Service>) -> Result {
+/// Gives a service the spec that it had in `old`, with its present backups and standby. After a successful move with
+/// its bind mounts it stays on the new node, unless it `must_return`.
+async fn restore(session: &dyn Session, old: &Lossless<Service>, must_return: bool) -> Result {
     session.announce(format!("Rolling back service {}", old.spec.name));
     let mut warnings = [None, None, None];
     let updated = requests::update_service(session, &old.id, |present| {
@@ -246,7 +248,18 @@ async fn restore(session: &dyn Session, old: &Lossless<Service>) -> Result {
         // Most services got their volumes before the release. Updating one that runs once would have run it.
         let may_lack_volumes = spec.mode.is_job() || !spec.labels.contains_key(skep_settings::COMPOSE_READING_LABEL);
         let volumes = if may_lack_volumes { keep_present_volumes(&mut spec, &present.spec) } else { None };
-        warnings = [volumes, keep_present_protection(&mut spec, &present.spec), keep_present_node(&mut spec, present)];
+        let mut node = keep_present_node(&mut spec, present);
+        let earlier = old.spec.task_template.constraints();
+        let returns = must_return && spec.task_template.constraints() != earlier;
+        if returns {
+            spec.placement_mut().constraints = earlier.to_vec();
+            node = Some(format!(
+                "WARNING: service {} returns to its earlier node, where another service uses its directory. What it \
+                 has written meanwhile stays on the other node",
+                spec.name
+            ));
+        }
+        warnings = [volumes, keep_present_protection(&mut spec, &present.spec), node];
         let is_restored =
             specs_are_equal(present.spec_json(), &spec.to_json()) && present.pinned_image_id() == old.pinned_image_id();
         // Only a rollback restores the image that a tag meant before. If the managers have already rolled back, sending
@@ -255,7 +268,8 @@ async fn restore(session: &dyn Session, old: &Lossless<Service>) -> Result {
             specs_are_equal(&present.to_json()["PreviousSpec"], old.spec_json()) && warnings[0].is_none();
         // A rollback would pause when the task of a service that runs once exits. Its updates continue.
         let runs_once = spec.task_template.restart_policy.as_ref().is_some_and(|policy| policy.condition == "none");
-        let parameter = (!is_restored && has_previous && !runs_once).then_some(("rollback", "previous"));
+        // The managers' own rollback would keep the new node.
+        let parameter = (!is_restored && has_previous && !runs_once && !returns).then_some(("rollback", "previous"));
         Ok(Some(Update { spec, parameter, registry_auth: None }))
     });
     updated.await?;

@@ -2,6 +2,7 @@
 
 mod actions;
 mod cleanup;
+mod data_moves;
 pub mod lost_migrations;
 mod outside_changes;
 mod planner;

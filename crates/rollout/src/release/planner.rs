@@ -2,7 +2,7 @@
 //!
 //! The managers roll back only the service whose tasks failed, which would leave the others on the new release.
 
-use super::{Plan, room};
+use super::{Plan, data_moves, room};
 use crate::Result;
 use crate::downloads::Wanted;
 use crate::driver::Standing;
@@ -290,7 +290,8 @@ fn finish_rollback(plan: &Plan, state: &mut State) {
         if !plan.variable_reverts.is_empty() {
             state.steps.push_back(Step::RevertVariables);
         }
-        return finish_failure(plan, state, ROLLED_BACK, &format!("The stack runs {previous}"));
+        finish_failure(plan, state, ROLLED_BACK, &format!("The stack runs {previous}"));
+        return state.errors.extend(data_moves::describe_aftermath(plan, &state.sent, &state.removed));
     }
     let stack = &plan.stack;
     let now = format!(

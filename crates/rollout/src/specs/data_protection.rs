@@ -2,7 +2,7 @@
 
 use skep_api_types::mount::Mount;
 use skep_api_types::service::{Service, ServiceSpec};
-use skep_model::bind_mounts::{ANYWHERE, directory_of_bind_volume};
+use skep_model::bind_mounts::{ANYWHERE, DataDirectories, are_nested, directory_of_bind_volume, may_hold_data};
 use skep_model::project_paths::{ANONYMOUS, VOLUME_PATH_LABEL};
 use skep_model::rollback::{describe_kept_settings, keep_data_protection, returns_to_earlier_node};
 use std::collections::BTreeMap;
@@ -85,6 +85,33 @@ pub fn host_path_of(mount: &Mount) -> Option<&str> {
     }
     let driver = mount.volume_options.as_ref()?.driver_config.as_ref()?;
     directory_of_bind_volume(&driver.name, &driver.options)
+}
+
+/// Lists the directories of its node in which a service may find or keep data.
+pub fn data_directories(spec: &ServiceSpec) -> DataDirectories {
+    let mut directories = DataDirectories::default();
+    for mount in spec.task_template.mounts() {
+        if let Some(source) = host_path_of(mount) {
+            directories.add(source, mount.read_only);
+        }
+    }
+    directories
+}
+
+/// Finds a mount to which `present` writes data, and in whose place `next` has other data.
+pub fn find_data_left_behind<'a>(present: &'a ServiceSpec, next: &ServiceSpec) -> Option<&'a Mount> {
+    let others = next.task_template.mounts();
+    present.task_template.mounts().iter().find(|mount| {
+        let is_written_directory = mount.kind == "bind" && !mount.read_only && may_hold_data(Path::new(&mount.source));
+        (is_written_volume(mount) || is_written_directory)
+            && others.iter().all(|other| !has_same_data(other, mount))
+            && others.iter().any(|other| !other.read_only && are_nested(&other.target, &mount.target))
+    })
+}
+
+/// Whether `mount` is a named volume that its service may write to.
+pub fn is_written_volume(mount: &Mount) -> bool {
+    mount.kind == "volume" && !mount.source.is_empty() && !mount.read_only
 }
 
 /// Whether two mounts show the same files. Volumes with one device, such as a directory of an NFS server, do.

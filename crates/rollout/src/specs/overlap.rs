@@ -1,5 +1,6 @@
 //! Whether two versions of a service can run at once.
 
+use super::data_protection::data_directories;
 use skep_api_types::mount::Mount;
 use skep_api_types::service::ServiceSpec;
 
@@ -33,4 +34,9 @@ fn single_writer_mounts(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
 /// Whether both write to one volume that allows a single writer, as a service and its renamed successor do.
 pub fn share_single_writer_volume(one: &ServiceSpec, other: &ServiceSpec) -> bool {
     single_writer_volumes(one).any(|name| single_writer_volumes(other).any(|it| it == name))
+}
+
+/// Whether both mount one directory of their node, and at least one of them writes to it.
+pub fn share_written_directory(one: &ServiceSpec, other: &ServiceSpec) -> bool {
+    data_directories(one).shared_with(&data_directories(other)).next().is_some()
 }

@@ -5,10 +5,15 @@ use super::started_tasks::{fetch_tasks, last_started_tasks};
 use crate::client::{build_query_string, encode_path_segment};
 use crate::{Client, CommandError, CommandResult};
 use skep_api_types::mount::Mount;
+use skep_api_types::node::Node;
+use skep_api_types::service::ServiceSpec;
+use skep_model::bind_mounts::may_hold_data;
 use skep_rollout::specs::data_protection::host_path_of;
 use std::collections::BTreeSet;
+use std::path::Path;
 
-/// Whether the files are in the directory of `new` and not in that of `old`, on every node of `service`.
+/// Whether the files are in the directory of `new` and not in that of `old`, on every node of `service`. A stopped
+/// service has no node, so all are asked, and one of them must have the files.
 pub(crate) async fn has_data_moved(
     client: &Client,
     service: &DeployedService,
@@ -16,14 +21,23 @@ pub(crate) async fn has_data_moved(
     new: &Mount,
 ) -> CommandResult<bool> {
     let Some((from, to)) = host_path_of(old).zip(host_path_of(new)) else { return Ok(false) };
-    let nodes = fetch_used_nodes(client, service).await?;
+    let mut nodes = fetch_used_nodes(client, service).await?;
+    let is_stopped = nodes.is_empty();
+    if is_stopped {
+        nodes.extend(client.get_decoded::<Vec<Node>>("/nodes").await?.into_iter().map(|node| node.id));
+    }
+    let mut has_files = false;
     for node in &nodes {
-        let is_emptied = measure_directory(client, node, from).await? == Some(0);
-        if !is_emptied || measure_directory(client, node, to).await?.is_none_or(|bytes| bytes == 0) {
+        if measure_directory(client, node, from).await? != Some(0) {
             return Ok(false);
         }
+        match measure_directory(client, node, to).await? {
+            Some(1..) => has_files = true,
+            _ if is_stopped => {}
+            _ => return Ok(false),
+        }
     }
-    Ok(!nodes.is_empty())
+    Ok(has_files)
 }
 
 /// Returns the ids of the nodes on which the replicas have last run.
@@ -46,4 +60,10 @@ pub(crate) async fn measure_directory(client: &Client, node_id: &str, directory:
         }
         response => Ok(response?["Bytes"].as_u64()),
     }
+}
+
+/// Lists the directories of its node in which a service may keep data.
+pub(crate) fn written_directories(spec: &ServiceSpec) -> BTreeSet<&str> {
+    let written = spec.task_template.mounts().iter().filter(|mount| !mount.read_only);
+    written.filter_map(host_path_of).filter(|path| may_hold_data(Path::new(path))).collect()
 }

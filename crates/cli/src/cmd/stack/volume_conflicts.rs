@@ -1,6 +1,7 @@
-//! Rejects a stack deployment that would accidentally make two containers write to the same volume.
+//! Rejects a stack deployment that would accidentally make two containers write to the same volume or directory.
 
 use super::list_objects;
+use super::server_directories::written_directories;
 use crate::client::{build_query_string, encode_filters};
 use crate::{Client, CommandResult};
 use anyhow::anyhow;
@@ -10,6 +11,7 @@ use skep_api_types::service::{ContainerSpec, ServiceSpec};
 use skep_compose::{IMAGE_LABEL, Reading, Stack};
 use skep_rollout::specs::images::image_id_in_tag;
 use skep_rollout::specs::overlap::single_writer_volumes;
+use std::path::Path;
 
 /// Rejects a stack whose volumes are in use by a compose project of the same name on this node.
 pub(super) async fn check_compose_volume_conflict(client: &Client, name: &str, stack: &Stack) -> CommandResult {
@@ -36,31 +38,61 @@ pub(super) async fn check_compose_volume_conflict(client: &Client, name: &str, s
 
 /// Rejects a deployment that appears to rename a service without `--prune`, because the old and the new service would
 /// write to the same volume. A rename is assumed if a new service has the same image, command and volume as a service
-/// that is no longer in the compose file. If the file is read as Compose does, the same volume is enough.
+/// that is no longer in the compose file. If the file is read as Compose does, the same volume is enough, and a
+/// directory of the server counts like a volume.
 pub(crate) async fn reject_renamed_service_sharing_volume(client: &Client, name: &str, stack: &Stack) -> CommandResult {
     let present = list_objects::fetch_services_by_name(client, name).await?;
     let left_out = || present.iter().filter(|(name, _)| stack.services.iter().all(|service| service.name != **name));
     for new in stack.services.iter().filter(|service| !present.contains_key(&service.name)) {
-        if let Some((old, volume)) =
-            left_out().find_map(|(old, service)| Some((old, find_shared_writable_volume(&service.spec, &new.spec)?)))
-        {
-            return Err(anyhow!(
-                "service {} would write to volume {volume} beside service {old}, which is not in the file. If it was \
-                 renamed, deploy with --prune. If both are to run, give the new one the label skep.volumes=shared",
-                new.name
-            )
-            .into());
+        for (old, service) in left_out() {
+            let describe = |data: &str| {
+                format!(
+                    "service {} would write to {data} beside service {old}, which is not in the file. If it was \
+                     renamed, deploy with --prune. If both are to run, give the new one the label skep.volumes=shared",
+                    new.name
+                )
+            };
+            if let Some(volume) = find_shared_writable_volume(&service.spec, &new.spec) {
+                return Err(anyhow!(describe(&format!("volume {volume}"))).into());
+            }
+            match find_shared_writable_directory(&service.spec, &new.spec).map(describe) {
+                Some(text) if Reading::of(&new.spec) == Reading::Compose => return Err(anyhow!(text).into()),
+                // 0.4 accepted it, and scripts may deploy several files to one stack.
+                Some(text) => eprintln!("WARNING: {text}"),
+                None => {}
+            }
         }
     }
     Ok(())
 }
 
-/// Returns a named volume that both services mount read-write at the same path, provided that they run the same image
-/// repository and command. Returns `None` if the old service is scaled to zero, or if either service's `skep.volumes`
-/// label declares its volumes as `shared`.
+/// Returns a named volume that both services mount read-write, if `new` may be `old` renamed. With the older reading,
+/// the targets must be the same.
 fn find_shared_writable_volume(old: &ServiceSpec, new: &ServiceSpec) -> Option<String> {
     let before = old.task_template.container_spec.as_ref()?;
-    let after = new.task_template.container_spec.as_ref()?;
+    let after = new.task_template.container_spec.as_ref().filter(|_| may_be_renamed_writer(old, new))?;
+    let is_of_compose = Reading::of(new) == Reading::Compose;
+    let is_common = |mount: &&Mount| {
+        !mount.source.is_empty()
+            && !mount.source.contains("{{.Service")
+            && writable_volume_mounts(before)
+                .any(|other| other.source == mount.source && (is_of_compose || other.target == mount.target))
+    };
+    writable_volume_mounts(after).find(is_common).map(|mount| mount.source.clone())
+}
+
+/// Returns a directory of the server that both services write to, if `new` may be `old` renamed.
+fn find_shared_writable_directory<'a>(old: &ServiceSpec, new: &'a ServiceSpec) -> Option<&'a str> {
+    let before = written_directories(old);
+    let is_common = |directory: &&str| before.iter().any(|other| Path::new(other) == Path::new(directory));
+    written_directories(new).into_iter().find(is_common).filter(|_| may_be_renamed_writer(old, new))
+}
+
+/// Whether both services run the same image repository and command. Returns `false` if the old service is scaled to
+/// zero, or if either service's `skep.volumes` label declares its volumes as `shared`.
+fn may_be_renamed_writer(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+    let containers = old.task_template.container_spec.as_ref().zip(new.task_template.container_spec.as_ref());
+    let Some((before, after)) = containers else { return false };
     // A release names an image after its service, so a renamed service has another repository with the same tag.
     let is_same_image = strip_tag_and_digest(&before.image) == strip_tag_and_digest(&after.image)
         || written_repository(old).is_some_and(|repository| written_repository(new) == Some(repository))
@@ -71,16 +103,7 @@ fn find_shared_writable_volume(old: &ServiceSpec, new: &ServiceSpec) -> Option<S
     let is_stopped = old.mode.replicated.as_ref().is_some_and(|replicated| replicated.replicas == Some(0));
     // Compose would call the old one an orphan, and a renamed database may have been edited too.
     let is_of_compose = Reading::of(new) == Reading::Compose;
-    if !(is_same_program || is_of_compose) || is_shared(old) || is_shared(new) || is_stopped {
-        return None;
-    }
-    let is_common = |mount: &&Mount| {
-        !mount.source.is_empty()
-            && !mount.source.contains("{{.Service")
-            && writable_volume_mounts(before)
-                .any(|other| other.source == mount.source && (is_of_compose || other.target == mount.target))
-    };
-    writable_volume_mounts(after).find(is_common).map(|mount| mount.source.clone())
+    (is_same_program || is_of_compose) && !is_shared(old) && !is_shared(new) && !is_stopped
 }
 
 /// Returns the repository of a service's image as it is written in the compose file.

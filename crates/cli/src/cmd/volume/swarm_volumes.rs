@@ -27,11 +27,11 @@ impl VolumeCopyRow {
         self.0.name.clone()
     }
 
-    pub(super) fn node_name(&self) -> String {
+    pub(crate) fn node_name(&self) -> String {
         self.0.node.clone()
     }
 
-    pub(super) fn node_id(&self) -> String {
+    pub(crate) fn node_id(&self) -> String {
         self.0.node_id.clone()
     }
 

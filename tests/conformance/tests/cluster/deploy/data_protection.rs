@@ -2,7 +2,7 @@
 
 use super::Project;
 use crate::everyday::common::{form, shell};
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use skep_conformance::{Lab, wait};
 
 const COMMON: &str = "image: busybox, stop_grace_period: 100ms, deploy: {update_config: {monitor: 1s}}";
@@ -108,4 +108,62 @@ pub(super) fn local_image_through_another_manager(lab: &Lab) -> Result<()> {
     expect_no_change()?;
     lab.node(1).ok(&["rmi", "database:1"])?;
     expect_no_change()
+}
+
+/// The first release has no constraint, so its rollback gives the services no reason to return.
+pub(super) fn rollback_of_a_move_to_empty_data(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let compose = |placement: &str, policy: &str| {
+        let common = format!(
+            "image: busybox, command: sleep 1000, stop_grace_period: 100ms, \
+             deploy: {{update_config: {{monitor: 1s}}, placement: {{{placement}}}}}"
+        );
+        format!(
+            "name: shop\nservices:\n  db: {{{common}, volumes: [data:/data], x-skep: {{{policy}}}}}\n  \
+             wiki: {{{common}, volumes: [/var/lib/wiki:/data]}}\nvolumes: {{data: {{}}}}\n"
+        )
+    };
+    let project = Project::new(lab.node(1), &[("compose.yaml", &compose("", ""))])?;
+    project.succeeds("node update --availability pause h2", &[])?;
+    project.succeeds("deploy", &[])?;
+    for task in ["shop_db.1", "shop_wiki.1"] {
+        project.succeeds(&format!("exec {task} cp /etc/hosts /data/rows"), &[])?;
+    }
+    project.succeeds("node update --availability active h2", &[])?;
+    project.write("compose.yaml", &compose("", "").replace("  wiki:", "  pages:"))?;
+    project.fails("deploy", &["shop_pages would write to /var/lib/wiki beside service shop_wiki"])?;
+    project.write("compose.yaml", &compose("", "").replace("name: shop", "name: other"))?;
+    project.succeeds("deploy --diff", &["node h1 has files in /var/lib/wiki", "other_wiki"])?;
+    project.write("compose.yaml", &compose("constraints: [node.hostname==h2]", "volumes: anywhere"))?;
+    project.succeeds("deploy --yes", &[])?;
+    let way_back = "volume use shop_data h1";
+    project.succeeds("stack rollback shop", &[way_back, "node h1 also has files in /var/lib/wiki"])?;
+    for command in ["service stop shop_db", way_back, "service start shop_db"] {
+        project.succeeds(command, &[])?;
+    }
+    wait::until("the earlier rows", || project.succeeds("exec shop_db.1 ls /data", &["rows"])).map(drop)
+}
+
+pub(super) fn failed_move_of_a_shared_directory(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let compose = |node: &str, worker_command: &str| {
+        let common = format!(
+            "image: busybox, stop_grace_period: 100ms, volumes: [/var/lib/uploads:/data], \
+             deploy: {{update_config: {{monitor: 1s}}, placement: {{constraints: [node.hostname=={node}]}}}}"
+        );
+        format!(
+            "name: shop\nservices:\n  web: {{{common}, command: sleep 1000}}\n  \
+             worker: {{{common}, command: {worker_command}, depends_on: [web]}}\n"
+        )
+    };
+    let project = Project::new(lab.node(1), &[("compose.yaml", &compose("h1", "sleep 1000"))])?;
+    project.succeeds("deploy", &[])?;
+    // The worker fails only after the other's move has completed.
+    let failing = compose("h2", "sh -c 'sleep 5; false'");
+    let (web, worker) = failing.split_once("  worker").context("the compose file has no worker")?;
+    project.write("compose.yaml", &format!("{web}  worker{}", worker.replace("monitor: 1s", "monitor: 60s")))?;
+    project.fails("deploy", &["shop_web returns to its earlier node", "The stack runs release 1"])?;
+    let nodes = project.succeeds("stack ps --filter desired-state=running --format {{.Node}} shop", &[])?;
+    ensure!(nodes.split_whitespace().eq(["h1", "h1"]), "{nodes}");
+    Ok(())
 }

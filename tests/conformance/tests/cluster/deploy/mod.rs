@@ -101,6 +101,18 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "deploy_names_the_data_that_a_rollback_does_not_return_to",
+        options: || Options::for_test(2),
+        run: |lab| data_protection::rollback_of_a_move_to_empty_data(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "deploy_keeps_services_with_one_directory_together_when_their_move_fails",
+        options: || Options::for_test(2),
+        run: |lab| data_protection::failed_move_of_a_shared_directory(lab),
+        every_client: false,
+    },
+    Scenario {
         name: "deploy_through_another_manager_keeps_a_local_image",
         options: || Options::for_test(2),
         run: |lab| data_protection::local_image_through_another_manager(lab),

@@ -268,14 +268,29 @@ fn missing_disk(lab: &Lab) -> Result<()> {
     shell(node, "mv /var/lib/mnt/part /var/lib/mnt/moved")?;
     project.write("compose.yaml", &compose.replace("sleep 1000", "sleep 3000"))?;
     project.fails("deploy", &["shop_part could not start again", "/var/lib/mnt/part"])?;
+    project.write("compose.yaml", &compose.replace("mnt/part", "mnt/moved").replace("sleep 1000", "'false'"))?;
+    project.fails("deploy", &["shop_part follows its data to /var/lib/mnt/moved"])?;
+    expect(&project, "part.1", "cat /data/rows", "1")?;
+    shell(node, "test ! -e /var/lib/mnt/part")?;
     project.write("compose.yaml", &compose.replace("mnt/part", "mnt/moved"))?;
     project.succeeds("deploy", &[])?;
     expect(&project, "part.1", "cat /data/rows", "1")?;
     project.fails("stack rollback shop 1", &["would start empty in /var/lib/mnt/part"])?;
-    // What is deleted on a mounted disk is created again.
+    shell(node, "mv /var/lib/mnt/moved /var/lib/mnt/aside")?;
+    let running = project.succeeds("ps -q --filter name=shop_part", &[])?;
+    project.succeeds(&format!("kill {}", running.trim()), &[])?;
+    wait::until("the refusal", || project.succeeds("service why shop_part", &["moved was moved or deleted"]))?;
+    shell(node, "test ! -e /var/lib/mnt/moved && mv /var/lib/mnt/aside /var/lib/mnt/moved")?;
+    expect(&project, "part.1", "cat /data/rows", "1")?;
+    // What is deleted on a mounted disk is created again when the user restarts the service.
     shell(node, "rm -r /var/lib/mnt/moved")?;
     restart("part")?;
-    run(&project, "part.1", "test ! -e /data/rows && touch /data/new").map(drop)
+    run(&project, "part.1", "test ! -e /data/rows && echo 2 >/data/rows")?;
+    project.succeeds("service stop shop_part", &[])?;
+    shell(node, "mkdir /var/lib/mnt/last && mv /var/lib/mnt/moved/rows /var/lib/mnt/last")?;
+    project.write("compose.yaml", &compose.replace("mnt/part", "mnt/last"))?;
+    project.succeeds("deploy", &["follows its data"])?;
+    expect(&project, "part.1", "cat /data/rows", "2")
 }
 
 fn renamed_volume(lab: &Lab) -> Result<()> {

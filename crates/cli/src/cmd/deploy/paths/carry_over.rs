@@ -38,9 +38,7 @@ pub(super) async fn carry_over(
     transfers: &[Transfer],
     deployed: &Deployed,
 ) -> CommandResult {
-    if fetch_releases(client, stack).await?.iter().any(|release| release.is_in_progress) {
-        return Err(anyhow!("another release of stack {stack} is in progress: deploy again when it has ended").into());
-    }
+    require_no_release_in_progress(client, stack).await?;
     let is_user = |service: &&DeployedService| {
         let is_stoppable = service.spec.mode.replicated.is_some() && !is_rerun_by_update(service);
         is_stoppable
@@ -84,6 +82,13 @@ pub(super) async fn carry_over(
     println!(
         "The data is carried over. Its old places on the server are no longer used, and stay until you remove them"
     );
+    Ok(())
+}
+
+pub(super) async fn require_no_release_in_progress(client: &Client, stack: &str) -> CommandResult {
+    if fetch_releases(client, stack).await?.iter().any(|release| release.is_in_progress) {
+        return Err(anyhow!("another release of stack {stack} is in progress: deploy again when it has ended").into());
+    }
     Ok(())
 }
 
@@ -175,7 +180,7 @@ async fn start(client: &Client, users: &[&DeployedService]) -> CommandResult {
     Ok(())
 }
 
-async fn edit_service(
+pub(super) async fn edit_service(
     client: &Client,
     service: &DeployedService,
     edit: impl Fn(&mut ServiceSpec) -> skep_rollout::Result,

@@ -17,6 +17,7 @@ mod moved_directories;
 mod names;
 mod placement;
 mod project_path;
+mod renamed_directories;
 mod replaced_mounts;
 mod set_permissions;
 mod specs;
@@ -33,6 +34,7 @@ use crate::flags::stack::ProjectDeployFlags;
 use crate::{Client, CommandResult, terminal};
 use anyhow::anyhow;
 use layout::Placed;
+pub(super) use renamed_directories::follow_renamed_directories;
 use skep_api_types::node::Node;
 use skep_api_types::volume::VolumeCopy;
 use skep_compose::{MountedPaths, Project, Reading, Refusals, Stack};
@@ -216,6 +218,9 @@ impl PathPlan {
         deployed: &Deployed,
         flags: &ProjectDeployFlags,
     ) -> CommandResult {
+        // No question, because the client does not know where a removed stack has run, and the managers do.
+        let uneven = moved_directories::find_directory_of_some_nodes(client, stack, deployed, flags.prune).await?;
+        print_warnings(uneven.as_slice());
         if flags.yes {
             return Ok(());
         }

@@ -1,15 +1,14 @@
-//! Looks whether a server's directory has been copied, when a deploy takes its service to another node.
+//! Looks whether a service finds the data of a server's directory on the node that a deploy gives it.
 
 use super::{Deployed, predecessors_of};
-use crate::cmd::stack::server_directories::{fetch_used_nodes, measure_directory};
+use crate::cmd::stack::server_directories::{fetch_used_nodes, measure_directory, written_directories};
 use crate::{Client, CommandResult};
 use skep_api_types::node::Node;
 use skep_api_types::service::ServiceSpec;
 use skep_compose::Stack;
-use skep_model::bind_mounts::{may_hold_data, names_a_node};
-use skep_rollout::specs::data_protection::host_path_of;
+use skep_model::bind_mounts::{ANYWHERE, BIND_MOUNTS_LABEL, are_nested, names_a_node};
+use skep_rollout::specs::data_protection::{has_volumes_anywhere, host_path_of};
 use std::collections::BTreeSet;
-use std::path::Path;
 
 /// Describes a service that a new constraint would take from a server's directory with data to an empty one.
 pub(super) async fn find_move_to_empty_directory(
@@ -47,13 +46,70 @@ pub(super) async fn find_move_to_empty_directory(
     Ok(None)
 }
 
+/// Describes a directory that is new to the stack and has files on some nodes only, while nothing leads its service there.
+pub(super) async fn find_directory_of_some_nodes(
+    client: &Client,
+    stack: &Stack,
+    deployed: &Deployed,
+    prunes: bool,
+) -> CommandResult<Option<String>> {
+    let placed = stack.services.iter().map(|service| &*service.spec).filter(|spec| !goes_to_any_node(spec));
+    let specs = deployed.values().map(|old| &old.spec).chain(placed);
+    let followed = Vec::from_iter(specs.flat_map(|spec| spec.task_template.mounts()).filter_map(host_path_of));
+    for service in stack.services.iter().filter(|service| goes_to_any_node(&service.spec)) {
+        let mut directories = written_directories(&service.spec);
+        directories.retain(|directory| !followed.iter().any(|other| are_nested(other, directory)));
+        if directories.is_empty() {
+            continue;
+        }
+        let mut nodes: Vec<Node> = client.get_decoded("/nodes").await?;
+        nodes.retain(|node| node.status.state == "ready" && node.spec.availability == "active");
+        if nodes.len() < 2 {
+            return Ok(None);
+        }
+        // The managers prefer these nodes.
+        let mut earlier = BTreeSet::new();
+        for old in predecessors_of(&service.name, stack, deployed).filter(|old| prunes || old.spec.name == service.name)
+        {
+            earlier.append(&mut fetch_used_nodes(client, old).await?);
+        }
+        for directory in directories {
+            let mut holders = Vec::new();
+            let mut is_empty_somewhere = false;
+            for node in &nodes {
+                match measure_directory(client, &node.id, directory).await? {
+                    Some(0) => is_empty_somewhere = true,
+                    Some(_) => holders.push(node),
+                    None => {}
+                }
+            }
+            if let Some(holder) = holders.first().filter(|_| is_empty_somewhere)
+                && holders.iter().all(|node| !earlier.contains(&node.id))
+            {
+                let node = &holder.description.hostname;
+                return Ok(Some(format!(
+                    "WARNING: node {node} has files in {directory}, and another node has none. Unless service {} has \
+                     run with them before, it may start empty there: to prevent that, give it the constraint \
+                     node.hostname=={node}",
+                    service.name
+                )));
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// Whether the managers choose the service's node, although it matters which one they take.
+fn goes_to_any_node(spec: &ServiceSpec) -> bool {
+    let is_free = spec.labels.get(BIND_MOUNTS_LABEL).is_some_and(|value| value == ANYWHERE);
+    spec.mode.replicated.is_some()
+        && spec.task_template.constraints().is_empty()
+        && !is_free
+        && !has_volumes_anywhere(spec)
+}
+
 /// Returns the name or id in a constraint that only `new` has.
 fn newly_named_node<'a>(old: &ServiceSpec, new: &'a ServiceSpec) -> Option<&'a str> {
     let mut added = new.task_template.constraints().iter().filter(|it| !old.task_template.constraints().contains(it));
     Some(added.find(|constraint| names_a_node(constraint))?.split_once("==")?.1.trim())
-}
-
-fn written_directories(spec: &ServiceSpec) -> BTreeSet<&str> {
-    let written = spec.task_template.mounts().iter().filter(|mount| !mount.read_only);
-    written.filter_map(host_path_of).filter(|path| may_hold_data(Path::new(path))).collect()
 }

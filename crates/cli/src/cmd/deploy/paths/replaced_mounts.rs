@@ -132,7 +132,7 @@ fn describe_replacement(service: &str, old: &Mount, new: &Mount, exists: bool) -
             "stop the service, and on its node run tar -C {source} -cf data.tar . and skep volume restore {volume} \
              data.tar"
         ),
-        "bind" => "restore the earlier path, or first copy the data on its node".to_owned(),
+        "bind" => "restore the earlier path, or go on once you have copied or moved it on its node".to_owned(),
         _ if path_of_volume(old).is_some() => "restore the earlier mount".to_owned(),
         _ => format!("restore the earlier name, or mount a named volume with {{name: {source}}}"),
     };

@@ -4,7 +4,7 @@ use crate::cmd::stack::list_objects::DeployedService;
 use skep_api_types::service::ServiceSpec;
 use skep_compose::StackService;
 use skep_model::bind_mounts::{ANYWHERE, BIND_MOUNTS_LABEL, DataDirectories, STAY};
-use skep_rollout::specs::data_protection::{has_volumes_anywhere, host_path_of};
+use skep_rollout::specs::data_protection::{data_directories, has_volumes_anywhere};
 use std::collections::BTreeMap;
 
 /// Makes the services that write to a directory of their node, and those that read such a directory, stay on that node.
@@ -47,16 +47,6 @@ pub(super) fn tie_services_to_bind_mounts(
 fn is_undecided(spec: &ServiceSpec) -> bool {
     let is_global = spec.mode.global.is_some() || spec.mode.global_job.is_some();
     !is_global && !has_volumes_anywhere(spec) && !spec.labels.contains_key(BIND_MOUNTS_LABEL)
-}
-
-fn data_directories(spec: &ServiceSpec) -> DataDirectories {
-    let mut directories = DataDirectories::default();
-    for mount in spec.task_template.mounts() {
-        if let Some(source) = host_path_of(mount) {
-            directories.add(source, mount.read_only);
-        }
-    }
-    directories
 }
 
 #[cfg(test)]

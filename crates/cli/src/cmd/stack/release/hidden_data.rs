@@ -3,8 +3,9 @@
 use crate::cmd::stack::list_objects::DeployedService;
 use skep_api_types::mount::Mount;
 use skep_compose::Stack;
-use skep_model::bind_mounts::{are_nested, may_hold_data};
-use skep_rollout::specs::data_protection::{driver_options_of, has_same_data, path_of_volume};
+use skep_rollout::specs::data_protection::{
+    driver_options_of, find_data_left_behind, has_same_data, is_written_volume, path_of_volume,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
@@ -55,32 +56,23 @@ pub(crate) fn hidden_data_warnings(stack: &Stack, deployed: &BTreeMap<String, De
 }
 
 /// Describes the first service that a rollback to `stack` would take from the data that it writes now to other data.
-/// The `skipped` services are not changed.
+/// The `skipped` services are not changed. One that comes back may have been renamed to one of the `removed` ones.
 pub(super) fn find_return_to_other_data(
     stack: &Stack,
     deployed: &BTreeMap<String, DeployedService>,
     skipped: &BTreeSet<String>,
+    removed: &BTreeSet<String>,
 ) -> Option<String> {
     stack.services.iter().filter(|service| !skipped.contains(&service.name)).find_map(|service| {
-        let mut present = deployed.get(&service.name)?.spec.task_template.mounts().iter();
-        let earlier = service.spec.task_template.mounts();
-        let Mount { source, target, .. } = present.find(|now| gives_way(now, earlier))?;
+        let is_back = !deployed.contains_key(&service.name);
+        let mut writers =
+            deployed.iter().filter(|(name, _)| **name == service.name || (is_back && removed.contains(*name)));
+        let Mount { source, target, .. } =
+            writers.find_map(|(_, writer)| find_data_left_behind(&writer.spec, &service.spec))?;
         Some(format!(
             "Service {} would go back to earlier data, and no longer find what it has written to {target}. That \
              stays in {source}.",
             service.name
         ))
     })
-}
-
-/// Whether `mount` holds written data, and `others` have something else at, above or below its target.
-fn gives_way(mount: &Mount, others: &[Mount]) -> bool {
-    let is_written_directory = mount.kind == "bind" && !mount.read_only && may_hold_data(Path::new(&mount.source));
-    (is_written_volume(mount) || is_written_directory)
-        && others.iter().all(|other| !has_same_data(other, mount))
-        && others.iter().any(|other| !other.read_only && are_nested(&other.target, &mount.target))
-}
-
-fn is_written_volume(mount: &Mount) -> bool {
-    mount.kind == "volume" && !mount.source.is_empty() && !mount.read_only
 }

@@ -6,6 +6,7 @@
 
 mod data_protection;
 mod defaults;
+mod earlier_nodes;
 mod file_versions;
 mod hidden_data;
 pub(super) mod history;

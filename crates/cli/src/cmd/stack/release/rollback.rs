@@ -1,5 +1,6 @@
 //! `stack rollback`: deploys an earlier release again, as a new one.
 
+use super::earlier_nodes::find_data_on_earlier_node;
 use super::hidden_data::{find_return_to_other_data, hidden_data_warnings};
 use super::records::original_number;
 use super::report::Report;
@@ -68,13 +69,15 @@ pub(in crate::cmd::stack) async fn roll_back(client: &Client, flags: &RollbackFl
         print_warnings(data_protection::keep_present_volumes(&mut service.spec, &present.spec).as_slice());
         print_warnings(data_protection::keep_present_protection(&mut service.spec, &present.spec).as_slice());
         print_warnings(data_protection::keep_present_node(&mut service.spec, present).as_slice());
+        print_warnings(find_data_on_earlier_node(client, &service.spec, present).await?.as_slice());
     }
     require_volumes_exist(client, &stack, target, &deployed).await?;
     if !flags.yes {
         require_directories_in_place(client, &stack, target, &deployed).await?;
     }
     print_warnings(&hidden_data_warnings(&stack, &deployed));
-    if let Some(question) = find_return_to_other_data(&stack, &deployed, &names_of_one_shot_services(&stack.services)) {
+    let one_shot = names_of_one_shot_services(&stack.services);
+    if let Some(question) = find_return_to_other_data(&stack, &deployed, &one_shot, &to_remove) {
         // Scripts that were written for 0.4 give no --yes.
         if flags.yes || flags.rollout.diff || !terminal::can_ask() {
             eprintln!("WARNING: {question}");

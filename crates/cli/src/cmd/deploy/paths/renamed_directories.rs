@@ -1,0 +1,68 @@
+//! Gives deployed services the new path of a server's directory that the user has moved. That happens before the
+//! release, because one that fails would otherwise return to the earlier path, and start empty there.
+
+use super::carry_over::{edit_service, require_no_release_in_progress};
+use super::predecessors_of;
+use super::transfers::is_rerun_by_update;
+use crate::cmd::stack::list_objects::fetch_services_by_name;
+use crate::cmd::stack::server_directories::has_data_moved;
+use crate::flags::stack::ProjectDeployFlags;
+use crate::{Client, CommandResult};
+use skep_api_types::mount::Mount;
+use skep_compose::Stack;
+use skep_rollout::specs::data_protection::{has_same_data, host_path_of, put_mount};
+use skep_rollout::wait::convergence::wait_for_services;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+pub(in crate::cmd::deploy) async fn follow_renamed_directories(
+    client: &Client,
+    name: &str,
+    stack: &Stack,
+    flags: &ProjectDeployFlags,
+) -> CommandResult {
+    let mut mounts = stack.services.iter().flat_map(|service| service.spec.task_template.mounts());
+    if flags.rollout.diff || !mounts.any(|mount| host_path_of(mount).is_some()) {
+        return Ok(());
+    }
+    let deployed = fetch_services_by_name(client, name).await?;
+    let mut moved = BTreeMap::<&str, Vec<Mount>>::new();
+    for service in &stack.services {
+        let is_replaced = |name: &str| flags.prune || name == service.name;
+        for before in predecessors_of(&service.name, stack, &deployed) {
+            if !is_replaced(&before.spec.name) || is_rerun_by_update(before) {
+                continue;
+            }
+            for old in before.spec.task_template.mounts() {
+                let mut mounts = service.spec.task_template.mounts().iter();
+                if let Some(new) = mounts.find(|new| Path::new(&new.target) == Path::new(&old.target))
+                    && !has_same_data(old, new)
+                    && has_data_moved(client, before, old, new).await?
+                {
+                    let mount = Mount { target: old.target.clone(), read_only: old.read_only, ..new.clone() };
+                    moved.entry(&before.spec.name).or_default().push(mount);
+                }
+            }
+        }
+    }
+    if moved.is_empty() {
+        return Ok(());
+    }
+    require_no_release_in_progress(client, name).await?;
+    for (service, mounts) in &moved {
+        let paths = Vec::from_iter(mounts.iter().filter_map(host_path_of)).join(", ");
+        println!("Service {service} follows its data to {paths}, and stays there even if the release fails");
+        edit_service(client, &deployed[*service], |spec| {
+            mounts.iter().for_each(|mount| put_mount(spec, mount.clone()));
+            Ok(())
+        })
+        .await?;
+    }
+    let names = Vec::from_iter(moved.keys().map(|&name| name.to_owned()));
+    // The release may be meant to repair these services.
+    if let Err(error) = wait_for_services(client, Some(name), &names, &[], flags.rollout.timeout.progress_timeout).await
+    {
+        eprintln!("WARNING: {error}");
+    }
+    Ok(())
+}

@@ -1,0 +1,85 @@
+//! What the rollback of a failed release does where that release has taken a service to other data.
+
+use super::Plan;
+use crate::requests::find_service;
+use crate::specs::data_protection::{find_data_left_behind, keep_present_node, keep_present_volumes};
+use crate::specs::overlap::share_written_directory;
+use crate::{Result, Session};
+use skep_api_types::service::ServiceSpec;
+use skep_model::bind_mounts::names_a_node;
+
+/// Whether the release has moved `old` to another node without a service with which it shares a directory. Each would
+/// then have its own copy, so the moved one has to return.
+pub(super) async fn has_left_a_partner(session: &dyn Session, plan: &Plan, old: &ServiceSpec) -> Result<bool> {
+    let partners = plan.before.values().map(|other| &other.spec);
+    for partner in partners.filter(|other| other.name != old.name && share_written_directory(old, other)) {
+        let Some(change) = plan.change(&partner.name).filter(|change| !change.is_one_shot) else { continue };
+        let earlier = partner.task_template.constraints();
+        if change.spec.task_template.constraints() == earlier || !earlier.iter().any(|it| names_a_node(it)) {
+            continue;
+        }
+        let Some(present) = find_service(session, &plan.stack, &partner.name).await? else { continue };
+        let mut restored = partner.clone();
+        keep_present_node(&mut restored, &present);
+        if restored.task_template.constraints() == earlier {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Says what the user would not expect of a stack that is back at its previous release. `sent` has the services that
+/// the release has created or updated, and `removed` those that it has removed.
+pub(super) fn describe_aftermath(plan: &Plan, sent: &[String], removed: &[String]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for change in sent.iter().filter_map(|name| plan.change(name)).filter(|change| !change.is_one_shot) {
+        let name = &change.spec.name;
+        let own = plan.before.get(name);
+        let renamed = removed.iter().filter(|_| own.is_none()).filter_map(|name| plan.before.get(name));
+        for old in own.into_iter().chain(renamed) {
+            let mut restored = old.spec.clone();
+            keep_present_volumes(&mut restored, &change.spec);
+            lines.extend(find_data_left_behind(&change.spec, &restored).map(|mount| {
+                format!(
+                    "WARNING: service {} is back on its earlier data. Anything written to {} during this release is \
+                     only in {}",
+                    restored.name, mount.target, mount.source
+                )
+            }));
+        }
+        if own.is_some_and(|old| is_stopped(&old.spec)) && !is_stopped(&change.spec) {
+            lines.push(format!("Service {name} is stopped again. To start it: skep service start {name}"));
+        }
+    }
+    lines
+}
+
+fn is_stopped(spec: &ServiceSpec) -> bool {
+    spec.mode.replicated.as_ref().is_some_and(|mode| mode.replicas == Some(0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::decode_test_json;
+    use serde_json::json;
+
+    #[test]
+    fn a_failed_release_names_the_volume_that_it_leaves_and_the_service_that_it_stops() {
+        let service = |name: &str, volume: &str, replicas: u64| {
+            let mounts = json!([{"Type": "volume", "Source": volume, "Target": "/data"}]);
+            let mode = json!({"Replicated": {"Replicas": replicas}});
+            json!({"Spec": {"Name": name, "Mode": mode, "TaskTemplate": {"ContainerSpec": {"Mounts": mounts}}}})
+        };
+        let lines = |name: &str, volume: &str, replicas_before: u64| {
+            let before = json!({"db": service("db", "old", replicas_before)});
+            let plan = decode_test_json(json!({"Changes": [service(name, volume, 1)], "Before": before}));
+            describe_aftermath(&plan, &[name.to_owned()], &["db".to_owned()]).join("\n")
+        };
+        assert_eq!(lines("db", "old", 1), "");
+        assert_eq!(lines("postgres", "old", 1), "");
+        assert!(lines("db", "new", 1).ends_with("only in new"));
+        assert!(lines("postgres", "new", 1).ends_with("only in new"));
+        assert!(lines("db", "old", 0).ends_with("skep service start db"));
+    }
+}
