@@ -43,7 +43,9 @@ impl BindMountUses {
     /// # Errors
     /// A directory that the replica has written to is missing, or does not respond.
     pub(crate) async fn require_earlier_directories(&self, task: &Task) -> Result<()> {
-        let Some(new) = BindMountUse::of_task(task).filter(|_| task.replaces.is_some()) else { return Ok(()) };
+        // The first task of a new service has neither a restart delay nor a predecessor.
+        let is_successor = task.start_not_before.is_set() || task.replaces.is_some();
+        let Some(new) = BindMountUse::of_task(task).filter(|_| is_successor) else { return Ok(()) };
         let directories = &new.home.directories;
         let mut uses = self.list().await;
         uses.retain(|old| old.is_of(&new.service, &new.replica, directories) && !old.stopped_at.is_set());
@@ -133,7 +135,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let uses = BindMountUses::load(directory.path().join("uses"));
         let mounting = |source: &str, created_at: i64| {
-            let mut task = Task { replaces: Some("earlier".into()), ..task(created_at) };
+            let mut task = Task { start_not_before: Timestamp(1), ..task(created_at) };
             Arc::make_mut(&mut task.spec).container.mounts[0].source = source.into();
             task
         };
@@ -141,7 +143,8 @@ mod tests {
         uses.require_earlier_directories(&missing).await.unwrap();
         uses.record_start(&missing).await;
         uses.require_earlier_directories(&missing).await.unwrap_err();
-        uses.require_earlier_directories(&Task { replaces: None, ..missing.clone() }).await.unwrap();
+        let first = Task { start_not_before: Timestamp::NEVER, ..missing.clone() };
+        uses.require_earlier_directories(&first).await.unwrap();
         uses.record_stop(&missing).await;
         uses.require_earlier_directories(&missing).await.unwrap();
 

@@ -1,13 +1,17 @@
 //! Decides on which node a task finds the data of its bind mounts.
 
 use super::after_restore::{explain_doubt, explain_wait_for_workers};
-use crate::bind_mounts::{belongs_with, data_directories, find_home, names_one_node, stack_of, stays_with_bind_mounts};
+use crate::bind_mounts::{
+    belongs_with, data_directories, find_home, homes_of_service, names_one_node, replica_key, stack_of,
+    stays_with_bind_mounts,
+};
 use crate::placement_constraint::node_satisfies_placement;
 use crate::plan::node_suitability::find_replacement;
 use crate::store::Store;
 use skep_model::bind_mounts::{BindMountHome, DataDirectories};
 use skep_model::id::NodeId;
 use skep_model::node::{Node, NodeState};
+use skep_model::project_paths::{PathKind, labelled_paths};
 use skep_model::service::Service;
 use skep_model::task::{Task, TaskState};
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,6 +54,7 @@ pub(in crate::plan::scheduler) fn decide_bind_mount_placement(
     }
     follow_homes_of_others(store, service, task, &directories)
         .or_else(|| follow_starting_task(store, service, task, &directories))
+        .or_else(|| stay_with_earlier_directories(store, service, task))
         .unwrap_or_else(|| BindMountPlacement::Unused {
             preferred: preferred_nodes(store, service, task, &directories),
         })
@@ -164,6 +169,20 @@ fn follow_starting_task(
     None
 }
 
+/// Keeps a replica on its node when an update gives it other directories, because the user has most likely moved or
+/// copied the data there. It may go elsewhere once that node has rejected it for lack of them.
+fn stay_with_earlier_directories(store: &Store, service: &Service, task: &Task) -> Option<BindMountPlacement> {
+    // Otherwise the home may be that of a removed service with this name.
+    data_directories(&service.previous_spec.as_ref()?.task).all().next()?;
+    let home = homes_of_service(store, &service.spec.name)?.replicas.get(&replica_key(service, task))?;
+    let may_create = labelled_paths(&task.spec.container.labels).any(|(_, kind)| kind == PathKind::Host);
+    // A task that had got as far as mounting them would have made them its home.
+    let is_rejected = task.earlier_failures.iter().any(|failure| failure.node == home.node);
+    let is_possible = store.node(home.node.as_str()).is_some() && is_allowed(store, task, &home.node);
+    let directory = home.directories.all().next()?;
+    (is_possible && (may_create || !is_rejected)).then(|| place_at_home(store, task, home, directory))
+}
+
 /// Prefers the nodes that suit all services that share a directory with the task. Among those, a first attempt prefers
 /// the nodes of the stack's removed services, one of which may have been renamed together with its directory. Next come
 /// the nodes of the stack's other directories, because a later service may mount several of them.
@@ -182,7 +201,7 @@ fn preferred_nodes(
     let suitable: BTreeSet<NodeId> = suitable.into_iter().map(|node| node.id.clone()).collect();
     let mut vacated = BTreeSet::new();
     let mut used = BTreeSet::new();
-    if task.replaces.is_none() {
+    if task.replaces.is_none() && task.earlier_failures.is_empty() {
         for (home, exists) in related_homes(store, service, task) {
             vacated.extend((!exists).then(|| home.node.clone()));
             used.insert(home.node.clone());

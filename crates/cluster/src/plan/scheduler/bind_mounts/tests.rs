@@ -84,6 +84,22 @@ fn a_service_that_is_renamed_with_its_directory_stays_on_its_node() {
 }
 
 #[test]
+fn a_task_stays_on_its_node_with_another_directory_unless_it_is_rejected_there() {
+    let (mut world, id) = cluster_with(app("db", &["/srv/db"]));
+    world.update_service(&id, |spec| spec.task.container.mounts[0].source = "/srv/moved".into());
+    assert_eq!(world.run_and_get_slot_nodes(&id), ["n2"]);
+
+    world.scale_service(&id, 0);
+    world.update_service(&id, |spec| spec.task.container.mounts[0].source = "/srv/elsewhere".into());
+    world.update_service(&id, |spec| spec.mode = ServiceMode::Replicated { replicas: 1 });
+    world.plan_until_idle();
+    let task = world.store.tasks_of_service(id.as_str()).find(|task| task.is_active()).unwrap().clone();
+    assert_eq!(task.node_id.as_str(), "n2");
+    world.report_task_state(&task, TaskState::Rejected);
+    assert_ne!(world.run_and_get_slot_nodes(&id), ["n2"]);
+}
+
+#[test]
 fn a_task_waits_for_its_lost_node_until_the_user_releases_it() {
     let name_a_node = |spec: &mut ServiceSpec| spec.task.placement.constraints.push("node.hostname==n3".into());
     let allow_all = |spec: &mut ServiceSpec| drop(spec.labels.insert("skep.volumes".into(), "anywhere".into()));
