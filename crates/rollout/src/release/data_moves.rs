@@ -7,6 +7,7 @@ use crate::specs::overlap::share_written_directory;
 use crate::{Result, Session};
 use skep_api_types::service::ServiceSpec;
 use skep_model::bind_mounts::names_a_node;
+use skep_model::rollback::returns_to_earlier_node;
 
 /// Whether the release has moved `old` to another node without a service with which it shares a directory. Each would
 /// then have its own copy, so the moved one has to return.
@@ -46,6 +47,16 @@ pub(super) fn describe_aftermath(plan: &Plan, sent: &[String], removed: &[String
                     restored.name, mount.target, mount.source
                 )
             }));
+            let earlier = restored.task_template.constraints();
+            if own.is_none()
+                && share_written_directory(&restored, &change.spec)
+                && returns_to_earlier_node(earlier, &change.spec.labels, change.spec.task_template.constraints())
+            {
+                lines.push(format!(
+                    "WARNING: service {} is back on its earlier node, without anything that {name} has written",
+                    restored.name
+                ));
+            }
         }
         if own.is_some_and(|old| is_stopped(&old.spec)) && !is_stopped(&change.spec) {
             lines.push(format!("Service {name} is stopped again. To start it: skep service start {name}"));

@@ -27,14 +27,14 @@ pub fn keep_present_node(restored: &mut ServiceSpec, present: &Service) -> Optio
     if !returns_to_earlier_node(restored.task_template.constraints(), &present.spec.labels, own) {
         return None;
     }
-    let name = &present.spec.name;
+    let name = restored.name.clone();
     let is_last_update =
         present.previous_spec.as_ref().is_some_and(|previous| previous.task_template.constraints() != own);
     if is_last_update && matches!(present.update_state(), "updating" | "paused") {
         return Some(format!("service {name} returns to its earlier node, and to the data in its bind mounts there"));
     }
     let earlier = std::mem::replace(&mut restored.placement_mut().constraints, own.to_vec()).join(", ");
-    let kept = describe_kept_settings(name, &["constraints"])?;
+    let kept = describe_kept_settings(&name, &["constraints"])?;
     Some(format!("{kept}. To return to the data in its earlier node's bind mounts, deploy it with {earlier}"))
 }
 

@@ -163,7 +163,15 @@ pub(super) fn failed_move_of_a_shared_directory(lab: &Lab) -> Result<()> {
     let (web, worker) = failing.split_once("  worker").context("the compose file has no worker")?;
     project.write("compose.yaml", &format!("{web}  worker{}", worker.replace("monitor: 1s", "monitor: 60s")))?;
     project.fails("deploy", &["shop_web returns to its earlier node", "The stack runs release 1"])?;
-    let nodes = project.succeeds("stack ps --filter desired-state=running --format {{.Node}} shop", &[])?;
-    ensure!(nodes.split_whitespace().eq(["h1", "h1"]), "{nodes}");
-    Ok(())
+    let expect_node = |node: &str| {
+        let nodes = project.succeeds("stack ps --filter desired-state=running --format {{.Node}} shop", &[])?;
+        ensure!(nodes.split_whitespace().eq([node, node]), "{nodes}");
+        Ok(())
+    };
+    expect_node("h1")?;
+    // A move that has succeeded stays, also if the rollback brings back the earlier names.
+    project.write("compose.yaml", &compose("h2", "sleep 1000").replace("web", "site").replace("worker", "jobs"))?;
+    project.succeeds("deploy --prune", &[])?;
+    project.succeeds("stack rollback shop", &["shop_web keeps its present settings for constraints"])?;
+    wait::until("the removal of the later names", || expect_node("h2"))
 }

@@ -20,7 +20,7 @@ use skep_api_types::service::ServiceSpec;
 use skep_compose::Stack;
 use skep_rollout::specs::data_protection;
 use skep_rollout::specs::images::image_id_in_tag;
-use skep_rollout::specs::overlap::share_single_writer_volume;
+use skep_rollout::specs::overlap::{share_single_writer_volume, share_written_directory};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(in crate::cmd::stack) async fn roll_back(client: &Client, flags: &RollbackFlags) -> CommandResult {
@@ -63,6 +63,10 @@ pub(in crate::cmd::stack) async fn roll_back(client: &Client, flags: &RollbackFl
             let mut removed = to_remove.iter().map(|name| &deployed[name].spec);
             if let Some(renamed) = removed.find(|present| share_single_writer_volume(&service.spec, present)) {
                 print_warnings(data_protection::keep_present_protection(&mut service.spec, renamed).as_slice());
+            }
+            let mut removed = to_remove.iter().map(|name| &deployed[name]);
+            if let Some(renamed) = removed.find(|present| share_written_directory(&service.spec, &present.spec)) {
+                print_warnings(data_protection::keep_present_node(&mut service.spec, renamed).as_slice());
             }
             continue;
         };
